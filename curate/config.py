@@ -6,11 +6,13 @@ from typing import Annotated, ClassVar, Literal
 from pydantic import Field, model_validator
 
 from curate.checks import Checks
-from curate.corpus.facets import Facet
 from shared.config import Config, load
 from shared.errors import InputError
 from shared.labels.pixel_filter import PixelFilter
 from shared.old_names import OldOptions
+
+Facet = Literal["camera_motion", "object_motion", "class", "source"]
+"""A property by which clips are grouped and balanced."""
 
 
 class PerSource(Config):

@@ -16,6 +16,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from jaxtyping import Bool, Float32, UInt64
 
+from curate import stretches
 from curate.check import OUTCOMES
 from curate.config import Best, CurateRecipe
 from curate.corpus import facets
@@ -23,7 +24,7 @@ from curate.corpus.ranking import Corpus
 from curate.corpus.sorted_rows import SortedRows, hash_texts
 from curate.corpus.splits import Splitter
 from curate.report.summary import Evaluation, Sample, Summary
-from curate.verdicts import quality, reviews, rules, stretches
+from curate.verdicts import quality, reviews, rules
 from curate.verdicts.rules import FAIL, JudgedTable
 from shared import files, shards
 from shared.config import save

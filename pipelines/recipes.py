@@ -30,10 +30,10 @@ from annotate.text.server import ServerCaptioner
 from annotate.text.transformers import TransformersCaptioner
 from curate.config import CurateRecipe
 from pipelines import sources, upgrade
-from pipelines.annotate.proofs import verdicts
 from pipelines.engine.config import Fleet
 from pipelines.engine.manifest import saved_recipe
 from pipelines.engine.workers.pool import this_machine
+from pipelines.proofs import verdicts
 from pipelines.sources import datasets
 from shared import config, output
 from shared.config import Config, load

@@ -3,22 +3,15 @@
 The first release had OUT/plan for OUT/manifest, with blocks for batches, and OUT/spool for OUT/artifacts; it kept no progress.
 """
 
-import itertools
 import json
 import re
 from collections.abc import Collection, Iterator, Mapping
-from dataclasses import replace
-from pathlib import Path
 from typing import Any
 
-from pipelines.engine import journal, manifest, tars
-from pipelines.engine.manifest import Run
+from pipelines.engine import journal
 from pipelines.engine.progress import Progress
-from pipelines.sources.lists import Entry
 from shared import files, shards
 from shared.old_names import OldOptions
-from shared.output import Output, Result
-from shared.shards.current import EDIT_PLAN, result_of
 
 ANNOTATE_OPTIONS: OldOptions = {
     "cameras.second_opinion": "",
@@ -37,108 +30,12 @@ ANNOTATE_OPTIONS: OldOptions = {
     "fleet.spool_gib": "fleet.scratch_gib",
 }
 TRAIN_RECIPES = {"rooms-painter": "rooms-renderer"}
-_UNUSED = "unused"
-"""The key under which files that only earlier releases needed are taken over, to be deleted."""
 
 
-def upgrade_run(target: Output) -> None:
-    """Enters what an earlier release left in OUT into the record, and ends the replacements that it had begun."""
-    if tars.RUN not in target.results:
-        if files.exists(target.uri("recipe.yaml")):
-            _write_manifest(target.folder)
-        _record_tars(target)
-    target.commit({_UNUSED: None})
-    if files.exists(plan := target.uri("shards", EDIT_PLAN)):
-        _finish_edit(target, json.loads(files.read_bytes(plan)))
-        files.remove_folder(plan.rpartition("/")[0])
-
-
-def _record_tars(target: Output) -> None:
-    """Commits the tars and the finished batches. A `--redo` had two manifests, and a changed video had two entries."""
-    out, folder, runs = target.folder, target.uri("shards"), manifest.runs(target.folder)
-    if not runs:
-        return
-    for name in sorted(files.sizes(edited := files.join(folder, EDIT_PLAN.partition("/")[0])), reverse=True):
-        if name != "plan.json" and files.exists(files.join(edited, f"{name.partition('.')[0]}.parquet")):
-            files.move(files.join(edited, name), files.join(folder, name))  # a tar before its index
-    started = [event["run"] for event in journal.read(out, "run") if event.get("run") in runs] or [*runs]
-    first, last = started[0], next((name for name in runs if name not in started), started[-1])
-    names = [name for name in files.sizes(folder) if tars.NAME.fullmatch(name.rpartition(".")[0])]
-    stems = [name.removesuffix(".parquet") for name in names if name.endswith(".parquet")]
-    unused = [
-        f"shards/{name}" for name in set(names) - {f"{stem}.{end}" for stem in stems for end in ("tar", "parquet")}
-    ]
-    results = {tars.shard_key(name): Result() for name in _finished(names)}
-    for stem in stems:
-        result = target.results.get(tars.tar_key(stem), result_of(stem, ""))
-        results[tars.tar_key(stem)] = replace(result, is_current=len(runs) == 1 or stem.startswith(first))
-    kept = max(runs, key=lambda name: (len(manifest.list_files(out, name)), name == last))
-    contents, outdated = {}, set[str]()
-    for uri in manifest.list_files(out):
-        if not (name := uri.removeprefix(f"{out}/")).startswith(f"manifest/{kept}"):
-            unused.append(name)
-            continue
-        videos = list(manifest.read(uri))
-        outdated |= {entry.key for _, entry in videos if entry.stamp.endswith(" outdated")}
-        if kept != first:
-            contents[name] = manifest.encode(runs[first], videos)
-    target.commit({**results, _UNUSED: Result(files=unused), tars.RUN: tars.run_result(runs[last])}, contents)
-    target.commit({_UNUSED: None})
-    if outdated:
-        _drop_successors(target, outdated)
-
-
-def _finished(names: Collection[str]) -> set[str]:
+def finished_batches(names: Collection[str]) -> set[str]:
     """The batches that had all their tars, by the names of the files. The first releases wrote a batch's first tar last."""
     begun = {name.rpartition("-")[0] for name in names if re.search(r"(-00|_0000)(\.\d+)?\.parquet$", name)}
     return begun - {name.removesuffix(".open") for name in names}
-
-
-def _drop_successors(target: Output, keys: set[str]) -> None:
-    """Leaves each of these changed videos with its old clips, so that the change is noticed again."""
-    from pipelines.maintain.edit import Edit, Stored  # not at the top: they import this module
-
-    edit = Edit(stored := Stored(target))
-    for video in (video for video in stored.videos() if video.entry.key in keys):
-        if not video.entry.stamp.endswith(" outdated"):
-            edit.drop_video(video)
-    edit.apply()
-
-
-def _finish_edit(target: Output, content: dict[str, Any]) -> None:
-    """Carries out the plan of a removal or a correction that was interrupted."""
-    from pipelines.maintain import removed
-    from pipelines.maintain.edit import Edit, Stored
-
-    if content["removals"]:
-        removed.add(target.folder, map(removed.Removal.from_json, content["removals"]))
-    edit, plans = Edit(stored := Stored(target)), {int(number): plan for number, plan in content["shards"].items()}
-    for shard, videos in itertools.groupby(stored.videos(), key=lambda video: video.shard):
-        if (plan := plans.get(shard)) is not None:
-            edit.shards[shard] = [Entry(**entry) for entry in plan["entries"]]
-            for tar in stored.by_shard[shard]:
-                edit.drop_rows({"tar": tar, "clip_id": clip_id} for clip_id in plan["dropped"])
-                for clip_id, columns in plan["columns"].items():
-                    edit.correct([{"tar": tar, "clip_id": clip_id}], columns)
-            for video in videos:
-                edit.drop_clips(video, [{"clip_id": clip_id} for clip_id in plan["dropped"]])
-    edit.apply()
-
-
-def _write_manifest(out: str) -> None:
-    """Writes the first release's plan as a manifest, and keeps the clips that wait for their shard."""
-    for uri in _plan(out):
-        header, *videos = map(json.loads, files.read_bytes(uri).splitlines())
-        run = Run(name=header["run"], source=header["source"], recipe=header["knobs"])
-        content = manifest.encode(run, ((row.pop("block"), Entry(**row)) for row in videos))
-        files.write_whole(files.join(out, "manifest", uri.rpartition("/")[2]), content)
-        files.remove(uri)
-    files.remove_empty(files.join(out, "plan"), up_to=out)
-    spool = Path(out, "spool")
-    if spool.is_dir():
-        for cut in spool.glob("*/*.cut.json"):
-            cut.unlink()  # another list of clips than today's; the clips themselves are found by their ids
-        spool.rename(Path(out, "artifacts"))
 
 
 def upgrade_options(options: Mapping[str, Any]) -> dict[str, Any]:
@@ -161,16 +58,16 @@ def caption_options(saved_recipe: Mapping[str, Any]) -> list[str]:
 
 def count_progress(out: str) -> Progress | None:
     """The progress of an OUT of the first release, counted from its shards; None for any other."""
-    blocks = [json.loads(line)["block"] for uri in _plan(out) for line in files.read_bytes(uri).splitlines()[1:]]
+    blocks = [json.loads(line)["block"] for uri in plan_files(out) for line in files.read_bytes(uri).splitlines()[1:]]
     if not blocks:
         return None
-    progress = Progress(shards_committed=len(_finished(files.sizes(files.join(out, "shards")))))
+    progress = Progress(shards_committed=len(finished_batches(files.sizes(files.join(out, "shards")))))
     progress.add_rows(row for table in shards.iter_index(out) for row in table.to_pylist())
     progress.videos, progress.shards = len(blocks), len(set(blocks))
     progress.complete = progress.shards_committed == progress.shards
     return progress
 
 
-def _plan(out: str) -> Iterator[str]:
+def plan_files(out: str) -> Iterator[str]:
     folder = files.join(out, "plan")
     return files.list_files(folder, (".jsonl",)) if files.exists(folder) else iter(())

@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 import numpy as np
 import torch
-from jaxtyping import Float
+from jaxtyping import Float, Float64
 from torch import Tensor
 
 Array = TypeVar("Array", np.ndarray, Tensor)
@@ -130,3 +130,13 @@ def rigid_flow(
     uv = pixel_centers(z.shape[1], z.shape[2], like=z)
     p_next = transform(next_from_this[:, None, None], unproject(uv, z, intrinsics[:, None, None]))
     return project(p_next, next_intrinsics[:, None, None]) - uv, p_next[..., 2]
+
+
+def world_from_cam(cam_from_world: Float64[np.ndarray, "T 4 4"]) -> Float64[np.ndarray, "T 4 4"]:
+    """Poses with proper rotations, in the frame of the first camera, whose pose is exactly the identity."""
+    u, _, vt = np.linalg.svd(cam_from_world[:, :3, :3])
+    poses = np.tile(np.eye(4), (len(cam_from_world), 1, 1))
+    poses[:, :3, :3], poses[:, :3, 3] = u @ vt, cam_from_world[:, :3, 3]
+    out = poses[0] @ np.linalg.inv(poses)
+    out[:, 3], out[0] = (0, 0, 0, 1), np.eye(4)
+    return out

@@ -25,14 +25,14 @@ from train.checkpoint import export, pins
 from train.checkpoint.checkpoints import Checkpoints, upgrade_all
 from train.config import Autoencoder, Phase, Reading, Rendering, TrainRecipe
 from train.config.recipes import PAPER
+from train.costs.flops import Meter
 from train.data import clips, latent_cache, reader
 from train.data.clips import Selection
 from train.data.latent_cache import LatentWriter
 from train.data.stream import Stream
-from train.models import latents
+from train.encoding import text_encoders
 from train.models.parts import Models
 from train.monitoring import preview
-from train.monitoring.flops import Meter
 from train.monitoring.validation import Validation
 from train.preflight import checks
 from train.progress import Diverged, Progress
@@ -417,7 +417,7 @@ def _place(recipe: TrainRecipe, models: Models, world: World) -> dict[str, nn.Mo
     for network in (*models.frozen(names), *models.extra_networks):
         parallel.freeze(network, recipe.parallel, world.device)
         parallel.receive(network, world)
-    if isinstance(models.text, latents.T5):
+    if isinstance(models.text, text_encoders.T5):
         parallel.receive(models.text.encoder, world)  # in the precision of model.text.dtype
     return trained
 

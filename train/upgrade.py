@@ -1,10 +1,8 @@
-"""Reads models and checkpoints of earlier releases in today's form: those of b531e8c, the renderers of 4adf171, and states
-without a record."""
+"""Reads checkpoints of earlier releases in today's form: those of b531e8c, and states without a record."""
 
 import json
 import pickle
 import warnings
-from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +15,7 @@ from shared.config import load
 from shared.errors import InputError
 from train.config import DecoderConfig, TrainRecipe
 from train.models import pose
-from train.models.dpt import TemporalDPT
+from train.models.upgrade import CAMERA_OUTPUT_LAYER, rename_renderer_weight, upgrade_decoder
 from train.monitoring import log
 
 _METADATA = "torch.distributed.checkpoint.metadata"
@@ -38,35 +36,6 @@ _ALLOWED_GLOBALS = {
     ("torch.serialization", "_get_layout"),
 }
 """The only globals that the pickled metadata of an old checkpoint may name. None of them can run code or touch a file."""
-
-
-_CAMERA_OUTPUT_LAYER = "heads.camera.2."
-
-
-_RENDERER_NAMES = {
-    "join.": "blend.",
-    "surveyor.picture.": "geometry_head.image_encoder.",
-    "surveyor.later.": "geometry_head.motion_encoder.",
-    "surveyor.sharp.": "geometry_head.dense_out.",
-    "surveyor.fill.": "geometry_head.inpaint_out.",
-    "surveyor.lens.": "geometry_head.intrinsics_out.",
-    "surveyor.path.": "geometry_head.pose_out.",
-    "surveyor.steps.": "geometry_head.motion_out.",
-    "surveyor.trust": "geometry_head.dpt_weight",
-}
-"""How the names of a renderer's weights began when it was called `painter`, and how they begin today."""
-
-
-def renderer_folder(model: Path) -> Path:
-    """The folder of a model's renderer."""
-    return model / ("painter" if (model / "painter").is_dir() else "renderer")
-
-
-def rename_renderer_weight(stored: str) -> str:
-    """Today's name of one of a renderer's weights."""
-    return next(
-        (new + stored.removeprefix(old) for old, new in _RENDERER_NAMES.items() if stored.startswith(old)), stored
-    )
 
 
 def rename_checkpoint_tensor(stored: str) -> str:
@@ -92,31 +61,6 @@ def add_record(state: dict[str, Any], run: Path) -> dict[str, Any]:
             spans.append(counts | {"stage": phase.stage.kind, "learning_rate": phase.learning_rate, "data": data})
         first += phase.steps
     return state | {"spans": spans, "healthy_step": state["step"]}
-
-
-def upgrade_decoder(weights: Mapping[str, Tensor], config: DecoderConfig) -> dict[str, Tensor]:
-    """Converts the weights of an old decoder to today's, with the same output. Current ones are returned unchanged.
-
-    The camera head gave the nine numbers themselves. Today it gives their difference from a camera at rest, in units of
-    `pose.SPREAD`, and two linear layers add to it, which are 0 here.
-    """
-    if "heads.camera_linear.weight" in weights:
-        return dict(weights)
-    with torch.device("meta"):
-        names = TemporalDPT(config).state_dict()
-    unit = torch.tensor(pose.SPREAD)
-    weight, bias = weights[f"{_CAMERA_OUTPUT_LAYER}weight"], weights[f"{_CAMERA_OUTPUT_LAYER}bias"]
-    return {
-        **{name: torch.zeros(value.shape, dtype=weight.dtype) for name, value in names.items()},
-        **weights,
-        f"{_CAMERA_OUTPUT_LAYER}weight": (weight / unit[:, None]).to(weight.dtype),
-        f"{_CAMERA_OUTPUT_LAYER}bias": ((bias - torch.tensor(pose.REST)) / unit).to(bias.dtype),
-    }
-
-
-def has_old_layout(folder: Path) -> bool:
-    """True for a model that b531e8c exported. Loading and saving it gives today's layout."""
-    return "learned_positions" in (folder / "model.yaml").read_text()
 
 
 def read_checkpoint(path: Path) -> tuple[dict[str, Tensor], dict[str, Any]] | None:
@@ -155,7 +99,7 @@ def _upgrade_decoder_in(tensors: dict[str, Tensor], config: DecoderConfig) -> No
             tensors.update({group + name: value for name, value in upgrade_decoder(weights, config).items()})
     unit = torch.tensor(pose.SPREAD)
     for part, factor in ("exp_avg", unit), ("exp_avg_sq", unit**2):  # of gradients, which change with the unit
-        for name, shape in (f"{_CAMERA_OUTPUT_LAYER}weight", (-1, 1)), (f"{_CAMERA_OUTPUT_LAYER}bias", (-1,)):
+        for name, shape in (f"{CAMERA_OUTPUT_LAYER}weight", (-1, 1)), (f"{CAMERA_OUTPUT_LAYER}bias", (-1,)):
             if (moment := tensors.get(f"optimizer/dpt.{name}/{part}")) is not None:
                 moment *= factor.view(shape)
 

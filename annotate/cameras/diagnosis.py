@@ -7,12 +7,11 @@ import numpy as np
 import torch
 
 from annotate.annotator import FlowModel
-from annotate.cameras import attached, bundle, degenerate, epipolar, flat, start
+from annotate.cameras import attached, bundle, degenerate, epipolar, flat, start, triangulate
 from annotate.cameras.bundle import Fit, Solve, State
 from annotate.cameras.search import COMMON_NOISE_PX
 from annotate.cameras.views import LONG_SIDE_PX, Views
 from annotate.cameras.zoom import MIN_ZOOM
-from annotate.depth import triangulate
 from annotate.labels import Inputs, Labels
 from shared import camera
 from shared.clip import Cameras

@@ -17,6 +17,7 @@ from annotate.cameras.bundle import Solve, State
 from annotate.cameras.focal import Focal
 from annotate.cameras.search import Solution
 from annotate.cameras.views import COARSE, FINE, Views
+from shared.camera import world_from_cam
 
 PRIOR_SIGMA = 0.1
 """The relative standard deviation of a network's depth, where nothing else is known."""
@@ -146,13 +147,3 @@ def _interpolate_poses(state: State, keys: list[int], between: list[int]) -> Sta
 def _resize_grid(values: Float[Tensor, "K n"], grid: tuple[int, int], wanted: tuple[int, int]) -> Float[Tensor, "K N"]:
     """Interpolates values bilinearly from one grid to another."""
     return F.interpolate(values.view(-1, 1, *grid), size=wanted, mode="bilinear", align_corners=False).flatten(1)
-
-
-def world_from_cam(cam_from_world: Float64[np.ndarray, "T 4 4"]) -> Float64[np.ndarray, "T 4 4"]:
-    """Poses with proper rotations, in the frame of the first camera, whose pose is exactly the identity."""
-    u, _, vt = np.linalg.svd(cam_from_world[:, :3, :3])
-    poses = np.tile(np.eye(4), (len(cam_from_world), 1, 1))
-    poses[:, :3, :3], poses[:, :3, 3] = u @ vt, cam_from_world[:, :3, 3]
-    out = poses[0] @ np.linalg.inv(poses)
-    out[:, 3], out[0] = (0, 0, 0, 1), np.eye(4)
-    return out

@@ -10,9 +10,8 @@ from jaxtyping import Bool, Float, Float32, Int64
 from torch import Tensor
 
 from annotate.annotator import FlowModel
-from annotate.cameras import degenerate, keyframes
+from annotate.cameras import degenerate, keyframes, rough_depth
 from annotate.cameras.bundle import Problem
-from annotate.depth import between
 from annotate.flow import warping
 from annotate.flow.pairs import PairFlows
 from shared.clip import AnnotatedClip
@@ -54,7 +53,7 @@ class Views:
                 weight = np.where(grown, np.float32(inside), np.float32(1) if weight is None else weight)
         raw, prior = clip.raw_depth, None
         if raw is not None and raw.valid.any() and clip.flow is not None:
-            prior = between.inverse_depth(
+            prior = rough_depth.inverse_depth(
                 raw, warping.reduced(clip.flow), warping.size_within(pairs.size, (2 * FINE) ** 2)
             )
         return cls(pairs=pairs, weight=weight, prior=prior, device=device)

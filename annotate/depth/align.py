@@ -10,10 +10,10 @@ from jaxtyping import Bool, Float32
 from annotate.annotator import FlowModel
 from annotate.cameras import flags
 from annotate.cameras.keyframes import with_keyframes
+from annotate.cameras.triangulate import Triangulation, triangulate
 from annotate.cameras.views import LONG_SIDE_PX
 from annotate.depth import meters, witness
 from annotate.depth.layers import assemble
-from annotate.depth.triangulate import Triangulation, triangulate
 from annotate.depth.witness import MIN_POINTS
 from annotate.flow import warping
 from annotate.labels import Labels, Unit

@@ -35,8 +35,9 @@ class Multiview(Annotator):
 def _with_depth(config: Multiview, clip: AnnotatedClip, flow: FlowModel) -> Labels:
     import cv2
 
+    from annotate.cameras import triangulate
     from annotate.cameras.keyframes import with_keyframes
-    from annotate.depth import align, triangulate
+    from annotate.depth import align
     from annotate.flow import warping
 
     cameras, size = clip.cameras, clip.shape[1:]

@@ -10,6 +10,7 @@ import cv2
 import numpy as np
 from jaxtyping import Float32, Float64, UInt8
 
+from annotate.cameras.rough_depth import to_log
 from annotate.flow import warping
 from annotate.flow.pairs import read
 from shared import camera
@@ -89,8 +90,3 @@ def resize_depth(log_z: Map, size: tuple[int, int]) -> Float32[np.ndarray, "H W"
         cv2.resize(log_z, size[::-1], interpolation=how) for how in (cv2.INTER_LINEAR, cv2.INTER_NEAREST_EXACT)
     )
     return np.where(np.abs(linear - nearest) < np.log(CRACK_RATIO) / 2, linear, nearest)
-
-
-def to_log(z: Float32[np.ndarray, "*frames h w"]) -> Float32[np.ndarray, "*frames h w"]:
-    """ln z, and NaN where z is 0."""
-    return np.log(np.where(z > 0, z, np.float32(np.nan)))

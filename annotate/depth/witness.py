@@ -7,8 +7,8 @@ import cv2
 import numpy as np
 from jaxtyping import Bool, Float32, Int64
 
+from annotate.cameras.triangulate import Triangulation
 from annotate.depth.layers import static
-from annotate.depth.triangulate import Triangulation
 from annotate.depth.views import Map, PosedFrames
 from annotate.flow import warping
 from shared.clip import RawDepth

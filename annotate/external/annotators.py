@@ -162,7 +162,7 @@ class _Answer:
         return RawDepth(z=z, valid=z > 0, metric=self._is_metric(), source=self.source)
 
     def cameras(self) -> Cameras:
-        from annotate.cameras.estimate import world_from_cam
+        from shared.camera import world_from_cam
 
         frames = len(self.clip.rgb)
         poses, intrinsics = self._array("world_from_cam", (frames, 4, 4)), self._array("intrinsics", (frames, 4))

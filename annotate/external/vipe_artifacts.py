@@ -13,8 +13,8 @@ import cv2
 import numpy as np
 from jaxtyping import Float64
 
-from annotate.cameras.estimate import world_from_cam
 from annotate.labels import Labels
+from shared.camera import world_from_cam
 from shared.clip import Cameras, Clip, Instances, RawDepth
 from shared.errors import InputError
 from shared.video import exr

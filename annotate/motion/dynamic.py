@@ -14,9 +14,8 @@ import numpy as np
 from jaxtyping import Bool, Float32, Int, Int32
 
 from annotate.annotator import FlowModel
-from annotate.cameras import flags
+from annotate.cameras import flags, rough_depth
 from annotate.cameras.keyframes import with_keyframes
-from annotate.depth import between
 from annotate.depth.sky import find_sky
 from annotate.flow import warping
 from annotate.instances import prompts
@@ -170,7 +169,7 @@ def _find_nearness(clip: AnnotatedClip, flow: Flow) -> voting.Maps:
     """A network's inverse depth on the grid of the flow, with a median of 1; 0 where it is not known."""
     if clip.raw_depth is None or not clip.raw_depth.valid.any():
         return np.zeros((len(clip.rgb), *flow.forward.shape[1:3]), np.float32)
-    return between.inverse_depth(clip.raw_depth, flow, flow.forward.shape[1:3])
+    return rough_depth.inverse_depth(clip.raw_depth, flow, flow.forward.shape[1:3])
 
 
 def _find_attached(clip: Inputs, nearness: voting.Maps) -> Bool[np.ndarray, "#H #W"]:

@@ -11,7 +11,7 @@ from annotate.flow import warping
 from annotate.flow.pairs import read
 from annotate.flow.warping import MIN_TRUST
 from annotate.motion.cues import Cues
-from annotate.networks.motion_unet import MotionUNet
+from annotate.motion.unet import MotionUNet
 from annotate.networks.sharing import shareable
 from shared import camera
 from shared.clip import Cameras, Flow

@@ -5,7 +5,7 @@ import numpy as np
 import torch
 from jaxtyping import Bool
 
-from annotate.depth.triangulate import outliers
+from annotate.cameras.triangulate import outliers
 from annotate.flow import warping
 from annotate.flow.pairs import PairFlows
 from shared import camera

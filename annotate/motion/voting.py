@@ -6,7 +6,7 @@ import numpy as np
 from jaxtyping import Bool, Float32, Float64, Int32
 from scipy import ndimage
 
-from annotate.depth.triangulate import median_depth
+from annotate.cameras.triangulate import median_depth
 from annotate.depth.views import NEAR_Z
 from annotate.flow import warping
 from annotate.flow.pairs import PairFlows

@@ -11,7 +11,7 @@ import numpy as np
 from jaxtyping import Float64
 
 from curate.check import GEOMETRY, Check, Thresholds, error_above
-from curate.verdicts.stretches import worst_steps
+from curate.stretches import worst_steps
 
 if TYPE_CHECKING:
     from curate.label_grid import View

@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING, ClassVar
 
 from curate.check import DEPTH, Check, Thresholds, error_above
-from curate.verdicts.stretches import worst_steps
+from curate.stretches import worst_steps
 
 if TYPE_CHECKING:
     from torch import Tensor

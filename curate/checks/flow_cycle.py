@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING, ClassVar
 
 from curate.check import FLOW, Check, Thresholds
-from curate.verdicts.stretches import worst_steps
+from curate.stretches import worst_steps
 
 if TYPE_CHECKING:
     from curate.label_grid import View

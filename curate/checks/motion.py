@@ -5,8 +5,8 @@ from typing import TYPE_CHECKING, ClassVar
 import numpy as np
 
 from curate.check import MASKS, Check, Thresholds
+from curate.stretches import worst_steps
 from curate.upgrade import FormerMask
-from curate.verdicts.stretches import worst_steps
 
 if TYPE_CHECKING:
     from curate.label_grid import View

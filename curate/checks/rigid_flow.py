@@ -3,8 +3,8 @@
 from typing import TYPE_CHECKING, ClassVar
 
 from curate.check import FAST_PX, GEOMETRY, Thresholds, error_above
+from curate.stretches import worst_steps
 from curate.upgrade import FormerRigidFlow
-from curate.verdicts.stretches import worst_steps
 
 if TYPE_CHECKING:
     from jaxtyping import Bool

@@ -1,15 +1,15 @@
 """A facet, such as camera motion, puts each clip into one group. `curate` balances the groups, and the report counts them."""
 
 from collections import Counter, defaultdict
-from typing import Any, Literal, get_args
+from typing import Any, get_args
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from curate.config import Facet
 from shared.shards.index import SCORE
 
-Facet = Literal["camera_motion", "object_motion", "class", "source"]
 FACETS: tuple[Facet, ...] = get_args(Facet)
 DYNAMIC_SHARE = SCORE + "dyn_ratio"
 COLUMNS = ("camera_motion", "object_motion", "source", DYNAMIC_SHARE)

@@ -12,9 +12,10 @@ from curate.check import OUTCOMES
 from curate.config import Best, CurateRecipe, Duplicates
 from curate.corpus import balance, copies, duplicates, facets, search
 from curate.corpus.similar import Embeddings
-from curate.corpus.sorted_rows import Hashes, distinct_texts, hash_texts
+from curate.corpus.sorted_rows import Hashes, hash_texts
 from curate.verdicts.rules import JudgedTable
 from shared.errors import InputError
+from shared.shards.index import distinct_texts
 
 Columns = dict[str, np.ndarray]
 _TRIMMED_BITS = 6

@@ -12,7 +12,9 @@ from pathlib import Path
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
-from jaxtyping import Int32, UInt64
+from jaxtyping import UInt64
+
+from shared.shards.index import distinct_texts
 
 IN_MEMORY = 200_000
 """The number of rows that are buffered before they are written to disk."""
@@ -27,13 +29,6 @@ def hash_texts(texts: pa.ChunkedArray | pa.Array, salt: str = "") -> Hashes:
     distinct, indices = distinct_texts(texts)
     digests = b"".join(hashlib.blake2b(f"{salt}{text}".encode(), digest_size=8).digest() for text in distinct)
     return np.frombuffer(digests, ">u8").astype(np.uint64)[indices]
-
-
-def distinct_texts(texts: pa.ChunkedArray | pa.Array) -> tuple[list[str], Int32[np.ndarray, " N"]]:
-    """The distinct texts, and the index of every row's text among them. Null counts as the empty text."""
-    joined = texts.combine_chunks() if isinstance(texts, pa.ChunkedArray) else texts
-    encoded = joined.fill_null("").dictionary_encode()
-    return encoded.dictionary.to_pylist(), encoded.indices.to_numpy()
 
 
 class SortedRows:

@@ -13,8 +13,9 @@ import pyarrow as pa
 from jaxtyping import UInt64
 
 from curate.config import Splits
-from curate.corpus.sorted_rows import Hashes, distinct_texts, hash_texts
+from curate.corpus.sorted_rows import Hashes, hash_texts
 from shared.errors import InputError
+from shared.shards.index import distinct_texts
 from shared.shards.selection import read_split_keys
 
 log = logging.getLogger(__name__)

@@ -10,7 +10,7 @@ from itertools import chain, zip_longest
 from typing import Any
 
 from curate.config import CurateRecipe
-from curate.corpus.find import index_rows
+from curate.find import index_rows
 from curate.report import clip_page
 from curate.verdicts.explain import object_words, plain_reasons, plain_verdict, trust_words
 from shared import shards

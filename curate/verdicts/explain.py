@@ -7,12 +7,13 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
+from curate import stretches
 from curate.check import OUTCOMES, Check, Outcome, thresholds_of
 from curate.checks import Checks
 from curate.config import CurateRecipe
-from curate.corpus.find import find_row
+from curate.find import find_row
 from curate.upgrade import FORMER_CHECKS
-from curate.verdicts import rules, stretches
+from curate.verdicts import rules
 from shared.config import meanings
 from shared.process import terminal
 from shared.shards.index import SCORE

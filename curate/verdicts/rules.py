@@ -10,6 +10,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from jaxtyping import Bool, Int8, Int32, Int64
 
+from curate import stretches
 from curate.check import (
     INSTANCE_SEPARATOR,
     MAX_INSTANCES,
@@ -24,11 +25,10 @@ from curate.check import (
 )
 from curate.checks import Checks
 from curate.config import CurateRecipe, checks_for
-from curate.corpus.sorted_rows import distinct_texts
-from curate.verdicts import licences, stretches
+from curate.verdicts import licences
 from curate.verdicts.reviews import DOUBTS
 from shared.config import Config
-from shared.shards.index import SCORE
+from shared.shards.index import SCORE, distinct_texts
 from shared.shards.selection import LABELS
 
 Rows = Int64[np.ndarray, " N"]

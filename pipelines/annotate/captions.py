@@ -21,7 +21,6 @@ from annotate.text.embedding import Embedding
 from annotate.text.transformers import TransformersCaptioner
 from pipelines.engine.config import Fleet
 from pipelines.engine.parallel import map_tasks
-from pipelines.engine.progress import number
 from pipelines.engine.tasks import Done, Task, Worker
 from pipelines.engine.workers import calls
 from pipelines.engine.workers.pool import InlinePool, LocalPool, WorkerPool, this_machine
@@ -32,6 +31,7 @@ from shared.config import Config
 from shared.errors import InputError
 from shared.output import Output
 from shared.process import device, terminal
+from shared.process.terminal import number
 from shared.shards.selection import has_selection
 
 Label = Literal["caption", "embedding"]

@@ -18,13 +18,14 @@ from pipelines.annotate import redo
 from pipelines.annotate import run as annotation
 from pipelines.annotate.worker import TaskRunner
 from pipelines.engine import manifest
-from pipelines.engine.progress import Progress, duration, number
+from pipelines.engine.progress import Progress, duration
 from pipelines.engine.tasks import Task
 from pipelines.engine.workers import pool
 from pipelines.recipes import AnnotateRecipe
 from pipelines.sources import Entry
 from shared import files, video
 from shared.errors import InputError
+from shared.process.terminal import number
 
 _SAMPLE_VIDEOS = 20
 _TRIAL_PIXELS, _MIN_TRIAL_FRAMES = 49 * 240 * 368, 17

@@ -13,7 +13,7 @@ from annotate.provenance import ReadEarlier
 from annotate.runner import Runner
 from curate import measure
 from pipelines.annotate import gpu_memory
-from pipelines.annotate.proofs import verdicts
+from pipelines.proofs import verdicts
 from pipelines.recipes import AnnotateRecipe
 from shared.clip import AnnotatedClip, Cameras, Clip
 from shared.errors import InputError

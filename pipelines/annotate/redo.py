@@ -9,28 +9,13 @@ import numpy as np
 
 from annotate.annotator import Annotator
 from annotate.provenance import ReadEarlier
-from pipelines import upgrade
+from pipelines.maintain.options import label_options, stored_options
 from shared import shards
 from shared.clip import AnnotatedClip
-from shared.config import RECORDED, differences, digest, load
+from shared.config import RECORDED, differences, digest
 
 if TYPE_CHECKING:
     from pipelines.recipes import AnnotateRecipe
-
-
-def label_options(recipe: "AnnotateRecipe") -> dict[str, Any]:
-    """The options of a recipe that affect labels."""
-    options = recipe.model_dump(mode="json") | {
-        name: one.label_options() for name, one in recipe if isinstance(one, Annotator)
-    }
-    return {name: config for name, config in options.items() if name != "fleet" and config is not None}
-
-
-def stored_options(options: dict[str, Any]) -> dict[str, Any]:
-    """Stored options as `label_options` gives them today: new ones with their defaults, old ones replaced."""
-    from pipelines.recipes import AnnotateRecipe
-
-    return label_options(load(AnnotateRecipe, upgrade.upgrade_options(options)))
 
 
 def conflicts(saved: dict[str, Any], recipe: "AnnotateRecipe") -> dict[str, tuple[Any, Any]]:

@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Any
 
 from pipelines import sources
 from pipelines.annotate import preflight, status
-from pipelines.annotate.redo import conflicts, label_keys, label_options, stored_options
+from pipelines.annotate.redo import conflicts, label_keys
 from pipelines.engine import manifest
 from pipelines.engine.journal import Journal
 from pipelines.engine.manifest import Manifest, Run, Shard
-from pipelines.engine.progress import Display, Progress, number
+from pipelines.engine.progress import Display, Progress
 from pipelines.engine.scheduler import Scheduler
 from pipelines.engine.shard import Folders, artifacts_folder, artifacts_folders, remove_leftovers, video_key
 from pipelines.engine.tars import Tars
@@ -24,6 +24,7 @@ from pipelines.engine.tasks import Worker
 from pipelines.engine.workers.pool import InlinePool, LocalPool, WorkerPool, this_machine
 from pipelines.engine.workers.sizing import Machine, fit_workers
 from pipelines.maintain import changes, folder, replacement
+from pipelines.maintain.options import label_options, stored_options
 from pipelines.maintain.stored import Stored
 from pipelines.sources import left_out
 from pipelines.sources.lists import Entry
@@ -32,6 +33,7 @@ from shared.errors import InputError
 from shared.files import addresses
 from shared.output import Output, kinds
 from shared.process import terminal
+from shared.process.terminal import number
 
 if TYPE_CHECKING:
     from rich.console import Console

@@ -4,8 +4,9 @@ from collections import Counter
 from dataclasses import dataclass, field
 
 from annotate.ingest.sampling import GAP, LEFTOVER, SKIPPED, SOURCE, TIME_SCORES, UNEVEN, UNREAD
-from pipelines.engine.progress import duration, number, split_reason
+from pipelines.engine.progress import duration, split_reason
 from shared import files, shards
+from shared.process.terminal import number
 from shared.shards.index import SCORE
 
 _CAUSES = {

@@ -25,12 +25,8 @@ def command(out: str) -> str:
 
 
 def show(out: str, *, as_json: bool = False) -> None:
-    """Print the progress of an annotation or a training. Raises InputError if the folder holds neither."""
-    if (kind := output.kind_of(out)) is kinds.TRAINING:
-        from pipelines.train import status  # it imports torch
-
-        status.show(out, as_json=as_json)
-        return
+    """Prints the progress of an annotation. Raises InputError if the folder holds none."""
+    kind = output.kind_of(out)
     if kind not in (None, kinds.ANNOTATION):
         raise InputError(f"{out}: holds {kind.title}, expected annotated videos or a training run")
     out = files.absolute(out)

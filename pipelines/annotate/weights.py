@@ -7,8 +7,8 @@ from typing import Any
 
 from annotate.networks import weights
 from annotate.networks.weights import HasStages, Network
-from pipelines.annotate.proofs import verdicts
 from pipelines.engine.workers.pool import this_machine
+from pipelines.proofs import verdicts
 from pipelines.recipes import AnnotateRecipe
 from shared.config import Config
 from shared.errors import InputError

@@ -18,7 +18,13 @@ Shot = Annotated[
 @app.command(rich_help_panel=RESULTS)
 def status(out: Out, json_: Annotated[bool, typer.Option("--json", help="Print JSON, for programs.")] = False) -> None:
     """Show the progress of an annotation or a training, while it runs or afterwards."""
-    from pipelines.annotate.status import show
+    from shared import output
+    from shared.output import kinds
+
+    if output.kind_of(out) is kinds.TRAINING:
+        from pipelines.train.status import show
+    else:
+        from pipelines.annotate.status import show
 
     show(out, as_json=json_)
 

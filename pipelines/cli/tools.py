@@ -81,9 +81,9 @@ def check_cluster(
 ) -> None:
     """Check the packages, weights, credentials, disks and system limits of every machine of a cluster."""
     from pipelines import recipes
-    from pipelines.engine.cluster import check
+    from pipelines.annotate import cluster_check
 
-    check.check(address, recipe, recipes.annotate_recipe(recipe, set_), source=source, out=out)
+    cluster_check.check(address, recipe, recipes.annotate_recipe(recipe, set_), source=source, out=out)
 
 
 @tools_app.command("cache-text", rich_help_panel=_PREPARE)

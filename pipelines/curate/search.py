@@ -62,7 +62,7 @@ def show_similar(
 
 def _query(out: str, text: str | None, like: str | None) -> np.ndarray:
     from annotate.text.embedding import Embedding, Encoder
-    from curate.corpus.find import find_row
+    from curate.find import find_row
     from pipelines.annotate.captions import model_of_run
 
     if like is not None:

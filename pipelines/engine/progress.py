@@ -14,6 +14,7 @@ from pipelines.engine.tasks import Done
 from shared import files
 from shared.errors import InputError
 from shared.process import terminal
+from shared.process.terminal import number
 
 _MAX_EXAMPLES = 3
 _MAX_UNUSED = 100
@@ -315,8 +316,3 @@ def duration(seconds: float) -> str:
     if seconds < 90:
         return f"{seconds:.0f} s"
     return f"{seconds / 60:.0f} min" if seconds < 90 * 60 else f"{seconds / 3600:,.1f} hours"
-
-
-def number(count: int, noun: str) -> str:
-    """Formats a count with its noun, such as `1 video` or `2 videos`."""
-    return f"{count} {noun}" if count == 1 else f"{count} {noun}s"

@@ -19,12 +19,11 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any
 
-from curate.corpus.find import find_row
+from curate.find import find_row
 from pipelines.curate.kept import ClipFilter, Row, why_none
 from pipelines.engine import journal
 from pipelines.engine.config import Fleet
 from pipelines.engine.parallel import map_tasks
-from pipelines.engine.progress import number
 from pipelines.engine.tasks import Done, Task, Worker
 from pipelines.engine.workers.pool import InlinePool, LocalPool, this_machine
 from pipelines.export import shots, upgrade, viewer
@@ -36,6 +35,7 @@ from shared import config, files, output, shards
 from shared.errors import InputError
 from shared.output import Output, Result, kinds
 from shared.process import heartbeat, terminal
+from shared.process.terminal import number
 from shared.shards.index import SCORE
 from shared.shards.kept import read_kept
 

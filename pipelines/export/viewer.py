@@ -13,7 +13,7 @@ import pyarrow.compute as pc
 from jaxtyping import Float32, UInt8
 
 from curate.config import CurateRecipe
-from curate.corpus.find import find_row
+from curate.find import find_row
 from curate.report import clip_page
 from curate.report.scene import build_scene
 from pipelines.annotate import status

@@ -13,7 +13,6 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 
 from pipelines import upgrade
-from pipelines.engine.progress import number
 from pipelines.engine.shard import video_key
 from pipelines.maintain import moves
 from pipelines.maintain.edit import Edit
@@ -26,6 +25,7 @@ from shared import files
 from shared.files import addresses, stamps
 from shared.output import Output
 from shared.process import terminal
+from shared.process.terminal import number
 from shared.shards.selection import has_selection
 
 MISSING = "missing.txt"

@@ -4,14 +4,14 @@ import contextlib
 import sys
 from collections.abc import Iterator
 
-from pipelines import upgrade
-from pipelines.engine.progress import number
 from pipelines.engine.tars import Tars, shard_key
+from pipelines.maintain import upgrade
 from pipelines.maintain.changes import MISSING
 from pipelines.sources import left_out
 from shared import output
 from shared.output import Output, kinds
 from shared.process import terminal
+from shared.process.terminal import number
 
 _WORKING = (
     *("recipe.yaml", "manifest", "artifacts", "failures", "removed.jsonl", MISSING, left_out.FILE_NAME),

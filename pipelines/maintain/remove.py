@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 
 from curate.report import gallery
 from pipelines.engine import journal
-from pipelines.engine.progress import Progress, number
+from pipelines.engine.progress import Progress
 from pipelines.engine.shard import Row
 from pipelines.maintain import folder, removed
 from pipelines.maintain.edit import Edit
@@ -21,6 +21,7 @@ from shared.errors import InputError
 from shared.files import addresses, stamps
 from shared.output import kinds
 from shared.process import terminal
+from shared.process.terminal import number
 from shared.shards import selection
 
 

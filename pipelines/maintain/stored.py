@@ -11,12 +11,12 @@ from dataclasses import dataclass
 from typing import Any
 
 from annotate.ingest.given import tag_of
-from curate.corpus.find import index_rows
-from pipelines.annotate.redo import stored_options
+from curate.find import index_rows
 from pipelines.engine import manifest
 from pipelines.engine.progress import Progress
 from pipelines.engine.shard import Row, artifacts_folders, read_source_hash, video_key
 from pipelines.engine.tars import Tars, shard_key, shard_number
+from pipelines.maintain.options import stored_options
 from pipelines.sources import Entry
 from shared import files, shards
 from shared.errors import InputError

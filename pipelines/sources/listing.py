@@ -18,13 +18,13 @@ from collections.abc import Callable, Iterator
 import numpy as np
 
 from annotate.datasets.dataset import Dataset, Footage, place_below
-from pipelines.engine.progress import number
 from pipelines.sources import datasets, folders, lists, own_output
 from pipelines.sources.left_out import LeftOut, describe
 from pipelines.sources.lists import Entry
 from shared import files
 from shared.errors import InputError
 from shared.process import terminal
+from shared.process.terminal import number
 from shared.video import SUFFIXES as VIDEO_SUFFIXES
 
 NUM_CHECKED_VIDEOS = 1000

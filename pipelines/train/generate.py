@@ -10,8 +10,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 from typing import Any
 
-from pipelines.engine.progress import left, number
-from pipelines.train.generator import SHIPPED as SHIPPED
+from pipelines.engine.progress import left
 from pipelines.train.generator import ClipGenerator, locate
 from pipelines.train.test_sets import Item
 from shared import files, output, shards
@@ -19,8 +18,10 @@ from shared.clip import AnnotatedClip
 from shared.config import digest, load
 from shared.errors import InputError
 from shared.output import Output, kinds
+from shared.process.terminal import number
 from train.config import Size, TrainRecipe
 from train.generate.sampling import Sampler
+from train.models.origin import SHIPPED as SHIPPED
 from train.step import parallel
 
 _Encoded = tuple[str, dict[str, bytes], dict[str, Any]]

@@ -11,7 +11,6 @@ from typing import Any
 import numpy as np
 from jaxtyping import UInt8
 
-import train
 from pipelines.export.publish import hub
 from shared.clip import AnnotatedClip
 from shared.config import digest, load
@@ -21,14 +20,14 @@ from train.bases import snapshot
 from train.checkpoint import export, record
 from train.config import Generator, Joint, TrainRecipe
 from train.data import stream
+from train.encoding import text_encoders
 from train.experiments import windows
 from train.generate import placement, sampling
 from train.generate.sampling import Sampler
-from train.models import latents, parts
+from train.models import parts
+from train.models.origin import SHIPPED
 from train.step import parallel
 
-SHIPPED = Path(train.__file__).parent / "weights" / "rooms"
-"""The small model that ships with worldreel. It was trained on synthetic rooms only: see its README.md."""
 VERSION = 1
 """A part of every clip's fingerprint. Raise it if the same model and options give another clip than before."""
 LARGE_MODEL_BYTES = 1 << 30
@@ -132,7 +131,7 @@ class ClipGenerator:
 
     def _describe_unread(self, subject: str, text: str) -> list[str]:
         encoder, notes = self._models.text, []
-        if not isinstance(encoder, latents.T5):
+        if not isinstance(encoder, text_encoders.T5):
             encoder([text])  # a prompt that the cache lacks is refused before any work
             return notes
         if unknown := encoder.unknown_words(text):

@@ -2,23 +2,25 @@
 
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from pipelines.engine.cluster import ranks as ray_ranks
-from pipelines.engine.progress import number
 from pipelines.export import viewer
 from pipelines.train import rooms
 from shared import output
 from shared.errors import InputError
 from shared.output import kinds
 from shared.process import device
+from shared.process.terminal import number
 from train import bases, loop
 from train.bases import snapshot
 from train.checkpoint import pins
 from train.config import TrainRecipe
 from train.data import clips, prompts
-from train.models import latents, origin, parts
+from train.encoding import text_encoders
+from train.models import origin, parts
 from train.preflight import dry_run
 from train.request import Command
 
@@ -46,10 +48,9 @@ def train(
     """
     output.check(run, kinds.TRAINING)  # before rooms are rendered into it
     outs = [rooms.prepare_data(one, Path(run), recipe.sizes[0]) for one in ([out] if isinstance(out, str) else out)]
-    if address is None and ranks is None:
-        outcome = loop.train(recipe, outs, run, show=viewer.show, back_to=back_to, typed=typed)
-    else:
-        outcome = ray_ranks.train(recipe, outs, run, address=address, ranks=ranks, back_to=back_to, typed=typed)
+    train_rank = partial(loop.train, recipe, outs, run, show=viewer.show, back_to=back_to, typed=typed)
+    is_here = address is None and ranks is None
+    outcome = train_rank() if is_here else ray_ranks.run(train_rank, address=address, ranks=ranks)
     print(outcome.message)
     if not outcome.finished:
         raise SystemExit(STOPPED_STATUS)
@@ -98,19 +99,19 @@ def cache_text(out: str, folder: str, recipe: TrainRecipe) -> None:
     selection = clips.Selection(out, shards_elsewhere=True)  # no shard is read
     captions = sorted(set(prompts.of_selection(selection, recipe)))
     encoder = parts.text_encoder(origin.inherit(recipe).model)
-    assert isinstance(encoder, latents.T5)
+    assert isinstance(encoder, text_encoders.T5)
     encoder.encoder.to(device.announce(is_large=bases.is_published(recipe.model.base)))
     if too_long := prompts.describe_long(captions, encoder.fits):
         print(too_long)
     with output.write(folder, kinds.TEXT_CACHE):
         stored = None
         with suppress(InputError):  # the cache is new
-            stored = latents.CachedText(Path(folder))([""])
+            stored = text_encoders.CachedText(Path(folder))([""])
         if stored is not None and not pins.is_same_embedding(encoder([""]).cpu(), stored):
             raise InputError(
                 f"{folder}: holds the embeddings of another text encoder than this recipe's; choose another folder"
             )
-        latents.cache_text(encoder, captions, Path(folder))
+        text_encoders.cache_text(encoder, captions, Path(folder))
     print(
         f"{number(len(captions), 'caption')} in {folder}; train with --set model.text.kind=cached --set model.text.folder={folder}"
     )

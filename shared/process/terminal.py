@@ -24,3 +24,8 @@ def _quote(word: str) -> str:
     escaped = word.replace("\\", "\\\\").replace("'", "\\'")
     as_bytes = _CONTROL.sub(lambda found: "".join(f"\\x{byte:02x}" for byte in os.fsencode(found[0])), escaped)
     return f"$'{as_bytes}'"
+
+
+def number(count: int, noun: str) -> str:
+    """Formats a count with its noun, such as `1 video` or `2 videos`."""
+    return f"{count} {noun}" if count == 1 else f"{count} {noun}s"

@@ -4,7 +4,9 @@ Each score has its own column `score.NAME`, float32 and null where a clip has no
 without reading a shard.
 """
 
+import numpy as np
 import pyarrow as pa
+from jaxtyping import Int32
 
 from shared.errors import InputError
 from shared.files import addresses
@@ -137,3 +139,10 @@ def check_paths(table: pa.Table, uri: str, tar_bytes: int | None = None) -> pa.T
             place = f"a part of {size[first]} bytes at {offset[first]}"
             raise InputError(f"{uri}: {place}, its tar has {tar_bytes}: damaged or forged")
     return table
+
+
+def distinct_texts(texts: pa.ChunkedArray | pa.Array) -> tuple[list[str], Int32[np.ndarray, " N"]]:
+    """The distinct texts, and the index of every row's text among them. Null counts as the empty text."""
+    joined = texts.combine_chunks() if isinstance(texts, pa.ChunkedArray) else texts
+    encoded = joined.fill_null("").dictionary_encode()
+    return encoded.dictionary.to_pylist(), encoded.indices.to_numpy()

@@ -33,7 +33,7 @@ from pipelines.engine.workers import calls, heap
 from pipelines.recipes import ANNOTATE
 from shared.clip import AnnotatedClip
 from tests.support.networks import tiny_networks
-from train.preflight.memory import Peak
+from train.costs.memory import Peak
 
 FRAMES, HEIGHT, WIDTH = 49, 480, 720
 

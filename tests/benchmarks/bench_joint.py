@@ -26,8 +26,9 @@ from train.data import reader
 from train.data.noise import Noise
 from train.data.sample import Batch
 from train.data.stream import Stream
+from train.encoding import latents
 from train.experiments.recipes import ROOMS
-from train.models import latents, parts
+from train.models import parts
 from train.models.parts import Models
 from train.step import stages
 

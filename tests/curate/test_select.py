@@ -8,9 +8,9 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from curate import select
+from curate import find, select
 from curate.checks import Checks
-from curate.corpus import find, sorted_rows
+from curate.corpus import sorted_rows
 from curate.verdicts.explain import explain
 from shared import files, shards
 from shared.errors import InputError

@@ -6,9 +6,10 @@ import torch
 from tests.support.gpu import card
 from tests.support.training import examples, ranks, runs
 from train.config import Decoder, Generator, Joint, ModelConfig, Parallel
+from train.costs import memory
 from train.data.noise import Noise
-from train.models import latents, parts
-from train.preflight import memory
+from train.encoding import latents
+from train.models import parts
 from train.step import parallel, stages
 
 pytestmark = [

@@ -28,11 +28,12 @@ from tests.support.training.runs import assert_equal, events, losses, train, wei
 from train import loop
 from train.checkpoint.checkpoints import committed
 from train.config import Adam, Parallel, Size
+from train.costs import memory
 from train.generate.sampling import generate
 from train.models import parts
 from train.monitoring import preview
 from train.monitoring.log import read
-from train.preflight import dry_run, memory
+from train.preflight import dry_run
 from train.step import update
 from train.step.parallel import World
 

@@ -22,7 +22,8 @@ from train import loop
 from train.checkpoint import export, pins, record
 from train.config import Change, ModelConfig, Phase, TrainRecipe
 from train.data import reader
-from train.models import latents, origin, parts
+from train.encoding import text_encoders
+from train.models import origin, parts
 from train.preflight import checks
 from train.step import health, update
 
@@ -254,7 +255,7 @@ def test_captions_are_cached_with_the_text_options_of_a_trained_base(small, tmp_
     base = parts.build(ModelConfig(text={"kind": "bytes", "length": 24, "dtype": "float32"}))
     base.save(tmp_path / "base")
     cache_text(str(small), str(tmp_path / "text"), quick(("joint", 1), model={"base": str(tmp_path / "base")}))
-    assert latents.CachedText(tmp_path / "text")([""]).equal(base.text([""]))
+    assert text_encoders.CachedText(tmp_path / "text")([""]).equal(base.text([""]))
     with pytest.raises(InputError, match="holds the embeddings of another text encoder"):
         cache_text(str(small), str(tmp_path / "text"), quick(("joint", 1)))
     with pytest.raises(InputError, match="holds embeddings of captions, expected a training run"):

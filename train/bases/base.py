@@ -15,7 +15,7 @@ from shared.errors import InputError
 from train.bases import snapshot
 from train.config import ModelConfig, TextConfig
 from train.data.noise import Noise
-from train.models import latents
+from train.encoding import latents, text_encoders
 
 Noisy = Float[Tensor, "B F Z h w"]
 """Noisy latents, or their velocity: RGB, then geometry if the transformer has it."""
@@ -33,7 +33,7 @@ Guide = Callable[[Tensor], Tensor]
 class Base(ABC):
     """An image-to-video model as the trainer sees it.
 
-    Its latents have a standard deviation near 1. It predicts the velocity of `train.models.diffusion` at 1000 times; a subclass
+    Its latents have a standard deviation near 1. It predicts the velocity of `train.diffusion` at 1000 times; a subclass
     converts whatever the published model predicts.
     """
 
@@ -99,7 +99,7 @@ class Base(ABC):
         return ""
 
     def sampling_method(self, transformer: Any) -> str:
-        """How the base's own scheduler denoises: by "ddim" or "dpm" of `train.models.diffusion`, or else by `sample`."""
+        """How the base's own scheduler denoises: by "ddim" or "dpm" of `train.diffusion`, or else by `sample`."""
         return "ddim"
 
     def sample(
@@ -128,7 +128,7 @@ class Base(ABC):
         return False
 
     @abstractmethod
-    def text(self, folder: str | Path, config: TextConfig) -> latents.T5:
+    def text(self, folder: str | Path, config: TextConfig) -> text_encoders.T5:
         """Loads the model's own text encoder."""
 
     @abstractmethod

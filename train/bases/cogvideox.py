@@ -14,9 +14,11 @@ from jaxtyping import Float, Float64
 from torch import Tensor, nn
 
 from shared.errors import InputError
+from train import diffusion
+from train.bases import sequence
 from train.bases.base import Base, ImageChannels, Noisy, Text, Times, check_schedule, pretrained, schedule_of
 from train.config import TextConfig
-from train.models import diffusion, latents, sequence
+from train.encoding import text_encoders
 
 _SCHEDULE: dict[str, Any] = {
     "beta_start": diffusion.BETA_START,
@@ -71,11 +73,11 @@ class CogVideoX(Base):
             clip_sample=False,
         )
 
-    def text(self, folder: str | Path, config: TextConfig) -> latents.T5:
+    def text(self, folder: str | Path, config: TextConfig) -> text_encoders.T5:
         from transformers import AutoTokenizer, T5EncoderModel  # heavy, and not needed where captions are cached
 
         encoder = pretrained(T5EncoderModel, folder, "text_encoder", getattr(torch, config.dtype))
-        return latents.T5(pretrained(AutoTokenizer, folder, "tokenizer"), encoder, config.length)
+        return text_encoders.T5(pretrained(AutoTokenizer, folder, "tokenizer"), encoder, config.length)
 
     def text_width(self, transformer: Any) -> int:
         return transformer.config.text_embed_dim

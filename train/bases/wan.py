@@ -1,7 +1,7 @@
 """Wan 2.1 image-to-video: flow matching, whitened latents, a mask that marks the first frame, and CLIP features of that frame.
 
 Wan has x = (1 - s) x_0 + s eps and v = eps - x_0. Divided by c = sqrt((1 - s)^2 + s^2), x is the noisy latent of
-`train.models.diffusion` with alpha_bar = ((1 - s) / c)^2, and its velocity is (1 - 2 s) x / c + c v. So the rest of the trainer is
+`train.diffusion` with alpha_bar = ((1 - s) / c)^2, and its velocity is (1 - 2 s) x / c + c v. So the rest of the trainer is
 the same for both kinds of diffusion. The loss is that of flow matching times c^2, which lies between 1/2 and 1.
 """
 
@@ -37,8 +37,8 @@ from train.bases.base import (
 from train.config import TextConfig
 from train.data.noise import Noise
 from train.data.sample import sent
-from train.models import latents
-from train.models.diffusion import NUM_TIMESTEPS
+from train.diffusion import NUM_TIMESTEPS
+from train.encoding import latents, text_encoders
 
 TEXT_TOKENS = 512
 """The number of text tokens at the end of the context. The transformer takes those before them as image tokens."""
@@ -67,7 +67,7 @@ class AutoencoderKLWan(diffusers.AutoencoderKLWan):
         return mean, std
 
 
-class UMT5(latents.T5):
+class UMT5(text_encoders.T5):
     """Wan's text encoder. Unlike the T5 of CogVideoX, it masks the padding, and returns zeros for it."""
 
     def __call__(self, captions: Sequence[str]) -> Float[Tensor, "B L D"]:
@@ -139,7 +139,7 @@ class Wan(Base):
             flow_shift=self.shift,
         )
 
-    def text(self, folder: str | Path, config: TextConfig) -> latents.T5:
+    def text(self, folder: str | Path, config: TextConfig) -> text_encoders.T5:
         from transformers import AutoTokenizer, UMT5EncoderModel  # heavy, and not needed where captions are cached
 
         encoder = pretrained(UMT5EncoderModel, folder, "text_encoder", getattr(torch, config.dtype))

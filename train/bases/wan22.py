@@ -11,11 +11,12 @@ import torch
 from jaxtyping import Float
 from torch import Tensor
 
+from train import diffusion
 from train.bases.base import ImageChannels, Noisy, Text, Times
 from train.bases.wan import Wan
 from train.data.noise import Noise
 from train.data.sample import sent
-from train.models import diffusion, latents
+from train.encoding import latents
 
 
 class Wan22(Wan):

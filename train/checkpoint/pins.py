@@ -19,7 +19,8 @@ from train import bases
 from train.bases import snapshot
 from train.bases.base import network_config
 from train.config import ModelConfig, TrainRecipe
-from train.models import latents, origin
+from train.encoding import text_encoders
+from train.models import origin
 
 Pins = dict[str, str]
 """For each model name in the recipe: a folder's fingerprint, `@` and a revision, or the first values of a text embedding."""
@@ -59,7 +60,7 @@ def secure(model: ModelConfig, run: Path, known: Pins) -> Pins:
             pin = _copy(Path(name), _PATTERNS[option], run / FOLDER, pin)
         pins[name] = pin
     if model.text.kind == "cached":
-        name, now = model.text.folder, latents.CachedText(Path(model.text.folder))([""]).flatten()[:16].float()
+        name, now = model.text.folder, text_encoders.CachedText(Path(model.text.folder))([""]).flatten()[:16].float()
         pins[name] = known.get(name) or json.dumps(now.tolist())
         if not is_same_embedding(now, torch.tensor(json.loads(pins[name]))):
             raise InputError(

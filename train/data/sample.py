@@ -29,7 +29,7 @@ FPS = 8.0
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Encoded:
-    """The VAE's posteriors of both videos of a batch, and the ranges of its geometry video (see `train.models.latents.Ranges`).
+    """The VAE's posteriors of both videos of a batch, and the ranges of its geometry video (see `train.encoding.latents.Ranges`).
 
     They are unscaled and in the VAE's own precision, so that storing them loses nothing.
     """

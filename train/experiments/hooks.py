@@ -9,7 +9,7 @@ from torch import Tensor
 
 from shared.clip import KEY_STRIDE, AnnotatedClip
 from shared.errors import InputError
-from train import bases, upgrade
+from train import bases
 from train.config import ModelConfig
 from train.experiments import detail, inbetween, matching, warping
 from train.experiments.bases.rooms import Rooms, Rooms2
@@ -18,7 +18,7 @@ from train.experiments.renderer import labels, stage
 from train.experiments.renderer.network import Renderer
 from train.generate import sampling
 from train.generate.sampling import Sampler
-from train.models import outputs
+from train.models import outputs, upgrade
 from train.models.parts import Models
 
 _ROOMS = Rooms2(), Rooms()

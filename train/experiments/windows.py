@@ -19,11 +19,12 @@ from shared.clip import KEY_STRIDE, AnnotatedClip
 from shared.errors import InputError
 from shared.geometry import metrics, warp
 from train.data import sample
+from train.encoding import latents
 from train.experiments import splatting
 from train.experiments.detail import downscale_video
 from train.generate import sampling
 from train.generate.sampling import Sampler, denoise
-from train.models import dit, latents
+from train.models import dit
 from train.models.parts import Models
 
 

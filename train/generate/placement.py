@@ -14,10 +14,10 @@ from torch._subclasses.fake_tensor import FakeTensorMode
 
 from shared.errors import InputError
 from train.config import Parallel, Size
-from train.models import dpt, latents
+from train.costs import flops, memory
+from train.encoding import latents
+from train.models import dpt
 from train.models.parts import Models
-from train.monitoring import flops
-from train.preflight import memory
 from train.step import parallel
 
 USABLE_SHARE = 0.85

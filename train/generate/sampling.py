@@ -13,10 +13,10 @@ from torch.nn import functional as F
 from shared.clip import AnnotatedClip, Clip, num_keys
 from shared.config import digest
 from shared.errors import InputError
-from train import extensions
+from train import diffusion, extensions
 from train.data import sample
 from train.data.noise import Noise
-from train.models import diffusion, dit, outputs
+from train.models import dit, outputs
 from train.models.parts import Models
 
 

@@ -8,8 +8,8 @@ from shared.clip import KEY_STRIDE
 from train.config import Autoencoder
 from train.data.noise import Noise
 from train.data.sample import Batch, unit
+from train.encoding import latents
 from train.losses.reduce import masked_mean
-from train.models import latents
 from train.models.parts import Models
 
 SQUARED_WEIGHT = 4.0

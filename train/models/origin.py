@@ -12,6 +12,8 @@ INHERITED = ("text", "latent", "decoder", "renderer", "detail")
 """The options of a model without which its weights would be lost, or would read other inputs than they were trained on."""
 TRAINED_PATTERNS = ("model.yaml", "text_encoder/*", "decoder/*", "renderer/*", "painter/*")
 """The files that are read only from a base that worldreel trained."""
+SHIPPED = Path(__file__).parents[1] / "weights" / "rooms"
+"""The small model that ships with worldreel. It was trained on synthetic rooms only: see its README.md."""
 
 
 def find(base: str) -> tuple[Path, ModelConfig] | None:

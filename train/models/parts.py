@@ -18,13 +18,14 @@ from torch.distributed.tensor import DTensor
 import shared.config
 from shared import files
 from shared.errors import InputError
-from train import bases, extensions, upgrade
+from train import bases, extensions
 from train.bases import snapshot
 from train.bases.base import Base, pretrained
 from train.config import DecoderConfig, ModelConfig
 from train.data.latent_cache import LatentWriter
-from train.data.sample import FPS, Batch, Predicted, check_size
-from train.models import dit, latents, lora, origin
+from train.data.sample import FPS, Batch, Predicted, check_size, sent
+from train.encoding import latents, text_encoders
+from train.models import dit, lora, origin, upgrade
 from train.models.dpt import TemporalDPT
 
 PARTS = ("vae", "text_encoder", "transformer", "decoder", "renderer")
@@ -38,7 +39,7 @@ class Models:
     config: ModelConfig
     base: Base
     vae: latents.VideoVAE
-    text: latents.TextEncoder
+    text: text_encoders.TextEncoder
     dit: dit.Transformer
     dpt: TemporalDPT
     alpha_bar: Float64[Tensor, " steps"]
@@ -65,7 +66,7 @@ class Models:
     @property
     def swapped(self) -> list[nn.Module]:
         """The large networks that `activate` moves."""
-        return [self.dit, *([self.text.encoder] if isinstance(self.text, latents.T5) else [])]
+        return [self.dit, *([self.text.encoder] if isinstance(self.text, text_encoders.T5) else [])]
 
     @property
     def device(self) -> torch.device:
@@ -109,7 +110,7 @@ class Models:
 
     def describe_origin(self) -> str:
         """A sentence that says which parts were loaded from the base, and which are new."""
-        absent = {"renderer": self.renderer is None, "text_encoder": not isinstance(self.text, latents.T5)}
+        absent = {"renderer": self.renderer is None, "text_encoder": not isinstance(self.text, text_encoders.T5)}
         loaded = [part for part in (*PARTS, *self.extra_parts) if not absent.get(part) and part not in self.new_parts]
         if loaded and (Path(self.config.base) / "adapters").is_dir():
             loaded.append("adapters (merged into the transformer)")
@@ -140,7 +141,7 @@ class Models:
     def context(self, captions: Sequence[str], image: Float[Tensor, "B H W 3"]) -> Float[Tensor, "B N D"]:
         """The tokens that attention reads beside the video: the captions, and for some bases the first frame too."""
         self.activate(getattr(self.text, "encoder", None))
-        return self.base.context(latents.sent(self.text(captions), image.device), self.extra_parts, image)
+        return self.base.context(sent(self.text(captions), image.device), self.extra_parts, image)
 
     def save(self, folder: str | Path) -> None:
         """Writes each part in a folder of its own.
@@ -157,7 +158,7 @@ class Models:
         if self.base.pipeline:
             self._save_index(folder)
         _save(self.vae, dtype, folder / "vae")
-        if isinstance(self.text, latents.T5):
+        if isinstance(self.text, text_encoders.T5):
             _in_dtype(self.text.encoder, dtype).save_pretrained(folder / "text_encoder")
             self.text.tokenizer.save_pretrained(folder / "tokenizer")
         for name, part in self.extra_parts.items():
@@ -173,7 +174,7 @@ class Models:
 
     def _save_index(self, folder: Path) -> None:
         """Writes what `DiffusionPipeline.from_pretrained` reads: the classes of all parts, and that of the pipeline."""
-        text = self.text if isinstance(self.text, latents.T5) else None
+        text = self.text if isinstance(self.text, text_encoders.T5) else None
         of_diffusers = {"vae": self.vae, "transformer": self.dit, "scheduler": self.base.scheduler(self.dit)}
         of_transformers = {
             "tokenizer": text.tokenizer if text else None,
@@ -248,7 +249,7 @@ def _build(config: ModelConfig, source: str | Path, trained: tuple[Path, ModelCo
     )
 
 
-def text_encoder(config: ModelConfig) -> latents.TextEncoder:
+def text_encoder(config: ModelConfig) -> text_encoders.TextEncoder:
     """Builds only the text encoder of a model, with the same weights as `build`.
 
     Raises InputError if the config says that captions are cached already.
@@ -280,10 +281,10 @@ def _load_decoder(folder: Path, base: Base) -> TemporalDPT:
     return dpt
 
 
-def _text(config: ModelConfig, base: Base, folder: Path) -> latents.TextEncoder:
+def _text(config: ModelConfig, base: Base, folder: Path) -> text_encoders.TextEncoder:
     text = config.text
     if text.kind == "cached":
-        return latents.CachedText(Path(text.folder))
+        return text_encoders.CachedText(Path(text.folder))
     from transformers import ByT5Tokenizer, T5Config, T5EncoderModel
     from transformers.utils import logging
 
@@ -293,11 +294,11 @@ def _text(config: ModelConfig, base: Base, folder: Path) -> latents.TextEncoder:
         return base.text(folder, text)
     if (folder / "text_encoder").is_dir():
         encoder = pretrained(T5EncoderModel, folder, "text_encoder", getattr(torch, text.dtype))
-        return latents.T5(ByT5Tokenizer(), encoder, text.length)
+        return text_encoders.T5(ByT5Tokenizer(), encoder, text.length)
     t5 = T5Config(
         vocab_size=384, d_model=text.width, d_kv=text.width // 2, d_ff=2 * text.width, num_layers=1, num_heads=2
     )
-    return latents.T5(ByT5Tokenizer(), T5EncoderModel(t5).to(getattr(torch, text.dtype)), text.length)
+    return text_encoders.T5(ByT5Tokenizer(), T5EncoderModel(t5).to(getattr(torch, text.dtype)), text.length)
 
 
 def _in_dtype(module: Any, dtype: torch.dtype) -> Any:

@@ -1,1 +1,1 @@
-"""Watches a run: its log, its speed, validation losses and previews."""
+"""Watches a run: its log, validation losses and previews."""

@@ -6,13 +6,12 @@ import os
 import sys
 import time
 import uuid
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn, TimeRemainingColumn
-from torch import Tensor
 
 from shared import files, video
 from shared.errors import InputError
@@ -23,24 +22,6 @@ Record = dict[str, float | int | str]
 SMOOTHING = 0.9
 GIF_PX = 640
 """The largest side of a video in TensorBoard, in pixels. Its videos are GIFs, which grow large."""
-
-
-class Sums:
-    """Sums of scalars. They stay on their device until `take`, because reading a value would stop a GPU."""
-
-    def __init__(self) -> None:
-        self._sums: dict[str, Tensor] = {}
-
-    def add(self, values: Mapping[str, Tensor]) -> None:
-        for name, value in values.items():
-            value = value.detach().double()
-            self._sums[name] = self._sums[name] + value if name in self._sums else value
-
-    def take(self) -> dict[str, float]:
-        """The sums since the last call."""
-        sums = {name: float(value) for name, value in self._sums.items()}
-        self._sums.clear()
-        return sums
 
 
 def check(config: Logging) -> None:

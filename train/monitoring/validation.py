@@ -11,9 +11,9 @@ from train.data.noise import Noise
 from train.data.reader import Samples
 from train.data.stream import Stream
 from train.models.parts import Models
-from train.monitoring.log import Sums
 from train.step import parallel, stages
 from train.step.parallel import World
+from train.step.sums import Sums
 from train.step.update import mean_losses
 
 

@@ -23,6 +23,7 @@ from shared.process import device, limits
 from train import bases
 from train.checkpoint.checkpoints import Checkpoints, find
 from train.config import TrainRecipe
+from train.costs import memory
 from train.data import prompts, unlabeled
 from train.data.clips import Selection
 from train.data.combined import CombinedSelection
@@ -30,10 +31,9 @@ from train.data.noise import Noise
 from train.data.reader import check_shared_memory, read
 from train.data.sample import check_size
 from train.data.stream import Stream
-from train.models import latents
+from train.encoding import text_encoders
 from train.models.parts import Models
 from train.monitoring.log import check as check_trackers
-from train.preflight import memory
 from train.step import parallel, stages
 from train.step.parallel import World
 from train.step.update import unfreeze
@@ -110,7 +110,7 @@ def check_sizes(recipe: TrainRecipe) -> None:
 def describe_left_out(recipe: TrainRecipe, selection: Selection, stream: Stream, models: Models) -> dict[str, str]:
     """Sentences about the clips that are unused or masked and the prompts that are cut, by the name of their event."""
     sentences = {"unused_clips": stream.describe_unused(), "partial_clips": stream.describe_partial()}
-    if isinstance(models.text, latents.T5):  # otherwise `cache-text` has counted the long prompts
+    if isinstance(models.text, text_encoders.T5):  # otherwise `cache-text` has counted the long prompts
         first = list(itertools.islice(prompts.of_selection(selection, recipe), COUNTED_PROMPTS))
         said = sentences["long_prompts"] = prompts.describe_long(set(first), models.text.fits)
         if said and len(first) == COUNTED_PROMPTS:

@@ -10,10 +10,11 @@ from huggingface_hub import try_to_load_from_cache
 
 from train.checkpoint import pins
 from train.config import TrainRecipe
+from train.costs import flops, memory
 from train.data.clips import Selection
 from train.models import parts
-from train.monitoring import flops, preview
-from train.preflight import checks, memory
+from train.monitoring import preview
+from train.preflight import checks
 from train.request import Command, Request
 from train.step import stages
 from train.step.parallel import World

@@ -12,12 +12,13 @@ from jaxtyping import Float
 from torch import Tensor, nn
 
 from shared.errors import InputError
-from train import extensions
+from train import diffusion, extensions
 from train.config import Autoencoder, Decoder, Generator, Joint, Phase, Rendering, SelfSupervised, Stage
 from train.data.noise import Noise
 from train.data.sample import Batch, sent, unit
+from train.encoding import latents
 from train.losses import autoencoder, supervised, terms
-from train.models import diffusion, dit, latents, lora
+from train.models import dit, lora
 from train.models.parts import Models
 
 Losses = dict[str, Tensor]

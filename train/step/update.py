@@ -6,24 +6,38 @@ import time
 from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import Any, Protocol, runtime_checkable
 
 import torch
 from torch import Tensor, nn
 
 from shared.errors import InputError
-from train.checkpoint.record import Record
 from train.config import Autoencoder, Generator, Joint, Phase, TrainRecipe
 from train.data.noise import Noise
 from train.data.reader import Failure, Loaded
 from train.models.parts import Models
-from train.monitoring import update_check
-from train.monitoring.log import Log, Sums
-from train.step import optimizer, parallel, stages
+from train.step import optimizer, parallel, stages, update_check
+from train.step.health import Health
 from train.step.parallel import World
+from train.step.sums import Sums
 
 TIME_RANGES = 4
 """The number of equal ranges of timesteps for which the diffusion loss is logged separately."""
+
+
+@runtime_checkable
+class EventLog(Protocol):
+    """Where a step reports spikes and gradients that are not finite."""
+
+    def event(self, kind: str, **facts: Any) -> None: ...
+
+
+@runtime_checkable
+class History(Protocol):
+    """What a step needs to know of earlier steps: the clips that could not be read, and the usual gradient norm."""
+
+    damaged: dict[str, int]
+    health: Health
 
 
 class NotFinite(InputError):
@@ -56,8 +70,8 @@ class Stepper:
     """Modules that some phase of the run trains, by their name in `models`."""
     ema: dict[str, Tensor]
     world: World
-    log: Log
-    record: Record
+    log: EventLog
+    record: History
 
     def __post_init__(self) -> None:
         self.parameters = unfreeze(self.phase, self.models, self.trained)

@@ -10,8 +10,8 @@ import cv2
 import numpy as np
 from jaxtyping import Float32
 
+from annotate.cameras.triangulate import Triangulation
 from annotate.depth.layers import static
-from annotate.depth.triangulate import Triangulation
 from annotate.depth.views import Map, PosedFrames
 from shared.geometry.solver import cauchy_weight, weighted_median
 

@@ -9,20 +9,16 @@ import os
 import signal
 import socket
 import threading
-from collections.abc import Callable, Sequence
-from functools import partial
-from typing import Any
+from collections.abc import Callable
+from typing import Any, TypeVar
 
 import psutil
 
 from pipelines.engine import ray_pool
-from pipelines.export import viewer
 from shared.errors import InputError, is_refusal
 from shared.process import signals
-from train import loop
-from train.config import TrainRecipe
-from train.loop import Outcome
-from train.request import Command
+
+Outcome = TypeVar("Outcome")
 
 
 class _Rank:
@@ -46,7 +42,7 @@ class _Rank:
         if interface := _interface(_own_address()):
             os.environ.setdefault("GLOO_SOCKET_IFNAME", interface)
         try:
-            return train(stop=self._stop, show=viewer.show)
+            return train(stop=self._stop)
         except ValueError as error:
             if not is_refusal(error):
                 raise
@@ -72,24 +68,15 @@ def _interface(address: str) -> str | None:
     return None
 
 
-def train(
-    recipe: TrainRecipe,
-    out: str | Sequence[str],
-    run: str,
-    *,
-    address: str | None,
-    ranks: int | None,
-    back_to: int | None = None,
-    typed: Command | None = None,
-) -> Outcome:
-    """Calls `train.loop.train` in every rank on the cluster at `address`. `ranks` None: one for each GPU, or one without GPUs.
+def run(train: Callable[..., Outcome], *, address: str | None, ranks: int | None) -> Outcome:
+    """Calls `train(stop=event)` in every rank on the cluster at `address`. `ranks` None: one for each GPU, or one without GPUs.
 
     After SIGTERM or Ctrl-C it writes a checkpoint and ends. Raises InputError if the cluster has no room, if the recipe or data are
     refused, and if a rank died.
     """
     ray, must_shut_down = ray_pool.connect(address)
     try:
-        return _train_on(ray, partial(loop.train, recipe, out, run, back_to=back_to, typed=typed), ranks)
+        return _train_on(ray, train, ranks)
     finally:
         if must_shut_down:
             ray.shutdown()
@@ -138,7 +125,7 @@ def _start_actors(ray: Any, group: Any, per_rank: dict[str, float], ranks: int) 
     ]
 
 
-def _wait_for(ray: Any, calls: list[Any], actors: list[Any]) -> Outcome:
+def _wait_for(ray: Any, calls: list[Any], actors: list[Any]) -> Any:
     """Waits for all ranks, and passes a signal on to them. If one fails, all end: the others would wait for it forever."""
     signaled, stopping = threading.Event(), False
     running, outcomes = calls, []

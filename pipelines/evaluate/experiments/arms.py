@@ -16,8 +16,9 @@ from shared.labels import visualize
 from train.config import ARMS, Generator, Phase, Stage, TrainRecipe
 from train.data.noise import Noise
 from train.data.sample import Batch, Predicted, unit
+from train.encoding import latents
 from train.generate.sampling import generate
-from train.models import latents, pose
+from train.models import pose
 from train.models.parts import Models
 from train.step import stages
 

@@ -14,7 +14,8 @@ from train.config import LABELS, LatentConfig, TrainRecipe
 from train.data import reader
 from train.data.sample import Batch, Predicted
 from train.data.stream import Stream
-from train.models import latents, parts, pose
+from train.encoding import latents
+from train.models import parts, pose
 from train.step import parallel, stages
 
 

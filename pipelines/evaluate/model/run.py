@@ -168,7 +168,7 @@ def _describe_gaps(results: dict[str, Any]) -> Iterator[str]:
             yield f"{folder}: of its {len(clips)} clips, only so many have a value: {', '.join(partial)}"
         reasons = (item for clip in clips for item in clip["refused"].items())
         refused.update(f"no {kind}: {reason.partition(': ')[2] or reason}" for kind, reason in reasons)
-    yield from (f"{reason} ({progress.number(count, 'clip')})" for reason, count in refused.most_common())
+    yield from (f"{reason} ({terminal.number(count, 'clip')})" for reason, count in refused.most_common())
 
 
 def _describe_rates(results: dict[str, Any]) -> Iterator[str]:

@@ -14,13 +14,13 @@ from scipy import stats
 
 from curate.check import OUTCOMES, Side, is_beyond, rejecting_bounds
 from curate.config import CurateRecipe
-from curate.corpus.sorted_rows import distinct_texts
 from curate.verdicts import rules
 from curate.verdicts.quality import quality
 from curate.verdicts.reviews import MARKS
 from curate.verdicts.rules import JudgedTable
 from pipelines.evaluate import tables
 from pipelines.evaluate.labels.right import Criterion, Rule
+from shared.shards.index import distinct_texts
 from shared.shards.selection import LABELS
 
 MAX_FOLDS = 25

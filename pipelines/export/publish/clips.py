@@ -169,7 +169,7 @@ def _without_paths(facts: Row) -> Row:
 def _read_and_measure(folder: str, row: Row) -> tuple[AnnotatedClip, Row]:
     """What is kept of a clip, and its index row. The scores and motion words of labels are measured on these frames."""
     from curate import measure
-    from curate.verdicts.stretches import SEPARATOR
+    from curate.stretches import SEPARATOR
 
     clip, stored = read_kept(folder, row), shards.read_clip(folder, row, ()).scores
     clip = clip.with_(scores={name: value for name, value in stored.items() if SEPARATOR not in name})

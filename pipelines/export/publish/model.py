@@ -20,19 +20,19 @@ from pipelines.curate.kept import clips_of
 from pipelines.export.publish import hub, model_licence
 from pipelines.export.publish.data_card import as_markdown, table
 from pipelines.export.publish.model_licence import Licence
-from pipelines.train.generator import SHIPPED
 from shared import output
 from shared.config import digest, load, save
 from shared.output import kinds
 from shared.shards.kept import sampling_weights
 from shared.shards.selection import has_selection
-from train import bases, upgrade
+from train import bases
 from train.checkpoint import export, record
 from train.checkpoint.record import Record
 from train.config import ModelConfig, TrainRecipe
 from train.data import sample
 from train.data.clips import Selection
-from train.models import parts
+from train.models import parts, upgrade
+from train.models.origin import SHIPPED
 from train.monitoring.log import read
 
 _IMAGE = "first.png"

@@ -7,11 +7,12 @@ import numpy as np
 import pytest
 import torch
 
-from annotate.cameras import bundle, estimate, keyframes, search, start
+from annotate.cameras import bundle, keyframes, search, start
 from annotate.cameras.bundle import Fit, Problem, Solve, State
 from annotate.cameras.focal import Focal
 from annotate.cameras.search import Solution
 from annotate.cameras.views import COARSE
+from shared import camera
 from tests.support.labeling import rotation_deg
 
 SIZE, KEYS = (240, 320), 6
@@ -78,7 +79,7 @@ def test_a_poor_fit_does_not_forgive_itself(problem: Problem, room: State, movin
 
 def assert_is_the_room(problem: Problem, found: Solution, room: State) -> None:
     assert search.area(problem, found.static) == pytest.approx(0.6, abs=0.1)
-    pose, ground_truth = (estimate.world_from_cam(s.cam_from_world().numpy()) for s in (found.state, room))
+    pose, ground_truth = (camera.world_from_cam(s.cam_from_world().numpy()) for s in (found.state, room))
     assert rotation_deg(pose, ground_truth).max() < 0.1
     ahead, true_ahead = (
         p[1:, :3, 3] / np.linalg.norm(p[1:, :3, 3], axis=1, keepdims=True) for p in (pose, ground_truth)

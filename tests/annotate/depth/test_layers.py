@@ -6,10 +6,11 @@ import cv2
 import numpy as np
 import pytest
 
+from annotate.cameras.rough_depth import to_log
 from annotate.depth import sky
 from annotate.depth.layers import distance
 from annotate.depth.layers.trust import MAX_FLICKER
-from annotate.depth.views import PosedFrames, to_log
+from annotate.depth.views import PosedFrames
 from shared.clip import AnnotatedClip, Cameras, Flow, Instances, Motion, RawDepth
 from tests.support import scene
 from tests.support.labeling import bare, label

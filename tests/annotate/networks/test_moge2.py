@@ -8,6 +8,7 @@ import torch
 from torch import nn
 
 from annotate.annotator import PairFlow
+from annotate.cameras import rough_depth
 from annotate.depth import between
 from annotate.depth import moge2 as annotator
 from annotate.depth.moge2 import Loaded
@@ -142,7 +143,7 @@ def test_flow_carries_depth_to_the_frames_between():
     exact = StandIn(truth.rgb, truth.depth.z, 150.0, jitter=0, bias=0, focal_error=0, soft_px=0.1)
     clip = Loaded(annotator.MoGe2(every=8), exact)(bare, NoFlow())
     assert clip.raw_depth.valid.any((1, 2)).tolist() == [t in (0, 8) for t in range(9)]
-    ratio = between.inverse_depth(clip.raw_depth, truth.flow, truth.shape[1:]) * truth.depth.z
+    ratio = rough_depth.inverse_depth(clip.raw_depth, truth.flow, truth.shape[1:]) * truth.depth.z
     off = np.abs(ratio / np.median(ratio[0]) - 1)
     assert np.median(off[4]) < 0.005
     assert (off[4] > 0.05).mean() < 0.05

@@ -1,6 +1,6 @@
 """Trains the dynamic mask U-Net on a CPU: `python -m tests.benchmarks.motion_unet.train_motion_unet FOLDER`.
 
-Scenes are rendered into FOLDER, 3 MB each; existing ones are reused. The result is FOLDER/motion_unet.safetensors.
+Scenes are rendered into FOLDER, 3 MB each; existing ones are reused. The result is FOLDER/unet.safetensors.
 """
 
 import io
@@ -25,7 +25,7 @@ from torch.nn import functional as F
 from annotate.flow import warping
 from annotate.flow.dis import Dis
 from annotate.motion import cues
-from annotate.networks.motion_unet import SHIPPED, MotionUNet
+from annotate.motion.unet import SHIPPED, MotionUNet
 from shared import files
 from shared.clip import Cameras, Flow
 from tests.benchmarks.motion_unet import playground

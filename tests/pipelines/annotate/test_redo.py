@@ -8,7 +8,8 @@ import pytest
 
 from annotate.labels import Labels
 from annotate.provenance import Result, record
-from pipelines.annotate.redo import conflicts, label_keys, label_options, text_licences
+from pipelines.annotate.redo import conflicts, label_keys, text_licences
+from pipelines.maintain.options import label_options
 from pipelines.recipes import annotate_recipe
 from shared import shards
 from shared.shards import codecs

@@ -141,7 +141,7 @@ def test_the_port_of_the_first_rank_is_free_on_every_address(monkeypatch: pytest
 @pytest.mark.slow
 def test_more_ranks_than_there_is_room_for_are_refused(cluster: Any, tmp_path: Path) -> None:
     with pytest.raises(InputError, match="the cluster has 2 CPUs and 0 GPUs, too few for 3 ranks"):
-        ranks.train(RECIPE, str(tmp_path), str(tmp_path / "run"), address=None, ranks=3)
+        ranks.run(partial(loop.train, RECIPE, str(tmp_path), str(tmp_path / "run")), address=None, ranks=3)
 
 
 @pytest.mark.slow

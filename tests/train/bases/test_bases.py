@@ -31,8 +31,9 @@ from train.bases import snapshot
 from train.config import ModelConfig, Parallel, Size, TextConfig
 from train.data import sample
 from train.data.noise import Noise
+from train.encoding import latents
 from train.generate.sampling import Sampler, denoise
-from train.models import dit, latents, lora, parts
+from train.models import dit, lora, parts
 from train.preflight import checks as preflight
 from train.step import parallel
 

@@ -10,15 +10,16 @@ from tests.support import scene
 from train.config import ModelConfig
 from train.data import sample
 from train.data.noise import Noise
+from train.encoding import text_encoders
 from train.generate.sampling import Sampler, denoise
-from train.models import latents, parts
+from train.models import parts
 
 
 def test_sampling_equals_the_pipeline(tmp_path):
     built = parts.build(ModelConfig(geometry_latent=False, seed=7))
     built.vae.encoder.conv_out.conv.bias.data[16:] = -60.0  # a posterior without spread: both draw the mean
     built.save(tmp_path)
-    assert isinstance(built.text, latents.T5)
+    assert isinstance(built.text, text_encoders.T5)
     pipeline = CogVideoXImageToVideoPipeline(
         tokenizer=built.text.tokenizer,
         text_encoder=built.text.encoder,

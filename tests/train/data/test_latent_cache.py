@@ -20,7 +20,7 @@ from train.data.latent_cache import CachedWindow, LatentCache, LatentWriter
 from train.data.noise import Noise
 from train.data.sample import Encoded
 from train.data.stream import Stream
-from train.models.latents import encode_batch
+from train.encoding.latents import encode_batch
 from train.monitoring.log import read
 from train.step import stages
 

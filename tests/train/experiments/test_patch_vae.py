@@ -5,9 +5,10 @@ import torch
 from annotate.datasets.synthetic import rooms
 from train.config import ModelConfig
 from train.data.sample import unit
+from train.encoding import latents
 from train.experiments.bases.patch_vae import BatchRenorm, PatchVAE
 from train.experiments.recipes import ROOMS_TEXT
-from train.models import latents, parts
+from train.models import parts
 
 DCT = ModelConfig(base="rooms", vae="dct", text=ROOMS_TEXT)
 

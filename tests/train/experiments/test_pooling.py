@@ -8,8 +8,8 @@ from tests.support import scene
 from tests.support.training import examples
 from train.config import LatentConfig
 from train.data import sample
+from train.encoding import latents
 from train.experiments.bases import pooling
-from train.models import latents
 
 
 def test_the_latent_is_the_average_of_blocks():

@@ -16,12 +16,11 @@ from pipelines import recipes
 from shared.errors import InputError
 from tests.support import scene
 from tests.support.networks import filling
-from train import upgrade
 from train.checkpoint.checkpoints import Checkpoints
 from train.config import Rendering
 from train.experiments.renderer.network import Renderer
 from train.generate.sampling import generate
-from train.models import parts
+from train.models import parts, upgrade
 
 RELEASE = Path(__file__).parents[2] / "released" / "4adf171.tar.xz"
 

@@ -3,10 +3,10 @@
 import pytest
 import torch
 
-from train import bases
+from train import bases, diffusion
 from train.config import ModelConfig
 from train.experiments.recipes import ROOMS_TEXT
-from train.models import diffusion, dit, parts
+from train.models import dit, parts
 
 
 def build(base: str) -> parts.Models:

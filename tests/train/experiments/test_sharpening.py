@@ -18,9 +18,10 @@ from shared.geometry import metrics
 from tests.support.training import examples
 from train.config import LatentConfig, ModelConfig
 from train.data import sample
+from train.encoding import latents
 from train.experiments import detail, inbetween, warping
 from train.generate.sampling import generate
-from train.models import latents, outputs
+from train.models import outputs
 
 ROOM = 6
 """A ball rolls away while the camera orbits. Objects that leave the view or hide each other are followed less well."""

@@ -16,10 +16,11 @@ from tests.support.training import corpus, examples, ranks
 from train import loop
 from train.config import LatentConfig
 from train.data import sample, stream
+from train.encoding import latents
 from train.experiments import matching
 from train.experiments.recipes import TINY
 from train.generate.sampling import Sampler, denoise, generate
-from train.models import latents, outputs, parts
+from train.models import outputs, parts
 
 SIZE = {"frames": 17, "height": 48, "width": 64}
 

@@ -11,11 +11,12 @@ from shared.errors import InputError
 from tests.support.gpu.card import memory, needs_gpu
 from train.bases.cogvideox import CogVideoX
 from train.config import PAPER_MODEL, ModelConfig, Parallel, Size, TextConfig
+from train.costs.memory import Peak
+from train.encoding import text_encoders
 from train.generate import placement
 from train.generate.sampling import generate
-from train.models import dit, latents, parts
+from train.models import dit, parts
 from train.models.dpt import TemporalDPT
-from train.preflight.memory import Peak
 from train.step import parallel
 
 SIZE = Size(frames=9, height=16, width=32)
@@ -55,7 +56,7 @@ def test_the_papers_model_fits_into_20_gib():
     with torch.device("meta"):
         t5 = T5Config(d_model=4096, d_ff=10240, num_layers=24, num_heads=64, feed_forward_proj="gated-gelu")
         networks = {"vae": AutoencoderKLCogVideoX(), "dit": _transformer(42), "dpt": TemporalDPT()}
-        text = latents.T5(None, T5EncoderModel(t5), 226)
+        text = text_encoders.T5(None, T5EncoderModel(t5), 226)
     models = parts.Models(
         config=PAPER_MODEL, base=CogVideoX(), text=text, alpha_bar=torch.ones(1, dtype=torch.float64), **networks
     )

@@ -6,9 +6,9 @@ from diffusers.models.transformers.cogvideox_transformer_3d import CogVideoXTran
 from diffusers.pipelines.cogvideo.pipeline_cogvideox_image2video import CogVideoXImageToVideoPipeline
 
 from shared.errors import InputError
-from train import bases
+from train import bases, diffusion
 from train.bases import cogvideox
-from train.models import diffusion, dit, lora
+from train.models import dit, lora
 
 
 def _base(**changes) -> CogVideoXTransformer3DModel:

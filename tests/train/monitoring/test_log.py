@@ -14,7 +14,8 @@ from PIL import Image
 from shared.errors import InputError
 from shared.shards import codecs
 from train.config import Logging
-from train.monitoring.log import Log, Sums, _smooth, check, drop_after, plot, read
+from train.monitoring.log import Log, _smooth, check, drop_after, plot, read
+from train.step.sums import Sums
 
 QUIET = Logging(bar=False, tensorboard=False)
 

@@ -17,11 +17,12 @@ from shared.errors import InputError
 from tests.support.training import corpus, ranks, runs
 from tests.support.training import two_ranks as launched
 from train import loop
+from train.bases import sequence
 from train.checkpoint import record
 from train.checkpoint.checkpoints import committed
 from train.config import Autoencoder, Generator, Joint, ModelConfig, Parallel, Phase, Rendering, Size
 from train.data.noise import Noise
-from train.models import parts, sequence
+from train.models import parts
 from train.monitoring.log import read
 from train.step import parallel, stages, update
 

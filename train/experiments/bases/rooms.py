@@ -13,14 +13,15 @@ from diffusers.models.transformers.cogvideox_transformer_3d import CogVideoXTran
 from jaxtyping import Float
 from torch import Tensor
 
+from train import diffusion
 from train.bases.base import ImageChannels, Noisy, Text, Times, pretrained
 from train.bases.cogvideox import CogVideoX
 from train.config import ModelConfig, TextConfig
 from train.data.sample import sent
+from train.encoding import latents, text_encoders
 from train.experiments.bases import words
 from train.experiments.bases.patch_vae import GROUP, PatchVAE
 from train.experiments.bases.small import new_transformer
-from train.models import diffusion, latents
 
 DCT = "dct"
 """The value of `model.vae` for a new VAE that starts as a cosine transform."""
@@ -67,11 +68,11 @@ class Rooms(CogVideoX):
     def loads_vae(self, config: ModelConfig) -> bool:
         return config.vae not in ("", DCT)
 
-    def text(self, folder: str | Path, config: TextConfig) -> latents.T5:
+    def text(self, folder: str | Path, config: TextConfig) -> text_encoders.T5:
         if str(folder) != self.name:
             return super().text(folder, config)
         tokenizer = words.tokenizer(WORDS, config.skipped)
-        return latents.T5(tokenizer, words.encoder(len(tokenizer), config.width), config.length)
+        return text_encoders.T5(tokenizer, words.encoder(len(tokenizer), config.width), config.length)
 
     def predict(self, transformer: Any, noisy: Noisy, image: ImageChannels, text: Text, t: Times) -> Noisy:
         signal = sent(self.alpha_bar(transformer), noisy.device)[t]

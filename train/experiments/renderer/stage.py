@@ -5,14 +5,16 @@ from jaxtyping import Float
 from torch import Tensor
 
 from shared.clip import num_keys
+from train import diffusion
 from train.config import Rendering
 from train.data.noise import Noise
 from train.data.sample import Batch, sent, unit
+from train.encoding import latents
 from train.experiments import detail
 from train.experiments.renderer.losses import Losses, weighted_losses
 from train.experiments.renderer.network import Renderer
 from train.losses import supervised
-from train.models import diffusion, dit, latents
+from train.models import dit
 from train.models.parts import Models
 
 

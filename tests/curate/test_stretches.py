@@ -9,8 +9,7 @@ import pytest
 from pyarrow import parquet
 from scipy.spatial.transform import Rotation
 
-from curate import select
-from curate.verdicts import stretches
+from curate import select, stretches
 from curate.verdicts.explain import explain
 from shared.clip import AnnotatedClip
 from shared.errors import InputError

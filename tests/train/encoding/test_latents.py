@@ -11,7 +11,8 @@ from tests.support.training import examples
 from train.config import Generator, LatentConfig
 from train.data import sample
 from train.data.noise import Noise
-from train.models import dit, latents
+from train.encoding import latents, text_encoders
+from train.models import dit
 from train.step import stages
 
 CONFIG = LatentConfig()
@@ -141,13 +142,13 @@ def test_captions_keep_all_tokens_and_padding_counts():
     assert found.shape == (2, 16, 32)
     assert torch.equal(text(["a room"])[0], found[0])
     assert (found[0] - found[1]).abs().max() > 0
-    assert isinstance(text, latents.TextEncoder)
+    assert isinstance(text, text_encoders.TextEncoder)
 
 
 def test_cached_captions_equal_live_ones(tmp_path):
     live = examples.built().text
-    latents.cache_text(live, ["a room"], tmp_path)
-    cached = latents.CachedText(tmp_path)
+    text_encoders.cache_text(live, ["a room"], tmp_path)
+    cached = text_encoders.CachedText(tmp_path)
     assert torch.equal(cached(["a room", ""]), live(["a room", ""]))
     with pytest.raises(InputError, match="no embedding of 'a house'"):
         cached(["a house"])

@@ -1,33 +1,23 @@
-"""What the transformer reads: latents of videos and of geometry, and embeddings of captions.
+"""The latents of videos and of geometry.
 
 Only this module knows the scaling of the video VAE.
 
 Latents are `B F C h w` (diffusers' order for the transformer), F = (T - 1) / 4 + 1 latent frames of H/8 x W/8 cells.
 """
 
-import bisect
-import hashlib
 import math
-import os
-import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
-from pathlib import Path
-from typing import Any, Protocol, runtime_checkable
+from typing import Any
 
 import torch
 from jaxtyping import Bool, Float, Float32
-from safetensors import safe_open
-from safetensors.torch import load_file, save
 from torch import Tensor
 
-from shared import files
-from shared.errors import InputError
 from train.config import LatentConfig
-from train.data import prompts
 from train.data.noise import Noise
-from train.data.sample import Batch, Encoded, sent, unit
+from train.data.sample import Batch, Encoded, unit
 
 VideoVAE = Any
 """A video VAE of diffusers: the class that `Base.vae` names."""
@@ -185,90 +175,6 @@ def add_image_noise(image: Float[Tensor, "B *any"], noise: Noise) -> Float[Tenso
     """Adds normal noise. Its standard deviation exp(N(-3, 0.5)) is drawn for each sample."""
     sigma = (noise.normal("image_sigma", (), image) * 0.5 - 3).exp()
     return image + sigma.reshape(-1, *[1] * (image.ndim - 1)) * noise.normal("image", tuple(image.shape[1:]), image)
-
-
-@runtime_checkable
-class TextEncoder(Protocol):
-    """Captions -> embeddings of a fixed number of tokens, padding included."""
-
-    width: int
-
-    def __call__(self, captions: Sequence[str]) -> Float[Tensor, "B L D"]: ...
-
-
-class T5:
-    """A T5 encoder with its tokenizer. Padding is not masked, because the base model was trained to read it."""
-
-    def __init__(self, tokenizer: Any, encoder: Any, length: int) -> None:
-        self.tokenizer, self.encoder, self.length = tokenizer, encoder.eval().requires_grad_(False), length
-        self.width = int(encoder.config.d_model)
-
-    @torch.no_grad()
-    def __call__(self, captions: Sequence[str]) -> Float[Tensor, "B L D"]:
-        return self.encoder(sent(self.tokenize(captions).input_ids, self.encoder.device))[0]
-
-    def fits(self, text: str) -> bool:
-        """Whether the encoder has room for all tokens of a text."""
-        return len(self.tokenizer(text, max_length=self.length + 1, truncation=True).input_ids) <= self.length
-
-    def unknown_words(self, text: str) -> list[str]:
-        """The words of a text that have an unknown token, without punctuation around them."""
-        words = dict.fromkeys(re.findall(r"\w+|[^\w\s]", text))
-        return [word for word in words if self.tokenizer.unk_token_id in self.tokenizer(word).input_ids]
-
-    def cut_part(self, text: str) -> str:
-        """The part of a text that the encoder has no room for; empty if all of it fits."""
-        if self.fits(text):
-            return ""
-        if (short := prompts.shorten(text, self.fits)) != text:  # the end of the caption is cut, not what was appended
-            rest = os.path.commonprefix([text, short])  # noqa: RUF071 (they are no paths)
-            return text[len(rest) :].removesuffix(short[len(rest) :]).strip()
-        starts = [match.start() for match in re.finditer(r"[A-Za-z]+|\S", text)]
-        return text[starts[bisect.bisect(starts, False, key=lambda end: not self.fits(text[:end])) - 1] :]
-
-    def tokenize(self, captions: Sequence[str]) -> Any:
-        """The padded tokens of prompts. Those that are too long lose the end of their caption."""
-        texts = [prompts.shorten(caption, self.fits) for caption in captions]
-        return self.tokenizer(texts, padding="max_length", max_length=self.length, truncation=True, return_tensors="pt")
-
-
-class CachedText:
-    """Reads the embeddings that `cache_text` wrote. Raises InputError for any other caption."""
-
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        self.width = self._read("").shape[-1]
-
-    def __call__(self, captions: Sequence[str]) -> Float[Tensor, "B L D"]:
-        return torch.stack([self._read(caption) for caption in captions])
-
-    def _read(self, caption: str) -> Float[Tensor, "L D"]:
-        path = _text_path(self.folder, caption)
-        if not path.exists():
-            raise InputError(
-                f"{self.folder} holds no embedding of {caption!r}: run `worldreel tools cache-text` with this run's options"
-            )
-        return load_file(path)["embedding"]
-
-
-def cache_text(encoder: T5, captions: Sequence[str], folder: Path) -> None:
-    """Writes the embeddings that `folder` lacks: of each caption, and of the empty one.
-
-    Those of long prompts are also written again if they were shortened in another way.
-    """
-    for caption in ("", *captions):
-        path, text = _text_path(folder, caption), prompts.shorten(caption, encoder.fits)
-        if not path.exists() or (text != caption and _embedded_text(path) != text):
-            files.write_whole(path, save({"embedding": encoder([text])[0].contiguous().cpu()}, {"text": text}))
-
-
-def _embedded_text(path: Path) -> str | None:
-    with safe_open(path, "pt") as file:
-        return (file.metadata() or {}).get("text")
-
-
-def _text_path(folder: Path, caption: str) -> Path:
-    return folder / f"{hashlib.blake2b(caption.encode(), digest_size=16).hexdigest()}.safetensors"
 
 
 def _depth_range(batch: Batch, config: LatentConfig) -> tuple[Float32[Tensor, " B"], Float32[Tensor, " B"]]:

@@ -16,7 +16,7 @@ from annotate.flow.sea_raft import SeaRaft
 from annotate.networks import weights
 from pipelines import recipes
 from pipelines.annotate.labeler import Labeler
-from pipelines.annotate.proofs import scene, scores, verdicts
+from pipelines.proofs import scene, scores, verdicts
 from shared.clip import RawDepth
 from shared.errors import InputError
 from tests.support.command import refusal, worldreel

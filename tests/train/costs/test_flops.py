@@ -9,8 +9,8 @@ from torch.utils.flop_counter import FlopCounterMode
 
 from tests.benchmarks.bench_step import executed
 from train.config import SIZES, ModelConfig, Size
+from train.costs.flops import Meter, Transformer, decoder_forward, peak, per_sample
 from train.models.parts import build
-from train.monitoring.flops import Meter, Transformer, decoder_forward, peak, per_sample
 
 BASE = Transformer()
 

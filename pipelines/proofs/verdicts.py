@@ -26,7 +26,7 @@ from shared.process import system
 from shared.version import version
 
 if TYPE_CHECKING:
-    from pipelines.annotate.proofs.scores import Proof
+    from pipelines.proofs.scores import Proof
 
 SKIP_VARIABLE = "WORLDREEL_SKIP_PROOFS"
 """With this environment variable set to 1, networks are used without a proof. Tests with random weights need it."""
@@ -173,7 +173,7 @@ def _recall(subject: Subject) -> Verdict | None:
 
 
 def _proof_of(subject: Subject) -> "Proof":
-    from pipelines.annotate.proofs import scores  # not at the top: a remembered verdict needs none of its imports
+    from pipelines.proofs import scores  # not at the top: a remembered verdict needs none of its imports
 
     return {"flow": scores.FLOW, "depth": scores.DEPTH, "mask": scores.MASK, "box": scores.BOX}[subject.label]
 

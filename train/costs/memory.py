@@ -9,9 +9,10 @@ from torch._subclasses.fake_tensor import FakeTensorMode
 from torch.utils._python_dispatch import TorchDispatchMode
 
 from train.config import DecoderConfig, Size, TrainRecipe
-from train.models import dpt, latents
+from train.costs import flops
+from train.encoding import latents, text_encoders
+from train.models import dpt
 from train.models.parts import Models
-from train.monitoring import flops
 from train.step import parallel, stages
 from train.step.parallel import World
 
@@ -105,7 +106,7 @@ def frozen_bytes(recipe: TrainRecipe, models: Models, device: torch.device) -> f
     """Bytes of the frozen networks, which every rank holds in full, in the compute precision; the text encoder has its own."""
     itemsize = parallel.computes_in(recipe.parallel, device).itemsize
     networks = models.frozen(stages.networks(recipe.phases, models))
-    text = models.text.encoder.parameters() if isinstance(models.text, latents.T5) else ()
+    text = models.text.encoder.parameters() if isinstance(models.text, text_encoders.T5) else ()
     return float(sum(itemsize * _size(part) for part in networks) + sum(p.nbytes for p in text))
 
 

@@ -16,7 +16,7 @@ from annotate.instances.detector import Detect
 from annotate.instances.segmenter import Segment
 from annotate.labels import Inputs
 from annotate.networks.sharing import NoFlow
-from pipelines.annotate.proofs import scene
+from pipelines.proofs import scene
 
 MIN_VALID_SHARE = 0.2
 """The share of the frame that must have valid depth for a depth network to pass."""

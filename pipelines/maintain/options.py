@@ -1,0 +1,25 @@
+"""The options of a recipe that decide its labels, which an OUT stores with each run."""
+
+from typing import TYPE_CHECKING, Any
+
+from annotate.annotator import Annotator
+from pipelines import upgrade
+from shared.config import load
+
+if TYPE_CHECKING:
+    from pipelines.recipes import AnnotateRecipe
+
+
+def label_options(recipe: "AnnotateRecipe") -> dict[str, Any]:
+    """The options of a recipe that affect labels."""
+    options = recipe.model_dump(mode="json") | {
+        name: one.label_options() for name, one in recipe if isinstance(one, Annotator)
+    }
+    return {name: config for name, config in options.items() if name != "fleet" and config is not None}
+
+
+def stored_options(options: dict[str, Any]) -> dict[str, Any]:
+    """Stored options as `label_options` gives them today: new ones with their defaults, old ones replaced."""
+    from pipelines.recipes import AnnotateRecipe  # not at the top: `remove` needs no annotator
+
+    return label_options(load(AnnotateRecipe, upgrade.upgrade_options(options)))

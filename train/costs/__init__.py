@@ -1,0 +1,1 @@
+"""Counts the operations and the memory that a model needs."""

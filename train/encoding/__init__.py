@@ -1,0 +1,1 @@
+"""Turns videos, geometry and captions into what the transformer reads."""

@@ -1,0 +1,104 @@
+"""Embeds captions, with a T5 encoder or from a cache of its embeddings."""
+
+import bisect
+import hashlib
+import os
+import re
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any, Protocol, runtime_checkable
+
+import torch
+from jaxtyping import Float
+from safetensors import safe_open
+from safetensors.torch import load_file, save
+from torch import Tensor
+
+from shared import files
+from shared.errors import InputError
+from train.data import prompts
+from train.data.sample import sent
+
+
+@runtime_checkable
+class TextEncoder(Protocol):
+    """Captions -> embeddings of a fixed number of tokens, padding included."""
+
+    width: int
+
+    def __call__(self, captions: Sequence[str]) -> Float[Tensor, "B L D"]: ...
+
+
+class T5:
+    """A T5 encoder with its tokenizer. Padding is not masked, because the base model was trained to read it."""
+
+    def __init__(self, tokenizer: Any, encoder: Any, length: int) -> None:
+        self.tokenizer, self.encoder, self.length = tokenizer, encoder.eval().requires_grad_(False), length
+        self.width = int(encoder.config.d_model)
+
+    @torch.no_grad()
+    def __call__(self, captions: Sequence[str]) -> Float[Tensor, "B L D"]:
+        return self.encoder(sent(self.tokenize(captions).input_ids, self.encoder.device))[0]
+
+    def fits(self, text: str) -> bool:
+        """Whether the encoder has room for all tokens of a text."""
+        return len(self.tokenizer(text, max_length=self.length + 1, truncation=True).input_ids) <= self.length
+
+    def unknown_words(self, text: str) -> list[str]:
+        """The words of a text that have an unknown token, without punctuation around them."""
+        words = dict.fromkeys(re.findall(r"\w+|[^\w\s]", text))
+        return [word for word in words if self.tokenizer.unk_token_id in self.tokenizer(word).input_ids]
+
+    def cut_part(self, text: str) -> str:
+        """The part of a text that the encoder has no room for; empty if all of it fits."""
+        if self.fits(text):
+            return ""
+        if (short := prompts.shorten(text, self.fits)) != text:  # the end of the caption is cut, not what was appended
+            rest = os.path.commonprefix([text, short])  # noqa: RUF071 (they are no paths)
+            return text[len(rest) :].removesuffix(short[len(rest) :]).strip()
+        starts = [match.start() for match in re.finditer(r"[A-Za-z]+|\S", text)]
+        return text[starts[bisect.bisect(starts, False, key=lambda end: not self.fits(text[:end])) - 1] :]
+
+    def tokenize(self, captions: Sequence[str]) -> Any:
+        """The padded tokens of prompts. Those that are too long lose the end of their caption."""
+        texts = [prompts.shorten(caption, self.fits) for caption in captions]
+        return self.tokenizer(texts, padding="max_length", max_length=self.length, truncation=True, return_tensors="pt")
+
+
+class CachedText:
+    """Reads the embeddings that `cache_text` wrote. Raises InputError for any other caption."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.width = self._read("").shape[-1]
+
+    def __call__(self, captions: Sequence[str]) -> Float[Tensor, "B L D"]:
+        return torch.stack([self._read(caption) for caption in captions])
+
+    def _read(self, caption: str) -> Float[Tensor, "L D"]:
+        path = _text_path(self.folder, caption)
+        if not path.exists():
+            raise InputError(
+                f"{self.folder} holds no embedding of {caption!r}: run `worldreel tools cache-text` with this run's options"
+            )
+        return load_file(path)["embedding"]
+
+
+def cache_text(encoder: T5, captions: Sequence[str], folder: Path) -> None:
+    """Writes the embeddings that `folder` lacks: of each caption, and of the empty one.
+
+    Those of long prompts are also written again if they were shortened in another way.
+    """
+    for caption in ("", *captions):
+        path, text = _text_path(folder, caption), prompts.shorten(caption, encoder.fits)
+        if not path.exists() or (text != caption and _embedded_text(path) != text):
+            files.write_whole(path, save({"embedding": encoder([text])[0].contiguous().cpu()}, {"text": text}))
+
+
+def _embedded_text(path: Path) -> str | None:
+    with safe_open(path, "pt") as file:
+        return (file.metadata() or {}).get("text")
+
+
+def _text_path(folder: Path, caption: str) -> Path:
+    return folder / f"{hashlib.blake2b(caption.encode(), digest_size=16).hexdigest()}.safetensors"
