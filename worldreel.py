@@ -44,3 +44,12 @@ def main() -> None:
     from pipelines import cli
 
     cli.main()
+
+
+def _register_experiments() -> None:
+    from train.experiments import hooks
+
+    hooks.register()
+
+
+import_module("train.extensions").providers.append(_register_experiments)

@@ -1,23 +1,33 @@
-"""The only way from the paper's model to `train.experiments`, which is loaded by its name when an option asks for a part of it.
+"""The registry through which `train/experiments` extends the paper's model, which never imports it.
 
-Training and sampling with the paper's options never call `load`.
+A module that can be extended declares a `Slot` with the type of what it needs. The entry point `worldreel.py` adds the provider
+that fills the slots. Training and sampling with the paper's options read no slot, so they load no experiment.
 """
 
 from collections.abc import Callable
-from importlib import import_module
-from typing import Any, Protocol, cast, runtime_checkable
+from typing import Generic, TypeVar
+
+T = TypeVar("T")
+
+providers: list[Callable[[], None]] = []
+"""The functions that fill slots. They are called when an empty slot is read, because they import torch."""
 
 
-@runtime_checkable
-class Extensions(Protocol):
-    """What `train.experiments.hooks` offers. The functions are documented there."""
+class Slot(Generic[T]):
+    """A place for one part that an extension provides."""
 
-    NEW_BASES: dict[str, Any]
-    build_renderer: Callable[..., Any]
-    renderer_losses: Callable[..., Any]
-    decode: Callable[..., Any]
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self.value: T | None = None
 
+    def fill(self, value: T) -> None:
+        self.value = value
 
-def load() -> Extensions:
-    """Loads the experiments, which also makes their bases known to `train.bases`."""
-    return cast(Extensions, import_module("train.experiments.hooks"))
+    def get(self) -> T:
+        """Returns the part. Raises LookupError if no provider has it."""
+        if self.value is None:
+            for provide in providers:
+                provide()
+        if self.value is None:
+            raise LookupError(f"no extension provides {self.name}")
+        return self.value

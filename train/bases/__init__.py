@@ -6,27 +6,34 @@ from typing import Any
 from torch import nn
 
 from shared.errors import InputError
-from train import extensions
 from train.bases import snapshot
 from train.bases.base import Base, network_config
 from train.bases.cogvideox import CogVideoX
 from train.bases.wan import Wan
 from train.bases.wan22 import Wan22
 from train.config.model import NEW_BASES
+from train.extensions import Slot
 
-BASES: list[Base] = [CogVideoX(), Wan22(), Wan()]
-"""The known bases. A transformer belongs to the first that fits it. Experiments put their own in front."""
+BASES: tuple[Base, ...] = (CogVideoX(), Wan22(), Wan())
+"""The published bases."""
+UNTRAINED = Slot[dict[str, Base]]("the bases that start from random weights, by the value of `model.base`")
+VARIANTS = Slot[tuple[Base, ...]]("the bases with a transformer class of their own")
+
+
+def _known() -> tuple[Base, ...]:
+    """The bases that are loaded. A transformer belongs to the first that fits it."""
+    return *(VARIANTS.value or ()), *BASES
 
 
 def of(transformer: nn.Module) -> Base:
     """The base that a transformer comes from."""
     config: Any = transformer.config
-    return next(base for base in BASES if isinstance(transformer, base.transformer) and base.fits(config))
+    return next(base for base in _known() if isinstance(transformer, base.transformer) and base.fits(config))
 
 
 def is_transformer(module: nn.Module) -> bool:
     """Whether a module is the transformer of some base, and not another part of a model."""
-    return any(isinstance(module, base.transformer) for base in BASES)
+    return any(isinstance(module, base.transformer) for base in _known())
 
 
 def is_published(name: str) -> bool:
@@ -41,7 +48,7 @@ def find(name: str | Path) -> Base:
     diffusers layout.
     """
     if name in NEW_BASES:
-        return extensions.load().NEW_BASES[str(name)]
+        return UNTRAINED.get()[str(name)]
     config = network_config(BASES[0].transformer, name, "transformer")
     index = snapshot.read_json(name, snapshot.INDEX)
     for part, kind in index.items():
@@ -50,9 +57,9 @@ def find(name: str | Path) -> Base:
                 f"{name}: has a part `{part}`, which worldreel cannot load, so the model would not be whole; "
                 "use a base with one transformer, such as Wan-AI/Wan2.2-TI2V-5B-Diffusers"
             )
-    if all(base.transformer.__name__ != config["_class_name"] for base in BASES):
-        extensions.load()
-    for base in BASES:
+    if all(base.transformer.__name__ != config["_class_name"] for base in _known()):
+        VARIANTS.get()
+    for base in _known():
         if base.transformer.__name__ == config["_class_name"] and base.fits(config):
             pipeline = index.get("_class_name")  # a list in the models that worldreel exports
             if isinstance(pipeline, str) and pipeline not in (base.pipeline, *base.other_pipelines):
@@ -60,5 +67,5 @@ def find(name: str | Path) -> Base:
                     f"{name}: is a model for {pipeline}, which has other inputs; use one for {base.pipeline}"
                 )
             return base
-    known = dict.fromkeys(base.transformer.__name__ for base in BASES)
+    known = dict.fromkeys(base.transformer.__name__ for base in _known())
     raise InputError(f"{name}: holds a {config['_class_name']}, expected {' or '.join(known)}")

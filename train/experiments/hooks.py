@@ -18,14 +18,19 @@ from train.experiments.renderer import labels, stage
 from train.experiments.renderer.network import Renderer
 from train.generate import sampling
 from train.generate.sampling import Sampler
-from train.models import outputs, upgrade
+from train.models import outputs, parts, upgrade
 from train.models.parts import Models
+from train.step import stages
 
-_ROOMS = Rooms2(), Rooms()
-bases.BASES[:0] = _ROOMS
-NEW_BASES = {base.name: base for base in _ROOMS} | dict.fromkeys(SHAPES, SmallCogVideoX())
-"""The bases that start from random weights, by the value of `model.base`."""
-renderer_losses = stage.losses
+
+def register() -> None:
+    """Fills the slots of the trainer with the experiments."""
+    rooms = Rooms2(), Rooms()
+    bases.VARIANTS.fill(rooms)
+    bases.UNTRAINED.fill({**{base.name: base for base in rooms}, **dict.fromkeys(SHAPES, SmallCogVideoX())})
+    parts.RENDERER.fill(build_renderer)
+    stages.RENDERER_LOSSES.fill(stage.losses)
+    sampling.POSTPROCESSING.fill(decode)
 
 
 def build_renderer(config: ModelConfig, channels: int, cell: int, weights: Path) -> Renderer:

@@ -1,6 +1,7 @@
 """From an image and a prompt to a clip with all labels of the paper: depth, points, cameras, flow, scene flow and a motion mask."""
 
 import hashlib
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -13,9 +14,10 @@ from torch.nn import functional as F
 from shared.clip import AnnotatedClip, Clip, num_keys
 from shared.config import digest
 from shared.errors import InputError
-from train import diffusion, extensions
+from train import diffusion
 from train.data import sample
 from train.data.noise import Noise
+from train.extensions import Slot
 from train.models import dit, outputs
 from train.models.parts import Models
 
@@ -60,6 +62,10 @@ class Sampler:
         return replace(self, **{name: value for name, value in own.items() if getattr(self, name) is None})
 
 
+POSTPROCESSING = Slot[Callable[[Models, Tensor, Tensor, str, Sampler], AnnotatedClip]]("the post-processing of clips")
+"""Takes the arguments of `decode`."""
+
+
 @torch.no_grad()
 def generate(
     models: Models,
@@ -94,7 +100,7 @@ def decode(
     """
     sampler, config = sampler.resolve(models), models.config
     if config.postprocessing or sampler.match_objects:
-        clip = extensions.load().decode(models, z0, first, prompt, sampler)
+        clip = POSTPROCESSING.get()(models, z0, first, prompt, sampler)
     else:
         video, predicted = models.decode(z0)
         keys = outputs.at_latent_frames(predicted, gate=bool(sampler.gate_scene_flow))

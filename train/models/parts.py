@@ -3,7 +3,7 @@
 import copy
 import json
 import shutil
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -18,13 +18,14 @@ from torch.distributed.tensor import DTensor
 import shared.config
 from shared import files
 from shared.errors import InputError
-from train import bases, extensions
+from train import bases
 from train.bases import snapshot
 from train.bases.base import Base, pretrained
 from train.config import DecoderConfig, ModelConfig
 from train.data.latent_cache import LatentWriter
 from train.data.sample import FPS, Batch, Predicted, check_size, sent
 from train.encoding import latents, text_encoders
+from train.extensions import Slot
 from train.models import dit, lora, origin, upgrade
 from train.models.dpt import TemporalDPT
 
@@ -193,6 +194,10 @@ class Models:
         (folder / "model_index.json").write_text(json.dumps(index, indent=2, sort_keys=True))
 
 
+RENDERER = Slot[Callable[[ModelConfig, int, int, Path], nn.Module]]("the renderer")
+"""Builds it from the options, the latent's channels, the side of a latent cell, and the file of its weights."""
+
+
 def build(config: ModelConfig) -> Models:
     """Builds the model with which training starts. Of a base that worldreel trained, it loads every part."""
     return _build(config, config.base, origin.find(config.base))
@@ -216,7 +221,7 @@ def _build(config: ModelConfig, source: str | Path, trained: tuple[Path, ModelCo
         known = upgrade.renderer_folder(folder) / WEIGHTS
         renderer = None
         if config.renderer:
-            renderer = extensions.load().build_renderer(config, transformer.config.out_channels, base.cell, known)
+            renderer = RENDERER.get()(config, transformer.config.out_channels, base.cell, known)
         if has_decoder := trained is not None and origin.loads_decoder(config, trained):
             dpt = _load_decoder(folder, base)
     base.check(transformer, vae)

@@ -4,7 +4,7 @@ A training loop calls only `loss(stage, models, batch, noise)`. It returns every
 Means over the batch are Σ weight · loss / Σ weight, so a sample of weight 0 contributes exactly nothing.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
 import torch
@@ -12,16 +12,18 @@ from jaxtyping import Float
 from torch import Tensor, nn
 
 from shared.errors import InputError
-from train import diffusion, extensions
+from train import diffusion
 from train.config import Autoencoder, Decoder, Generator, Joint, Phase, Rendering, SelfSupervised, Stage
 from train.data.noise import Noise
 from train.data.sample import Batch, sent, unit
 from train.encoding import latents
+from train.extensions import Slot
 from train.losses import autoencoder, supervised, terms
 from train.models import dit, lora
 from train.models.parts import Models
 
 Losses = dict[str, Tensor]
+RENDERER_LOSSES = Slot[Callable[[Rendering, Models, Batch, Noise], Losses]]("the losses of the stage `renderer`")
 
 
 def trainable(stage: Stage, models: Models) -> dict[str, nn.Module]:
@@ -67,7 +69,7 @@ def loss(stage: Stage, models: Models, batch: Batch, noise: Noise, total_weight:
             losses = terms.self_supervising(stage.supervision, models.dpt(clean(models, batch)), batch)
             total = terms.weighted_sum(stage.supervision, losses)
         case Rendering():
-            losses = extensions.load().renderer_losses(stage, models, batch, noise)
+            losses = RENDERER_LOSSES.get()(stage, models, batch, noise)
             total = _sum(losses)
     return _means(losses, total, batch, total_weight)
 

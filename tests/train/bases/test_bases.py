@@ -265,7 +265,7 @@ def _by_plain_diffusers(folder: Path, image: np.ndarray, noise: torch.Tensor, fr
 @pytest.mark.filterwarnings("default")  # theirs are not ours to fix
 def test_it_trains_all_stages_and_plain_diffusers_generates_the_same(folder, root, tmp_path, monkeypatch):
     """Stopped and resumed on the way. Without worldreel, from the same noise, with the default guidance."""
-    monkeypatch.delattr("train.extensions.load")  # a published base needs no experiment
+    monkeypatch.delattr("train.extensions.Slot.get")  # a published base needs no experiment
     recipe = ranks.recipe(model=_config(folder), sizes=(Size(frames=9, height=SIZE[0], width=SIZE[1]),))
     stop = threading.Event()
     stop.set()
