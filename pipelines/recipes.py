@@ -1,7 +1,7 @@
 """The built-in recipes of `annotate`, `curate` and `train`, and how names, files and `--set` options become a recipe."""
 
+import logging
 import os
-import sys
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated, Any, ClassVar, TypeVar
@@ -55,6 +55,9 @@ from train.experiments.recipes import (
     SMALL,
     TINY,
 )
+
+log = logging.getLogger(__name__)
+
 
 R = TypeVar("R", bound=Config)
 
@@ -142,7 +145,7 @@ def without_gpu(name: str, out: str = "", *, on_cluster: bool = False) -> list[s
         return [*on_cpu, *upgrade.caption_options(began)]
     if name == "paper" or on_cluster or this_machine(with_gpus=True)["GPU"]:
         return []
-    print("This machine has no GPU: the networks run on its CPU, slowly.", file=sys.stderr)
+    log.warning("This machine has no GPU: the networks run on its CPU, slowly.")
     return [f"{part}.gpus=0" for part in _NETWORKS]
 
 
@@ -196,7 +199,7 @@ def _fetch_weights(network: weights.Network, *, dry_run: bool) -> str | None:
         return "its weights are not here and huggingface.co does not offer them"
     if dry_run:
         return None
-    print(f"Fetching weights, once: {_size(network)}.", file=sys.stderr, flush=True)
+    log.info(f"Fetching weights, once: {_size(network)}.")
     try:
         weights.get(network)
     except InputError as error:
@@ -275,7 +278,7 @@ def recipe_of_run(run: str, name_or_file: str, overrides: Sequence[str]) -> Trai
     if isinstance(base, TrainRecipe) and saved.exists() and output.kind_of(run) is kinds.TRAINING:
         base = saved
         if os.environ.get("RANK", "0") == "0":
-            print(f"{run} resumes with the options that it began with ({saved}), and those of --set", file=sys.stderr)
+            log.info(f"{run} resumes with the options that it began with ({saved}), and those of --set")
     return load(TrainRecipe, base, overrides)
 
 

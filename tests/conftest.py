@@ -77,6 +77,14 @@ def pytest_runtest_call() -> None:
     type_checks.calls.clear()
 
 
+@pytest.fixture(scope="session", autouse=True)
+def shown_notes() -> None:
+    """Tests that call a command's function read its notes where the command line shows them."""
+    from pipelines.cli import notes
+
+    notes.show()
+
+
 @pytest.fixture(scope="module", autouse=True)
 def kept_memory() -> Iterator[None]:
     """As in a worker, freed memory is used again: the kernel need not clear fresh pages for every array."""

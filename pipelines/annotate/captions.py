@@ -4,7 +4,7 @@ Workers look at one clip at a time, and the main process alone writes the indexe
 command resumes.
 """
 
-import sys
+import logging
 import time
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
@@ -33,6 +33,9 @@ from shared.output import Output
 from shared.process import device, terminal
 from shared.process.terminal import number
 from shared.shards.selection import has_selection
+
+log = logging.getLogger(__name__)
+
 
 Label = Literal["caption", "embedding"]
 COMMANDS: dict[Label, str] = {"caption": "caption", "embedding": "embed"}
@@ -90,7 +93,7 @@ def add(
                     else:
                         counts.failures[outcome.message] += 1
                         if counts.failures.total() <= SHOWN_FAILURES:
-                            print(terminal.plain(f"clip {task.key}: {outcome.message}"), file=sys.stderr)
+                            log.warning(terminal.plain(f"clip {task.key}: {outcome.message}"))
     print(f"{number(counts.added, label)} added, {counts.failures.total()} failed, {counts.skipped} there before")
     if counts.added and has_selection(out):
         print(f"run `{terminal.command('worldreel', 'curate', out)}` again to bring them into the selection")
@@ -209,7 +212,7 @@ class _Indexes:
         self._unsaved[task.shard][task.key] = values
         if time.monotonic() - self._saved_at > SAVE_EVERY_S:
             self.close()
-            print(f"{number(num_done, self._label)} so far", file=sys.stderr)
+            log.info(f"{number(num_done, self._label)} so far")
 
     def close(self) -> None:
         if self._unsaved and self._label == "embedding" and model_of_run(self._out, "embedding") is None:

@@ -1,8 +1,8 @@
 """Checks of device, disk and codecs before the first clip is annotated."""
 
+import logging
 import os
 import shutil
-import sys
 
 import numpy as np
 
@@ -10,6 +10,9 @@ from annotate.plan import Plan
 from shared import files
 from shared.errors import InputError
 from shared.process import device
+
+log = logging.getLogger(__name__)
+
 
 _DECODERS = ("h264", "hevc", "vp9", "mpeg4", "mpeg2video")
 _MIN_FREE_GIB = 1.0
@@ -19,12 +22,12 @@ def check_device(plan: Plan, *, on_cluster: bool = False) -> None:
     """Names the device of the plan's networks, and a GPU that stays idle. Raises InputError if they need one that is unusable."""
     uses_gpus = any(stage.gpus for stage in plan.stages)
     if on_cluster:
-        print(f"Device: the cluster's {'GPUs' if uses_gpus else 'CPUs'}.", file=sys.stderr)
+        log.info(f"Device: the cluster's {'GPUs' if uses_gpus else 'CPUs'}.")
     elif uses_gpus and (device.cards() or device.default().type == "cuda"):
         device.announce(is_large=True)
     elif not uses_gpus:
         idle = "".join(f" This machine's {card.name} stays idle; --recipe open uses it." for card in device.cards()[:1])
-        print(f"Device: CPU.{idle}", file=sys.stderr)
+        log.info(f"Device: CPU.{idle}")
 
 
 def check_room(folder: str, clip_bytes: int, workers: int) -> None:

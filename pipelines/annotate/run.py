@@ -4,7 +4,7 @@ It can be killed at any time; the same command resumes where it stopped.
 """
 
 import itertools
-import sys
+import logging
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial
@@ -39,6 +39,9 @@ if TYPE_CHECKING:
     from rich.console import Console
 
     from pipelines.recipes import AnnotateRecipe
+
+log = logging.getLogger(__name__)
+
 
 _BYTES_PER_PIXEL = 150
 """Memory per pixel of every frame while a clip is annotated: frames, labels and intermediate results."""
@@ -164,7 +167,7 @@ def _choose_run(target: Output, source: str, recipe: "AnnotateRecipe", *, redo: 
         run = next((run for run in runs if not conflicts(run.recipe, recipe)), None)
     if run and (changed := ", ".join(name for name, version in versions.items() if run.versions.get(name) != version)):
         advice = "Finished clips keep their labels; --redo labels them again."
-        print(f"{target.folder} was started with other versions of these stages: {changed}. {advice}", file=sys.stderr)
+        log.warning(f"{target.folder} was started with other versions of these stages: {changed}. {advice}")
     run = run or Run.of(runs[0].source if runs else source, options, versions, label_keys(recipe))
     return run, tars.current_run if tars.current_run and tars.current_run.name != run.name else None
 
@@ -260,7 +263,7 @@ def _finish_shards(
         except files.NotFound:
             if not 0 < recorded.num_shards == progress.shards_committed:
                 raise
-            print(f"{listing.source} no longer exists; all videos that were found in it are annotated", file=sys.stderr)
+            log.warning(f"{listing.source} no longer exists; all videos that were found in it are annotated")
             return iter(())
 
     def list_shards() -> Iterator[Shard]:
@@ -343,7 +346,7 @@ def _summary(progress: Progress, troubles: list[str], out: str) -> Summary:
         advice = f"`{status.command(out)}` says why, and --retry failed tries again"
         troubles.insert(0, f"{out}: {failed}, so the earlier labels are kept; {advice}")
     for trouble in troubles[:-1]:
-        print(terminal.plain(trouble), file=sys.stderr)
+        log.warning(terminal.plain(trouble))
     if troubles:
         raise InputError(troubles[-1])
     return Summary(

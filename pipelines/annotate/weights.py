@@ -1,6 +1,6 @@
 """`worldreel tools weights list|fetch|check`: the published networks that a recipe needs."""
 
-import sys
+import logging
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
@@ -12,6 +12,8 @@ from pipelines.proofs import verdicts
 from pipelines.recipes import AnnotateRecipe
 from shared.config import Config
 from shared.errors import InputError
+
+log = logging.getLogger(__name__)
 
 
 def list_rows(*recipes: Config) -> list[dict[str, Any]]:
@@ -32,7 +34,7 @@ def fetch(*recipes: Config) -> list[dict[str, Any]]:
     for option, _, network in needed:
         if weights.find(network) is None:
             size = f"{network.num_bytes / 1e6:.0f} MB" if network.num_bytes else "size unknown"
-            print(f"Fetching {network.name} ({size}).", file=sys.stderr, flush=True)
+            log.info(f"Fetching {network.name} ({size}).")
         rows.append(_row(option, network, weights.get(network)))
     return rows
 

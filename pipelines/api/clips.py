@@ -2,8 +2,8 @@
 
 import functools
 import hashlib
+import logging
 import os
-import sys
 import warnings
 from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
@@ -22,6 +22,9 @@ from shared.shards.kept import read_kept
 if TYPE_CHECKING:
     from pipelines.annotate.labeler import Labeler
     from pipelines.recipes import AnnotateRecipe
+
+log = logging.getLogger(__name__)
+
 
 LABELS = ("rgb", "overlay", "cameras", "depth", "points", "flow", "key_flow", "motion", "tracks")
 MIN_FRAMES, MIN_SIDE_PX = 5, 32
@@ -87,7 +90,7 @@ def _automatic() -> "AnnotateRecipe | dict":
 
     with files.scratch_folder() as new_run:
         recipe, why = recipes.choose_and_fetch(new_run)
-    print(why, file=sys.stderr)
+    log.info(why)
     return recipe
 
 

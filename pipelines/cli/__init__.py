@@ -7,6 +7,7 @@ import sys
 from contextlib import suppress
 from importlib import import_module
 
+from pipelines.cli import notes
 from pipelines.cli.common import UsageError
 from pipelines.cli.common import app as app
 from shared.errors import StorageError, is_refusal
@@ -35,12 +36,14 @@ def main() -> None:
         os._exit(status)
 
     atexit.register(exit_at_once)  # registered before any library is loaded, so it is called last
+    notes.LOGGER.propagate = False  # some libraries give the root logger a handler, which would repeat each note
     status = run()
     sys.exit(status)
 
 
 def run() -> int:
     """Run the command and return its exit status. Every refusal is one sentence on stderr, and a status other than 0."""
+    notes.show()
     try:
         if {"--help", "--version"}.isdisjoint(sys.argv):
             system.check_supported()

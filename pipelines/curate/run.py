@@ -1,7 +1,7 @@
 """`worldreel curate`: the selection and the report that explains it."""
 
 import json
-import sys
+import logging
 from collections.abc import Mapping
 
 from curate import select
@@ -13,6 +13,8 @@ from shared.errors import InputError
 from shared.output import Output
 from shared.process import terminal
 from shared.shards import selection
+
+log = logging.getLogger(__name__)
 
 
 def curate(
@@ -52,9 +54,7 @@ def _write_report(target: Output, out: str, summary: Summary, recipe: CurateReci
     scores = histograms.histograms(summary.sample, recipe) if summary.sample is not None else []
     cards = gallery.cards(target, recipe)
     if damaged := [card.damage for card in cards if card.damage]:
-        print(
-            f"the report lacks previews of {len(damaged)} of its clips: {terminal.plain(damaged[0])}", file=sys.stderr
-        )
+        log.warning(f"the report lacks previews of {len(damaged)} of its clips: {terminal.plain(damaged[0])}")
     numbers = json.dumps(summary.numbers(), indent=1) + "\n"
     for name, text in (("summary.json", numbers), ("index.html", page.page(out, summary, recipe, scores, cards))):
         target.put(f"report/{name}", "", {f"report/{name}": text.encode()})

@@ -1,7 +1,7 @@
 """`worldreel clips`: prints one line for each clip of OUT, or for each that a search finds."""
 
 import json
-import sys
+import logging
 from collections.abc import Iterator
 from typing import Any
 
@@ -13,6 +13,8 @@ from shared import shards
 from shared.errors import InputError
 from shared.process import terminal
 from shared.shards.selection import TRUST, check_current, is_current, iter_selection
+
+log = logging.getLogger(__name__)
 
 
 def show(out: str, *, kept: bool = False, reason: str | None = None, as_json: bool = False) -> None:
@@ -57,7 +59,7 @@ def show_similar(
         facts = (clip["clip_id"], f"{clip['similarity']:.3f}", clip["source"] or "-", clip["caption"] or "")
         print(json.dumps(clip, ensure_ascii=False) if as_json else terminal.plain("  ".join(facts)))
     if matches.num_without:
-        print(f"not searched: {matches.num_without} without an embedding; {_how_to_embed(out)}", file=sys.stderr)
+        log.warning(f"not searched: {matches.num_without} without an embedding; {_how_to_embed(out)}")
 
 
 def _query(out: str, text: str | None, like: str | None) -> np.ndarray:

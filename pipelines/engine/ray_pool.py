@@ -6,7 +6,6 @@ import importlib.util
 import logging
 import os
 import socket
-import sys
 import time
 from collections.abc import Sequence
 from concurrent.futures import Future
@@ -18,6 +17,9 @@ from pipelines.engine.tasks import Failure, Outcome, Task, Worker
 from pipelines.engine.workers.pool import LocalPool, completed_future, groups
 from pipelines.engine.workers.sizing import Machine
 from shared.errors import InputError
+
+log = logging.getLogger(__name__)
+
 
 _CLIENT = "ray://"
 _HEAD_FAILED = "Initialization failure from server"
@@ -126,7 +128,7 @@ class RayPool:
     def _connect_again(self) -> None:
         """Waits until the head is back. Raises InputError if it stays away."""
         self._actors.clear()
-        print(f"--address {self._address}: the head of the cluster is unreachable; waiting for it", file=sys.stderr)
+        log.warning(f"--address {self._address}: the head of the cluster is unreachable; waiting for it")
         end = time.monotonic() + _PATIENCE_S
         while True:
             self._ray.shutdown()

@@ -7,9 +7,9 @@ describes them. Clips that are up to date are skipped, so the same command resum
 import functools
 import itertools
 import json
+import logging
 import re
 import shutil
-import sys
 import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
@@ -38,6 +38,9 @@ from shared.process import heartbeat, terminal
 from shared.process.terminal import number
 from shared.shards.index import SCORE
 from shared.shards.kept import read_kept
+
+log = logging.getLogger(__name__)
+
 
 SETTINGS, RECORDS, SPLITS = "export.json", "exported", "splits.json"
 _LISTS = "lists"
@@ -68,7 +71,7 @@ def export(out: str, clip_id: str | None, to: str, *, size: str = "stored", shot
         target.put(row["clip_id"], config.digest([size, shot]), contents)
     journal.record(files.absolute(out), "exported", to=files.absolute(to))
     for note in sequence.notes:
-        print(terminal.plain(f"{sequence.name}: {note}"), file=sys.stderr)
+        log.warning(terminal.plain(f"{sequence.name}: {note}"))
     print(terminal.plain(to))
     return Path(to)
 
@@ -217,14 +220,14 @@ class _Report:
             for note in sequence["notes"]:
                 self.notes += 1
                 if self.notes <= SHOWN_NOTES:
-                    print(terminal.plain(f"{sequence['name']}: {note}"), file=sys.stderr)
+                    log.warning(terminal.plain(f"{sequence['name']}: {note}"))
         if time.monotonic() - self.shown_at > PROGRESS_EVERY_S:
             self.shown_at = time.monotonic()
-            print(f"{number(self.new + self.old, 'clip')} so far", file=sys.stderr)
+            log.info(f"{number(self.new + self.old, 'clip')} so far")
 
     def fail(self, task: Task, reason: str) -> None:
         if self.failures.total() < SHOWN_NOTES:
-            print(terminal.plain(f"{task.key}: {reason}"), file=sys.stderr)
+            log.warning(terminal.plain(f"{task.key}: {reason}"))
         self.failures[reason] += len(task.arguments["rows"])
 
     def finish(self, to: str, left_out: Counter[str], *, deleted: int, remaining: int) -> None:

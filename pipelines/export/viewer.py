@@ -2,7 +2,7 @@
 
 import functools
 import io
-import sys
+import logging
 from collections import Counter
 from collections.abc import Mapping
 from pathlib import Path
@@ -29,6 +29,9 @@ from shared.output import kinds
 from shared.process import terminal
 from shared.shards.members import decode
 from shared.shards.selection import find_selected, is_current, read_selection
+
+log = logging.getLogger(__name__)
+
 
 MAX_POINTS = 400_000
 """The most points that the viewer of a laptop rotates smoothly."""
@@ -120,7 +123,7 @@ def find_shot(out: str, clip_id: str | None, *, join: bool) -> shots.Shot:
     for group in filter(lambda group: shots.has_clip(group, clip.id), shots.consecutive(rows)):
         for shot in shots.join_clips(group, functools.partial(shards.read_clip, shards.folder_of(out))):
             if shot.refusal:
-                print(terminal.plain(shot.refusal), file=sys.stderr)
+                log.warning(terminal.plain(shot.refusal))
             found = shot if shots.has_clip(shot.rows, clip.id) else found
     return found
 

@@ -6,7 +6,7 @@
 """
 
 import functools
-import sys
+import logging
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -27,6 +27,9 @@ from shared.output import Output
 from shared.process import terminal
 from shared.process.terminal import number
 from shared.shards.selection import has_selection
+
+log = logging.getLogger(__name__)
+
 
 MISSING = "missing.txt"
 """This file in OUT names the videos that the last listing lacked."""
@@ -114,7 +117,7 @@ def follow(listing: Listing, target: Output) -> Changes:
     else:
         files.remove(files.join(out, MISSING))
     for line in changes.lines(listing.source, out):
-        print(terminal.plain(line), file=sys.stderr)
+        log.warning(terminal.plain(line))
     return changes
 
 

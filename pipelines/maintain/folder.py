@@ -1,7 +1,7 @@
 """Opens an OUT for the commands that change it: `annotate` and `remove`."""
 
 import contextlib
-import sys
+import logging
 from collections.abc import Iterator
 
 from pipelines.engine.tars import Tars, shard_key
@@ -12,6 +12,9 @@ from shared import output
 from shared.output import Output, kinds
 from shared.process import terminal
 from shared.process.terminal import number
+
+log = logging.getLogger(__name__)
+
 
 _WORKING = (
     *("recipe.yaml", "manifest", "artifacts", "failures", "removed.jsonl", MISSING, left_out.FILE_NAME),
@@ -33,7 +36,7 @@ def write(out: str) -> Iterator[Output]:
         }
         if lost:
             said = f"{out}: {number(len(lost), 'tar')} or indexes were deleted; `worldreel annotate` labels their clips again"
-            print(terminal.plain(said), file=sys.stderr)
+            log.warning(terminal.plain(said))
             target.commit(
                 dict.fromkeys([*lost, *(shard_key(name) for shard in lost.values() for name in tars.names(shard))])
             )

@@ -5,7 +5,7 @@ All three take one path. Rows are marked as replaced, and stay current. The sche
 """
 
 import itertools
-import sys
+import logging
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 
@@ -20,6 +20,8 @@ from shared.errors import InputError
 from shared.files import stamps
 from shared.output import Output, Result
 from shared.process import terminal
+
+log = logging.getLogger(__name__)
 
 
 def begin_retry(target: Output, retry: str) -> None:
@@ -37,7 +39,7 @@ def begin_retry(target: Output, retry: str) -> None:
             failed = rows
         if failed and _find_irreplaceable(stored, [video]):
             why = "cannot be read, so it is not retried; restore it, or take it out with `worldreel remove`"
-            print(terminal.plain(f"{video.entry.uri}: {why}"), file=sys.stderr)
+            log.warning(terminal.plain(f"{video.entry.uri}: {why}"))
         elif failed:
             edit.mark(failed, is_replaced=True)
             edit.reopen(video.shard)

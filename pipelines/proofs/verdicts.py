@@ -5,8 +5,8 @@ import fcntl
 import functools
 import gc
 import json
+import logging
 import os
-import sys
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from importlib import metadata
@@ -27,6 +27,9 @@ from shared.version import version
 
 if TYPE_CHECKING:
     from pipelines.proofs.scores import Proof
+
+log = logging.getLogger(__name__)
+
 
 SKIP_VARIABLE = "WORLDREEL_SKIP_PROOFS"
 """With this environment variable set to 1, networks are used without a proof. Tests with random weights need it."""
@@ -109,7 +112,7 @@ def why_unusable(subject: Subject, *, dry_run: bool) -> str | None:
         return None
     verdict = _recall(subject)
     if verdict is None and not dry_run:
-        print(f"Checking {subject.name} on a rendered scene, once.", file=sys.stderr, flush=True)
+        log.info(f"Checking {subject.name} on a rendered scene, once.")
         try:
             with _quiet_transformers():
                 verdict = prove(subject)

@@ -8,9 +8,9 @@ import functools
 import heapq
 import itertools
 import json
+import logging
 import os
 import re
-import sys
 import tempfile
 import weakref
 from collections.abc import Callable, Iterator
@@ -26,6 +26,9 @@ from shared.errors import InputError
 from shared.process import terminal
 from shared.process.terminal import number
 from shared.video import SUFFIXES as VIDEO_SUFFIXES
+
+log = logging.getLogger(__name__)
+
 
 NUM_CHECKED_VIDEOS = 1000
 """This many videos of a folder are checked for captions before annotation starts."""
@@ -60,7 +63,7 @@ def entries(source: str, config: Dataset | Footage | None = None, left_out: Left
 def _then_report(listing: Iterator[Entry], source: str, left_out: LeftOut) -> Iterator[Entry]:
     yield from listing
     for line in describe(left_out):
-        print(terminal.plain(f"{source}: {line}"), file=sys.stderr)
+        log.warning(terminal.plain(f"{source}: {line}"))
 
 
 def _videos_or_tars(source: str, left_out: LeftOut) -> Iterator[Entry]:
@@ -146,7 +149,7 @@ def check(listing: Listing, *, writes_captions: bool) -> None:
     if (named := parse_dataset(source)) is not None:  # it states captions for each clip
         dataset = listing.config or datasets.DATASETS[named[0]]
         if isinstance(dataset, Dataset) and not datasets.is_generated(dataset.kind):
-            print(terminal.plain(f"{source}: {_describe_sampling(dataset)}"), file=sys.stderr)
+            log.info(terminal.plain(f"{source}: {_describe_sampling(dataset)}"))
         return
     described = list_behind(files.absolute(source))
     is_list = described == files.absolute(source)
@@ -164,9 +167,9 @@ def check(listing: Listing, *, writes_captions: bool) -> None:
         )
     if described and (unused := lists.unused_columns(described)):
         found += f"; columns that are not read: {', '.join(unused)}"
-    print(terminal.plain(f"{source}: {found}"), file=sys.stderr)
+    log.info(terminal.plain(f"{source}: {found}"))
     if described and (repeated := _repeated_rows(listing.__iter__ if is_list else lambda: lists.read(described))):
-        print(terminal.plain(f"{described}: {repeated}"), file=sys.stderr)
+        log.warning(terminal.plain(f"{described}: {repeated}"))
 
 
 def _describe_sampling(dataset: Dataset) -> str:

@@ -7,10 +7,10 @@ beside it. In a folder, `metadata.csv` or the like describes its videos, or each
 import functools
 import hashlib
 import itertools
+import logging
 import math
 import os
 import re
-import sys
 from collections.abc import Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
@@ -28,6 +28,9 @@ from shared.process import terminal
 from shared.shards.index import SCORE
 from shared.video import SUFFIXES as VIDEO_SUFFIXES
 from shared.video import hash_content
+
+log = logging.getLogger(__name__)
+
 
 SUFFIXES = (".txt", ".csv", ".tsv", ".jsonl", ".ndjson", ".json", ".parquet", ".xlsx", ".xls", ".ods", ".numbers")
 """Suffixes of lists. Those of spreadsheet programs are included, so that they are refused with advice."""
@@ -346,7 +349,7 @@ def _read_caption(uri: str) -> str:
     except InputError as error:
         if (folder := uri.rpartition("/")[0]) not in _reported:
             _reported.add(folder)
-            print(terminal.plain(f"{error}; such files are not used as captions"), file=sys.stderr)
+            log.warning(terminal.plain(f"{error}; such files are not used as captions"))
         return ""
 
 

@@ -3,8 +3,8 @@
 Each clip is one result of OUT: a shard, `videos/NAME.mp4`, and the image that it starts with as `images/NAME.png`.
 """
 
+import logging
 import os
-import sys
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
@@ -23,6 +23,9 @@ from train.config import Size, TrainRecipe
 from train.generate.sampling import Sampler
 from train.models.origin import SHIPPED as SHIPPED
 from train.step import parallel
+
+log = logging.getLogger(__name__)
+
 
 _Encoded = tuple[str, dict[str, bytes], dict[str, Any]]
 """The ID, the members and the index row of a clip. A rank sends them to the first one, which alone writes OUT."""
@@ -65,7 +68,7 @@ def generate(
             if world.is_first and len(items) > 1:
                 done, rest = first + len(batch), len(missing) - first - len(batch)
                 wait = f", {left((time.monotonic() - started) * rest / done)}" if rest else ""
-                print(f"{len(items) - rest} of {len(items)} clips{wait}", file=sys.stderr, flush=True)
+                log.info(f"{len(items) - rest} of {len(items)} clips{wait}")
     return ids
 
 
@@ -104,7 +107,7 @@ def _find_missing(target: Output, items: Sequence[Item], ids: Sequence[str], set
         (len(target.results.keys() - {f"videos/{name}" for name in names}), "of earlier commands, kept"),
     ):
         if count:
-            print(f"{target.folder}: {number(count, 'clip')} {note}", file=sys.stderr)
+            log.warning(f"{target.folder}: {number(count, 'clip')} {note}")
     return missing
 
 

@@ -2,7 +2,7 @@
 
 import hashlib
 import json
-import sys
+import logging
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -27,6 +27,9 @@ from train.generate.sampling import Sampler
 from train.models import parts
 from train.models.origin import SHIPPED
 from train.step import parallel
+
+log = logging.getLogger(__name__)
+
 
 VERSION = 1
 """A part of every clip's fingerprint. Raise it if the same model and options give another clip than before."""
@@ -127,7 +130,7 @@ class ClipGenerator:
             notes += self._describe_unread(f"{name}: the prompt" if name else f"the prompt {_quote(prompt)}", text)
             notes += self._describe_unread("the negative prompt", "".join(negative))
         for note in dict.fromkeys(notes):
-            print(note, file=sys.stderr)
+            log.warning(note)
 
     def _describe_unread(self, subject: str, text: str) -> list[str]:
         encoder, notes = self._models.text, []

@@ -1,7 +1,7 @@
 """What `generate` makes clips from: the rows of a table, or one of the paper's two test sets of a curated OUT."""
 
+import logging
 import os
-import sys
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -19,6 +19,9 @@ from shared.process.terminal import number
 from shared.shards.kept import read_kept
 from shared.shards.selection import CURATED, check_current, has_selection, iter_selection
 from shared.video import photo
+
+log = logging.getLogger(__name__)
+
 
 _COLUMNS = ("image", "prompt", "name")
 _MAX_NAME_BYTES = 200
@@ -99,7 +102,7 @@ def _read_table(uri: str) -> list[Item]:
         (empty, f"{number(empty, 'row')} without a prompt"),
     ):
         if applies:
-            print(f"{uri}: {note}", file=sys.stderr)
+            log.warning(f"{uri}: {note}")
     uses, items = Counter(name.casefold() for name, *_ in entries), []
     for (name, image, prompt), where in entries.items():
         if uses[name.casefold()] > 1:

@@ -13,10 +13,10 @@ Buckets are read and written by pyarrow, and configured by environment variables
 import contextlib
 import errno
 import functools
+import logging
 import os
 import random
 import re
-import sys
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator
@@ -30,6 +30,9 @@ from shared.process import heartbeat
 
 if TYPE_CHECKING:
     from pyarrow.fs import FileInfo, FileSystem
+
+log = logging.getLogger(__name__)
+
 
 PATIENCE_SECONDS = 300.0
 """How long a busy or unreachable bucket is retried, in seconds. S3 can answer "slow down" for minutes while it scales up."""
@@ -201,7 +204,7 @@ def retry(uri: Uri, verb: str, action: Callable[[], T]) -> T:
                     raise
                 if waited > BRIEF_SECONDS and not has_warned:
                     has_warned = True
-                    print(f"{explain(uri, verb, error)}; trying again for {patience / 60:.0f} min", file=sys.stderr)
+                    log.warning(f"{explain(uri, verb, error)}; trying again for {patience / 60:.0f} min")
             time.sleep(min(wait * random.uniform(0.5, 1.5), max(patience - waited, 0.0)))
             wait = min(2 * wait, MAX_WAIT_SECONDS)
 

@@ -1,9 +1,9 @@
 """Which device the networks run on, and why not on the GPU if this machine has one."""
 
+import logging
 import os
 import re
 import subprocess
-import sys
 import warnings
 from functools import cache
 from typing import TYPE_CHECKING, NamedTuple
@@ -13,6 +13,9 @@ from shared.process import system
 
 if TYPE_CHECKING:  # it takes seconds to import
     import torch
+
+log = logging.getLogger(__name__)
+
 
 PCI_DEVICES = system.SYS / "bus/pci/devices"
 _MIN_DRIVER = {12: 525, 13: 580}
@@ -52,7 +55,7 @@ def announce(*, is_large: bool) -> "torch.device":
     else:
         name = f"CPU, because {reason}" if reason else "CPU"
     if os.environ.get("RANK", "0") == "0":
-        print(f"Device: {name}.", file=sys.stderr, flush=True)
+        log.info(f"Device: {name}.")
     return device
 
 

@@ -5,7 +5,7 @@ commands and workers that need no selection start faster.
 """
 
 import functools
-import sys
+import logging
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
@@ -22,6 +22,9 @@ from shared.shards.index import PARTS, VERSION, WORDS, without_secrets
 
 if TYPE_CHECKING:
     from pyarrow.parquet import ParquetFile
+
+log = logging.getLogger(__name__)
+
 
 FILE_NAME = "selection.parquet"
 
@@ -122,7 +125,7 @@ def is_current(out: str | Path, *, warn: bool = True) -> bool:
         check_current(out)
     except InputError as error:
         if warn:
-            print(terminal.plain(str(error)), file=sys.stderr)
+            log.warning(terminal.plain(str(error)))
         return False
     return True
 

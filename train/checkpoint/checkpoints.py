@@ -176,7 +176,7 @@ class Checkpoints:
             _remove(path)
         partial.rename(path)
         self._prune()
-        log.info("checkpoint step=%d path=%s", state["step"], path)
+        log.debug("checkpoint step=%d path=%s", state["step"], path)
 
     def _newest_healthy(self) -> Path | None:
         paths = reversed(committed(self.folder))

@@ -7,10 +7,10 @@ starts, and a run can start in the middle at no cost.
 """
 
 import hashlib
+import logging
 import os
 import shutil
 import signal
-import sys
 from collections.abc import Collection, Generator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
@@ -33,6 +33,9 @@ from train.data import masking, unlabeled
 from train.data.latent_cache import CachedWindow, LatentCache
 from train.data.sample import Batch, Encoded, Sample, collate, from_clip, placeholder
 from train.data.stream import Draw, Stream
+
+log = logging.getLogger(__name__)
+
 
 Members = dict[str, bytes]
 KeptSamples = dict[tuple[int, str], Sample]
@@ -358,7 +361,7 @@ def _start_worker(_worker: int) -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
 
     def end(error: Exception, _batch: Any) -> None:
-        print(f"a decoding worker could not send a batch: {error}", file=sys.stderr, flush=True)
+        log.warning(f"a decoding worker could not send a batch: {error}")
         os._exit(1)
 
     Queue._on_queue_feeder_error = staticmethod(end)  # pyright: ignore[reportAttributeAccessIssue]

@@ -2,8 +2,8 @@
 
 import io
 import json
+import logging
 import os
-import sys
 import time
 import uuid
 from collections.abc import Sequence
@@ -17,6 +17,9 @@ from shared import files, video
 from shared.errors import InputError
 from shared.shards import codecs
 from train.config import Logging
+
+logger = logging.getLogger(__name__)
+
 
 Record = dict[str, float | int | str]
 SMOOTHING = 0.9
@@ -86,10 +89,10 @@ class Log:
             tracker.videos(step, clips)
 
     def tell(self, kind: str, sentence: str, **facts: Any) -> None:
-        """Writes an event, and prints its sentence."""
+        """Writes an event, and logs its sentence."""
         self.event(kind, **facts, message=sentence)
         if self.writes:
-            print(sentence, file=sys.stderr, flush=True)
+            logger.warning(sentence)
 
     def event(self, kind: str, **facts: Any) -> None:
         """Writes an event that a person may look for later: a corrupt sample, a checkpoint, a skipped step."""

@@ -151,7 +151,7 @@ def check_memory(recipe: TrainRecipe, models: Models, world: World) -> None:
         return
     needed = memory.of_step(recipe, models, world) / 2**30
     available = torch.cuda.get_device_properties(world.device).total_memory / 2**30
-    log.info("event=memory needs_gib=%.1f has_gib=%.1f", needed, available)
+    log.debug("event=memory needs_gib=%.1f has_gib=%.1f", needed, available)
     if needed > available:
         raise InputError(
             f"weights, gradients, optimizer and activations take {needed:.0f} GiB on each GPU, which has {available:.0f}: "

@@ -1,7 +1,7 @@
 """MPI Sintel, for evaluation: depth, cameras and forward flow of a film. Its own files begin with the float 202021.25."""
 
+import logging
 import struct
-import sys
 from collections.abc import Iterator
 from typing import Annotated, ClassVar, Literal
 
@@ -13,6 +13,9 @@ from annotate.datasets import poses, reading
 from annotate.datasets.dataset import About, Choice, Field, Frame, Scene
 from shared import files
 from shared.errors import InputError, report_unread
+
+log = logging.getLogger(__name__)
+
 
 TAG = 202021.25
 
@@ -43,7 +46,7 @@ class Sintel(Choice):
             names = reading.folders_in(files.join(split, "camdata_left"))
             if lacking := [name for name in names if not reading.frame_files(files.join(split, self.rendering, name))]:
                 found = f"lacks the {self.rendering} pass of {', '.join(lacking)}"
-                print(f"{split}: {found}, so the other pass is read; see source.rendering", file=sys.stderr)
+                log.warning(f"{split}: {found}, so the other pass is read; see source.rendering")
             yield from (files.join(split, name) for name in names)
 
     def open(self, uri: str) -> Scene:

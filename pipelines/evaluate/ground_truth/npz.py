@@ -6,8 +6,8 @@ A *packed* file is named like its video. Its arrays: `shape` (T, H, W), `depth_d
 """
 
 import io
+import logging
 import math
-import sys
 import zipfile
 import zlib
 from pathlib import Path
@@ -18,6 +18,9 @@ from annotate.datasets import reading
 from pipelines.evaluate.ground_truth.truth import GroundTruth
 from shared import camera, files, video
 from shared.errors import InputError
+
+log = logging.getLogger(__name__)
+
 
 _PLAIN_ARRAYS = ("frames", "world_from_cam", "K", "depth", "dynamic", "track", "track_px", "static")
 
@@ -37,7 +40,7 @@ def read_plain(folder: Path) -> GroundTruth:
 
         if unread := [name for name in stored if name.removesuffix("_frames") not in _PLAIN_ARRAYS]:
             known = ", ".join(_PLAIN_ARRAYS)
-            print(f"{path}: these arrays are not read: {', '.join(unread)}; expected {known}", file=sys.stderr)
+            log.warning(f"{path}: these arrays are not read: {', '.join(unread)}; expected {known}")
         if ("track" in stored) != ("track_px" in stored):
             raise InputError(f"{path}: holds only one of track and track_px, expected both or neither")
         frames = range(probed.num_frames)

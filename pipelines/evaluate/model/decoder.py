@@ -1,7 +1,7 @@
 """Errors of the VAE and of the decoder on clips with labels, as the trainer reads them."""
 
 import itertools
-import sys
+import logging
 from collections.abc import Collection, Iterable, Iterator
 from pathlib import Path
 
@@ -18,6 +18,8 @@ from train.encoding import latents
 from train.models import parts, pose
 from train.step import parallel, stages
 
+log = logging.getLogger(__name__)
+
 
 def read_batches(
     stream: Stream, root: str, recipe: TrainRecipe, max_clips: int, labels: Collection[str] = LABELS
@@ -31,9 +33,9 @@ def read_batches(
         positions.setdefault(stream[position].clip_id, position)
         if len(positions) == count:
             break
-    print(f"{root}: measuring one window in each of {count} of {stream.num_clips} clips", file=sys.stderr)
+    log.info(f"{root}: measuring one window in each of {count} of {stream.num_clips} clips")
     if unused := stream.describe_unused():
-        print(f"{root}: {unused}", file=sys.stderr)
+        log.warning(f"{root}: {unused}")
     failures = []
     for clip_id, position in positions.items():
         loaded = reader.read(stream, root, labels, recipe.reading, [position])
@@ -44,7 +46,7 @@ def read_batches(
     if len(failures) == count:
         raise InputError(f"{root}: none of the {count} clips to measure on could be read")
     if failures:
-        print(f"{root}: not measured, because they could not be read: {', '.join(failures)}", file=sys.stderr)
+        log.warning(f"{root}: not measured, because they could not be read: {', '.join(failures)}")
 
 
 def measure_held_out(model: Path, recipe: TrainRecipe, batches: Iterable[Batch]) -> dict[str, float]:

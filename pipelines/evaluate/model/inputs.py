@@ -1,7 +1,7 @@
 """What `evaluate model` reads: generated clips or videos, the images that they were made from, and real clips."""
 
 import glob
-import sys
+import logging
 from collections.abc import Callable, Collection
 from functools import partial
 from pathlib import Path
@@ -18,6 +18,9 @@ from shared.process.terminal import number
 from shared.shards.kept import read_kept
 from shared.shards.selection import check_current, has_selection
 from shared.video import frame_folder, photo
+
+log = logging.getLogger(__name__)
+
 
 Readers = list[Callable[[], AnnotatedClip]]
 """A function for each clip, which reads it."""
@@ -42,7 +45,7 @@ def list_clips(folder: str, parts: Collection[str] | None = None) -> Readers:
         raise InputError(f"{folder}: holds no clip, expected what `worldreel generate` writes, or videos")
     if left_out:
         note = f"{folder}: not measured: {number(len(left_out), 'file')} {reason}, such as {left_out[0]}"
-        print(terminal.plain(note), file=sys.stderr)
+        log.warning(terminal.plain(note))
     return readers
 
 

@@ -2,7 +2,7 @@
 
 import hashlib
 import json
-import sys
+import logging
 import time
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
@@ -26,6 +26,9 @@ from shared.shards.selection import check_current
 from train.config import LATENT, TrainRecipe
 from train.data.stream import Stream
 from train.models import parts
+
+log = logging.getLogger(__name__)
+
 
 QUALITY = ("dynamic", "object dynamic", "m.s.", "i2v-s", "i2v-b", "s.c.", "b.c.", "FVD", "FID")
 """The columns of the paper's Tables 1 and 3, with two that it does not have: `object dynamic` and `b.c.`."""
@@ -142,7 +145,7 @@ def _with_progress(folder: str, readers: inputs.Readers) -> Iterator[AnnotatedCl
     started = time.monotonic()
     for done, read in enumerate(readers):
         left = f", {progress.left((time.monotonic() - started) / done * (len(readers) - done))}" if done else ""
-        print(terminal.plain(f"{folder}: clip {done + 1} of {len(readers)}{left}"), file=sys.stderr, flush=True)
+        log.info(terminal.plain(f"{folder}: clip {done + 1} of {len(readers)}{left}"))
         yield read()
 
 

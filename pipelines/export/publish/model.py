@@ -1,7 +1,7 @@
 """`worldreel publish` for a trained model: a folder or a repository of the Hugging Face hub that diffusers loads, with a card."""
 
+import logging
 import shutil
-import sys
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -35,6 +35,9 @@ from train.models import parts, upgrade
 from train.models.origin import SHIPPED
 from train.monitoring.log import read
 
+log = logging.getLogger(__name__)
+
+
 _IMAGE = "first.png"
 """An image that is published with the model, for the example in its card. It is rendered, so it may be redistributed."""
 _PROMPT = "a red ball rolls to the left, the camera pans right"
@@ -57,7 +60,7 @@ def publish(run: str, dest: str, step: int | None = None, *, private: bool = Fal
         licence = model_licence.of_base(model, done.recipe.model.base)
         card = _card(Path(run), model, done, licence, Path(dest).name, repository)
         if licence.is_missing:
-            print(f"{done.recipe.model.base}: has no licence file; add its licence to {dest} yourself", file=sys.stderr)
+            log.warning(f"{done.recipe.model.base}: has no licence file; add its licence to {dest} yourself")
         pipeline = Path(bases.__file__).with_name("pipeline.py")  # an earlier release exported an older one
         extra = {
             **licence.texts,
