@@ -269,7 +269,8 @@ class Request:
         if self._changes_data(done):
             options += ["--set", "allow_other_selection=true"]
         if _declared(option) is Change.DATA:
-            options += append if saved.num_steps <= max(done.step, *self._steps(), 0) else []
+            if saved.num_steps <= max(done.step, *self._steps(), 0):
+                options += append
             return f"to continue on the new data, run `{self._command(str(self.run), *options)}`"
         step = 0
         for path in checkpoints.committed(self.run / "checkpoints"):

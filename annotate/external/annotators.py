@@ -217,7 +217,9 @@ class _Answer:
         maps, (frames, height, width) = self.arrays[name], self.clip.shape
         count, channels = (frames - 1, (3,)) if of_steps else (frames, ())
         if maps.ndim < 3 or len(maps) != count or maps.shape[3:] != channels or not maps.size:
-            raise self._wrong(f"{name} of shape {maps.shape}", f"{count} maps{' of 3-D vectors' * of_steps}")
+            raise self._wrong(
+                f"{name} of shape {maps.shape}", f"{count} maps of 3-D vectors" if of_steps else f"{count} maps"
+            )
         (left, top), (crop_width, crop_height) = self._crop()
         rows = np.floor((np.arange(height) + 0.5 - top) * maps.shape[1] / crop_height).astype(int)
         columns = np.floor((np.arange(width) + 0.5 - left) * maps.shape[2] / crop_width).astype(int)

@@ -72,7 +72,10 @@ def windows(seconds: Seconds, first: int, end: int, cut: Cut, least_fps: float =
     parts: list[Window] = []
     for reason, group in groupby(found, key=lambda window: window.reason):
         alike = list(group)
-        parts += [_join_short(seconds, alike, cut)] if reason == _TOO_SHORT else alike
+        if reason == _TOO_SHORT:
+            parts.append(_join_short(seconds, alike, cut))
+        else:
+            parts += alike
     clips = [window for window in parts if not window.reason]
     count = min(len(clips), cut.max_clips_per_shot or len(clips))
     skipped = set(clips) - {clips[index * len(clips) // count] for index in range(count)}

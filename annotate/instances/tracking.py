@@ -91,7 +91,8 @@ class Tracker:
             for proposal, track in _matched([one for one in propose(t) if _is_large(one.logits > 0)], expected):
                 if track is None and proposal.is_sure:
                     track = self._lost(tracks, expected, proposal, t)
-                    tracks += [] if track in tracks else [track]
+                    if track not in tracks:
+                        tracks.append(track)
                 if track is not None:
                     track.logits[t] = proposal.logits
                     track.names.update(filter(None, [proposal.name]))

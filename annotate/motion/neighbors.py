@@ -74,7 +74,8 @@ class Tracks:
         at, ends = self.pixels.expand(*signs.shape, -1, -1, -1), []
         for gap in range(max(gaps)):
             at = self._moved(at, first + gap * signs, signs)
-            ends += [at] * (gap + 1 in gaps)
+            if gap + 1 in gaps:
+                ends.append(at)
         others = (first[..., None] + signs[..., None] * gaps).clip(0, self._last)
         # rounded, so that a camera that stands still has no parallax at all
         poses = (camera.invert(self._world_from_cam[others]) @ self._world_from_cam[first, None]).round(9)

@@ -66,9 +66,9 @@ class Motion(Annotator):
     def networks(self) -> tuple[Network, ...]:
         if self.objects == "none":
             return ()
-        return segmenter.weights_of(self.variant), *(
-            [detectors.default_weights()] * (self.detector == detectors.DEFAULT)
-        )
+        if self.detector == detectors.DEFAULT:
+            return segmenter.weights_of(self.variant), detectors.default_weights()
+        return (segmenter.weights_of(self.variant),)
 
     def stages(self, key: str) -> tuple[Stage, ...]:
         def options(*names: str) -> dict[str, Any]:
@@ -118,7 +118,7 @@ class Motion(Annotator):
             version=4,
             options=options("max_depth_ratio", "max_uncertainty", "max_speed_ratio"),
         )
-        return *([instances] * detects), dynamic, scene_flow
+        return (instances, dynamic, scene_flow) if detects else (dynamic, scene_flow)
 
     @property
     def _every(self) -> int:

@@ -132,7 +132,8 @@ class Summary:
             lines += [
                 f"{self.partial} of those not kept are usable in part{stretches if self.with_kept_frames else ''}"
             ]
-        lines += self._count_lines() if verbose else []
+        if verbose:
+            lines += self._count_lines()
         lines += self._advice_lines(out)
         if self.newly_kept is not None:
             lines += [

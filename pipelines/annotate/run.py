@@ -137,7 +137,10 @@ def annotate(
         )
         if (table := listing.left_out_table()) is not None:
             uri = target.uri(left_out.FILE_NAME)
-            files.write_whole(uri, table) if table else files.remove(uri)
+            if table:
+                files.write_whole(uri, table)
+            else:
+                files.remove(uri)
         if stored.is_redo and not changed.replacing:
             _refuse_no_clips(progress, source)
         if stored.is_redo or any(map(stored.is_replacing, stored.by_shard)):

@@ -59,7 +59,8 @@ class _Map:
                 self._idle.append(worker)
                 self._failed_starts = 0
             elif self._recover(worker, task, outcome):
-                self._waiting.extend([task] if task else [])
+                if task is not None:
+                    self._waiting.append(task)
                 continue
             if task is not None:
                 yield task, outcome

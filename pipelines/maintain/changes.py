@@ -370,7 +370,10 @@ class _Comparison:
             self._edit.drop_video(video)
             return
         self._changes.missing.append(f"{before.uri} from {before.start:g} s" if is_range else before.uri)
-        self._changes.to_remove += [row["clip_id"] for row in self._stored.clips(video)] if is_range else [before.uri]
+        if is_range:
+            self._changes.to_remove += [row["clip_id"] for row in self._stored.clips(video)]
+        else:
+            self._changes.to_remove.append(before.uri)
 
 
 def _fingerprint(entry: Entry) -> int:

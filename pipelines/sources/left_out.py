@@ -51,7 +51,7 @@ def describe(rows: Iterable[tuple[str, str]]) -> list[str]:
         counts[reason] += 1
         if counts[reason] <= _NAMED:
             examples[reason].append(uri)
-    more = {reason: f" and {count - _NAMED} more" * (count > _NAMED) for reason, count in counts.items()}
+    more = {reason: f" and {count - _NAMED} more" if count > _NAMED else "" for reason, count in counts.items()}
     return [
         f"{number(counts[reason], 'path')} left out ({', '.join(uris)}{more[reason]}): {reason}"
         for reason, uris in examples.items()

@@ -622,7 +622,10 @@ def _write_local(path: str, content: bytes | Callable[[BinaryIO], None]) -> None
     temporary = os.path.join(folder, f".{name}.tmp-{_host()}-{os.getpid()}-{threading.get_ident()}")
     try:
         with open(temporary, "wb") as file:
-            content(file) if callable(content) else file.write(content)
+            if callable(content):
+                content(file)
+            else:
+                file.write(content)
             file.flush()
             os.fsync(file.fileno())
         os.replace(temporary, path)

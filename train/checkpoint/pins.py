@@ -53,7 +53,10 @@ def secure(model: ModelConfig, run: Path, known: Pins) -> Pins:
     for option, name in _sources(model).items():
         pin = known.get(name)
         if pin is None:  # these explain what is missing
-            bases.find(name) if option == "base" else network_config(bases.BASES[0].vae, name, "vae")
+            if option == "base":
+                bases.find(name)
+            else:
+                network_config(bases.BASES[0].vae, name, "vae")
         if pin is None and not Path(name).is_dir():
             pin = "@" + snapshot.fetch(name, ["vae/config.json"]).name
         elif pin is None or not (pin.startswith("@") or _is_intact(run / FOLDER / pin, _PATTERNS[option])):

@@ -199,7 +199,8 @@ def _to_bytes(batch: pa.RecordBatch, weight: Float32[np.ndarray, " n"]) -> bytes
         masked, partial = masked.to_pylist(), np.flatnonzero(~batch["keep"].to_numpy(zero_copy_only=False))
         for row, frames in zip(partial, batch["trusted_frames"].take(partial).to_pylist()):
             in_part = {label: frames[label] for label in masked[row].split(",") if frames and frames.get(label)}
-            masked[row] += repr(in_part) if in_part else ""
+            if in_part:
+                masked[row] += repr(in_part)
         masked = pa.array(masked, pa.string())
     if "doubted_instances" in batch.schema.names:
         ids = pc.binary_join(batch["doubted_instances"].cast(pa.list_(pa.string())), ",")  # pyright: ignore

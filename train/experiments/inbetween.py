@@ -70,7 +70,10 @@ def objects(dynamic: Bool[Tensor, "H W"], scene_flow: Float32[Tensor, "H W 3"]) 
         centered = directions - directions[mask].mean(0)
         along = centered @ torch.linalg.eigh(centered[mask].T @ centered[mask]).eigenvectors[:, -1]
         is_two = along[mask].std() > MIN_SPREAD
-        found += [*components(mask & (along > 0)), *components(mask & (along <= 0))] if is_two else [mask]
+        if is_two:
+            found += [*components(mask & (along > 0)), *components(mask & (along <= 0))]
+        else:
+            found.append(mask)
     return found
 
 

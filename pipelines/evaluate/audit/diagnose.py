@@ -89,7 +89,8 @@ def audit(clip: AnnotatedClip, pairs: Sequence[Pair], edges: EdgeMatch) -> Audit
             verdict="not determined", remark="nothing to compare: expected two frames with flow, or depth and cameras"
         )
     by_label = [] if clip.flow is None else [_disagreement_of_flow(clip, pairs)]
-    by_label += [_disagreement_of_geometry(clip, pairs)] if has_geometry else []
+    if has_geometry:
+        by_label.append(_disagreement_of_geometry(clip, pairs))
     by_step = np.fmax.reduce([_by_step(values, pairs) for values in by_label])
     unseen = np.flatnonzero(np.isnan(_by_step(by_label[-1], pairs)))
     agreement = None if np.isnan(by_step).all() else 1 - float(np.nanmax(by_step))

@@ -216,7 +216,8 @@ def _read_verdicts(to: str, wanted: Sequence[Part], summary: Summary, verdicts: 
         for row in shards.read_index(files.join(to, f"{part.key}.tar")).to_pylist():
             summary.found += 1
             summary.status[row["status"]] += 1
-            summary.partly_used |= {row["source"]: row["unused"]} if row["unused"] else {}
+            if row["unused"]:
+                summary.partly_used[row["source"]] = row["unused"]
             if row["status"] != "annotated":
                 summary.not_annotated = summary.not_annotated or row["reason"]
                 continue

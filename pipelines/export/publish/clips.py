@@ -75,7 +75,8 @@ def publish(
             results[key] = replace(target.results[key], is_current=True)
         card = hub.seal(published.card) if repository else published.card.encode()
         contents = {hub.CARD: card, READER: Path(read_member.__file__).read_bytes()}
-        contents |= {PREVIEWS: _previews(origin, published.previewed)} if published.previewed else {}
+        if published.previewed:
+            contents[PREVIEWS] = _previews(origin, published.previewed)
         fingerprint = config.digest([content.hex() for content in contents.values()])
         results["card"] = Result(fingerprint=fingerprint, files=sorted(contents))
         target.commit(results, {} if target.is_up_to_date("card", fingerprint) else contents)
