@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from typing import NamedTuple
 
 import cv2
 import numpy as np
@@ -62,6 +63,15 @@ class _Observations:
         return self.target - camera.project(p_cam, self.intrinsics, NEAR_Z).mT, jacobian.mT
 
 
+class _FrameMaps(NamedTuple):
+    """The maps of `Triangulation` for one frame, and the noise of its flow."""
+
+    inverse_depth: np.ndarray
+    precision: np.ndarray
+    is_outlier: np.ndarray
+    noise_px: float
+
+
 def triangulate(
     pairs: PairFlows, cameras: Cameras, size: tuple[int, ...], spacing_px: int, frames: Sequence[int] | None = None
 ) -> Triangulation:
@@ -97,7 +107,7 @@ def outliers(pairs: PairFlows, cameras: Cameras, z: Float32[np.ndarray, "T H W"]
     for t, depth in enumerate(warping.resized(z, grid, cv2.INTER_NEAREST_EXACT)):
         seen = _observe(pairs, cameras.world_from_cam, intrinsics, t, points, with_keyframes=False)
         d = torch.from_numpy((depth > 0) / depth.clip(min=1e-6)).flatten()
-        found.append(_evaluate(seen, d, grid, min_views=1)[2] & (depth > 0))
+        found.append(_evaluate(seen, d, grid, min_views=1).is_outlier & (depth > 0))
     return np.stack(found)
 
 
@@ -154,10 +164,8 @@ def _solve(seen: _Observations) -> Float[Tensor, " N"]:
     return d
 
 
-def _evaluate(
-    seen: _Observations, d: Float[Tensor, " N"], grid: tuple[int, int], min_views: int
-) -> tuple[np.ndarray, np.ndarray, np.ndarray, float]:
-    """The maps of `Triangulation` for one frame at this inverse depth, and the noise of its flow."""
+def _evaluate(seen: _Observations, d: Float[Tensor, " N"], grid: tuple[int, int], min_views: int) -> _FrameMaps:
+    """Judges this inverse depth of one frame by the frame's flow."""
     residual, jacobian = seen.linearized(d)
     squared = dot(residual, residual)
     noise, is_seen = _noise(seen, squared), (seen.weight > CONFIDENT).sum(0) >= min_views
@@ -168,10 +176,12 @@ def _evaluate(
     error = ((seen.weight * squared.clamp(max=100)).sum(0) / seen.weight.sum(0).clamp(min=1e-6)).sqrt()
     error = torch.from_numpy(cv2.medianBlur(error.view(grid).numpy(), 5)).flatten()
     is_outlier = error > 2 * noise + OUTLIER_PX + OUTLIER_SHARE * seen.flow_px.mean(0)
-    d_map, precision_map, outlier_map = (
-        one.view(grid).numpy() for one in (d, precision * is_seen, is_outlier & is_seen)
+    return _FrameMaps(
+        inverse_depth=d.view(grid).numpy(),
+        precision=(precision * is_seen).view(grid).numpy(),
+        is_outlier=(is_outlier & is_seen).view(grid).numpy(),
+        noise_px=noise,
     )
-    return d_map, precision_map, outlier_map, noise
 
 
 def _noise(seen: _Observations, squared: Float[Tensor, "J N"]) -> float:

@@ -121,7 +121,7 @@ def _has_parallax(regions: Int32[np.ndarray, "h w"], views: PosedFrames, flow: F
 
     Flow alone does not tell: on a plain sky it is that of whatever stands before it.
     """
-    *_, (_, by_flow, _) = warping.origins(flow, other, t)
+    by_flow = warping.trace(flow, other, t).coordinates
     by_rotation, is_inside = _rotate(views, t, other)
     is_plain = _is_plain_sky(views.rgb[other]).view(np.uint8)
     is_seen = is_inside & (

@@ -3,9 +3,11 @@
 Coordinates here are array indices, as OpenCV reads them: the first pixel's center is at 0.
 """
 
+from collections import deque
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from itertools import pairwise
+from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
 import cv2
@@ -29,6 +31,24 @@ _reduced = WeakKeyDictionary[Flow, dict[tuple[int, int], Flow]]()
 """The reduced copies of each flow, by size. Four stages follow tracks on the same grid."""
 _steps = WeakKeyDictionary[Flow, dict[tuple[int, int], tuple[Coordinates, Trust]]]()
 """Caches `followed` for the pixel grid of each flow, by frame and direction. The stages ask for each step about ten times."""
+
+
+class Origins(NamedTuple):
+    """Where the pixels of a frame are in the frame at which their tracks start."""
+
+    frame: int
+    coordinates: Coordinates
+    trust: Trust
+
+
+class Neighbor(NamedTuple):
+    """A frame from which another one is interpolated, and where the other one's pixels are in it."""
+
+    frame: int
+    share: float
+    """Its weight in a linear interpolation."""
+    coordinates: Coordinates
+    trust: Trust
 
 
 def evenly_spaced(num_frames: int, every: int) -> list[int]:
@@ -98,7 +118,7 @@ def followed(flow: Flow, t: int, sign: int, at: Coordinates) -> tuple[Coordinate
     return (u, v), inside * np.exp(-error / (0.5 + 0.01 * length))
 
 
-def origins(flow: Flow, start: int, end: int) -> Iterator[tuple[int, Coordinates, Trust]]:
+def origins(flow: Flow, start: int, end: int) -> Iterator[Origins]:
     """Yields each frame after `start` through `end`, in either direction, with its pixels' coordinates in `start` and `Trust`."""
     sign, grid = 1 if end > start else -1, pixel_grid(flow.forward.shape[1:3])
     (u, v), trust = grid, np.ones_like(grid[0])
@@ -106,7 +126,12 @@ def origins(flow: Flow, start: int, end: int) -> Iterator[tuple[int, Coordinates
     for t in range(start + sign, end + sign, sign):
         before, agrees = steps.get((t, -sign)) or steps.setdefault((t, -sign), followed(flow, t, -sign, grid))
         u, v, trust = read(u, *before), read(v, *before), read(trust, *before) * agrees
-        yield t, (u, v), trust
+        yield Origins(t, (u, v), trust)
+
+
+def trace(flow: Flow, start: int, end: int) -> Origins:
+    """Where the pixels of frame `end` are in another frame `start`."""
+    return deque(origins(flow, start, end), maxlen=1).pop()
 
 
 def enlarged(at: Coordinates, size: Sequence[int]) -> Coordinates:
@@ -122,16 +147,11 @@ def enlarged(at: Coordinates, size: Sequence[int]) -> Coordinates:
     return large[0], large[1]
 
 
-def from_both_sides(
-    flow: Flow, frames: Sequence[int], size: Sequence[int]
-) -> Iterator[tuple[int, list[tuple[int, float, Coordinates, Trust]]]]:
-    """Yields each frame between the given `frames`, with its two neighbors among them.
+def from_both_sides(flow: Flow, frames: Sequence[int], size: Sequence[int]) -> Iterator[tuple[int, list[Neighbor]]]:
+    """Yields each frame between the given `frames`, with its two neighbors among them, at this size."""
 
-    Each neighbor comes as its frame number, its weight in a linear interpolation, and the frame's `origins` in it, at this size.
-    """
-
-    def side(key: int, share: float, at: Coordinates, trust: Trust) -> tuple[int, float, Coordinates, Trust]:
-        return key, share, enlarged(at, size), np.asarray(cv2.resize(trust, (size[1], size[0])))
+    def side(key: int, share: float, at: Coordinates, trust: Trust) -> Neighbor:
+        return Neighbor(key, share, enlarged(at, size), np.asarray(cv2.resize(trust, (size[1], size[0]))))
 
     for first, last in pairwise(frames):
         if last - first > 1:

@@ -124,7 +124,7 @@ class Tracker:
         origins = {t: warping.pixel_grid(self.size)}
         for other in self.keyframes:
             if 0 < abs(other - t) <= STEADY_FRAMES:
-                *_, (_, at, _) = warping.origins(self._flow, other, t)
+                at = warping.trace(self._flow, other, t).coordinates
                 origins[other] = warping.enlarged(at, self.size)
         if len(origins) < 3:
             return {k: one.logits[t] for k, one in enumerate(tracks, 1) if t in one.logits}
@@ -145,7 +145,7 @@ class Tracker:
         """Warps the masks of keyframe `start` into keyframe t along the flow."""
         if not tracks:
             return {}
-        *_, (_, at, _) = warping.origins(self._flow, start, t)
+        at = warping.trace(self._flow, start, t).coordinates
         at = warping.enlarged(at, self.size)
         return {one: read(one.logits[start], *at) > 0 for one in tracks}
 

@@ -1,7 +1,7 @@
 """The page that explains a selection: a gallery to review, the statistics, and every score with its thresholds."""
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from markupsafe import Markup
 
@@ -15,8 +15,6 @@ from curate.verdicts.reviews import MARKS
 from shared.config import dump
 from shared.process import terminal
 
-Bar = tuple[str, str, int, float, str]
-"""One bar of a chart: its text, a note beside it, the number of clips, their percentage, and its color."""
 _FACETS = {
     "camera_motion": "Largest camera motion",
     "object_motion": "Amount of object motion",
@@ -24,6 +22,16 @@ _FACETS = {
     "source": "Source video",
 }
 _FLAGGED = {"flag": "Flagged clips are kept with a lower weight.", "pass": "This recipe does not keep flagged clips."}
+
+
+class Bar(NamedTuple):
+    """One bar of a chart."""
+
+    text: str
+    note: str
+    num_clips: int
+    percent: float
+    color: str
 
 
 def page(
@@ -94,4 +102,4 @@ def _gates(summary: Summary, outcome: str) -> Iterator[Bar]:
 
 
 def _bar(text: str, note: str, number: int, whole: int, color: str) -> Bar:
-    return text, note, number, 100 * number / max(whole, 1), color
+    return Bar(text, note, number, 100 * number / max(whole, 1), color)

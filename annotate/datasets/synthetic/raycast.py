@@ -142,12 +142,16 @@ def cast(world: World, t: int, uv: np.ndarray) -> Hits:
     """The first hit of the rays through image points. Rays have z = 1 in the camera, so the distance along them is depth."""
     flat, shape = uv.reshape(2, -1), uv.shape[1:]
     blocks = [_cast(world, t, flat[:, begin : begin + BLOCK]) for begin in range(0, max(1, flat.shape[1]), BLOCK)]
-    z, body, face, local = (np.concatenate(parts, axis=-1) for parts in zip(*blocks))
-    return Hits(z=z.reshape(shape), body=body.reshape(shape), face=face.reshape(shape), local=local.reshape(3, *shape))
+    return Hits(
+        z=np.concatenate([block.z for block in blocks]).reshape(shape),
+        body=np.concatenate([block.body for block in blocks]).reshape(shape),
+        face=np.concatenate([block.face for block in blocks]).reshape(shape),
+        local=np.concatenate([block.local for block in blocks], axis=-1).reshape(3, *shape),
+    )
 
 
-def _cast(world: World, t: int, uv: np.ndarray) -> tuple[np.ndarray, np.ndarray, np.ndarray, np.ndarray]:
-    """Casts rays through image points of shape (2, N), and returns the fields of `Hits`."""
+def _cast(world: World, t: int, uv: np.ndarray) -> Hits:
+    """Casts rays through image points of shape (2, N)."""
     origin, direction = rays(world, t, uv)
     z, face = _wall(world, origin, direction)
     number = np.zeros(z.shape, np.int8)
@@ -161,7 +165,7 @@ def _cast(world: World, t: int, uv: np.ndarray) -> tuple[np.ndarray, np.ndarray,
         on, heading, enter = near[hit], heading[:, hit], enter[hit]
         z[on], number[on], local[:, on] = enter, index, along(start, heading, enter)
         face[on] = 0 if body.round else _face(_slabs(start, heading, -body.half_m, body.half_m)[0].argmax(0), -heading)
-    return z, number, face, local
+    return Hits(z=z, body=number, face=face, local=local)
 
 
 def _wall(world: World, origin: np.ndarray, direction: np.ndarray) -> tuple[np.ndarray, np.ndarray]:

@@ -12,7 +12,7 @@ import warnings
 from collections.abc import Callable, Sequence
 from itertools import pairwise
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 
 import numpy as np
 import torch
@@ -40,6 +40,15 @@ eighths of that square (image-to-video subject, DINO). squeezed: resized to a sq
 """
 
 
+class _Embedder(NamedTuple):
+    """A network, with the mean, standard deviation and side of the images that it takes."""
+
+    network: Callable[[Tensor], Tensor]
+    mean: Sequence[int | float]
+    std: Sequence[int | float]
+    side: int
+
+
 def backbone(source: str | nn.Module, view: View = "whole") -> Backbone:
     """A function from frames to features: CLIP's image embedding, or else the first token of the last layer.
 
@@ -47,17 +56,18 @@ def backbone(source: str | nn.Module, view: View = "whole") -> Backbone:
     itself. Raises InputError for a path that holds no network.
     """
     if isinstance(source, nn.Module):
-        network, mean, std, side = source.to(DEVICE), (0, 0, 0), (1, 1, 1), SIDE
+        embedder = _Embedder(source.to(DEVICE), (0, 0, 0), (1, 1, 1), SIDE)
     elif (Path(source) / "config.json").is_file():
-        network, mean, std, side = _transformer(Path(source))
+        embedder = _transformer(Path(source))
     else:
-        network, mean, std, side = _script(source), IMAGENET_MEAN, IMAGENET_STD, SIDE
+        embedder = _Embedder(_script(source), IMAGENET_MEAN, IMAGENET_STD, SIDE)
 
     @torch.no_grad()
     def compute_features(rgb: Frames) -> Features:
-        pixels = _fit(_pixels(rgb) / 255, side, view)
-        pixels = (pixels - pixels.new_tensor(mean)[:, None, None]) / pixels.new_tensor(std)[:, None, None]
-        return torch.cat([network(part).flatten(1).float().cpu() for part in pixels.split(FRAMES_AT_ONCE)])
+        pixels = _fit(_pixels(rgb) / 255, embedder.side, view)
+        pixels = pixels - pixels.new_tensor(embedder.mean)[:, None, None]
+        pixels = pixels / pixels.new_tensor(embedder.std)[:, None, None]
+        return torch.cat([embedder.network(part).flatten(1).float().cpu() for part in pixels.split(FRAMES_AT_ONCE)])
 
     return compute_features
 
@@ -138,8 +148,8 @@ def _feature_network(path: str) -> Callable[[Tensor], Float[Tensor, "N D"]]:
     return torch.no_grad()(lambda pixels: network(pixels, **options).flatten(1).double().cpu())
 
 
-def _transformer(folder: Path) -> tuple[Callable[[Tensor], Tensor], Sequence[int | float], Sequence[int | float], int]:
-    """A network of transformers, with the mean, deviation and side of the images that it takes."""
+def _transformer(folder: Path) -> _Embedder:
+    """Loads a network of transformers."""
     from transformers import AutoModel
 
     try:
@@ -154,10 +164,12 @@ def _transformer(folder: Path) -> tuple[Callable[[Tensor], Tensor], Sequence[int
     if not hasattr(network, "get_image_features"):
         interpolates = "interpolate_pos_encoding" in inspect.signature(network.forward).parameters
         options = {"interpolate_pos_encoding": True} if interpolates else {}
-        return lambda pixels: network(pixel_values=pixels, **options).last_hidden_state[:, 0], mean, std, side
+        return _Embedder(
+            lambda pixels: network(pixel_values=pixels, **options).last_hidden_state[:, 0], mean, std, side
+        )
 
     def embed(pixels: Tensor) -> Tensor:
         output = network.get_image_features(pixel_values=pixels)
         return output if isinstance(output, Tensor) else output.pooler_output
 
-    return embed, mean, std, side
+    return _Embedder(embed, mean, std, side)

@@ -4,6 +4,7 @@ The temporal DPT reads only latents, so its edges are as coarse as their cells. 
 """
 
 from dataclasses import dataclass
+from typing import NamedTuple
 
 import torch
 from jaxtyping import Bool, Float
@@ -80,10 +81,10 @@ class GeometryHead(nn.Module):
         with torch.autocast(image.device.type, enabled=False):  # half precision would round depth to a percent
             fine, by_pair = fine.float(), F.layer_norm(by_pair.float(), by_pair.shape[-1:])
             log_depth, logit, u, v, gain = F.pixel_shuffle(self.dense_out(fine), self.patch).unbind(1)
-            own = log_depth / 4, 4 * logit, self._cameras(coarse.float(), by_pair), self._motion(by_pair)
+            own = _Estimates(log_depth / 4, 4 * logit, self._cameras(coarse.float(), by_pair), self._motion(by_pair))
             log_depth, logit, cameras, motion = (
                 value + weight * of_dpt
-                for value, weight, of_dpt in zip(own, self.dpt_weight, _from_dpt(predicted, own[3]))
+                for value, weight, of_dpt in zip(own, self.dpt_weight, _from_dpt(predicted, own.motion))
             )
             inpainted = F.interpolate(self.inpaint_out(fine), image.shape[1:3], mode="bilinear").movedim(1, -1)
             unshadowed = (image + 1) * (1 + gain[..., None] / 4) - 1
@@ -118,14 +119,23 @@ def _smooth_boundary(image: Float[Tensor, "B H W 3"], region: Bool[Tensor, "B H 
     return torch.where(boundary, (summed[:, :3] / summed[:, 3:]).movedim(1, -1), image)
 
 
-def _from_dpt(predicted: Predicted, like: Float[Tensor, "B T h w 3"]) -> tuple[Tensor, Tensor, Tensor, Tensor]:
+class _Estimates(NamedTuple):
+    """What both the geometry head and the DPT predict."""
+
+    log_depth: Tensor
+    dynamic_logit: Tensor
+    cameras: Tensor
+    motion: Tensor
+
+
+def _from_dpt(predicted: Predicted, like: Float[Tensor, "B T h w 3"]) -> _Estimates:
     """The DPT's log depth, mask, cameras and motion in the head's form. Objects keep the velocity of their first step."""
     frames, rest = torch.arange(like.shape[1], device=like.device), pose.row(like, *pose.REST)
     cameras = outputs.between(predicted.camera) - rest
     cameras[:, 0, :7] = 0  # the first camera defines the world
     step = F.adaptive_avg_pool2d(predicted.scene_flow[:, 0].movedim(-1, 1), (like.shape[2], like.shape[3]))
     motion = step.movedim(1, -1)[:, None] * (frames / KEY_STRIDE)[:, None, None, None]
-    return predicted.depth[:, 0].log(), predicted.dynamic_logit[:, 0], cameras, motion
+    return _Estimates(predicted.depth[:, 0].log(), predicted.dynamic_logit[:, 0], cameras, motion)
 
 
 def _integrate(steps: Float[Tensor, "B P ..."]) -> Float[Tensor, "B T ..."]:
