@@ -14,8 +14,7 @@ import numpy as np
 from annotate.datasets.dataset import Dataset
 from annotate.ingest import cut_list, given, sampling
 from pipelines import sources
-from pipelines.annotate import redo
-from pipelines.annotate import run as annotation
+from pipelines.annotate import pools, redo
 from pipelines.annotate.worker import TaskRunner
 from pipelines.engine import manifest
 from pipelines.engine.progress import Progress, duration
@@ -137,7 +136,7 @@ def _cost_of_trial(entries: list[Entry], recipe: AnnotateRecipe, mean_frames: fl
     cut = recipe.cut
     affordable = max(_TRIAL_PIXELS // (cut.height * cut.width), _MIN_TRIAL_FRAMES)
     trial = (recipe if is_complete else embedded).changed(cut=cut.changed(frames=min(cut.frames, affordable)))
-    worker = TaskRunner(**annotation.worker(trial, annotates=True).arguments)
+    worker = TaskRunner(**pools.worker(trial, annotates=True).arguments)
     for entry in entries:
         with contextlib.suppress(ValueError), tempfile.TemporaryDirectory() as folder:
             frames, seconds, num_bytes = _label_first_clip(worker, entry, folder)
@@ -170,6 +169,6 @@ def _count_workers(recipe: AnnotateRecipe, on_cluster: bool) -> tuple[int, int]:
     if on_cluster and not recipe.fleet.workers:
         return 1, 1
     with contextlib.suppress(ValueError):
-        annotators = [w for w in annotation.workers(recipe, [] if on_cluster else None) if "annotate" in w.kinds]
+        annotators = [w for w in pools.workers(recipe, [] if on_cluster else None) if "annotate" in w.kinds]
         return len(annotators), len(pool.groups(annotators))
     return recipe.fleet.workers or 1, recipe.fleet.workers or 1

@@ -27,7 +27,7 @@ from unittest.mock import patch
 import numpy as np
 import psutil
 
-from pipelines.annotate import run as annotation
+from pipelines.annotate import pools
 from pipelines.recipes import annotate_recipe
 from shared.shards import codecs
 from tests.benchmarks import simulated_networks
@@ -60,7 +60,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     annotators = 0
     if not asked.clips:
         overrides = re.findall(r"--set[= ](\S+)", " ".join([*settings, *more]))
-        planned = annotation.workers(annotate_recipe("open", overrides), None)
+        planned = pools.workers(annotate_recipe("open", overrides), None)
         annotators = sum("annotate" in worker.kinds for worker in planned)
         asked.clips = max(3 * annotators, 0 if asked.real else 32)
     with tempfile.TemporaryDirectory() as name, patch.dict(os.environ), contextlib.ExitStack() as stack:
@@ -68,8 +68,8 @@ def main(arguments: Sequence[str] | None = None) -> None:
         settings += stack.enter_context(tiny_workers.installed(folder)) if asked.tiny else []
         os.environ |= {simulated_networks.FOLDER: name, simulated_networks.FACTOR: str(asked.latency)}
         videos = asked.videos or _render(folder, asked.clips, frames, height, width)
-        networks = annotation._NETWORKS if asked.real else f"{simulated_networks.__name__}:load_networks"
-        with patch.object(annotation, "_NETWORKS", networks), _FreeCores() as free:
+        networks = pools._NETWORKS if asked.real else f"{simulated_networks.__name__}:load_networks"
+        with patch.object(pools, "_NETWORKS", networks), _FreeCores() as free:
             worldreel("annotate", videos, folder / "out", "--recipe=open", f"--limit={asked.clips}", *settings, *more)
         events = [json.loads(line) for line in (folder / "out" / "journal.jsonl").read_text().splitlines()]
         simulation = f"SIMULATION: the networks are waits of {asked.latency:g} times their published latency."

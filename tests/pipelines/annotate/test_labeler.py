@@ -6,8 +6,7 @@ import numpy as np
 import pytest
 
 from annotate.flow.dis import Dis
-from pipelines.annotate import labeler
-from pipelines.annotate import run as annotation
+from pipelines.annotate import labeler, pools
 from pipelines.engine.tasks import Failure
 from pipelines.engine.workers.pool import InlinePool
 from pipelines.recipes import AnnotateRecipe
@@ -61,7 +60,7 @@ def test_a_model_that_fails_on_its_first_frames_ends_the_run_before_a_clip_is_to
         return Broken()
 
     monkeypatch.setattr(Dis, "load", load)
-    outcome = InlinePool(annotation.worker(AnnotateRecipe(), annotates=True)).start(0).result()
+    outcome = InlinePool(pools.worker(AnnotateRecipe(), annotates=True)).start(0).result()
     assert isinstance(outcome, Failure)
     assert outcome.message == (
         "flow (dis): fails on a trial of 5 frames: RuntimeError: no kernel image is available for execution on the device"

@@ -27,8 +27,7 @@ from annotate.ingest import cut_list
 from curate import select
 from curate.config import CurateRecipe
 from pipelines import cli
-from pipelines.annotate import run as annotation
-from pipelines.annotate import status
+from pipelines.annotate import pools, status
 from pipelines.engine import manifest, scheduler, tasks
 from pipelines.engine.tasks import Failure, FailureKind, Outcome, Task
 from pipelines.engine.workers.pool import InlinePool
@@ -298,7 +297,7 @@ def test_clips_that_are_screened_out_are_counted_by_threshold_not_by_value(tmp_p
 def test_another_recipe_is_refused_unless_it_takes_over(
     one_video: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(annotation, "_WORKER", "tests.support.workers.quick:QuickWorker")
+    monkeypatch.setattr(pools, "_WORKER", "tests.support.workers.quick:QuickWorker")
     out = tmp_path / "out"
     run_annotate(one_video, out)
     run_annotate(one_video, out, quick.recipe(workers=1))  # the fleet is free to change
@@ -406,7 +405,7 @@ def test_a_run_whose_tasks_fail_alike_is_aborted(tmp_path: Path) -> None:
 
 
 def test_a_worker_that_cannot_load_ends_the_run_and_blames_no_clip(videos: Path, tmp_path: Path) -> None:
-    worker = annotation.Worker(factory="tests.support.workers.wild:Wild", arguments={"refuse": "x.pt: no weights here"})
+    worker = pools.Worker(factory="tests.support.workers.wild:Wild", arguments={"refuse": "x.pt: no weights here"})
     with pytest.raises(InputError, match=r"^x\.pt: no weights here$"):
         run_annotate(videos, tmp_path / "out", start_pool=lambda: InlinePool(worker))
     assert not (tmp_path / "out" / "failures").exists()

@@ -16,7 +16,7 @@ import pytest
 from safetensors.torch import load_file, save_file
 
 from curate.checks import Checks
-from pipelines.annotate import run as annotation
+from pipelines.annotate import pools
 from shared import shards
 from shared.shards import codecs
 from tests.support import living, scene
@@ -95,7 +95,7 @@ def here(tmp_path: Path) -> Iterator[None]:
 
 @pytest.mark.usefixtures("here")
 def test_results_follow_the_clips(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(annotation, "_WORKER", f"{quick.__name__}:QuickWorker")
+    monkeypatch.setattr(pools, "_WORKER", f"{quick.__name__}:QuickWorker")
     check_history("licence", "video")
 
 

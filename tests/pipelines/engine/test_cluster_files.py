@@ -8,7 +8,7 @@ import pytest
 import yaml
 from ray.autoscaler._private.util import prepare_config, validate_config
 
-from pipelines.annotate import run as annotation
+from pipelines.annotate import pools
 from pipelines.recipes import annotate_recipe
 
 PIPELINES = Path(__file__).parents[3] / "pipelines"
@@ -16,7 +16,7 @@ PIPELINES = Path(__file__).parents[3] / "pipelines"
 
 def assert_the_documented_run_fits(name, node_types):
     """Ray adds a machine only for an actor that fits one of its types."""
-    workers = annotation.workers(
+    workers = pools.workers(
         annotate_recipe("open", re.findall(r"--set (fleet\S+)", (PIPELINES / name).read_text())), []
     )
     groups, gpu = {worker.group: worker.networks for worker in workers}, node_types["gpu"]

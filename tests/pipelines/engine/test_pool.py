@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import pipelines
-from pipelines.annotate import run as annotation
+from pipelines.annotate import pools
 from pipelines.engine import ray_pool
 from pipelines.engine.ray_pool import RayPool
 from pipelines.engine.tasks import RULES, Failure, Worker
@@ -23,7 +23,7 @@ from tests.support.workers import quick
 
 def _fitting(machines: list[Machine], gpus: float = 0.0, grows: bool = False, **fleet: Any) -> list[Worker]:
     recipe = AnnotateRecipe.model_validate({"depth": {"kind": "multiview", "gpus": gpus}, "fleet": fleet})
-    annotates, assists = (annotation.worker(recipe, annotates=heavy) for heavy in (True, False))
+    annotates, assists = (pools.worker(recipe, annotates=heavy) for heavy in (True, False))
     return sizing.fit_workers(annotates, assists, recipe.fleet, machines, grows=grows)
 
 
@@ -97,7 +97,7 @@ def _machine(cores: int, memory_gib: int, gpus: int) -> Machine:
 def test_groups_follow_from_cores_memory_and_gpus(
     recipe: str, options: list[str], machines: list[tuple[int, int, int]], sizes: list[int], assistants: int
 ) -> None:
-    workers = annotation.workers(annotate_recipe(recipe, options), [_machine(*machine) for machine in machines])
+    workers = pools.workers(annotate_recipe(recipe, options), [_machine(*machine) for machine in machines])
     annotators = [worker for worker in workers if "annotate" in worker.kinds]
     assert [len(group) for group in pool.groups(annotators)] == sizes
     assert len(workers) - len(annotators) == assistants
@@ -129,16 +129,16 @@ def test_plans_for_machines_with_gpus(
     monkeypatch.setattr(limits, "num_cores", lambda: cores)
     monkeypatch.setattr(limits, "memory_gib", lambda: float(memory_gib))
     monkeypatch.setattr(pool.resource, "getrlimit", lambda _: (1024, open_files))
-    workers = annotation.workers(annotate_recipe("open", []), None)
+    workers = pools.workers(annotate_recipe("open", []), None)
     annotators = [worker for worker in workers if "annotate" in worker.kinds]
     assert [len(group) for group in pool.groups(annotators)] == [per_gpu] * gpus
     assert len(workers) - len(annotators) == assistants
 
 
 def test_each_group_of_this_machine_gets_its_own_gpu(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(annotation, "this_machine", lambda with_gpus: _machine(5, 128, 2))
+    monkeypatch.setattr(pools, "this_machine", lambda with_gpus: _machine(5, 128, 2))
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "3,7")
-    with closing(pool.LocalPool(annotation.workers(annotate_recipe("open", ["fleet.workers=4"]), None))) as local:
+    with closing(pool.LocalPool(pools.workers(annotate_recipe("open", ["fleet.workers=4"]), None))) as local:
         guards = [*local._network_guards, *(local._guards[number] for number in range(5))]
     assert [guard._environment["CUDA_VISIBLE_DEVICES"] for guard in guards] == ["3", "7", "3", "7", "3", "7", ""]
 

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from pipelines.annotate import run, worker
+from pipelines.annotate import pools, worker
 from pipelines.recipes import ANNOTATE
 
 
@@ -19,8 +19,8 @@ def installed(folder):
     with pytest.MonkeyPatch.context() as patch:
         tiny_networks.install(ANNOTATE["open"].changed(flow={"kind": "sea_raft", "variant": "S"}), folder, patch)
         patch.setenv("WORLDREEL_SKIP_PROOFS", "1")
-        patch.setattr(run, "_WORKER", f"{__name__}:load_worker")
-        patch.setattr(run, "_NETWORKS", f"{__name__}:load_networks")
+        patch.setattr(pools, "_WORKER", f"{__name__}:load_worker")
+        patch.setattr(pools, "_NETWORKS", f"{__name__}:load_networks")
         captioner = tiny_networks.captioner(folder / "captioner")
         options = ("flow.variant=S", "depth.num_tokens=400", f"caption.model={captioner}", "caption.max_tokens=2")
         yield [f"--set={option}" for option in options]

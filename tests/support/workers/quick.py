@@ -15,8 +15,8 @@ import numpy as np
 
 from annotate.networks import sharing
 from annotate.provenance import ReadEarlier
+from pipelines.annotate import pools, worker
 from pipelines.annotate import run as annotation
-from pipelines.annotate import worker
 from pipelines.engine.ray_pool import RayPool
 from pipelines.engine.tasks import Worker
 from pipelines.engine.workers import calls
@@ -119,7 +119,7 @@ def recipe(**fleet: Any) -> AnnotateRecipe:
 
 
 def quick_worker(recipe: AnnotateRecipe, source: str = "") -> Worker:
-    real = annotation.worker(recipe, annotates=True, source=source)
+    real = pools.worker(recipe, annotates=True, source=source)
     quick = replace(real, factory="tests.support.workers.quick:QuickWorker", path=(str(ROOT),))
     networks = replace(quick, factory="tests.support.workers.quick:load_networks", arguments={})
     return replace(quick, networks=networks if recipe.fleet.share_networks else None)

@@ -1,0 +1,78 @@
+"""Finds the batches of videos that still need work. The engine calls a batch a `Shard`, because it is committed as one."""
+
+import logging
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+from pipelines import sources
+from pipelines.engine.manifest import Manifest, Shard
+from pipelines.engine.progress import Progress
+from pipelines.engine.shard import video_key
+from pipelines.maintain.changes import Changes
+from pipelines.maintain.stored import Stored
+from pipelines.sources.lists import Entry
+from shared import files
+
+log = logging.getLogger(__name__)
+
+
+class OpenBatches:
+    """The batches of an OUT that are not committed: those of its manifest, then new ones with the source's other videos."""
+
+    def __init__(
+        self, stored: Stored, listing: sources.Listing, changed: Changes, *, size: int, limit: int | None
+    ) -> None:
+        assert stored.run is not None
+        self.run = stored.run
+        self.stored = stored
+        self.listing = listing
+        self.progress: Progress = stored.count()
+        """It counts the committed batches too."""
+        self._changed = changed
+        self._manifest = Manifest(
+            stored.out, self.run, self._list_videos, videos_per_shard=size, limit=limit, is_finished=stored.is_finished
+        )
+        self._manifest.report(self.progress)
+
+    def is_open(self, name: str) -> bool:
+        """True if the batch of this name belongs to this run and is not committed."""
+        return name.startswith(self.run.name) and not self.stored.is_finished(name)
+
+    def find(self, retry_storage: Callable[[Callable[[], Any]], Any]) -> Iterator[Shard]:
+        """Yields each batch with the videos to label. A batch without such videos is committed instead."""
+        for batch in self._manifest.shards(retry_storage):
+            self._manifest.report(self.progress)
+            entries = tuple(self._changed.replacing.get(entry.key, entry) for entry in batch.entries)
+            batch = replace(batch, entries=entries)
+            if self.stored.state(batch.name) is not None:
+                batch = retry_storage(partial(self._without_finished_videos, batch))
+            if batch.entries:
+                yield batch
+            else:
+                retry_storage(partial(self.stored.finish, batch.name))
+                self.progress.shards_committed += 1
+
+    def _list_videos(self) -> Iterator[Entry]:
+        """The videos of the source. The source may be gone if all that was found in it is committed."""
+        try:
+            return self._changed.without_left_out(iter(self.listing))
+        except files.NotFound:
+            if not 0 < self._manifest.num_shards == self.progress.shards_committed:
+                raise
+            log.warning(f"{self.listing.source} no longer exists; all videos that were found in it are annotated")
+            return iter(())
+
+    def _without_finished_videos(self, batch: Shard) -> Shard:
+        """A reopened batch with only the videos that have rows to replace. The rows of the others are counted."""
+        to_label = []
+        finished_rows = []
+        for entry in batch.entries:
+            rows = self.stored.find_rows(batch, entry)
+            if video_key(entry) in self.stored.changed or any(row["is_replaced"] for row in rows):
+                to_label.append(entry)
+            else:
+                finished_rows += rows
+        self.progress.add_rows(finished_rows)
+        return replace(batch, entries=tuple(to_label))
