@@ -21,7 +21,7 @@ import numpy as np
 import torch
 
 from pipelines.evaluate.audit import diagnose
-from pipelines.evaluate.audit.run import examine
+from pipelines.evaluate.audit.worker import examine
 from pipelines.evaluate.thresholds import edits
 from pipelines.sources.datasets import DATASETS
 from shared.clip import AnnotatedClip

@@ -11,7 +11,7 @@ import pytest
 from annotate.datasets.importing import clips as importing
 from annotate.datasets.synthetic.rooms import Rooms
 from annotate.ingest.cut import Cut
-from pipelines.evaluate.audit import diagnose, evidence, run
+from pipelines.evaluate.audit import diagnose, evidence, run, worker
 from pipelines.evaluate.thresholds import edits
 from shared import shards
 from shared.clip import AnnotatedClip
@@ -25,7 +25,7 @@ def test_overlays_and_confidence_are_cut_with_the_frames() -> None:
     true = scene.tiny("orbit", frames=5)
     confidence = np.random.default_rng(0).random(true.shape, np.float32)
     clip = true.with_(overlay=confidence > 0.99, depth=replace(true.depth, confidence=confidence))
-    reduced, shifted = run._reduce(clip), edits.shift_labels(clip, 1)
+    reduced, shifted = worker._reduce(clip), edits.shift_labels(clip, 1)
     np.testing.assert_array_equal(reduced.depth.confidence > 0.99, reduced.overlay)
     np.testing.assert_array_equal(shifted.depth.confidence, confidence[:-1])
     np.testing.assert_array_equal(shifted.overlay, clip.overlay[1:])
@@ -54,7 +54,7 @@ def _contents(folder: Path) -> dict[Path, bytes]:
 )
 def test_law_exact_labels_are_sound(height: int, count: int) -> None:
     for number in np.random.default_rng([height, count]).integers(0, 10_000, count).tolist():
-        result = run.examine(_room(number, height))
+        result = worker.examine(_room(number, height))
         assert result.verdict == "sound", (number, result)
 
 
@@ -66,7 +66,7 @@ def test_law_an_error_is_found_wherever_it_begins(cause: str, seed: int) -> None
     clip = true_clip()
     last = clip.shape[0] - 3 - (cause == "shifted frames")
     start = (last, 0, *np.random.default_rng(len(cause)).integers(1, last, 2).tolist())[seed]
-    result = run.examine(wrong_from(start, cause, clip))
+    result = worker.examine(wrong_from(start, cause, clip))
     assert result.verdict == "wrong"
     assert [finding.cause.partition(":")[0] for finding in result.findings] == [cause]
 
@@ -75,7 +75,7 @@ def test_law_an_error_is_found_wherever_it_begins(cause: str, seed: int) -> None
 @pytest.mark.parametrize("room", [(7, 64, 33), (904, 64, 25), (6015, 192, 9)], ids=str)
 def test_law_exact_labels_of_slow_objects_are_sound(room: tuple[int, int, int]) -> None:
     """In rooms 7 and 6015, the adjacent frame's masks are larger in every step. In room 904, shadows change more than objects."""
-    assert run.examine(_room(*room)).verdict == "sound"
+    assert worker.examine(_room(*room)).verdict == "sound"
 
 
 @pytest.mark.slow
@@ -85,7 +85,7 @@ def test_law_exact_labels_of_slow_objects_are_sound(room: tuple[int, int, int]) 
 )
 def test_law_a_late_error_is_found_where_little_moves(number: int, cause: str) -> None:
     """The cameras of rooms 2 and 7 stand still, and that of room 3 moves forward steadily. In room 7, one small object moves."""
-    findings = run.examine(
+    findings = worker.examine(
         wrong_from(12 if cause == "shifted frames" else 13, cause, _room(number, frames=17))
     ).findings
     assert [finding.cause.partition(":")[0] for finding in findings] == [cause]
@@ -99,7 +99,7 @@ def test_shifted_labels_are_repaired(by: int, has_depth: bool) -> None:
     shaking = scene.clip("handheld", frames=9, height=64, width=96, focal=90.0).with_(depth=None)
     clip = _room(107) if has_depth else shaking
     wrong = edits.shift_labels(clip, by)
-    repaired = diagnose.apply_repairs(wrong, run.examine(wrong).findings)
+    repaired = diagnose.apply_repairs(wrong, worker.examine(wrong).findings)
     np.testing.assert_array_equal(repaired.flow.forward, clip.flow.forward[1:-1])
     np.testing.assert_array_equal(repaired.rgb, clip.rgb[1:-1])
 
@@ -109,7 +109,7 @@ def test_depth_that_spills_over_boundaries_is_not_taken_for_a_shift() -> None:
     """The camera approaches, so the widened objects of a depth network resemble those of the next frame."""
     clip = _room(3, frames=17)
     z = np.stack([cv2.erode(each, np.ones((3, 3), np.uint8)) for each in clip.depth.z])
-    assert run.examine(clip.with_(depth=replace(clip.depth, z=z))).verdict == "sound"
+    assert worker.examine(clip.with_(depth=replace(clip.depth, z=z))).verdict == "sound"
 
 
 def test_flow_that_skips_a_period_of_the_texture_is_no_evidence() -> None:
@@ -125,7 +125,7 @@ def test_flow_that_skips_a_period_of_the_texture_is_no_evidence() -> None:
 @pytest.mark.slow
 def test_depth_that_doubles_late_in_a_long_clip_is_repaired() -> None:
     clip = scene.clip("lateral", frames=21, height=64, width=96, focal=90.0)
-    findings = run.examine(wrong := _with_depth_doubled(clip, 19)).findings
+    findings = worker.examine(wrong := _with_depth_doubled(clip, 19)).findings
     assert [finding.cause for finding in findings] == ["depth scale: from frame 19 on it is 2.00 times as large"]
     np.testing.assert_allclose(diagnose.apply_repairs(wrong, findings).depth.z, clip.depth.z, rtol=0.01)
 
@@ -191,8 +191,8 @@ def test_a_caption_that_frames_contradict_is_of_another_clip() -> None:
     assert clip.cameras is not None
     right = clip.cameras.world_from_cam[-1, 0, 3] > 0
     true, false = ("right", "left") if right else ("left", "right")
-    assert run.examine(replace(clip, caption=f"a street; the camera slowly pans to the {true}")).verdict == "sound"
-    result = run.examine(replace(clip, caption=f"a street; the camera slowly pans to the {false}"))
+    assert worker.examine(replace(clip, caption=f"a street; the camera slowly pans to the {true}")).verdict == "sound"
+    result = worker.examine(replace(clip, caption=f"a street; the camera slowly pans to the {false}"))
     assert [finding.cause for finding in result.findings] == ["caption: it is of another clip"]
 
 

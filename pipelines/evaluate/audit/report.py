@@ -1,0 +1,108 @@
+"""The result of an audit: the verdict in each clip's index row, and the selection, page and summary that follow from those."""
+
+from collections import Counter
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+import pyarrow as pa
+
+from curate.config import CurateRecipe
+from curate.report import gallery
+from curate.report.page import page
+from curate.report.summary import Summary
+from pipelines.evaluate.audit.diagnose import Audit
+from pipelines.evaluate.audit.parts import Part
+from shared import output, shards
+from shared.config import digest
+from shared.output import Output
+from shared.shards import selection
+
+_OUTCOMES = {"sound": "pass", "not determined": "flag", "doubtful": "flag", "wrong": "fail"}
+_KEPT = ("sound", "not determined")
+_NUM_NAMED = 3
+"""The summary names this many scenes that have incomplete frames."""
+PAGE = "report/index.html"
+_SEPARATOR = " | "
+
+
+class Verdict(NamedTuple):
+    """An audit's verdict on one clip. The index stores it in the column `reason`, where people and resumed audits read it."""
+
+    name: str
+    reasons: list[str]
+
+    @staticmethod
+    def of(audit: Audit) -> "Verdict":
+        reasons = [f"{finding.cause} ({finding.evidence})" for finding in audit.findings]
+        if not reasons and audit.remark:
+            reasons = [audit.remark]
+        return Verdict(audit.verdict, reasons)
+
+    @staticmethod
+    def from_columns(row: dict[str, Any]) -> "Verdict":
+        name, *reasons = row["reason"].split(_SEPARATOR)
+        return Verdict(name, reasons)
+
+    def to_columns(self) -> dict[str, str]:
+        return {"reason": _SEPARATOR.join((self.name, *self.reasons))}
+
+    @property
+    def outcome(self) -> str:
+        return _OUTCOMES[self.name]
+
+    @property
+    def is_kept(self) -> bool:
+        return self.name in _KEPT
+
+
+def write(target: Output, audited: Sequence[Part], extent: str) -> tuple[Summary, Counter[str]]:
+    """Writes the selection and the page of these parts. Returns the summary, and the number of clips with each verdict."""
+    summary = Summary()
+    verdicts = Counter[str]()
+    fingerprint = digest([extent, *(part.fingerprint for part in audited)])
+    staging = target.staging()
+    indexes = (shards.read_index(target.uri(f"{part.key}.tar")) for part in audited)
+    selection.write_selection(staging, (_select(index, summary, verdicts) for index in indexes))
+    target.put(selection.FILE_NAME, fingerprint, output.staged_files(staging))
+    facts = [(f"{verdicts[name]:,}", name) for name in _OUTCOMES]
+    facts.append((extent, "examined"))
+    html = page(target.folder, summary, CurateRecipe(), [], gallery.cards(target, CurateRecipe()), facts)
+    target.put(PAGE, fingerprint, {PAGE: html.encode()})
+    return summary, verdicts
+
+
+def _select(index: pa.Table, summary: Summary, verdicts: Counter[str]) -> pa.Table:
+    """The selection of one part. Its clips are counted in `summary` and `verdicts`."""
+    rows = []
+    for row in index.to_pylist():
+        summary.found += 1
+        summary.status[row["status"]] += 1
+        if row["unused"]:
+            summary.partly_used[row["source"]] = row["unused"]
+        if row["status"] != "annotated":
+            summary.not_annotated = summary.not_annotated or row["reason"]
+            continue
+        verdict = Verdict.from_columns(row)
+        causes = summary.failed_by if verdict.outcome == "fail" else summary.flagged_by
+        causes.update(reason.partition(":")[0] for reason in verdict.reasons)
+        summary.outcome[verdict.outcome] += 1
+        verdicts[verdict.name] += 1
+        if verdict.is_kept:
+            summary.kept += 1
+            summary.kept_frames[row["fps"]] += row["num_frames"]
+        decision = {"keep": verdict.is_kept, "weight": 1.0, "outcome": verdict.outcome, "split": "test"}
+        rows.append({**row, **decision, "reasons": verdict.reasons, "shard": f"shards/{row['shard']}"})
+    return pa.Table.from_pylist(rows, selection.SELECTION)
+
+
+def describe(summary: Summary, verdicts: Counter[str], extent: str) -> str:
+    """The counts of verdicts and causes, for a terminal."""
+    counts = ", ".join(f"{verdicts[verdict]} {verdict}" for verdict in ("sound", "doubtful", "wrong", "not determined"))
+    lines = [f"{summary.found} clips: {counts}"]
+    if unread := summary.found - verdicts.total():
+        lines.append(f"  {unread} could not be read, for example: {summary.not_annotated}")
+    lines += [f"  not examined in {uri}: {what}" for uri, what in list(summary.partly_used.items())[:_NUM_NAMED]]
+    if len(summary.partly_used) > _NUM_NAMED:
+        lines.append(f"  the column `unused` of the report's shards names {len(summary.partly_used) - _NUM_NAMED} more")
+    lines += [f"  {number} {cause}" for cause, number in (summary.failed_by + summary.flagged_by).most_common()]
+    return "\n".join([*lines, f"Examined: {extent}"])
