@@ -40,7 +40,7 @@ class Neighbors:
     def __getitem__(self, gaps: slice) -> "Neighbors":
         return Neighbors(**{name: value[:, :, gaps] for name, value in vars(self).items()})
 
-    def project(self, d: Float32[Tensor, "B #h #w"]) -> Coordinates:
+    def project(self, d: Float32[Tensor, " B #h #w"]) -> Coordinates:
         p_cam = torch.addcmul(self.far, self.shift, d[:, None, None, None])
         return camera.project(p_cam.movedim(-3, -1), self.intrinsics, NEAR_Z).movedim(-1, -3)
 

@@ -250,8 +250,8 @@ class Geometry(NamedTuple):
 
     z: Float[Tensor, "T H W"]
     valid: Bool[Tensor, "T H W"]
-    focal_x: Float[Tensor, "T #H #W"]
-    focal_y: Float[Tensor, "T #H #W"]
+    focal_x: Float[Tensor, " T #H #W"]
+    focal_y: Float[Tensor, " T #H #W"]
     chunk: int
     """The number of frames that were decoded together; the fewest, if memory ran out."""
 

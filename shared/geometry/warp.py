@@ -63,7 +63,7 @@ def cycle_ok(forward: Float[Tensor, "P H W 2"], backward: Float[Tensor, "P H W 2
 
 def cycle(
     forward: Float[Tensor, "P *points 2"], backward: Float[Tensor, "P H W 2"], uv: Float[Tensor, "*points 2"]
-) -> tuple[Float[Tensor, "P *points"], Bool[Tensor, "P *points"]]:
+) -> tuple[Float[Tensor, " P *points"], Bool[Tensor, " P *points"]]:
     """(`cycle_error`, agreement) of forward flow that is given at the pixel positions `uv`.
 
     Flow agrees if |F + B|² < 0.01 (|F|² + |B|²) + 0.5, with B sampled at the end of F, inside the image. This is the test of

@@ -220,7 +220,7 @@ def measure(way: str, world: parallel.World, size: Size, *, ceiling: float, aske
     )
     if asked.profile and way == asked.ways[-1]:
         profile(step, world)
-    del net, optimizer, step
+    net = optimizer = None  # frees the GPU's memory before it is measured
     gc.collect()
     memory(world)
 

@@ -155,7 +155,7 @@ class Wan(Base):
         return share * noisy + norm * flow
 
     def _flow(
-        self, transformer: Any, x: Noisy, image: ImageChannels, text: Text, times: Float[Tensor, "B *tokens"]
+        self, transformer: Any, x: Noisy, image: ImageChannels, text: Text, times: Float[Tensor, " B *tokens"]
     ) -> Noisy:
         """Wan's prediction of eps - x_0, for latents with Wan's noise. `times` are in 0..1000, for each sample or each token."""
         width = transformer.config.image_dim

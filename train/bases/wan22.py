@@ -41,7 +41,7 @@ class Wan22(Wan):
         return torch.where(_known(v, image), diffusion.velocity_of(noisy, self.with_image(noisy, image), signal), v)
 
     def _flow(
-        self, transformer: Any, x: Noisy, image: ImageChannels, text: Text, times: Float[Tensor, "B *tokens"]
+        self, transformer: Any, x: Noisy, image: ImageChannels, text: Text, times: Float[Tensor, " B *tokens"]
     ) -> Noisy:
         unknown = 1 - image[:, :, 0, ::2, ::2].flatten(1)
         return super()._flow(transformer, self.with_image(x, image), image[:, :, :0], text, times[:, None] * unknown)

@@ -171,7 +171,7 @@ def image_condition(
     return torch.cat((latent, padding), dim=1)
 
 
-def add_image_noise(image: Float[Tensor, "B *any"], noise: Noise) -> Float[Tensor, "B *any"]:
+def add_image_noise(image: Float[Tensor, " B *any"], noise: Noise) -> Float[Tensor, " B *any"]:
     """Adds normal noise. Its standard deviation exp(N(-3, 0.5)) is drawn for each sample."""
     sigma = (noise.normal("image_sigma", (), image) * 0.5 - 3).exp()
     return image + sigma.reshape(-1, *[1] * (image.ndim - 1)) * noise.normal("image", tuple(image.shape[1:]), image)
@@ -186,7 +186,7 @@ def _depth_range(batch: Batch, config: LatentConfig) -> tuple[Float32[Tensor, " 
 
 
 def _quantiles(
-    values: Float32[Tensor, "B *map"], valid: Bool[Tensor, "B *map"], *shares: float
+    values: Float32[Tensor, " B *map"], valid: Bool[Tensor, " B *map"], *shares: float
 ) -> list[Float32[Tensor, " B"]]:
     """Quantiles of each sample's valid values, by nearest rank. `torch.quantile` stops at 2^24 values.
 

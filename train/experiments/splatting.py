@@ -39,7 +39,7 @@ class Layer:
 
 @torch.no_grad()
 def splat(
-    p_world: Float[Tensor, "B #T H W 3"],
+    p_world: Float[Tensor, " B #T H W 3"],
     mask: Bool[Tensor, "B H W"],
     world_from_cam: Float[Tensor, "B T 4 4"],
     intrinsics: Float[Tensor, "B T 4"],

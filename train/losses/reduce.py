@@ -9,7 +9,7 @@ SQRT_EPSILON = 1e-12
 
 
 def masked_mean(
-    values: Float[Tensor, "B *map"], weight: Float[Tensor, "B *map"] | Bool[Tensor, "B *map"]
+    values: Float[Tensor, " B *map"], weight: Float[Tensor, " B *map"] | Bool[Tensor, " B *map"]
 ) -> Float[Tensor, " B"]:
     """Σ w x / Σ w for each sample; 0 with zero gradient if all weights are 0. Values of weight 0 may be nan or infinite."""
     values = torch.where(weight > 0, values, torch.zeros((), dtype=values.dtype, device=values.device))

@@ -116,7 +116,7 @@ def between(keys: Float[Tensor, "B K *map"], stride: int = KEY_STRIDE) -> Float[
     return interpolate(keys.transpose(0, 1), (keys.shape[1] - 1) * stride + 1, stride).transpose(0, 1)
 
 
-def interpolate(keys: Float[Tensor, "K *map"], frames: int, stride: int = KEY_STRIDE) -> Float[Tensor, "T *map"]:
+def interpolate(keys: Float[Tensor, " K *map"], frames: int, stride: int = KEY_STRIDE) -> Float[Tensor, " T *map"]:
     """Values of every frame: linear in time between latent frames, exact at them."""
     place = torch.arange(frames, dtype=keys.dtype, device=keys.device) / stride
     before = place.floor().long().clamp_max(len(keys) - 1)
@@ -196,7 +196,7 @@ def _depth_of_video(keys: Float[Tensor, "K H W"], video: Float[Tensor, "T H W"],
 
 
 def project(
-    p_world: Float[Tensor, "B #T N 3"],
+    p_world: Float[Tensor, " B #T N 3"],
     world_from_cam: Float[Tensor, "B T 4 4"],
     intrinsics: Float[Tensor, "B T 4"],
     min_z: float,
