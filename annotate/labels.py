@@ -89,7 +89,8 @@ class Labels:
         if clip.cameras is not None:
             given["camera_flags"] = clip.cameras.flags
         if (motion := clip.motion) is not None:
-            ids, source = motion.instances, motion.source
+            ids = motion.instances
+            source = motion.source
             instances = None if ids is None else Instances(ids=ids, classes=motion.classes, source=source)
             masks = {"mask": motion.dynamic, "unknown": motion.unknown, "sky": motion.sky}
             given["dynamic"] = Dynamic(**masks, instances=instances, source=source)
@@ -163,7 +164,9 @@ class Inputs(AnnotatedClip):
 
 def compose(clip: Clip, labels: Labels) -> AnnotatedClip:
     """The frames of a clip with these labels, as it is stored."""
-    cameras, dynamic, motion = labels.cameras, labels.dynamic, None
+    cameras = labels.cameras
+    dynamic = labels.dynamic
+    motion = None
     if cameras is not None and labels.camera_flags is not None:
         cameras = replace(cameras, degenerate=",".join(labels.camera_flags) or None)
     if cameras is not None and labels.unit is not None:
@@ -211,5 +214,6 @@ def present(labels: Labels) -> set[str]:
 
 def has_measured_geometry(clip: AnnotatedClip | Labels) -> bool:
     """Whether depth and cameras are the metric ground truth of a dataset, which shows best what moves."""
-    depth, cameras = clip.depth, clip.cameras
+    depth = clip.depth
+    cameras = clip.cameras
     return depth is not None and depth.metric and not depth.from_network and cameras is not None and cameras.metric

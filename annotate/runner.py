@@ -99,7 +99,10 @@ class _Work:
     """The results of the stages for one clip."""
 
     def __init__(self, runner: Runner, clip: AnnotatedClip, clock: Clock) -> None:
-        self._runner, self._plan, self._clip, self._clock = runner, runner.plan, clip, clock
+        self._runner = runner
+        self._plan = runner.plan
+        self._clip = clip
+        self._clock = clock
         self._brought = labels.brought(clip)
         self._flow = PairFlows(clip.rgb, runner.flow)  # stages need overlapping pairs: each is computed once
         self._lent: dict[Stage, Labels] = {}
@@ -111,12 +114,14 @@ class _Work:
         return labels.present(self._brought).union(*earlier)
 
     def keep(self, stage: Stage, result: Result) -> None:
-        self.results[stage], self._lent[stage] = result, _map_arrays(_read_only, result.labels)
+        self.results[stage] = result
+        self._lent[stage] = _map_arrays(_read_only, result.labels)
         if "flow" in stage.provides:
             self._flow.remember(result.labels.flow, result.labels.key_flow)
 
     def run(self, stage: Stage) -> None:
-        known, reads = self._brought, fields_of(self._plan.inputs(stage))
+        known = self._brought
+        reads = fields_of(self._plan.inputs(stage))
         for source in filter(self.results.__contains__, self._plan.sources(stage)):
             if self.results[source].left_out & reads:
                 self.run(source)

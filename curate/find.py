@@ -36,7 +36,8 @@ def index_rows(out_uri: str, wanted: Iterable[Mapping[str, Any]]) -> dict[str, d
     by_shard: dict[str, list[str]] = {}
     for row in wanted:
         by_shard.setdefault(row["shard"].rpartition("/")[2], []).append(row["clip_id"])
-    rows, folder = {}, shards.folder_of(out_uri)
+    rows = {}
+    folder = shards.folder_of(out_uri)
     for shard, clip_ids in by_shard.items():
         if files.exists(files.join(folder, shard.removesuffix(".tar") + ".parquet")):
             (index,) = shards.iter_index(files.join(folder, shard))

@@ -148,7 +148,8 @@ class View:
         then_from_now = camera.invert(self.world_from_cam[start + stride]) @ self.world_from_cam[start]
         p_cam = camera.unproject(self.uv, self.z[start], self.intrinsics[start, None])
         p_then = camera.transform(then_from_now[:, None], p_cam)
-        uv, z = camera.project(p_then, self.intrinsics[start + stride, None]), p_then[..., 2]
+        uv = camera.project(p_then, self.intrinsics[start + stride, None])
+        z = p_then[..., 2]
         usable = (self.z[start] > 0) & self.static[start] & (z > 0) & warp.in_bounds(uv, self.height, self.width)
         return Landing(uv=uv, z=z, usable=usable)
 

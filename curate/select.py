@@ -66,7 +66,9 @@ def curate(
 
 
 def _select(out_uri: str, recipe: CurateRecipe, marks: Mapping[str, str], target: str, *, dry_run: bool) -> Summary:
-    summary, sample, splitter = Summary(), Sample(recipe.report.sample), Splitter(out_uri, recipe.splits)
+    summary = Summary()
+    sample = Sample(recipe.report.sample)
+    splitter = Splitter(out_uri, recipe.splits)
     with SortedRows() as rows, closing(Corpus(out_uri, recipe)) as corpus:
         for judged in _judged_tables(out_uri, recipe, marks):
             clip = hash_texts(judged.table["clip_id"])
@@ -127,7 +129,9 @@ def _batches(tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
             part = table.slice(begin, BATCH)
             if num_held + len(part) > BATCH or num_bytes > BATCH_BYTES:
                 yield _concatenate(held)
-                held, num_held, num_bytes = [], 0, 0
+                held = []
+                num_held = 0
+                num_bytes = 0
             held.append(part)
             num_bytes += part.nbytes
             num_held += len(part)
@@ -177,7 +181,8 @@ def _decided_tables(
     kept_before: np.ndarray | None,
 ) -> Iterator[pa.Table]:
     """All rows in the order of their clips' hashes, decided and counted."""
-    evaluation, composition = Evaluation(recipe.evaluation_clips), facets.Composition()
+    evaluation = Evaluation(recipe.evaluation_clips)
+    composition = facets.Composition()
     for hashes, part in rows.parts():
         for begin in range(0, len(part), BATCH):
             clip = hashes[begin : begin + BATCH]
@@ -191,17 +196,20 @@ def _decided_tables(
             evaluation.add(table)
             composition.add(table)
             yield table
-    summary.evaluation, summary.composition = evaluation.sets(), composition.largest()
+    summary.evaluation = evaluation.sets()
+    summary.composition = composition.largest()
 
 
 def _decide(clip: UInt64[np.ndarray, " N"], table: pa.Table, corpus: Corpus, recipe: CurateRecipe) -> pa.Table:
-    level, reasons = table["level"].to_numpy().copy(), table["reasons"]
+    level = table["level"].to_numpy().copy()
+    reasons = table["reasons"]
     usable = table["usable"].to_numpy() & (recipe.best == Best())
     if rejections := list(corpus.rejections(clip)):
         texts = reasons.to_pylist()
         for row, reason in rejections:
             texts[row].insert(len(texts[row]) if level[row] == FAIL else 0, reason)  # the main reason is the first
-            level[row], usable[row] = FAIL, False
+            level[row] = FAIL
+            usable[row] = False
         reasons = pa.array(texts, pa.list_(pa.string()))
     keep = level <= OUTCOMES.index(recipe.keep)
     weight = np.where(level > 0, np.float32(recipe.flagged_weight), np.float32(1)) * keep
@@ -221,7 +229,8 @@ def _decide(clip: UInt64[np.ndarray, " N"], table: pa.Table, corpus: Corpus, rec
 
 def _long_enough(kept: pa.ListArray, is_used: Bool[np.ndarray, " N"], min_frames: int) -> pa.ListArray:
     """The stretches of kept frames that are long enough, of the clips that are used."""
-    flat, row = kept.flatten(), kept.value_parent_indices().to_numpy()
+    flat = kept.flatten()
+    row = kept.value_parent_indices().to_numpy()
     stays = is_used[row] & (flat.field("last").to_numpy() - flat.field("first").to_numpy() + 1 >= min_frames)
     offsets = np.r_[0, np.bincount(row[stays], minlength=len(kept)).cumsum()]
     return pa.ListArray.from_arrays(pa.array(offsets, pa.int32()), flat.filter(pa.array(stays)))

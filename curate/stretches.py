@@ -56,7 +56,8 @@ def frame_columns(doubted: Int32[np.ndarray, "N L"], num_frames: Int32[np.ndarra
     _, examples, case_of_row = np.unique(
         as_bytes, return_index=True, return_inverse=True
     )  # there are few distinct ones
-    trusted, kept = [], []
+    trusted = []
+    kept = []
     for frames, *sets in cases[examples].tolist():
         present = {label: one for label, one in zip(LABELS, sets) if one != ABSENT}
         trusted.append({label: _frames_without(one, frames) for label, one in present.items()})

@@ -163,7 +163,8 @@ def choose_and_fetch(out: str, *, fetch: bool = True) -> tuple[AnnotateRecipe | 
     """
     if began := saved_recipe(out):
         return began, f"Recipe: the one that {out} began with."
-    light, notes = ANNOTATE["light"], []
+    light = ANNOTATE["light"]
+    notes = []
 
     def obtain(subject: verdicts.Subject) -> bool:
         (network,) = subject.networks
@@ -174,11 +175,14 @@ def choose_and_fetch(out: str, *, fetch: bool = True) -> tuple[AnnotateRecipe | 
     moge, sam, detector = verdicts.subjects(light.plan, light.motion)
     zoe_depth, *_ = verdicts.subjects(light.changed(depth=_ZOE_DEPTH).plan, light.motion)
     if obtain(moge):
-        name, depth = "light", light.depth
+        name = "light"
+        depth = light.depth
     elif obtain(zoe_depth):
-        name, depth = "light", _ZOE_DEPTH
+        name = "light"
+        depth = _ZOE_DEPTH
     else:
-        name, depth = "embedded", Multiview()
+        name = "embedded"
+        depth = Multiview()
     if not obtain(sam):
         motion = Motion()
     elif not obtain(detector):
@@ -274,7 +278,8 @@ def train_recipe(name_or_file: str, overrides: Sequence[str]) -> TrainRecipe:
 
 def recipe_of_run(run: str, name_or_file: str, overrides: Sequence[str]) -> TrainRecipe:
     """The recipe for training in the folder `run`. If it was begun, it keeps its options; `--set` or a YAML file changes them."""
-    base, saved = _base(name_or_file, TRAIN), Path(run) / "recipe.yaml"
+    base = _base(name_or_file, TRAIN)
+    saved = Path(run) / "recipe.yaml"
     if isinstance(base, TrainRecipe) and saved.exists() and output.kind_of(run) is kinds.TRAINING:
         base = saved
         if os.environ.get("RANK", "0") == "0":

@@ -63,7 +63,8 @@ def count_progress(out: str) -> Progress | None:
         return None
     progress = Progress(shards_committed=len(finished_batches(files.sizes(files.join(out, "shards")))))
     progress.add_rows(row for table in shards.iter_index(out) for row in table.to_pylist())
-    progress.videos, progress.shards = len(blocks), len(set(blocks))
+    progress.videos = len(blocks)
+    progress.shards = len(set(blocks))
     progress.complete = progress.shards_committed == progress.shards
     return progress
 

@@ -90,7 +90,8 @@ def _matrix(intrinsics: Float[np.ndarray, "*batch 4"]) -> Float[np.ndarray, "*ba
 def transform(
     target_from_source: Float[Array, "*#batch 4 4"], p_source: Float[Array, "*#batch 3"]
 ) -> Float[Array, "*batch 3"]:
-    rotation, translation = target_from_source[..., :3, :3], target_from_source[..., :3, 3]
+    rotation = target_from_source[..., :3, :3]
+    translation = target_from_source[..., :3, 3]
     if rotation.ndim == 2:  # one product for all points is many times faster
         return p_source @ rotation.T + translation
     return (rotation @ p_source[..., None])[..., 0] + translation
@@ -98,7 +99,8 @@ def transform(
 
 def invert(target_from_source: Float[Array, "*batch 4 4"]) -> Float[Array, "*batch 4 4"]:
     """source_from_target of a rigid transform."""
-    rotation, join = target_from_source[..., :3, :3].swapaxes(-1, -2), _library(target_from_source).concatenate
+    rotation = target_from_source[..., :3, :3].swapaxes(-1, -2)
+    join = _library(target_from_source).concatenate
     top = join((rotation, -rotation @ target_from_source[..., :3, 3:]), -1)
     return join((top, target_from_source[..., 3:, :]), -2)
 
@@ -114,7 +116,8 @@ def pointmap(
     uv = pixel_centers(z.shape[1], z.shape[2], like=z)
     fx, fy, cx, cy = intrinsics[..., None].unbind(1)
     x, y = (uv[0, :, 0] - cx) / fx, (uv[:, 0, 1] - cy) / fy
-    rotation, translation = world_from_cam[:, :3, :3, None], world_from_cam[:, :3, 3, None, None]
+    rotation = world_from_cam[:, :3, :3, None]
+    translation = world_from_cam[:, :3, 3, None, None]
     column, row = rotation[:, :, 0] * x[:, None], rotation[:, :, 1] * y[:, None] + rotation[:, :, 2]
     axes = [(column[:, i, None] + row[:, i, :, None]) * z + translation[:, i] for i in range(3)]
     return torch.stack(axes, dim=-1)
@@ -136,7 +139,9 @@ def world_from_cam(cam_from_world: Float64[np.ndarray, "T 4 4"]) -> Float64[np.n
     """Poses with proper rotations, in the frame of the first camera, whose pose is exactly the identity."""
     u, _, vt = np.linalg.svd(cam_from_world[:, :3, :3])
     poses = np.tile(np.eye(4), (len(cam_from_world), 1, 1))
-    poses[:, :3, :3], poses[:, :3, 3] = u @ vt, cam_from_world[:, :3, 3]
+    poses[:, :3, :3] = u @ vt
+    poses[:, :3, 3] = cam_from_world[:, :3, 3]
     out = poses[0] @ np.linalg.inv(poses)
-    out[:, 3], out[0] = (0, 0, 0, 1), np.eye(4)
+    out[:, 3] = (0, 0, 0, 1)
+    out[0] = np.eye(4)
     return out

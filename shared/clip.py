@@ -179,7 +179,8 @@ class Motion:
     def of_masks(cls, dynamic: Bool[np.ndarray, "T H W"], source: str, **others: Any) -> "Motion":
         """Creates motion labels whose scene flow is not known yet. `others` are further fields, such as `instances`."""
         steps = (len(dynamic) - 1, *dynamic.shape[1:])
-        vectors, valid = np.zeros((*steps, 3), np.float32), np.zeros(steps, bool)
+        vectors = np.zeros((*steps, 3), np.float32)
+        valid = np.zeros(steps, bool)
         return cls(dynamic=dynamic, scene_flow=vectors, scene_flow_valid=valid, source=source, **others)
 
 
@@ -268,7 +269,8 @@ class AnnotatedClip(Clip):
     def _expected_shapes(self) -> Iterator[tuple[str, np.ndarray | None, tuple[int, ...]]]:
         """Name, array and expected shape of every label."""
         t, h, w = self.shape
-        steps, keys = t - 1, (t - 1) // KEY_STRIDE
+        steps = t - 1
+        keys = (t - 1) // KEY_STRIDE
         yield "frame numbers", self.frames, (t,)
         yield "overlay", self.overlay, (t, h, w)
         if (depth := self.depth) is not None:
@@ -319,7 +321,8 @@ class AnnotatedClip(Clip):
             raise InputError(f"{self.id}: frames {first} to {last} were asked for, expected 0 to {len(self.rgb) - 1}")
         if last - first + 1 == len(self.rgb):
             return self
-        frames, steps = slice(first, last + 1), slice(first, last)
+        frames = slice(first, last + 1)
+        steps = slice(first, last)
         keys = None if first % KEY_STRIDE else slice(first // KEY_STRIDE, last // KEY_STRIDE)
         of_motion: dict[str, slice | None] = dict.fromkeys(("scene_flow", "scene_flow_valid"), steps)
         of_motion |= dict.fromkeys(("key_scene_flow", "key_scene_flow_valid"), keys)
@@ -351,11 +354,13 @@ class AnnotatedClip(Clip):
 
         world_from_cam = torch.from_numpy(self.cameras.world_from_cam)
         if self.points is not None:
-            p_cam, valid = torch.from_numpy(self.points.p_cam).double(), self.points.valid
+            p_cam = torch.from_numpy(self.points.p_cam).double()
+            valid = self.points.valid
             p_world = camera.transform(world_from_cam[:, None, None], p_cam)
         else:
             assert self.depth is not None
-            z, valid = torch.from_numpy(self.depth.z).double(), self.depth.valid
+            z = torch.from_numpy(self.depth.z).double()
+            valid = self.depth.valid
             p_world = camera.pointmap(z, world_from_cam, torch.from_numpy(self.cameras.intrinsics))
         return np.where(valid[..., None], p_world.float().numpy(), np.float32(0))
 

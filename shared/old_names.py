@@ -86,7 +86,8 @@ def replace_old(recipe: dict[str, Any], old_options: OldOptions) -> str:
     """Replaces the old options of a recipe. Returns what to write instead, in words; empty if there was none."""
     import yaml
 
-    renamed, without_effect = [], []
+    renamed = []
+    without_effect = []
     for old, new in old_options.items():
         path, _, value = old.partition("=")
         for group, indexes in list(_groups(recipe, path.split(".")[:-1])):

@@ -49,7 +49,8 @@ class Kinds:
     """
 
     def __init__(self, group: str, *ours: type[Config]) -> None:
-        self.group, self.ours = group, ours
+        self.group = group
+        self.ours = ours
 
     def members(self, source: Any) -> tuple[Any, ...]:
         return (*(self.ours or get_args(source)), *load_installed(self.group).values())

@@ -10,7 +10,9 @@ def read_member(data: bytes) -> np.ndarray:
     """Depth (0 where not valid), flow in pixels, scene flow, points, tracks, masks or instances; frames first, channels last."""
     line, body = data.split(b"\n", 1)
     header = json.loads(line)
-    kind, shape, count = header["kind"], header["shape"], int(np.prod(header["shape"]))
+    kind = header["kind"]
+    shape = header["shape"]
+    count = int(np.prod(header["shape"]))
     size = {"bits": 1 / 8, "int32": 4, "track": 4}.get(kind, 2)
     raw = pa.Codec("zstd").decompress(body, int(np.ceil(count * size)), asbytes=True)
     if kind == "bits":

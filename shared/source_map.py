@@ -52,7 +52,8 @@ class SourceMap:
         left, top, right, bottom = crop = crop or (0, 0, source_size[1], source_size[0])
         resized = covering_size((bottom - top, (right - left) * pixel_aspect), size)
         resize = Resize((bottom - top, right - left), resized, size)
-        step_x, step_y = (right - left) / resized[1], (bottom - top) / resized[0]
+        step_x = (right - left) / resized[1]
+        step_y = (bottom - top) / resized[0]
         corner = left + resize.corner[1] * step_x, top + resize.corner[0] * step_y
         window = (*corner, size[1] * step_x, size[0] * step_y)
         return cls(source_size=source_size, crop=crop, window=window, pixel_aspect=pixel_aspect)
@@ -85,7 +86,8 @@ class SourceMap:
             window = cx - x * fx, cy - y * fy, 2 * x * fx, 2 * y * fy
             view = replace(self, window=window, distortion_model=model, distortion=coefficients)
             uv = view.to_source(grid, size)
-            across, down = np.diff(uv, axis=1)[:-1], np.diff(uv, axis=0)[:, :-1]
+            across = np.diff(uv, axis=1)[:-1]
+            down = np.diff(uv, axis=0)[:, :-1]
             areas = across[..., 0] * down[..., 1] - across[..., 1] * down[..., 0]  # negative where the model folds back
             if ((uv >= (left, top)) & (uv <= (right, bottom))).all() and (areas > 0).all():
                 if areas.sum() >= _MIN_UNDISTORTED_SHARE * (right - left) * (bottom - top):
@@ -101,13 +103,15 @@ class SourceMap:
         uv = uv / size[::-1] * self.window[2:] + self.window[:2]
         if self.intrinsics is None or self.distortion_model is None:
             return uv
-        focal, center = self.intrinsics[:2], self.intrinsics[2:]
+        focal = self.intrinsics[:2]
+        center = self.intrinsics[2:]
         return distortions.distort((uv - center) / focal, self.distortion_model, self.distortion) * focal + center
 
     def from_source(self, uv: Float64[np.ndarray, "*batch 2"], size: Size) -> Float64[np.ndarray, "*batch 2"]:
         """The inverse of `to_source`."""
         if self.intrinsics is not None and self.distortion_model is not None:
-            focal, center = self.intrinsics[:2], self.intrinsics[2:]
+            focal = self.intrinsics[:2]
+            center = self.intrinsics[2:]
             uv = distortions.undistort((uv - center) / focal, self.distortion_model, self.distortion) * focal + center
         return (uv - self.window[:2]) / self.window[2:] * size[::-1]
 

@@ -76,7 +76,10 @@ class Table:
 
         `expected` describes them in the message if there is no such column. Rows without the text `holding` are left out.
         """
-        self.uri, self._is_known, self._expected, self._holding = uri, is_known, expected, holding
+        self.uri = uri
+        self._is_known = is_known
+        self._expected = expected
+        self._holding = holding
         self.columns: dict[str, bool] = {}
         """All columns found so far, and whether they are known."""
 
@@ -229,7 +232,8 @@ def numbers(uri: str) -> Float64[np.ndarray, "N C"]:
     """Rows of numbers, separated by blanks, commas or semicolons. Comments (#) and a header above them are left out."""
     rows: list[list[float]] = []
     for number, line in enumerate(lines(uri), 1):
-        where, text = f"{uri}, line {number}", line.partition("#")[0].strip()
+        where = f"{uri}, line {number}"
+        text = line.partition("#")[0].strip()
         if not text:
             continue
         words = _split_numbers(text)

@@ -35,7 +35,8 @@ def python_blocks(name: str) -> list[str]:
 def test_commands_and_options_exist(page: Path) -> None:
     group = typer.main.get_command(cli.app)
     for line in commands(page):
-        arguments, command = shlex.split(line, comments=True), group
+        arguments = shlex.split(line, comments=True)
+        command = group
         while hasattr(command, "commands"):
             assert arguments[0] in command.commands, line
             command = command.commands[arguments.pop(0)]
@@ -68,7 +69,8 @@ def test_no_page_is_longer_than_three_screens(page: Path) -> None:
 
 @pytest.fixture(scope="module")
 def run(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    folder, clip = tmp_path_factory.mktemp("docs"), scene.tiny("orbit")
+    folder = tmp_path_factory.mktemp("docs")
+    clip = scene.tiny("orbit")
     shards.write_shard(
         folder / "out" / "shards", "a-00", [(clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip))]
     )

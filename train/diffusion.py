@@ -14,7 +14,8 @@ from torch import Tensor
 from shared.errors import InputError
 
 NUM_TIMESTEPS = 1000
-BETA_START, BETA_END = 0.00085, 0.012
+BETA_START = 0.00085
+BETA_END = 0.012
 
 
 def alpha_bar(snr_shift_scale: float = 1.0) -> Float64[Tensor, " steps"]:
@@ -99,7 +100,8 @@ def dpm(
     """
     if bool((a_next == 1).all()):
         return x0
-    (signal, _), (signal_next, noise_next) = _roots(a, xt), _roots(a_next, xt)
+    signal, _ = _roots(a, xt)
+    signal_next, noise_next = _roots(a_next, xt)
     step = _log_ratio(a_next, xt) - _log_ratio(a, xt)  # infinite from pure noise
     direction = x0
     if before is not None:

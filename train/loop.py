@@ -78,7 +78,9 @@ def train(
     `back_to` gives up all steps after that one first, unless the same request has done that before; `typed` is its command line.
     Raises InputError with one sentence if the run cannot work.
     """
-    folder, stop, outs = Path(run), stop or threading.Event(), (root,) if isinstance(root, str) else tuple(root)
+    folder = Path(run)
+    stop = stop or threading.Event()
+    outs = (root,) if isinstance(root, str) else tuple(root)
     # clusters send SIGTERM some time before they take a machine back
     with parallel.join() as world, signals.handled(signal.SIGTERM, stop.set), ExitStack() as stack:
         checks.check_machine(recipe, world.size)
@@ -129,8 +131,13 @@ class _Trainer:
         show: preview.Show | None,
     ) -> None:
         """Prepares the first step: builds the models, and restores the checkpoint. Only then does it change the run's folder."""
-        self.request, self.stream, self.world, self.stop, self.show = request, stream, world, stop, show
-        self.root, self.folder = request.outs[0], request.run
+        self.request = request
+        self.stream = stream
+        self.world = world
+        self.stop = stop
+        self.show = show
+        self.root = request.outs[0]
+        self.folder = request.run
         self.start = request.start(world)
         self.record = self.start.record
         self.recipe = recipe = self.record.recipe
@@ -157,7 +164,8 @@ class _Trainer:
         """Whether any rank was asked to stop. All ranks agree on it."""
         self.samples_in_memory: reader.KeptSamples = {}
         self.progress = Progress(request, self.start, world)
-        self.checkpoints, self.log = self.progress.checkpoints, self.progress.log
+        self.checkpoints = self.progress.checkpoints
+        self.log = self.progress.log
         self._record_start(selection)
 
     @property
@@ -167,7 +175,8 @@ class _Trainer:
 
     def _check_and_place(self) -> dict[str, nn.Module]:
         """Moves the networks to their devices, and returns those that are trained. It runs the preflight checks of a new run."""
-        recipe, world = self.recipe, self.world
+        recipe = self.recipe
+        world = self.world
         needs_preflight = recipe.preflight and self.start.checkpoint is None
         if needs_preflight:
             checks.check_data(recipe, self.root, self.stream, world)
@@ -256,7 +265,8 @@ class _Trainer:
                     self.progress.stop_not_finite(error)
                 meter.step(self.stream.size(self.step), stepper.recipe.batch)
                 self.progress.count(result.loss, result.norm, result.skipped)
-                self.stopping, stepper.is_torn = result.stopping, False
+                self.stopping = result.stopping
+                stepper.is_torn = False
                 self._record_failures(result)
                 self._record_metrics(phase, stepper, meter, result)
                 self.progress.judge(partial(self._measure, phase))
@@ -276,7 +286,8 @@ class _Trainer:
     def rescue(self, error: Exception) -> None:
         """Records an error, and saves the steps since the last checkpoint if they are sound on all ranks."""
         self.log.event("failed", step=self.step, reason=str(error), diverged=isinstance(error, Diverged))
-        stepper, has_diverged = self.stepper, isinstance(error, Diverged) or self.record.health.num_diverged
+        stepper = self.stepper
+        has_diverged = isinstance(error, Diverged) or self.record.health.num_diverged
         is_sound = stepper is not None and not stepper.is_torn and not has_diverged
         try:
             if self.world.all_failed_at(self.step if is_sound else -1):
@@ -344,8 +355,10 @@ class _Trainer:
 
     def _record_failures(self, result: StepResult) -> None:
         """Names each damaged clip once, and leaves it out from now on. Raises InputError when there are too many."""
-        damaged, num_clips = self.record.damaged, self.stream.num_clips
-        num_drawn, max_corrupt = min(self.recipe.num_samples(self.step), num_clips), self.recipe.reading.max_corrupt
+        damaged = self.record.damaged
+        num_clips = self.stream.num_clips
+        num_drawn = min(self.recipe.num_samples(self.step), num_clips)
+        max_corrupt = self.recipe.reading.max_corrupt
         for failure in result.failures:
             if failure.clip_id in damaged:
                 continue
@@ -362,7 +375,8 @@ class _Trainer:
 
     def _record_metrics(self, phase: Phase, stepper: Stepper, meter: Meter, result: StepResult) -> None:
         """Writes the metrics that are due at this step."""
-        logging, kind = self.recipe.logging, phase.stage.kind
+        logging = self.recipe.logging
+        kind = phase.stage.kind
         if self.step % logging.every == 0:
             losses = mean_losses(stepper.sums, self.world)
             facts = {

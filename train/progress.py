@@ -31,8 +31,13 @@ class Progress:
 
     def __init__(self, request: Request, start: Start, world: World) -> None:
         """Makes the first changes to RUN: deletes what came after the start, and writes the options and the request."""
-        self.request, self.start, self.world, self.record = request, start, world, start.record
-        self.recipe, self.first_step, run = start.record.recipe, start.record.step, request.run
+        self.request = request
+        self.start = start
+        self.world = world
+        self.record = start.record
+        self.recipe = start.record.recipe
+        self.first_step = start.record.step
+        run = request.run
         self.checkpoints = checkpoints.Checkpoints(run / "checkpoints", world, keep=self.recipe.checkpoints.keep)
         self.checkpoints.healthy_step = self.record.healthy_step
         if world.is_first:

@@ -124,8 +124,10 @@ class Request:
             return Start(checkpoint=None, record=new, goes_back=goes_back)
         done = record.of_checkpoint(path)
         self._check(done)
-        changes, amendments = self._changes(done), self._amendments(done)
-        index, health = done.recipe.phase_at(done.step - 1)[0], done.health
+        changes = self._changes(done)
+        amendments = self._amendments(done)
+        index = done.recipe.phase_at(done.step - 1)[0]
+        health = done.health
         now: dict[str, Any] = {"recipe": self._recipe_for(done), "selection": self.selection, "back_to": None}
         if "the selection" in amendments:  # a clip that was labeled again is worth another try
             now |= {"damaged": {}}
@@ -216,13 +218,15 @@ class Request:
         for option in self._amendments(done):
             change = _declared(option)
             if option.startswith("phases."):
-                index, steps = int(option.split(".")[1]), done.step - first
+                index = int(option.split(".")[1])
+                steps = done.step - first
                 if index > current:
                     continue
                 if index < current or index >= len(self.recipe.phases):
                     yield option, f"the run is at step {done.step}, past that phase"
                     continue
-                old, new = done.recipe.phases[index], self.recipe.phases[index]
+                old = done.recipe.phases[index]
+                new = self.recipe.phases[index]
                 if change is Change.FIXED or old.stage.kind != new.stage.kind or new.steps < steps:
                     yield option, f"{steps} steps of that phase are done"
                 elif old.cooling(steps - 1) != new.cooling(steps - 1):
@@ -253,7 +257,8 @@ class Request:
         raise InputError(f"{self.run}: was trained {found}, but {conflicts[option]}; {advice}")
 
     def _advise_in_place(self, done: Record, option: str) -> str:
-        recipe, parts = self.recipe, option.split(".")
+        recipe = self.recipe
+        parts = option.split(".")
         index = int(parts[1]) if parts[0] == "phases" else len(done.recipe.phases) - 1
         more = recipe.phases[min(index, len(recipe.phases) - 1)]
         if option.endswith(".steps") and more.steps > done.recipe.phases[index].steps:
@@ -282,7 +287,8 @@ class Request:
         )
 
     def _advise_new_run(self, done: Record) -> str:
-        model, before = f"{self.run}/model", ""
+        model = f"{self.run}/model"
+        before = ""
         if not Path(model).exists():
             model = _unused(f"{self.run}-model")
             step = checkpoints.kept(self.run / "checkpoints")[-1:] if done.health.num_diverged else []

@@ -54,7 +54,8 @@ def add_record(state: dict[str, Any], run: Path) -> dict[str, Any]:
     events = log.read(run / "events.jsonl")
     skipped = {int(event["step"]) for event in events if event["event"] == "spike_skipped"}
     data = next((Path(str(event["data"])).name for event in reversed(events) if "data" in event), "unknown data")
-    spans, first = [], 0
+    spans = []
+    first = 0
     for phase in state["recipe"].phases:
         if steps := range(first, min(first + phase.steps, state["step"])):
             counts = {"first": first, "steps": len(steps), "skipped": len(skipped.intersection(steps))}

@@ -75,7 +75,8 @@ class Problem:
     def subsample(self) -> "Problem":
         """Keeps every second row and column of the grid."""
         kept = torch.arange(len(self.points), device=self.points.device).view(self.grid)[::2, ::2]
-        grid, kept = (kept.shape[0], kept.shape[1]), kept.flatten()
+        grid = (kept.shape[0], kept.shape[1])
+        kept = kept.flatten()
         return replace(
             self,
             grid=grid,
@@ -119,7 +120,8 @@ class State:
 
     def cam_from_world(self) -> Float[Tensor, "K 4 4"]:
         pose = torch.eye(4).to(self.rotation).repeat(len(self.rotation), 1, 1)
-        pose[:, :3, :3], pose[:, :3, 3] = self.rotation, self.translation
+        pose[:, :3, :3] = self.rotation
+        pose[:, :3, 3] = self.translation
         return pose
 
 
@@ -236,17 +238,22 @@ def linearize(problem: Problem, state: State, predicted: Predicted, weight: Floa
     residual, y = predicted
     rotation, translation = relative(state, problem.edges)
     adjoint = _adjoint(rotation, translation)
-    rotation, translation = rotation.to(weight), translation.to(weight)
-    focal, root = state.log_focal.exp().to(weight)[problem.edges[:, 1]], weight.sqrt()
-    x, root_focal = rays(problem, state), root * focal[:, None]
+    rotation = rotation.to(weight)
+    translation = translation.to(weight)
+    focal = state.log_focal.exp().to(weight)[problem.edges[:, 1]]
+    root = weight.sqrt()
+    x = rays(problem, state)
+    root_focal = root * focal[:, None]
     z = y[:, 2].clamp(min=NEAR_Z)
-    p, scale = y[:, :2] / z[:, None], root_focal / z
+    p = y[:, :2] / z[:, None]
+    scale = root_focal / z
     scaled_p = scale[:, None] * p
 
     def seen(motion: Float[Tensor, "E 3 #N"]) -> Float[Tensor, "E 2 N"]:
         return camera.projected_motion(y.mT, motion.mT, problem.intrinsics(focal), NEAR_Z).mT * root[:, None]
 
-    scaled_d, scaled_y = scale * state.inverse_depth[problem.edges[:, 0]], scale[:, None] * y
+    scaled_d = scale * state.inverse_depth[problem.edges[:, 0]]
+    scaled_y = scale[:, None] * y
     columns = x.new_zeros(len(y), PARAMS_PER_KEYFRAME + 1, 2, y.shape[2])
     columns[:, 0, 0] = columns[:, 1, 1] = scaled_d
     columns[:, 2] = -scaled_d[:, None] * p
@@ -254,7 +261,8 @@ def linearize(problem: Problem, state: State, predicted: Predicted, weight: Floa
     columns[:, 3, 1] -= scaled_y[:, 2]
     columns[:, 4] = scaled_p * y[:, :1]
     columns[:, 4, 0] += scaled_y[:, 2]
-    columns[:, 5, 0], columns[:, 5, 1] = -scaled_y[:, 1], scaled_y[:, 0]
+    columns[:, 5, 0] = -scaled_y[:, 1]
+    columns[:, 5, 1] = scaled_y[:, 0]
     columns[:, 6] = root_focal[:, None] * p
     columns[:, 7] = columns[:, 6] - seen(rotation[:, :, :2] @ x[:, :2])
     return Linear(
@@ -270,7 +278,8 @@ def _adjoint(rotation: Float[Tensor, "E 3 3"], translation: Float[Tensor, "E 3"]
     adjoint = rotation.new_zeros(len(rotation), PARAMS_PER_KEYFRAME + 1, PARAMS_PER_KEYFRAME)
     adjoint[:, :3, :3] = adjoint[:, 3:6, 3:6] = -rotation
     adjoint[:, :3, 3:6] = -cross_matrix(translation) @ rotation
-    adjoint[:, 6, 6], adjoint[:, 7, 6] = -1, 1
+    adjoint[:, 6, 6] = -1
+    adjoint[:, 7, 6] = 1
     return adjoint
 
 
@@ -314,10 +323,8 @@ class SchurSparsity:
         """Builds the sparsity pattern of these edges. Its width W is 8 + 7 times the most edges that a keyframe has."""
         i, j = edges.T
         rank = ((i[:, None] == i).tril(-1)).sum(1)
-        own, size = (
-            torch.arange(PARAMS_PER_KEYFRAME * num_keys, device=i.device).view(-1, PARAMS_PER_KEYFRAME),
-            PARAMS_PER_KEYFRAME * num_keys + 1,
-        )
+        own = torch.arange(PARAMS_PER_KEYFRAME * num_keys, device=i.device).view(-1, PARAMS_PER_KEYFRAME)
+        size = PARAMS_PER_KEYFRAME * num_keys + 1
         others = i.new_full((num_keys, int(rank.max()) + 1, PARAMS_PER_KEYFRAME), size)
         others[i, rank] = own[j]
         return cls(columns=torch.cat((own, own[:, :1] * 0 + size - 1, others.flatten(1)), 1), rank=rank)
@@ -370,7 +377,8 @@ def normal_equations(
 
 def _depth_equations(linear: Linear, i: Int[Tensor, " E"], sparsity: SchurSparsity) -> Depths:
     num_keys, width = sparsity.columns.shape
-    new, num_points = linear.depth.new_zeros, linear.depth.shape[2]
+    new = linear.depth.new_zeros
+    num_points = linear.depth.shape[2]
     products = dot(linear.columns, linear.depth[:, None])
     mixed = new(num_keys, width, num_points)
     of_first = F.pad(linear.adjoint, (0, 1)).mT.to(products)  # the source's pose and ln f, from the target's
@@ -414,7 +422,8 @@ def _eliminate_depths(normal: Normal, depths: Depths) -> tuple[Float[Tensor, "M 
     """Returns the Schur complement of the depths and its gradient. An extra row takes the padding of `SchurSparsity`."""
     at = depths.sparsity.columns
     scaled = depths.mixed * (-1 / depths.diagonal[:, None])
-    hessian, gradient = F.pad(normal.hessian, (0, 1, 0, 1)), F.pad(normal.gradient, (0, 1))
+    hessian = F.pad(normal.hessian, (0, 1, 0, 1))
+    gradient = F.pad(normal.gradient, (0, 1))
     both = (at[:, :, None] * len(hessian) + at[:, None]).flatten()
     hessian.view(-1).index_add_(0, both, (scaled @ depths.mixed.mT).to(hessian).flatten())
     gradient.index_add_(0, at.flatten(), (depths.gradient[:, None] @ scaled.mT).to(hessian).flatten())
@@ -433,11 +442,13 @@ def solve(problem: Problem, state: State, how: Solve) -> tuple[State, Fit]:
     sparsity = SchurSparsity.of(problem.edges, len(state.rotation)) if how.depths else None
     predicted = predict(problem, state)
     sigma = _noise(problem, predicted)
-    last, system = cost(problem, predicted, sigma), None
+    last = cost(problem, predicted, sigma)
+    system = None
     for iteration in range(how.iterations):
         if iteration and iteration % 3 == 0:
             renewed = _noise(problem, predicted)
-            last, sigma = (last if renewed == sigma else cost(problem, predicted, renewed)), renewed
+            last = last if renewed == sigma else cost(problem, predicted, renewed)
+            sigma = renewed
         normal = _regularize(normal_equations(problem, state, sigma, sparsity, predicted), problem, state, how)
         step, depth_step, system = solve_step(normal, columns, how.damping)
         state = _apply_step(state, step, depth_step)
@@ -468,12 +479,15 @@ def _free_columns(num_keys: int, how: Solve) -> Int[Tensor, " F"]:
 
 def _regularize(normal: Normal, problem: Problem, state: State, how: Solve) -> Normal:
     """Adds the priors on the focal length and the zoom, and the smoothing of inverse depth."""
-    hessian, gradient, depths = normal.hessian.clone(), normal.gradient.clone(), normal.depths
+    hessian = normal.hessian.clone()
+    gradient = normal.gradient.clone()
+    depths = normal.depths
     zooms = slice(PARAMS_PER_KEYFRAME - 1, None, PARAMS_PER_KEYFRAME)
     if how.focal_prior is not None:
         mean, std = how.focal_prior
         of_mean = torch.zeros_like(gradient)
-        of_mean[zooms], of_mean[-1] = 1 / len(state.log_focal), 1
+        of_mean[zooms] = 1 / len(state.log_focal)
+        of_mean[-1] = 1
         hessian += of_mean[:, None] * of_mean / std**2
         gradient += of_mean * (mean - state.log_focal.mean()) / std**2
     if how.zoom_frames is not None:

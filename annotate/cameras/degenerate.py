@@ -105,9 +105,11 @@ def parallax_spread(problem: Problem, state: State) -> float:
 
 
 def agreement(problem: Problem, state: State, sigma_px: float) -> Agreement:
-    size, threshold = bundle.predict(problem, state).residual.norm(dim=1), max(1.0, 4 * sigma_px)
+    size = bundle.predict(problem, state).residual.norm(dim=1)
+    threshold = max(1.0, 4 * sigma_px)
     ring = border_points(problem.grid)[0].to(size.device)
-    near, total = problem.weight * (size < threshold), problem.weight.sum()
+    near = problem.weight * (size < threshold)
+    total = problem.weight.sum()
     return Agreement(
         agreeing=float(near.sum() / total.clamp(min=1e-9)),
         agreeing_border=float(near[:, ring].sum() / problem.weight[:, ring].sum().clamp(min=1e-9)),

@@ -31,13 +31,15 @@ def find_flags(clip: Inputs, flow: FlowModel) -> Labels:
     cameras = clip.cameras
     assert cameras is not None
     assert clip.attached is not None
-    flags, scores = ["static_camera"], {}
+    flags = ["static_camera"]
+    scores = {}
     may_be_invented = clip.raw_depth is None or clip.raw_depth.from_network
     if len(clip.rgb) > 1:
         # An uncertain attached region is left out too: cameras that do not explain the rest are then in doubt.
         views = attached.without_attached(Views.of(clip, flow, LONG_SIDE_PX), clip.attached)
         intrinsics = camera.resized(cameras.intrinsics, clip.shape[1:], views.pairs.size)
-        views, focal_px = replace(views, known_intrinsics=intrinsics), float(np.median(intrinsics[:, 0]))
+        views = replace(views, known_intrinsics=intrinsics)
+        focal_px = float(np.median(intrinsics[:, 0]))
         flags, scores = _diagnose(views, cameras, focal_px, carried=clip.attached.region is not None)
         given_px = focal_px if cameras.focal_source == "given" else None
         if may_be_invented and "static_camera" not in flags and flat.is_planar(views.far, given_px):
@@ -53,7 +55,8 @@ def find_flags(clip: Inputs, flow: FlowModel) -> Labels:
 
 
 def _diagnose(views: Views, cameras: Cameras, focal_px: float, *, carried: bool) -> tuple[list[str], dict[str, float]]:
-    far, (state, fit) = views.far, _solve_depth(views, cameras, focal_px)
+    far = views.far
+    state, fit = _solve_depth(views, cameras, focal_px)
     scores = {"flow_px": degenerate.median_flow(far), "keyframes": float(len(views.keys))}
     if (cameras.world_from_cam == np.eye(4)).all() or (not carried and degenerate.is_static(far)):
         return ["static_camera", "dynamic_dominated"] if carried else ["static_camera"], scores

@@ -31,7 +31,8 @@ def vote(problem: Problem, num_keyframes: int) -> tuple[Float[Tensor, "E N"], Fl
     for e in range(len(problem.edges)):
         fundamental = _fundamental(problem.points, problem.target[e], problem.weight[e])
         if fundamental is not None:
-            agreement[e], voted[e] = _agreement(problem.points, problem.target[e], fundamental), True
+            agreement[e] = _agreement(problem.points, problem.target[e], fundamental)
+            voted[e] = True
     return agreement, tally(problem.only(voted), agreement[voted], num_keyframes)
 
 
@@ -41,7 +42,8 @@ def tally(problem: Problem, agreement: Float[Tensor, "E N"], num_keyframes: int)
     The geometric mean over edges, because one edge that disagrees says more than many short ones that do not; then the mean of its
     neighbors, squared, because objects are larger than the spacing of the grid.
     """
-    i, weight = problem.edges[:, 0], problem.weight
+    i = problem.edges[:, 0]
+    weight = problem.weight
     zeros = weight.new_zeros(num_keyframes, len(problem.points))
     total = zeros.index_add(0, i, weight)
     votes = zeros.index_add(0, i, weight * agreement.clamp(min=MIN_AGREEMENT).log())
@@ -81,7 +83,8 @@ def _fundamental(
     points: Float[Tensor, "N 2"], target: Float[Tensor, "N 2"], weight: Float[Tensor, " N"]
 ) -> Float[Tensor, "3 3"] | None:
     confident = weight > CONFIDENT
-    here, there = points[confident].cpu().numpy(), target[confident].cpu().numpy()
+    here = points[confident].cpu().numpy()
+    there = target[confident].cpu().numpy()
     if len(here) < FEWEST_POINTS or np.median(np.linalg.norm(there - here, axis=1)) < 0.3:
         return None
     try:
@@ -97,7 +100,8 @@ def _agreement(
     """The agreement of each point with the fundamental matrix, 0..1, by its Sampson distance in pixels."""
     one = torch.ones_like(points[:, :1])
     here, there = (torch.cat((uv, one), 1).to(fundamental) for uv in (points, target))
-    line_there, line_here = here @ fundamental.T, there @ fundamental
+    line_there = here @ fundamental.T
+    line_here = there @ fundamental
     gradient = line_there[:, :2].square().sum(1) + line_here[:, :2].square().sum(1)
     q = (there * line_there).sum(1).abs() / gradient.clamp(min=1e-24).sqrt()
     return falloff(q, THRESHOLD_PX)

@@ -78,10 +78,12 @@ def _prior_sigma(views: Views, found: Solution) -> float:
 
 def _solve_moving(views: Views, found: Solution, focal: Focal) -> Estimate:
     """A coarse solution with its final focal length, refined on the fine grid."""
-    coarse, fine = views.coarse, views.fine
+    coarse = views.coarse
+    fine = views.fine
     how = Solve(iterations=12, prior_sigma=_prior_sigma(views, found))
     if (zooming := zoom.while_moving(views, found, focal, how)) is not None:
-        found, how = zooming, replace(how, zoom_frames=views.keys)
+        found = zooming
+        how = replace(how, zoom_frames=views.keys)
     state, fit, found_focal = focal.solve(epipolar.reweight(coarse, found.static), found.state, how)
     static = _resize_grid(epipolar.static_by_residual(coarse, state, fit.sigma_px), coarse.grid, fine.grid)
     state = replace(state, inverse_depth=_resize_grid(state.inverse_depth, coarse.grid, fine.grid))
@@ -94,7 +96,8 @@ def _solve_moving(views: Views, found: Solution, focal: Focal) -> Estimate:
 
 def _solve_rotating(views: Views, found: Solution, focal: Focal, *, calibrate: bool = True) -> Estimate:
     """The rotation model, solved once more on its inliers."""
-    inliers, how = epipolar.reweight(views.coarse, found.static), start.ROTATING
+    inliers = epipolar.reweight(views.coarse, found.static)
+    how = start.ROTATING
     state = found.state
     if state.zoom > 1:
         how = replace(how, zoom_frames=views.keys)
@@ -130,7 +133,8 @@ def _interpolate_poses(state: State, keys: list[int], between: list[int]) -> Sta
     """Appends interpolated poses of the frames `between` to the state. Their depth is not used."""
     after = np.searchsorted(keys, between)
     a, b = (torch.from_numpy(k).to(state.rotation.device) for k in (after - 1, after))
-    at, middle = state.rotation.new_tensor(keys), state.rotation.new_tensor(between)
+    at = state.rotation.new_tensor(keys)
+    middle = state.rotation.new_tensor(between)
     share = ((middle - at[a]) / (at[b] - at[a]))[:, None]
     rotation = bundle.rotate(share * bundle.logarithm(state.rotation[b] @ state.rotation[a].mT)) @ state.rotation[a]
     centers = -(state.rotation.mT @ state.translation[..., None])[..., 0]

@@ -20,7 +20,8 @@ Points = Float64[np.ndarray, "N 2"]
 def is_planar(problem: Problem, given_focal_px: float | None) -> bool:
     """Whether one homography explains the flow, and no rotation of a plausible lens does, even if it zooms."""
     focals = [*(max(problem.size) / 2 / np.tan(np.radians(FIELDS_OF_VIEW_DEG) / 2)), *filter(None, [given_focal_px])]
-    center, found = np.array(problem.size[::-1]) / 2, []
+    center = np.array(problem.size[::-1]) / 2
+    found = []
     for edge in problem.edges.diff().abs()[:, 0].argsort(descending=True, stable=True)[:6]:
         seen = problem.weight[edge] > CONFIDENT
         start, end = (uv[seen].double().numpy() - center for uv in (problem.points, problem.target[edge]))

@@ -45,8 +45,10 @@ class _FlowBA:
         from annotate.cameras.views import Views
         from shared import camera
 
-        views, raw = Views.of(clip, flow, self.config.long_side_px, device_of(self.config.gpus)), clip.raw_depth
-        size, known = views.pairs.size, self._known_intrinsics(clip)
+        views = Views.of(clip, flow, self.config.long_side_px, device_of(self.config.gpus))
+        raw = clip.raw_depth
+        size = views.pairs.size
+        known = self._known_intrinsics(clip)
         assert clip.attached is not None
         if has_attached := clip.attached.is_certain:
             views = attached.without_attached(views, clip.attached)

@@ -52,9 +52,11 @@ def with_keyframes(rgb: UInt8[np.ndarray, "T H W 3"], flow: FlowModel, long_side
 
 def choose(pairs: PairFlows) -> list[int]:
     """Chooses keyframes: the first and last frame, and others whose median flow to each other is about 0.025 of the long side."""
-    num_frames, long_side = len(pairs.rgb), max(pairs.size)
+    num_frames = len(pairs.rgb)
+    long_side = max(pairs.size)
     _, points = point_grid(pairs.size, 40)
-    keys, t = [0], 1
+    keys = [0]
+    t = 1
     while t < num_frames:
         flow, confidence, _ = pairs.at_points(np.array([[keys[-1], t]]), points)
         moved = flow[0].norm(dim=-1)[confidence[0] > 0.5] / long_side
@@ -117,9 +119,11 @@ def _seen_by_centered_camera(
 ) -> tuple[Float[Tensor, "E N 2"], Float[Tensor, "E N"]]:
     """The flow targets and their confidence at the grid points of a centered camera with the median focal length."""
     real = points.new_tensor(np.broadcast_to(intrinsics, (len(pairs.rgb), 4)).copy())
-    focal_px, (height, width) = float(np.median(intrinsics[..., 0])), pairs.size
+    focal_px = float(np.median(intrinsics[..., 0]))
+    height, width = pairs.size
     centered = points.new_tensor((focal_px, focal_px, width / 2, height / 2))
-    target, confidence = points.new_empty(len(frames), *points.shape), points.new_empty(len(frames), len(points))
+    target = points.new_empty(len(frames), *points.shape)
+    confidence = points.new_empty(len(frames), len(points))
     for first in np.unique(frames[:, 0]):
         own = frames[:, 0] == first
         uv = camera.project(camera.rays(points, centered), real[first])

@@ -42,13 +42,15 @@ def _carry(log_z: Float32[np.ndarray, "K h w"], frames: list[int], flow: Flow) -
 
 def _blend(values: list[np.ndarray], trusts: list[np.ndarray], share: float) -> Float32[np.ndarray, "H W"]:
     """Mixes the ln z of two sides. `share` is how far the frame is from the first side to the second."""
-    (first, last), some = values, np.s_[:: 1 + len(values[0]) // 64, :: 1 + len(values[0]) // 64]
+    first, last = values
+    some = np.s_[:: 1 + len(values[0]) // 64, :: 1 + len(values[0]) // 64]
     change = last[some] - first[some]
     trend = weighted_median(
         np.nan_to_num(change), np.isfinite(change) * (trusts[0][some] * trusts[1][some] + MIN_TRUST)
     )
     first, last = first + share * trend, last - (1 - share) * trend
-    early, late = (1 - share) * (trusts[0] + MIN_TRUST), share * (trusts[1] + MIN_TRUST)
+    early = (1 - share) * (trusts[0] + MIN_TRUST)
+    late = share * (trusts[1] + MIN_TRUST)
     mixed = first + late / (early + late) * (last - first)
     return np.fmax(first, last, out=mixed, where=np.isnan(mixed))
 

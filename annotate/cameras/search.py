@@ -93,7 +93,8 @@ def resolve_mirror(problem: Problem, found: Solution, focal: Focal) -> tuple[Sol
     twin = refit_on_inliers(
         problem, Solution.of(problem, *start.from_depth(inliers, mirrored, found.state.focal)), focal
     )
-    ours, theirs = explained(problem, found.state), explained(problem, twin.state)
+    ours = explained(problem, found.state)
+    theirs = explained(problem, twin.state)
     has_flipped_back = (found.static * (d - 1).sign() * (twin.state.inverse_depth - 1).sign()).sum() > 0
     if has_flipped_back or min(ours, theirs) < TIE_RATIO * max(ours, theirs):
         better = found if ours >= theirs else twin
@@ -106,7 +107,9 @@ def resolve_mirror(problem: Problem, found: Solution, focal: Focal) -> tuple[Sol
 
 def solve_parts(problem: Problem, found: Solution, focal: Focal) -> Iterator[Solution]:
     """Yields solutions fitted to the outliers of `found`, and to the slowest points, which are mostly the background."""
-    outliers, slowest, focals = epipolar.reweight(problem, 1 - found.static), start.slowest(problem), _focals(focal)
+    outliers = epipolar.reweight(problem, 1 - found.static)
+    slowest = start.slowest(problem)
+    focals = _focals(focal)
     for part, focal_px in ((outliers, focals[0]), *((slowest, f) for f in focals[:2])):
         first = _first_solution(part, start.before_a_plane(part, len(found.static), focal_px), focal)
         yield _refit_at_fixed_noise(problem, refit_on_inliers(problem, Solution.of(problem, *first), focal), focal)
@@ -114,7 +117,9 @@ def solve_parts(problem: Problem, found: Solution, focal: Focal) -> Iterator[Sol
 
 def _starts(views: Views, focal: Focal) -> Iterator[Solution]:
     """Yields solutions from a plane, then from essential matrices for each focal length, until two agree and explain enough."""
-    problem, num_keys, focals = views.coarse, len(views.keys), _focals(focal)
+    problem = views.coarse
+    num_keys = len(views.keys)
+    focals = _focals(focal)
     agreement, static = epipolar.vote(problem, num_keys)
     voted = epipolar.reweight(problem, static, agreement)
     begins = [(start.before_a_plane, focals[0]), *((start.by_two_views, f) for f in (*focals[1:], focals[0]))]

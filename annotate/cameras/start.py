@@ -29,7 +29,8 @@ def rotating(problem: Problem, num_keyframes: int, focal_px: float, focal: Focal
 
 def solve_roughly(problem: Problem, state: State, how: Solve) -> tuple[State, Fit]:
     """A rotation model from a quarter of the points. It has so few unknowns that this is enough for a start or a test."""
-    thinned, far = problem.subsample(), torch.zeros_like(state.inverse_depth)
+    thinned = problem.subsample()
+    far = torch.zeros_like(state.inverse_depth)
     state, fit = bundle.solve(thinned, replace(state, inverse_depth=far[:, : len(thinned.points)]), how)
     return replace(state, inverse_depth=far), fit
 
@@ -65,7 +66,9 @@ def by_two_views(problem: Problem, num_keyframes: int, focal: float) -> State:
     state = State.start(problem, num_keyframes, focal)
     weights, targets, points = (x.cpu().numpy() for x in (problem.weight, problem.target, problem.points))
     edge_of = {(i, j): e for e, (i, j) in enumerate(problem.edges.tolist())}
-    rotation, translation, inverse_depth = np.eye(3), np.zeros(3), np.ones((num_keyframes, len(points)))
+    rotation = np.eye(3)
+    translation = np.zeros(3)
+    inverse_depth = np.ones((num_keyframes, len(points)))
     poses = [(rotation, translation)]
     for i in range(num_keyframes - 1):
         edge = edge_of[i, i + 1]
@@ -73,7 +76,8 @@ def by_two_views(problem: Problem, num_keyframes: int, focal: float) -> State:
         found = _two_views(points[seen], targets[edge][seen], intrinsics)
         if found is not None:
             step_rotation, step, inverse_depth[i, seen] = found
-            rotation, translation = step_rotation @ rotation, step_rotation @ translation + step
+            rotation = step_rotation @ rotation
+            translation = step_rotation @ translation + step
         poses.append((rotation, translation))
     rotations, translations = (torch.from_numpy(np.stack(x)).to(state.rotation) for x in zip(*poses))
     d = torch.from_numpy(inverse_depth).to(state.inverse_depth)

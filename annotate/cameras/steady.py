@@ -27,7 +27,8 @@ STEADY_PX = 0.6
 
 def rotations(views: Views, focal_px: float) -> tuple[State, Fit] | None:
     """The rotation model of a background that hardly moves, if there is one and the model explains it."""
-    problem, compared = views.coarse, keyframes.pick_evenly(views.keys, 9)
+    problem = views.coarse
+    compared = keyframes.pick_evenly(views.keys, 9)
     if len(compared) < 3:
         return None
     weight = None if views.weight is None else views.at_points(views.weight, compared, problem)

@@ -168,7 +168,8 @@ def _evaluate(seen: _Observations, d: Float[Tensor, " N"], grid: tuple[int, int]
     """Judges this inverse depth of one frame by the frame's flow."""
     residual, jacobian = seen.linearized(d)
     squared = dot(residual, residual)
-    noise, is_seen = _noise(seen, squared), (seen.weight > CONFIDENT).sum(0) >= min_views
+    noise = _noise(seen, squared)
+    is_seen = (seen.weight > CONFIDENT).sum(0) >= min_views
     longer = seen.flow_px / (
         seen.flow_px[:, ::5].median() + 1
     )  # long flow errs more: by blur, rolling shutter and distortion

@@ -44,14 +44,16 @@ class Views:
         """The views of a clip, without its overlays and with little weight on what can move."""
         pairs = keyframes.with_keyframes(clip.rgb, flow, long_side_px)
         movable = clip.motion.dynamic if clip.motion else clip.instances.ids > 0 if clip.instances else None
-        weight, kernel = None, np.ones((2 * SMEAR_PX + 1,) * 2, np.uint8)
+        weight = None
+        kernel = np.ones((2 * SMEAR_PX + 1,) * 2, np.uint8)
         for masks, inside in ((movable, MOVABLE_WEIGHT), (clip.overlay, 0.0)):
             if masks is not None and masks.any():
                 grown = np.stack(
                     [cv2.dilate(one.view(np.uint8), kernel) for one in warping.resized_mask(masks, pairs.size)]
                 )
                 weight = np.where(grown, np.float32(inside), np.float32(1) if weight is None else weight)
-        raw, prior = clip.raw_depth, None
+        raw = clip.raw_depth
+        prior = None
         if raw is not None and raw.valid.any() and clip.flow is not None:
             prior = rough_depth.inverse_depth(
                 raw, warping.reduced(clip.flow), warping.size_within(pairs.size, (2 * FINE) ** 2)

@@ -21,7 +21,8 @@ def on_a_tripod(views: Views, moving: Solution, focal: Focal) -> tuple[Solution,
     """
     if focal.is_given:
         return None
-    problem, how = views.coarse, replace(start.ROTATING, zoom_frames=views.keys, tolerance=1e-3)
+    problem = views.coarse
+    how = replace(start.ROTATING, zoom_frames=views.keys, tolerance=1e-3)
     state = bundle.State.start(problem, len(views.keys), focal.px)
     for is_free in (False, True):
         state, fit = start.solve_roughly(problem, state, focal.free_in(replace(how, iterations=30)) if is_free else how)
@@ -37,7 +38,8 @@ def while_moving(views: Views, constant: Solution, focal: Focal, how: Solve) -> 
     """Fits a zoom for a translating camera; None unless it is clearly better than the `constant` solution."""
     if focal.is_given:
         return None
-    problem, how = views.coarse, focal.free_in(replace(how, tolerance=1e-3))
+    problem = views.coarse
+    how = focal.free_in(replace(how, tolerance=1e-3))
     inliers = epipolar.reweight(problem, epipolar.static_by_residual(problem, constant.state, search.COMMON_NOISE_PX))
     state, fit = bundle.solve(inliers, constant.state, replace(how, zoom_frames=views.keys))
     if state.zoom < MIN_ZOOM:

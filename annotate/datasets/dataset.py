@@ -244,7 +244,8 @@ def scene_numbers(kind: str, text: str) -> range:
 
 def _matches(path: str, pattern: str) -> bool:
     """Whether consecutive folders of the path match the pattern `a` or `a/b`."""
-    folders, length = path.strip("/").split("/"), pattern.strip("/").count("/") + 1
+    folders = path.strip("/").split("/")
+    length = pattern.strip("/").count("/") + 1
     runs = ("/".join(folders[i : i + length]) for i in range(len(folders) - length + 1))
     return any(fnmatchcase(run, pattern.strip("/")) for run in runs)
 

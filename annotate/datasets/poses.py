@@ -28,7 +28,9 @@ def pose(
     rotation: Float64[np.ndarray, "*batch 3 3"], translation: Float64[np.ndarray, "*batch 3"]
 ) -> Float64[np.ndarray, "*batch 4 4"]:
     out = np.zeros((*rotation.shape[:-2], 4, 4))
-    out[..., :3, :3], out[..., :3, 3], out[..., 3, 3] = rotation, translation, 1
+    out[..., :3, :3] = rotation
+    out[..., :3, 3] = translation
+    out[..., 3, 3] = 1
     return out
 
 
@@ -49,7 +51,8 @@ def inverse(target_from_source: Float64[np.ndarray, "*batch 4 4"]) -> Float64[np
 def relative_to_first(world_from_cam: Float64[np.ndarray, "T 4 4"]) -> Float64[np.ndarray, "T 4 4"]:
     """Expresses the poses relative to the first camera, whose pose becomes exactly the identity."""
     first_from_cam = inverse(world_from_cam[0]) @ world_from_cam
-    first_from_cam[0], first_from_cam[:, 3] = np.eye(4), (0, 0, 0, 1)
+    first_from_cam[0] = np.eye(4)
+    first_from_cam[:, 3] = (0, 0, 0, 1)
     return first_from_cam
 
 

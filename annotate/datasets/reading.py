@@ -225,7 +225,8 @@ def gzipped_items(uri: str) -> Iterator[dict[str, Any]]:
     """Yields the objects of a gzipped JSON list one by one, so that the whole list is never in memory."""
     decoder = json.JSONDecoder()
     with expect(uri, "a gzipped JSON list"), files.open_input(uri) as packed, gzip.open(packed, "rt") as stream:
-        text, at = stream.read(_CHUNK), 0
+        text = stream.read(_CHUNK)
+        at = 0
         while True:
             while at < len(text) and text[at] in " \t\r\n,[":
                 at += 1
@@ -237,7 +238,8 @@ def gzipped_items(uri: str) -> Iterator[dict[str, Any]]:
                 more = stream.read(_CHUNK)
                 if not more:
                     raise
-                text, at = text[at:] + more, 0
+                text = text[at:] + more
+                at = 0
                 continue
             if end == len(text) and (more := stream.read(_CHUNK)):
                 text += more

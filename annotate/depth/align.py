@@ -31,7 +31,8 @@ NEAR_BODY_SHARE = 0.08
 
 def align(clip: AnnotatedClip, flow: FlowModel) -> Labels:
     """Returns the clip's `depth`, which is invalid under overlays, and the `unit` that it shares with the cameras."""
-    raw, cameras = clip.raw_depth, clip.cameras
+    raw = clip.raw_depth
+    cameras = clip.cameras
     assert raw is not None
     assert cameras is not None
     scores = {} if raw.focal_px is None else {"depth_focal_px": raw.focal_px}
@@ -55,10 +56,13 @@ def align(clip: AnnotatedClip, flow: FlowModel) -> Labels:
             scores |= witness.compare_order(raw, found, certain(clip, found))
     depth = _doubt_unknown(depth if clip.overlay is None else _masked(depth, clip.overlay), clip)
     if not flags.FLAT.isdisjoint(cameras.flags):
-        depth, unit = replace(depth, metric=False), replace(unit, metric=False)
+        depth = replace(depth, metric=False)
+        unit = replace(unit, metric=False)
     if raw.from_network and depth.metric and not cameras.metric and (ratio := meters.size_ratio(clip, depth)):
-        metric, scores["depth_size_ratio"] = meters.is_plausible(ratio), ratio
-        depth, unit = replace(depth, metric=metric), replace(unit, metric=metric)
+        metric = meters.is_plausible(ratio)
+        scores["depth_size_ratio"] = ratio
+        depth = replace(depth, metric=metric)
+        unit = replace(unit, metric=metric)
     if depth.metric and raw.from_network:
         scores["is_scale_guessed"] = float(not has_measured_scale and "depth_size_ratio" not in scores)
     return Labels(depth=depth, unit=unit, scores=scores)
@@ -110,7 +114,8 @@ def _may_move(
     a car's shadow follows the car, and would push the road away.
     """
     assert clip.motion is not None
-    grid, parallax = found.precision.shape[1:], found.inverse_depth
+    grid = found.precision.shape[1:]
+    parallax = found.inverse_depth
     dynamic = warping.resized_mask(clip.motion.dynamic[found.frames], grid).astype(np.float32)
     share, total = (
         np.stack([cv2.GaussianBlur(one, (0, 0), NEAR_BODY_SHARE * max(grid)) for one in maps])
@@ -177,7 +182,8 @@ def _from_relative(
     usable: Bool[np.ndarray, "K h w"],
 ) -> Float32[np.ndarray, "K H W"]:
     """z from inverse depth of unknown scale and shift, 0 where not valid. Frames with few points take the others' mean fit."""
-    coarse, fits = warping.resized(relative, usable.shape[1:], cv2.INTER_NEAREST_EXACT), {}
+    coarse = warping.resized(relative, usable.shape[1:], cv2.INTER_NEAREST_EXACT)
+    fits = {}
     for k in np.flatnonzero(usable.sum((1, 2)) >= MIN_POINTS):
         scale, shift = lad_scale_shift(
             *(torch.from_numpy(maps[k][usable[k]]).double() for maps in (coarse, triangulated))

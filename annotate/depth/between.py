@@ -28,10 +28,12 @@ def seen_frames(clip: AnnotatedClip, every: int | None, gpus: float = 0) -> list
 
 def _covered(flow: Flow, first: int, last: int) -> float:
     """The share of the frame in the middle that flow can follow to the first frame or to the last."""
-    middle, covered = (first + last) // 2, np.zeros(1, bool)
+    middle = (first + last) // 2
+    covered = np.zeros(1, bool)
     for end, sign in ((first, -1), (last, 1)):
         u, v = warping.pixel_grid(flow.forward.shape[1:3])
-        at, is_followed = (u[4::8, 4::8].copy(), v[4::8, 4::8].copy()), np.ones(1, bool)
+        at = (u[4::8, 4::8].copy(), v[4::8, 4::8].copy())
+        is_followed = np.ones(1, bool)
         for t in range(middle, end, sign):
             at, trust = warping.followed(flow, t, sign, at)
             is_followed = is_followed & (trust > MIN_TRUST)

@@ -205,7 +205,9 @@ class Loaded:
 
         from annotate.networks import geometry_crafter as gc
 
-        config, networks, size = self._config, self._networks, (frames.shape[2], frames.shape[3])
+        config = self._config
+        networks = self._networks
+        size = (frames.shape[2], frames.shape[3])
         encoded = gc.encode(networks, frames, processing_size(*size, config.max_side_px), config.frames_at_once)
         windows = config.window, config.overlap
         if config.variant == "determ":

@@ -10,7 +10,8 @@ from shared.clip import KEY_STRIDE, AnnotatedClip, Depth
 
 MAX_FACTOR = 1.5
 """The largest plausible ratio of apparent to usual height: an adult may stoop, a person may be a child, and a car may be a van."""
-MIN_HEIGHT_PX, MIN_FRAMES = 16, 3
+MIN_HEIGHT_PX = 16
+MIN_FRAMES = 3
 MARGIN_PX = 2
 """An instance this near to the border of the frame may be cut off."""
 
@@ -50,7 +51,8 @@ def _measure_instances(clip: AnnotatedClip, depth: Depth) -> Iterator[tuple[floa
     for instance, name in enumerate(clip.motion.classes, 1):
         if (known := KNOWN_SIZES.get(name)) is None:
             continue
-        heights_m, weight = [], 0.0
+        heights_m = []
+        weight = 0.0
         for t in range(0, num_frames, KEY_STRIDE):
             mask = (clip.motion.instances[t] == instance) & depth.valid[t]
             left, top, across, down = cv2.boundingRect(mask.view(np.uint8))

@@ -113,14 +113,16 @@ class Loaded:
     def __init__(self, config: MoGe2, net: "moge2.MoGe2 | Predict") -> None:
         from torch import nn
 
-        self._config, self._predict = config, Predictor(config, net) if isinstance(net, nn.Module) else net
+        self._config = config
+        self._predict = Predictor(config, net) if isinstance(net, nn.Module) else net
 
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> Labels:
         """The clip's raw depth in meters. Frames without a valid pixel have none."""
         from annotate.depth.between import seen_frames
         from annotate.networks.moge import focal_px
 
-        config, num_frames = self._config, len(clip.rgb)
+        config = self._config
+        num_frames = len(clip.rgb)
         frames = seen_frames(clip, config.every, config.gpus)
         z, focal = _depth_with_one_focal(self._predict(clip.rgb[frames]))
         focal = focal_px(focal, *clip.shape[1:]) if focal else None
@@ -138,7 +140,8 @@ class Predictor:
     def __init__(self, config: MoGe2, net: Any) -> None:
         import torch
 
-        self._config, self._device = config, device_of(config.gpus)
+        self._config = config
+        self._device = device_of(config.gpus)
         self._net = net.to(self._device, memory_format=torch.channels_last) if config.gpus else net
 
     @in_network()
@@ -146,7 +149,8 @@ class Predictor:
         """All frames go to the GPU at once, and their maps come back after the last, so that it has work in between."""
         import torch
 
-        frames, size = torch.tensor(rgb, device=self._device), self._config.frames_at_once
+        frames = torch.tensor(rgb, device=self._device)
+        size = self._config.frames_at_once
 
         def run(part: "Tensor") -> "list[tuple[Tensor, Tensor, Tensor]]":
             return in_batches(lambda some: self._run(part[some]), len(part), size)
@@ -160,7 +164,8 @@ class Predictor:
 
         from annotate.networks import moge2
 
-        image, dtype = rgb.permute(0, 3, 1, 2).float() / 255, getattr(torch, self._config.dtype)
+        image = rgb.permute(0, 3, 1, 2).float() / 255
+        dtype = getattr(torch, self._config.dtype)
         with torch.inference_mode(), torch.autocast(self._device, dtype=dtype, enabled=dtype != torch.float32):
             points, _, mask, scale = self._net(image, self._config.num_tokens, normals=False)
         return points.float(), mask > moge2.VALID_THRESHOLD, scale
@@ -194,6 +199,7 @@ def _depth_with_one_focal(frames: list[FrameMaps]) -> tuple[Float32[np.ndarray, 
         return z, None
     focal = float(np.median(focals[focals > 0]))
     for k in np.flatnonzero(np.isfinite(focals)):
-        frame, (_, shift) = frames[k], solve_samples(frames[k].samples, focal)
+        frame = frames[k]
+        _, shift = solve_samples(frames[k].samples, focal)
         z[k] = np.where(frame.valid, (frame.z + float(shift)) * frame.scale, 0).clip(min=0)
     return z, focal

@@ -40,10 +40,13 @@ def _with_depth(config: Multiview, clip: AnnotatedClip, flow: FlowModel) -> Labe
     from annotate.depth import align
     from annotate.flow import warping
 
-    cameras, size = clip.cameras, clip.shape[1:]
+    cameras = clip.cameras
+    size = clip.shape[1:]
     assert cameras is not None
     assert clip.motion is not None
-    z, confidence, scores = np.zeros(clip.shape, np.float32), np.zeros(clip.shape, np.float32), {}
+    z = np.zeros(clip.shape, np.float32)
+    confidence = np.zeros(clip.shape, np.float32)
+    scores = {}
     if len(clip.rgb) > 1 and (flags.WITHOUT_PARALLAX | flags.IN_DOUBT).isdisjoint(cameras.flags):
         found = triangulate.triangulate(with_keyframes(clip.rgb, flow, config.long_side_px), cameras, size, 2)
         good = align.certain(clip, found, config.max_rel_sigma)

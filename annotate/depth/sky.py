@@ -57,12 +57,15 @@ class _Candidates:
 
 def find_sky(clip: AnnotatedClip) -> Bool[np.ndarray, "T H W"] | None:
     """The sky of all frames. None if it came with none, and no depth network has seen the clip."""
-    raw, instances = clip.raw_depth, clip.instances
+    raw = clip.raw_depth
+    instances = clip.instances
     if instances is not None and instances.sky is not None:
         return instances.sky
     if raw is None or not raw.from_network or clip.flow is None or clip.cameras is None:
         return None
-    flow, sky, seen = warping.reduced(clip.flow), np.zeros(clip.shape, bool), list(raw.frames or range(len(clip.rgb)))
+    flow = warping.reduced(clip.flow)
+    sky = np.zeros(clip.shape, bool)
+    seen = list(raw.frames or range(len(clip.rgb)))
     views = PosedFrames.of(clip).resize((flow.forward.shape[1], flow.forward.shape[2]))
     keys = [seen[k] for k in choose_anchors(len(seen))]
     if raw.marks_sky:
@@ -108,7 +111,8 @@ def _find_candidates(raw: RawDepth, views: PosedFrames, flow: Flow | None, t: in
     rest = z if at_top.all() else z[~at_top]
     if raw.inverse:  # its shift is unknown, so what is farthest is put at four units
         least = float(np.quantile(z, 0.01))
-        z, unit = 1 / ((z - least).clip(min=0) / max(float(rest.mean()) - least, 1e-9) + 0.25), 1.0
+        z = 1 / ((z - least).clip(min=0) / max(float(rest.mean()) - least, 1e-9) + 0.25)
+        unit = 1.0
     else:
         unit = float(np.median(rest)) + 1e-9
     return _Candidates(
@@ -183,7 +187,8 @@ def _continue_colors(rgb: UInt8[np.ndarray, "h w 3"], sky: Mask, wanted: Mask) -
 
 def _vote(views: PosedFrames, t: int, keys: list[int], masks: Bool[np.ndarray, "K h w"]) -> Map:
     """The share of the `keys` frames that call each pixel of frame t sky. A frame votes where it shows the same color."""
-    votes, total = np.zeros(views.size, np.float32), np.full(views.size, 0.1, np.float32)
+    votes = np.zeros(views.size, np.float32)
+    total = np.full(views.size, 0.1, np.float32)
     for key, mask in zip(keys, masks):
         at, is_inside = _rotate(views, t, key)
         weight = is_inside * cauchy_weight(views.compare_colors(t, key, at) ** 2, COLOR_NOISE)
@@ -195,7 +200,8 @@ def _vote(views: PosedFrames, t: int, keys: list[int], masks: Bool[np.ndarray, "
 def _refine(share: Map, rgb: UInt8[np.ndarray, "H W 3"], odds: Float32[np.ndarray, " B"]) -> Bool[np.ndarray, "H W"]:
     """The sky at full size from a coarse estimate of it, 0 to 1. Near its boundary the color decides."""
     near = cv2.resize(cv2.GaussianBlur(share, (0, 0), 2.5), rgb.shape[1::-1])
-    likely, box = np.zeros(near.shape, bool), box_of(near > 0)
+    likely = np.zeros(near.shape, bool)
+    box = box_of(near > 0)
     likely[box] = near[box] * odds[color_bins(rgb[box])] > 1 - near[box]
     return cv2.medianBlur(likely.view(np.uint8), 3).view(bool)
 

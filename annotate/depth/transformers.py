@@ -72,7 +72,9 @@ class Loaded:
     def __init__(self, config: Transformers, processor: Any, net: Any) -> None:
         from annotate.networks.cpu import int8, zoedepth
 
-        self._config, self._processor, self._device = config, processor, device_of(config.gpus)
+        self._config = config
+        self._processor = processor
+        self._device = device_of(config.gpus)
         self._net = net.float().to(self._device).eval()  # transformers keeps the precision of the file
         self._name = f"{config.model}@{config.revision} {config.version}"
         self._is_tuned = net.config.model_type == "zoedepth" and self._device == "cpu"
@@ -85,8 +87,10 @@ class Loaded:
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> Labels:
         from annotate.depth.between import seen_frames
 
-        config, num_frames = self._config, len(clip.rgb)
-        frames, size = seen_frames(clip, config.every, config.gpus), config.frames_at_once
+        config = self._config
+        num_frames = len(clip.rgb)
+        frames = seen_frames(clip, config.every, config.gpus)
+        size = config.frames_at_once
         parts = [clip.rgb[frames[start : start + size]] for start in range(0, len(frames), size)]
         found = map_frames(self._run, parts, on_cpu=self._device == "cpu")
         z, focals = (np.concatenate(arrays) for arrays in zip(*(batch for part in found for batch in part)))
@@ -112,7 +116,8 @@ class Loaded:
 
         from annotate.networks.cpu import zoedepth
 
-        size, focals = (rgb.shape[1], rgb.shape[2]), []
+        size = (rgb.shape[1], rgb.shape[2])
+        focals = []
         with torch.inference_mode():
             if self._is_tuned:
                 depth = zoedepth.predict_small(self._net, self._processor, rgb)

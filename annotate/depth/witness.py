@@ -17,7 +17,8 @@ MIN_POINTS = 100
 """The fewest points from which a scale is fitted, or a score is measured."""
 MIN_RELIEF = 0.1
 """The standard deviation of the network's ln z below which a frame shows a flat scene, whose order in depth is noise."""
-MAX_FRAMES, HELD_OUT_FRAMES = 12, 5
+MAX_FRAMES = 12
+HELD_OUT_FRAMES = 5
 MAX_ERROR = 0.5
 """Differences of ln z are clipped here, so that a few pixels do not decide the score."""
 CONTRADICTION = 0.3
@@ -47,7 +48,9 @@ def compare_views(
     Returns the score `depth_held_out`, and the error of ln z in the regions that another frame contradicts, 0 elsewhere. Such a
     region, as a window may be, loses its own confidence and is left out of the score.
     """
-    anchors, errors, regional = static.choose_anchors(len(frames), HELD_OUT_FRAMES), [], np.zeros_like(log_z)
+    anchors = static.choose_anchors(len(frames), HELD_OUT_FRAMES)
+    errors = []
+    regional = np.zeros_like(log_z)
     for first, last in pairwise(anchors):
         between = [(end, k) for end in (first, last) for k in range(first, last + 1) if k != end]
         for source, k in between:

@@ -34,7 +34,8 @@ def serve(load, annotate):
         return 2
     say(event="ready")
     while True:
-        request, began = json.loads(requests.get()), time.monotonic()
+        request = json.loads(requests.get())
+        began = time.monotonic()
         try:
             annotate(model, request)
         except Exception as error:

@@ -26,7 +26,8 @@ def annotate(model, request):
     def stacked(name):
         return np.stack([view[name][0].float().cpu().numpy() for view in views])
 
-    k, z = stacked("intrinsics"), stacked("depth_z")[..., 0]
+    k = stacked("intrinsics")
+    z = stacked("depth_z")[..., 0]
     with Image.open(images[0]) as image:
         crop = _crop(np.array(image.size), np.array(z.shape[:0:-1]))
     np.savez(

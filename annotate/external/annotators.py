@@ -165,7 +165,8 @@ class _Answer:
         from shared.camera import world_from_cam
 
         frames = len(self.clip.rgb)
-        poses, intrinsics = self._array("world_from_cam", (frames, 4, 4)), self._array("intrinsics", (frames, 4))
+        poses = self._array("world_from_cam", (frames, 4, 4))
+        intrinsics = self._array("intrinsics", (frames, 4))
         if "z" in self.arrays:
             corner, size = self._crop()
             intrinsics = intrinsics * np.tile(size / self.arrays["z"].shape[:0:-1], 2) + (0, 0, *corner)
@@ -178,7 +179,8 @@ class _Answer:
         )
 
     def instances(self) -> Instances:
-        ids, classes = self._maps("instances").astype(np.int32), [str(name) for name in self.arrays.get("classes", ())]
+        ids = self._maps("instances").astype(np.int32)
+        classes = [str(name) for name in self.arrays.get("classes", ())]
         if classes and len(classes) < ids.max():
             raise self._wrong(f"{len(classes)} classes", f"one for each of its {ids.max()} instances")
         return Instances(ids=ids, classes=classes, sky=self._sky(), source=self.source)
@@ -214,7 +216,8 @@ class _Answer:
 
     def _maps(self, name: str, *, of_steps: bool = False) -> np.ndarray:
         """An array resized to the frames by the nearest pixel; 0 outside the crop. `of_steps`: 3-D vectors to the next frame."""
-        maps, (frames, height, width) = self.arrays[name], self.clip.shape
+        maps = self.arrays[name]
+        frames, height, width = self.clip.shape
         count, channels = (frames - 1, (3,)) if of_steps else (frames, ())
         if maps.ndim < 3 or len(maps) != count or maps.shape[3:] != channels or not maps.size:
             raise self._wrong(

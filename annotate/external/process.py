@@ -54,7 +54,9 @@ class Driver:
 
     def __init__(self, command: Sequence[str], name: str, environment: Mapping[str, str] | None = None) -> None:
         """`environment` is added to the user's own. Raises InputError if the model does not load."""
-        self.name, self.command, self._environment = name, command, environment or {}
+        self.name = name
+        self.command = command
+        self._environment = environment or {}
         self._start()
 
     def run(self, clip: Clip, folder: Path, timeout_s: float | None, **more: Any) -> Path:
@@ -68,7 +70,8 @@ class Driver:
                 self._start()
             except DriverError as error:  # it has loaded before, and the clip is not at fault
                 raise RuntimeError(str(error)) from None
-        images, out = folder / "frames", folder / "out"
+        images = folder / "frames"
+        out = folder / "out"
         if not images.exists():
             _write_frames(clip, images)
         shutil.rmtree(out, ignore_errors=True)  # of an attempt that failed
@@ -170,7 +173,8 @@ class _Process:
         self._lines.put(None)
 
     def _death(self) -> DriverError:
-        status, log = self._child.wait(), self._log.fileno()
+        status = self._child.wait()
+        log = self._log.fileno()
         how = f"signal {signal.Signals(-status).name}" if status < 0 else f"status {status}"
         end = os.pread(log, TAIL_BYTES, max(0, os.fstat(log).st_size - TAIL_BYTES))
         output = " / ".join(end.decode(errors="replace").strip().splitlines()[-4:]) or "none"

@@ -48,7 +48,8 @@ def read_labels(clip: Clip, folder: Path, source: str) -> Labels:
 
 def _read_instances(path: Path, shape: tuple[int, int, int], source: str) -> Instances:
     """Reads ViPE's instance masks. The sky is taken out; the others get the IDs 1, 2, ..., and their phrases as class names."""
-    masks, phrases = _read_frames(path, shape, "png", _decode_mask), _read_phrases(path.with_suffix(".txt"))
+    masks = _read_frames(path, shape, "png", _decode_mask)
+    phrases = _read_phrases(path.with_suffix(".txt"))
     counts = np.bincount(masks.ravel())
     seen = [int(number) for number in np.flatnonzero(counts) if number]
     objects = [number for number in seen if phrases.get(number) != "sky"]
@@ -73,14 +74,16 @@ def _read_intrinsics(
     folder: Path, name: str, shape: tuple[int, int, int]
 ) -> tuple[Float64[np.ndarray, "T 4"], dict[str, float]]:
     """Pinhole intrinsics, and for a wide-angle lens the score that tells how far they are from it."""
-    path, model_path = folder / f"{name}.npz", folder / f"{name}_camera.txt"
+    path = folder / f"{name}.npz"
+    model_path = folder / f"{name}_camera.txt"
     models = {line.split(":")[-1].strip() for line in _read_text(model_path).splitlines() if line.strip()}
     frames, height, width = shape
     if models == {"MEI"}:
         intrinsics, distortion_px = _as_pinhole(_read_array(path, (frames, 5)), height, width)
         scores = {"lens_distortion_px": distortion_px}
     elif models <= {"PINHOLE"}:
-        intrinsics, scores = _read_array(path, (frames, 4)), {}
+        intrinsics = _read_array(path, (frames, 4))
+        scores = {}
     else:
         raise InputError(f"{model_path}: camera model {', '.join(sorted(models))}, expected PINHOLE or MEI")
     focal = intrinsics[:, :2] / max(height, width)
@@ -97,7 +100,8 @@ def _as_pinhole(
 
     In that model a ray at an angle θ from the axis lands at the radius f sin θ / (cos θ + ξ).
     """
-    focal, xi = unified[:, 0], unified[:, 4]
+    focal = unified[:, 0]
+    xi = unified[:, 4]
     corner_px = np.hypot(height, width) / 2
     angle = np.arctan(corner_px * (1 + xi) / focal)
     distortion_px = np.abs(focal * np.sin(angle) / (np.cos(angle) + xi) - corner_px).max()
@@ -108,7 +112,8 @@ def _read_array(path: Path, shape: tuple[int, ...]) -> np.ndarray:
     """Reads an array that must have one entry for each frame."""
     try:
         with np.load(path, allow_pickle=False) as file:
-            data, numbers = file["data"].astype(np.float64), file["inds"].tolist()
+            data = file["data"].astype(np.float64)
+            numbers = file["inds"].tolist()
     except (OSError, KeyError, ValueError, zipfile.BadZipFile) as error:
         raise InputError(f"{path}: not what ViPE writes ({error})") from None
     if data.shape != shape or numbers != list(range(shape[0])):

@@ -28,7 +28,9 @@ class Session:
         clips_per_process: int,
     ) -> None:
         """`attempts`: commands that start ViPE, and their presets. A clip that the first cannot label goes to the next."""
-        self._attempts, self._timeout_s, self._clips_per_process = attempts, timeout_s, clips_per_process
+        self._attempts = attempts
+        self._timeout_s = timeout_s
+        self._clips_per_process = clips_per_process
         self._driver = Driver(next(iter(attempts)), "ViPE", environment)
 
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> Labels:
@@ -61,7 +63,8 @@ def _check_size(clip: AnnotatedClip) -> None:
         raise InputError(f"{clip.id}: {frames} frames, ViPE takes 3 to {MAX_FRAMES}")
     if height % 2 or width % 2:
         raise InputError(f"{clip.id}: {width}x{height}, ViPE takes even sides only")
-    needed, free = clip.rgb.size // 3 * HOST_BYTES_PER_PIXEL, _free_bytes()
+    needed = clip.rgb.size // 3 * HOST_BYTES_PER_PIXEL
+    free = _free_bytes()
     if needed > free:
         raise InputError(f"{clip.id}: ViPE would need {needed / 2**30:.1f} GiB of memory, {free / 2**30:.1f} are free")
 

@@ -12,8 +12,10 @@ NOTICE = (
     "(UniDepth V2, Video Depth Anything Large or Depth Anything 3 Giant, CC BY-NC 4.0)."
 )
 
-CAMERA, INSTANCES = "pipeline.init.camera_type", "pipeline.init.instance"
-KEYFRAME_DEPTH, DENSE_DEPTH = "pipeline.slam.keyframe_depth", "pipeline.post.depth_align_model"
+CAMERA = "pipeline.init.camera_type"
+INSTANCES = "pipeline.init.instance"
+KEYFRAME_DEPTH = "pipeline.slam.keyframe_depth"
+DENSE_DEPTH = "pipeline.post.depth_align_model"
 _DEFAULT = {CAMERA: "pinhole", KEYFRAME_DEPTH: "unidepth-l", DENSE_DEPTH: "adaptive_unidepth-l_svda"}
 PRESETS = {
     "default": _DEFAULT,
@@ -25,7 +27,8 @@ PRESETS = {
 }
 """The settings of each preset that decide which networks it loads."""
 
-_APACHE, _NON_COMMERCIAL = "Apache-2.0", "CC-BY-NC-4.0"
+_APACHE = "Apache-2.0"
+_NON_COMMERCIAL = "CC-BY-NC-4.0"
 _DRIVE = "https://drive.usercontent.google.com/download?id={}&export=download&confirm=t"
 _HUB = "https://huggingface.co/{}/resolve/main/{}"
 
@@ -54,7 +57,8 @@ def _geocalib(lens: str) -> Network:
 
 
 def _video_depth(size: str, encoder: str, megabytes: int, licence: str) -> Network:
-    repository, file = f"depth-anything/Video-Depth-Anything-{size}", f"video_depth_anything_{encoder}.pth"
+    repository = f"depth-anything/Video-Depth-Anything-{size}"
+    file = f"video_depth_anything_{encoder}.pth"
     return _checkpoint(f"Video Depth Anything {size}", repository, file, megabytes, licence)
 
 
@@ -68,7 +72,8 @@ def _unidepth(size: str, megabytes: int) -> Network:
 _DROID = _network(
     "DROID-SLAM", _DRIVE.format("1PpqVt1H4maBa_GbPJp4NwxRsd9jk-elh"), "droid_slam/droid.pth", 16, "BSD-3-Clause"
 )
-_SAM, _AOT = "sam_vit_b_01ec64.pth", "R50_DeAOTL_PRE_YTB_DAV.pth"
+_SAM = "sam_vit_b_01ec64.pth"
+_AOT = "R50_DeAOTL_PRE_YTB_DAV.pth"
 _TOKENIZER = ("config.json", "tokenizer.json", "tokenizer_config.json", "vocab.txt")
 _INSTANCES = (
     _checkpoint("Grounding DINO", "ShilongLiu/GroundingDINO", "groundingdino_swint_ogc.pth", 694, _APACHE),

@@ -68,9 +68,11 @@ class Search:
             raise InputError(f"frames of {width} x {height}, expected at least {2 * _PATCH_PX} px per side for flow")
         has_start = start is not None
         if self._shapes.get(has_start) != first.shape:
-            self._dis[has_start], self._shapes[has_start] = self._create(), first.shape
+            self._dis[has_start] = self._create()
+            self._shapes[has_start] = first.shape
             self._dis[has_start].setUseSpatialPropagation(not has_start)  # with a good initial flow it only costs time
-        dis, finest = self._dis[has_start], min(self._finest_scale, int(math.log2(min(height, width) / _PATCH_PX)))
+        dis = self._dis[has_start]
+        finest = min(self._finest_scale, int(math.log2(min(height, width) / _PATCH_PX)))
         dis.setFinestScale(finest)
         if has_start:  # coarser levels would only blur the initial flow
             dis.setCoarsestScale(finest)

@@ -67,7 +67,10 @@ class PairFlows:
 
     def __init__(self, rgb: UInt8[np.ndarray, "T H W 3"], flow: FlowModel, larger: "PairFlows | None" = None) -> None:
         """`larger` is the same clip at a higher resolution; its direct pairs are downsampled instead of computed again."""
-        self.rgb, self.flow, self.source, self._larger = rgb, flow, flow.source, larger
+        self.rgb = rgb
+        self.flow = flow
+        self.source = flow.source
+        self._larger = larger
         self.keyframes: list[int] = []
         self.keyframe_edges = np.zeros((0, 2), np.int64)
         """The pairs of keyframes that are compared, as indices into `keyframes`. `keyframes.with_keyframes` chooses both."""
@@ -198,7 +201,8 @@ class PairFlows:
         reached: dict[tuple[Pair, ...], ChainEnd] = {(): (here, np.zeros_like(here))}
         found = zip(*(self._chain_end(chain, reached) for chain in chains))
         ends, missed = (torch.from_numpy(np.stack(of_all)).to(points) for of_all in found)
-        flow, error = ends - points, length(missed)
+        flow = ends - points
+        error = length(missed)
         confidence = torch.exp(-((error / (0.5 + 0.02 * length(flow))) ** 2))
         height, width = self.size
         u, v = ends.unbind(-1)
@@ -208,7 +212,8 @@ class PairFlows:
     def _chain_end(self, chain: tuple[Pair, ...], known: dict[tuple[Pair, ...], ChainEnd]) -> ChainEnd:
         """The end of a chain and its forward-backward error. Chains with a common prefix share the work through `known`."""
         if chain not in known:
-            (uv, missed), (i, j) = self._chain_end(chain[:-1], known), chain[-1]
+            uv, missed = self._chain_end(chain[:-1], known)
+            i, j = chain[-1]
             end = self._moved(uv, (i, j))
             known[chain] = end, missed + self._moved(end, (j, i)) - uv
         return known[chain]

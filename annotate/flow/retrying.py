@@ -12,7 +12,8 @@ class RetryingFlow:
     """A flow model that tries again with half of the pairs when the GPU runs out of memory. The result is the same."""
 
     def __init__(self, model: FlowModel) -> None:
-        self._model, self.source = model, model.source
+        self._model = model
+        self.source = model.source
         self.takes_start = getattr(model, "takes_start", False)
 
     def __call__(self, rgb: UInt8[np.ndarray, "T H W 3"], pairs: Int64[np.ndarray, "N 2"], *start: Start) -> PairFlow:

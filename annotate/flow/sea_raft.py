@@ -85,7 +85,8 @@ class Loaded:
         from annotate.flow.sea_raft_video import VideoFlow
 
         self.source = f"sea-raft-{config.variant.lower()}"
-        self._scale, self._device = config.scale, device_of(config.gpus)
+        self._scale = config.scale
+        self._device = device_of(config.gpus)
         self._video = VideoFlow(
             net.to(self._device),
             pairs_at_once=config.pairs_at_once,

@@ -44,7 +44,8 @@ class VideoFlow:
     ) -> None:
         """Prepares the network. `dtype` is that of the convolutions; correlation, coordinates and upsampling stay in float32."""
         self.net, self.stem = _fold_layers(net)
-        self.pairs_at_once, self.dtype = pairs_at_once, dtype
+        self.pairs_at_once = pairs_at_once
+        self.dtype = dtype
         if channels_last:
             self.stem.to(memory_format=torch.channels_last)  # pyright: ignore[reportCallIssue]
             self.net.to(memory_format=torch.channels_last)  # pyright: ignore[reportCallIssue]
@@ -171,7 +172,8 @@ def _fold_norms(encoder: Encoder) -> None:
 
 
 def _fold_norm(module: nn.Module, conv: str, norm: str) -> None:
-    before, after = module.get_submodule(conv), module.get_submodule(norm)
+    before = module.get_submodule(conv)
+    after = module.get_submodule(norm)
     if isinstance(before, nn.Conv2d) and isinstance(after, nn.BatchNorm2d):
         setattr(module, conv, fuse_conv_bn_eval(before, after))
         setattr(module, norm, nn.Identity())
@@ -194,7 +196,9 @@ class _FoldedRefine(nn.Module):
 
     def __init__(self, refine: Refine) -> None:
         super().__init__()
-        self.dwconv, self.norm, self.pwconv1 = refine.dwconv, refine.norm, refine.pwconv1
+        self.dwconv = refine.dwconv
+        self.norm = refine.norm
+        self.pwconv1 = refine.pwconv1
         final = refine.final.weight[:, :, 0, 0].double()
         scaled = final * refine.gamma.double()
         self.of_input = nn.Parameter(refine.final.weight, requires_grad=False)

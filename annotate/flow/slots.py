@@ -19,9 +19,11 @@ def compute_flow(clip: AnnotatedClip, flow: FlowModel) -> Labels:
         return Labels()
     pairs = np.concatenate([direction for ahead in forward.values() for direction in (ahead, ahead[:, ::-1])])
     result = flow(clip.rgb, pairs) if len(pairs) else PairFlow(flow=np.zeros((0, *clip.shape[1:], 2), np.float32))
-    slots, start = {}, 0
+    slots = {}
+    start = 0
     for slot, ahead in forward.items():
-        middle, end = start + len(ahead), start + 2 * len(ahead)
+        middle = start + len(ahead)
+        end = start + 2 * len(ahead)
         slots[slot] = Flow(
             forward=result.flow[start:middle],
             backward=result.flow[middle:end],

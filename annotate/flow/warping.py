@@ -94,7 +94,8 @@ def reduced(flow: Flow, size: tuple[int, int] | None = None) -> Flow:
         return known[size]
     forward, backward = (np.empty((len(flow.forward), *size, 2), np.float32) for _ in range(2))
     for t in range(len(forward)):
-        forward[t], backward[t] = reduced_field(flow.forward[t], size), reduced_field(flow.backward[t], size)
+        forward[t] = reduced_field(flow.forward[t], size)
+        backward[t] = reduced_field(flow.backward[t], size)
     return known.setdefault(size, replace(flow, forward=forward, backward=backward, uncertainty=None))
 
 
@@ -112,7 +113,8 @@ def moved(flow: Flow, t: int, sign: int, at: Coordinates) -> Coordinates:
 def followed(flow: Flow, t: int, sign: int, at: Coordinates) -> tuple[Coordinates, Trust]:
     """Where these points of frame t are in frame t + sign, and their forward-backward consistency."""
     u, v = moved(flow, t, sign, at)
-    back, (height, width) = moved(flow, t + sign, -sign, (u, v)), flow.forward.shape[1:3]
+    back = moved(flow, t + sign, -sign, (u, v))
+    height, width = flow.forward.shape[1:3]
     error, length = ((x - at[0]) ** 2 + (y - at[1]) ** 2 for x, y in (back, (u, v)))
     inside = (u > -0.5) & (u < width - 0.5) & (v > -0.5) & (v < height - 0.5)
     return (u, v), inside * np.exp(-error / (0.5 + 0.01 * length))
@@ -120,12 +122,16 @@ def followed(flow: Flow, t: int, sign: int, at: Coordinates) -> tuple[Coordinate
 
 def origins(flow: Flow, start: int, end: int) -> Iterator[Origins]:
     """Yields each frame after `start` through `end`, in either direction, with its pixels' coordinates in `start` and `Trust`."""
-    sign, grid = 1 if end > start else -1, pixel_grid(flow.forward.shape[1:3])
-    (u, v), trust = grid, np.ones_like(grid[0])
+    sign = 1 if end > start else -1
+    grid = pixel_grid(flow.forward.shape[1:3])
+    u, v = grid
+    trust = np.ones_like(grid[0])
     steps = _steps.setdefault(flow, {})
     for t in range(start + sign, end + sign, sign):
         before, agrees = steps.get((t, -sign)) or steps.setdefault((t, -sign), followed(flow, t, -sign, grid))
-        u, v, trust = read(u, *before), read(v, *before), read(trust, *before) * agrees
+        u = read(u, *before)
+        v = read(v, *before)
+        trust = read(trust, *before) * agrees
         yield Origins(t, (u, v), trust)
 
 

@@ -85,7 +85,8 @@ def find_clips(
         raise InputError(f"{video.uri}: its frames are {size}, expected at least {_MIN_SIDE_PX} px a side")
     parts: list[_Part] = []
     """The parts whose clips have not all been passed to `found`."""
-    seconds, tag = video.seconds, given.range_tag(start, end)
+    seconds = video.seconds
+    tag = given.range_tag(start, end)
 
     counted_seconds = 0.0
 
@@ -147,7 +148,10 @@ class _Part:
 
     def __init__(self, thumbnail: videos.Thumbnail, mapping: SourceMap, reason: str, cut: Cut, screen: Screen) -> None:
         """`reason` says why the layout of these frames cannot be used; it is empty if it can."""
-        self._mapping, self._reason, self._cut, self._screen = mapping, reason, cut, screen
+        self._mapping = mapping
+        self._reason = reason
+        self._cut = cut
+        self._screen = screen
         self._detector = CutDetector(cut)
         self._numbers: list[int] = []
         self._shifts: list[float] = []
@@ -161,7 +165,8 @@ class _Part:
         self._meter = Meter(min(screen.sample_seconds, cut.frames / cut.fps / 2), cut.fps)
 
     def add(self, thumbnail: videos.Thumbnail, shift: float) -> None:
-        index, self._seconds = len(self._numbers), thumbnail.seconds
+        index = len(self._numbers)
+        self._seconds = thumbnail.seconds
         self._numbers.append(thumbnail.number)
         self._shifts.append(shift)
         if self._reason:
@@ -183,7 +188,8 @@ class _Part:
         spans = self._cut_shot(video, seconds, known, is_cut=False) if known else []
         if len(spans) < 2:
             return []
-        self._start, self._is_begun = bisect_left(self._numbers, spans[-1].frames[0]), True
+        self._start = bisect_left(self._numbers, spans[-1].frames[0])
+        self._is_begun = True
         return spans[:-1]
 
     def rest(self, video: Video, seconds: Float64[np.ndarray, " N"]) -> list[Span]:
@@ -198,7 +204,9 @@ class _Part:
 
     def _next_shot(self, video: Video, seconds: Float64[np.ndarray, " N"], end: int, *, is_cut: bool) -> list[Span]:
         spans = self._cut_shot(video, seconds, range(self._start, end), is_cut=is_cut)
-        self._start, self._is_begun, self._look_at = end, False, self._seconds + _LONG_SHOT_S
+        self._start = end
+        self._is_begun = False
+        self._look_at = self._seconds + _LONG_SHOT_S
         return spans
 
     def _cut_shot(self, video: Video, seconds: Float64[np.ndarray, " N"], shot: range, *, is_cut: bool) -> list[Span]:
@@ -243,7 +251,9 @@ def load_clip(span: Span, cut: Cut, *, undistort: bool = True) -> Clip:
 
 
 def _read_clip(span: Span, cut: Cut, mapping: SourceMap) -> Clip:
-    video, size, known = span.video, clip_size(*mapping.shown_size, cut), mapping.given_intrinsics
+    video = span.video
+    size = clip_size(*mapping.shown_size, cut)
+    known = mapping.given_intrinsics
     rgb = videos.read(video, span.frames, mapping.resampler(size))
     seconds = tuple(video.seconds[span.frames].round(6).tolist()) if sampling.UNEVEN in span.scores else None
     return Clip(
@@ -269,7 +279,8 @@ def clip_size(shown_height: int, shown_width: float, cut: Cut) -> tuple[int, int
     if cut.height >= cut.width:
         return cut.height, cut.width
     height, width = (cut.width, cut.height) if shown_height > shown_width else (cut.height, cut.width)
-    shape, shown = width / height, shown_width / shown_height
+    shape = width / height
+    shown = shown_width / shown_height
     if min(shape / shown, shown / shape) >= _LEAST_KEPT:
         return height, width
     shown = min(max(shown, 1 / _LONGEST_SHAPE), _LONGEST_SHAPE)

@@ -42,7 +42,8 @@ class Writer:
     """Writes the list of one video from its first clip to its last."""
 
     def __init__(self, uri: str, dataset: str) -> None:
-        self._uri, self._dataset = uri, dataset
+        self._uri = uri
+        self._dataset = dataset
         self._spans: list[Span] = []
         """The clips that are not written yet."""
         self._written = 0
@@ -52,7 +53,8 @@ class Writer:
         self._spans += spans
         while len(self._spans) > (count := _next(self._written) - self._written):
             self._write(_part(self._uri, self._written), self._spans[:count], self._spans[0].video)
-            self._written, self._spans = self._written + count, self._spans[count:]
+            self._written = self._written + count
+            self._spans = self._spans[count:]
 
     def close(self, video: Video) -> None:
         """Completes the list. `video` is the fully scanned video, whose `unused` applies to all its clips."""
@@ -146,7 +148,8 @@ def _video(content: dict[str, Any], span: dict[str, Any]) -> Video:
     video_fields.pop("note", None)  # an earlier release wrote it
     pts = np.array(video_fields["pts"], np.int64)
     if "first_pts" in content:  # an earlier release wrote the times of all frames
-        known, first = pts, content["first_frame"]
+        known = pts
+        first = content["first_frame"]
         pts = np.repeat(np.array(content["first_pts"], np.int64), video_fields["num_frames"])
         pts[first : first + len(known)] = known
     return Video(**video_fields | {"time_base": Fraction(video_fields["time_base"]), "pts": pts})
@@ -176,7 +179,8 @@ def _span_to_json(span: Span) -> dict[str, Any]:
 
 
 def _row(content: dict[str, Any], span: dict[str, Any]) -> dict[str, Any]:
-    video, (height, width) = content["video"], span["size"]
+    video = content["video"]
+    height, width = span["size"]
     return {
         "clip_id": span["id"],
         "source": video["uri"],

@@ -72,7 +72,8 @@ class KnownCamera:
     def _focal_of_fov(self, mapping: SourceMap) -> float:
         """The focal length at which the lens shows half the field of view at the border."""
         assert self.fov is not None
-        half_width, angle = (mapping.crop[2] - mapping.crop[0]) / 2, np.radians(self.fov / 2)
+        half_width = (mapping.crop[2] - mapping.crop[0]) / 2
+        angle = np.radians(self.fov / 2)
         if self.model == "fisheye":  # also beyond 180°, where no pinhole coordinate exists
             powers = angle ** (3 + 2 * np.arange(len(self.distortion)))
             return half_width / float(angle + powers @ np.array(self.distortion))

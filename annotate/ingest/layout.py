@@ -62,14 +62,18 @@ def find(frames: Sequence[UInt8[np.ndarray, "h w"]], size: Size, pixel_aspect: f
     lumas = np.stack(shown).astype(np.int16)
     _, height, width = lumas.shape
     left, top, right, bottom = scene_box(lumas)
-    scene, stretch, reason = lumas[:, top:bottom, left:right], 1.0, ""
+    scene = lumas[:, top:bottom, left:right]
+    stretch = 1.0
+    reason = ""
     aspect = size[1] * pixel_aspect / size[0]
     if _is_stereo(scene.swapaxes(1, 2), side_by_side=True):
-        right, stretch = (left + right) // 2, 2.0 if aspect < _WIDEST_FRAME else 1.0
+        right = (left + right) // 2
+        stretch = 2.0 if aspect < _WIDEST_FRAME else 1.0
         if math.isclose(aspect, 2, rel_tol=0.01):
             reason = "180° video: two square eyes side by side"
     elif _is_stereo(scene, side_by_side=False):
-        bottom, stretch = (top + bottom) // 2, 0.5 if aspect > 1.2 else 1.0
+        bottom = (top + bottom) // 2
+        stretch = 0.5 if aspect > 1.2 else 1.0
     elif _is_split(scene) or _is_split(scene.swapaxes(1, 2)):
         reason = "split screen: several videos in one frame"
     if _is_equirectangular(lumas[:, top:bottom, left:right]):
@@ -100,7 +104,8 @@ def _padding(lumas: Lumas) -> tuple[int, int]:
     height = lumas.shape[1]
     lumas = np.ascontiguousarray(lumas[:, :, :: max(lumas.shape[2] // 96, 1)])
     steps = np.abs(np.diff(lumas, axis=1)).mean((0, 2), dtype=np.float32)
-    (top, top_is_clean), (bottom, bottom_is_clean) = _bar(lumas, steps), _bar(lumas[:, ::-1], steps[::-1])
+    top, top_is_clean = _bar(lumas, steps)
+    bottom, bottom_is_clean = _bar(lumas[:, ::-1], steps[::-1])
     if not top and not bottom:
         blurred = _blurred_padding(lumas, steps)
         return blurred, height - blurred
@@ -116,7 +121,8 @@ def _padding(lumas: Lumas) -> tuple[int, int]:
 def _bar(lumas: Lumas, steps: Float32[np.ndarray, " S"]) -> tuple[int, bool]:
     """The rows of one flat color at the top that end at a straight edge, and whether nothing is written on them."""
     height = lumas.shape[1]
-    limit, level = int(_MAX_BAR * height), np.int16(np.median(lumas[:, 0]))
+    limit = int(_MAX_BAR * height)
+    level = np.int16(np.median(lumas[:, 0]))
     if height < 24 or (np.abs(lumas[:, 0] - level) <= _FLAT).mean() < 0.6:
         return 0, False
     off = np.abs(lumas[:, : limit + _RINGING_PX + 4] - level)
@@ -125,7 +131,8 @@ def _bar(lumas: Lumas, steps: Float32[np.ndarray, " S"]) -> tuple[int, bool]:
     is_bar = (flat > 0.9) & (flat.cumsum() > 0.8 * np.arange(1, len(flat) + 1))
     last = int(np.flatnonzero(is_bar[:limit]).max(initial=0))
     end = last + 1 + int(steps[last : last + _RINGING_PX + 1].argmax())
-    before, after = off[:, max(end - 2, 0)], off[:, end + 1]
+    before = off[:, max(end - 2, 0)]
+    after = off[:, end + 1]
     is_straight = flat[end + 1 :][:3].max() < 0.6 and before.mean() < 0.3 * after.mean() < steps[end - 1]
     if not is_straight or np.median(before) > _FLAT or end < max(_MIN_BAR * height, 3):
         return 0, False
@@ -149,7 +156,8 @@ def _blurred_padding(lumas: Lumas, steps: Float32[np.ndarray, " S"]) -> int:
         return 0
     detail = np.abs(np.diff(lumas, 2, axis=1)).mean((0, 2))
     for of_side, steps_of_side in ((detail, steps), (detail[::-1], steps[::-1])):
-        outside, inside = np.quantile(of_side[: row - 4], 0.9), of_side[row + 2 : height // 2].mean()
+        outside = np.quantile(of_side[: row - 4], 0.9)
+        inside = of_side[row + 2 : height // 2].mean()
         around = np.median(np.r_[steps_of_side[row - 6 : row - 2], steps_of_side[row + 1 : row + 5]])
         if outside > min(0.5 * inside, 1.5) or steps_of_side[row - 2 : row + 1].max() < _SEAM_RATIO * around + 3:
             return 0
@@ -173,7 +181,8 @@ def _is_stereo(lumas: Lumas, *, side_by_side: bool) -> bool:
     half = lumas.shape[1] // 2
     if not _has_seam(lumas, half):
         return False
-    search, similarities = Search(finest_scale=0, patch_stride=4, descents=12, refinements=0), []
+    search = Search(finest_scale=0, patch_stride=4, descents=12, refinements=0)
+    similarities = []
     for luma in lumas[:: max(len(lumas) // 3, 1)].astype(np.uint8):
         eyes = (eye.T if side_by_side else eye for eye in (luma[:half], luma[-half:]))
         first, second = (cv2.resize(eye, (_STEREO_WIDTH, 96), interpolation=cv2.INTER_AREA) for eye in eyes)

@@ -24,7 +24,8 @@ def find(lumas: Sequence[UInt8[np.ndarray, "h w"]]) -> Bool[np.ndarray, " N"]:
     if np.count_nonzero(changes > _MIN_MOTION) < 4:
         return is_repeat
     for step, change in enumerate(changes):
-        before, after = changes[max(step - _LONGEST_HOLD, 0) : step], changes[step + 1 : step + 1 + _LONGEST_HOLD]
+        before = changes[max(step - _LONGEST_HOLD, 0) : step]
+        after = changes[step + 1 : step + 1 + _LONGEST_HOLD]
         sides = [side for side in (before, after) if len(side) >= min(_LONGEST_HOLD, len(changes) // 2)]
         motion = min(float(np.sort(side)[-2]) for side in sides)  # the largest change may be a cut
         is_repeat[step + 1] = motion > _MIN_MOTION and change < min(_REPEAT * motion, _NOISE)

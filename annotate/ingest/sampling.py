@@ -89,7 +89,8 @@ def refuse(seconds: Seconds, cut: Cut, reason: str) -> Windows:
 
 def _sample(seconds: Seconds, stretch: Stretch, cut: Cut, least_fps: float, *, with_rest: bool) -> list[Window]:
     """The clips of one stretch; if there are none, the stretch with the reason. `with_rest` adds a shorter clip at its end."""
-    times, whole = seconds[stretch.first : stretch.end], np.arange(stretch.first, stretch.end)
+    times = seconds[stretch.first : stretch.end]
+    whole = np.arange(stretch.first, stretch.end)
     steps = np.diff(times) if len(times) > 1 else np.array([1 / cut.fps])
     if len(times) < min(cut.min_frames, cut.frames):
         return [Window(frames=whole, fps=cut.fps, reason=_TOO_SHORT)]
@@ -136,7 +137,9 @@ def _pick_clips(times: Seconds, num_frames: int, fps: float, source_fps: float) 
     """All clips of this length, one after the other: each has the frames nearest in time to even steps from its first."""
     stride = _stride(source_fps, fps)
     step = stride / source_fps if stride else 1 / fps
-    clips, start, midpoints = [], 0, (times[:-1] + times[1:]) / 2
+    clips = []
+    start = 0
+    midpoints = (times[:-1] + times[1:]) / 2
     while start < len(times) and times[start] + (num_frames - 1) * step <= times[-1] + 0.5 / source_fps:
         frames = np.searchsorted(midpoints, times[start] + step * np.arange(num_frames))
         if (np.diff(frames) > 0).all():

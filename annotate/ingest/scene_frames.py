@@ -27,7 +27,10 @@ class SceneFrames:
     ) -> None:
         """`show` gets each distinct frame, cropped and with the time at which it was filmed; the layout; and that time minus the
         one in the file."""
-        self._video, self._wanted, self._options, self._show = video, wanted, options, show
+        self._video = video
+        self._wanted = wanted
+        self._options = options
+        self._show = show
         self._waiting: list[Thumbnail] = []
         self._layouts: dict[tuple[int, int], Layout] = {}
         """The layout for each frame size, which may change within a file."""
@@ -54,10 +57,8 @@ class SceneFrames:
         if size not in self._layouts:
             self._layouts[size] = self._find_layout()
         layout = self._layouts[size]
-        block, self._waiting = (
-            [_cropped(thumbnail, layout) for thumbnail in self._waiting[:count]],
-            self._waiting[count:],
-        )
+        block = [_cropped(thumbnail, layout) for thumbnail in self._waiting[:count]]
+        self._waiting = self._waiting[count:]
         distinct = self._distinct(block)
         if len(distinct) < len(block):
             self._step = repeats.step_seconds(np.array([thumbnail.seconds for thumbnail in distinct]), self._step)

@@ -91,7 +91,8 @@ class Meter:
         cv2.setNumThreads(1)
         self._search = Search(finest_scale=2, patch_stride=3, descents=25, refinements=5)
         self._exact_search = Search(finest_scale=1, patch_stride=4, descents=16, refinements=2)
-        self._sample_seconds, self._lowest_fps = sample_seconds, lowest_fps
+        self._sample_seconds = sample_seconds
+        self._lowest_fps = lowest_fps
         self._recent: deque[Thumbnail] = deque()
         """The thumbnails of the last 1 / lowest_fps seconds."""
         self._luminance: list[float] = []
@@ -151,15 +152,18 @@ class Meter:
         """Mean absolute difference of blurred luma to the frame before; 0 for the first."""
         import cv2
 
-        before, self._blurred = self._blurred, cv2.sepFilter2D(luma, cv2.CV_32F, _VMAF_BLUR, _VMAF_BLUR)
+        before = self._blurred
+        self._blurred = cv2.sepFilter2D(luma, cv2.CV_32F, _VMAF_BLUR, _VMAF_BLUR)
         return 0.0 if before is None else cv2.norm(before, self._blurred, cv2.NORM_L1) / luma.size
 
     def _find_least_fps(self, thumbnail: Thumbnail, half_luma: UInt8[np.ndarray, "h w"]) -> float:
         """The lowest frame rate at which flow to this frame is consistent. It halves the gap, from 1 / lowest_fps on."""
-        frames_back, fps = len(self._recent), 0.0
+        frames_back = len(self._recent)
+        fps = 0.0
         while frames_back:
             earlier = _halve(self._recent[-frames_back].luma)
-            forward, backward = self._exact_search(earlier, half_luma), self._exact_search(half_luma, earlier)
+            forward = self._exact_search(earlier, half_luma)
+            backward = self._exact_search(half_luma, earlier)
             if _consistent_share(forward, backward) >= _CONSISTENT:
                 return fps
             frames_back //= 2

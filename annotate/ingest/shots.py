@@ -34,14 +34,18 @@ class CutDetector:
         else:
             self._detector = ContentDetector(cut.threshold, min_scene_len=cut.min_shot_frames)
         self._clock = FrameTimecode(0, 25.0)  # PySceneDetect needs a frame rate; a fixed one makes it count frames
-        self._cut, self._count, self._last_cut = cut, 0, 0
+        self._cut = cut
+        self._count = 0
+        self._last_cut = 0
         self._luma: Float32[np.ndarray, "h w"] | None = None
         self._changes: deque[tuple[float, float]] = deque(maxlen=2 * _NEIGHBORS + 1)
         """For each recent frame, its change of luma and the least change that can be a cut there."""
 
     def add(self, bgr: UInt8[np.ndarray, "H W 3"]) -> list[int]:
         """Takes the next frame. Returns the first frames of the shots that are found with it, counted from 0."""
-        index, repeats, cuts = self._count, self._cut.min_shot_frames, []
+        index = self._count
+        repeats = self._cut.min_shot_frames
+        cuts = []
         for step in range(0 if index == 0 else repeats, repeats + 1):  # the detectors find no cut right after frame 0
             found = self._detector.process_frame(self._clock + (step + index), bgr)
             cuts += [time.frame_num - repeats for time in found if time.frame_num > repeats]
@@ -60,7 +64,8 @@ class CutDetector:
             np.float32
         )
         luma -= luma.mean()  # a change of exposure is no cut
-        before, self._luma = self._luma, luma
+        before = self._luma
+        self._luma = luma
         if before is not None:
             shuffled = np.sqrt(2 / np.pi * (before.var() + luma.var()))  # exact if luma is normally distributed
             least = max(_CONTRAST_PER_CONTENT * self._cut.min_content * float(shuffled), _NOISE)

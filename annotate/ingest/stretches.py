@@ -31,7 +31,8 @@ class Stretch:
 
 def split(seconds: Seconds, min_frames: int, longest_step: float) -> list[Stretch]:
     """All frames in order: stretches of one rate with at least `min_frames`, and what lies between them, divided at its gaps."""
-    steps, usual = np.diff(seconds), _usual_steps(seconds)
+    steps = np.diff(seconds)
+    usual = _usual_steps(seconds)
     is_odd = (steps > JITTER * usual) | (steps < usual / JITTER)
     edges = [0, *(np.flatnonzero(is_odd) + 1).tolist(), len(seconds)]
     runs = [run for first, end in pairwise(edges) for run in _constant_runs(seconds, first, end)]
@@ -52,7 +53,8 @@ def durations(seconds: Seconds, default: float) -> tuple[Seconds, Seconds]:
     """How long each frame lasts, and the gap in time that follows it. A single frame lasts `default`."""
     if len(seconds) < 2:
         return np.full(len(seconds), default), np.zeros(len(seconds))
-    steps, usual = np.diff(seconds), _usual_steps(seconds)
+    steps = np.diff(seconds)
+    usual = _usual_steps(seconds)
     gaps = np.where(steps > JITTER * usual, steps - usual, 0)
     return np.append(steps - gaps, usual[-1]), np.append(gaps, 0)
 
@@ -66,13 +68,15 @@ def _usual_steps(seconds: Seconds) -> Float64[np.ndarray, " S"]:
 
 def _constant_runs(seconds: Seconds, first: int, end: int) -> list[tuple[int, int]]:
     """Divides frames where they are furthest from one rate, until each part has one."""
-    runs, waiting = [], [(first, end)]
+    runs = []
+    waiting = [(first, end)]
     while waiting:
         first, end = waiting.pop()
         times = seconds[first:end]
         offsets = np.abs(times - np.linspace(times[0], times[-1], len(times)))
         at = int(offsets.argmax())
-        step, to_end = (times[-1] - times[0]) / max(len(times) - 1, 1), min(times[at] - times[0], times[-1] - times[at])
+        step = (times[-1] - times[0]) / max(len(times) - 1, 1)
+        to_end = min(times[at] - times[0], times[-1] - times[at])
         if offsets[at] > max(_MAX_OFFSET * step, _MAX_DRIFT * to_end):
             waiting += [(first + at + 1, end), (first, first + at + 1)]
         else:

@@ -26,7 +26,8 @@ _MAX_COST, _MIN_VOTES = 0.95, 0.7
 """A fisheye is accepted at this ratio of its cost to a pinhole's or less, if this share of frame pairs shows strong distortion."""
 _STARTS, _MAX_STEPS, _CORNERS = 8, 16, 250
 """The number of frames in which tracks start, a track's largest length in frames, and the number of corners in each start."""
-_MIN_PAIRS, _MIN_TRACKS = 4, 50
+_MIN_PAIRS = 4
+_MIN_TRACKS = 50
 _MIN_MOTION_PX = 3.0
 _NOISE_PX = 0.3
 
@@ -43,7 +44,9 @@ class _Pair:
 
 def undistorted(clip: Clip) -> SourceMap | None:
     """The map that undistorts a clip; None without strong distortion. Raises InputError if the lens is too wide."""
-    mapping, size, angle = clip.source_map, clip.shape[1:], find(clip.rgb, clip.overlay)
+    mapping = clip.source_map
+    size = clip.shape[1:]
+    angle = find(clip.rgb, clip.overlay)
     if mapping is None or angle is None:
         return None
     left, top, right, bottom = mapping.crop
@@ -64,7 +67,8 @@ def find(rgb: UInt8[np.ndarray, "T H W 3"], overlay: Bool[np.ndarray, "T H W"] |
     if len(pairs) < _MIN_PAIRS:
         return None
     each = np.array([_costs(pair, _ANGLES) for pair in pairs])
-    costs, votes = each.mean(0), np.mean(_ANGLES[each.argmin(1)] > _MIN_ANGLE)
+    costs = each.mean(0)
+    votes = np.mean(_ANGLES[each.argmin(1)] > _MIN_ANGLE)
     if votes < _MIN_VOTES or costs.min() > _MAX_COST * costs[0]:
         return None
     finer = _ANGLES[costs.argmin()] + np.radians(np.arange(-15.0, 16.0))
@@ -112,7 +116,8 @@ def _followed(grays: list[np.ndarray], corners: np.ndarray) -> Float64[np.ndarra
         kept &= ((there > 5) & (there < np.array(one.shape[::-1]) - 6)).all(1)
         if kept.sum() < len(corners) / 2:
             break
-        starts, here = starts[kept], there[kept]
+        starts = starts[kept]
+        here = there[kept]
     return np.stack((starts, here)).astype(np.float64)
 
 
@@ -123,7 +128,8 @@ def _costs(pair: _Pair, angles: Float64[np.ndarray, " A"]) -> Float64[np.ndarray
         1e-6 * pair.long_side_px
     )
     rows = (rays[:, 1, :, :, None] * rays[:, 0, :, None, :]).reshape(len(angles), -1, 9)
-    weight, squared = np.broadcast_to(pair.is_inlier, rows.shape[:2]), 0.0
+    weight = np.broadcast_to(pair.is_inlier, rows.shape[:2])
+    squared = 0.0
     for scale_px in _NOISE_PX * np.array((4, 4, 2, 2, 1, 1, 1, 1)):
         matrix = np.linalg.eigh((rows * weight[..., None]).swapaxes(1, 2) @ rows)[1][..., 0].reshape(-1, 3, 3)
         lines = np.stack((rays[:, 1] @ matrix, rays[:, 0] @ matrix.swapaxes(1, 2)), 1)

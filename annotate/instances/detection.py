@@ -35,7 +35,8 @@ class DetectInstances:
             """The masks of frame t's detections, without duplicates and parts of other objects, such as the driver of a car."""
             found = self.detect(clip.rgb[t])
             boxes = np.array([one.box for one in found], np.float32).reshape(-1, 4)
-            proposals, taken = [], nothing
+            proposals = []
+            taken = nothing
             for one, (logits, quality) in zip(found, tracker.masks(t, boxes)):
                 if quality > MIN_QUALITY and is_mostly_free(logits > 0, taken):
                     proposals.append(Proposal(logits=logits, name=one.name, is_sure=one.score > SURE_SCORE))

@@ -91,7 +91,10 @@ def _build() -> "Detr":
 
 class _Detector:
     def __init__(self, name: str, processor: Any, net: Any, device: str) -> None:
-        self._name, self._processor, self._net, self._device = name, processor, net.float().to(device).eval(), device
+        self._name = name
+        self._processor = processor
+        self._net = net.float().to(device).eval()
+        self._device = device
         self._classes = {int(number): text.lower() for number, text in net.config.id2label.items()}
         self._input_size = functools.cache(self._ask_input_size)
         if MOVABLE.isdisjoint(self._classes.values()):

@@ -88,7 +88,9 @@ def _owner(
 
 def points(region: Mask) -> Float32[np.ndarray, "N 2"]:
     """Points spread over the region, the innermost first, as shares of width and height. Thin strips get none."""
-    left, found, side = region.astype(np.uint8), [], max(region.shape)
+    left = region.astype(np.uint8)
+    found = []
+    side = max(region.shape)
     while len(found) < MAX_POINTS:
         distance = cv2.distanceTransform(np.pad(left, 1), cv2.DIST_L2, 3)[1:-1, 1:-1]
         row, column = np.unravel_index(int(distance.argmax()), distance.shape)
@@ -115,4 +117,5 @@ def chosen(masks: list[tuple[Mask, float]], moves: Float32[np.ndarray, "h w"], t
         if not scores:
             return found
         found.append(max(scores, key=scores.__getitem__))
-        good, taken = list(scores), taken | masks[found[-1]][0]
+        good = list(scores)
+        taken = taken | masks[found[-1]][0]

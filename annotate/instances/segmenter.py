@@ -95,7 +95,9 @@ class Segmenter:
     def __init__(self, name: str, net: "Sam2", device: str) -> None:
         import torch
 
-        self._name, self._net, self._device = name, net.to(device).eval(), device
+        self._name = name
+        self._net = net.to(device).eval()
+        self._device = device
         self._embed_once = functools.lru_cache(CACHED_FRAMES_ON_CPU if device == "cpu" else CACHED_FRAMES)(self._embed)
         is_half = device != "cpu" and torch.cuda.is_bf16_supported(including_emulation=False)  # as its authors run it
         self._precision = functools.partial(torch.autocast, device, torch.bfloat16, enabled=is_half)

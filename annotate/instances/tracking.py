@@ -72,7 +72,8 @@ class Tracker:
     def __init__(self, clip: Clip, flow: Flow, segment: Segment, every: int) -> None:
         self.size = warping.divided(clip.shape[1:], NUM_PIXELS)
         self.keyframes = warping.evenly_spaced(len(clip.rgb), every)
-        self._rgb, self._flow = warping.resized(clip.rgb, self.size), warping.reduced(flow)
+        self._rgb = warping.resized(clip.rgb, self.size)
+        self._flow = warping.reduced(flow)
         self._ask = {t: segment(clip.rgb[t]) for t in self.keyframes}
 
     def masks(self, t: int, prompts: Float32[np.ndarray, "N C"]) -> list[tuple[Logits, float]]:
@@ -111,7 +112,8 @@ class Tracker:
             ids[t] = _strongest(self._steady(tracks, t), size)
         for t, sides in warping.from_both_sides(self._flow, self.keyframes, self.size):
             weights = [share * self._agreement(t, key, at) for key, share, at, _ in sides]
-            early, blended = weights[0] / (weights[0] + weights[1]), dict[int, Logits]()
+            early = weights[0] / (weights[0] + weights[1])
+            blended = dict[int, Logits]()
             for k, one in enumerate(tracks, 1):
                 if any(key in one.logits for key, *_ in sides):
                     logits = [read(one.logits[key], *at) if key in one.logits else -1 for key, _, at, _ in sides]
@@ -128,7 +130,8 @@ class Tracker:
                 origins[other] = warping.enlarged(at, self.size)
         if len(origins) < 3:
             return {k: one.logits[t] for k, one in enumerate(tracks, 1) if t in one.logits}
-        steady, majority = {}, len(origins) // 2 + 1
+        steady = {}
+        majority = len(origins) // 2 + 1
         for k, one in enumerate(tracks, 1):
             if len(seen := [key for key in origins if key in one.logits]) >= majority:
                 votes = sum((read(one.logits[key], *origins[key]) > 0).view(np.uint8) for key in seen)
@@ -158,12 +161,14 @@ class Tracker:
         for one, (logits, quality) in zip(asked, self.masks(t, boxes)):
             mask = logits > 0
             if quality > MIN_QUALITY and iou(mask, expected[one]) > EXTEND_IOU and is_mostly_free(mask, taken):
-                one.logits[t], taken = logits, taken | mask
+                one.logits[t] = logits
+                taken = taken | mask
 
     def _lost(self, tracks: Sequence[Track], expected: dict[Track, Mask], proposal: Proposal, t: int) -> Track:
         """Re-identifies a mask with a track that was occluded or that flow lost; returns a new track if none is similar."""
         mask = proposal.logits > 0
-        colors, center = _histogram(self._rgb[t], mask), _center(mask)
+        colors = _histogram(self._rgb[t], mask)
+        center = _center(mask)
 
         def likeness(one: Track) -> float:
             last = max(one.logits)
@@ -202,7 +207,8 @@ def _matched(proposals: Sequence[Proposal], expected: dict[Track, Mask]) -> list
 
 def _strongest(logits: dict[int, Logits], size: Sequence[int]) -> Int32[np.ndarray, "H W"]:
     """The ID with the highest positive logit. Logits are enlarged before they are compared, so that boundaries are smooth."""
-    ids, best = np.zeros(size, np.int32), np.zeros(size, np.float32)
+    ids = np.zeros(size, np.int32)
+    best = np.zeros(size, np.float32)
     for k, values in logits.items():
         values = cv2.resize(values, (size[1], size[0]))
         box = box_of(values > 0)

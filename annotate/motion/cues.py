@@ -47,12 +47,14 @@ class Cues:
         smooth[..., :3] = frames
         for t in range(len(smooth)):
             smooth[t] = cv2.GaussianBlur(smooth[t], (0, 0), 0.6)
-        self._frames, self._smooth = torch.tensor(frames, device=device), torch.from_numpy(smooth).to(device)
+        self._frames = torch.tensor(frames, device=device)
+        self._smooth = torch.from_numpy(smooth).to(device)
         self._tracks = Tracks(flow, cameras, rgb.shape[1:3], device)
         self._num_planes = NUM_PLANES if np.ptp(cameras.world_from_cam[:, :3, 3], axis=0).any() else 1
 
     def of(self, frames: Sequence[int]) -> Int8[Tensor, "B C h w"]:
-        others, here = self._tracks.neighbors(frames, GAPS), self._smooth[list(frames)]
+        others = self._tracks.neighbors(frames, GAPS)
+        here = self._smooth[list(frames)]
         comparison = _Comparison(self._smooth, here, others)
         by_flow = others[:-1].triangulated()
         most, nearly_all = (by_flow[:, ::3, ::3].flatten(1).quantile(share, 1) for share in (0.7, 0.97))
@@ -74,7 +76,8 @@ class _Comparison:
     """A batch of frames with their neighbors, whose exposure is matched to theirs."""
 
     def __init__(self, images: Float32[Tensor, "T h w 4"], here: Float32[Tensor, "B h w 4"], others: Neighbors) -> None:
-        self.here, self.others = here[:, None, None], others
+        self.here = here[:, None, None]
+        self.others = others
         seen = filters.sample(images, others.frames, others.ends[..., ::6, ::6])
         gain = ((self.here[..., ::6, ::6, :3] + 1) / (seen[..., :3] + 1)).flatten(3).median(-1).values
         self._images = images[torch.from_numpy(others.frames.ravel())].mul_(gain.view(-1, 1, 1, 1))
@@ -114,13 +117,16 @@ def _unexplained(comparison: _Comparison, by_flow: Maps, by_color: Maps, around:
     At the surrounding depth, brightness and hue are separate cues, because a shadow changes only the brightness.
     """
     others = comparison.others
-    static, behind, by_ends = others.project(by_flow), others.project(around), inside(others.ends)
+    static = others.project(by_flow)
+    behind = others.project(around)
+    by_ends = inside(others.ends)
     found = [_log(length(others.ends - static), 0.15).where(by_ends, UNSEEN)]
     found += [_log(comparison.difference(others.ends), 2.0).where(by_ends, UNSEEN)]
     for uv in (static, others.project(by_color)):
         found.append(_log(comparison.difference(uv), 2.0).where(inside(uv), UNSEEN))
     ratio = comparison.colors(behind).add_(8).div_(comparison.here + 8).log_()
-    brighter, seen = _gray(ratio), inside(behind)
+    brighter = _gray(ratio)
+    seen = inside(behind)
     hue = _gray(ratio.sub_(brighter[..., None]).abs_())
     return [*found, _log(brighter.abs(), 0.04).copysign_(brighter).mul_(seen), _log(hue, 0.015).where(seen, UNSEEN)]
 

@@ -33,7 +33,8 @@ Map = Float32[np.ndarray, "h w"]
 
 def weigh(cameras: Cameras, depth: RawDepth, flow: Flow, static: Bool[np.ndarray, "T h w"]) -> evidence.Odds:
     """The log odds of motion by depth conflicts, on the grid of the flow. `static` marks what the other evidence calls static."""
-    frames, shares = list(depth.frames or range(len(static))), np.zeros(static.shape, np.float32)
+    frames = list(depth.frames or range(len(static)))
+    shares = np.zeros(static.shape, np.float32)
     frames = pick_evenly(frames, 2 + len(static) // FRAME_STRIDE)
     tracks = Tracks(flow, cameras, depth.z.shape[1:])
     for t, z in zip(frames, warping.resized(depth.z[frames], static.shape[1:], cv2.INTER_NEAREST_EXACT)):

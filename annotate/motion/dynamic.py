@@ -62,7 +62,8 @@ class FindDynamic:
         else:
             found = self._gather_evidence(clip, small, hidden)
         if self.segment is None or is_measured:
-            dynamic, instances = _decide_with_given(clip, found, vote), clip.instances
+            dynamic = _decide_with_given(clip, found, vote)
+            instances = clip.instances
         else:
             tracker = Tracker(clip, clip.flow, self.segment, self.every)
             dynamic, instances = _decide_with_sam(clip, found, vote, tracker, small, nearness)
@@ -76,7 +77,8 @@ class FindDynamic:
         )
 
     def _gather_evidence(self, clip: AnnotatedClip, flow: Flow, hidden: Masks) -> "_Evidence":
-        cameras, raw = clip.cameras, clip.raw_depth
+        cameras = clip.cameras
+        raw = clip.raw_depth
         assert cameras is not None
         of_pixels = self.weigh(clip.rgb, cameras, flow)
         hidden = warping.resized_mask(hidden, of_pixels.shape[1:])
@@ -101,7 +103,8 @@ def _decide_with_given(clip: AnnotatedClip, found: _Evidence, vote: voting.Vote)
     dynamic = _exceed(found.of_pixels, DYNAMIC_LOGIT, clip.shape[1:])
     if clip.instances is None:
         return dynamic
-    ids, count = clip.instances.ids, clip.instances.count
+    ids = clip.instances.ids
+    count = clip.instances.count
     moves = vote(warping.resized_mask(ids, found.of_objects.shape[1:]), count, _probability(found.of_objects))
     return np.where(ids > 0, _paint(moves, ids), dynamic)
 
@@ -115,11 +118,13 @@ def _decide_with_sam(
     """
     given = clip.instances or Instances(ids=np.zeros(clip.shape, np.int32), source="sam2")
     odds = prompts.without_stuff(found.of_objects, warping.resized_mask(given.ids, found.of_objects.shape[1:]) > 0)
-    probability, num_given = _probability(odds), given.count
+    probability = _probability(odds)
+    num_given = given.count
     instances, owners = prompts.with_prompted(given, tracker, probability)
     ids = warping.resized_mask(instances.ids, odds.shape[1:])
     moves = vote(ids, len(instances.classes), probability)
-    of_pixels, every_id = np.minimum(found.of_pixels, odds), np.arange(len(owners))
+    of_pixels = np.minimum(found.of_pixels, odds)
+    every_id = np.arange(len(owners))
     is_part = every_id != owners
     if (prompted := ids * (_paint(moves, ids) & (ids > num_given))).any():
         by_flow = (of_pixels > DYNAMIC_LOGIT) & ~is_part[ids]  # flow smears an instance's motion over what it touches
@@ -151,7 +156,8 @@ def _find_unknown(dynamic: Masks, instances: Instances | None, found: _Evidence)
     An instance that seems to move over its whole track is static nowhere. Nor is a cell of the evidence's grid beside a dynamic
     pixel: it mixes the object with what the object covers and uncovers.
     """
-    grid, unknown = found.of_pixels.shape[1:], _exceed(found.of_pixels, 0, dynamic.shape[1:])
+    grid = found.of_pixels.shape[1:]
+    unknown = _exceed(found.of_pixels, 0, dynamic.shape[1:])
     if instances is not None:
         ids = warping.resized_mask(instances.ids, grid)
         unknown |= voting.seem_to_move(ids, instances.count, _probability(found.of_objects))[instances.ids]
@@ -200,7 +206,9 @@ def _label(mask: Masks, unknown: Masks | None, instances: Instances | None, sky:
 
 def _scores(dynamic: Masks, odds: Odds) -> dict[str, float]:
     """`motion_mask_stability`: the IoU of the mask and the evidence, in which pixels with uncertain evidence count as agreeing."""
-    dynamic, spare = warping.resized_mask(dynamic, odds.shape[1:]), 0.005  # so that two empty masks agree
+    # so that two empty masks agree
+    dynamic = warping.resized_mask(dynamic, odds.shape[1:])
+    spare = 0.005
     wrong = np.mean(np.where(dynamic, odds < 0, odds > CONFIDENT_LOGIT))
     return {"motion_mask_stability": float(1 - wrong / (np.mean(dynamic | (odds > CONFIDENT_LOGIT)) + spare))}
 

@@ -37,11 +37,13 @@ Weigh = Callable[[UInt8[np.ndarray, "T H W 3"], Cameras, Flow], Odds]
 @shareable
 def _load_network(device: str) -> Callable[..., Float32[np.ndarray, "K h w"]]:
     """Returns a function from a clip to the log odds of some of its frames. The cues are computed on the same device."""
-    net, batch = MotionUNet().load_checkpoint().to(device), 1 if device == "cpu" else BATCH
+    net = MotionUNet().load_checkpoint().to(device)
+    batch = 1 if device == "cpu" else BATCH
 
     @torch.inference_mode()
     def predict(rgb: np.ndarray, cameras: Cameras, flow: Flow, frames: list[int]) -> np.ndarray:
-        cues, odds = Cues(rgb, cameras, flow, device), []
+        cues = Cues(rgb, cameras, flow, device)
+        odds = []
         for start in range(0, len(frames), batch):
             seen = cues.of(frames[start : start + batch])
             with in_network():
@@ -56,7 +58,8 @@ def load(device: str, every: int = 1) -> Weigh:
     predict = _load_network(device)
 
     def weigh(rgb: np.ndarray, cameras: Cameras, flow: Flow) -> Odds:
-        frames, grid = warping.evenly_spaced(len(rgb), every), flow.forward.shape[1:3]
+        frames = warping.evenly_spaced(len(rgb), every)
+        grid = flow.forward.shape[1:3]
         cameras = replace(cameras, intrinsics=camera.resized(cameras.intrinsics, rgb.shape[1:3], grid))
         return steadied(predict(warping.resized(rgb, grid), cameras, flow, frames), frames, flow)
 
@@ -65,8 +68,10 @@ def load(device: str, every: int = 1) -> Weigh:
 
 def steadied(odds: Float32[np.ndarray, "K h w"], frames: Sequence[int], flow: Flow) -> Odds:
     """Extends the log odds of `frames` to all frames, by an average along the flow whose weights decay with time."""
-    grid, own = warping.pixel_grid(odds.shape[1:]), np.zeros((len(flow.forward) + 1, 2, *odds.shape[1:]), np.float32)
-    own[frames, 0], own[frames, 1] = odds, 1
+    grid = warping.pixel_grid(odds.shape[1:])
+    own = np.zeros((len(flow.forward) + 1, 2, *odds.shape[1:]), np.float32)
+    own[frames, 0] = odds
+    own[frames, 1] = 1
     total = own.copy()
     for sign in (1, -1):
         brought = np.zeros_like(own[0])

@@ -18,7 +18,9 @@ def sample(
     if not _has_opencv(images):
         return warp.sample(images[torch.from_numpy(which)], uv.movedim(-3, -1) + camera.CENTER)
     found = images.new_empty(*which.shape, *uv.shape[-2:], images.shape[-1])
-    source, at, out = images.numpy(), uv.contiguous().numpy(), found.numpy()
+    source = images.numpy()
+    at = uv.contiguous().numpy()
+    out = found.numpy()
     for n, t in np.ndenumerate(which):
         cv2.remap(source[t], at[n][0], at[n][1], cv2.INTER_LINEAR, out[n], cv2.BORDER_REPLICATE)
     return found
@@ -33,8 +35,11 @@ def warped(
         pixels = F.pad(camera.pixel_centers(*size, like=images) - camera.CENTER, (0, 1), value=1)
         moved = torch.einsum("...ij,hwj->...ihw", homographies, pixels)
         return sample(images, which, (moved[..., :2, :, :] / moved[..., 2:, :, :]).nan_to_num())
-    found, how = images.new_empty(*which.shape, *images.shape[1:]), cv2.INTER_LINEAR | cv2.WARP_INVERSE_MAP
-    source, matrices, out = images.numpy(), homographies.numpy(), found.numpy()
+    found = images.new_empty(*which.shape, *images.shape[1:])
+    how = cv2.INTER_LINEAR | cv2.WARP_INVERSE_MAP
+    source = images.numpy()
+    matrices = homographies.numpy()
+    out = found.numpy()
     for n, t in np.ndenumerate(which):
         cv2.warpPerspective(source[t], matrices[n], size[::-1], out[n], how, cv2.BORDER_REPLICATE)
     return found

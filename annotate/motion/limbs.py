@@ -23,7 +23,8 @@ def add_limbs(
     of_bodies = _log_histogram(color_bins(rgb[dynamic]))
     for t in np.flatnonzero(dynamic.any((1, 2))):
         around, source = nearest(dynamic[t], ids[t] == 0, MAX_LIMB_DISTANCE * max(ids.shape[1:]))
-        by_motion, bins = cv2.resize(odds[t], ids.shape[:0:-1]), color_bins(rgb[t][around])
+        by_motion = cv2.resize(odds[t], ids.shape[:0:-1])
+        bins = color_bins(rgb[t][around])
         by_color = np.zeros_like(by_motion)
         by_color[around] = (of_bodies - _log_histogram(bins[by_motion[around] < DYNAMIC_LOGIT]))[bins]
         moves = dynamic[t].copy()

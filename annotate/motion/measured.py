@@ -32,7 +32,8 @@ def vanished(clip: AnnotatedClip) -> Bool[np.ndarray, "T H W"]:
     """Points that are gone in another frame, which shows a surface behind where they were."""
     assert clip.depth is not None
     assert clip.cameras is not None
-    z, box = torch.from_numpy(clip.depth.z).double(), np.ones((3, 3), np.uint8)
+    z = torch.from_numpy(clip.depth.z).double()
+    box = np.ones((3, 3), np.uint8)
     nearest_z = torch.from_numpy(np.stack([cv2.erode(frame, box) for frame in clip.depth.z]))[..., None].double()
     world_from_cam = torch.from_numpy(clip.cameras.world_from_cam)
     intrinsics = torch.from_numpy(clip.cameras.intrinsics)

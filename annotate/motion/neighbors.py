@@ -48,12 +48,14 @@ class Neighbors:
         """(a, b) with a * d = b for the inverse depth d that explains the flow, in pixels."""
         focal, center = self.intrinsics.movedim(-1, -3).split(2, -3)
         offset = self.ends - center
-        (shift_xy, shift_z), (far_xy, far_z) = self.shift.split(2, -3), self.far.split(2, -3)
+        shift_xy, shift_z = self.shift.split(2, -3)
+        far_xy, far_z = self.far.split(2, -3)
         return focal * shift_xy - offset * shift_z, offset * far_z - focal * far_xy
 
     def triangulated(self) -> Maps:
         """The inverse depth that explains the flow best; 0 without parallax."""
-        (a, b), weight = self.linear(), (inside(self.ends) + 0.05)[:, :, :, None]
+        a, b = self.linear()
+        weight = (inside(self.ends) + 0.05)[:, :, :, None]
         weighted = a * weight
         return (weighted * b).sum((1, 2, 3)) / ((weighted * a).sum((1, 2, 3)) + 1e-12)
 
@@ -63,15 +65,18 @@ class Tracks:
 
     def __init__(self, flow: Flow, cameras: Cameras, size: tuple[int, ...], device: str = "cpu") -> None:
         grid = flow.forward.shape[1:3]
-        self._world_from_cam, self._last = cameras.world_from_cam, len(flow.forward)
+        self._world_from_cam = cameras.world_from_cam
+        self._last = len(flow.forward)
         self._intrinsics = camera.resized(cameras.intrinsics, size, grid) - (0, 0, camera.CENTER, camera.CENTER)
         self._steps = torch.from_numpy(np.concatenate((flow.forward, flow.backward))).to(device)
         self.pixels = (camera.pixel_centers(*grid, like=self._steps) - camera.CENTER).movedim(-1, 0).contiguous()
 
     def neighbors(self, frames: Sequence[int], gaps: Sequence[int]) -> Neighbors:
         """The frames at these distances before and after each frame. At the ends of the clip, one side stands for both."""
-        first, signs = np.array(frames)[:, None], self._signs(frames)
-        at, ends = self.pixels.expand(*signs.shape, -1, -1, -1), []
+        first = np.array(frames)[:, None]
+        signs = self._signs(frames)
+        at = self.pixels.expand(*signs.shape, -1, -1, -1)
+        ends = []
         for gap in range(max(gaps)):
             at = self._moved(at, first + gap * signs, signs)
             if gap + 1 in gaps:
@@ -110,7 +115,8 @@ class Tracks:
 
 
 def inside(uv: Float32[Tensor, "*batch 2 h w"]) -> Bool[Tensor, "*batch h w"]:
-    (u, v), (height, width) = uv.unbind(-3), uv.shape[-2:]
+    u, v = uv.unbind(-3)
+    height, width = uv.shape[-2:]
     return torch.maximum((u - (width - 1) / 2).abs_() - width / 2, (v - (height - 1) / 2).abs_() - height / 2) < 0
 
 

@@ -37,8 +37,10 @@ def find_scene_flow(clip: Inputs, config: Options) -> Labels:
     assert clip.motion is not None
     assert clip.flow is not None
     assert clip.key_flow is not None
-    dynamic, raw = clip.motion.dynamic, clip.raw_scene_flow and _in_world(clip, clip.raw_scene_flow)
-    from_flow, scores = _FromFlow(clip, config), {"motion_dynamic": float(np.count_nonzero(dynamic) / dynamic.size)}
+    dynamic = clip.motion.dynamic
+    raw = clip.raw_scene_flow and _in_world(clip, clip.raw_scene_flow)
+    from_flow = _FromFlow(clip, config)
+    scores = {"motion_dynamic": float(np.count_nonzero(dynamic) / dynamic.size)}
 
     def estimate(flow: Flow, prefix: str) -> tuple[np.ndarray, np.ndarray]:
         vectors, valid, shares = from_flow(flow)
@@ -50,7 +52,8 @@ def find_scene_flow(clip: Inputs, config: Options) -> Labels:
         np.copyto(vectors, raw.vectors, where=raw.valid[..., None])
         valid |= raw.valid
     if raw is not None and raw.key_vectors is not None:
-        key_vectors, key_valid = raw.key_vectors, raw.key_valid
+        key_vectors = raw.key_vectors
+        key_valid = raw.key_valid
     else:
         key_vectors, key_valid = estimate(clip.key_flow, "motion_kept_key_")
     found = SceneFlow(vectors=vectors, valid=valid, key_vectors=key_vectors, key_valid=key_valid)
@@ -78,10 +81,14 @@ class _FromFlow:
         assert geometry is not None
         assert clip.motion is not None
         assert clip.cameras is not None
-        self._config, self._cameras, self._points = config, clip.cameras, clip.points
-        self._dynamic, self._instances = clip.motion.dynamic, clip.motion.instances
+        self._config = config
+        self._cameras = clip.cameras
+        self._points = clip.points
+        self._dynamic = clip.motion.dynamic
+        self._instances = clip.motion.instances
         self._z = geometry.p_cam[..., 2] if isinstance(geometry, Points) else geometry.z
-        self._has_depth, self._unknown = geometry.valid, clip.motion.unknown
+        self._has_depth = geometry.valid
+        self._unknown = clip.motion.unknown
         self._smooth = np.stack(
             [_off_edges(*frame, config.max_depth_ratio) for frame in zip(self._z, self._has_depth & self._dynamic)]
         )
@@ -97,7 +104,8 @@ class _FromFlow:
         valid = np.ascontiguousarray(self._has_depth[starts] & ~self._dynamic[starts])
         if self._unknown is not None:
             valid &= ~self._unknown[starts]
-        vectors, passed = np.zeros((*valid.shape, 3), np.float32), Counter[str]()
+        vectors = np.zeros((*valid.shape, 3), np.float32)
+        passed = Counter[str]()
         pairs = [pair for pair, dynamic in enumerate(self._dynamic[starts]) if dynamic.any()]
         found = [self._displacements(flow, pair, passed) for pair in pairs]
         tested = int(np.count_nonzero(self._dynamic[starts]))
@@ -119,7 +127,9 @@ class _FromFlow:
         self, flow: Flow, pair: int, passed: Counter[str]
     ) -> tuple[Int64[Tensor, " N"], Float32[Tensor, "N 3"]]:
         """The flat indices and displacements of the dynamic pixels that pass every test. Counts those that pass each."""
-        t, later, (height, width) = pair * flow.stride, (pair + 1) * flow.stride, self._z.shape[1:]
+        t = pair * flow.stride
+        later = (pair + 1) * flow.stride
+        height, width = self._z.shape[1:]
         index = torch.from_numpy(np.flatnonzero(self._dynamic[t]))
 
         def here(image: np.ndarray) -> Tensor:
@@ -129,7 +139,8 @@ class _FromFlow:
             return warp.sample(_tensor(image).float().reshape(height, width, -1), ends, mode=mode).squeeze(-1)
 
         # Arithmetic on pairs of numbers is several times faster in column-major order.
-        uv, forward = torch.stack((index % width, index // width)).float().T + camera.CENTER, here(flow.forward[pair])
+        uv = torch.stack((index % width, index // width)).float().T + camera.CENTER
+        forward = here(flow.forward[pair])
         ends = uv + forward
         tests = {
             "in_bounds": warp.in_bounds(ends, height, width),
@@ -189,7 +200,8 @@ def _off_edges(z: Float32[np.ndarray, "H W"], mask: Bool[np.ndarray, "H W"], rat
     """The pixels of the mask around which its largest depth is below `ratio` times its smallest. Its own boundary is no edge."""
     smooth = np.zeros(mask.shape, bool)
     if mask.any():
-        box, kernel = box_of(mask), np.ones((3, 3), np.uint8)
+        box = box_of(mask)
+        kernel = np.ones((3, 3), np.uint8)
         farthest = cv2.dilate(np.where(mask[box], z[box], 0), kernel)
         nearest = cv2.erode(np.where(mask[box], z[box], np.inf), kernel)
         smooth[box] = mask[box] & (farthest / ratio < nearest)

@@ -44,11 +44,14 @@ def find_static(
 ) -> list[int]:
     """The IDs of the instances that may be static. `by_flow` and `by_depth` mark the pixels that move by each kind of evidence."""
     assert clip.cameras is not None
-    views, tracks = PosedFrames.of(clip).resize(ids.shape[1:]), Tracks(flow, clip.cameras, clip.shape[1:])
-    count, has_cameras = int(ids.max()) + 1, IN_DOUBT.isdisjoint(clip.cameras.flags)
+    views = PosedFrames.of(clip).resize(ids.shape[1:])
+    tracks = Tracks(flow, clip.cameras, clip.shape[1:])
+    count = int(ids.max()) + 1
+    has_cameras = IN_DOUBT.isdisjoint(clip.cameras.flags)
     shown, contradicted = np.zeros((2, count))
     for t in (t for t in frames if ids[t].any()):
-        others, gray = tracks.neighbors([t], GAPS), cv2.cvtColor(views.rgb[t], cv2.COLOR_RGB2GRAY)
+        others = tracks.neighbors([t], GAPS)
+        gray = cv2.cvtColor(views.rgb[t], cv2.COLOR_RGB2GRAY)
         contrast = cv2.morphologyEx(gray, cv2.MORPH_GRADIENT, np.ones((3, 3), np.uint8)).astype(np.float32)
         is_plain = has_cameras & by_flow[t] & _rules_out_static(tracks, others, t, contrast)
         against = is_plain - 0.5, by_depth[t] - 0.5, *_excess(views, tracks, others, t, contrast)

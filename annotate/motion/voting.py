@@ -36,8 +36,13 @@ class Vote:
 
     def __init__(self, clip: AnnotatedClip, pairs: PairFlows, flow: Flow, nearness: Maps, still_px: float) -> None:
         assert clip.cameras is not None
-        self._poses, self._intrinsics, self._size = clip.cameras.world_from_cam, clip.cameras.intrinsics, clip.shape[1:]
-        self._pairs, self._flow, self._nearness, self._still_px = pairs, flow, nearness, still_px
+        self._poses = clip.cameras.world_from_cam
+        self._intrinsics = clip.cameras.intrinsics
+        self._size = clip.shape[1:]
+        self._pairs = pairs
+        self._flow = flow
+        self._nearness = nearness
+        self._still_px = still_px
 
     def __call__(self, ids: Ids, count: int, probability: Maps) -> Bool[np.ndarray, "T N"]:
         """For each frame and each ID from 0 to `count`, whether that instance moves."""
@@ -61,8 +66,10 @@ class Vote:
         """Whether an instance keeps its size and direction while the camera travels. To flow it looks infinitely far."""
         if not masks.any() or not (nearness := np.median(self._nearness[masks])):
             return False
-        frames, distance = np.flatnonzero(masks.any((1, 2))), unit / nearness
-        poses, intrinsics = self._poses[frames], self._intrinsics_at(masks.shape[1:])[frames]
+        frames = np.flatnonzero(masks.any((1, 2)))
+        distance = unit / nearness
+        poses = self._poses[frames]
+        intrinsics = self._intrinsics_at(masks.shape[1:])[frames]
         sizes = np.sqrt(masks.sum((1, 2))[frames]) / intrinsics[:, 0]
         centers = np.array([np.argwhere(masks[t]).mean(0)[::-1] for t in frames]) + camera.CENTER
         offsets = np.einsum(
@@ -76,12 +83,16 @@ class Vote:
 
         It is the larger of the residuals at infinity and at the depth `unit`: small only if camera and pixel stay in place.
         """
-        size, poses = warping.divided(self._flow.forward.shape[1:3], NUM_PIXELS), self._poses
-        flow, intrinsics = warping.reduced(self._flow, size), self._intrinsics_at(size).astype(np.float32)
-        grid, speed = warping.pixel_grid(size), np.zeros((len(poses), *size), np.float32)
+        size = warping.divided(self._flow.forward.shape[1:3], NUM_PIXELS)
+        poses = self._poses
+        flow = warping.reduced(self._flow, size)
+        intrinsics = self._intrinsics_at(size).astype(np.float32)
+        grid = warping.pixel_grid(size)
+        speed = np.zeros((len(poses), *size), np.float32)
         for t in range(len(poses)):
             sign = 1 if 2 * t < len(poses) - 1 else -1
-            at, other = grid, int(np.clip(t + sign * WINDOW, 0, len(poses) - 1))
+            at = grid
+            other = int(np.clip(t + sign * WINDOW, 0, len(poses) - 1))
             for here in range(t, other, sign):
                 at = warping.moved(flow, here, sign, at)
             other_from_t = (camera.invert(poses[other]) @ poses[t]).astype(np.float32)

@@ -13,7 +13,8 @@ def in_batches(run: Callable[[slice], Result], count: int, size: int) -> list[Re
     """
     import torch
 
-    results, start = [], 0
+    results = []
+    start = 0
     while start < count:
         end = min(start + size, count)
         try:

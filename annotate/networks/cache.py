@@ -32,7 +32,8 @@ def cached(network: str, inputs: Arrays, compute: Callable[[], Arrays]) -> Array
     if path.exists():
         with np.load(path, allow_pickle=False) as stored:
             return list(stored.values())
-    outputs, file = compute(), io.BytesIO()
+    outputs = compute()
+    file = io.BytesIO()
     np.savez(file, *outputs)
     files.write_whole(path, file.getvalue())
     return outputs

@@ -72,7 +72,8 @@ class Detr(nn.Module):
 
 def _fold_normalization(layer: Any) -> None:
     """Makes the frozen batch normalization of a ResNet layer a part of its convolution."""
-    convolution, norm = layer.convolution, layer.normalization
+    convolution = layer.convolution
+    norm = layer.normalization
     convolution.weight, convolution.bias = fuse_conv_bn_weights(
         convolution.weight, convolution.bias, norm.running_mean, norm.running_var, _NORM_EPS, norm.weight, norm.bias
     )

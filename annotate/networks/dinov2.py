@@ -11,7 +11,8 @@ from torch import Tensor, nn
 
 PATCH = 14
 EPS = 1e-6
-IMAGENET_MEAN, IMAGENET_STD = (0.485, 0.456, 0.406), (0.229, 0.224, 0.225)
+IMAGENET_MEAN = (0.485, 0.456, 0.406)
+IMAGENET_STD = (0.229, 0.224, 0.225)
 
 
 class DINOv2(nn.Module):

@@ -21,7 +21,9 @@ from shared.errors import InputError
 LATENT_SCALE = 0.18215
 TIME_IDS = (7.0, 127.0, 0.02)
 """Frame rate, motion bucket and noise augmentation, as in training. No noise is added."""
-SIGMA_MAX, SIGMA_MIN, RHO = 700.0, 0.002, 7
+SIGMA_MAX = 700.0
+SIGMA_MIN = 0.002
+RHO = 7
 DETERM_TIMESTEP = 1.6378
 MAX_LOG_Z = 10.0
 MIN_Z = 1e-3
@@ -154,7 +156,8 @@ class Networks:
     """The networks by name, each loaded when it is first used. `one_at_a_time` keeps only the last one in memory."""
 
     def __init__(self, loaders: Mapping[str, Callable[[], Any]], one_at_a_time: bool) -> None:
-        self._loaders, self._one_at_a_time = loaders, one_at_a_time
+        self._loaders = loaders
+        self._one_at_a_time = one_at_a_time
         self._loaded: dict[str, Any] = {}
 
     def __getitem__(self, name: str) -> Any:
@@ -187,7 +190,8 @@ def encode(networks: Networks, frames: Float[Tensor, "T 3 H W"], size: tuple[int
 @torch.inference_mode()
 def determ(networks: Networks, encoded: Encoded, window: int, overlap: int) -> Float[Tensor, "T 4 h w"]:
     """Latents of the point maps, by one pass of the UNet for each window: −UNet([prior, video])."""
-    unet, latents = networks["unet"], None
+    unet = networks["unet"]
+    latents = None
     for start, end in spans(len(encoded.video), window, overlap):
         part = encoded.window(start, end)
         new = -_run_unet(unet, torch.cat((part.prior, part.video), dim=1), DETERM_TIMESTEP, part.images)
@@ -211,7 +215,8 @@ def diff(
 
     `noise` is unit noise of the length of one window; every window reuses it.
     """
-    unet, latents = networks["unet"], None
+    unet = networks["unet"]
+    latents = None
     levels = sigmas(steps).tolist()
     start_scale = math.sqrt(levels[0] ** 2 + 1)
     for start, end in spans(len(encoded.video), window, overlap):

@@ -75,7 +75,8 @@ class MoGe(nn.Module):
         whole_patches = (height // PATCH * PATCH, width // PATCH * PATCH)
         normalized = F.interpolate(normalized, size=whole_patches, mode="bilinear", antialias=True)
         points, raw_valid = self.head(self.backbone(normalized, self.blocks)[0], (height, width))
-        xy, z = points[..., :2], points[..., 2:].exp()
+        xy = points[..., :2]
+        z = points[..., 2:].exp()
         return torch.cat((xy * z, z), dim=-1), raw_valid
 
     @torch.inference_mode()
@@ -136,7 +137,8 @@ def focal_px(focal: float, height: int, width: int) -> float:
 
 def uv_grid(height: int, width: int, aspect: float, like: Tensor) -> Float[Tensor, "H W 2"]:
     """uv of the pixel centers of a map of this size, which covers an image of this aspect."""
-    span_x, span_y = aspect / math.sqrt(1 + aspect**2), 1 / math.sqrt(1 + aspect**2)
+    span_x = aspect / math.sqrt(1 + aspect**2)
+    span_y = 1 / math.sqrt(1 + aspect**2)
     u, v = (
         torch.linspace(-span * (n - 1) / n, span * (n - 1) / n, n, dtype=like.dtype, device=like.device)
         for span, n in ((span_x, width), (span_y, height))
@@ -195,7 +197,8 @@ def _solve_image(
     """The f and s that minimize |f·xy/(z+s) − uv|²; f is known, or follows from s in closed form."""
     if len(uv) < 2:
         return math.nan, math.nan
-    xy, z = points[:, :2], points[:, 2]
+    xy = points[:, :2]
+    z = points[:, 2]
 
     def fit(shift: np.ndarray | np.floating) -> tuple[float, np.ndarray]:
         projected = xy / (z + shift)[:, None]

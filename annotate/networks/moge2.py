@@ -38,7 +38,8 @@ class MoGe2(nn.Module):
     def __init__(self, variant: Variant) -> None:
         super().__init__()
         backbone = BACKBONES[variant]
-        width, repeats = backbone["width"], 2 if variant == "L" else 1
+        width = backbone["width"]
+        repeats = 2 if variant == "L" else 1
         self.encoder = Encoder(blocks=(5, 11, 17, 23) if variant == "L" else (5, 11), **backbone)
         self.neck = Pyramid((width + 2, 2, 2, 2, 2), width, repeats)
         self.points_head, self.normal_head, self.mask_head = (

@@ -40,8 +40,10 @@ class SeaRAFT(nn.Module):
         super().__init__()
         if variant not in BLOCKS:
             raise InputError(f"SEA-RAFT has no variant {variant!r}, expected S, M or L")
-        self.variant, self.iterations = variant, ITERATIONS[variant]
-        self.scale, self.max_volume_mib = scale, max_volume_mib
+        self.variant = variant
+        self.iterations = ITERATIONS[variant]
+        self.scale = scale
+        self.max_volume_mib = max_volume_mib
         self.cnet = Encoder(6, BLOCKS[variant])
         self.fnet = Encoder(3, BLOCKS[variant])
         self.init_conv = nn.Conv2d(256, 256, 3, padding=1)
@@ -66,8 +68,10 @@ class SeaRAFT(nn.Module):
         self, image1: Num[Tensor, "B 3 H W"], image2: Num[Tensor, "B 3 H W"], *, scale: int | None = None
     ) -> tuple[Float[Tensor, "B 2 H W"], Float[Tensor, "B 4 H W"]]:
         """Flow from image1 to image2 in pixels, and `info` (2 mixture logits, 2 raw log-scales); RGB in 0..255."""
-        size, scale = (image1.shape[-2], image1.shape[-1]), self.scale if scale is None else scale
-        image1, image2 = self.prepare(image1, scale), self.prepare(image2, scale)
+        size = (image1.shape[-2], image1.shape[-1])
+        scale = self.scale if scale is None else scale
+        image1 = self.prepare(image1, scale)
+        image2 = self.prepare(image2, scale)
         features1, features2 = self.fnet(torch.cat((image1, image2))).chunk(2)
         correlation = Correlation(features1, features2, self.max_volume_mib)
         predictions = self.refinements(self.cnet(torch.cat((image1, image2), dim=1)), correlation)
@@ -234,7 +238,8 @@ def _read_taps(volume: Tensor, x: Float[Tensor, "B R"], y: Float[Tensor, "B R"],
     index = columns.clamp(0, width - 1) + width * rows.clamp(0, height - 1)
     cells = volume.flatten(2).gather(2, index.flatten(2)) * inside
     cells = cells.unflatten(2, (len(offsets), len(offsets)))
-    along_x, along_y = (x - left).clamp(0, 1)[..., None, None], (y - top).clamp(0, 1)[..., None, None]
+    along_x = (x - left).clamp(0, 1)[..., None, None]
+    along_y = (y - top).clamp(0, 1)[..., None, None]
     cells = torch.lerp(cells[:, :, :-1], cells[:, :, 1:], along_x)
     return torch.lerp(cells[..., :-1], cells[..., 1:], along_y).flatten(2)
 

@@ -37,7 +37,8 @@ def shareable(load: Callable[P, Model]) -> Callable[P, Model]:
 
     @functools.wraps(load)
     def load_once(*args: P.args, **kwargs: P.kwargs) -> Model:
-        side, here = _side.get(), functools.partial(load, *args, **kwargs)
+        side = _side.get()
+        here = functools.partial(load, *args, **kwargs)
         return here() if side is None else side.load(f"{load.__module__}.{load.__qualname__}{args}{kwargs}", here)
 
     vars(load_once)["is_shareable"] = True

@@ -23,7 +23,8 @@ from shared.errors import InputError
 from shared.files.web import parse_retry_after
 
 KEY_VARIABLE = "OPENAI_API_KEY"
-FIRST_WAIT_S, MAX_WAIT_S = 0.5, 30.0
+FIRST_WAIT_S = 0.5
+MAX_WAIT_S = 30.0
 MAX_ANSWER_BYTES = 1 << 20
 REASONING_TOKENS = 4096
 """Extra tokens for a reasoning model, whose reasoning counts against `max_completion_tokens`."""
@@ -79,7 +80,8 @@ class _BadRequest(InputError):
 
 class _Client:
     def __init__(self, config: ServerCaptioner) -> None:
-        self._config, self._url = config, f"{config.url.rstrip('/')}/chat/completions"
+        self._config = config
+        self._url = f"{config.url.rstrip('/')}/chat/completions"
         self._key = os.environ.get(KEY_VARIABLE, "").strip()
         if not (self._key.isascii() and self._key.isprintable()):
             raise InputError(f"{KEY_VARIABLE} holds non-ASCII or unprintable characters; set it again")

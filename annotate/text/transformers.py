@@ -37,7 +37,8 @@ class TransformersCaptioner(Captioner):
         from PIL import Image
         from transformers import AutoModelForImageTextToText
 
-        name, device = self.model_name(), device_of(self.gpus)
+        name = self.model_name()
+        device = device_of(self.gpus)
         dtype = torch.bfloat16 if self.gpus else torch.float32
         folder = get_pretrained(name, self.revision)
         try:

@@ -65,7 +65,8 @@ class CameraPath(Check):
         }
         if view.near_depth is None or view.median_depth is None:
             return scores
-        centers, slow_centers = poses[:, :3, 3], slow_poses[:, :3, 3] / (2 * view.near_depth)
+        centers = poses[:, :3, 3]
+        slow_centers = slow_poses[:, :3, 3] / (2 * view.near_depth)
         distance = path_length(slow_centers)
         scores |= {
             "parallax": path_length(centers) / view.median_depth,
@@ -107,7 +108,8 @@ def count_anomalies(centers: Centers) -> int:
     p̂[t+3] = p[t+2] + v₁ + ½ (v₁ - v₂), where v₁ is the last step and v₂ the one before.
     """
     steps = np.diff(centers, axis=0)
-    last, before = steps[1:-1], steps[:-2]
+    last = steps[1:-1]
+    before = steps[:-2]
     extrapolated = centers[2:-1] + last + 0.5 * (last - before)
     missed = np.linalg.norm(extrapolated - centers[3:], axis=1) > ANOMALY_DISTANCE
     return int((missed[1:] & missed[:-1]).sum())
@@ -126,7 +128,8 @@ def count_turns(centers: Centers) -> int:
 
     The largest angle counts wherever it is. A motionless camera has no turns.
     """
-    from_start, to_end = centers[1:-1] - centers[0], centers[-1] - centers[1:-1]
+    from_start = centers[1:-1] - centers[0]
+    to_end = centers[-1] - centers[1:-1]
     lengths = np.linalg.norm(from_start, axis=1) * np.linalg.norm(to_end, axis=1)
     if not len(lengths) or lengths.max() <= 0:
         return 0

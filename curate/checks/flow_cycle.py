@@ -27,7 +27,8 @@ class FlowCycle(Check):
     def measure(view: "View") -> dict[str, float]:
         if 1 not in view.cycle:
             return {}
-        cycle, scale = view.cycle[1], view.to_reference
+        cycle = view.cycle[1]
+        scale = view.to_reference
         inside = cycle.error_px.isfinite()
         if not inside.any():
             return {}

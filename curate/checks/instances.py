@@ -22,6 +22,7 @@ class Instances(Check):
     def measure(view: "View") -> dict[str, float]:
         if view.clip.motion is None or view.clip.motion.instances is None:
             return {}
-        areas, (_, height, width) = dynamic_areas(view.clip), view.clip.shape
+        areas = dynamic_areas(view.clip)
+        _, height, width = view.clip.shape
         largest = max((int(area.max()) for area in areas.values()), default=0)
         return {"num_dynamic_instances": float(len(areas)), "largest_dynamic_share": largest / (height * width)}

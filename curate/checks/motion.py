@@ -52,7 +52,8 @@ class Mask(FormerMask):
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:
-        motion, cycle = view.clip.motion, view.cycle.get(1)
+        motion = view.clip.motion
+        cycle = view.cycle.get(1)
         if motion is None or cycle is None or not len(cycle.forward) or motion.dynamic.mean() < MIN_MASK:
             return {}
         gained, lost, union = _compare_with_next(view)
@@ -69,7 +70,8 @@ def _compare_with_next(view: "View") -> tuple[np.ndarray, np.ndarray, float]:
     import torch
 
     assert view.clip.motion is not None
-    dynamic, cycle = view.clip.motion.dynamic, view.cycle[1]
+    dynamic = view.clip.motion.dynamic
+    cycle = view.cycle[1]
     now = view.grid(dynamic[:-1])
     pixels, _ = view.around(torch.arange(1, view.num_frames), view.uv + cycle.forward)
     then = torch.from_numpy(dynamic[pixels])  # a point between a dynamic and a static pixel may be either
@@ -94,7 +96,8 @@ def _find_gaps(areas: np.ndarray) -> np.ndarray:
 
 def _strength(view: "View") -> float | None:
     """The score `motion_strength`: 0 where nothing moves; None without depth, cameras or flow."""
-    landing, cycle = view.landing(1), view.cycle.get(1)
+    landing = view.landing(1)
+    cycle = view.cycle.get(1)
     if landing is None or cycle is None or view.z is None or view.clip.motion is None:
         return None
     moving = view.grid(view.clip.motion.dynamic[:-1]) & (view.z[:-1] > 0) & (landing.z > 0)

@@ -74,7 +74,8 @@ def residual(view: "View", stride: int) -> "tuple[Tensor, Tensor]":
     """
     import torch
 
-    landing, cycle = view.landing(stride, every=stride), view.cycle.get(stride)
+    landing = view.landing(stride, every=stride)
+    cycle = view.cycle.get(stride)
     if landing is None or cycle is None:
         return torch.zeros(0), torch.zeros(0, dtype=torch.bool)
     error = view.to_reference * (landing.uv - view.uv - cycle.forward).norm(dim=-1)

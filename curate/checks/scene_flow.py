@@ -110,7 +110,8 @@ def _reprojection_px(view: "View") -> float | None:
     from curate.label_grid import median
     from shared import camera
 
-    motion, cycle = view.clip.motion, view.cycle.get(1)
+    motion = view.clip.motion
+    cycle = view.cycle.get(1)
     if motion is None or cycle is None or view.z is None or view.world_from_cam is None or view.intrinsics is None:
         return None
     p_cam = camera.unproject(view.uv, view.z[:-1], view.intrinsics[:-1, None])

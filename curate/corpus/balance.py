@@ -28,7 +28,8 @@ def factors(
     The sum of the weights stays. No factor exceeds `max_factor`, so very small groups stay less frequent.
     """
     codes = [np.unique(groups, return_inverse=True)[1] for groups in facets]
-    factor, total = np.ones(len(weights)), weights.sum()
+    factor = np.ones(len(weights))
+    total = weights.sum()
     for _ in range(ROUNDS):
         for code in codes:
             sums = np.bincount(code, weights * factor)

@@ -66,7 +66,8 @@ class _Reader:
     """Reads the footage of some clips by the hashes of their IDs."""
 
     def __init__(self, out_uri: str, wanted: Hashes) -> None:
-        self._folder, self._rows = shards.folder_of(out_uri), dict[int, dict[str, Any]]()
+        self._folder = shards.folder_of(out_uri)
+        self._rows = dict[int, dict[str, Any]]()
         self.errors: dict[int, InputError] = {}
         self.read: Callable[[int], Footage | None] = lru_cache(CACHED_CLIPS)(self._read)
         wanted = np.sort(wanted)
@@ -95,7 +96,8 @@ class _Reader:
 
 def _find_in_group(reader: _Reader, clips: list[int], source: Hashes, may_be_cropped: bool) -> Indices:
     same = partial(is_same, may_be_cropped=may_be_cropped)
-    original, stays = np.full(len(clips), -1), np.zeros(len(clips), bool)
+    original = np.full(len(clips), -1)
+    stays = np.zeros(len(clips), bool)
     signatures = np.zeros((len(clips), SIGNATURE_SIZE), np.float32)
     for index, clip in enumerate(clips):
         footage = reader.read(clip)

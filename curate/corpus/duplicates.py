@@ -42,7 +42,8 @@ def _lowest_near(values: Hashes, rank: Int32[np.ndarray, " N"], distance: int) -
         step = 1
         while len(here := here[here + step < len(order)]):
             here = here[keys[here + step] == keys[here]]  # equal keys are neighbors
-            a, b = order[here], order[here + step]
+            a = order[here]
+            b = order[here + step]
             near = np.bitwise_count(values[a] ^ values[b]) <= distance
             np.minimum.at(lowest, a[near], rank[b[near]])
             np.minimum.at(lowest, b[near], rank[a[near]])

@@ -26,7 +26,8 @@ class Corpus:
     """The decisions that need all clips. Call `add` for every table, then `decide` once, and `close` to free a temporary file."""
 
     def __init__(self, out_uri: str, recipe: CurateRecipe) -> None:
-        self._out_uri, self._recipe = out_uri, recipe
+        self._out_uri = out_uri
+        self._recipe = recipe
         self._columns: dict[str, list[np.ndarray]] = {}
         self._ids: list[pa.Array] = []
         self._dataset_codes: dict[str, int] = {}
@@ -45,8 +46,11 @@ class Corpus:
 
     def add(self, judged: JudgedTable, clip: Hashes, source: Hashes, quality: Float32[np.ndarray, " N"]) -> None:
         """Remember the clips that may be used, as a whole or in part."""
-        table, level, usable = judged.table, judged.levels(), judged.usable(self._recipe.keep)
-        alive, config = np.flatnonzero(usable), self._recipe.balance
+        table = judged.table
+        level = judged.levels()
+        usable = judged.usable(self._recipe.keep)
+        alive = np.flatnonzero(usable)
+        config = self._recipe.balance
         position = np.full(len(table), -1)
         if "embedding" in table.column_names:
             rows, vectors = search.embeddings(table)
@@ -83,7 +87,8 @@ class Corpus:
         Raises InputError if a dataset of the mixture has no clip that is kept.
         """
         columns = {name: np.concatenate(self._columns.pop(name)) for name in list(self._columns)}  # frees each at once
-        recipe, level = self._recipe, columns["level"]
+        recipe = self._recipe
+        level = columns["level"]
         is_whole = level <= OUTCOMES.index(recipe.keep)
         used = is_whole | ~np.isin(columns["clip"], columns["clip"][is_whole])  # a clip may be in two shards
         if recipe.duplicates is not None:
@@ -107,7 +112,8 @@ class Corpus:
             if not drawn.get(name):
                 there = ", ".join(sorted(name for name, number in drawn.items() if number)) or "none at all"
                 raise InputError(f"mixture: asks for {name}, of which no clip is kept; there is {there}")
-        shares, total = sum(recipe.mixture.values()), sum(drawn.values())
+        shares = sum(recipe.mixture.values())
+        total = sum(drawn.values())
         self._mixture_factors = {n: share / shares * total / drawn[n] for n, share in recipe.mixture.items()}
 
     def rejections(self, clip: Hashes) -> Iterator[tuple[int, str]]:
@@ -134,7 +140,8 @@ class Corpus:
 
     def _reject_duplicates(self, columns: Columns, kept: np.ndarray, config: Duplicates) -> None:
         """Perceptual hashes propose copies, then the embeddings of the clips that are left. The frames decide."""
-        clip, source = columns["clip"], columns["clip" if config.within_source else "source"]
+        clip = columns["clip"]
+        source = columns["clip" if config.within_source else "source"]
 
         def rank(has_feature: np.ndarray) -> np.ndarray:
             return _rank_rows(kept & has_feature, clip, columns["source"], columns["faults"])
@@ -166,7 +173,8 @@ class Corpus:
         """Takes these rows out of `kept`. `originals`: for each, the row whose id ends its reason."""
         if not len(rows):
             return
-        order, ids = np.argsort(columns["clip"][rows], kind="stable"), None
+        order = np.argsort(columns["clip"][rows], kind="stable")
+        ids = None
         if originals is not None:
             ids = pa.chunked_array(self._ids, pa.string()).take(pa.array(originals[order])).combine_chunks()
         self._rejections.append((columns["clip"][rows[order]], reason, ids))

@@ -17,7 +17,8 @@ NOISE_LEVELS = 8.0
 SIGNATURE_SIZE = 4 * 8 * 12
 _FEATURE_SCALE = 4
 _MIN_INLIERS = 12
-_REGION, _NEARBY = (3, 3), (5, 5)
+_REGION = (3, 3)
+_NEARBY = (5, 5)
 
 Frames = Float32[np.ndarray, "T h w 3"]
 OtherFrames = Float32[np.ndarray, "S h w 3"]
@@ -58,7 +59,8 @@ def is_same(one: Footage, other: Footage, *, may_be_cropped: bool = False) -> bo
     """
     if one.fps > other.fps:
         one, other = other, one
-    frames, other_frames = one.frames.astype(np.float32), other.frames.astype(np.float32)
+    frames = one.frames.astype(np.float32)
+    other_frames = other.frames.astype(np.float32)
     step = other.fps / one.fps
     if _agree(frames, other_frames, step, np.ones(SIZE[::-1], bool)):
         return True
@@ -76,7 +78,8 @@ def _agree(frames: Frames, other: OtherFrames, step: float, inside: Mask) -> boo
     own, matched = _align_in_time(frames, other, step, inside)
     if not (_holds_motion(frames, own) and _holds_motion(other, matched)):
         return False
-    frames, other = frames[own], other[matched]
+    frames = frames[own]
+    other = other[matched]
     frames = _match_colors(frames, other, inside)
     difference = _regional(frames - other)
     # Clips that were sampled at other moments differ where both of them change from frame to frame.
@@ -89,7 +92,8 @@ def _agree(frames: Frames, other: OtherFrames, step: float, inside: Mask) -> boo
 def _align_in_time(frames: Frames, other: OtherFrames, step: float, inside: Mask) -> tuple[np.ndarray, np.ndarray]:
     """Indices of corresponding frames, at the shift in time with the least squared difference."""
     own, others = (clip[:, inside].reshape(len(clip), -1).astype(np.float64) for clip in (frames, other))
-    own, others = own - own.mean(), others - others.mean()
+    own = own - own.mean()
+    others = others - others.mean()
     errors = (own**2).sum(1)[:, None] + (others**2).sum(1) - 2 * own @ others.T
     positions = np.arange(len(own)) * step
     shifts = sorted(np.arange(-np.ceil(positions[-1]), len(others), 0.5), key=abs)
@@ -138,7 +142,8 @@ def _find_transform(
     sift = cv2.SIFT.create(500, contrastThreshold=0.01, enable_precise_upscale=True)
     everywhere = np.full_like(image, 255)
     targets, target_descriptors = sift.detectAndCompute(other, everywhere)
-    best, most_inliers = None, _MIN_INLIERS - 1
+    best = None
+    most_inliers = _MIN_INLIERS - 1
     for is_mirrored in (False, True):
         features, descriptors = sift.detectAndCompute(cv2.flip(image, 1) if is_mirrored else image, everywhere)
         if min(len(features), len(targets)) < _MIN_INLIERS:
@@ -152,5 +157,6 @@ def _find_transform(
         points = (points + 0.5) / _FEATURE_SCALE - 0.5
         transform, inliers = cv2.estimateAffine2D(points[:, 0].copy(), points[:, 1].copy(), ransacReprojThreshold=0.5)
         if transform is not None and inliers.sum() > most_inliers:
-            best, most_inliers = transform, inliers.sum()
+            best = transform
+            most_inliers = inliers.sum()
     return best

@@ -24,7 +24,8 @@ def embeddings(table: pa.Table) -> tuple[Int64[np.ndarray, " M"], Float32[np.nda
     """The rows of an index that have an embedding, and their embeddings. Raises InputError if they differ in size."""
     column = table["embedding"].combine_chunks()
     sizes = pc.list_value_length(column).fill_null(0).to_numpy()  # pyright: ignore[reportAttributeAccessIssue]
-    rows, size = np.flatnonzero(sizes), int(sizes.max(initial=0))
+    rows = np.flatnonzero(sizes)
+    size = int(sizes.max(initial=0))
     check_size(int(sizes[rows].min(initial=size)), size)
     return rows, column.flatten().to_numpy().reshape(len(rows), size)
 

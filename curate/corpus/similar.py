@@ -16,7 +16,9 @@ from shared.errors import InputError
 EXACT_UP_TO = 10_000
 """The number of clips up to which all pairs are compared, without an approximate index."""
 NEIGHBORS = 16
-CODE_SIZE, CLIPS_PER_CELL, PROBED_CELLS = 128, 128, 4
+CODE_SIZE = 128
+CLIPS_PER_CELL = 128
+PROBED_CELLS = 4
 _CHUNK = 2048
 
 Vectors = Float16[np.ndarray, "M E"]
@@ -56,9 +58,11 @@ class Embeddings:
                 own, rank = np.nonzero((neighbors >= 0) & (distances <= 2 * (1 - min_similarity) + 0.01))
                 other = neighbors[own, rank]
                 is_apart = groups[begin + own] != groups[other]
-                own, other = own[is_apart], other[is_apart]
+                own = own[is_apart]
+                other = other[is_apart]
                 is_copy = np.einsum("ne,ne->n", queries[own], vectors[ranked[other]]) >= min_similarity
-                own, other = begin + own[is_copy], other[is_copy]
+                own = begin + own[is_copy]
+                other = other[is_copy]
                 np.minimum.at(original, np.maximum(own, other), np.minimum(own, other))
         return np.where(original < len(ranked), original, -1)
 
@@ -73,14 +77,19 @@ def _index(vectors: Vectors, ranked: Rows) -> Any:
         raise InputError(
             "finding copies by embedding needs FAISS: pip install 'worldreel[duplicates]', or --set duplicates.min_similarity=null"
         ) from None
-    size, cells = vectors.shape[1], len(ranked) // CLIPS_PER_CELL
+    size = vectors.shape[1]
+    cells = len(ranked) // CLIPS_PER_CELL
     if len(ranked) <= EXACT_UP_TO:
         index = faiss.IndexFlatL2(size)
     else:
         index = faiss.index_factory(size, f"PCAR{min(size, CODE_SIZE)},IVF{cells}_HNSW32,SQ8")
         inverted: Any = faiss.downcast_index(faiss.extract_index_ivf(index))
-        inverted.cp.spherical, inverted.by_residual = True, False  # otherwise cells near the mean take most clips
-        inverted.nprobe, inverted.cp.niter, inverted.cp.min_points_per_centroid = PROBED_CELLS, 4, 1
+        # otherwise cells near the mean take most clips
+        inverted.cp.spherical = True
+        inverted.by_residual = False
+        inverted.nprobe = PROBED_CELLS
+        inverted.cp.niter = 4
+        inverted.cp.min_points_per_centroid = 1
         threads = faiss.omp_get_max_threads()
         faiss.omp_set_num_threads(1)  # the graph would depend on the order in which threads finish
         index.train(vectors[ranked[:: CLIPS_PER_CELL // 8]].astype(np.float32))

@@ -72,7 +72,9 @@ class SortedRows:
             yield _sort(hashes, table.drop_columns(["hash"]))
 
     def _take_held(self) -> tuple[Hashes, pa.Table]:
-        held, self._held, self._num_held = self._held, [], 0
+        held = self._held
+        self._held = []
+        self._num_held = 0
         return np.concatenate([hashes for hashes, _ in held]), pa.concat_tables([table for _, table in held])
 
     def _spill(self) -> None:
@@ -82,7 +84,8 @@ class SortedRows:
         table = table.append_column("hash", pa.array(hashes))
         part_of = (hashes >> np.uint64(64 - PARTS_BITS)).astype(np.int64)
         order = np.argsort(part_of, kind="stable")
-        by_part, options = table.take(pa.array(order)), pa.ipc.IpcWriteOptions(compression="lz4")
+        by_part = table.take(pa.array(order))
+        options = pa.ipc.IpcWriteOptions(compression="lz4")
         parts, begins, counts = np.unique(part_of[order], return_index=True, return_counts=True)
         for part, begin, count in zip(parts.tolist(), begins.tolist(), counts.tolist()):
             if part not in self._writers:

@@ -29,7 +29,8 @@ class Splitter:
     """Assigns split keys. Call `add` for every table and `decide` once; then `keys` looks up videos by `hash_sources`."""
 
     def __init__(self, out_uri: str, config: Splits) -> None:
-        self._config, self._parts = config, list[np.ndarray]()
+        self._config = config
+        self._parts = list[np.ndarray]()
         self._factor = hash_texts(pa.array([str(config.seed)]))[0] | np.uint64(1)
         """An odd factor, derived from the seed. Multiplying by it permutes the keys."""
         before = read_split_keys(out_uri)
@@ -37,7 +38,8 @@ class Splitter:
         self._inverse = np.uint64(pow(int(self._factor), -1, 2**64))
         """The modular inverse of `_factor`. It turns a source's hash into the key that reproduces the split of earlier releases."""
         keys = before["split_key"].to_numpy() if "split_key" in before.column_names else source * self._inverse
-        self._by_clip, self._by_source = _Lookup(hash_texts(before["clip_id"]), keys), _Lookup(source, keys)
+        self._by_clip = _Lookup(hash_texts(before["clip_id"]), keys)
+        self._by_source = _Lookup(source, keys)
 
     def hash_sources(self, table: pa.Table) -> Hashes:
         return hash_texts(table["source"], salt=f"{self._config.seed}:")
@@ -90,7 +92,8 @@ class Splitter:
 
     def splits(self, keys: Hashes) -> np.ndarray:
         """The split of each key. Its permutation is read as a number from 0 to 1: first comes test, then validation, then train."""
-        share, config = keys * self._factor / 2.0**64, self._config
+        share = keys * self._factor / 2.0**64
+        config = self._config
         held_out = np.where(share < config.test, "test", "validation")
         return np.where(share < config.test + config.validation, held_out, "train")
 
@@ -100,7 +103,8 @@ class _Lookup:
 
     def __init__(self, hashes: Hashes, keys: Hashes) -> None:
         order = np.lexsort((keys, hashes))
-        self._hashes, self._keys = np.append(hashes[order], _NONE), np.append(keys[order], _NONE)
+        self._hashes = np.append(hashes[order], _NONE)
+        self._keys = np.append(keys[order], _NONE)
 
     def __call__(self, hashes: Hashes) -> Hashes:
         index = np.searchsorted(self._hashes, hashes)

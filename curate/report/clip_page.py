@@ -154,7 +154,8 @@ def mosaic(clip: AnnotatedClip, largest: int) -> tuple[UInt8[np.ndarray, "T H W 
 
     `largest` is the longer side of each, in pixels.
     """
-    panels, blank = {"Video": clip.rgb}, np.broadcast_to(visualize.UNKNOWN, clip.rgb.shape)
+    panels = {"Video": clip.rgb}
+    blank = np.broadcast_to(visualize.UNKNOWN, clip.rgb.shape)
     if clip.depth is not None and clip.depth.valid.any():
         panels["Depth: red is near"] = visualize.depth(clip.depth.z, clip.depth.valid)
     else:

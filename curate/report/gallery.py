@@ -146,14 +146,16 @@ def _write_pages(
         except InputError as error:
             damage[row["clip_id"]] = str(error)
             return
-        video, path = clip_page.mosaic(clip, THUMBNAIL_PX)[0], _FOLDER + _file_name(row)
+        video = clip_page.mosaic(clip, THUMBNAIL_PX)[0]
+        path = _FOLDER + _file_name(row)
         contents[f"{path}.mp4"] = target.stage(codecs.encode_rgb(video, clip.fps, crf=28))
         contents[f"{path}.js"] = target.stage(clip_page.labels(clip).encode())
 
     def has_labels(row: dict[str, Any]) -> bool:
         return all(target.is_up_to_date(f"{_FOLDER}{_file_name(row)}.{suffix}", "") for suffix in ("mp4", "js"))
 
-    index, names = index_rows(target.folder, selected), {}
+    index = index_rows(target.folder, selected)
+    names = {}
     with ThreadPoolExecutor(THREADS) as pool:
         list(pool.map(stage_labels, [row for row in selected if not has_labels(row)]))
     for row in selected:  # not in threads: a page parses the source of the checks, which Python 3.11 cannot do there

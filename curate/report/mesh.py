@@ -79,7 +79,8 @@ class View:
             rays[valid] = clip.points.p_cam[t][valid] / z[valid][:, None]
         else:
             assert clip.depth is not None
-            z, valid = clip.depth.z[t], clip.depth.valid[t]
+            z = clip.depth.z[t]
+            valid = clip.depth.valid[t]
         sky = moves = np.zeros_like(valid)
         if (motion := clip.motion) is not None:
             moves = motion.dynamic[t]
@@ -110,7 +111,9 @@ def triangulate(view: View, shown: Bool[np.ndarray, "H W"], stride: int = 1) -> 
         return Mesh()
     left, top, width, height = cv2.boundingRect(shown.astype(np.uint8))
     grid = np.s_[top : top + height : stride, left : left + width : stride]
-    shown, rays, rgb = _without_islands(shown[grid]), view.rays[grid], view.rgb[grid]
+    shown = _without_islands(shown[grid])
+    rays = view.rays[grid]
+    rgb = view.rgb[grid]
     disparity = np.divide(view.median_depth, view.z[grid], out=np.zeros(shown.shape, np.float32), where=shown)
     threshold = EDGE_THRESHOLD * max(1.0, stride * EDGE_FOCAL_PX / float(view.intrinsics[0])) ** 0.5
     disparity = _sharpen_edges(disparity, shown, threshold)
@@ -160,7 +163,8 @@ def _connect(
     index: Int32[np.ndarray, "H W"], disparity: Float32[np.ndarray, "H W"], threshold: float
 ) -> Int32[np.ndarray, "M 3"]:
     """Returns up to two triangles a cell, of those corners that are on one surface."""
-    indices, disparities = _corners(index), _corners(disparity)
+    indices = _corners(index)
+    disparities = _corners(disparity)
 
     def is_whole(corners: tuple[int, ...]) -> np.ndarray:
         values = [disparities[corner] for corner in corners]

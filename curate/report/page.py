@@ -43,7 +43,8 @@ def page(
     facts: Sequence[tuple[str, str]] = (),
 ) -> str:
     """The whole page as HTML. `facts` are further numbers for its top, each with its meaning."""
-    annotated, (duration, unit) = summary.status["annotated"], summary.kept_duration
+    annotated = summary.status["annotated"]
+    duration, unit = summary.kept_duration
     dropped = ("Why clips are not kept", "A clip may be beyond several thresholds.", _gates(summary, "fail"))
     doubtful = ("Why clips are flagged", _FLAGGED[recipe.keep], _gates(summary, "flag"))
     return pages.get_template("report.html").render(

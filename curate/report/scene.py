@@ -28,7 +28,9 @@ FLOW_SECONDS, TRACK_FRAMES = 0.25, 8
 """The duration of motion that a line of scene flow shows, in seconds, and the length of a track's tail, in frames."""
 MAX_INSTANCES = 12
 """The number of instances, largest first, that get a trajectory and switches of their own."""
-PATH, FRUSTUM, FLOW = (255, 176, 64), (240, 240, 245), (90, 225, 255)
+PATH = (255, 176, 64)
+FRUSTUM = (240, 240, 245)
+FLOW = (90, 225, 255)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -81,7 +83,8 @@ def build_scene(clip: AnnotatedClip) -> Scene | None:
     """Returns None if the clip has no cameras, or no pixel with a depth."""
     if clip.cameras is None or (depth := _median_depth(clip)) is None:
         return None
-    num_frames, instances = len(clip.rgb), dynamic_instances(clip)
+    num_frames = len(clip.rgb)
+    instances = dynamic_instances(clip)
     dynamic_ids = [instance.id for instance in instances]
     buffers = _Buffers(clip.cameras.world_from_cam[:, :3, 3], 1.5 * MAX_DEPTH_IN_MEDIANS * depth)
     views = [View.of(clip, t, depth, dynamic_ids) for t in static_scene.choose_frames(num_frames)]
@@ -112,7 +115,8 @@ class _Buffers:
 
     def __init__(self, centers: Float64[np.ndarray, "T 3"], reach: float) -> None:
         side = float(np.ptp(centers, axis=0).max() + 2 * reach)
-        self.low, self.step = (centers.min(0) - reach).astype(np.float32), side / 65535
+        self.low = (centers.min(0) - reach).astype(np.float32)
+        self.step = side / 65535
         self.center = self.low + np.float32(side / 2)
         self.vertices: list[np.ndarray] = []
         self.triangles: list[np.ndarray] = []
@@ -121,7 +125,8 @@ class _Buffers:
     def add_vertices(self, p_world: np.ndarray, color: np.ndarray) -> Range:
         part = np.zeros(len(p_world), VERTEX)
         part["p"] = np.rint((p_world - self.low) / self.step).clip(0, 65535)
-        part["color"][:, :3], part["color"][:, 3] = color, 255
+        part["color"][:, :3] = color
+        part["color"][:, 3] = 255
         self.vertices.append(part)
         self._num_vertices += len(part)
         return self._num_vertices - len(part), len(part)
@@ -138,9 +143,11 @@ class _Buffers:
 
 def _median_depth(clip: AnnotatedClip) -> float | None:
     if clip.depth is not None:
-        z, valid = clip.depth.z, clip.depth.valid
+        z = clip.depth.z
+        valid = clip.depth.valid
     elif clip.points is not None:
-        z, valid = clip.points.p_cam[..., 2], clip.points.valid
+        z = clip.points.p_cam[..., 2]
+        valid = clip.points.valid
     else:
         return None
     z = z[::4, ::4, ::4][valid[::4, ::4, ::4]]
@@ -193,7 +200,8 @@ def _cards(view: View, own: Bool[np.ndarray, "H W"], stride: int) -> Mesh:
     if view.z[own].all():
         return Mesh()
     count, label, stats, _ = cv2.connectedComponentsWithStats(own.astype(np.uint8))
-    z, ground = np.zeros_like(view.z), (view.z > 0) & ~view.moves
+    z = np.zeros_like(view.z)
+    ground = (view.z > 0) & ~view.moves
     for number in range(1, count):
         left, top, box_width, box_height, area = stats[number]
         bottom, right = top + box_height, left + box_width
@@ -230,7 +238,8 @@ def _camera_layers(clip: AnnotatedClip, size: float, buffers: _Buffers) -> Itera
     num_frames, height, width = clip.shape
     centers = clip.cameras.world_from_cam[:, :3, 3]
     path = buffers.add_vertices(np.repeat(centers, 2, axis=0)[1:-1], np.array(PATH))
-    frustums, images = [], []
+    frustums = []
+    images = []
     for pose, center, (fx, fy, cx, cy) in zip(clip.cameras.world_from_cam, centers, clip.cameras.intrinsics):
         rays = np.array([((u - cx) / fx, (v - cy) / fy, 1) for v in (0, height) for u in (0, width)])
         p = size * rays @ pose[:3, :3].T + center
@@ -246,7 +255,8 @@ def _tracks(clip: AnnotatedClip, buffers: _Buffers) -> Layer:
     """The steps of all tracks, ordered by frame, so that those of the last few frames are one range."""
     assert clip.tracks is not None
     every = max(1, clip.tracks.valid.shape[1] // TRACKS)
-    p, valid = clip.tracks.p_world[:, ::every], clip.tracks.valid[:, ::every]
+    p = clip.tracks.p_world[:, ::every]
+    valid = clip.tracks.valid[:, ::every]
     hue = np.linspace(0, 180, valid.shape[1], endpoint=False).astype(np.uint8)
     hsv = np.stack((hue, np.full_like(hue, 110), np.full_like(hue, 255)), axis=-1)
     colors = cv2.cvtColor(hsv[None], cv2.COLOR_HSV2RGB)[0]

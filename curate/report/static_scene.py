@@ -72,7 +72,8 @@ def _normals(view: View) -> Float32[np.ndarray, "N 3"]:
     """World-frame normals on a coarse grid, facing the camera; 0 where there is no static surface."""
     step = max(1, min(view.z.shape) // 30)
     grid = np.s_[::step, ::step]
-    p, known = view.to_world(view.rays[grid] * view.z[grid][..., None]), (view.z[grid] > 0) & ~view.moves[grid]
+    p = view.to_world(view.rays[grid] * view.z[grid][..., None])
+    known = (view.z[grid] > 0) & ~view.moves[grid]
     normals = np.cross(p[1:, :-1] - p[:-1, :-1], p[:-1, 1:] - p[:-1, :-1])
     normals[~(known[1:, :-1] & known[:-1, 1:] & known[:-1, :-1])] = 0
     return (normals / np.linalg.norm(normals, axis=-1, keepdims=True).clip(min=1e-30)).reshape(-1, 3)
@@ -88,7 +89,8 @@ def _grow(mask: Bool[np.ndarray, "H W"], pixels: int) -> Bool[np.ndarray, "H W"]
 
 def _merge(views: list[View], stride: int) -> Mesh:
     """Triangulates what each view adds to those before it."""
-    meshes, placed = [], []
+    meshes = []
+    placed = []
     for view in views:
         pixels = np.flatnonzero(view.z)
         p_world = view.to_world(view.rays.reshape(-1, 3)[pixels] * view.z.reshape(-1, 1)[pixels])
@@ -97,7 +99,8 @@ def _merge(views: list[View], stride: int) -> Mesh:
             found = _depth_ratio(p_world, earlier)
             is_seen = found > 1 / OCCLUSION_RATIO
             ratio.flat[pixels[is_seen]] = found[is_seen]
-            pixels, p_world = pixels[~is_seen], p_world[~is_seen]
+            pixels = pixels[~is_seen]
+            p_world = p_world[~is_seen]
         placed.append(replace(view, z=view.z * _spread(ratio)))
         is_new = _grow((view.z > 0) & (ratio == 0), 2 * stride)  # the parts overlap, to leave no seam
         meshes.append(triangulate(placed[-1], is_new, stride))

@@ -65,7 +65,8 @@ class Summary:
 
     def count(self, judged: JudgedTable) -> None:
         """Count a table of clips that were judged by their own rows."""
-        annotated, failures = judged.annotated(), judged.failures()
+        annotated = judged.annotated()
+        failures = judged.failures()
         self.found += len(judged.table)
         _add_counts(self.status, judged.table["status"])
         partly_used = judged.table.filter(pc.greater(pc.utf8_length(judged.table["unused"]), 0))  # pyright: ignore
@@ -184,7 +185,8 @@ class Sample:
         table = table if self.rows is None else pa.concat_tables([self.rows, table], promote_options="default")
         candidates = np.concatenate((self._hashes, hashes[wanted]))
         order = np.argsort(candidates, kind="stable")[: self._size]
-        self._hashes, self.rows = candidates[order], table.take(pa.array(order))
+        self._hashes = candidates[order]
+        self.rows = table.take(pa.array(order))
 
 
 class Evaluation:

@@ -25,7 +25,8 @@ COLUMNS = (f"{SCORE}flow_px", f"{SCORE}motion")
 
 def quality(judged: JudgedTable, recipe: CurateRecipe) -> Float32[np.ndarray, " N"]:
     """The quality of each clip; 0 if it was not annotated. Reasons that say nothing about labels, as a licence, do not count."""
-    grade, allowance = np.ones(len(judged.table), np.float32), _motion_allowance(judged.table)
+    grade = np.ones(len(judged.table), np.float32)
+    allowance = _motion_allowance(judged.table)
     graded = set[str]()
     for checks, rows in rules.checks_of_rows(judged.table, recipe):
         for name, check in checks:

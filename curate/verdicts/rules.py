@@ -139,7 +139,8 @@ def columns(recipe: CurateRecipe) -> set[str]:
 
 def doubted_instances(table: pa.Table, recipe: CurateRecipe, reviews: Mapping[str, str]) -> pa.Array:
     """For each row, the IDs of the instances that fail a threshold. A person's `keep` overrules it."""
-    doubted, present = dict[int, set[int]](), set(table.column_names)
+    doubted = dict[int, set[int]]()
+    present = set(table.column_names)
     for checks, rows in checks_of_rows(table, recipe):
         for score, instance, thresholds in _instance_scores(checks):
             if SCORE + score in present:
@@ -187,7 +188,8 @@ def judge_scores(table: pa.Table, checks: Config, rows: Rows, keep: Outcome = "f
             losing = [bound[1:] for bound in thresholds.bounds() if bound[0] != keep]
             for outcome, side, bound, beyond in thresholds.decisions(values):
                 reasons = [_reason(name, score, side, bound, value) for value in values[beyond].tolist()]
-                gate, doubts = f"{name}.{score}", doubted_labels(check, score)
+                gate = f"{name}.{score}"
+                doubts = doubted_labels(check, score)
                 where = _stretches_beyond(table, score, losing, rows[beyond])
                 yield Finding(
                     outcome=outcome, gate=gate, rows=rows[beyond], reasons=reasons, doubts=doubts, where=where

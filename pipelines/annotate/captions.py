@@ -204,7 +204,10 @@ class _Indexes:
     """Buffers new values, and writes them to the indexes periodically and when it is closed."""
 
     def __init__(self, out: str, target: Output, options: Options, label: Label) -> None:
-        self._out, self._target, self._label, self._model = out, target, label, getattr(options, label)
+        self._out = out
+        self._target = target
+        self._label = label
+        self._model = getattr(options, label)
         self._unsaved: dict[str, dict[str, dict[str, Any]]] = defaultdict(dict)
         self._saved_at = time.monotonic()
 

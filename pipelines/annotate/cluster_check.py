@@ -73,7 +73,8 @@ def find_problems(
             problems.append(str(error))
     if gpus and device.default().type != "cuda":
         problems.append(device.why_unusable() or f"Ray counts {gpus:g} GPUs, but this machine has none")
-    open_files, shm = resource.getrlimit(resource.RLIMIT_NOFILE)[0], _shm_gib()
+    open_files = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    shm = _shm_gib()
     if open_files < _MIN_OPEN_FILES:
         problems.append(f"only {open_files} files may be open at once: run `ulimit -n 65536` before `ray start`")
     if shm < _MIN_SHM_GIB:

@@ -53,7 +53,8 @@ def lines(source: str, out: str, recipe: AnnotateRecipe, *, limit: int | None, o
     num_videos, sample = _count_and_sample(itertools.islice(sources.entries(source, recipe.source), limit))
     progress = _progress_of_recipe(out, recipe)
     if progress.complete and progress.timed_clips:
-        num_clips, cost = num_videos * progress.annotated / progress.videos, _cost_in_run(progress, out)
+        num_clips = num_videos * progress.annotated / progress.videos
+        cost = _cost_in_run(progress, out)
         basis = f"The {number(progress.videos, 'video')} in {out} gave {number(progress.annotated, 'clip')}."
     else:
         lengths = {entry.key: _clip_lengths(entry, recipe) for entry in sample}
@@ -67,7 +68,8 @@ def lines(source: str, out: str, recipe: AnnotateRecipe, *, limit: int | None, o
             f"The number of clips follows from the length of {number(len(sample), 'video')}; "
             "shot changes and screening will change it."
         )
-    seconds, (workers, groups) = num_clips * cost.seconds, _count_workers(recipe, on_cluster)
+    seconds = num_clips * cost.seconds
+    workers, groups = _count_workers(recipe, on_cluster)
     at_best = max(seconds / min(workers, max(num_clips, 1)), num_clips * cost.network_seconds / groups)
     in_parallel = f", or {duration(at_best)} with {workers} workers" if workers > 1 else ""
     yield f"Clips: about {num_clips:,.0f} from {number(num_videos, 'video')}."
@@ -153,7 +155,8 @@ def _methods(recipe: AnnotateRecipe) -> list[tuple[str, float]]:
 
 def _label_first_clip(worker: TaskRunner, entry: Entry, folder: str) -> tuple[int, float, int]:
     """The frames, seconds and bytes of an entry's first clip. Raises InputError if it has none."""
-    uri, end = files.join(folder, "clips.json"), min(entry.start + _TRIAL_SECONDS, entry.end or np.inf)
+    uri = files.join(folder, "clips.json")
+    end = min(entry.start + _TRIAL_SECONDS, entry.end or np.inf)
     arguments = {"entry": asdict(replace(entry, end=end)), "to": uri}
     worker(Task(kind="cut", key="", shard="", arguments=arguments, timeout_s=np.inf))
     clip = next((clip for clip in cut_list.read(uri) if not clip.reason), None)

@@ -34,7 +34,8 @@ class Labeler:
         if not verdicts.is_switched_off():
             for subject in verdicts.subjects(plan, recipe.motion):
                 verdicts.require(subject)
-        self._recipe, self._runner = recipe, Runner(plan)
+        self._recipe = recipe
+        self._runner = Runner(plan)
 
     def __call__(self, clip: AnnotatedClip, clock: Clock, earlier: ReadEarlier | None = None) -> AnnotatedClip:
         clip = self._runner(clip, clock, earlier)

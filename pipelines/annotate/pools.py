@@ -80,7 +80,8 @@ def worker(recipe: "AnnotateRecipe", *, annotates: bool, **arguments: Any) -> Wo
 
 def _with_network_process(annotator: Worker, recipe: "AnnotateRecipe") -> Worker:
     """The worker with a network process for the stages that `fleet.share_networks` selects, if there are any."""
-    stages, choice = recipe.plan.stages, recipe.fleet.share_networks
+    stages = recipe.plan.stages
+    choice = recipe.fleet.share_networks
     shared = [stage for stage in stages if stage.is_shareable and (stage.gpus if choice is None else choice)]
     if not shared:
         return annotator

@@ -91,7 +91,8 @@ def annotate(
 
     if retry not in (None, "failed", "quarantined"):
         raise InputError(f"--retry {retry}: expected failed or quarantined")
-    source, out = sources.canonical(source), files.absolute(out)
+    source = sources.canonical(source)
+    out = files.absolute(out)
     recipe = for_source(recipe, source)
     listing = sources.Listing(source, recipe.source)
     _check_before_writing(listing, out, recipe, on_cluster=address is not None)

@@ -48,7 +48,8 @@ class SourceTime:
 
 def count(out: str) -> SourceTime:
     """Sums the sources' time from a few columns of every index of OUT."""
-    time, folder = SourceTime(), files.join(out, "shards")
+    time = SourceTime()
+    folder = files.join(out, "shards")
     columns = ["status", "reason", *(SCORE + name for name in (*TIME_SCORES, UNEVEN))]
     for table in shards.iter_index(folder, columns) if files.exists(folder) else ():
         for row in table.to_pylist():

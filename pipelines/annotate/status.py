@@ -30,7 +30,8 @@ def show(out: str, *, as_json: bool = False) -> None:
     if kind not in (None, kinds.ANNOTATION):
         raise InputError(f"{out}: holds {kind.title}, expected annotated videos or a training run")
     out = files.absolute(out)
-    progress, is_running = upgrade.count_progress(out) or Progress.read(out), output.is_busy(out, kinds.ANNOTATION)
+    progress = upgrade.count_progress(out) or Progress.read(out)
+    is_running = output.is_busy(out, kinds.ANNOTATION)
     time = source_time.count(out)
     if as_json:
         facts = {"complete": progress.complete, "at_work": is_running, **vars(progress), "source_time": vars(time)}

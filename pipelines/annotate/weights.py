@@ -44,7 +44,9 @@ def check(recipe: Config, name: str) -> list[dict[str, Any]]:
 
     Raises InputError that names each wrong or missing file, and the command that fetches those of the recipe `name`.
     """
-    rows, missing, problems = [], [], []
+    rows = []
+    missing = []
+    problems = []
     for option, _, network in weights.needed(recipe):
         path = weights.find(network)
         if path is None:

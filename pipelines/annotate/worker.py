@@ -44,7 +44,9 @@ class VideoClips:
     """The `source` of labels that are ground truth."""
 
     def __init__(self, recipe: "AnnotateRecipe", footage: Footage | None = None) -> None:
-        self._recipe, self._footage, self._cut = recipe, footage, recipe.cut
+        self._recipe = recipe
+        self._footage = footage
+        self._cut = recipe.cut
         self._keeps_frames = footage is not None and getattr(footage, "labels_whole_frames", True)
         if self._keeps_frames:
             self._cut = recipe.cut.changed(layout=recipe.cut.layout.changed(crop=False))
@@ -54,11 +56,13 @@ class VideoClips:
 
         Raises InputError with the reason if the dataset excludes the video, or could not download it.
         """
-        caption, scores = entry.caption, entry.scores
+        caption = entry.caption
+        scores = entry.scores
         if self._footage is not None:
             self._footage.refuse_excluded(entry.uri, entry.place or entry.uri)
             note = self._footage.describe(entry.uri)
-            caption, scores = note.caption, note.scores
+            caption = note.caption
+            scores = note.scores
         stated = {"licence": entry.licence, "caption": caption, "known_as": entry.known_as}
         whole = video.probe(
             entry.uri, decoder=self._cut.decoder, folder_fps=entry.fps or self._cut.folder_fps, **stated
@@ -86,7 +90,9 @@ class SceneClips:
     """Clips of a dataset with ground truth."""
 
     def __init__(self, recipe: "AnnotateRecipe", dataset: Dataset) -> None:
-        self._dataset, self._cut, self.truth = dataset, recipe.cut, dataset.kind
+        self._dataset = dataset
+        self._cut = recipe.cut
+        self.truth = dataset.kind
         self._open = functools.lru_cache(maxsize=2)(self._dataset.open)
 
     def cut(self, entry: Entry, to: str, is_wanted: IsWanted) -> str:
@@ -145,7 +151,8 @@ class TaskRunner:
             )
         cv2.setNumThreads(threads)
         self._recipe = AnnotateRecipe.model_validate(recipe)
-        self._source, self._earlier = addresses.remember(source), earlier or {}
+        self._source = addresses.remember(source)
+        self._earlier = earlier or {}
         self._read_removed = functools.cache(Removed)
         self._clip_source = functools.cache(functools.partial(clip_source, recipe=self._recipe))
         self._labeler = self._load(threads) if annotates else None
@@ -196,10 +203,12 @@ class TaskRunner:
         assert self._labeler is not None, "a worker without models was given a clip"
         listed = Entry(**entry)
         addresses.remember(listed.signed)
-        clock, source = calls.CallerClock(calls.caller) if calls.caller else Clock(), self._clip_source(listed.dataset)
+        clock = calls.CallerClock(calls.caller) if calls.caller else Clock()
+        source = self._clip_source(listed.dataset)
         clip = source.load(cut_uri, number)
         clock.lap("decode")
-        licences, read_earlier = self._labeler.licences(clip), None
+        licences = self._labeler.licences(clip)
+        read_earlier = None
         if (keys := self._earlier.get(earlier_tar.rpartition("/")[2].partition("-")[0])) is not None:
             clip, read_earlier = redo.reuse(clip, earlier_tar, keys, self._recipe)
             licences |= redo.text_licences(clip, earlier_tar.rsplit("/", 2)[0])

@@ -27,7 +27,8 @@ log = logging.getLogger(__name__)
 
 
 LABELS = ("rgb", "overlay", "cameras", "depth", "points", "flow", "key_flow", "motion", "tracks")
-MIN_FRAMES, MIN_SIDE_PX = 5, 32
+MIN_FRAMES = 5
+MIN_SIDE_PX = 32
 
 
 def read_clips(

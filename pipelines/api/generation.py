@@ -39,7 +39,8 @@ def generate(
         items = test_sets.read(os.fspath(inputs), test_set)
     else:
         items = [test_sets.Item(read_image=partial(_read, image), prompt=prompt) for image, prompt in inputs]
-    out, run = os.fspath(out), None if run is None else os.fspath(run)
+    out = os.fspath(out)
+    run = None if run is None else os.fspath(run)
     ids = command.generate(run, out, items, Sampler(**options), step=step, frames=frames)
     for number, clip in enumerate(command.read(out, ids) if pages and command.is_first_rank() else ()):
         viewer.show(clip, f"{out}/{number}")

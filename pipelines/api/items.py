@@ -55,7 +55,9 @@ class Items:
         self._labels = _chosen_labels(labels)
         out = out if files.is_remote(out) else files.absolute(out)  # the caller may change its working directory
         check_current(out)
-        self._out, self._split, self._pixels = out, split, PixelFilter.of(read_schema(out).metadata).model_dump()
+        self._out = out
+        self._split = split
+        self._pixels = PixelFilter.of(read_schema(out).metadata).model_dump()
         self._required = [name for name in _REQUIRED if name in self._labels]
         self._identity = files.identity(selection_uri(out))
         self.frames: int = frames or self._shortest()
@@ -98,10 +100,12 @@ class Items:
 
     def _survey(self) -> tuple[int, Counter[tuple[int, int]]]:
         """Fills `counts`, says what is left out, and returns the greatest length and the sizes of the clips that are left."""
-        sizes, names = Counter[tuple[int, int]](), list[str]()
+        sizes = Counter[tuple[int, int]]()
+        names = list[str]()
         longest = num_kept = num_short = num_unlabeled = 0
         for kept in self._kept_rows():
-            is_long, is_labeled = kept_lengths(kept) >= self.frames, self._is_labeled(kept)
+            is_long = kept_lengths(kept) >= self.frames
+            is_labeled = self._is_labeled(kept)
             num_kept += len(kept)
             num_short += np.sum(~is_long)
             num_unlabeled += np.sum(~is_labeled)
@@ -128,7 +132,8 @@ class Items:
 
     def _is_labeled(self, rows: pa.RecordBatch) -> np.ndarray:
         parts = rows["parts"]
-        names, row_of_part = parts.flatten().field("name"), parts.value_parent_indices().to_numpy()
+        names = parts.flatten().field("name")
+        row_of_part = parts.value_parent_indices().to_numpy()
         is_labeled = np.ones(len(rows), bool)
         for label in self._required:
             is_of_label = pc.call_function("starts_with", [names], pc.MatchSubstringOptions(f"{label}."))

@@ -52,7 +52,8 @@ class _Share:
     """Yields the rows of the calling rank and worker. Clips are dealt out, not shards, so ranks differ by at most one item."""
 
     def __init__(self, items: Items, seed: int | None) -> None:
-        self._items, self._seed = items, seed
+        self._items = items
+        self._seed = seed
         self._rank, self._num_ranks, _, _ = pytorch_worker_info()
         self._num_read = torch.zeros(MAX_WORKERS, dtype=torch.int64).share_memory_()
         """The rows that each worker has read in all epochs. The memory is shared, because a loader ends its workers after each."""
@@ -61,8 +62,11 @@ class _Share:
         """Yields as many rows as one pass has. With epochs it continues where it stopped; without, it begins a new pass."""
         rank, num_ranks, worker, num_workers = pytorch_worker_info()
         if num_ranks == 1:  # a spawned worker is not in the process group of its rank
-            rank, num_ranks = self._rank, self._num_ranks
-        reader, num_readers, num_items = worker * num_ranks + rank, num_workers * num_ranks, sum(self._items.counts)
+            rank = self._rank
+            num_ranks = self._num_ranks
+        reader = worker * num_ranks + rank
+        num_readers = num_workers * num_ranks
+        num_items = sum(self._items.counts)
         if has_epochs:  # a reader without a clip repeats that of another, or the other ranks would wait for its steps
             reader %= num_items
         elif num_ranks > num_items:
@@ -82,7 +86,8 @@ class _Share:
 
     def _pass(self, reader: int, num_readers: int, number: int) -> Iterator[dict[str, Any]]:
         """The rows of a reader, in the order of the pass with this number."""
-        first_item, groups = np.cumsum([0, *self._items.counts]), np.flatnonzero(self._items.counts).tolist()
+        first_item = np.cumsum([0, *self._items.counts])
+        groups = np.flatnonzero(self._items.counts).tolist()
         rng = random.Random(f"{self._seed} {reader} {number}")
         if self._seed is not None:
             rng.shuffle(groups)

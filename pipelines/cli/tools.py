@@ -15,7 +15,8 @@ from pipelines.cli.common import (
     tools_app,
 )
 
-_ADD, _PREPARE = "Add to an annotated folder", "Prepare annotation and training"
+_ADD = "Add to an annotated folder"
+_PREPARE = "Prepare annotation and training"
 weights_app = Commands(
     no_args_is_help=True, help="List, download and check the published networks that a recipe needs."
 )

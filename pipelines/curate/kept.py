@@ -33,8 +33,10 @@ class ClipFilter:
         if not self.kept:
             return clips_of(out, None, left_out, commercial=self.commercial)
         check_current(out)
-        pixels, folder = PixelFilter.of(read_schema(out).metadata), shards.folder_of(out)
-        hashes, stretches = [np.zeros(0, np.uint64)], dict[str, Frames | None]()
+        pixels = PixelFilter.of(read_schema(out).metadata)
+        folder = shards.folder_of(out)
+        hashes = [np.zeros(0, np.uint64)]
+        stretches = dict[str, Frames | None]()
         doubted: dict[str, list[int]] = {}
         for batch in iter_row_groups(out, ["clip_id", "doubted_instances", *WEIGHTING]):
             used = batch.filter(sampling_weights(batch) > 0)
@@ -74,7 +76,9 @@ def _kept_row(folder: str, row: Row, run: Frames | None, doubted: list[int] | No
 
 def clips_of(out: str, kept: np.ndarray | None, left_out: Counter[str], *, commercial: bool) -> Iterator[Row]:
     """The index rows of the chosen clips, each once. `kept` has hashes of IDs; `left_out` counts why others are left out."""
-    rule, chosen, seen = Licences(commercial_ok=commercial), kept if kept is None else set(kept.tolist()), set[int]()
+    rule = Licences(commercial_ok=commercial)
+    chosen = kept if kept is None else set(kept.tolist())
+    seen = set[int]()
     for table in shards.iter_index(out):
         for row, key in zip(table.to_pylist(), hash_texts(table["clip_id"]).tolist()):
             if row["status"] != "annotated" or key in seen:

@@ -12,7 +12,8 @@ def add_scores(out: str) -> int:
 
     Existing scores stay, because they were measured before the labels were compressed.
     """
-    folder, total = shards.folder_of(out), 0
+    folder = shards.folder_of(out)
+    total = 0
     with shards.amend(out) as target:
         for table in shards.iter_index(out):
             rows = table.to_pylist()

@@ -42,7 +42,9 @@ def run_demo(folder: str) -> None:
 
 def _run_steps(root: Path) -> None:
     started = time.monotonic()
-    data, videos, log = str(root / "data"), root / "videos.csv", root / "log.txt"
+    data = str(root / "data")
+    videos = root / "videos.csv"
+    log = root / "log.txt"
     footage.write_list(videos)
     chosen, why = recipes.choose_and_fetch(data)
     annotate_recipe = recipes.annotate_recipe(chosen, [])

@@ -21,7 +21,8 @@ class Journal:
     """Appends events to the journal. Trouble with storage delays its lines, but never the work."""
 
     def __init__(self, out: str) -> None:
-        self._out, self._bucket = out, files.is_remote(out)
+        self._out = out
+        self._bucket = files.is_remote(out)
         self._lines: list[bytes] = []
         self._sent = time.monotonic()
 
@@ -37,7 +38,8 @@ class Journal:
         if not self._lines:
             return
         text = b"".join(self._lines)
-        written, self._sent = len(text), time.monotonic()
+        written = len(text)
+        self._sent = time.monotonic()
         try:
             if self._bucket:
                 files.write_whole(files.join(self._out, "journal", f"{time.time_ns()}.jsonl"), text)

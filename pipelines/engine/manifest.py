@@ -76,8 +76,12 @@ class Manifest:
         limit: int | None = None,
         is_finished: Callable[[str], bool] = lambda name: False,
     ) -> None:
-        self._out, self.run, self._listing = out, run, listing
-        self._videos_per_shard, self._limit, self._is_finished = videos_per_shard, limit, is_finished
+        self._out = out
+        self.run = run
+        self._listing = listing
+        self._videos_per_shard = videos_per_shard
+        self._limit = limit
+        self._is_finished = is_finished
         self._files = list_files(out)
         self._hashes = np.empty(0, np.uint64)
         """The sorted hashes of the keys of all recorded videos."""
@@ -98,7 +102,9 @@ class Manifest:
 
     def report(self, progress: Progress) -> None:
         """Copies the counts of recorded videos, batches and bytes to `progress`."""
-        progress.videos, progress.shards, progress.open_bytes = self.num_videos, self.num_shards, self.open_bytes
+        progress.videos = self.num_videos
+        progress.shards = self.num_shards
+        progress.open_bytes = self.open_bytes
 
     def shards(self, retry: Callable[[Callable[[], Any]], Any] = lambda action: action()) -> Iterator[Shard]:
         """Every unfinished batch in order. `retry` calls what needs storage, and calls it again while storage is unavailable."""

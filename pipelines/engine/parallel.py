@@ -44,7 +44,8 @@ class _Map:
         """Gives tasks to idle workers, and starts workers for the others. Returns whether any task is unfinished."""
         self._waiting.extend(islice(tasks, max(len(self._pool.workers) - len(self._waiting), 0)))
         while self._waiting and self._idle:
-            worker, task = self._idle.pop(), self._waiting.popleft()
+            worker = self._idle.pop()
+            task = self._waiting.popleft()
             self._running[self._pool.submit(worker, task)] = worker, task
         while self._unstarted and sum(task is None for _, task in self._running.values()) < len(self._waiting):
             worker = self._unstarted.pop()
@@ -54,7 +55,8 @@ class _Map:
     def collect(self) -> Iterator[tuple[Task, Outcome]]:
         """Waits for the next outcomes, and yields those that are final."""
         for future in wait(self._running, return_when=FIRST_COMPLETED).done:
-            (worker, task), outcome = self._running.pop(future), future.result()
+            worker, task = self._running.pop(future)
+            outcome = future.result()
             if isinstance(outcome, Done):
                 self._idle.append(worker)
                 self._failed_starts = 0
@@ -91,7 +93,8 @@ def for_each(items: Sequence[Any], work: Callable[[Any], None], *, address: str 
     """
     if address is not None:
         ray, _ = ray_pool.connect(address)
-        task, running = ray.remote(num_cpus=1, max_retries=5)(work), []
+        task = ray.remote(num_cpus=1, max_retries=5)(work)
+        running = []
         for item in items:
             if len(running) >= 2 * max(1, int(ray.cluster_resources().get("CPU", 1))):
                 done, running = ray.wait(running)

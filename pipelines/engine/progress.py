@@ -131,13 +131,16 @@ class Progress:
         """Takes over the times that were measured before `annotate` resumed."""
         with suppress(ValueError):
             if (before := self.read(out)).timed_clips:
-                self.stage_seconds, self.network_seconds = before.stage_seconds, before.network_seconds
+                self.stage_seconds = before.stage_seconds
+                self.network_seconds = before.network_seconds
                 self.network_idle_seconds = before.network_idle_seconds
-                self.timed_clips, self.timed_bytes = before.timed_clips, before.timed_bytes
+                self.timed_clips = before.timed_clips
+                self.timed_bytes = before.timed_bytes
 
     def bottleneck(self) -> str:
         """Sentences that name the device and the stages which take the most time; empty before the first clip."""
-        stages, networks = Counter(self.stage_seconds), Counter(self.network_seconds)
+        stages = Counter(self.stage_seconds)
+        networks = Counter(self.network_seconds)
         if not (self.timed_clips and stages.total()):
             return ""
         per_clip = f"A clip takes a worker {stages.total() / self.timed_clips:.1f} s"
@@ -225,7 +228,8 @@ class Display:
     def __init__(self, out: str, console: Any = None) -> None:
         from rich.console import Console
 
-        self._out, self._console = out, console or Console(stderr=True)
+        self._out = out
+        self._console = console or Console(stderr=True)
         self._live: Any = None
         self._began = time.monotonic()
         self._annotated_before: int | None = None

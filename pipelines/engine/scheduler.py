@@ -76,8 +76,14 @@ class Scheduler:
         find_rows: FindRows,
     ) -> None:
         """`clip_bytes` is the estimated memory for annotating one clip."""
-        self._start_pool, self._folders, self._fleet, self._clip_bytes = start_pool, folders, fleet, clip_bytes
-        self._progress, self._display, self._journal, self._tars = progress, display, journal, tars
+        self._start_pool = start_pool
+        self._folders = folders
+        self._fleet = fleet
+        self._clip_bytes = clip_bytes
+        self._progress = progress
+        self._display = display
+        self._journal = journal
+        self._tars = tars
         self._find_rows = find_rows
         self._pool: WorkerPool
         self._workers: Sequence[Worker] = ()
@@ -202,7 +208,8 @@ class Scheduler:
 
     def _next_task(self, worker: int) -> Pending | None:
         """The most urgent task. One that needs a machine to itself gets the largest one, as soon as no clip is annotated there."""
-        kinds, neighbors = self._workers[worker].kinds, self._neighbors(worker)
+        kinds = self._workers[worker].kinds
+        neighbors = self._neighbors(worker)
         if self._workers[worker].at_first and any(pending is None for _, pending in self._running.values()):
             kinds -= {"annotate"}  # for those that are loading their models
         if any(neighbor.alone for neighbor in neighbors):
@@ -245,7 +252,8 @@ class Scheduler:
             self._handle_start(worker, outcome)
         elif isinstance(outcome, Done):
             self._idle.add(worker)
-            self._storage_down_since, self._display.trouble = None, ""
+            self._storage_down_since = None
+            self._display.trouble = ""
             self._finish(pending, outcome)
         else:
             self._handle_failure(worker, pending, outcome)
@@ -265,7 +273,8 @@ class Scheduler:
             self._retry_lost(pending, failure)
 
     def _finish(self, pending: Pending, outcome: Done) -> None:
-        task, value = pending.task, outcome.value
+        task = pending.task
+        value = outcome.value
         shard = self._open[task.shard]
         self._journal.write("done", task=task.kind, key=task.key, seconds=round(outcome.seconds, 3), **value)
         self._count_failure("")
@@ -313,7 +322,8 @@ class Scheduler:
 
     def _retry_lost(self, pending: Pending, failure: Failure) -> None:
         """Tries a task again that is not to blame, unless that happens every time."""
-        rule, task = RULES[failure.kind], pending.task
+        rule = RULES[failure.kind]
+        task = pending.task
         pending.blameless_failures[failure.kind] += 1
         times = pending.blameless_failures[failure.kind]
         self._journal.write("lost", task=task.kind, key=task.key, kind=failure.kind, message=failure.message)
@@ -392,7 +402,8 @@ class Scheduler:
 
     def retry_storage(self, action: Callable[[], T]) -> T:
         """Calls a function that uses storage, again and again while storage is unavailable."""
-        began, pause = time.monotonic(), 1.0
+        began = time.monotonic()
+        pause = 1.0
         while True:
             try:
                 return action()

@@ -84,8 +84,12 @@ class OpenShard:
 
     def __init__(self, shard: Shard, folders: Folders, fleet: Fleet, clip_bytes: int, progress: Progress) -> None:
         """`clip_bytes` is the estimated memory for annotating one clip. Everything found or done is counted in `progress`."""
-        self.name, self._folders, self._fleet, self._clip_bytes = shard.name, folders, fleet, clip_bytes
-        self._shard, self._progress = shard, progress
+        self.name = shard.name
+        self._folders = folders
+        self._fleet = fleet
+        self._clip_bytes = clip_bytes
+        self._shard = shard
+        self._progress = progress
         self.folder = files.join(folders.artifacts, shard.name)
         self.entries: dict[str, Entry] = {video_key(entry): entry for entry in shard.entries}
         self._arguments = {key: asdict(entry) for key, entry in self.entries.items()}
@@ -152,9 +156,11 @@ class OpenShard:
 
     def add_first_clips(self, keys: list[str]) -> list[Pending]:
         """Tasks for the clips that are listed so far of videos that are still being cut."""
-        names, begun = set(files.sizes(self.folder)), []
+        names = set(files.sizes(self.folder))
+        begun = []
         for key in keys:  # everything is read before anything is counted, as in `open`
-            uri, since = cut_uri(self.folder, key), self._num_clips[key]
+            uri = cut_uri(self.folder, key)
+            since = self._num_clips[key]
             if cut_list.has_begun(uri, since, names) and (clips := list(cut_list.read_begun(uri, since))):
                 begun.append((key, clips, _share_cut(self.entries[key], clips[-1])))
         tasks: list[Pending] = []
@@ -187,7 +193,8 @@ class OpenShard:
         self._progress.listed_clips += len(clips)
         tasks: list[Pending] = []
         for clip in clips:
-            self._clips[clip.clip_id], self._unused[key] = (key, clip.uri, clip.number), clip.row.get("unused")
+            self._clips[clip.clip_id] = (key, clip.uri, clip.number)
+            self._unused[key] = clip.row.get("unused")
             self._num_wanted[key] += not clip.reason
             if clip.clip_id in self._packed:
                 continue
@@ -262,7 +269,8 @@ class OpenShard:
         """Ends the packing of a tar. If `damaged` artifacts prevented its commit, returns the tasks that label those clips
         again."""
         assert self._packing is not None
-        task, self._packing = self._packing, None
+        task = self._packing
+        self._packing = None
         if damaged:
             self._progress.annotated -= len(damaged)
             return [pending for clip_id in damaged for pending in self._add_clip(clip_id)]
@@ -325,7 +333,8 @@ class OpenShard:
 
     def _give_up(self, pending: Pending) -> bool:
         """Gives up a video or clip that has no attempt left. False if it may be tried again."""
-        failures, key = pending.failures, pending.task.key
+        failures = pending.failures
+        key = pending.task.key
         if not is_given_up(failures, self._fleet):
             return False
         self.failed[key] = f"{failures[-1].kind}: {failures[-1].message}"
@@ -344,7 +353,8 @@ class OpenShard:
 def _share_cut(entry: Entry, last: cut_list.Listed) -> float:
     """The share of a video's duration that is cut when this clip is listed; 1 if the frame rate is too uneven to tell."""
     video = cut_list.read_span(last.uri, last.number).video
-    reached, end = (last.row["last_frame"] + 1) / video.fps, min(entry.end or math.inf, video.num_frames / video.fps)
+    reached = (last.row["last_frame"] + 1) / video.fps
+    end = min(entry.end or math.inf, video.num_frames / video.fps)
     return (reached - entry.start) / (end - entry.start) if entry.start < reached < end else 1.0
 
 

@@ -25,7 +25,9 @@ class Tars:
     """The tars of a locked OUT. `by_shard` is not updated by later commits."""
 
     def __init__(self, target: Output) -> None:
-        self.target, self.out, self.folder = target, target.folder, target.uri("shards")
+        self.target = target
+        self.out = target.folder
+        self.folder = target.uri("shards")
         self.current_run = next(iter(manifest.runs(self.out).values()), None)
         self.run = Run(**target.results[RUN].facts) if RUN in target.results else self.current_run
         self.is_redo = bool(self.run and self.current_run and self.run.name != self.current_run.name)

@@ -14,7 +14,8 @@ class Origin:
     """A folder with clips, such as an annotated folder."""
 
     def __init__(self, out: str) -> None:
-        self.out, self.shards = out, shards.folder_of(out)
+        self.out = out
+        self.shards = shards.folder_of(out)
         self.folder = current.locate(self.shards)[0]
         self._tar_sha256 = functools.cache(lambda tar: shards.tar_sha256(self.shards, tar.removesuffix(".tar")))
 

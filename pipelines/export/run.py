@@ -42,7 +42,9 @@ from shared.shards.kept import read_kept
 log = logging.getLogger(__name__)
 
 
-SETTINGS, RECORDS, SPLITS = "export.json", "exported", "splits.json"
+SETTINGS = "export.json"
+RECORDS = "exported"
+SPLITS = "splits.json"
 _LISTS = "lists"
 """The key of the result with the files that list many clips."""
 PROGRESS_EVERY_S = 20.0
@@ -93,10 +95,14 @@ def export_all(
     Clips that the same choice exported before and no longer takes are deleted. Those of another OUT or choice remain.
     Raises InputError if no clip is chosen or `to` holds something else, and at the end if some clips could not be exported.
     """
-    out, to, format_, size_choice = files.absolute(out), files.absolute(to), _format(format_name), _parse_size(size)
+    out = files.absolute(out)
+    to = files.absolute(to)
+    format_ = _format(format_name)
+    size_choice = _parse_size(size)
     if format_.has_video and not isinstance(size_choice, str) and (size_choice[0] % 2 or size_choice[1] % 2):
         raise InputError(f"--size {size}: expected an even width and height, which H.264 video needs")
-    left_out, settings = Counter[str](), {"format": format_name, "size": size, "shot": shot}
+    left_out = Counter[str]()
+    settings = {"format": format_name, "size": size, "shot": shot}
     groups = _chosen_groups(out, clip_id, ClipFilter(kept=kept, commercial=commercial), left_out, shot=shot)
     origin = Origin(out)
     count = 1 if clip_id is not None else workers or int(this_machine(with_gpus=False)["CPU"])
@@ -108,11 +114,13 @@ def export_all(
     ):
         _begin(target, settings, [*format_.lists])
         journal.record(out, "exported", to=to)
-        report, choice = _Report(), config.digest([out, clip_id, kept, commercial])
+        report = _Report()
+        choice = config.digest([out, clip_id, kept, commercial])
         others = target.results.keys() - {SETTINGS, _LISTS}
         for task, outcome in map_tasks(pool, _tasks(groups, origin, target, settings, report, others)):
             if isinstance(outcome, Done):
-                key, record = _key(task.key), outcome.value
+                key = _key(task.key)
+                record = outcome.value
                 contents = output.staged_files(task.arguments["staging"]) | {key: _to_json(record)}
                 facts = {"choice": choice, "splits": {each["name"]: each["split"] for each in record["sequences"]}}
                 upgrade.adopt_exported(target, key, contents, marker=_LISTS)
@@ -127,7 +135,8 @@ def export_all(
 
 def _begin(target: Output, settings: dict[str, Any], lists: list[str]) -> None:
     """Writes the options. Raises InputError if the folder has an export with other ones, or a list of the user's."""
-    uri, text = target.uri(SETTINGS), json.dumps(settings)
+    uri = target.uri(SETTINGS)
+    text = json.dumps(settings)
     before = (
         files.read_bytes(uri).decode(errors="replace") if SETTINGS in target.results and files.exists(uri) else text
     )
@@ -144,7 +153,8 @@ def _commit_lists(target: Output, format_: Format, captions: Mapping[str, str], 
     """Drops these results, and writes the format's lists of the chosen sequences, and the splits of all in the folder."""
     facts = (result.facts for key, result in target.results.items() if key not in dropped)
     splits = dict(sorted(pair for each in facts for pair in each.get("splits", {}).items() if pair[1]))
-    contents, marks = _splits_file(splits), {name: {"split": split} for name, split in splits.items()}
+    contents = _splits_file(splits)
+    marks = {name: {"split": split} for name, split in splits.items()}
     for file, entry in format_.lists.items():
         contents[file] = _to_json([entry(name, captions[name]) | marks.get(name, {}) for name in sorted(captions)])
     lists = Result(fingerprint=config.digest([captions, splits]), files=sorted(contents))
@@ -261,10 +271,12 @@ def _tasks(
     others: set[str],
 ) -> Iterator[Task]:
     """Yields a task for each group of clips that is missing or outdated, and reports the rest. Each is taken out of `others`."""
-    timeout_s, sources = Fleet().clip_timeout_s, SourceReader(origin.out)
+    timeout_s = Fleet().clip_timeout_s
+    sources = SourceReader(origin.out)
     for group in groups:
         rows = [{name: value for name, value in row.items() if not name.startswith(_IGNORED_COLUMNS)} for row in group]
-        rows, clip_id = list(map(origin.with_split, rows)), rows[0]["clip_id"]
+        clip_id = rows[0]["clip_id"]
+        rows = list(map(origin.with_split, rows))
         fingerprint = origin.fingerprint(rows, settings)
         others.discard(key := _key(clip_id))
         if target.is_up_to_date(key, fingerprint):
@@ -281,7 +293,8 @@ class Exporter:
 
     def __init__(self, *, out: str, format_name: str, size: str) -> None:
         self._read = functools.partial(read_kept, shards.folder_of(out))
-        self._format, self._sources = _format(format_name), SourceReader(out)
+        self._format = _format(format_name)
+        self._sources = SourceReader(out)
         self._size: SizeChoice = _parse_size(size)
 
     def __call__(self, task: Task) -> dict[str, Any]:

@@ -80,9 +80,13 @@ class Sequence:
 
     def __init__(self, shot: Shot, size: SizeChoice, sources: SourceReader, *, even: bool) -> None:
         """`even` crops a row or a column if that makes the size even, as H.264 video needs it."""
-        self.shot, self.name, self.num_frames = shot, shot.name, shot.num_frames
+        self.shot = shot
+        self.name = shot.name
+        self.num_frames = shot.num_frames
         first = shot.read(shot.rows[0], ("rgb",))
-        self.fps, self.caption, self.source = first.fps, first.caption, first.source
+        self.fps = first.fps
+        self.caption = first.caption
+        self.source = first.source
         self.notes: list[str] = []
         for row in shot.rows:
             if row.get("kept_frames"):

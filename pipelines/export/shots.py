@@ -86,7 +86,10 @@ def _follows(earlier: Row, later: Row) -> bool:
 
 def join_clips(rows: Sequence[Row], read: Read) -> Iterator[Shot]:
     """Consecutive clips as one shot, or as several where a join is refused. Memory holds two clips at a time."""
-    first, placed, joins, refusal = 0, [_IDENTITY], list[joining.Join](), ""
+    first = 0
+    placed = [_IDENTITY]
+    joins = list[joining.Join]()
+    refusal = ""
     clips = (read(row, joining.PARTS) for row in rows if len(rows) > 1)
     for number, (earlier, later) in enumerate(itertools.pairwise(clips), 1):
         heartbeat.move_on()
@@ -94,7 +97,9 @@ def join_clips(rows: Sequence[Row], read: Read) -> Iterator[Shot]:
             join = joining.join(earlier, later)
         except InputError as error:
             yield _shot(rows[first:number], read, placed, joins, refusal)
-            first, placed, joins = number, [_IDENTITY], []
+            first = number
+            placed = [_IDENTITY]
+            joins = []
             refusal = (
                 f"{later.source}: clips {earlier.id} and {later.id} are not joined at frame {later.frames[0]}: {error}"
             )
@@ -109,11 +114,10 @@ def _placed_after(
 ) -> Similarity:
     assert earlier.cameras and later.cameras  # noqa: PT018
     earlier_from_first = earlier.cameras.world_from_cam[-1:] @ join.last_from_first
-    (pose,), own = (
-        world_from_earlier.poses(torch.from_numpy(earlier_from_first)),
-        torch.tensor(later.cameras.world_from_cam[0]),
-    )
-    scale, rotation = world_from_earlier.scale * join.scale, pose[:3, :3] @ own[:3, :3].T
+    (pose,) = world_from_earlier.poses(torch.from_numpy(earlier_from_first))
+    own = torch.tensor(later.cameras.world_from_cam[0])
+    scale = world_from_earlier.scale * join.scale
+    rotation = pose[:3, :3] @ own[:3, :3].T
     return Similarity(scale=scale, rotation=rotation, translation=pose[:3, 3] - scale * rotation @ own[:3, 3])
 
 
@@ -143,7 +147,8 @@ def overview(shot: Shot, max_frames: int) -> AnnotatedClip:
 
     Optical flow still leads to the next frame of the shot, and is 0 at a join. Scene flow is scaled to the lower frame rate.
     """
-    stride, start = math.ceil(shot.num_frames / max_frames), 0
+    stride = math.ceil(shot.num_frames / max_frames)
+    start = 0
     samples: list[dict[str, np.ndarray]] = []
     for clip in shot.clips():
         chosen = np.arange(-start % stride, len(clip.rgb), stride)

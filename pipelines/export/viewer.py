@@ -63,7 +63,8 @@ def look(
             output.check_file(uri, beginning)
     if shot:
         whole = find_shot(out, clip_id, join=True)
-        row, clip = whole.rows[0], _as_clip(whole)
+        row = whole.rows[0]
+        clip = _as_clip(whole)
     else:
         row, clip = find_clip(out, clip_id)
     clips = {"": clip}
@@ -71,7 +72,8 @@ def look(
         clips = {Path(out).name: clip, Path(beside).name: _as_clip(find_shot(beside, row["clip_id"], join=shot))}
     if clip.id != row["clip_id"]:  # scores and verdicts belong to single clips
         row = shards.index_row(clip, annotator_licences=row["annotator_licences"] or ())
-    recipe, saved = CurateRecipe(), files.join(out, "selection.yaml")
+    recipe = CurateRecipe()
+    saved = files.join(out, "selection.yaml")
     if files.exists(saved):
         recipe = load(CurateRecipe, read_yaml(saved))
     page = _write(clips, to, row, find_selected(out, row["clip_id"]) if is_current(out, warn=True) else None, recipe)
@@ -146,13 +148,15 @@ def _default_id(out: str) -> str:
 
 def points(clip: AnnotatedClip) -> tuple[Float32[np.ndarray, "N 3"], UInt8[np.ndarray, "N 3"]]:
     """Position in the world and color of about `MAX_POINTS` pixels: static ones of all frames, dynamic ones of frame 0 only."""
-    p_world, rgb = clip.pointmap(), clip.rgb
+    p_world = clip.pointmap()
+    rgb = clip.rgb
     geometry = clip.depth if clip.points is None else clip.points
     assert geometry is not None  # else there is no pointmap
     shown = geometry.valid.copy()
     if clip.motion is not None:
         shown[1:] &= ~clip.motion.dynamic[1:]
-    p, color = p_world[shown], rgb[shown]
+    p = p_world[shown]
+    color = rgb[shown]
     step = max(1, len(p) // MAX_POINTS)
     return p[::step], color[::step]
 
@@ -174,11 +178,13 @@ def write_rerun(clip: AnnotatedClip, path: str) -> None:
         raise InputError("--rerun needs the package rerun-sdk: pip install 'worldreel[rerun]'") from None
     file = rr.RecordingStream("worldreel", recording_id=clip.id)
     file.save(path)
-    scene, (_, height, width) = build_scene(clip), clip.shape
+    scene = build_scene(clip)
+    _, height, width = clip.shape
     for t, image in enumerate(clip.rgb):
         file.set_time("frame", sequence=t)
         if clip.cameras is not None:
-            pose, (fx, fy, cx, cy) = clip.cameras.world_from_cam[t], clip.cameras.intrinsics[t]
+            pose = clip.cameras.world_from_cam[t]
+            fx, fy, cx, cy = clip.cameras.intrinsics[t]
             file.log("world/camera", rr.Transform3D(translation=pose[:3, 3], mat3x3=pose[:3, :3]))
             pinhole = rr.Pinhole(focal_length=(fx, fy), principal_point=(cx, cy), width=width, height=height)
             file.log("world/camera", pinhole)
@@ -193,7 +199,8 @@ def write_rerun(clip: AnnotatedClip, path: str) -> None:
             if layer.name in ("camera", "sky") or (t and layer.ranges[t] == layer.ranges[t - 1]):
                 continue  # rerun draws cameras itself, has no infinite distance, and keeps what did not change
             vertices = scene.layer_vertices(layer, t)
-            p_world, colors = scene.positions(vertices), vertices["color"]
+            p_world = scene.positions(vertices)
+            colors = vertices["color"]
             if layer.mode == "lines":
                 shape = rr.LineStrips3D(p_world.reshape(-1, 2, 3), colors=colors[::2])
             else:

@@ -103,7 +103,8 @@ class Changes:
 
 def follow(listing: Listing, target: Output) -> Changes:
     """Brings OUT up to date with its source, and says what changed."""
-    stored, out = Stored(target), target.folder
+    stored = Stored(target)
+    out = target.folder
     if stored.current_run is None:
         return Changes()
     try:
@@ -125,7 +126,9 @@ class _Comparison:
     """Compares the manifest with a listing. Memory holds two numbers for each video, and the entries of those that differ."""
 
     def __init__(self, stored: Stored) -> None:
-        self._stored, self._edit, self._changes = stored, Edit(stored), Changes()
+        self._stored = stored
+        self._edit = Edit(stored)
+        self._changes = Changes()
         self._hashes = Hashes(stored.out)
         self._removed = Removed(stored.out)
         self._sizes: set[tuple[int | None, str]] = set()
@@ -219,7 +222,8 @@ class _Comparison:
         if move is None or not move.is_proven:
             self._changes.unproven = move
             return
-        keys, unknown = {video.entry.key for video in without_stamp}, []
+        keys = {video.entry.key for video in without_stamp}
+        unknown = []
         for entry in self._unknown:
             if (key := replace(entry, uri=move.uri_before(entry.uri)).key) in keys:
                 self._listed[key] = entry
@@ -230,7 +234,8 @@ class _Comparison:
 
     def _has_same_bytes(self, video: Recorded) -> bool | None:
         """Whether the file is the one that was labeled; None if it cannot be read."""
-        before, now = video.entry, self._listed[video.entry.key]
+        before = video.entry
+        now = self._listed[video.entry.key]
         if now.stamp == stamps.UNREACHABLE:
             return None
         if now.stamp == before.stamp:
@@ -352,7 +357,8 @@ class _Comparison:
     def _keep_missing(self, video: Recorded) -> None:
         """Keeps a missing video, which its row in a list may still correct. One that was deleted before it gave a clip is
         forgotten."""
-        before, listed = video.entry, self._listed.get(video.entry.key)
+        before = video.entry
+        listed = self._listed.get(video.entry.key)
         is_range = listed is None and bool(before.tag)  # other rows may still use its file
         # with another signature of an unknown kind, it is listed as new
         is_renewed = f"{addresses.DIGEST}=" in before.uri

@@ -25,7 +25,8 @@ class Edit:
     """Collects changes; `apply` makes them."""
 
     def __init__(self, stored: Stored) -> None:
-        self._stored, self._target = stored, stored.target
+        self._stored = stored
+        self._target = stored.target
         self.results: dict[str, Result | None] = {}
         self.entries: dict[tuple[int, str], Entry | None] = {}
         """The new manifest entry of a video, by its batch and its key; None drops it."""
@@ -45,7 +46,8 @@ class Edit:
 
     def update(self, video: Recorded, now: Entry) -> None:
         """Gives a video another place, stamp, caption, licence or scores. Its clips stay."""
-        before, stored = video.entry, self._stored
+        before = video.entry
+        stored = self._stored
         self.entries[video.shard, before.key] = now
         columns: dict[str, Any] = {}
         if now.stated != before.stated:  # a score that the source no longer has becomes null
@@ -140,7 +142,8 @@ class Edit:
         self._unwanted[video.shard] |= {video_key(video.entry), files.printable(video.entry.uri)}
 
     def _edit_tar(self, result: Result, dropped: set[str], columns: Mapping[str, Row]) -> Result | None:
-        name, folder = current.name_of(result) or "", self._stored.folder
+        name = current.name_of(result) or ""
+        folder = self._stored.folder
         rows = shards.read_index(files.join(folder, f"{name}.tar")).to_pylist()
         kept = [row for row in rows if row["clip_id"] not in dropped]
         if not kept:

@@ -65,7 +65,8 @@ def is_from(clip: dict[str, Any], entry: Entry, uri: str, recipes: list[dict[str
 
 def _has_id(clip: dict[str, Any], entry: Entry, uri: str, recipe: dict[str, Any]) -> bool:
     """Whether cutting the video at `uri` by this recipe gives the clip's ID, which hashes what is cut, and how."""
-    cut, known_as = Cut.model_validate(recipe["cut"]), entry.known_as
+    cut = Cut.model_validate(recipe["cut"])
+    known_as = entry.known_as
     dataset = datasets.with_options(entry.dataset, recipe.get("source"))
     try:
         if isinstance(dataset, Dataset):
@@ -92,7 +93,8 @@ def _end(uri: str, folders: int) -> str:
 
 def folders(before: str, now: str) -> tuple[str, str]:
     """Both URIs without their common ending."""
-    parts, other = before.split("/"), now.split("/")
+    parts = before.split("/")
+    other = now.split("/")
     while parts and other and parts[-1] == other[-1]:
         parts.pop()
         other.pop()

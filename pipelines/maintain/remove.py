@@ -78,13 +78,17 @@ def _read_names(uri: str) -> list[str]:
 
 def _find(stored: Stored, names: list[str]) -> _Found:
     """The videos and clips with these names, and the videos that have the same bytes as a named one."""
-    found, by_place, clip_ids = _Found(), {files.absolute(name): name for name in names}, set(names)
+    found = _Found()
+    by_place = {files.absolute(name): name for name in names}
+    clip_ids = set(names)
     for video in stored.videos():
         if name := by_place.get(files.absolute(video.entry.uri)):
             found.videos.append(video)
             found.names.add(name)
-    places, sizes = {video.entry.uri for video in found.videos}, {_size(video.entry) for video in found.videos}
-    contents, has_clip_ids = set(map(stored.sha256, found.videos)) - {None}, bool(clip_ids - found.names)
+    places = {video.entry.uri for video in found.videos}
+    sizes = {_size(video.entry) for video in found.videos}
+    contents = set(map(stored.sha256, found.videos)) - {None}
+    has_clip_ids = bool(clip_ids - found.names)
     for video in stored.videos():
         if video.entry.uri not in places and _size(video.entry) in sizes and stored.sha256(video) in contents:
             found.videos.append(video)
@@ -114,7 +118,9 @@ def _removed_earlier(out: str, names: list[str]) -> int:
 
 def _plan(stored: Stored, found: _Found) -> Edit:
     """The edit that drops the videos and clips. The removals are written down at once, so that no clip is labeled again."""
-    plan, hashes, removals = Edit(stored), Hashes(stored.out), list[Removal]()
+    plan = Edit(stored)
+    hashes = Hashes(stored.out)
+    removals = list[Removal]()
     for video in (*found.videos, *(video for video, _ in found.clips)):
         addresses.remember(video.entry.signed)
     places = (Entry(uri=video.entry.uri, dataset=video.entry.dataset) for video in found.videos)

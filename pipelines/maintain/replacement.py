@@ -83,7 +83,8 @@ def commit(target: Output, changed: Mapping[str, Entry]) -> list[str]:
 
     `changed` has the new entry of each changed video, by its key. Returns a sentence for each one that keeps its old clips.
     """
-    stored, troubles = Stored(target), []
+    stored = Stored(target)
+    troubles = []
     edit = Edit(stored)
     for shard, videos in itertools.groupby(stored.videos(), key=lambda video: video.shard):
         if not stored.is_replacing(shard):
@@ -106,7 +107,8 @@ def commit(target: Output, changed: Mapping[str, Entry]) -> list[str]:
             edit.results[tars.shard_key(stored.names(shard)[-1])] = None
         edit.prepare()
     if stored.is_redo and stored.run is not None:
-        edit.run, name = stored.run, stored.run.name
+        edit.run = stored.run
+        name = stored.run.name
         remove_leftovers(target.uri("failures"), keep=lambda shard: shard.startswith(name))
     edit.apply()
     return troubles
@@ -114,7 +116,8 @@ def commit(target: Output, changed: Mapping[str, Entry]) -> list[str]:
 
 def _replace_rows(edit: Edit, old: list[Row], new: list[Row]) -> None:
     """Drops the old rows of a video, except clips that are still valid or whose replacement failed. The latter get the reason."""
-    by_id, failed = {row["clip_id"]: row for row in new}, [row for row in new if row["status"] == "failed"]
+    by_id = {row["clip_id"]: row for row in new}
+    failed = [row for row in new if row["status"] == "failed"]
     for row in old:
         successor = by_id.get(row["clip_id"])
         if row["status"] != "annotated":
@@ -154,7 +157,8 @@ def _overlap(clip: Row, other: Row) -> bool:
 
 def _find_irreplaceable(stored: Stored, videos: Iterable[Recorded]) -> Recorded | None:
     """The first of these videos that has annotated clips and cannot be read any more."""
-    videos, reader = (video for video in videos if video.entry.dataset == "video"), stamps.Reader()
+    videos = (video for video in videos if video.entry.dataset == "video")
+    reader = stamps.Reader()
     while group := list(itertools.islice(videos, 1000)):
         for video, stamp in zip(group, reader.read([video.entry.signed or video.entry.uri for video in group])):
             is_gone = stamp in (stamps.ABSENT, stamps.UNREACHABLE)

@@ -92,7 +92,8 @@ class Stored(Tars):
         return rows
 
     def _find_rows(self, video: Recorded) -> list[Row]:
-        by_source, entry = self._rows(video.shard), video.entry
+        by_source = self._rows(video.shard)
+        entry = video.entry
         if rows := by_source.get((files.printable(entry.uri), entry.tag)):
             return rows
         # earlier releases left a former place of a moved video in the index; they knew only moves that keep the name
@@ -136,7 +137,8 @@ class Stored(Tars):
 
     def count(self) -> Progress:
         """Counts the videos and clips in the finished batches of the setup in progress."""
-        progress, prefix = Progress(), shard_key(f"{self.run.name}-" if self.run else "")
+        progress = Progress()
+        prefix = shard_key(f"{self.run.name}-" if self.run else "")
         finished = [
             shard_number(key)
             for key, result in self.target.results.items()
@@ -165,10 +167,12 @@ class Stored(Tars):
         rows: list[Row] = []
         for key in self.by_shard.get(shard, ()):
             result = self.target.results[key]
-            marked, is_outdated = set(result.facts.get("replaced", ())), self.is_redo and result.is_current
+            marked = set(result.facts.get("replaced", ()))
+            is_outdated = self.is_redo and result.is_current
             (table,) = shards.iter_index(self.target.uri(result.files[1]), _COLUMNS)
             for row in table.to_pylist():
-                is_replaced, is_valid = is_outdated or row["clip_id"] in marked, not (is_outdated or row["reason"])
+                is_replaced = is_outdated or row["clip_id"] in marked
+                is_valid = not (is_outdated or row["reason"])
                 rows.append(
                     row
                     | {"tar": key, "is_current": result.is_current, "is_replaced": is_replaced, "is_valid": is_valid}

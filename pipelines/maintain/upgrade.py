@@ -35,7 +35,9 @@ def upgrade_run(target: Output) -> None:
 
 def _record_tars(target: Output) -> None:
     """Commits the tars and the finished batches. A `--redo` had two manifests, and a changed video had two entries."""
-    out, folder, runs = target.folder, target.uri("shards"), manifest.runs(target.folder)
+    out = target.folder
+    folder = target.uri("shards")
+    runs = manifest.runs(target.folder)
     if not runs:
         return
     for name in sorted(files.sizes(edited := files.join(folder, EDIT_PLAN.partition("/")[0])), reverse=True):
@@ -53,7 +55,8 @@ def _record_tars(target: Output) -> None:
         result = target.results.get(tars.tar_key(stem), result_of(stem, ""))
         results[tars.tar_key(stem)] = replace(result, is_current=len(runs) == 1 or stem.startswith(first))
     kept = max(runs, key=lambda name: (len(manifest.list_files(out, name)), name == last))
-    contents, outdated = {}, set[str]()
+    contents = {}
+    outdated = set[str]()
     for uri in manifest.list_files(out):
         if not (name := uri.removeprefix(f"{out}/")).startswith(f"manifest/{kept}"):
             unused.append(name)
@@ -81,7 +84,8 @@ def _finish_edit(target: Output, content: dict[str, Any]) -> None:
     """Carries out the plan of a removal or a correction that was interrupted."""
     if content["removals"]:
         removed.add(target.folder, map(removed.Removal.from_json, content["removals"]))
-    edit, plans = Edit(stored := Stored(target)), {int(number): plan for number, plan in content["shards"].items()}
+    edit = Edit(stored := Stored(target))
+    plans = {int(number): plan for number, plan in content["shards"].items()}
     for shard, videos in itertools.groupby(stored.videos(), key=lambda video: video.shard):
         if (plan := plans.get(shard)) is not None:
             edit.shards[shard] = [Entry(**entry) for entry in plan["entries"]]

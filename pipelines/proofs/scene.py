@@ -15,7 +15,8 @@ from annotate.datasets.synthetic import raycast
 
 HEIGHT, WIDTH = 240, 320
 _BALL_RADIUS_M = 0.4
-_TILE_M, _GRAIN_M = 0.5, 0.08
+_TILE_M = 0.5
+_GRAIN_M = 0.08
 _COLORS = np.array(
     [(0.8, 0.72, 0.6), (0.66, 0.72, 0.76), (0.9, 0.9, 0.88), (0.5, 0.42, 0.33), (0.6, 0.6, 0.55), (0.6, 0.6, 0.55)]
 )
@@ -80,7 +81,11 @@ def _noise(position: np.ndarray) -> np.ndarray:
 
 def with_person(rgb: UInt8[np.ndarray, "H W 3"]) -> tuple[UInt8[np.ndarray, "H W 3"], Float32[np.ndarray, " 4"]]:
     """The frame with a walking person drawn into it, and the person's box as shares of the width and height."""
-    skin, hair, shirt, trousers, shoes = (224, 172, 140), (50, 35, 25), (40, 90, 170), (45, 45, 60), (20, 20, 20)
+    skin = (224, 172, 140)
+    hair = (50, 35, 25)
+    shirt = (40, 90, 170)
+    trousers = (45, 45, 60)
+    shoes = (20, 20, 20)
     strokes = [
         (trousers, 15, [(84, 132), (77, 172), (72, 210)]),
         (trousers, 15, [(97, 132), (103, 171), (106, 210)]),

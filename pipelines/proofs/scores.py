@@ -52,7 +52,8 @@ def _depth_order(annotate: Annotate) -> float:
     depth = annotate(clip, NoFlow()).raw_depth
     if depth is None or depth.valid[0].mean() < MIN_VALID_SHARE:
         return 0.0
-    found, true = depth.z[0][depth.valid[0]], truth.z[depth.valid[0]]
+    found = depth.z[0][depth.valid[0]]
+    true = truth.z[depth.valid[0]]
     far, near = np.random.default_rng(0).integers(len(true), size=(2, 20_000))
     order = np.sign(found[far] - found[near])[true[far] > 1.5 * true[near]]
     return float(order.sum() / max(len(order), 1)) * (-1 if depth.inverse else 1)

@@ -128,7 +128,8 @@ def why_unusable(subject: Subject, *, dry_run: bool) -> str | None:
 def _quiet_transformers() -> Iterator[None]:
     from transformers.utils import logging
 
-    verbosity, has_bars = logging.get_verbosity(), logging.is_progress_bar_enabled()
+    verbosity = logging.get_verbosity()
+    has_bars = logging.is_progress_bar_enabled()
     logging.set_verbosity_error()
     logging.disable_progress_bar()
     try:
@@ -154,7 +155,8 @@ def prove(subject: Subject, *, trusts: Callable[[Verdict], bool] = lambda earlie
     with _open_record(subject) as record:
         if (earlier := _read(record)) and trusts(earlier):
             return earlier
-        proof, model = _proof_of(subject), model or subject.load()
+        proof = _proof_of(subject)
+        model = model or subject.load()
         try:
             score = proof.score(model)
         except Exception as error:

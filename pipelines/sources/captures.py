@@ -22,7 +22,8 @@ CAMERA_FILES = (
 _LEVELS = 2
 """The images of a capture are at most so many folders below it: `images/left`."""
 _SAMPLES = 3
-_MAX_LABELS, _MAX_PALETTE = 64, 256
+_MAX_LABELS = 64
+_MAX_PALETTE = 256
 _MIN_SMOOTH_SHARE = 0.9
 """In a label image, more than this share of the pixels have the color of their left neighbor."""
 

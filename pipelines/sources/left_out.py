@@ -46,7 +46,8 @@ class LeftOut:
 
 def describe(rows: Iterable[tuple[str, str]]) -> list[str]:
     """One sentence for each reason, with the number of its paths and the first few."""
-    counts, examples = Counter[str](), defaultdict[str, list[str]](list)
+    counts = Counter[str]()
+    examples = defaultdict[str, list[str]](list)
     for uri, reason in rows:
         counts[reason] += 1
         if counts[reason] <= _NAMED:

@@ -92,13 +92,15 @@ class Listing:
     """The entries of a SOURCE for any number of readers. It is listed only once, which takes minutes for a large bucket."""
 
     def __init__(self, source: str, config: Dataset | Footage | None = None) -> None:
-        self.source, self.config = source, config
+        self.source = source
+        self.config = config
         self._known = tempfile.TemporaryFile()  # noqa: SIM115 - lives as long as we do
         """Each entry that was listed so far, as a line of JSON."""
         weakref.finalize(self, self._known.close)
         self._num_known = 0
         self._rest: Iterator[Entry] | None = None
-        self._left_out, self._is_complete = LeftOut(), False
+        self._left_out = LeftOut()
+        self._is_complete = False
 
     def left_out_table(self) -> bytes | None:
         """A CSV of the paths under SOURCE that are not read: empty if there are none, and None until all of SOURCE is listed."""
@@ -145,7 +147,8 @@ def check(listing: Listing, *, writes_captions: bool) -> None:
 
     A list is read to its end, so that a wrong row does not stop `annotate` after days. In a folder, the first videos are checked.
     """
-    source, found_entries = listing.source, iter(listing)
+    source = listing.source
+    found_entries = iter(listing)
     if (named := parse_dataset(source)) is not None:  # it states captions for each clip
         dataset = listing.config or datasets.DATASETS[named[0]]
         if isinstance(dataset, Dataset) and not datasets.is_generated(dataset.kind):
@@ -255,7 +258,8 @@ def _absolute_root(kind: str, root: str) -> str:
 
 def _scenes(dataset: Dataset | Footage, root: str, left_out: LeftOut) -> Iterator[Entry]:
     found: dict[str, str] = {}
-    is_footage, is_generated = isinstance(dataset, Footage), datasets.is_generated(dataset.kind)
+    is_footage = isinstance(dataset, Footage)
+    is_generated = datasets.is_generated(dataset.kind)
     for uri in dataset.scenes(root):
         if not is_generated:  # of millions of videos, one in each folder is enough
             found[uri.rpartition("/")[0] if is_footage else uri] = uri

@@ -166,7 +166,8 @@ def with_texts(videos: Iterable[tuple[Entry, str | None]]) -> Iterator[Entry]:
 
 def with_stamps(entries: Iterable[Entry]) -> Iterator[Entry]:
     """Adds a stamp to the entries that did not get one from their listing."""
-    entries, reader = iter(entries), stamps.Reader()
+    entries = iter(entries)
+    reader = stamps.Reader()
     while group := list(itertools.islice(entries, _STAMPED_AT_ONCE)):
         uris = [entry.uri for entry in group if entry.dataset == "video" and not entry.stamp]
         found = dict(zip(uris, reader.read(uris)))

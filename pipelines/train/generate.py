@@ -40,7 +40,10 @@ def generate(
     any clip is generated if an image cannot be read, or if one of the names belongs to a clip of another model or other options.
     """
     with parallel.join() as world, ExitStack() as stack:
-        target, ids, missing, facts = None, [], [], {}
+        target = None
+        ids = []
+        missing = []
+        facts = {}
         with world.together():
             if world.is_first:
                 output.check(out, kinds.GENERATION)
@@ -56,7 +59,8 @@ def generate(
         ids, missing = world.gather((ids, missing))[0]
         started = time.monotonic()
         for first in range(0, len(missing), world.size):
-            batch, made = [items[index] for index in missing[first : first + world.size]], None
+            batch = [items[index] for index in missing[first : first + world.size]]
+            made = None
             with world.together():
                 for item in batch[world.rank : world.rank + 1]:
                     made = _encode(make(item.read_image(), item.prompt, **_record(item)))
@@ -66,7 +70,8 @@ def generate(
                     if target is not None:
                         _commit(target, item.name or clip[0], clip[0], clip, facts)
             if world.is_first and len(items) > 1:
-                done, rest = first + len(batch), len(missing) - first - len(batch)
+                done = first + len(batch)
+                rest = len(missing) - first - len(batch)
                 wait = f", {left((time.monotonic() - started) * rest / done)}" if rest else ""
                 log.info(f"{len(items) - rest} of {len(items)} clips{wait}")
     return ids

@@ -60,12 +60,16 @@ class ClipGenerator:
         root, folder = locate(run, step)
         paths = sorted({path for pattern in _MODEL_FILES for path in folder.glob(pattern) if path.is_file()})
         self._device = device.announce(is_large=sum(path.stat().st_size for path in paths) > LARGE_MODEL_BYTES)
-        self._recipe, models = load(TrainRecipe, root / "recipe.yaml"), parts.load(folder)
+        self._recipe = load(TrainRecipe, root / "recipe.yaml")
+        models = parts.load(folder)
         self._parallel = self._recipe.parallel.changed(
             **({"precision": "float32"} if self._device.type == "cpu" else {})
         )
         self._models = placement.place(models, self._parallel, self._recipe.sizes, self._device)
-        self._sampler, self._then, self._frames, self._overlap = sampler.resolve(models), list(then), frames, overlap
+        self._sampler = sampler.resolve(models)
+        self._then = list(then)
+        self._frames = frames
+        self._overlap = overlap
         trained = folder / record.TRAINING
         self.settings: dict[str, Any] = {
             "model": digest({path.relative_to(folder).as_posix(): _hash_file(path) for path in paths}, 12),
@@ -84,7 +88,8 @@ class ClipGenerator:
         return sampling.clip_id_of(image, prompt, str(size), self.settings, more)
 
     def __call__(self, image: Image, prompt: str, **more: Any) -> AnnotatedClip:
-        size, prompts = stream.size_for(image.shape, self._recipe.clip_sizes), [prompt, *self._then]
+        size = stream.size_for(image.shape, self._recipe.clip_sizes)
+        prompts = [prompt, *self._then]
         overlap = self._overlap
         if overlap is None:  # a single step starts from noise alone: it sees one frame, not how objects moved before
             overlap = 1 if self._sampler.steps == 1 else min(9, size.frames - 4)
@@ -116,7 +121,8 @@ class ClipGenerator:
     def warn(self, prompts: Sequence[tuple[str | None, str]]) -> None:
         """Says which options the model was not trained for, and what its text encoder does not get of these named prompts."""
         stages = [phase.stage for phase in self._recipe.phases if isinstance(phase.stage, Generator | Joint)]
-        steps, notes = self._sampler.steps, []
+        steps = self._sampler.steps
+        notes = []
         if stages and steps != 1 and all(stage.least_time == 1 for stage in stages):
             notes.append(f"this model was trained for one denoising step, so {steps} may give artifacts: use --steps 1")
         if stages and self._sampler.guidance != 1 and not any(stage.caption_dropout for stage in stages):
@@ -133,7 +139,8 @@ class ClipGenerator:
             log.warning(note)
 
     def _describe_unread(self, subject: str, text: str) -> list[str]:
-        encoder, notes = self._models.text, []
+        encoder = self._models.text
+        notes = []
         if not isinstance(encoder, text_encoders.T5):
             encoder([text])  # a prompt that the cache lacks is refused before any work
             return notes

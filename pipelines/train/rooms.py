@@ -68,9 +68,12 @@ def _numbers(count_or_range: str) -> list[int]:
 
 
 def _render(for_training: Sequence[int], target: Output, size: Size, held_out: int) -> None:
-    out, for_test, keys = Path(target.folder), HELD_OUT[:held_out], []
+    out = Path(target.folder)
+    for_test = HELD_OUT[:held_out]
+    keys = []
     for part in (*_parts(for_training), *_parts(for_test)):
-        name, fingerprint = f"rooms-{part[0]:08d}", f"{size}, {len(part)} rooms to {part[-1]}"
+        name = f"rooms-{part[0]:08d}"
+        fingerprint = f"{size}, {len(part)} rooms to {part[-1]}"
         keys.append(key := f"shards/{name}")
         if not target.is_up_to_date(key, fingerprint):
             staging = target.staging()

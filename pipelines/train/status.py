@@ -34,8 +34,10 @@ def facts(run: Path) -> dict[str, Any]:
     recipe = load(TrainRecipe, run / "recipe.yaml") if (run / "recipe.yaml").exists() else None
     measured = [line for line in log.read(run / "metrics.jsonl") if "samples_per_second" in line]
     last = measured[-1] if measured else {}
-    paths, model = committed(run / "checkpoints"), record.of_model(run / "model")
-    checkpoints, done = [int(path.name) for path in paths], model
+    paths = committed(run / "checkpoints")
+    model = record.of_model(run / "model")
+    checkpoints = [int(path.name) for path in paths]
+    done = model
     if paths and (model is None or model.step < checkpoints[-1]):
         with suppress(InputError, OSError):  # it is damaged, or the trainer has just deleted it
             done = record.of_checkpoint(paths[-1])

@@ -60,7 +60,8 @@ def read(source: str, test_set: str | None = None) -> list[Item]:
 
 def rows(out: str, test_set: str) -> list[dict[str, Any]]:
     """The selection's rows of the test set `general` or `complex`. Raises InputError if OUT has no such clips."""
-    summary, curate = files.join(out, "report", "summary.json"), terminal.command("worldreel", "curate", out)
+    summary = files.join(out, "report", "summary.json")
+    curate = terminal.command("worldreel", "curate", out)
     if not has_selection(out) or not files.exists(summary):
         raise InputError(f"{out}: has no test sets, because it was not curated; run `{curate}`")
     check_current(out)
@@ -83,7 +84,9 @@ def _first_frame(out: str, row: dict[str, Any]) -> UInt8[np.ndarray, "H W 3"]:
 
 def _read_table(uri: str) -> list[Item]:
     """A row is named by its column `name` or else by its image, and with a hash if several rows would have that name."""
-    entries, unused, count = dict[tuple[str, str, str], str](), set[str](), 0
+    entries = dict[tuple[str, str, str], str]()
+    unused = set[str]()
+    count = 0
     for count, row in enumerate(tables.rows(uri, _COLUMNS), 1):  # noqa: B007
         image, prompt, name = (str(row.cells.get(column, "")).strip() for column in _COLUMNS)
         if not image:
@@ -95,7 +98,8 @@ def _read_table(uri: str) -> list[Item]:
         unused |= row.cells.keys() - _COLUMNS
     if not entries:
         raise InputError(f"{uri}: has no rows, expected an image and a prompt in each")
-    repeated, empty = count - len(entries), sum(not prompt for *_, prompt in entries)
+    repeated = count - len(entries)
+    empty = sum(not prompt for *_, prompt in entries)
     for applies, note in (
         (unused, f"these columns are not read: {', '.join(sorted(unused))}"),
         (repeated, f"{number(repeated, 'row')} repeating an earlier one, left out"),
@@ -103,7 +107,8 @@ def _read_table(uri: str) -> list[Item]:
     ):
         if applies:
             log.warning(f"{uri}: {note}")
-    uses, items = Counter(name.casefold() for name, *_ in entries), []
+    uses = Counter(name.casefold() for name, *_ in entries)
+    items = []
     for (name, image, prompt), where in entries.items():
         if uses[name.casefold()] > 1:
             name += "-" + digest([name, image, prompt], 4)

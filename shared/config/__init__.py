@@ -158,9 +158,11 @@ def meanings(model: type[Config]) -> dict[str, str]:
 
 def _help_lines(recipe: Config, schema: dict[str, Any], indent: str, kinds: str = "") -> Iterator[str]:
     """Yields the commented YAML lines of a group of options. `kinds` names the alternatives to its own `kind`."""
-    groups, descriptions = schema.get("$defs", {}), meanings(type(recipe))
+    groups = schema.get("$defs", {})
+    descriptions = meanings(type(recipe))
     for name, field in type(recipe).model_fields.items():
-        value, option = getattr(recipe, name), schema["properties"][name]
+        value = getattr(recipe, name)
+        option = schema["properties"][name]
         listed = isinstance(value, tuple) and any(_is_group(entry) for entry in value)
         below: tuple[Any, ...] = value if listed else (value,)
         meaning = descriptions.get(name) or (type(value).__doc__ if _is_group(value) else "") or ""
@@ -222,7 +224,8 @@ def _describe_values(schema: dict[str, Any], groups: dict[str, Any]) -> str:
         return " or ".join(map(str, schema.get("enum") or [schema["const"]]))
     if schema.get("type") == "array" and "items" in schema:
         return f"list of {_describe_values(schema['items'], groups)}"
-    minimum, maximum = schema.get("minimum"), schema.get("maximum")
+    minimum = schema.get("minimum")
+    maximum = schema.get("maximum")
     if minimum is not None and maximum is not None:
         return f"{minimum:g} to {maximum:g}"
     bounds = {
@@ -270,12 +273,14 @@ def _parse_yaml(text: str, where: str) -> Any:
     except RecursionError:
         raise InputError(too_deep) from None
     except yaml.YAMLError as error:
-        mark, problem = getattr(error, "problem_mark", None), str(getattr(error, "problem", "it cannot be read"))
+        mark = getattr(error, "problem_mark", None)
+        problem = str(getattr(error, "problem", "it cannot be read"))
         if "nesting" in problem:
             raise InputError(too_deep) from None
         location = f" in line {mark.line + 1}" if mark is not None else ""
         raise InputError(f"{where}: not YAML ({problem}{location})") from None
-    nodes, count = [(tree, 0)], 0
+    nodes = [(tree, 0)]
+    count = 0
     while nodes:
         node, depth = nodes.pop()
         count += 1
@@ -356,10 +361,13 @@ def _find_similar(path: str, options: list[str]) -> str | None:
     The name must look like a typo, or differ by whole words. The threshold of 0.75 misses one typo in fifty; a lower one
     would suggest `decoder` for `device`.
     """
-    name, similar = path.rpartition(".")[2], {}
+    name = path.rpartition(".")[2]
+    similar = {}
     for option in options:
         other = option.rpartition(".")[2]
-        words, other_words, similarity = set(name.split("_")), set(other.split("_")), _similarity(name, other)
+        words = set(name.split("_"))
+        other_words = set(other.split("_"))
+        similarity = _similarity(name, other)
         if similarity >= 0.75 or words <= other_words or other_words <= words:
             similar[option] = similarity, _similarity(path, option)
     return max(similar, key=lambda option: similar[option], default=None)
@@ -371,7 +379,8 @@ def _similarity(name: str, other: str) -> float:
 
 def _list_options(schema: dict[str, Any]) -> list[str]:
     """The paths of all options, such as `checks.image.luminance`. Options in lists are named without an index."""
-    groups, found = schema.get("$defs", {}), dict[str, None]()
+    groups = schema.get("$defs", {})
+    found = dict[str, None]()
 
     def walk(node: Any, path: str, above: tuple[str, ...]) -> None:
         if not isinstance(node, dict):

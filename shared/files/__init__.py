@@ -378,7 +378,9 @@ class _Member:
     """A file within a tar, with the methods of an open file of pyarrow."""
 
     def __init__(self, tar: str, offset: int, size: int) -> None:
-        self._tar, self._offset, self._size = tar, offset, size
+        self._tar = tar
+        self._offset = offset
+        self._size = size
 
     def size(self) -> int:
         return self._size
@@ -393,7 +395,9 @@ class _Ranges(io.RawIOBase):
     def __init__(self, uri: Uri) -> None:
         within = _MEMBER.fullmatch(os.fspath(uri))
         handle = _Member(within["tar"], int(within["offset"]), int(within["size"])) if within else _open_remote(uri)
-        self._uri, self._handle, self._position = uri, handle, 0
+        self._uri = uri
+        self._handle = handle
+        self._position = 0
         self._size = self._handle.size()
         self._ahead, self._ahead_from = b"", 0
         """The read-ahead buffer, and its offset in the file."""
@@ -421,7 +425,8 @@ class _Ranges(io.RawIOBase):
             ahead = min(2 * len(self._ahead), MAX_READ_AHEAD_BYTES) if start == len(self._ahead) else 0
             length = max(len(buffer), ahead)
             self._ahead = retry(self._uri, "read", lambda: _read_part(self._handle, self._position, length))
-            self._ahead_from, start = self._position, 0
+            self._ahead_from = self._position
+            start = 0
         data = self._ahead[start : start + len(buffer)]
         buffer[: len(data)] = data
         self._position += len(data)

@@ -45,11 +45,13 @@ def public(uri: str) -> str:
         return uri
     if address.startswith(("s3://", "gs://", "file://")):  # there, a question mark is part of the name
         return address
-    parameters, fragment = _without_signature((parts["query"] or "").split("&")), parts["fragment"]
+    parameters = _without_signature((parts["query"] or "").split("&"))
+    fragment = parts["fragment"]
     kept = [each for each in parameters if _HARMLESS.fullmatch(unquote(each))]
     unknown = sorted(set(parameters) - {"", *kept})
     if not re.fullmatch(r"(#\d+\+\d+)?", fragment):  # the place of a file within a tar
-        unknown, fragment = [*unknown, fragment], ""
+        unknown = [*unknown, fragment]
+        fragment = ""
     if login != split_login(uri)[0]:  # it may be a part of the path
         unknown.append(login)
     if unknown:
@@ -66,7 +68,8 @@ def split_login(uri: str, *, if_in_doubt: bool = False) -> tuple[str, str]:
     scheme, _, rest = uri.partition("://")
     authority = re.split("[/?#]", rest, maxsplit=1)[0]
     end = authority.rfind("@")
-    host, before_query = authority[end + 1 :], re.split(r"\?[\w.-]+=", rest, maxsplit=1)[0]
+    host = authority[end + 1 :]
+    before_query = re.split(r"\?[\w.-]+=", rest, maxsplit=1)[0]
     if ":" in authority and not re.fullmatch(_PLAIN_HOST if if_in_doubt else _HOST, host):
         any_host = [] if re.fullmatch(_HOST, host) else [f"@{_HOST}(/|$)"]
         for pattern in (*any_host, f"@{_PLAIN_HOST}/"):  # a plain host wins

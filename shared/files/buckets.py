@@ -189,7 +189,9 @@ def retry(uri: Uri, verb: str, action: Callable[[], T]) -> T:
     """Calls `action`, and retries transient errors with exponential back-off. `verb` (read, write, ...) is for the message."""
     scheme, path = split(uri)
     server = (path.partition("/")[0],) if is_web(uri) else settings(scheme)
-    began, wait, has_warned = time.monotonic(), FIRST_WAIT_SECONDS, False
+    began = time.monotonic()
+    wait = FIRST_WAIT_SECONDS
+    has_warned = False
     with explain_errors(uri, verb):
         while True:
             try:
@@ -199,7 +201,8 @@ def retry(uri: Uri, verb: str, action: Callable[[], T]) -> T:
             except OSError as error:
                 if scheme == "s3" and _REDIRECT_WORDS.search(str(error)):
                     cast(_S3, resolve(uri)[0]).find_region(path.partition("/")[0])
-                waited, patience = time.monotonic() - began, _patience(server, error)
+                waited = time.monotonic() - began
+                patience = _patience(server, error)
                 if waited >= patience:
                     raise
                 if waited > BRIEF_SECONDS and not has_warned:
@@ -223,7 +226,8 @@ def _patience(server: Settings, error: OSError) -> float:
 @contextlib.contextmanager
 def explain_errors(uri: Uri, verb: str) -> Iterator[None]:
     """Turns an OSError into one sentence: `NotFound`, or `StorageError` for everything else."""
-    before, heartbeat.signs[heartbeat.WAITS] = heartbeat.signs[heartbeat.WAITS], 1
+    before = heartbeat.signs[heartbeat.WAITS]
+    heartbeat.signs[heartbeat.WAITS] = 1
     try:
         yield
     except OSError as error:

@@ -40,7 +40,8 @@ class Lock:
     """
 
     def __init__(self, folder: files.Uri, place: str = "") -> None:
-        self._folder, self._place = os.fspath(folder), place or os.fspath(folder)
+        self._folder = os.fspath(folder)
+        self._place = place or os.fspath(folder)
 
     def __enter__(self) -> "Lock":
         self._lock = _DiskLock(self._folder, self._place)
@@ -78,7 +79,8 @@ def _refusal(folder: str, holder: dict[str, Any]) -> InputError:
 
 class _DiskLock:
     def __init__(self, folder: str, place: str) -> None:
-        self._folder, self._path = folder, files.join(files.split(place)[1], "lock")
+        self._folder = folder
+        self._path = files.join(files.split(place)[1], "lock")
 
     def acquire(self) -> bool:
         """Takes the lock. Returns False if the file system has no `flock`."""
@@ -132,7 +134,8 @@ if hasattr(os, "register_at_fork"):  # Windows does not fork
 
 class _HeartbeatLock:
     def __init__(self, folder: str, place: str) -> None:
-        self._folder, self._place = folder, place
+        self._folder = folder
+        self._place = place
         self._content = _this_process() | {"holds": False, "heartbeats": 0}
         """The content of this writer's object."""
         name = f"lock.{socket.gethostname()}-{os.getpid()}-{time.time_ns():x}"

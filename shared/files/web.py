@@ -37,7 +37,8 @@ class File:
     """The file at a URL, with the methods of an open pyarrow file."""
 
     def __init__(self, address: str) -> None:
-        self._address, self._copy = address, None
+        self._address = address
+        self._copy = None
         with request(address, "bytes=0-0") as response:
             self._target = response.url
             """Where redirects led. Ranges are asked for there, because a hub counts the requests for the first address."""
@@ -113,7 +114,8 @@ class _Login(urllib.request.BaseHandler):
     """Sends the login of an address to its own server, and to no other that a redirect leads to."""
 
     def __init__(self, login: str, server: str) -> None:
-        self._login, self._server = login if ":" in login else f"{login}:", server
+        self._login = login if ":" in login else f"{login}:"
+        self._server = server
 
     def http_request(self, asked: urllib.request.Request) -> urllib.request.Request:
         if f"{asked.full_url}/".startswith(f"{self._server}/"):
@@ -128,8 +130,10 @@ class _Login(urllib.request.BaseHandler):
 def request(address: str, byte_range: str | None, target: str = "") -> Iterator[http.client.HTTPResponse]:
     """Requests an address, or the `target` to which it has redirected before. Errors name the public address."""
     headers = {"User-Agent": "worldreel"} | ({"Range": byte_range} if byte_range else {})
-    name, (login, address) = addresses.public(address), addresses.split_login(address)
-    target, server = target or address, "/".join(address.split("/")[:3])
+    name = addresses.public(address)
+    login, address = addresses.split_login(address)
+    target = target or address
+    server = "/".join(address.split("/")[:3])
     send = urllib.request.build_opener(_Login(login, server)).open if login else urllib.request.urlopen
     host = target.split("/")[2]
     _check_pause(host)

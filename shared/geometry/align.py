@@ -33,7 +33,8 @@ def lad_scale_shift(depth: Float[Tensor, " N"], reference: Float[Tensor, " N"]) 
     nine digits. Constant depth keeps s = 1.
     """
     _check_not_empty(depth)
-    d, g = depth.double(), reference.double()
+    d = depth.double()
+    g = reference.double()
     spread = float((g - g.median()).abs().mean()) / max(float((d - d.median()).abs().mean()), 1e-300)
     if float(d.max() - d.min()) <= 1e-12 * float(d.abs().max()):
         return 1.0, float((g - d).median())

@@ -25,7 +25,8 @@ def psnr(predicted: UInt8[Tensor, "T H W 3"], truth: UInt8[Tensor, "T H W 3"]) -
 
 def depth(predicted: Float[Tensor, " N"], truth: Float[Tensor, " N"]) -> dict[str, float]:
     """AbsRel, SqRel, RMSE, log-RMSE (of at least 1e-5) and δ < 1.25, 1.25², 1.25³ over the given (valid) pixels."""
-    predicted, truth = predicted.double(), truth.double()
+    predicted = predicted.double()
+    truth = truth.double()
     error = predicted - truth
     log_error = predicted.clamp(min=1e-5).log() - truth.log()
     ratio = torch.maximum(predicted / truth, truth / predicted)
@@ -53,7 +54,8 @@ def cameras(
     `rpe_rotation_deg` the RMS over i of E's translation and angle. P is moved by a Sim(3), or, where the reference's path is
     below `MAX_STILL_PATH` median depths, by an SE(3): then `near_still` is 1 and percentages of the path are left out.
     """
-    centers, path = truth[:, :3, 3], path_length(truth)
+    centers = truth[:, :3, 3]
+    path = path_length(truth)
     still = path <= MAX_STILL_PATH * scene_depth  # `<=`, so that a path of 0 is still even without depth
     fit = align.se3 if still else align.sim3
     moved = fit(predicted[:, :3, 3], centers).poses(predicted)
@@ -77,11 +79,13 @@ def trajectory(predicted: Float64[Tensor, "T 4 4"], truth: Float64[Tensor, "T 4 
     centers from their mean, so a camera that stands still has 1. `drift_deg` is the largest error of a rotation relative to the
     first frame, and `drift_of_rotation` divides it by `largest_rotation_deg`, the largest true one.
     """
-    centers, true_centers = predicted[:, :3, 3], truth[:, :3, 3]
+    centers = predicted[:, :3, 3]
+    true_centers = truth[:, :3, 3]
     ate = _rms((align.sim3(centers, true_centers).points(centers) - true_centers).norm(dim=-1))
     spread = _rms((true_centers - true_centers.mean(0)).norm(dim=-1))
     rotations, true_rotations = (poses[0, :3, :3].T @ poses[:, :3, :3] for poses in (predicted, truth))
-    drift, largest = float(angle_deg(rotations.mT @ true_rotations).max()), float(angle_deg(true_rotations).max())
+    drift = float(angle_deg(rotations.mT @ true_rotations).max())
+    largest = float(angle_deg(true_rotations).max())
     return {
         "ate_cm": 100 * ate,
         "ate_of_spread": ate / spread if spread else float("nan"),
@@ -123,7 +127,8 @@ def angle_deg(rotation: Float64[Tensor, "*batch 3 3"]) -> Float64[Tensor, "*batc
 
 def flow(predicted: Float[Tensor, "N 2"], truth: Float[Tensor, "N 2"]) -> dict[str, float]:
     """EPE, the fraction of errors above 1 px (`px1`), KITTI's Fl (> 3 px and > 5 %), and Spring's WAUC in percent."""
-    error, length = (predicted - truth).norm(dim=-1).double(), truth.norm(dim=-1).double()
+    error = (predicted - truth).norm(dim=-1).double()
+    length = truth.norm(dim=-1).double()
     steps = torch.arange(1, 101, dtype=torch.float64)
     weights = 1 - (steps - 1) / 100
     sorted_error = error.sort().values
@@ -142,7 +147,8 @@ def scene_flow(predicted: Float[Tensor, "N 3"], truth: Float[Tensor, "N 3"]) -> 
     `of_length` is EPE3D as a fraction of the mean length. Pass dynamic points only: static ones have no relative error, and would
     dominate the mean.
     """
-    error, length = (predicted - truth).norm(dim=-1).double(), truth.norm(dim=-1).double()
+    error = (predicted - truth).norm(dim=-1).double()
+    length = truth.norm(dim=-1).double()
     relative = error / length.clamp(min=1e-12)
     return {
         "epe3d": _mean(error),
@@ -156,8 +162,10 @@ def scene_flow(predicted: Float[Tensor, "N 3"], truth: Float[Tensor, "N 3"]) -> 
 
 def mask(predicted: Bool[Tensor, "*any"], truth: Bool[Tensor, "*any"]) -> dict[str, float]:
     """IoU, precision and recall of a mask; all 1 if both masks are empty."""
-    both, either = int((predicted & truth).sum()), int((predicted | truth).sum())
-    num_predicted, num_true = int(predicted.sum()), int(truth.sum())
+    both = int((predicted & truth).sum())
+    either = int((predicted | truth).sum())
+    num_predicted = int(predicted.sum())
+    num_true = int(truth.sum())
     return {
         "iou": both / either if either else 1.0,
         "precision": both / num_predicted if num_predicted else float(not num_true),

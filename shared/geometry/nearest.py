@@ -28,7 +28,8 @@ def nearest(known: Mask, wanted: Mask, within_px: float = np.inf) -> tuple[Indic
     box = box_of(wanted, MARGIN_PX if np.isinf(within_px) else int(within_px))
     if np.isinf(within_px) and not known[box].any():
         box = np.s_[0:, 0:]
-    known, wanted = known[box], np.flatnonzero(wanted[box])
+    known = known[box]
+    wanted = np.flatnonzero(wanted[box])
 
     def indices(flat: np.ndarray) -> Indices:
         rows, columns = np.divmod(flat, known.shape[1])

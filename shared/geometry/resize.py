@@ -73,7 +73,8 @@ class Resize:
         return self._interpolate(image, cv2.INTER_AREA if len(image) > self.resized[0] else cv2.INTER_CUBIC)
 
     def depth(self, z: Float32[np.ndarray, "H W"]) -> Float32[np.ndarray, "h w"]:
-        nearest, smooth = self.nearest(z), self.linear(z)
+        nearest = self.nearest(z)
+        smooth = self.linear(z)
         return np.where(np.abs(smooth - nearest) < _SAME_SURFACE * nearest, smooth, nearest)
 
     def flow(self, flow: Float32[np.ndarray, "H W 2"]) -> Float32[np.ndarray, "h w 2"]:

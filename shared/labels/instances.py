@@ -76,9 +76,11 @@ def size_changes(clip: AnnotatedClip) -> dict[int, Float64[np.ndarray, " 4"]]:
     sums = {}
     for t, instance_id, count, chosen, step in _sample_steps(clip):
         assert clip.depth is not None
-        start, (a, b) = _unproject(clip, t, chosen), _neighbors(chosen, clip.shape[2])
+        start = _unproject(clip, t, chosen)
+        a, b = _neighbors(chosen, clip.shape[2])
         before, after = (np.linalg.norm(points[a] - points[b], axis=1) for points in (start, start + step))
-        z, length = np.median(clip.depth.z[t].ravel()[chosen]), np.linalg.norm(step, axis=1).mean()
+        z = np.median(clip.depth.z[t].ravel()[chosen])
+        length = np.linalg.norm(step, axis=1).mean()
         of_pixel = np.array((1, abs(np.median(after / before) - 1) * z, length, z))
         sums[instance_id] = sums.get(instance_id, 0) + count * of_pixel
     return sums
@@ -87,7 +89,8 @@ def size_changes(clip: AnnotatedClip) -> dict[int, Float64[np.ndarray, " 4"]]:
 def unsteady_motion(clip: AnnotatedClip, span: float) -> dict[int, Float64[np.ndarray, " 3"]]:
     """Instance ID -> the number of pixels with scene flow, and two sums over them: the scene flow's deviation, parallel to the
     image, from the instance's mean over `span` frames, and its length."""
-    spans, sums = defaultdict(list), {}
+    spans = defaultdict(list)
+    sums = {}
     for t, instance_id, count, _, step in _sample_steps(clip):
         spans[instance_id, t // span].append((t, count, step))
     for (instance_id, _), frames in spans.items():
@@ -102,7 +105,8 @@ def unsteady_motion(clip: AnnotatedClip, span: float) -> dict[int, Float64[np.nd
 
 def _sample_steps(clip: AnnotatedClip) -> Iterator[tuple[int, int, int, np.ndarray, np.ndarray]]:
     """For each frame and instance with scene flow: the frame, the ID, its number of such pixels, some of them, and their steps."""
-    motion, depth = clip.motion, clip.depth
+    motion = clip.motion
+    depth = clip.depth
     if motion is None or depth is None or clip.cameras is None:
         return
     for t, scene_flow in enumerate(motion.scene_flow):
@@ -125,10 +129,15 @@ def _describe(clip: AnnotatedClip, instance_id: int, areas: Int64[np.ndarray, " 
     assert clip.motion is not None
     assert clip.motion.instances is not None
     _, height, width = clip.shape
-    visible, largest = np.flatnonzero(areas), int(areas.argmax())
+    visible = np.flatnonzero(areas)
+    largest = int(areas.argmax())
     rows, columns = np.nonzero(clip.motion.instances[largest] == instance_id)
     box = (columns.min() / width, rows.min() / height, (columns.max() + 1) / width, (rows.max() + 1) / height)
-    centers, distances, angles, residuals, squared_steps = {}, [], [], 0.0, 0.0
+    centers = {}
+    distances = []
+    angles = []
+    residuals = 0.0
+    squared_steps = 0.0
     size = None
     for t in visible:
         pixels = _sample_pixels(clip.motion.instances[t] == instance_id)
@@ -178,7 +187,8 @@ def _points(
     if clip.points is None:
         assert clip.depth is not None
         return _unproject(clip, t, pixels), clip.depth.valid[t].ravel()[pixels]
-    p_cam, pose = clip.points.p_cam[t].reshape(-1, 3)[pixels].astype(np.float64), clip.cameras.world_from_cam[t]
+    p_cam = clip.points.p_cam[t].reshape(-1, 3)[pixels].astype(np.float64)
+    pose = clip.cameras.world_from_cam[t]
     return p_cam @ pose[:3, :3].T + pose[:3, 3], clip.points.valid[t].ravel()[pixels]
 
 
@@ -186,8 +196,10 @@ def _unproject(clip: AnnotatedClip, t: int, pixels: Int64[np.ndarray, " N"]) -> 
     """World-frame points of some pixels, by the clip's depth and cameras."""
     assert clip.cameras is not None
     assert clip.depth is not None
-    z, width = clip.depth.z[t].ravel()[pixels].astype(np.float64), clip.shape[2]
-    (fx, fy, cx, cy), pose = clip.cameras.intrinsics[t], clip.cameras.world_from_cam[t]
+    z = clip.depth.z[t].ravel()[pixels].astype(np.float64)
+    width = clip.shape[2]
+    fx, fy, cx, cy = clip.cameras.intrinsics[t]
+    pose = clip.cameras.world_from_cam[t]
     p_cam = np.stack(((pixels % width + 0.5 - cx) / fx * z, (pixels // width + 0.5 - cy) / fy * z, z), -1)
     return p_cam @ pose[:3, :3].T + pose[:3, 3]
 

@@ -23,7 +23,8 @@ AXES = (
     ("zoom_out", "zoom_in"),
 )
 """Negative and positive direction: translation along the camera's x, y and z, rotation about them, and zoom."""
-_TRUCK, _PAN = 0, 4
+_TRUCK = 0
+_PAN = 4
 
 THRESHOLDS = np.array([0.03, 0.03, 0.03, *np.radians([3, 3, 3]), 0.05])
 """The smallest motion over a whole clip that is named."""
@@ -55,7 +56,8 @@ def camera_motion(clip: AnnotatedClip) -> list[str] | None:
     if clip.cameras is None or clip.depth is None:
         return None
     sample = np.s_[::KEY_STRIDE, ::4, ::4]
-    z, valid = clip.depth.z[sample], clip.depth.valid[sample]
+    z = clip.depth.z[sample]
+    valid = clip.depth.valid[sample]
     if clip.motion is not None and (static := valid & ~clip.motion.dynamic[sample]).any():
         valid = static
     if valid.any():
@@ -81,7 +83,8 @@ def camera_words(cameras: Cameras, depth: float, fps: float) -> list[str]:
 
 def _trajectory(cameras: Cameras, depth: float) -> Trajectory:
     """Sums the camera's motion along `AXES`. Each step is in its own camera's axes, so a drive through a curve stays a dolly."""
-    rotations, centers = cameras.world_from_cam[:, :3, :3], cameras.world_from_cam[:, :3, 3]
+    rotations = cameras.world_from_cam[:, :3, :3]
+    centers = cameras.world_from_cam[:, :3, 3]
     translation = np.einsum("tji,tj->ti", rotations[:-1], np.diff(centers, axis=0)) / depth
     between = rotations[:-1].transpose(0, 2, 1) @ rotations[1:]
     skew = (between - between.transpose(0, 2, 1))[:, (2, 0, 1), (1, 2, 0)] / 2
@@ -110,7 +113,8 @@ def _motions(trajectory: Trajectory) -> list[str]:
     is_named = amounts >= np.maximum(THRESHOLDS, MIN_SHARE * amounts.max())
     named = sorted(zip(*np.nonzero(is_named)), key=lambda index: -amounts[index])
     words = [AXES[axis][side] for side, axis in named]
-    truck, pan = net[_TRUCK], net[_PAN]
+    truck = net[_TRUCK]
+    pan = net[_PAN]
     is_orbit = abs(pan) >= MIN_ORBIT and ORBIT_RADII[0] <= -truck / pan <= ORBIT_RADII[1]
     if is_orbit and named and named[0][1] in (_TRUCK, _PAN):
         words.insert(0, "orbit_right" if truck > 0 else "orbit_left")

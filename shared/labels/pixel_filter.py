@@ -74,7 +74,8 @@ def apply(clip: AnnotatedClip, options: PixelFilter, doubted_instances: Sequence
     """
     if doubted_instances and (motion := clip.motion) is not None:
         ids = 0 if motion.instances is None else motion.instances
-        trusted, key_valid = ~(motion.dynamic & np.isin(ids, doubted_instances)), motion.key_scene_flow_valid
+        trusted = ~(motion.dynamic & np.isin(ids, doubted_instances))
+        key_valid = motion.key_scene_flow_valid
         key_valid = None if key_valid is None else key_valid & trusted[::KEY_STRIDE][:-1]
         valid = motion.scene_flow_valid & trusted[:-1]
         clip = clip.with_(motion=replace(motion, scene_flow_valid=valid, key_scene_flow_valid=key_valid))
@@ -85,7 +86,8 @@ def near_step(z: Float32[np.ndarray, "H W"], valid: Bool[np.ndarray, "H W"], rea
     """True within `reach` pixels of a depth step."""
     import cv2
 
-    neighbors, within_reach = np.ones((3, 3), np.uint8), np.ones((2 * reach + 1, 2 * reach + 1), np.uint8)
+    neighbors = np.ones((3, 3), np.uint8)
+    within_reach = np.ones((2 * reach + 1, 2 * reach + 1), np.uint8)
     farthest = cv2.dilate(np.where(valid, z, 0), neighbors)
     nearest = cv2.erode(np.where(valid, z, np.float32(np.inf)), neighbors)
     return cv2.dilate((farthest / STEP_RATIO > nearest).astype(np.uint8), within_reach) > 0
@@ -117,10 +119,12 @@ def _rigid_flow_errors(clip: AnnotatedClip, depth: Depth, cameras: Cameras, flow
 
     from shared import camera
 
-    poses, intrinsics = torch.tensor(cameras.world_from_cam), torch.tensor(cameras.intrinsics)
+    poses = torch.tensor(cameras.world_from_cam)
+    intrinsics = torch.tensor(cameras.intrinsics)
     errors = np.zeros(flow.forward.shape[:-1], np.float32)
     for t in range(len(errors)):  # one pair at a time: a whole clip in double precision takes gigabytes
-        this, after = slice(t, t + 1), slice(t + 1, t + 2)
+        this = slice(t, t + 1)
+        after = slice(t + 1, t + 2)
         next_from_this = camera.invert(poses[after]) @ poses[this]
         z = torch.tensor(depth.z[this]).double()
         rigid, z_next = camera.rigid_flow(z, next_from_this, intrinsics[this], intrinsics[after])
@@ -133,7 +137,9 @@ def _rigid_flow_errors(clip: AnnotatedClip, depth: Depth, cameras: Cameras, flow
 def _filter_motion(clip: AnnotatedClip, options: PixelFilter) -> AnnotatedClip:
     if clip.motion is None:
         return clip
-    scale, valid, key_valid = _reference_scale(clip), clip.motion.scene_flow_valid, clip.motion.key_scene_flow_valid
+    scale = _reference_scale(clip)
+    valid = clip.motion.scene_flow_valid
+    key_valid = clip.motion.key_scene_flow_valid
     valid = _remove_unreliable(valid, clip.flow, options, scale)
     if key_valid is not None:
         key_valid = _remove_unreliable(key_valid, clip.key_flow, options, scale)

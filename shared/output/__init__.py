@@ -126,7 +126,9 @@ class Output:
     """A locked folder. One process writes through it; workers write only reserved files, or below `staging`."""
 
     def __init__(self, state: Record, lock: Lock, working: Collection[str]) -> None:
-        self.folder, self.lock, self._record = state.folder, lock, state
+        self.folder = state.folder
+        self.lock = lock
+        self._record = state
         self._listings: dict[str, dict[str, int]] = {}
         self._is_claimed_now = not state.load()
         self._is_inherited = not state.working and kinds.has_mark(self.folder, state.kind)

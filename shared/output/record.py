@@ -52,7 +52,9 @@ class Record:
     """The state of one folder after all its commits."""
 
     def __init__(self, folder: str, kind: Kind) -> None:
-        self.folder, self.kind, self.place = folder, kind, place(folder, kind)
+        self.folder = folder
+        self.kind = kind
+        self.place = place(folder, kind)
         self.results: dict[str, Result] = {}
         self.working: set[str] = set()
         self.uses: Counter[str] = Counter()
@@ -88,7 +90,8 @@ class Record:
     def save(self) -> None:
         """Writes the snapshot, and deletes the commits that it holds. All moves must be done."""
         unused = sorted(name for name, count in self.uses.items() if not count)
-        results, checksums = dict(sorted(self.results.items())), dict(sorted(self.checksums.items()))
+        results = dict(sorted(self.results.items()))
+        checksums = dict(sorted(self.checksums.items()))
         whole = Commit(results=results, working=sorted(self.working), reserved=unused, checksums=checksums)
         _write(files.join(self.place, SNAPSHOT), self.version, whole)
         self.snapshot_version = self.version
@@ -139,7 +142,8 @@ def _read(uri: str) -> tuple[int, Commit]:
         if (found := content.pop("format")) > _FORMAT:
             raise InputError(f"{uri}: has format {found}, expected at most {_FORMAT}; update worldreel")
         results = {key: each and Result(**each) for key, each in content.pop("results", {}).items()}
-        version, commit = content.pop("version"), Commit(results=results, **content)
+        version = content.pop("version")
+        commit = Commit(results=results, **content)
         names = [name for result in results.values() if result for name in result.files]
         for name in (*names, *commit.working, *commit.reserved, *commit.moves, *commit.moves.values()):
             if name.startswith("/") or "://" in name or ".." in name.split("/"):  # a folder may come from anybody

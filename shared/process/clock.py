@@ -18,7 +18,8 @@ _networks = _Networks()
 @contextmanager
 def in_network() -> Iterator[None]:
     """Counts the CPU time of this block as that of a network or flow model. Nested blocks count once."""
-    before, began = _networks.cpu, time.process_time()
+    before = _networks.cpu
+    began = time.process_time()
     try:
         yield
     finally:

@@ -46,7 +46,8 @@ def announce(*, is_large: bool) -> "torch.device":
     """
     import torch
 
-    device, reason = default(), why_unusable()
+    device = default()
+    reason = why_unusable()
     if reason and is_large:
         raise InputError(f"{reason}; to run on the CPU instead, very slowly, set CUDA_VISIBLE_DEVICES=-1")
     if device.type == "cuda":
@@ -65,7 +66,8 @@ def why_unusable() -> str | None:
 
     if _is_usable() or not cards():
         return None
-    (name, driver), cuda = cards()[0], torch.version.cuda
+    name, driver = cards()[0]
+    cuda = torch.version.cuda
     if driver is None:
         reason = "no driver answers (install NVIDIA's driver; start a container with --gpus all)"
     elif cuda is None:

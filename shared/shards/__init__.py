@@ -44,7 +44,9 @@ disk it does not pay, because the bytes would have to be copied."""
 MANY_ROWS = 5_000
 """The number of rows from which an index is read by several threads. For fewer, starting them takes longer than reading."""
 
-_FORMAT, _SHA256, _BYTES = b"worldreel.format", b"worldreel.tar_sha256", b"worldreel.tar_bytes"
+_FORMAT = b"worldreel.format"
+_SHA256 = b"worldreel.tar_sha256"
+_BYTES = b"worldreel.tar_bytes"
 _ROW = "row.json"
 _STATED = ("source", "caption", "caption_source", "licence")
 
@@ -142,7 +144,8 @@ def amend(uri: files.Uri) -> AbstractContextManager[Output]:
 def update_index(target: Output, name: str, changes: Mapping[str, Mapping[str, Any]]) -> None:
     """Commits new values in the index of a shard; see `edit_index`. The tar is not changed."""
     folder = folder_of(target.folder)
-    key, names = f"shards/{name.partition('.')[0]}", current.files_of(name, current.locate(folder)[1])
+    key = f"shards/{name.partition('.')[0]}"
+    names = current.files_of(name, current.locate(folder)[1])
     if target.results.get(key, Result()).files != names:
         key = next((key for key, result in target.results.items() if current.name_of(result) == name), f"shards/{name}")
         target.commit({key: target.results.get(key, Result(files=names))})
@@ -157,7 +160,8 @@ def edit_index(
     A `caption` without a `caption_source` is the user's: it wins over that of a model, unless it is empty.
     """
     index_uri = _uris(folder, name)[1]
-    table, facts = _read_table(index_uri), _read_facts(index_uri)
+    table = _read_table(index_uri)
+    facts = _read_facts(index_uri)
     table = table.filter(pa.array([clip_id not in dropped for clip_id in table["clip_id"].to_pylist()], pa.bool_()))
     ids = table["clip_id"].to_pylist()
     by_model = {clip_id for clip_id, model in zip(ids, table["caption_source"].to_pylist()) if model}
@@ -328,7 +332,9 @@ class _HashingFile:
     """Computes the sha256 of everything that is written to a file."""
 
     def __init__(self, file: BinaryIO) -> None:
-        self._file, self._position, self.digest = file, 0, hashlib.sha256()
+        self._file = file
+        self._position = 0
+        self.digest = hashlib.sha256()
 
     def write(self, data: bytes) -> int:
         self.digest.update(data)

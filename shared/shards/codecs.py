@@ -35,7 +35,8 @@ VERSION = 1
 """The format version of compact members. Readers refuse a newer one."""
 
 LOG_STEP = 1e-3
-FLOW_STEP_PX, FINE_FLOW_STEP_PX = 1 / 64, 1 / 1024
+FLOW_STEP_PX = 1 / 64
+FINE_FLOW_STEP_PX = 1 / 1024
 _CENTER = 32768  # the u16 code of a flow of 0
 _LAST_CODE = 65534  # of valid depth, counted from the nearest
 _MIN_LOG_STEP = 1e-7  # the precision of f32
@@ -453,9 +454,11 @@ def _decode_images(
     """
     height, width = header.shape[-2:]
     low, high = planes.reshape(2, math.prod(header.shape[:-2]), height, width)
-    codes, scratch = np.empty((height, width), np.uint16), np.empty((height, width), np.uint16)
+    codes = np.empty((height, width), np.uint16)
+    scratch = np.empty((height, width), np.uint16)
     for number in range(len(low)):
-        codes[...], scratch[...] = high[number], low[number]
+        codes[...] = high[number]
+        scratch[...] = low[number]
         codes <<= 8
         codes |= scratch
         if header.delta:
@@ -465,7 +468,8 @@ def _decode_images(
 
 
 def _difference(codes: UInt16[np.ndarray, "*batch H W"]) -> UInt16[np.ndarray, "*batch H W"]:
-    rows, both = np.empty_like(codes), np.empty_like(codes)
+    rows = np.empty_like(codes)
+    both = np.empty_like(codes)
     rows[..., :1] = codes[..., :1]
     np.subtract(codes[..., 1:], codes[..., :-1], out=rows[..., 1:])
     both[..., :1, :] = rows[..., :1, :]

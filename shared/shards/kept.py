@@ -96,7 +96,8 @@ def instance_parts(row: Mapping[str, Any], parts: Collection[str]) -> set[str]:
 
 def read_kept(root: str, row: Mapping[str, Any], parts: Collection[str] | None = None) -> AnnotatedClip:
     """Reads a row's longest stretch of kept frames, as `shards.read_clip` reads a clip. The row's `pixels` is the pixel filter."""
-    stretch, pixels = longest_stretch(row), PixelFilter.model_validate(row.get("pixels", {}))
+    stretch = longest_stretch(row)
+    pixels = PixelFilter.model_validate(row.get("pixels", {}))
     needed = pixels.parts | ({"cameras"} if stretch else set()) | instance_parts(row, parts or ())
     clip = shards.read_clip(root, row, None if parts is None else {*parts, *needed})
     clip = pixel_filter.apply(clip, pixels, row.get("doubted_instances"))
@@ -113,7 +114,8 @@ def start_at_origin(clip: AnnotatedClip) -> AnnotatedClip:
         return clip
     first_from_world = np.linalg.inv(cameras.world_from_cam[0])
     first_from_world[3] = (0, 0, 0, 1)
-    rotation, translation = first_from_world[:3, :3].T.astype(np.float32), first_from_world[:3, 3].astype(np.float32)
+    rotation = first_from_world[:3, :3].T.astype(np.float32)
+    translation = first_from_world[:3, 3].astype(np.float32)
     if (motion := clip.motion) is not None:
         key_scene_flow = None if motion.key_scene_flow is None else motion.key_scene_flow @ rotation
         motion = replace(motion, scene_flow=motion.scene_flow @ rotation, key_scene_flow=key_scene_flow)

@@ -288,7 +288,8 @@ def _scalar_fields(slot: str, part: Any) -> dict[str, Any]:
 
 def _make_part(slot: str, arrays: dict[str, np.ndarray], facts: dict[str, Any]) -> Any:
     """The label of a slot. Required arrays that are not given are 0."""
-    kind, values = _SLOTS[slot], facts["slots"][slot]
+    kind = _SLOTS[slot]
+    values = facts["slots"][slot]
     for field in fields(kind):
         if field.default is MISSING and field.name not in values and field.name not in arrays:
             dtype = bool if field.name in ("dynamic", "valid", "visible", "scene_flow_valid") else np.float32

@@ -163,7 +163,8 @@ def _probe_folder(uri: str, known_as: str, fps: float) -> Video:
     pts, time_base = even_times(fps, len(sizes))
     if ((steps := frame_folder.steps_between(sizes)) != 1).any():
         ticks = np.rint(steps * _TICKS_PER_FRAME).clip(1, _MAX_GAP_FRAMES * _TICKS_PER_FRAME).astype(np.int64)
-        pts, time_base = np.append(0, np.cumsum(ticks)), time_base / _TICKS_PER_FRAME
+        pts = np.append(0, np.cumsum(ticks))
+        time_base = time_base / _TICKS_PER_FRAME
     return Video(
         uri=uri,
         fps=fps,
@@ -198,10 +199,13 @@ def scan(video: Video, show: Callable[[Thumbnail], Any]) -> Video:
     shrink = colors.Shrink(SCAN_PIXELS, video.rotation, video.is_mirrored)
     shown: list[int | None] = []
     damaged: set[int] = set()
-    size, plain, as_announced = None, True, True
+    size = None
+    plain = True
+    as_announced = True
     for number, frame in enumerate(_decode_all(video, rough=True, on_damage=lambda: damaged.add(len(shown)))):
         shown.append(frame.pts)
-        size_before, size = size, _upright_size(video, frame)
+        size_before = size
+        size = _upright_size(video, frame)
         is_first = size != size_before or number in damaged
         expected = None if video.sequential else video.pts[number] if number < video.num_frames else -1
         as_announced = as_announced and expected in (None, frame.pts)
@@ -223,16 +227,23 @@ def scan_range(video: Video, wanted: range, show: Callable[[Thumbnail], Any]) ->
     """
     from shared.video import colors, decoding
 
-    shrink, seconds = colors.Shrink(SCAN_PIXELS, video.rotation, video.is_mirrored), video.seconds
-    last, size, num_shown, plain = wanted.start - 1, None, 0, True
+    shrink = colors.Shrink(SCAN_PIXELS, video.rotation, video.is_mirrored)
+    seconds = video.seconds
+    last = wanted.start - 1
+    size = None
+    num_shown = 0
+    plain = True
 
     def take(number: int, frame: "av.VideoFrame") -> None:
         nonlocal last, size, num_shown, plain
         if last < number < wanted.stop:  # an attempt that failed is repeated
-            size_before, size = size, _upright_size(video, frame)
+            size_before = size
+            size = _upright_size(video, frame)
             is_first = size != size_before or number != last + 1
             show(Thumbnail(number, float(seconds[number]), size, is_first, *shrink(frame)))
-            last, num_shown, plain = number, num_shown + 1, plain and colors.is_plain(frame)
+            last = number
+            num_shown = num_shown + 1
+            plain = plain and colors.is_plain(frame)
 
     if video.is_folder:
         for number in wanted:
@@ -359,7 +370,8 @@ def _seconds(video: Video, number: int, pts: int | None) -> float:
 def _describe_loss(video: Video, begins_late: bool, damaged: set[int]) -> str:
     """Describes how much of the video is lost. `damaged` holds the frame numbers that follow damage, possibly one past the
     end."""
-    seconds, step = video.seconds, 1 / video.fps
+    seconds = video.seconds
+    step = 1 / video.fps
     gaps = [float(seconds[number] - seconds[number - 1]) - step for number in damaged if 0 < number < video.num_frames]
     lost = video.stated_seconds - video.duration + sum(max(gap, 0) for gap in gaps)
     if lost <= video.rounding_seconds:

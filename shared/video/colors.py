@@ -13,8 +13,16 @@ from av.filter import Graph
 from av.video.reformatter import VideoReformatter
 from jaxtyping import Float32, UInt8, UInt16
 
-_RGB, _BT709, _UNKNOWN, _RESERVED, _BT601, _BT2020 = 0, 1, 2, 3, 6, 9
-_LINEAR, _SRGB, _PQ, _HLG = 8, 13, 16, 18
+_RGB = 0
+_BT709 = 1
+_UNKNOWN = 2
+_RESERVED = 3
+_BT601 = 6
+_BT2020 = 9
+_LINEAR = 8
+_SRGB = 13
+_PQ = 16
+_HLG = 18
 _FULL_RANGE = 2
 
 _UNSUPPORTED_MATRICES = {8: "YCgCo", 11: "Y'D'zD'x", 14: "ICtCp", 15: "IPT", 16: "YCgCo", 17: "YCgCo"}
@@ -85,7 +93,9 @@ class Shrink:
     """Makes upright thumbnails of frames without converting them to RGB at full size."""
 
     def __init__(self, pixels: int, rotation: int, is_mirrored: bool = False) -> None:
-        self._pixels, self._rotation, self._is_mirrored = pixels, rotation, is_mirrored
+        self._pixels = pixels
+        self._rotation = rotation
+        self._is_mirrored = is_mirrored
         self._swscale = VideoReformatter()
 
     def __call__(self, frame: av.VideoFrame) -> tuple[UInt8[np.ndarray, "h w"], UInt8[np.ndarray, "h2 w2 3"], float]:

@@ -83,7 +83,9 @@ def _priority(stream: av.VideoStream) -> int:
 def inspect(uri: str, known_as: str, decoder: Decoder) -> Video:
     """Reads every packet of the file and decodes its first frame. Raises InputError, one sentence, if it is not a video."""
     with open_video(uri) as (container, stream):
-        packets, first, stated = _Packets(container, stream), None, colors.tags(stream.codec_context)
+        packets = _Packets(container, stream)
+        first = None
+        stated = colors.tags(stream.codec_context)
         for packet in packets:
             if first is None and len(packets.pts) <= _PACKETS_UNTIL_A_FRAME:
                 first = _first_frame(packet)
@@ -93,7 +95,8 @@ def inspect(uri: str, known_as: str, decoder: Decoder) -> Video:
         if unreadable := colors.refusal(first, stream.codec_context.codec_tag):
             raise InputError(f"{uri}: its colors are stored as {unreadable}, expected SDR, HLG or PQ as Y'CbCr or RGB")
         rotation, is_mirrored = _orientation(uri, first)
-        is_plain, is_transposed = has_all_tags and not is_mirrored and colors.is_plain(first), rotation % 180 == 90
+        is_plain = has_all_tags and not is_mirrored and colors.is_plain(first)
+        is_transposed = rotation % 180 == 90
         pts = np.sort(np.array([p for p in packets.pts if p is not None], np.int64))
         num_frames = len(pts) or len(packets.pts)  # packets without a time among others are never shown
         is_indexed = len(pts) > 0 and len(np.unique(pts)) == len(pts)
@@ -101,7 +104,8 @@ def inspect(uri: str, known_as: str, decoder: Decoder) -> Video:
         fps = _choose_fps(stream, num_frames - 1, float((pts[-1] - pts[0]) * time_base) if is_indexed else 0.0)
         if not is_indexed:
             pts, time_base = even_times(fps, num_frames)
-        seconds, pixel_aspect = packets.actual_seconds(), float(stream.sample_aspect_ratio or 1)
+        seconds = packets.actual_seconds()
+        pixel_aspect = float(stream.sample_aspect_ratio or 1)
         video = Video(
             uri=uri,
             fps=fps,
@@ -158,7 +162,8 @@ def _decode(
     has_begun = is_resumed = needs_key_frame = False
     for packet in _demux(container, stream, on_damage):
         if packet.is_keyframe:
-            key_pts, needs_key_frame = packet.pts, False
+            key_pts = packet.pts
+            needs_key_frame = False
         elif needs_key_frame:
             continue
         try:
@@ -167,7 +172,9 @@ def _decode(
             if has_begun or key_pts is None or (packet.pts is not None and packet.pts >= key_pts):
                 on_damage()
                 stream.codec_context.flush_buffers()
-                has_begun, is_resumed, needs_key_frame = False, True, True
+                has_begun = False
+                is_resumed = True
+                needs_key_frame = True
             continue
         for frame in decoded:
             if has_begun or not is_resumed or None in (frame.pts, key_pts) or frame.pts >= key_pts:
@@ -234,9 +241,11 @@ class _Packets:
     """Iterates over the packets of the video stream and records their times and sizes."""
 
     def __init__(self, container: av.container.InputContainer, stream: av.VideoStream) -> None:
-        self._container, self._stream = container, stream
+        self._container = container
+        self._stream = stream
         self.pts: list[int | None] = []
-        self.num_bytes, self.closed_gops = 0, True
+        self.num_bytes = 0
+        self.closed_gops = True
         self.digest = hashlib.blake2b(digest_size=16)
         self._times: dict[int, tuple[int, int]] = {}
         """For each stream, the earliest start and the latest end of its packets, in its time base."""

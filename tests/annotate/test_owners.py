@@ -39,7 +39,8 @@ def ground_truth(name: str) -> AnnotatedClip:
 
 def plan(recipe: str, name: str, *, changed: str = "", meters: float = 1.0) -> Plan:
     """The stages of a built-in recipe, one of them in a new version. Networks that must be downloaded answer with ground truth."""
-    true, masks = ground_truth(name), TrueMasks(ground_truth(name), {1: "person"})
+    true = ground_truth(name)
+    masks = TrueMasks(ground_truth(name), {1: "person"})
     raw = RawDepth.of_frames(true.depth.z[::4] * np.float32(meters), (0, 4, 8), 9, metric=True, source="network")
     networks = {
         "depth": lambda: lambda clip, flow: Labels(raw_depth=raw),
@@ -68,7 +69,8 @@ def run(
     def read(slots: Any) -> AnnotatedClip:
         return members.decode(clip.id, {name: data for name, data in earlier.items() if members.is_part(name, slots)})
 
-    clip, clock = labeling.bare(ground_truth(name)), Clock()
+    clip = labeling.bare(ground_truth(name))
+    clock = Clock()
     done = Runner(plan)(clip, clock, earlier and read)
     return members.encode(done.with_(scores=measure.scores(done)), Store(codec=codec)), set(clock.seconds()["cpu"])
 
@@ -120,7 +122,8 @@ def test_with_the_default_codec_a_redo_gives_the_same_scores_and_nearly_the_same
 def test_a_network_with_other_meters_does_not_inherit_those_of_the_first() -> None:
     first, _ = fresh_run("light", "fixed")
     other = plan("light", "fixed", changed="depth", meters=0.4)
-    (redone, _), (fresh, _) = run(other, "fixed", "plain", first), run(other, "fixed", "plain")
+    redone, _ = run(other, "fixed", "plain", first)
+    fresh, _ = run(other, "fixed", "plain")
     assert redone == fresh
     before, after = (members.decode(ground_truth("fixed").id, stored) for stored in (first, redone))
     assert after.scores["depth_size_ratio"] == pytest.approx(0.4 * before.scores["depth_size_ratio"], rel=0.01)
@@ -135,7 +138,8 @@ def test_a_network_with_other_meters_does_not_inherit_those_of_the_first() -> No
 @pytest.mark.slow
 def test_nothing_is_kept_of_other_frames() -> None:
     stored, stages = fresh_run("embedded", "fixed")
-    earlier, clock = members.decode(ground_truth("fixed").id, stored), Clock()
+    earlier = members.decode(ground_truth("fixed").id, stored)
+    clock = Clock()
     Runner(plan("embedded", "fixed"))(labeling.bare(ground_truth("nothing moves")), clock, lambda slots: earlier)
     assert set(clock.seconds()["cpu"]) == stages
 

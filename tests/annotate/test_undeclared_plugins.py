@@ -24,7 +24,8 @@ class Odometry(Annotator):
             if clip.cameras is not None:
                 return clip
             assert clip.flow is not None
-            poses, intrinsics = TRUTH.cameras.world_from_cam, TRUTH.cameras.intrinsics
+            poses = TRUTH.cameras.world_from_cam
+            intrinsics = TRUTH.cameras.intrinsics
             return clip.with_(
                 cameras=Cameras(world_from_cam=poses, intrinsics=intrinsics, metric=True, source=self.kind)
             )

@@ -79,7 +79,10 @@ def main() -> None:
     asked = parser.parse_args()
     torch.set_num_threads(1)
     cv2.setNumThreads(1)
-    tried, found, named, verdicts = Counter[str](), Counter[str](), Counter[str](), Counter[str]()
+    tried = Counter[str]()
+    found = Counter[str]()
+    named = Counter[str]()
+    verdicts = Counter[str]()
     off: dict[str, list[float]] = {cause: [] for cause in ERRORS}
     for number in range(asked.scenes):
         if number % 4 == 3:
@@ -99,7 +102,8 @@ def main() -> None:
         wrong = _wrong(clip, cause, asked.first + number)
         looked = examine(wrong)
         right = bool(looked.findings) and looked.findings[0].cause.startswith(cause)
-        tried[cause], found[cause] = tried[cause] + 1, found[cause] + (looked.verdict == "wrong")
+        tried[cause] = tried[cause] + 1
+        found[cause] = found[cause] + (looked.verdict == "wrong")
         named[cause] += right
         if right and all(one.repair for one in looked.findings):
             off[cause].append(_off(diagnose.apply_repairs(wrong, looked.findings), clip))
@@ -150,7 +154,8 @@ def _off(repaired: AnnotatedClip, clip: AnnotatedClip) -> float:
     assert repaired.cameras is not None
     at = np.searchsorted(clip.frames, repaired.frames)
     true = np.linalg.inv(clip.cameras.world_from_cam[at[0]]) @ clip.cameras.world_from_cam[at]
-    z, known = clip.depth.z[at], clip.depth.valid[at]
+    z = clip.depth.z[at]
+    known = clip.depth.valid[at]
     errors = [
         np.abs(repaired.cameras.intrinsics[:, 0] / clip.cameras.intrinsics[at, 0] - 1).max(),
         np.median(np.abs(repaired.depth.z[known] / z[known] - 1)),

@@ -73,7 +73,8 @@ def _sideways(i: np.ndarray) -> np.ndarray:
 
 def _step_by_step(i: np.ndarray) -> np.ndarray:
     """Walking ahead: two bumps a second, a little sway."""
-    bump, sway = 0.03 * np.sin(i * 1.6), 0.04 * np.sin(i * 0.8)
+    bump = 0.03 * np.sin(i * 1.6)
+    sway = 0.04 * np.sin(i * 0.8)
     return scene.poses(
         sway, bump, 0.05 * i, yaw_deg=1.5 * np.sin(i / 7), pitch_deg=np.sin(i * 1.6) / 2, roll_deg=sway * 20
     )

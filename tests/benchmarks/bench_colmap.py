@@ -58,11 +58,15 @@ def main() -> None:
             f"{run}: the command took {whole:.0f} CPU seconds, less than its journal; run it without a cluster"
         )
 
-    table, of_colmap, failed = [], 0.0, []
+    table = []
+    of_colmap = 0.0
+    failed = []
     for name, clip, truth in filmed.read_clips(run, rows, sequences):
-        rgb, began = source_map.load_frames(clip, clip.shape[1:]), time.process_time()
+        rgb = source_map.load_frames(clip, clip.shape[1:])
+        began = time.process_time()
         cameras, registered = run_colmap(rgb)
-        ours, theirs = booked[clip.id] + shared, time.process_time() - began
+        ours = booked[clip.id] + shared
+        theirs = time.process_time() - began
         of_colmap += theirs
         failed += [] if cameras else [name]
         figures = ours, theirs, ours / theirs, ate(clip, clip.cameras, truth), ate(clip, cameras, truth)
@@ -89,7 +93,8 @@ def ate(clip: AnnotatedClip, cameras: Cameras | None, truth: GroundTruth | None)
 def run_colmap(rgb: UInt8[np.ndarray, "T H W 3"]) -> tuple[Cameras | None, int]:
     """COLMAP's cameras, or None if it does not register every frame, and the number of frames that it registers."""
     with tempfile.TemporaryDirectory(prefix="colmap-") as scratch:
-        folder, database = Path(scratch), Path(scratch) / "database.db"
+        folder = Path(scratch)
+        database = Path(scratch) / "database.db"
         names = [f"{t:04d}.png" for t in range(len(rgb))]
         for name, frame in zip(names, rgb):
             cv2.imwrite(str(folder / name), frame[..., ::-1])

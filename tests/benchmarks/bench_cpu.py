@@ -61,7 +61,8 @@ def annotated_clips(run: Path) -> list[dict[str, Any]]:
 
 def seconds_by_stage(run: Path) -> Counter[str]:
     """The mean CPU seconds of a clip in each stage without its networks, and those of all networks together."""
-    clips, seconds = annotated_clips(run), Counter[str]()
+    clips = annotated_clips(run)
+    seconds = Counter[str]()
     for clip in clips:
         seconds.update({stage: (cpu - clip["network_cpu"][stage]) / len(clips) for stage, cpu in clip["cpu"].items()})
         seconds.update({NETWORKS: sum(clip["network_cpu"].values()) / len(clips)})
@@ -79,7 +80,8 @@ def rendered(kinds: Sequence[str], out: Path) -> dict[str, Filmed]:
     """Scenes of `tests/support/scene.py` as videos in this folder, with their true cameras."""
     sequences = {}
     for kind in kinds:
-        clip, name = scene.clip(kind, width=368), f"rendered_{kind}"
+        clip = scene.clip(kind, width=368)
+        name = f"rendered_{kind}"
         files.write_whole(out / f"{name}.mp4", codecs.encode_rgb(clip.rgb, clip.fps))
         poses = dict(enumerate(clip.cameras.world_from_cam))
         truth = GroundTruth(frames=range(len(poses)), size=clip.shape[1:], world_from_cam=poses)

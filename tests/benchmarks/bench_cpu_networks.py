@@ -65,7 +65,8 @@ def moge(rgb: np.ndarray) -> Case:
 def detr(rgb: np.ndarray) -> Case:
     from transformers import DetrImageProcessor
 
-    net, side = Detr().load_checkpoint(weights.get(detector.default_weights())).eval(), detector.SHORT_SIDE_ON_CPU_PX
+    net = Detr().load_checkpoint(weights.get(detector.default_weights())).eval()
+    side = detector.SHORT_SIDE_ON_CPU_PX
     processor = DetrImageProcessor(size={"shortest_edge": side, "longest_edge": 2 * side})
 
     def run() -> Tensor:
@@ -89,7 +90,8 @@ def _image(rgb: np.ndarray) -> Tensor:
 
 def measure(run: Callable[[], Tensor], repeats: int) -> tuple[float, Tensor]:
     """The fewest CPU seconds of a call, and its output."""
-    output, seconds = run(), []
+    output = run()
+    seconds = []
     for _ in range(repeats):
         began = time.process_time()
         run()
@@ -102,7 +104,8 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("video", nargs="?")
     parser.add_argument("--repeats", type=int, default=2)
-    asked, cut = parser.parse_args(), Cut()
+    asked = parser.parse_args()
+    cut = Cut()
     torch.set_num_threads(1)
     heap.keep()  # as a worker does
     if asked.video:

@@ -113,9 +113,11 @@ def keep_latents(samples: reader.Samples) -> None:
 
 def waits(samples: reader.Samples, step_seconds: float) -> Iterable[tuple[float, float]]:
     """Seconds each step waited, as the trainer counts them, and its core-seconds; a batch is let go while the next step runs."""
-    loaded, held = reader.batches(samples), None
+    loaded = reader.batches(samples)
+    held = None
     for _ in range(len(samples)):
-        started, cpu = time.perf_counter(), time.thread_time()
+        started = time.perf_counter()
+        cpu = time.thread_time()
         fresh = next(loaded)
         yield time.perf_counter() - started, time.thread_time() - cpu
         held = fresh

@@ -25,7 +25,10 @@ from curate.corpus import search
 from shared.shards.index import FORMAT, INDEX
 from shared.shards.selection import read_selection
 
-SIZE, TOPICS, CLIPS_PER_INDEX, COPY_EVERY = 768, 2000, 2000, 20
+SIZE = 768
+TOPICS = 2000
+CLIPS_PER_INDEX = 2000
+COPY_EVERY = 20
 
 
 def write(folder: Path, count: int) -> None:
@@ -53,7 +56,9 @@ def write(folder: Path, count: int) -> None:
 
 def measured(name: str, work: Callable[[], Any]) -> Any:
     """Prints CPU seconds, and the peak of the memory that is not a cache of files."""
-    peak_kib, done, began = 0, threading.Event(), time.process_time()
+    peak_kib = 0
+    done = threading.Event()
+    began = time.process_time()
 
     def watch() -> None:
         nonlocal peak_kib

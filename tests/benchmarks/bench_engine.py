@@ -26,7 +26,9 @@ from shared.config import digest
 from shared.shards.members import seal
 from shared.video import Video
 
-FPS, FRAMES, BYTES_PER_FRAME = 8, 9, 100
+FPS = 8
+FRAMES = 9
+BYTES_PER_FRAME = 100
 
 
 class FreeWorker:
@@ -35,7 +37,8 @@ class FreeWorker:
     def __call__(self, task: Task) -> dict[str, Any]:
         if task.kind == "pack":
             return packing.pack(**task.arguments)
-        uri, to = task.arguments["entry"]["uri"], task.arguments["to"]
+        uri = task.arguments["entry"]["uri"]
+        to = task.arguments["to"]
         if task.kind == "annotate":
             row = {"status": "annotated", "reason": "", "source": uri, "caption": "", "licence": ""}
             members = {"json": seal({"id": task.key, "source": uri})}
@@ -60,7 +63,8 @@ def measure(root: Path, seconds: list[float]) -> None:
     for what in ("The run", "The same command again"):
         began = time.process_time()
         summary = run.annotate(f"{root}/videos", f"{root}/out", AnnotateRecipe(), start_pool=lambda: InlinePool(worker))
-        cpu, peak = time.process_time() - began, resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024
+        cpu = time.process_time() - began
+        peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024
         tars = len(list((root / "out" / "shards").glob("*.tar")))
         print(f"{what}: {cpu:.1f} CPU seconds, {peak:.0f} MiB at most, {tars} tars; {summary}", flush=True)
 

@@ -46,10 +46,12 @@ def main() -> None:
     asked = parser.parse_args()
     torch.set_num_threads(1)
     cv2.setNumThreads(1)
-    judge, counted = Judge.measure, itertools.count(1)
+    judge = Judge.measure
+    counted = itertools.count(1)
 
     def judge_and_report(*clips, **seeing):
-        found, number = judge(*clips, **seeing), next(counted)
+        found = judge(*clips, **seeing)
+        number = next(counted)
         if number <= asked.clips or number % 50 == 0:
             peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 2**20
             now = int(Path("/proc/self/statm").read_text().split()[1]) * resource.getpagesize() / 2**30

@@ -40,7 +40,8 @@ def clips_of(run: str) -> list[Row]:
 
 def arms(out: str, folder: Path, held_out: list[str]) -> dict[str, list[Row]]:
     """The selection of each arm."""
-    rendered, filmed = clips_of(rooms.render(str(NUM_ROOMS), folder / "rooms", SIZE)), clips_of(out)
+    rendered = clips_of(rooms.render(str(NUM_ROOMS), folder / "rooms", SIZE))
+    filmed = clips_of(out)
     unseen = [row for row in filmed if any(fnmatch(row["source"], pattern) for pattern in held_out)]
     seen = [row for row in filmed if row not in unseen]
 

@@ -74,7 +74,8 @@ class _DeviceSeconds(TorchDispatchMode):
     operators = transfers = 0.0
 
     def __torch_dispatch__(self, function, types, args=(), kwargs=None):
-        began, result = time.process_time(), function(*args, **(kwargs or {}))
+        began = time.process_time()
+        result = function(*args, **(kwargs or {}))
         places = {one.is_cuda for one in tree_leaves((args, result)) if torch.is_tensor(one) and one.dim()}
         if places == {True}:
             self.operators += time.process_time() - began
@@ -116,8 +117,11 @@ def host() -> None:
     __import__("second_device").install()
     heap.keep()
     recipe = ANNOTATE["open"].changed(flow={"kind": "sea_raft", "variant": "S", "gpus": 1})
-    patch, seconds = pytest.MonkeyPatch(), Counter()
-    served, callee, mailbox = sharing.Host(), calls.Callee(), calls.new_mailbox()
+    patch = pytest.MonkeyPatch()
+    seconds = Counter()
+    served = sharing.Host()
+    callee = calls.Callee()
+    mailbox = calls.new_mailbox()
 
     def load():
         return (

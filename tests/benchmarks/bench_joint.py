@@ -55,7 +55,8 @@ MEASURES = {
     "depth gap": "made depth_gap",
 }
 """Errors on held-out clips, from noisy or clean latents. The last says how well depth and cameras of generated clips agree."""
-BATCH, WARMUP = 4, 10
+BATCH = 4
+WARMUP = 10
 
 
 def shipped() -> Models:

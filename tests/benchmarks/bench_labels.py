@@ -131,7 +131,8 @@ def patterned(seed: int) -> tuple[str, AnnotatedClip, GroundTruth]:
     """33 frames at 8, 24 or 12 a second, by the seed."""
     fps = (8.0, 24.0, 12.0)[seed % 3]
     world = Mujoco(patterned=True, height=240, width=320, frames=34, fps=fps).open(f"mujoco://{seed:06d}")
-    frames, steps = [], []
+    frames = []
+    steps = []
     for t in range(33):
         frames.append(world.frame(t))
         steps.append(world.scene_flow(t, t + 1, frames[-1]).values)
@@ -161,7 +162,8 @@ def rendered(
 
 def brought(paths: list[str]) -> Iterator[tuple[str, AnnotatedClip, GroundTruth]]:
     """Clips of these paths, read one by one."""
-    runs, pairs = [], []
+    runs = []
+    pairs = []
     for path in paths:
         if not files.exists(path):
             sys.exit(f"{path}: no such file or folder")
@@ -206,7 +208,8 @@ def measure(clip: AnnotatedClip, truth: GroundTruth, seconds: float) -> dict[str
     still = clip.motion.scene_flow[~clip.motion.dynamic[:-1]]
     assert not still.any(), f"{clip.id}: scene flow of static pixels is not 0"
     flags = {"degenerate": clip.cameras.degenerate, "cpu_s_per_frame": seconds / len(clip.rgb)}
-    found, instances = clip.motion.instances, truth.instances if isinstance(truth, WithInstances) else None
+    found = clip.motion.instances
+    instances = truth.instances if isinstance(truth, WithInstances) else None
     named = {} if found is None or instances is None else {"switches": switches(found, instances)}
     return compare(clip, truth) | moving_depth(clip, truth) | flags | named | dict(clip.scores)
 
@@ -217,13 +220,15 @@ def moving_depth(clip: AnnotatedClip, truth: GroundTruth) -> dict[str, float]:
         return {}
     z = stack(truth.depth)
     known = clip.depth.valid & (z > 0)
-    ratio, moves = clip.depth.z[known] / z[known], stack(truth.dynamic)[known]
+    ratio = clip.depth.z[known] / z[known]
+    moves = stack(truth.dynamic)[known]
     return {"moving_depth": float(np.abs(ratio[moves] / np.median(ratio) - 1).mean())} if moves.any() else {}
 
 
 def switches(found: Int32[np.ndarray, "T H W"], true: Int32[np.ndarray, "T H W"]) -> int:
     """The number of times that a true instance continues under another ID than it had when it was last found."""
-    count, names = 0, {}
+    count = 0
+    names = {}
     for here, instances in zip(found, true):
         for instance in np.unique(instances[instances > 0]):
             name = int(np.bincount(here[instances == instance]).argmax())

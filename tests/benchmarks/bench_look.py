@@ -35,7 +35,8 @@ def main() -> None:
     parser.add_argument("--folder", type=Path, help="where to leave the page")
     folder = parser.parse_args().folder or Path(tempfile.mkdtemp())
     clip = rooms.clip(7, frames=49, height=240, width=368)
-    start, used = time.monotonic(), time.process_time()
+    start = time.monotonic()
+    used = time.process_time()
     page = viewer.show(clip, str(folder))
     print(
         f"{page.stat().st_size / 1e6:.1f} MB, made in {time.monotonic() - start:.1f} s ({time.process_time() - used:.1f} CPU s)"

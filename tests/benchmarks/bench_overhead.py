@@ -50,7 +50,8 @@ def main() -> None:
             Path(folder, "in").mkdir(exist_ok=True)
             shutil.copy(video, Path(folder, "in", f"{number}.mp4"))
         out = Path(folder, "out")
-        began, moment = time.monotonic(), time.time()
+        began = time.monotonic()
+        moment = time.time()
         config = [part for option in [*options.set, f"fleet.workers={options.workers}"] for part in ("--set", option)]
         config += ["--recipe", options.recipe]
         settings = {"OMP_NUM_THREADS": "1", "WORLDREEL_SKIP_PROOFS": "1"} | _made_up_weights(

@@ -127,17 +127,17 @@ def _report(events: list[dict[str, Any]], annotators: int, free: _FreeCores, tot
         before, *steady = clips[workers - 1 : -workers]
     else:
         print(f"So few clips do not show a long run: the start is included. Use --clips {3 * workers}.")
-        before, steady = events[0], clips
-    began, ended = before["time"], steady[-1]["time"]
+        before = events[0]
+        steady = clips
+    began = before["time"]
+    ended = steady[-1]["time"]
 
     def per_clip(name: str) -> float:
         return sum(sum(clip.get(name, {}).values()) for clip in steady) / len(steady)
 
-    cpu_s, busy_s, cores = (
-        per_clip("cpu") - per_clip("network_cpu"),
-        per_clip("network_wall"),
-        free.between(began, ended),
-    )
+    cpu_s = per_clip("cpu") - per_clip("network_cpu")
+    busy_s = per_clip("network_wall")
+    cores = free.between(began, ended)
     measured = 60 * len(steady) / (ended - began)
     print(f"{len(clips)} clips, {workers} workers, {cores:.2f} free cores of {len(os.sched_getaffinity(0))}.")
     print(f"A clip: {cpu_s:.2f} CPU seconds beside the networks, {busy_s:.2f} s in the network process.")
@@ -145,7 +145,8 @@ def _report(events: list[dict[str, Any]], annotators: int, free: _FreeCores, tot
     if total_wait_s is None:
         return
     wait_s = total_wait_s / len(clips)
-    by_cpu, by_networks = 60 * cores / cpu_s, 60 / wait_s
+    by_cpu = 60 * cores / cpu_s
+    by_networks = 60 / wait_s
     print(
         f"The CPU stages allow {by_cpu:.1f} clips/min, the networks {by_networks:.1f} ({wait_s:.2f} s of waits a clip)."
     )

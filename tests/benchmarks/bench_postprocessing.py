@@ -12,7 +12,8 @@ from pipelines.train.rooms import HELD_OUT
 from train.generate.sampling import generate
 from train.models import parts
 
-SMALL, LARGE = {"frames": 9, "height": 64, "width": 96}, {"frames": 17, "height": 128, "width": 192}
+SMALL = {"frames": 9, "height": 64, "width": 96}
+LARGE = {"frames": 17, "height": 128, "width": 192}
 FIGURES = ("first_half", "second_half", "scene_flow", "mask_iou", "depth_log_rmse", "camera_deg")
 
 

@@ -66,7 +66,8 @@ class Rate(NamedTuple):
 
 
 def rate(act: Callable[..., int], *inputs: Any, **how: Any) -> Rate:
-    started, cpu = time.perf_counter(), time.process_time()
+    started = time.perf_counter()
+    cpu = time.process_time()
     num = act(*inputs, **how)
     cpu_seconds = time.process_time() - cpu  # 0 if the work took less than one tick of that clock
     return Rate(num / (time.perf_counter() - started), num / cpu_seconds if cpu_seconds else float("nan"))

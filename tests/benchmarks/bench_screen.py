@@ -61,7 +61,8 @@ def bench(path: Path) -> tuple[float, float, float]:
     found = video.probe(str(path))
     whole = cpu_seconds(lambda: screen_and_cut(video.probe(str(path)), Cut(), Screen()))
     decode = cpu_seconds(lambda: sum(1 for _ in decoding.decode_all(str(path))))
-    lasts, per_frame = found.num_frames / found.fps, whole / found.num_frames * 1e3
+    lasts = found.num_frames / found.fps
+    per_frame = whole / found.num_frames * 1e3
     print(
         f"{path.name:24} {found.width:5} x {found.height:<5} {found.fps:6.2f} fps {lasts:6.2f} s   "
         f"all {whole:6.3f} CPU-s = {lasts / whole:5.1f} x real time ({per_frame:.2f} ms a frame)   "

@@ -55,7 +55,9 @@ def main(arguments: Sequence[str] | None = None) -> None:
     clips = parse.parse_args(arguments).clips
     with tempfile.TemporaryDirectory() as folder:
         write(Path(folder, "selection.parquet"), clips)
-        before, started, cpu = own_mib(), time.perf_counter(), time.process_time()
+        before = own_mib()
+        started = time.perf_counter()
+        cpu = time.process_time()
         stream = Stream(folder, batch=64, sizes=[Size()])
         print(f"{clips} clips: {time.process_time() - cpu:.1f} CPU s ({time.perf_counter() - started:.1f} s) to start")
         print(

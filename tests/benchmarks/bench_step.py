@@ -167,7 +167,8 @@ def ours(config: Parallel, world: parallel.World) -> Callable[[torch.nn.Module, 
         t = torch.full((len(x0),), 500, device=x0.device)
         signal = diffusion.alpha_bar().to(x0.device)[t]
         eps = torch.randn_like(x0)
-        noisy, target = diffusion.add_noise(x0, eps, signal), diffusion.velocity(x0, eps, signal)
+        noisy = diffusion.add_noise(x0, eps, signal)
+        target = diffusion.velocity(x0, eps, signal)
         with parallel.precision(config, world.device):
             v = dit.predict(net, noisy, image, text, t)
         return (v - target).square().mean()
@@ -178,7 +179,8 @@ def ours(config: Parallel, world: parallel.World) -> Callable[[torch.nn.Module, 
 def measure(way: str, world: parallel.World, size: Size, *, ceiling: float, asked: argparse.Namespace) -> None:
     """`ceiling` is the TFLOP/s to compare the step with; it is 0 on a CPU, which takes the tiny model."""
     paper = ceiling > 0
-    config, base = WAYS[way], BASES[asked.base]
+    config = WAYS[way]
+    base = BASES[asked.base]
     options = dict((FULL if paper else TINY)[asked.base])
     if paper and (share := torch.cuda.get_device_properties(world.device).total_memory / WHOLE_MODEL_BYTES) < 1:
         options["num_layers"] = max(1, int(share * options["num_layers"]) - 1)

@@ -89,7 +89,8 @@ def main(arguments: Sequence[str] | None = None) -> None:
         return
     if asked.data is None or not (asked.run or asked.variant):
         parser.error("give --rendered, or DATA and at least one --run or --variant")
-    forwards, runs = layouts.find(asked.data), list(asked.run)
+    forwards = layouts.find(asked.data)
+    runs = list(asked.run)
     backwards = {name + REVERSED: reverse(sequence) for name, sequence in forwards.items()}
     for name in asked.variant:
         options = ["cut.max_clips_per_shot=1", *asked.set, *filter(None, [VARIANTS[name]])]
@@ -112,7 +113,8 @@ class Reversed(filmed.Filmed):
 @bench_filmed.write_video.register
 def _write_reversed(sequence: Reversed, folder: Path, max_images: int) -> Path:
     original = bench_filmed.write_video(sequence.forwards, folder, max_images)
-    probed, path = video.probe(str(original)), folder / f"{sequence.name}.mp4"
+    probed = video.probe(str(original))
+    path = folder / f"{sequence.name}.mp4"
     rgb = np.stack([frame for _, frame in itertools.islice(video.frames(probed), max_images)])
     files.write_whole(path, codecs.encode_rgb(rgb[::-1], probed.fps))
     original.unlink()
@@ -150,7 +152,8 @@ def read_cases(run: Path, sequences: Mapping[str, filmed.Filmed], static: Sequen
 
 def render_cases(seed: int) -> Iterator[Case]:
     """One scene with errors of its depth, masks or scene flow. Every second scene has the flow of DIS, the others exact flow."""
-    scene, rng = jointed.scene(seed, height=128, width=192), np.random.default_rng(seed)
+    scene = jointed.scene(seed, height=128, width=192)
+    rng = np.random.default_rng(seed)
     truth = scene.clip
     clip = truth.with_(depth=replace(truth.depth, confidence=np.ones_like(truth.depth.z)))
     if seed % 2:
@@ -163,7 +166,8 @@ def render_cases(seed: int) -> Iterator[Case]:
         yield rendered_case(clip.with_(motion=motion), errors)
         moved = at_wrong_distance(clip, rng)
         valid = moved.motion.scene_flow_valid & truth.motion.dynamic[:-1]
-        found, true = moved.motion.scene_flow[valid], truth.motion.scene_flow[valid]
+        found = moved.motion.scene_flow[valid]
+        true = truth.motion.scene_flow[valid]
         error = np.linalg.norm(found - true, axis=1).sum() / np.linalg.norm(true, axis=1).sum()
         yield rendered_case(moved, {"track.scene_flow_error": float(error)})
         aligned = label(clip.with_(depth=None, raw_depth=wrong_network(truth, rng)), until="alignment")
@@ -178,7 +182,9 @@ def rendered_case(clip: AnnotatedClip, errors: Mapping[str, float]) -> Case:
 
 def wrong_network(truth: AnnotatedClip, rng: np.random.Generator) -> RawDepth:
     """The depth of every eighth frame with a smooth error, of which a random share is the same in all frames."""
-    frames, size, stays = list(range(0, len(truth.rgb), 8)), rng.uniform(0, 0.35), rng.uniform(0, 1)
+    frames = list(range(0, len(truth.rgb), 8))
+    size = rng.uniform(0, 0.35)
+    stays = rng.uniform(0, 1)
     fields = np.stack([cv2.resize(rng.normal(size=(4, 6)), truth.shape[:0:-1]) for _ in range(len(frames) + 1)])
     z = truth.depth.z[frames] * np.exp(size * (np.sqrt(stays) * fields[0] + np.sqrt(1 - stays) * fields[1:]))
     return RawDepth.of_frames(z.astype(np.float32), frames, len(truth.rgb), metric=True, source="network")
@@ -187,7 +193,8 @@ def wrong_network(truth: AnnotatedClip, rng: np.random.Generator) -> RawDepth:
 def wrong_masks(scene: jointed.Scene, rng: np.random.Generator) -> np.ndarray:
     """What a segmenter makes of the body: it misses some parts and takes in patches of the room, both for a few frames."""
     frames, height, width = scene.clip.shape
-    strength, lasts = rng.uniform(0, 1), int(rng.integers(2, 9))
+    strength = rng.uniform(0, 1)
+    lasts = int(rng.integers(2, 9))
     is_missed = rng.random((frames, len(scene.world.instances))) < 0.7 * strength * rng.random()
     grown_px = rng.exponential(0.08 * height * strength * rng.random(), (frames, 4, 6)).astype(np.float32)
     masks = []
@@ -200,14 +207,16 @@ def wrong_masks(scene: jointed.Scene, rng: np.random.Generator) -> np.ndarray:
 
 def at_wrong_distance(clip: AnnotatedClip, rng: np.random.Generator) -> AnnotatedClip:
     """The body's distance drifts, sways or flickers. Its scene flow follows the clip's flow to the wrong depth."""
-    frames, dynamic = clip.shape[0], clip.motion.dynamic
+    frames = clip.shape[0]
+    dynamic = clip.motion.dynamic
     speeds = cv2.GaussianBlur(rng.normal(size=(frames, 1)), (1, 0), 0, sigmaY=rng.choice((0.3, 2, 8)))[:, 0]
     drift = (speeds / np.abs(speeds).mean() * np.exp(rng.uniform(np.log(0.001), np.log(0.05)))).cumsum()
     factors = np.exp(drift - drift.mean())[:, None, None]
     poses, intrinsics = (torch.tensor(one) for one in (clip.cameras.world_from_cam, clip.cameras.intrinsics))
     true_end = torch.tensor(clip.pointmap()[:-1] + clip.motion.scene_flow).double()
     z_end = camera.transform(camera.invert(poses[1:])[:, None, None], true_end)[..., 2] * torch.tensor(factors[1:])
-    forward, backward = torch.tensor(clip.flow.forward), torch.tensor(clip.flow.backward)
+    forward = torch.tensor(clip.flow.forward)
+    backward = torch.tensor(clip.flow.backward)
     end = camera.unproject(warp.targets(forward).double(), z_end, intrinsics[1:, None, None])
     z = np.where(dynamic, clip.depth.z * factors, clip.depth.z).astype(np.float32)
     clip = clip.with_(depth=replace(clip.depth, z=z))
@@ -218,7 +227,8 @@ def at_wrong_distance(clip: AnnotatedClip, rng: np.random.Generator) -> Annotate
 
 def calibrate(cases: Sequence[Case]) -> str:
     """The verdicts of the default thresholds, the share of right clips at each quality, and the best thresholds."""
-    qualities, is_right = judge(cases, CurateRecipe())[1], np.array([case.is_right for case in cases])
+    qualities = judge(cases, CurateRecipe())[1]
+    is_right = np.array([case.is_right for case in cases])
     fifths = np.minimum(qualities * 5, 4).astype(int)
     rows = [(f"from {k / 5}", f"{is_right[fifths == k].sum()} of {(fifths == k).sum()}") for k in range(5)]
     table = tables.markdown(("quality", "right clips"), rows)

@@ -47,7 +47,9 @@ class Chaos:
     """A folder of videos, the undisturbed run, and what was found wrong."""
 
     def __init__(self, folder: Path, options: argparse.Namespace) -> None:
-        self.folder, self.options, self.random = folder, options, random.Random(options.seed)
+        self.folder = folder
+        self.options = options
+        self.random = random.Random(options.seed)
         self.videos = folder / "videos"
         for seed in range(24):
             quick.video(self.videos / f"nod_{seed:02d}.mp4", seed)  # each clip takes a random time
@@ -56,7 +58,8 @@ class Chaos:
 
     def drivers(self) -> Iterator[str]:
         """Ends when a driver gets through; the kills come while clips are being annotated."""
-        out, kills = self.folder / "drivers", 0
+        out = self.folder / "drivers"
+        kills = 0
         while kills < self.options.kills:
             driver = drive(self.videos, out)
             if not _worker_started(out, driver):
@@ -80,13 +83,16 @@ class Chaos:
 
     def _kill_children(self, name: str, fleet: str) -> Iterator[str]:
         """At most one worker is killed for each finished task: a run rightly ends if its workers never get through their start."""
-        out, kills, finished = self.folder / name, 0, 0
+        out = self.folder / name
+        kills = 0
+        finished = 0
         driver = drive(self.videos, out, fleet=fleet)
         while driver.poll() is None:
             time.sleep(self.random.uniform(0.2, 1.0))
             found = _workers_of(driver.pid)
             if found and kills < self.options.kills and _worker_started(out, driver):
-                before, finished = finished, (out / "journal.jsonl").read_text().count('"done"')
+                before = finished
+                finished = (out / "journal.jsonl").read_text().count('"done"')
                 if finished > before:
                     os.kill(self.random.choice(found), signal.SIGKILL)
                     kills += 1
@@ -155,7 +161,8 @@ class Chaos:
     def full_disk(self) -> Iterator[str]:
         """A memory disk that for a while has no room for another byte; it needs the right to mount one."""
         for place in ("output", "scratch"):
-            disk, out = self.folder / f"disk-{place}", self.folder / f"full-{place}"
+            disk = self.folder / f"disk-{place}"
+            out = self.folder / f"full-{place}"
             disk.mkdir()
             run = command(self.videos, written := disk / "out" if place == "output" else out)
             if place == "scratch":
@@ -178,7 +185,8 @@ class Chaos:
             yield from self.compare(out)
 
     def mutants(self) -> Iterator[str]:
-        source, out = self.folder / "mutated", self.folder / "mutated-out"
+        source = self.folder / "mutated"
+        out = self.folder / "mutated-out"
         good = [quick.video(source / f"good_{seed:02d}.mp4", seed) for seed in range(10)]
         names = mutants.folder(source, [video.read_bytes() for video in good], self.options.mutants)
         status = drive(source, out).wait()
@@ -265,7 +273,8 @@ def main() -> int:
     parser.add_argument("--folder", type=Path, help="where to work, and to leave everything")
     options = parser.parse_args()
     folder = options.folder or Path(tempfile.mkdtemp(prefix="worldreel-chaos-"))
-    chaos, wrong = Chaos(folder, options), []
+    chaos = Chaos(folder, options)
+    wrong = []
     for name in options.only:
         disturb: Callable[[], Iterator[str]] = getattr(chaos, name)
         wrong += disturb()

@@ -40,7 +40,9 @@ class Chaos:
     """The annotated folder to train on, and an undisturbed training."""
 
     def __init__(self, folder: Path, rounds: int) -> None:
-        self.folder, self.run, self.rounds = folder, folder / "run", rounds
+        self.folder = folder
+        self.run = folder / "run"
+        self.rounds = rounds
         self.out = rooms.render("16", folder / "out")
         stages = {"generator": 20 * rounds + 10, "decoder": 20 * rounds, "joint": 10}
         phases = ", ".join(f"{{stage: {{kind: {kind}}}, steps: {steps}}}" for kind, steps in stages.items())
@@ -61,9 +63,11 @@ class Chaos:
         return launcher
 
     def disturb(self) -> Iterator[str]:
-        options, kinds = self.first, ("preempted", "lost", "interrupted", "crippled") * self.rounds
+        options = self.first
+        kinds = ("preempted", "lost", "interrupted", "crippled") * self.rounds
         for kind in kinds:
-            launcher, before = self.start(self.run, *options), self.num_steps()
+            launcher = self.start(self.run, *options)
+            before = self.num_steps()
             if not self.wait_for(before + 3, launcher):
                 yield f"{kind}: the training ended before, with status {launcher.returncode}"
                 return
@@ -74,7 +78,8 @@ class Chaos:
                 os.kill(rank, signal.SIGKILL)
             if kind in ("preempted", "interrupted"):
                 launcher.send_signal(signal.SIGTERM if kind == "preempted" else signal.SIGINT)
-            status, done = launcher.wait(), self.num_steps()
+            status = launcher.wait()
+            done = self.num_steps()
             saved = max(training_status.facts(self.run)["checkpoints"], default=0)
             print(f"{kind} after step {done}: exit status {status}, step {saved} is saved", flush=True)
             if status == 0:

@@ -71,7 +71,8 @@ def _run(script: str, here: Path) -> None:
     with subprocess.Popen(command, stdin=subprocess.PIPE, pass_fds=[writing], env=environment, text=True) as shell:
         os.close(writing)
         for request in os.fdopen(reading):
-            arguments, started = request.split("\0")[:-1], time.monotonic()
+            arguments = request.split("\0")[:-1]
+            started = time.monotonic()
             (here / ".printed").write_text(worldreel(*arguments, *_smaller(arguments, here)))
             print(f"docs/paper.md: worldreel {shlex.join(arguments)}  ({time.monotonic() - started:.0f} s)", flush=True)
             print(file=shell.stdin, flush=True)

@@ -93,7 +93,8 @@ def write(run: Path, sequences: Mapping[str, Filmed], out: Path, static: Collect
     out.mkdir(parents=True, exist_ok=True)
     for stale in out.glob("sheet-[0-9][0-9].png"):
         stale.unlink()
-    results, page = list[Scored](), []
+    results = list[Scored]()
+    page = []
     for name, clip, truth in filmed.read_clips(run, rows, sequences, static):
         results.append(result := _score(name, clip, truth, selection[clip.id]))
         figures = [f"{title} {result.errors[key]:.3g}" for title, key in COLUMNS.items() if key in result.errors]

@@ -27,7 +27,9 @@ def tabulate(
     runs: Mapping[str, Path], sequences: Mapping[str, Filmed], static: Collection[str], recipe: AnnotateRecipe
 ) -> str:
     """The errors of the clips of these sequences in each run. The first run is that of `recipe`, whose network skipped frames."""
-    annotate, flow, rows = recipe.depth.changed(every=1).load(), Dis().load(), []
+    annotate = recipe.depth.changed(every=1).load()
+    flow = Dis().load()
+    rows = []
 
     def network(clip: AnnotatedClip, t: int) -> np.ndarray:
         frame = AnnotatedClip(id=clip.id, rgb=clip.rgb[t : t + 1], fps=clip.fps, source="", frames=clip.frames[:1])
@@ -49,9 +51,12 @@ def compare_unseen(clip: AnnotatedClip, seen: Collection[int], network: Network)
     Each instance counts with its median and by its area, after the static scene has set the scale. It needs no ground truth.
     """
     gaps = {t: min(abs(t - other) for other in seen) for t in range(len(clip.rgb))}
-    errors, areas = [], []
+    errors = []
+    areas = []
     for t in sorted((t for t in gaps if gaps[t]), key=lambda t: -gaps[t])[:UNSEEN_FRAMES]:
-        said, dynamic, ids = network(clip, t), clip.motion.dynamic[t], clip.motion.instances
+        said = network(clip, t)
+        dynamic = clip.motion.dynamic[t]
+        ids = clip.motion.instances
         known = clip.depth.valid[t] & (said > 0)
         if ids is None or not (known & ~dynamic).any():
             continue

@@ -21,7 +21,8 @@ def draw_row(clip: AnnotatedClip, truth: GroundTruth | None, title: str, color: 
     assert clip.depth is not None
     assert clip.motion is not None
     times = [0, clip.shape[0] // 2, clip.shape[0] - 1]
-    rgb, dynamic = clip.rgb[times], clip.motion.dynamic[times]
+    rgb = clip.rgb[times]
+    dynamic = clip.motion.dynamic[times]
     instances = np.zeros(dynamic.shape, np.int32) if clip.motion.instances is None else clip.motion.instances[times]
     depths = visualize.depth(clip.depth.z[times], clip.depth.valid[times])
     masks = np.ascontiguousarray(visualize.instances(rgb, instances, dynamic))

@@ -93,7 +93,9 @@ class _Networks:
     def __init__(self, folder: Path) -> None:
         self._log = (folder / "waits.txt").open("a", buffering=1)
         with np.load(folder / "truth.npz") as truth:
-            self.rgb, self.z, ids = truth["rgb"], truth["z"], truth["ids"]
+            self.rgb = truth["rgb"]
+            self.z = truth["z"]
+            ids = truth["ids"]
         self._thumbnails = np.stack([_thumbnail(frame) for frame in self.rgb])
         at_size_of_sam = SimpleNamespace(instances=warping.resized(ids.astype(np.uint8), (256, 256), cv2.INTER_NEAREST))
         self._masks = TrueMasks(SimpleNamespace(rgb=self.rgb, motion=at_size_of_sam), {1: "car"})

@@ -223,7 +223,9 @@ def test_one_clip_is_found_without_reading_the_others(tmp_path: Path, monkeypatc
 
 
 def test_duplicates_of_other_sources_yield(tmp_path: Path) -> None:
-    one, near, far = 0x123456789ABCDEF, 0x123456789ABCDEF ^ 0b111, 0x123456789ABCDEF ^ 0b1111
+    one = 0x123456789ABCDEF
+    near = 0x123456789ABCDEF ^ 0b111
+    far = 0x123456789ABCDEF ^ 0b1111
     rows = [
         row("a1", source="a", phash=one),
         row("a2", source="a", phash=one),

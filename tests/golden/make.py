@@ -24,7 +24,8 @@ def clip(clip_id: str = "a1b2c3d4", *, frames: int = 9, height: int = 24, width:
     world_from_cam = np.tile(np.eye(4), (frames, 1, 1))
     angle = 0.01 * np.arange(frames)
     world_from_cam[:, 0, 0] = world_from_cam[:, 2, 2] = np.cos(angle)
-    world_from_cam[:, 0, 2], world_from_cam[:, 2, 0] = np.sin(angle), -np.sin(angle)
+    world_from_cam[:, 0, 2] = np.sin(angle)
+    world_from_cam[:, 2, 0] = -np.sin(angle)
     world_from_cam[:, 0, 3] = 0.1 * np.arange(frames)
     dynamic = (x - 10 - t) ** 2 + (y - 12) ** 2 < 20
     moved = np.stack([0.1 * dynamic, -0.05 * dynamic * (y % 3), 0.02 * dynamic], axis=-1).astype(np.float32)
@@ -70,7 +71,8 @@ def _flow(x: np.ndarray, y: np.ndarray, pairs: int, stride: int) -> Flow:
 
 def items() -> list[tuple[str, dict[str, bytes], dict]]:
     """Two clips, compact and plain, and one that was screened out."""
-    compact, plain = clip(frames=5, height=20, width=24), clip("e5f6a7b8", frames=5, height=7, width=5)
+    compact = clip(frames=5, height=20, width=24)
+    plain = clip("e5f6a7b8", frames=5, height=7, width=5)
     plain = plain.with_(key_flow=None)
     screened = {"clip_id": "c9d0", "status": "screened", "reason": "too dark", "score.luminance": 3.0}
     return [

@@ -27,7 +27,9 @@ from tests.support.miniatures.independent import movi
 from tests.support.miniatures.independent.world import World
 
 WORLD = World(num_frames=4, width=32, height=24, focal=27.0, ceiling=True)
-S, H, W = WORLD.num_frames, WORLD.height, WORLD.width
+S = WORLD.num_frames
+H = WORLD.height
+W = WORLD.width
 
 
 def _floats(*shape: int) -> Tensor:

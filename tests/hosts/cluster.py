@@ -29,8 +29,10 @@ class Annotation:
         from shared import files
         from tests.support.workers import quick
 
-        self.num_videos, self.num_shards = num_videos, -(-num_videos // videos_per_shard)
-        self._store, self._options = store, {"videos_per_shard": videos_per_shard}
+        self.num_videos = num_videos
+        self.num_shards = -(-num_videos // videos_per_shard)
+        self._store = store
+        self._options = {"videos_per_shard": videos_per_shard}
         self._driver: subprocess.Popen[bytes]
         with tempfile.TemporaryDirectory() as folder:
             for seed in range(num_videos):
@@ -87,8 +89,10 @@ class Annotation:
 def short(store: BucketServer) -> None:
     """A host dies, and the head does the rest."""
     run = Annotation(store, 2, videos_per_shard=1)
-    driver, worker = Host("driver", 21), Host("worker", 12)
-    alone, head = run.on_one_machine(driver, workers=1), hosts.start_head(cpus=1)
+    driver = Host("driver", 21)
+    worker = Host("worker", 12)
+    alone = run.on_one_machine(driver, workers=1)
+    head = hosts.start_head(cpus=1)
     worker.join(head)
     assert alone.wait(hosts.PATIENCE_S) == 0, "one machine alone failed"
     run.on_cluster(driver, head)

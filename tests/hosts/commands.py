@@ -20,7 +20,9 @@ def run(store: BucketServer) -> None:
         clip = scene.clip("follow", frames=60, height=96, width=128, focal=120.0, seed=seed)
         # every third frame: with less parallax, no clip gets a depth
         files.write_whole(f"s3://store/in/{seed}.mp4", codecs.encode_rgb(clip.rgb[::3].copy(), 24.0, crf=14))
-    head, first, second = hosts.start_head(), Host("first", 12), Host("second", 13)
+    head = hosts.start_head()
+    first = Host("first", 12)
+    second = Host("second", 13)
     address = f"{head.address}:6379"
     for worker in (first, second):
         worker.join(head)

@@ -71,7 +71,8 @@ class Host:
     """A machine of its own, as far as its processes can tell."""
 
     def __init__(self, name: str, number: int) -> None:
-        self.name, self.address = name, f"{_NETWORK}.{number}"
+        self.name = name
+        self.address = f"{_NETWORK}.{number}"
         boot = ["unshare", "-nmupf", "--mount-proc", "--kill-child", "sh", "-c", _BOOT, name, str(ROOT)]
         self._machine = subprocess.Popen(boot, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
         assert self._machine.stdout is not None

@@ -27,7 +27,9 @@ from train.config import Reading, Size
 from train.data import reader
 from train.data.stream import Stream
 
-FRAMES, SIZE, SKIPPED = 33, (48, 64), 3
+FRAMES = 33
+SIZE = (48, 64)
+SKIPPED = 3
 WRONG_CAMERAS = {
     "whole": (),
     "late": (3,),
@@ -45,9 +47,11 @@ KEPT = {"whole": (0, 32), "late": (8, 32), "early": (0, 24), "twice": (16, 32), 
 @pytest.fixture(scope="module")
 def truth(tmp_path_factory: pytest.TempPathFactory) -> AnnotatedClip:
     """A clip with every label. It starts a few frames into its video."""
-    clip, path = scene.tiny("orbit", frames=FRAMES), tmp_path_factory.mktemp("source") / "room.mp4"
+    clip = scene.tiny("orbit", frames=FRAMES)
+    path = tmp_path_factory.mktemp("source") / "room.mp4"
     path.write_bytes(codecs.encode_rgb(np.concatenate((clip.rgb[-SKIPPED:], clip.rgb)), clip.fps))
-    probed, known = video.probe(str(path)), np.ones((FRAMES, 2), bool)
+    probed = video.probe(str(path))
+    known = np.ones((FRAMES, 2), bool)
     seconds = tuple(probed.seconds[SKIPPED:].tolist())
     return clip.with_(
         source=str(path),
@@ -84,7 +88,9 @@ def arrays(value: Any, name: str = "") -> Iterator[tuple[str, np.ndarray]]:
 
 
 def test_any_cut_has_all_labels_and_finds_its_frames_in_the_source(truth: AnnotatedClip) -> None:
-    random, source, whole = np.random.default_rng(0), load_frames(truth), dict(arrays(truth))
+    random = np.random.default_rng(0)
+    source = load_frames(truth)
+    whole = dict(arrays(truth))
     for _ in range(8):
         first, inner_first, inner_last, last = sorted(random.integers(0, FRAMES, 4).tolist())
         cut = truth.cut(first, last)
@@ -105,9 +111,11 @@ def test_a_reader_gets_the_kept_frames_in_the_world_of_their_first_camera(out: s
     assert clips.keys() == KEPT.keys()
     is_filtered = b"worldreel.pixels" in (parquet.read_schema(f"{out}/selection.parquet").metadata or {})
     for name, (first, last) in KEPT.items():
-        clip, expected = clips[name], truth.cut(first, last)
+        clip = clips[name]
+        expected = truth.cut(first, last)
         first_from_world = np.linalg.inv(expected.cameras.world_from_cam[0])
-        rotation, translation = first_from_world[:3, :3].T, first_from_world[:3, 3]
+        rotation = first_from_world[:3, :3].T
+        translation = first_from_world[:3, 3]
         assert np.array_equal(clip.frames, expected.frames)
         assert np.allclose(clip.cameras.world_from_cam, first_from_world @ expected.cameras.world_from_cam, atol=1e-4)
         assert np.allclose(clip.motion.scene_flow, expected.motion.scene_flow @ rotation, atol=5e-3)
@@ -172,7 +180,8 @@ def test_trainers_get_the_frames_of_the_reader_and_name_the_clips_that_are_too_s
                 reader.read(stream, out, ["depth"], Reading(), [draw.position]).batch.depth[0], expected
             )
 
-    unused, messages = clips.keys() - usable, [str(warning.message) for warning in caught]
+    unused = clips.keys() - usable
+    messages = [str(warning.message) for warning in caught]
     assert len(messages) == (2 if unused else 0)
     for message in (*messages, stream.describe_partial()) if unused else ():
         assert sum(name in message for name in unused) >= min(len(unused), 2)
@@ -188,6 +197,7 @@ def test_publish_takes_out_the_scene_flow_of_doubted_instances(truth: AnnotatedC
     rows = [row | {"keep": True, "weight": 1.0, "doubted_instances": [1]} for row in table.to_pylist()]
     parquet.write_table(table.from_pylist(rows, table.schema), out / "selection.parquet")
     command("publish", out, tmp_path / "set", "--kept")
-    (kept,), (published,) = worldreel.read_clips(out, kept=True), worldreel.read_clips(tmp_path / "set")
+    (kept,) = worldreel.read_clips(out, kept=True)
+    (published,) = worldreel.read_clips(tmp_path / "set")
     assert kept.motion.scene_flow_valid.sum() < motion.scene_flow_valid.sum()
     assert np.array_equal(published.motion.scene_flow_valid, kept.motion.scene_flow_valid)

@@ -158,7 +158,8 @@ def test_published_weights_pass_and_shuffled_ones_do_not(
     (folder := weights.folder() / network.source).mkdir(parents=True)
     for config in path.parent.glob("*.json"):
         (folder / config.name).write_bytes(config.read_bytes())
-    random, state = np.random.default_rng(0), load_file(path)
+    random = np.random.default_rng(0)
+    state = load_file(path)
     for name, tensor in state.items():
         if tensor.ndim > 1 and tensor.is_floating_point():
             state[name] = tensor[torch.from_numpy(random.permutation(len(tensor)))]

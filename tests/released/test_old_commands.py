@@ -37,7 +37,8 @@ def find(command, words: str):
 
 @pytest.mark.parametrize(("group", "old"), [(group, old) for group, names in GROUPS.items() for old in names])
 def test_a_released_spelling_is_the_same_command_and_hidden(root, group: str, old: str):
-    released, grouped = find(root, old), find(root, f"{group} {old}")
+    released = find(root, old)
+    grouped = find(root, f"{group} {old}")
     assert (released.help, [option.opts for option in released.params]) == (
         grouped.help,
         [option.opts for option in grouped.params],

@@ -69,7 +69,8 @@ def test_a_run_resumes(release: Path, tmp_path: Path) -> None:
 
 
 def test_a_model_generates_what_it_generated_then(release: Path, tmp_path: Path) -> None:
-    run, made = release / "run", tmp_path / "made"
+    run = release / "run"
+    made = tmp_path / "made"
     worldreel("generate", run, made, "--image", release / "first.png", "--prompt", "a room", "--steps", 2)
     (now,), (then,) = (shards.read_clips(str(folder / "shards")) for folder in (made, release / "generated"))
     assert now.depth is not None
@@ -93,7 +94,8 @@ def test_a_training_resumes(release: Path, tmp_path: Path) -> None:
 
 
 def test_a_video_is_known_by_its_clips_and_can_be_removed(release: Path, tmp_path: Path) -> None:
-    out, (video,) = shutil.copytree(release / "out", tmp_path / "out"), (release / "videos").iterdir()
+    out = shutil.copytree(release / "out", tmp_path / "out")
+    (video,) = (release / "videos").iterdir()
     renamed = shutil.copy(video, tmp_path / "renamed.mp4")
     assert "1 clip annotated" in worldreel("annotate", renamed, out)
     assert [clip.source for clip in shards.read_clips(out)] == [str(renamed)]

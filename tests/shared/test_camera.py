@@ -44,7 +44,9 @@ def close(found: Tensor, expected: Tensor) -> None:
 
 @pytest.mark.parametrize("batch", BATCHES)
 def test_what_is_unprojected_projects_back(batch: tuple[int, ...]) -> None:
-    uv, z, k = uniform(-50, 300, *batch, 2), uniform(0.1, 80, *batch), intrinsics(*batch)
+    uv = uniform(-50, 300, *batch, 2)
+    z = uniform(0.1, 80, *batch)
+    k = intrinsics(*batch)
     p_cam = camera.unproject(uv, z, k)
     assert p_cam.shape == (*batch, 3)
     close(p_cam[..., 2], z)
@@ -55,7 +57,8 @@ def test_what_is_unprojected_projects_back(batch: tuple[int, ...]) -> None:
 @pytest.mark.parametrize("batch", BATCHES)
 @pytest.mark.parametrize("angle", [math.pi, 1e-7, 0.0])
 def test_the_inverse_undoes(batch: tuple[int, ...], angle: float) -> None:
-    target_from_source, p_source = rigid(*batch, angle=angle), uniform(-9, 9, *batch, 3)
+    target_from_source = rigid(*batch, angle=angle)
+    p_source = uniform(-9, 9, *batch, 3)
     source_from_target = camera.invert(target_from_source)
     identity = torch.eye(4, dtype=torch.float64).expand(*batch, 4, 4)
     close(source_from_target @ target_from_source, identity)
@@ -66,8 +69,10 @@ def test_the_inverse_undoes(batch: tuple[int, ...], angle: float) -> None:
 
 @pytest.mark.parametrize("batch", BATCHES)
 def test_transforms_compose(batch: tuple[int, ...]) -> None:
-    b_from_a, c_from_b = rigid(*batch, seed=1), rigid(*batch, seed=2)
-    d_from_c, p_a = rigid(*batch, seed=3), uniform(-9, 9, *batch, 3)
+    b_from_a = rigid(*batch, seed=1)
+    c_from_b = rigid(*batch, seed=2)
+    d_from_c = rigid(*batch, seed=3)
+    p_a = uniform(-9, 9, *batch, 3)
     one_by_one = camera.transform(d_from_c, camera.transform(c_from_b, camera.transform(b_from_a, p_a)))
     close(camera.transform(d_from_c @ c_from_b @ b_from_a, p_a), one_by_one)
     close(camera.invert(c_from_b @ b_from_a), camera.invert(b_from_a) @ camera.invert(c_from_b))
@@ -76,13 +81,16 @@ def test_transforms_compose(batch: tuple[int, ...]) -> None:
 @pytest.mark.parametrize("batch", BATCHES)
 def test_a_transform_keeps_distances(batch: tuple[int, ...]) -> None:
     target_from_source = rigid(*batch)
-    p, q = uniform(-9, 9, *batch, 3), uniform(-9, 9, *batch, 3) ** 2
+    p = uniform(-9, 9, *batch, 3)
+    q = uniform(-9, 9, *batch, 3) ** 2
     moved = camera.transform(target_from_source, p) - camera.transform(target_from_source, q)
     close(moved.norm(dim=-1), (p - q).norm(dim=-1))
 
 
 def test_batches_broadcast_as_if_repeated() -> None:
-    k, uv, z = intrinsics(3, 1), uniform(0, 100, 1, 5, 2), uniform(1, 9, 3, 5)
+    k = intrinsics(3, 1)
+    uv = uniform(0, 100, 1, 5, 2)
+    z = uniform(1, 9, 3, 5)
     found = camera.unproject(uv, z, k)
     for i in range(3):
         for j in range(5):
@@ -114,14 +122,17 @@ def test_the_corner_of_the_top_left_pixel_is_the_origin() -> None:
 def test_resizing_multiplies_the_intrinsics_and_nothing_else() -> None:
     """A 2 x 2 block of pixels has its center where the one pixel of the half-sized image has it."""
     k = torch.tensor([100.0, 100.0, 33.0, 25.0], dtype=torch.float64)
-    fine, coarse = camera.pixel_centers(8, 8), camera.pixel_centers(4, 4)
+    fine = camera.pixel_centers(8, 8)
+    coarse = camera.pixel_centers(4, 4)
     blocks = fine.reshape(4, 2, 4, 2, 2).mean(dim=(1, 3))
     one = torch.ones(4, 4, dtype=torch.float64)
     close(camera.unproject(blocks, one, k), camera.unproject(coarse, one, k / 2))
 
 
 def test_a_pointmap_is_where_each_pixel_is() -> None:
-    poses, k, z = rigid(3), intrinsics(3), uniform(1, 9, 3, 4, 5)
+    poses = rigid(3)
+    k = intrinsics(3)
+    z = uniform(1, 9, 3, 4, 5)
     p_world = camera.pointmap(z, poses, k)
     assert p_world.shape == (3, 4, 5, 3)
     seen = camera.transform(camera.invert(poses)[2], p_world[2, 1, 4])
@@ -133,7 +144,8 @@ def test_the_flow_of_a_static_world() -> None:
     """A camera that moves right by b sees a wall at z move left by f b / z pixels; a still camera sees nothing move."""
     k = torch.tensor([[100.0, 100.0, 4.0, 3.0]], dtype=torch.float64)
     z = uniform(2, 5, 1, 6, 8)
-    still, step = torch.eye(4, dtype=torch.float64)[None], torch.eye(4, dtype=torch.float64)[None].clone()
+    still = torch.eye(4, dtype=torch.float64)[None]
+    step = torch.eye(4, dtype=torch.float64)[None].clone()
     step[0, 0, 3] = -0.3  # next_from_this of a camera that went 0.3 to the right
     flow, z_next = camera.rigid_flow(z, step, k, k)
     close(flow[..., 0], -100 * 0.3 / z)
@@ -156,7 +168,8 @@ def test_what_is_behind_the_next_camera_says_so() -> None:
 @pytest.mark.parametrize("dtype", [torch.float32, torch.float64])
 def test_the_dtype_is_kept_and_gradients_flow(dtype: torch.dtype) -> None:
     z = torch.full((2, 3, 4), 2.0, dtype=dtype, requires_grad=True)
-    poses, k = rigid(2).to(dtype), intrinsics(2).to(dtype)
+    poses = rigid(2).to(dtype)
+    k = intrinsics(2).to(dtype)
     flow, z_next = camera.rigid_flow(z, poses, k, k)
     assert {flow.dtype, z_next.dtype, camera.pointmap(z, poses, k).dtype} == {dtype}
     camera.pointmap(z, poses, k).sum().backward()
@@ -166,7 +179,9 @@ def test_the_dtype_is_kept_and_gradients_flow(dtype: torch.dtype) -> None:
 
 def test_plane_homographies_move_pixels_as_projection_does() -> None:
     pose = np.array([[0.8, 0, 0.6, 0.3], [0, 1, 0, -0.2], [-0.6, 0, 0.8, 0.5], [0, 0, 0, 1]])
-    source, target, uv = np.array([50.0, 55, 32, 24]), np.array([60.0, 62, 30, 20]), np.array([[3.0, 40], [50, 7]])
+    source = np.array([50.0, 55, 32, 24])
+    target = np.array([60.0, 62, 30, 20])
+    uv = np.array([[3.0, 40], [50, 7]])
     at_infinity, per_inverse_depth = camera.plane_homographies(pose, source, target)
     moved = np.column_stack((uv, np.ones(2))) @ (at_infinity + per_inverse_depth / 4).T
     expected = camera.project(camera.transform(pose, camera.unproject(uv, np.full(2, 4.0), source)), target)

@@ -94,7 +94,11 @@ def test_nothing_that_is_not_finite_gets_in(make_clip: MakeClip, bad: float) -> 
         return array
 
     replace = dataclasses.replace
-    depth, flow, cameras, motion, tracks = clip.depth, clip.flow, clip.cameras, clip.motion, clip.tracks
+    depth = clip.depth
+    flow = clip.flow
+    cameras = clip.cameras
+    motion = clip.motion
+    tracks = clip.tracks
     points = Points(p_cam=np.ones((9, 24, 32, 3), np.float32), valid=depth.valid, metric=True, source="x")
     for name, act in {
         "depth": lambda: replace(depth, z=spoiled(depth.z)),
@@ -195,7 +199,9 @@ def test_a_pointmap_by_hand(make_clip: MakeClip) -> None:
     assert clip.cameras is not None
     p_world = clip.pointmap()
     assert (p_world[~clip.depth.valid] == 0).all()
-    t, row, column = 5, 20, 7
+    t = 5
+    row = 20
+    column = 7
     fx, fy, cx, cy = clip.cameras.intrinsics[t]
     z = clip.depth.z[t, row, column]
     p_cam = np.array([(column + 0.5 - cx) / fx * z, (row + 0.5 - cy) / fy * z, z])

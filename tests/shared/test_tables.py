@@ -32,14 +32,16 @@ ffffffffffff,a,1
 
 def rewritten(rows: list[list[str]], chance: random.Random) -> tuple[str, bytes]:
     """The table as some program or person saves it, and a description of that."""
-    separator, line_end = chance.choice(",;\t"), chance.choice(("\n", "\r\n", "\r"))
+    separator = chance.choice(",;\t")
+    line_end = chance.choice(("\n", "\r\n", "\r"))
     encoding = chance.choice(("utf-8", "utf-8-sig", "utf-16", "utf-16-le", "cp1252"))
     change = chance.choice((str, str.upper, str.title, " {} ".format))
     does = {
         name: chance.random() < 0.3
         for name in ("title", "sep", "empty rows", "empty column", "spaces", "order", "decimal comma")
     }
-    header, body = [change(name) for name in rows[0]], rows[1:]
+    header = [change(name) for name in rows[0]]
+    body = rows[1:]
     if does["decimal comma"] and separator == ";":
         body = [[re.sub(r"^(-?\d+)\.(\d+)$", r"\1,\2", cell) for cell in row] for row in body]
     lines = [header, *body]
@@ -63,7 +65,8 @@ def rewritten(rows: list[list[str]], chance: random.Random) -> tuple[str, bytes]
 
 @pytest.mark.parametrize("table", TABLES.values(), ids=TABLES)
 def test_a_table_is_the_same_however_it_was_saved(table: str, tmp_path: Path) -> None:
-    chance, path = random.Random(0), tmp_path / "table.csv"
+    chance = random.Random(0)
+    path = tmp_path / "table.csv"
     names, *body = clean = list(csv.reader(io.StringIO(table)))
     numbers = [name for place, name in enumerate(names) if re.fullmatch(r"[-.\de]+", body[0][place])]
     for _ in range(70):
@@ -136,7 +139,8 @@ def test_a_thousand_is_not_taken_for_a_decimal_comma(tmp_path: Path) -> None:
 def test_numbers_are_read_with_comments_headers_and_blanks(
     tmp_path: Path, encoding: str, separator: str, head: str
 ) -> None:
-    path, rows = tmp_path / "poses.txt", [[1305031102.1753, -1.5, 2e-3], [1305031102.2086, 0.25, 4]]
+    path = tmp_path / "poses.txt"
+    rows = [[1305031102.1753, -1.5, 2e-3], [1305031102.2086, 0.25, 4]]
     lines = [f"{separator.join(map(repr, row))}  # frame\n" for row in rows]
     path.write_bytes((head + "\n\n".join(lines) + "\n \n").encode(encoding))
     np.testing.assert_array_equal(tables.numbers(str(path)), rows)

@@ -23,9 +23,11 @@ class Browser:
 
     def __init__(self, profile: Path, width: int = 1280, height: int = 800, scale: float = 1) -> None:
         assert CHROMIUM is not None
-        self.profile, self.requests = profile, list[str]()
+        self.profile = profile
+        self.requests = list[str]()
         self.errors: list[str] = []
-        self._rest, self._number = b"", 0
+        self._rest = b""
+        self._number = 0
         theirs_in, self._out = os.pipe()
         self._in, theirs_out = os.pipe()
 

@@ -21,7 +21,8 @@ ONE_STEP_EACH = (
 
 def worldreel(*arguments: object, code: int = 0) -> str:
     """Run `worldreel ARGUMENTS` in this process, as a user would: what it prints, or says on standard error if `code` is not 0."""
-    out, error = io.StringIO(), io.StringIO()
+    out = io.StringIO()
+    error = io.StringIO()
     with patch.object(sys, "argv", ["worldreel", *map(str, arguments)]), redirect_stdout(out), redirect_stderr(error):
         ended = cli.run()
     assert ended == code, out.getvalue() + error.getvalue()

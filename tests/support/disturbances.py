@@ -12,7 +12,8 @@ Frames = np.ndarray
 def _written(canvas: np.ndarray, text: str, x: float, y: float, *, size: float = 1.0, thickness: int = 1) -> np.ndarray:
     """The opacity of a text whose baseline starts at these shares of width and height."""
     height, width = canvas.shape[:2]
-    opacity, scale = np.zeros((height, width), np.uint8), size * (height * width) ** 0.5 / 600
+    opacity = np.zeros((height, width), np.uint8)
+    scale = size * (height * width) ** 0.5 / 600
     at = round(x * width), round(y * height)
     cv2.putText(opacity, text, at, cv2.FONT_HERSHEY_SIMPLEX, scale, 255, thickness, cv2.LINE_AA)
     return opacity / np.float32(255)
@@ -115,7 +116,8 @@ def panning(
     count: int, height: int = 120, width: int = 160, *, seed: int = 0, pace: tuple[int, int] = (3, 1)
 ) -> Frames:
     """A scene to disturb: a texture with coarse and fine detail that moves by `pace` pixels a frame, to the left and up."""
-    random, size = np.random.default_rng(seed), (width + pace[0] * count, height + pace[1] * count)
+    random = np.random.default_rng(seed)
+    size = (width + pace[0] * count, height + pace[1] * count)
     layers = (
         random.normal(0, (cell / 12) ** 0.5, (size[1] // cell + 2, size[0] // cell + 2, 3)) for cell in (3, 8, 24)
     )

@@ -54,7 +54,8 @@ def scene(
     The person is instance 1; `far_walkers` adds small instances. Scenes are cached, so do not write to their arrays.
     """
     rng = np.random.default_rng(seed)
-    action, camera = action or ACTIONS[seed % len(ACTIONS)], camera or CAMERAS[seed % len(CAMERAS)]
+    action = action or ACTIONS[seed % len(ACTIONS)]
+    camera = camera or CAMERAS[seed % len(CAMERAS)]
     seconds = (np.arange(frames) - (frames - 1) / 2) / FPS
     half_view = np.tan(np.radians(rng.uniform(50, 70)) / 2)
     bodies = _person(rng, action, seconds, half_view) + _furniture(rng, frames, has_post=action == "passes_post")
@@ -78,7 +79,8 @@ def scene(
 
 def _person(rng: np.random.Generator, action: str, seconds: np.ndarray, half_view: float) -> list[Body]:
     """`seconds` are 0 in the middle of the clip."""
-    at, across = (rng.uniform(-0.4, 0.4), rng.uniform(3.3, 4.2)), float(rng.choice((-90, 90)))
+    at = (rng.uniform(-0.4, 0.4), rng.uniform(3.3, 4.2))
+    across = float(rng.choice((-90, 90)))
     duration = np.ptp(seconds)
     if action == "walks":  # in any direction, and no further than stays in view
         return _walker(rng, seconds, (at[0], at[1] + 0.8), rng.uniform(0, 360), min(1.2, 3 / duration), 1)
@@ -86,15 +88,20 @@ def _person(rng: np.random.Generator, action: str, seconds: np.ndarray, half_vie
         return _walker(rng, seconds, (0, at[1]), across, min(1.2, 4 / duration), 1)
     if action == "enters_and_leaves":
         return _walker(rng, seconds, (0, 2.6), across, 2 * (2.6 * half_view + 0.7) / duration, 1)
-    still, phase = np.zeros_like(seconds), rng.uniform(0, 2 * np.pi)
+    still = np.zeros_like(seconds)
+    phase = rng.uniform(0, 2 * np.pi)
     if action == "bows":
         bow = 35 + 35 * np.sin(2 * np.pi * rng.uniform(0.3, 0.6) * seconds + phase)
-        arms, sway = np.stack((bow, bow)), still
+        arms = np.stack((bow, bow))
+        sway = still
     else:
         assert action == "boxes", action
         punch = np.sin(2 * np.pi * rng.uniform(1, 1.5) * seconds + phase)
-        bow, arms, sway = still + 8, np.stack((50 + 45 * punch, 50 - 45 * punch)), 15 * punch
-    x, yaw = at[0] + 0.2 * np.sin(seconds), 180 + rng.uniform(-50, 50) + sway
+        bow = still + 8
+        arms = np.stack((50 + 45 * punch, 50 - 45 * punch))
+        sway = 15 * punch
+    x = at[0] + 0.2 * np.sin(seconds)
+    yaw = 180 + rng.uniform(-50, 50) + sway
     hip = poses(x, still + _FLOOR_M - HIP_M, still + at[1], yaw_deg=yaw)
     return _jointed_body(hip, bow_deg=bow, arms_deg=arms, legs_deg=np.stack((still + 8, still - 8)), instance=1)
 
@@ -133,9 +140,11 @@ def _camera_path(rng: np.random.Generator, camera: str, seconds: np.ndarray) -> 
     """stage_from_cam. Long clips move more slowly, so that the person stays in view."""
     assert camera in CAMERAS, camera
     progress = seconds / max(np.ptp(seconds), 2) * rng.choice((-1, 1))
-    zero, pitch = np.zeros_like(seconds), -rng.uniform(4, 9)
+    zero = np.zeros_like(seconds)
+    pitch = -rng.uniform(4, 9)
     if camera == "traveling":
-        right, ahead = rng.uniform(0.8, 1.3) * progress, rng.uniform(-0.7, 0.7) * progress
+        right = rng.uniform(0.8, 1.3) * progress
+        ahead = rng.uniform(-0.7, 0.7) * progress
         return poses(right, 0.02 * np.sin(5 * seconds), ahead, yaw_deg=-8 * progress, pitch_deg=pitch)
     return poses(zero, zero, zero, yaw_deg=rng.uniform(12, 20) * progress * (camera == "turning"), pitch_deg=pitch)
 
@@ -172,8 +181,10 @@ def _jointed_body(
     waist = joint(stage_from_hip, 0, 0, -bow_deg)
     parts = [part(waist, -0.28, 0.19, 0.32, 0.11), part(waist, -0.72, 0.13, 0.13, 0.13, round=True)]
     for side, arm, leg in zip((-1, 1), arms_deg, legs_deg):
-        shoulder, hip = joint(waist, side * 0.24, -0.53, arm), joint(stage_from_hip, side * 0.1, 0, leg)
-        elbow, knee = joint(shoulder, 0, 0.3, 10 + np.abs(arm) / 3), joint(hip, 0, HIP_M / 2, np.minimum(leg, 0))
+        shoulder = joint(waist, side * 0.24, -0.53, arm)
+        hip = joint(stage_from_hip, side * 0.1, 0, leg)
+        elbow = joint(shoulder, 0, 0.3, 10 + np.abs(arm) / 3)
+        knee = joint(hip, 0, HIP_M / 2, np.minimum(leg, 0))
         parts += [part(one, 0.15, 0.055, 0.17, 0.055) for one in (shoulder, elbow)]
         parts += [part(one, HIP_M / 4, 0.08, HIP_M / 4, 0.08) for one in (hip, knee)]
     return parts

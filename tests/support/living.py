@@ -55,7 +55,8 @@ def stored_bytes(out: Path) -> dict[str, bytes]:
 
 def contents(out: Path) -> dict[str, tuple[dict[str, Any], dict[str, bytes]]]:
     """The row and the labels of each clip, by its ID. Its tar is left out, and so is its JSON member, which the row corrects."""
-    rows, placement = shards.read_index(out).to_pylist(), ("shard", "parts", VERSION)
+    rows = shards.read_index(out).to_pylist()
+    placement = ("shard", "parts", VERSION)
     assert len({row["clip_id"] for row in rows}) == len(rows)
     return {
         row["clip_id"]: (

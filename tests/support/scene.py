@@ -126,18 +126,22 @@ def build(kind: str, *, frames: int, height: int, width: int, focal: float, seed
 
 def _camera(kind: str, i: np.ndarray, rng: np.random.Generator) -> np.ndarray:
     """stage_from_cam of every frame; `i` counts frames from the middle one."""
-    zero, speed = np.zeros_like(i), rng.uniform(0.9, 1.1)
+    zero = np.zeros_like(i)
+    speed = rng.uniform(0.9, 1.1)
     if kind in ("static", "pure_rotation"):
         rotates = kind == "pure_rotation"
-        yaw, pitch = 0.3 * speed * i, 2.0 * np.sin(i / 12)
+        yaw = 0.3 * speed * i
+        pitch = 2.0 * np.sin(i / 12)
         return poses(zero, zero, zero, yaw_deg=yaw * rotates, pitch_deg=pitch * rotates)
     # Without rotation the focal length is unobservable. The first camera looks along the stage's axes.
-    yaw, pitch = 2.5 * (np.sin(i / 9) - np.sin(i[0] / 9)), 1.2 * (np.sin(i / 13) - np.sin(i[0] / 13))
+    yaw = 2.5 * (np.sin(i / 9) - np.sin(i[0] / 9))
+    pitch = 1.2 * (np.sin(i / 13) - np.sin(i[0] / 13))
     if kind == "dolly":
         return poses(zero, zero, 0.03 * speed * i, yaw_deg=yaw, pitch_deg=pitch)
     if kind == "orbit":
         angle = np.radians(0.6 * speed * i)
-        x, z = -4.0 * np.sin(angle), 4.0 - 4.0 * np.cos(angle)
+        x = -4.0 * np.sin(angle)
+        z = 4.0 - 4.0 * np.cos(angle)
         return poses(x, 0.1 * np.sin(i / 15), z, yaw_deg=np.degrees(angle))
     if kind == "handheld":
         wobble = [_wobble(i, rng) for _ in range(6)]
@@ -149,7 +153,8 @@ def _camera(kind: str, i: np.ndarray, rng: np.random.Generator) -> np.ndarray:
 
 def _wobble(i: np.ndarray, rng: np.random.Generator) -> np.ndarray:
     """A smooth, restless signal of amplitude about one: periods of 12 to 60 frames."""
-    periods, phases = np.array([60.0, 31.0, 17.0, 12.0]), rng.uniform(0, 2 * np.pi, 4)
+    periods = np.array([60.0, 31.0, 17.0, 12.0])
+    phases = rng.uniform(0, 2 * np.pi, 4)
     return (np.sin(2 * np.pi * i[:, None] / periods + phases) * (0.6, 0.4, 0.15, 0.07)).sum(1)
 
 
@@ -169,7 +174,8 @@ def _dynamic_objects(
     kind: str, i: np.ndarray, stage_from_cam: np.ndarray, rng: np.random.Generator
 ) -> tuple[Body, ...]:
     """One box that sways and rotates; one that moves with the camera; or four large ones."""
-    half, phase = np.array([0.5, 0.5, 0.5]), rng.uniform(-0.4, 0.4)
+    half = np.array([0.5, 0.5, 0.5])
+    phase = rng.uniform(-0.4, 0.4)
     if kind == "follow":
         start = np.array([0.25, 0.15, 3.2])
         x, y, z = (start + stage_from_cam[:, :3, 3]).T
@@ -187,7 +193,8 @@ def _dynamic_objects(
 def _swaying(
     half: np.ndarray, position: tuple[float, float, float], i: np.ndarray, instance: int, phase: float
 ) -> Body:
-    angle, sign = 2 * np.pi * i / 64 + phase, 1 - 2 * (instance % 2)
+    angle = 2 * np.pi * i / 64 + phase
+    sign = 1 - 2 * (instance % 2)
     x = position[0] + 0.55 * sign * np.sin(angle)
     y = position[1] + 0.15 * np.sin(1.7 * angle)
     z = position[2] + 0.25 * np.cos(angle)
@@ -204,7 +211,8 @@ def render(world: Textured, height: int, width: int) -> np.ndarray:
     for t in range(len(world.stage_from_cam)):
         hits = cast(world, t, uv)
         x, y, z = hits.local / np.float32(texel_m)
-        across_x, across_y = hits.face < 2, hits.face // 2 == 1
+        across_x = hits.face < 2
+        across_y = hits.face // 2 == 1
         column = np.where(across_x, y, np.where(across_y, z, x)) + hits.face * np.float32(0.31 * size)
         row = np.where(across_x, z, np.where(across_y, x, y))
         column, row = (along - size * np.floor(along / size) for along in (column, row))  # `%` takes ten times as long

@@ -14,7 +14,10 @@ from shared.shards import codecs
 from shared.source_map import SourceMap
 from tests.support import scene
 
-FRAMES, CLIP_FRAMES, SIZE, STORED = 15, 5, (144, 192), (96, 128)
+FRAMES = 15
+CLIP_FRAMES = 5
+SIZE = (144, 192)
+STORED = (96, 128)
 UNITS = (2.0, 0.25, 2.0)
 """Of the clips, per meter. Their geometric mean is 1, so the joined shot is in meters."""
 
@@ -35,7 +38,8 @@ def clips(path: Path) -> list[AnnotatedClip]:
 
 def _part(whole: AnnotatedClip, number: int, unit: float) -> AnnotatedClip:
     first = number * CLIP_FRAMES
-    frames, steps = slice(first, first + CLIP_FRAMES), slice(first, first + CLIP_FRAMES - 1)
+    frames = slice(first, first + CLIP_FRAMES)
+    steps = slice(first, first + CLIP_FRAMES - 1)
     clip_from_world = np.linalg.inv(whole.cameras.world_from_cam[first])
     poses = clip_from_world @ whole.cameras.world_from_cam[frames]
     poses[:, :3, 3] *= unit

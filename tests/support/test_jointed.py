@@ -25,6 +25,7 @@ def test_the_body_is_occluded_and_enters_and_leaves() -> None:
         assert motion is not None
         return motion.dynamic.sum((1, 2))
 
-    passing, crossing = areas("passes_post"), areas("enters_and_leaves")
+    passing = areas("passes_post")
+    crossing = areas("enters_and_leaves")
     assert passing[8] < 0.4 * min(passing[0], passing[-1])
     assert crossing[0] == crossing[-1] == 0 < crossing[8]

@@ -17,7 +17,8 @@ def color_at_end(rgb: np.ndarray, flow: np.ndarray, stride: int = 1) -> np.ndarr
     u, v = np.meshgrid(np.arange(width), np.arange(height), indexing="xy")  # cv2 counts pixel centers from 0
     steps = []
     for pair, lead in enumerate(flow):
-        this, later = rgb[pair * stride], rgb[(pair + 1) * stride]
+        this = rgb[pair * stride]
+        later = rgb[(pair + 1) * stride]
         found = cv2.remap(
             later.astype(np.float32),
             (u + lead[..., 0]).astype(np.float32),
@@ -29,13 +30,15 @@ def color_at_end(rgb: np.ndarray, flow: np.ndarray, stride: int = 1) -> np.ndarr
 
 
 def median_step(kind: str, wrong_by_px: float = 0.0, size: dict = SMALL) -> float:
-    clip, seen = scene.clip(kind, **size), scene.visible(kind, **size)
+    clip = scene.clip(kind, **size)
+    seen = scene.visible(kind, **size)
     return float(np.median(color_at_end(clip.rgb, clip.flow.forward + np.float32(wrong_by_px))[seen]))
 
 
 @pytest.mark.parametrize("kind", scene.KINDS)
 def test_flow_ends_on_the_same_color(kind: str) -> None:
-    true, wrong = median_step(kind), median_step(kind, wrong_by_px=0.5)
+    true = median_step(kind)
+    wrong = median_step(kind, wrong_by_px=0.5)
     assert true < (0.6 if kind == "low_texture" else 3.0)
     assert wrong > 2.5 * true
 
@@ -65,7 +68,8 @@ def test_static_points_land_on_the_next_depth(kind: str) -> None:
     for t in range(clip.shape[0] - 1):
         z = clip.depth.z[t].astype(np.float64)
         p_cam = np.stack(((u - cx) / fx * z, (v - cy) / fy * z, z, np.ones_like(z)), -1)
-        here, then = clip.cameras.world_from_cam[t], clip.cameras.world_from_cam[t + 1]
+        here = clip.cameras.world_from_cam[t]
+        then = clip.cameras.world_from_cam[t + 1]
         x, y, depth, _ = np.moveaxis(p_cam @ (np.linalg.inv(then) @ here).T, -1, 0)
         flow = np.stack((fx * x / depth + cx - u, fy * y / depth + cy - v), -1)
         still = ~clip.motion.dynamic[t]

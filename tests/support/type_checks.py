@@ -38,7 +38,8 @@ def jaxtyped(decorated: Any = None, *, typechecker: Any) -> Any:
     if decorated.__name__ == "__del__":  # may run when Python has ended, and can prepare nothing
         return decorated
     # by name, because a nested function is a new object each time, and would always have its checks prepared
-    checked, key = None, f"{decorated.__module__}.{decorated.__qualname__}"
+    checked = None
+    key = f"{decorated.__module__}.{decorated.__qualname__}"
 
     @wraps(decorated)
     def call(*args: Any, **kwargs: Any) -> Any:
@@ -74,4 +75,5 @@ def _get_code(loader: Any, name: str) -> CodeType | None:
 def install() -> None:
     jaxtyping.jaxtyped = jaxtyped
     loader = _import_hook._JaxtypingLoader
-    loader.get_code, loader.exec_module = _get_code, SourceFileLoader.exec_module
+    loader.get_code = _get_code
+    loader.exec_module = SourceFileLoader.exec_module

@@ -77,20 +77,21 @@ def write_sizes(path: Path, parts: Iterable[Iterable[np.ndarray]], fps: int = 24
             images = list(part)
             encoder: Any = av.CodecContext.create("libvpx", "w")
             encoder.height, encoder.width = images[0].shape[:2]
-            encoder.pix_fmt, encoder.time_base, encoder.bit_rate = "yuv420p", Fraction(1, fps), 1_000_000
+            encoder.pix_fmt = "yuv420p"
+            encoder.time_base = Fraction(1, fps)
+            encoder.bit_rate = 1_000_000
             if stream is None:
                 stream = out.add_stream("libvpx", rate=fps)
-                stream.codec_context.height, stream.codec_context.width, stream.codec_context.pix_fmt = (
-                    encoder.height,
-                    encoder.width,
-                    "yuv420p",
-                )
+                stream.codec_context.height = encoder.height
+                stream.codec_context.width = encoder.width
+                stream.codec_context.pix_fmt = "yuv420p"
             for number, rgb in enumerate([*images, None]):
                 frame = None if rgb is None else av.VideoFrame.from_ndarray(rgb, format="rgb24")
                 if frame is not None:
                     frame.pts = start + number
                 for packet in encoder.encode(frame):
-                    packet.stream, packet.time_base = stream, Fraction(1, fps)
+                    packet.stream = stream
+                    packet.time_base = Fraction(1, fps)
                     out.mux(packet)
             start += len(images)
     return str(path)

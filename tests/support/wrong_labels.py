@@ -47,7 +47,8 @@ def wrong_from(start: int, cause: str, clip: AnnotatedClip) -> AnnotatedClip:
     true = clip.cut(0, wrong.shape[0] - 1)
 
     def spliced(name: str, *arrays: str) -> object:
-        label, other = getattr(true, name), getattr(wrong, name)
+        label = getattr(true, name)
+        other = getattr(wrong, name)
         parts = {each: (getattr(label, each)[:start], getattr(other, each)[start:]) for each in arrays}
         return replace(label, **{each: np.concatenate(halves) for each, halves in parts.items()})
 

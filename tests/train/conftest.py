@@ -24,7 +24,8 @@ def small(once) -> Path:
 @pytest.fixture
 def before_step(monkeypatch):
     """Functions of the stepper and the stop event, by the step before which they are called once."""
-    hooks, plain = {}, update.Stepper.__call__
+    hooks = {}
+    plain = update.Stepper.__call__
 
     def call(self, batches, step, phase_step, stop):
         hooks.pop(step, lambda *_: None)(self, stop)

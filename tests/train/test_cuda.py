@@ -129,10 +129,14 @@ def test_attention_is_kept_whatever_its_kernel():
 
 
 def test_the_forecast_of_the_vaes_memory_holds_under_autocast():
-    models, recipe, device = parts.build(ranks.BASE.model), ranks.BASE, torch.device("cuda")
-    forecast, size = memory._vae_peak(recipe, models, device, decodes=False), memory._largest_size(recipe)
+    models = parts.build(ranks.BASE.model)
+    recipe = ranks.BASE
+    device = torch.device("cuda")
+    forecast = memory._vae_peak(recipe, models, device, decodes=False)
+    size = memory._largest_size(recipe)
     parallel.freeze(models.vae, recipe.parallel, device)
-    vae, video = models.vae.to(device), torch.zeros(1, size.frames, size.height, size.width, 3, device=device)
+    vae = models.vae.to(device)
+    video = torch.zeros(1, size.frames, size.height, size.width, 3, device=device)
     with card.memory() as counted, parallel.precision(recipe.parallel, device), torch.no_grad():
         before = counted.now
         latents.encode(vae, video)

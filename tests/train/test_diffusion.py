@@ -33,7 +33,8 @@ def test_the_schedule_is_diffusers(shift):
 
 
 def test_sampling_is_diffusers():
-    theirs, ours = _scheduler(), diffusion.alpha_bar()
+    theirs = _scheduler()
+    ours = diffusion.alpha_bar()
     theirs.set_timesteps(10)
     times = diffusion.trailing(10)
     assert times.tolist() == theirs.timesteps.tolist()
@@ -47,7 +48,8 @@ def test_sampling_is_diffusers():
 
 
 def test_the_stochastic_sampler_is_diffusers():
-    theirs, ours = CogVideoXDPMScheduler.from_config(_scheduler().config), diffusion.alpha_bar()
+    theirs = CogVideoXDPMScheduler.from_config(_scheduler().config)
+    ours = diffusion.alpha_bar()
     theirs.set_timesteps(10)
     times = diffusion.trailing(10).tolist()
     a = b = _draw(2, 3, 4)
@@ -73,25 +75,31 @@ def test_fifty_steps_are_the_published_ones():
 
 
 def test_every_quantity_can_be_had_back():
-    x0, eps = _draw(5, 3, 2), _draw(5, 2, 3).reshape(5, 3, 2)
+    x0 = _draw(5, 3, 2)
+    eps = _draw(5, 2, 3).reshape(5, 3, 2)
     a = diffusion.alpha_bar()[[0, 1, 500, 998, 999]]
-    xt, v = diffusion.add_noise(x0, eps, a), diffusion.velocity(x0, eps, a)
+    xt = diffusion.add_noise(x0, eps, a)
+    v = diffusion.velocity(x0, eps, a)
     assert torch.allclose(diffusion.x0_of(xt, v, a), x0)
     assert torch.allclose(diffusion.eps_of(xt, v, a), eps)
     assert torch.equal(xt[-1], eps[-1])
 
 
 def test_the_loss_on_v_is_the_weighted_loss_on_x0():
-    x0, eps, guess = _draw(4, 3, 2, 2, 2), _draw(4, 3, 2, 4).reshape(4, 3, 2, 2, 2), _draw(4, 24).reshape(4, 3, 2, 2, 2)
+    x0 = _draw(4, 3, 2, 2, 2)
+    eps = _draw(4, 3, 2, 4).reshape(4, 3, 2, 2, 2)
+    guess = _draw(4, 24).reshape(4, 3, 2, 2, 2)
     a = diffusion.alpha_bar()[[1, 300, 700, 990]]
-    xt, v = diffusion.add_noise(x0, eps, a), diffusion.velocity(x0, eps, a)
+    xt = diffusion.add_noise(x0, eps, a)
+    v = diffusion.velocity(x0, eps, a)
     published = (diffusion.x0_of(xt, guess, a) - x0).square().flatten(1).mean(1) / (1 - a)
     assert torch.allclose(supervised.diffusion(guess, v, _no_overlay(v)), published, rtol=1e-12)
 
 
 def test_a_perfect_model_scores_zero_at_every_time():
     a = diffusion.alpha_bar()
-    x0, eps = _draw(1000, 2), _draw(2, 1000).reshape(1000, 2)
+    x0 = _draw(1000, 2)
+    eps = _draw(2, 1000).reshape(1000, 2)
     v = diffusion.velocity(x0, eps, a)
     v = v[:, :, None, None, None]
     assert supervised.diffusion(v, v, _no_overlay(v)).max() == 0
@@ -107,6 +115,7 @@ def test_half_precision_is_refused():
 
 
 def test_guidance_one_is_the_plain_prediction():
-    with_prompt, without = _draw(2, 3), _draw(3, 2).reshape(2, 3)
+    with_prompt = _draw(2, 3)
+    without = _draw(3, 2).reshape(2, 3)
     assert torch.allclose(diffusion.apply_guidance(with_prompt, without, 1.0), with_prompt)
     assert torch.allclose(diffusion.apply_guidance(with_prompt, without, 0.0), without)

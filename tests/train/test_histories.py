@@ -46,10 +46,14 @@ def kill(*_):
 class Scripted:
     """The trainer without tensors. Its weights are the list of their steps, stored in the state of a checkpoint."""
 
-    diverges, scale = True, 1.0
+    diverges = True
+    scale = 1.0
 
     def __init__(self, folder: Path, base: Path, world) -> None:
-        self.run, self.base, self.world, self.data = folder / "run", folder / "base", world, 0
+        self.run = folder / "run"
+        self.base = folder / "base"
+        self.world = world
+        self.data = 0
         shutil.copytree(base, self.base)
         self.change_base(0)
 
@@ -71,7 +75,8 @@ class Scripted:
         if asked.is_done():
             return "is finished"
         start = asked.start(self.world)
-        record, recipe = start.record, start.record.recipe
+        record = start.record
+        recipe = start.record.recipe
         record.pins = pins.secure(recipe.model, self.run, record.pins)
         base = int(Path(pins.locate(recipe, self.run, record.pins).model.base, "transformer", "weights").read_text())
         self.weights = self._parse(checkpoints.read_state(start.checkpoint)["weights"]) if start.checkpoint else ()
@@ -131,7 +136,10 @@ class Real:
     diverges = False
 
     def __init__(self, folder: Path, out: Path, hooks, monkeypatch) -> None:
-        self.run, self.base, self.hooks, self.monkeypatch = folder / "run", folder / "base", hooks, monkeypatch
+        self.run = folder / "run"
+        self.base = folder / "base"
+        self.hooks = hooks
+        self.monkeypatch = monkeypatch
         self.outs = [str(shutil.copytree(out, folder / "data"))]
         self.outs.append(rooms.prepare_data("rooms:2", self.run, quick(("generator", 1)).sizes[0]))
         self.change_base(0)
@@ -172,13 +180,17 @@ def recipe_of(options: histories.Options, base: Path):
 
 def live(seed: int, trainer, num_commands: int, monkeypatch) -> Counter:
     """Runs one history, and compares RUN with the model after every command. Returns how often each case occurred."""
-    rng, run, seen = random.Random(seed), trainer.run, Counter()
+    rng = random.Random(seed)
+    run = trainer.run
+    seen = Counter()
     is_warm = trainer.diverges and seed % 5 == 0
-    model, trainer.scale = Model(histories.first_options(rng, trainer.diverges, is_warm)), 1e-4 if is_warm else 1.0
+    model = Model(histories.first_options(rng, trainer.diverges, is_warm))
+    trainer.scale = 1e-4 if is_warm else 1.0
     monkeypatch.setitem(recipes.TRAIN, "tiny", trainer.recipe(model.options))
 
     def issue(command: Command, event: str = "", is_advised: bool = False) -> tuple[str, str]:
-        goes_back, before = model.goes_back(command), runs.snapshot(run)
+        goes_back = model.goes_back(command)
+        before = runs.snapshot(run)
         event_step = (command.back_to if goes_back else max(model.saved, default=0)) + rng.randrange(6)
         num_events = len(read(run / "events.jsonl"))
         print(seed, command, event, event_step)
@@ -192,9 +204,11 @@ def live(seed: int, trainer, num_commands: int, monkeypatch) -> Counter:
                 said = trainer.train(recipes.recipe_of_run(str(run), "tiny", command.options), typed, event, event_step)
                 found = "finished before" if "is finished" in said else "stopped" if "stopped" in said else "finished"
             except InputError as error:
-                said, found = str(error), "diverged" if isinstance(error, Diverged) else "refused"
+                said = str(error)
+                found = "diverged" if isinstance(error, Diverged) else "refused"
             except Killed:
-                said, found = "", "killed"
+                said = ""
+                found = "killed"
         assert found == expected, said
         assert all(text.endswith(launch[0]) for text in re.findall(r"`(worldreel train [^`]+)`", said))
         if is_advised:
@@ -238,7 +252,8 @@ def live(seed: int, trainer, num_commands: int, monkeypatch) -> Counter:
 
 def disturb(rng: random.Random, trainer, model: Model, issue) -> None:
     """What happens between two commands: the base changes or disappears, the data changes, a checkpoint is released or damaged."""
-    chance, folder = rng.random(), trainer.run / "checkpoints"
+    chance = rng.random()
+    folder = trainer.run / "checkpoints"
     if chance < 0.2 and model.base is not None:
         model.base += 1
         trainer.change_base(model.base)

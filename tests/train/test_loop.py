@@ -84,7 +84,8 @@ def test_preflight_changes_nothing(root, stages, tmp_path):
 def test_each_stage_moves_its_own_weights(root, stages, four, tmp_path):
     start = parts.build(ranks.BASE.model)
     assert_equal(weights(four, "decoder"), dict(start.dpt.state_dict()))
-    trained, first = weights(four), dict(start.dit.state_dict())
+    trained = weights(four)
+    first = dict(start.dit.state_dict())
     moved = [name for name in first if not torch.equal(first[name], trained[name])]
     assert len(moved) > 0.8 * len(first)
     assert_equal(weights(stages, "vae"), dict(start.vae.state_dict()))
@@ -197,7 +198,8 @@ def test_accumulated_micro_batches_are_one_batch(root, four, tmp_path, monkeypat
     )
     train(ranks.generator(2, parallel=Parallel(activation_checkpointing="none", micro_batch=2)), root, tmp_path)
     assert len(clipped) == 2
-    at_once, summed = read(tmp_path / "metrics.jsonl"), read(four / "metrics.jsonl")[:2]
+    at_once = read(tmp_path / "metrics.jsonl")
+    summed = read(four / "metrics.jsonl")[:2]
     assert [r["step"] for r in at_once] == [1, 2]
     assert [r["loss.total"] for r in at_once] == pytest.approx([r["loss.total"] for r in summed], rel=1e-5)
     assert [r["grad_norm"] for r in at_once] == pytest.approx([r["grad_norm"] for r in summed], rel=1e-4)
@@ -256,12 +258,14 @@ def test_a_loss_that_is_not_finite_names_its_terms_and_its_sample(root, tmp_path
 def test_the_average_of_the_weights_is_what_is_exported(root, tmp_path):
     """avg_n = d avg_{n-1} + (1 - d) w_n with d = (n + 1) / (n + 10) at first; and it survives a resume."""
     adam = Adam(warmup_steps=3, ema_decay=0.75)
-    start, raw = dict(parts.build(ranks.BASE.model).dit.state_dict()), []
+    start = dict(parts.build(ranks.BASE.model).dit.state_dict())
+    raw = []
     for steps in (1, 2):
         train(ranks.generator(steps, adam=adam), root, tmp_path)
         saved = load_file(tmp_path / "checkpoints" / f"{steps:08d}" / "rank-00000.safetensors")
         raw.append({name: saved[f"model/dit.{name}"] for name in start})
-    (one, two), found = raw, weights(tmp_path)
+    one, two = raw
+    found = weights(tmp_path)
     for name, value in found.items():
         truth = 2 / 11 * (1 / 10 * start[name] + 9 / 10 * one[name]) + 9 / 11 * two[name]
         assert torch.allclose(value, truth, atol=1e-6), name
@@ -269,7 +273,8 @@ def test_the_average_of_the_weights_is_what_is_exported(root, tmp_path):
 
 def test_the_memory_a_run_takes_is_known_before_it_starts():
     """Float32 weights of what is trained, a gradient and two moments of the largest phase; and all that is only read."""
-    built, cpu = parts.build(ranks.BASE.model), torch.device("cpu")
+    built = parts.build(ranks.BASE.model)
+    cpu = torch.device("cpu")
     count = {name: sum(p.numel() for p in getattr(built, name).parameters()) for name in ("dit", "dpt", "vae")}
     text = sum(p.numel() for p in built.text.encoder.parameters())
     trained = count["dit"] + count["dpt"]
@@ -282,7 +287,8 @@ def test_the_memory_a_run_takes_is_known_before_it_starts():
 @pytest.mark.slow
 def test_less_memory_is_needed_with_fewer_bits_and_on_a_host():
     """Of a recipe whose weights take most of it."""
-    built, world = parts.build(ranks.BASE.model), World(rank=0, size=1, device=torch.device("cuda"), group=None)
+    built = parts.build(ranks.BASE.model)
+    world = World(rank=0, size=1, device=torch.device("cuda"), group=None)
     plain = memory.of_step(ranks.BASE, built, world)
     moments = 2 * sum(p.numel() for module in (built.dit, built.dpt) for p in module.parameters())
     assert (
@@ -300,7 +306,8 @@ def test_less_memory_is_needed_with_fewer_bits_and_on_a_host():
 
 
 def test_memory_counts_the_gradient_beside_the_activations_of_a_second_micro_batch():
-    built, world = parts.build(ranks.BASE.model), World(rank=0, size=2, device=torch.device("cuda"), group=None)
+    built = parts.build(ranks.BASE.model)
+    world = World(rank=0, size=2, device=torch.device("cuda"), group=None)
     one, two = (memory.of_step(ranks.generator(1, batch=batch), built, world) for batch in (2, 4))
     assert two - one == 4 * sum(p.numel() for p in built.dit.parameters()) / 2
 
@@ -326,8 +333,11 @@ def test_a_tensor_that_does_not_learn_stops_the_run_at_its_first_step(root, tmp_
 @pytest.mark.slow
 def test_activations_are_those_of_the_costliest_phase():
     """Full size: 104 MiB a block and sample for its input alone (training.md, section 3), 25 times as much where all is kept."""
-    built, size = parts.build(ranks.BASE.model), Size()
-    tokens, width, layers = 16 + 13 * 30 * 45, 32, 2
+    built = parts.build(ranks.BASE.model)
+    size = Size()
+    tokens = 16 + 13 * 30 * 45
+    width = 32
+    layers = 2
     found = {}
     for kept in ("full", "none"):
         parallel = Parallel(activation_checkpointing=kept, micro_batch=2)
@@ -373,7 +383,9 @@ def test_prompts_give_videos_by_the_weights_that_are_exported(root, tmp_path):
 def test_a_run_that_is_stopped_while_it_makes_videos_has_saved_and_begins_no_other(root, tmp_path):
     cv2.imwrite(str(tmp_path / "a.png"), np.zeros((32, 48, 3), np.uint8))
     (tmp_path / "list.csv").write_text("image\na.png\na.png\n")
-    run, stop, saved = tmp_path / "run", threading.Event(), []
+    run = tmp_path / "run"
+    stop = threading.Event()
+    saved = []
 
     def show(clip, to):
         saved.extend(path.name for path in committed(run / "checkpoints"))

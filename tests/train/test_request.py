@@ -165,7 +165,8 @@ def test_each_phase_has_its_own_spikes(small, tmp_path, monkeypatch):
 
 
 def test_a_damaged_clip_is_named_once_and_moves_nothing(small, tmp_path, monkeypatch):
-    out, run = shutil.copytree(small, tmp_path / "out"), tmp_path / "run"
+    out = shutil.copytree(small, tmp_path / "out")
+    run = tmp_path / "run"
     recipe = quick(("generator", 1), mixture={"a": 1})
     stream = checks.open_stream(recipe, checks.open_selection(recipe, [str(out)]))
     clip = corpus.damage(out, stream[0].row)
@@ -180,7 +181,8 @@ def test_a_damaged_clip_is_named_once_and_moves_nothing(small, tmp_path, monkeyp
 
 
 def test_many_damaged_clips_stop_a_run_after_it_has_saved(small, tmp_path):
-    out, run = shutil.copytree(small, tmp_path / "out"), tmp_path / "run"
+    out = shutil.copytree(small, tmp_path / "out")
+    run = tmp_path / "run"
     for number in range(6):
         corpus.damage(out, number)
     with pytest.raises(InputError, match=r"no clip of a at 9x16x16 can be read: .*checksum"):
@@ -203,7 +205,8 @@ def test_a_trained_model_is_a_starting_point_at_another_size(small, finished, tm
 
 def test_a_run_keeps_the_frozen_weights_of_its_first_start(small, tmp_path):
     """With LoRA, nearly all of the transformer is read from the base."""
-    base, run = tmp_path / "base", tmp_path / "run"
+    base = tmp_path / "base"
+    run = tmp_path / "run"
     first = parts.build(ModelConfig(seed=1))
     first.save(base)
     train(quick(("generator", 1), model={"base": str(base), "lora_rank": 2}), small, run)
@@ -219,7 +222,8 @@ def test_a_run_keeps_the_frozen_weights_of_its_first_start(small, tmp_path):
 
 
 def test_a_run_keeps_the_revision_of_a_base_on_the_hub(small, tmp_path, monkeypatch):
-    cached, run = tmp_path / "models--someone--base", tmp_path / "run"
+    cached = tmp_path / "models--someone--base"
+    run = tmp_path / "run"
     monkeypatch.setattr(huggingface_hub.constants, "HF_HUB_CACHE", str(tmp_path))
     (cached / "refs").mkdir(parents=True)
     for steps in (1, 2):
@@ -273,7 +277,8 @@ def test_an_out_named_data_mixes_with_rooms(small, tmp_path, monkeypatch):
 
 def test_several_outs_get_their_shares(small, root, tmp_path):
     """Both have the datasets `a` and `b`, with shards of the same names."""
-    outs, shares = [str(root), str(small)], {root.name: 1, small.name: 3}
+    outs = [str(root), str(small)]
+    shares = {root.name: 1, small.name: 3}
     recipe = quick(("generator", 2), mixture=shares)
     stream = checks.open_stream(recipe, checks.open_selection(recipe, outs))
     rows = [stream.row(stream[position]) for position in range(24)]

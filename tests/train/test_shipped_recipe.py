@@ -34,7 +34,9 @@ def whole(root, tmp_path_factory):
 
 
 def test_a_resumed_run_has_the_same_weights_and_statistics(root, whole, tmp_path, monkeypatch):
-    stop, batches, backward = threading.Event(), [], update.Stepper._backward
+    stop = threading.Event()
+    batches = []
+    backward = update.Stepper._backward
     monkeypatch.setattr(
         update.Stepper,
         "_backward",

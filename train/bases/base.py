@@ -86,7 +86,8 @@ class Base(ABC):
 
     def _check_channels(self, transformer: Any, *also: int) -> None:
         """Raises InputError unless the input channels are the published ones, those `also` named, or widened by geometry."""
-        found, published = transformer.config.in_channels, self.channels + self.image_channels
+        found = transformer.config.in_channels
+        published = self.channels + self.image_channels
         known = {self.channels: (published, *also), 2 * self.channels: (published + self.channels,)}
         if found not in known.get(transformer.config.out_channels, ()):
             raise InputError(

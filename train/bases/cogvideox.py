@@ -105,7 +105,8 @@ def rotary(
         return None
     patch = transformer.config.patch_size
     grid = (height // patch, width // patch)
-    base_height, base_width = transformer.config.sample_height // patch, transformer.config.sample_width // patch
+    base_height = transformer.config.sample_height // patch
+    base_width = transformer.config.sample_width // patch
     crop = get_resize_crop_region_for_grid(grid, base_width, base_height)
     cosines, sines = get_3d_rotary_pos_embed(
         embed_dim=transformer.config.attention_head_dim,

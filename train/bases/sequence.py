@@ -37,14 +37,16 @@ class _UlyssesAttention:
     """The attention processor of all blocks. It remembers the numbers of tokens of the current forward pass."""
 
     def __init__(self, group: Any, ranks: int) -> None:
-        self.group, self.ranks = group, ranks
+        self.group = group
+        self.ranks = ranks
         self.num_text = self.num_video = 0
 
     def divide(self, _block: nn.Module, inputs: tuple[Any, ...], named: dict[str, Any]) -> tuple[Any, dict[str, Any]]:
         """Before the first block: keeps this rank's tokens of video and text, which are positional or keyword arguments."""
         names = ("hidden_states", "encoder_hidden_states")
         video, text = inputs[:2] if inputs else (named[name] for name in names)
-        self.num_video, self.num_text = video.shape[1], text.shape[1]
+        self.num_video = video.shape[1]
+        self.num_text = text.shape[1]
         own = [_pad(tokens, self.ranks, 1).chunk(self.ranks, 1)[dist.get_rank(self.group)] for tokens in (video, text)]
         return ((*own, *inputs[2:]), named) if inputs else ((), named | dict(zip(names, own)))
 
@@ -82,7 +84,8 @@ class _UlyssesAttention:
         """This rank's tokens with all heads -> all tokens, text first, with this rank's heads."""
         by_rank = own.unflatten(1, (self.ranks, -1)).movedim(1, 0)
         by_rank = _AllToAll.apply(by_rank, self.group).movedim(0, 2)  # pyright: ignore
-        text, video = by_rank[..., :num_text, :].flatten(2, 3), by_rank[..., num_text:, :].flatten(2, 3)
+        text = by_rank[..., :num_text, :].flatten(2, 3)
+        video = by_rank[..., num_text:, :].flatten(2, 3)
         return torch.cat((text[:, :, : self.num_text], video[:, :, : self.num_video]), dim=2)
 
     def _all_heads(self, tokens: Float[Tensor, "B h S d"]) -> Float[Tensor, "B H s d"]:
@@ -114,7 +117,8 @@ class _AllGather(torch.autograd.Function):
 
     @staticmethod
     def forward(context: Any, own: Tensor, group: Any, ranks: int) -> Tensor:
-        context.group, context.ranks = group, ranks
+        context.group = group
+        context.ranks = ranks
         parts = [torch.empty_like(own, memory_format=torch.contiguous_format) for _ in range(ranks)]
         dist.all_gather(parts, own.contiguous(), group=group)
         return torch.cat(parts, dim=1)

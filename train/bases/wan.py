@@ -116,7 +116,8 @@ class Wan(Base):
     def sample(
         self, transformer: Any, start: Sample, image: ImageChannels, text: Text, steps: int, guide: Guide
     ) -> Sample:
-        scheduler, x = self.scheduler(transformer), start
+        scheduler = self.scheduler(transformer)
+        x = start
         scheduler.set_timesteps(steps)
         for t in scheduler.timesteps:
             times = sent(t.float().expand(len(text)).contiguous(), x.device)
@@ -201,7 +202,8 @@ class Wan(Base):
         """
         if not extra_parts:
             return text
-        encoder, processor = extra_parts["image_encoder"], extra_parts["image_processor"]
+        encoder = extra_parts["image_encoder"]
+        processor = extra_parts["image_processor"]
         if processor.do_center_crop and processor.size.get("shortest_edge"):
             height, width = image.shape[1:3]
             side = min(height, width)

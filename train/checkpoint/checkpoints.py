@@ -46,7 +46,9 @@ class Checkpoints:
     """The checkpoints of one run, in a folder that all ranks share. Every rank must make every call."""
 
     def __init__(self, folder: Path, world: World, *, keep: int = 3) -> None:
-        self.folder, self.world, self.keep = folder, world, keep
+        self.folder = folder
+        self.world = world
+        self.keep = keep
         self.healthy_step: int | None = None
         """The newest checkpoint up to this step is never deleted."""
         self._writer = ThreadPoolExecutor(1, thread_name_prefix="checkpoint")
@@ -104,7 +106,8 @@ class Checkpoints:
         """
         self.finish()
         partial = self.folder / f"{state['step']:08d}.partial"
-        rows, tensors = dict[str, int](), dict[str, Tensor]()
+        rows = dict[str, int]()
+        tensors = dict[str, Tensor]()
         for name, tensor in _named_tensors(trained, optimizer, ema):
             if _is_writer(tensor, self.world):
                 rows[name], local = _local_rows(tensor)
@@ -183,7 +186,8 @@ class Checkpoints:
         return next((path for path in paths if self.healthy_step is None or int(path.name) <= self.healthy_step), None)
 
     def _prune(self) -> None:
-        old, healthy = committed(self.folder)[: -self.keep], self._newest_healthy()
+        old = committed(self.folder)[: -self.keep]
+        healthy = self._newest_healthy()
         self._has_surplus = healthy in old
         for path in old:
             if path != healthy and int(path.name) not in kept(self.folder):
@@ -195,7 +199,8 @@ def find(folder: Path, step: int | None, world: World | None = None) -> Path:
 
     Raises InputError, listing the available steps, if there is none.
     """
-    paths, damage = committed(folder), list[str]()
+    paths = committed(folder)
+    damage = list[str]()
     for path in (path for path in reversed(paths) if step in (None, int(path.name))):
         found = world.gather(_find_damage(path, world.rank, world.size)) if world else [_find_damage(path)]
         if not any(found):
@@ -300,7 +305,8 @@ def _read_rows(tensor: Tensor, name: str, pieces: Pieces, path: Path) -> None:
     """Reads this rank's rows of a tensor from the pieces, which another number of ranks may have written."""
     first, local = _local_rows(tensor)
     rows = torch.empty(local.shape) if _is_quantized(local) else local
-    missing, scale = len(rows), None
+    missing = len(rows)
+    scale = None
     for piece_first, file, stored in pieces.get(name, ()):
         piece = file.get_slice(stored)
         start, stop = max(first, piece_first), min(first + len(rows), piece_first + piece.get_shape()[0])

@@ -31,7 +31,8 @@ def folder(run: Path, step: int | None = None) -> Path:
         return finished
     checkpoints.upgrade_all(run / "checkpoints")
     checkpoint = checkpoints.find(run / "checkpoints", step)
-    path, checksum = run / f"model-{int(checkpoint.name)}", checkpoints.checksum(checkpoint)
+    path = run / f"model-{int(checkpoint.name)}"
+    checksum = checkpoints.checksum(checkpoint)
     done = record.of_checkpoint(checkpoint)
     if step is None and done.health.num_diverged:
         advice = "".join(

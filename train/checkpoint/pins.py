@@ -63,7 +63,8 @@ def secure(model: ModelConfig, run: Path, known: Pins) -> Pins:
             pin = _copy(Path(name), _PATTERNS[option], run / FOLDER, pin)
         pins[name] = pin
     if model.text.kind == "cached":
-        name, now = model.text.folder, text_encoders.CachedText(Path(model.text.folder))([""]).flatten()[:16].float()
+        name = model.text.folder
+        now = text_encoders.CachedText(Path(model.text.folder))([""]).flatten()[:16].float()
         pins[name] = known.get(name) or json.dumps(now.tolist())
         if not is_same_embedding(now, torch.tensor(json.loads(pins[name]))):
             raise InputError(
@@ -96,7 +97,8 @@ def _sources(model: ModelConfig) -> dict[str, str]:
 
 def _copy(source: Path, patterns: tuple[str, ...], folder: Path, expected: str | None) -> str:
     """Copies a model into `folder`, under its fingerprint, which it returns. Raises InputError if another one is `expected`."""
-    copy, before = folder / "partial", _stamp(source, patterns)
+    copy = folder / "partial"
+    before = _stamp(source, patterns)
     if expected and _fingerprint(source, patterns) != expected:
         raise InputError(
             f"{folder / expected}: the run's copy of {source} is missing or damaged, and {source} no longer holds that model; "

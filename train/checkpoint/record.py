@@ -82,7 +82,8 @@ def of_model(folder: Path) -> Record | None:
     """The record of RUN/model or RUN/model-STEP; None if there is no such model."""
     if not (folder / TRAINING).exists():
         return None
-    state, run = json.loads((folder / TRAINING).read_text()), folder.parent
+    state = json.loads((folder / TRAINING).read_text())
+    run = folder.parent
     if "recipe" not in state:  # up to 53f2311, a model had only its step
         with suppress(InputError):
             return of_checkpoint(run / "checkpoints" / f"{state['step']:08d}")

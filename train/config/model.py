@@ -22,7 +22,8 @@ def nearest_size(frames: int, height: int, width: int, side: int = 16, detail: i
 
     With `detail`, see `ModelConfig`, that holds for the size that the transformer generates.
     """
-    side, step = side * detail, 8 * detail
+    side = side * detail
+    step = 8 * detail
     height, width = (max(1, (length + side // 2) // side) * side for length in (height, width))
     return max(1, (frames - 1 + step // 2) // step) * step + 1, height, width
 

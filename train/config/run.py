@@ -239,7 +239,8 @@ class TrainRecipe(Config):
         total = 0
         for phase in self.phases:
             steps = min(phase.steps, num_steps)
-            total, num_steps = total + steps * (phase.batch or self.batch), num_steps - steps
+            total = total + steps * (phase.batch or self.batch)
+            num_steps = num_steps - steps
         return total
 
     @property

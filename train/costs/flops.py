@@ -40,7 +40,8 @@ class Transformer:
 
     def tokens(self, size: Size) -> int:
         """Text and video tokens of one sample. A video token covers four frames; the first frame has its own."""
-        frames, side = (size.frames - 1) // self.detail + 1, self.side * self.detail
+        frames = (size.frames - 1) // self.detail + 1
+        side = self.side * self.detail
         return self.text_tokens + num_keys(frames) * (size.height // side) * (size.width // side)
 
     def linear(self, tokens: int) -> float:
@@ -107,13 +108,18 @@ class Meter:
     """Measures the speed of all ranks together since it was last read."""
 
     def __init__(self, models: Models, trained: set[str], device: torch.device, ranks: int) -> None:
-        self._models, self._trained, self._device, self._ranks = models, trained, device, ranks
+        self._models = models
+        self._trained = trained
+        self._device = device
+        self._ranks = ranks
         self._peak = peak(device)
         self._restart()
 
     def _restart(self) -> None:
         self._started = time.perf_counter()
-        self._samples, self._tokens, self._flops = 0, 0, 0.0
+        self._samples = 0
+        self._tokens = 0
+        self._flops = 0.0
 
     def step(self, size: Size, samples: int) -> None:
         """Counts one optimizer step; `samples` is the number over all ranks."""

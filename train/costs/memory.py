@@ -31,11 +31,14 @@ def of_step(recipe: TrainRecipe, models: Models, world: World) -> float:
     The peak is where the VAE encodes the videos, or at one end of the backward pass: that starts with all activations and no
     gradient, and ends the other way round. From the second micro-batch of a step on, the gradient is there all the time.
     """
-    state, gradients = state_bytes(recipe, models), 4.0 * _largest_phase(recipe, models)
+    state = state_bytes(recipe, models)
+    gradients = 4.0 * _largest_phase(recipe, models)
     if recipe.parallel.offload:
-        state, gradients = RESIDENT_BLOCKS * _largest_block(recipe, models), 0.0
+        state = RESIDENT_BLOCKS * _largest_block(recipe, models)
+        gradients = 0.0
     elif recipe.parallel.mode != "ddp":
-        state, gradients = state / world.size, gradients / world.size
+        state = state / world.size
+        gradients = gradients / world.size
     encoding = _vae_peak(recipe, models, world.device, decodes=False) * recipe.parallel.micro_batch
     absent = gradients if recipe.num_micro_batches(world.size) <= 1 else 0.0
     at_work = max(state - absent + max(activation_bytes(recipe, models), encoding), state)
@@ -65,7 +68,8 @@ def on_disk(recipe: TrainRecipe, models: Models) -> float:
 
 def activation_bytes(recipe: TrainRecipe, models: Models) -> float:
     """Bytes of activations in the costliest phase: a rank's micro-batch at the largest size, in half precision."""
-    size, checkpointing = _largest_size(recipe), recipe.parallel.activation_checkpointing
+    size = _largest_size(recipe)
+    checkpointing = recipe.parallel.activation_checkpointing
     shape = flops.transformer(models)
     tokens = shape.tokens(size) / recipe.parallel.sequence_parallel
     by_network = {"dit": 2.0 * ACTIVATIONS_PER_CHANNEL[checkpointing] * shape.layers * shape.width * tokens}
@@ -156,7 +160,8 @@ class Peak(TorchDispatchMode):
 
     def __init__(self) -> None:
         super().__init__()
-        self.most, self._now = 0.0, 0.0
+        self.most = 0.0
+        self._now = 0.0
         self._alive = set[int]()
 
     def __torch_dispatch__(self, function: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:

@@ -50,12 +50,16 @@ class Selection:
     """
 
     def __init__(self, selection: str | Path | pa.Table, *, shards_elsewhere: bool = False) -> None:
-        self.uri, self._file, self._elsewhere = "", None, shards_elsewhere
+        self.uri = ""
+        self._file = None
+        self._elsewhere = shards_elsewhere
         self._table: pa.Table | None = None
         self._cached_rows: dict[int, dict[str, Any]] = {}
         if isinstance(selection, pa.Table):
             table: Any = selection
-            self._table, self._schema, self.metadata = table, table.schema, table.schema.metadata
+            self._table = table
+            self._schema = table.schema
+            self.metadata = table.schema.metadata
             self.num_rows: int = len(table)
             return
         self.uri = find(str(selection))
@@ -99,9 +103,11 @@ class Selection:
     def _read_row(self, number: int) -> dict[str, Any]:
         if self._table is not None:
             return self._table.slice(number, 1).to_pylist()[0]
-        file, group = self._parquet(), 0
+        file = self._parquet()
+        group = 0
         while number >= (rows := file.metadata.row_group(group).num_rows):
-            number, group = number - rows, group + 1
+            number = number - rows
+            group = group + 1
         return file.read_row_group(group, self._schema.names).slice(number, 1).cast(self._schema).to_pylist()[0]
 
     def _parquet(self) -> pq.ParquetFile:
@@ -143,7 +149,9 @@ def load_clips(selection: Selection, splits: Sequence[str], partial_clips: bool 
 
     `partial_clips` adds those that have only some trusted labels. Raises InputError if there is none.
     """
-    digest, datasets, shapes = hashlib.blake2b(digest_size=16), dict[str, int](), dict[int, int]()
+    digest = hashlib.blake2b(digest_size=16)
+    datasets = dict[str, int]()
+    shapes = dict[int, int]()
     columns: list[tuple[np.ndarray, ...]] = []
     partial_ids: list[str] = []
     num_rows = num_kept = num_partial = 0
@@ -164,9 +172,11 @@ def load_clips(selection: Selection, splits: Sequence[str], partial_clips: bool 
         packed, which = np.unique(frames << 40 | height << 20 | width, return_inverse=True)
         shape_codes = np.array([shapes.setdefault(int(shape), len(shapes)) for shape in packed], np.int32)
         rows = (chosen + num_rows).astype(np.int32)
-        dataset, fps = codes[names.indices.to_numpy()], clips["fps"].to_numpy(zero_copy_only=False).astype(np.float32)
+        dataset = codes[names.indices.to_numpy()]
+        fps = clips["fps"].to_numpy(zero_copy_only=False).astype(np.float32)
         columns.append((rows, dataset, shape_codes[which], weight[chosen], fps))
-        num_rows, num_kept = num_rows + len(batch), num_kept + int((keep & (weight > 0)).sum())
+        num_rows = num_rows + len(batch)
+        num_kept = num_kept + int((keep & (weight > 0)).sum())
     if not any(len(rows) for rows, *_ in columns):
         raise InputError(
             f"{selection.uri or 'the selection'}: no clip to train on; {num_rows} listed, {num_kept} kept, "
@@ -196,7 +206,8 @@ def _to_bytes(batch: pa.RecordBatch, weight: Float32[np.ndarray, " n"]) -> bytes
         names = per_trusted(batch, lambda trusted: ",".join(sorted(untrusted(trusted))))
         masked = pa.array(np.where(batch["keep"].to_numpy(zero_copy_only=False), "", names), pa.string())
     if "trusted_frames" in batch.schema.names:
-        masked, partial = masked.to_pylist(), np.flatnonzero(~batch["keep"].to_numpy(zero_copy_only=False))
+        masked = masked.to_pylist()
+        partial = np.flatnonzero(~batch["keep"].to_numpy(zero_copy_only=False))
         for row, frames in zip(partial, batch["trusted_frames"].take(partial).to_pylist()):
             in_part = {label: frames[label] for label in masked[row].split(",") if frames and frames.get(label)}
             if in_part:

@@ -32,7 +32,8 @@ class CombinedSelection(Selection):
             if self._names.count(self._names[index]) > 1 and output.kind_of(out) is kinds.ROOMS:
                 self._names[index] = None
         self._firsts = [0, *itertools.accumulate(part.num_rows for part in self._parts)]
-        self.uri, self.metadata = ", ".join(part.uri for part in self._parts), self._parts[0].metadata
+        self.uri = ", ".join(part.uri for part in self._parts)
+        self.metadata = self._parts[0].metadata
         for out, part, name in zip(outs, self._parts, self._names):
             if PixelFilter.of(part.metadata) != PixelFilter.of(self.metadata):
                 raise InputError(f"{out}: was curated with other `pixels` than {outs[0]}; curate both with the same")

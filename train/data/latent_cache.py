@@ -93,7 +93,8 @@ class LatentWriter:
     """
 
     def __init__(self, cache: LatentCache, max_gb: float) -> None:
-        self.cache, self._max_bytes = cache, int(max_gb * 2**30)
+        self.cache = cache
+        self._max_bytes = int(max_gb * 2**30)
         self._pool = ThreadPoolExecutor(1, thread_name_prefix="latents")
         self._pending: list[Future[None]] = []
         self._measure_folder()
@@ -128,7 +129,8 @@ class LatentWriter:
             self._measure_folder()  # other processes write there, too
 
     def _measure_folder(self) -> None:
-        self._folder_bytes, self._written_bytes = self.cache.num_bytes(), 0
+        self._folder_bytes = self.cache.num_bytes()
+        self._written_bytes = 0
         if self._folder_bytes >= self._max_bytes:
             log.warning("latent_cache=%s is full: %.1f GB", self.cache.folder, self._folder_bytes / 2**30)
 

@@ -49,8 +49,10 @@ class Schedule:
 @lru_cache(maxsize=16)
 def _dealt(shares: tuple[float, ...]) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
     """The index of the name in each slot, how many turns each name had before each slot, and how many it has in a period."""
-    share, count = np.array(shares), np.zeros(len(shares), np.int64)
-    slot, before = np.empty(PERIOD, np.int64), np.empty((PERIOD, len(shares)), np.int64)
+    share = np.array(shares)
+    count = np.zeros(len(shares), np.int64)
+    slot = np.empty(PERIOD, np.int64)
+    before = np.empty((PERIOD, len(shares)), np.int64)
     for place in range(PERIOD):
         before[place] = count
         slot[place] = np.argmax(share * (place + 1) - count)

@@ -24,7 +24,8 @@ def with_motion(row: Mapping[str, Any]) -> str | None:
 
     For example: "A park. Camera: truck left, slow, steady. Objects: dog moves left, person moves closer."
     """
-    sentences, doubtful = [], untrusted(row.get("trusted"))
+    sentences = []
+    doubtful = untrusted(row.get("trusted"))
     if row.get("camera_motion") and "cameras" not in doubtful:
         sentences.append(f"Camera: {', '.join(row['camera_motion']).replace('_', ' ')}.")
     if row.get("object_motion") and doubtful.isdisjoint({"cameras", "depth", "dynamic"}):
@@ -60,7 +61,8 @@ def shorten(text: str, fits: Fits) -> str:
     match = _APPENDED.search(text)
     if match is None or not match[0] or fits(text):
         return text
-    caption, appended = text[: match.start()], match[0]
+    caption = text[: match.start()]
+    appended = match[0]
     length = bisect.bisect(range(1, len(caption)), False, key=lambda end: not fits(caption[:end] + appended))
     if not length:
         return text

@@ -71,7 +71,8 @@ class Cache:
     """Members of clips on a local disk, one file a clip. The least recently used files go when there are more than `max_bytes`."""
 
     def __init__(self, folder: Path, max_bytes: int) -> None:
-        self.folder, self.max_bytes = folder, max_bytes
+        self.folder = folder
+        self.max_bytes = max_bytes
         self._written_bytes = max_bytes  # since the last eviction; the first `put` looks at what is there already
         folder.mkdir(parents=True, exist_ok=True)
 
@@ -135,7 +136,10 @@ class Fetcher:
         parts_beside_latents: frozenset[str] = frozenset(),
         latents: LatentCache | None = None,
     ) -> None:
-        self.root, self.parts, self.parts_beside_latents, self.latents = root, parts, parts_beside_latents, latents
+        self.root = root
+        self.parts = parts
+        self.parts_beside_latents = parts_beside_latents
+        self.latents = latents
         self.cache = Cache(Path(config.cache), int(config.cache_gb * 2**30)) if config.cache else None
 
     def __call__(self, draw: Draw, row: Mapping[str, Any], use_latents: bool = True) -> Fetched:
@@ -188,9 +192,14 @@ class Samples(Dataset):
         latents: LatentCache | None = None,
     ) -> None:
         """Reads what the stages need. With `config.keep`, decoded samples stay on `device`, in `kept`."""
-        self.stream, self.config, self.device = stream, config, device
+        self.stream = stream
+        self.config = config
+        self.device = device
         self._kept: KeptSamples = {} if kept is None else kept
-        self.first_step, self.micro_batch, self.rank, self.world = first_step, micro_batch, rank, world
+        self.first_step = first_step
+        self.micro_batch = micro_batch
+        self.rank = rank
+        self.world = world
         self.per_step = stream.batch // world // micro_batch
         self.length = (last_step - first_step) * self.per_step
         filtered = stream.pixel_filter.parts  # what the pixel filter reads to filter the stages' labels
@@ -301,7 +310,8 @@ def _decode_clip(stream: Stream, draw: Draw, fetched: Fetched) -> AnnotatedClip:
     """The clip with the caption of the selection, which may have been corrected since the tar was written."""
     if draw.unlabeled:
         return unlabeled.decode(draw.clip_id, fetched.members, pixels=fetched.cached is None)
-    clip, caption = shards.decode(draw.clip_id, fetched.members), stream.row(draw)["caption"]
+    clip = shards.decode(draw.clip_id, fetched.members)
+    caption = stream.row(draw)["caption"]
     return clip if caption is None else clip.with_(caption=caption)
 
 
@@ -343,7 +353,8 @@ def check_shared_memory(config: Reading, sizes: Sequence[Size], micro_batch: int
     sample = placeholder(largest.frames, largest.height, largest.width, id="largest")
     sample_bytes = sum(value.nbytes for value in vars(sample).values() if isinstance(value, Tensor))
     workers = config.workers * int(os.environ.get("LOCAL_WORLD_SIZE", 1))
-    needed, free = workers * config.prefetch * micro_batch * sample_bytes, shutil.disk_usage(SHARED_MEMORY).free
+    needed = workers * config.prefetch * micro_batch * sample_bytes
+    free = shutil.disk_usage(SHARED_MEMORY).free
     if needed > free:
         raise InputError(
             f"{SHARED_MEMORY} has {free / 1e6:.0f} MB free, {workers} reading.workers take {needed / 1e6:.0f}: "

@@ -217,7 +217,8 @@ def from_clip(
         )
     clip = masking.without_overlay(clip.cut(start, start + frames - 1))
     crop = Resize.covering(clip.shape[1:], (height, width), exact_ties=False)
-    keys, key_pairs = slice(0, frames, KEY_STRIDE), slice(0, num_keys(frames) - 1)
+    keys = slice(0, frames, KEY_STRIDE)
+    key_pairs = slice(0, num_keys(frames) - 1)
     window = slice(0, frames if first_frame is None else 1)
     depth_valid = _depth_valid(clip)
     key_depth = _depth(clip, crop, keys)
@@ -226,7 +227,8 @@ def from_clip(
     dynamic, scene_flow, scene_flow_valid = _motion(clip.motion, crop, keys, key_pairs, first_from_world)
     scale = _mean_length(points if clip.cameras is not None else key_depth[..., None], key_valid)
     world_from_cam[:, :3, 3] /= scale.double()
-    has_cameras, has_depth = torch.tensor(clip.cameras is not None), key_valid.any()
+    has_cameras = torch.tensor(clip.cameras is not None)
+    has_depth = key_valid.any()
     overlay = _overlay(clip, crop)
     key_flow_valid = _flow_valid(clip.key_flow, crop, key_pairs)
     return Sample(
@@ -342,7 +344,8 @@ def _cameras(
     Without cameras: the identity, and a focal length equal to the image's width.
     """
     if clip.cameras is None:
-        count, (height, width) = len(clip.rgb[keys]), crop.size
+        count = len(clip.rgb[keys])
+        height, width = crop.size
         intrinsics = torch.tensor([width, width, width / 2, height / 2], dtype=torch.float64)
         identity = torch.eye(4, dtype=torch.float64)
         return identity.repeat(count, 1, 1), intrinsics.repeat(count, 1), identity
@@ -402,7 +405,8 @@ def _motion(
 ) -> tuple[Bool[Tensor, "K H W"], Float32[Tensor, "K H W 3"], Bool[Tensor, "K H W"]]:
     """The dynamic mask, scene flow in the frame of the first camera, and where that is valid; the last latent frame has none."""
     dynamic = torch.zeros((key_pairs.stop - key_pairs.start + 1, *crop.size), dtype=torch.bool)
-    scene_flow, valid = _zeros(*dynamic.shape, 3), torch.zeros_like(dynamic)
+    scene_flow = _zeros(*dynamic.shape, 3)
+    valid = torch.zeros_like(dynamic)
     if motion is None:
         return dynamic, scene_flow, valid
     dynamic = torch.from_numpy(crop.nearest_frames(motion.dynamic[keys]))

@@ -84,8 +84,12 @@ class Stream:
             self._selection, splits, partial_clips, min((size.frames for size in sizes or ()), default=1)
         )
         self.pixel_filter = PixelFilter.of(self._selection.metadata)
-        self.seed, self.batch, self._motion_words = seed, batch, motion_words
-        self._partial_clips, self.num_partial, self._partial_ids = partial_clips, clips.num_partial, clips.partial_ids
+        self.seed = seed
+        self.batch = batch
+        self._motion_words = motion_words
+        self._partial_clips = partial_clips
+        self.num_partial = clips.num_partial
+        self._partial_ids = clips.partial_ids
         sizes = _largest_sizes(clips) if sizes is None else sizes
         self._sizes = {str(size): size for size in sizes}
         sources = _clips_by_source(clips, sizes)
@@ -143,7 +147,8 @@ class Stream:
 
     def at_first_window(self, draw: Draw) -> Draw:
         """The draw with the first window that its clip can have."""
-        row, frames = self.row(draw), draw.size.frames
+        row = self.row(draw)
+        frames = draw.size.frames
         start = window_starts(row, frames)[0]
         return replace(draw, start=start, untrusted=untrusted_in(row, Frames(start, start + frames - 1)))
 
@@ -223,7 +228,9 @@ def _most_drawn_fps(
 ) -> float:
     """The frame rate that is drawn most often: the median among the clips whose rounded rate has the most weight."""
     used = np.concatenate(list(sources.values()))
-    dataset, weight, fps = clips.dataset[used], clips.weight[used], np.nan_to_num(clips.fps[used], nan=FPS)
+    dataset = clips.dataset[used]
+    weight = clips.weight[used]
+    fps = np.nan_to_num(clips.fps[used], nan=FPS)
     if mixture:
         share = np.array([mixture.get(name, 0.0) for name in clips.datasets])
         weight = weight * share[dataset] / np.bincount(dataset, weight)[dataset]

@@ -53,7 +53,8 @@ def selection(folder: str, before: pa.Table | None = None) -> pa.Table:
 
 def _by_tar(table: pa.Table) -> dict[tuple[str, int], pa.Table]:
     """The rows of each tar, by its uri and size."""
-    rows, place = {}, 0
+    rows = {}
+    place = 0
     for uri, size, count in json.loads((table.schema.metadata or {}).get(_TARS, "[]")):
         rows[uri, size] = table.slice(place, count)
         place += count

@@ -33,7 +33,9 @@ class T5:
     """A T5 encoder with its tokenizer. Padding is not masked, because the base model was trained to read it."""
 
     def __init__(self, tokenizer: Any, encoder: Any, length: int) -> None:
-        self.tokenizer, self.encoder, self.length = tokenizer, encoder.eval().requires_grad_(False), length
+        self.tokenizer = tokenizer
+        self.encoder = encoder.eval().requires_grad_(False)
+        self.length = length
         self.width = int(encoder.config.d_model)
 
     @torch.no_grad()
@@ -90,7 +92,8 @@ def cache_text(encoder: T5, captions: Sequence[str], folder: Path) -> None:
     Those of long prompts are also written again if they were shortened in another way.
     """
     for caption in ("", *captions):
-        path, text = _text_path(folder, caption), prompts.shorten(caption, encoder.fits)
+        path = _text_path(folder, caption)
+        text = prompts.shorten(caption, encoder.fits)
         if not path.exists() or (text != caption and _embedded_text(path) != text):
             files.write_whole(path, save({"embedding": encoder([text])[0].contiguous().cpu()}, {"text": text}))
 

@@ -53,7 +53,8 @@ def decode(
     models: Models, z0: Float[Tensor, "1 F Z h w"], first: Float[Tensor, "H W 3"], prompt: str, sampler: Sampler
 ) -> AnnotatedClip:
     """The clip of clean latents with all post-processing that model and sampler ask for. `first` is the given image."""
-    config, (decoded, predicted) = models.config, detail.decode(models, z0)
+    config = models.config
+    decoded, predicted = detail.decode(models, z0)
     if models.renderer is not None:
         world, rendered = models.renderer(first[None], z0, decoded, predicted)
         rgb = torch.cat((first[None], rendered.video[0, 1:])) if sampler.render else decoded[0]
@@ -62,7 +63,8 @@ def decode(
     keys = outputs.at_latent_frames(detail.enlarge_world(predicted, config.upscale), gate=bool(sampler.gate_scene_flow))
     if sampler.match_objects:
         keys = matching.move_resting_objects(keys)
-    geometry, min_flow = models.geometry_video(z0), config.latent.min_flow_diagonals / config.upscale
+    geometry = models.geometry_video(z0)
+    min_flow = config.latent.min_flow_diagonals / config.upscale
     if config.upscale == 1:
         clip = outputs.annotate(clip, keys, geometry, min_flow)
     else:

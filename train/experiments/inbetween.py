@@ -65,7 +65,8 @@ def components(dynamic: Bool[Tensor, "H W"]) -> list[Bool[Tensor, "H W"]]:
 
 def objects(dynamic: Bool[Tensor, "H W"], scene_flow: Float32[Tensor, "H W 3"]) -> list[Bool[Tensor, "H W"]]:
     """The components of a mask. Two objects that touch are told apart by the directions of their motion."""
-    found, directions = [], F.normalize(scene_flow, dim=-1)
+    found = []
+    directions = F.normalize(scene_flow, dim=-1)
     for mask in components(dynamic):
         centered = directions - directions[mask].mean(0)
         along = centered @ torch.linalg.eigh(centered[mask].T @ centered[mask]).eigenvectors[:, -1]
@@ -88,12 +89,12 @@ def motion(
 
     Without `scene`, objects keep their velocity within an interval. With it they follow their path in the image.
     """
-    stride, grid = len(flow) // len(key_flow), camera.pixel_centers(*dynamic.shape[1:], like=flow)
-    masks, velocity = (
-        torch.zeros(len(flow) + 1, *grid.shape[:2], dtype=torch.bool),
-        torch.zeros(len(flow) + 1, *grid.shape[:2], 3),
-    )
-    masks[::stride], velocity[::stride] = dynamic, scene_flow
+    stride = len(flow) // len(key_flow)
+    grid = camera.pixel_centers(*dynamic.shape[1:], like=flow)
+    masks = torch.zeros(len(flow) + 1, *grid.shape[:2], dtype=torch.bool)
+    velocity = torch.zeros(len(flow) + 1, *grid.shape[:2], 3)
+    masks[::stride] = dynamic
+    velocity[::stride] = scene_flow
     share = (torch.arange(1, stride) / stride)[:, None, None, None]
     for k in range(len(key_flow)):
         inside = slice(k * stride + 1, (k + 1) * stride)
@@ -103,10 +104,8 @@ def motion(
             )
             back = grid - path[:-1, None, None]
             arrived = warp.sample(_soft(mask), grid - path[-1], border="zero")[..., 0] > 0.02
-            earlier, later = (
-                warp.sample(_soft(mask), back),
-                warp.sample(_soft(dynamic[k + 1] & arrived), back + path[-1]),
-            )
+            earlier = warp.sample(_soft(mask), back)
+            later = warp.sample(_soft(dynamic[k + 1] & arrived), back + path[-1])
             moved = torch.lerp(earlier, later, share)[..., 0] > 0.5
             masks[inside] |= moved
             steps = scene_flow[k][mask].median(0).values.expand(stride, 3)
@@ -125,7 +124,8 @@ def _follow(
     `step` is its scene flow to the next latent frame. Its depth is that of the straight line there, and it is seen on its path.
     """
     frames = slice(k * len(path), (k + 1) * len(path) + 1)
-    world_from_cam, intrinsics = scene.world_from_cam[frames], scene.intrinsics[frames]
+    world_from_cam = scene.world_from_cam[frames]
+    intrinsics = scene.intrinsics[frames]
     share = torch.linspace(0, 1, len(path) + 1)[:, None]
     straight = camera.transform(camera.invert(world_from_cam), scene.points[k][mask].median(0).values + share * step)
     uv = camera.project(straight, intrinsics, near=MIN_DEPTH)
@@ -142,7 +142,8 @@ def _path(
     flow: Float32[Tensor, "S H W 2"],
 ) -> Float32[Tensor, "S 2"]:
     """The displacement of an object after each frame. `end` is an estimate of the last, which mean shift moves onto the mask."""
-    center, share = pixels.mean(0), torch.arange(len(flow) + 1)[:, None] / len(flow)
+    center = pixels.mean(0)
+    share = torch.arange(len(flow) + 1)[:, None] / len(flow)
     offsets = pixels - center
     for _ in range(NUM_SHIFTS):
         end = end + mean_shift(next_mask, center + end, offsets)

@@ -45,7 +45,8 @@ def splat(
     intrinsics: Float[Tensor, "B T 4"],
 ) -> Layer:
     """What these cameras see of the first frame's pixels in `mask`, whose points are at `p_world` in each frame."""
-    (batch, height, width), frames = mask.shape, intrinsics.shape[1]
+    batch, height, width = mask.shape
+    frames = intrinsics.shape[1]
     uv, z = outputs.project(p_world.flatten(2, 3), world_from_cam, intrinsics, NEAR_PLANE)
     in_view = warp.in_bounds(uv, height, width) & (z > NEAR_PLANE) & mask.view(batch, 1, -1)
     column, row = torch.where(in_view[..., None], uv, 0).long().unbind(-1)

@@ -63,7 +63,8 @@ def _follow(clip: AnnotatedClip, core: Bool[Tensor, "H W"], alpha: Float32[Tenso
     assert clip.flow is not None and clip.depth is not None and clip.motion is not None  # noqa: PT018
     flow, depth, dynamic = map(torch.from_numpy, (clip.flow.forward, clip.depth.z, clip.motion.dynamic))
     pixels = camera.pixel_centers(*core.shape, like=alpha)[core]
-    centers, z = [pixels.mean(0)], [depth[0][core].median()]
+    centers = [pixels.mean(0)]
+    z = [depth[0][core].median()]
     for t in range(1, len(depth)):
         offsets = (pixels - centers[0]) * z[0] / z[-1]
         center = centers[-1] + warp.sample(flow[t - 1], centers[-1] + INNER_SCALE * offsets).mean(0)

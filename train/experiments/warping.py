@@ -28,12 +28,15 @@ HALO_PX = 4
 
 def sharpen(clip: AnnotatedClip, image: UInt8[np.ndarray, "H W 3"]) -> AnnotatedClip:
     """The clip with the same labels, and with a video that begins with the image."""
-    first, video = torch.from_numpy(image).float(), torch.from_numpy(clip.rgb).float()
-    objects, alpha = torch.zeros_like(video), torch.zeros_like(video[..., :1])
+    first = torch.from_numpy(image).float()
+    video = torch.from_numpy(clip.rgb).float()
+    objects = torch.zeros_like(video)
+    alpha = torch.zeros_like(video[..., :1])
     for sprite in sprites.find(clip, first):
         premultiplied = torch.cat((first * sprite.alpha, sprite.alpha), dim=-1)
         color, cover = warp.sample(premultiplied, sprite.source_uv()).split((3, 1), dim=-1)
-        objects, alpha = color + (1 - cover) * objects, cover + (1 - cover) * alpha
+        objects = color + (1 - cover) * objects
+        alpha = cover + (1 - cover) * alpha
     covered = alpha[..., 0] > 0.2
     plate = holes.fill(first[None], ~dilate(covered[:1], 2))[0]
     background = _background(clip, plate, holes.fill(video, ~dilate(covered, HALO_PX)))

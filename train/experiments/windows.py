@@ -69,7 +69,9 @@ def generate_long(
             f"windows of {frames} frames overlap by {overlap}, expected 4N + 1 frames, fewer than a window"
         )
     first = sample.image(image, height, width).to(models.device)
-    clip, drifts, fixed = None, [], None
+    clip = None
+    drifts = []
+    fixed = None
     for number in range(num_windows):
         prompt = prompts[min(number, len(prompts) - 1)]
         window_sampler = replace(sampler, seed=sampler.seed + number)
@@ -81,7 +83,8 @@ def generate_long(
             drift, window = _align(clip, window, overlap)
             if sampler.render and (models.config.warp or models.renderer is not None):
                 window = _recall(clip, window, overlap)
-            clip, drifts = join(clip, window, overlap), [*drifts, drift]
+            clip = join(clip, window, overlap)
+            drifts = [*drifts, drift]
         shown = sample.unit(torch.from_numpy(window.rgb[None, -overlap:])).to(models.device)
         first = shown[0, 0]
         # fewer frames fill no latent, and do not say what moves: the next window only begins with them
@@ -144,10 +147,12 @@ def _recall(before: AnnotatedClip, after: AnnotatedClip, overlap: int) -> Annota
         return shown[..., :3].round().byte(), inside, is_static
 
     _, in_view, _ = seen_from(after, 0)
-    rgb, known = torch.tensor(after.rgb), in_view | torch.tensor(after.motion.dynamic)
+    rgb = torch.tensor(after.rgb)
+    known = in_view | torch.tensor(after.motion.dynamic)
     for key in range(0, len(before.rgb) - overlap, KEY_STRIDE):
         colors, _, is_static = seen_from(before, key)
-        rgb, known = torch.where((is_static & ~known)[..., None], colors, rgb), known | is_static
+        rgb = torch.where((is_static & ~known)[..., None], colors, rgb)
+        known = known | is_static
     return replace(after, rgb=rgb.numpy())
 
 

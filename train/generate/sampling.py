@@ -46,7 +46,8 @@ class Sampler:
 
     def resolve(self, models: Models) -> "Sampler":
         """The same options with the model's own values in place of None. Raises InputError for values out of range."""
-        config, base = models.config, models.base
+        config = models.config
+        base = models.base
         own = {
             "method": base.sampling_method(models.dit),
             "steps": config.sampling_steps,
@@ -98,7 +99,8 @@ def decode(
 
     It keeps the image `first`, and records the options and the post-processing.
     """
-    sampler, config = sampler.resolve(models), models.config
+    sampler = sampler.resolve(models)
+    config = models.config
     if config.postprocessing or sampler.match_objects:
         clip = POSTPROCESSING.get()(models, z0, first, prompt, sampler)
     else:
@@ -115,7 +117,8 @@ def decode(
 
 def unlabeled(models: Models, rgb: Float[Tensor, "T H W 3"], prompt: str, sampler: Sampler) -> Clip:
     """A generated video in -1..1 as a clip."""
-    fps, frames = sampler.fps or models.fps, np.arange(len(rgb))
+    fps = sampler.fps or models.fps
+    frames = np.arange(len(rgb))
     return Clip(id="generated", rgb=pixels(rgb), fps=fps, source="generated", frames=frames, caption=prompt)
 
 
@@ -141,7 +144,8 @@ def denoise(
     cells = (side // models.base.cell for side in first.shape[:2])
     xt = start = noise.normal("start", (num_latent, models.dit.config.out_channels, *cells), first)
     condition = models.base.image_condition(models.vae, first[None], num_latent, noise, blur=False)
-    prompts, guidance = texts(models, prompt, sampler), sampler.guidance
+    prompts = texts(models, prompt, sampler)
+    guidance = sampler.guidance
     text = models.context(prompts, first.expand(len(prompts), -1, -1, -1))
     condition = condition.expand(len(prompts), -1, -1, -1, -1)
     models.activate(models.dit)
@@ -163,8 +167,10 @@ def denoise(
         if sampler.method != "dpm":
             xt = diffusion.ddim(xt, v, a, a_next)
         else:
-            x0, fresh = diffusion.x0_of(xt, v, a), noise.normal(f"step {t}", tuple(xt.shape[1:]), xt)
-            xt, before = diffusion.dpm(xt, x0, a, a_next, fresh, before), (x0, a)
+            x0 = diffusion.x0_of(xt, v, a)
+            fresh = noise.normal(f"step {t}", tuple(xt.shape[1:]), xt)
+            xt = diffusion.dpm(xt, x0, a, a_next, fresh, before)
+            before = (x0, a)
     return _keep_fixed(xt, fixed, start, torch.ones_like(models.alpha_bar[:1]).to(first.device))
 
 

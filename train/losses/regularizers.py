@@ -48,7 +48,8 @@ def smooth_flow(
     flow = predicted.scene_flow
     along_x = (flow[:, :, :, 1:] - flow[:, :, :, :-1]).square().sum(-1)
     along_y = (flow[:, :, 1:] - flow[:, :, :-1]).square().sum(-1)
-    both_x, both_y = moving[..., 1:] & moving[..., :-1], moving[:, :, 1:] & moving[:, :, :-1]
+    both_x = moving[..., 1:] & moving[..., :-1]
+    both_y = moving[:, :, 1:] & moving[:, :, :-1]
     return reduce(along_x, both_x) + reduce(along_y, both_y)
 
 

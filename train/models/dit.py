@@ -32,7 +32,8 @@ def widen(
     others are shared with the given model, because memory would not hold 5 billion weights twice. Raises InputError for a model
     that is widened already, and for unsupported versions of a base.
     """
-    base, config = bases.of(transformer), transformer.config
+    base = bases.of(transformer)
+    config = transformer.config
     base.check(transformer)
     if has_geometry(transformer):
         raise InputError(
@@ -78,7 +79,8 @@ def _widen_output(
 ) -> nn.Linear:
     """Adds `extra` output channels to the last linear layer. They follow the old ones, in the base's order of rows."""
     wide = copy.deepcopy(linear)
-    pixels, axis = linear.out_features // channels, 0 if by_channel else 1
+    pixels = linear.out_features // channels
+    axis = 0 if by_channel else 1
     wide.out_features += extra * pixels
     for name in ("weight", "bias"):
         old = getattr(linear, name).detach().unflatten(0, (channels, pixels) if by_channel else (pixels, channels))

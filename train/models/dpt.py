@@ -110,7 +110,8 @@ def _overview(latent: Float[Tensor, "B K C h w"]) -> Float[Tensor, "B K G"]:
 class Block(nn.Module):
     def __init__(self, width: int, num_heads: int) -> None:
         super().__init__()
-        self.norm1, self.norm2 = nn.LayerNorm(width), nn.LayerNorm(width)
+        self.norm1 = nn.LayerNorm(width)
+        self.norm2 = nn.LayerNorm(width)
         self.attention = Attention(width, num_heads)
         self.perceptron = nn.Sequential(nn.Linear(width, 4 * width), nn.GELU(), nn.Linear(4 * width, width))
 
@@ -125,7 +126,8 @@ class Attention(nn.Module):
     def __init__(self, width: int, num_heads: int) -> None:
         super().__init__()
         self.num_heads = num_heads
-        self.qkv, self.out = nn.Linear(width, 3 * width), nn.Linear(width, width)
+        self.qkv = nn.Linear(width, 3 * width)
+        self.out = nn.Linear(width, width)
 
     def forward(self, tokens: Float[Tensor, "N L D"]) -> Float[Tensor, "N L D"]:
         query, key, value = (
@@ -162,7 +164,8 @@ class Pyramid(nn.Module):
         first, second, third, fourth = (
             resize(project(tap)) for tap, project, resize in zip(taps, self.project, self.resize)
         )
-        third, fourth = self.over_time["level_3"](third, batch), self.over_time["level_4"](fourth, batch)
+        third = self.over_time["level_3"](third, batch)
+        fourth = self.over_time["level_4"](fourth, batch)
         level1, level2, level3, level4 = (
             reduce(level) for reduce, level in zip(self.reduce, (first, second, third, fourth))
         )
@@ -215,7 +218,8 @@ class OverTime(nn.Module):
         nn.init.zeros_(self.out.bias)
 
     def forward(self, x: Float[Tensor, "N C H W"], batch: int) -> Float[Tensor, "N C H W"]:
-        frames, (height, width) = len(x) // batch, x.shape[-2:]
+        frames = len(x) // batch
+        height, width = x.shape[-2:]
         by_pixel = self.norm(x).unflatten(0, (batch, frames)).permute(0, 3, 4, 1, 2).flatten(0, 2)
         tokens = self.into(by_pixel) + _sinusoids(frames, x.shape[1], x)
         for norm, attention in zip(self.norms, self.attentions):
@@ -232,7 +236,8 @@ class Heads(nn.Module):
 
     def __init__(self, config: DecoderConfig) -> None:
         super().__init__()
-        half, last = config.features // 2, config.head_features
+        half = config.features // 2
+        last = config.head_features
         self.shared = nn.Conv2d(config.features, half, 3, padding=1)
         self.tasks = nn.ModuleDict({name: Task(half, last, channels) for name, channels in self.CHANNELS})
         self.camera = nn.Sequential(nn.Linear(config.width, config.width), nn.GELU(), nn.Linear(config.width, 9))

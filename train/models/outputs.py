@@ -98,8 +98,10 @@ def with_motion(
     key_flow: Float[Tensor, "Q H W 2"],
 ) -> AnnotatedClip:
     """The clip with these masks, and flows over `KEY_STRIDE` frames. A quarter of the scene flow is that of a single step."""
-    steps, valid = torch.zeros(*dynamic[1:].shape, 3), np.zeros(dynamic[1:].shape, bool)
-    steps[::KEY_STRIDE], valid[::KEY_STRIDE] = scene_flow[:-1].float() / KEY_STRIDE, True
+    steps = torch.zeros(*dynamic[1:].shape, 3)
+    valid = np.zeros(dynamic[1:].shape, bool)
+    steps[::KEY_STRIDE] = scene_flow[:-1].float() / KEY_STRIDE
+    valid[::KEY_STRIDE] = True
     motion = Motion(
         dynamic=dynamic.numpy(),
         scene_flow=steps.numpy(),
@@ -187,7 +189,8 @@ def _depth_of_video(keys: Float[Tensor, "K H W"], video: Float[Tensor, "T H W"],
     inside = (at_keys.abs() < 0.98).flatten()  # beyond it the video is clipped, or shows the sky
     every = max(1, inside.numel() // 20_000)
     normalized, depth = (values.flatten()[inside][::every] for values in (at_keys, keys))
-    scale, shift = (0.0, float(keys.median()))
+    scale = 0.0
+    shift = float(keys.median())
     if len(normalized) > 100 and normalized.std() > 1e-3:
         scale, shift = align.lad_scale_shift(normalized, depth)
     fitted = (scale * video + shift).clamp_min(MIN_DEPTH)
@@ -238,7 +241,8 @@ def _flow(
 
 
 def _both_ways(flow: Float[Tensor, "P H W 2"], stride: int) -> Flow:
-    forward, backward = flow.float().numpy(), invert_flow(flow).float().numpy()
+    forward = flow.float().numpy()
+    backward = invert_flow(flow).float().numpy()
     return Flow(forward=forward, backward=backward, stride=stride, source=SOURCE)
 
 

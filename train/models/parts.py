@@ -150,7 +150,8 @@ class Models:
         Adapters are merged into the transformer's weights, so that diffusers alone can load it, and are also saved separately in
         `adapters`.
         """
-        folder, dtype = Path(folder), getattr(torch, self.config.export_dtype)
+        folder = Path(folder)
+        dtype = getattr(torch, self.config.export_dtype)
         folder.mkdir(parents=True, exist_ok=True)
         (folder / "model.yaml").write_bytes(shared.config.save(self.config))
         for name, text in self.licences.items():
@@ -205,7 +206,8 @@ def build(config: ModelConfig) -> Models:
 
 def _build(config: ModelConfig, source: str | Path, trained: tuple[Path, ModelConfig] | None) -> Models:
     """Loads the parts that `source` has, and initializes the others. `trained` is what `origin.find` says of it."""
-    folder, base = trained[0] if trained else Path(source), bases.find(source)
+    folder = trained[0] if trained else Path(source)
+    base = bases.find(source)
     with torch.random.fork_rng(devices=[]):
         torch.manual_seed(config.seed)
         vae, transformer = base.networks(source, config)
@@ -229,7 +231,8 @@ def _build(config: ModelConfig, source: str | Path, trained: tuple[Path, ModelCo
         raise InputError(f"text embeddings are {text.width} wide, the transformer expects {expected}")
     with torch.device("cpu"):  # the networks can be on `meta`
         alpha_bar = base.alpha_bar(transformer)
-    is_random, dtype = not bases.is_published(str(source)), getattr(torch, config.dtype)
+    is_random = not bases.is_published(str(source))
+    dtype = getattr(torch, config.dtype)
     is_new = {
         "vae": is_random and not base.loads_vae(config),
         "text_encoder": is_random or (config.text.kind == "bytes" and not (folder / "text_encoder").is_dir()),

@@ -34,11 +34,19 @@ def decode(
 def quaternion_of(rotation: Float[Tensor, "*batch 3 3"]) -> Float[Tensor, "*batch 4"]:
     """The quaternion xyzw of a rotation matrix, with w >= 0. Of four formulas it uses the one with the largest divisor."""
     m = rotation
-    xx, yy, zz = m[..., 0, 0], m[..., 1, 1], m[..., 2, 2]
-    x_first, y_first, z_first = 1 + xx - yy - zz, 1 - xx + yy - zz, 1 - xx - yy + zz
+    xx = m[..., 0, 0]
+    yy = m[..., 1, 1]
+    zz = m[..., 2, 2]
+    x_first = 1 + xx - yy - zz
+    y_first = 1 - xx + yy - zz
+    z_first = 1 - xx - yy + zz
     w_first = 1 + xx + yy + zz
-    xy, xz, yz = m[..., 1, 0] + m[..., 0, 1], m[..., 2, 0] + m[..., 0, 2], m[..., 2, 1] + m[..., 1, 2]
-    wx, wy, wz = m[..., 2, 1] - m[..., 1, 2], m[..., 0, 2] - m[..., 2, 0], m[..., 1, 0] - m[..., 0, 1]
+    xy = m[..., 1, 0] + m[..., 0, 1]
+    xz = m[..., 2, 0] + m[..., 0, 2]
+    yz = m[..., 2, 1] + m[..., 1, 2]
+    wx = m[..., 2, 1] - m[..., 1, 2]
+    wy = m[..., 0, 2] - m[..., 2, 0]
+    wz = m[..., 1, 0] - m[..., 0, 1]
     rows = (
         torch.stack((x_first, xy, xz, wx), dim=-1),
         torch.stack((xy, y_first, yz, wy), dim=-1),

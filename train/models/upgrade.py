@@ -48,7 +48,8 @@ def upgrade_decoder(weights: Mapping[str, Tensor], config: DecoderConfig) -> dic
     with torch.device("meta"):
         names = TemporalDPT(config).state_dict()
     unit = torch.tensor(pose.SPREAD)
-    weight, bias = weights[f"{CAMERA_OUTPUT_LAYER}weight"], weights[f"{CAMERA_OUTPUT_LAYER}bias"]
+    weight = weights[f"{CAMERA_OUTPUT_LAYER}weight"]
+    bias = weights[f"{CAMERA_OUTPUT_LAYER}bias"]
     return {
         **{name: torch.zeros(value.shape, dtype=weight.dtype) for name, value in names.items()},
         **weights,

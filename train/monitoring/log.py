@@ -45,14 +45,17 @@ class Log:
     """Writes the run's log files. Only the first rank writes (`writes`); on the others every call does nothing."""
 
     def __init__(self, run: Path, config: Logging, *, first_step: int, last_step: int, writes: bool) -> None:
-        self.run, self.writes, self._drawn_bytes = run, writes, -1
+        self.run = run
+        self.writes = writes
+        self._drawn_bytes = -1
         self._trackers: list[_TensorBoard | _WandB] = []
         self._bar: Progress | None = None
         if not writes:
             return
         run.mkdir(parents=True, exist_ok=True)
         drop_after(run / "metrics.jsonl", first_step)
-        self._metrics, self._events = (run / "metrics.jsonl").open("a"), (run / "events.jsonl").open("a")
+        self._metrics = (run / "metrics.jsonl").open("a")
+        self._events = (run / "events.jsonl").open("a")
         if config.tensorboard:
             if find_spec("tensorboard") is None:
                 self.tell(
@@ -187,9 +190,12 @@ def _curves(records: list[Record]) -> dict[str, dict[str, list[tuple[int, float]
 def _smooth(values: tuple[float, ...]) -> list[float]:
     """An exponential mean over at most a tenth of the curve, so that a short one does not stay near its large first value."""
     decay = min(SMOOTHING, 1 - min(1.0, 10 / len(values)))
-    smooth, weight, total = list[float](), 0.0, 0.0
+    smooth = list[float]()
+    weight = 0.0
+    total = 0.0
     for value in values:
-        total, weight = decay * total + value, decay * weight + 1
+        total = decay * total + value
+        weight = decay * weight + 1
         smooth.append(total / weight)
     return smooth
 

@@ -83,7 +83,8 @@ def write(
         if any(world.gather(stop.is_set())):
             break
         size = size_for(example.image.shape, recipe.clip_sizes)
-        clip, reason = None, ""
+        clip = None
+        reason = ""
         try:
             with parallel.precision(recipe.parallel, world.device):
                 clip = generate(

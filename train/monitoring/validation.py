@@ -21,7 +21,10 @@ class Validation:
     """Computes losses on the validation split of a run's selection; there are none if the split is empty."""
 
     def __init__(self, recipe: TrainRecipe, root: str, selection: Selection, models: Models, world: World) -> None:
-        self.recipe, self.root, self.models, self.world = recipe, root, models, world
+        self.recipe = recipe
+        self.root = root
+        self.models = models
+        self.world = world
         try:
             self.stream = Stream(selection, seed=0, batch=1, sizes=recipe.sizes, splits=("validation",))
         except InputError:
@@ -32,7 +35,8 @@ class Validation:
         """Weighted means of the phase's losses. Every rank does as many forward passes as the others, as collectives need it."""
         if self.stream is None:
             return {}
-        num_samples, device = self.recipe.logging.num_validation, self.world.device
+        num_samples = self.recipe.logging.num_validation
+        device = self.world.device
         steps = -(-num_samples // self.world.data_size) * self.world.data_size
         samples = Samples(
             self.stream,
@@ -47,7 +51,8 @@ class Validation:
         for index in range(self.world.data_rank, steps, self.world.data_size):
             loaded = samples[index]
             weight = loaded.batch.weight * float(index < num_samples)  # samples beyond only keep the ranks together
-            batch, noise = replace(loaded.batch, weight=weight).to(device), Noise(seed=0, positions=loaded.positions)
+            batch = replace(loaded.batch, weight=weight).to(device)
+            noise = Noise(seed=0, positions=loaded.positions)
             with parallel.precision(self.recipe.parallel, device):
                 losses = stages.loss(phase.stage, self.models, batch, noise, torch.ones((), device=device))
             sums.add(losses | {"weight": batch.weight.sum()})

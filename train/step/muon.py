@@ -45,7 +45,8 @@ class Muon(torch.optim.AdamW):
         super().step()
 
     def _update(self, weight: Tensor, gradient: Tensor, group: dict[str, Any]) -> None:
-        state, beta = self.state[weight], group["betas"][0]
+        state = self.state[weight]
+        beta = group["betas"][0]
         if not state:
             state.update(step=torch.zeros(()), momentum=torch.zeros_like(weight))
         state["step"] += 1

@@ -41,7 +41,8 @@ def set_rate(optimizer: torch.optim.Optimizer, learning_rate: float) -> None:
 
 def create_state(optimizer: torch.optim.Optimizer, parameters: Iterable[nn.Parameter]) -> None:
     """Creates what the optimizer keeps of these parameters, by a step that changes none of them."""
-    chosen, learning_rate = list(parameters), float(optimizer.param_groups[0]["lr"])
+    chosen = list(parameters)
+    learning_rate = float(optimizer.param_groups[0]["lr"])
     set_rate(optimizer, 0.0)
     for parameter in chosen:
         parameter.grad = torch.zeros_like(parameter)

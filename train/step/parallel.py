@@ -126,7 +126,8 @@ def join() -> Iterator[World]:
         single = {} if "WORLD_SIZE" in os.environ else {"store": dist.HashStore(), "rank": 0, "world_size": 1}
         dist.init_process_group(backend, **single)
     try:
-        group, rescue = dist.new_group(backend="gloo"), dist.new_group(backend="gloo", timeout=RESCUE_TIMEOUT)
+        group = dist.new_group(backend="gloo")
+        rescue = dist.new_group(backend="gloo", timeout=RESCUE_TIMEOUT)
         yield World(rank=dist.get_rank(), size=dist.get_world_size(), device=device, group=group, rescue_group=rescue)
     finally:
         if creates_group:
@@ -148,8 +149,10 @@ def check(recipe: TrainRecipe, world_size: int) -> None:
     if world_size % sequence:
         raise InputError(f"parallel.sequence_parallel is {sequence}, which does not divide {world_size} ranks")
     for phase in recipe.phases:
-        of_phase, shares = recipe.of_phase(phase), world_size // sequence
-        batch, micro_batch = of_phase.batch, of_phase.parallel.micro_batch
+        of_phase = recipe.of_phase(phase)
+        shares = world_size // sequence
+        batch = of_phase.batch
+        micro_batch = of_phase.parallel.micro_batch
         share, remainder = divmod(batch, shares)
         if remainder:
             raise InputError(

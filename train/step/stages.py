@@ -105,7 +105,8 @@ class Denoised:
 
 def denoise(stage: Generator | Joint, models: Models, batch: Batch, noise: Noise) -> Denoised:
     """Adds independent noise to both latents, at one random time for each sample, and predicts the clean ones."""
-    encoded, first = models.latents(batch), unit(batch.rgb[:, 0])
+    encoded = models.latents(batch)
+    first = unit(batch.rgb[:, 0])
     frames = encoded.rgb.mean.shape[1]
     image = models.base.image_condition(models.vae, first, frames, noise, blur=True, latent=encoded.image)
     image = image * (noise.uniform("image_dropout", image) >= stage.image_dropout)[:, None, None, None, None]
@@ -113,7 +114,8 @@ def denoise(stage: Generator | Joint, models: Models, batch: Batch, noise: Noise
     t = noise.times(len(models.alpha_bar), x0, stage.least_time)
     signal = sent(models.alpha_bar, x0.device)[t]
     eps = noise.normal("diffusion", tuple(x0.shape[1:]), x0)
-    xt, target = diffusion.add_noise(x0, eps, signal), diffusion.velocity(x0, eps, signal)
+    xt = diffusion.add_noise(x0, eps, signal)
+    target = diffusion.velocity(x0, eps, signal)
     has_geometry = batch.has_depth & batch.has_flow
     channels = models.base.channels
     if dit.has_geometry(models.dit):

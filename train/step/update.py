@@ -96,7 +96,8 @@ class Stepper:
     def __call__(self, batches: Iterator[Loaded], step: int, phase_step: int, stop: threading.Event) -> StepResult:
         """Does step `step` of the run, which is `phase_step` of the phase (both from 0). `stop` asks this rank to end."""
         num_micro_batches = self.recipe.num_micro_batches(self.world.size)
-        weight, failures = 0.0, []
+        weight = 0.0
+        failures = []
         self._micro_batches.clear()
         for index in range(num_micro_batches):
             loaded = self._next(batches)
@@ -121,7 +122,8 @@ class Stepper:
 
     def measure(self, batches: Iterator[Loaded]) -> float:
         """The loss of the next step's batch. It changes no weight and no statistics. Every rank must call it."""
-        weight, measured = 0.0, []
+        weight = 0.0
+        measured = []
         buffers = self.models.vae.buffers() if isinstance(self.phase.stage, Autoencoder) else ()
         statistics = [(buffer, buffer.clone()) for buffer in buffers]
         with torch.no_grad(), parallel.attention(self.recipe.parallel, self.world.device):
@@ -142,7 +144,8 @@ class Stepper:
 
     def _forward(self, loaded: Loaded) -> dict[str, Tensor]:
         """The losses of a micro-batch, each as Σ weight · loss / (samples a rank)."""
-        device, noise = self.world.device, Noise(seed=self.recipe.seed, positions=loaded.positions)
+        device = self.world.device
+        noise = Noise(seed=self.recipe.seed, positions=loaded.positions)
         samples_per_rank = torch.full((), self.recipe.batch / self.world.data_size, device=device)
         with parallel.precision(self.recipe.parallel, device):
             return stages.loss(self.phase.stage, self.models, loaded.batch.to(device), noise, samples_per_rank)
@@ -172,7 +175,8 @@ class Stepper:
         self.sums.add({f"loss.{name}": loss * samples_per_rank for name, loss in losses.items()})
         self.sums.add({"weight": batch.weight.sum()})
         if len(loaded.positions) == 1 and isinstance(stage := self.phase.stage, Generator | Joint):
-            loss, num_times = losses["diffusion_rgb"] * samples_per_rank, len(self.models.alpha_bar)
+            loss = losses["diffusion_rgb"] * samples_per_rank
+            num_times = len(self.models.alpha_bar)
             drawn = noise.times(num_times, loss, stage.least_time)[0]
             self.sums.add(_loss_by_time(loss, batch.weight[0], drawn, num_times))
 

@@ -26,7 +26,9 @@ class UpdateCheck:
     """
 
     def __init__(self, modules: Mapping[str, nn.Module], optimizer: torch.optim.Optimizer, world: World) -> None:
-        self._modules, self._optimizer, self._world = modules, optimizer, world
+        self._modules = modules
+        self._optimizer = optimizer
+        self._world = world
         self._changed = set[str]()
 
     @contextmanager

@@ -27,7 +27,8 @@ Arrays = dict[str, np.ndarray | None]
 def spans(scene: Scene, cut: Cut, scores: Mapping[str, float], known_as: str = "") -> list[Span]:
     """Returns all clips of a scene in order, each with the scene's `scores`. A stretch without a clip yields a rejected
     span."""
-    facts, found = scene.facts, []
+    facts = scene.facts
+    found = []
     video = as_video(facts, cut.fps, known_as)
     for numbers in facts.shots:
         seconds = numbers / (video.fps * facts.step)
@@ -41,7 +42,8 @@ def as_video(facts: Facts, wanted_fps: float, known_as: str = "") -> Video:
 
     `known_as` is the URI that the scene had before it was moved, so that its clips keep their IDs.
     """
-    numbers, fps = np.concatenate(facts.shots), facts.fps or wanted_fps
+    numbers = np.concatenate(facts.shots)
+    fps = facts.fps or wanted_fps
     seconds = numbers / (fps * facts.step)
     identity = f"{known_as or facts.uri} {len(numbers)} {facts.height} {facts.width}"
     return Video(
@@ -77,7 +79,8 @@ def load(scene: Scene, span: Span, cut: Cut, source: str) -> AnnotatedClip:
     """
     facts = scene.facts
     arrays, flows = _read_frames(scene, span.frames, cut)
-    rgb, z = arrays["rgb"], arrays["z"]
+    rgb = arrays["rgb"]
+    z = arrays["z"]
     assert rgb is not None
     clip = AnnotatedClip(
         id=span.id,
@@ -91,7 +94,8 @@ def load(scene: Scene, span: Span, cut: Cut, source: str) -> AnnotatedClip:
     )
     if z is not None:
         clip = clip.with_(depth=Depth(z=z, valid=z > 0, metric=facts.metric, source=source))
-    world_from_cam, intrinsics = arrays["world_from_cam"], arrays["intrinsics"]
+    world_from_cam = arrays["world_from_cam"]
+    intrinsics = arrays["intrinsics"]
     if world_from_cam is not None and intrinsics is not None:
         first_from_cam = poses.relative_to_first(world_from_cam)
         cameras = Cameras(world_from_cam=first_from_cam, intrinsics=intrinsics, metric=facts.metric, source=source)
@@ -102,7 +106,8 @@ def load(scene: Scene, span: Span, cut: Cut, source: str) -> AnnotatedClip:
 
 def _read_frames(scene: Scene, numbers: Int64[np.ndarray, " T"], cut: Cut) -> tuple[Arrays, Flows]:
     """Reads all frames of a clip at the clip's resolution. Only one frame at a time is in memory at the native resolution."""
-    facts, known = scene.facts, numbers.tolist()
+    facts = scene.facts
+    known = numbers.tolist()
     height, width = clip_size(facts.height, float(facts.width), cut)
     fit = Fit.between((facts.height, facts.width), (height, width))
     arrays: Arrays = {}
@@ -125,7 +130,8 @@ def _read_frames(scene: Scene, numbers: Int64[np.ndarray, " T"], cut: Cut) -> tu
         if frame.rgb.shape[:2] != (facts.height, facts.width):
             found = f"{frame.rgb.shape[1]} x {frame.rgb.shape[0]}"
             raise InputError(f"{facts.uri}: frame {number} is {found}, expected {facts.width} x {facts.height}")
-        is_key, next_key = t % KEY_STRIDE == 0, t + KEY_STRIDE
+        is_key = t % KEY_STRIDE == 0
+        next_key = t + KEY_STRIDE
         if t + 1 < len(known):
             flows.forward.append(read_flow(frame, t, t + 1))
         if t > 0:
@@ -175,10 +181,12 @@ def _with_motion(clip: AnnotatedClip, arrays: Arrays, flows: Flows, scene: Scene
 
     A pixel is dynamic because it moves, never because of its semantic class.
     """
-    world_from_cam, ids = arrays["world_from_cam"], arrays["instances"]
+    world_from_cam = arrays["world_from_cam"]
+    ids = arrays["instances"]
     if world_from_cam is None:
         return clip
-    world_from_first, static = world_from_cam[0], scene.facts.static
+    world_from_first = world_from_cam[0]
+    static = scene.facts.static
     instances = None if ids is None else _renumber(ids)
     tracks = None
     if clip.cameras is not None and (scene_tracks := scene.tracks(clip.frames)) is not None:
@@ -187,11 +195,13 @@ def _with_motion(clip: AnnotatedClip, arrays: Arrays, flows: Flows, scene: Scene
     dynamic = dynamics.find_moving(clip, flows, instances, tracks, static=static)
     if dynamic is None:
         return clip
-    fields, key_fields = flows.scene_flow, flows.key_scene_flow
+    fields = flows.scene_flow
+    key_fields = flows.key_scene_flow
     if tracks is not None and clip.depth is not None:
         fields, key_fields = (dynamics.sparse_scene_flow(clip, tracks, instances, s) for s in (1, KEY_STRIDE))
     first_from_world = world_from_first[:3, :3].T
-    steps, keys = clip.shape[0] - 1, (clip.shape[0] - 1) // KEY_STRIDE
+    steps = clip.shape[0] - 1
+    keys = (clip.shape[0] - 1) // KEY_STRIDE
     scene_flow, valid = _stack_scene_flow(fields, dynamic[:steps], first_from_world, clip, 1, static=static)
     key_scene_flow = key_valid = None
     if static or (keys and tracks is None and all(key_fields)):
@@ -245,7 +255,8 @@ def _stack_scene_flow(
     if clip.depth is not None:
         valid &= clip.depth.valid[0 : len(dynamic) * stride : stride]
     for p in range(len(dynamic)):
-        field, fields[p] = fields[p], None
+        field = fields[p]
+        fields[p] = None
         if field is not None and static:
             valid[p] &= field.valid
         elif field is not None:

@@ -31,7 +31,8 @@ class Geometry:
     ) -> tuple[Float[Tensor, "N 2"], Float[Tensor, " N"]]:
         """Pixel coordinates and depth in the second frame of these static pixels of the first; depth 0 behind its camera."""
         rows, columns = np.nonzero(pixels)
-        uv, z = np.stack((columns, rows), -1) + camera.CENTER, self.z[first, rows, columns].astype(np.float64)
+        uv = np.stack((columns, rows), -1) + camera.CENTER
+        z = self.z[first, rows, columns].astype(np.float64)
         points = camera.unproject(torch.from_numpy(uv), torch.from_numpy(z), torch.tensor(self.intrinsics[first]))
         second_from_first = poses.inverse(self.world_from_cam[second]) @ self.world_from_cam[first]
         points = camera.transform(torch.from_numpy(second_from_first), points)

@@ -187,8 +187,10 @@ def _carry_to_last(clip: AnnotatedClip, flow: Field, dynamic: Bool[np.ndarray, "
     """Propagates the dynamic mask of the second-to-last frame to the last frame by optical flow, and fills small gaps."""
     assert clip.depth is not None
     starts, ends = follow(flow, clip.depth.z[-2])
-    carried, reached = np.zeros(clip.shape[1:], bool), np.zeros(clip.shape[1:], bool)
-    carried[ends], reached[ends] = dynamic[starts], True
+    carried = np.zeros(clip.shape[1:], bool)
+    reached = np.zeros(clip.shape[1:], bool)
+    carried[ends] = dynamic[starts]
+    reached[ends] = True
     closed = cv2.morphologyEx(carried.astype(np.uint8), cv2.MORPH_CLOSE, np.ones((3, 3), np.uint8)) > 0
     return carried | (closed & ~reached)
 
@@ -207,7 +209,9 @@ def _differs_from_rigid(clip: AnnotatedClip, flow: Field, t: int) -> Bool[np.nda
 
 def _by_tracks(instances: Int32[np.ndarray, "T H W"], projected: ProjectedTracks) -> dict[int, bool]:
     """Instance -> whether most of its tracks move, for instances with enough tracks."""
-    row, column, visible = projected.row, projected.column, projected.visible
+    row = projected.row
+    column = projected.column
+    visible = projected.visible
     instance = np.where(visible, instances[np.arange(len(row))[:, None], row, column], 0)
     depth = np.where(visible, projected.uvz[..., 2], 0).max(0)
     tracks = projected.tracks
@@ -230,7 +234,9 @@ def sparse_scene_flow(
     Pixels on an instance boundary get none, because a track there may belong to the adjacent surface.
     """
     assert clip.depth is not None
-    tracks, row, column = projected.tracks, projected.row, projected.column
+    tracks = projected.tracks
+    row = projected.row
+    column = projected.column
     fields: Fields = []
     for a in range(0, clip.shape[0] - stride, stride):
         pixel = row[a], column[a]
@@ -250,7 +256,8 @@ def sparse_scene_flow(
 
 def _inside_instance(ids: Int32[np.ndarray, "H W"]) -> Bool[np.ndarray, "H W"]:
     """True where the eight neighbors show the same instance."""
-    box, image = np.ones((3, 3), np.uint8), ids.astype(np.float32)
+    box = np.ones((3, 3), np.uint8)
+    image = ids.astype(np.float32)
     return cv2.erode(image, box) == cv2.dilate(image, box)
 
 
@@ -282,7 +289,8 @@ def _reprojected_fraction(
     """
     assert clip.depth is not None
     assert clip.cameras is not None
-    z, cameras = clip.depth.z, clip.cameras
+    z = clip.depth.z
+    cameras = clip.cameras
     world_from_cam = torch.from_numpy(cameras.world_from_cam)
     intrinsics = torch.from_numpy(cameras.intrinsics)
     picked = torch.from_numpy(inner[a] & clip.depth.valid[a])
@@ -294,7 +302,8 @@ def _reprojected_fraction(
 
     # nearest and farthest known depth within a pixel, because edges are rounded to pixels; infinity and 0 if none is known
     box = np.ones((3, 3), np.uint8)
-    near, far = cv2.erode(np.where(z[b] > 0, z[b], np.inf).astype(np.float32), box), cv2.dilate(z[b], box)
+    near = cv2.erode(np.where(z[b] > 0, z[b], np.inf).astype(np.float32), box)
+    far = cv2.dilate(z[b], box)
     around = cv2.dilate(mask[b].astype(np.uint8), box)
     unknown = (z[b] <= 0) & (cv2.dilate((mask[b] | others[b]).astype(np.uint8), np.ones((5, 5), np.uint8)) > 0)
     images = np.stack((around, near, far, unknown, mask[b], z[b]), axis=-1).astype(np.float64)

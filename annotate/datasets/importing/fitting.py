@@ -68,7 +68,8 @@ class Fit(Resize):
 
     def source_coordinates(self) -> tuple[Float64[np.ndarray, " w"], Float64[np.ndarray, " h"]]:
         """The u and v of the clip's pixel centers in the labels."""
-        (u, v), (height, width) = super().source_coordinates(), self._size
+        u, v = super().source_coordinates()
+        height, width = self._size
         u, v = u * (width / self.source[1]), v * (height / self.source[0])
         return np.clip(u, 0, width - 1e-6), np.clip(v, 0, height - 1e-6)
 
@@ -85,5 +86,6 @@ class Fit(Resize):
         columns = np.clip(np.stack((left, left + 1)), 0, self._size[1] - 1)
         rows = np.clip(np.stack((top, top + 1)), 0, self._size[0] - 1)
         around = np.stack([z[row[:, None], column] for row in rows for column in columns])
-        near, far = around.min(0), around.max(0)
+        near = around.min(0)
+        far = around.max(0)
         return (near > 0) & (far < _SAME_SURFACE * near)

@@ -124,7 +124,8 @@ def limit_length(flow: Float32[np.ndarray, "H W 2"]) -> Float32[np.ndarray, "H W
 
 
 def _rigid_pair(clip: AnnotatedClip, p: int, stride: int, *, ahead: bool) -> Field:
-    first, second = p * stride, (p + 1) * stride
+    first = p * stride
+    second = (p + 1) * stride
     return rigid_flow(clip, first, second) if ahead else rigid_flow(clip, second, first)
 
 
@@ -132,7 +133,8 @@ def rigid_flow(clip: AnnotatedClip, start: int, end: int) -> Field:
     """Returns the flow that camera motion alone induces between two frames. It is invalid without depth and cameras."""
     if clip.depth is None or clip.cameras is None:
         return Field(values=np.zeros((*clip.shape[1:], 2), np.float32), valid=np.zeros(clip.shape[1:], bool))
-    z, valid = torch.from_numpy(clip.depth.z[[start]]).double(), torch.from_numpy(clip.depth.valid[[start]])
+    z = torch.from_numpy(clip.depth.z[[start]]).double()
+    valid = torch.from_numpy(clip.depth.valid[[start]])
     world_from_cam = torch.from_numpy(clip.cameras.world_from_cam)
     intrinsics = torch.from_numpy(clip.cameras.intrinsics)
     end_from_start = camera.invert(world_from_cam[[end]]) @ world_from_cam[[start]]
@@ -147,8 +149,10 @@ def rigid_flow(clip: AnnotatedClip, start: int, end: int) -> Field:
 def reverse(flow: Field, z: Float32[np.ndarray, "H W"]) -> Field:
     """Inverts flow by splatting. Where several pixels land on the same target, the nearest surface wins."""
     starts, ends = follow(flow, z)
-    values, valid = np.zeros_like(flow.values), np.zeros_like(flow.valid)
-    values[ends], valid[ends] = -flow.values[starts], True
+    values = np.zeros_like(flow.values)
+    valid = np.zeros_like(flow.valid)
+    values[ends] = -flow.values[starts]
+    valid[ends] = True
     return Field(values=values, valid=valid)
 
 
@@ -166,7 +170,8 @@ def follow(flow: Field, z: Float32[np.ndarray, "H W"]) -> tuple[Pixels, Pixels]:
     far_first = np.argsort(-z[row, column], kind="stable")
     row, column = row[far_first], column[far_first]
     vector = flow.values[row, column]
-    to_column, to_row = np.floor(column + 0.5 + vector[:, 0]), np.floor(row + 0.5 + vector[:, 1])
+    to_column = np.floor(column + 0.5 + vector[:, 0])
+    to_row = np.floor(row + 0.5 + vector[:, 1])
     inside = (to_column >= 0) & (to_column < width) & (to_row >= 0) & (to_row < height)
     ends = to_row[inside].astype(np.int64), to_column[inside].astype(np.int64)
     return (row[inside], column[inside]), ends
@@ -189,7 +194,8 @@ def _chain_steps(
     check passes (where there is backward flow).
     """
     centers = camera.pixel_centers(*first.valid.shape).float()
-    uv, valid = centers, torch.from_numpy(first.visible)
+    uv = centers
+    valid = torch.from_numpy(first.visible)
     for number, (step_image, return_image) in enumerate(zip(steps, returns)):
         step, smooth = _sample(step_image, uv) if number else (torch.from_numpy(first.values), valid)
         ends = uv + step

@@ -51,7 +51,8 @@ class Pair:
 
 def check(scene: Scene) -> dict[str, float]:
     """Returns the scene's scores. Raises InputError if its labels are inconsistent."""
-    uri, numbers = scene.facts.uri, np.concatenate(scene.facts.shots)
+    uri = scene.facts.uri
+    numbers = np.concatenate(scene.facts.shots)
     scores: dict[str, float] = {}
     pairs = [pair for a, b in _choose_frames(scene) if (pair := _pair(scene, a, b)) is not None]
     if pairs:
@@ -81,7 +82,8 @@ def _choose_frames(scene: Scene) -> list[tuple[int, int]]:
 
 def _pair(scene: Scene, a: int, b: int) -> Pair | None:
     """Samples the pixels of a frame to compare with another frame. None if a label is missing or too few pixels have depth."""
-    here, there = scene.frame(a), scene.frame(b)
+    here = scene.frame(a)
+    there = scene.frame(b)
     if (
         here.z is None
         or there.z is None
@@ -89,7 +91,8 @@ def _pair(scene: Scene, a: int, b: int) -> Pair | None:
     ):
         return None
     can_move = _can_move(here)
-    good, z_there = here.z > 0, there.z
+    good = here.z > 0
+    z_there = there.z
     if can_move is not None:
         good &= ~can_move
         if there.instances is not None:
@@ -196,7 +199,8 @@ def _track_errors(frame: Frame, p_world: Float64[np.ndarray, "N 3"]) -> np.ndarr
     p_cam = p_cam[p_cam[:, 2] > 1e-6]
     uv = camera.project(p_cam, _tensor(frame.intrinsics))
     inside = warp.in_bounds(uv, *frame.z.shape)
-    uv, expected = uv[inside], p_cam[inside, 2]
+    uv = uv[inside]
+    expected = p_cam[inside, 2]
     z = _tensor(frame.z)
     nearest = warp.sample(z[..., None], uv, mode="nearest")[:, 0]
     inverse, known = warp.sample(torch.stack((1 / z.clamp(min=1e-9), (z > 0).double()), -1), uv).unbind(-1)

@@ -103,7 +103,9 @@ class Sequence(Scene):
         cameras: str,
         edge_px: int,
     ) -> None:
-        self._images, self._depths, self._edge_px = images, depths, edge_px
+        self._images = images
+        self._depths = depths
+        self._edge_px = edge_px
         self._max_range_m = config.max_range_m
         self._masks = person_masks(masks)
         if self._masks and not any(BACKGROUND in each for each in self._masks.values()):
@@ -112,7 +114,8 @@ class Sequence(Scene):
         step = max(np.gcd.reduce(np.diff(numbers)), 1)  # depth is published for every frame, or for every fifth
         expected = {number: image for number, image in images.items() if (number - numbers[0]) % step == 0}
         self.facts = reading.facts(uri, config, expected, numbers, labeled=depths)
-        self._cameras, self._rows = cameras, list(tables.rows(cameras, _COLUMNS))
+        self._cameras = cameras
+        self._rows = list(tables.rows(cameras, _COLUMNS))
         if numbers[-1] >= len(self._rows):
             raise InputError(f"{cameras}: has {len(self._rows)} rows, expected one for frame {numbers[-1]}")
         self._camera(int(numbers[0]))
@@ -173,7 +176,8 @@ def without_edges(z: Float32[np.ndarray, "H W"], edge_px: int) -> Float32[np.nda
 
     inverse = cv2.copyMakeBorder(np.where(z > 0, 1 / np.maximum(z, 1e-6), 0), 1, 1, 1, 1, cv2.BORDER_REPLICATE)
     height, width = z.shape
-    here, edges = inverse[1:-1, 1:-1], np.zeros(z.shape, bool)
+    here = inverse[1:-1, 1:-1]
+    edges = np.zeros(z.shape, bool)
     for down, right in ((0, 1), (1, 0), (1, 1), (1, -1)):
         before = inverse[1 - down : 1 - down + height, 1 - right : 1 - right + width]
         after = inverse[1 + down : 1 + down + height, 1 + right : 1 + right + width]

@@ -83,7 +83,8 @@ def _captures_below(folder: str, depth: int) -> Iterator[str]:
 
 class _Scene(Scene):
     def __init__(self, uri: str, config: Capture, views: list[View]) -> None:
-        self._config, exported = config, _read_export_record(uri)
+        self._config = config
+        exported = _read_export_record(uri)
         shots, num_frames = _number_views(uri, views)
         self._views = {number: view for shot in shots for number, view in shot.items()}
         self._has_depth = config.depth and any(view.depth for view in self._views.values())
@@ -201,7 +202,9 @@ def _number_views(uri: str, views: list[View]) -> tuple[list[dict[int, View]], i
     A frame's number is its position among the images of its sequence, so an image without a camera leaves a gap. So does a camera
     without an image. Raises InputError if no image exists.
     """
-    by_image, shots, first = {view.image: view for view in views}, dict[tuple[int, int], dict[int, View]](), 0
+    by_image = {view.image: view for view in views}
+    shots = dict[tuple[int, int], dict[int, View]]()
+    first = 0
     list_folder = functools.cache(reading.folder)
     for (folder, *pattern), named in itertools.groupby(sorted(by_image, key=_sequence), key=_sequence):
         there = (files.join(folder, name) for name in list_folder(folder))

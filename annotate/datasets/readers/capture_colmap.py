@@ -75,7 +75,8 @@ def _read_model(folder: str, model: tuple[str, str], number: int) -> list[View]:
     is_binary = model[0].endswith(".bin")
     cameras = dict((_binary_cameras if is_binary else _text_cameras)(model[0]))
     images = list((_binary_images if is_binary else _text_images)(model[1]))
-    image_folder, depths = _find_image_folder(folder, images), _find_depths(folder)
+    image_folder = _find_image_folder(folder, images)
+    depths = _find_depths(folder)
     views = []
     for image in images:
         if image.camera_id not in cameras:
@@ -162,7 +163,8 @@ def _binary_cameras(uri: str) -> Iterator[tuple[int, Camera]]:
     with reading.expect(uri, "the cameras of a COLMAP model"), files.open_input(uri) as file:
         for _ in range(*_unpack(file, "Q")):
             camera_id, number, width, height = _unpack(file, "IIQQ")
-            where, model = f"{uri}, camera {camera_id}", dict(enumerate(_MODELS)).get(number, f"number {number}")
+            where = f"{uri}, camera {camera_id}"
+            model = dict(enumerate(_MODELS)).get(number, f"number {number}")
             parameters = _unpack(file, f"{len(_parameter_names(where, model))}d")
             yield camera_id, _camera(where, model, width, height, parameters)
 

@@ -35,7 +35,8 @@ class Camera:
         distortion: tuple[float, ...],
     ) -> "Camera":
         """Converts intrinsics in pixels of an image of `size` (height, width). Raises InputError at `where` if implausible."""
-        (height, width), (fx, fy, cx, cy) = size, intrinsics
+        height, width = size
+        fx, fy, cx, cy = intrinsics
         is_finite = all(map(math.isfinite, (*size, *intrinsics, *distortion)))
         if not (is_finite and min(fx, fy) > 0 and 0 < cx < width and 0 < cy < height):
             raise InputError(

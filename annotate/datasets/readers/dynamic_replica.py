@@ -75,7 +75,8 @@ def _read_index(index: str, identity: str) -> dict[str, list[bytes]]:
     with reading.expect(index, "frames with sequence_name and camera_name"):
         for item in reading.gzipped_items(index):
             name = f"{item['sequence_name']}_{item['camera_name']}"
-            pieces, lines = packed.setdefault(name, []), pending.setdefault(name, bytearray())
+            pieces = packed.setdefault(name, [])
+            lines = pending.setdefault(name, bytearray())
             lines += json.dumps(item).encode() + b"\n"
             if len(lines) > _PACKED_BYTES:
                 pieces.append(zlib.compress(lines, 1))
@@ -126,7 +127,8 @@ class _Scene(Scene):
 
     def _instances(self, number: int) -> Int32[np.ndarray, "H W"] | None:
         """Returns the instance IDs of people and animals. Other objects have IDs too, but are static."""
-        mask, ids = self._uri(number, "mask"), self._uri(number, "instance_id_map_path")
+        mask = self._uri(number, "mask")
+        ids = self._uri(number, "instance_id_map_path")
         if not mask:
             return None
         can_move = reading.mask(mask)
@@ -172,7 +174,8 @@ def camera_of(
     rotation, translation = (np.array(viewpoint[name], np.float64) for name in ("R", "T"))
     flip = np.array([-1.0, -1.0, 1.0])
     cam_from_world = poses.checked(uri, poses.pose((rotation * flip).T, translation * flip))
-    kind, size = viewpoint["intrinsics_format"], np.array([width, height], np.float64)
+    kind = viewpoint["intrinsics_format"]
+    size = np.array([width, height], np.float64)
     if kind == "ndc_isotropic":
         scale = np.full(2, size.min() / 2)
     elif kind == "ndc_norm_image_bounds":
@@ -194,7 +197,8 @@ def _read_tracks(uri: str) -> tuple[Float64[np.ndarray, "N 3"], np.ndarray]:
     try:
         with torch.serialization.safe_globals(arrays):
             loaded = torch.load(io.BytesIO(files.read_bytes(uri)), map_location="cpu", weights_only=True)
-        points, visible = np.asarray(loaded["traj_3d_world"]), np.asarray(loaded["verts_inds_vis"])
+        points = np.asarray(loaded["traj_3d_world"])
+        visible = np.asarray(loaded["verts_inds_vis"])
     except (pickle.UnpicklingError, RuntimeError, KeyError, EOFError) as error:
         reason = str(error).strip().partition("\n")[0] or type(error).__name__
         raise InputError(f"{uri}: cannot be read as tracks without running code from the file ({reason})") from None

@@ -82,7 +82,8 @@ class _Folder:
             tables.read_json(ranges) if files.exists(ranges) else metadata.get("metadata", metadata)
         )
         with reading.expect(self.name, "camera and instances with positions and quaternions"):
-            self.camera, self.bodies = metadata["camera"], metadata.get("instances", [])
+            self.camera = metadata["camera"]
+            self.bodies = metadata.get("instances", [])
             rates = (metadata.get(part, {}).get("frame_rate") for part in ("metadata", "flags"))
             self.fps = next((float(rate) for rate in rates if rate), None)
 
@@ -114,8 +115,11 @@ class _Folder:
 
 class _Scene(Scene):
     def __init__(self, uri: str, stored: _Folder | kubric_records.Record, config: Kubric) -> None:
-        self._stored, self._config = stored, config
-        height, width, numbers = stored.height, stored.width, stored.numbers
+        self._stored = stored
+        self._config = config
+        height = stored.height
+        width = stored.width
+        numbers = stored.numbers
         with reading.expect(stored.name, "camera and instances with positions and quaternions"):
             focal = stored.camera["focal_length"] / stored.camera["sensor_width"] * width
             self._k = np.array([focal, focal, width / 2, height / 2])

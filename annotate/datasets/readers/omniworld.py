@@ -18,7 +18,8 @@ from annotate.datasets.dataset import About, Choice, Exclusion, Frame, Scene
 from shared import files, tables
 from shared.errors import InputError, report_unread
 
-NEAR, FAR = 0.0015, 65500 / 65535
+NEAR = 0.0015
+FAR = 65500 / 65535
 UNIT = 0.004
 MAX_NORM_ERROR = 0.01
 """A quaternion whose norm differs from 1 by more than this marks a frame without a camera."""
@@ -75,7 +76,8 @@ def _recordings(root: str, depth: int = 3) -> Iterator[str]:
 
 def _find_parts(uri: str, depth: int = 3) -> dict[str, str]:
     """Returns the URIs of a scene's folders and files by name. Their nesting depends on how the archives were unpacked."""
-    names, known = reading.folder(uri), (*_FOLDERS, "fps.txt", "split_info.json")
+    names = reading.folder(uri)
+    known = (*_FOLDERS, "fps.txt", "split_info.json")
     parts = {part: files.join(uri, part) for name in names if (part := name.rstrip("/")) in known}
     if depth:
         for name in names:
@@ -99,7 +101,8 @@ class _Scene(Scene):
         )
         detections = self._parts.get("gdino_mask")
         self._detections = reading.frame_files(detections, r"(\d+)\.png") if detections else {}
-        self._scale, self._config = _metric_scale(root, self._uid), config
+        self._scale = _metric_scale(root, self._uid)
+        self._config = config
         self._cameras: dict[int, tuple[Float64[np.ndarray, "4 4"], Float64[np.ndarray, " 4"]]] = {}
         self._subjects: dict[int, Any] = {}
         shots = self._shots()
@@ -128,11 +131,13 @@ class _Scene(Scene):
         uri = files.join(self._parts["camera"], f"split_{k}.json")
         if not files.exists(uri):
             return
-        split, max_error = tables.read_json(uri), self._config.max_reprojection_error
+        split = tables.read_json(uri)
+        max_error = self._config.max_reprojection_error
         with reading.expect(uri, f"focals, cx, cy, quats and trans of {len(numbers)} frames"):
             if max_error is not None and float(split.get("reproj_error_after_refine", 0)) > max_error:
                 return
-            quats, trans = np.array(split["quats"], np.float64), np.array(split["trans"], np.float64)
+            quats = np.array(split["quats"], np.float64)
+            trans = np.array(split["trans"], np.float64)
             focals, cx, cy = (
                 np.broadcast_to(np.array(split[name], np.float64), len(numbers)) for name in ("focals", "cx", "cy")
             )
@@ -189,12 +194,16 @@ class _Scene(Scene):
         """The caption of the frames that overlap most with the clip. Files are named by their first and last frame."""
         if "text" not in self._parts:
             return ""
-        first, last, best, longest = int(numbers[0]), int(numbers[-1]), "", 0
+        first = int(numbers[0])
+        last = int(numbers[-1])
+        best = ""
+        longest = 0
         for name in reading.folder(self._parts["text"]):
             match = re.match(r"^(\d+)_(\d+)\.json$", name)
             overlap = min(last, int(match[2])) - max(first, int(match[1])) + 1 if match else 0
             if overlap > longest:
-                best, longest = name, overlap
+                best = name
+                longest = overlap
         if not best:
             return ""
         text = tables.read_json(files.join(self._parts["text"], best))

@@ -108,7 +108,8 @@ class _Scene(Scene):
         p_world, visible = (reading.npz_rows(self._anno, name, numbers) for name in ("trajs_3d", "visibs"))
         valid = reading.npz_rows(self._anno, "valids", numbers) if "valids" in self._names else np.array(True)
         if visible.dtype != bool:  # v1.1: 0 hidden, 1 visible, 2 not valid
-            visible, valid = visible == 1, valid.astype(bool) & (visible < 2)
+            valid = valid.astype(bool) & (visible < 2)
+            visible = visible == 1
         p_world = p_world.astype(np.float64)
         valid = valid.astype(bool) & np.isfinite(p_world).all(-1)
         p_world = np.where(valid[..., None], p_world, 0)

@@ -110,5 +110,6 @@ def _read_camera(uri: str) -> tuple[Float64[np.ndarray, " 4"], Float64[np.ndarra
     if len(data) != 4 + 8 * 21 or struct.unpack_from("<f", data)[0] != TAG:
         raise InputError(f"{uri}: {len(data)} bytes, expected the tag {TAG} and 21 doubles")
     numbers = np.frombuffer(data, "<f8", offset=4)
-    k, cam_from_world = numbers[:9].reshape(3, 3), numbers[9:].reshape(3, 4)
+    k = numbers[:9].reshape(3, 3)
+    cam_from_world = numbers[9:].reshape(3, 4)
     return k[[0, 1, 0, 1], [0, 1, 2, 2]].copy(), poses.checked(uri, cam_from_world)

@@ -57,7 +57,8 @@ class _Scene(Scene):
             return reading.frame_files(files.join(uri, f"{kind}_left"))
 
         self._config = config
-        self._images, self._disparities = frames("frame"), frames("disp1")
+        self._images = frames("frame")
+        self._disparities = frames("disp1")
         # keyed by the step between the two frames
         self._flows = {1: frames("flow_FW"), -1: frames("flow_BW")}
         self._next_disparities = {1: frames("disp2_FW"), -1: frames("disp2_BW")}
@@ -67,7 +68,8 @@ class _Scene(Scene):
         numbers = reading.common_frames(uri, parts, self._images, self._disparities)
         self.facts = reading.facts(uri, config, self._images, numbers, labeled=self._disparities)
         intrinsics, extrinsics = (files.join(uri, f"cam_data/{name}.txt") for name in ("intrinsics", "extrinsics"))
-        self._k, rows = tables.numbers(intrinsics), tables.numbers(extrinsics)
+        self._k = tables.numbers(intrinsics)
+        rows = tables.numbers(extrinsics)
         if self._k.shape[1:] != (4,) or rows.shape[1:] != (16,) or len(self._k) != len(rows):
             raise InputError(
                 f"{uri}/cam_data: {self._k.shape} intrinsics and {rows.shape} extrinsics, expected 4 and 16 per row"
@@ -122,13 +124,15 @@ class _Scene(Scene):
             if disparity is None:
                 disparity = read_hdf5(self._disparities[number], "disparity")
             four = _four_values(disparity)
-            near, far = np.maximum.reduce(four), np.minimum.reduce(four)
+            near = np.maximum.reduce(four)
+            far = np.minimum.reduce(four)
             self._last_smooth = {number: (far > 0) & (near < ONE_SURFACE * far)}
         return self._last_smooth[number]
 
     def scene_flow(self, start: int, end: int, frame: Frame) -> Field | None:
         """A pixel's point at `end` follows from its flow target and from its disparity at that time."""
-        uri, flow = self._next_disparities.get(end - start, {}).get(start), self.flow(start, end)
+        uri = self._next_disparities.get(end - start, {}).get(start)
+        flow = self.flow(start, end)
         if uri is None or flow is None:
             return None
         assert frame.z is not None

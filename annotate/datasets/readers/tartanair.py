@@ -55,7 +55,8 @@ class Flight(Scene):
     def __init__(
         self, uri: str, config: Any, *, images: dict[int, str], depths: dict[int, str], flows: str, trajectory: str
     ) -> None:
-        self._images, self._depths = images, depths
+        self._images = images
+        self._depths = depths
         self._flows = _flow_files(flows)
         self._world_from_cam = _read_trajectory(trajectory)
         frames = (images, depths, range(len(self._world_from_cam)))

@@ -14,7 +14,8 @@ from annotate.datasets.readers import tartanair
 from shared import files
 from shared.errors import InputError
 
-FLOW_ZERO, FLOW_STEPS_PER_PX = 32768, 64
+FLOW_ZERO = 32768
+FLOW_STEPS_PER_PX = 64
 
 
 class TartanAirV2(Choice):

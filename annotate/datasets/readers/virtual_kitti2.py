@@ -54,7 +54,9 @@ class _Scene(Scene):
         def frames(kind: str) -> dict[int, str]:
             return reading.frame_files(files.join(variation, "frames", kind, camera))
 
-        self._images, self._depths, self._masks = frames("rgb"), frames("depth"), frames("instanceSegmentation")
+        self._images = frames("rgb")
+        self._depths = frames("depth")
+        self._masks = frames("instanceSegmentation")
         # keyed by the step between the two frames
         self._flows = {1: frames("forwardFlow"), -1: frames("backwardFlow")}
         self._scene_flows = {1: frames("forwardSceneFlow"), -1: frames("backwardSceneFlow")}

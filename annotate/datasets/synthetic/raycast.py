@@ -74,7 +74,8 @@ def annotated(world: World, hits: list[Hits], rgb: np.ndarray, name: str, source
     world_from_cam = np.linalg.inv(world.stage_from_cam[0]) @ world.stage_from_cam
     z = np.stack([h.z for h in hits]).astype(np.float32)
     instances = np.stack([world.instances[h.body] for h in hits])
-    pairs, key_pairs = list(pairwise(range(frames))), list(pairwise(keys))
+    pairs = list(pairwise(range(frames)))
+    key_pairs = list(pairwise(keys))
     scene_flow = _stack([_scene_flow(world, hits[a], a, b) for a, b in pairs], (0, height, width, 3))
     key_scene_flow = _stack([_scene_flow(world, hits[a], a, b) for a, b in key_pairs], (0, height, width, 3))
     return AnnotatedClip(
@@ -127,7 +128,8 @@ def _rotation(angle: np.ndarray, a: int, b: int) -> np.ndarray:
     """Returns matrices that rotate axis a towards axis b."""
     matrices = np.tile(np.eye(3), (len(angle), 1, 1))
     matrices[:, a, a] = matrices[:, b, b] = np.cos(angle)
-    matrices[:, b, a], matrices[:, a, b] = np.sin(angle), -np.sin(angle)
+    matrices[:, b, a] = np.sin(angle)
+    matrices[:, a, b] = -np.sin(angle)
     return matrices
 
 
@@ -140,7 +142,8 @@ def centers(height: int, width: int, samples: int = 1) -> np.ndarray:
 
 def cast(world: World, t: int, uv: np.ndarray) -> Hits:
     """The first hit of the rays through image points. Rays have z = 1 in the camera, so the distance along them is depth."""
-    flat, shape = uv.reshape(2, -1), uv.shape[1:]
+    flat = uv.reshape(2, -1)
+    shape = uv.shape[1:]
     blocks = [_cast(world, t, flat[:, begin : begin + BLOCK]) for begin in range(0, max(1, flat.shape[1]), BLOCK)]
     return Hits(
         z=np.concatenate([block.z for block in blocks]).reshape(shape),
@@ -162,8 +165,12 @@ def _cast(world: World, t: int, uv: np.ndarray) -> Hits:
         start, heading = to_body(body, t, origin, direction[:, near])
         enter, hit = meet(body, start, heading)
         hit &= enter < z[near]
-        on, heading, enter = near[hit], heading[:, hit], enter[hit]
-        z[on], number[on], local[:, on] = enter, index, along(start, heading, enter)
+        on = near[hit]
+        heading = heading[:, hit]
+        enter = enter[hit]
+        z[on] = enter
+        number[on] = index
+        local[:, on] = along(start, heading, enter)
         face[on] = 0 if body.round else _face(_slabs(start, heading, -body.half_m, body.half_m)[0].argmax(0), -heading)
     return Hits(z=z, body=number, face=face, local=local)
 
@@ -171,10 +178,12 @@ def _cast(world: World, t: int, uv: np.ndarray) -> Hits:
 def _wall(world: World, origin: np.ndarray, direction: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     """Distances along rays to the first wall of the room, and its face."""
     _, leaving = _slabs(origin, direction, world.low, world.high)
-    z, face = leaving[0], (direction[0] > 0).astype(np.int8)
+    z = leaving[0]
+    face = (direction[0] > 0).astype(np.int8)
     for axis in (1, 2):
         nearer = leaving[axis] < z
-        z, face = np.minimum(leaving[axis], z), np.where(nearer, 2 * axis + (direction[axis] > 0), face)
+        z = np.minimum(leaving[axis], z)
+        face = np.where(nearer, 2 * axis + (direction[axis] > 0), face)
     return z, face
 
 
@@ -215,7 +224,9 @@ def meet(body: Body, start: np.ndarray, heading: np.ndarray) -> tuple[np.ndarray
 def _ball(start: np.ndarray, heading: np.ndarray, radius: float) -> tuple[np.ndarray, np.ndarray]:
     """Distances to where rays enter a ball around the origin, and which rays hit it."""
     start = start.reshape((3,) + (1,) * (heading.ndim - 1)) if start.ndim == 1 else start
-    a, b, c = (heading**2).sum(0), (heading * start).sum(0), (start**2).sum(0) - radius**2
+    a = (heading**2).sum(0)
+    b = (heading * start).sum(0)
+    c = (start**2).sum(0) - radius**2
     root = b * b - a * c
     enter = (-b - np.sqrt(np.maximum(root, 0))) / a
     return enter, (root > 0) & (enter > 0)
@@ -252,7 +263,8 @@ def project(world: World, hits: Hits, t: int) -> tuple[np.ndarray, np.ndarray]:
 
 def transform(target_from_body: np.ndarray, hits: Hits) -> np.ndarray:
     """The hit points in a target frame, each by the transform of its body."""
-    local, bodies = hits.local.reshape(3, -1), hits.body.reshape(-1)
+    local = hits.local.reshape(3, -1)
+    bodies = hits.body.reshape(-1)
     room, *others = target_from_body
     points = room[:3, :3] @ local + room[:3, 3:]  # applied to all points, because most lie on the walls
     for body, pose in enumerate(others, 1):

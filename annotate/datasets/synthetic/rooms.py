@@ -88,7 +88,10 @@ class Rooms(Choice):
 
 class _Room(Scene):
     def __init__(self, uri: str, config: Rooms) -> None:
-        number, frames, height, width = int(uri.removeprefix(_PREFIX)), config.frames, config.height, config.width
+        number = int(uri.removeprefix(_PREFIX))
+        frames = config.frames
+        height = config.height
+        width = config.width
         self._world, paint, self._caption = build(number, frames=frames, height=height, width=width)
         self._hits = [cast(self._world, t, centers(height, width)) for t in range(frames)]
         self._rgb = _render(self._world, paint, self._hits)
@@ -175,10 +178,12 @@ def build(number: int, *, frames: int, height: int, width: int, reverse: Reverse
     """
     rng = np.random.default_rng(number)
     s = np.linspace(0, 1, frames)
-    focal, yaw = width / 2 / np.tan(np.radians(rng.uniform(52, 66)) / 2), rng.uniform(-25, 25)
+    focal = width / 2 / np.tan(np.radians(rng.uniform(52, 66)) / 2)
+    yaw = rng.uniform(-25, 25)
     low = np.array([-rng.uniform(3.2, 4.5), -rng.uniform(1.2, 1.7), -2.5])
     high = np.array([rng.uniform(3.2, 4.5), EYE_M, rng.uniform(6.2, 7.5)])
-    camera, objects = CAMERAS[rng.integers(len(CAMERAS))], _objects(rng)
+    camera = CAMERAS[rng.integers(len(CAMERAS))]
+    objects = _objects(rng)
     camera = _opposite(camera) if reverse == "camera" else camera
     objects[0] = objects[0].reverse() if reverse == "object" else objects[0]
     named = [_body(rng, obj, instance, s, yaw) for instance, obj in enumerate(objects, 1)]
@@ -190,7 +195,8 @@ def build(number: int, *, frames: int, height: int, width: int, reverse: Reverse
         stage_from_cam=_camera_path(camera, s, yaw, pitch=-rng.uniform(9, 15)),
     )
     clauses = [*(objects[n].caption() for n in rng.permutation(len(objects))), f"the camera {camera}"]
-    paint, clauses = _paint(rng, world, objects, yaw), clauses if rng.random() < 0.85 else clauses[::-1]
+    paint = _paint(rng, world, objects, yaw)
+    clauses = clauses if rng.random() < 0.85 else clauses[::-1]
     return world, paint, ", ".join(one for one in clauses if not one.endswith("still") or rng.random() < 0.5)
 
 
@@ -206,7 +212,9 @@ def _objects(rng: np.random.Generator) -> list[_Object]:
     while True:
         objects = []
         for color in colors:
-            kind, still, ahead = int(rng.integers(3)), bool(objects) and rng.random() < 0.2, rng.uniform(3.3, 4.3)
+            kind = int(rng.integers(3))
+            still = bool(objects) and rng.random() < 0.2
+            ahead = rng.uniform(3.3, 4.3)
             obj = _Object(
                 color=color,
                 is_box=kind == 0,
@@ -255,7 +263,8 @@ def _paint(rng: np.random.Generator, world: World, objects: list[_Object], yaw: 
     """Samples striped wallpaper, tiles, striped objects and a lamp. Stripes run around the axis on which a ball rolls."""
     wall, floor = (rng.uniform(0.6, 0.92) * (1 - rng.uniform(0, 0.3, 3)) for _ in range(2))
     colors = np.array([wall, *(body.color for body in world.bodies)]).repeat(6, axis=0)
-    colors[FLOOR - 1], colors[FLOOR] = 0.9, floor
+    colors[FLOOR - 1] = 0.9
+    colors[FLOOR] = floor
     axes = [
         (0, 1, 0) if one.is_box else np.abs((DIRECTIONS[one.direction][1] / 0.8, 0, DIRECTIONS[one.direction][0]))
         for one in objects
@@ -321,7 +330,8 @@ def _render(world: World, paint: Paint, hits: list[Hits]) -> np.ndarray:
 def _edges(patch: np.ndarray) -> np.ndarray:
     """True for the pixels that lie next to another surface or color patch."""
     edge = np.zeros(patch.shape, bool)
-    across, down = patch[:, 1:] != patch[:, :-1], patch[1:] != patch[:-1]
+    across = patch[:, 1:] != patch[:, :-1]
+    down = patch[1:] != patch[:-1]
     edge[:, 1:] |= across
     edge[:, :-1] |= across
     edge[1:] |= down

@@ -100,7 +100,8 @@ class MujocoRgb(Mujoco):
 
 class _Scene(Scene):
     def __init__(self, uri: str, config: Mujoco) -> None:
-        self._mujoco, self._config = import_mujoco(), config
+        self._mujoco = import_mujoco()
+        self._config = config
         rng = np.random.default_rng(int(uri.removeprefix(_PREFIX)))
         focal = config.width * rng.uniform(0.75, 1.2)
         self._k = np.array([focal, focal, config.width / 2, config.height / 2])
@@ -130,12 +131,17 @@ class _Scene(Scene):
 
     def _simulate(self, start: Float64[np.ndarray, " V"], steps: int) -> bool:
         """Simulates the whole scene with `steps` steps per frame. Returns False if it becomes unstable."""
-        mj, model, data = self._mujoco, self._model, self._data
+        mj = self._mujoco
+        model = self._model
+        data = self._data
         mj.mj_resetData(model, data)
         model.opt.timestep = 1 / (self._config.fps * steps)
         data.qvel[:] = start
         drawn = mj.MjvScene(model, maxgeom=1000)
-        states, positions, rotations, corners = [], [], [], []
+        states = []
+        positions = []
+        rotations = []
+        corners = []
         for _ in range(self._config.frames):
             mj.mj_forward(model, data)
             states.append(data.qpos.copy())
@@ -220,7 +226,8 @@ class _Scene(Scene):
         pose = self._world_from_cam[number] @ poses.BLENDER_FROM_OPENCV
         quaternion = np.zeros(4)
         self._mujoco.mju_mat2Quat(quaternion, np.ascontiguousarray(pose[:3, :3]).ravel())
-        self._data.mocap_pos[0], self._data.mocap_quat[0] = pose[:3, 3], quaternion
+        self._data.mocap_pos[0] = pose[:3, 3]
+        self._data.mocap_quat[0] = quaternion
         self._mujoco.mj_forward(self._model, self._data)
 
     def _find_surfaces(self, number: int) -> _Surfaces:
@@ -236,14 +243,17 @@ class _Scene(Scene):
         geoms = np.where(kinds == int(self._mujoco.mjtObj.mjOBJ_GEOM), ids, -1)
         soft = np.where(kinds == int(self._mujoco.mjtObj.mjOBJ_FLEX), ids, -1)
         z = np.where(((geoms >= 0) | (soft >= 0)) & (z < FAR_M), z, 0).astype(np.float32)
-        faces, weights = np.full(z.shape, -1), np.zeros((*z.shape, 3), np.float32)
+        faces = np.full(z.shape, -1)
+        weights = np.zeros((*z.shape, 3), np.float32)
         cam_from_world = poses.inverse(self._world_from_cam[number])
         for flex in np.unique(soft[soft >= 0]):
             triangles = np.flatnonzero(self._owners == flex)
             p_cam = poses.transform(cam_from_world, self._corners[number][triangles].astype(np.float64))
             hit, corners, depth = intersect(p_cam, self._k, soft == flex)
             on = hit >= 0
-            faces[on], weights[on], z[on] = triangles[hit[on]], corners[on], depth[on]
+            faces[on] = triangles[hit[on]]
+            weights[on] = corners[on]
+            z[on] = depth[on]
         z[(soft >= 0) & (faces < 0)] = 0
         return _Surfaces(z=z, geoms=geoms, soft=soft, faces=faces, weights=weights)
 
@@ -309,7 +319,9 @@ def intersect(
     inverse = np.linalg.inv(np.where(good[:, None, None], p_cam, np.eye(3)).transpose(0, 2, 1))
     low = np.maximum(np.floor(uv.min(1) - 1), 0).astype(int)
     high = np.minimum(np.ceil(uv.max(1) + 1), (where.shape[1], where.shape[0])).astype(int)
-    faces, weights, nearest = np.full(where.shape, -1), np.zeros((*where.shape, 3)), np.full(where.shape, np.inf)
+    faces = np.full(where.shape, -1)
+    weights = np.zeros((*where.shape, 3))
+    nearest = np.full(where.shape, np.inf)
     for slack in (_ON_FACE, _NEAR_FACE):
         missing = where & (faces < 0)
         if not missing.any():
@@ -321,7 +333,8 @@ def intersect(
             w = rays[box] @ inverse[f].T
             total = w.sum(-1)
             hit = wanted & (total > 0) & (w.min(-1) >= -slack * total) & (total * nearest[box] > 1)
-            faces[box][hit], nearest[box][hit] = f, 1 / total[hit]
+            faces[box][hit] = f
+            nearest[box][hit] = 1 / total[hit]
             weights[box][hit] = w[hit] / total[hit][:, None]
     return faces, weights, np.where(faces >= 0, nearest, 0)
 
@@ -330,13 +343,16 @@ def _camera_path(rng: np.random.Generator, frames: int, fps: float) -> Float64[n
     """world_from_cam of every frame, looking at the middle of the room; MuJoCo's z is up."""
     kind = CAMERAS[rng.integers(len(CAMERAS))]
     t = np.arange(frames) / fps - frames / fps / 2
-    azimuth, distance, height = rng.uniform(-np.pi, np.pi), rng.uniform(3.0, 4.2), rng.uniform(0.9, 2.2)
+    azimuth = rng.uniform(-np.pi, np.pi)
+    distance = rng.uniform(3.0, 4.2)
+    height = rng.uniform(0.9, 2.2)
     speed = rng.choice([-1, 1]) * rng.uniform(0.08, 0.25)
     angle = azimuth + (speed * t if kind == "orbit" else 0 * t)
     radius = distance - (abs(speed) * t if kind == "dolly" else 0 * t)
     side = speed * 1.5 * t if kind == "lateral" else 0 * t
     wobble = _wobble(rng, t) * (0.12 if kind == "handheld" else 0.0)
-    out, across = np.stack((np.cos(angle), np.sin(angle)), 1), np.stack((-np.sin(angle), np.cos(angle)), 1)
+    out = np.stack((np.cos(angle), np.sin(angle)), 1)
+    across = np.stack((-np.sin(angle), np.cos(angle)), 1)
     position = (
         np.concatenate((radius[:, None] * out + side[:, None] * across, np.full((frames, 1), height)), axis=1) + wobble
     )
@@ -346,7 +362,8 @@ def _camera_path(rng: np.random.Generator, frames: int, fps: float) -> Float64[n
 
 def _wobble(rng: np.random.Generator, t: Float64[np.ndarray, " T"]) -> Float64[np.ndarray, "T 3"]:
     """Returns handheld camera shake: a slow sway plus small, fast oscillations."""
-    rates, phases = np.array([0.31, 0.7, 1.9]), rng.uniform(0, 2 * np.pi, (3, 3))
+    rates = np.array([0.31, 0.7, 1.9])
+    phases = rng.uniform(0, 2 * np.pi, (3, 3))
     return np.stack(
         [(np.sin(2 * np.pi * rates * t[:, None] + phase) * (1, 0.5, 0.1)).sum(1) for phase in phases], axis=1
     )
@@ -410,7 +427,8 @@ def _pattern(rng: np.random.Generator) -> bytes:
     """Bricks, tiles, checks or stripes, two to five in a row, nearly identical."""
     import cv2
 
-    cells, kind = int(rng.integers(2, 6)), rng.choice(["bricks", "tiles", "checks", "stripes"])
+    cells = int(rng.integers(2, 6))
+    kind = rng.choice(["bricks", "tiles", "checks", "stripes"])
     v, u = np.mgrid[:TEXELS, :TEXELS] / TEXELS * cells
     if kind == "bricks":
         v = 2 * v
@@ -440,20 +458,24 @@ def _shape(rng: np.random.Generator, low: float, high: float) -> str:
 
 
 def _floor_position(rng: np.random.Generator, radius: float) -> tuple[float, float]:
-    angle, away = rng.uniform(-np.pi, np.pi), radius * rng.uniform(0.1, 1) ** 0.5
+    angle = rng.uniform(-np.pi, np.pi)
+    away = radius * rng.uniform(0.1, 1) ** 0.5
     return away * np.cos(angle), away * np.sin(angle)
 
 
 def _static_box(rng: np.random.Generator, names: list[str]) -> str:
-    (x, y), (a, b, c) = _floor_position(rng, 1.9), rng.uniform(0.15, 0.45, 3)
+    x, y = _floor_position(rng, 1.9)
+    a, b, c = rng.uniform(0.15, 0.45, 3)
     yaw = rng.uniform(0, 360)
-    size, position = f"{a:.3f} {b:.3f} {c:.3f}", f"{x:.3f} {y:.3f} {c:.3f}"
+    size = f"{a:.3f} {b:.3f} {c:.3f}"
+    position = f"{x:.3f} {y:.3f} {c:.3f}"
     return f'<geom type="box" size="{size}" pos="{position}" euler="0 0 {yaw:.1f}" material="{rng.choice(names)}"/>'
 
 
 def _free(rng: np.random.Generator, names: list[str]) -> str:
     """A body that falls, rolls and bumps."""
-    (x, y), z = _floor_position(rng, 1.5), rng.uniform(0.6, 2.4)
+    x, y = _floor_position(rng, 1.5)
+    z = rng.uniform(0.6, 2.4)
     euler = " ".join(f"{angle:.1f}" for angle in rng.uniform(0, 360, 3))
     return (
         f'<body pos="{x:.3f} {y:.3f} {z:.3f}" euler="{euler}"><freejoint/>'
@@ -463,22 +485,28 @@ def _free(rng: np.random.Generator, names: list[str]) -> str:
 
 def _arm(rng: np.random.Generator, names: list[str]) -> str:
     """Two or three links that swing from above."""
-    (x, y), text, ends, before = _floor_position(rng, 1.3), "", "", 0.0
+    x, y = _floor_position(rng, 1.3)
+    text = ""
+    ends = ""
+    before = 0.0
     for link in range(rng.integers(2, 4)):
-        length, thick = rng.uniform(0.3, 0.5), rng.uniform(0.07, 0.12)
+        length = rng.uniform(0.3, 0.5)
+        thick = rng.uniform(0.07, 0.12)
         where = f"{x:.3f} {y:.3f} {rng.uniform(1.7, 2.3):.3f}" if link == 0 else f"0 0 {-before:.3f}"
         axis = "1 0 0" if rng.random() < 0.5 else "0 1 0"
         text += (
             f'<body pos="{where}"><joint type="hinge" axis="{axis}" damping=".02"/>'
             f'<geom type="capsule" fromto="0 0 0 0 0 {-length:.3f}" size="{thick:.3f}" material="{rng.choice(names)}"/>'
         )
-        ends, before = ends + "</body>", length
+        ends = ends + "</body>"
+        before = length
     return text + ends
 
 
 def _cloth(rng: np.random.Generator, names: list[str], *, hangs: bool) -> str:
     """Returns a flag that hangs by one edge and swings, or a cloth that falls onto the objects below."""
-    count, (x, y) = int(rng.integers(10, 14)), _floor_position(rng, 1.0)
+    count = int(rng.integers(10, 14))
+    x, y = _floor_position(rng, 1.0)
     spacing = rng.uniform(0.08, 0.11)
     z = rng.uniform(1.7, 2.2) if hangs else rng.uniform(1.1, 1.8)
     tilt = (rng.uniform(15, 80), 0.0) if hangs else tuple(rng.uniform(-25, 25, 2))
@@ -493,7 +521,8 @@ def _cloth(rng: np.random.Generator, names: list[str], *, hangs: bool) -> str:
 
 def _jelly(rng: np.random.Generator, names: list[str], number: int) -> str:
     """A soft block or ball that falls, squashes and wobbles."""
-    (x, y), side = _floor_position(rng, 1.5), rng.uniform(0.1, 0.16)
+    x, y = _floor_position(rng, 1.5)
+    side = rng.uniform(0.1, 0.16)
     euler = " ".join(f"{angle:.1f}" for angle in rng.uniform(0, 360, 3))
     kind = rng.choice(["grid", "ellipsoid"])
     return (

@@ -34,9 +34,12 @@ def build(clip: AnnotatedClip, seen: Float32[np.ndarray, "K H W"], found: Triang
     assert clip.cameras is not None
     assert clip.motion is not None
     assert clip.flow is not None
-    frames, grid, size = found.frames, (found.precision.shape[1], found.precision.shape[2]), clip.shape[1:]
+    frames = found.frames
+    grid = (found.precision.shape[1], found.precision.shape[2])
+    size = clip.shape[1:]
     views = PosedFrames.of(clip)
-    ids, empty = bodies.find_ids(clip.motion), _without_depth(clip, seen, frames)
+    ids = bodies.find_ids(clip.motion)
+    empty = _without_depth(clip, seen, frames)
     some = static.choose_anchors(len(frames))
     blur = measure_blur(to_log(seen[some]), ids[frames][some])
     log_z = np.stack([_sharpen(to_log(one)) for one in seen])
@@ -79,7 +82,9 @@ def _without_depth(
 def _sharpen(log_z: Map) -> Map:
     """Removes flying pixels at depth edges, in place: each takes the depth of the neighbor that is closer to it in depth."""
     for rows in (log_z, log_z.T):  # along one axis at a time, or the corners where three surfaces meet would count too
-        near, far, between = np.minimum(rows[:-2], rows[2:]), np.maximum(rows[:-2], rows[2:]), rows[1:-1]
+        near = np.minimum(rows[:-2], rows[2:])
+        far = np.maximum(rows[:-2], rows[2:])
+        between = rows[1:-1]
         floats = np.minimum(between - near, far - between) > EDGE_STEP / 2
         between[floats] = np.where(2 * between < near + far, near, far)[floats]
     return log_z

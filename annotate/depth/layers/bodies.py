@@ -127,10 +127,12 @@ def _read_bodies(
     patches: list[_Patch], known: Evidence, reliefs: Float64[np.ndarray, "T I"]
 ) -> tuple[Float32[np.ndarray, "T I"], Float32[np.ndarray, "K H W"]]:
     """The network's distances by frame and ID, in the unit of the cameras, and its shapes; NaN where it gave no depth."""
-    medians, shapes = np.full(reliefs.shape, np.nan, np.float32), np.full(known.network.shape, np.nan, np.float32)
+    medians = np.full(reliefs.shape, np.nan, np.float32)
+    shapes = np.full(known.network.shape, np.nan, np.float32)
     for patch in patches:
         if patch.t in known.frames:
-            k, relief = known.frames.index(patch.t), float(reliefs[patch.t, patch.number])
+            k = known.frames.index(patch.t)
+            relief = float(reliefs[patch.t, patch.number])
             median, shape = _read_network(known.network[k][patch.box], patch.mask, relief, known.blur)
             medians[patch.t, patch.number] = median + _local_gain(known, k, median, patch.box)
             shapes[k][patch.box][patch.mask] = shape[patch.mask]
@@ -188,9 +190,11 @@ def _read_network(log_z: Map, mask: Mask, relief: float, blur: float) -> tuple[f
 
 def _local_gain(known: Evidence, k: int, log_z: float, box: tuple[slice, slice]) -> float:
     """The correction of ln z of the static scene near a body. The body gets the same correction, so that it stays on the ground."""
-    gains, size = known.gains[k] - known.scales[k], known.network.shape[1:]
+    gains = known.gains[k] - known.scales[k]
+    size = known.network.shape[1:]
     (network,) = warping.resized(known.network[k : k + 1], gains.shape, cv2.INTER_NEAREST_EXACT)
-    reach, step = max(side.stop - side.start for side in box) // 2 + 16, size[0] / len(gains)
+    reach = max(side.stop - side.start for side in box) // 2 + 16
+    step = size[0] / len(gains)
     around = tuple(slice(int(max(side.start - reach, 0) / step), int((side.stop + reach) / step)) for side in box)
     weights = cauchy_weight((network[around] - log_z) ** 2, 0.15) ** 2 * np.isfinite(gains[around])
     return float(known.scales[k] + np.nansum(weights * gains[around]) / (np.nansum(weights) + 0.02 * weights.size))
@@ -206,7 +210,8 @@ def _sight(patch: _Patch, ids: Int32[np.ndarray, "h w"], scene: Map, network: fl
     outside = outside[outside != patch.number]
     is_covered = np.count_nonzero(outside) > MAX_TOUCHING * len(outside)
     lowest = columns[rows >= rows[-1] - 1]
-    ground, slope = np.nan, np.nan
+    ground = np.nan
+    slope = np.nan
     if rows[-1] + 4 < height and not ids[rows[-1] + 4, lowest].any():
         ground, below = np.median(scene[rows[-1] + np.array([[1], [4]]), lowest], 1)
         slope = (ground - below) / 3

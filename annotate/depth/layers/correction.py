@@ -46,7 +46,8 @@ def correct(log_z: static.Maps, frames: Sequence[int], found: Triangulation, vie
     precision = found.precision * (np.isfinite(log_z) & ~found.is_outlier) / np.float32(FLOW_BIAS**2)
     anchors, certainty = _triangulate_scales(log_z, found.inverse_depth, precision)
     scales = _solve_scales(log_z, frames, anchors, certainty, views.resize(log_z.shape[1:]))
-    corrected, sigma = log_z + scales[:, None, None], np.full(log_z.shape, NETWORK_SIGMA, np.float32)
+    corrected = log_z + scales[:, None, None]
+    sigma = np.full(log_z.shape, NETWORK_SIGMA, np.float32)
     for k in np.flatnonzero(certainty).tolist():
         # Only the shape is corrected: flow can be consistently too short, which `_solve_scales` has weighed already.
         unit = np.exp(anchors[k] - scales[k])
@@ -61,7 +62,8 @@ def _triangulate_scales(
 ) -> tuple[Float32[np.ndarray, " K"], Float32[np.ndarray, " K"]]:
     """The offset of each frame's ln z that aligns it with triangulation, and its confidence from 0 to 1."""
     z = np.exp(np.nan_to_num(log_z))
-    ratios, weights = inverse_depth * z, precision / z**2
+    ratios = inverse_depth * z
+    weights = precision / z**2
     overall = weighted_median(ratios[:, ::2, ::2], weights[:, ::2, ::2])
     if not overall > 0:
         return np.zeros(len(z), np.float32), np.zeros(len(z), np.float32)
@@ -74,14 +76,17 @@ def _solve_scales(
     log_z: static.Maps, frames: Sequence[int], anchors: np.ndarray, certainty: np.ndarray, views: PosedFrames
 ) -> Float32[np.ndarray, " K"]:
     """One scale a frame, from triangulation, from the frames that show the same points, and from the network's own steadiness."""
-    count, overall = len(frames), weighted_median(anchors, certainty)
-    links, steps = np.zeros((count, count)), np.zeros((count, count))
+    count = len(frames)
+    overall = weighted_median(anchors, certainty)
+    links = np.zeros((count, count))
+    steps = np.zeros((count, count))
     for k, other, pair in static.compare_pairs(log_z + np.float32(overall), frames, views):
         if (overlap := pair.agreement.mean()) > 0.02:
             steps[k, other] = weighted_median(pair.offset[::2, ::2], pair.agreement[::2, ::2])
             growth = np.average(np.abs(pair.growth), weights=pair.agreement)
             links[k, other] = overlap / (LINK_SIGMA + growth / 2) ** 2
-    pulls, both_ways = links * steps, links + links.T
+    pulls = links * steps
+    both_ways = links + links.T
     share = min(1.0, static.MAX_ANCHORS / count)  # the errors of frames that are close together are not independent
     scales = np.zeros(count)
     for _ in range(4):
@@ -100,7 +105,8 @@ def _fuse(log_z: Map, inverse_depth: Map, precision: Map) -> tuple[Map, Map]:
     fused = log_z = np.nan_to_num(log_z, nan=np.nanmedian(log_z))
     for radius in RADII:
         z = np.exp(fused)
-        excess, variance = inverse_depth * z - 1, z**2 / (precision + 1e-12)
+        excess = inverse_depth * z - 1
+        variance = z**2 / (precision + 1e-12)
         weight = cauchy_weight(excess**2 / (variance + NETWORK_SIGMA**2), 3.0) / (variance + 0.02**2)
         total, support = _blur_by_depth((weight * excess.clip(-1, 2), weight), fused, radius)
         fused = fused - np.log1p((total / (support + NETWORK_SIGMA**-2)).clip(min=-0.8))

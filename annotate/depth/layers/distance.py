@@ -68,11 +68,14 @@ class _Rows:
 def solve(seen: Mapping[int, Sighting], cameras: Cameras, fps: float, flicker: float) -> dict[int, float]:
     """ln z of a body in the frames that show it. It is NaN if nothing tells how far the body is."""
     frames = np.arange(min(seen), max(seen) + 1)
-    at, eye = np.array(list(seen)) - frames[0], np.eye(len(frames) + 1)
+    at = np.array(list(seen)) - frames[0]
+    eye = np.eye(len(frames) + 1)
     of = {name: np.array([getattr(one, name) for one in seen.values()]) for name in Sighting.__annotations__}
-    anchor, sigma = of["network"], flicker
+    anchor = of["network"]
+    sigma = flicker
     if np.isnan(anchor).all():  # no frame that the network saw shows the body
-        anchor, sigma = np.fmin(of["ground"], of["behind"]), 3 * MAX_FLICKER
+        anchor = np.fmin(of["ground"], of["behind"])
+        sigma = 3 * MAX_FLICKER
     if not (known := np.isfinite(anchor)).any():
         return dict.fromkeys(seen, np.nan)
     start = np.interp(np.arange(len(frames)), at[known], anchor[known])
@@ -99,13 +102,15 @@ def solve(seen: Mapping[int, Sighting], cameras: Cameras, fps: float, flicker: f
     motion = _MotionPrior(frames, at, of["center"], cameras, fps, size=float(np.median(size * np.exp(start[at]))))
     unknowns = np.append(start, 0)
     for iteration in range(ITERATIONS):
-        hessian, gradient = 1e-9 * eye, np.zeros(len(eye))
+        hessian = 1e-9 * eye
+        gradient = np.zeros(len(eye))
         for rows in (*measured, *motion.linearize(unknowns)):
             residual = (rows.target - rows.matrix @ unknowns) / rows.sigma
             # The start has the network's flicker, so at first the prior must not take it for true acceleration.
             robust = cauchy_weight(residual**2, 2.0) if iteration else 1
             weighted = rows.matrix.T * (rows.weight * robust / rows.sigma)
-            hessian, gradient = hessian + weighted / rows.sigma @ rows.matrix, gradient + weighted @ residual
+            hessian = hessian + weighted / rows.sigma @ rows.matrix
+            gradient = gradient + weighted @ residual
         unknowns = unknowns + np.linalg.solve(hessian, gradient).clip(-0.5, 0.5)
     return dict(zip(seen, unknowns[at].tolist()))
 
@@ -116,7 +121,8 @@ class _MotionPrior:
     def __init__(
         self, frames: np.ndarray, at: np.ndarray, centers: np.ndarray, cameras: Cameras, fps: float, size: float
     ) -> None:
-        poses, steps = cameras.world_from_cam[frames], np.arange(len(frames))
+        poses = cameras.world_from_cam[frames]
+        steps = np.arange(len(frames))
         rays = np.einsum("fab,fb->fa", poses[at, :3, :3], camera.rays(centers, cameras.intrinsics[frames[at]]))
         # In the world frame, where the shake of the camera is gone and only that of the mask is left to smooth.
         rays = gaussian_filter1d(
@@ -124,7 +130,9 @@ class _MotionPrior:
         )
         self._sight = rays / np.linalg.norm(rays, axis=1, keepdims=True)
         self._rays = self._sight / np.sum(self._sight * poses[:, :3, 2], 1, keepdims=True).clip(0.2)
-        self._origins, self._size, self._fps = poses[:, :3, 3], size, fps
+        self._origins = poses[:, :3, 3]
+        self._size = size
+        self._fps = fps
 
     def linearize(self, unknowns: np.ndarray) -> tuple[_Rows, ...]:
         # White noise: the steps of one correlated stretch add up to the variance of one.

@@ -38,12 +38,14 @@ def smooth(
     own = [np.zeros((np.count_nonzero(one), 2), np.float32) for one in ids]
     for t, shape in measured.items():
         values = shape[ids[t] > 0]
-        own[t][:, 0], own[t][:, 1] = np.nan_to_num(values), np.isfinite(values) / noise**2
+        own[t][:, 0] = np.nan_to_num(values)
+        own[t][:, 1] = np.isfinite(values) / noise**2
     totals = list(own)
     for sign in (1, -1):
         filtered = own[::sign][0]
         for t in range(len(ids))[::sign][1:]:
-            carried, owner = _carry(filtered, ids, flow, t, sign), ids[t][ids[t] > 0]
+            carried = _carry(filtered, ids, flow, t, sign)
+            owner = ids[t][ids[t] > 0]
             carried[:, 1] /= 1 + carried[:, 1] * drift[t][owner]
             if sign > 0:
                 in_both = own[t][:, 1] * carried[:, 1] > 0
@@ -53,7 +55,8 @@ def smooth(
             variance = noise**2 + 1 / (carried[:, 1] + 1e-6)
             surprise = (own[t][:, 1] > 0) * (carried[:, 0] - own[t][:, 0]) ** 2 / variance
             carried[:, 1] *= cauchy_weight(surprise, OUTLIER_SIGMAS) ** 2
-            filtered, totals[t] = _fuse(own[t], carried), _fuse(totals[t], carried)
+            filtered = _fuse(own[t], carried)
+            totals[t] = _fuse(totals[t], carried)
     return [total[:, 0] for total in totals], shifts
 
 
@@ -68,7 +71,10 @@ def _carry(before: Estimate, ids: Int32[np.ndarray, "T H W"], flow: Flow, t: int
     if not len(before) or not here.any():
         return np.zeros((np.count_nonzero(here), 2), np.float32)
     box = box_of(here | (ids[t - sign] > 0))
-    here, now, then = here[box], ids[t][box], np.pad(ids[t - sign][box], 1)  # there is no body outside the box
+    # there is no body outside the box
+    here = here[box]
+    now = ids[t][box]
+    then = np.pad(ids[t - sign][box], 1)
     image = np.zeros((*then.shape, 3), np.float32)
     image[then > 0] = np.column_stack((before[:, 0] * before[:, 1], before[:, 1], np.ones_like(before[:, 1])))
     rows, columns = np.nonzero(here)

@@ -76,7 +76,8 @@ def merge(log_z: Maps, frames: Sequence[int], views: PosedFrames) -> tuple[Maps,
     offsets = np.concatenate([[], *(pair.offset[pair.agreement > 0.5][::7] for *_, pair in pairs)])
     flicker = deviation(offsets / np.sqrt(2)) if len(offsets) else MAX_FLICKER
     tolerance = min(OUTLIER_SIGMAS * flicker, 2 * SAME_SURFACE)
-    total, weights = np.zeros_like(log_z), np.full_like(log_z, 0.01)
+    total = np.zeros_like(log_z)
+    weights = np.full_like(log_z, 0.01)
     weights[choose_anchors(len(frames))] = 1
     for k, _, pair in pairs:
         # A network is less sure of a point the farther it is, so frames that are farther from it count less.
@@ -94,12 +95,15 @@ def carry(
     A frame takes it from the seen frames before and after it. What they do not show, because an instance covers it or it is out of
     view, comes from other seen frames, and last from the nearest pixel that is known.
     """
-    size, small = views.size, warping.divided(views.size, NUM_PIXELS)
-    views, reduced = views.resize(small), np.stack([resize_depth(one, small) for one in log_z])
+    size = views.size
+    small = warping.divided(views.size, NUM_PIXELS)
+    views = views.resize(small)
+    reduced = np.stack([resize_depth(one, small) for one in log_z])
     for t, needed in enumerate(warping.resized_mask(wanted, small)):
         after = int(np.searchsorted(frames, t))
         if is_seen := t in frames:
-            sides, found = [after], reduced[after]
+            sides = [after]
+            found = reduced[after]
         elif 0 < after < len(frames):
             sides = [after - 1, after]
             found = _interpolate(reduced[sides], frames[after - 1 :], t, views)

@@ -34,7 +34,8 @@ def measure_step(
     assert clip.flow is not None
     assert clip.cameras is not None
     mask = ids[t] == number
-    start, is_cut = _sample_interior(mask), np.count_nonzero(mask[2:-2, 2:-2]) < np.count_nonzero(mask)
+    start = _sample_interior(mask)
+    is_cut = np.count_nonzero(mask[2:-2, 2:-2]) < np.count_nonzero(mask)
     end, trust = warping.followed(clip.flow, t, 1, start)
     is_followed = (trust > 0.5) & (warping.nearest_values(ids[t + 1], end) == number)
     if is_followed.sum() < INDEPENDENT_POINTS:
@@ -61,10 +62,12 @@ def _fit_motion(
     points: Float64[np.ndarray, "N 3"], target: Float64[np.ndarray, "N 2"], focal_px: float
 ) -> tuple[Float64[np.ndarray, "N 3"], float]:
     """Fits a rigid motion of the points to the target rays by robust Gauss-Newton. Also returns the standard deviation of ln z."""
-    prior, total = np.diag([ROTATION_SIGMA**-2] * 3 + [1e-6] * 3), np.zeros(6)
+    prior = np.diag([ROTATION_SIGMA**-2] * 3 + [1e-6] * 3)
+    total = np.zeros(6)
     hessian = prior
     for iteration in range(4):
-        arms, projected = points - points.mean(0), points[:, :2] / points[:, 2:]
+        arms = points - points.mean(0)
+        projected = points[:, :2] / points[:, 2:]
         residual = target - projected
         squared = np.sum(residual**2, 1)
         noise = np.sqrt(np.quantile(squared, RIGID_SHARE)) + MIN_NOISE_PX / focal_px
@@ -74,6 +77,7 @@ def _fit_motion(
         weighted = (jacobian * (INDEPENDENT_POINTS / noise**2 * weight / weight.sum())[:, None, None]).reshape(-1, 6).T
         hessian = weighted @ jacobian.reshape(-1, 6) + prior
         update = np.linalg.solve(hessian, weighted @ residual.ravel() - prior @ total)
-        points, total = points + np.cross(update[:3], arms) + update[3:], total + update
+        points = points + np.cross(update[:3], arms) + update[3:]
+        total = total + update
         points[:, 2] = points[:, 2].clip(min=1e-3)
     return points, float(np.sqrt(np.linalg.inv(hessian)[5, 5]) / points[:, 2].mean())

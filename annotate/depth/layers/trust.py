@@ -96,7 +96,8 @@ def _follow(
         return
     at = sample_pixels(np.isfinite(log_z[0]))
     owner = warping.nearest_values(ids[frames[0]], at)
-    points, poses = [], clip.cameras.world_from_cam
+    points = []
+    poses = clip.cameras.world_from_cam
     for t, one in zip(frames, log_z):
         at = at if t == frames[0] else warping.moved(clip.flow, t - 1, 1, at)
         z = np.where(warping.nearest_values(ids[t], at) == owner, np.exp(read(one, *at)), np.nan)

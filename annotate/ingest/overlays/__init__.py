@@ -8,7 +8,8 @@ from jaxtyping import Bool, UInt8
 
 _PIXELS = 368 * 240
 """Larger frames are shrunk to this area, so that sizes in pixels mean the same for every clip."""
-_MIN_FRAMES, _MIN_SIDE_PX = 5, 48
+_MIN_FRAMES = 5
+_MIN_SIDE_PX = 48
 _MARGIN_PX = 2
 """The margin that is added around an overlay, in pixels, because encoding and resizing mix it with the scene there."""
 

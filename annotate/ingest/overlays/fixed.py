@@ -44,7 +44,8 @@ class _Evidence:
         self.frames = frames
         self.height, self.width = frames.shape[1:]
         gx, gy = (np.stack([cv2.Sobel(frame, cv2.CV_32F, dx, 1 - dx, scale=0.25) for frame in frames]) for dx in (1, 0))
-        self.gx, self.gy = gx.mean(0), gy.mean(0)
+        self.gx = gx.mean(0)
+        self.gy = gy.mean(0)
         self.early, self.late = (np.stack((gx[part].mean(0), gy[part].mean(0))) for part in (np.s_[:3], np.s_[-3:]))
         self.strength: Image = cv2.magnitude(self.gx, self.gy)
         # The scene shows through a transparent logo, so its gradients only agree with their mean.
@@ -122,7 +123,8 @@ def _hood(evidence: _Evidence, known: Mask) -> Mask:
     change = np.abs(np.diff(evidence.frames[::2, first:].astype(np.int16), axis=0)).mean(0, dtype=np.float32)
     edges = (evidence.mostly_fixed & ~regions.morphed(known, cv2.MORPH_DILATE, 5, 5))[first:]
     # In each column, the boundary is the fixed edge at which the change drops most.
-    sums, reach = np.cumsum(cv2.blur(change, (9, 1)), axis=0), 8
+    sums = np.cumsum(cv2.blur(change, (9, 1)), axis=0)
+    reach = 8
     padded = np.pad(sums, ((reach + 1, 0), (0, 0)), constant_values=np.nan)
     above = (padded[reach:-1] - padded[: -reach - 1]) / reach
     below = (sums[-1] - sums) / np.arange(len(sums), 0, -1)[:, None]
@@ -131,7 +133,8 @@ def _hood(evidence: _Evidence, known: Mask) -> Mask:
     hood = np.zeros((height, width), bool)
     if len(columns) < 0.5 * width:
         return hood
-    rows, on_curve = first + drop.argmax(0)[columns], np.ones(len(columns), bool)
+    rows = first + drop.argmax(0)[columns]
+    on_curve = np.ones(len(columns), bool)
     for tolerance in (16, 8, 4, 3):
         curve = np.polynomial.Polynomial.fit(columns[on_curve], rows[on_curve], 4)
         on_curve = np.abs(curve(columns) - rows) <= tolerance
@@ -152,7 +155,8 @@ def _rectangles(evidence: _Evidence) -> Iterator[Slices]:
     height, width = evidence.height, evidence.width
     ys, along_rows = _seams(evidence.steps_y)
     xs, along_columns = _seams(np.ascontiguousarray(evidence.steps_x.T))
-    frames, transposed = evidence.frames, evidence.frames.swapaxes(1, 2)
+    frames = evidence.frames
+    transposed = evidence.frames.swapaxes(1, 2)
     for left, right in itertools.combinations(xs, 2):
         rows = [y for y in ys if right - left >= 24 and _is_side(frames, along_rows, y, slice(left, right))]
         for top, bottom in itertools.combinations(rows, 2):

@@ -59,7 +59,8 @@ def _lines(letters: Mask, gray: Gray) -> Iterator[tuple[Slices, Mask, Mask]]:
         height, width = region.shape
         if width < 2.5 * height or not 6 <= height <= 0.25 * len(gray) or region.mean() < 0.5:
             continue
-        strokes, patch = letters[box] & region, gray[box]
+        strokes = letters[box] & region
+        patch = gray[box]
         gradients = (cv2.Sobel(patch, cv2.CV_16S, dx, 1 - dx)[strokes] for dx in (1, 0))
         if strokes.any() and np.ptp(np.quantile(patch[region], (0.05, 0.95))) > 100 and regions.has_corners(*gradients):
             whole = np.zeros(gray.shape, bool)
@@ -74,7 +75,8 @@ def _scene_moves(edges: Mask, held: Mask, box: Slices, lines: list[tuple[Slices,
     for other, _, _ in lines:
         scene[other] = False
     near = regions.around(box, 24)
-    num_held, num_edges = np.count_nonzero(scene & held), np.count_nonzero(scene)
+    num_held = np.count_nonzero(scene & held)
+    num_edges = np.count_nonzero(scene)
     is_still_nearby = np.count_nonzero((scene & held)[near]) > 0.3 * np.count_nonzero(scene[near]) + 30
     return bool(num_held < 0.25 * num_edges + 20 and not is_still_nearby)
 

@@ -48,7 +48,8 @@ class Conv2d(nn.Module):
 
     def __init__(self, layer: nn.Conv2d) -> None:
         super().__init__()
-        self._weight, self._bias = layer.weight.detach().contiguous(), layer.bias
+        self._weight = layer.weight.detach().contiguous()
+        self._bias = layer.bias
 
     def forward(self, x: Float32[Tensor, "B I H W"]) -> Float32[Tensor, "B O H W"]:
         padded = F.pad(x.contiguous(), (1, 1, 1, 1), "replicate")

@@ -127,8 +127,10 @@ def _start_actors(ray: Any, group: Any, per_rank: dict[str, float], ranks: int) 
 
 def _wait_for(ray: Any, calls: list[Any], actors: list[Any]) -> Any:
     """Waits for all ranks, and passes a signal on to them. If one fails, all end: the others would wait for it forever."""
-    signaled, stopping = threading.Event(), False
-    running, outcomes = calls, []
+    signaled = threading.Event()
+    stopping = False
+    running = calls
+    outcomes = []
     with signals.handled(signal.SIGTERM, signaled.set), signals.handled(signal.SIGINT, signaled.set):
         while running:
             done, running = ray.wait(running, timeout=0.5)

@@ -25,7 +25,9 @@ class Caller:
     """Sends a worker's requests to its network process, and sums the time that they take."""
 
     def __init__(self, pipe: Connection, mailbox: int) -> None:
-        self._pipe, self._mailbox, self._lock = pipe, mailbox, threading.Lock()
+        self._pipe = pipe
+        self._mailbox = mailbox
+        self._lock = threading.Lock()
         self.seconds: Counter[str] = Counter()
         """The sums of what `Callee` measures, and of `queued`: the time in which calls waited for their turn."""
 
@@ -54,7 +56,8 @@ class Callee:
 
     def __call__(self, host: Callable[[int, Any], Any], call: Call) -> Done:
         """Lets the host answer a request. Returns the seconds that this took, and for how long the process was `idle` before."""
-        idle, clock = time.perf_counter() - self._idle_since if self._idle_since else 0.0, Clock()
+        idle = time.perf_counter() - self._idle_since if self._idle_since else 0.0
+        clock = Clock()
         _put(call.mailbox, host(call.mailbox, _get(call.mailbox)))
         clock.lap("call")
         self._idle_since = time.perf_counter()
@@ -66,7 +69,8 @@ class CallerClock(Clock):
 
     def __init__(self, caller: Caller) -> None:
         super().__init__()
-        self._of_stage, self._total = caller.seconds, Counter[str]()
+        self._of_stage = caller.seconds
+        self._total = Counter[str]()
         self._network_wall: dict[str, float] = {}
         self._of_stage.clear()
 

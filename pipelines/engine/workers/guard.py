@@ -73,7 +73,9 @@ class Guard:
         self, worker: Worker, environment: dict[str, str] | None = None, networks: "Guard | None" = None
     ) -> None:
         """`networks` is the guard of the worker's network process, which must not have started yet."""
-        self._worker, self._environment, self._networks = worker, environment or {}, networks
+        self._worker = worker
+        self._environment = environment or {}
+        self._networks = networks
         self.thread = ThreadPoolExecutor(1, thread_name_prefix="guard")
         self._mailboxes: list[int] = []
         """Descriptors of mailboxes: a worker's own or, for a network process, those of all its workers."""
@@ -200,7 +202,9 @@ class Guard:
         """Sends a message to the process and returns its answer, or the reason why there is none."""
         self._log_start = self._log.seek(0, os.SEEK_END)
         self._signs[heartbeat.WAITS] = 0
-        oom_kills, waited_s, step = system.count_oom_kills(), 0.0, self._signs[heartbeat.MOVES]
+        oom_kills = system.count_oom_kills()
+        waited_s = 0.0
+        step = self._signs[heartbeat.MOVES]
         try:
             self._pipe.send(message)
             while not self.closing:
@@ -210,9 +214,11 @@ class Guard:
                 if self._signs[heartbeat.WAITS]:
                     waited_s += seconds
                 else:
-                    attempt.worked_s, waited_s = attempt.worked_s + seconds, 0.0
+                    attempt.worked_s = attempt.worked_s + seconds
+                    waited_s = 0.0
                 if self._signs[heartbeat.MOVES] != step:
-                    attempt.worked_s, step = 0.0, self._signs[heartbeat.MOVES]
+                    attempt.worked_s = 0.0
+                    step = self._signs[heartbeat.MOVES]
                 if isinstance(answer, Done | Failure):
                     return answer
                 if failure := self._check_limits(attempt, waited_s) or (answer and self._forward(answer, attempt)):
@@ -283,7 +289,8 @@ class Guard:
         self._kill()
 
     def _kill(self) -> None:
-        process, self._process = self._process, None
+        process = self._process
+        self._process = None
         if process is not None:
             system.kill_group(process.pid)
             process.wait()

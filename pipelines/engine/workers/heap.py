@@ -9,7 +9,8 @@ from collections.abc import Iterator
 
 from shared.process import system
 
-_M_TRIM_THRESHOLD, _M_MMAP_MAX = -1, -4
+_M_TRIM_THRESHOLD = -1
+_M_MMAP_MAX = -4
 _NEVER = -1
 
 

@@ -73,7 +73,8 @@ class LocalPool:
         gpus_taken = 0.0
         for numbers in groups(workers):
             networks = workers[numbers[0]].networks
-            first, share = int(gpus_taken + 1e-6), (networks or workers[numbers[0]]).gpus
+            first = int(gpus_taken + 1e-6)
+            share = (networks or workers[numbers[0]]).gpus
             visible = gpus[first : first + max(1, round(share))] if share else []
             gpus_taken += share
             environment = {"CUDA_VISIBLE_DEVICES": ",".join(visible)} if gpus else None

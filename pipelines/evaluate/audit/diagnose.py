@@ -177,7 +177,8 @@ def _find_geometry_error(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Finding 
     """Wrong cameras also look like a jump of depth, so a jump is the cause only if no other correction removes it."""
     if clip.depth is None or clip.cameras is None:
         return None
-    jump, other = _find_depth_jumps(clip, pairs), _find_correction(clip, pairs)
+    jump = _find_depth_jumps(clip, pairs)
+    other = _find_correction(clip, pairs)
     if jump is None or other is None:
         return jump or other
     is_removed = _find_depth_jumps(apply_repairs(clip, [other]), pairs) is None
@@ -196,7 +197,8 @@ def _find_correction(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Finding | No
     tried = [(np.nan_to_num(_disagreement_of_geometry(clip, pairs, fix)), cause, fix) for cause, fix in best]
     after, cause, correct = min(tried, key=lambda trial: trial[0].mean())
     changed = np.maximum(before, after) >= before.max() / 4
-    was, now = before[changed].mean(), after[changed].mean()
+    was = before[changed].mean()
+    now = after[changed].mean()
     if was < MIN_DISAGREEMENT or now > min(MAX_REMAINING_SHARE * was, MAX_DISAGREEMENT):
         return None
     evidence = f"agreement with the frames rises from {1 - was:.2f} to {1 - now:.2f} when it is repaired"
@@ -237,7 +239,8 @@ def _lowest(factors: Float64[np.ndarray, " F"], misfits: Float64[np.ndarray, " F
 
 def _find_depth_jumps(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Finding | None:
     """Finds jumps in the scale of depth: points that two adjacent frames show are suddenly nearer or farther."""
-    geometry, changes = edits.geometry_of(clip), np.zeros(len(clip.rgb))
+    geometry = edits.geometry_of(clip)
+    changes = np.zeros(len(clip.rgb))
     for pair in _adjacent(pairs):
         followed = pair.is_consistent & _static(clip, pair)
         ends = (camera.pixel_centers(*followed.shape).numpy() + pair.flow)[followed]
@@ -248,7 +251,8 @@ def _find_depth_jumps(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Finding | N
     jumps = np.where(np.abs(changes) >= max(MIN_DEPTH_JUMP, MIN_JUMP_RATIO * usual), changes, 0)
     if not jumps.any():
         return None
-    at, count = int(np.abs(jumps).argmax()), np.count_nonzero(jumps)
+    at = int(np.abs(jumps).argmax())
+    count = np.count_nonzero(jumps)
     return Finding(
         cause=f"depth scale: from frame {at} on it is {np.exp(jumps[at]):.2f} times as large",
         evidence=f"the depth of followed pixels jumps in {count} of {len(jumps) - 1} steps, and else changes by {usual:.1%}",
@@ -264,9 +268,11 @@ def _find_frame_shift(clip: AnnotatedClip, pairs: Sequence[Pair], edges: EdgeMat
     steps = _adjacent(pairs)
     if clip.flow is None:
         geometry = edits.geometry_of(clip)
-        flows, known = [pair.rigid_flow(geometry) for pair in steps], [_static(clip, pair) for pair in steps]
+        flows = [pair.rigid_flow(geometry) for pair in steps]
+        known = [_static(clip, pair) for pair in steps]
     else:
-        flows, known = clip.flow.forward, np.ones(clip.shape, bool)
+        flows = clip.flow.forward
+        known = np.ones(clip.shape, bool)
 
     def vote_by_motion(labels: int, step: int) -> float:
         if not (labels < len(steps) and 0 <= step < len(steps)):
@@ -303,7 +309,8 @@ def _find_flow_scale(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Finding | No
     """Finds labeled flow that is longer or shorter than the measured flow, or points in the opposite direction."""
     if clip.flow is None:
         return None
-    steps, flows = _adjacent(pairs), clip.flow.forward
+    steps = _adjacent(pairs)
+    flows = clip.flow.forward
     low, ratios, high = quartiles = np.full((3, len(steps)), np.nan)
     compared = [_moving_in_both(pair, flow) for pair, flow in zip(steps, flows)]
     for t, (pair, moving) in enumerate(zip(steps, compared)):
@@ -314,7 +321,8 @@ def _find_flow_scale(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Finding | No
     start = _onset(errors.clip(max=2 * MIN_FLOW_ERROR) - MIN_FLOW_ERROR)
     if np.isnan(ratios[start:]).all():
         return None
-    factor, spread = float(np.nanmedian(ratios[start:])), float(np.nanmedian((high - low)[start:]))
+    factor = float(np.nanmedian(ratios[start:]))
+    spread = float(np.nanmedian((high - low)[start:]))
     if abs(factor - 1) < MIN_FLOW_ERROR or spread > max(0.35 * abs(factor), abs(factor - 1)):
         return None
     late = list(zip(steps, flows, compared))[start:]
@@ -335,7 +343,8 @@ def _find_flow_scale(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Finding | No
 
 def _moving_in_both(pair: Pair, labeled: Flow) -> Bool[np.ndarray, "H W"]:
     """The pixels with reliable flow that also move in the labels, if any do. Shadows move only in the frames."""
-    moving, is_labeled = pair.is_reliable & (pair.length > MIN_FLOW_PX), np.abs(labeled).max(-1) > MIN_FLOW_PX / 10
+    moving = pair.is_reliable & (pair.length > MIN_FLOW_PX)
+    is_labeled = np.abs(labeled).max(-1) > MIN_FLOW_PX / 10
     return moving & is_labeled if is_labeled.any() else moving
 
 
@@ -343,12 +352,15 @@ def _find_wrong_mask(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Finding | No
     """Depth and cameras do not explain the flow of what moves. A mask that marks other pixels is not of these frames."""
     if clip.motion is None or clip.depth is None or clip.cameras is None or not clip.motion.dynamic.any():
         return None
-    geometry, wrong = edits.geometry_of(clip), set[int]()
+    geometry = edits.geometry_of(clip)
+    wrong = set[int]()
     for pair in (*_adjacent(pairs), *_far(pairs)):
-        rigid, is_seen = pair.rigid_flow(geometry), pair.is_reliable & clip.depth.valid[pair.first]
+        rigid = pair.rigid_flow(geometry)
+        is_seen = pair.is_reliable & clip.depth.valid[pair.first]
         disagreement = pair.disagreement(rigid)
         moving = cv2.medianBlur((is_seen & (disagreement > 0.8)).view(np.uint8), 5) > 0
-        missed, marked = moving & ~_widen(clip.motion.dynamic[pair.first]), is_seen & clip.motion.dynamic[pair.first]
+        missed = moving & ~_widen(clip.motion.dynamic[pair.first])
+        marked = is_seen & clip.motion.dynamic[pair.first]
         if not MIN_MOVING_AREA * missed.size <= missed.sum() <= 0.7 * is_seen.sum():  # if all moves, cameras are wrong
             continue
         # Shadows also move outside of a right mask, so the marked pixels must be shown to be at rest.

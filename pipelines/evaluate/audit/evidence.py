@@ -103,14 +103,17 @@ class Pair:
 
 def measure(rgb: UInt8[np.ndarray, "T H W 3"]) -> list[Pair]:
     """Measures flow from every frame to the next and over `MEDIUM_GAP` frames, and from some frames over `LONG_GAP`."""
-    count, far = len(rgb), min(MEDIUM_GAP, len(rgb) // 2)
+    count = len(rgb)
+    far = min(MEDIUM_GAP, len(rgb) // 2)
     wanted = [(t, t + 1) for t in range(count - 1)] + [
         (t, t + LONG_GAP) for t in range(0, count - LONG_GAP, MEDIUM_GAP)
     ]
     wanted += [(t, t + far if t + far < count else t - far) for t in range(count) if far > 1]
     # Interpolation blurs, so without a blur of their own the colors would favor flow of whole pixels.
-    model, colors = Dis().load(), np.stack([cv2.GaussianBlur(frame.astype(np.float32), (3, 3), 0.7) for frame in rgb])
-    pairs, flows = [], dict[tuple[int, int], Flow]()
+    model = Dis().load()
+    colors = np.stack([cv2.GaussianBlur(frame.astype(np.float32), (3, 3), 0.7) for frame in rgb])
+    pairs = []
+    flows = dict[tuple[int, int], Flow]()
     for first, second in wanted:
         forward, backward = model(rgb, np.array(((first, second), (second, first)))).flow
         flows |= {(first, second): forward, (second, first): backward}

@@ -69,14 +69,16 @@ def divide(source: str, sample: int | None) -> tuple[list[Part], str]:
     if (named := sources.parse_dataset(source)) is not None:
         if not isinstance(datasets.DATASETS[named[0]], Dataset):
             raise InputError(f"{source}: {named[0]} is real video: annotate it, then audit its OUT")
-        names, noun = [entry.uri for entry in sources.entries(source)], "scenes"
+        names = [entry.uri for entry in sources.entries(source)]
+        noun = "scenes"
         # The labels of a scene may lie anywhere in the dataset.
         stamp = lists.stamp_tree(root) if (root := sources.place(source)) else ""
         found = (names[index] for index in _choose(names, sample))
         parts = [Part(source=source, place=uri, fingerprint=digest([VERSION, named[0], uri, stamp])) for uri in found]
     else:
         rows = [(row["shard"], row["clip_id"]) for row in annotated_rows(source)]
-        names, noun = [clip for _, clip in rows], "clips"
+        names = [clip for _, clip in rows]
+        noun = "clips"
         parts = list(_parts_of_out(source, [rows[index] for index in _choose(names, sample)]))
     if not parts:
         raise InputError(f"{source}: holds no labels to audit")
@@ -126,7 +128,8 @@ def _fail(error: ValueError) -> NoReturn:
 def _load(scene: Scene, frames: np.ndarray, kind: str) -> AnnotatedClip:
     if len(frames) == 1:
         raise InputError(f"{scene.facts.uri}: frame {frames[0]} has no neighbor to compare it with")
-    facts, cut = scene.facts, Cut()
+    facts = scene.facts
+    cut = Cut()
     if facts.height * facts.width <= cut.height * cut.width:  # enlarged frames would only look blurred
         cut = cut.changed(height=facts.height, width=facts.width)
     video = clips.as_video(facts, cut.fps)

@@ -38,7 +38,9 @@ def audit(
     error was found, or none remains after their repair. Runs in `workers` processes of this machine, or on the Ray cluster at
     `address`. Raises InputError if there is nothing to audit, and if the cluster's machines do not share the folder.
     """
-    source, to = sources.canonical(source), files.absolute(to)  # a cluster's processes run in other folders
+    # a cluster's processes run in other folders
+    source = sources.canonical(source)
+    to = files.absolute(to)
     repair = None if repair is None else files.absolute(repair)
     _check_folders(source, to, repair)
     wanted, extent = parts.divide(source, sample)

@@ -65,7 +65,8 @@ COLUMNS = {
 """The measure behind each column that compares with held-out labels. `made` marks measures of generated clips."""
 QUALITY_COLUMNS, GEOMETRY_COLUMNS = ({name: f"made {name}" for name in names} for names in (QUALITY, GEOMETRY))
 """The columns of the paper's Tables 3 and 2."""
-RENDERING, HOW = ("PSNR", "flow gap"), ("unrendered", "rendered", "change")
+RENDERING = ("PSNR", "flow gap")
+HOW = ("unrendered", "rendered", "change")
 RENDERING_COLUMNS = {f"{name} {how}": f"made {name} {how}" for name in RENDERING for how in HOW}
 """The columns of arms with a renderer: PSNR against the true video, and the gap between the video's flow and the generated flow."""
 RESULT = "ablation.json"
@@ -94,7 +95,8 @@ def ablate(
     `out` may be `rooms:COUNT`: these rooms are then rendered into `to`/data first, with `clips` more of them held out.
     Raises InputError for an unknown arm, and if no clip is held out.
     """
-    folder, options = Path(to), (options or Networks()).with_fetched()
+    folder = Path(to)
+    options = (options or Networks()).with_fetched()
     runs = {(arm, seed): arms.recipe_of(recipe, arm, seed) for seed in seeds for arm in names}
     keys = {(arm, seed): f"{arm}-{seed}" for arm, seed in runs}
     working = [*_PAGES, *(f"{key}/{name}" for key in keys.values() for name in (RESULT, "maps.png"))]
@@ -105,7 +107,9 @@ def ablate(
         baseline = metrics.average([arms.measure_baseline(batch) for batch in _read_held_out(out, recipe, clips)])
         stream = partial(Stream, out, sizes=recipe.sizes, partial_clips=recipe.partial_clips)
         data = stream(splits=recipe.splits).hash + stream(splits=("test",)).hash
-        setup, judged_by, tasks = {"clips": clips, "steps": steps, "data": data}, fingerprint(annotators, options), {}
+        setup = {"clips": clips, "steps": steps, "data": data}
+        judged_by = fingerprint(annotators, options)
+        tasks = {}
         for run in sorted(runs, key=lambda run: (run[1], len(runs[run].phases))):
             place = folder / keys[run]
             _check_earlier_result(place / RESULT, runs[run], setup)
@@ -129,7 +133,8 @@ def _run_tasks(
     if at_once == 1:
         yield from ((run, task()) for run, task in tasks.items())
         return
-    waiting, active = list(tasks), dict[Future[dict[str, Any]], Run]()
+    waiting = list(tasks)
+    active = dict[Future[dict[str, Any]], Run]()
     with ProcessPoolExecutor(at_once, mp_context=get_context("spawn")) as pool:
         while waiting or active:
             unfinished = {*waiting, *active.values()}
@@ -157,10 +162,12 @@ def _train_and_measure(
     print(f"{folder.name}: {outcome.message}")
     if not outcome.finished:
         raise SystemExit(STOPPED_STATUS)
-    models, has_decoder = parts.load(folder / "model"), arms.has_decoder(recipe)
+    models = parts.load(folder / "model")
+    has_decoder = arms.has_decoder(recipe)
     for module in models.modules:
         module.to(device.default())
-    judge, per_clip = Judge(annotators, options), []
+    judge = Judge(annotators, options)
+    per_clip = []
     true_features, generated_features = (judge.new_features() | {"latent FVD": Gaussian()} for _ in range(2))
     for index, batch in enumerate(batches):
         clip = arms.generate_from(models, batch, steps=steps, seed=index)

@@ -68,7 +68,8 @@ def measure_held_out(models: Models, batch: Batch, index: int, *, decoder: bool)
 
     These are the diffusion losses and, with a `decoder`, the errors of its output. Both are means over nine diffusion times.
     """
-    labels, batch = batch, batch.to(models.device)
+    labels = batch
+    batch = batch.to(models.device)
     batch = replace(batch, encoded=latents.encode_batch(models.vae, batch, models.config.latent))  # once for all times
     by_time: list[dict[str, float]] = []
     for position in range(index * NUM_TIMES, (index + 1) * NUM_TIMES):
@@ -129,9 +130,11 @@ def measure_generated(clip: AnnotatedClip, batch: Batch, *, decoder: bool) -> di
     errors = {"PSNR": metrics.psnr(torch.tensor(clip.rgb[1:]), batch.rgb[0, 1:])}
     if not decoder or clip.depth is None or clip.cameras is None or clip.motion is None:
         return errors
-    keys, valid = slice(None, None, KEY_STRIDE), batch.key_valid[0]
+    keys = slice(None, None, KEY_STRIDE)
+    valid = batch.key_valid[0]
     if valid.any():
-        ours, true = torch.tensor(clip.depth.z[keys])[valid], batch.key_depth[0][valid]
+        ours = torch.tensor(clip.depth.z[keys])[valid]
+        true = batch.key_depth[0][valid]
         errors["true depth log-RMSE"] = metrics.scaled_depth(ours, true)["log_rmse"]
     if bool(batch.has_cameras):
         world_from_generated = torch.tensor(clip.cameras.world_from_cam[keys, :3, :3])
@@ -175,7 +178,8 @@ def draw_maps(models: Models, batch: Batch) -> UInt8[np.ndarray, "H W 3"]:
     ]
     k = batch.key_depth.shape[1] // 2
     rgb = batch.rgb[0, KEY_STRIDE * k].numpy()
-    max_depth, max_speed = float(batch.key_depth[0, k].max()), float(batch.scene_flow[0, k].norm(dim=-1).max())
+    max_depth = float(batch.key_depth[0, k].max())
+    max_speed = float(batch.scene_flow[0, k].norm(dim=-1).max())
     lines = []
     for depth, dynamic, scene_flow in rows:
         maps = (depth, max_depth), (dynamic, 1.0), (scene_flow.norm(dim=-1), max(max_speed, 1e-3))

@@ -217,7 +217,8 @@ def _run_point(
     out: str, place: Path, point: Point, recipe: SweepRecipe, held_out: pa.Table, done: list[dict[str, Any]]
 ) -> dict[str, Any]:
     """Selects, trains and measures one point. If an earlier point has the same selection and seed, its result is copied."""
-    curate, is_held_out = _curate_recipe(recipe, point), pc.field("source").isin(held_out["source"].unique())
+    curate = _curate_recipe(recipe, point)
+    is_held_out = pc.field("source").isin(held_out["source"].unique())
     kept = _with_split(_select(out, curate, place / "curated").filter(~is_held_out), "train")
     if point.control:
         original = point.changed(control=False).label, point.seed

@@ -30,7 +30,10 @@ def match_rows(run: Path, sequences: Mapping[str, Filmed]) -> tuple[list[tuple[s
     A clip belongs to the sequence whose video is its source, or else to the one that its source is named after.
     """
     by_video = {sequence.video.resolve(): name for name, sequence in sequences.items() if sequence.video}
-    rows, omitted, seen, others = [], [], set(), 0
+    rows = []
+    omitted = []
+    seen = set()
+    others = 0
     for row in itertools.chain.from_iterable(table.to_pylist() for table in shards.iter_index(run)):
         source = Path(row["source"])
         seen.add(name := by_video.get(source.resolve(), source.stem))

@@ -39,7 +39,8 @@ def find(folder: Path, only: Sequence[str] = ()) -> dict[str, Filmed]:
     """The sequences below a folder by name, or those whose names match one of the patterns `only`."""
     if not folder.is_dir():
         raise InputError(f"{folder}: is not a folder, expected one with videos or a dataset")
-    root, found = folder.resolve(), dict[str, Filmed]()
+    root = folder.resolve()
+    found = dict[str, Filmed]()
     for sequence in _find_below(root, root):
         if found.setdefault(sequence.name, sequence) is not sequence:
             raise InputError(f"{folder}: holds two sequences called {sequence.name}; name a folder with one of them")
@@ -103,10 +104,8 @@ def _read_tum(folder: Path) -> GroundTruth:
     depth_seconds, depths = _read_tum_list(folder / "depth.txt")
     world_from_cam = {}
     if (trajectory := folder / "groundtruth.txt").exists():  # the validation sequences have none
-        captured, nearest = (
-            trajectories.read(str(trajectory)),
-            _match_times(seconds, tables.numbers(str(trajectory))[:, 0]),
-        )
+        captured = trajectories.read(str(trajectory))
+        nearest = _match_times(seconds, tables.numbers(str(trajectory))[:, 0])
         world_from_cam = {number: captured[at] for number, at in nearest.items()}
     frames = range(len(images))
     camera = re.search(r"(?:freiburg|fr)([123])", folder.name)
@@ -176,7 +175,8 @@ def _list_kitti_images(folder: Path) -> list[Path]:
 
 def _read_kitti(images: Sequence[Path]) -> GroundTruth:
     """Reads a KITTI sequence. Poses and the projection matrices P0 to P3 refer to camera 0; `Tr` maps lidar points to it."""
-    folder, (height, width) = images[0].parents[1], _read_size(images)
+    folder = images[0].parents[1]
+    height, width = _read_size(images)
     scans = _number_existing([folder / "velodyne" / f"{image.stem}.bin" for image in images])
     calibration = str(folder / "calib.txt")
     with reading.expect(calibration, "the matrices P0 to P3, and Tr if there are lidar scans"):

@@ -27,13 +27,15 @@ _PLAIN_ARRAYS = ("frames", "world_from_cam", "K", "depth", "dynamic", "track", "
 
 def read_plain(folder: Path) -> GroundTruth:
     """Reads `truth.npz` of a folder. The file has the centers of pixels at integers."""
-    path, probed = folder / "truth.npz", video.probe(str(folder / "video.mp4"))
+    path = folder / "truth.npz"
+    probed = video.probe(str(folder / "video.mp4"))
     with reading.expect(str(path), "arrays of ground truth with their frame numbers"), np.load(path) as stored:
 
         def by_frame(label: str, frame_shape: tuple[int, ...] | None = None) -> dict[int, np.ndarray]:
             if label not in stored:
                 return {}
-            numbers, values = stored[f"{label}_frames" if f"{label}_frames" in stored else "frames"], stored[label]
+            numbers = stored[f"{label}_frames" if f"{label}_frames" in stored else "frames"]
+            values = stored[label]
             if frame_shape is not None and values.shape[1:] != frame_shape:
                 raise InputError(f"{path}: {label} has the shape {values.shape}, expected {frame_shape} for each frame")
             return dict(zip(numbers.tolist(), values, strict=True))
@@ -75,7 +77,8 @@ def read_packed(path: str | Path) -> GroundTruth:
 
 
 def _unpack(arrays: dict[str, np.ndarray]) -> GroundTruth:
-    shape, starts = tuple(arrays["shape"].tolist()), arrays["frames"].astype(int).tolist()
+    shape = tuple(arrays["shape"].tolist())
+    starts = arrays["frames"].astype(int).tolist()
     if len(shape) != 3:
         raise InputError(f"shape is {shape}, expected frames, height and width")
     count, height, width = shape

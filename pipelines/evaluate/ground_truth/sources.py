@@ -80,7 +80,8 @@ def annotated_rows(run: str) -> Iterator[dict[str, Any]]:
 
 def _by_name(found: Iterable[tuple[str, Callable[[], GroundTruth]]]) -> Readers:
     """Groups readers by the names of their videos. Raises InputError if two videos have one name, because names match them."""
-    readers, videos = Readers(), dict[str, str]()
+    readers = Readers()
+    videos = dict[str, str]()
     for uri, read in found:
         if (other := videos.setdefault(name := video_name(uri), uri)) != uri:
             raise InputError(

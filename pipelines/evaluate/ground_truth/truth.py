@@ -21,7 +21,8 @@ class OnDemand(PerFrame):
     """A label that is read when it is asked for, so that a long video need not fit in memory: `read(sources[number])`."""
 
     def __init__(self, read: Callable[[Any], np.ndarray], sources: Mapping[int, Any]) -> None:
-        self._read, self._sources = read, sources
+        self._read = read
+        self._sources = sources
 
     def __getitem__(self, number: int) -> np.ndarray:
         return self._read(self._sources[number])
@@ -67,7 +68,8 @@ class GroundTruth:
     @classmethod
     def from_clip(cls, clip: AnnotatedClip) -> "GroundTruth":
         """Takes the labels of a clip as ground truth."""
-        frames, labels = clip.frames.tolist(), {}
+        frames = clip.frames.tolist()
+        labels = {}
         if clip.depth is not None:
             labels["depth"] = np.where(clip.depth.valid, clip.depth.z, np.float32(0))
         if clip.cameras is not None:
@@ -84,7 +86,9 @@ class GroundTruth:
 
     def for_clip(self, clip: Clip) -> "GroundTruth":
         """The ground truth of a clip's frames: numbered from 0, resized and cropped like them, and relative to the first camera."""
-        numbers, size, mapping = clip.frames.tolist(), clip.shape[1:], self._source_map(clip)
+        numbers = clip.frames.tolist()
+        size = clip.shape[1:]
+        mapping = self._source_map(clip)
         steps = set(pairwise(self.frames))
         starts = {first for first, second in pairwise(numbers) if (first, second) in steps}
         zoom = np.divide(mapping.source_size, self.size or mapping.source_size)[::-1]  # the video may be a resized copy

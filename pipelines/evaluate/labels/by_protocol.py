@@ -73,7 +73,8 @@ def evaluate(pred: str, true: str, name: str, overrides: Sequence[str] = ()) -> 
 
 
 def _evaluate_protocol(pred: str, true: str, protocol: Protocol, options: FileOptions) -> dict[str, Any]:
-    videos, left_out = {}, defaultdict[str, list[str]](list)
+    videos = {}
+    left_out = defaultdict[str, list[str]](list)
     for prediction, truth in _match_videos(pred, true, protocol, options, left_out):
         name = prediction.name if prediction.name not in videos else f"{prediction.name}@{prediction.labels.frames[0]}"
         videos[name] = _score_video(prediction, truth, protocol, options)
@@ -129,7 +130,9 @@ def _match_videos(
 
 def _select_frames(prediction: _Prediction, truth: GroundTruth, protocol: Protocol) -> tuple[list[int], list[int]]:
     """The predicted and the true frames that the protocol scores. A prediction has all frames of the video, or just these."""
-    name, predicted, count = prediction.name, prediction.labels.frames, len(truth.frames)
+    name = prediction.name
+    predicted = prediction.labels.frames
+    count = len(truth.frames)
     chosen = range(count) if prediction.clip else protocol.frames.get(name, range(count))[: protocol.max_frames]
     if max(chosen) >= count:
         raise InputError(f"{name}: the ground truth has {count} frames, but the protocol needs frame {max(chosen)}")
@@ -145,7 +148,8 @@ def _score_video(
     prediction: _Prediction, truth: GroundTruth, protocol: Protocol, options: FileOptions
 ) -> dict[str, dict[str, float]]:
     frames, true_frames = _select_frames(prediction, truth, protocol)
-    labels, scores = prediction.labels, {}
+    labels = prediction.labels
+    scores = {}
     if protocol.depth is not None and labels.depth and truth.depth:
         score = protocols.DepthScore(protocol.depth)
         for frame, true_frame in zip(frames, true_frames):

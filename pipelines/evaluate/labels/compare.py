@@ -61,14 +61,17 @@ def _measure_coverage(clip: AnnotatedClip) -> float:
 
 def _pair_depths(clip: AnnotatedClip, truth: GroundTruth) -> _Depths | None:
     if clip.depth is not None:
-        z, valid = clip.depth.z, clip.depth.valid
+        z = clip.depth.z
+        valid = clip.depth.valid
     elif clip.points is not None:
-        z, valid = clip.points.p_cam[..., 2], clip.points.valid
+        z = clip.points.p_cam[..., 2]
+        valid = clip.points.valid
     else:
         return None
     if not any((true > 0).any() for true in truth.depth.values()):
         return None
-    times, true = list(truth.depth), _stack(truth.depth)
+    times = list(truth.depth)
+    true = _stack(truth.depth)
     predicted = torch.tensor(z[times])
     return _Depths(times, predicted, true, torch.tensor(valid[times]) & (predicted > 0) & (true > 0))
 
@@ -78,7 +81,8 @@ def _compare_depth(truth: GroundTruth, depths: _Depths | None) -> Errors:
         return {}
     errors = {"depth.coverage": _share(depths.both, depths.true > 0), "depth.pixels": float(depths.both.sum())}
     if depths.both.any():
-        predicted, true = depths.predicted[depths.both], depths.true[depths.both]
+        predicted = depths.predicted[depths.both]
+        true = depths.true[depths.both]
         step = max(1, len(true) // AFFINE_PIXELS)
         scale, shift = align.lad_scale_shift(predicted[::step], true[::step])
         errors |= metrics.prefixed("depth.median.", metrics.scaled_depth(predicted, true))
@@ -95,10 +99,8 @@ def _compare_depth(truth: GroundTruth, depths: _Depths | None) -> Errors:
 def _compare_poses(clip: AnnotatedClip, truth: GroundTruth, depths: _Depths | None) -> Errors:
     if clip.cameras is None or len(truth.world_from_cam) < 2:
         return {}
-    predicted, true = (
-        torch.tensor(clip.cameras.world_from_cam[list(truth.world_from_cam)]),
-        _stack(truth.world_from_cam),
-    )
+    predicted = torch.tensor(clip.cameras.world_from_cam[list(truth.world_from_cam)])
+    true = _stack(truth.world_from_cam)
     if depths is not None and depths.both.any():  # depth gives the scale, even for a static camera
         predicted[:, :3, 3] *= align.median_scale(depths.predicted[depths.both], depths.true[depths.both])
     known = [z[z > 0] for z in truth.depth.values() if (z > 0).any()]
@@ -112,7 +114,8 @@ def _compare_poses(clip: AnnotatedClip, truth: GroundTruth, depths: _Depths | No
 def _compare_focal_length(clip: AnnotatedClip, truth: GroundTruth) -> Errors:
     if clip.cameras is None or not truth.intrinsics:
         return {}
-    predicted, true = clip.cameras.intrinsics[list(truth.intrinsics), :2], stack(truth.intrinsics)[:, :2]
+    predicted = clip.cameras.intrinsics[list(truth.intrinsics), :2]
+    true = stack(truth.intrinsics)[:, :2]
     return {
         "focal_error_percent": 100 * float(np.abs(predicted.mean(1) / true.mean(1) - 1).mean()),
         "focal_bias_percent": 100 * float(predicted[0, 0] / true[0, 0] - 1),
@@ -125,7 +128,8 @@ def _compare_points(clip: AnnotatedClip, truth: GroundTruth, depths: _Depths | N
         return {}, 1.0
     if not truth.world_from_cam.keys() & truth.intrinsics.keys() >= {0, *depths.times}:
         return {}, 1.0
-    poses, intrinsics = _stack(truth.world_from_cam, depths.times), _stack(truth.intrinsics, depths.times)
+    poses = _stack(truth.world_from_cam, depths.times)
+    intrinsics = _stack(truth.intrinsics, depths.times)
     true = camera.pointmap(depths.true.double(), poses, intrinsics).float()[depths.both]
     predicted = torch.tensor(clip.pointmap()[depths.times])[depths.both]
     scale = align.least_squares_scale(predicted, true)
@@ -135,7 +139,8 @@ def _compare_points(clip: AnnotatedClip, truth: GroundTruth, depths: _Depths | N
 def _compare_flow(clip: AnnotatedClip, truth: GroundTruth) -> Errors:
     if clip.flow is None or not truth.flow:
         return {}
-    predicted, true = torch.tensor(clip.flow.forward[list(truth.flow)]), _stack(truth.flow)
+    predicted = torch.tensor(clip.flow.forward[list(truth.flow)])
+    true = _stack(truth.flow)
     errors = metrics.flow(predicted.reshape(-1, 2), true.reshape(-1, 2))
     if truth.visible:
         visible = _stack(truth.visible)
@@ -148,7 +153,8 @@ def _compare_masks(clip: AnnotatedClip, truth: GroundTruth) -> Errors:
         return {}
     errors = {"false_share": float(clip.motion.dynamic.mean())} if truth.static else {}
     if truth.dynamic:
-        predicted, true = torch.tensor(clip.motion.dynamic[list(truth.dynamic)]), _stack(truth.dynamic)
+        predicted = torch.tensor(clip.motion.dynamic[list(truth.dynamic)])
+        true = _stack(truth.dynamic)
         errors |= metrics.mask(predicted, true)
         errors["jaccard"] = float(np.mean([metrics.mask(*frames)["iou"] for frames in zip(predicted, true)]))
     return errors
@@ -158,7 +164,8 @@ def _compare_scene_flow(clip: AnnotatedClip, truth: GroundTruth, scale: float) -
     if clip.motion is None or not truth.scene_flow or not truth.dynamic:
         return {}
     times = list(truth.scene_flow)
-    predicted, true = scale * torch.tensor(clip.motion.scene_flow[times]), _stack(truth.scene_flow)
+    predicted = scale * torch.tensor(clip.motion.scene_flow[times])
+    true = _stack(truth.scene_flow)
     moving = _stack(truth.dynamic, times)
     known = _stack(truth.scene_flow_valid) if truth.scene_flow_valid else torch.ones_like(moving)
     valid = torch.tensor(clip.motion.scene_flow_valid[times]) & known

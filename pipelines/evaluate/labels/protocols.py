@@ -259,7 +259,8 @@ def _boundary_score(predicted: Bool[np.ndarray, "H W"], truth: Bool[np.ndarray, 
     reach = int(np.ceil(fraction * np.hypot(*truth.shape)))
     y, x = np.ogrid[-reach : reach + 1, -reach : reach + 1]
     disk = (x * x + y * y <= reach * reach).astype(np.uint8)
-    estimate, theirs = _boundary_pixels(predicted), _boundary_pixels(truth)
+    estimate = _boundary_pixels(predicted)
+    theirs = _boundary_pixels(truth)
     if not estimate.any() or not theirs.any():
         return float(estimate.any() == theirs.any())
     precision = float((cv2.dilate(theirs, disk) & estimate).sum() / estimate.sum())
@@ -304,9 +305,11 @@ def _reweighted_scale(estimate: Values, true: Values) -> float:
 
 def _adam_l1(estimate: Values, true: Values) -> tuple[float, float]:
     """Fits scale and shift as MonST3R does: up to 1,000 Adam steps of 1e-4 in float32, until the error changes by under 1e-6."""
-    estimate, true = estimate.float(), true.float()
+    estimate = estimate.float()
+    true = true.float()
     fit = torch.tensor([float(true.median() / estimate.median()), 0.0])
-    optimizer, before = torch.optim.Adam([fit], lr=1e-4), None
+    optimizer = torch.optim.Adam([fit], lr=1e-4)
+    before = None
     for _ in range(1000):
         residual = fit[0] * estimate + fit[1] - true
         sign = residual.sign()

@@ -62,7 +62,9 @@ def evaluate_labels(run: str, truth_uri: str) -> tuple[str, dict[str, Any]]:
     readers = sources.find_files_or_run(truth_uri)
     names = (video_name(source) for table in shards.iter_index(run) for source in table["source"].to_pylist())
     by_name = any(name in readers for name in names)
-    clips, errors, unmatched = {}, [], []
+    clips = {}
+    errors = []
+    unmatched = []
     named = ((clip, sources.read_covering(readers, clip)) for clip in shards.read_clips(run))
     for clip, truth in named if by_name else _match_in_order(run, readers):
         if truth is None:

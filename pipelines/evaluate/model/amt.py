@@ -41,7 +41,9 @@ class AMT(nn.Module):
         self.decoder3 = Decoder(3 * eighth + 4, 3 * eighth, quarter + 4)
         self.decoder2 = Decoder(3 * quarter + 4, 3 * quarter, half + 4)
         self.decoder1 = Decoder(3 * half + 4, 3 * half, 8 * FLOWS)
-        self.update4, self.update3, self.update2 = Update(eighth), Update(quarter), Update(half)
+        self.update4 = Update(eighth)
+        self.update3 = Update(quarter)
+        self.update2 = Update(half)
         self.comb_block = nn.Sequential(
             nn.Conv2d(3 * FLOWS, 6 * FLOWS, 3, padding=1), nn.PReLU(6 * FLOWS), nn.Conv2d(6 * FLOWS, 3, 3, padding=1)
         )
@@ -126,7 +128,8 @@ class Update(nn.Module):
 
     def __init__(self, features: int) -> None:
         super().__init__()
-        hidden, taps = 76, 2 * LEVELS * (2 * RADIUS + 1) ** 2
+        hidden = 76
+        taps = 2 * LEVELS * (2 * RADIUS + 1) ** 2
         self.convc1 = nn.Conv2d(taps, 64, 1)
         self.convf1 = nn.Conv2d(4, 40, 7, padding=3)
         self.convf2 = nn.Conv2d(40, 20, 3, padding=1)
@@ -191,9 +194,12 @@ class ResidualBlock(nn.Module):
 
     def __init__(self, channels: int) -> None:
         super().__init__()
-        self.conv1, self.conv3 = _convolution(channels, channels), _convolution(channels, channels)
-        self.conv2, self.conv4 = _convolution(SIDE_CHANNELS, SIDE_CHANNELS), _convolution(SIDE_CHANNELS, SIDE_CHANNELS)
-        self.conv5, self.prelu = nn.Conv2d(channels, channels, 3, padding=1), nn.PReLU(channels)
+        self.conv1 = _convolution(channels, channels)
+        self.conv3 = _convolution(channels, channels)
+        self.conv2 = _convolution(SIDE_CHANNELS, SIDE_CHANNELS)
+        self.conv4 = _convolution(SIDE_CHANNELS, SIDE_CHANNELS)
+        self.conv5 = nn.Conv2d(channels, channels, 3, padding=1)
+        self.prelu = nn.PReLU(channels)
 
     def forward(self, x: Tensor) -> Tensor:
         y = x

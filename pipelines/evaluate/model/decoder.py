@@ -28,7 +28,8 @@ def read_batches(
 
     Raises InputError if none can be read.
     """
-    count, positions = min(max_clips, stream.num_clips), dict[str, int]()
+    count = min(max_clips, stream.num_clips)
+    positions = dict[str, int]()
     for position in itertools.count():  # a clip with a high weight is drawn again before the others are
         positions.setdefault(stream[position].clip_id, position)
         if len(positions) == count:
@@ -51,7 +52,8 @@ def read_batches(
 
 def measure_held_out(model: Path, recipe: TrainRecipe, batches: Iterable[Batch]) -> dict[str, float]:
     """The mean errors of a trained decoder that reads the clean latents of these clips."""
-    models, errors = parts.load(model), []
+    models = parts.load(model)
+    errors = []
     with parallel.inference(models.modules, recipe.parallel):
         for batch in batches:
             errors.append(measure_prediction(models.dpt(stages.clean(models, batch.to(models.device))).cpu(), batch))
@@ -69,7 +71,8 @@ def measure_round_trip(vae: latents.VideoVAE, batch: Batch, config: LatentConfig
         return {}
     video, ranges = latents.geometry_video(batch, config)
     decoded = latents.decode(vae, latents.encode(vae, video).mean)
-    valid, errors = batch.depth_valid, {}
+    valid = batch.depth_valid
+    errors = {}
     for suffix, frames in (("", decoded), (" limit", video)):
         depth, flow = latents.depth_and_flow(frames, ranges)
         errors[f"AbsRel{suffix}"] = float(((depth - batch.depth).abs() / batch.depth)[valid].mean())
@@ -86,7 +89,8 @@ def measure_prediction(predicted: Predicted, batch: Batch) -> dict[str, float]:
     errors: dict[str, float] = {}
     valid = batch.key_valid
     if valid.any():
-        ours, true = predicted.depth[valid], batch.key_depth[valid]
+        ours = predicted.depth[valid]
+        true = batch.key_depth[valid]
         scaled = metrics.scaled_depth(ours, true)
         errors["depth log-RMSE"] = metrics.depth(ours, true)["log_rmse"]
         errors |= {"depth log-RMSE scaled": scaled["log_rmse"], "d1.25 scaled": scaled["delta_1"]}
@@ -99,6 +103,7 @@ def measure_prediction(predicted: Predicted, batch: Batch) -> dict[str, float]:
         errors["camera angle"] = float(metrics.angle_deg(true_from_predicted[:, :3, :3]).mean())
     if bool(batch.has_motion):
         errors["mask IoU"] = metrics.mask(predicted.dynamic_logit > 0, batch.dynamic)["iou"]
-    distance, known = (predicted.scene_flow - batch.scene_flow).norm(dim=-1), batch.scene_flow_valid
+    distance = (predicted.scene_flow - batch.scene_flow).norm(dim=-1)
+    known = batch.scene_flow_valid
     regions = {"moving": known & batch.dynamic, "static": known & ~batch.dynamic, "all": known}
     return errors | {f"scene flow {name}": float(distance[part].mean()) for name, part in regions.items() if part.any()}

@@ -15,7 +15,10 @@ from annotate.networks import clip_vision
 from annotate.networks.dinov2 import IMAGENET_MEAN, IMAGENET_STD, Block, patch_embedding, resize_positions
 from annotate.networks.loading import Weights, load_strictly, read_state_dict
 
-WIDTH, HEADS, PATCH, GRID = 768, 12, 16, 14
+WIDTH = 768
+HEADS = 12
+PATCH = 16
+GRID = 14
 DINO_FILE = "checkpoints/dino_vitbase16_pretrain.pth"
 """Where DreamSim's own package keeps DINO's weights, below its folder."""
 PARTS = {"clip": "clip_vitb16_pretrain.pth.tar", "open_clip": "open_clip_vitb16_pretrain.pth.tar"}

@@ -37,10 +37,12 @@ def list_clips(folder: str, parts: Collection[str] | None = None) -> Readers:
         rows = (row for table in shards.iter_index(folder) for row in table.to_pylist() if row["status"] == "annotated")
         readers: Readers = [partial(shards.read_clip, shards.folder_of(folder), row, parts) for row in rows]
         # `generate` writes each of its clips to videos/ too
-        left_out, reason = [uri for uri in videos if Path(uri).parent.name != "videos"], "beside its shards"
+        left_out = [uri for uri in videos if Path(uri).parent.name != "videos"]
+        reason = "beside its shards"
     else:
         readers = [partial(_read_video, uri, clip_id) for uri, clip_id in zip(videos, _unique_ids(videos))]
-        left_out, reason = sorted(set(found) - set(videos)), "without the suffix of a video"
+        left_out = sorted(set(found) - set(videos))
+        reason = "without the suffix of a video"
     if not readers:
         raise InputError(f"{folder}: holds no clip, expected what `worldreel generate` writes, or videos")
     if left_out:

@@ -96,7 +96,8 @@ class Judge:
         try:
             reference = reference or self.label(clip)
         except InputError as error:
-            reference, refused["labels"] = _without_labels(clip), str(error)
+            reference = _without_labels(clip)
+            refused["labels"] = str(error)
         values = measures.measure_quality(reference, self._backbones, self._interpolate, image)
         values |= measures.measure_camera_motion(reference)
         if image is None and self._backbones.keys() & {"i2v-s", "i2v-b"}:

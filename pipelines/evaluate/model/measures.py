@@ -75,7 +75,8 @@ def has_object_motion(dynamic: Bool[np.ndarray, "T H W"]) -> bool:
 def consistency(features: Features) -> float:
     """Subject (DINO) or background (CLIP) consistency: mean over frames i >= 1 of (cos(i, i-1)⁺ + cos(i, 0)⁺) / 2."""
     unit = F.normalize(features.double(), dim=-1)
-    to_previous, to_first = (unit[1:] * unit[:-1]).sum(-1), unit[1:] @ unit[0]
+    to_previous = (unit[1:] * unit[:-1]).sum(-1)
+    to_first = unit[1:] @ unit[0]
     return float((to_previous.clamp_min(0) + to_first.clamp_min(0)).mean() / 2)
 
 
@@ -101,12 +102,17 @@ class Gaussian:
     """Mean and covariance of features that are added in parts and not kept in memory."""
 
     def __init__(self) -> None:
-        self.count, self.mean, self.scatter = 0, torch.zeros(()), torch.zeros(())
+        self.count = 0
+        self.mean = torch.zeros(())
+        self.scatter = torch.zeros(())
 
     def add(self, features: Float[Tensor, "N D"]) -> None:
         features = features.double()
-        count, mean = len(features), features.mean(0)
-        shift, total, centered = mean - self.mean, self.count + count, features - mean
+        count = len(features)
+        mean = features.mean(0)
+        shift = mean - self.mean
+        total = self.count + count
+        centered = features - mean
         self.scatter = self.scatter + centered.T @ centered + shift.outer(shift) * (self.count * count / total)
         self.mean = self.mean + shift * (count / total)
         self.count = total
@@ -126,7 +132,8 @@ def frechet(real: Gaussian, generated: Gaussian) -> float:
         raise InputError(
             f"a Fréchet distance of {real.count} and {generated.count} samples: expected at least two of each"
         )
-    first, second = real.covariance, generated.covariance
+    first = real.covariance
+    second = generated.covariance
     values, vectors = torch.linalg.eigh(first)
     root = vectors * values.clamp_min(0).sqrt() @ vectors.T
     trace_of_root = torch.linalg.eigvalsh(root @ second @ root).clamp_min(0).sqrt().sum()
@@ -165,7 +172,8 @@ def measure_geometry(clip: AnnotatedClip, reference: AnnotatedClip) -> dict[str,
         )
     if not both.any():
         raise InputError(f"{clip.id}: clip and reference share no pixel with valid depth")
-    ours, theirs = torch.tensor(clip.depth.z)[both].double(), torch.tensor(reference.depth.z)[both].double()
+    ours = torch.tensor(clip.depth.z)[both].double()
+    theirs = torch.tensor(reference.depth.z)[both].double()
     scaled = metrics.scaled_depth(ours, theirs)
     stride = max(1, len(ours) // 100_000)
     scale, shift = align.lad_scale_shift(ours[::stride], theirs[::stride])
@@ -201,7 +209,8 @@ def find_signatures(clip: AnnotatedClip) -> dict[str, float]:
     unit = float(np.median(clip.depth.z[clip.depth.valid]))
     dynamic = is_dynamic(sampled_flow(clip.flow.forward, clip.fps))
     length = metrics.path_length(torch.tensor(clip.cameras.world_from_cam)) / unit
-    scene_flow, mask = torch.tensor(clip.motion.key_scene_flow), torch.tensor(clip.motion.dynamic[::KEY_STRIDE][:-1])
+    scene_flow = torch.tensor(clip.motion.key_scene_flow)
+    mask = torch.tensor(clip.motion.dynamic[::KEY_STRIDE][:-1])
     leak = clip.scores.get("scene_flow_leak", outputs.scene_flow_leak(scene_flow, mask, unit))
     return {
         "static_collapse": float(not dynamic and length < MIN_CAMERA_PATH),
@@ -253,7 +262,8 @@ def _key_gaps(clip: AnnotatedClip) -> tuple[float, float]:
     keys = slice(None, None, KEY_STRIDE)
     world_from_cam = torch.tensor(clip.cameras.world_from_cam[keys])
     intrinsics = torch.tensor(clip.cameras.intrinsics[keys])
-    z, valid = torch.tensor(clip.depth.z[keys]).double(), torch.tensor(clip.depth.valid[keys])
+    z = torch.tensor(clip.depth.z[keys]).double()
+    valid = torch.tensor(clip.depth.valid[keys])
     moved = camera.pointmap(z, world_from_cam, intrinsics)[:-1] + torch.tensor(clip.motion.key_scene_flow)
     p_next = camera.transform(camera.invert(world_from_cam[1:])[:, None, None], moved)
     uv = camera.project(torch.where(p_next[..., 2:] > 1e-6, p_next, 1.0), intrinsics[1:, None, None])

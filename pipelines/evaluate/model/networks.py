@@ -114,7 +114,8 @@ def frame_features(path: str) -> Callable[[Frames], Features]:
 
 def video_features(path: str) -> Callable[[Frames], Float[Tensor, "1 D"]]:
     """Features for FVD, one row for each video, by a TorchScript I3D that takes 1 3 T 224 224 in -1..1."""
-    network, resize = _feature_network(path), nn.Upsample((SIDE, SIDE), mode="bilinear", align_corners=False)
+    network = _feature_network(path)
+    resize = nn.Upsample((SIDE, SIDE), mode="bilinear", align_corners=False)
     return lambda rgb: network(resize(_pixels(rgb) / 127.5 - 1).transpose(0, 1)[None])
 
 
@@ -143,7 +144,8 @@ def _script(path: str) -> Any:
 
 def _feature_network(path: str) -> Callable[[Tensor], Float[Tensor, "N D"]]:
     """Loads the TorchScript network of a Fréchet distance, and asks it for features instead of classes, without resizing."""
-    network, wanted = _script(path), {"return_features": True, "rescale": False, "resize": False}
+    network = _script(path)
+    wanted = {"return_features": True, "rescale": False, "resize": False}
     options = {each.name: wanted[each.name] for each in network.forward.schema.arguments if each.name in wanted}
     return torch.no_grad()(lambda pixels: network(pixels, **options).flatten(1).double().cpu())
 

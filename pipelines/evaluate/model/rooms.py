@@ -105,7 +105,8 @@ def score_reversed_object(
         medians = [np.median(distance[here]) for distance, here in zip(distances, where) if here.any()]
         return float(np.sum(medians)) if medians else float("nan")
 
-    reversed_, same = (ids == 1) & (other_ids == 1), ids == other_ids
+    reversed_ = (ids == 1) & (other_ids == 1)
+    same = ids == other_ids
     return {
         "object_obeys": float(flow_distance(other, true_other, reversed_) < flow_distance(other, true, reversed_)),
         "others_px": flow_distance(generated, other, same & (ids > 1)),
@@ -160,10 +161,13 @@ def _score_rooms(
     generate: ClipGenerator, size: Size, count: int
 ) -> tuple[dict[str, float], list[tuple[AnnotatedClip, AnnotatedClip]]]:
     """The mean scores, and the first generated rooms with their true ones."""
-    scores, shown = [], []
+    scores = []
+    shown = []
     room = partial(rooms.clip, **size.model_dump())
     for number in HELD_OUT[:count]:
-        true, true_opposite, opposite = room(number), room(number, reverse="camera"), None
+        true = room(number)
+        true_opposite = room(number, reverse="camera")
+        opposite = None
         generated = generate(true.rgb[0], true.caption)
         if true_opposite.caption != true.caption:
             opposite = generate(true.rgb[0], true_opposite.caption).rgb, true_opposite
@@ -182,7 +186,8 @@ def _animate(shown: Sequence[tuple[AnnotatedClip, AnnotatedClip]]) -> bytes:
     width = max(row.shape[2] for row in rows)
     rows = [np.pad(row, ((0, 0), (0, 0), (0, width - row.shape[2]), (0, 0)), constant_values=255) for row in rows]
     first, *rest = map(Image.fromarray, np.concatenate(rows, axis=1))
-    file, duration = io.BytesIO(), round(1000 / shown[0][1].fps)
+    file = io.BytesIO()
+    duration = round(1000 / shown[0][1].fps)
     first.save(file, "WEBP", save_all=True, append_images=rest, duration=duration, loop=0, quality=85)
     return file.getvalue()
 
@@ -190,7 +195,8 @@ def _animate(shown: Sequence[tuple[AnnotatedClip, AnnotatedClip]]) -> bytes:
 def _draw_row(generated: AnnotatedClip, true: AnnotatedClip) -> UInt8[np.ndarray, "h w 3"]:
     """The given frame, four generated and true frames, then generated and true depth of the first and mask of the last frame."""
     keys = [(len(true.rgb) - 1) * quarter // 4 for quarter in range(1, 5)]
-    nearest, farthest = true.depth.z[0].min(), true.depth.z[0].max()
+    nearest = true.depth.z[0].min()
+    farthest = true.depth.z[0].max()
     scale = np.median(true.depth.z / generated.depth.z)
     depths = [(z - nearest) / (farthest - nearest) for z in (generated.depth.z[0] * scale, true.depth.z[0])]
     masks = [clip.motion.dynamic[-1] for clip in (generated, true)]
@@ -201,7 +207,8 @@ def _draw_row(generated: AnnotatedClip, true: AnnotatedClip) -> UInt8[np.ndarray
 
 def _draw_titles(width: int) -> UInt8[np.ndarray, "20 w 3"]:
     """A strip with the titles of the 13 columns."""
-    strip, column = np.full((20, width, 3), 255, np.uint8), width // 13
+    strip = np.full((20, width, 3), 255, np.uint8)
+    column = width // 13
     for number, title in ((0, "given"), (1, "generated"), (5, "true"), (9, "depth, true"), (11, "mask, true")):
         cv2.putText(strip, title, (number * column + 2, 14), cv2.FONT_HERSHEY_SIMPLEX, 0.42, (0, 0, 0), 1, cv2.LINE_AA)
     return strip

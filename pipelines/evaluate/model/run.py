@@ -59,10 +59,14 @@ def evaluate_model(
     readers = {folder: inputs.list_clips(folder) for folder in generated}
     if real is not None:
         inputs.list_real(real, ())
-    judge, results, notes = Judge(recipe, options), {}, []
+    judge = Judge(recipe, options)
+    results = {}
+    notes = []
     real_features: dict[str, dict[str, measures.Gaussian]] = {}
     for folder, of_folder in readers.items():
-        measured, names, features = {}, set[str](), judge.new_features()
+        measured = {}
+        names = set[str]()
+        features = judge.new_features()
         for clip in _with_progress(folder, of_folder):
             image = inputs.find_image(clip, images)
             key = saved.key(clip, image)
@@ -110,7 +114,9 @@ class _Saved:
     """The file of `--json`, and beside it the measures of each clip until that file is written."""
 
     def __init__(self, json_: str | None, setup: str) -> None:
-        self._json, self._partial, self._setup = json_, f"{json_}.partial.jsonl", setup
+        self._json = json_
+        self._partial = f"{json_}.partial.jsonl"
+        self._setup = setup
         self.clips: dict[str, Any] = {}
         """The measures of finished clips, by their `key`."""
         if json_ is not None:
@@ -121,7 +127,8 @@ class _Saved:
 
     def key(self, *values: object) -> str:
         """The fingerprint of a clip's measures: a hash of the annotators, the networks, and these frames and labels."""
-        digest, todo = hashlib.blake2b(self._setup.encode(), digest_size=16), list(values)
+        digest = hashlib.blake2b(self._setup.encode(), digest_size=16)
+        todo = list(values)
         for value in todo:
             if is_dataclass(value):
                 todo += vars(value).values()

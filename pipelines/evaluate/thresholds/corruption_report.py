@@ -157,7 +157,8 @@ def rate_thresholds(observations: Observations, checks: Checks) -> Iterator[tupl
     for _, score, side, bound in rejecting_bounds(checks):
         if score not in notices:
             continue
-        true, mild = _values(observations.true, score), _values(observations.all_mild, score)
+        true = _values(observations.true, score)
+        mild = _values(observations.all_mild, score)
         harmful = _values([row for name in notices[score] for row in observations.harmful.get(name, [])], score)
         good, bad = (values[np.isfinite(values)] for values in (np.concatenate((true, mild)), harmful))
         recall, false, true_rejected, mild_rejected = (
@@ -204,7 +205,8 @@ def _strictest_bound(good: np.ndarray, bad: np.ndarray, side: Side) -> float | N
     """The strictest bound with a precision of `TARGET_SHARE`, if good and bad are equally many; None: there is none."""
     candidates = np.unique(np.concatenate((good, bad)))
     for bound in candidates if side == "above" else candidates[::-1]:
-        hit, false = is_beyond(bad, side, bound).mean(), is_beyond(good, side, bound).mean()
+        hit = is_beyond(bad, side, bound).mean()
+        false = is_beyond(good, side, bound).mean()
         if hit and hit / (hit + false) >= TARGET_SHARE:
             return float(bound)
     return None

@@ -47,7 +47,8 @@ flip_axes = partial(corrected, correct=conventions.flip_axes)
 
 def shift_labels(clip: AnnotatedClip, by: int) -> AnnotatedClip:
     """Gives each frame the labels of the one before it (`by` 1) or after it (-1). One frame at an end is lost."""
-    earlier, later = clip.cut(0, clip.shape[0] - 2), clip.cut(1, clip.shape[0] - 1)
+    earlier = clip.cut(0, clip.shape[0] - 2)
+    later = clip.cut(1, clip.shape[0] - 1)
     shown, labels = (later, earlier) if by > 0 else (earlier, later)
     of_frames = {name: getattr(shown, name) for name in ("rgb", "frames", "overlay", "source_map")}
     return start_at_origin(labels).with_(**of_frames, scores=clip.scores)

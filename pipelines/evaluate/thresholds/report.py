@@ -66,7 +66,8 @@ def page(
     judged: JudgedTable, reference: Reference, recipe: CurateRecipe, command: str, held_out: Clips | None = None
 ) -> str:
     """The report as Markdown. The clips in `held_out` are also counted apart."""
-    right, kept = reference.right, judged.levels() <= OUTCOMES.index(recipe.keep)
+    right = reference.right
+    kept = judged.levels() <= OUTCOMES.index(recipe.keep)
     marks = list(dict.fromkeys((*MARKS, *reference.marks.tolist())))
     parts = [
         f"# Verdicts and {reference.name}",
@@ -104,7 +105,8 @@ def page(
 def _count_clips(
     judged: JudgedTable, right: Clips, kept: Clips, recipe: CurateRecipe, held_out: Clips | None
 ) -> Iterator[Sequence[object]]:
-    qualities, flagged = quality(judged, recipe), judged.levels() == OUTCOMES.index("flag")
+    qualities = quality(judged, recipe)
+    flagged = judged.levels() == OUTCOMES.index("flag")
     splits = {"held out": held_out, "others": ~held_out} if held_out is not None and held_out.any() else {}
     for name, rows in (splits | {"all": np.ones_like(right)}).items():
         counts = (np.count_nonzero(rows & clips) for clips in (rows, right, kept))
@@ -123,7 +125,8 @@ def _count_labels(judged: JudgedTable, reference: Reference, recipe: CurateRecip
     clips = [reference.rule.labels(errors) for errors in reference.errors]
     for label, trusted in zip(LABELS, judged.trusted(recipe.keep).T):
         if any(measured := [label in clip for clip in clips]):
-            right, trusted = np.array([clip[label] for clip in clips if label in clip]), trusted[measured]
+            right = np.array([clip[label] for clip in clips if label in clip])
+            trusted = trusted[measured]
             yield label, _format_count(right[trusted]), _format_count(trusted[right])
 
 
@@ -149,7 +152,8 @@ def _rate_thresholds(
     judged: JudgedTable, reference: Reference, recipe: CurateRecipe, criteria: Sequence[Criterion]
 ) -> Iterator[Sequence[object]]:
     """A row for each threshold that rejects, if some clip has its score."""
-    right, is_only_failure = reference.right, judged.failures() == 1
+    right = reference.right
+    is_only_failure = judged.failures() == 1
     for check, score, side, bound in rejecting_bounds(recipe.checks):
         values = rules.column(judged.table, score).astype(np.float64)
         if not np.isfinite(values).any():
@@ -190,7 +194,8 @@ def _propose_thresholds(judged: JudgedTable, bad: Clips, agrees: Clips, recipe: 
         bounds = fit_bounds({bound: values[~test] for bound, values in scores.items()}, bad[~test])
         kept[test] = ~is_rejected(scores, bounds)[test]
     agrees_held_out = kept != bad
-    gain, differ = agrees_held_out.mean() - agrees.mean(), (agrees_held_out != agrees).mean()
+    gain = agrees_held_out.mean() - agrees.mean()
+    differ = (agrees_held_out != agrees).mean()
     text = (
         f"On sources that they were not learned from, they keep {kept.sum()} clips, among them {(kept & ~bad).sum()} of the "
         f"{(~bad).sum()} right ones. So they agree with {reference} on {_format_share(agrees_held_out)}; "

@@ -69,10 +69,12 @@ def compare_with_filmed(
     rows, omitted = filmed.match_rows(Path(clips), sequences)
     for sentence in omitted:
         print(sentence)
-    errors, is_held_out = {}, {}
+    errors = {}
+    is_held_out = {}
     for name, clip, truth in filmed.read_clips(Path(clips), rows, sequences, static):
         if right.FILMED.has_ground_truth(measured := compare(clip, truth)):
-            errors[clip.id], is_held_out[clip.id] = measured, name in held_out
+            errors[clip.id] = measured
+            is_held_out[clip.id] = name in held_out
     if not errors:
         raise InputError(f"{folder}: has ground truth for no clip of {clips}, expected poses, depth, masks or a track")
     if len(errors) < len(rows):

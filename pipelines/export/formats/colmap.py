@@ -39,7 +39,8 @@ def image_name(number: int) -> str:
 
 def write_image_and_mask(frame: Frame, folder: Path) -> None:
     """Writes a frame and its mask, which is 0 where a reconstruction should ignore it: on dynamic pixels and overlays."""
-    name, mask = image_name(frame.number), ~(frame.dynamic | frame.overlay) * np.uint8(255)
+    name = image_name(frame.number)
+    mask = ~(frame.dynamic | frame.overlay) * np.uint8(255)
     writers.new_file(folder / "images" / name).write_bytes(writers.png(frame.rgb))
     writers.new_file(folder / "masks" / name).write_bytes(writers.png(mask))
 
@@ -60,13 +61,16 @@ def _write_clips(
     sequence: Sequence, cameras: TextIO, images: TextIO, points_3d: TextIO
 ) -> Iterator[tuple[np.ndarray, np.ndarray]]:
     """Appends each clip to the three files, and yields its points and their colors. Each image has its own camera."""
-    first_image, first_point, (height, width) = 1, 1, sequence.view.size
+    first_image = 1
+    first_point = 1
+    height, width = sequence.view.size
     for clip in sequence.clips():
         assert clip.cameras is not None
         tracked = points.track(clip, sequence.view)
         starts = tracked.frame.searchsorted(np.arange(len(clip.rgb) + 1))
         for t, cam_from_world in enumerate(camera.invert(clip.cameras.world_from_cam)):
-            image, seen = first_image + t, slice(starts[t], starts[t + 1])
+            image = first_image + t
+            seen = slice(starts[t], starts[t + 1])
             intrinsics = writers.numbers(sequence.view.intrinsics(clip.cameras.intrinsics[t]))
             cameras.write(f"{image} PINHOLE {width} {height} {intrinsics}\n")
             quaternion = Rotation.from_matrix(cam_from_world[:3, :3]).as_quat(scalar_first=True)
@@ -83,7 +87,8 @@ def _write_clips(
         for point, (p_world, (red, green, blue), error, track) in enumerate(rows, first_point):
             pairs = " ".join(map(str, track.ravel().tolist()))
             points_3d.write(f"{point} {writers.numbers(p_world)} {red} {green} {blue} {error:.3f} {pairs}\n")
-        first_image, first_point = first_image + len(clip.rgb), first_point + len(tracked.p_world)
+        first_image = first_image + len(clip.rgb)
+        first_point = first_point + len(tracked.p_world)
         yield tracked.p_world, tracked.color
 
 

@@ -23,7 +23,8 @@ MAX_HOLE_WIDTH = 0.04
 
 
 def write(sequence: Sequence, root: Path) -> None:
-    folder, (far, near) = root / sequence.name, _inverse_depth_range(sequence)
+    folder = root / sequence.name
+    far, near = _inverse_depth_range(sequence)
     with ExitStack() as stack:
         video, masked, depth, flow, mask = (
             stack.enter_context(writers.video(folder / f"{name}.mp4", sequence))
@@ -56,16 +57,19 @@ def _inverse_depth_range(sequence: Sequence) -> tuple[float, float]:
     ]
     if not ranges:
         raise InputError("no pixel has depth, which a depth video needs; annotate with a depth network")
-    far, near = float(np.min(ranges)), float(np.max(ranges))
+    far = float(np.min(ranges))
+    near = float(np.max(ranges))
     return min(far, 0.9 * near), near
 
 
 def _inverse_depth(frame: Frame) -> Float32[np.ndarray, "H W"]:
     """Inverse depth without holes, which a control video cannot express. The sky and large holes are infinitely far, because
     depth networks leave the sky empty. Small holes take the nearest valid value."""
-    depth, motion = frame.clip.depth, frame.clip.motion
+    depth = frame.clip.depth
+    motion = frame.clip.motion
     assert depth is not None
-    z, valid = depth.z[frame.t], depth.valid[frame.t]
+    z = depth.z[frame.t]
+    valid = depth.valid[frame.t]
     is_far = _large_parts(~valid)
     if motion is not None and motion.sky is not None:
         is_far |= motion.sky[frame.t]

@@ -24,7 +24,9 @@ def write(sequence: Sequence, root: Path) -> None:
 
 def write_frames(sequence: Sequence, frames: Iterable[Frame], folder: Path) -> None:
     """Writes everything but the point cloud."""
-    entries, has_depth, has_cameras = [], sequence.has("depth"), sequence.has("cameras")
+    entries = []
+    has_depth = sequence.has("depth")
+    has_cameras = sequence.has("cameras")
     for frame in frames:
         name = colmap.image_name(frame.number)
         colmap.write_image_and_mask(frame, folder)

@@ -16,7 +16,8 @@ def write(file: io.BufferedIOBase, batches: Iterable[tuple[np.ndarray, np.ndarra
     with tempfile.TemporaryFile() as body:
         for positions, colors in batches:
             rows = np.empty(len(positions), [("p", "<f4", 3), ("color", "u1", 3)])
-            rows["p"], rows["color"] = positions, colors
+            rows["p"] = positions
+            rows["color"] = colors
             body.write(rows.tobytes())
             count += len(rows)
         properties = [*(f"float {axis}" for axis in "xyz"), *(f"uchar {name}" for name in ("red", "green", "blue"))]

@@ -39,27 +39,34 @@ def track(clip: AnnotatedClip, view: Resize) -> Tracked:
     cell = max(1, round((height * width / POINTS_PER_FRAME) ** 0.5))
     grid = np.mgrid[cell // 2 : height : cell, cell // 2 : width : cell][::-1].reshape(2, -1).T + camera.CENTER
     z = np.zeros(clip.shape, np.float32) if clip.depth is None else clip.depth.z
-    p_world, color, observations = np.zeros((0, 3)), np.zeros((0, 3), np.uint8), []
-    alive, uv = np.zeros(0, np.int64), np.zeros((0, 2))
+    p_world = np.zeros((0, 3))
+    color = np.zeros((0, 3), np.uint8)
+    observations = []
+    alive = np.zeros(0, np.int64)
+    uv = np.zeros((0, 2))
     for t, pose, intrinsics in zip(range(num_frames), clip.cameras.world_from_cam, clip.cameras.intrinsics):
         usable = static_with_depth(clip, t)
         p_cam = camera.transform(camera.invert(pose), p_world[alive])
         projected = camera.project(p_cam, intrinsics, near=1e-9)
         uv = uv + _sample(clip.flow.forward[t - 1], uv) if t and clip.flow else projected
         seen = (np.linalg.norm(uv - projected, axis=1) < MAX_ERROR_PX) & at(usable, uv) & _is_inside(uv, view)
-        alive, uv, projected = alive[seen], uv[seen], projected[seen]
+        alive = alive[seen]
+        uv = uv[seen]
+        projected = projected[seen]
         occupied = np.zeros((height // cell + 1, width // cell + 1), bool)
         occupied[tuple((uv // cell).astype(int).T[::-1])] = True
         new = grid[~at(occupied, grid / cell) & at(usable, grid) & _is_inside(grid, view)]
         alive = np.concatenate((alive, len(p_world) + np.arange(len(new))))
-        uv, projected = np.concatenate((uv, new)), np.concatenate((projected, new))
+        uv = np.concatenate((uv, new))
+        projected = np.concatenate((projected, new))
         p_world = np.concatenate((p_world, camera.transform(pose, camera.unproject(new, at(z[t], new), intrinsics))))
         color = np.concatenate((color, at(clip.rgb[t], new)))
         error_px = np.linalg.norm(view.pixels(uv) - view.pixels(projected), axis=1)
         observations.append((alive, np.full(len(alive), t), view.pixels(uv), error_px))
     point, frame, uv, error_px = (np.concatenate(column) for column in zip(*observations))
     kept = np.bincount(point, minlength=len(p_world)) > 1
-    of_kept, new_number = kept[point], np.cumsum(kept) - 1
+    of_kept = kept[point]
+    new_number = np.cumsum(kept) - 1
     return Tracked(
         p_world=p_world[kept],
         color=color[kept],

@@ -8,13 +8,15 @@ from pipelines.export.formats import writers
 from pipelines.export.sequence import Format, Sequence
 from shared import camera
 
-VIDEO, POSES = "video_clips/{}.mp4", "pose_files/{}.txt"
+VIDEO = "video_clips/{}.mp4"
+POSES = "pose_files/{}.txt"
 
 
 def write(sequence: Sequence, root: Path) -> None:
     """Writes a video and its pose file, whose first line names the video. Each other line has the time in microseconds,
     intrinsics as shares of the width and height, two zeros, and the first three rows of cam_from_world."""
-    lines, size = [VIDEO.format(sequence.name)], np.tile(sequence.view.size[::-1], 2)
+    lines = [VIDEO.format(sequence.name)]
+    size = np.tile(sequence.view.size[::-1], 2)
     with writers.video(root / VIDEO.format(sequence.name), sequence) as append:
         for frame in sequence.frames():
             append(frame.rgb)

@@ -25,7 +25,9 @@ def write(sequence: Sequence, root: Path) -> None:
             f"it has {sequence.num_frames} frames, and GEN3C repeats the last one up to {GEN3C_FRAMES}; "
             "--shot joins consecutive clips"
         )
-    poses, intrinsics, classes = [], [], ()
+    poses = []
+    intrinsics = []
+    classes = ()
     with (
         writers.video(path("rgb", ".mp4"), sequence) as append,
         zipfile.ZipFile(path("depth", ".zip"), "w") as depths,

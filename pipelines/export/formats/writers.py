@@ -31,7 +31,8 @@ def video(path: Path, sequence: Sequence) -> Iterator[Callable[[np.ndarray], Non
         stream: Any = container.add_stream("libx264", Fraction(sequence.fps).limit_denominator(1001), _X264)
         stream.codec_context.height, stream.codec_context.width = sequence.view.size
         stream.codec_context.pix_fmt = "yuv420p"
-        stream.codec_context.colorspace, stream.codec_context.color_range = Colorspace.SMPTE170M, ColorRange.MPEG
+        stream.codec_context.colorspace = Colorspace.SMPTE170M
+        stream.codec_context.color_range = ColorRange.MPEG
         reformatter = VideoReformatter()
 
         def append(image: np.ndarray) -> None:

@@ -42,7 +42,8 @@ def describe(out: str, dest: str, which: ClipFilter, codec: Codec) -> Published:
 
     Raises InputError if no clip is left, or if DEST is a folder of another kind.
     """
-    origin, published = Origin(out), Published(dest=dest, codec=codec)
+    origin = Origin(out)
+    published = Published(dest=dest, codec=codec)
     output.check(_local_folder(out, dest), kinds.PUBLICATION, inputs=[origin.folder])
     for _ in _plan_shards(origin, which, published):
         pass
@@ -57,8 +58,10 @@ def publish(
     New shards replace the old ones in one commit, together with the card. An interrupted call resumes when it is repeated.
     Raises InputError if no clip is left, if DEST holds other clips or a README.md of the user's, or if the hub refuses.
     """
-    origin, published = Origin(out), Published(dest=dest, codec=codec)
-    folder, repository = _local_folder(out, dest), hub.repository(dest, "dataset")
+    origin = Origin(out)
+    published = Published(dest=dest, codec=codec)
+    folder = _local_folder(out, dest)
+    repository = hub.repository(dest, "dataset")
     planned = _plan_shards(origin, which, published)
     planned = itertools.chain([next(planned)], planned)  # refuses before anything is made if no clip is left
     if repository:
@@ -87,7 +90,8 @@ def publish(
 
 def _plan_shards(origin: Origin, which: ClipFilter, published: Published) -> Iterator[tuple[str, list[Row]]]:
     """Yields the stem of each shard with its index rows, and counts them in `published`. Raises InputError if there are none."""
-    waiting, numbers = defaultdict[str, list[Row]](list), Counter[str]()
+    waiting = defaultdict[str, list[Row]](list)
+    numbers = Counter[str]()
     for row in map(origin.with_split, which.rows(origin.out, published.left_out)):
         prefix = published.add(row := _without_paths(row))
         waiting[stem := f"{prefix}-{numbers[prefix] // CLIPS_PER_SHARD:06d}"].append(row)
@@ -105,7 +109,8 @@ def _write_shard(target: Output, origin: Origin, stem: str, rows: list[Row], cod
     name = f"{stem}.{fingerprint[:8]}"
     before = target.results.get(key := f"shards/{name}", Result(is_current=False))
     if current.version(before) != fingerprint or not target.is_whole(before):
-        staging, items = target.staging(), (_item(origin.shards, row, codec) for row in rows)
+        staging = target.staging()
+        items = (_item(origin.shards, row, codec) for row in rows)
         shards.write_shard(files.join(staging, "shards"), name, items, names=_NAMES)
         result = current.result_of(name, fingerprint, is_current=before.is_current)
         target.commit({key: result}, output.staged_files(staging))
@@ -172,7 +177,8 @@ def _read_and_measure(folder: str, row: Row) -> tuple[AnnotatedClip, Row]:
     from curate import measure
     from curate.stretches import SEPARATOR
 
-    clip, stored = read_kept(folder, row), shards.read_clip(folder, row, ()).scores
+    clip = read_kept(folder, row)
+    stored = shards.read_clip(folder, row, ()).scores
     clip = clip.with_(scores={name: value for name, value in stored.items() if SEPARATOR not in name})
     clip = clip.with_(scores=measure.scores(clip))
     columns = {name: row[name] for name in INDEX.names if name in row and name != "things"}

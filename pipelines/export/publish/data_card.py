@@ -17,7 +17,8 @@ from shared import files
 from shared.process import terminal
 
 Codec = Literal["compact", "plain"]
-READER, PREVIEWS = "read_member.py", "previews.jpg"
+READER = "read_member.py"
+PREVIEWS = "previews.jpg"
 _MAX_PREVIEWS = 6
 _COMMERCIAL = "The licences of all videos and of the models that labeled them allow commercial use."
 _NON_COMMERCIAL = "**Some videos or labels are non-commercial, or are not known to allow commercial use.**\n\n"
@@ -70,7 +71,8 @@ class Published:
 
     @property
     def card(self) -> str:
-        repository, configs = hub.repository(self.dest, "dataset"), {name: [] for name in self.tables.values()}
+        repository = hub.repository(self.dest, "dataset")
+        configs = {name: [] for name in self.tables.values()}
         for name, split in sorted(self.splits, key=lambda pair: (pair[1] != "train", pair)):
             configs[name].append({"split": split, "path": f"shards/{_prefix(name, split)}-0*.tar"})
         title = (repository or files.absolute(self.dest).rstrip("/")).rpartition("/")[2]
@@ -131,9 +133,13 @@ def _prefix(name: str, split: str) -> str:
 def _usage(published: Published, split: str, repository: str | None) -> str:
     """Code that loads all tables by `datasets`, reads a clip of this split of the first, and reads the tars by `webdataset`."""
     group = next(iter(published.tables))
-    reader, dataset, folder, module = f'"{READER}"', "os.getcwd()", "os.getcwd()", "os"
+    reader = f'"{READER}"'
+    dataset = "os.getcwd()"
+    folder = "os.getcwd()"
+    module = "os"
     if repository:
-        dataset, module = f'"{repository}"', "huggingface_hub"
+        dataset = f'"{repository}"'
+        module = "huggingface_hub"
         reader = f'huggingface_hub.hf_hub_download({dataset}, {reader}, repo_type="dataset")'
         folder = f'huggingface_hub.snapshot_download({dataset}, repo_type="dataset")'
     lines = ['video = clip["rgb.mp4"]["bytes"]  # an MP4 file']
@@ -142,9 +148,13 @@ def _usage(published: Published, split: str, repository: str | None) -> str:
             'poses = np.array(clip["cameras.npz"]["world_from_cam"])  # frames, 4, 4; camera to world, OpenCV axes',
             'intrinsics = np.array(clip["cameras.npz"]["intrinsics"])  # frames, 4; fx fy cx cy in pixels',
         ]
-    imports, read, ending = "", "np.array", "npy"
+    imports = ""
+    read = "np.array"
+    ending = "npy"
     if published.codec == "compact":
-        imports, read, ending = "import runpy\n\n", "read_member", "wrz"
+        imports = "import runpy\n\n"
+        read = "read_member"
+        ending = "wrz"
         lines += ["", f'read_member = runpy.run_path({reader})["read_member"]']
     lines += [
         f'{name.rpartition(".")[2]} = {read}(clip["{name}.{ending}"])  # {meaning}'

@@ -80,7 +80,8 @@ def upload(folder: str | Path, name: str, kind: Kind, extra: Mapping[str, bytes]
 
 def model_folder(run: str) -> Path:
     """The training run in the folder `run`; if there is none, the model `USER/NAME` or `hf://USER/NAME` from the hub."""
-    name, folder = run.removeprefix("hf://"), Path(run)
+    name = run.removeprefix("hf://")
+    folder = Path(run)
     if not folder.exists() and _NAME.fullmatch(name):
         from huggingface_hub import snapshot_download
 

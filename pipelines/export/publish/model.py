@@ -88,7 +88,8 @@ def _copy(path: Path, to: BinaryIO) -> None:
 
 def _card(run: Path, model: Path, done: Record, licence: Licence, folder: str, repository: str | None) -> str:
     recipe = done.recipe
-    base, index = recipe.model.base, model / "model_index.json"
+    base = recipe.model.base
+    index = model / "model_index.json"
     data, restricted = _data(run, done)
     about: dict[str, Any] = {
         **licence.fields(has_restricted_data=bool(restricted)),
@@ -141,9 +142,12 @@ def _commands(repository: str | None) -> str:
 
 def _in_diffusers(index: Path, recipe: TrainRecipe, repository: str | None) -> str:
     """Code that runs the model without worldreel."""
-    size, model = recipe.sizes[-1], load(ModelConfig, index.with_name("model.yaml"))
-    fps, has_geometry = model.fps or sample.FPS, model.geometry_latent
-    download, image = "", f'"{_IMAGE}"'
+    size = recipe.sizes[-1]
+    model = load(ModelConfig, index.with_name("model.yaml"))
+    fps = model.fps or sample.FPS
+    has_geometry = model.geometry_latent
+    download = ""
+    image = f'"{_IMAGE}"'
     if repository:
         download = "\nfrom huggingface_hub import hf_hub_download"
         image = f'hf_hub_download("{repository}", {image})'
@@ -181,7 +185,8 @@ def _data(run: Path, done: Record) -> tuple[str, str]:
     outs = {out for selection, outs in places.items() if selections & {selection, None} for out in outs}
     if not outs or any(out is None or not has_selection(out) for out in outs):
         return "What it was trained on could not be read when this card was written.", "Its data may be non-commercial."
-    licences, reasons = Counter[str](), Counter[str]()
+    licences = Counter[str]()
+    reasons = Counter[str]()
     for out in sorted(outs):
         batches = Selection(out, shards_elsewhere=True).batches()  # no shard is read
         drawn = [

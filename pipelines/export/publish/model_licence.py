@@ -43,7 +43,8 @@ class Licence:
 
 def of_base(model: Path, base: str) -> Licence:
     """The licence of an exported model. If worldreel trained its base too, it is that of the first base."""
-    texts, seen = snapshot.read_licences(model), set[str]()
+    texts = snapshot.read_licences(model)
+    seen = set[str]()
     while base not in seen and (trained := origin.find(base)):
         seen.add(base)
         base = trained[1].base

@@ -15,7 +15,9 @@ from tests.support.labeling import bare, label, rotation_deg
 from tests.support.networks.stand_in import StandIn
 from tests.support.networks.true_masks import telling
 
-FRAMES, SIZE, FOCAL_PX = 8, (96, 144), 130.0
+FRAMES = 8
+SIZE = (96, 144)
+FOCAL_PX = 130.0
 TIME = np.arange(FRAMES) - (FRAMES - 1) / 2
 
 

@@ -83,10 +83,13 @@ def mixed(depths: Depths) -> torch.Tensor:
 # all pairs; and such that keyframes have edges to one, two and none
 @pytest.mark.parametrize("kept", [[True] * 6, [True, True, True, False, False, False]])
 def test_normal_equations_are_those_of_numerical_derivatives(problem: Problem, state: State, kept: list[bool]) -> None:
-    sigma, problem = 0.3, problem.only(torch.tensor(kept))
+    sigma = 0.3
+    problem = problem.only(torch.tensor(kept))
     normal = bundle.normal_equations(problem, state, sigma, SchurSparsity.of(problem.edges, 3))
-    j, w = jacobian(problem, state), dense_weight(problem, state, sigma)
-    full, r = j.T @ (w[:, None] * j), bundle.predict(problem, state).residual.flatten()
+    j = jacobian(problem, state)
+    w = dense_weight(problem, state, sigma)
+    full = j.T @ (w[:, None] * j)
+    r = bundle.predict(problem, state).residual.flatten()
     size = len(normal.gradient)
     assert normal.depths is not None
     torch.testing.assert_close(normal.hessian, full[:size, :size], rtol=1e-6, atol=1e-4)

@@ -74,7 +74,8 @@ def test_agreement_counts_what_is_near_what_is_said() -> None:
     flow[4:, 10:17] = 9.0
     still = State.start(seen(flow), 3, 300.0, inverse_depth=0.0)
     found = degenerate.agreement(seen(flow), still, 0.15)
-    points, moving = len(POINTS), (GRID[0] - 4) * 7
+    points = len(POINTS)
+    moving = (GRID[0] - 4) * 7
     assert found.agreeing == pytest.approx(1 - 2 * moving / points)
     assert found.inlier_separation == pytest.approx((points - 2 * moving) / (points - moving))
     assert found.agreeing < found.agreeing_border < 1
@@ -87,9 +88,11 @@ def textured(seed: int) -> np.ndarray:
 
 def restless_person(frames: int, travel_px: float = 0.0) -> np.ndarray:
     """Something large bends and changes before a background. The camera trembles by half a pixel, and travels if asked to."""
-    background, person = textured(0), textured(1)
+    background = textured(0)
+    person = textured(1)
     v, u = np.mgrid[:240, :320].astype(np.float32)
-    rgb, rng = [], np.random.default_rng(2)
+    rgb = []
+    rng = np.random.default_rng(2)
     for t in range(frames):
         du, dv = rng.uniform(-0.5, 0.5, 2)
         du += travel_px * t

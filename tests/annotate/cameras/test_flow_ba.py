@@ -28,7 +28,8 @@ def network(clip: AnnotatedClip, focal_px: float | None = None) -> RawDepth:
 
 def off_path(found: Cameras, ground_truth: Cameras) -> float:
     """How far the worst camera is off, in lengths of the path."""
-    center, true_center = found.world_from_cam[:, :3, 3], ground_truth.world_from_cam[:, :3, 3]
+    center = found.world_from_cam[:, :3, 3]
+    true_center = ground_truth.world_from_cam[:, :3, 3]
     scale = (center * true_center).sum() / (center**2).sum()
     path = np.linalg.norm(np.diff(true_center, axis=0), axis=1).sum()
     return float(np.linalg.norm(scale * center - true_center, axis=1).max() / path)
@@ -92,7 +93,8 @@ def test_instances_that_can_move_do_not_count_even_if_they_are_most_of_the_frame
 
 @pytest.mark.slow
 def test_an_overlay_does_not_hold_the_camera_still() -> None:
-    ground_truth, overlay = scene.recorded("orbit", **SMALL), np.zeros((12, 120, 160), bool)
+    ground_truth = scene.recorded("orbit", **SMALL)
+    overlay = np.zeros((12, 120, 160), bool)
     overlay[:, :20] = overlay[:, 100:] = True  # one bar alone would be left out as attached to the camera
     covered = ground_truth.with_(rgb=np.where(overlay[..., None], ground_truth.rgb[0], ground_truth.rgb))
     assert "static_camera" in labeled(covered).flags

@@ -15,7 +15,8 @@ from annotate.cameras.views import COARSE
 from shared import camera
 from tests.support.labeling import rotation_deg
 
-SIZE, KEYS = (240, 320), 6
+SIZE = (240, 320)
+KEYS = 6
 
 
 def trajectory(per_key_m: tuple[float, float, float], yaw_deg: float, seed: int) -> State:
@@ -71,7 +72,8 @@ def solution(problem: Problem, state: State, sigma_px: float = 0.15) -> Solution
 
 def test_a_poor_fit_does_not_forgive_itself(problem: Problem, room: State, moving: State) -> None:
     poor = solution(problem, replace(room, translation=0.95 * room.translation), sigma_px=4.0)
-    small, good = solution(problem, moving), solution(problem, room)
+    small = solution(problem, moving)
+    good = solution(problem, room)
     assert search.area(problem, poor.static) > search.area(problem, small.static)
     assert search.best_of(problem, [poor, small]) is small
     assert search.best_of(problem, [small, poor, good]) is good

@@ -16,7 +16,9 @@ from tests.support import labeling
 from tests.support.command import refusal, worldreel
 from tests.support.networks import fake_vipe as fake
 
-T, H, W = 5, 36, 52
+T = 5
+H = 36
+W = 52
 FLOW = Dis().load()
 
 
@@ -92,7 +94,8 @@ def test_a_clip_that_lacks_memory_or_fails_in_the_depth_alignment_gets_a_lighter
 
 def test_a_wide_angle_lens_becomes_the_pinhole_camera_of_its_center(options):
     clip = options.changed(preset="wide_angle").load()(a_clip(), FLOW)
-    focal, corner = fake.FOCAL_OF_WIDTH * W, np.array([W / 2, H / 2])
+    focal = fake.FOCAL_OF_WIDTH * W
+    corner = np.array([W / 2, H / 2])
     np.testing.assert_allclose(clip.cameras.intrinsics[:, :2], focal / (1 + fake.XI), rtol=1e-6)
     ray = np.append(corner / clip.cameras.intrinsics[0, :2], 1)
     seen = focal * ray[:2] / (ray[2] + fake.XI * np.linalg.norm(ray))

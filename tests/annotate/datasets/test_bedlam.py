@@ -18,7 +18,8 @@ from tests.support.miniatures import drawing, imported
 @pytest.mark.parametrize("compression", ["none", "zips", "zip"])
 def test_a_sequence_comes_back_as_it_was_written(tmp_path: Path, compression: str) -> None:
     miniature.write(tmp_path, compression=compression)
-    clip, true = imported.clip(Bedlam(edge_px=0), tmp_path, 30.0), drawing.true()
+    clip = imported.clip(Bedlam(edge_px=0), tmp_path, 30.0)
+    true = drawing.true()
     assert imported.point_error_mm(clip, true) < 0.01
     assert imported.pose_error(clip, true) < 1e-5
     np.testing.assert_allclose(clip.cameras.intrinsics, true.clip.cameras.intrinsics, rtol=1e-9)
@@ -29,7 +30,8 @@ def test_a_sequence_comes_back_as_it_was_written(tmp_path: Path, compression: st
 
 def test_four_persons_are_four_instances(tmp_path: Path) -> None:
     miniature.write(tmp_path, kind="many_moving")
-    clip, true = imported.clip(Bedlam(), tmp_path, 30.0), drawing.true("many_moving")
+    clip = imported.clip(Bedlam(), tmp_path, 30.0)
+    true = drawing.true("many_moving")
     np.testing.assert_array_equal(clip.motion.instances, true.instances)
     np.testing.assert_array_equal(clip.motion.dynamic, true.clip.motion.dynamic)
 
@@ -45,7 +47,8 @@ def test_people_are_not_static_in_a_frame_whose_masks_are_missing(tmp_path: Path
 def test_depth_at_the_edges_of_blurred_images_is_not_valid(tmp_path: Path) -> None:
     miniature.write(tmp_path)
     clip = imported.clip(Bedlam(), tmp_path, 30.0)
-    dynamic, valid = clip.motion.dynamic, clip.depth.valid
+    dynamic = clip.motion.dynamic
+    valid = clip.depth.valid
     inner = dynamic[:, 1:-1] & dynamic[:, :-2] & dynamic[:, 2:]
     outline = dynamic.copy()
     outline[:, 1:-1] &= ~inner
@@ -138,7 +141,8 @@ def test_depth_may_be_packed_otherwise(tmp_path: Path) -> None:
 
 def test_bedlam2_prefers_sharp_images_and_their_cameras(tmp_path: Path) -> None:
     miniature.write2(tmp_path)
-    clip, true = imported.clip(Bedlam2(), tmp_path, 30.0), drawing.true()
+    clip = imported.clip(Bedlam2(), tmp_path, 30.0)
+    true = drawing.true()
     assert imported.point_error_mm(clip, true) < 3.5
     assert imported.pose_error(clip, true) < 1e-5
     np.testing.assert_array_equal(clip.rgb, true.clip.rgb)

@@ -141,7 +141,8 @@ def test_every_model_gives_its_own_shot(tmp_path: Path, models: dict[str, range]
 
 
 def test_the_undistorters_images_get_one_size_with_their_intrinsics(tmp_path: Path) -> None:
-    true, point = drawing.true("dolly"), np.array([0.25, -0.15])
+    true = drawing.true("dolly")
+    point = np.array([0.25, -0.15])
     write_model(tmp_path / "model", true, range(5), lambda t: -0.1 * t)
     for t in range(5):
         at = point * (1 - 0.1 * t * (point @ point)) * true.k[0, 0] + true.k[:2, 2]
@@ -180,7 +181,8 @@ def test_wrong_values_are_refused_with_their_frame(tmp_path: Path, change: dict[
 @pytest.mark.parametrize("layout", ["nerfstudio", "colmap", "binary"])
 def test_our_exports_come_back(tmp_path: Path, layout: str) -> None:
     original = shot.clips(tmp_path / "video.mp4")[0].with_(fps=10.0)
-    out, to = shot.store([original], tmp_path / "out"), tmp_path / "export"
+    out = shot.store([original], tmp_path / "out")
+    to = tmp_path / "export"
     worldreel(
         "export", out, f"--format={layout.replace('binary', 'colmap')}", "--to", to, "--size=stored", "--workers=1"
     )

@@ -22,7 +22,8 @@ LEFT = DynamicReplica(cameras=("left",))
 @pytest.mark.parametrize("format_", ["ndc_isotropic", "ndc_norm_image_bounds"])
 def test_a_sequence_comes_back_as_it_was_written(tmp_path: Path, format_: str) -> None:
     miniature.write(tmp_path, format_=format_)
-    clip, true = imported.clip(LEFT, tmp_path, 30.0), drawing.true()
+    clip = imported.clip(LEFT, tmp_path, 30.0)
+    true = drawing.true()
     assert imported.point_error_mm(clip, true) < 5
     assert imported.pose_error(clip, true) < 1e-5
     np.testing.assert_allclose(clip.cameras.intrinsics, true.clip.cameras.intrinsics, rtol=1e-9)
@@ -32,7 +33,8 @@ def test_a_sequence_comes_back_as_it_was_written(tmp_path: Path, format_: str) -
 
 def test_flow_is_u_beside_v_and_its_masks_are_kept(tmp_path: Path) -> None:
     miniature.write(tmp_path)
-    clip, true = imported.clip(LEFT, tmp_path, 30.0), drawing.true()
+    clip = imported.clip(LEFT, tmp_path, 30.0)
+    true = drawing.true()
     known = clip.flow.uncertainty == 0
     assert not known[:, 5:8, 5:8].any()
     assert known.mean() > 0.99
@@ -57,7 +59,8 @@ def test_poses_do_not_depend_on_the_code_under_test() -> None:
 
 def test_scene_flow_by_true_flow_is_true(tmp_path: Path) -> None:
     miniature.write(tmp_path, tracks=False)
-    clip, true = imported.clip(LEFT, tmp_path, 30.0), drawing.true()
+    clip = imported.clip(LEFT, tmp_path, 30.0)
+    true = drawing.true()
     done = labeling.label(clip)
     assert done.motion.scene_flow_valid[done.motion.dynamic[:-1]].mean() > 0.2
     assert imported.scene_flow_error_mm(done, true) < 25
@@ -116,7 +119,8 @@ def test_tracks_that_would_run_code_are_refused(tmp_path: Path) -> None:
 
 def test_tracks_are_kept_in_the_world_of_the_clip(tmp_path: Path) -> None:
     miniature.write(tmp_path)
-    clip, true = imported.clip(LEFT, tmp_path, 30.0), drawing.true()
+    clip = imported.clip(LEFT, tmp_path, 30.0)
+    true = drawing.true()
     assert imported.track_error_mm(clip, true) < 0.01
     _, visible, _ = drawing.tracks(true)
     np.testing.assert_array_equal(clip.tracks.visible, visible[:, visible.any(0)])

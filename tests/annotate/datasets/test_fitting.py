@@ -61,7 +61,8 @@ def _inside(ids: Int64[np.ndarray, "T H W"], z: np.ndarray) -> np.ndarray:
 
 @pytest.mark.parametrize(("height", "width"), [(96, 128), (72, 96), (36, 48), (144, 192)])
 def test_labels_of_another_size_are_those_of_a_rendering_at_this_size(height: int, width: int) -> None:
-    clip, true = _clip(Rendered(height, width), 48, 64), drawing.true().clip
+    clip = _clip(Rendered(height, width), 48, 64)
+    true = drawing.true().clip
     np.testing.assert_allclose(clip.cameras.intrinsics, true.cameras.intrinsics, rtol=1e-9)
     inside = _inside(true.motion.instances.astype(np.int64), true.depth.z)
     error = np.linalg.norm(clip.pointmap() - true.pointmap(), axis=-1)[inside]
@@ -75,7 +76,8 @@ def test_labels_of_another_size_are_those_of_a_rendering_at_this_size(height: in
 
 
 def test_cropping_preserves_pixel_coordinates() -> None:
-    clip, true = _clip(Rendered(48, 64), 48, 40), drawing.true().clip
+    clip = _clip(Rendered(48, 64), 48, 40)
+    true = drawing.true().clip
     np.testing.assert_array_equal(clip.rgb, true.rgb[:, :, 12:52])
     np.testing.assert_allclose(clip.depth.z, true.depth.z[:, :, 12:52], rtol=1e-6)
     np.testing.assert_allclose(clip.cameras.intrinsics[0], true.cameras.intrinsics[0] - (0, 0, 12, 0))

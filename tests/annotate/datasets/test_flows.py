@@ -69,10 +69,8 @@ def test_what_is_hidden_keeps_its_flow_and_is_uncertain() -> None:
 def test_a_static_scene_needs_no_flow() -> None:
     true = drawing.true("dolly", **SIZE).clip
     nothing = Flows([None] * 8, [None] * 8, [None] * 2, [None] * 2)
-    done, background = (
-        nothing.complete(true, static=True).store(_bare(true), "x"),
-        true.motion.instances == 0,
-    )
+    done = nothing.complete(true, static=True).store(_bare(true), "x")
+    background = true.motion.instances == 0
     for found, expected, here in (
         (done.flow.forward, true.flow.forward, background[:-1]),
         (done.flow.backward, true.flow.backward, background[1:]),

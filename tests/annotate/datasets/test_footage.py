@@ -28,7 +28,8 @@ def _clip(uri: str, fps: float, frames: int, height: int = 96, width: int = 128)
 
 def test_a_video_gets_its_cameras_depth_and_masks(tmp_path: Path) -> None:
     (uri,) = SpatialVID().scenes(str((miniature.write(tmp_path)).parents[2]))
-    clip, true = _clip(uri, 30.0, drawing.FRAMES), drawing.true(height=96, width=128)
+    clip = _clip(uri, 30.0, drawing.FRAMES)
+    true = drawing.true(height=96, width=128)
     error = np.linalg.norm(clip.pointmap() - true.clip.pointmap(), axis=-1)
     assert clip.depth.valid.all()
     assert error.max() < 0.0055, "half floats of 1 / z"

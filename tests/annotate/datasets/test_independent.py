@@ -20,7 +20,8 @@ from tests.support.miniatures import imported
 from tests.support.miniatures.independent import extra_sets, movi, paper_sets
 from tests.support.miniatures.independent.world import World
 
-WORLD, STILL = World(), World(boxes_move=False, focal=48.0)
+WORLD = World()
+STILL = World(boxes_move=False, focal=48.0)
 INDOORS = World(ceiling=True)
 
 
@@ -100,7 +101,8 @@ def test_every_layout_returns_its_ground_truth(case: Case, tmp_path: Path) -> No
 
 def _assert_true(clip: AnnotatedClip, case: Case, of_codec_mm: float = 0.0, of_codec_px: float = 0.0) -> None:
     """Within the set's own tolerance, and what its codec adds."""
-    world, first_from_world = case.world, case.world.cam_from_world[0]
+    world = case.world
+    first_from_world = case.world.cam_from_world[0]
     assert np.abs(clip.cameras.world_from_cam - first_from_world @ world.world_from_cam).max() < case.poses
     assert np.abs(clip.cameras.intrinsics - world.intrinsics).max() < 1e-5
     assert clip.fps == case.fps
@@ -114,7 +116,8 @@ def _assert_true(clip: AnnotatedClip, case: Case, of_codec_mm: float = 0.0, of_c
 
 
 def _assert_points(clip: AnnotatedClip, case: Case, first_from_world: np.ndarray, more_mm: float) -> None:
-    world, valid = case.world, clip.depth.valid
+    world = case.world
+    valid = clip.depth.valid
     true = world.points @ first_from_world[:3, :3].T + first_from_world[:3, 3]
     assert not valid[world.sky].any()
     assert valid[~world.sky].mean() >= case.valid_share
@@ -154,7 +157,8 @@ def test_what_moves_in_sintel_follows_from_its_depth_cameras_and_flow(tmp_path: 
     (clip,) = read_clips(str(tmp_path / "out" / "shards"))
     _assert_points(clip, CASES[-2], WORLD.cam_from_world[0], more_mm=0.1)
     _assert_flow(clip, CASES[-2], more_px=1e-3)
-    dynamic, true = clip.motion.dynamic, WORLD.dynamic
+    dynamic = clip.motion.dynamic
+    true = WORLD.dynamic
     assert (dynamic & true).sum() > 0.97 * (dynamic | true).sum()
     flows = [WORLD.flow(t, t + 1)[3] for t in range(WORLD.num_frames - 1)]
     error = np.linalg.norm(clip.motion.scene_flow - np.stack(flows) @ WORLD.cam_from_world[0, :3, :3].T, axis=-1)

@@ -17,7 +17,8 @@ from tests.support.miniatures import omniworld as miniature
 @pytest.mark.parametrize("together", [False, True])
 def test_a_recording_comes_back_as_it_was_written(tmp_path: Path, together: bool) -> None:
     miniature.write(tmp_path, together=together)
-    clip, true = imported.clip(OmniWorld(), tmp_path, 24.0), drawing.true()
+    clip = imported.clip(OmniWorld(), tmp_path, 24.0)
+    true = drawing.true()
     assert imported.point_error_mm(clip, true) < 2
     assert imported.pose_error(clip, true) < 1e-5
     np.testing.assert_allclose(clip.cameras.intrinsics, true.clip.cameras.intrinsics, rtol=1e-9)
@@ -38,7 +39,8 @@ def test_a_frame_without_its_mask_is_reported(tmp_path: Path) -> None:
 
 def test_without_its_scale_it_is_not_metric(tmp_path: Path) -> None:
     miniature.write(tmp_path, metric=False)
-    clip, true = imported.clip(OmniWorld(), tmp_path, 24.0), drawing.true()
+    clip = imported.clip(OmniWorld(), tmp_path, 24.0)
+    true = drawing.true()
     assert not clip.depth.metric
     assert not clip.cameras.metric
     valid = clip.depth.valid

@@ -18,7 +18,8 @@ from tests.support.miniatures import point_odyssey as miniature
 
 def test_a_scene_comes_back_as_it_was_written(tmp_path: Path) -> None:
     miniature.write(tmp_path)
-    clip, true = imported.clip(PointOdyssey(), tmp_path, 30.0), drawing.true()
+    clip = imported.clip(PointOdyssey(), tmp_path, 30.0)
+    true = drawing.true()
     assert imported.point_error_mm(clip, true) < 20
     assert imported.pose_error(clip, true) < 1e-5
     np.testing.assert_allclose(clip.cameras.intrinsics, true.clip.cameras.intrinsics, rtol=1e-6)
@@ -30,7 +31,8 @@ def test_a_scene_comes_back_as_it_was_written(tmp_path: Path) -> None:
 
 def test_what_moves_is_recognized_by_its_tracks(tmp_path: Path) -> None:
     miniature.write(tmp_path)
-    clip, true = imported.clip(PointOdyssey(), tmp_path, 30.0), drawing.true()
+    clip = imported.clip(PointOdyssey(), tmp_path, 30.0)
+    true = drawing.true()
     np.testing.assert_array_equal(clip.motion.dynamic, true.clip.motion.dynamic)
     known = clip.motion.scene_flow_valid & clip.motion.dynamic[:-1]
     assert known.sum() > 20, "tracks lend their displacement to the pixels that they lie on"
@@ -99,7 +101,8 @@ def test_sky_is_exactly_65535_and_is_not_depth(tmp_path: Path) -> None:
 
 def test_half_a_quantization_step_compensates_for_truncated_depth(tmp_path: Path) -> None:
     miniature.write(tmp_path)
-    clip, true = imported.clip(PointOdyssey(), tmp_path, 30.0), drawing.true()
+    clip = imported.clip(PointOdyssey(), tmp_path, 30.0)
+    true = drawing.true()
     error = (clip.depth.z - true.z)[clip.depth.valid]
     assert abs(error.mean()) < 0.001
     assert np.abs(error).max() < 0.0078
@@ -157,7 +160,8 @@ def test_a_missing_frame_is_a_gap(tmp_path: Path) -> None:
 
 def test_annotators_complete_scene_flow_and_keep_what_tracks_know(tmp_path: Path) -> None:
     miniature.write(tmp_path)
-    clip, true = imported.clip(PointOdyssey(), tmp_path, 30.0), drawing.true()
+    clip = imported.clip(PointOdyssey(), tmp_path, 30.0)
+    true = drawing.true()
     done = labeling.label(clip.with_(flow=true.clip.flow, key_flow=true.clip.key_flow))
     known = clip.motion.scene_flow_valid
     np.testing.assert_array_equal(done.motion.scene_flow[known], clip.motion.scene_flow[known])

@@ -9,7 +9,8 @@ from train.experiments.bases.rooms import WORDS
 
 def _seen(clip, p_world: np.ndarray, t: int) -> np.ndarray:
     """Where world points are in frame t."""
-    world_from_cam, intrinsics = clip.cameras.world_from_cam[t], clip.cameras.intrinsics[t]
+    world_from_cam = clip.cameras.world_from_cam[t]
+    intrinsics = clip.cameras.intrinsics[t]
     p_cam = (p_world - world_from_cam[:3, 3]) @ world_from_cam[:3, :3]
     return p_cam[..., :2] / p_cam[..., 2:] * intrinsics[:2] + intrinsics[2:]
 
@@ -51,7 +52,8 @@ def test_captions_say_what_moves_and_how_the_camera_goes():
 
 
 def test_reversing_the_camera_changes_nothing_else():
-    as_is, opposite = rooms.clip(1), rooms.clip(1, reverse="camera")
+    as_is = rooms.clip(1)
+    opposite = rooms.clip(1, reverse="camera")
     assert np.array_equal(as_is.rgb[0], opposite.rgb[0])
     assert not np.array_equal(as_is.rgb[-1], opposite.rgb[-1])
 
@@ -74,8 +76,10 @@ def test_objects_move_as_the_caption_says_and_one_can_be_reversed():
 
 
 def test_a_scene_has_the_same_labels_as_the_clip():
-    scene, clip = rooms.Rooms().open("rooms://00000002"), rooms.clip(2)
-    frame, flow = scene.frame(4), scene.flow(0, 1)
+    scene = rooms.Rooms().open("rooms://00000002")
+    clip = rooms.clip(2)
+    frame = scene.frame(4)
+    flow = scene.flow(0, 1)
     assert np.array_equal(frame.rgb, clip.rgb[4])
     assert np.array_equal(frame.z, clip.depth.z[4])
     assert np.allclose(flow.values, clip.flow.forward[0])

@@ -20,7 +20,9 @@ class Exact(Scene):
     """The exact scene with one planted error."""
 
     def __init__(self, kind: str = "orbit", change: Callable[[Frame], Frame] | None = None, **flow: bool) -> None:
-        self._true, self._change, self._flow = drawing.true(kind, frames=17), change or (lambda frame: frame), flow
+        self._true = drawing.true(kind, frames=17)
+        self._change = change or (lambda frame: frame)
+        self._flow = flow
         shots = (np.arange(len(self._true.z)),)
         size = {"height": drawing.HEIGHT, "width": drawing.WIDTH}
         self.facts = Facts(uri="exact://scene", licence="", fps=8.0, shots=shots, **size)
@@ -147,12 +149,14 @@ class Box:
 def _filmed(*boxes: Box, background_m: float = 5.0) -> tuple[AnnotatedClip, np.ndarray]:
     """The clip and the instance IDs, 1, 2, ...; later ones hide earlier ones. A background at 0 m is sky."""
     clip = drawing.true("static", frames=9).clip
-    z, ids = np.full(clip.shape, background_m, np.float32), np.zeros(clip.shape, np.int32)
+    z = np.full(clip.shape, background_m, np.float32)
+    ids = np.zeros(clip.shape, np.int32)
     for number, box in enumerate(boxes, 1):
         for t in range(9):
             left = box.left + box.speed * t
             where = np.s_[t, 44 - box.height : 44, max(left, 0) : max(left + box.width, 0)]
-            z[where], ids[where] = box.z if t < box.known else 0, number
+            z[where] = box.z if t < box.known else 0
+            ids[where] = number
     return clip.with_(depth=replace(clip.depth, z=z, valid=z > 0)), ids
 
 

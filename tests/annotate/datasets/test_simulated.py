@@ -56,7 +56,8 @@ def test_every_label_has_ground_truth(clip: AnnotatedClip) -> None:
 def test_flow_between_latent_frames_is_exact_too(clip: AnnotatedClip) -> None:
     """Checks where static and dynamic points are seen four frames later, and that static points do not move."""
     assert clip.key_flow.source == "mujoco"
-    points, cam = clip.pointmap(), clip.cameras
+    points = clip.pointmap()
+    cam = clip.cameras
     for q, t in enumerate((0, 4)):
         p_cam = poses.transform(
             np.linalg.inv(cam.world_from_cam[t + 4]), points[t].astype(float) + clip.motion.key_scene_flow[q]
@@ -71,7 +72,8 @@ def test_flow_between_latent_frames_is_exact_too(clip: AnnotatedClip) -> None:
 
 def test_flow_beyond_the_image_is_bounded() -> None:
     """A point that passes the camera has unbounded flow, which no codec can store; the clamped flow still leaves the image."""
-    long, short = (6000.0, 8000.0), (3.0, 4.0)
+    long = (6000.0, 8000.0)
+    short = (3.0, 4.0)
     found = limit_length(np.array([[long, short] * 2] * 3, np.float32))  # an image of 3 x 4
     np.testing.assert_allclose(found[0, 0], (3.0, 4.0), rtol=1e-6)
     np.testing.assert_array_equal(found[0, 1], short)
@@ -97,12 +99,15 @@ def test_flow_leads_to_the_same_color(clip: AnnotatedClip) -> None:
 @pytest.mark.slow
 def test_scene_flow_is_what_flow_and_depth_say(clip: AnnotatedClip) -> None:
     """Equation 5 with nearest depth at the target, where both frames show the same body: two derivations of one vector."""
-    points, errors = clip.pointmap(), []
+    points = clip.pointmap()
+    errors = []
     for t in range(8):
         row, column = np.nonzero(clip.motion.dynamic[t])
         to = np.floor(np.stack((column, row), 1) + 0.5 + clip.flow.forward[t, row, column]).astype(int)
         inside = ((to >= 0) & (to < (128, 96))).all(1)
-        row, column, to = row[inside], column[inside], to[inside]
+        row = row[inside]
+        column = column[inside]
+        to = to[inside]
         same = clip.motion.instances[t + 1, to[:, 1], to[:, 0]] == clip.motion.instances[t, row, column]
         moved = points[t + 1, to[:, 1], to[:, 0]] - points[t, row, column]
         errors.append(np.linalg.norm(moved - clip.motion.scene_flow[t, row, column], axis=1)[same])
@@ -115,9 +120,13 @@ def test_scene_flow_is_what_flow_and_depth_say(clip: AnnotatedClip) -> None:
 def test_cloth_and_jelly_bend_and_their_flow_leads_to_the_same_color(clip: AnnotatedClip) -> None:
     """No rigid motion explains what deforms; the triangle that a ray meets is where the driver drew it; colors ride along."""
     scene = SMALL.open("mujoco://000005")
-    bent, drawn, colors = [], [], []
+    bent = []
+    drawn = []
+    colors = []
     for number in range(3, 8):
-        ahead, frame, there = scene.flow(number, number + 1), scene.frame(number), scene.frame(number + 1)
+        ahead = scene.flow(number, number + 1)
+        frame = scene.frame(number)
+        there = scene.frame(number + 1)
         moved = scene.scene_flow(number, number + 4, frame)
         scene.frame(number)
         z = scene.render_labels()[0]
@@ -144,7 +153,8 @@ def test_cloth_and_jelly_bend_and_their_flow_leads_to_the_same_color(clip: Annot
 
 def unexplained(before: np.ndarray, after: np.ndarray) -> float:
     """RMS distance that the best rigid motion leaves."""
-    a, b = before - before.mean(0), after - after.mean(0)
+    a = before - before.mean(0)
+    b = after - after.mean(0)
     u, _, vt = np.linalg.svd(a.T @ b)
     turn = u @ np.diag([1, 1, np.sign(np.linalg.det(u @ vt))]) @ vt
     return float(np.sqrt(((a @ turn - b) ** 2).sum(1).mean()))

@@ -247,7 +247,8 @@ def test_spring_drawn_at_twice_the_size_is_not_a_quarter_of_a_pixel_off(tmp_path
     extra_sets.spring(tmp_path, MINI)
     fine = replace(MINI, width=2 * MINI.width, height=2 * MINI.height, focal=2 * MINI.focal)
     for path in tmp_path.rglob("*.dsp5"):
-        t, name = int(path.stem[-4:]) - 1, path.parent.name
+        t = int(path.stem[-4:]) - 1
+        name = path.parent.name
         other = t + {"disp1_left": 0, "disp2_FW_left": 1, "disp2_BW_left": -1}[name]
         z = fine.project(fine.at(fine.points[t], fine.ids[t], t, other), other)[1]
         _overwrite(path, MINI.focal * extra_sets.SPRING_BASELINE_M / np.where(fine.sky[t], np.inf, z))
@@ -335,7 +336,8 @@ def test_spring_without_backward_flow_knows_what_moves_in_the_last_frame(tmp_pat
     extra_sets.spring(tmp_path, MINI)
     for path in [*tmp_path.rglob("*_BW_*.dsp5"), *tmp_path.rglob("*_BW_*.flo5")]:
         path.unlink()
-    last, true = _clip("spring", tmp_path, MINI).motion.dynamic[-1], MINI.dynamic[-1]
+    last = _clip("spring", tmp_path, MINI).motion.dynamic[-1]
+    true = MINI.dynamic[-1]
     assert (last & true).sum() > 0.9 * (last | true).sum()
 
 

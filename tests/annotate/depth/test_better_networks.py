@@ -30,7 +30,8 @@ def labeled(scene: jointed.Scene, said: np.ndarray, mask: np.ndarray | None = No
     def flow(rgb: np.ndarray, pairs: np.ndarray) -> Any:
         return PairFlow(flow=np.stack([scene.flow(*pair) for pair in pairs.tolist()]).astype(np.float32))
 
-    flow.source, true = "exact", scene.clip
+    flow.source = "exact"
+    true = scene.clip
     motion = Motion.of_masks(true.motion.dynamic if mask is None else mask, "given")
     raw = RawDepth(z=said, valid=said > 0, metric=True, source="network")
     return label(bare(true, cameras=true.cameras, motion=motion, raw_depth=raw), flow=flow)
@@ -40,8 +41,10 @@ def labeled(scene: jointed.Scene, said: np.ndarray, mask: np.ndarray | None = No
 def errors(seed: int, stays: float, flickers: float) -> tuple[np.ndarray, np.ndarray]:
     """AbsRel of the person and the relative error of scene flow: of what is stored, and of the network with equation 5."""
     scene = jointed.scene(seed)
-    true, said = scene.clip, with_error(scene.clip.depth.z, seed, stays, flickers)
-    person, stored = true.motion.dynamic, labeled(scene, said)
+    true = scene.clip
+    said = with_error(scene.clip.depth.z, seed, stays, flickers)
+    person = true.motion.dynamic
+    stored = labeled(scene, said)
     masks = Motion.of_masks(person, "given")
     plain = label(
         true.with_(depth=RawDepth(z=said, valid=said > 0, metric=True, source="network").plain(), motion=masks)
@@ -92,7 +95,8 @@ def test_a_network_that_flickers_is_rescued_and_the_better_network_still_wins() 
 @pytest.mark.parametrize("change", [cv2.erode, cv2.dilate], ids=["too small", "too large"])
 def test_a_wrong_mask_does_not_move_a_sharp_edge(change: Any, flickers: float) -> None:
     scene = jointed.scene(22)
-    person, z = scene.clip.motion.dynamic, scene.clip.depth.z
+    person = scene.clip.motion.dynamic
+    z = scene.clip.depth.z
     mask = np.stack([change(one.view(np.uint8), np.ones((5, 5), np.uint8)) > 0 for one in person])
     found = labeled(scene, with_error(z, 0, 0, flickers), mask).depth.z
     assert np.mean(np.abs(np.log(found / z))[mask != person] > 0.1) < 0.02
@@ -109,6 +113,7 @@ def test_flow_tells_how_a_rigid_body_approaches_where_the_network_does_not() -> 
     raw = RawDepth.of_frames(
         np.where(mask, np.float32(4), np.float32(8))[:2], (0, 16), 17, metric=True, source="network"
     )
-    flow, motion = replace(clip.flow, forward=forward, backward=backward), Motion.of_masks(mask, "given")
+    flow = replace(clip.flow, forward=forward, backward=backward)
+    motion = Motion.of_masks(mask, "given")
     z = label(clip.with_(depth=None, raw_depth=raw, flow=flow, motion=motion), until="alignment").depth.z
     np.testing.assert_allclose(z[:, 48, 72], distance, rtol=0.02)

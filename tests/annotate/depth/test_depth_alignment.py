@@ -46,7 +46,8 @@ def abs_rel(z: np.ndarray, ground_truth: np.ndarray, where: np.ndarray) -> float
 )
 def test_alignment_about_halves_the_networks_error(kind, every):
     ground_truth, clip, said = labeled(kind, every)
-    still, z = ~ground_truth.motion.dynamic & clip.depth.valid, ground_truth.depth.z
+    still = ~ground_truth.motion.dynamic & clip.depth.valid
+    z = ground_truth.depth.z
     assert abs_rel(clip.depth.z, z, still) < 0.55 * abs_rel(said, z, still)
     assert still.sum() > 0.95 * (~ground_truth.motion.dynamic).sum()
     scales = [np.median(clip.depth.z[t][still[t]] / z[t][still[t]]) for t in range(len(z))]
@@ -113,8 +114,10 @@ def test_wrong_cameras_with_little_parallax_leave_the_networks_depth_alone():
 
 @pytest.mark.slow
 def test_confidence_is_higher_where_parallax_confirms_the_network():
-    (_, moving, _), (_, still, _) = labeled("lateral", 6), labeled("static", 6)
-    confidence, dynamic = moving.depth.confidence, moving.motion.dynamic
+    _, moving, _ = labeled("lateral", 6)
+    _, still, _ = labeled("static", 6)
+    confidence = moving.depth.confidence
+    dynamic = moving.motion.dynamic
     assert np.median(confidence[~dynamic]) > max(np.median(confidence[dynamic]), still.depth.confidence.max())
 
 
@@ -124,7 +127,8 @@ def test_a_region_in_which_the_network_contradicts_itself_loses_only_its_own_con
     said = ground_truth.depth.z.copy()
     said[::2, :24, :columns] *= 2  # in opposite directions, so that no scale of the frame repairs it
     said[::2, 24:, :columns] /= 2
-    clip, still = joined(ground_truth, said), ~ground_truth.motion.dynamic
+    clip = joined(ground_truth, said)
+    still = ~ground_truth.motion.dynamic
     assert (clip.scores["depth_held_out"] < HeldOut().depth_held_out.fail_above) == is_trusted
     assert clip.depth.valid.all()
     if is_trusted:
@@ -145,7 +149,8 @@ def test_meters_are_a_guess_unless_metric_cameras_measure_them(kind: str, metric
 
 @pytest.mark.slow
 def test_an_overlay_has_no_depth():
-    ground_truth, overlay = scene.tiny(), np.zeros((9, 48, 64), bool)
+    ground_truth = scene.tiny()
+    overlay = np.zeros((9, 48, 64), bool)
     overlay[:, 40:] = True
     assert (joined(ground_truth, ground_truth.depth.z, overlay=overlay).depth.valid == ~overlay).all()
 

@@ -15,7 +15,10 @@ from shared.clip import AnnotatedClip, Cameras, Flow, Instances, Motion, RawDept
 from tests.support import scene
 from tests.support.labeling import bare, label
 
-FRAMES, HEIGHT, WIDTH, FOCAL = 17, 72, 96, 90.0
+FRAMES = 17
+HEIGHT = 72
+WIDTH = 96
+FOCAL = 90.0
 STILL = Cameras(
     world_from_cam=np.tile(np.eye(4), (FRAMES, 1, 1)),
     intrinsics=np.tile((FOCAL, FOCAL, WIDTH / 2, HEIGHT / 2), (FRAMES, 1)),
@@ -136,7 +139,8 @@ def test_a_network_need_not_see_the_first_and_the_last_frame() -> None:
 def test_a_warped_depth_map_is_that_of_the_other_camera() -> None:
     true = scene.clip("dolly", frames=FRAMES, height=HEIGHT, width=WIDTH, focal=FOCAL)
     views = PosedFrames(rgb=true.rgb, world_from_cam=true.cameras.world_from_cam, intrinsics=true.cameras.intrinsics)
-    warped, expected = views.warp(to_log(true.depth.z[0]), 0, 16), np.log(true.depth.z[16])
+    warped = views.warp(to_log(true.depth.z[0]), 0, 16)
+    expected = np.log(true.depth.z[16])
     assert np.isfinite(warped).mean() > 0.95  # the scene grows, and would be full of cracks
     assert np.nanmedian(np.abs(warped - expected)) < 0.003
 

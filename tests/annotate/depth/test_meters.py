@@ -17,7 +17,8 @@ def with_instance(name: str, rows: slice, columns: slice, z: float) -> Annotated
     ids[:, rows, columns] = 1
     depth = {"z": np.full(clip.shape, z, np.float32), "valid": np.ones(clip.shape, bool)}
     raw = RawDepth(**depth, metric=True, in_unit_of_cameras=True, source="network")
-    cameras, motion = replace(clip.cameras, metric=False), replace(clip.motion, instances=ids, classes=(name,))
+    cameras = replace(clip.cameras, metric=False)
+    motion = replace(clip.motion, instances=ids, classes=(name,))
     return labeling.label(clip.with_(depth=None, raw_depth=raw, cameras=cameras, motion=motion), until="alignment")
 
 

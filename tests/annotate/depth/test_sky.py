@@ -8,8 +8,13 @@ from annotate.depth.sky import find_sky
 from shared.clip import AnnotatedClip, Cameras, Flow, RawDepth
 from tests.support import scene
 
-HEIGHT, WIDTH, HORIZON, SKY_M = 120, 180, 40, 1000.0
-BLUE, WHITE, GRASS = (110, 160, 220), (235, 235, 240), (70, 130, 50)
+HEIGHT = 120
+WIDTH = 180
+HORIZON = 40
+SKY_M = 1000.0
+BLUE = (110, 160, 220)
+WHITE = (235, 235, 240)
+GRASS = (70, 130, 50)
 ROWS, COLUMNS = np.mgrid[:HEIGHT, :WIDTH]
 ABOVE = ROWS < HORIZON
 GROUND_M = 1.6 * 160 / (ROWS - HORIZON + 1).clip(1)
@@ -24,8 +29,11 @@ def skies_of(rgb: np.ndarray, z: np.ndarray, *, step_px: int = 0, pans: bool = F
 
     All flow is `step_px` to the left, because the camera pans behind a long lens, or else because it travels.
     """
-    count, focal_px, inverse = len(rgb), 2000.0, facts.get("inverse", False)
-    steps, zero = step_px * np.arange(count), np.zeros(count)
+    count = len(rgb)
+    focal_px = 2000.0
+    inverse = facts.get("inverse", False)
+    steps = step_px * np.arange(count)
+    zero = np.zeros(count)
     path = poses(steps / 100 * (not pans), zero, zero, yaw_deg=np.degrees(steps / focal_px) * pans)
     intrinsics = np.tile([focal_px, focal_px, WIDTH / 2, HEIGHT / 2], (count, 1))
     forward = np.tile(np.float32([-step_px, 0]), (count - 1, HEIGHT, WIDTH, 1))

@@ -121,7 +121,8 @@ def test_scene_flow_of_a_model_is_kept_in_the_unit_of_the_stored_depth_and_its_g
     bare = labeling.bare(scene.clip("lateral", frames=5, height=96, width=128, focal=120.0))
     arrays = command("z", "world_from_cam", "intrinsics", "all_dynamic", "scene_flow")
     labeled = labeling.label(bare, f"cameras={{kind: external, command: {list(arrays)}}}")
-    unit, motion = np.median(labeled.depth.z) / 2, labeled.motion
+    unit = np.median(labeled.depth.z) / 2
+    motion = labeled.motion
     assert motion.scene_flow_valid[1:, 4:].all()
     np.testing.assert_allclose(motion.scene_flow[1:, 4:] / unit - (0.25, 0, 0.5), 0, atol=1e-3)
     assert motion.scene_flow_valid[0].any()

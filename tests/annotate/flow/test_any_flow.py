@@ -31,10 +31,12 @@ FLAGS = {
 class Counting:
     """A model that notes what it is asked for at full size."""
 
-    source, takes_start = "dis", True
+    source = "dis"
+    takes_start = True
 
     def __init__(self, width: int) -> None:
-        self._model, self._width = Dis().load(), width
+        self._model = Dis().load()
+        self._width = width
         self.asked: list[tuple[int, int]] = []
 
     def __call__(self, rgb: np.ndarray, pairs: np.ndarray, *start: Start) -> PairFlow:

@@ -89,6 +89,7 @@ def test_frames_may_grow_after_a_start_was_given():
 def test_a_start_is_forgotten(shifted: np.ndarray) -> None:
     """Else a clip's labels would depend on the clips before it on the same worker."""
     pairs = np.array([[0, 1], [2, 3]])
-    used, fresh = Dis().load(), Dis().load()
+    used = Dis().load()
+    fresh = Dis().load()
     used(shifted, pairs, lambda first, second: np.full((*shifted.shape[1:3], 2), 9, np.float32))
     np.testing.assert_array_equal(used(shifted, pairs).flow, fresh(shifted, pairs).flow)

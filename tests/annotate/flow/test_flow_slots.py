@@ -76,7 +76,8 @@ def test_a_clip_of_one_frame_has_no_flow() -> None:
 
 
 def test_the_labels_are_the_models_own_array_and_are_not_computed_again() -> None:
-    model, clip = Numbered(), clip_of(9)
+    model = Numbered()
+    clip = clip_of(9)
     pairs = PairFlows(clip.rgb, model)
     labeled = compute_flow(clip, pairs)
     labeled.flow.forward[3] += 100

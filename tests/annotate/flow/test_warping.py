@@ -8,9 +8,12 @@ from shared.clip import Flow
 
 def test_origins_from_a_small_grid_are_those_of_the_full_frame() -> None:
     """The view zooms and pans, and its size is no multiple of the grid's."""
-    size, center, pan = (241, 371), np.float32([185, 120]), np.float32([1.5, -0.5])
+    size = (241, 371)
+    center = np.float32([185, 120])
+    pan = np.float32([1.5, -0.5])
     offsets = np.dstack(warping.pixel_grid(size)) - center
-    forward, backward = 0.01 * offsets + pan, (offsets - pan) / 1.01 - offsets
+    forward = 0.01 * offsets + pan
+    backward = (offsets - pan) / 1.01 - offsets
     small = warping.reduced(Flow(forward=np.stack([forward] * 2), backward=np.stack([backward] * 2), source="zoom"))
     assert small.forward.shape[1:3] == (121, 186)
     ((t, sides),) = warping.from_both_sides(small, [0, 2], size)

@@ -201,7 +201,8 @@ def test_damage_costs_only_the_clips_that_it_hits(tmp_path: Path) -> None:
     path = tmp_path / "torn.mp4"
     videos.write(path, scene(96, 8), fps=24, options={**H264, "x264-params": "scenecut=0"})
     cut = Cut(frames=12, fps=24, height=96, width=128)
-    sound, truth = spans_of(path, cut), np.stack([rgb for _, rgb in video.frames(video.probe(str(path)))])
+    sound = spans_of(path, cut)
+    truth = np.stack([rgb for _, rgb in video.frames(video.probe(str(path)))])
     videos.blank(path, 0.5, 0.52)
     kept = [span for span in spans_of(path, cut) if not span.reason]
     assert "s: damaged at frame " in kept[0].video.unused

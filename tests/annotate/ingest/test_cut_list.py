@@ -33,7 +33,8 @@ def _spans(count: int) -> list[Span]:
 
 @pytest.mark.parametrize("count", [0, 1, 8, 9, 40])
 def test_a_list_is_read_as_it_was_written(count: int, tmp_path: Path) -> None:
-    uri, spans = str(tmp_path / "a.cut.json"), _spans(count)
+    uri = str(tmp_path / "a.cut.json")
+    spans = _spans(count)
     cut_list.write(uri, "video", replace(VIDEO, unused="1 of 17 s: damaged"), spans)
     listed = cut_list.read(uri)
     assert [(clip.clip_id, clip.number, clip.reason) for clip in listed] == [
@@ -51,7 +52,8 @@ def test_a_list_is_read_as_it_was_written(count: int, tmp_path: Path) -> None:
 
 
 def test_the_first_clips_are_listed_before_the_last_is_found(tmp_path: Path) -> None:
-    uri, spans = str(tmp_path / "a.cut.json"), _spans(20)
+    uri = str(tmp_path / "a.cut.json")
+    spans = _spans(20)
     writer = cut_list.Writer(uri, "video")
     assert list(cut_list.read_begun(uri)) == []
     writer.add(spans[:2])
@@ -77,7 +79,8 @@ def test_a_clip_of_a_long_film_is_found_without_reading_all_others(tmp_path: Pat
 
 def test_the_list_of_an_earlier_release_is_read(tmp_path: Path) -> None:
     """It is one file, with the times of all frames."""
-    uri, spans = tmp_path / "a.cut.json", _spans(20)
+    uri = tmp_path / "a.cut.json"
+    spans = _spans(20)
     video = {f.name: getattr(VIDEO, f.name) for f in fields(VIDEO) if f.name not in ("unused", "stated_seconds")}
     video |= {"time_base": str(VIDEO.time_base), "pts": VIDEO.pts.tolist(), "note": ""}
     rows = [

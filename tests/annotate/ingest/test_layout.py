@@ -61,7 +61,8 @@ def test_bars_with_subtitles_are_cropped_but_a_strip_with_a_date_is_not() -> Non
 
 
 def test_a_plain_background_a_dark_scene_and_a_tiled_wall_have_no_layout() -> None:
-    sky, dark = panning(8, pace=(3, 0)), panning(8) // 6
+    sky = panning(8, pace=(3, 0))
+    dark = panning(8) // 6
     sky[:, :40] = 200
     tiles = cv2.resize(panning(1, 12, 24)[0], None, fx=10, fy=10, interpolation=cv2.INTER_NEAREST)
     wall = np.stack([tiles[:, 7 * t :][:, :160] for t in range(8)])
@@ -93,7 +94,8 @@ def test_of_stereo_one_eye_is_used(axis: int, squeezed: bool, crop: tuple[int, .
 def sphere(count: int) -> np.ndarray:
     """Equirectangular frames of a camera that rotates within waves."""
     latitude, longitude = np.meshgrid(np.linspace(-1.56, 1.56, 96), np.arange(192) / 96 * np.pi, indexing="ij")
-    waves, frames = np.random.default_rng(0).normal(0, 6, (3, 12, 3)), []
+    waves = np.random.default_rng(0).normal(0, 6, (3, 12, 3))
+    frames = []
     for angle in (longitude + 0.05 * t for t in range(count)):
         rays = np.stack((np.cos(latitude) * np.cos(angle), np.cos(latitude) * np.sin(angle), np.sin(latitude)), -1)
         frames.append(125 + 18 * np.sin(np.tensordot(rays, waves, 1)).sum(2))

@@ -50,7 +50,8 @@ def test_changing_text_is_masked_before_a_static_camera(overlay: Callable, scene
 
 @pytest.mark.parametrize("what", ["pan", "tripod", "passing train", "followed subject", "plain sky", "plain floor"])
 def test_the_scene_is_no_overlay(what: str, scene: np.ndarray) -> None:
-    frames, other = scene.copy(), panning(21, *SIZE, seed=1, pace=(4, 0))
+    frames = scene.copy()
+    other = panning(21, *SIZE, seed=1, pace=(4, 0))
     match what:
         case "tripod":
             frames[:] = scene[0]

@@ -50,7 +50,8 @@ def vmaf_motion2(luma: list[np.ndarray]) -> float:
 
 
 def test_motion2_is_that_of_libvmaf(some_video: Video) -> None:
-    still, other = texture(), texture(seed=1)
+    still = texture()
+    other = texture(seed=1)
     luma = [np.roll(still, 3 * t * t, axis=1) for t in range(5)] + [other, other, np.roll(other, 5, axis=0)]
     found = metered(luma).scores(0, len(luma) - 1, some_video)["motion2"]
     assert found == pytest.approx(vmaf_motion2(luma), abs=0.006)
@@ -67,7 +68,8 @@ def test_motion_is_pixels_in_half_a_second(some_video: Video) -> None:
 def test_scores_of_a_span_know_nothing_of_the_frames_around_it(some_video: Video) -> None:
     inside = [np.roll(texture(), 2 * t, axis=1) for t in range(6)]
     around = [texture(seed=5), *inside, texture(seed=6)]
-    alone, among = metered(inside, fps=2), metered(around, fps=2)
+    alone = metered(inside, fps=2)
+    among = metered(around, fps=2)
     assert among.scores(1, 6, some_video) == pytest.approx(alone.scores(0, 5, some_video))
 
 
@@ -99,7 +101,8 @@ def test_a_cut_inside_a_span_stands_out(some_video: Video) -> None:
 
 
 def test_hashes_of_one_image_are_near_and_of_two_far_apart() -> None:
-    first, second = texture(sigma=30), texture(sigma=30, seed=1)
+    first = texture(sigma=30)
+    second = texture(sigma=30, seed=1)
     small = cv2.resize(first, (320, 180), interpolation=cv2.INTER_AREA)
     noisy = np.clip(first + np.random.default_rng(1).normal(0, 8, first.shape), 0, 255).astype(np.uint8)
 

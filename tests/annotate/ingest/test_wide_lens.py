@@ -25,9 +25,11 @@ def filmed(path: Path, angle_deg: float) -> video.Video:
     xy = (np.stack(np.meshgrid(np.arange(WIDTH), np.arange(HEIGHT)), -1) + 0.5 - (WIDTH / 2, HEIGHT / 2)) / focal
     off_axis = np.linalg.norm(xy, axis=-1, keepdims=True)
     rays = np.concatenate((xy * np.sinc(off_axis / np.pi), np.cos(off_axis)), -1)
-    (texture,), frames = panning(1, 500, 700), []
+    (texture,) = panning(1, 500, 700)
+    frames = []
     for t in np.arange(13) / focal:
-        turned, center = rays @ cv2.Rodrigues(t * np.array((1.5, 0, 0)))[0], (0, 0.5, -0.2) + t * np.array((2.0, 0, 0))
+        turned = rays @ cv2.Rodrigues(t * np.array((1.5, 0, 0)))[0]
+        center = (0, 0.5, -0.2) + t * np.array((2.0, 0, 0))
         along = turned @ center
         x, y, z = np.moveaxis(center + turned * (np.sqrt(along**2 + 1 - center @ center) - along)[..., None], -1, 0)
         at = np.stack((np.arctan2(x, z), np.arcsin(y.clip(-1, 1))), -1) * focal + (350, 250)

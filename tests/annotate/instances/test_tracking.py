@@ -33,7 +33,8 @@ def detected(clip: AnnotatedClip, masks: TrueMasks, detect: detector.Detect | No
 
 def test_dense_keyframes_outvote_a_part_that_one_frame_loses() -> None:
     clip = scene.clip("lateral", frames=7, height=96, width=128, focal=120.0)
-    box, told = clip.motion.dynamic, clip.motion.instances.copy()
+    box = clip.motion.dynamic
+    told = clip.motion.instances.copy()
     told[3, : int(np.nonzero(box[3])[0].mean())] = 0
     masks = TrueMasks(clip.with_(motion=replace(clip.motion, instances=told)), {1: "person"})
     ids = DetectInstances(detect=masks.detect, segment=masks, every=1, source="truth")(clip, Dis().load()).instances.ids
@@ -41,7 +42,8 @@ def test_dense_keyframes_outvote_a_part_that_one_frame_loses() -> None:
 
 
 def test_every_region_is_prompted_and_a_large_one_more_than_once() -> None:
-    small, large = disk(10, 10, 5), disk(50, 35, 9)
+    small = disk(10, 10, 5)
+    large = disk(50, 35, 9)
     points = prompts.points(small | large) * (80, 60)
     assert all((small | large)[int(v), int(u)] for u, v in points)
     assert 1 <= sum(u < 20 for u, _ in points) < sum(u > 20 for u, _ in points)
@@ -50,8 +52,10 @@ def test_every_region_is_prompted_and_a_large_one_more_than_once() -> None:
 
 def test_the_mask_of_what_moves_is_taken_whole_and_nothing_else() -> None:
     """A third of it shows no evidence, and some of the wall beside it does."""
-    whole, wall = disk(40, 30, 12), disk(60, 30, 12) & ~disk(40, 30, 12)
-    moves, masks = disk(45, 30, 12).astype(np.float32), [(mask, 0.9) for mask in (disk(44, 30, 4), wall, whole)]
+    whole = disk(40, 30, 12)
+    wall = disk(60, 30, 12) & ~disk(40, 30, 12)
+    moves = disk(45, 30, 12).astype(np.float32)
+    masks = [(mask, 0.9) for mask in (disk(44, 30, 4), wall, whole)]
     assert prompts.chosen(masks, moves, np.zeros_like(whole)) == [2]
     assert prompts.chosen(masks, moves, whole) == []
 
@@ -68,7 +72,8 @@ def test_instances_keep_their_ids_where_flow_loses_them_and_while_they_are_hidde
     """A red disk passes behind a blue one, which hides it in the middle keyframe; a green one is new. Flow says nothing."""
     true = np.zeros((17, *GRID), np.int32)
     for t, frame in enumerate(true):
-        frame[disk(22 + 2.25 * t, 30, 5)], frame[disk(40, 30, 6)] = 1, 2
+        frame[disk(22 + 2.25 * t, 30, 5)] = 1
+        frame[disk(40, 30, 6)] = 2
     true[14:, disk(16, 30, 6)] = 3
     rgb = np.array([(120, 120, 120), (200, 40, 40), (40, 40, 200), (40, 200, 40)], np.uint8)[true]
     none = np.zeros((16, *GRID, 2), np.float32)
@@ -143,7 +148,8 @@ def published(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.release
 @pytest.mark.parametrize("prompt", [(0.625, 0.5), (0.46, 0.28, 0.79, 0.72)], ids=["point", "box"])
 def test_sam_finds_the_boundary_of_an_object(published: None, prompt: tuple[float, ...]) -> None:
-    ball, rng = disk(100, 60, 25, (120, 160)), np.random.default_rng(0)
+    ball = disk(100, 60, 25, (120, 160))
+    rng = np.random.default_rng(0)
     frame = np.where(ball[..., None], (200, 60, 40), (90, 120, 90)) + rng.normal(0, 5, (120, 160, 3))
     found = segmenter.load("tiny", "cpu")(frame.clip(0, 255).astype(np.uint8))(np.float32([prompt]))
     assert max(iou(cv2.resize(logits, (160, 120)) > 0, ball) for logits in found.logits[0]) > 0.95

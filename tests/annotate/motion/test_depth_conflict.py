@@ -21,7 +21,8 @@ def room(speed: float, *, baseline: float = 0.05, before: float = 0.6, inverse: 
     card = np.zeros(clip.shape, np.int32)
     z = np.broadcast_to(np.linspace(8, 4, SIZE["height"], dtype=np.float32)[:, None], clip.shape).copy()
     forward = np.zeros_like(clip.flow.forward)
-    backward, path = forward.copy(), np.tile(np.eye(4), (len(z), 1, 1))
+    backward = forward.copy()
+    path = np.tile(np.eye(4), (len(z), 1, 1))
     path[:, 0, 3] = baseline * np.arange(len(z))
     step = -baseline * SIZE["focal"] / z[0]
     of_card = speed * step[45, 0] / before
@@ -29,7 +30,8 @@ def room(speed: float, *, baseline: float = 0.05, before: float = 0.6, inverse: 
         left = round(80 + t * of_card)
         card[t, 30:60, left : left + 30] = 1
     flows = np.where(card, of_card, step)
-    forward[..., 0], backward[..., 0] = flows[:-1], -flows[1:]
+    forward[..., 0] = flows[:-1]
+    backward[..., 0] = -flows[1:]
     z = np.where(card, before * z[0, 45, 0], z)
     said = 3 / z + 1 if inverse else 3 * z
     return clip.with_(
@@ -51,7 +53,8 @@ def found_in_key_frames(clip: AnnotatedClip) -> np.ndarray:
 @pytest.mark.parametrize(("speed", "inverse"), [(0.0, False), (0.4, True), (3.5, False), (3.5, True)])
 def test_what_goes_with_the_camera_or_against_it_moves(speed: float, inverse: bool) -> None:
     clip = room(speed, inverse=inverse)
-    found, card = found_in_key_frames(clip), clip.motion.instances[::4] > 0
+    found = found_in_key_frames(clip)
+    card = clip.motion.instances[::4] > 0
     assert found[card].mean() > 0.95
     assert not found[~card].any()
     assert not found_in_key_frames(clip.with_(raw_depth=None)).any()

@@ -67,7 +67,8 @@ def test_an_instance_that_does_not_get_anywhere_rests() -> None:
 def test_objects_without_a_class_keep_their_ids_where_evidence_is_missing() -> None:
     ground_truth = scene.clip("many_moving", **SIZE)
     has_evidence = ~np.isin(np.arange(9), (3, 4))[:, None, None]
-    motion, true = found(ground_truth, ground_truth.motion.dynamic & has_evidence).motion, ground_truth.motion.instances
+    motion = found(ground_truth, ground_truth.motion.dynamic & has_evidence).motion
+    true = ground_truth.motion.instances
     assert motion.classes == ("",) * true.max()
     for instance in range(1, true.max() + 1):
         assert len({np.bincount(ids[mask]).argmax() for ids, mask in zip(motion.instances, true == instance)}) == 1
@@ -107,7 +108,8 @@ def test_evidence_without_an_object_is_not_motion(region: tuple[slice, ...]) -> 
 
 def test_a_part_that_the_detector_misses_for_a_moment_joins_its_instance() -> None:
     ground_truth = scene.clip("lateral", **SIZE)
-    box, parts = ground_truth.motion.dynamic, ground_truth.motion.instances.copy()
+    box = ground_truth.motion.dynamic
+    parts = ground_truth.motion.instances.copy()
     parts[4, int(np.nonzero(box[4])[0].mean()) :] *= 2
     masks = TrueMasks(ground_truth.with_(motion=replace(ground_truth.motion, instances=parts)))
     detected = Instances(ids=(parts == 1).astype(np.int32), classes=("person",), source="detector")
@@ -131,7 +133,8 @@ def test_an_overlay_is_not_dynamic() -> None:
 def test_an_object_that_a_static_depth_explains_is_not_dynamic() -> None:
     """The evidence is wrong about a piece of furniture, and SAM segments it."""
     ground_truth = scene.clip("orbit", **SIZE)
-    box, ids = ground_truth.motion.dynamic, ground_truth.motion.instances.copy()
+    box = ground_truth.motion.dynamic
+    ids = ground_truth.motion.instances.copy()
     ids[:, 20:45, 8:35] = np.where(box[:, 20:45, 8:35], 1, 2)
     masks = TrueMasks(ground_truth.with_(motion=replace(ground_truth.motion, instances=ids)))
     motion = found(ground_truth, ids > 0, masks).motion
@@ -142,7 +145,8 @@ def test_an_object_that_a_static_depth_explains_is_not_dynamic() -> None:
 @pytest.mark.slow
 def test_an_instance_stays_dynamic_while_its_evidence_fails() -> None:
     ground_truth = scene.clip("lateral", **SIZE | {"frames": 25})
-    box, person = ground_truth.motion.dynamic, Instances(ids=ground_truth.motion.instances, source="detector")
+    box = ground_truth.motion.dynamic
+    person = Instances(ids=ground_truth.motion.instances, source="detector")
     has_evidence = (np.abs(np.arange(25) - 12) > 6)[:, None, None]
     assert (found(ground_truth, box & has_evidence, instances=person).motion.dynamic == box).all()
 
@@ -151,12 +155,14 @@ def test_an_instance_stays_dynamic_while_its_evidence_fails() -> None:
 @pytest.mark.parametrize("seed", range(3))
 def test_sam_takes_nothing_from_a_cloth_that_waves_by_less_than_a_pixel(seed: int) -> None:
     """Its folds change their shade, so that its colors fit its flow hardly better than they fit a static surface."""
-    still, rng = scene.clip("static", **SIZE), np.random.default_rng(seed)
+    still = scene.clip("static", **SIZE)
+    rng = np.random.default_rng(seed)
     cloth = np.zeros(still.shape, np.int32)
     cloth[:, 10:40, 10:50] = 1
     u, v = warping.pixel_grid(still.shape[1:])
     phases = u / 9 + 0.7 * np.arange(9)[:, None, None] + rng.uniform(0, 6)
-    shifts, shades = (0.3 * np.sin(phases) * cloth).astype(np.float32), 1 + 0.1 * np.cos(phases) * cloth
+    shifts = (0.3 * np.sin(phases) * cloth).astype(np.float32)
+    shades = 1 + 0.1 * np.cos(phases) * cloth
     rgb = np.stack([read(still.rgb[0], u - shift, v) for shift in shifts]) * shades[..., None]
     steps = np.stack((np.diff(shifts, axis=0), np.zeros_like(shifts[1:])), -1)
     waving = still.with_(
@@ -174,12 +180,14 @@ def test_sam_takes_nothing_from_a_cloth_that_waves_by_less_than_a_pixel(seed: in
 def test_motion_without_an_instance_is_unknown_and_is_not_taught_as_rest() -> None:
     """The evidence points at a region that SAM does not accept as an object, as happens with a blurred arm."""
     ground_truth = scene.clip("lateral", **SIZE)
-    box, missed = ground_truth.motion.dynamic, np.zeros(ground_truth.shape, bool)
+    box = ground_truth.motion.dynamic
+    missed = np.zeros(ground_truth.shape, bool)
     missed[:, 70:85, 5:25] = True
     raw = RawDepth(z=ground_truth.depth.z, valid=ground_truth.depth.valid, metric=True, source="network")
     given = {name: getattr(ground_truth, name) for name in ("cameras", "flow", "key_flow")}
     clip = label(bare(ground_truth, raw_depth=raw, **given), dynamic=telling(box | missed, TrueMasks(ground_truth)))
-    motion, rest = clip.motion, ~missed & ~ndimage.binary_dilation(box, np.ones((1, 11, 11), bool))
+    motion = clip.motion
+    rest = ~missed & ~ndimage.binary_dilation(box, np.ones((1, 11, 11), bool))
     assert motion.unknown[missed].all()
     assert not motion.scene_flow_valid[missed[:-1]].any()
     assert not motion.key_scene_flow_valid[missed[:-1:4]].any()
@@ -205,7 +213,8 @@ def test_a_limb_that_the_mask_lost_joins_its_instance() -> None:
 def test_an_instance_that_keeps_its_size_and_place_before_a_traveling_camera_moves(kind: str, moves: bool) -> None:
     """No pixel has evidence of motion. In `lateral` it is a piece of furniture, which parallax carries out of the image."""
     options = SIZE | {"frames": 49, "height": 48, "width": 64, "focal": 60.0}
-    ground_truth, world = scene.clip(kind, **options), scene.build(kind, seed=0, **options)
+    ground_truth = scene.clip(kind, **options)
+    world = scene.build(kind, seed=0, **options)
     is_furniture = np.stack([cast(world, t, centers(48, 64)).body.reshape(48, 64) == 1 for t in range(49)])
     mask = ground_truth.motion.dynamic if moves else is_furniture
     assert mask.any((1, 2)).sum() > 40

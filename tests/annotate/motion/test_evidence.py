@@ -28,7 +28,8 @@ def moving(clip: AnnotatedClip, every: int = 1) -> np.ndarray:
 @pytest.mark.parametrize(("kind", "every"), [("orbit", 1), ("orbit", 2), ("static", 2)])
 def test_it_finds_the_moving_object(kind: str, every: int) -> None:
     clip = scene.clip(kind, focal=150.0, **SIZE)
-    found, true = moving(clip, every), clip.motion.dynamic
+    found = moving(clip, every)
+    true = clip.motion.dynamic
     assert (found & true).sum() > 0.85 * (found | true).sum()
 
 
@@ -45,7 +46,8 @@ def test_a_shadow_does_not_move() -> None:
     captions = ((number, rooms.build(number, **SIZE)[2]) for number in range(200))
     clip = rooms.clip(next(n for n, text in captions if "camera stands still" in text and "bounces to" in text), **SIZE)
     passed = cv2.dilate(clip.motion.dynamic.any(0).astype(np.uint8), np.ones((3, 3), np.uint8)) > 0
-    shadow, found = (clip.rgb.max(0) - clip.rgb > 15).all(-1) & ~passed, moving(clip)
+    shadow = (clip.rgb.max(0) - clip.rgb > 15).all(-1) & ~passed
+    found = moving(clip)
     assert shadow.sum() > 500
     assert found[shadow].mean() < 0.2 < 0.8 < found[clip.motion.dynamic].mean()
 
@@ -92,8 +94,6 @@ def test_a_gpu_finds_what_a_cpu_finds() -> None:
 @pytest.mark.release
 def test_training_learns_a_world() -> None:
     world = train_motion_unet.examples(0)
-    found, true = (
-        train_motion_unet.trained([world], 60)(torch.from_numpy(world[:, :-1])).detach().numpy() > 0,
-        world[:, -1] > 50,
-    )
+    found = train_motion_unet.trained([world], 60)(torch.from_numpy(world[:, :-1])).detach().numpy() > 0
+    true = world[:, -1] > 50
     assert (found & true).sum() > 0.7 * (found | true).sum()

@@ -86,7 +86,8 @@ def test_stored_points_give_the_scene_flow_of_their_depth(ground_truth: Annotate
 
 
 def test_scene_flow_keeps_its_precision_far_from_the_origin(ground_truth: AnnotatedClip) -> None:
-    clip, poses = without_scene_flow(ground_truth), ground_truth.cameras.world_from_cam.copy()
+    clip = without_scene_flow(ground_truth)
+    poses = ground_truth.cameras.world_from_cam.copy()
     poses[:, :3, 3] += 1e6
     far = clip.with_(cameras=replace(clip.cameras, world_from_cam=poses))
     np.testing.assert_allclose(found(far).scene_flow, found(clip).scene_flow, atol=1e-5)

@@ -46,7 +46,8 @@ def test_an_8_bit_layer_is_close_for_small_and_large_inputs_in_one_batch(name: s
     build, shape = LAYERS[name]
     layer, quantized = with_quantized(build())
     x = filling.noise("x", shape) + offset
-    x[0], x[1] = 1000 * x[0], 0
+    x[0] = 1000 * x[0]
+    x[1] = 0
     for one, found, expected in zip(x, quantized(x), layer(x)):
         assert (found - expected).norm() <= 0.02 * expected.norm() + 1e-6
         assert torch.equal(found, quantized(one[None])[0])
@@ -57,7 +58,8 @@ def test_an_8_bit_layer_is_close_for_small_and_large_inputs_in_one_batch(name: s
 @torch.no_grad()
 def test_the_largest_products_do_not_overflow(name: str) -> None:
     build, shape = LAYERS[name]
-    layer, x = build(), torch.ones(shape)
+    layer = build()
+    x = torch.ones(shape)
     nn.init.ones_(layer.weight)
     x[..., 0] = 0
     layer, quantized = with_quantized(layer)
@@ -82,7 +84,9 @@ def test_sam_embeds_a_frame_once_for_two_stages() -> None:
     net.load_checkpoint(filling.state(net.model)).tune_for_cpu()
     calls = []
     net.model.vision_encoder.register_forward_hook(lambda *_: calls.append(1))
-    segment, rgb, point = Segmenter("filled", net, "cpu"), scene.tiny().rgb, np.float32([(0.5, 0.5)])
+    segment = Segmenter("filled", net, "cpu")
+    rgb = scene.tiny().rgb
+    point = np.float32([(0.5, 0.5)])
     first, other, again = (segment(rgb[t].copy())(point).logits for t in (0, 1, 0))
     assert len(calls) == 2
     assert np.array_equal(first, again)
@@ -121,7 +125,8 @@ def test_zoe_depth_gives_the_same_bytes_on_any_number_of_cores(monkeypatch: pyte
     )
     monkeypatch.setattr(zoedepth, "NUM_PIXELS_ON_CPU", 64 * 96)
     model = Loaded(Transformers(every=1), ZoeDepthImageProcessor(), ZoeDepthForDepthEstimation(config))
-    clip, found = scene.clip("lateral", frames=3, height=56, width=70, focal=70.0).with_(depth=None), []
+    clip = scene.clip("lateral", frames=3, height=56, width=70, focal=70.0).with_(depth=None)
+    found = []
     for cores in (3, 1):
         monkeypatch.setattr(idle_cores, "free_cores", lambda cores=cores: cores)
         found.append(model(clip, Dis().load()).raw_depth.z)

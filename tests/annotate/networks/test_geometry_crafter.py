@@ -87,7 +87,8 @@ def test_the_full_pointmap_vae_is_the_official_one():
     state = filling.state(vae)
     assert filling.checksum(state).startswith("27971b1011235702")
     vae.load_checkpoint(state)
-    maps, svd = filling.noise("golden.vae.x", (3, 4, 64, 128)), filling.noise("golden.vae.latent_params", (3, 8, 8, 16))
+    maps = filling.noise("golden.vae.x", (3, 4, 64, 128))
+    svd = filling.noise("golden.vae.latent_params", (3, 8, 8, 16))
     with torch.inference_mode():
         assert official.error(vae.encoder(maps), "vae_encoder_out") < 2e-5
         posterior = vae.encode(maps, svd)
@@ -100,7 +101,8 @@ def test_the_full_pointmap_vae_is_the_official_one():
 @pytest.mark.release
 @pytest.mark.skipif(os.environ.get("WORLDREEL_SLOW") != "1", reason="6 GB and minutes: set WORLDREEL_SLOW=1")
 def test_the_full_unet_is_the_official_one():
-    sample, time_ids = official.whole("unet_determ_sample"), official.whole("unet_added_time_ids")
+    sample = official.whole("unet_determ_sample")
+    time_ids = official.whole("unet_added_time_ids")
     images = filling.noise("golden.unet.encoder_hidden_states", (1, 3, 1024))
     with torch.device("meta"):
         unet = SVDUNet(8)
@@ -152,7 +154,8 @@ def test_the_noise_levels_are_the_official_ones():
 
 def test_epsilons_that_outputs_hardly_show():
     with torch.device("meta"):
-        unet, vae = SVDUNet(8), PointmapVAE()
+        unet = SVDUNet(8)
+        vae = PointmapVAE()
     for name, norm in unet.named_modules():
         if isinstance(norm, nn.LayerNorm):
             assert norm.eps == 1e-5, name
@@ -182,7 +185,8 @@ def test_the_unet_is_diffusers_own_when_frames_share_an_image():
     state = filling.state(ours)
     theirs.load_state_dict(state)
     ours.load_checkpoint(state)
-    sample, image = filling.noise("sample", (2, 3, 12, 16, 8)), filling.noise("image", (2, 1, 32))
+    sample = filling.noise("sample", (2, 3, 12, 16, 8))
+    image = filling.noise("image", (2, 1, 32))
     time_ids = torch.tensor([[7.0, 127.0, 0.02], [3.0, 10.0, 0.5]])
     with torch.inference_mode():
         expected = theirs(sample, -0.7, image, time_ids).sample
@@ -315,7 +319,9 @@ def test_no_focal_without_grid_and_points_behind_the_camera_do_not_spread():
     broken = points.clone()
     broken[:, :5, :, 2] = -1e-9
     broken[0, 10, 10] = -points[0, 10, 10]
-    valid[:, :5], valid[0, 10, 10], valid[2] = False, False, False
+    valid[:, :5] = False
+    valid[0, 10, 10] = False
+    valid[2] = False
     maps = gc.prior_maps(broken, valid)
     assert all(torch.isfinite(part).all() for part in maps)
     assert torch.isfinite(maps.stacked((128, 192))).all()
@@ -369,7 +375,8 @@ def test_the_frames_of_a_chunk_are_decoded_together():
 def test_one_network_at_a_time_is_kept():
     made: list[str] = []
     loaders = {name: (lambda name=name: made.append(name) or object()) for name in ("a", "b")}
-    frugal, roomy = gc.Networks(loaders, True), gc.Networks(loaders, False)
+    frugal = gc.Networks(loaders, True)
+    roomy = gc.Networks(loaders, False)
     for shelf, expected in ((frugal, ["a", "b", "a"]), (roomy, ["a", "b"])):
         made.clear()
         assert shelf["a"] is shelf["a"]
@@ -383,7 +390,8 @@ class SkyAt(nn.Module):
 
     def __init__(self, empty: tuple[int, ...]) -> None:
         super().__init__()
-        self.empty, self.at = empty, 0
+        self.empty = empty
+        self.at = 0
 
     def infer(self, image: Tensor) -> moge.Inferred:
         points, raw = self.maps(image, 9)

@@ -62,7 +62,9 @@ def hill(height: int, width: int) -> torch.Tensor:
 
 
 def test_the_solver_finds_a_known_camera():
-    focal, shift, (height, width) = 0.8, 0.6, (90, 130)
+    focal = 0.8
+    shift = 0.6
+    height, width = (90, 130)
     points = moge.pinhole(hill(height, width), torch.tensor([focal]), width / height)
     points[..., 2] -= shift
     valid = torch.ones(1, height, width, dtype=torch.bool)

@@ -70,7 +70,8 @@ def test_the_network_is_the_official_one(small, name, num_tokens, step):
 
 @pytest.mark.slow
 def test_tuning_for_a_cpu_changes_only_the_rounding(small):
-    tuned, image = copy.deepcopy(small), official.images("moge2.B_image").float() / 255
+    tuned = copy.deepcopy(small)
+    image = official.images("moge2.B_image").float() / 255
     tuned.tune_for_cpu()
     with torch.inference_mode():
         for found, expected in zip(tuned(image, 60), small(image, 60), strict=True):
@@ -166,7 +167,8 @@ class Tight(nn.Module):
 
     def __init__(self, net: nn.Module, room: int) -> None:
         super().__init__()
-        self.net, self.room = net, room
+        self.net = net
+        self.room = room
 
     def forward(self, image, num_tokens, *, normals):
         if len(image) > self.room:
@@ -176,7 +178,8 @@ class Tight(nn.Module):
 
 def test_a_device_without_room_for_all_frames_gets_half_as_many():
     truth, bare = without_depth()
-    network, config = StandIn(truth.rgb, truth.depth.z, 150.0), annotator.MoGe2(every=1, frames_at_once=9)
+    network = StandIn(truth.rgb, truth.depth.z, 150.0)
+    config = annotator.MoGe2(every=1, frames_at_once=9)
     whole, parts = (Loaded(config, net)(bare, NoFlow()) for net in (network, Tight(network, room=2)))
     assert np.array_equal(whole.raw_depth.z, parts.raw_depth.z)
     with pytest.raises(torch.OutOfMemoryError):

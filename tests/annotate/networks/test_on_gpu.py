@@ -39,7 +39,8 @@ def clip(tmp_path_factory):
 
 
 def flow(gpus):
-    model, pairs = RetryingFlow(SeaRaft(variant="S", gpus=gpus).load()), np.array([(0, 1), (1, 0), (1, 2), (2, 3)])
+    model = RetryingFlow(SeaRaft(variant="S", gpus=gpus).load())
+    pairs = np.array([(0, 1), (1, 0), (1, 2), (2, 3)])
     return lambda clip: model(clip.rgb, pairs).flow
 
 
@@ -65,7 +66,8 @@ def error(found, expected):
 @needs_gpu
 @pytest.mark.parametrize("load", [flow, moge2, masks, pytest.param(geometry_crafter, marks=pytest.mark.release)])
 def test_a_network_agrees_with_the_cpu_also_when_memory_is_short(clip, load):
-    expected, run = load(0)(clip), load(1)
+    expected = load(0)(clip)
+    run = load(1)
     assert error(run(clip), expected) < 0.03
     if card.IS_SIMULATED and load is not geometry_crafter:
         with card.memory() as memory:

@@ -76,7 +76,8 @@ def test_every_prediction_is_the_official_one(net, monkeypatch):
 def test_intermediates_are_the_official_ones(net):
     image1, image2 = (net.prepare(image, 0) for image in official.images("searaft.images").split(1))
     with torch.inference_mode():
-        features1, features2 = net.fnet(image1), net.fnet(image2)
+        features1 = net.fnet(image1)
+        features2 = net.fnet(image2)
         assert official.error(features1, "searaft.fmap1") < 2e-5
         encoded = net.cnet(torch.cat((image1, image2), dim=1))
         assert official.error(net.init_conv(encoded), "searaft.init_conv") < 2e-5
@@ -88,7 +89,8 @@ def test_intermediates_are_the_official_ones(net):
 
 def negative_log_likelihood(flow: Tensor, info: Tensor, truth: Tensor) -> Tensor:
     """The paper's loss of the ground truth under the predicted mixture; the second component is a unit Laplace."""
-    weights, log_scales = info[:, :2], torch.stack((info[:, 2].clamp(0, 10), torch.zeros_like(info[:, 2])), dim=1)
+    weights = info[:, :2]
+    log_scales = torch.stack((info[:, 2].clamp(0, 10), torch.zeros_like(info[:, 2])), dim=1)
     error = (truth - flow).abs()[:, None]
     log_laplace = -np.log(2) - log_scales[:, :, None] - error * torch.exp(-log_scales[:, :, None])
     return weights.logsumexp(dim=1, keepdim=True) - (weights[:, :, None] + log_laplace).logsumexp(dim=1)
@@ -100,7 +102,8 @@ def test_epsilons_that_outputs_hardly_show(net):
 
 
 def test_l_is_m_with_more_iterations():
-    m, large = SeaRAFT("M"), SeaRAFT("L")
+    m = SeaRAFT("M")
+    large = SeaRAFT("L")
     assert {k: v.shape for k, v in m.state_dict().items()} == {k: v.shape for k, v in large.state_dict().items()}
     assert (m.iterations, large.iterations) == (4, 12)
     assert sum(p.numel() for p in m.parameters()) == 19_663_876
@@ -188,7 +191,8 @@ def test_constant_images_give_finite_flow_and_bad_ones_are_refused(net):
 
 
 def test_the_lookup_is_grid_sample_with_x_slow():
-    features1, features2 = filling.noise("f1", (2, 8, 17, 19)), filling.noise("f2", (2, 8, 17, 19))
+    features1 = filling.noise("f1", (2, 8, 17, 19))
+    features2 = filling.noise("f2", (2, 8, 17, 19))
     flow = 30 * filling.noise("flow", (2, 2, 17, 19)) ** 3
     found = Correlation(features1, features2, 4096)(flow)
     volume = torch.einsum("bcq,bcp->bqp", features1.flatten(2), features2.flatten(2)) / 8**0.5
@@ -213,9 +217,11 @@ def test_a_wild_flow_reads_zeros():
 
 @pytest.mark.slow
 def test_correlation_in_rows_is_the_kept_one():
-    features1, features2 = filling.noise("f1", (1, 8, 20, 33)), filling.noise("f2", (1, 8, 20, 33))
+    features1 = filling.noise("f1", (1, 8, 20, 33))
+    features2 = filling.noise("f2", (1, 8, 20, 33))
     flow = 5 * filling.noise("flow", (1, 2, 20, 33))
-    kept, rows = Correlation(features1, features2, 64), Correlation(features1, features2, 0)
+    kept = Correlation(features1, features2, 64)
+    rows = Correlation(features1, features2, 0)
     assert kept.kept is not None
     assert rows.kept is None
     assert rows.rows == 1
@@ -235,13 +241,12 @@ def pairwise(net: SeaRAFT, frames: Tensor, pairs: np.ndarray) -> tuple[Tensor, T
 
 
 def together(video: VideoFlow, frames: Tensor, pairs: np.ndarray) -> tuple[Tensor, Tensor]:
-    flow, info = (
-        torch.full((len(pairs), 2, *frames.shape[2:]), torch.nan),
-        torch.empty(len(pairs), 4, *frames.shape[2:]),
-    )
+    flow = torch.full((len(pairs), 2, *frames.shape[2:]), torch.nan)
+    info = torch.empty(len(pairs), 4, *frames.shape[2:])
     for places, some_flow, some_info in video(frames, pairs):
         assert torch.isnan(flow[places]).all(), "a pair came twice"
-        flow[places], info[places] = some_flow, some_info
+        flow[places] = some_flow
+        info[places] = some_info
     return flow, info
 
 
@@ -266,8 +271,10 @@ def test_a_clip_at_once_has_the_pairwise_numbers(shallow, pair_by_pair, pairs_at
 
 @pytest.mark.slow
 def test_a_small_budget_changes_nothing_but_memory(net):
-    frames, pairs = texture(2), both_ways(2, 1)[:1]
-    rows, expected = VideoFlow(filled("S", max_volume_mib=1)), pairwise(net, frames, pairs)[0]
+    frames = texture(2)
+    pairs = both_ways(2, 1)[:1]
+    rows = VideoFlow(filled("S", max_volume_mib=1))
+    expected = pairwise(net, frames, pairs)[0]
     assert (together(rows, frames, pairs)[0] - expected).abs().max() < 2e-4
 
 
@@ -281,8 +288,10 @@ def test_fewer_pairs_are_taken_where_correlation_does_not_fit(net):
 @pytest.mark.slow
 def test_features_are_computed_once_per_frame_and_then_forgotten(net, monkeypatch):
     video = VideoFlow(net, pairs_at_once=2)
-    encoded, alive = [], []
-    fnet, correlation = video.net.fnet.forward, Correlation.__init__
+    encoded = []
+    alive = []
+    fnet = video.net.fnet.forward
+    correlation = Correlation.__init__
     monkeypatch.setattr(video.net.fnet, "forward", lambda x: (encoded.append(len(x)), fnet(x))[1])
     monkeypatch.setattr(sea_raft.SeaRAFT, "refinements", lambda *_: iter([still(len(alive))]))
     monkeypatch.setattr(Correlation, "__init__", lambda *a: (alive.append(1), correlation(*a))[1])

@@ -57,7 +57,8 @@ def test_the_host_keeps_a_returned_function_as_long_as_the_worker_does() -> None
         return ask
 
     remote = _through_host(shareable(lambda: embed))
-    first, second = remote(1), remote(2)
+    first = remote(1)
+    second = remote(2)
     assert (first(), second(), first(), len(made)) == (1, 2, 1, 2)
     del first
     second()
@@ -95,7 +96,8 @@ def test_the_time_of_a_flow_model_is_network_time() -> None:
         return sum(range(10**6))
 
     vars(flow)["source"] = "some-flow"
-    remote, clock = _through_host(shareable(lambda: flow)), Clock()
+    remote = _through_host(shareable(lambda: flow))
+    clock = Clock()
     remote()
     clock.lap("flow")
     assert remote.source == "some-flow"
@@ -123,7 +125,8 @@ def test_the_networks_of_open_give_the_same_labels_through_a_host(tmp_path, monk
     options += [f"caption.model={tiny_networks.captioner(tmp_path / 'captioner')}", "caption.max_tokens=2"]
     recipe = recipes.annotate_recipe("open", [*options, "motion.detector=null"])
     tiny_networks.install(recipe, tmp_path, monkeypatch)
-    clip, runners = labeling.bare(scene.clip("follow", frames=2, height=128, width=128, focal=120.0)), []
+    clip = labeling.bare(scene.clip("follow", frames=2, height=128, width=128, focal=120.0))
+    runners = []
     _through_host(lambda: runners.append(Runner(recipe.plan)))
     own, remote = (runner(clip) for runner in runners)
     assert remote.caption == "word word"

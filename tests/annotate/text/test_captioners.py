@@ -67,7 +67,8 @@ def test_fields_that_a_server_refuses_are_replaced_or_left_out(server: ChatServe
 
 
 def test_a_server_that_stays_down_is_waited_for_once(server: ChatServer, waits: list[float]) -> None:
-    describe, server.script = load(server, "caption.patience_s=3"), [(503, "")] * 6
+    describe = load(server, "caption.patience_s=3")
+    server.script = [(503, "")] * 6
     for _ in range(3):
         with pytest.raises(InputError, match="answered 503"):
             describe(FRAMES)
@@ -107,7 +108,8 @@ def test_an_address_needs_a_scheme_and_holds_no_password(url: str) -> None:
 
 
 def test_the_users_caption_wins(server: ChatServer) -> None:
-    runner, clip = labeling.runner(*server.options), scene.tiny()
+    runner = labeling.runner(*server.options)
+    clip = scene.tiny()
     assert (runner(clip).caption, server.requests) == (clip.caption, [])
     assert runner(clip.with_(caption="")).caption.startswith("3 images")
     assert "unknown" in runner.licences(clip.with_(caption="")) - runner.licences(clip)

@@ -20,7 +20,8 @@ from shared.clip import Cameras
 FRAMES, HEIGHT, WIDTH = 13, 192, 256
 SUPERSAMPLING = 2
 """Rendered samples per pixel along each axis, against aliasing."""
-TEXTURES, TEXELS = 10, 128
+TEXTURES = 10
+TEXELS = 128
 TIME = np.arange(FRAMES)[:, None] - FRAMES // 2
 """Frame offsets from the middle frame."""
 KNOTS = 9
@@ -45,15 +46,19 @@ class _Object:
 def film(rng: Generator, labeled: list[int]) -> Film:
     """Renders a new scene, with dynamic masks for the `labeled` frames."""
     mujoco = simulated.import_mujoco()
-    speed, focal = _log_uniform(rng, 0.5, 4), WIDTH * _log_uniform(rng, 0.65, 1.6)
-    path, count = _camera_path(rng, speed), int(_log_uniform(rng, 4, 18))
+    speed = _log_uniform(rng, 0.5, 4)
+    focal = WIDTH * _log_uniform(rng, 0.65, 1.6)
+    path = _camera_path(rng, speed)
+    count = int(_log_uniform(rng, 4, 18))
     moves = rng.random(count) < rng.choice([0, 0.3, 0.5, 0.8], p=[0.05, 0.3, 0.35, 0.3])
     objects = [_object(rng, number, speed * one, path[:, :3, 3]) for number, one in enumerate(moves)]
     patterned = rng.choice([0.1, 0.5, 0.9])
     textures = {f"{number}.png": simulated.png(_texture(rng, patterned)) for number in range(TEXTURES)}
     model = mujoco.MjModel.from_xml_string(_stage(rng, objects, focal), assets=textures)
     dynamic_ids = [model.body(f"object{number}").id for number in np.flatnonzero(moves)]
-    data, rgb, masks = mujoco.MjData(model), [], {}
+    data = mujoco.MjData(model)
+    rgb = []
+    masks = {}
     with mujoco.Renderer(model, SUPERSAMPLING * HEIGHT, SUPERSAMPLING * WIDTH) as renderer:
         for t, pose in enumerate(path @ poses.BLENDER_FROM_OPENCV):
             data.qpos[:] = np.concatenate([obj.joints[t] for obj in objects])
@@ -75,8 +80,10 @@ def _bodies(mujoco: Any, renderer: Any) -> np.ndarray:
     renderer.enable_segmentation_rendering()
     ids, kinds = np.moveaxis(renderer.render(), -1, 0)
     renderer.disable_segmentation_rendering()
-    model, bodies = renderer.model, np.zeros_like(ids)
-    rigid, soft = kinds == int(mujoco.mjtObj.mjOBJ_GEOM), kinds == int(mujoco.mjtObj.mjOBJ_FLEX)
+    model = renderer.model
+    bodies = np.zeros_like(ids)
+    rigid = kinds == int(mujoco.mjtObj.mjOBJ_GEOM)
+    soft = kinds == int(mujoco.mjtObj.mjOBJ_FLEX)
     bodies[rigid] = model.geom_bodyid[ids[rigid]]
     bodies[soft] = model.flex_vertbodyid[model.flex_vertadr[ids[soft]]]
     return model.body_rootid[bodies]
@@ -114,14 +121,17 @@ def _object(rng: Generator, number: int, speed: float, eye: Float64[np.ndarray, 
     """Samples an object and its trajectory. At a speed of 0 it is static."""
     make = (_solid, _figure, _cloth)[rng.choice(3, p=[0.68, 0.2, 0.12])]
     size = _log_uniform(rng, 0.11, 0.45) * (2 if rng.random() < 0.12 or make is _cloth else 1)
-    inner, flies = make(rng, number, size, speed), rng.random() < 0.45
+    inner = make(rng, number, size, speed)
+    flies = rng.random() < 0.45
     if make is _cloth and rng.random() < 0.7:
         speed = 0  # it waves where it hangs
     offset = rng.normal(0, (1, 0.8, 0.8 * flies))
     offset = speed * _log_uniform(rng, 0.006, 0.09) * (TIME * offset / np.linalg.norm(offset))
     offset += speed * rng.choice([0, 0.001]) * TIME**2 * rng.normal(0, (1, 1, 2 * flies))
     if speed and np.ptp(eye, axis=0).max() > 0.15 and rng.random() < 0.12:
-        offset, speed = eye - eye[FRAMES // 2], speed * rng.integers(2)  # the camera follows it
+        # the camera follows it
+        offset = eye - eye[FRAMES // 2]
+        speed = speed * rng.integers(2)
     position = np.array((rng.uniform(-1.8, 1.8), rng.uniform(-1.4, 2.2), flies * rng.uniform(0, 1.5))) + offset
     position[:, 2] = np.abs(position[:, 2]) + size
     axes = np.array((1, 1, 1) if flies and make is not _cloth else (0, 0, 1))
@@ -185,7 +195,8 @@ def _cloth(rng: Generator, number: int, size: float, speed: float) -> _Object:
 
 def _texture(rng: Generator, patterned: float) -> Float64[np.ndarray, "S S 3"]:
     """Samples a texture: spots, bricks, checks or stripes with probability `patterned`, otherwise plain or noise."""
-    clouds, falloff = np.zeros((TEXELS, TEXELS, 3)), rng.uniform(0, 0.9)
+    clouds = np.zeros((TEXELS, TEXELS, 3))
+    falloff = rng.uniform(0, 0.9)
     for cells in (4, 8, 16, 32, 64):
         coarse = rng.normal(0, 1, (cells, cells, 1)) + rng.normal(0, 0.45, (cells, cells, 3))
         clouds += cv2.resize(coarse, (TEXELS, TEXELS), interpolation=cv2.INTER_CUBIC) / cells**falloff
@@ -215,12 +226,14 @@ def _stage(rng: Generator, objects: list[_Object], focal: float) -> str:
         for kind in ("2d", "cube")
     )
     assets += f'<texture type="skybox" builtin="gradient" rgb1="{_format(*rng.uniform(0.3, 1, 3))}" width="32"/>'
-    walls, azimuth = "", rng.uniform(-0.8, 0.8)
+    walls = ""
+    azimuth = rng.uniform(-0.8, 0.8)
     for angle in azimuth + np.pi / 2 * np.flatnonzero(rng.random(3) < 0.85):
         out = np.array((np.cos(angle), np.sin(angle), 0))
         placement = f'pos="{_format(*out * _log_uniform(rng, 3.8, 9))}" xyaxes="{_format(out[1], -out[0], 0, 0, 0, 1)}"'
         walls += f'<geom type="plane" size="14 9 1" {placement} material="2d{rng.integers(TEXTURES)}"/>'
-    lamp, bright = rng.uniform((-5, -5, 4), (5, 2, 7)), rng.uniform(0.2, 0.9)
+    lamp = rng.uniform((-5, -5, 4), (5, 2, 7))
+    bright = rng.uniform(0.2, 0.9)
     return (
         f'<mujoco><option><flag contact="disable"/></option><statistic extent="1"/><visual>'
         '<quality offsamples="0" shadowsize="1024" numslices="16" numstacks="10" numquads="1"/><map znear=".2" zfar="60"/>'

@@ -30,8 +30,10 @@ from shared import files
 from shared.clip import Cameras, Flow
 from tests.benchmarks.motion_unet import playground
 
-GRID, CROP = (playground.HEIGHT // 2, playground.WIDTH // 2), (80, 96)
-BATCH, LEARNING_RATE = 8, 4e-3
+GRID = (playground.HEIGHT // 2, playground.WIDTH // 2)
+CROP = (80, 96)
+BATCH = 8
+LEARNING_RATE = 4e-3
 FULLY_DYNAMIC = 100
 """The int8 label of a grid point whose pixels are all dynamic."""
 
@@ -56,7 +58,8 @@ def examples(number: int) -> Int8[np.ndarray, "N C h w"]:
     rng = np.random.default_rng(number)
     film = playground.film(rng, [int(rng.integers(2)), 4, 6, 8, 10])
     rgb = _as_filmed(rng, film.rgb)
-    pairs, search = np.arange(len(rgb) - 1)[:, None] + np.arange(2), Dis().load()
+    pairs = np.arange(len(rgb) - 1)[:, None] + np.arange(2)
+    search = Dis().load()
     flow = Flow(forward=search(rgb, pairs).flow, backward=search(rgb, pairs[:, ::-1]).flow, source=search.source)
     seen = cues.Cues(rgb, _as_estimated(rng, film.cameras), warping.reduced(flow, GRID))
     true = {
@@ -67,11 +70,13 @@ def examples(number: int) -> Int8[np.ndarray, "N C h w"]:
 
 def _as_filmed(rng: Generator, rgb: UInt8[np.ndarray, "T H W 3"]) -> UInt8[np.ndarray, "T H W 3"]:
     """Simulates a camera's tone curve, blur, exposure changes, noise and compression, and adds drifting soft shadows."""
-    blur, noise = rng.choice([0.2, 0.2, 0.2, 0.5, 1.1]), rng.choice([0, 0, 1, 2, 4])
+    blur = rng.choice([0.2, 0.2, 0.2, 0.5, 1.1])
+    noise = rng.choice([0, 0, 1, 2, 4])
     gains = rng.uniform(0.7, 1.5) * np.exp(rng.normal(0, rng.choice([0, 0, 0.015]), len(rgb)).cumsum())
     light = np.exp(rng.normal(0, rng.choice([0, 0, 0.005, 0.02]), (len(rgb), 5, 7)).cumsum(0)) * gains[:, None, None]
     tones = (255 * np.linspace(0, 1, 256) ** rng.uniform(0.7, 1.5)).astype(np.float32)
-    pale, frames = rng.choice([0, 0.4, 0.8]), []
+    pale = rng.choice([0, 0.4, 0.8])
+    frames = []
     for frame, lit in zip(tones[rgb], light.astype(np.float32)):
         frame = cv2.GaussianBlur(
             cv2.transform(frame, (1 - pale) * np.eye(3) + pale / 3), (0, 0), blur * rng.uniform(0.8, 1.2)
@@ -99,13 +104,15 @@ def compressed(rgb: UInt8[np.ndarray, "T H W 3"], crf: int) -> UInt8[np.ndarray,
 def _as_estimated(rng: Generator, cameras: Cameras) -> Cameras:
     """Adds pose and focal length errors, sometimes large ones, so that the network learns not to mark the whole scene
     dynamic."""
-    error, path = rng.choice([0.1, 0.2, 0.5, 1, 2, 7]), cameras.world_from_cam.copy()
+    error = rng.choice([0.1, 0.2, 0.5, 1, 2, 7])
+    path = cameras.world_from_cam.copy()
     drift = rng.normal(0, 1.5e-4 * error, (len(path), 3)).cumsum(0)
     path[:, :3, :3] = path[:, :3, :3] @ Rotation.from_rotvec(drift).as_matrix()
     path[:, :3, 3] += rng.normal(0, 0.002 * error * np.ptp(path[:, :3, 3]), (len(path), 3))
     if np.ptp(path[:, :3, 3]) < rng.uniform(0, 0.1):  # a short translation is mistaken for a rotation
         aside = np.cross((0, 0, 1), path[:, :3, 3]) / 5
-        path[:, :3, :3], path[:, :3, 3] = Rotation.from_rotvec(aside).as_matrix() @ path[:, :3, :3], 0
+        path[:, :3, :3] = Rotation.from_rotvec(aside).as_matrix() @ path[:, :3, :3]
+        path[:, :3, 3] = 0
     zoom = np.exp(rng.normal(0, 0.004 * error))
     return replace(cameras, world_from_cam=path, intrinsics=cameras.intrinsics * (zoom, zoom, 1, 1))
 
@@ -113,7 +120,8 @@ def _as_estimated(rng: Generator, cameras: Cameras) -> Cameras:
 def trained(worlds: Sequence[Int8[np.ndarray, "N C h w"]], steps: int) -> MotionUNet:
     """Trains the network on the `examples` of each scene."""
     torch.manual_seed(0)
-    net, rng = MotionUNet(), np.random.default_rng(0)
+    net = MotionUNet()
+    rng = np.random.default_rng(0)
     adam = torch.optim.AdamW(net.parameters(), weight_decay=0.05, fused=True)
     rate = torch.optim.lr_scheduler.OneCycleLR(adam, LEARNING_RATE, steps, pct_start=0.05, anneal_strategy="linear")
     for _ in track(range(steps), "training"):
@@ -136,7 +144,8 @@ def _augmented(rng: Generator, world: Int8[np.ndarray, "N C h w"]) -> Int8[np.nd
 
 def _loss(odds: Float[Tensor, "B h w"], true: Float[Tensor, "B h w"]) -> Float[Tensor, ""]:
     """Cross entropy plus a soft IoU loss per frame, so that small dynamic objects count too."""
-    found, few = odds.sigmoid(), 50
+    found = odds.sigmoid()
+    few = 50
     both = (found * true).sum((1, 2))
     iou = (both + few) / ((found + true).sum((1, 2)) - both + few)
     return F.binary_cross_entropy_with_logits(odds, true) + (1 - iou).mean() / 4

@@ -165,7 +165,8 @@ def test_each_check_rejects_its_error(check: str, change: Change) -> None:
 def test_fast_objects_are_judged_by_parts_of_their_motion(speed_px: float, off: float, score: float) -> None:
     """Before a static camera everything moves to the right, by flow as fast as said (px at 720 wide), by scene flow a part less."""
     clip = true("static")
-    shape, px = clip.motion.scene_flow.shape[:3], speed_px * clip.shape[2] / 720
+    shape = clip.motion.scene_flow.shape[:3]
+    px = speed_px * clip.shape[2] / 720
     step = px * 2 / float(clip.cameras.intrinsics[0, 0])
     flow = np.broadcast_to(np.float32((px, 0)), (*shape, 2)).copy()
     moves = replace(
@@ -206,7 +207,8 @@ def test_only_estimated_depth_must_cover_most_static_pixels() -> None:
 
 def test_estimated_depth_may_miss_noisy_flow_by_more() -> None:
     """Flow over four frames is off by 3 px at 720 wide."""
-    clip, error = true("orbit"), np.float32((3 * 128 / 720, 0))
+    clip = true("orbit")
+    error = np.float32((3 * 128 / 720, 0))
     key_flow = replace(clip.key_flow, forward=clip.key_flow.forward + error, backward=clip.key_flow.backward - error)
     clip = clip.with_(key_flow=key_flow)
     assert [judge(measure.scores(one))["rigid_flow"][0] for one in (clip, estimated(clip))] == ["fail", "flag"]
@@ -217,7 +219,9 @@ def test_estimated_masks_may_follow_a_limb_that_flow_loses_but_must_not_jump() -
     clip = estimated(true("static"))
     flow = replace(clip.flow, forward=np.zeros_like(clip.flow.forward), backward=np.zeros_like(clip.flow.backward))
     swings = np.zeros(clip.shape, bool)
-    swings[:, 30:60, 40:60], swings[::2, 32:34, 60:70], swings[1::2, 42:44, 60:70] = True, True, True
+    swings[:, 30:60, 40:60] = True
+    swings[::2, 32:34, 60:70] = True
+    swings[1::2, 42:44, 60:70] = True
     jumps = np.stack([np.roll(mask, 6 * (t % 2), axis=1) for t, mask in enumerate(swings)])
     verdicts = [
         judge(measure.scores(clip.with_(flow=flow, motion=replace(clip.motion, dynamic=masks))))
@@ -236,7 +240,8 @@ def test_the_drift_of_scale_does_not_judge_depth_that_has_a_witness() -> None:
 def test_a_mask_is_lost_only_if_it_comes_back() -> None:
     clip = estimated(true("orbit"))
     stops, gap = (clip.motion.dynamic.copy() for _ in range(2))
-    stops[11:], gap[11:13] = False, False
+    stops[11:] = False
+    gap[11:13] = False
     stopped, lost = (measure.scores(clip.with_(motion=replace(clip.motion, dynamic=one))) for one in (stops, gap))
     assert max(stopped["mask_lost"], lost["mask_lost@0"]) < 0.1 < 0.8 < lost["mask_lost@1"]
 
@@ -443,7 +448,8 @@ def test_a_turning_camera_stays_where_it_is() -> None:
 
 def test_a_pan_far_from_the_start_is_no_anomaly() -> None:
     """3 units from the start a camera stands still and begins to pan, 6 degrees a pose: -Rᵀc leaps by 2 · 3 sin 3° = 0.31."""
-    centers, pan = np.tile((0.0, 0, 3), (20, 1)), rotated(np.r_[np.zeros(8), 6.0 * np.arange(12)])
+    centers = np.tile((0.0, 0, 3), (20, 1))
+    pan = rotated(np.r_[np.zeros(8), 6.0 * np.arange(12)])
     assert statistics(poses_of(centers, pan))["pose_anomaly"] == 0
     theirs = -np.einsum("tji,tj->ti", pan, centers)
     assert np.linalg.norm(np.diff(theirs, axis=0), axis=1).max() == pytest.approx(6 * np.sin(np.radians(3)))

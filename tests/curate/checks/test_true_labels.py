@@ -34,7 +34,8 @@ def curated(folder: Path, clip: AnnotatedClip, *options: str) -> dict:
 
 def receding(clip: AnnotatedClip, *instances: int) -> AnnotatedClip:
     """These instances also step away along their lines of sight, which no image shows."""
-    motion, centers = clip.motion, clip.cameras.world_from_cam[1:, None, None, :3, 3]
+    motion = clip.motion
+    centers = clip.cameras.world_from_cam[1:, None, None, :3, 3]
     rays = clip.pointmap()[:-1] + motion.scene_flow - centers
     away = 0.06 * rays * np.isin(motion.instances[:-1], instances)[..., None]
     return clip.with_(motion=replace(motion, scene_flow=(motion.scene_flow + away).astype(np.float32)))

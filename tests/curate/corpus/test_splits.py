@@ -31,7 +31,9 @@ def splits(folder: Path, videos: list[list[dict[str, Any]]], *options: str) -> d
 
 
 def test_videos_keep_their_splits_and_copies_join_them_through_any_history(tmp_path: Path) -> None:
-    rng, phash, before = random.Random(0), dict[str, int](), dict[str, str]()
+    rng = random.Random(0)
+    phash = dict[str, int]()
+    before = dict[str, str]()
     for step in range(5):
         for number in range(15):  # new videos, and copies of old and new ones
             is_copy = phash and rng.random() < 0.5

@@ -85,10 +85,8 @@ def test_the_best_clips_and_hours(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(("motion", "frames"), [("score_flow_px", 1), ("score_motion", 4)])
 def test_an_error_counts_less_where_more_moves(motion: str, frames: int, tmp_path: Path) -> None:
-    still, fast = (
-        row("still", score_rigid_flow_px=0.3, **{motion: 1.0}),
-        row("fast", score_rigid_flow_px=0.6, **{motion: 40.0 * frames}),
-    )
+    still = row("still", score_rigid_flow_px=0.3, **{motion: 1.0})
+    fast = row("fast", score_rigid_flow_px=0.6, **{motion: 40.0 * frames})
     clips = curated(write(tmp_path, [still, fast]), "best.clips=1")
     assert (clips["still"]["keep"], clips["fast"]["keep"]) == (False, True)
 

@@ -35,7 +35,8 @@ def sets(*options: str) -> list[str]:
 def out(tmp_path: Path) -> Path:
     """Two shards of clips with one color each. Only `red` has a caption."""
     colors = {"red": (200, 0, 0), "pink": (200, 30, 30), "green": (0, 210, 0), "blue": (0, 0, 120)}
-    items, clip = [], scene.tiny()
+    items = []
+    clip = scene.tiny()
     for name, color in colors.items():
         rgb = np.full_like(clip.rgb, color)
         one = clip.with_(id=name, source=f"{name}.mp4", rgb=rgb, caption="mine" * (name == "red"))

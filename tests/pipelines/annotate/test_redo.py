@@ -16,7 +16,8 @@ from shared.shards import codecs
 from tests.support import scene
 from tests.support.command import KNOWN_FOCAL, SMALL, worldreel
 
-PLAIN, CHANGE = "--set=store.codec=plain", "--set=motion.max_speed_ratio=3"
+PLAIN = "--set=store.codec=plain"
+CHANGE = "--set=motion.max_speed_ratio=3"
 
 
 def annotate(video: Path, out: Path, *options: str) -> None:
@@ -37,7 +38,8 @@ def fresh(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def test_a_redo_stores_the_bytes_of_a_fresh_run(
     fresh: Path, tmp_path: Path, first: tuple[str, ...], is_kept: bool
 ) -> None:
-    video, redone = fresh.with_name("video.mp4"), tmp_path / "redone"
+    video = fresh.with_name("video.mp4")
+    redone = tmp_path / "redone"
     annotate(video, redone, *first)
     annotate(video, redone, PLAIN, CHANGE, "--redo")
     tars = [[tar.read_bytes() for tar in out.glob("shards/*.tar")] for out in (redone, fresh)]
@@ -53,7 +55,8 @@ def test_a_kept_caption_or_embedding_keeps_the_licence_of_its_model(tmp_path: Pa
     (tmp_path / "embedding.yaml").write_text(
         "embedding: {kind: transformers, model: mine, weights_licence: CC-BY-NC-4.0}"
     )
-    out, clip = str(tmp_path), scene.tiny()
+    out = str(tmp_path)
+    clip = scene.tiny()
     assert text_licences(clip, out) == set()
     described = clip.with_(caption_source="a (b) (licence: Custom (v2))", embedding=np.ones(1, np.float32))
     assert text_licences(described, out) == {"Custom (v2)", "CC-BY-NC-4.0"}
@@ -75,7 +78,8 @@ def test_a_kept_caption_or_embedding_keeps_the_licence_of_its_model(tmp_path: Pa
     ],
 )
 def test_only_options_of_speed_and_memory_may_change_on_resume(name, option, resumes, keeps_keys) -> None:
-    before, now = annotate_recipe(name, []), annotate_recipe(name, [option])
+    before = annotate_recipe(name, [])
+    now = annotate_recipe(name, [option])
     for saved, recipe in ((before, now), (now, before)):
         assert (not conflicts(saved.model_dump(mode="json"), recipe)) == resumes
     assert (label_keys(now) == label_keys(before)) == keeps_keys

@@ -126,7 +126,8 @@ def test_the_files_of_a_finished_run(videos: Path, tmp_path: Path) -> None:
 def test_scores_that_a_list_gives_are_judged_like_those_measured(videos: Path, tmp_path: Path) -> None:
     """Of a video that others' models called ugly no clip is kept; of one that cannot be opened the index says it too."""
     (videos / "broken.mp4").write_bytes(b"no video")
-    names, marks = ["a.mp4", "b.mp4", "broken.mp4"], [5.0, 3.0, 4.5]
+    names = ["a.mp4", "b.mp4", "broken.mp4"]
+    marks = [5.0, 3.0, 4.5]
     pq.write_table(pa.table({"path": names, "aesthetic": marks, "score.vlm": [1, None, 0]}), videos / "list.parquet")
     out = tmp_path / "out"
     run_annotate(videos / "list.parquet", out)
@@ -210,7 +211,9 @@ def film(tmp_path: Path) -> Path:
 def test_the_first_clips_of_a_film_can_be_looked_at_while_the_rest_is_still_cut(
     film: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    out, close, seen = tmp_path / "out", cut_list.Writer.close, []
+    out = tmp_path / "out"
+    close = cut_list.Writer.close
+    seen = []
     run_annotate(film.parent, tmp_path / "calm")
 
     def close_late(self: cut_list.Writer, video: Video) -> None:
@@ -264,7 +267,8 @@ def test_a_film_that_crashes_late_keeps_its_first_clips(
 def test_the_unused_part_of_a_damaged_video_is_reported_everywhere(
     one_video: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    damaged, out = quick.video(one_video / "a.mp4", 0, frames=32), tmp_path / "out with space"
+    damaged = quick.video(one_video / "a.mp4", 0, frames=32)
+    out = tmp_path / "out with space"
     whole = damaged.read_bytes()
     blank(damaged, 0.6, 0.7)
     summary = run_annotate(one_video, out)
@@ -317,7 +321,8 @@ def test_another_recipe_is_refused_unless_it_takes_over(
 def test_a_run_that_resumes_with_newer_stages_says_so_and_redo_labels_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    video, out = tmp_path / "video.mp4", tmp_path / "out"
+    video = tmp_path / "video.mp4"
+    out = tmp_path / "out"
     video.write_bytes(codecs.encode_rgb(scene.clip("lateral", frames=9, height=96, width=128, focal=120.0).rgb, 24.0))
 
     def command(*more: str) -> tuple[str, list[dict[str, Any]]]:
@@ -341,7 +346,8 @@ def test_a_run_that_resumes_with_newer_stages_says_so_and_redo_labels_again(
     assert first["network_cpu"].keys() == first["cpu"].keys()
     assert all(first["network_cpu"][stage] <= seconds for stage, seconds in first["cpu"].items())
     assert first["network_cpu"]["flow"] > 0 == first["network_cpu"]["encode"]
-    before, (row,) = stored_bytes(out), _rows(out)
+    before = stored_bytes(out)
+    (row,) = _rows(out)
     monkeypatch.setattr(FlowBA, "version", FlowBA.version + 1)
     said, clips = command()
     assert "other versions of these stages: cameras. Finished clips keep their labels; --redo" in said
@@ -433,7 +439,8 @@ def _mount(folder: Path) -> None:
 
 
 def test_a_source_that_vanishes_for_a_while_costs_nothing(one_video: Path, tmp_path: Path) -> None:
-    out, recipe = tmp_path / "out", quick.recipe()
+    out = tmp_path / "out"
+    recipe = quick.recipe()
 
     first_failure = threading.Lock()
 
@@ -456,7 +463,8 @@ def test_a_source_that_vanishes_for_a_while_costs_nothing(one_video: Path, tmp_p
 
 
 def test_unavailable_storage_stops_the_run_and_the_same_command_resumes(one_video: Path, tmp_path: Path) -> None:
-    out, recipe = tmp_path / "out", quick.recipe(storage_patience_s=0.2)
+    out = tmp_path / "out"
+    recipe = quick.recipe(storage_patience_s=0.2)
 
     def start() -> ThreadPool:
         _unmount(one_video)
@@ -476,7 +484,9 @@ class Unlucky(ThreadPool):
 
     def __init__(self, recipe: AnnotateRecipe, kinds: list[FailureKind], seconds: float = 0.0) -> None:
         super().__init__(recipe, 2)
-        self._kinds, self._seconds, self._key = kinds, seconds, ""
+        self._kinds = kinds
+        self._seconds = seconds
+        self._key = ""
 
     def _do(self, number: int, task: Task) -> Outcome:
         if task.kind == "annotate" and self._kinds and self._key in ("", task.key):
@@ -488,7 +498,8 @@ class Unlucky(ThreadPool):
 
 @pytest.mark.slow
 def test_patience_with_storage_begins_anew_after_a_failure(one_video: Path, tmp_path: Path) -> None:
-    recipe, kinds = quick.recipe(storage_patience_s=1.0), ["storage", "exception", "storage"]
+    recipe = quick.recipe(storage_patience_s=1.0)
+    kinds = ["storage", "exception", "storage"]
     assert (
         run_annotate(one_video, tmp_path / "out", recipe, start_pool=lambda: Unlucky(recipe, kinds, 0.6)).annotated == 2
     )
@@ -508,14 +519,16 @@ def test_patience_with_storage_begins_anew_after_a_failure(one_video: Path, tmp_
 def test_how_many_failures_a_clip_survives(
     one_video: Path, tmp_path: Path, kinds: list[FailureKind], reason: str
 ) -> None:
-    out, recipe = tmp_path / "out", quick.recipe()
+    out = tmp_path / "out"
+    recipe = quick.recipe()
     summary = run_annotate(one_video, out, start_pool=lambda: Unlucky(recipe, kinds))
     assert (summary.failed, kinds) == (bool(reason), [])
     assert [row["reason"] for row in _rows(out) if row["status"] == "failed"] == [reason] * bool(reason)
 
 
 def test_a_clip_whose_machine_vanishes_every_time_is_left_to_the_next_run(one_video: Path, tmp_path: Path) -> None:
-    out, recipe = tmp_path / "out", quick.recipe()
+    out = tmp_path / "out"
+    recipe = quick.recipe()
     with pytest.raises(files.StorageError, match="bad luck, 10 times; nothing is lost or marked failed"):
         run_annotate(one_video, out, start_pool=lambda: Unlucky(recipe, ["vanished"] * 10))
     assert not (out / "failures").exists()
@@ -575,7 +588,8 @@ def test_a_full_disk_is_waited_for(one_video: Path, tmp_path: Path) -> None:
 
 
 def test_an_artifact_that_is_damaged_is_made_again(one_video: Path, tmp_path: Path) -> None:
-    out, whole = tmp_path / "out", tmp_path / "whole"
+    out = tmp_path / "out"
+    whole = tmp_path / "whole"
 
     class Damaging(ThreadPool):
         """Damages one artifact before the first shard is packed."""

@@ -45,7 +45,8 @@ def out(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 def test_progress_in_a_bucket_may_be_rewritten_while_it_is_read(bucket: str, monkeypatch: pytest.MonkeyPatch) -> None:
     Progress(videos=1).write(bucket)
-    opened, later = files.open_input, iter([Progress(videos=10**9)])
+    opened = files.open_input
+    later = iter([Progress(videos=10**9)])
 
     def open_input(uri: str) -> BinaryIO:
         file = opened(uri)
@@ -68,7 +69,8 @@ def test_status_says_where_the_time_of_the_source_went(out: Path) -> None:
 
 
 def test_progress_agrees_with_the_index(out: Path) -> None:
-    found, rows = Progress.read(str(out)), shards.read_index(out).to_pylist()
+    found = Progress.read(str(out))
+    rows = shards.read_index(out).to_pylist()
     assert (found.videos, found.videos_cut, found.videos_failed) == (6, 5, 1)
     assert found.annotated == sum(row["status"] == "annotated" for row in rows) == 6
     assert found.screened == {"too short": 1}
@@ -112,8 +114,10 @@ def test_the_bottleneck_is_the_stage_with_the_most_time_over_all_resumed_runs(ou
 def test_shared_networks_are_the_bottleneck_if_they_are_never_idle(
     idle_s: float, sentence: str, tmp_path: Path
 ) -> None:
-    wall, in_networks = {"flow": 4.0, "depth": 1.0, "encode": 4.0}, {"flow": 3.0, "depth": 1.0, "encode": 0.0}
-    before, resumed = Progress(), Progress()
+    wall = {"flow": 4.0, "depth": 1.0, "encode": 4.0}
+    in_networks = {"flow": 3.0, "depth": 1.0, "encode": 0.0}
+    before = Progress()
+    resumed = Progress()
     before.add_time(
         "annotate", Done(value={"wall": wall, "network_wall": in_networks, "network_idle": idle_s, "bytes": 1})
     )

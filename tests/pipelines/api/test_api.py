@@ -90,7 +90,8 @@ def test_ranks_share_the_kept_clips_in_batches(out: Path) -> None:
 def test_resized_labels_agree_with_each_other(out: Path) -> None:
     with pytest.warns(UserWarning, match="of 4 kept clips, 3 have fewer than 13 frames"):
         (item,) = worldreel.ClipDataset(out, frames=13, size=(60, 128))
-    poses, intrinsics = item["world_from_cam"], item["intrinsics"]
+    poses = item["world_from_cam"]
+    intrinsics = item["intrinsics"]
     flow, _ = camera.rigid_flow(
         item["depth"][:-1], camera.invert(poses[1:]) @ poses[:-1], intrinsics[:-1], intrinsics[1:]
     )
@@ -205,7 +206,8 @@ def test_an_item_says_which_pixels_are_not_known_to_be_static(tmp_path: Path) ->
 def test_a_selection_that_is_out_of_date_is_named(annotated: Path, tmp_path: Path) -> None:
     folder = shutil.copytree(annotated / "data", tmp_path / "out")
     command.worldreel("curate", folder)
-    dataset, stream = worldreel.ClipDataset(folder), worldreel.stream_clips(folder)
+    dataset = worldreel.ClipDataset(folder)
+    stream = worldreel.stream_clips(folder)
     again = "--inline", "--redo", *command.SMALL, command.KNOWN_FOCAL
     command.worldreel("annotate", annotated / "videos", folder, *again)
     for use in (lambda: dataset[0], lambda: list(stream), lambda: worldreel.ClipDataset(folder)):

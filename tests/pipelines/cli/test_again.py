@@ -82,7 +82,8 @@ def check_again(command: str, folder: str) -> None:
     shutil.rmtree("result9", ignore_errors=True)
     run(command, folder)
     run(command, "result9")
-    again, anew = stored(folder), stored("result9")
+    again = stored(folder)
+    anew = stored("result9")
     assert again.keys() == anew.keys(), command
     assert not [name for name in anew if again[name] != anew[name]], command
 
@@ -150,7 +151,8 @@ def generated(folder: str) -> dict[str, Any]:
 def test_results_follow_the_model(trained: Path) -> None:
     """Generated clips accumulate: one that another model, image or prompt gives replaces none."""
     shutil.copytree(trained / "run", "run")
-    command, known = "generate run TO --image first.png --steps 1 --guidance 1", dict[str, Any]()
+    command = "generate run TO --image first.png --steps 1 --guidance 1"
+    known = dict[str, Any]()
     longer = [option.replace("joint}, steps: 1", "joint}, steps: 2") for option in ONE_STEP_EACH]
 
     def paint(gray: int) -> str:

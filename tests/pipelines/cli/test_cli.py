@@ -26,7 +26,8 @@ def command(*arguments):
 
 
 def test_the_whole_pipeline(trained, tmp_path):
-    data, run = trained / "data", tmp_path / "run"
+    data = trained / "data"
+    run = tmp_path / "run"
     clips = list(read_clips(str(data)))
     assert [clip.rgb.shape for clip in clips] == [(9, 96, 128, 3)] * 2
     assert all(clip.source.endswith("good.mp4") for clip in clips)

@@ -91,7 +91,8 @@ class World:
     """A folder with the inputs of all commands, and with the results of each one."""
 
     def __init__(self, root: Path, server: str) -> None:
-        self.root, self._server = root, server
+        self.root = root
+        self._server = server
         self._clip = next(shards.read_clips(root / "out", ())).id
 
     def run(self, command: str, to: Path | str) -> tuple[bool, str]:
@@ -222,7 +223,8 @@ def test_an_editor_changes_only_its_own_files(world: World, command: str, tmp_pa
             world.refuses(command, folder)
             continue
         copy = shutil.copytree(folder, tmp_path / "copies" / folder.name)
-        mine, before = put_user_files(copy), state(copy)
+        mine = put_user_files(copy)
+        before = state(copy)
         _, said = world.run(command, copy)  # it may find nothing to keep or to remove
         assert "Traceback" not in said
         changed = {name for name, _ in before.items() ^ state(copy).items()}
@@ -251,7 +253,8 @@ def test_saved_options_with_a_typo_are_named(world: World, writer: str, name: st
 @pytest.mark.parametrize("command", READERS)
 def test_a_reader_changes_nothing(world: World, command: str) -> None:
     for folder, _ in world.folders():
-        before, names = state(folder), {*folder.rglob("*")}
+        before = state(folder)
+        names = {*folder.rglob("*")}
         assert "Traceback" not in world.run(command, folder)[1]
         assert {name for name, _ in before.items() ^ state(folder).items()} <= {"loss.png"}  # `status` draws it anew
         assert {path.name for path in names ^ {*folder.rglob("*")}} <= {"loss.png"}

@@ -72,10 +72,12 @@ def test_every_command_runs(trained: Path, tmp_path: Path, monkeypatch: pytest.M
     shutil.copytree(trained / "data", "out")
     shutil.copytree(trained / "data", "own")
     cv2.imwrite("first.png", np.full((64, 96, 3), 99, np.uint8))
-    steps, done = 0, set()
+    steps = 0
+    done = set()
     for words in commands():
         length = 2 if words[0] in ("tools", "evaluate") else 1
-        name, arguments = words[length - 1], words[length:]
+        name = words[length - 1]
+        arguments = words[length:]
         if name in ELSEWHERE:
             assert (Path(__file__).parents[1] / f"{ELSEWHERE[name]}.py").exists()
             continue

@@ -19,7 +19,8 @@ def assert_the_documented_run_fits(name, node_types):
     workers = pools.workers(
         annotate_recipe("open", re.findall(r"--set (fleet\S+)", (PIPELINES / name).read_text())), []
     )
-    groups, gpu = {worker.group: worker.networks for worker in workers}, node_types["gpu"]
+    groups = {worker.group: worker.networks for worker in workers}
+    gpu = node_types["gpu"]
     assert len(groups) <= gpu["max_workers"]
     assert all(one.cpus <= gpu["resources"]["CPU"] and one.gpus <= gpu["resources"]["GPU"] for one in groups.values())
 

@@ -90,7 +90,8 @@ def test_a_worker_that_the_system_ends_for_memory_is_at_fault_only_if_it_filled_
 
 
 def test_a_worker_that_is_killed_while_it_starts_tried_no_task(monkeypatch: pytest.MonkeyPatch) -> None:
-    guard, spawn = Guard(_worker()), Guard._spawn
+    guard = Guard(_worker())
+    spawn = Guard._spawn
 
     def spawn_and_kill(self: Guard) -> None:
         spawn(self)
@@ -139,7 +140,8 @@ def test_workers_are_recycled() -> None:
 
 
 def test_a_worker_may_cut_before_it_loads_its_models() -> None:
-    light, heavy = _worker(), _worker(arguments={"refuse": "no weights at x"})
+    light = _worker()
+    heavy = _worker(arguments={"refuse": "no weights at x"})
     guard = Guard(replace(heavy, at_first=replace(light, kinds=frozenset({"cut"}))))
     assert isinstance(guard.start(), Done)
     assert isinstance(guard.run(replace(_task("fine"), kind="cut")), Done)

@@ -52,7 +52,8 @@ def test_short_videos_do_not_wait_and_clips_are_committed_as_they_come(
 @pytest.mark.slow
 @pytest.mark.parametrize("step", [7, pytest.param(1, marks=pytest.mark.release)])
 def test_a_kill_at_any_point_leaves_usable_clips_and_changes_no_byte(videos: Path, tmp_path: Path, step: int) -> None:
-    calm, usable = run_annotate(videos, tmp_path / "calm", RECIPE, workers=3), set()
+    calm = run_annotate(videos, tmp_path / "calm", RECIPE, workers=3)
+    usable = set()
     for changes in range(0, 100, step):
         out = tmp_path / str(changes)
         with living.killed_after(changes) as kills:
@@ -70,7 +71,8 @@ def test_the_estimate_follows_the_length_of_the_uncut_videos(tmp_path: Path, mon
     quick.video(tmp_path / "a.mp4", 0, frames=32)
     rows = "".join(f"a.mp4,{start},{end}\n" for start, end in ((0, 2.5), (2.5, 3.125), (3.125, 3.75)))
     (tmp_path / "list.csv").write_text(f"path,start,end\n{rows}")
-    estimates, update = set(), Display.update
+    estimates = set()
+    update = Display.update
 
     def watch(self: Display, progress: Progress, *arguments: object, **more: bool) -> None:
         estimates.add((progress.videos_cut, progress.clips_expected))
@@ -85,7 +87,8 @@ def test_the_estimate_follows_the_length_of_the_uncut_videos(tmp_path: Path, mon
 def begun(tmp_path: Path) -> tuple[OpenShard, Progress]:
     """A shard of two videos that are being cut. Each has listed the first of its six clips."""
     entries = tuple(Entry(uri=str(quick.video(tmp_path / f"{seed}.mp4", seed, frames=32))) for seed in (0, 1))
-    folders, progress = Folders(out=str(tmp_path), artifacts=str(tmp_path / "artifacts")), Progress(open_bytes=2)
+    folders = Folders(out=str(tmp_path), artifacts=str(tmp_path / "artifacts"))
+    progress = Progress(open_bytes=2)
     shard = OpenShard(Shard(name="run-000000", entries=entries), folders, RECIPE.fleet, 0, progress)
     pool = InlinePool(quick.quick_worker(RECIPE))
     pool.start(0)
@@ -106,7 +109,8 @@ def test_the_estimate_follows_the_duration_of_a_video_that_is_being_cut(begun: t
 def test_trouble_with_storage_loses_no_first_clip(
     begun: tuple[OpenShard, Progress], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    shard, read = begun[0], cut_list.read_begun
+    shard = begun[0]
+    read = cut_list.read_begun
     first, second = shard.entries
 
     def read_only_first(uri: str, since: int) -> Iterator[cut_list.Listed]:

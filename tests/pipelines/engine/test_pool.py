@@ -32,7 +32,8 @@ def _shares_and_kinds(workers: list[Worker]) -> list[tuple[float, list[str]]]:
 
 
 def test_workers_are_counted_by_machine() -> None:
-    all_kinds, light = ["annotate", "cut", "pack"], ["cut", "pack"]
+    all_kinds = ["annotate", "cut", "pack"]
+    light = ["cut", "pack"]
     four = _fitting([{"CPU": 4.0}])
     assert _shares_and_kinds(four) == [(0.0, all_kinds)] * 4
     assert [worker.at_first and sorted(worker.at_first.kinds) for worker in four] == [None, None, None, light]

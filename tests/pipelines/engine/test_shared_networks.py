@@ -99,7 +99,8 @@ def test_time_in_the_networks_counts_as_a_hang_but_time_in_the_queue_does_not(
 def test_the_clock_of_a_clip_has_its_own_time_in_the_networks(pool: LocalPool, tmp_path: Path) -> None:
     first, neighbor = _queue_behind(pool, "work", tmp_path)
     (tmp_path / "in_network.go").touch()
-    worked, waited = _value(first), _value(neighbor)
+    worked = _value(first)
+    waited = _value(neighbor)
     assert worked["network_pid"] == waited["network_pid"] not in (worked["pid"], waited["pid"])
     assert worked["cpu"]["model"] >= worked["network_cpu"]["model"] >= 0.2 > waited["cpu"]["model"]
     assert worked["wall"]["model"] >= worked["network_wall"]["model"] >= 0.2

@@ -78,7 +78,8 @@ def test_all_arms_one_table_nothing_twice(root, tmp_path, draw_plot):
 
 
 def test_a_generated_clip_is_held_against_the_true_one():
-    clip, batch = scene.tiny("many_moving"), examples.batch("many_moving")
+    clip = scene.tiny("many_moving")
+    batch = examples.batch("many_moving")
     found = arms.measure_generated(clip, batch, decoder=True)
     assert found["PSNR"] > 60
     assert found["true depth log-RMSE"] < 1e-4
@@ -92,7 +93,8 @@ def test_a_generated_clip_is_held_against_the_true_one():
 
 @pytest.mark.parametrize(("gate", "static_error"), [(True, 0), (False, 0.1 * 3**0.5)])
 def test_scene_flow_is_gated_only_if_the_model_asks_for_it(gate, static_error, monkeypatch):
-    batch, models = examples.batch("many_moving"), parts.build(TINY.model.changed(gate_scene_flow=gate))
+    batch = examples.batch("many_moving")
+    models = parts.build(TINY.model.changed(gate_scene_flow=gate))
     truth = examples.truth(batch)
     monkeypatch.setattr(models.dpt, "forward", lambda _: examples.changed(truth, scene_flow=truth.scene_flow + 0.1))
     monkeypatch.setattr(arms, "NUM_TIMES", 1)
@@ -103,7 +105,8 @@ def test_scene_flow_is_gated_only_if_the_model_asks_for_it(gate, static_error, m
 
 
 def test_arms_with_a_renderer_say_what_rendering_changes(tmp_path):
-    batch, clip = examples.batch("many_moving"), scene.tiny("many_moving")
+    batch = examples.batch("many_moving")
+    clip = scene.tiny("many_moving")
     unrendered = ablation._measure_rendering(batch, replace(clip, rgb=clip.rgb // 2), scene.tiny("static"))
     rendered = ablation._compare_rendering(ablation._measure_rendering(batch, clip, clip), unrendered)
     assert rendered["flow gap rendered"] == 0 > rendered["flow gap change"]
@@ -117,7 +120,8 @@ def test_arms_with_a_renderer_say_what_rendering_changes(tmp_path):
 
 
 def test_an_arm_asked_for_later_goes_on_from_what_is_there(tmp_path):
-    before, later = arms.recipe_of(TINY, "without_joint", 0), arms.recipe_of(TINY, "reg_weight_5", 0)
+    before = arms.recipe_of(TINY, "without_joint", 0)
+    later = arms.recipe_of(TINY, "reg_weight_5", 0)
     done = tmp_path / "without_joint-0"
     (done / "checkpoints").mkdir(parents=True)
     (done / "checkpoints" / "weights").write_text("w")

@@ -25,7 +25,8 @@ def test_overlays_and_confidence_are_cut_with_the_frames() -> None:
     true = scene.tiny("orbit", frames=5)
     confidence = np.random.default_rng(0).random(true.shape, np.float32)
     clip = true.with_(overlay=confidence > 0.99, depth=replace(true.depth, confidence=confidence))
-    reduced, shifted = worker._reduce(clip), edits.shift_labels(clip, 1)
+    reduced = worker._reduce(clip)
+    shifted = edits.shift_labels(clip, 1)
     np.testing.assert_array_equal(reduced.depth.confidence > 0.99, reduced.overlay)
     np.testing.assert_array_equal(shifted.depth.confidence, confidence[:-1])
     np.testing.assert_array_equal(shifted.overlay, clip.overlay[1:])
@@ -35,7 +36,8 @@ def test_overlays_and_confidence_are_cut_with_the_frames() -> None:
 @cache
 def _room(number: int, height: int = 64, frames: int = 9) -> AnnotatedClip:
     size = {"height": height, "width": height * 3 // 2, "frames": frames}
-    room, cut = Rooms(**size).open(f"rooms://{number:08d}"), Cut(**size, min_frames=frames)
+    room = Rooms(**size).open(f"rooms://{number:08d}")
+    cut = Cut(**size, min_frames=frames)
     clip = importing.load(room, importing.spans(room, cut, {})[0], cut, "rooms")
     return shards.decode(clip.id, shards.encode(clip, shards.Store()))  # compressed, as in an OUT
 
@@ -140,7 +142,8 @@ def test_a_clip_without_texture_is_not_determined_and_is_kept(tmp_path: Path) ->
 
 @pytest.mark.slow
 def test_changed_labels_are_audited_again(tmp_path: Path) -> None:
-    clip, report = _room(1), str(tmp_path / "report")
+    clip = _room(1)
+    report = str(tmp_path / "report")
     out = write_run(tmp_path / "out", _with_depth_doubled(clip, 6))
     assert dict(run.audit(out, report, workers=1).outcome) == {"fail": 1}
     assert dict(run.audit(write_run(tmp_path / "out", clip), report, workers=1).outcome) == {"pass": 1}
@@ -202,7 +205,8 @@ def test_a_run_is_audited_repaired_and_shown(tmp_path: Path, capsys: pytest.Capt
     clips = [clip, replace(ERRORS["focal length"](clip), id="long"), replace(ERRORS["motion mask"](clip), id="mask")]
     items = [(clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip)) for clip in clips]
     shards.write_shard(str(tmp_path / "out" / "shards"), "a", items)
-    report, repaired = str(tmp_path / "report"), str(tmp_path / "repaired")
+    report = str(tmp_path / "report")
+    repaired = str(tmp_path / "repaired")
     summary = run.audit(str(tmp_path / "out"), report, repair=repaired, workers=1)
     assert dict(summary.outcome) == {"pass": 1, "fail": 2}
     assert "1 sound, 0 doubtful, 2 wrong" in capsys.readouterr().out

@@ -14,13 +14,15 @@ from tests.benchmarks.bench_verdicts import Case
 
 
 def test_a_reversed_sequence_has_the_ground_truth_of_its_frames(tmp_path: Path) -> None:
-    folder, grays = tmp_path / "data" / "ramp", np.arange(20, 200, 20, dtype=np.uint8)
+    folder = tmp_path / "data" / "ramp"
+    grays = np.arange(20, 200, 20, dtype=np.uint8)
     folder.mkdir(parents=True)
     (folder / "video.mp4").write_bytes(codecs.encode_rgb(np.tile(grays[:, None, None, None], (1, 32, 32, 3)), 8.0))
     np.savez(folder / "truth.npz", depth_frames=[0, 1, 5], depth=np.tile(grays[[0, 1, 5], None, None], (1, 4, 4)))
     backwards = bench_verdicts.reverse(layouts.find(folder.parent)["ramp"])
     path = bench_filmed.write_video(backwards, tmp_path, bench_verdicts.MAX_IMAGES)
-    frames, depth = dict(video.frames(video.probe(str(path)))), backwards.ground_truth().depth
+    frames = dict(video.frames(video.probe(str(path))))
+    depth = backwards.ground_truth().depth
     assert list(tmp_path.glob("*.mp4")) == [tmp_path / "ramp-reversed.mp4"]
     assert list(depth) == [3, 7, 8]
     assert all(abs(frames[number].mean() - depth[number].mean()) < 3 for number in depth)
@@ -38,5 +40,6 @@ def test_the_best_threshold_lies_between_right_and_wrong_labels() -> None:
 @pytest.mark.slow
 def test_the_quality_ranks_rendered_errors() -> None:
     cases = list(bench_verdicts.render_cases(0))
-    qualities, is_right = bench_verdicts.judge(cases, CurateRecipe())[1], np.array([case.is_right for case in cases])
+    qualities = bench_verdicts.judge(cases, CurateRecipe())[1]
+    is_right = np.array([case.is_right for case in cases])
     assert qualities[is_right].mean() > 0.5 > qualities[~is_right].mean()

@@ -53,7 +53,8 @@ def test_every_protocol_measures_a_published_folder_against_a_run(tmp_path: Path
 
 def test_options_of_a_protocol_can_be_set(tmp_path: Path) -> None:
     clip = scene.tiny("orbit", frames=5)
-    truth, pred = write_run(tmp_path / "true", clip), str(publish(tmp_path / "pred", clip))
+    truth = write_run(tmp_path / "true", clip)
+    pred = str(publish(tmp_path / "pred", clip))
     _, found = by_protocol.evaluate(pred, truth, "pi3", ["depth.fit=none"])
     assert found["pi3"]["total"]["depth.abs_rel"] == pytest.approx(1, abs=0.05)
 
@@ -67,7 +68,8 @@ def test_every_clip_of_a_video_counts(tmp_path: Path) -> None:
 
 def test_a_missing_frame_is_told(tmp_path: Path) -> None:
     clip = scene.tiny("orbit", frames=5)
-    truth, pred = write_run(tmp_path / "true", clip), publish(tmp_path / "pred", clip)
+    truth = write_run(tmp_path / "true", clip)
+    pred = publish(tmp_path / "pred", clip)
     next(pred.rglob("frame_0004.npy")).unlink()
     with pytest.raises(InputError, match="4 depths, but 5 frames"):
         by_protocol.evaluate(str(pred), truth, "pi3")
@@ -92,7 +94,8 @@ def test_videos_that_are_not_scored_are_named(tmp_path: Path) -> None:
 
 def test_neither_a_trajectory_nor_a_video_is_chosen_by_chance(tmp_path: Path) -> None:
     clip = scene.tiny("orbit", frames=5)
-    truth, pred = write_run(tmp_path / "true", clip), publish(tmp_path / "pred", clip)
+    truth = write_run(tmp_path / "true", clip)
+    pred = publish(tmp_path / "pred", clip)
     twins = write_run(tmp_path / "twins", clip, replace(clip, id="twin", source=f"other/{Path(clip.source).name}"))
     with pytest.raises(InputError, match="has the same name as"):
         by_protocol.evaluate(str(pred), twins, "pi3")
@@ -102,7 +105,8 @@ def test_neither_a_trajectory_nor_a_video_is_chosen_by_chance(tmp_path: Path) ->
 
 
 def test_json_replaces_only_the_commands_own_file(tmp_path: Path) -> None:
-    run, file = write_run(tmp_path / "run", scene.tiny("orbit", frames=5)), tmp_path / "scores.json"
+    run = write_run(tmp_path / "run", scene.tiny("orbit", frames=5))
+    file = tmp_path / "scores.json"
     for protocol in (None, "vggt-omega", None):
         print_labels(run, run, str(file), protocol=protocol)
     file.write_text('{"mine": 1}')

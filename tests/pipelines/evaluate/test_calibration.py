@@ -54,7 +54,8 @@ def test_verdicts_are_compared_with_filmed_ground_truth(tmp_path: Path) -> None:
     factors = {"orbit": 1, "dolly": np.linspace(1, 2, 9)[:, None, None], "static": np.linspace(0.5, 2, 64)}
     clips = []
     for kind, factor in factors.items():
-        true, folder = scene.tiny(kind, frames=9), tmp_path / "data" / kind
+        true = scene.tiny(kind, frames=9)
+        folder = tmp_path / "data" / kind
         folder.mkdir(parents=True)
         (folder / "video.mp4").write_bytes(codecs.encode_rgb(true.rgb, 8.0))
         np.savez(folder / "truth.npz", frames=true.frames, depth=true.depth.z, dynamic=true.motion.dynamic)

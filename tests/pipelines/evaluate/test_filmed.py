@@ -65,8 +65,12 @@ def test_ground_truth_follows_the_stored_crop() -> None:
 
 def test_each_planted_error_is_found_in_its_label() -> None:
     true = scene.tiny("lateral")
-    cameras, depth, motion, truth = true.cameras, true.depth, true.motion, truth_of(true)
-    standing, rotated = cameras.world_from_cam.copy(), cameras.world_from_cam.copy()
+    cameras = true.cameras
+    depth = true.depth
+    motion = true.motion
+    truth = truth_of(true)
+    standing = cameras.world_from_cam.copy()
+    rotated = cameras.world_from_cam.copy()
     standing[:, :3, 3] = 0
     rotated[-1, :3, :3] @= poses.rotation(np.array([1, 0, np.tan(np.radians(3)), 0]))
     top = np.broadcast_to(np.arange(48)[:, None] < 24, true.shape).copy()
@@ -88,7 +92,8 @@ def test_each_planted_error_is_found_in_its_label() -> None:
 def track_of(clip: AnnotatedClip) -> dict[str, np.ndarray]:
     """The arrays of `truth.npz` for a point in the middle of a dynamic object, which is followed by the flow."""
     y, x = np.unravel_index(distance_transform_edt(clip.motion.instances[0] == 1).argmax(), clip.shape[1:])
-    points, pixels = [clip.pointmap()[0, y, x]], [np.array([x, y], float)]
+    points = [clip.pointmap()[0, y, x]]
+    pixels = [np.array([x, y], float)]
     for flow, scene_flow in zip(clip.flow.forward, clip.motion.scene_flow):
         x, y = pixels[-1].round().astype(int)
         points.append(points[-1] + scene_flow[y, x])
@@ -102,7 +107,8 @@ def test_a_track_measures_points_and_scene_flow_relative_to_its_motion(tmp_path:
     (tmp_path / "video.mp4").write_bytes(codecs.encode_rgb(true.rgb, 24.0))
     arrays = {"frames": true.frames, "world_from_cam": true.cameras.world_from_cam, **track_of(true)}
     np.savez(tmp_path / "truth.npz", **arrays)
-    truth, motion = npz.read_plain(tmp_path), true.motion
+    truth = npz.read_plain(tmp_path)
+    motion = true.motion
     exact = compare(true, truth)
     assert (exact["track.error"] < 0.2, exact["track.scene_flow_error"] < 0.05) == (True, True)
     assert FILMED.labels(exact) == {"cameras": True, "coverage": True, "scene_flow": True}
@@ -151,7 +157,8 @@ def test_an_existing_run_without_ground_truth(annotated: Path, tmp_path: Path, m
 
 @pytest.mark.slow
 def test_the_benchmark_annotates_curates_and_scores(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    true, folder = scene.clip("lateral", frames=9, height=96, width=128, focal=120.0), tmp_path / "data" / "room"
+    true = scene.clip("lateral", frames=9, height=96, width=128, focal=120.0)
+    folder = tmp_path / "data" / "room"
     folder.mkdir(parents=True)
     (folder / "video.mp4").write_bytes(codecs.encode_rgb(true.rgb, 24.0))
     labels = {"world_from_cam": true.cameras.world_from_cam, "depth": true.depth.z[::2], "static": True}

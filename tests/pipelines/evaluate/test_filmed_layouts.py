@@ -62,7 +62,8 @@ def test_tum_is_matched_by_time(tmp_path: Path, name: str, focal: float, static:
 
 
 def test_seven_scenes_is_moved_to_the_color_camera(tmp_path: Path) -> None:
-    folder, depth = tmp_path / "chess" / "seq-01", gray(65535, np.uint16, (480, 640))
+    folder = tmp_path / "chess" / "seq-01"
+    depth = gray(65535, np.uint16, (480, 640))
     depth[100, 500] = 2000
     put(folder / "frame-000000.color.png", gray(size=(480, 640)))
     put(folder / "frame-000000.depth.png", depth)
@@ -89,7 +90,9 @@ def test_kitti_is_moved_to_the_camera_of_its_images(tmp_path: Path, camera: int,
 
     put(tmp_path / "dataset/poses/04.txt", "1 0 0 0 0 1 0 0 0 0 1 0\n1 0 0 0 0 1 0 0 0 0 1 2\n")
     (folder / "velodyne").mkdir()
-    near, hidden, behind = (6, -1, 0, 1), (11, -2 + center_x, 0, 1), (-6, 0, 0, 1)
+    near = (6, -1, 0, 1)
+    hidden = (11, -2 + center_x, 0, 1)
+    behind = (-6, 0, 0, 1)
     np.array([near, hidden, behind], "<f4").tofile(folder / "velodyne" / "000001.bin")
     truth = layouts.find(folder)["kitti_04"].ground_truth()
     np.testing.assert_allclose(truth.world_from_cam[1][:3, 3], (center_x, 0, 2))

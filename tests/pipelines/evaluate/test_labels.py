@@ -62,7 +62,9 @@ def test_the_ground_truth_has_no_error(tmp_path: Path) -> None:
 
 def test_another_unit_is_no_error_and_each_planted_error_is_found() -> None:
     true = scene.tiny("orbit", frames=9)
-    depth, cameras, motion = true.depth, true.cameras, true.motion
+    depth = true.depth
+    cameras = true.cameras
+    motion = true.motion
     poses = cameras.world_from_cam.copy()
     poses[:, :3, 3] *= 0.25
     other_unit = true.with_(
@@ -100,7 +102,8 @@ def test_coverage_counts_what_is_valid() -> None:
 
 
 def test_ground_truth_files_are_matched_by_name_and_frames(tmp_path: Path) -> None:
-    whole, other = scene.tiny("orbit", frames=17), scene.tiny("dolly", frames=9)
+    whole = scene.tiny("orbit", frames=17)
+    other = scene.tiny("dolly", frames=9)
     folder = tmp_path / "truth"
     folder.mkdir()
     npz(folder, whole)
@@ -136,7 +139,8 @@ def test_ground_truth_files_are_matched_by_name_and_frames(tmp_path: Path) -> No
 
 def test_one_agreeing_name_is_enough_for_names_to_decide(tmp_path: Path) -> None:
     """The first clip has no ground truth, and must not be compared with that of the second."""
-    first, second = scene.tiny("dolly"), scene.tiny("orbit")
+    first = scene.tiny("dolly")
+    second = scene.tiny("orbit")
     folder = tmp_path / "truth"
     folder.mkdir()
     npz(folder, second)

@@ -72,12 +72,15 @@ def test_every_column_of_the_papers_tables(network, tmp_path, capsys):
 @pytest.mark.slow
 def test_videos_of_any_model_beside_ours(network, tmp_path, capsys, monkeypatch):
     """Without labels of their own they have no geometry; killed after the first clip, the run goes on with the second."""
-    made, videos = store(tmp_path / "made", frames=5, height=48, width=64, focal=60.0), tmp_path / "theirs"
+    made = store(tmp_path / "made", frames=5, height=48, width=64, focal=60.0)
+    videos = tmp_path / "theirs"
     videos.mkdir()
     for clip in shards.read_clips(made):
         (videos / f"{clip.id}.mp4").write_bytes(codecs.encode_rgb(clip.rgb, clip.fps, crf=10))
     result = str(tmp_path / "x.json")
-    places, judge, calls = [str(videos), made], Judge.measure, []
+    places = [str(videos), made]
+    judge = Judge.measure
+    calls = []
 
     def counted(self, clip, image):
         calls.append(clip.id)
@@ -102,7 +105,9 @@ def test_videos_of_any_model_beside_ours(network, tmp_path, capsys, monkeypatch)
 
 @pytest.mark.parametrize("change", ["nothing", "video", "recipe", "network"])
 def test_a_stopped_evaluation_keeps_only_what_is_current(change, network, tmp_path, monkeypatch):
-    folder, result, calls = _write_videos(tmp_path / "v", ["a.mp4", "b.mp4"]), str(tmp_path / "x.json"), []
+    folder = _write_videos(tmp_path / "v", ["a.mp4", "b.mp4"])
+    result = str(tmp_path / "x.json")
+    calls = []
 
     def measure(self, clip, image):
         calls.append(clip.id)

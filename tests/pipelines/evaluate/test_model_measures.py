@@ -64,7 +64,8 @@ def test_five_percent_of_the_pixels_are_enough():
 
 def test_object_motion_needs_a_hundredth_of_a_quarter_of_the_frames():
     dynamic = np.zeros((8, 10, 20), bool)
-    dynamic[:, 0, 0], dynamic[0] = True, True
+    dynamic[:, 0, 0] = True
+    dynamic[0] = True
     assert not measures.has_object_motion(dynamic)
     dynamic[1, 0, :2] = True
     assert measures.has_object_motion(dynamic)
@@ -158,7 +159,8 @@ def test_truth_shows_no_failure(kind):
 
 
 def _frozen(clip: AnnotatedClip) -> AnnotatedClip:
-    still, nothing = np.zeros_like(clip.flow.forward), np.zeros_like(clip.key_flow.forward)
+    still = np.zeros_like(clip.flow.forward)
+    nothing = np.zeros_like(clip.key_flow.forward)
     return clip.with_(
         rgb=np.repeat(clip.rgb[:1], 9, 0),
         depth=replace(clip.depth, z=np.repeat(clip.depth.z[:1], 9, 0)),

@@ -73,8 +73,10 @@ class _Size(nn.Module):
 
 def test_each_measure_sees_frames_as_vbench_shows_them(saved):
     """A wide frame whose left end is black and whose right end is white."""
-    path, rgb = saved(_Size()), np.zeros((1, 100, 200, 3), np.uint8)
-    rgb[:, :, 40:160], rgb[:, :, 160:] = 127, 255
+    path = saved(_Size())
+    rgb = np.zeros((1, 100, 200, 3), np.uint8)
+    rgb[:, :, 40:160] = 127
+    rgb[:, :, 160:] = 255
     whole, middle, squeezed = (networks.backbone(path, sees)(rgb)[0] for sees in ("whole", "middle", "squeezed"))
     assert whole[:2].tolist() == [224, 448]
     assert middle[:2].tolist() == squeezed[:2].tolist() == [224, 224]

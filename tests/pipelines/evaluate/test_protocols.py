@@ -19,7 +19,8 @@ from shared.geometry import metrics
 @pytest.fixture(scope="module")
 def videos() -> list[tuple[np.ndarray, np.ndarray]]:
     """Two sequences of (smaller, noisy prediction with another scale; ground truth with holes and far pixels)."""
-    random, found = np.random.default_rng(0), []
+    random = np.random.default_rng(0)
+    found = []
     for frames in (4, 6):
         truth = np.stack([cv2.GaussianBlur(random.uniform(1, 90, (42, 56)), (0, 0), 3) for _ in range(frames)])
         truth = (truth - truth.min()) / (truth.max() - truth.min()) * 85 + 1
@@ -79,7 +80,8 @@ def test_vggt_omega(videos: list[tuple[np.ndarray, np.ndarray]]) -> None:
 @pytest.mark.parametrize("name", ["monst3r", "pi3"])
 def test_monst3r_and_pi3(videos: list[tuple[np.ndarray, np.ndarray]], name: str) -> None:
     """Fits by autograd and by scipy; sequences weigh as many pixels as they have."""
-    rows, weights = [], []
+    rows = []
+    weights = []
     for predicted, truth in videos:
         ours = np.stack([cv2.resize(p, truth.shape[:0:-1], interpolation=cv2.INTER_CUBIC) for p in predicted])
         valid = (truth > 0) & (truth < 70)
@@ -88,10 +90,13 @@ def test_monst3r_and_pi3(videos: list[tuple[np.ndarray, np.ndarray]], name: str)
             best = optimize.minimize_scalar(
                 lambda s, x=x, y=y: float((s * x - y).abs().sum()), bounds=(0.1, 10), method="bounded"
             )
-            scale, shift = best.x, 0.0
+            scale = best.x
+            shift = 0.0
         else:
-            s, t = (y.median() / x.median()).requires_grad_(), torch.zeros((), requires_grad=True)
-            adam, before = torch.optim.Adam([s, t], lr=1e-4), None
+            s = (y.median() / x.median()).requires_grad_()
+            t = torch.zeros((), requires_grad=True)
+            adam = torch.optim.Adam([s, t], lr=1e-4)
+            before = None
             for _ in range(1000):
                 adam.zero_grad()
                 loss = (s * x + t - y).abs().sum()
@@ -100,7 +105,8 @@ def test_monst3r_and_pi3(videos: list[tuple[np.ndarray, np.ndarray]], name: str)
                 if before is not None and abs(before - loss.item()) < 1e-6:
                     break
                 before = loss.item()
-            scale, shift = s.item(), t.item()
+            scale = s.item()
+            shift = t.item()
         fitted = (scale * x + shift).clamp(max=70)
         rows.append(float(((fitted - y).abs() / y).mean()))
         weights.append(len(y))
@@ -110,8 +116,10 @@ def test_monst3r_and_pi3(videos: list[tuple[np.ndarray, np.ndarray]], name: str)
 
 def test_holes_in_a_prediction_are_left_out_and_counted() -> None:
     truth = np.full((10, 10), 4, np.float32)
-    predicted, known = truth.copy(), np.ones((10, 10), bool)
-    predicted[:5], known[:5] = 0, False
+    predicted = truth.copy()
+    known = np.ones((10, 10), bool)
+    predicted[:5] = 0
+    known[:5] = False
     score = DepthScore(DepthRule())
     score.add(predicted, truth, known)
     found = score.numbers()

@@ -19,7 +19,8 @@ from shared.shards import codecs
 from tests.support import labeling, scene, shot
 from tests.support.command import worldreel
 
-NAME, LATER = "clip0-3", 12
+NAME = "clip0-3"
+LATER = 12
 Export = Callable[..., Path]
 
 
@@ -56,7 +57,8 @@ def assert_reprojects(rgb, world_from_cam, intrinsics, depth, static) -> None:
     """The static pixels of frame 0, whose depth is given, land on their own colors in frame `LATER`."""
     assert len(rgb) == len(world_from_cam) == len(intrinsics) == shot.FRAMES
     v, u = np.nonzero(static & (depth > 0))
-    (fx, fy, cx, cy), z = intrinsics[0], depth[v, u]
+    fx, fy, cx, cy = intrinsics[0]
+    z = depth[v, u]
     p_first = np.stack(((u + 0.5 - cx) / fx * z, (v + 0.5 - cy) / fy * z, z, np.ones_like(z)))
     x, y, z, _ = np.linalg.inv(world_from_cam[LATER]) @ world_from_cam[0] @ p_first
     fx, fy, cx, cy = intrinsics[LATER]
@@ -129,14 +131,16 @@ def test_frames_are_those_of_the_source(export: Export) -> None:
 
 @pytest.mark.slow
 def test_control_videos(export: Export) -> None:
-    folder, truth = export("control") / NAME, shot.ground_truth()
+    folder = export("control") / NAME
+    truth = shot.ground_truth()
     spec = json.loads((folder / "cosmos_transfer.json").read_text())
     assert spec["prompt"] == (folder / "prompt.txt").read_text() == "a room, part 0"
     names = (spec["video_path"], spec["depth"]["control_path"], "flow.mp4", "mask.mp4")
     rgb, gray, flow, mask = (read_video(folder / name) for name in names)
     assert rgb.shape == gray.shape == flow.shape == mask.shape == truth.rgb.shape
     assert ((mask[..., 0] > 127) == truth.motion.dynamic).mean() > 0.99
-    masked, dynamic = read_video(folder / "masked.mp4").astype(int), truth.motion.dynamic
+    masked = read_video(folder / "masked.mp4").astype(int)
+    dynamic = truth.motion.dynamic
     assert np.abs(masked - 128)[dynamic].mean() < 3 < np.abs(rgb.astype(int) - 128)[dynamic].mean()
     assert np.abs(masked - rgb)[~dynamic].mean() < 3
     slope, offset = np.polyfit(gray[LATER, ..., 0].ravel().astype(float), 1 / truth.depth.z[LATER].ravel(), 1)
@@ -148,9 +152,12 @@ def test_control_videos(export: Export) -> None:
 @pytest.mark.parametrize("has_label", [False, True])
 def test_the_sky_is_far_and_small_holes_are_filled(tmp_path: Path, has_label: bool) -> None:
     clip = scene.tiny()
-    z, sky = np.full(clip.shape, 4, np.float32), np.zeros(clip.shape, bool)
+    z = np.full(clip.shape, 4, np.float32)
+    sky = np.zeros(clip.shape, bool)
     sky[:, :20] = True
-    sky[:, 10:, 24:40], z[:, 10:, 24:40] = False, 1  # a person whose head is in front of the sky
+    # a person whose head is in front of the sky
+    sky[:, 10:, 24:40] = False
+    z[:, 10:, 24:40] = 1
     z[sky] = z[:, 30, 26:38] = 0
     motion = replace(clip.motion, sky=sky if has_label else None)
     out = shot.store([clip.with_(depth=replace(clip.depth, z=z, valid=z > 0), motion=motion)], tmp_path / "out")

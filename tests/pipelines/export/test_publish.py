@@ -116,7 +116,9 @@ def test_clips_are_chosen_by_verdict_and_by_commercial_licence(out: str, tmp_pat
 def test_it_resumes_after_an_interruption_that_readers_do_not_see(
     run: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    dest, written, write = tmp_path / "data", [], shards.write_shard
+    dest = tmp_path / "data"
+    written = []
+    write = shards.write_shard
 
     def write_but_second(folder: str, name: str, *arguments: object, **options: object) -> None:
         written.append(name)
@@ -140,7 +142,8 @@ def test_it_resumes_after_an_interruption_that_readers_do_not_see(
 @pytest.mark.slow
 @pytest.mark.parametrize("change", ["licence", "caption", "codec", "split", "record"])
 def test_publishing_again_gives_what_a_first_publication_gives(run: Path, tmp_path: Path, change: str) -> None:
-    dest, fresh = tmp_path / "again" / "data", tmp_path / "fresh" / "data"
+    dest = tmp_path / "again" / "data"
+    fresh = tmp_path / "fresh" / "data"
     options = ["--kept", "--codec=plain"] if change == "codec" else ["--kept"]
     worldreel("publish", run, dest, "--kept")
     before = visible_files(dest)
@@ -207,7 +210,8 @@ def test_an_outdated_selection_is_refused_with_kept_and_named_otherwise(
 
 @pytest.mark.slow
 def test_no_path_of_this_machine_is_published(tmp_path: Path) -> None:
-    clip, home = scene.tiny("orbit"), "/home/somebody"
+    clip = scene.tiny("orbit")
+    home = "/home/somebody"
     clip = clip.with_(
         depth=replace(clip.depth, source=f"transformers:{home}/my models/depth"),
         caption_source=f"{home}/captioner (mit)",
@@ -241,7 +245,8 @@ def test_no_path_of_this_machine_is_published(tmp_path: Path) -> None:
 def test_the_card_states_the_licence(
     out: str, licences: tuple[str, ...], annotator: str, field: str, is_restricted: bool
 ) -> None:
-    counted, row = data_card.Published(dest="data", codec="compact"), shards.read_index(out).to_pylist()[0]
+    counted = data_card.Published(dest="data", codec="compact")
+    row = shards.read_index(out).to_pylist()[0]
     for licence in licences:
         counted.add(row | {"licence": licence, "annotator_licences": [annotator]})
     assert yaml.safe_load(counted.card.split("---")[1])["license"] == field

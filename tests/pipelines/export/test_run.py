@@ -54,7 +54,8 @@ def test_nerfstudio_s_cameras_look_along_minus_z(truth: AnnotatedClip, folder: P
     """By the conventions of its documentation: camera to world, x right, y up, z backward."""
     about = json.loads((folder / "transforms.json").read_text())
     assert (folder / about["ply_file_path"]).read_bytes().startswith(b"ply")
-    frame, t = about["frames"][7], 7
+    frame = about["frames"][7]
+    t = 7
     v, u = np.argwhere(truth.depth.valid[t])[300]
     z = cv2.imread(str(folder / frame["depth_file_path"]), cv2.IMREAD_UNCHANGED)[v, u] / 1000
     x, y = (u + 0.5 - frame["cx"]) / frame["fl_x"], (v + 0.5 - frame["cy"]) / frame["fl_y"]
@@ -115,7 +116,8 @@ def listed(to: object) -> dict[str, str]:
 
 @pytest.mark.slow
 def test_an_export_resumes_and_follows_the_run(run: Path, tmp_path: Path) -> None:
-    out, to = shutil.copytree(run, tmp_path / "out"), tmp_path / "to"
+    out = shutil.copytree(run, tmp_path / "out")
+    to = tmp_path / "to"
     assert export(out, to).startswith(f"3 clips exported to {to}, 0 there before, 0 failed")
     whole = visible_files(to)
     (to / "exported" / "clip1.json").unlink()  # as if it had been interrupted
@@ -132,7 +134,8 @@ def test_an_export_resumes_and_follows_the_run(run: Path, tmp_path: Path) -> Non
 
 @pytest.mark.slow
 def test_a_command_deletes_only_what_it_chose_before(run: Path, tmp_path: Path) -> None:
-    out, to = shutil.copytree(run, tmp_path / "out"), tmp_path / "to"
+    out = shutil.copytree(run, tmp_path / "out")
+    to = tmp_path / "to"
     export(out, to, "clip0")
     assert "1 clip that this command did not choose remain" in export(out, to, "clip1")
     export(out, to, "--kept")
@@ -145,7 +148,8 @@ def test_a_command_deletes_only_what_it_chose_before(run: Path, tmp_path: Path) 
 
 @pytest.mark.slow
 def test_held_out_clips_are_marked(tmp_path: Path) -> None:
-    out, to = held_out_run(tmp_path / "out"), tmp_path / "to"
+    out = held_out_run(tmp_path / "out")
+    to = tmp_path / "to"
     for validation in (0.5, 0):
         select(out, validation)
         assert ("as held out" in export(out, to, "--kept")) == bool(validation)
@@ -187,7 +191,8 @@ def test_a_refused_join_splits_the_shot(run: Path, tmp_path: Path, capsys: pytes
 
 
 def test_a_source_is_probed_once(run: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    probed, probe = [], video.probe
+    probed = []
+    probe = video.probe
     monkeypatch.setattr(video, "probe", lambda uri: probed.append(uri) or probe(uri))
     export(run, tmp_path)
     assert len(probed) == 1

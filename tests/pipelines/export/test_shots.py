@@ -26,9 +26,11 @@ def joined(clips: list[AnnotatedClip]) -> list[shots.Shot]:
 
 
 def test_three_worlds_become_one(clips: list[AnnotatedClip]) -> None:
-    (whole,), truth = joined(clips), shot.ground_truth()
+    (whole,) = joined(clips)
+    truth = shot.ground_truth()
     clip = shots.overview(whole, 100)
-    poses, true_poses = clip.cameras.world_from_cam, truth.cameras.world_from_cam
+    poses = clip.cameras.world_from_cam
+    true_poses = truth.cameras.world_from_cam
     assert np.abs(poses[:, :3, 3] - true_poses[:, :3, 3]).max() < 0.02 * np.linalg.norm(true_poses[-1, :3, 3])
     assert labeling.rotation_deg(poses, true_poses).max() < 0.15
     assert np.median(clip.depth.z, (1, 2)) == pytest.approx(np.median(truth.depth.z, (1, 2)), rel=0.01)

@@ -42,7 +42,8 @@ def test_ply_points_lie_in_the_world(truth: AnnotatedClip) -> None:
 
 @pytest.mark.slow
 def test_only_files_that_look_wrote_are_replaced(run: str, truth: AnnotatedClip, tmp_path: Path) -> None:
-    page, points = tmp_path / "index.html", tmp_path / "points.ply"
+    page = tmp_path / "index.html"
+    points = tmp_path / "points.ply"
     for mine in (page, points):
         mine.write_text("mine")
         with pytest.raises(InputError, match=f"{mine.name}: .*move it away"):
@@ -68,7 +69,8 @@ def test_rerun_is_asked_for_by_name(truth: AnnotatedClip, monkeypatch: pytest.Mo
 
 @pytest.mark.slow
 def test_without_an_id_the_least_doubtful_clip_is_shown(truth: AnnotatedClip, tmp_path: Path) -> None:
-    folder, ids = str(tmp_path), ("one", "two")
+    folder = str(tmp_path)
+    ids = ("one", "two")
     assert truth.cameras is not None
     doubtful = replace(truth.cameras, degenerate="focal_weak")
     for at in ids:  # whichever comes first in the selection

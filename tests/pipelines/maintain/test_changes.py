@@ -51,7 +51,8 @@ def test_a_replaced_video_of_the_same_size_and_time_is_labeled_again(
     if is_earlier:
         living.as_earlier_release(out)
     living.curate(out)
-    before, times = living.clips(out), (source / "a.mp4").stat()
+    before = living.clips(out)
+    times = (source / "a.mp4").stat()
     (source / "a.mp4").write_bytes(living.footage(2))
     os.utime(source / "a.mp4", ns=(times.st_atime_ns, times.st_mtime_ns))
     assert run_annotate(source, out).videos == 2
@@ -64,7 +65,8 @@ def test_a_replaced_video_of_the_same_size_and_time_is_labeled_again(
 
 
 def test_a_new_licence_never_reaches_the_old_pixels(source: Path, tmp_path: Path) -> None:
-    out, listed = tmp_path / "out", source / "metadata.csv"
+    out = tmp_path / "out"
+    listed = source / "metadata.csv"
     listed.write_text("file_name,licence\na.mp4,CC-BY-NC-4.0\n")
     run_annotate(source, out)
     old = living.clips(out)["a", 0][0]
@@ -94,7 +96,8 @@ def test_the_same_bytes_are_not_labeled_again(source: Path, out: Path, capsys: C
 def test_no_video_is_read_unless_it_differs(source: Path, out: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     living.put(source, a=0, copy=1)
     resume_without_labels(source, out)
-    opened, open_input = [], files.open_input
+    opened = []
+    open_input = files.open_input
     monkeypatch.setattr(files, "open_input", lambda uri: opened.append(str(uri)) or open_input(uri))
     resume_without_labels(source, out)
     (source / "copy.mp4").unlink()
@@ -132,7 +135,8 @@ def test_export_finds_a_moved_video(source: Path, out: Path, tmp_path: Path, cap
 
 @pytest.mark.parametrize("rows", [None, "a.mp4\n", "a.mp4\nb.mp4\n"], ids=["folder", "row deleted", "row left"])
 def test_a_missing_video_is_reported_and_keeps_its_clips(source: Path, out: Path, capsys: Capture, rows: str) -> None:
-    before, listed = living.clips(out), source / "list.txt"
+    before = living.clips(out)
+    listed = source / "list.txt"
     (source / "b.mp4").unlink()
     listed.write_text(rows or "")
     for _ in range(2):
@@ -150,8 +154,10 @@ def test_a_row_that_leaves_its_list_is_missing_and_can_be_removed_alone(
     tmp_path: Path, capsys: Capture, name: str
 ) -> None:
     """The two time ranges overlap."""
-    video, out = quick.video(tmp_path / "in" / "a.mp4", 0), tmp_path / "out"
-    listed, rows = video.with_name(name), "file_name,start,end\na.mp4,0.25,1\n"
+    video = quick.video(tmp_path / "in" / "a.mp4", 0)
+    out = tmp_path / "out"
+    listed = video.with_name(name)
+    rows = "file_name,start,end\na.mp4,0.25,1\n"
     source = listed if name == "list.csv" else listed.parent
     listed.write_text(f"{rows}a.mp4,0,0.75\n")
     run_annotate(source, out)
@@ -165,7 +171,8 @@ def test_a_row_that_leaves_its_list_is_missing_and_can_be_removed_alone(
 
 
 def test_redo_and_retry_do_not_lose_the_clips_of_a_missing_video(source: Path, tmp_path: Path, capsys: Capture) -> None:
-    out, recipe = tmp_path / "out", quick.recipe()
+    out = tmp_path / "out"
+    recipe = quick.recipe()
     (source / "broken.mp4").write_bytes(b"no video")
     run_annotate(source, out, start_pool=failing(recipe, "annotate", 1))
     before = living.clips(out)
@@ -188,7 +195,9 @@ def test_a_broken_video_that_is_replaced_is_labeled(source: Path, tmp_path: Path
 
 def test_uncompressed_frames_that_are_replaced_get_other_labels(tmp_path: Path) -> None:
     """Their sizes stay the same, and so does the ID of their clip."""
-    folder, out, keys = tmp_path / "in" / "walk", tmp_path / "out", set()
+    folder = tmp_path / "in" / "walk"
+    out = tmp_path / "out"
+    keys = set()
     folder.mkdir(parents=True)
     for frames in (panning(5, 48, 64), panning(5, 48, 64)[::-1]):
         for number, rgb in enumerate(frames):
@@ -234,7 +243,8 @@ def test_a_bucket_without_changes_is_only_listed(bucket: str, tmp_path: Path, mo
     monkeypatch.setattr(buckets, "_COARSE_NS", 0)  # as if the videos were old
     living.put(f"{bucket}/in", a=0, b=1)
     run_annotate(f"{bucket}/in", tmp_path / "out")
-    listed, list_remote = [], files._list_remote
+    listed = []
+    list_remote = files._list_remote
     monkeypatch.setattr(files, "_list_remote", lambda uri, **how: listed.append(uri) or list_remote(uri, **how))
     monkeypatch.setattr(files, "_open_remote", lambda uri: pytest.fail(f"{uri} is read"))
     monkeypatch.setattr(stamps, "read", lambda uri: pytest.fail(f"{uri} costs a request"))

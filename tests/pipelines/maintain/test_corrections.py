@@ -64,7 +64,8 @@ def test_a_corrected_list_corrects_the_index_and_leaves_the_labels(
 
 
 def test_a_list_names_the_datasets_of_a_mixture(tmp_path: Path) -> None:
-    out, listed = tmp_path / "out", tmp_path / "list.csv"
+    out = tmp_path / "out"
+    listed = tmp_path / "list.csv"
     living.put(tmp_path, a=0, b=1, c=2)
     for text, shares in (
         ("video,dataset\na.mp4,web\nb.mp4,web\nc.mp4,own\ngone.mp4,own\n", {"web": 0.25, "own": 0.75}),
@@ -87,7 +88,8 @@ def test_a_run_that_resumes_lists_its_source_once(tmp_path: Path, monkeypatch: p
     run_annotate(tmp_path / "in", tmp_path / "out")
     quick.video(tmp_path / "in" / "c.mp4", 2)
     (tmp_path / "in" / "a.txt").write_text("A man walks")
-    listings, entries = [], sources.entries
+    listings = []
+    entries = sources.entries
 
     def counted(*source: Any) -> Iterator[Entry]:
         listings.append(source)
@@ -130,7 +132,8 @@ def test_a_published_dataset_has_the_corrected_captions(listed: Path, tmp_path: 
 def test_videos_that_were_moved_keep_their_clips(
     listed: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    out, elsewhere = tmp_path / "out", tmp_path / "new" / "place"
+    out = tmp_path / "out"
+    elsewhere = tmp_path / "new" / "place"
     run_annotate(listed, out)
     before = sorted(shards.read_index(str(out))["clip_id"].to_pylist())
     elsewhere.mkdir(parents=True)

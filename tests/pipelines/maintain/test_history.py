@@ -24,8 +24,11 @@ class History:
     """A source and its run, and what a person did to them."""
 
     def __init__(self, root: str, reviews: Path, seed: int) -> None:
-        self.source, self.out, self.reviews = f"{root}/in", f"{root}/out", reviews
-        self._random, self._numbers = random.Random(seed), itertools.count()
+        self.source = f"{root}/in"
+        self.out = f"{root}/out"
+        self.reviews = reviews
+        self._random = random.Random(seed)
+        self._numbers = itertools.count()
         self.seeds: dict[str, int] = {}
         """The video that each name holds."""
         self.removed: set[int] = set()

@@ -38,7 +38,8 @@ def test_nothing_of_a_removed_video_is_left(source: Path, out: Path, tmp_path: P
     worldreel("curate", out)
     export_all(str(out), str(tmp_path / "x"), "npz", workers=1)
     publish(str(out), str(out / "published" / "me--set"))
-    clips, selected = living.clips(out), living.selected(out)
+    clips = living.clips(out)
+    selected = living.selected(out)
     clip_id = clips["a", 0][0]
     assert any(name.startswith("report/clips/") for name in living.files_with(clip_id, out))
 

@@ -79,7 +79,8 @@ def test_a_retry_keeps_the_clips_of_a_video_that_cannot_be_cut_again(source: Pat
 
 
 def test_losing_the_scratch_folder_during_a_retry_costs_no_clip(source: Path, tmp_path: Path) -> None:
-    out, scratch = tmp_path / "out", tmp_path / "scratch"
+    out = tmp_path / "out"
+    scratch = tmp_path / "scratch"
     recipe = quick.recipe(scratch=str(scratch))
     (source / "broken.mp4").write_bytes(b"no video")
     run_annotate(source, out, recipe)
@@ -99,9 +100,12 @@ def test_losing_the_scratch_folder_during_a_retry_costs_no_clip(source: Path, tm
 @pytest.mark.slow
 @pytest.mark.parametrize(("damage", "redo"), [("empty", False), ("half", True), ("zeros", False)])
 def test_a_copy_in_progress_costs_no_clip(tmp_path: Path, damage: str, redo: bool) -> None:
-    video, out = quick.video(tmp_path / "in" / "a.mp4", 0, frames=32), tmp_path / "out"
+    video = quick.video(tmp_path / "in" / "a.mp4", 0, frames=32)
+    out = tmp_path / "out"
     run_annotate(video.parent, out, RECIPE)
-    before, whole, recipe = labels(out), video.read_bytes(), RELABELED if redo else RECIPE
+    before = labels(out)
+    whole = video.read_bytes()
+    recipe = RELABELED if redo else RECIPE
     if damage == "zeros":
         blank(video, 0.6, 0.7)
     else:

@@ -76,7 +76,8 @@ def test_a_signature_is_only_in_the_manifest_and_may_be_renewed(
     site: ThreadingHTTPServer, tmp_path: Path, capsys: pytest.CaptureFixture[str], form: str
 ) -> None:
     made = tmp_path / "made"
-    out, listed = made / "out", tmp_path / "list.txt"
+    out = made / "out"
+    listed = tmp_path / "list.txt"
     assert run_annotate(sign(site, listed, "SECRET/SECRET1", "a", "b", "gone", form=form), out).failed == 1
     ids = living.ids_in_tars(out)
     assert len(ids) == 4
@@ -102,7 +103,8 @@ def test_a_signature_is_only_in_the_manifest_and_may_be_renewed(
 def test_an_unknown_signature_may_be_renewed_before_its_video_was_read(
     site: ThreadingHTTPServer, tmp_path: Path
 ) -> None:
-    out, listed = tmp_path / "out", sign(site, tmp_path / "list.txt", "SECRET1", "a", "b", form="unknown")
+    out = tmp_path / "out"
+    listed = sign(site, tmp_path / "list.txt", "SECRET1", "a", "b", form="unknown")
     listed.write_text("expired".join(listed.read_text().rsplit("SECRET1", 1)))
     assert run_annotate(listed, out).failed == 1
     summary = run_annotate(sign(site, listed, "SECRET2", "a", "b", form="unknown"), out)
@@ -120,7 +122,8 @@ def test_a_list_that_is_refused_is_quoted_without_secrets(tmp_path: Path) -> Non
 def test_a_video_that_is_replaced_or_deleted_on_its_server_is_noticed(
     site: ThreadingHTTPServer, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    out, listed = tmp_path / "out", sign(site, tmp_path / "list.txt", "SECRET", "a", "b")
+    out = tmp_path / "out"
+    listed = sign(site, tmp_path / "list.txt", "SECRET", "a", "b")
     run_annotate(listed, out)
     before = living.ids_in_tars(out)
     living.put(tmp_path / "site", a=2)
@@ -134,7 +137,9 @@ def test_a_video_that_is_replaced_or_deleted_on_its_server_is_noticed(
 
 @pytest.mark.parametrize("form", ["s3", "unknown"])
 def test_what_an_earlier_release_stored_is_cleaned(site: ThreadingHTTPServer, tmp_path: Path, form: str) -> None:
-    out, listed, made = tmp_path / "out", tmp_path / "list.txt", tmp_path / "made"
+    out = tmp_path / "out"
+    listed = tmp_path / "list.txt"
+    made = tmp_path / "made"
 
     def share() -> None:
         export_all(str(out), str(made / "x"), "realestate10k", workers=1)

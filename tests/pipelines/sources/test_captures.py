@@ -17,7 +17,8 @@ from tests.support.workers import quick
 from tests.support.workers.threads import run_annotate
 
 CLIP = drawing.true("lateral").clip
-RGB, MILLIMETERS = CLIP.rgb, (CLIP.depth.z * 1000).astype(np.uint16)
+RGB = CLIP.rgb
+MILLIMETERS = (CLIP.depth.z * 1000).astype(np.uint16)
 BYTES = (CLIP.depth.z / CLIP.depth.z.max() * 255).astype(np.uint8)
 MASKS = CLIP.motion.dynamic * np.uint8(255)
 
@@ -79,7 +80,8 @@ def test_cameras_in_another_layout_are_named(tmp_path: Path, name: str, capsys: 
 def test_a_replaced_capture_is_labeled_again_and_a_moved_one_is_not(
     tmp_path: Path, prefix: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    out, room = tmp_path / "out", tmp_path / "in" / "room"
+    out = tmp_path / "out"
+    room = tmp_path / "in" / "room"
 
     def annotate(folder: str = "in") -> tuple[bool, AnnotatedClip]:
         run_annotate(f"{prefix}{tmp_path / folder}", out, quick.recipe())

@@ -101,7 +101,8 @@ def test_a_dataset_goes_through_the_whole_command(tmp_path: Path) -> None:
 
 def test_a_dataset_that_was_moved_keeps_its_clips(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     extras.sintel(tmp_path / "data")
-    recipe, out = _recipe("sintel"), str(tmp_path / "out")
+    recipe = _recipe("sintel")
+    out = str(tmp_path / "out")
 
     def run(root: Path) -> list[str]:
         pool = InlinePool(quick.quick_worker(recipe))

@@ -35,7 +35,8 @@ def entry_of(folder: Path, header: str, row: str) -> sources.Entry:
 @pytest.mark.slow
 def test_each_row_of_one_video_gives_its_own_clips(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     quick.video(tmp_path / "a.mp4", 0, frames=24)
-    listed, out = tmp_path / "list.csv", tmp_path / "out"
+    listed = tmp_path / "list.csv"
+    out = tmp_path / "out"
     text = (
         "video,start,end,caption\na.mp4,0,1,one\na.mp4,0:01,2,two\na.mp4,1,24,rest\na.mp4,9,10,late\na.mp4,0,1,again\n"
     )
@@ -67,7 +68,8 @@ def test_a_folders_list_of_ranges_does_not_add_the_whole_video(tmp_path: Path) -
 def test_a_range_is_decoded_without_the_rest_and_around_damage(tmp_path: Path) -> None:
     path = tmp_path / "a.mp4"
     videos.write(path, panning(48), options={"g": "12", "x264-params": "scenecut=0"})
-    whole, part = [], []
+    whole = []
+    part = []
     video.scan(video.probe(str(path)), whole.append)
     videos.blank(path, 0.4, 0.42)
     assert video.scan_range(video.probe(str(path)), range(38, 44), part.append).unused == ""
@@ -128,7 +130,8 @@ def test_known_intrinsics_reach_the_clips_and_a_later_change_is_reported(
 
 def test_an_empty_caption_leaves_a_models_and_a_given_one_replaces_it(tmp_path: Path) -> None:
     quick.video(tmp_path / "a.mp4", 0, frames=5)
-    listed, out = tmp_path / "list.csv", tmp_path / "out"
+    listed = tmp_path / "list.csv"
+    out = tmp_path / "out"
     listed.write_text("video,caption,licence\na.mp4,,\n")
     run_annotate(listed, out)
     ((clip_id, tar),) = rows_of(out, "clip_id", "shard")
@@ -181,7 +184,8 @@ class Site(BaseHTTPRequestHandler):
         if trouble not in (200, None) or not path.is_file():
             self.send_error(trouble if path.is_file() else 404)
             return
-        data, asked = path.read_bytes(), re.fullmatch(r"bytes=(\d+)-(\d+)", self.headers.get("Range", ""))
+        data = path.read_bytes()
+        asked = re.fullmatch(r"bytes=(\d+)-(\d+)", self.headers.get("Range", ""))
         self.send_response(206 if asked and self.server.ranges else 200)
         if asked and self.server.ranges:
             self.send_header("Content-Range", f"bytes {asked[1]}-{asked[2]}/{len(data)}")
@@ -201,7 +205,9 @@ def site(
     monkeypatch.setattr(buckets, "FIRST_WAIT_SECONDS", 0.001)
     monkeypatch.setenv("no_proxy", "127.0.0.1")
     with ThreadingHTTPServer(("127.0.0.1", 0), Site) as server:
-        server.folder, server.ranges, server.troubles = tmp_path, request.param, []
+        server.folder = tmp_path
+        server.ranges = request.param
+        server.troubles = []
         server.address = f"http://127.0.0.1:{server.server_port}"
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         yield server

@@ -39,7 +39,8 @@ class Tree:
         """The videos that can be read, with their captions."""
         self.failed: set[Path] = set()
         self.left_out: set[Path] = set()
-        self._draws, self._outside = np.random.default_rng(seed), root.parent / "outside"
+        self._draws = np.random.default_rng(seed)
+        self._outside = root.parent / "outside"
         self._fill(root, depth=2)
 
     def _fill(self, folder: Path, depth: int) -> None:
@@ -116,8 +117,10 @@ class Tree:
 
 @pytest.mark.parametrize("seed", slow_except(range(12), 0, 1, 2))
 def test_every_path_is_used_or_named(tmp_path: Path, seed: int, capsys: pytest.CaptureFixture[str]) -> None:
-    tree, listing = Tree(tmp_path / "in", seed), sources.Listing(str(tmp_path / "in"))
-    used, failed = {}, set()
+    tree = Tree(tmp_path / "in", seed)
+    listing = sources.Listing(str(tmp_path / "in"))
+    used = {}
+    failed = set()
     for entry in listing:
         try:
             entry.hash_content()
@@ -231,7 +234,8 @@ def test_frames_of_floats_have_their_real_range(tmp_path: Path, white: int) -> N
 
 
 def test_a_run_keeps_the_table_until_nothing_is_left_out(tmp_path: Path) -> None:
-    source, out = quick.video(tmp_path / "in" / "a.mp4", 0).parent, tmp_path / "out"
+    source = quick.video(tmp_path / "in" / "a.mp4", 0).parent
+    out = tmp_path / "out"
     (source / "notes.xyz").write_text("no video")
     run_annotate(source, out)
     assert "notes.xyz" in (out / "left_out.csv").read_text()

@@ -125,7 +125,8 @@ def test_webdataset_tars_are_a_source(tmp_path: Path) -> None:
 
 
 def test_tars_and_folders_with_metadata_are_annotated_once(tmp_path: Path) -> None:
-    folder, tars = tmp_path / "folder", tmp_path / "tars"
+    folder = tmp_path / "folder"
+    tars = tmp_path / "tars"
     films = [quick.video(folder / f"{name}.mp4", seed).read_bytes() for seed, name in enumerate("ab")]
     (folder / "metadata.csv").write_text("file_name,text\na.mp4,A man walks\n")
     tars.mkdir()

@@ -49,7 +49,9 @@ def _results(out):
 
 
 def test_a_list_resumes_and_follows_its_rows_but_keeps_the_videos_of_other_options(model, table, tmp_path, monkeypatch):
-    out, made, call = tmp_path / "out", [], ClipGenerator.__call__
+    out = tmp_path / "out"
+    made = []
+    call = ClipGenerator.__call__
     monkeypatch.setattr(ClipGenerator, "__call__", lambda *a, **more: made.append(a[2]) or call(*a, **more))
     worldreel("generate", model, out, "--list", table)
     for clip in shards.read_clips(str(out)):
@@ -106,7 +108,8 @@ def test_a_test_set_starts_from_the_first_frames_of_its_clips(model, tmp_path):
     sets = {"general": [rows[0]["clip_id"]], "complex": [rows[2]["clip_id"]]}
     files.write_whole(str(root / "report" / "summary.json"), json.dumps({"evaluation": sets}).encode())
     worldreel("generate", model, tmp_path / "out", "--list", root, "--test-set", "complex")
-    (clip,), real = shards.read_clips(str(tmp_path / "out")), shards.read_clip(str(root), rows[2])
+    (clip,) = shards.read_clips(str(tmp_path / "out"))
+    real = shards.read_clip(str(root), rows[2])
     assert np.array_equal(clip.input_image, real.rgb[0])
     sets["general"] = sets["complex"]
     files.write_whole(str(root / "report" / "summary.json"), json.dumps({"evaluation": sets}).encode())
@@ -132,7 +135,8 @@ def test_two_ranks_write_what_one_writes(model, table, tmp_path):
 
 
 def test_the_shipped_model_ignores_punctuation_and_says_what_it_does_not_read(capsys):
-    shipped, plain = generator(None), "a red ball rolls closer the camera pans right"
+    shipped = generator(None)
+    plain = "a red ball rolls closer the camera pans right"
     tokens = shipped._models.text.tokenize
     for prompt in (
         "A RED ball rolls closer; the camera pans right!",

@@ -23,10 +23,12 @@ from train.generate.sampling import Sampler
 
 def test_the_shipped_model_moves_what_the_caption_says():
     """Means over two rooms, with thresholds a little worse than what the weights reach on them."""
-    generate_clip, scores = generate.generator(None), []
+    generate_clip = generate.generator(None)
+    scores = []
     for number in rooms.HELD_OUT[:2]:
         room = partial(made_rooms.clip, number, **generate.size_of(None).model_dump())
-        true, true_other = room(), room(reverse="object")
+        true = room()
+        true_other = room(reverse="object")
         clip, other = (generate_clip(true.rgb[0], one.caption) for one in (true, true_other))
         assert clip.shape == (17, 128, 192)
         reversed_object = rooms_evaluation.score_reversed_object(clip, other, true, true_other)
@@ -68,7 +70,8 @@ def test_rooms_become_a_selection_to_train_on(tmp_path):
 
 
 def test_one_of_several_ranks_renders(tmp_path, monkeypatch):
-    written, write = [], shards.write_shard
+    written = []
+    write = shards.write_shard
     monkeypatch.setattr(shards, "write_shard", lambda *given: (written.append(given[1]), write(*given)))
     with ThreadPoolExecutor() as ranks:
         assert set(ranks.map(lambda _: rooms.render("2", tmp_path), range(3))) == {str(tmp_path)}

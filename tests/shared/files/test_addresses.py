@@ -36,7 +36,9 @@ def test_no_secret_is_public_and_different_videos_stay_different() -> None:
         return "".join(rng.choices(string.ascii_letters, k=12))
 
     for _ in range(2000):
-        secret, other, name = word(), word(), word()
+        secret = word()
+        other = word()
+        name = word()
         start = rng.choice(["", "12", secret]) + "".join(rng.choices("/?#@:%", k=rng.randrange(3)))
         login = rng.choice(["", f"{secret}@", f"me:{start}{secret}@"])
         host = rng.choice(["videos.example", "127.0.0.1:8000", "[::1]:80"])

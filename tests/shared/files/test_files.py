@@ -310,7 +310,9 @@ class Moody(Handler):
             return
         if isinstance(failure, int):
             code = {403: "AccessDenied", 503: "SlowDown", 500: "InternalError"}[failure]
-            body, headers, status = f"<Error><Code>{code}</Code></Error>".encode(), {}, failure
+            body = f"<Error><Code>{code}</Code></Error>".encode()
+            headers = {}
+            status = failure
         self.send(status, body, headers)
 
 

@@ -82,7 +82,8 @@ _ELSEWHERE = {"host": "other", "pid": 7, "machine": "another", "began": "1", "ho
 
 @pytest.mark.slow
 def test_in_a_bucket_another_machine_is_known_by_its_heartbeats(bucket: str) -> None:
-    uri, over = f"{bucket}/out/lock.other", threading.Event()
+    uri = f"{bucket}/out/lock.other"
+    over = threading.Event()
 
     def beat() -> None:
         for number in range(1000):
@@ -124,7 +125,9 @@ def test_in_a_bucket_a_lock_may_go_while_another_writer_reads_it(bucket: str) ->
 @pytest.mark.slow
 def test_of_writers_that_start_at_once_one_at_most_works(folder: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(lock, "STALE_SECONDS", 30.0)
-    gate, over, inside = threading.Barrier(3), threading.Barrier(4), list[int]()
+    gate = threading.Barrier(3)
+    over = threading.Barrier(4)
+    inside = list[int]()
 
     def write() -> None:
         gate.wait()

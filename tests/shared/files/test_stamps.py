@@ -15,7 +15,8 @@ def test_a_listing_and_a_single_request_give_the_same_stamp(bucket: str, monkeyp
     assert [*map(stamps.size, single[:2]), single[2]] == [1, 2, stamps.ABSENT]
     assert [stamp for _, stamp in files.list_stamped(f"{bucket}/in")] == single[:2]
 
-    asked, read = [], stamps.read
+    asked = []
+    read = stamps.read
     monkeypatch.setattr(stamps, "_WORTH_A_LISTING", 3)
     monkeypatch.setattr(stamps, "read", lambda uri: asked.append(uri) or read(uri))
     assert stamps.Reader().read(uris) == single

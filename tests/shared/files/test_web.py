@@ -39,7 +39,9 @@ class Hub(Handler):
 def hub(monkeypatch: pytest.MonkeyPatch) -> Iterator[ThreadingHTTPServer]:
     monkeypatch.setattr(web, "_pauses", {})
     with ThreadingHTTPServer(("127.0.0.1", 0), Hub) as server:
-        server.asked, server.busy, server.signed = [], 0, "/blob?signature=a%2Fb"
+        server.asked = []
+        server.busy = 0
+        server.signed = "/blob?signature=a%2Fb"
         server.logins = []
         server.url = f"http://127.0.0.1:{server.server_port}/file"
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()

@@ -20,7 +20,8 @@ def lists(n: int, seed: int = 0) -> tuple[torch.Tensor, torch.Tensor]:
 
 
 def test_median_scale_by_hand() -> None:
-    d, g = torch.tensor([1.0, 2.0, 4.0]), torch.tensor([3.0, 5.0, 100.0])
+    d = torch.tensor([1.0, 2.0, 4.0])
+    g = torch.tensor([3.0, 5.0, 100.0])
     assert align.median_scale(d, g) == 3.0
 
 
@@ -79,7 +80,8 @@ def test_sim3_and_se3_equal_horn(seed: int) -> None:
     y = 2.5 * x @ rotation.T + (1, 2, 3) + 0.3 * rng.standard_normal((20, 3))
     fit = align.sim3(torch.from_numpy(x), torch.from_numpy(y))
     rotation = horn(x, y)
-    centered_x, centered_y = x - x.mean(0), y - y.mean(0)
+    centered_x = x - x.mean(0)
+    centered_y = y - y.mean(0)
     scale = (centered_y * (centered_x @ rotation.T)).sum() / (centered_x**2).sum()
     assert np.allclose(fit.rotation.numpy(), rotation, atol=1e-9)
     assert fit.scale == pytest.approx(scale)

@@ -78,17 +78,21 @@ def trajectory(n: int, seed: int) -> np.ndarray:
 
 def test_cameras_equal_a_second_implementation() -> None:
     """The evaluation of Sturm et al. (2012), written with Horn's rotation and scipy's angles."""
-    truth, predicted = trajectory(12, 0), trajectory(12, 0)
+    truth = trajectory(12, 0)
+    predicted = trajectory(12, 0)
     rng = np.random.default_rng(5)
     predicted[:, :3, 3] += 0.02 * rng.standard_normal((12, 3))
     predicted[:, :3, :3] = Rotation.from_rotvec(0.02 * rng.standard_normal((12, 3))).as_matrix() @ predicted[:, :3, :3]
     predicted[:, :3, 3] *= 3.0
     found = metrics.cameras(torch.from_numpy(predicted), torch.from_numpy(truth), scene_depth=5.0)
     x, y = predicted[:, :3, 3], truth[:, :3, 3]
-    rotation, cx, cy = horn(x, y), x - x.mean(0), y - y.mean(0)
+    rotation = horn(x, y)
+    cx = x - x.mean(0)
+    cy = y - y.mean(0)
     scale = (cy * (cx @ rotation.T)).sum() / (cx**2).sum()
     ate = np.sqrt((((scale * cx @ rotation.T) - cy) ** 2).sum(1).mean())
-    steps, turns = [], []
+    steps = []
+    turns = []
     for i in range(11):
         q = truth[i, :3, :3].T @ (truth[i + 1, :3, 3] - truth[i, :3, 3])
         p = scale * predicted[i, :3, :3].T @ (x[i + 1] - x[i])
@@ -108,14 +112,17 @@ def test_cameras_equal_evo() -> None:
     """The field's tool, GPL-3 and therefore nothing that worldreel could need: an oracle where somebody put it."""
     theirs = pytest.importorskip("evo.core.metrics", reason="evo is not installed: pip install --no-deps evo")
     path = pytest.importorskip("evo.core.trajectory").PosePath3D
-    truth, predicted = trajectory(20, 3), trajectory(20, 3)
+    truth = trajectory(20, 3)
+    predicted = trajectory(20, 3)
     rng = np.random.default_rng(8)
     predicted[:, :3, 3] = 0.4 * predicted[:, :3, 3] + 0.01 * rng.standard_normal((20, 3))
     predicted[:, :3, :3] @= Rotation.from_rotvec(0.02 * rng.standard_normal((20, 3))).as_matrix()
     found = metrics.cameras(torch.from_numpy(predicted), torch.from_numpy(truth), scene_depth=5.0)
-    reference, estimate = path(poses_se3=list(truth)), path(poses_se3=list(predicted))
+    reference = path(poses_se3=list(truth))
+    estimate = path(poses_se3=list(predicted))
     estimate.align(reference, correct_scale=True)
-    relation, rmse = theirs.PoseRelation, theirs.StatisticsType.rmse
+    relation = theirs.PoseRelation
+    rmse = theirs.StatisticsType.rmse
     wanted = {
         "ate": theirs.APE(relation.translation_part),
         "rpe_translation": theirs.RPE(relation.translation_part, 1, theirs.Unit.frames),

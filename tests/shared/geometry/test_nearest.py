@@ -8,7 +8,8 @@ from shared.geometry.nearest import nearest
 
 @pytest.mark.parametrize("within_px", [3.5, np.inf])
 def test_it_agrees_with_a_search_of_all_pixels(within_px: float) -> None:
-    known, wanted = np.random.default_rng(0).random((70, 90)) < 0.02, np.zeros((70, 90), bool)
+    known = np.random.default_rng(0).random((70, 90)) < 0.02
+    wanted = np.zeros((70, 90), bool)
     wanted[30:45, 60:] = True
     found, source = nearest(known, wanted, within_px)
     least = np.linalg.norm(np.argwhere(wanted)[:, None] - np.argwhere(known), axis=-1).min(1)

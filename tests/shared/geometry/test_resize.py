@@ -18,7 +18,8 @@ from shared.source_map import SourceMap
 def test_labels_are_cropped_where_frames_are_cut(source, size, resized, corner):
     resize = Resize.covering(source, size)
     assert (resize.resized, resize.corner) == (resized, corner)
-    mapping, intrinsics = SourceMap.centered(source, size), (500.0, 510.0, 30.0, 20.0)
+    mapping = SourceMap.centered(source, size)
+    intrinsics = (500.0, 510.0, 30.0, 20.0)
     np.testing.assert_allclose(resize.intrinsics(np.array(intrinsics)), mapping.clip_intrinsics(intrinsics, size))
     centers = np.stack(np.meshgrid(np.arange(source[1]), np.arange(source[0])), -1) + 0.5
     wanted = mapping.to_source(np.stack(np.meshgrid(np.arange(size[1]), np.arange(size[0])), -1) + 0.5, size)
@@ -32,7 +33,8 @@ def test_a_tie_between_two_pixels_is_decided_as_in_the_releases(exact_ties, colu
 
 
 def test_flow_is_in_pixels_of_the_new_size():
-    resize, flow = Resize.covering((8, 12), (4, 4)), np.full((8, 12, 2), (2, -4), np.float32)
+    resize = Resize.covering((8, 12), (4, 4))
+    flow = np.full((8, 12, 2), (2, -4), np.float32)
     assert (resize.flow(flow) == (1, -2)).all()
     assert (resize.nearest_flow(flow[None]) == (1, -2)).all()
 

@@ -25,7 +25,8 @@ def test_between_centers_lies_the_weighted_mean() -> None:
 @pytest.mark.parametrize("points", [(11,), (3, 4), (2, 2, 2)])
 def test_any_shape_of_positions_equals_scipy(points: tuple[int, ...]) -> None:
     rng = np.random.default_rng(0)
-    image, uv = rng.random((2, 6, 8, 2)), rng.uniform(0.5, 5.5, (2, *points, 2))
+    image = rng.random((2, 6, 8, 2))
+    uv = rng.uniform(0.5, 5.5, (2, *points, 2))
     found = warp.sample(torch.from_numpy(image), torch.from_numpy(uv)).numpy()
     for b in range(2):
         for c in range(2):
@@ -58,7 +59,8 @@ def test_in_bounds_counts_the_whole_image() -> None:
 
 
 def test_cycle_error_by_hand() -> None:
-    forward, backward = torch.zeros(1, 4, 6, 2), torch.zeros(1, 4, 6, 2)
+    forward = torch.zeros(1, 4, 6, 2)
+    backward = torch.zeros(1, 4, 6, 2)
     forward[..., 0] = 2.0
     backward[..., 0] = -1.5
     error = warp.cycle_error(forward, backward)
@@ -68,7 +70,8 @@ def test_cycle_error_by_hand() -> None:
 
 def test_cycle_ok_at_its_threshold() -> None:
     """F = (10, 0), B = (-10 + e, 0): the threshold is e² = 0.01 (100 + (10 - e)²) + 0.5, e = 1.48."""
-    forward, backward = torch.zeros(1, 3, 30, 2), torch.zeros(1, 3, 30, 2)
+    forward = torch.zeros(1, 3, 30, 2)
+    backward = torch.zeros(1, 3, 30, 2)
     forward[..., 0] = 10.0
     for error, kept in ((1.4, True), (1.6, False)):
         backward[..., 0] = error - 10
@@ -77,7 +80,8 @@ def test_cycle_ok_at_its_threshold() -> None:
 
 def test_true_flow_passes_where_seen_and_fails_where_hidden() -> None:
     size = {"frames": 3, "height": 96, "width": 128, "focal": 120.0}
-    clip, seen = scene.clip("many_moving", **size), scene.visible("many_moving", **size)
+    clip = scene.clip("many_moving", **size)
+    seen = scene.visible("many_moving", **size)
     ok = warp.cycle_ok(torch.from_numpy(clip.flow.forward), torch.from_numpy(clip.flow.backward)).numpy()
     assert ok[seen].mean() > 0.985  # bilinear backward flow is wrong at the boundaries of dynamic objects
     assert ok[~seen].mean() < 0.5

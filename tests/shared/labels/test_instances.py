@@ -41,7 +41,8 @@ def test_the_index_and_curate_know_them(tmp_path) -> None:
     assert scores["largest_dynamic_share"] == pytest.approx(instances.dynamic_instances(clip)[0].share)
     shards.write_shard(str(tmp_path), "a", [(clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip))])
     (row,) = next(iter(shards.iter_index(str(tmp_path)))).to_pylist()
-    (found,), (former,) = row["instances"], row["things"]
+    (found,) = row["instances"]
+    (former,) = row["things"]
     assert (found["id"], len(found["path"])) == (1, 3)
     assert (former["number"], former["way"], former["turn_deg"]) == (1, found["path_length"], found["rotation_deg"])
 
@@ -50,7 +51,8 @@ def test_an_index_with_the_former_names_is_read_under_the_present_ones(tmp_path)
     clip = scene.tiny("lateral").with_(scores={"num_movers": 1.0})
     items = [(clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip)), ("x", {}, {"status": "failed"})]
     shards.write_shard(str(tmp_path), "a", items)
-    names, written = ["instances", "score.num_dynamic_instances"], parquet.read_table(tmp_path / "a.parquet")
+    names = ["instances", "score.num_dynamic_instances"]
+    written = parquet.read_table(tmp_path / "a.parquet")
     assert written["instances"][0][0]["id"].as_py() == written[names[1]][0].as_py() == 1
     parquet.write_table(written.drop_columns(names), tmp_path / "a.parquet")
     (table,) = shards.iter_index(str(tmp_path), names)

@@ -11,7 +11,9 @@ from shared.clip import Cameras
 from shared.labels.motion_words import camera_motion, camera_words
 from tests.support import scene
 
-FRAMES, FPS, DEPTH = 33, 8.0, 5.0
+FRAMES = 33
+FPS = 8.0
+DEPTH = 5.0
 RAMP = np.linspace(0, 1, FRAMES)
 
 

@@ -12,7 +12,8 @@ def test_near_is_red_far_is_blue_unknown_is_gray():
     valid[0, 0, 0] = False
     shown = visualize.depth(z, valid)
     assert (shown[0, 0, 0] == visualize.UNKNOWN).all()
-    near, far = shown[0, 2, 0].astype(int), shown[0, 2, 5].astype(int)
+    near = shown[0, 2, 0].astype(int)
+    far = shown[0, 2, 5].astype(int)
     assert near[0] > near[2]
     assert far[2] > far[0]
 
@@ -24,7 +25,8 @@ def test_a_clip_without_depth_is_all_gray():
 
 def test_still_flow_is_white_and_opposite_flows_differ():
     flow = np.zeros((1, 1, 3, 2), np.float32)
-    flow[0, 0, 1], flow[0, 0, 2] = (5, 0), (-5, 0)
+    flow[0, 0, 1] = (5, 0)
+    flow[0, 0, 2] = (-5, 0)
     shown = visualize.flow(flow, largest=5.0)[0, 0].astype(int)
     assert (shown[0] == 255).all()
     assert (shown[1] == (255, 0, 0)).all()  # to the right: red

@@ -78,7 +78,8 @@ def test_a_folder_has_one_kind(folder: str) -> None:
 
 
 def test_a_commit_that_is_killed_at_any_write_is_whole_or_absent(tmp_path: Path) -> None:
-    before, after = {"a": b"1", "big-1": b"1", "gone": b"1"}, {"a": b"2", "big-2": b"2"}
+    before = {"a": b"1", "big-1": b"1", "gone": b"1"}
+    after = {"a": b"2", "big-2": b"2"}
 
     def change(folder: str) -> None:
         with output.write(folder, kinds.EXPORT) as target:

@@ -184,7 +184,8 @@ def test_masks_and_instances_are_exact(shape: tuple[int, int, int], share: float
 
 
 def test_cameras_and_plain_arrays_are_exact() -> None:
-    world_from_cam, intrinsics = RANDOM.standard_normal((5, 4, 4)), RANDOM.standard_normal((5, 4))
+    world_from_cam = RANDOM.standard_normal((5, 4, 4))
+    intrinsics = RANDOM.standard_normal((5, 4))
     found = codecs.decode_cameras(codecs.encode_cameras(world_from_cam, intrinsics))
     assert (found[0] == world_from_cam).all()
     assert (found[1] == intrinsics).all()
@@ -334,7 +335,8 @@ def test_the_same_frames_make_the_same_bytes_in_every_process() -> None:
 
 def test_a_clash_of_threads_in_the_parser_is_no_damage(monkeypatch: pytest.MonkeyPatch) -> None:
     """Python 3.11 raises this error if two threads read the headers of arrays at once."""
-    parse, clashes = ast.literal_eval, [SystemError("AST constructor recursion depth mismatch")] * 2
+    parse = ast.literal_eval
+    clashes = [SystemError("AST constructor recursion depth mismatch")] * 2
 
     def literal_eval(text: str) -> object:
         if clashes:

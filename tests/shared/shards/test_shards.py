@@ -23,7 +23,8 @@ from shared.errors import InputError
 from shared.shards.index import INDEX
 
 GOLDEN = Path(__file__).parents[2] / "golden"
-COMPACT, PLAIN = shards.Store(), shards.Store(codec="plain")
+COMPACT = shards.Store()
+PLAIN = shards.Store(codec="plain")
 SLOTS = ("depth", "points", "cameras", "flow", "key_flow", "motion", "tracks")
 
 MakeClip = Callable[..., AnnotatedClip]
@@ -43,12 +44,14 @@ def assert_equal(found: AnnotatedClip, clip: AnnotatedClip, exact: bool) -> None
     assert (found.frames == clip.frames).all()
     assert (found.rgb == clip.rgb).all() or not exact
     for slot in SLOTS:
-        part, expected = getattr(found, slot), getattr(clip, slot)
+        part = getattr(found, slot)
+        expected = getattr(clip, slot)
         assert (part is None) == (expected is None), slot
         if part is None:
             continue
         for field in dataclasses.fields(part):
-            value, wanted = getattr(part, field.name), getattr(expected, field.name)
+            value = getattr(part, field.name)
+            wanted = getattr(expected, field.name)
             if not isinstance(wanted, np.ndarray):
                 assert value == wanted, f"{slot}.{field.name}"
             else:
@@ -421,10 +424,8 @@ def test_a_torn_artifact_is_detected(make_clip: MakeClip, tmp_path: Path) -> Non
 
 def test_the_golden_shard_is_readable_for_ever(golden: dict) -> None:
     compact, plain = shards.read_clips(GOLDEN)
-    expected, exact = (
-        golden["clip"](frames=5, height=20, width=24),
-        golden["clip"]("e5f6a7b8", frames=5, height=7, width=5),
-    )
+    expected = golden["clip"](frames=5, height=20, width=24)
+    exact = golden["clip"]("e5f6a7b8", frames=5, height=7, width=5)
     assert compact.points is not None
     np.testing.assert_allclose(compact.pointmap(), expected.pointmap(), rtol=2e-3, atol=2e-3)
     assert_equal(dataclasses.replace(compact, points=None), expected, exact=False)

@@ -53,7 +53,8 @@ def write(
 def seen(uri: str) -> list[list[int]]:
     """The color that comes through each door."""
     pytest.importorskip("decord", reason="decord is not installed (it has wheels for Linux on x86-64 only)")
-    found, small = video.probe(uri, decoder="decord"), []
+    found = video.probe(uri, decoder="decord")
+    small = []
     scanned = video.scan(found, small.append)
     images = [next(video.frames(found))[1], *video.read(found, np.array([1])), *video.read(scanned, np.array([2]))]
     images.append(small[0].bgr[..., ::-1])
@@ -129,7 +130,8 @@ def test_interlaced_frames_are_deinterlaced(is_flagged: bool, tmp_path: Path) ->
     options = {"flags": "+ildct+ilme"} if is_flagged else {}
     path = tmp_path / "tv.mpg"
     videos.write(path, map(woven, range(8)), codec="mpeg2video", fps=25, options={**options, "qmin": "2", "qmax": "2"})
-    found, small = video.probe(str(path)), []
+    found = video.probe(str(path))
+    small = []
     scanned = video.scan(found, small.append)
     _, rgb = list(video.frames(found))[4]
     assert scanned.num_frames == 8

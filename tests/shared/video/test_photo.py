@@ -31,7 +31,8 @@ def test_an_iphone_writes_heic(tmp_path: Path) -> None:
     from pillow_heif import from_pillow
 
     colors = np.zeros((64, 96, 3), np.uint8)
-    colors[:, :48], colors[:, 48:] = (200, 40, 40), (40, 60, 200)
+    colors[:, :48] = (200, 40, 40)
+    colors[:, 48:] = (40, 60, 200)
     exif = Image.Exif()
     exif[0x0112] = 6  # rotate by 90 degrees clockwise
     from_pillow(Image.fromarray(colors)).save(tmp_path / "x.HEIC", quality=95, exif=exif.tobytes())

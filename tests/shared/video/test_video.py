@@ -146,7 +146,8 @@ def test_mirrored_frames_are_shown_as_players_do(
     path = write("h264_b_frames.mp4", count=3)
     truth = seen(whole_decode(path)[1])
     videos.turn(path, matrix)
-    found, small = video.probe(str(path)), []
+    found = video.probe(str(path))
+    small = []
     video.scan(found, small.append)
     assert np.array_equal(video.read(found, np.array([1]))[0], truth)
     assert np.abs(small[1].luma - (16 + cv2.cvtColor(truth, cv2.COLOR_RGB2GRAY) * (219 / 255))).mean() < 3
@@ -201,7 +202,8 @@ def test_a_hole_costs_only_frames_that_depend_on_it(write: Write) -> None:
 
 def test_a_recording_that_begins_between_key_frames_begins_at_the_next(write: Write) -> None:
     path = write("stream.ts")
-    truth, data = whole_decode(path), path.read_bytes()
+    truth = whole_decode(path)
+    data = path.read_bytes()
     path.write_bytes(data[len(data) // 10 // 188 * 188 :])
     found = video.scan(video.probe(str(path)), lambda _: None)
     assert found.unused
@@ -215,7 +217,8 @@ def test_a_video_that_was_cut_without_encoding_keeps_its_frames(write: Write) ->
     path = write("open_gop.mp4")
     trimmed = path.with_name("trimmed.mkv")
     with av.open(str(path)) as whole, av.open(str(trimmed), "w") as out:
-        stream, start = out.add_stream_from_template(whole.streams.video[0]), None
+        stream = out.add_stream_from_template(whole.streams.video[0])
+        start = None
         for packet in whole.demux(video=0):
             if start is None and packet.is_keyframe and packet.pts:
                 start = packet.pts
@@ -333,7 +336,8 @@ def test_thumbnails_come_with_their_times(write: Write) -> None:
     ],
 )
 def test_thumbnails_show_what_the_frames_show(how: dict, write: Write) -> None:
-    found, seen = video.probe(str(write("h264_b_frames.mp4", count=3, **how))), []
+    found = video.probe(str(write("h264_b_frames.mp4", count=3, **how)))
+    seen = []
     video.scan(found, seen.append)
     for (_, rgb), small in zip(video.frames(found), seen):
         assert small.luma.size <= video.SCAN_PIXELS * 1.25
@@ -350,7 +354,8 @@ def test_a_video_in_a_bucket_reads_like_a_local_one(bucket: str, write: Write) -
     uri = f"{bucket}/clips/a.mp4"
     files.write_whole(uri, path.read_bytes())
     wanted = np.array([40, 41, 7])
-    remote, local = video.probe(uri), video.probe(str(path))
+    remote = video.probe(uri)
+    local = video.probe(str(path))
     assert (remote.num_frames, remote.fps) == (local.num_frames, local.fps)
     assert np.array_equal(video.read(remote, wanted), video.read(local, wanted))
     with pytest.raises(InputError, match="missing"):
@@ -408,7 +413,8 @@ def test_missing_decord_names_the_command(write: Write, monkeypatch: pytest.Monk
 @pytest.mark.parametrize("kind", ["h264_b_frames.mp4", "vp9.webm", "stream.ts", "msmpeg4.avi"])
 def test_mutated_files_end_in_frames_or_in_one_sentence(kind: str, write: Write) -> None:
     sound = write(kind, count=24)
-    data, mutant = sound.read_bytes(), sound.with_name(f"mutant{sound.suffix}")
+    data = sound.read_bytes()
+    mutant = sound.with_name(f"mutant{sound.suffix}")
     random = np.random.default_rng(3)
     outcomes: list[str] = []
     for _ in range(25):

@@ -25,7 +25,8 @@ def memory(free=None):
         pytest.skip("needs the simulated GPU")
     gc.collect()
     counted = sys.modules["second_device"].memory
-    total, counted.peak = counted.total, counted.now
+    total = counted.total
+    counted.peak = counted.now
     counted.total = total if free is None else counted.now + int(free)
     try:
         yield counted

@@ -17,7 +17,8 @@ def write(root: Path, scene: str = "20221011_1_250_batch01hand", name: str = "se
         drawing.image(folder / f"png/{name}/{name}_{t:04d}.png", true.clip.rgb[t])
         if t % int(choices.get("depth_every", 1)) == 0:  # type: ignore[call-overload]
             z_cm = 100 * true.z[t].astype(np.float32)
-            z_cm[0, :4], z_cm[1, :4] = np.inf, 1e10
+            z_cm[0, :4] = np.inf
+            z_cm[1, :4] = 1e10
             path = folder / f"depth/{name}/{name}_{t:04d}_depth.exr"
             drawing.exr(path, {"Depth": z_cm}, str(choices.get("compression", "zip")))
         _masks(folder / f"masks/{name}", name, t, true.instances[t])
@@ -64,7 +65,8 @@ def table(true: drawing.Truth) -> str:
     hfov = np.degrees(2 * np.arctan(sensor_width / 2 / focal))
     for t, pose in enumerate(true.world_from_cam):
         right, down, forward, position = (np.array([v[2], v[0], -v[1]]) for v in pose[:3].T)
-        yaw, pitch = np.arctan2(forward[1], forward[0]), np.arcsin(forward[2])
+        yaw = np.arctan2(forward[1], forward[0])
+        pitch = np.arcsin(forward[2])
         roll = np.arctan2(-right[2], -down[2])
         numbers = (*(100 * position), *np.degrees([yaw, pitch, roll]), focal, sensor_width, sensor_height, hfov)
         rows.append(f"seq_{t:04d}," + ",".join(f"{number:.12g}" for number in numbers))

@@ -10,9 +10,11 @@ from tests.support.miniatures import drawing
 
 def write(root: Path) -> drawing.Truth:
     """Writes `transforms.json` with its frames in reverse order, images numbered from 8 without zeros, and depth in millimeters."""
-    true, frames = drawing.true("dolly"), []
+    true = drawing.true("dolly")
+    frames = []
     for t, pose in enumerate(true.world_from_cam):
-        image, depth = f"rgb/{t + 8}.png", f"depth/{t + 8}.png"
+        image = f"rgb/{t + 8}.png"
+        depth = f"depth/{t + 8}.png"
         drawing.image(root / image, true.clip.rgb[t])
         drawing.image(root / depth, np.rint(true.z[t] * 1000).astype(np.uint16))
         matrix = (pose * (1, -1, -1, 1)).tolist()

@@ -16,7 +16,10 @@ import OpenEXR
 from shared.clip import AnnotatedClip
 from tests.support import scene
 
-FRAMES, HEIGHT, WIDTH, FOCAL = 5, 48, 64, 60.0
+FRAMES = 5
+HEIGHT = 48
+WIDTH = 64
+FOCAL = 60.0
 BODIES = {"lateral": 1, "many_moving": 4}
 
 
@@ -55,7 +58,10 @@ class Truth:
         """H W 3, z = 1."""
         height, width = self.z.shape[1:]
         u, v = np.meshgrid(np.arange(width) + 0.5, np.arange(height) + 0.5)
-        fx, fy, cx, cy = self.k[0, 0], self.k[1, 1], self.k[0, 2], self.k[1, 2]
+        fx = self.k[0, 0]
+        fy = self.k[1, 1]
+        cx = self.k[0, 2]
+        cy = self.k[1, 2]
         return np.stack(((u - cx) / fx, (v - cy) / fy, np.ones_like(u)), axis=-1)
 
     @property

@@ -13,7 +13,8 @@ def write(
     root: Path, *, format_: str = "ndc_isotropic", kind: str = "lateral", split: str = "train", **flags: bool
 ) -> Path:
     """One sequence, left camera with everything, right camera without tracks. Returns the split's folder."""
-    true, folder = drawing.true(kind), root / split
+    true = drawing.true(kind)
+    folder = root / split
     records: list[dict[str, Any]] = []
     for camera in ("left", "right"):
         for t in range(len(true.z)):
@@ -26,7 +27,8 @@ def write(
 def _frame(
     folder: Path, true: drawing.Truth, t: int, sequence: str, camera: str, format_: str, *, tracks: bool = True
 ) -> dict[str, Any]:
-    stem, where = f"{sequence}_{camera}-{t:04d}", f"{sequence}_{camera}"
+    stem = f"{sequence}_{camera}-{t:04d}"
+    where = f"{sequence}_{camera}"
     paths = {kind: f"{where}/{kind}/{stem}.{'jpg' if kind == 'images' else 'png'}" for kind in KINDS}
     z = true.z[t].copy()
     z[0, :4] = 0
@@ -50,7 +52,8 @@ def _frame(
         ("forward", t + 1, true.clip.flow.forward),
         ("backward", t - 1, true.clip.flow.backward),
     ):
-        name, there = f"flow_{direction}", 0 <= other < len(true.z)
+        name = f"flow_{direction}"
+        there = 0 <= other < len(true.z)
         record[name] = {"path": paths[name] if there else None}
         record[f"{name}_mask"] = {"path": paths[f"{name}_mask"] if there else None}
         if there:

@@ -16,10 +16,12 @@ TAG = 202021.25
 def kitti(root: Path) -> drawing.Truth:
     """Virtual KITTI 2. K has its origin at the center of the first pixel; flow and scene flow are 16-bit colors."""
     true = drawing.true()
-    top, (height, width) = root / "Scene01/clone", true.z.shape[1:]
+    top = root / "Scene01/clone"
+    height, width = true.z.shape[1:]
     size = np.array([width - 1, height - 1])
     k = (true.k[0, 0], true.k[1, 1], true.k[0, 2] - 0.5, true.k[1, 2] - 0.5)
-    intrinsic, extrinsic = ["frame cameraID K[0,0] K[1,1] K[0,2] K[1,2]"], ["frame cameraID r1,1 r1,2 r1,3 t1 ..."]
+    intrinsic = ["frame cameraID K[0,0] K[1,1] K[0,2] K[1,2]"]
+    extrinsic = ["frame cameraID r1,1 r1,2 r1,3 t1 ..."]
     for t in range(len(true.z)):
         raw = np.rint(100 * true.z[t]).astype(np.uint16)
         raw[0, :4] = 65535
@@ -71,7 +73,8 @@ def _in_camera(true: drawing.Truth, t: int) -> np.ndarray:
 def spring(root: Path) -> drawing.Truth:
     """Frames count from 1. Maps have twice the resolution, and values in image pixels."""
     true = drawing.true()
-    folder, focal = root / "train/0001", true.k[0, 0]
+    folder = root / "train/0001"
+    focal = true.k[0, 0]
     for t in range(len(true.z)):
         n = t + 1
         disparity = focal * 0.065 / true.z[t]
@@ -168,7 +171,8 @@ def tartanair_v2(root: Path, *, npz: bool = False) -> drawing.Truth:
         bgra = true.z[t].astype("<f4").view(np.uint8).reshape(48, 48, 4)
         drawing.image(folder / f"depth_lcam_front/{t:06d}_lcam_front_depth.png", bgra[..., [2, 1, 0, 3]])
         if t + 1 < len(true.z):
-            ahead, back = true.clip.flow.forward[t], true.clip.flow.backward[t]
+            ahead = true.clip.flow.forward[t]
+            back = true.clip.flow.backward[t]
             stem = folder / f"flow_lcam_front/{t:06d}_{t + 1:06d}_flow"
             if npz:
                 stem.parent.mkdir(parents=True, exist_ok=True)

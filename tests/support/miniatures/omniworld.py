@@ -75,7 +75,8 @@ def coco(mask: np.ndarray) -> dict[str, Any]:
     for i, run in enumerate(runs):
         value = run - runs[i - 2] if i > 2 else run
         while True:
-            bits, value = value & 0x1F, value >> 5
+            bits = value & 0x1F
+            value = value >> 5
             done = (value == -1 and bits & 0x10) or (value == 0 and not bits & 0x10)
             letters += chr(48 + (bits if done else bits | 0x20))
             if done:

@@ -24,7 +24,9 @@ import numpy as np
 STEP_X = 0.1
 FOCAL_OF_WIDTH = 1.2
 XI = 0.25
-SKY, PERSON, CAR = 2, 1, 5
+SKY = 2
+PERSON = 1
+CAR = 5
 
 MODULES = {
     "torch": "cuda",
@@ -108,7 +110,8 @@ def parse_typed_config(_, hydra_args):
 
 class FrameDirStream:
     def __init__(self, path, name):
-        self.path, self.name = path, name
+        self.path = path
+        self.name = name
 
 
 class ProcessedVideoStream:
@@ -122,7 +125,8 @@ class OutOfMemoryError(RuntimeError):
 
 class Pipeline:
     def __init__(self, config):
-        self.config, self.model_cache = config, SimpleNamespace(get=lambda _, build: build())
+        self.config = config
+        self.model_cache = SimpleNamespace(get=lambda _, build: build())
         self.out_path = Path(config.output.path)
         self.out_path.mkdir(exist_ok=True, parents=True)
         settings = {
@@ -151,7 +155,8 @@ class Pipeline:
         frames, height, width = _shape(stream)
         for folder in ("pose", "intrinsics", "depth", "mask"):
             (self.out_path / folder).mkdir()
-        inds, model = np.arange(frames), self.config.init.camera_type.upper()
+        inds = np.arange(frames)
+        model = self.config.init.camera_type.upper()
         focal = 5.0 if stream.name == "focal" else FOCAL_OF_WIDTH * width
         intrinsics = np.tile((focal, focal, width / 2, height / 2, XI)[: 5 if model == "MEI" else 4], (frames, 1))
         np.savez(self.out_path / "pose" / f"{stream.name}.npz", data=poses(frames), inds=inds)
@@ -161,7 +166,9 @@ class Pipeline:
         )
 
     def _write_maps(self, stream, has_depth):
-        (frames, height, width), out, name = _shape(stream), self.out_path, stream.name
+        frames, height, width = _shape(stream)
+        out = self.out_path
+        name = stream.name
         if has_depth:
             with zipfile.ZipFile(out / "depth" / f"{name}.zip", "w") as file:
                 for i in range(frames - (name == "missing")):
@@ -192,13 +199,15 @@ def poses(frames):
 
 def depth(i, height, width):
     z = 2 + 0.01 * np.arange(height)[:, None] + 0.02 * np.arange(width)[None] + 0.1 * i
-    z[0, 0], z[0, 1] = np.inf, 1000
+    z[0, 0] = np.inf
+    z[0, 1] = 1000
     return z.astype(np.float16)
 
 
 def mask(height, width):
     ids = np.zeros((height, width), np.uint8)
-    ids[: height // 4], ids[height // 2 :, : width // 4] = SKY, PERSON
+    ids[: height // 4] = SKY
+    ids[height // 2 :, : width // 4] = PERSON
     ids[height // 2 :, -width // 4 :] = CAR
     return ids
 
@@ -219,7 +228,8 @@ def exr_half(z, zipped):
     header += b"\0"
     rows = 16 if zipped else 1
     chunks = [chunk(y, z[y : y + rows].astype("<f2").tobytes(), zipped) for y in range(0, height, rows)]
-    table, at = io.BytesIO(), len(header) + 8 * len(chunks)
+    table = io.BytesIO()
+    at = len(header) + 8 * len(chunks)
     for one in chunks:
         table.write(struct.pack("<Q", at))
         at += len(one)

@@ -13,7 +13,8 @@ class TrueMasks:
     """Segments the scene's instances, and detects those that have a class."""
 
     def __init__(self, clip: AnnotatedClip, classes: dict[int, str] | None = None) -> None:
-        self.asked, self._known = 0, {rgb.tobytes(): ids for rgb, ids in zip(clip.rgb, clip.motion.instances)}
+        self.asked = 0
+        self._known = {rgb.tobytes(): ids for rgb, ids in zip(clip.rgb, clip.motion.instances)}
         self._classes = classes or {}
 
     def __call__(self, rgb: np.ndarray) -> segmenter.Ask:

@@ -40,7 +40,8 @@ def serve(address: str = "127.0.0.1") -> Iterator[BucketServer]:
     from moto.server import DomainDispatcherApplication, create_backend_app
     from werkzeug.serving import make_server
 
-    bucket, storage = BucketServer(), DomainDispatcherApplication(create_backend_app)
+    bucket = BucketServer()
+    storage = DomainDispatcherApplication(create_backend_app)
 
     def answer(environ: dict[str, Any], start_response: Callable[..., Any]) -> Any:
         question = "?" * bool(environ["QUERY_STRING"]) + environ["QUERY_STRING"]

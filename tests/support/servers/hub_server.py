@@ -77,7 +77,8 @@ class _Request(Handler):
     do_HEAD = do_GET
 
     def do_POST(self) -> None:
-        body, path = self.body(), self.path.partition("?")[0]
+        body = self.body()
+        path = self.path.partition("?")[0]
         if found := re.fullmatch(r"/api/(\w+)/([^/]+/[^/]+)/paths-info/[^/]+", path):
             asked = parse_qs(body.decode())["paths"]
             if (repository := self.repository(*found.groups())) is not None:

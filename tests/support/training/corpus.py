@@ -24,7 +24,8 @@ def write(
     **columns,
 ) -> Path:
     """Two shards of `copies` times six clips; `columns` are selection columns, as values or functions of the row's number."""
-    store, rows = Store(), []
+    store = Store()
+    rows = []
     clips = [scene.clip(kind, frames=frames, height=height, width=width, focal=0.9 * width) for kind in KINDS]
     for copy in range(copies):
         for shard, half in (("a", clips[:3]), ("b", clips[3:])):

@@ -62,7 +62,8 @@ class Options:
 
     def changed(self, option: str) -> "Options":
         name, _, text = option.partition("=")
-        value, phases = yaml.safe_load(text), list(self.phases)
+        value = yaml.safe_load(text)
+        phases = list(self.phases)
         match name.split("."):
             case ["seed"]:
                 return replace(self, seed=value)
@@ -84,7 +85,8 @@ class Options:
 
     def can_follow(self, weights: Weights, data: int) -> bool:
         """Finished steps keep their phase and seed, and every other change must apply to some step that remains."""
-        done, remaining = self.schedule[: len(weights)], self.schedule[len(weights) :]
+        done = self.schedule[: len(weights)]
+        remaining = self.schedule[len(weights) :]
         if [(step.phase, step.kind, step.seed) for step in weights] != [(*entry[:2], self.seed) for entry in done]:
             return False
         last_rates = {step.phase: step.rate for step in weights}
@@ -118,7 +120,9 @@ class Model:
 
     def run(self, command: Command, event: str = "", event_step: int = 0) -> str:
         """Returns how the command ends. The `event` is a `kill` or a `stop` before a step, or a `kill at the start`."""
-        options, goes_back, self.advised_step = self.options, self.goes_back(command), None
+        options = self.options
+        goes_back = self.goes_back(command)
+        self.advised_step = None
         for option in command.options:
             options = options.changed(option)
         first = command.back_to if goes_back else max(self.saved, default=0)
@@ -129,7 +133,8 @@ class Model:
             return "refused"
         if not goes_back and self.exported == weights and len(options.schedule) == first:
             return "finished before"
-        self.options, self.first_base = options, self.base if self.first_base is None else self.first_base
+        self.options = options
+        self.first_base = self.base if self.first_base is None else self.first_base
         if goes_back:
             self.forget(lambda step: step > first)
             self.kept.discard(first)
@@ -141,7 +146,8 @@ class Model:
 
     def forget(self, is_gone) -> None:
         self.saved = {step: weights for step, weights in self.saved.items() if not is_gone(step)}
-        self.needed, self.kept = self.needed & self.saved.keys(), self.kept & self.saved.keys()
+        self.needed = self.needed & self.saved.keys()
+        self.kept = self.kept & self.saved.keys()
 
     def _train(self, weights: Weights, event: str, event_step: int) -> str:
         schedule = self.options.schedule
@@ -191,11 +197,13 @@ def first_options(rng: random.Random, diverges: bool, is_warm: bool) -> Options:
 
 def random_command(rng: random.Random, model: Model, diverges: bool) -> Command:
     """A command that changes up to two options, and may go back, even to a step that was never saved."""
-    phases, options = model.options.phases, []
+    phases = model.options.phases
+    options = []
     for _ in range(rng.choice([0, 1, 1, 1, 2])):
         index = rng.choice([len(phases) - 1, rng.randrange(len(phases))])
         rate = EXPLODING if diverges and rng.random() < 0.3 else rng.choice(RATES)
-        kind, steps = rng.choice(["generator", "generator", "decoder"]), rng.randint(1, 7 if diverges else 3)
+        kind = rng.choice(["generator", "generator", "decoder"])
+        steps = rng.randint(1, 7 if diverges else 3)
         steps += 12 * (rate == EXPLODING and rng.random() < 0.5)  # time for a false recovery
         append = f"phases.{len(phases)}={{stage: {{kind: {kind}}}, steps: {steps}, learning_rate: {rate}}}"
         change = rng.choice([1, 3, -1, -2] if phases[index][1] < 20 else [1])

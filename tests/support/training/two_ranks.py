@@ -93,7 +93,9 @@ def main(root: str, damaged: str, folder: str) -> None:
         return plain(self, item)
 
     torch.set_num_threads(1)
-    preview.NUM_STEPS, log.Log.draw, os.fsync = 1, lambda _: None, lambda _: None
+    preview.NUM_STEPS = 1
+    log.Log.draw = lambda _: None
+    os.fsync = lambda _: None
     with parallel.join() as world:  # once: ranks cannot leave and meet again at the same port
         for name in [name for name in ranks.RECIPES if name != "odd"]:
             assert loop.train(ranks.RECIPES[name], root, f"{folder}/{name}").finished

@@ -19,7 +19,8 @@ class ThreadPool:
         self.workers = [quick.quick_worker(recipe, source)] * count
         self._pools = [InlinePool(worker) for worker in self.workers]
         self._threads = ThreadPoolExecutor(count)
-        self._busy, self.most_busy = 0, 0
+        self._busy = 0
+        self.most_busy = 0
 
     def start(self, number: int) -> Future[Outcome]:
         return self._pools[number].start(0)

@@ -67,7 +67,8 @@ class Asking:
             self._embed = load_model()
 
     def __call__(self, task: Task) -> dict[str, Any]:
-        clock, ask = calls.CallerClock(self._caller), self._embed(task.key)
+        clock = calls.CallerClock(self._caller)
+        ask = self._embed(task.key)
         if folder := task.arguments.get("between"):
             meet(folder, "in_worker")
         key, network_pid = ask(task.arguments.get("inside", ""))

@@ -181,7 +181,8 @@ def _image(built: parts.Models, count: int) -> torch.Tensor:
 
 def test_the_text_encoder_of_wan_gets_its_token_table(tmp_path):
     """Wan stores only `shared.weight`, and its configuration says that no weights are tied."""
-    folder, stored = tmp_path / "text_encoder", transformers.UMT5EncoderModel(transformers.UMT5Config(**TEXT))
+    folder = tmp_path / "text_encoder"
+    stored = transformers.UMT5EncoderModel(transformers.UMT5Config(**TEXT))
     stored.save_pretrained(folder)
     assert "encoder.embed_tokens.weight" not in load_file(folder / "model.safetensors")
     config = json.loads((folder / "config.json").read_text())
@@ -207,7 +208,8 @@ def _plain_transformer(built: parts.Models, folder: Path) -> Any:
 def test_at_step_0_rgb_is_the_base_bit_for_bit_and_all_that_is_new_learns(folder):
     built = parts.build(_config(folder))
     plain = _plain_transformer(built, folder)
-    noisy, image = _noisy(built, 2), _image(built, 2)
+    noisy = _noisy(built, 2)
+    image = _image(built, 2)
     text = built.context(["a red ball", ""], torch.rand(2, *SIZE, 3, generator=torch.Generator().manual_seed(1)))
     assert (text[0] - text[1]).abs().max() > 0
     t = torch.tensor([3, 900])
@@ -216,7 +218,8 @@ def test_at_step_0_rgb_is_the_base_bit_for_bit_and_all_that_is_new_learns(folder
     after = dit.predict(built.dit, noisy, image, text, t)
     assert torch.equal(after[:, :, : built.base.channels], before)
     (after - 1).square().mean().backward()
-    old, new = dict(plain.named_parameters()), dict(built.dit.named_parameters())
+    old = dict(plain.named_parameters())
+    new = dict(built.dit.named_parameters())
     grown = [name for name in old if old[name].shape != new[name].shape]
     assert len(grown) == 3
     for name in grown:
@@ -239,7 +242,8 @@ def test_adapters_alone_are_read_by_diffusers(folder, tmp_path):
     ends = load_file(tmp_path / "adapters" / lora.WIDENED)
     assert not plain.load_state_dict(ends, strict=False).unexpected_keys
     merged = _plain_transformer(adapted, tmp_path)
-    t, text = torch.tensor([500]), adapted.context(["a red ball"], torch.zeros(1, *SIZE, 3))
+    t = torch.tensor([500])
+    text = adapted.context(["a red ball"], torch.zeros(1, *SIZE, 3))
     inputs = _noisy(adapted, 1), _image(adapted, 1), text, t
     with torch.no_grad():
         expected, *found = (dit.predict(one, *inputs) for one in (adapted.dit, plain, merged))
@@ -323,14 +327,16 @@ def test_a_mask_before_the_image_is_refused():
 
 def test_a_cached_base_loads_by_its_name_without_a_network(folder, tmp_path, monkeypatch):
     """All tests run with HF_HUB_OFFLINE. The cache holds only the files that `tools weights fetch --training` asks for."""
-    cached, revision = tmp_path / "models--someone--base", "0" * 40
+    cached = tmp_path / "models--someone--base"
+    revision = "0" * 40
     for part in snapshot.PARTS:
         if (folder / part).exists():
             shutil.copytree(folder / part, cached / "snapshots" / revision / part)
     (cached / "refs").mkdir()
     (cached / "refs" / "main").write_text(revision)
     monkeypatch.setattr(huggingface_hub.constants, "HF_HUB_CACHE", str(tmp_path))
-    by_name, by_folder = parts.build(_config("someone/base")), parts.build(_config(folder))
+    by_name = parts.build(_config("someone/base"))
+    by_folder = parts.build(_config(folder))
     image = torch.zeros(1, *SIZE, 3)
     assert torch.equal(by_name.context(["a red ball"], image), by_folder.context(["a red ball"], image))
     assert torch.equal(by_name.dit.proj_out.weight, by_folder.dit.proj_out.weight)
@@ -345,8 +351,10 @@ def test_a_cached_base_loads_by_its_name_without_a_network(folder, tmp_path, mon
     ],
 )
 def test_clip_sees_what_the_image_processor_of_wan_shows(options):
-    encoder, processor = _wan()["image_encoder"], transformers.CLIPImageProcessor(crop_size=32, **options)
-    rgb, seen = scene.tiny("orbit").rgb[0, :32], []
+    encoder = _wan()["image_encoder"]
+    processor = transformers.CLIPImageProcessor(crop_size=32, **options)
+    rgb = scene.tiny("orbit").rgb[0, :32]
+    seen = []
     encoder.register_forward_pre_hook(lambda _, inputs: seen.append(inputs[0]))
     extra_parts = {"image_encoder": encoder, "image_processor": processor}
     bases.Wan().context(torch.zeros(1, 4, 32), extra_parts, sample.unit(torch.tensor(rgb))[None])

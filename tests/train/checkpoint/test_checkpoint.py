@@ -48,7 +48,8 @@ def assert_equal(left, right):
 def saved(world, tmp_path):
     """Checkpoints after steps 1 and 2, and the weights of each."""
     learned, optimizer = model()
-    checkpoints, kept = Checkpoints(tmp_path, world), []
+    checkpoints = Checkpoints(tmp_path, world)
+    kept = []
     for number in (1, 2):
         step(learned, optimizer)
         checkpoints.save(learned, optimizer, {}, {"step": number}, wait=True)

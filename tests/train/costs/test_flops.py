@@ -53,7 +53,8 @@ def test_the_formula_agrees_with_counting_operators():
 
 def test_the_decoder_is_counted_where_it_works():
     """Four times the pixels are four times the work, and attention more; the counted model need not fit into memory."""
-    small, large = Size(frames=9, height=64, width=96), Size(frames=9, height=128, width=192)
+    small = Size(frames=9, height=64, width=96)
+    large = Size(frames=9, height=128, width=192)
     ratio = decoder_forward(SIZES["tiny"], large) / decoder_forward(SIZES["tiny"], small)
     assert 4 < ratio < 8
     assert decoder_forward(SIZES["paper"], Size()) > 1e12
@@ -67,5 +68,6 @@ def test_a_cpu_has_no_peak_to_compare_with():
 def test_a_renderer_that_adds_detail_adds_no_tokens() -> None:
     with torch.device("meta"):
         plain, fine = (build(ModelConfig(renderer=True, detail=detail)) for detail in (1, 2))
-    small, large = Size(frames=9, height=64, width=96), Size(frames=17, height=128, width=192)
+    small = Size(frames=9, height=64, width=96)
+    large = Size(frames=17, height=128, width=192)
     assert per_sample(fine, {"dit"}, large) == per_sample(plain, {"dit"}, small)

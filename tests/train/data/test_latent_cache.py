@@ -30,7 +30,8 @@ SIZE = Size(frames=9, height=32, width=48)
 @pytest.fixture
 def decoded(monkeypatch):
     """Names of what is decoded."""
-    found, plain = [], codecs.decode_rgb
+    found = []
+    plain = codecs.decode_rgb
     monkeypatch.setattr(codecs, "decode_rgb", lambda *a: found.append("rgb") or plain(*a))
     pairs = {name: (pair[0], _noted(found, name, pair[1])) for name, pair in members._COMPACT.items()}
     monkeypatch.setattr(members, "_COMPACT", pairs)
@@ -174,7 +175,8 @@ def _changed(vae):
 
 
 def test_half_precision_is_kept_to_the_bit(tmp_path):
-    batch, vae = examples.batch("orbit", "lateral"), _half(examples.built().vae)
+    batch = examples.batch("orbit", "lateral")
+    vae = _half(examples.built().vae)
     encoded = encode_batch(vae, batch, examples.built().config.latent)
     assert encoded.rgb_mean.dtype == torch.bfloat16
     writer = LatentWriter(LatentCache(folder=tmp_path, identity="x"), 1.0)

@@ -96,7 +96,8 @@ def _gradient(stage, batch: sample.Batch) -> torch.Tensor:
 
 def _corrupted(clip: AnnotatedClip, label: str, where: np.ndarray) -> AnnotatedClip:
     """The clip with wrong values of this label at the pixels `where` (T H W)."""
-    motion, keys = clip.motion, where[::4]
+    motion = clip.motion
+    keys = where[::4]
     match label:
         case "video":
             return clip.with_(rgb=np.where(where[..., None], 255 - clip.rgb, clip.rgb))
@@ -120,7 +121,8 @@ def _corrupted(clip: AnnotatedClip, label: str, where: np.ndarray) -> AnnotatedC
 @pytest.mark.parametrize("label", LABELS[1:])
 def test_an_untrusted_label_changes_no_gradient(label, tmp_path):
     """The pixel filter is on, because it compares labels with each other."""
-    pair, pixels = (_clip(), _corrupted(_clip(), label, np.ones(_clip().shape, bool))), PixelFilter(residual_px=5)
+    pair = (_clip(), _corrupted(_clip(), label, np.ones(_clip().shape, bool)))
+    pixels = PixelFilter(residual_px=5)
 
     def batches(name: str, row: dict) -> list[sample.Batch]:
         return [_batch(_write(tmp_path / f"{name}{i}", clip, row, pixels=pixels)) for i, clip in enumerate(pair)]
@@ -144,7 +146,8 @@ def test_an_untrusted_label_changes_no_gradient(label, tmp_path):
 )
 @torch.no_grad()
 def test_exactly_the_losses_that_need_an_untrusted_label_are_zero(doubtful, masked, tmp_path):
-    batch, noise = _batch(_write(tmp_path, _clip(), _partial(doubtful))), Noise(seed=0, positions=(0,))
+    batch = _batch(_write(tmp_path, _clip(), _partial(doubtful)))
+    noise = Noise(seed=0, positions=(0,))
     losses = stages.loss(Joint(), _models(), batch, noise) | stages.loss(SelfSupervised(), _models(), batch, noise)
     assert {name for name, loss in losses.items() if loss == 0} - {"smooth_flow"} == masked
 
@@ -159,7 +162,9 @@ def test_without_depth_a_translation_has_no_unit_and_gets_no_loss(tmp_path):
 
 def _with_overlay() -> AnnotatedClip:
     overlay = np.zeros(_clip().shape, bool)
-    overlay[:, -12:], overlay[2, 1, :6] = True, True  # a strip, and a thin line in one frame
+    # a strip, and a thin line in one frame
+    overlay[:, -12:] = True
+    overlay[2, 1, :6] = True
     return _clip().with_(overlay=overlay)
 
 
@@ -177,7 +182,8 @@ def test_latent_cells_with_a_pixel_of_the_overlay_get_no_loss():
     predicted = torch.ones(1, 3, 2, 6, 8, requires_grad=True)
     supervised.diffusion(predicted, torch.zeros_like(predicted), batch.overlay).backward()
     expected = torch.zeros(3, 6, 8, dtype=torch.bool)
-    expected[:, -2:], expected[1, 0, 0] = True, True
+    expected[:, -2:] = True
+    expected[1, 0, 0] = True
     assert torch.equal(predicted.grad[0, :, 0] == 0, expected)
 
 
@@ -220,7 +226,8 @@ def test_motion_words_follow_the_caption_with_their_probability(keep, tmp_path):
     assert not any(drawn())
     assert 40 < sum(drawn(motion_words=0.3)) < 80
     assert drawn(motion_words=0.3) == drawn(motion_words=0.3) != drawn(motion_words=0.3, seed=1)
-    stream, config = Stream(root, sizes=[SIZE], motion_words=0.5), HERE.changed(keep=keep)
+    stream = Stream(root, sizes=[SIZE], motion_words=0.5)
+    config = HERE.changed(keep=keep)
     samples = reader.Samples(stream, root, [Generator()], config, first_step=0, last_step=6, micro_batch=1)
     assert {samples[item].batch.captions[0] for item in range(6)} == {"A room", WITH_WORDS}
 
@@ -236,7 +243,8 @@ def test_motion_words_of_untrusted_labels_are_left_out(tmp_path):
 
 def test_cached_text_has_every_prompt_of_the_run(tmp_path):
     root = _write(tmp_path / "out", _clip(), MOTION, MOTION | _partial("depth") | {"caption": "A hall"})
-    recipe, folder = ranks.generator(1, batch=6, partial_clips=True, motion_words=0.5), tmp_path / "text"
+    recipe = ranks.generator(1, batch=6, partial_clips=True, motion_words=0.5)
+    folder = tmp_path / "text"
     training.cache_text(root, str(folder), recipe)
     assert len(list(folder.glob("*.safetensors"))) == 5  # both captions with and without words, and the empty prompt
     model = recipe.model.changed(text=recipe.model.text.changed(kind="cached", folder=str(folder)))

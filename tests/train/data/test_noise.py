@@ -22,7 +22,8 @@ def test_seed_position_and_purpose_each_matter():
 
 def test_uniform_and_integers_cover_their_range():
     noise = Noise(seed=0, positions=tuple(range(4000)))
-    uniform, integers = noise.uniform("t", LIKE), noise.integers("t", 1000, (), LIKE)
+    uniform = noise.uniform("t", LIKE)
+    integers = noise.integers("t", 1000, (), LIKE)
     assert 0 <= uniform.min() < 0.01
     assert 0.99 < uniform.max() < 1
     assert abs(integers.double().mean() - 499.5) < 3 * 289 / 4000**0.5

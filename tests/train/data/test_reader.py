@@ -339,7 +339,8 @@ def test_the_confidence_of_depth_is_read_only_if_the_pixel_filter_needs_it(tmp_p
     (row,) = shards.read_index(tmp_path).to_pylist()
     schema = SELECTION.with_metadata(PixelFilter(min_confidence=min_confidence).metadata())
     stream = Stream(pa.Table.from_pylist([row | {"keep": True, "weight": 1.0, "split": "train"}], schema=schema))
-    decode, members = shards.decode, []
+    decode = shards.decode
+    members = []
     monkeypatch.setattr(shards, "decode", lambda name, found: members.extend(found) or decode(name, found))
     batch = reader.read(stream, str(tmp_path), Joint().parts, Reading(), [0]).batch
     assert ("depth.confidence.wrz" in members) == bool(min_confidence)

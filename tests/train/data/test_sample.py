@@ -13,7 +13,8 @@ from train.data import sample
 
 
 def _project(points: np.ndarray, world_from_cam: np.ndarray, intrinsics: np.ndarray) -> np.ndarray:
-    rotation, center = world_from_cam[:3, :3], world_from_cam[:3, 3]
+    rotation = world_from_cam[:3, :3]
+    center = world_from_cam[:3, 3]
     seen = (points - center) @ rotation
     return seen[..., :2] / seen[..., 2:] * intrinsics[:2] + intrinsics[2:]
 
@@ -46,7 +47,8 @@ def test_the_mean_point_is_one_unit_away():
 @pytest.mark.parametrize(("height", "width", "start"), [(48, 64, 0), (32, 64, 0), (48, 48, 4), (80, 96, 0)])
 def test_points_cameras_flow_and_scene_flow_agree_at_any_size(height, width, start):
     found = sample.from_clip(scene.tiny("many_moving", frames=17), 9, height, width, start=start)
-    lens, pose = found.intrinsics.numpy(), found.world_from_cam.double().numpy()
+    lens = found.intrinsics.numpy()
+    pose = found.world_from_cam.double().numpy()
     assert np.allclose(pose[0], np.eye(4))
     for k in range(2):
         here = _project(found.points[k].numpy(), pose[k], lens[k])

@@ -15,7 +15,8 @@ from train.data import clips
 from train.data.mixture import PERIOD, Schedule, derive_seed, permute
 from train.data.stream import Stream
 
-SMALL, LONG = Size(frames=9, height=64, width=96), Size(frames=17, height=64, width=64)
+SMALL = Size(frames=9, height=64, width=96)
+LONG = Size(frames=17, height=64, width=64)
 
 
 def selection(counts: dict[str, int], **columns) -> pa.Table:
@@ -105,7 +106,8 @@ def test_the_mixture_decides_how_often_a_data_set_is_seen():
 def test_a_step_has_one_size_and_overall_shares_stay():
     """A tenth of `a` and all of `b` are long: of 0.75 and 0.25 the long size gets 0.075 + 0.25 of the steps."""
     shape = {"height": 64, "width": lambda i: 64 if i % 10 == 0 else 96, "num_frames": 17}
-    a, b = selection({"a": 100}, **shape), selection({"b": 30}, height=64, width=64, num_frames=17)
+    a = selection({"a": 100}, **shape)
+    b = selection({"b": 30}, height=64, width=64, num_frames=17)
     stream = Stream(pa.concat_tables([a, b]), batch=2, sizes=[SMALL, LONG], mixture={"a": 0.75, "b": 0.25})
     draws = [stream[position] for position in range(2 * PERIOD)]
     assert all(draw.size == stream.size(draw.step) for draw in draws)
@@ -195,7 +197,8 @@ def test_a_selection_is_read_from_the_run_folder(tmp_path, monkeypatch, in_memor
     monkeypatch.setattr(clips, "MAX_ROWS_IN_MEMORY", in_memory)
     table = selection({"a": 40, "b": 20}, keep=lambda i: i % 3 > 0)
     pq.write_table(table, tmp_path / "selection.parquet", row_group_size=7)
-    stream, whole = Stream(tmp_path, sizes=[SMALL]), Stream(table, sizes=[SMALL])
+    stream = Stream(tmp_path, sizes=[SMALL])
+    whole = Stream(table, sizes=[SMALL])
     assert stream.hash == whole.hash
     shipped = pickle.loads(pickle.dumps(stream))
     for position in range(50):
@@ -218,7 +221,8 @@ def test_a_selection_may_not_name_files_outside_its_folder(tmp_path, shard):
 
 def test_the_frame_rate_is_the_one_that_is_drawn_most():
     """Clips that are too short do not count, and a mixture decides instead of the numbers of clips."""
-    many, few = selection({"many": 5}, fps=23.976), selection({"few": 2}, fps=16.0)
+    many = selection({"many": 5}, fps=23.976)
+    few = selection({"few": 2}, fps=16.0)
     table = pa.concat_tables([many, few, selection({"short": 9}, num_frames=5)])
     assert Stream(table, sizes=[SMALL]).fps == 23.976
     assert Stream(table, sizes=[SMALL], mixture={"many": 0.4, "few": 0.6}).fps == 16.0

@@ -50,7 +50,8 @@ def test_videos_and_captions_become_samples(tars):
 def test_a_tar_is_looked_through_once(tars, monkeypatch):
     folder, _ = tars
     table = unlabeled.selection(str(folder))
-    read, plain = [], unlabeled._read_tar
+    read = []
+    plain = unlabeled._read_tar
     monkeypatch.setattr(unlabeled, "_read_tar", lambda folder, uri: read.append(uri) or plain(folder, uri))
     assert unlabeled.selection(str(folder), table).equals(table)
     assert not read

@@ -26,7 +26,8 @@ def test_depth_and_flow_fill_the_range_as_the_formula_says():
     batch = examples.batch("orbit")
     depth = torch.linspace(1, 2, batch.depth.numel()).reshape(batch.depth.shape)
     flow = torch.zeros_like(batch.flow)
-    flow[..., 0], flow[..., 1] = 4.0, -2.0
+    flow[..., 0] = 4.0
+    flow[..., 1] = -2.0
     video, ranges = latents.geometry_video(replace(batch, depth=depth, flow=flow), CONFIG)
     assert ranges.depth_min.item() == pytest.approx(1.02, abs=1e-3)
     assert ranges.depth_max.item() == pytest.approx(1.98, abs=1e-3)
@@ -80,7 +81,8 @@ def test_without_any_depth_everything_stays_finite():
 
 
 def test_latents_have_the_transformers_shape_and_scale():
-    models, batch = examples.built(), examples.batch("orbit")
+    models = examples.built()
+    batch = examples.batch("orbit")
     moments = latents.encode(models.vae, sample.unit(batch.rgb))
     assert moments.mean.shape == (1, 3, 16, 6, 8)
     raw = models.vae.encode(sample.unit(batch.rgb).permute(0, 4, 1, 2, 3)).latent_dist
@@ -92,21 +94,25 @@ def test_latents_have_the_transformers_shape_and_scale():
 @pytest.mark.parametrize("frames", [9, 17])
 def test_no_frame_is_padded(frames):
     """8N + 1 frames are 2N + 1 latent frames, and the transformer gives back as many."""
-    models, batch = examples.built(), examples.batch("orbit")
+    models = examples.built()
+    batch = examples.batch("orbit")
     video = sample.unit(batch.rgb)[:, :1].expand(-1, frames, -1, -1, -1)
     latent = latents.encode(models.vae, video).mean
     assert latent.shape[1] == (frames - 1) // 4 + 1
     seen = []
     models.dit.patch_embed.register_forward_hook(lambda _module, _inputs, tokens: seen.append(tokens.shape[1]))
-    both, image = torch.cat((latent, latent), dim=2), torch.zeros_like(latent)
+    both = torch.cat((latent, latent), dim=2)
+    image = torch.zeros_like(latent)
     found = dit.predict(models.dit, both, image, models.text(["a room"]), torch.tensor([500]))
     assert found.shape == both.shape
-    num_text, patches = 16, latent.shape[3] * latent.shape[4] // 4
+    num_text = 16
+    patches = latent.shape[3] * latent.shape[4] // 4
     assert seen == [num_text + latent.shape[1] * patches]
 
 
 def test_the_image_conditions_the_first_latent_frame_alone():
-    models, batch = examples.built(), examples.batch("orbit", "lateral")
+    models = examples.built()
+    batch = examples.batch("orbit", "lateral")
     image = sample.unit(batch.rgb[:, 0])
     plain = latents.image_condition(models.vae, image, 3, _noise(2), blur=False)
     assert plain.shape == (2, 3, 16, 6, 8)
@@ -117,7 +123,8 @@ def test_the_image_conditions_the_first_latent_frame_alone():
 
 
 def test_an_image_that_is_dropped_is_not_seen():
-    models, batch = examples.built(), examples.batch("orbit", "lateral")
+    models = examples.built()
+    batch = examples.batch("orbit", "lateral")
     batch = replace(batch, encoded=latents.encode_batch(models.vae, batch, models.config.latent))
     other = replace(batch, rgb=255 - batch.rgb)
     for dropout, same in ((1.0, True), (0.0, False)):
@@ -126,7 +133,8 @@ def test_an_image_that_is_dropped_is_not_seen():
 
 
 def test_image_noise_belongs_to_the_sample():
-    models, batch = examples.built(), examples.batch("orbit", "lateral")
+    models = examples.built()
+    batch = examples.batch("orbit", "lateral")
     together = latents.image_condition(
         models.vae, sample.unit(batch.rgb[:, 0]), 3, Noise(seed=0, positions=(5, 9)), blur=True
     )

@@ -14,7 +14,8 @@ DCT = ModelConfig(base="rooms", vae="dct", text=ROOMS_TEXT)
 
 
 def test_a_vae_that_starts_as_dct_reconstructs_before_any_training(tmp_path):
-    video, vae = unit(torch.from_numpy(rooms.clip(0).rgb))[None], parts.build(DCT).vae
+    video = unit(torch.from_numpy(rooms.clip(0).rgb))[None]
+    vae = parts.build(DCT).vae
     vae.save_pretrained(tmp_path)
 
     def error(one: PatchVAE) -> torch.Tensor:
@@ -32,7 +33,8 @@ def test_ranks_without_weights_can_build_it():
 
 
 def test_a_latent_in_training_hardly_depends_on_the_other_videos_of_its_batch():
-    norm, generator = BatchRenorm(2, affine=False, momentum=0.05), torch.Generator().manual_seed(0)
+    norm = BatchRenorm(2, affine=False, momentum=0.05)
+    generator = torch.Generator().manual_seed(0)
     for _ in range(30):
         norm(3 + 2 * torch.randn(4, 2, 3, 8, 8, generator=generator))
     bright = 5 + torch.randn(4, 2, 3, 8, 8, generator=generator)

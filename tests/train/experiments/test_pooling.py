@@ -32,7 +32,8 @@ def test_what_does_not_vary_comes_back():
 @pytest.mark.parametrize("kind", ["orbit", "many_moving"])
 def test_depth_and_flow_survive_the_round_trip(kind, capsys):
     clip = scene.clip(kind, frames=9, height=96, width=128, focal=120.0)
-    batch, vae = sample.collate([sample.from_clip(clip, 9, 96, 128)]), examples.built().vae
+    batch = sample.collate([sample.from_clip(clip, 9, 96, 128)])
+    vae = examples.built().vae
     video, ranges = latents.geometry_video(batch, LatentConfig())
     depth, flow = latents.depth_and_flow(latents.decode(vae, latents.encode(vae, video).mean), ranges)
     relative = ((depth - batch.depth).abs() / batch.depth).mean().item()

@@ -58,7 +58,8 @@ def test_a_model_generates_what_it_did(model):
 
 def test_a_renderer_continues_from_that_of_its_base(model):
     loaded = parts.load(model)
-    config, kept = loaded.config.changed(base=str(model)), loaded.renderer.state_dict()
+    config = loaded.config.changed(base=str(model))
+    kept = loaded.renderer.state_dict()
     assert all(torch.equal(value, kept[name]) for name, value in parts.build(config).renderer.state_dict().items())
     with pytest.raises(InputError, match=r"is not a renderer for model\.detail=1"):
         parts.build(config.changed(detail=1))

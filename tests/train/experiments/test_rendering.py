@@ -35,7 +35,8 @@ SAMPLER = Sampler(steps=1, guidance=1.0)
 def test_ground_truth_geometry_leads_back_to_the_first_frame():
     of = examples.batch("orbit")
     static = splatting.splat(of.points[:, :1], ~of.dynamic[:, 0], of.world_from_cam, of.intrinsics)
-    keys, seen = of.rgb[:, ::4].float() / 255, (static.coverage > 0.7) & ~of.dynamic
+    keys = of.rgb[:, ::4].float() / 255
+    seen = (static.coverage > 0.7) & ~of.dynamic
     assert seen[0, -1].float().mean() > 0.6
 
     def errors(uv):
@@ -48,8 +49,11 @@ def test_ground_truth_geometry_leads_back_to_the_first_frame():
 
 def test_what_is_near_hides_what_is_far():
     """A strip at half the wall's distance passes before it, as the camera goes to the side."""
-    z, intrinsics, path = torch.full((1, 16, 32), 2.0), torch.tensor([[[32.0, 32, 16, 8]]]), torch.eye(4)[None, None]
-    z[..., 16:24], path[..., 0, 3] = 1, 0.25
+    z = torch.full((1, 16, 32), 2.0)
+    intrinsics = torch.tensor([[[32.0, 32, 16, 8]]])
+    path = torch.eye(4)[None, None]
+    z[..., 16:24] = 1
+    path[..., 0, 3] = 0.25
     points = camera.unproject(camera.pixel_centers(16, 32, like=z), z, intrinsics)
     layer = splatting.splat(points[None], z > 0, path, intrinsics)
     assert layer.flow[0, 0, :, 8:16, 0].allclose(torch.tensor(8.0))
@@ -57,7 +61,8 @@ def test_what_is_near_hides_what_is_far():
 
 
 def test_a_new_renderer_renders_the_world_of_the_decoder():
-    of, latent = examples.batch("orbit"), torch.zeros(1, 3, 32, 6, 8)
+    of = examples.batch("orbit")
+    latent = torch.zeros(1, 3, 32, 6, 8)
     video = sample.unit(of.rgb)
     with torch.no_grad():
         geometry, rendered = Renderer(32, 8, 4)(video[:, 0], latent, torch.zeros_like(video), examples.truth(of))
@@ -70,10 +75,12 @@ def test_a_new_renderer_renders_the_world_of_the_decoder():
 
 
 def test_a_renderer_learns_a_clip():
-    models, of = parts.build(ModelConfig(renderer=True)), examples.batch("orbit")
+    models = parts.build(ModelConfig(renderer=True))
+    of = examples.batch("orbit")
     for frozen in models.frozen(["renderer"]):
         frozen.requires_grad_(False)
-    adam, found = torch.optim.Adam(models.renderer.parameters(), 3e-4), []
+    adam = torch.optim.Adam(models.renderer.parameters(), 3e-4)
+    found = []
     for _ in range(8):
         adam.zero_grad()
         found.append(stages.loss(Rendering(), models, of, Noise(seed=0, positions=(0,))))
@@ -83,7 +90,8 @@ def test_a_renderer_learns_a_clip():
 
 
 def test_a_renderer_adds_detail():
-    models, image = examples.built(renderer=True, detail=2), scene.tiny("orbit").rgb[0]
+    models = examples.built(renderer=True, detail=2)
+    image = scene.tiny("orbit").rgb[0]
     clip = generate(models, image, "a room", frames=17, height=32, width=64, steps=1, guidance=1.0)
     assert clip.shape == (17, 32, 64)
     assert clip.motion.key_scene_flow.shape == (4, 32, 64, 3)
@@ -114,10 +122,12 @@ def test_a_generated_clip_begins_with_the_given_image(tmp_path):
 @pytest.mark.parametrize("renderer", [False, True])
 def test_in_the_half_precision_of_a_gpu_it_renders_the_same_world(renderer):
     """The shipped model as it is, and with a new renderer, which takes over the geometry of its decoder."""
-    config, half = load(ModelConfig, SHIPPED / "model" / "model.yaml"), Parallel(precision="bfloat16")
+    config = load(ModelConfig, SHIPPED / "model" / "model.yaml")
+    half = Parallel(precision="bfloat16")
     with_renderer = config.changed(base=str(SHIPPED / "model"), renderer=True, detail=2, warp=False, upscale=1)
     models = parts.build(with_renderer) if renderer else parts.load(SHIPPED / "model")
-    image, size = photo.read(str(SHIPPED / "room.png")), ROOMS_RENDERER.sizes[0].model_dump()
+    image = photo.read(str(SHIPPED / "room.png"))
+    size = ROOMS_RENDERER.sizes[0].model_dump()
     exact = generate(models, image, "the camera orbits left", **size, steps=1, guidance=1.0)
     for module in models.modules:
         parallel.freeze(module, half, models.device)

@@ -54,7 +54,8 @@ def psnr(clip: AnnotatedClip, true: AnnotatedClip) -> float:
 @pytest.mark.parametrize("key", range(4))
 def test_an_upscaled_clip_has_the_true_motion_also_between_the_latent_frames(upscaled, true, key):
     masks = [clip.motion.dynamic[4 * key] for clip in (upscaled, true)]
-    moves, scale = masks[0] & masks[1], np.median(true.depth.z / upscaled.depth.z)
+    moves = masks[0] & masks[1]
+    scale = np.median(true.depth.z / upscaled.depth.z)
     assert moves.sum() > 0.75 * (masks[0] | masks[1]).sum()
     found, expected = (clip.motion.key_scene_flow[key][moves] for clip in (upscaled, true))
     assert np.median(np.linalg.norm(found * scale - expected, axis=-1)) < 0.1 * np.linalg.norm(expected, axis=-1).mean()
@@ -69,8 +70,10 @@ def test_scene_flow_can_follow_a_bounce():
 
 
 def test_objects_that_touch_are_told_apart_by_their_direction():
-    mask, scene_flow = torch.zeros(20, 40, dtype=torch.bool), torch.zeros(20, 40, 3)
-    mask[5:15, 5:35], scene_flow[..., 0] = True, torch.linspace(0.5, 1, 40)
+    mask = torch.zeros(20, 40, dtype=torch.bool)
+    scene_flow = torch.zeros(20, 40, 3)
+    mask[5:15, 5:35] = True
+    scene_flow[..., 0] = torch.linspace(0.5, 1, 40)
     assert [int(one.sum()) for one in inbetween.objects(mask, scene_flow)] == [300]
     scene_flow[:, 25:] = torch.tensor([0.0, 0, 1])
     assert sorted(int(one.sum()) for one in inbetween.objects(mask, scene_flow)) == [100, 200]

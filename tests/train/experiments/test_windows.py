@@ -15,7 +15,8 @@ from train.generate.sampling import Sampler
 def _part(first: int, last: int):
     """Frames of a true clip as a window of its own: its world is its own first camera."""
     clip = scene.tiny("many_moving", frames=25)
-    pairs, keys = slice(first, last - 1), slice(first // 4, (last - 1) // 4)
+    pairs = slice(first, last - 1)
+    keys = slice(first // 4, (last - 1) // 4)
     frames = slice(first, last)
     poses = np.linalg.inv(clip.cameras.world_from_cam[first]) @ clip.cameras.world_from_cam[frames]
     turn = clip.cameras.world_from_cam[first, :3, :3].astype(np.float32)  # row vectors: world to window
@@ -41,7 +42,9 @@ def _part(first: int, last: int):
 
 
 def test_true_windows_join_into_the_true_clip():
-    clip, before, after = scene.tiny("many_moving", frames=25), _part(0, 17), _part(12, 25)
+    clip = scene.tiny("many_moving", frames=25)
+    before = _part(0, 17)
+    after = _part(12, 25)
     small = windows.transform(after, np.eye(4), 0.25)
     drift, aligned = windows._align(before, small, 5)
     whole = windows.join(before, aligned, 5)
@@ -55,7 +58,8 @@ def test_true_windows_join_into_the_true_clip():
 
 
 def test_a_seam_that_does_not_fit_is_measured():
-    before, after = _part(0, 17), _part(12, 25)
+    before = _part(0, 17)
+    after = _part(12, 25)
     dimmed = replace(after, rgb=after.rgb // 2)
     assert windows._align(before, dimmed, 5)[0].color > 0.1
     poses = after.cameras.world_from_cam.copy()
@@ -105,7 +109,8 @@ def test_a_length_is_so_many_windows():
     assert [windows.count(frames, 49, 9) for frames in (13, 49, 53, 89, 97)] == [1, 1, 2, 2, 3]
     with pytest.raises(InputError, match=r"expected 4N \+ 1, the nearest is 97"):
         windows.count(96, 49, 9)
-    short, true = windows.shorten(_part(0, 17), 13), _part(0, 13)
+    short = windows.shorten(_part(0, 17), 13)
+    true = _part(0, 13)
     assert np.array_equal(short.flow.backward, true.flow.backward)
     assert np.array_equal(short.motion.key_scene_flow, true.motion.key_scene_flow)
 

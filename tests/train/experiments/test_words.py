@@ -16,7 +16,8 @@ def _embedded(caption: str) -> torch.Tensor:
 
 def test_a_word_depends_on_those_before_it():
     caption = _embedded("a ball rolls to the right, the camera pans right")
-    ball, camera = caption[5], caption[9]
+    ball = caption[5]
+    camera = caption[9]
     assert (ball - camera).norm() > 0.5 * ball.norm()
     again = _embedded("The camera pans right, a ball rolls to the left")
     assert (again[3] - camera).norm() < 0.7 * (again[3] - ball).norm()

@@ -49,7 +49,9 @@ def test_every_output_is_there_and_readable(tmp_path):
 
 
 def test_the_seed_decides():
-    first, same, other = _made(), _made(), _made(seed=2)
+    first = _made()
+    same = _made()
+    other = _made(seed=2)
     assert first.id == same.id
     assert np.array_equal(first.rgb, same.rgb)
     assert np.array_equal(first.depth.z, same.depth.z)
@@ -58,7 +60,8 @@ def test_the_seed_decides():
 
 
 def test_either_sampler_starts_from_pure_noise():
-    image, noise = sample.image(scene.tiny("orbit").rgb[0], 48, 64), {"steps": 3, "guidance": 1.0}
+    image = sample.image(scene.tiny("orbit").rgb[0], 48, 64)
+    noise = {"steps": 3, "guidance": 1.0}
     ddim, dpm, again, other = (
         denoise(examples.built(), image, "", 9, Sampler(method=method, seed=seed, **noise))
         for method, seed in (("ddim", 1), ("dpm", 1), ("dpm", 1), ("dpm", 2))
@@ -82,7 +85,8 @@ def test_an_illegal_size_is_refused():
 
 @pytest.mark.parametrize("kind", ["orbit", "many_moving"])
 def test_a_true_prediction_gives_the_true_clip(kind):
-    clip, batch = scene.tiny(kind), examples.batch(kind)
+    clip = scene.tiny(kind)
+    batch = examples.batch(kind)
     video, _ = latents.geometry_video(batch, LatentConfig())
     bare = Clip(id="x", rgb=clip.rgb, fps=8.0, source="scene", frames=np.arange(9))
     made = outputs.annotate(bare, outputs.at_latent_frames(examples.truth(batch)), video[0], 0.01)
@@ -104,7 +108,8 @@ def test_a_true_prediction_gives_the_true_clip(kind):
 
 
 def test_scene_flow_is_the_decoders_unless_objects_are_matched():
-    clip, batch = scene.tiny("lateral"), examples.batch("lateral")
+    clip = scene.tiny("lateral")
+    batch = examples.batch("lateral")
     bare = Clip(id="x", rgb=clip.rgb, fps=8.0, source="scene", frames=np.arange(9))
     truth = examples.truth(batch)
     resting = outputs.at_latent_frames(replace(truth, scene_flow=torch.zeros_like(truth.scene_flow)))
@@ -112,15 +117,18 @@ def test_scene_flow_is_the_decoders_unless_objects_are_matched():
     assert own.key_scene_flow_valid.all()
     assert not own.key_scene_flow.any()
     matched = matching.move_resting_objects(resting).scene_flow[0].numpy() * batch.scale.item()
-    moves, true = clip.motion.dynamic[0], clip.motion.key_scene_flow[0]
+    moves = clip.motion.dynamic[0]
+    true = clip.motion.key_scene_flow[0]
     assert np.linalg.norm(matched - true, axis=-1)[moves].mean() < 0.3 * np.linalg.norm(true, axis=-1)[moves].mean()
 
 
 def test_rotations_between_key_frames_take_the_shorter_arc():
     angles = torch.tensor([0.0, 3.0, 6.0])
     keys = torch.eye(4).double().repeat(3, 1, 1)
-    keys[:, 0, 0], keys[:, 0, 2] = torch.cos(angles).double(), torch.sin(angles).double()
-    keys[:, 2, 0], keys[:, 2, 2] = -torch.sin(angles).double(), torch.cos(angles).double()
+    keys[:, 0, 0] = torch.cos(angles).double()
+    keys[:, 0, 2] = torch.sin(angles).double()
+    keys[:, 2, 0] = -torch.sin(angles).double()
+    keys[:, 2, 2] = torch.cos(angles).double()
     cameras = outputs._cameras(keys, torch.ones(3, 4).double(), 9, 4)
     turned = np.arctan2(cameras.world_from_cam[:, 0, 2], cameras.world_from_cam[:, 0, 0])
     assert np.allclose(np.unwrap(turned)[[2, 6]], [1.5, 4.5], atol=1e-6)
@@ -146,7 +154,9 @@ def test_a_picture_gets_the_trained_size_of_its_shape(shape, expected):
 
 def test_the_frame_rate_of_training_is_that_of_generation(tmp_path, monkeypatch):
     """For the finished model and for a checkpoint; `--fps` asks for another one."""
-    root, run, read_by_model = corpus.write(tmp_path / "root", height=32, width=48, clip_fps=24.0), tmp_path / "run", []
+    root = corpus.write(tmp_path / "root", height=32, width=48, clip_fps=24.0)
+    run = tmp_path / "run"
+    read_by_model = []
     context = parts.Models.context
     monkeypatch.setattr(parts.Models, "context", lambda *a: read_by_model.extend(a[1]) or context(*a))
     loop.train(ranks.generator(1), str(root), str(run))

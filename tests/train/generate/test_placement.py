@@ -24,7 +24,8 @@ SIZE = Size(frames=9, height=16, width=32)
 
 @needs_gpu
 def test_a_small_gpu_gives_the_same_clip_or_refuses():
-    config, device = Parallel(), torch.device("cuda", 0)
+    config = Parallel()
+    device = torch.device("cuda", 0)
 
     def run(free=None):
         text = TextConfig(kind="bytes", length=16, width=256, dtype="float32")

@@ -31,7 +31,8 @@ HEIGHT, WIDTH = 32, 48
 @pytest.fixture(scope="module")
 def models():
     """Weights are perturbed, because outputs that start at zero would hide errors."""
-    built, random = parts.build(ModelConfig(seed=3)), torch.Generator().manual_seed(0)
+    built = parts.build(ModelConfig(seed=3))
+    random = torch.Generator().manual_seed(0)
     with torch.no_grad():
         for weight in (*built.dit.proj_out.parameters(), *built.dpt.heads.parameters()):
             weight += 0.05 * torch.randn(weight.shape, generator=random)
@@ -60,7 +61,8 @@ def _equation_2(out, label) -> dict[str, float]:
 
 
 def _equation_3(out, label) -> dict[str, float]:
-    rotations, centers = Rotation.from_quat(out.camera[:, 3:7]).as_matrix(), out.camera[:, :3]
+    rotations = Rotation.from_quat(out.camera[:, 3:7]).as_matrix()
+    centers = out.camera[:, :3]
     v, u = np.mgrid[:HEIGHT, :WIDTH] + 0.5
     depth = flow = 0.0
     for i, j in itertools.permutations(range(len(centers)), 2):
@@ -97,8 +99,10 @@ def test_the_literal_options_give_the_papers_losses(models, position, monkeypatc
     batch = sample.collate([sample.from_clip(scene.tiny("many_moving"), 9, HEIGHT, WIDTH)])
     batch.key_valid[..., :8] = False
     batch.world_from_cam[0, -1, 0, 3] += 3  # into the linear part of the Huber loss
-    label, noise = _arrays(batch), Noise(seed=0, positions=(position,))
-    calls, predict = [], dit.predict
+    label = _arrays(batch)
+    noise = Noise(seed=0, positions=(position,))
+    calls = []
+    predict = dit.predict
     monkeypatch.setattr(dit, "predict", lambda *given: calls.append(given) or predict(*given))
     found = {name: float(loss) for name, loss in stages.loss(joint, models, batch, noise).items()}
 
@@ -107,12 +111,14 @@ def test_the_literal_options_give_the_papers_losses(models, position, monkeypatc
     encoded = models.latents(batch)
     z0 = torch.cat([getattr(encoded, name).sample(noise, f"{name}_posterior") for name in ("rgb", "geometry")], dim=2)
     eps = noise.normal("diffusion", z0.shape[1:], z0)
-    zt, signal = scheduler.add_noise(z0, eps, t), float(scheduler.alphas_cumprod[t])
+    zt = scheduler.add_noise(z0, eps, t)
+    signal = float(scheduler.alphas_cumprod[t])
     velocity = predict(models.dit, zt, image, text, t)
     rgb, geometry = np.split((velocity - scheduler.get_velocity(z0, eps, t)).numpy() ** 2, 2, axis=2)
     l_diff = rgb.mean() + geometry.mean()
     out = _arrays(models.dpt((signal**0.5 * zt - (1 - signal) ** 0.5 * velocity).chunk(2, dim=2)[1]))
-    terms, regularizers = _equation_2(out, label), _equation_3(out, label)
+    terms = _equation_2(out, label)
+    regularizers = _equation_3(out, label)
 
     assert min(*terms.values(), *regularizers.values()) > 1e-4
     assert {name: found[name] for name in terms | regularizers} == pytest.approx(terms | regularizers, rel=1e-3)

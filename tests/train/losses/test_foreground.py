@@ -22,7 +22,8 @@ def test_a_cell_is_dynamic_in_the_latent_frame_of_the_object_and_in_the_next():
 
 @pytest.mark.parametrize(("is_dynamic", "factor"), [(True, 5), (False, 1)])
 def test_only_the_geometry_of_dynamic_cells_weighs_more(is_dynamic, factor):
-    batch, noise = examples.batch("orbit"), Noise(seed=0, positions=(0,))
+    batch = examples.batch("orbit")
+    noise = Noise(seed=0, positions=(0,))
     batch = replace(batch, dynamic=torch.full_like(batch.dynamic, is_dynamic))
     with torch.no_grad():
         plain, weighted = (stages.loss(Generator(foreground=w), examples.built(), batch, noise) for w in (0.0, 4.0))

@@ -70,7 +70,8 @@ def test_moving_pixels_weigh_ten_times():
 def test_the_camera_loss_is_quadratic_then_linear():
     predicted, batch = _by_hand()
     off = torch.zeros_like(predicted.camera)
-    off[0, 0, 0], off[0, 1, 8] = 0.05, 0.5
+    off[0, 0, 0] = 0.05
+    off[0, 1, 8] = 0.5
     predicted = examples.changed(predicted, camera=predicted.camera + off)
     expected = (0.5**2 / 2 + 1 * (5 - 0.5)) / 27  # both spread by .1
     assert supervised.cameras(predicted, batch).tolist() == pytest.approx([expected], rel=1e-4)
@@ -135,9 +136,11 @@ def test_depth_consistency_grows_with_each_error(kind):
 def test_soft_depth_is_not_better_for_being_flat():
     """A decoder that blurs depth edges must still want the true contrast: L_reg asks less of flat depth, but not that much less."""
     batch = examples.batch("lateral", "orbit", "dolly")
-    truth, stage = examples.truth(batch), Joint()
+    truth = examples.truth(batch)
+    stage = Joint()
     soft = F.avg_pool2d(batch.key_depth, 5, stride=1, padding=2, count_include_pad=False)
-    mean, noise = soft.mean((1, 2, 3), keepdim=True), Noise(seed=0, positions=(0, 1, 2))
+    mean = soft.mean((1, 2, 3), keepdim=True)
+    noise = Noise(seed=0, positions=(0, 1, 2))
 
     def cost(contrast: float) -> float:
         predicted = examples.changed(truth, depth=mean + contrast * (soft - mean))
@@ -222,7 +225,8 @@ def test_losses_are_exact_whatever_the_networks_compute_in():
     found = []
     for half in (False, True):
         with torch.autocast("cpu", torch.bfloat16, enabled=half):
-            noise, truth = Noise(seed=0, positions=(0,)), examples.truth(batch)
+            noise = Noise(seed=0, positions=(0,))
+            truth = examples.truth(batch)
             found.append(terms.decoding(Decoding(), truth, batch))
             found[-1] |= terms.regularizing(Regularizing(), truth, batch, noise)
             found[-1] |= terms.self_supervising(SelfSupervision(), truth, batch)
@@ -299,7 +303,8 @@ def test_gradients_are_those_of_finite_differences(family):
 
 
 def test_losses_do_not_depend_on_the_resolution():
-    values, weight = torch.rand(2, 3, 4, 5), torch.rand(2, 3, 4, 5) > 0.3
+    values = torch.rand(2, 3, 4, 5)
+    weight = torch.rand(2, 3, 4, 5) > 0.3
     large = [x.repeat_interleave(2, -1).repeat_interleave(2, -2) for x in (values, weight)]
     for law in (reduce.masked_mean, reduce.root_mean):
         assert torch.allclose(law(values, weight), law(*large))

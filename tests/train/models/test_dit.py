@@ -50,7 +50,8 @@ def test_widening_leaves_the_rgb_half_bit_for_bit(height, width):
 
 
 def test_exactly_three_tensors_change():
-    base, wide = _base().state_dict(), dit.widen(_base()).state_dict()
+    base = _base().state_dict()
+    wide = dit.widen(_base()).state_dict()
     assert base.keys() == wide.keys()
     changed = {name for name in base if base[name].shape != wide[name].shape}
     assert changed == {"patch_embed.proj.weight", "proj_out.weight", "proj_out.bias"}
@@ -105,7 +106,8 @@ def test_the_full_size_model_widens():
         )
     wide = dit.widen(base)
     assert sum(value.numel() for value in base.parameters()) == 5_570_479_680
-    before, after = base.state_dict(), wide.state_dict()
+    before = base.state_dict()
+    after = wide.state_dict()
     assert before.keys() == after.keys()
     assert {name for name in before if before[name].shape != after[name].shape} == {
         "patch_embed.proj.weight",
@@ -157,7 +159,8 @@ def test_widening_copies_no_other_weights():
 def test_rotary_positions_are_the_pipelines(size):
     transformer = _base()
     pipeline = CogVideoXImageToVideoPipeline.__new__(CogVideoXImageToVideoPipeline)
-    pipeline.transformer, pipeline.vae_scale_factor_spatial = transformer, 8
+    pipeline.transformer = transformer
+    pipeline.vae_scale_factor_spatial = 8
     theirs = pipeline._prepare_rotary_positional_embeddings(size[0] * 8, size[1] * 8, 3, torch.device("cpu"))
     ours = cogvideox.rotary(transformer, 3, *size, torch.device("cpu"))
     assert all(torch.equal(a, b) for a, b in zip(ours, theirs))
@@ -172,7 +175,8 @@ def test_a_widened_model_rests_in_diffusers_layout(tmp_path):
 
 
 def test_adapters_start_as_nothing_train_alone_and_merge():
-    wide, inputs = dit.widen(_base()), _inputs(32)
+    wide = dit.widen(_base())
+    inputs = _inputs(32)
     before = dit.predict(wide, *inputs)
     adapted = lora.add(wide, 4)
     assert torch.equal(dit.predict(adapted, *inputs), before)
@@ -185,7 +189,8 @@ def test_adapters_start_as_nothing_train_alone_and_merge():
         (dit.predict(adapted, *inputs) - 1).square().mean().backward()
         optimizer.step()
     assert all(value.grad is not None for value in moving)
-    plain, after = lora.merge(adapted), dit.predict(adapted, *inputs)
+    plain = lora.merge(adapted)
+    after = dit.predict(adapted, *inputs)
     assert (after - before).abs().max() > 1e-3
     assert torch.allclose(dit.predict(plain, *inputs), after, atol=1e-5)
     assert plain.state_dict().keys() == _base().state_dict().keys()

@@ -37,7 +37,8 @@ def test_before_training_it_says_something_plain(decoder):
 
 def test_samples_do_not_see_each_other(decoder):
     latent = _latent(3, 3, 16, 4, 4)
-    together, alone = decoder(latent), decoder(latent[1:2])
+    together = decoder(latent)
+    alone = decoder(latent[1:2])
     assert torch.allclose(together.points[1], alone.points[0], atol=1e-6)
     assert torch.allclose(together.camera[1], alone.camera[0], atol=1e-6)
 
@@ -70,7 +71,8 @@ def test_heads_stay_in_single_precision_under_autocast(decoder):
 def test_recomputation_changes_nothing(decoder):
     latent = _latent(1, 3, 16, 4, 4).requires_grad_()
     decoder(latent).points.sum().backward()
-    plain, latent.grad = latent.grad, None
+    plain = latent.grad
+    latent.grad = None
     decoder.backbone.gradient_checkpointing = True
     decoder(latent).points.sum().backward()
     decoder.backbone.gradient_checkpointing = False

@@ -67,7 +67,8 @@ def test_a_missing_file_is_nothing_to_drop(tmp_path):
 
 def test_the_plot_shows_every_term(tmp_path):
     """From the second step on; a term that is 0 has no place on a logarithmic axis."""
-    metrics, png = tmp_path / "metrics.jsonl", tmp_path / "loss.png"
+    metrics = tmp_path / "metrics.jsonl"
+    png = tmp_path / "loss.png"
     records = [{"step": s, "phase": "joint", "loss.a": 2.0 / s, "loss.b": 1.0 / s, "loss.c": 0.0} for s in range(1, 30)]
     for known in ([], records[:1]):
         metrics.write_text("".join(json.dumps(record) + "\n" for record in known))

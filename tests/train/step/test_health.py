@@ -19,7 +19,8 @@ def first_alarm(losses, norms) -> int | None:
 def healthy(seed: int, steps: int = 1500):
     """A loss that falls, at any scale, as noisy as that of one sample; the norm grows tenfold."""
     rng = np.random.default_rng(seed)
-    scale, noise = 10 ** rng.uniform(-2, 1), rng.uniform(0, 0.8)
+    scale = 10 ** rng.uniform(-2, 1)
+    noise = rng.uniform(0, 0.8)
     losses = scale * (0.1 + np.exp(-np.arange(steps) / 200)) * rng.lognormal(0, noise, steps)
     return losses, scale * np.geomspace(1, 10, steps) * rng.lognormal(0, noise, steps)
 
@@ -27,7 +28,8 @@ def healthy(seed: int, steps: int = 1500):
 @pytest.mark.parametrize("seed", range(8))
 def test_noise_outliers_and_missing_labels_are_no_divergence(seed):
     losses, norms = healthy(seed)
-    losses[100::97], norms[100::97] = 1e9, 1e9
+    losses[100::97] = 1e9
+    norms[100::97] = 1e9
     losses[::5] = 0
     assert first_alarm(losses, norms) is None
 
@@ -67,7 +69,8 @@ def test_a_stage_inherits_its_level_across_other_stages():
 
 
 def test_a_spike_is_skipped_and_a_lasting_change_is_accepted():
-    judge, skipped = Health(), []
+    judge = Health()
+    skipped = []
     for step, norm in enumerate([1.0] * 20 + [10.0] + [1.0] * 9 + [10.0] * 70):
         skipped += [step] * judge.is_spike(norm, 3.0)
         judge.add(1.0, norm, 3.0)

@@ -25,7 +25,8 @@ def test_singular_values_come_near_one(shape):
 def test_hidden_matrices_follow_muon_and_the_rest_adamw():
     torch.manual_seed(0)
     ours = nn.ModuleDict({"embed": nn.Linear(16, 32), "blocks": nn.ModuleList([nn.Linear(32, 48)])})
-    theirs, start = copy.deepcopy(ours), ours["blocks"][0].weight.detach().clone()
+    theirs = copy.deepcopy(ours)
+    start = ours["blocks"][0].weight.detach().clone()
     *others, hidden, bias = theirs.parameters()
     optimizers = (
         Muon(ours.parameters(), [ours], betas=(0.9, 0.95), **OPTIONS),

@@ -24,7 +24,8 @@ DEVICE = torch.device("meta")
 @pytest.fixture
 def mode(monkeypatch):
     monkeypatch.setattr(torch, "autocast", lambda *_, **__: contextlib.nullcontext())  # knows no device without numbers
-    copy, tensor = Tensor.to, torch.tensor
+    copy = Tensor.to
+    tensor = torch.tensor
     monkeypatch.setattr(Tensor, "to", lambda self, *where, **how: copied(copy, self, *where, **how))
     monkeypatch.setattr(torch, "tensor", lambda *what, **how: made(tensor, *what, **how))
     monkeypatch.setattr(Tensor, "new_tensor", lambda self, *_, **__: pytest.fail(f"a copy of numbers to {self.device}"))
@@ -83,7 +84,8 @@ def moved(mode, module):
 @pytest.mark.parametrize("stage", [Generator(), Decoder(), Joint(), SelfSupervised()], ids=lambda stage: stage.kind)
 def test_a_step_waits_for_nothing(stage, mode):
     with unset_fake_temporarily():
-        built, batch = parts.build(ModelConfig()), examples.batch("orbit", "lateral")
+        built = parts.build(ModelConfig())
+        batch = examples.batch("orbit", "lateral")
         text = built.text([""] * 2)
     for module in stages.trainable(stage, built).values():
         module.requires_grad_(True)

@@ -216,7 +216,8 @@ def test_the_stages_beside_the_papers_have_the_same_gradients_when_sharded(root,
 @pytest.mark.slow
 def test_gradients_are_sharded_after_every_micro_batch(root, tmp_path, monkeypatch):
     """FSDP2 sets `grad` when it reduces. Until then it keeps the whole gradient elsewhere."""
-    backward, gradients = update.Stepper._backward, []
+    backward = update.Stepper._backward
+    gradients = []
 
     def spy(self, loaded):
         backward(self, loaded)
@@ -340,7 +341,9 @@ def test_attention_is_not_run_again(batch, monkeypatch):
             stages.loss(Generator(), built, batch, Noise(seed=0, positions=(0,)))["total"].backward()
         return Counting.calls
 
-    plain, full, selective = attentions("none"), attentions("full"), attentions("selective")
+    plain = attentions("none")
+    full = attentions("full")
+    selective = attentions("selective")
     layers = parts.build(ModelConfig()).dit.config.num_layers
     assert full == plain + layers
     assert selective == plain

@@ -63,7 +63,8 @@ def _gradients(stage: Config, of: Models, batch: sample.Batch, noise: Noise, **m
 
 @pytest.mark.parametrize("stage", ALL, ids=lambda stage: stage.kind)
 def test_a_stage_moves_what_it_names_and_nothing_else(stage):
-    of, batch = _models(), _batch("many_moving", "orbit")
+    of = _models()
+    batch = _batch("many_moving", "orbit")
     gradients = _gradients(stage, of, batch, NOISE)
     named = {part.split(".")[0] for part in stages.trainable(stage, of)}
     assert {name.split(".")[0] for name in gradients} == named
@@ -74,7 +75,8 @@ def test_a_stage_moves_what_it_names_and_nothing_else(stage):
 
 @pytest.mark.parametrize("stage", ALL, ids=lambda stage: stage.kind)
 def test_a_sample_of_weight_zero_contributes_exactly_nothing(stage):
-    of, batch = _models(), _batch("many_moving", "orbit")
+    of = _models()
+    batch = _batch("many_moving", "orbit")
     silent = replace(batch, weight=torch.tensor([1.0, 0.0]))
     other = replace(silent, rgb=silent.rgb.clone(), scene_flow=silent.scene_flow.clone())
     other.rgb[1] ^= 255
@@ -85,7 +87,8 @@ def test_a_sample_of_weight_zero_contributes_exactly_nothing(stage):
 
 @pytest.mark.parametrize("stage", [Generator(), Joint()], ids=lambda stage: stage.kind)
 def test_a_batch_is_the_mean_of_its_samples_whatever_the_split(stage):
-    of, batch = _models(), _batch("many_moving", "orbit")
+    of = _models()
+    batch = _batch("many_moving", "orbit")
     together = stages.loss(stage, of, batch, NOISE)
     alone = [
         stages.loss(stage, of, _batch(kind), Noise(seed=0, positions=(position,)), torch.tensor(2.0))
@@ -102,7 +105,8 @@ def test_a_batch_of_placeholders_costs_nothing():
 
 
 def test_the_joint_loss_is_equation_four():
-    of, batch = _models(), _batch("many_moving")
+    of = _models()
+    batch = _batch("many_moving")
     one = Noise(seed=0, positions=(4,))
     found = stages.loss(Joint(weigh_by_signal=False), of, batch, one)
     dpt = found["depth"] + found["points"] + found["cameras"] + found["mask"] + 5 * found["scene_flow"]
@@ -116,7 +120,8 @@ def test_the_joint_loss_is_equation_four():
 
 
 def test_geometry_losses_reach_the_transformer_also_with_a_frozen_backbone():
-    of, batch = _models(), _batch("many_moving", "orbit")
+    of = _models()
+    batch = _batch("many_moving", "orbit")
     frozen = Joint(freeze_backbone=True, weigh_by_signal=False)
     with_geometry = _gradients(frozen, of, batch, NOISE)
     without = _gradients(frozen.changed(dpt_weight=0.0, reg_weight=0.0), of, batch, NOISE)
@@ -127,7 +132,8 @@ def test_geometry_losses_reach_the_transformer_also_with_a_frozen_backbone():
 
 
 def test_clips_without_geometry_still_teach_rgb():
-    of, batch = _models(), _batch("orbit")
+    of = _models()
+    batch = _batch("orbit")
     bare = replace(batch, has_depth=torch.tensor([False]))
     found = stages.loss(Generator(), of, bare, Noise(seed=0, positions=(0,)))
     assert found["diffusion_geometry"] == 0
@@ -140,7 +146,8 @@ def test_clips_without_geometry_still_teach_rgb():
 
 def test_a_loss_that_is_not_finite_leaves_no_gradient_that_is():
     """Nothing may ask for its value in the middle of a step; the step meets it at its end, in the length of the gradient."""
-    of, batch = _models(), _batch("orbit")
+    of = _models()
+    batch = _batch("orbit")
     torn = replace(batch, scene_flow=torch.full_like(batch.scene_flow, float("nan")))
     gradients = _gradients(Decoder(), of, torn, Noise(seed=0, positions=(0,)))
     assert not any(torch.isfinite(value).all() for value in gradients.values())
@@ -171,7 +178,8 @@ def test_stages_are_chosen_by_their_kind():
 def test_a_saved_model_does_the_same(tmp_path, lora_rank):
     of = parts.build(ModelConfig(lora_rank=lora_rank))
     of.save(tmp_path)
-    again, batch = parts.load(tmp_path), _batch("many_moving", "orbit")
+    again = parts.load(tmp_path)
+    batch = _batch("many_moving", "orbit")
     assert again.config == of.config
     first, second = (stages.loss(Joint(), one, batch, NOISE)["total"] for one in (of, again))
     assert first.item() == pytest.approx(second.item(), rel=1e-6)

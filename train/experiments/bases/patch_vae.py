@@ -40,13 +40,15 @@ class PatchVAE(ModelMixin, ConfigMixin):
     ) -> None:
         super().__init__()
         pixels = 3 * SIDE * SIDE
-        self.first_in, self.later_in = nn.Linear(pixels, width), nn.Linear(GROUP * pixels, width)
+        self.first_in = nn.Linear(pixels, width)
+        self.later_in = nn.Linear(GROUP * pixels, width)
         self.encoder = nn.Sequential(*(Residual(width, frames=1) for _ in range(encoder_blocks)))
         self.to_latent = nn.Conv3d(width, latent_channels, 1)
         self.unit = nn.BatchNorm3d(latent_channels, affine=False, momentum=0.02)
         self.from_latent = nn.Conv3d(latent_channels, width, 3, padding=1)
         self.decoder = nn.Sequential(*(Residual(width, frames=3) for _ in range(decoder_blocks)))
-        self.first_out, self.later_out = nn.Linear(width, pixels), nn.Linear(width, GROUP * pixels)
+        self.first_out = nn.Linear(width, pixels)
+        self.later_out = nn.Linear(width, GROUP * pixels)
 
     @torch.no_grad()
     def start_as_dct(self) -> None:
@@ -70,7 +72,8 @@ class PatchVAE(ModelMixin, ConfigMixin):
 
     def encode(self, video: Float[Tensor, "B 3 T H W"]) -> AutoencoderKLOutput:
         """The posterior of a video of 4 N + 1 frames. Each latent frame depends only on its own frames."""
-        first, later = self.first_in(_patches(video[:, :, :1], 1)), self.later_in(_patches(video[:, :, 1:], GROUP))
+        first = self.first_in(_patches(video[:, :, :1], 1))
+        later = self.later_in(_patches(video[:, :, 1:], GROUP))
         latent = self.to_latent(self.encoder(torch.cat((first, later), dim=1).movedim(-1, 1)))
         mean = self.unit(latent.to(self.unit.get_buffer("running_mean").dtype)).float()
         return AutoencoderKLOutput(
@@ -80,7 +83,8 @@ class PatchVAE(ModelMixin, ConfigMixin):
     def decode(self, latent: Float[Tensor, "B C F h w"]) -> Any:
         """Decodes latents. `.sample` of the result is the video, in -1..1 or slightly beyond."""
         vectors = self.decoder(self.from_latent(latent)).movedim(1, -1)
-        first, later = _frames(self.first_out(vectors[:, :1]), 1), _frames(self.later_out(vectors[:, 1:]), GROUP)
+        first = _frames(self.first_out(vectors[:, :1]), 1)
+        later = _frames(self.later_out(vectors[:, 1:]), GROUP)
         return DecoderOutput(sample=torch.cat((first, later), dim=2))
 
 
@@ -100,7 +104,8 @@ class BatchRenorm(nn.BatchNorm3d):
             share = (1 / count.add_(1)).clamp_min(self.momentum or 0).to(mean)
             running_var.lerp_(var + (1 - share) * (mean - running_mean).square(), share)
             running_mean.lerp_(mean, share)
-        std, running_std = (var + self.eps).sqrt(), (running_var + self.eps).sqrt()
+        std = (var + self.eps).sqrt()
+        running_std = (running_var + self.eps).sqrt()
         return (((x - mean) / std * std.detach() + mean.detach() - running_mean) / running_std).movedim(-1, 1)
 
 
@@ -109,7 +114,8 @@ class Residual(nn.Module):
 
     def __init__(self, width: int, *, frames: int) -> None:
         super().__init__()
-        size, padding = (frames, 3, 3), (frames // 2, 1, 1)
+        size = (frames, 3, 3)
+        padding = (frames // 2, 1, 1)
         self.conv1, self.conv2 = (nn.Conv3d(width, width, size, padding=padding) for _ in range(2))
         nn.init.zeros_(self.conv2.weight)
 

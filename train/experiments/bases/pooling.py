@@ -55,7 +55,9 @@ def _start_encoder(encoder: Any) -> None:
             conv.weight[color, color, :2, :2] = 0.25
     _zero(quarter)
     for signal in range(SIGNALS):
-        color, row, column = signal // 4, signal // 2 % 2, signal % 2
+        color = signal // 4
+        row = signal // 2 % 2
+        column = signal % 2
         quarter.weight[signal, color, row, column] = 1
     doubled = encoder.down_blocks[3].resnets[0].conv_shortcut
     _double(doubled, SIGNALS)
@@ -73,7 +75,9 @@ def _start_decoder(decoder: Any) -> None:
     place, spread, last = (block.upsamplers[0].conv for block in decoder.up_blocks[:3])
     _zero(place)
     for signal in range(SIGNALS):
-        color, row, column = signal // 4, signal // 2 % 2, signal % 2
+        color = signal // 4
+        row = signal // 2 % 2
+        column = signal % 2
         rows, columns = (torch.tensor(RIGHT if side else LEFT) for side in (row, column))
         place.weight[color, signal] = rows[:, None] * columns
     _copy(spread)

@@ -42,7 +42,8 @@ def encoder(num_words: int, width: int) -> Any:
         dropout_rate=0.0,
     )
     model: Any = T5EncoderModel(config)
-    attention, mlp = model.encoder.block[0].layer[0].SelfAttention, model.encoder.block[0].layer[1].DenseReluDense
+    attention = model.encoder.block[0].layer[0].SelfAttention
+    mlp = model.encoder.block[0].layer[1].DenseReluDense
     model.shared.weight.normal_()
     for layer in (attention.q, attention.k, mlp.wo):
         layer.weight.zero_()

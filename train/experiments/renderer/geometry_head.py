@@ -55,7 +55,8 @@ class GeometryHead(nn.Module):
     def __init__(self, channels: int, cell: int, frames: int) -> None:
         """A latent frame has `channels`, and each of its cells stands for `frames` frames of `cell` x `cell` pixels."""
         super().__init__()
-        self.patch, self.frames = cell // 4, frames
+        self.patch = cell // 4
+        self.frames = frames
         self.image_encoder = UNet(3 * self.patch**2, WIDTHS, extra_channels=2 * channels, blocks=2)
         self.motion_encoder = Bottleneck(WIDTHS[-1] + 2 * channels + 1, WIDTHS[-1], blocks=2)
         self.dense_out = zero_init(nn.Conv2d(WIDTHS[0], 5 * self.patch**2, 1))
@@ -79,7 +80,8 @@ class GeometryHead(nn.Module):
         by_pair = self.motion_encoder(coarse.repeat_interleave(num_pairs, 0), *pairs, times)
         by_pair = by_pair.unflatten(0, (-1, num_pairs)).movedim(2, -1)
         with torch.autocast(image.device.type, enabled=False):  # half precision would round depth to a percent
-            fine, by_pair = fine.float(), F.layer_norm(by_pair.float(), by_pair.shape[-1:])
+            fine = fine.float()
+            by_pair = F.layer_norm(by_pair.float(), by_pair.shape[-1:])
             log_depth, logit, u, v, gain = F.pixel_shuffle(self.dense_out(fine), self.patch).unbind(1)
             own = _Estimates(log_depth / 4, 4 * logit, self._cameras(coarse.float(), by_pair), self._motion(by_pair))
             log_depth, logit, cameras, motion = (
@@ -130,7 +132,8 @@ class _Estimates(NamedTuple):
 
 def _from_dpt(predicted: Predicted, like: Float[Tensor, "B T h w 3"]) -> _Estimates:
     """The DPT's log depth, mask, cameras and motion in the head's form. Objects keep the velocity of their first step."""
-    frames, rest = torch.arange(like.shape[1], device=like.device), pose.row(like, *pose.REST)
+    frames = torch.arange(like.shape[1], device=like.device)
+    rest = pose.row(like, *pose.REST)
     cameras = outputs.between(predicted.camera) - rest
     cameras[:, 0, :7] = 0  # the first camera defines the world
     step = F.adaptive_avg_pool2d(predicted.scene_flow[:, 0].movedim(-1, 1), (like.shape[2], like.shape[3]))

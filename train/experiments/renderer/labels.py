@@ -18,7 +18,8 @@ def annotate(clip: Clip, geometry: Geometry, rendered: Rendered) -> AnnotatedCli
     Objects that enter the view after the first frame have no scene flow.
     """
     world_from_cam, intrinsics = pose.decode(geometry.camera[0].double().cpu(), *clip.shape[1:])
-    z, dynamic = rendered.log_z[0].exp().clamp_min(outputs.MIN_DEPTH).cpu(), (rendered.dynamic_logit[0] > 0).cpu()
+    z = rendered.log_z[0].exp().clamp_min(outputs.MIN_DEPTH).cpu()
+    dynamic = (rendered.dynamic_logit[0] > 0).cpu()
     points = camera.pointmap(z, world_from_cam.float(), intrinsics.float())
     known = ~dynamic | rendered.has_source[0].cpu()
 

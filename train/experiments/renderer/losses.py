@@ -39,7 +39,8 @@ def weighted_losses(
 
     Only latent frames are rendered: they have all labels, and the other frames are no different.
     """
-    video, keys = unit(batch.rgb), slice(None, None, KEY_STRIDE)
+    video = unit(batch.rgb)
+    keys = slice(None, None, KEY_STRIDE)
     geometry, rendered = renderer(video[:, 0], z, decoded, predicted, keys)
     log_z = torch.cat((geometry.depth.log()[:, None], rendered.log_z), dim=1)
     logit = torch.cat((geometry.dynamic_logit[:, None], rendered.dynamic_logit), dim=1)
@@ -98,7 +99,8 @@ def _scene_flow(geometry: Geometry, batch: Batch) -> Float[Tensor, " B"]:
 
 def _tracks(geometry: Geometry, batch: Batch) -> Float[Tensor, " B"]:
     """The error in pixels of the tracks of the first frame's points: the mean of static ones plus the mean of dynamic ones."""
-    uv, size = _grid(batch), batch.key_depth.shape[2:]
+    uv = _grid(batch)
+    size = batch.key_depth.shape[2:]
     dynamic = _at(batch.dynamic[:, 0], uv)
 
     def project(depth: Tensor, cameras: Tensor, displacement: Tensor | float = 0.0) -> Tensor:
@@ -118,7 +120,8 @@ def _tracks(geometry: Geometry, batch: Batch) -> Float[Tensor, " B"]:
 
 def _chain_flow(batch: Batch, uv: Float[Tensor, "B N 2"]) -> tuple[Float[Tensor, "B T N 2"], Bool[Tensor, "B T N"]]:
     """Tracks of the dynamic points by optical flow, and whether each stays visible until the next latent frame."""
-    tracks, valid = [uv], [_at(batch.dynamic[:, 0], uv) & batch.has_flow[:, None]]
+    tracks = [uv]
+    valid = [_at(batch.dynamic[:, 0], uv) & batch.has_flow[:, None]]
     for t, flow in enumerate(batch.flow.unbind(1)):
         visible = True if t % KEY_STRIDE else _at(batch.key_flow_valid[:, t // KEY_STRIDE], tracks[-1])
         valid.append(valid[-1] & visible)

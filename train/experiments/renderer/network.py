@@ -54,7 +54,8 @@ class Renderer(nn.Module):
     def __init__(self, channels: int, cell: int, frames: int) -> None:
         """A latent frame has `channels`, and each of its cells stands for `frames` rendered frames of `cell` x `cell` pixels."""
         super().__init__()
-        self.patch, self.geometry_head = cell // 4, GeometryHead(channels, cell, frames)
+        self.patch = cell // 4
+        self.geometry_head = GeometryHead(channels, cell, frames)
         self.blend = UNet(18 * self.patch**2, WIDTHS)
         self.out = zero_init(nn.Conv2d(WIDTHS[0], 7 * self.patch**2, 1))
 
@@ -76,7 +77,8 @@ class Renderer(nn.Module):
         parts = [self._render(image, geometry, decoded, slice(group.start, group.stop, group.step)) for group in groups]
         rendered = Rendered(**{name: torch.cat([vars(part)[name] for part in parts], 1) for name in vars(parts[0])})
         log_z, logit = (outputs.between(keys)[:, frames] for keys in (predicted.depth.log(), predicted.dynamic_logit))
-        unseen, dpt_weight = 1 - rendered.in_view, self.geometry_head.dpt_weight
+        unseen = 1 - rendered.in_view
+        dpt_weight = self.geometry_head.dpt_weight
         return geometry, replace(
             rendered,
             log_z=torch.lerp(rendered.log_z, log_z, unseen * dpt_weight[0]),
@@ -87,7 +89,8 @@ class Renderer(nn.Module):
         self, image: Float[Tensor, "B H W 3"], geometry: Geometry, decoded: Float[Tensor, "B T H W 3"], frames: slice
     ) -> Rendered:
         """Blends both layers of the first frame with the VAE's frames."""
-        decoded, size = decoded[:, frames], image.shape[1:3]
+        decoded = decoded[:, frames]
+        size = image.shape[1:3]
         static, dynamic = _layers(geometry, frames)
         mask = geometry.dynamic_logit.detach().sigmoid()[..., None]
         shadow = (image - geometry.background).mean(-1, keepdim=True) * (1 - mask)  # it moves with the nearest object
@@ -132,7 +135,8 @@ def _warp(layer: splatting.Layer, *maps: Float[Tensor, "B H W _"]) -> tuple[Floa
 @torch.no_grad()
 def _layers(geometry: Geometry, frames: slice) -> tuple[splatting.Layer, splatting.Layer]:
     """The static and the dynamic layer. Pixels at their boundary belong to neither, because their depth is a mix of both."""
-    size, dynamic = geometry.depth.shape[1:], geometry.dynamic_logit > 0
+    size = geometry.depth.shape[1:]
+    dynamic = geometry.dynamic_logit > 0
     world_from_cam, intrinsics = pose.decode(geometry.camera, *size)
     uv = camera.pixel_centers(*size, like=geometry.depth).expand(len(dynamic), -1, -1, -1)
     p_first = camera.unproject(uv, geometry.depth, intrinsics[:, :1, None])[:, None]

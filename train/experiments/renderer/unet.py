@@ -31,7 +31,8 @@ class UNet(nn.Module):
         self, x: Float[Tensor, "N C H W"], *extra: Float[Tensor, "N E h w"]
     ) -> tuple[Float[Tensor, "N D H W"], Float[Tensor, "N G h w"]]:
         """The feature maps of the finest level and of the coarsest."""
-        x, levels = self.into(x.contiguous(memory_format=torch.channels_last)), []
+        x = self.into(x.contiguous(memory_format=torch.channels_last))
+        levels = []
         for left, down in zip(self.left, self.down):
             levels.append(left(x))
             x = down(levels[-1])
@@ -46,7 +47,8 @@ class Bottleneck(nn.Module):
 
     def __init__(self, channels: int, width: int, blocks: int) -> None:
         super().__init__()
-        self.into, self.near = nn.Conv2d(channels + 2, width, 1), _residual(width)
+        self.into = nn.Conv2d(channels + 2, width, 1)
+        self.near = _residual(width)
         self.blocks = nn.Sequential(*(Block(width, width // HEAD_CHANNELS) for _ in range(blocks)))
 
     def forward(self, *maps: Float[Tensor, "N _ h w"]) -> Float[Tensor, "N D h w"]:

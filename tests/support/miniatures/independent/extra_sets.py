@@ -171,10 +171,8 @@ def _h5(path: Path, key: str, array: np.ndarray) -> None:
 def virtual_kitti2(root: Path, world: World, *, scene: str = "Scene01", variation: str = "clone") -> None:
     """u16 centimetres, flow and camera-frame scene flow scaled to 16 bits, integer-centre K, two cameras."""
     base = root / scene / variation
-    intrinsics, extrinsics = (
-        ["frame cameraID K[0,0] K[1,1] K[0,2] K[1,2]"],
-        ["frame cameraID r1,1 r1,2 r1,3 t1 " + "x " * 11 + "1"],
-    )
+    intrinsics = ["frame cameraID K[0,0] K[1,1] K[0,2] K[1,2]"]
+    extrinsics = ["frame cameraID r1,1 r1,2 r1,3 t1 " + "x " * 11 + "1"]
     size = np.array((world.width, world.height))
     for t in range(world.num_frames):
         for camera in (0, 1):
@@ -209,7 +207,8 @@ def _vkitti_frame(frames: Path, world: World, t: int, camera: str, size: np.ndar
 
 def sintel(root: Path, world: World, *, sequence: str = "alley_1") -> None:
     """`.dpt`, `.flo` and `.cam` with the tag 202021.25; no flow for the last frame; integer-centre K."""
-    base, tag = root / "training", struct.pack("<f", 202021.25)
+    base = root / "training"
+    tag = struct.pack("<f", 202021.25)
     k = world.k - np.array([[0, 0, 0.5], [0, 0, 0.5], [0, 0, 0]])
     for t in range(world.num_frames):
         name = f"{sequence}/frame_{t + 1:04d}"

@@ -50,16 +50,19 @@ def exr(channels: dict[str, np.ndarray], *, compressed: bool = True) -> bytes:
     for name, kind, value in attributes:
         head += name.encode() + b"\0" + kind.encode() + b"\0" + struct.pack("<i", len(value)) + value
     head += b"\0"
-    lines, blocks = 16 if compressed else 1, []
+    lines = 16 if compressed else 1
+    blocks = []
     for top in range(0, height, lines):
         rows = range(top, min(top + lines, height))
         data = b"".join(channels[n][row].tobytes() for row in rows for n in names)
         packed = _zipped(data) if compressed else data
         packed = packed if len(packed) < len(data) else data
         blocks.append(struct.pack("<ii", top, len(packed)) + packed)
-    offsets, at = b"", len(head) + 8 * len(blocks)
+    offsets = b""
+    at = len(head) + 8 * len(blocks)
     for block in blocks:
-        offsets, at = offsets + struct.pack("<Q", at), at + len(block)
+        offsets = offsets + struct.pack("<Q", at)
+        at = at + len(block)
     return head + offsets + b"".join(blocks)
 
 

@@ -99,8 +99,11 @@ def _unreal_csv(path: Path, world: World, seq: str) -> None:
     focal = world.focal * sensor_width / world.width
     for t, pose in enumerate(world.world_from_cam):
         x, y, z = 100 * pose[[1, 0, 2], 3]
-        forward, right, up = pose[[1, 0, 2], 2], pose[[1, 0, 2], 0], -pose[[1, 0, 2], 1]
-        yaw, pitch = np.degrees(np.arctan2(forward[1], forward[0])), np.degrees(np.arcsin(forward[2]))
+        forward = pose[[1, 0, 2], 2]
+        right = pose[[1, 0, 2], 0]
+        up = -pose[[1, 0, 2], 1]
+        yaw = np.degrees(np.arctan2(forward[1], forward[0]))
+        pitch = np.degrees(np.arcsin(forward[2]))
         roll = np.degrees(np.arctan2(-right[2], up[2]))
         hfov = np.degrees(2 * np.arctan(sensor_width / 2 / focal))
         values = (x, y, z, yaw, pitch, roll, focal, sensor_width, sensor_height, hfov)
@@ -118,7 +121,8 @@ def dynamic_replica(
     tracks: bool = True,
 ) -> None:
     """PyTorch3D cameras, the bits of float16 in PNGs, flow as double-wide PNGs; adds to the split's index."""
-    base, entries = root / split, []
+    base = root / split
+    entries = []
     for camera in ("left", "right"):
         sequence = f"{name}_source_{camera}"
         for t in range(world.num_frames):
@@ -148,7 +152,8 @@ def _replica_frame(base: Path, world: World, t: int, camera: str, name: str, seq
     files.image(base / paths["ids"], np.maximum(world.ids[t], 0).astype(np.uint8))
     flows = {}
     for direction, other in (("forward", t + 1), ("backward", t - 1)):
-        key, flow_path = f"flow_{direction}", f"{sequence}/flow_{direction}/{stem}.png"
+        key = f"flow_{direction}"
+        flow_path = f"{sequence}/flow_{direction}/{stem}.png"
         if not 0 <= other < world.num_frames:
             flows |= {key: {"path": None}, key + "_mask": {"path": None}}
             continue

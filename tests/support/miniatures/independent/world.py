@@ -14,16 +14,21 @@ SUPERSAMPLES = 3
 
 def rotation(axis: str, degrees: float) -> np.ndarray:
     """3 x 3, right-handed, about a coordinate axis."""
-    c, s = np.cos(np.radians(degrees)), np.sin(np.radians(degrees))
+    c = np.cos(np.radians(degrees))
+    s = np.sin(np.radians(degrees))
     i, j = {"x": (1, 2), "y": (2, 0), "z": (0, 1)}[axis]
     matrix = np.eye(3)
-    matrix[i, i], matrix[i, j], matrix[j, i], matrix[j, j] = c, -s, s, c
+    matrix[i, i] = c
+    matrix[i, j] = -s
+    matrix[j, i] = s
+    matrix[j, j] = c
     return matrix
 
 
 def rigid(rotation: np.ndarray, translation: object) -> np.ndarray:
     matrix = np.eye(4)
-    matrix[:3, :3], matrix[:3, 3] = rotation, translation
+    matrix[:3, :3] = rotation
+    matrix[:3, 3] = translation
     return matrix
 
 
@@ -81,7 +86,8 @@ class World:
 
     def box_pose(self, box: int, t: int) -> np.ndarray:
         """world_from_box of box 1, 2 or 3."""
-        center, s = np.array(self.BOXES[box - 1][0]), t if self.boxes_move else 0
+        center = np.array(self.BOXES[box - 1][0])
+        s = t if self.boxes_move else 0
         if box == 1:
             return rigid(rotation("z", 20), center)
         if box == 2:
@@ -101,11 +107,14 @@ class World:
         """What is seen at pixel coordinates (... x 2) of frame t: depth along the optical axis (inf: sky), id, world point."""
         fx, fy, cx, cy = self.intrinsics
         rays = np.stack(((uv[..., 0] - cx) / fx, (uv[..., 1] - cy) / fy, np.ones(uv.shape[:-1])), axis=-1)
-        direction, origin = rays @ self.world_from_cam[t, :3, :3].T, self.world_from_cam[t, :3, 3]
-        z, ids = self._room(origin, direction), np.zeros(uv.shape[:-1], int)
+        direction = rays @ self.world_from_cam[t, :3, :3].T
+        origin = self.world_from_cam[t, :3, 3]
+        z = self._room(origin, direction)
+        ids = np.zeros(uv.shape[:-1], int)
         for box in (1, 2, 3):
             near = self._box(box, t, origin, direction)
-            ids, z = np.where(near < z, box, ids), np.minimum(near, z)
+            ids = np.where(near < z, box, ids)
+            z = np.minimum(near, z)
         ids = np.where(np.isfinite(z), ids, -1)
         return z, ids, origin + np.where(np.isfinite(z), z, 1.0)[..., None] * direction
 
@@ -119,14 +128,14 @@ class World:
 
     def _box(self, box: int, t: int, origin: np.ndarray, direction: np.ndarray) -> np.ndarray:
         box_from_world = np.linalg.inv(self.box_pose(box, t))
-        start, heading, half = (
-            moved(box_from_world, origin),
-            direction @ box_from_world[:3, :3].T,
-            np.array(self.BOXES[box - 1][1]),
-        )
+        start = moved(box_from_world, origin)
+        heading = direction @ box_from_world[:3, :3].T
+        half = np.array(self.BOXES[box - 1][1])
         with np.errstate(divide="ignore", invalid="ignore"):
-            one, other = (-half - start) / heading, (half - start) / heading
-        enter, leave = np.minimum(one, other).max(axis=-1), np.maximum(one, other).min(axis=-1)
+            one = (-half - start) / heading
+            other = (half - start) / heading
+        enter = np.minimum(one, other).max(axis=-1)
+        leave = np.maximum(one, other).min(axis=-1)
         return np.where((enter < leave) & (enter > 0), enter, np.inf)
 
     @cached_property
@@ -172,7 +181,8 @@ class World:
 
     def flow(self, t: int, other: int) -> tuple[np.ndarray, np.ndarray, np.ndarray, np.ndarray]:
         """(flow, defined, visible, scene flow) from frame t to another, in pixels and world metres."""
-        ids, points = self.ids[t], self.points[t]
+        ids = self.ids[t]
+        points = self.points[t]
         onward = self.at(points, ids, t, other)
         uv, z_other = self.project(onward, other)
         defined = (ids >= 0) & (z_other > 0.01)
@@ -187,11 +197,16 @@ class World:
         draws = np.random.default_rng(seed)
         start = draws.integers(self.num_frames, size=count)
         uv = draws.uniform((1, 1), (self.width - 1, self.height - 1), size=(count, 2))
-        found, ids = np.zeros((count, 3)), np.full(count, -1)
+        found = np.zeros((count, 3))
+        ids = np.full(count, -1)
         for t in range(self.num_frames):
             _, ids[start == t], found[start == t] = self.cast(t, uv[start == t])
-        start, found, ids = start[ids >= 0], found[ids >= 0], ids[ids >= 0]
-        world, pixels, visible = [], [], []
+        start = start[ids >= 0]
+        found = found[ids >= 0]
+        ids = ids[ids >= 0]
+        world = []
+        pixels = []
+        visible = []
         for t in range(self.num_frames):
             back = np.array([np.linalg.inv(self.pose_of(ids, s)) for s in range(self.num_frames)])[
                 start, np.arange(len(ids))
