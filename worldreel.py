@@ -1,38 +1,41 @@
 """The Python API of worldreel: `read_clips`, `label`, `generate`, `ClipDataset` and `stream_clips`. Each is imported at first use.
 
-`annotate`, `curate`, `pipelines`, `shared` and `train` are common names. An installation keeps these packages in a folder of their
-own, where Python looks last, so that they hide no other package. Importing this module makes Python look there first.
+This file is the package `worldreel`, and the folders beside it are its subpackages. A wheel holds it as `worldreel/__init__.py`.
 """
 
-import sys
 from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-sys.path.insert(0, str(Path(__file__).resolve().parent))
+import worldreel_old_imports
+
+__package__ = __name__
+__path__ = __spec__.submodule_search_locations = [str(Path(__file__).resolve().parent)]
+
+from .train import extensions  # noqa: E402 (it needs `__path__`)
 
 if TYPE_CHECKING:
-    from pipelines.api.clip_dataset import ClipDataset
-    from pipelines.api.clips import label, read_clips
-    from pipelines.api.generation import generate
-    from pipelines.api.stream import stream_clips
-    from shared.clip import AnnotatedClip
+    from .pipelines.api.clip_dataset import ClipDataset
+    from .pipelines.api.clips import label, read_clips
+    from .pipelines.api.generation import generate
+    from .pipelines.api.stream import stream_clips
+    from .shared.clip import AnnotatedClip
 
 __all__ = ["AnnotatedClip", "ClipDataset", "generate", "label", "read_clips", "stream_clips"]
 _MODULES = {
-    "AnnotatedClip": "shared.clip",
-    "ClipDataset": "pipelines.api.clip_dataset",
-    "generate": "pipelines.api.generation",
-    "label": "pipelines.api.clips",
-    "read_clips": "pipelines.api.clips",
-    "stream_clips": "pipelines.api.stream",
+    "AnnotatedClip": ".shared.clip",
+    "ClipDataset": ".pipelines.api.clip_dataset",
+    "generate": ".pipelines.api.generation",
+    "label": ".pipelines.api.clips",
+    "read_clips": ".pipelines.api.clips",
+    "stream_clips": ".pipelines.api.stream",
 }
 
 
 def __getattr__(name: str) -> Any:
     if name not in _MODULES:
         raise AttributeError(f"module 'worldreel' has no attribute {name!r}")
-    return getattr(import_module(_MODULES[name]), name)
+    return getattr(import_module(_MODULES[name], __name__), name)
 
 
 def __dir__() -> list[str]:
@@ -41,15 +44,16 @@ def __dir__() -> list[str]:
 
 def main() -> None:
     """The command `worldreel`."""
-    from pipelines import cli
+    from .pipelines import cli
 
     cli.main()
 
 
 def _register_experiments() -> None:
-    from train.experiments import hooks
+    from .train.experiments import hooks
 
     hooks.register()
 
 
-import_module("train.extensions").providers.append(_register_experiments)
+extensions.providers.append(_register_experiments)
+worldreel_old_imports.install()

@@ -1,15 +1,6 @@
 """From videos to labels. Each folder holds one kind of label, and each method is one file in it; `plan.py` puts them in order."""
 
-import sys
+if __name__ == "annotate":  # the name of earlier releases, in a checkout that is not installed
+    import worldreel_old_imports
 
-from shared.old_names import OldNames
-
-sys.meta_path.insert(
-    0,
-    OldNames(
-        {
-            # b531e8c, 71253f1 and 4adf171
-            "annotate.screen": {"*": "annotate.ingest.screen"},
-        }
-    ),
-)
+    worldreel_old_imports.redirect(__name__)

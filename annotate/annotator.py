@@ -13,13 +13,13 @@ from typing import Annotated, Any, ClassVar, Protocol, runtime_checkable
 import numpy as np
 from jaxtyping import Float32, Int64, UInt8
 
-from annotate import upgrade
-from annotate.labels import Inputs, Labels
-from annotate.networks.weights import HasNetworks
-from annotate.stage import Stage
-from shared.clip import RawDepth as RawDepth  # plug-ins import it from here
-from shared.config import FREE, RECORDED, Config
-from shared.errors import InputError
+from ..shared.clip import RawDepth as RawDepth  # plug-ins import it from here
+from ..shared.config import FREE, RECORDED, Config
+from ..shared.errors import InputError
+from . import upgrade
+from .labels import Inputs, Labels
+from .networks.weights import HasNetworks
+from .stage import Stage
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

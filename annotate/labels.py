@@ -7,7 +7,7 @@ from typing import Any
 import numpy as np
 from jaxtyping import Bool, Float32
 
-from shared.clip import AnnotatedClip, Cameras, Clip, Depth, Flow, Instances, Motion, Points, RawDepth, Tracks
+from ..shared.clip import AnnotatedClip, Cameras, Clip, Depth, Flow, Instances, Motion, Points, RawDepth, Tracks
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

@@ -4,14 +4,14 @@ from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from annotate.annotator import Annotator
-from annotate.cameras.flags import FLAGS
-from annotate.cameras.stage import ATTACHED
-from annotate.depth.stage import ALIGNMENT
-from annotate.labels import LABELS
-from annotate.stage import Stage
-from shared.config import Config, digest
-from shared.errors import InputError
+from ..shared.config import Config, digest
+from ..shared.errors import InputError
+from .annotator import Annotator
+from .cameras.flags import FLAGS
+from .cameras.stage import ATTACHED
+from .depth.stage import ALIGNMENT
+from .labels import LABELS
+from .stage import Stage
 
 FIXED_STAGES = (ATTACHED, FLAGS, ALIGNMENT)
 """Stages of every plan. They have no options, and so no key in the recipe."""

@@ -7,10 +7,10 @@ from typing import Any
 
 import numpy as np
 
-from annotate.labels import LABELS, Labels, Unit, fields_of
-from annotate.stage import Stage
-from shared.clip import AnnotatedClip
-from shared.config import digest
+from ..shared.clip import AnnotatedClip
+from ..shared.config import digest
+from .labels import LABELS, Labels, Unit, fields_of
+from .stage import Stage
 
 ReadEarlier = Callable[[Collection[str]], AnnotatedClip]
 """Reads these slots of a clip as it was stored before `--redo`."""

@@ -13,18 +13,18 @@ from typing import TypeVar, cast
 import numpy as np
 import torch
 
-from annotate import labels, provenance, upgrade
-from annotate.annotator import Annotate, FlowModel
-from annotate.flow import slots
-from annotate.flow.pairs import PairFlows
-from annotate.flow.retrying import RetryingFlow
-from annotate.labels import LABELS, Inputs, Labels, fields_of
-from annotate.plan import Plan
-from annotate.provenance import ReadEarlier, Result
-from annotate.stage import Stage
-from shared.clip import AnnotatedClip
-from shared.errors import InputError
-from shared.process.clock import Clock
+from ..shared.clip import AnnotatedClip
+from ..shared.errors import InputError
+from ..shared.process.clock import Clock
+from . import labels, provenance, upgrade
+from .annotator import Annotate, FlowModel
+from .flow import slots
+from .flow.pairs import PairFlows
+from .flow.retrying import RetryingFlow
+from .labels import LABELS, Inputs, Labels, fields_of
+from .plan import Plan
+from .provenance import ReadEarlier, Result
+from .stage import Stage
 
 T = TypeVar("T")
 

@@ -6,7 +6,7 @@ from functools import partial
 from pkgutil import resolve_name
 from typing import Any
 
-from annotate.networks.weights import Network
+from .networks.weights import Network
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

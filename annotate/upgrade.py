@@ -4,9 +4,9 @@ import logging
 from dataclasses import fields, replace
 from typing import Any
 
-from annotate.labels import LABELS, Labels, RawSceneFlow, fields_of
-from annotate.stage import Stage
-from shared.clip import AnnotatedClip, Instances, RawDepth
+from ..shared.clip import AnnotatedClip, Instances, RawDepth
+from .labels import LABELS, Labels, RawSceneFlow, fields_of
+from .stage import Stage
 
 log = logging.getLogger(__name__)
 

@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, ClassVar, Literal
 import numpy as np
 from jaxtyping import Bool, Float
 
-from shared.config import Config
-from shared.shards.selection import LABELS
+from ..shared.config import Config
+from ..shared.shards.selection import LABELS
 
 if TYPE_CHECKING:
-    from curate.label_grid import View
+    from .label_grid import View
 
 Outcome = Literal["pass", "flag", "fail"]
 Side = Literal["below", "above"]

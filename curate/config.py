@@ -5,11 +5,11 @@ from typing import Annotated, ClassVar, Literal
 
 from pydantic import Field, model_validator
 
-from curate.checks import Checks
-from shared.config import Config, load
-from shared.errors import InputError
-from shared.labels.pixel_filter import PixelFilter
-from shared.old_names import OldOptions
+from ..shared.config import Config, load
+from ..shared.errors import InputError
+from ..shared.labels.pixel_filter import PixelFilter
+from ..shared.old_names import OldOptions
+from .checks import Checks
 
 Facet = Literal["camera_motion", "object_motion", "class", "source"]
 """A property by which clips are grouped and balanced."""

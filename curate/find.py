@@ -7,10 +7,10 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from shared import files, shards
-from shared.errors import InputError
-from shared.process import terminal
-from shared.shards.selection import find_selected
+from ..shared import files, shards
+from ..shared.errors import InputError
+from ..shared.process import terminal
+from ..shared.shards.selection import find_selected
 
 
 def find_row(out_uri: str, clip_id: str) -> dict[str, Any]:

@@ -12,10 +12,10 @@ import torch
 from jaxtyping import Bool, Float64
 from torch import Tensor
 
-from shared import camera
-from shared.clip import AnnotatedClip, Flow
-from shared.geometry import warp
-from shared.labels.pixel_filter import REFERENCE_SIDE_PX
+from ..shared import camera
+from ..shared.clip import AnnotatedClip, Flow
+from ..shared.geometry import warp
+from ..shared.labels.pixel_filter import REFERENCE_SIDE_PX
 
 NUM_POINTS = 4096
 """The approximate number of grid points per frame."""

@@ -2,14 +2,14 @@
 
 import math
 
-from curate.checks import Checks
-from curate.upgrade import former_scores
-from shared.clip import AnnotatedClip
+from ..shared.clip import AnnotatedClip
+from .checks import Checks
+from .upgrade import former_scores
 
 
 def scores(clip: AnnotatedClip) -> dict[str, float]:
     """The scores of every check, without those that need a label which the clip lacks."""
-    from curate.label_grid import View
+    from .label_grid import View
 
     view = View(clip)
     measured = {name: score for _, check in Checks() for name, score in check.measure(view).items()}

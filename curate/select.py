@@ -16,22 +16,22 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from jaxtyping import Bool, Float32, UInt64
 
-from curate import stretches
-from curate.check import OUTCOMES
-from curate.config import Best, CurateRecipe
-from curate.corpus import facets
-from curate.corpus.ranking import Corpus
-from curate.corpus.sorted_rows import SortedRows, hash_texts
-from curate.corpus.splits import Splitter
-from curate.report.summary import Evaluation, Sample, Summary
-from curate.verdicts import quality, reviews, rules
-from curate.verdicts.rules import FAIL, JudgedTable
-from shared import files, shards
-from shared.config import save
-from shared.errors import InputError
-from shared.shards import selection
-from shared.shards.index import INDEX, SCORE, VERSION
-from shared.shards.selection import CURATED, LABELS, read_selection, write_selection
+from ..shared import files, shards
+from ..shared.config import save
+from ..shared.errors import InputError
+from ..shared.shards import selection
+from ..shared.shards.index import INDEX, SCORE, VERSION
+from ..shared.shards.selection import CURATED, LABELS, read_selection, write_selection
+from . import stretches
+from .check import OUTCOMES
+from .config import Best, CurateRecipe
+from .corpus import facets
+from .corpus.ranking import Corpus
+from .corpus.sorted_rows import SortedRows, hash_texts
+from .corpus.splits import Splitter
+from .report.summary import Evaluation, Sample, Summary
+from .verdicts import quality, reviews, rules
+from .verdicts.rules import FAIL, JudgedTable
 
 BATCH = 50_000
 """The number of rows that are judged at once, from as many indexes as it takes."""

@@ -13,7 +13,7 @@ import numpy as np
 import pyarrow as pa
 from jaxtyping import Float, Int32
 
-from shared.shards.selection import FRAMES, LABELS, TRUST, Frames
+from ..shared.shards.selection import FRAMES, LABELS, TRUST, Frames
 
 STEPS = 8
 """The length of a stretch in steps between frames. It then has 9 frames, the fewest that can be trained on."""

@@ -3,9 +3,9 @@
 from collections.abc import Mapping
 from typing import Any, ClassVar
 
-from curate.check import GEOMETRY, Check, Thresholds, error_above
-from shared.old_names import FORMER_SCORES
-from shared.shards.selection import has_selection, iter_selection
+from ..shared.old_names import FORMER_SCORES
+from ..shared.shards.selection import has_selection, iter_selection
+from .check import GEOMETRY, Check, Thresholds, error_above
 
 FORMER_CHECKS = {"picture": "image", "things": "instances"}
 

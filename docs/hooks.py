@@ -3,9 +3,9 @@
 import re
 from typing import Any, get_args
 
-from pipelines import recipes
-from shared import config
-from shared.plugins import kinds
+from worldreel.pipelines import recipes
+from worldreel.shared import config
+from worldreel.shared.plugins import kinds
 
 EXAMPLES = {"command": ("python", "driver.py"), "url": "http://localhost:8000/v1", "model": "Qwen/Qwen3-VL-8B-Instruct"}
 """Values for the options that have no default."""

@@ -1,8 +1,6 @@
 """The commands, one folder each, and the engine that runs them on many workers. Only this package imports all others."""
 
-import sys
-from pathlib import Path
+if __name__ == "pipelines":  # the name of earlier releases, in a checkout that is not installed
+    import worldreel_old_imports
 
-# Our packages have common names, and many people have a `train.py` in their working directory, where `python -m`, torchrun and
-# Ray's workers look first. This line makes them find our packages.
-sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+    worldreel_old_imports.redirect(__name__)

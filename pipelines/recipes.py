@@ -8,43 +8,37 @@ from typing import Annotated, Any, ClassVar, TypeVar
 
 from pydantic import model_validator
 
-from annotate.annotator import Annotator
-from annotate.cameras.flow_ba import FlowBA
-from annotate.cameras.vipe import Vipe
-from annotate.datasets.readers.spatialvid import SpatialVID
-from annotate.depth.geometry_crafter import GeometryCrafter
-from annotate.depth.moge2 import MoGe2
-from annotate.depth.multiview import Multiview
-from annotate.depth.transformers import ZOE_DEPTH, Transformers
-from annotate.external.annotators import External, ExternalFlow
-from annotate.flow.dis import Dis
-from annotate.flow.sea_raft import SeaRaft
-from annotate.ingest.cut import Cut
-from annotate.ingest.screen import Screen
-from annotate.motion.options import Motion
-from annotate.networks import download_errors, weights
-from annotate.plan import Plan, of_recipe
-from annotate.text.base import Off
-from annotate.text.embedding import Embedding
-from annotate.text.server import ServerCaptioner
-from annotate.text.transformers import TransformersCaptioner
-from curate.config import CurateRecipe
-from pipelines import sources, upgrade
-from pipelines.engine.config import Fleet
-from pipelines.engine.manifest import saved_recipe
-from pipelines.engine.workers.pool import this_machine
-from pipelines.proofs import verdicts
-from pipelines.sources import datasets
-from shared import config, output
-from shared.config import Config, load
-from shared.config.store import Store
-from shared.errors import InputError
-from shared.old_names import OldOptions
-from shared.output import kinds
-from shared.plugins import Kinds, defined_in, with_installed
-from train.config import TrainRecipe
-from train.config.recipes import PAPER
-from train.experiments.recipes import (
+from ..annotate.annotator import Annotator
+from ..annotate.cameras.flow_ba import FlowBA
+from ..annotate.cameras.vipe import Vipe
+from ..annotate.datasets.readers.spatialvid import SpatialVID
+from ..annotate.depth.geometry_crafter import GeometryCrafter
+from ..annotate.depth.moge2 import MoGe2
+from ..annotate.depth.multiview import Multiview
+from ..annotate.depth.transformers import ZOE_DEPTH, Transformers
+from ..annotate.external.annotators import External, ExternalFlow
+from ..annotate.flow.dis import Dis
+from ..annotate.flow.sea_raft import SeaRaft
+from ..annotate.ingest.cut import Cut
+from ..annotate.ingest.screen import Screen
+from ..annotate.motion.options import Motion
+from ..annotate.networks import download_errors, weights
+from ..annotate.plan import Plan, of_recipe
+from ..annotate.text.base import Off
+from ..annotate.text.embedding import Embedding
+from ..annotate.text.server import ServerCaptioner
+from ..annotate.text.transformers import TransformersCaptioner
+from ..curate.config import CurateRecipe
+from ..shared import config, output
+from ..shared.config import Config, load
+from ..shared.config.store import Store
+from ..shared.errors import InputError
+from ..shared.old_names import OldOptions
+from ..shared.output import kinds
+from ..shared.plugins import Kinds, defined_in, with_installed
+from ..train.config import TrainRecipe
+from ..train.config.recipes import PAPER
+from ..train.experiments.recipes import (
     MEDIUM,
     ROOMS,
     ROOMS_ARMS,
@@ -55,15 +49,21 @@ from train.experiments.recipes import (
     SMALL,
     TINY,
 )
+from . import sources, upgrade
+from .engine.config import Fleet
+from .engine.manifest import saved_recipe
+from .engine.workers.pool import this_machine
+from .proofs import verdicts
+from .sources import datasets
 
 log = logging.getLogger(__name__)
 
 
 R = TypeVar("R", bound=Config)
 
-FlowChoice = Annotated[Annotator, Kinds("flow", *defined_in("annotate.flow", Annotator), ExternalFlow)]
-CamerasChoice = Annotated[Annotator, Kinds("cameras", *defined_in("annotate.cameras", Annotator), External)]
-DepthChoice = Annotated[Annotator, Kinds("depth", *defined_in("annotate.depth", Annotator), External)]
+FlowChoice = Annotated[Annotator, Kinds("flow", *defined_in("worldreel.annotate.flow", Annotator), ExternalFlow)]
+CamerasChoice = Annotated[Annotator, Kinds("cameras", *defined_in("worldreel.annotate.cameras", Annotator), External)]
+DepthChoice = Annotated[Annotator, Kinds("depth", *defined_in("worldreel.annotate.depth", Annotator), External)]
 CaptionChoice = Annotated[Annotator, Kinds("caption", Off, TransformersCaptioner, ServerCaptioner)]
 EmbeddingChoice = Annotated[Annotator, Kinds("embedding", Off, Embedding)]
 

@@ -8,10 +8,10 @@ import re
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
-from pipelines.engine import journal
-from pipelines.engine.progress import Progress
-from shared import files, shards
-from shared.old_names import OldOptions
+from ..shared import files, shards
+from ..shared.old_names import OldOptions
+from .engine import journal
+from .engine.progress import Progress
 
 ANNOTATE_OPTIONS: OldOptions = {
     "cameras.second_opinion": "",

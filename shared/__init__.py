@@ -19,8 +19,7 @@ These conventions hold everywhere:
 * Arrays that are stored or sent between processes are numpy; arithmetic on them is torch.
 """
 
-import sys
+if __name__ == "shared":  # the name of earlier releases, in a checkout that is not installed
+    import worldreel_old_imports
 
-from shared.old_names import SHARED_NAMES, OldNames
-
-sys.meta_path.insert(0, OldNames(SHARED_NAMES))
+    worldreel_old_imports.redirect(__name__)

@@ -11,8 +11,8 @@ from typing import Any
 import numpy as np
 from jaxtyping import Bool, Float32, Float64, Int32, Int64, UInt8
 
-from shared.errors import InputError
-from shared.source_map import SourceMap
+from .errors import InputError
+from .source_map import SourceMap
 
 KEY_STRIDE = 4
 """Video frames per latent frame. The `key_` labels belong to frames 0, 4, ...: the last of each causal group of the video VAE."""
@@ -350,7 +350,7 @@ class AnnotatedClip(Clip):
             raise InputError(f"{self.id}: a pointmap requires cameras, and depth or points")
         import torch  # imported late: reading an index needs no torch
 
-        from shared import camera
+        from . import camera
 
         world_from_cam = torch.from_numpy(self.cameras.world_from_cam)
         if self.points is not None:

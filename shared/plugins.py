@@ -15,8 +15,8 @@ from typing import Annotated, Any, TypeVar, Union, get_args
 from pydantic import Field, GetCoreSchemaHandler, create_model
 from pydantic_core import CoreSchema
 
-from shared.config import Config
-from shared.errors import InputError
+from .config import Config
+from .errors import InputError
 
 M = TypeVar("M", bound=type[Config])
 
@@ -38,7 +38,9 @@ def load_installed(group: str) -> dict[str, type[Config]]:
                 f"package {package}: {entry.value} cannot be loaded ({error}); fix or uninstall it"
             ) from error
         if not isinstance(classes[entry.name], type) or not issubclass(classes[entry.name], Config):
-            raise InputError(f"package {package}: {entry.value} is not a class derived from shared.config.Config")
+            raise InputError(
+                f"package {package}: {entry.value} is not a class derived from worldreel.shared.config.Config"
+            )
     return classes
 
 

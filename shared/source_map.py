@@ -8,10 +8,10 @@ from typing import Any, Protocol, runtime_checkable
 import numpy as np
 from jaxtyping import Float64, UInt8
 
-from shared import video as videos
-from shared.errors import InputError
-from shared.geometry import distortion as distortions
-from shared.geometry.resize import Resize, Size, covering_size
+from . import video as videos
+from .errors import InputError
+from .geometry import distortion as distortions
+from .geometry.resize import Resize, Size, covering_size
 
 Box = tuple[int, int, int, int]
 """Left, top, right and bottom in pixels; right and bottom are not included."""

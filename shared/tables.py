@@ -16,9 +16,9 @@ from typing import Any
 import numpy as np
 from jaxtyping import Float64
 
-from shared import files
-from shared.errors import InputError
-from shared.files import addresses
+from . import files
+from .errors import InputError
+from .files import addresses
 
 MAX_CELL = 100_000
 """Maximum number of characters in one cell."""

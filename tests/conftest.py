@@ -80,7 +80,7 @@ def pytest_runtest_call() -> None:
 @pytest.fixture(scope="session", autouse=True)
 def shown_notes() -> None:
     """Tests that call a command's function read its notes where the command line shows them."""
-    from pipelines.cli import notes
+    from worldreel.pipelines.cli import notes
 
     notes.show()
 
@@ -88,7 +88,7 @@ def shown_notes() -> None:
 @pytest.fixture(scope="module", autouse=True)
 def kept_memory() -> Iterator[None]:
     """As in a worker, freed memory is used again: the kernel need not clear fresh pages for every array."""
-    from pipelines.engine.workers import heap
+    from worldreel.pipelines.engine.workers import heap
 
     heap.keep()
     yield
@@ -98,7 +98,7 @@ def kept_memory() -> Iterator[None]:
 @pytest.fixture
 def without_plots(monkeypatch: pytest.MonkeyPatch) -> None:
     """To draw the losses at each checkpoint takes longer than to train such small models. `test_log` looks at the plot."""
-    monkeypatch.setattr("train.monitoring.log.Log.draw", lambda _: None)
+    monkeypatch.setattr("worldreel.train.monitoring.log.Log.draw", lambda _: None)
 
 
 Once = Callable[[str, Callable[[Path], object]], Path]
@@ -130,9 +130,9 @@ def annotated(once: Once) -> Path:
     """
 
     def make(folder: Path) -> None:
-        from shared.shards import codecs
         from tests.support import scene, videos
         from tests.support.command import SMALL, worldreel
+        from worldreel.shared.shards import codecs
 
         source = folder / "videos"
         source.mkdir()

@@ -10,9 +10,9 @@ import numpy as np
 import pytest
 import typer
 
-from pipelines import cli, recipes
-from shared import read_member, shards
 from tests.support import scene
+from worldreel.pipelines import cli, recipes
+from worldreel.shared import read_member, shards
 
 ROOT = Path(__file__).resolve().parents[1]
 PAGES = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs").glob("*.md"))]

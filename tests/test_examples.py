@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from shared.shards import read_clips
 from tests.support.command import KNOWN_FOCAL, SMALL, worldreel
+from worldreel.shared.shards import read_clips
 
 ROOT = Path(__file__).resolve().parents[1]
 

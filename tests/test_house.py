@@ -27,6 +27,6 @@ def test_the_lowest_versions_are_those_that_are_promised():
 
 
 def test_the_command_line_imports_nothing_heavy():
-    code = f"import sys, pipelines.cli; print(*(m for m in {HEAVY} if m in sys.modules))"
+    code = f"import sys, worldreel.pipelines.cli; print(*(m for m in {HEAVY} if m in sys.modules))"
     done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)
     assert done.stdout.strip() == ""

@@ -1,24 +1,9 @@
 """The trainer: it trains the video generator and the geometry decoder on a selection, and generates clips with them."""
 
-import sys
+if __name__ == "train":  # the name of earlier releases, in a checkout that is not installed
+    import worldreel_old_imports
 
-from shared.old_names import OldNames
-
-sys.meta_path.insert(
-    0,
-    OldNames(
-        {
-            # b531e8c
-            "train.recipe": {
-                "Keeping": "train.config.Saving",
-                "PAPER": "train.config.recipes.PAPER",
-                "*": "train.experiments.recipes",
-            },
-            "train.loop": {"TINY": "train.experiments.recipes.TINY"},
-            "train.losses": {"Losses": "train.config.Decoding", "Term": "train.loss.Term"},
-        }
-    ),
-)
+    worldreel_old_imports.redirect(__name__)
 
 OLD_MODEL_OPTIONS = {
     "learned_positions": "",  # b531e8c

@@ -11,7 +11,7 @@ import torch
 from jaxtyping import Float, Float64, Int64
 from torch import Tensor
 
-from shared.errors import InputError
+from ..shared.errors import InputError
 
 NUM_TIMESTEPS = 1000
 BETA_START = 0.00085

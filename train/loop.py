@@ -16,30 +16,30 @@ from pathlib import Path
 import torch
 from torch import nn
 
-from shared import files, output
-from shared.errors import InputError
-from shared.output import kinds
-from shared.process import signals
-from shared.shards.index import WORDS
-from train.checkpoint import export, pins
-from train.checkpoint.checkpoints import Checkpoints, upgrade_all
-from train.config import Autoencoder, Phase, Reading, Rendering, TrainRecipe
-from train.config.recipes import PAPER
-from train.costs.flops import Meter
-from train.data import clips, latent_cache, reader
-from train.data.clips import Selection
-from train.data.latent_cache import LatentWriter
-from train.data.stream import Stream
-from train.encoding import text_encoders
-from train.models.parts import Models
-from train.monitoring import preview
-from train.monitoring.validation import Validation
-from train.preflight import checks
-from train.progress import Diverged, Progress
-from train.request import WENT_BACK, Command, Request
-from train.step import health, parallel, stages
-from train.step.parallel import World
-from train.step.update import NotFinite, Stepper, StepResult, mean_losses
+from ..shared import files, output
+from ..shared.errors import InputError
+from ..shared.output import kinds
+from ..shared.process import signals
+from ..shared.shards.index import WORDS
+from .checkpoint import export, pins
+from .checkpoint.checkpoints import Checkpoints, upgrade_all
+from .config import Autoencoder, Phase, Reading, Rendering, TrainRecipe
+from .config.recipes import PAPER
+from .costs.flops import Meter
+from .data import clips, latent_cache, reader
+from .data.clips import Selection
+from .data.latent_cache import LatentWriter
+from .data.stream import Stream
+from .encoding import text_encoders
+from .models.parts import Models
+from .monitoring import preview
+from .monitoring.validation import Validation
+from .preflight import checks
+from .progress import Diverged, Progress
+from .request import WENT_BACK, Command, Request
+from .step import health, parallel, stages
+from .step.parallel import World
+from .step.update import NotFinite, Stepper, StepResult, mean_losses
 
 __all__ = ["PAPER", "Outcome", "TrainRecipe", "train"]
 

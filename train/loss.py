@@ -4,7 +4,7 @@ from typing import Annotated, ClassVar
 
 from pydantic import Field
 
-from shared.config import Config
+from ..shared.config import Config
 
 Weight = Annotated[float, Field(ge=0)]
 

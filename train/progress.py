@@ -7,16 +7,16 @@ from collections.abc import Callable, Iterator
 from itertools import islice
 from typing import NoReturn
 
-from shared import config, files
-from shared.errors import InputError
-from shared.process import terminal
-from train.checkpoint import checkpoints, export, pins
-from train.config import Phase
-from train.monitoring import preview
-from train.monitoring.log import Log
-from train.request import Request, Start
-from train.step import health
-from train.step.parallel import World
+from ..shared import config, files
+from ..shared.errors import InputError
+from ..shared.process import terminal
+from .checkpoint import checkpoints, export, pins
+from .config import Phase
+from .monitoring import preview
+from .monitoring.log import Log
+from .request import Request, Start
+from .step import health
+from .step.parallel import World
 
 Measure = Callable[[], Iterator[float]]
 """Yields the losses of the batches of the next steps, and changes no weight."""

@@ -16,15 +16,15 @@ from typing import Any
 import yaml
 from pydantic import BaseModel, Field
 
-from shared import config, files, tables
-from shared.config import to_inline_yaml
-from shared.errors import InputError
-from shared.process import terminal
-from train.checkpoint import checkpoints, pins, record
-from train.checkpoint.record import Record
-from train.config import Change, ModelConfig, Phase, TrainRecipe
-from train.models import origin
-from train.step.parallel import World
+from ..shared import config, files, tables
+from ..shared.config import to_inline_yaml
+from ..shared.errors import InputError
+from ..shared.process import terminal
+from .checkpoint import checkpoints, pins, record
+from .checkpoint.record import Record
+from .config import Change, ModelConfig, Phase, TrainRecipe
+from .models import origin
+from .step.parallel import World
 
 WENT_BACK = "went-back.json"
 """The file in RUN with the last `Command` that had `--back-to`."""

@@ -11,12 +11,12 @@ import torch.distributed.checkpoint as dcp
 from torch import Tensor
 from torch.distributed.checkpoint.metadata import StorageMeta, TensorStorageMetadata
 
-from shared.config import load
-from shared.errors import InputError
-from train.config import DecoderConfig, TrainRecipe
-from train.models import pose
-from train.models.upgrade import CAMERA_OUTPUT_LAYER, rename_renderer_weight, upgrade_decoder
-from train.monitoring import log
+from ..shared.config import load
+from ..shared.errors import InputError
+from .config import DecoderConfig, TrainRecipe
+from .models import pose
+from .models.upgrade import CAMERA_OUTPUT_LAYER, rename_renderer_weight, upgrade_decoder
+from .monitoring import log
 
 _METADATA = "torch.distributed.checkpoint.metadata"
 _ALLOWED_GLOBALS = {

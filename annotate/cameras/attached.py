@@ -12,12 +12,12 @@ import numpy as np
 import torch
 from jaxtyping import Bool, Float32
 
-from annotate.annotator import FlowModel
-from annotate.cameras import epipolar, keyframes
-from annotate.cameras.bundle import CONFIDENT, Problem
-from annotate.cameras.degenerate import BORDER
-from annotate.cameras.views import FINE, LONG_SIDE_PX, Views
-from annotate.labels import Attached, Inputs, Labels
+from ..annotator import FlowModel
+from ..labels import Attached, Inputs, Labels
+from . import epipolar, keyframes
+from .bundle import CONFIDENT, Problem
+from .degenerate import BORDER
+from .views import FINE, LONG_SIDE_PX, Views
 
 FAST_QUANTILE, SLOW_QUANTILE = 0.85, 0.2
 """Quantiles of flow: over grid points, for the moving part of the frame; and over time, for a grid point's slow steps."""

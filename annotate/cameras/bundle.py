@@ -18,8 +18,8 @@ import torch.nn.functional as F
 from jaxtyping import Bool, Float, Int
 from torch import Tensor
 
-from shared import camera
-from shared.geometry.solver import cauchy_weight
+from ...shared import camera
+from ...shared.geometry.solver import cauchy_weight
 
 MAX_INVERSE_DEPTH = 100.0
 """The largest inverse depth, as a multiple of the median. Rocks in front of a mountainside come close to it."""

@@ -6,8 +6,8 @@ import torch
 from jaxtyping import Bool, Float
 from torch import Tensor
 
-from annotate.cameras import bundle
-from annotate.cameras.bundle import Problem, State
+from . import bundle
+from .bundle import Problem, State
 
 STILL_PX = 0.35
 """The length of flow, in pixels, below which it counts as noise."""

@@ -6,15 +6,15 @@ from dataclasses import replace
 import numpy as np
 import torch
 
-from annotate.annotator import FlowModel
-from annotate.cameras import attached, bundle, degenerate, epipolar, flat, start, triangulate
-from annotate.cameras.bundle import Fit, Solve, State
-from annotate.cameras.search import COMMON_NOISE_PX
-from annotate.cameras.views import LONG_SIDE_PX, Views
-from annotate.cameras.zoom import MIN_ZOOM
-from annotate.labels import Inputs, Labels
-from shared import camera
-from shared.clip import Cameras
+from ...shared import camera
+from ...shared.clip import Cameras
+from ..annotator import FlowModel
+from ..labels import Inputs, Labels
+from . import attached, bundle, degenerate, epipolar, flat, start, triangulate
+from .bundle import Fit, Solve, State
+from .search import COMMON_NOISE_PX
+from .views import LONG_SIDE_PX, Views
+from .zoom import MIN_ZOOM
 
 LOW_PARALLAX_PX = 1.5
 """Below this `degenerate.parallax_spread` the flow says little about depth."""

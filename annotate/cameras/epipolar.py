@@ -11,9 +11,9 @@ import torch
 from jaxtyping import Float
 from torch import Tensor
 
-from annotate.cameras import bundle
-from annotate.cameras.bundle import CONFIDENT, Problem, State
-from shared.geometry.solver import cauchy_weight
+from ...shared.geometry.solver import cauchy_weight
+from . import bundle
+from .bundle import CONFIDENT, Problem, State
 
 THRESHOLD_PX = 0.6
 FEWEST_POINTS = 60

@@ -12,12 +12,12 @@ import torch.nn.functional as F
 from jaxtyping import Float, Float64
 from torch import Tensor
 
-from annotate.cameras import bundle, degenerate, epipolar, keyframes, search, start, steady, zoom
-from annotate.cameras.bundle import Solve, State
-from annotate.cameras.focal import Focal
-from annotate.cameras.search import Solution
-from annotate.cameras.views import COARSE, FINE, Views
-from shared.camera import world_from_cam
+from ...shared.camera import world_from_cam
+from . import bundle, degenerate, epipolar, keyframes, search, start, steady, zoom
+from .bundle import Solve, State
+from .focal import Focal
+from .search import Solution
+from .views import COARSE, FINE, Views
 
 PRIOR_SIGMA = 0.1
 """The relative standard deviation of a network's depth, where nothing else is known."""

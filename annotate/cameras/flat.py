@@ -4,8 +4,8 @@ import cv2
 import numpy as np
 from jaxtyping import Float64, UInt8
 
-from annotate.cameras.bundle import CONFIDENT, Problem
-from annotate.cameras.epipolar import FEWEST_POINTS
+from .bundle import CONFIDENT, Problem
+from .epipolar import FEWEST_POINTS
 
 FIELDS_OF_VIEW_DEG = np.geomspace(20, 110, 9)
 """The fields of view of plausible lenses. Below 14°, where `curate` doubts a lens too, a pan looks more like a sliding image."""

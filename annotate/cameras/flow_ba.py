@@ -7,10 +7,10 @@ from typing import Annotated, ClassVar, Literal
 import numpy as np
 from pydantic import Field
 
-from annotate.annotator import Annotate, Annotator, FlowModel
-from annotate.labels import Inputs, Labels
-from annotate.networks.weights import device_of
-from shared.clip import AnnotatedClip, Cameras
+from ...shared.clip import AnnotatedClip, Cameras
+from ..annotator import Annotate, Annotator, FlowModel
+from ..labels import Inputs, Labels
+from ..networks.weights import device_of
 
 
 class FlowBA(Annotator):
@@ -39,11 +39,11 @@ class _FlowBA:
     config: FlowBA
 
     def __call__(self, clip: Inputs, flow: FlowModel) -> Labels:
-        from annotate.cameras import attached
-        from annotate.cameras.estimate import estimate
-        from annotate.cameras.focal import Focal
-        from annotate.cameras.views import Views
-        from shared import camera
+        from ...shared import camera
+        from . import attached
+        from .estimate import estimate
+        from .focal import Focal
+        from .views import Views
 
         views = Views.of(clip, flow, self.config.long_side_px, device_of(self.config.gpus))
         raw = clip.raw_depth

@@ -3,8 +3,8 @@
 import math
 from dataclasses import dataclass, replace
 
-from annotate.cameras import bundle
-from annotate.cameras.bundle import Fit, Problem, Solve, State
+from . import bundle
+from .bundle import Fit, Problem, Solve, State
 
 DEFAULT_FOCAL = 0.9
 """The focal length in long sides when nothing is known: a field of view of 58 degrees."""

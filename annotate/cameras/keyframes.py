@@ -10,11 +10,11 @@ import torch
 from jaxtyping import Float, Int64, UInt8
 from torch import Tensor
 
-from annotate.annotator import FlowModel
-from annotate.cameras.bundle import Problem
-from annotate.flow.pairs import PairFlows
-from shared import camera
-from shared.geometry import warp
+from ...shared import camera
+from ...shared.geometry import warp
+from ..annotator import FlowModel
+from ..flow.pairs import PairFlows
+from .bundle import Problem
 
 MIN_KEYFRAMES, MAX_KEYFRAMES = 8, 36
 """The smallest and largest number of keyframes of a clip, if it has enough frames."""

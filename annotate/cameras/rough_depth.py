@@ -4,11 +4,11 @@ import cv2
 import numpy as np
 from jaxtyping import Float32
 
-from annotate.flow import warping
-from annotate.flow.pairs import read
-from annotate.flow.warping import MIN_TRUST
-from shared.clip import Flow, RawDepth
-from shared.geometry.solver import weighted_median
+from ...shared.clip import Flow, RawDepth
+from ...shared.geometry.solver import weighted_median
+from ..flow import warping
+from ..flow.pairs import read
+from ..flow.warping import MIN_TRUST
 
 
 def inverse_depth(raw: RawDepth, flow: Flow, size: tuple[int, int]) -> Float32[np.ndarray, "T h w"]:

@@ -11,10 +11,10 @@ import torch
 from jaxtyping import Float
 from torch import Tensor
 
-from annotate.cameras import bundle, degenerate, epipolar, start
-from annotate.cameras.bundle import Fit, Problem, Solve, State
-from annotate.cameras.focal import Focal
-from annotate.cameras.views import Views
+from . import bundle, degenerate, epipolar, start
+from .bundle import Fit, Problem, Solve, State
+from .focal import Focal
+from .views import Views
 
 START_FOCAL_FACTORS = (1.05, 1.5, 0.78)
 """Focal lengths to start from, as multiples of the guess."""

@@ -1,11 +1,11 @@
 """The stage that finds regions attached to the camera. Cameras, their flags and the dynamic masks all read its result."""
 
-from annotate.stage import Stage, late
+from ..stage import Stage, late
 
 ATTACHED = Stage(
     name="attached",
     kind="streaming",
-    load=late("annotate.cameras.attached:find_attached"),
+    load=late("worldreel.annotate.cameras.attached:find_attached"),
     provides=("attached",),
     requires=("flow",),
     uses=("raw_depth", "instances", "dynamic"),

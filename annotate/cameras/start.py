@@ -8,10 +8,10 @@ import torch
 from jaxtyping import Float, Float64
 from torch import Tensor
 
-from annotate.cameras import bundle
-from annotate.cameras.bundle import CONFIDENT, Fit, Problem, Solve, State
-from annotate.cameras.epipolar import FEWEST_POINTS, MAX_SAMPLES, falloff
-from annotate.cameras.focal import Focal
+from . import bundle
+from .bundle import CONFIDENT, Fit, Problem, Solve, State
+from .epipolar import FEWEST_POINTS, MAX_SAMPLES, falloff
+from .focal import Focal
 
 ROTATING = Solve(iterations=12, translations=False, depths=False, damping=1e-5)
 """The solver's settings for the rotation model."""

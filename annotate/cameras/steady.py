@@ -9,9 +9,9 @@ import torch
 from jaxtyping import Float, Float32, UInt8
 from torch import Tensor
 
-from annotate.cameras import bundle, degenerate, epipolar, keyframes, start
-from annotate.cameras.bundle import Fit, State
-from annotate.cameras.views import Views
+from . import bundle, degenerate, epipolar, keyframes, start
+from .bundle import Fit, State
+from .views import Views
 
 WINDOW_PX = 15
 """Side of the windows that are compared."""

@@ -10,13 +10,13 @@ import torch
 from jaxtyping import Bool, Float, Float32, Float64
 from torch import Tensor
 
-from annotate.cameras import keyframes
-from annotate.cameras.bundle import CONFIDENT, MAX_INVERSE_DEPTH, NEAR_Z, dot, noise_px
-from annotate.flow import warping
-from annotate.flow.pairs import PairFlows, length
-from shared import camera
-from shared.clip import Cameras
-from shared.geometry.solver import cauchy_weight
+from ...shared import camera
+from ...shared.clip import Cameras
+from ...shared.geometry.solver import cauchy_weight
+from ..flow import warping
+from ..flow.pairs import PairFlows, length
+from . import keyframes
+from .bundle import CONFIDENT, MAX_INVERSE_DEPTH, NEAR_Z, dot, noise_px
 
 MIN_NOISE_PX = 0.1
 OUTLIER_PX, OUTLIER_SHARE = 0.5, 0.03

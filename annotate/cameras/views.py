@@ -9,12 +9,12 @@ import torch
 from jaxtyping import Bool, Float, Float32, Int64
 from torch import Tensor
 
-from annotate.annotator import FlowModel
-from annotate.cameras import degenerate, keyframes, rough_depth
-from annotate.cameras.bundle import Problem
-from annotate.flow import warping
-from annotate.flow.pairs import PairFlows
-from shared.clip import AnnotatedClip
+from ...shared.clip import AnnotatedClip
+from ..annotator import FlowModel
+from ..flow import warping
+from ..flow.pairs import PairFlows
+from . import degenerate, keyframes, rough_depth
+from .bundle import Problem
 
 LONG_SIDE_PX = 384
 """The working size at which thresholds in pixels hold. Stages that use the same size share their flow."""

@@ -9,17 +9,17 @@ from typing import Annotated, Any, ClassVar, Literal
 
 from pydantic import Field, field_validator
 
-from annotate import drivers
-from annotate.annotator import Annotate, Annotator, FlowModel
-from annotate.external import vipe_weights
-from annotate.external.vipe_weights import NOTICE
-from annotate.labels import Dynamic, Labels
-from annotate.networks import weights
-from annotate.networks.sharing import shareable
-from annotate.networks.weights import Network
-from annotate.stage import Stage
-from shared.clip import AnnotatedClip
-from shared.errors import InputError
+from ...shared.clip import AnnotatedClip
+from ...shared.errors import InputError
+from .. import drivers
+from ..annotator import Annotate, Annotator, FlowModel
+from ..external import vipe_weights
+from ..external.vipe_weights import NOTICE
+from ..labels import Dynamic, Labels
+from ..networks import weights
+from ..networks.sharing import shareable
+from ..networks.weights import Network
+from ..stage import Stage
 
 
 class Vipe(Annotator):
@@ -86,7 +86,7 @@ class Vipe(Annotator):
 
         Raises InputError if the licence is not accepted, ViPE is not installed, or weights cannot be had.
         """
-        from annotate.external.vipe_session import Session
+        from ..external.vipe_session import Session
 
         self.check()
         if not self.command:
@@ -102,7 +102,7 @@ class Vipe(Annotator):
 
     def _check_installed(self) -> None:
         """Raises InputError if `python` cannot import ViPE. It runs before gigabytes of weights are downloaded."""
-        from annotate.external.process import users_environment
+        from ..external.process import users_environment
 
         probe = [self.python, "-c", "import sys; sys.path = [p for p in sys.path if p]; import vipe.config"]
         try:

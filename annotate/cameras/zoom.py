@@ -2,11 +2,11 @@
 
 from dataclasses import replace
 
-from annotate.cameras import bundle, degenerate, epipolar, search, start
-from annotate.cameras.bundle import Solve
-from annotate.cameras.focal import Focal
-from annotate.cameras.search import Solution
-from annotate.cameras.views import Views
+from . import bundle, degenerate, epipolar, search, start
+from .bundle import Solve
+from .focal import Focal
+from .search import Solution
+from .views import Views
 
 MIN_ZOOM = 1.08
 """The least ratio of longest to shortest focal length that counts as a zoom. Flow errors and focus breathing stay below it."""

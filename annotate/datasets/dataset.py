@@ -14,12 +14,12 @@ from typing import ClassVar, Protocol, runtime_checkable
 import numpy as np
 from jaxtyping import Bool, Float32, Float64, Int32, Int64, UInt8
 
-from annotate.datasets import poses
-from shared import tables
-from shared.clip import AnnotatedClip
-from shared.config import Config
-from shared.errors import InputError
-from shared.video import Video
+from ...shared import tables
+from ...shared.clip import AnnotatedClip
+from ...shared.config import Config
+from ...shared.errors import InputError
+from ...shared.video import Video
+from . import poses
 
 
 @dataclass(frozen=True, kw_only=True)

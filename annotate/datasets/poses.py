@@ -6,7 +6,7 @@ Recipes import the readers and must load without torch, so this module cannot us
 import numpy as np
 from jaxtyping import Float32, Float64
 
-from shared.errors import InputError
+from ...shared.errors import InputError
 
 BLENDER_FROM_OPENCV = np.diag([1.0, -1.0, -1.0, 1.0])
 """Converts camera axes from OpenCV's to those of OpenGL and Blender, which look along -z with y up."""

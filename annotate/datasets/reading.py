@@ -14,10 +14,10 @@ from typing import Any
 import numpy as np
 from jaxtyping import Bool, Int64, UInt8
 
-from annotate.datasets.dataset import Facts
-from shared import files
-from shared.errors import InputError
-from shared.video import exr
+from ...shared import files
+from ...shared.errors import InputError
+from ...shared.video import exr
+from .dataset import Facts
 
 _CHUNK = 1 << 20
 _UNPACKED_BY_MAC = "__MACOSX/"

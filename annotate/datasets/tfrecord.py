@@ -15,8 +15,8 @@ from google.protobuf import descriptor_pb2, message_factory, text_format
 from google.protobuf.message import DecodeError
 from jaxtyping import Float32, Int64, UInt16
 
-from shared import files
-from shared.errors import InputError
+from ...shared import files
+from ...shared.errors import InputError
 
 _HEAD = struct.Struct("<QI")
 _MASK = 0xA282EAD8

@@ -7,19 +7,19 @@ import numpy as np
 import torch
 from jaxtyping import Bool, Float32
 
-from annotate.annotator import FlowModel
-from annotate.cameras import flags
-from annotate.cameras.keyframes import with_keyframes
-from annotate.cameras.triangulate import Triangulation, triangulate
-from annotate.cameras.views import LONG_SIDE_PX
-from annotate.depth import meters, witness
-from annotate.depth.layers import assemble
-from annotate.depth.witness import MIN_POINTS
-from annotate.flow import warping
-from annotate.labels import Labels, Unit
-from shared.clip import AnnotatedClip, Depth, RawDepth
-from shared.geometry.align import lad_scale_shift
-from shared.geometry.solver import weighted_median
+from ...shared.clip import AnnotatedClip, Depth, RawDepth
+from ...shared.geometry.align import lad_scale_shift
+from ...shared.geometry.solver import weighted_median
+from ..annotator import FlowModel
+from ..cameras import flags
+from ..cameras.keyframes import with_keyframes
+from ..cameras.triangulate import Triangulation, triangulate
+from ..cameras.views import LONG_SIDE_PX
+from ..flow import warping
+from ..labels import Labels, Unit
+from . import meters, witness
+from .layers import assemble
+from .witness import MIN_POINTS
 
 SPACING_PX = 4
 """The spacing of the grid on which depth is compared with triangulation, at the cameras' working size."""

@@ -4,9 +4,9 @@ from itertools import pairwise
 
 import numpy as np
 
-from annotate.flow import warping
-from annotate.flow.warping import MIN_TRUST
-from shared.clip import AnnotatedClip, Flow
+from ...shared.clip import AnnotatedClip, Flow
+from ..flow import warping
+from ..flow.warping import MIN_TRUST
 
 EVERY_ON_CPU = 16
 """The default stride of a depth network on a CPU, in frames. A small network takes 4 to 10 seconds a frame on one core."""

@@ -7,19 +7,19 @@ from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal
 import numpy as np
 from pydantic import Field, model_validator
 
-from annotate.annotator import Annotate, Annotator, FlowModel
-from annotate.labels import Labels
-from annotate.networks.sharing import shareable
-from annotate.networks.weights import Loadable, Network, device_of, get
-from shared.clip import AnnotatedClip, RawDepth
-from shared.config import FREE, RECORDED
-from shared.errors import InputError
-from shared.process.clock import in_network
+from ...shared.clip import AnnotatedClip, RawDepth
+from ...shared.config import FREE, RECORDED
+from ...shared.errors import InputError
+from ...shared.process.clock import in_network
+from ..annotator import Annotate, Annotator, FlowModel
+from ..labels import Labels
+from ..networks.sharing import shareable
+from ..networks.weights import Loadable, Network, device_of, get
 
 if TYPE_CHECKING:
     from torch import Tensor
 
-    from annotate.networks import geometry_crafter, moge
+    from ..networks import geometry_crafter, moge
 
 NOTICE = (
     "GeometryCrafter: code and weights for academic, research and education use only (TencentARC/GeometryCrafter, LICENSE; "
@@ -158,10 +158,10 @@ class GeometryCrafter(Annotator):
 
 def _build(name: str) -> Loadable:
     """An empty network. Their files import torch, so they are imported only here."""
-    from annotate.networks.clip_vision import ClipVision
-    from annotate.networks.moge import MoGe
-    from annotate.networks.pointmap_vae import PointmapVAE, SVDEncoder
-    from annotate.networks.svd_unet import SVDUNet
+    from ..networks.clip_vision import ClipVision
+    from ..networks.moge import MoGe
+    from ..networks.pointmap_vae import PointmapVAE, SVDEncoder
+    from ..networks.svd_unet import SVDUNet
 
     builders = {
         "determ": functools.partial(SVDUNet, 8),
@@ -203,7 +203,7 @@ class Loaded:
     def _run(self, frames: "Tensor") -> "geometry_crafter.Geometry":
         import torch
 
-        from annotate.networks import geometry_crafter as gc
+        from ..networks import geometry_crafter as gc
 
         config = self._config
         networks = self._networks
@@ -230,7 +230,7 @@ def _official_networks(config: GeometryCrafter, device: str) -> "geometry_crafte
     """The networks, each to be loaded from its file when it is first used."""
     import torch
 
-    from annotate.networks.geometry_crafter import Networks
+    from ..networks.geometry_crafter import Networks
 
     def load(network: Network, dtype: torch.dtype) -> Any:
         """Builds a network on the meta device, fills it from its file and moves it, so that it is never in memory twice."""
@@ -261,7 +261,7 @@ class MoGePrior:
     def __call__(self, frames: "Tensor") -> "geometry_crafter.Points":
         import torch
 
-        from annotate.networks.moge import apply_camera
+        from ..networks.moge import apply_camera
 
         size = (frames.shape[2], frames.shape[3])
         maps = [self._net.infer(frame[None]) for frame in frames]

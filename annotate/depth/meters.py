@@ -6,7 +6,7 @@ from dataclasses import dataclass
 import cv2
 import numpy as np
 
-from shared.clip import KEY_STRIDE, AnnotatedClip, Depth
+from ...shared.clip import KEY_STRIDE, AnnotatedClip, Depth
 
 MAX_FACTOR = 1.5
 """The largest plausible ratio of apparent to usual height: an adult may stoop, a person may be a child, and a car may be a van."""

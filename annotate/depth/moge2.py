@@ -11,20 +11,20 @@ import numpy as np
 from jaxtyping import Bool, Float32, UInt8
 from pydantic import Field
 
-from annotate.annotator import Annotate, Annotator, FlowModel
-from annotate.labels import Labels
-from annotate.networks.batches import in_batches
-from annotate.networks.cpu.idle_cores import map_frames
-from annotate.networks.sharing import shareable
-from annotate.networks.weights import Network, device_of, get
-from shared.clip import AnnotatedClip, RawDepth
-from shared.config import FREE, RECORDED
-from shared.process.clock import in_network
+from ...shared.clip import AnnotatedClip, RawDepth
+from ...shared.config import FREE, RECORDED
+from ...shared.process.clock import in_network
+from ..annotator import Annotate, Annotator, FlowModel
+from ..labels import Labels
+from ..networks.batches import in_batches
+from ..networks.cpu.idle_cores import map_frames
+from ..networks.sharing import shareable
+from ..networks.weights import Network, device_of, get
 
 if TYPE_CHECKING:
     from torch import Tensor
 
-    from annotate.networks import moge, moge2
+    from ..networks import moge, moge2
 
 PUBLISHED = {
     "S": ("Ruicheng/moge-2-vits-normal", "26b477f41595707c5db6770294c0d1721e8ed4ed", 140_550_416),
@@ -88,7 +88,7 @@ class MoGe2(Annotator):
         )
 
     def _build(self) -> "moge2.MoGe2":
-        from annotate.networks import moge2
+        from ..networks import moge2
 
         return moge2.MoGe2(self.variant)
 
@@ -118,8 +118,8 @@ class Loaded:
 
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> Labels:
         """The clip's raw depth in meters. Frames without a valid pixel have none."""
-        from annotate.depth.between import seen_frames
-        from annotate.networks.moge import focal_px
+        from ..networks.moge import focal_px
+        from .between import seen_frames
 
         config = self._config
         num_frames = len(clip.rgb)
@@ -162,7 +162,7 @@ class Predictor:
         """Points, their validity and the metric scale of each frame."""
         import torch
 
-        from annotate.networks import moge2
+        from ..networks import moge2
 
         image = rgb.permute(0, 3, 1, 2).float() / 255
         dtype = getattr(torch, self._config.dtype)
@@ -183,7 +183,7 @@ class FrameMaps:
 
     @classmethod
     def of(cls, points: "Tensor", valid: "Tensor", scale: "Tensor") -> "FrameMaps":
-        from annotate.networks import moge
+        from ..networks import moge
 
         z = points[..., 2].contiguous().cpu().numpy()  # a view would keep all three coordinates in memory
         return cls(samples=moge.samples(points[None], valid[None]), z=z, valid=valid.cpu().numpy(), scale=float(scale))
@@ -191,7 +191,7 @@ class FrameMaps:
 
 def _depth_with_one_focal(frames: list[FrameMaps]) -> tuple[Float32[np.ndarray, "K H W"], float | None]:
     """z in meters, 0 where not valid, and the focal length: the median of those that fit each frame on its own."""
-    from annotate.networks.moge import solve_samples
+    from ..networks.moge import solve_samples
 
     focals = np.array([float(solve_samples(frame.samples)[0]) for frame in frames])
     z = np.zeros((len(frames), *frames[0].z.shape), np.float32)

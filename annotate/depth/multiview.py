@@ -6,10 +6,10 @@ from typing import Annotated, ClassVar, Literal
 import numpy as np
 from pydantic import Field
 
-from annotate.annotator import Annotate, Annotator, FlowModel
-from annotate.cameras import flags
-from annotate.labels import Labels
-from shared.clip import AnnotatedClip, RawDepth
+from ...shared.clip import AnnotatedClip, RawDepth
+from ..annotator import Annotate, Annotator, FlowModel
+from ..cameras import flags
+from ..labels import Labels
 
 
 class Multiview(Annotator):
@@ -35,10 +35,10 @@ class Multiview(Annotator):
 def _with_depth(config: Multiview, clip: AnnotatedClip, flow: FlowModel) -> Labels:
     import cv2
 
-    from annotate.cameras import triangulate
-    from annotate.cameras.keyframes import with_keyframes
-    from annotate.depth import align
-    from annotate.flow import warping
+    from ..cameras import triangulate
+    from ..cameras.keyframes import with_keyframes
+    from ..flow import warping
+    from . import align
 
     cameras = clip.cameras
     size = clip.shape[1:]

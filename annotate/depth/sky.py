@@ -11,14 +11,14 @@ import cv2
 import numpy as np
 from jaxtyping import Bool, Float32, Int32, UInt8
 
-from annotate.cameras.flags import WITHOUT_PARALLAX
-from annotate.depth.layers.static import COLOR_NOISE, choose_anchors
-from annotate.depth.views import Map, PosedFrames
-from annotate.flow import warping
-from annotate.flow.pairs import read
-from shared.clip import KEY_STRIDE, AnnotatedClip, Flow, RawDepth
-from shared.geometry.nearest import box_of, nearest
-from shared.geometry.solver import cauchy_weight
+from ...shared.clip import KEY_STRIDE, AnnotatedClip, Flow, RawDepth
+from ...shared.geometry.nearest import box_of, nearest
+from ...shared.geometry.solver import cauchy_weight
+from ..cameras.flags import WITHOUT_PARALLAX
+from ..flow import warping
+from ..flow.pairs import read
+from .layers.static import COLOR_NOISE, choose_anchors
+from .views import Map, PosedFrames
 
 MAX_GRADIENT = 14
 """The largest gradient of the sky, in gray levels across three grid points. The grid is that of `warping.reduced`."""

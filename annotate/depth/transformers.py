@@ -7,16 +7,16 @@ import numpy as np
 from jaxtyping import UInt8
 from pydantic import Field
 
-from annotate.annotator import Annotate, Annotator, FlowModel
-from annotate.labels import Labels
-from annotate.networks.batches import in_batches
-from annotate.networks.cache import Arrays, cached
-from annotate.networks.cpu.idle_cores import map_frames
-from annotate.networks.sharing import shareable
-from annotate.networks.weights import cannot_load, device_of, get_pretrained, hub_weights, load_pretrained
-from annotate.stage import Stage
-from shared.clip import AnnotatedClip, RawDepth
-from shared.config import FREE
+from ...shared.clip import AnnotatedClip, RawDepth
+from ...shared.config import FREE
+from ..annotator import Annotate, Annotator, FlowModel
+from ..labels import Labels
+from ..networks.batches import in_batches
+from ..networks.cache import Arrays, cached
+from ..networks.cpu.idle_cores import map_frames
+from ..networks.sharing import shareable
+from ..networks.weights import cannot_load, device_of, get_pretrained, hub_weights, load_pretrained
+from ..stage import Stage
 
 (ZOE_DEPTH,) = hub_weights("Intel/zoedepth-nyu-kitti", None, "MIT")
 """The model that the benchmark on filmed footage used."""
@@ -70,7 +70,7 @@ class Loaded:
     """Gives `raw_depth` by a loaded model of transformers."""
 
     def __init__(self, config: Transformers, processor: Any, net: Any) -> None:
-        from annotate.networks.cpu import int8, zoedepth
+        from ..networks.cpu import int8, zoedepth
 
         self._config = config
         self._processor = processor
@@ -85,7 +85,7 @@ class Loaded:
         self._relative = kind == "relative" if config.relative is None else config.relative
 
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> Labels:
-        from annotate.depth.between import seen_frames
+        from .between import seen_frames
 
         config = self._config
         num_frames = len(clip.rgb)
@@ -114,7 +114,7 @@ class Loaded:
         """z or relative inverse depth at the size of the frames, and their focal lengths in pixels if the model gives them."""
         import torch
 
-        from annotate.networks.cpu import zoedepth
+        from ..networks.cpu import zoedepth
 
         size = (rgb.shape[1], rgb.shape[2])
         focals = []

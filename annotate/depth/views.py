@@ -10,11 +10,11 @@ import cv2
 import numpy as np
 from jaxtyping import Float32, Float64, UInt8
 
-from annotate.cameras.rough_depth import to_log
-from annotate.flow import warping
-from annotate.flow.pairs import read
-from shared import camera
-from shared.clip import AnnotatedClip
+from ...shared import camera
+from ...shared.clip import AnnotatedClip
+from ..cameras.rough_depth import to_log
+from ..flow import warping
+from ..flow.pairs import read
 
 NEAR_Z = 0.05
 """The near plane, as a share of a point's depth in its own camera. Nearer points count as not visible."""

@@ -7,11 +7,11 @@ import cv2
 import numpy as np
 from jaxtyping import Bool, Float32, Int64
 
-from annotate.cameras.triangulate import Triangulation
-from annotate.depth.layers import static
-from annotate.depth.views import Map, PosedFrames
-from annotate.flow import warping
-from shared.clip import RawDepth
+from ...shared.clip import RawDepth
+from ..cameras.triangulate import Triangulation
+from ..flow import warping
+from .layers import static
+from .views import Map, PosedFrames
 
 MIN_POINTS = 100
 """The fewest points from which a scale is fitted, or a score is measured."""

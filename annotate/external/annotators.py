@@ -11,17 +11,17 @@ import numpy as np
 from jaxtyping import Float64, Int64, UInt8
 from pydantic import Field
 
-from annotate import drivers
-from annotate.annotator import Annotate, Annotator, FlowModel, PairFlow
-from annotate.labels import Dynamic, Labels, RawSceneFlow
-from annotate.networks.sharing import shareable
-from annotate.stage import Stage
-from shared import files
-from shared.clip import AnnotatedClip, Cameras, Clip, Instances, RawDepth
-from shared.errors import InputError, report_unread
+from ...shared import files
+from ...shared.clip import AnnotatedClip, Cameras, Clip, Instances, RawDepth
+from ...shared.errors import InputError, report_unread
+from .. import drivers
+from ..annotator import Annotate, Annotator, FlowModel, PairFlow
+from ..labels import Dynamic, Labels, RawSceneFlow
+from ..networks.sharing import shareable
+from ..stage import Stage
 
 if TYPE_CHECKING:  # it imports OpenCV, which a recipe does not need
-    from annotate.external.process import Driver
+    from .process import Driver
 
 Arrays = Mapping[str, np.ndarray]
 _Model = Callable[[Clip, float | None, dict[str, Any]], Arrays]
@@ -71,7 +71,7 @@ class _ExternalModel(Annotator):
     @shareable
     def start_driver(self) -> _Model:
         """Raises InputError if the driver cannot load its model."""
-        from annotate.external.process import Driver
+        from .process import Driver
 
         return partial(_run, Driver([drivers.SCRIPTS.get(part, part) for part in self.command], self.name()))
 
@@ -162,7 +162,7 @@ class _Answer:
         return RawDepth(z=z, valid=z > 0, metric=self._is_metric(), source=self.source)
 
     def cameras(self) -> Cameras:
-        from shared.camera import world_from_cam
+        from ...shared.camera import world_from_cam
 
         frames = len(self.clip.rgb)
         poses = self._array("world_from_cam", (frames, 4, 4))

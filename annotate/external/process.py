@@ -16,11 +16,11 @@ from typing import Any
 
 import cv2
 
-from annotate.networks.weights import release_gpu_memory
-from shared import files
-from shared.clip import Clip
-from shared.errors import InputError
-from shared.process import system
+from ...shared import files
+from ...shared.clip import Clip
+from ...shared.errors import InputError
+from ...shared.process import system
+from ..networks.weights import release_gpu_memory
 
 START_SECONDS = 900.0
 """The time limit for a driver to load its networks, enough for a cold disk."""

@@ -13,11 +13,11 @@ import cv2
 import numpy as np
 from jaxtyping import Float64
 
-from annotate.labels import Labels
-from shared.camera import world_from_cam
-from shared.clip import Cameras, Clip, Instances, RawDepth
-from shared.errors import InputError
-from shared.video import exr
+from ...shared.camera import world_from_cam
+from ...shared.clip import Cameras, Clip, Instances, RawDepth
+from ...shared.errors import InputError
+from ...shared.video import exr
+from ..labels import Labels
 
 FAR_M = 1000.0
 """The largest depth that ViPE writes: such a pixel is sky or unknown."""

@@ -3,14 +3,14 @@
 from collections.abc import Mapping
 from pathlib import Path
 
-from annotate.annotator import FlowModel
-from annotate.external import vipe_artifacts
-from annotate.external.process import Driver, DriverError
-from annotate.labels import Labels
-from shared import files
-from shared.clip import AnnotatedClip
-from shared.errors import InputError
-from shared.process import limits
+from ...shared import files
+from ...shared.clip import AnnotatedClip
+from ...shared.errors import InputError
+from ...shared.process import limits
+from ..annotator import FlowModel
+from ..labels import Labels
+from . import vipe_artifacts
+from .process import Driver, DriverError
 
 MAX_FRAMES = 1000
 HOST_BYTES_PER_PIXEL = 36

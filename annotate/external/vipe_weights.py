@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from annotate.networks.weights import Network
+from ..networks.weights import Network
 
 NOTICE = (
     "ViPE: its code is Apache-2.0 with AGPL-3.0 and CC BY-NC parts, and its presets use weights for non-commercial use only "

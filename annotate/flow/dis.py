@@ -7,8 +7,8 @@ import numpy as np
 from jaxtyping import Float32, Int64, UInt8
 from pydantic import Field
 
-from annotate.annotator import Annotator, FlowModel, PairFlow, Start
-from shared.errors import InputError
+from ...shared.errors import InputError
+from ..annotator import Annotator, FlowModel, PairFlow, Start
 
 
 class Dis(Annotator):

@@ -9,8 +9,8 @@ import torch
 from jaxtyping import Float, Float32, Int64, Num, UInt8
 from torch import Tensor
 
-from annotate.annotator import FlowModel, PairFlow, Start
-from shared.clip import KEY_STRIDE, Flow
+from ...shared.clip import KEY_STRIDE, Flow
+from ..annotator import FlowModel, PairFlow, Start
 
 MAX_CHAINED_GAP = 16
 """The largest gap in frames with a chained initial flow. Beyond it, chaining would hide that two frames do not overlap."""

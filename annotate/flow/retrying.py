@@ -3,9 +3,9 @@
 import numpy as np
 from jaxtyping import Int64, UInt8
 
-from annotate.annotator import FlowModel, PairFlow, Start
-from annotate.networks.batches import in_batches
-from shared.process.clock import in_network
+from ...shared.process.clock import in_network
+from ..annotator import FlowModel, PairFlow, Start
+from ..networks.batches import in_batches
 
 
 class RetryingFlow:

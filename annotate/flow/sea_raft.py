@@ -6,13 +6,13 @@ import numpy as np
 from jaxtyping import Int64, UInt8
 from pydantic import Field
 
-from annotate.annotator import Annotator, FlowModel, PairFlow
-from annotate.networks.sharing import shareable
-from annotate.networks.weights import Network, device_of, get
-from shared.config import FREE, RECORDED
+from ...shared.config import FREE, RECORDED
+from ..annotator import Annotator, FlowModel, PairFlow
+from ..networks.sharing import shareable
+from ..networks.weights import Network, device_of, get
 
 if TYPE_CHECKING:
-    from annotate.networks.sea_raft import SeaRAFT
+    from ..networks.sea_raft import SeaRAFT
 
 REVISIONS = {"S": "de21657a1519e5b14d2a9c10885ec369a8654c05"}
 """The pinned revision on the hub, for the variants of which one is known."""
@@ -71,7 +71,7 @@ class SeaRaft(Annotator):
         return Loaded(self, net)
 
     def _build(self) -> "SeaRAFT":
-        from annotate.networks.sea_raft import SeaRAFT
+        from ..networks.sea_raft import SeaRAFT
 
         return SeaRAFT(self.variant, scale=self.scale, max_volume_mib=self.max_volume_mib)
 
@@ -82,7 +82,7 @@ class Loaded:
     def __init__(self, config: SeaRaft, net: "SeaRAFT") -> None:
         import torch
 
-        from annotate.flow.sea_raft_video import VideoFlow
+        from .sea_raft_video import VideoFlow
 
         self.source = f"sea-raft-{config.variant.lower()}"
         self._scale = config.scale
@@ -99,7 +99,7 @@ class Loaded:
         """Flow in pixels of `rgb`, with its uncertainty. Raises ValueError for a pair outside the clip."""
         import torch
 
-        from annotate.networks.sea_raft import smallest_scale, uncertainty
+        from ..networks.sea_raft import smallest_scale, uncertainty
 
         height, width = rgb.shape[1:3]
         if len(pairs) and not 0 <= pairs.min() <= pairs.max() < len(rgb):

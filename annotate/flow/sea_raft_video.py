@@ -16,7 +16,7 @@ from jaxtyping import Float, Int64, Num
 from torch import Tensor, nn
 from torch.nn.utils import fuse_conv_bn_eval
 
-from annotate.networks.sea_raft import (
+from ..networks.sea_raft import (
     Cells,
     Correlation,
     Encoder,

@@ -3,9 +3,9 @@
 import numpy as np
 from jaxtyping import Int64
 
-from annotate.annotator import FlowModel, PairFlow
-from annotate.labels import Labels
-from shared.clip import KEY_STRIDE, AnnotatedClip, Flow
+from ...shared.clip import KEY_STRIDE, AnnotatedClip, Flow
+from ..annotator import FlowModel, PairFlow
+from ..labels import Labels
 
 
 def compute_flow(clip: AnnotatedClip, flow: FlowModel) -> Labels:

@@ -11,19 +11,19 @@ from typing import Any
 import numpy as np
 from jaxtyping import Float64, Int64
 
-from annotate.ingest import given, overlays, sampling, wide_lens
-from annotate.ingest.given import KnownCamera
-from annotate.ingest.layout import Layout
-from annotate.ingest.options import Cut
-from annotate.ingest.sampling import Windows
-from annotate.ingest.scene_frames import SceneFrames
-from annotate.ingest.screen import Meter, Screen
-from annotate.ingest.shots import CutDetector
-from shared import video as videos
-from shared.clip import Clip
-from shared.errors import InputError
-from shared.source_map import Size, SourceMap
-from shared.video import Video
+from ...shared import video as videos
+from ...shared.clip import Clip
+from ...shared.errors import InputError
+from ...shared.source_map import Size, SourceMap
+from ...shared.video import Video
+from . import given, overlays, sampling, wide_lens
+from .given import KnownCamera
+from .layout import Layout
+from .options import Cut
+from .sampling import Windows
+from .scene_frames import SceneFrames
+from .screen import Meter, Screen
+from .shots import CutDetector
 
 _MIN_SIDE_PX = 32
 _LONG_SHOT_S = 30.0

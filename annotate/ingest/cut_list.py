@@ -13,11 +13,11 @@ from typing import Any
 
 import numpy as np
 
-from annotate.ingest.cut import Span
-from shared import files
-from shared.shards.index import SCORE
-from shared.source_map import SourceMap
-from shared.video import Video
+from ...shared import files
+from ...shared.shards.index import SCORE
+from ...shared.source_map import SourceMap
+from ...shared.video import Video
+from .cut import Span
 
 _CLIPS_PER_FILE = 4
 """The number of clips in each file but the first and the last. The first has one, so that annotators need not wait."""

@@ -6,12 +6,12 @@ from typing import Any
 
 import numpy as np
 
-from annotate.ingest.sampling import ROUNDING_SECONDS
-from shared.config import digest
-from shared.errors import InputError
-from shared.geometry.distortion import Model, distort
-from shared.source_map import Size, SourceMap
-from shared.video import Video
+from ...shared.config import digest
+from ...shared.errors import InputError
+from ...shared.geometry.distortion import Model, distort
+from ...shared.source_map import Size, SourceMap
+from ...shared.video import Video
+from .sampling import ROUNDING_SECONDS
 
 ID_DIGITS = 32
 """The number of hex digits in the ID of a clip or video. For a row with a time range, those of `range_tag` follow."""

@@ -7,9 +7,9 @@ from dataclasses import dataclass
 import numpy as np
 from jaxtyping import Float32, Int16, UInt8
 
-from annotate.flow.dis import Search
-from shared.config import Config
-from shared.source_map import Box, Size
+from ...shared.config import Config
+from ...shared.source_map import Box, Size
+from ..flow.dis import Search
 
 Lumas = Int16[np.ndarray, "N h w"]
 

@@ -4,9 +4,9 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from annotate.ingest.layout import LayoutOptions
-from shared.config import Config
-from shared.video import FOLDER_FPS, Decoder
+from ...shared.config import Config
+from ...shared.video import FOLDER_FPS, Decoder
+from .layout import LayoutOptions
 
 
 class Cut(Config):

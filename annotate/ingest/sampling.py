@@ -7,9 +7,9 @@ from itertools import groupby
 import numpy as np
 from jaxtyping import Int64
 
-from annotate.ingest import stretches
-from annotate.ingest.options import Cut
-from annotate.ingest.stretches import Seconds, Stretch
+from . import stretches
+from .options import Cut
+from .stretches import Seconds, Stretch
 
 SOURCE, LEFTOVER, GAP, SKIPPED, UNREAD = TIME_SCORES = (
     "source_seconds",

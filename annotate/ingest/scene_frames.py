@@ -6,11 +6,11 @@ from typing import Any
 
 import numpy as np
 
-from annotate.ingest import layout as layouts
-from annotate.ingest import repeats
-from annotate.ingest.layout import Layout, LayoutOptions
-from shared import video as videos
-from shared.video import Thumbnail, Video
+from ...shared import video as videos
+from ...shared.video import Thumbnail, Video
+from . import layout as layouts
+from . import repeats
+from .layout import Layout, LayoutOptions
 
 _BLOCK_FRAMES = 80
 """The number of frames that are analyzed together: enough for three repeats of 24 frames a second stored as 25."""

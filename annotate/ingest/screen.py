@@ -15,9 +15,9 @@ import numpy as np
 from jaxtyping import Float32, UInt8
 from pydantic import Field
 
-from annotate.flow.dis import Search
-from shared.config import Config
-from shared.video import SCAN_PIXELS, Thumbnail, Video
+from ...shared.config import Config
+from ...shared.video import SCAN_PIXELS, Thumbnail, Video
+from ..flow.dis import Search
 
 
 class Range(Config):

@@ -5,7 +5,7 @@ from collections import deque
 import numpy as np
 from jaxtyping import Float32, UInt8
 
-from annotate.ingest.options import Cut
+from .options import Cut
 
 _NEIGHBORS = 2
 """The number of changes on each side that a change is compared with, as in PySceneDetect's adaptive detector."""

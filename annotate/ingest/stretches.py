@@ -7,7 +7,7 @@ import numpy as np
 from jaxtyping import Float64
 from numpy.lib.stride_tricks import sliding_window_view
 
-from shared.video.frame_folder import JITTER
+from ...shared.video.frame_folder import JITTER
 
 Seconds = Float64[np.ndarray, " N"]
 

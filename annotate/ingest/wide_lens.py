@@ -12,9 +12,9 @@ from itertools import pairwise
 import numpy as np
 from jaxtyping import Bool, Float64, UInt8
 
-from shared.clip import Clip
-from shared.errors import InputError
-from shared.source_map import SourceMap
+from ...shared.clip import Clip
+from ...shared.errors import InputError
+from ...shared.source_map import SourceMap
 
 _LONG_SIDE_PX = 384
 """The long side to which larger clips are reduced."""

@@ -4,13 +4,13 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from annotate.annotator import FlowModel
-from annotate.instances.detector import Detect
-from annotate.instances.segmenter import Segment
-from annotate.instances.tracking import MIN_QUALITY, Proposal, Tracker, is_mostly_free
-from annotate.labels import Labels
-from annotate.networks.cpu.idle_cores import map_frames
-from shared.clip import AnnotatedClip, Instances
+from ...shared.clip import AnnotatedClip, Instances
+from ..annotator import FlowModel
+from ..labels import Labels
+from ..networks.cpu.idle_cores import map_frames
+from .detector import Detect
+from .segmenter import Segment
+from .tracking import MIN_QUALITY, Proposal, Tracker, is_mostly_free
 
 SURE_SCORE = 0.9
 """The least detection score that begins a track. A lower one can only continue a track."""

@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 from jaxtyping import Float32, UInt8
 
-from annotate.instances.classes import MOVABLE
-from annotate.networks.cache import cached
-from annotate.networks.sharing import shareable
-from annotate.networks.weights import Network, get, load_pretrained
-from shared.errors import InputError
+from ...shared.errors import InputError
+from ..networks.cache import cached
+from ..networks.sharing import shareable
+from ..networks.weights import Network, get, load_pretrained
+from .classes import MOVABLE
 
 if TYPE_CHECKING:  # torch loads with the first clip, not with the recipe
-    from annotate.networks.detr import Detr
+    from ..networks.detr import Detr
 
 DEFAULT = "facebook/detr-resnet-50"
 SHORT_SIDE_PX, SHORT_SIDE_ON_CPU_PX = 800, 400
@@ -51,7 +51,7 @@ def load(model: str, device: str) -> Detect:
     """Loads a detector by hub id or folder. Raises InputError if it cannot be loaded, or knows no class that can move."""
     from transformers import AutoImageProcessor, AutoModelForObjectDetection
 
-    from annotate.networks.cpu import int8
+    from ..networks.cpu import int8
 
     try:
         if model == DEFAULT:
@@ -84,7 +84,7 @@ def _load_default(device: str) -> tuple[Any, Any]:
 
 
 def _build() -> "Detr":
-    from annotate.networks.detr import Detr
+    from ..networks.detr import Detr
 
     return Detr()
 

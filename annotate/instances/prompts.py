@@ -7,9 +7,9 @@ import cv2
 import numpy as np
 from jaxtyping import Bool, Float32, Int32
 
-from annotate.flow import warping
-from annotate.instances.tracking import MIN_QUALITY, Mask, Proposal, Track, Tracker, is_mostly_free
-from shared.clip import Instances
+from ...shared.clip import Instances
+from ..flow import warping
+from .tracking import MIN_QUALITY, Mask, Proposal, Track, Tracker, is_mostly_free
 
 MAX_POINTS = 8
 """The most point prompts in a keyframe. Each costs a core about 0.03 s."""

@@ -8,16 +8,16 @@ from typing import TYPE_CHECKING, Literal
 import numpy as np
 from jaxtyping import Float32, UInt8
 
-from annotate.networks.batches import in_batches
-from annotate.networks.cache import cached
-from annotate.networks.sharing import shareable
-from annotate.networks.weights import Network, get
-from shared.errors import InputError
+from ...shared.errors import InputError
+from ..networks.batches import in_batches
+from ..networks.cache import cached
+from ..networks.sharing import shareable
+from ..networks.weights import Network, get
 
 if TYPE_CHECKING:  # torch loads with the first clip, not with the recipe
     import torch
 
-    from annotate.networks.sam2 import Sam2
+    from ..networks.sam2 import Sam2
 
 Variant = Literal["tiny", "small", "base-plus", "large"]
 PUBLISHED = {
@@ -69,7 +69,7 @@ def load(variant: Variant, device: str) -> Segment:
     """SAM 2.1. Raises InputError if its weights cannot be had."""
     import torch
 
-    from annotate.networks.cpu import int8
+    from ..networks.cpu import int8
 
     try:
         path = get(weights_of(variant))
@@ -84,7 +84,7 @@ def load(variant: Variant, device: str) -> Segment:
 
 
 def _build(variant: Variant, size_px: int) -> "Sam2":
-    from annotate.networks.sam2 import Sam2
+    from ..networks.sam2 import Sam2
 
     return Sam2(variant, size_px)
 

@@ -13,12 +13,12 @@ import cv2
 import numpy as np
 from jaxtyping import Bool, Float32, Int32, UInt8
 
-from annotate.flow import warping
-from annotate.flow.pairs import read
-from annotate.instances.segmenter import Segment
-from shared.clip import Clip, Flow
-from shared.geometry.nearest import box_of
-from shared.geometry.solver import cauchy_weight
+from ...shared.clip import Clip, Flow
+from ...shared.geometry.nearest import box_of
+from ...shared.geometry.solver import cauchy_weight
+from ..flow import warping
+from ..flow.pairs import read
+from .segmenter import Segment
 
 NUM_PIXELS = 240 * 384
 """The approximate number of pixels of the grid on which masks are tracked."""

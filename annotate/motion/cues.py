@@ -13,10 +13,10 @@ import torch
 from jaxtyping import Float32, Int8, UInt8
 from torch import Tensor
 
-from annotate.flow import warping
-from annotate.motion import filters
-from annotate.motion.neighbors import Coordinates, Maps, Neighbors, Tracks, inside, length
-from shared.clip import Cameras, Flow
+from ...shared.clip import Cameras, Flow
+from ..flow import warping
+from . import filters
+from .neighbors import Coordinates, Maps, Neighbors, Tracks, inside, length
 
 GAPS = (1, 3, 8)
 """The distances in frames to the earlier and later frames with which a frame is compared."""

@@ -8,13 +8,13 @@ import numpy as np
 import torch
 from jaxtyping import Bool, Float32
 
-from annotate.cameras.keyframes import pick_evenly
-from annotate.flow import warping
-from annotate.flow.pairs import read
-from annotate.motion import evidence
-from annotate.motion.neighbors import Tracks, length
-from shared.clip import Cameras, Flow, RawDepth
-from shared.geometry import align
+from ...shared.clip import Cameras, Flow, RawDepth
+from ...shared.geometry import align
+from ..cameras.keyframes import pick_evenly
+from ..flow import warping
+from ..flow.pairs import read
+from . import evidence
+from .neighbors import Tracks, length
 
 MAX_FARTHER, MAX_NEARER = 0.4, 0.6
 """How much farther and nearer, in ln z, a static object may be by parallax than by the network. Networks place hanging or floating

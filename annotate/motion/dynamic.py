@@ -13,19 +13,19 @@ import cv2
 import numpy as np
 from jaxtyping import Bool, Float32, Int, Int32
 
-from annotate.annotator import FlowModel
-from annotate.cameras import flags, rough_depth
-from annotate.cameras.keyframes import with_keyframes
-from annotate.depth.sky import find_sky
-from annotate.flow import warping
-from annotate.instances import prompts
-from annotate.instances.segmenter import Segment
-from annotate.instances.tracking import Tracker
-from annotate.labels import Dynamic, Inputs, Labels, has_measured_geometry
-from annotate.motion import depth_conflict, evidence, measured, verify, voting
-from annotate.motion.evidence import DYNAMIC_LOGIT, MAX_LOGIT, Odds, Weigh
-from annotate.motion.limbs import add_limbs
-from shared.clip import AnnotatedClip, Flow, Instances
+from ...shared.clip import AnnotatedClip, Flow, Instances
+from ..annotator import FlowModel
+from ..cameras import flags, rough_depth
+from ..cameras.keyframes import with_keyframes
+from ..depth.sky import find_sky
+from ..flow import warping
+from ..instances import prompts
+from ..instances.segmenter import Segment
+from ..instances.tracking import Tracker
+from ..labels import Dynamic, Inputs, Labels, has_measured_geometry
+from . import depth_conflict, evidence, measured, verify, voting
+from .evidence import DYNAMIC_LOGIT, MAX_LOGIT, Odds, Weigh
+from .limbs import add_limbs
 
 CONFIDENT_LOGIT = 4.0
 """The log odds above which a pixel outside the dynamic mask counts against `motion_mask_stability`."""

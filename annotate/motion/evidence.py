@@ -7,15 +7,15 @@ import numpy as np
 import torch
 from jaxtyping import Float32, UInt8
 
-from annotate.flow import warping
-from annotate.flow.pairs import read
-from annotate.flow.warping import MIN_TRUST
-from annotate.motion.cues import Cues
-from annotate.motion.unet import MotionUNet
-from annotate.networks.sharing import shareable
-from shared import camera
-from shared.clip import Cameras, Flow
-from shared.process.clock import in_network
+from ...shared import camera
+from ...shared.clip import Cameras, Flow
+from ...shared.process.clock import in_network
+from ..flow import warping
+from ..flow.pairs import read
+from ..flow.warping import MIN_TRUST
+from ..networks.sharing import shareable
+from .cues import Cues
+from .unet import MotionUNet
 
 NUM_PIXELS = 120 * 160
 """The most pixels of the evidence's grid: objects are then about as large as those that the network learned from."""

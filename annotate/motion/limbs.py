@@ -5,9 +5,9 @@ import numpy as np
 from jaxtyping import Bool, Float32, Int32, UInt8, UInt16
 from scipy import ndimage
 
-from annotate.depth.sky import COLOR_BINS, color_bins
-from annotate.motion.evidence import DYNAMIC_LOGIT, Odds
-from shared.geometry.nearest import nearest
+from ...shared.geometry.nearest import nearest
+from ..depth.sky import COLOR_BINS, color_bins
+from .evidence import DYNAMIC_LOGIT, Odds
 
 MAX_LIMB_DISTANCE = 0.05
 """The largest distance of a limb from its mask, as a share of the long side."""

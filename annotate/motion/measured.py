@@ -5,12 +5,12 @@ import numpy as np
 import torch
 from jaxtyping import Bool
 
-from annotate.cameras.triangulate import outliers
-from annotate.flow import warping
-from annotate.flow.pairs import PairFlows
-from shared import camera
-from shared.clip import AnnotatedClip
-from shared.geometry import warp
+from ...shared import camera
+from ...shared.clip import AnnotatedClip
+from ...shared.geometry import warp
+from ..cameras.triangulate import outliers
+from ..flow import warping
+from ..flow.pairs import PairFlows
 
 VANISHED_FRAMES = (1, 2, 4, 8)
 """The distances in frames to the earlier and later frames in which a point is looked for."""

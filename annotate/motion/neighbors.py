@@ -12,10 +12,10 @@ import torch
 from jaxtyping import Bool, Float32, Int64
 from torch import Tensor
 
-from annotate.flow import pairs
-from annotate.motion import filters
-from shared import camera
-from shared.clip import Cameras, Flow
+from ...shared import camera
+from ...shared.clip import Cameras, Flow
+from ..flow import pairs
+from . import filters
 
 NEAR_Z = 0.05
 """The near plane, as a share of a point's depth in its own camera. Nearer points are projected as if they lay on it."""

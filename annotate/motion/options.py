@@ -5,11 +5,11 @@ from typing import Annotated, Any, ClassVar, Literal
 
 from pydantic import Field
 
-from annotate.annotator import Annotate, Annotator
-from annotate.instances import detector as detectors
-from annotate.instances import segmenter
-from annotate.networks.weights import Network, device_of
-from annotate.stage import Stage
+from ..annotator import Annotate, Annotator
+from ..instances import detector as detectors
+from ..instances import segmenter
+from ..networks.weights import Network, device_of
+from ..stage import Stage
 
 EVERY_ON_CPU = 4
 """The default stride of the detector and SAM 2.1 on a CPU, in frames. Together they take a second a frame on one core."""
@@ -128,7 +128,7 @@ class Motion(Annotator):
         return segmenter.load(self.variant, device_of(self.gpus)) if self.objects == "sam2" else None
 
     def _load_instances(self, segment: segmenter.Segment | None) -> Annotate:
-        from annotate.instances.detection import DetectInstances
+        from ..instances.detection import DetectInstances
 
         assert segment is not None
         assert self.detector is not None
@@ -137,8 +137,8 @@ class Motion(Annotator):
         return DetectInstances(detect=detect, segment=segment, every=self._every, source=source, on_cpu=not self.gpus)
 
     def _load_dynamic(self, segment: segmenter.Segment | None) -> Annotate:
-        from annotate.motion import evidence
-        from annotate.motion.dynamic import FindDynamic
+        from . import evidence
+        from .dynamic import FindDynamic
 
         # Without SAM, every second frame gives masks as good. With it, one wrong prompt costs a whole object.
         return FindDynamic(
@@ -150,6 +150,6 @@ class Motion(Annotator):
         )
 
     def _load_scene_flow(self) -> Annotate:
-        from annotate.motion.scene_flow import find_scene_flow
+        from .scene_flow import find_scene_flow
 
         return lambda clip, flow: find_scene_flow(clip, self)

@@ -13,11 +13,11 @@ import torch
 from jaxtyping import Bool, Float32, Int64
 from torch import Tensor
 
-from annotate.labels import Inputs, Labels, RawSceneFlow, SceneFlow
-from shared import camera
-from shared.clip import AnnotatedClip, Flow, Points
-from shared.geometry import warp
-from shared.geometry.nearest import box_of
+from ...shared import camera
+from ...shared.clip import AnnotatedClip, Flow, Points
+from ...shared.geometry import warp
+from ...shared.geometry.nearest import box_of
+from ..labels import Inputs, Labels, RawSceneFlow, SceneFlow
 
 BOUNDARY_PX = 2
 """The width of the boundary of a dynamic object, where flow and depth are unreliable."""

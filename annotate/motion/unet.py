@@ -11,8 +11,8 @@ from jaxtyping import Float, Int8
 from torch import Tensor, nn
 from torch.nn import functional as F
 
-from annotate.motion import cues
-from annotate.networks.loading import Weights, load_strictly, read_state_dict
+from ..networks.loading import Weights, load_strictly, read_state_dict
+from . import cues
 
 SHIPPED = Path(__file__).with_suffix(".safetensors")
 WIDTHS = (16, 32, 48, 64, 96)

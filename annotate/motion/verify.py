@@ -11,12 +11,12 @@ import cv2
 import numpy as np
 from jaxtyping import Bool, Float32, Int32
 
-from annotate.cameras.flags import IN_DOUBT
-from annotate.depth.views import Map, PosedFrames
-from annotate.flow import warping
-from annotate.motion.cues import MAX_DIFFERENCE, WINDOW
-from annotate.motion.neighbors import Neighbors, Tracks, length
-from shared.clip import AnnotatedClip, Flow
+from ...shared.clip import AnnotatedClip, Flow
+from ..cameras.flags import IN_DOUBT
+from ..depth.views import Map, PosedFrames
+from ..flow import warping
+from .cues import MAX_DIFFERENCE, WINDOW
+from .neighbors import Neighbors, Tracks, length
 
 GAPS = (1, 3)
 """The distances in frames to the earlier and later frames with which a frame is compared."""

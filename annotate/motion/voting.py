@@ -6,12 +6,12 @@ import numpy as np
 from jaxtyping import Bool, Float32, Float64, Int32
 from scipy import ndimage
 
-from annotate.cameras.triangulate import median_depth
-from annotate.depth.views import NEAR_Z
-from annotate.flow import warping
-from annotate.flow.pairs import PairFlows
-from shared import camera
-from shared.clip import KEY_STRIDE, AnnotatedClip, Flow
+from ...shared import camera
+from ...shared.clip import KEY_STRIDE, AnnotatedClip, Flow
+from ..cameras.triangulate import median_depth
+from ..depth.views import NEAR_Z
+from ..flow import warping
+from ..flow.pairs import PairFlows
 
 MOVING_SHARE = 0.35
 """The share of an instance's pixels that must seem to move for the instance to move."""

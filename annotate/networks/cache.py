@@ -11,8 +11,8 @@ from pathlib import Path
 
 import numpy as np
 
-from shared import files
-from shared.process.clock import in_network
+from ...shared import files
+from ...shared.process.clock import in_network
 
 VARIABLE = "WORLDREEL_NETWORK_CACHE"
 

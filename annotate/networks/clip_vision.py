@@ -5,7 +5,7 @@ import torch.nn.functional as F
 from jaxtyping import Float
 from torch import Tensor, nn
 
-from annotate.networks.loading import Weights, load_strictly, read_state_dict
+from .loading import Weights, load_strictly, read_state_dict
 
 SIDE = 224
 MEAN = (0.48145466, 0.4578275, 0.40821073)

@@ -11,8 +11,8 @@ import torch
 from torch import nn
 from torch.nn.utils.fusion import fuse_conv_bn_weights
 
-from annotate.networks.cpu import int8
-from annotate.networks.loading import Weights, load_strictly, read_state_dict
+from .cpu import int8
+from .loading import Weights, load_strictly, read_state_dict
 
 _COCO = dict(enumerate(("person", "bicycle", "car", "motorcycle", "airplane", "bus", "train", "truck", "boat"), 1))
 _COCO |= dict(enumerate(("bird", "cat", "dog", "horse", "sheep", "cow", "elephant", "bear", "zebra", "giraffe"), 16))

@@ -6,7 +6,7 @@ import urllib.error
 from collections.abc import Callable, Iterator
 from typing import TypeVar
 
-from shared.errors import StorageError
+from ...shared.errors import StorageError
 
 PAUSES_S = (1.0, 4.0, 15.0)
 """The pause before each further attempt."""

@@ -14,9 +14,9 @@ import torch.nn.functional as F
 from jaxtyping import Bool, Float
 from torch import Tensor, nn
 
-from annotate.networks.batches import in_batches
-from annotate.networks.weights import release_gpu_memory
-from shared.errors import InputError
+from ...shared.errors import InputError
+from .batches import in_batches
+from .weights import release_gpu_memory
 
 LATENT_SCALE = 0.18215
 TIME_IDS = (7.0, 127.0, 0.02)

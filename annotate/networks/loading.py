@@ -9,7 +9,7 @@ from safetensors import SafetensorError
 from safetensors.torch import load_file
 from torch import Tensor, nn
 
-from shared.errors import InputError
+from ...shared.errors import InputError
 
 Weights = str | Path | Mapping[str, Any]
 """A file (safetensors, or written by `torch.save`) or a state dict, which may be nested in another dict."""

@@ -15,9 +15,9 @@ from jaxtyping import Bool, Float
 from scipy.optimize import least_squares
 from torch import Tensor, nn
 
-from annotate.networks.dinov2 import IMAGENET_MEAN, IMAGENET_STD, PATCH, DINOv2
-from annotate.networks.loading import Weights, load_strictly, read_state_dict
-from shared.errors import InputError
+from ...shared.errors import InputError
+from .dinov2 import IMAGENET_MEAN, IMAGENET_STD, PATCH, DINOv2
+from .loading import Weights, load_strictly, read_state_dict
 
 TRAINED_AREAS = (250_000, 500_000)
 """The input areas, in pixels, at detail levels 0 and 9."""

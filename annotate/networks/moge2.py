@@ -14,10 +14,10 @@ import torch.nn.functional as F
 from jaxtyping import Float
 from torch import Tensor, nn
 
-from annotate.networks.cpu import winograd
-from annotate.networks.dinov2 import IMAGENET_MEAN, IMAGENET_STD, PATCH, DINOv2
-from annotate.networks.loading import Weights, load_strictly, read_state_dict
-from annotate.networks.moge import Residual, check_image, convolution, enlarge, uv_grid
+from .cpu import winograd
+from .dinov2 import IMAGENET_MEAN, IMAGENET_STD, PATCH, DINOv2
+from .loading import Weights, load_strictly, read_state_dict
+from .moge import Residual, check_image, convolution, enlarge, uv_grid
 
 Variant = Literal["S", "B", "L"]
 

@@ -12,7 +12,7 @@ from diffusers.models.resnet import SpatioTemporalResBlock
 from jaxtyping import Float
 from torch import Tensor, nn
 
-from annotate.networks.loading import Weights, load_strictly, read_state_dict
+from .loading import Weights, load_strictly, read_state_dict
 
 OFFSET_SCALE = 0.1
 """Factor of the point-map encoder's output when it is added to the latent of the disparity."""

@@ -6,9 +6,9 @@ import torch.nn.functional as F
 from jaxtyping import Float
 from torch import Tensor, nn
 
-from annotate.networks.cpu import int8
-from annotate.networks.dinov2 import IMAGENET_MEAN, IMAGENET_STD
-from annotate.networks.loading import Weights, load_strictly, read_state_dict
+from .cpu import int8
+from .dinov2 import IMAGENET_MEAN, IMAGENET_STD
+from .loading import Weights, load_strictly, read_state_dict
 
 _BACKBONES = {
     "tiny": (96, (1, 2, 7, 2), (5, 7, 9), (8, 4, 14, 7), 7),

@@ -13,8 +13,8 @@ import torch.nn.functional as F
 from jaxtyping import Float, Num
 from torch import Tensor, nn
 
-from annotate.networks.loading import Weights, load_strictly, read_state_dict
-from shared.errors import InputError
+from ...shared.errors import InputError
+from .loading import Weights, load_strictly, read_state_dict
 
 Cells = tuple[Tensor, Tensor, Tensor]
 """A prediction at the resolution of cells: hidden state, flow and info."""

@@ -19,8 +19,8 @@ from contextvars import ContextVar
 from dataclasses import dataclass, fields, replace
 from typing import Any, ParamSpec, TypeVar
 
-from shared.clip import AnnotatedClip
-from shared.process.clock import in_network
+from ...shared.clip import AnnotatedClip
+from ...shared.process.clock import in_network
 
 P = ParamSpec("P")
 Model = TypeVar("Model")

@@ -7,8 +7,8 @@ from diffusers.models.unets.unet_spatio_temporal_condition import UNetSpatioTemp
 from jaxtyping import Float
 from torch import Tensor, nn
 
-from annotate.networks.loading import Weights, load_strictly, read_state_dict
-from shared.errors import InputError
+from ...shared.errors import InputError
+from .loading import Weights, load_strictly, read_state_dict
 
 
 class SVDUNet(UNetSpatioTemporalConditionModel):

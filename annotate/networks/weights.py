@@ -13,11 +13,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, BinaryIO, Protocol, runtime_checkable
 
-from annotate.networks import download_errors
-from shared import files
-from shared.config import Config
-from shared.errors import InputError, StorageError
-from shared.process import device, heartbeat
+from ...shared import files
+from ...shared.config import Config
+from ...shared.errors import InputError, StorageError
+from ...shared.process import device, heartbeat
+from . import download_errors
 
 _PRETRAINED_BYTES = {
     "Intel/zoedepth-nyu-kitti": 1_380_374_404,
@@ -326,7 +326,7 @@ def check(network: Network, path: Path) -> None:
     """
     import torch
 
-    from annotate.networks.loading import read_shapes
+    from .loading import read_shapes
 
     if network.build is None:
         for file in files_at(path):

@@ -11,12 +11,12 @@ import numpy as np
 from jaxtyping import UInt8
 from pydantic import Field
 
-from annotate.annotator import Annotate, Annotator, FlowModel
-from annotate.labels import Labels
-from annotate.networks.weights import Network, find, size_at
-from annotate.stage import Stage
-from shared.clip import AnnotatedClip
-from shared.errors import InputError
+from ...shared.clip import AnnotatedClip
+from ...shared.errors import InputError
+from ..annotator import Annotate, Annotator, FlowModel
+from ..labels import Labels
+from ..networks.weights import Network, find, size_at
+from ..stage import Stage
 
 log = logging.getLogger(__name__)
 

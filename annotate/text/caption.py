@@ -7,8 +7,8 @@ from typing import Annotated, Any, ClassVar
 
 from pydantic import Field
 
-from annotate.text.base import Describe, Describer, Frames
-from shared.errors import InputError
+from ...shared.errors import InputError
+from .base import Describe, Describer, Frames
 
 Answer = Callable[[Frames], tuple[str, bool]]
 """Returns the model's answer to the prompt, and whether `max_tokens` cut it off."""

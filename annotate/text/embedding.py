@@ -5,11 +5,11 @@ from typing import Any, ClassVar, Literal
 import numpy as np
 from jaxtyping import Float32
 
-from annotate.networks.sharing import shareable
-from annotate.networks.weights import Network, cannot_load, device_of, get_pretrained, hub_weights, load_pretrained
-from annotate.text.base import Describe, Describer, Frames
-from shared.errors import InputError
-from shared.process.clock import in_network
+from ...shared.errors import InputError
+from ...shared.process.clock import in_network
+from ..networks.sharing import shareable
+from ..networks.weights import Network, cannot_load, device_of, get_pretrained, hub_weights, load_pretrained
+from .base import Describe, Describer, Frames
 
 Vector = Float32[np.ndarray, " E"]
 

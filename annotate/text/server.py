@@ -16,11 +16,11 @@ import numpy as np
 from jaxtyping import UInt8
 from pydantic import Field, field_validator
 
-from annotate.text.base import Frames
-from annotate.text.caption import Answer, Captioner
-from shared.config import FREE, RECORDED
-from shared.errors import InputError
-from shared.files.web import parse_retry_after
+from ...shared.config import FREE, RECORDED
+from ...shared.errors import InputError
+from ...shared.files.web import parse_retry_after
+from .base import Frames
+from .caption import Answer, Captioner
 
 KEY_VARIABLE = "OPENAI_API_KEY"
 FIRST_WAIT_S = 0.5

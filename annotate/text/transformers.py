@@ -2,11 +2,11 @@
 
 from typing import Any, ClassVar, Literal
 
-from annotate.networks.sharing import shareable
-from annotate.networks.weights import Network, cannot_load, device_of, get_pretrained, hub_weights, load_pretrained
-from annotate.text.base import Frames
-from annotate.text.caption import Answer, Captioner
-from shared.process.clock import in_network
+from ...shared.process.clock import in_network
+from ..networks.sharing import shareable
+from ..networks.weights import Network, cannot_load, device_of, get_pretrained, hub_weights, load_pretrained
+from .base import Frames
+from .caption import Answer, Captioner
 
 ON_CPU = "HuggingFaceTB/SmolVLM2-256M-Video-Instruct"
 ON_GPU = "HuggingFaceTB/SmolVLM2-2.2B-Instruct"

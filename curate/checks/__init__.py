@@ -12,9 +12,9 @@ from typing import Any
 
 from pydantic import model_validator
 
-from curate.upgrade import Sampson, rename_checks
-from shared.config import Config
-from shared.plugins import with_installed
+from ...shared.config import Config
+from ...shared.plugins import with_installed
+from ..upgrade import Sampson, rename_checks
 
 _FIRST = (
     "image",

@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, ClassVar
 import numpy as np
 from jaxtyping import Float64
 
-from curate.check import GEOMETRY, Check, Thresholds, error_above
-from curate.stretches import worst_steps
+from ..check import GEOMETRY, Check, Thresholds, error_above
+from ..stretches import worst_steps
 
 if TYPE_CHECKING:
-    from curate.label_grid import View
+    from ..label_grid import View
 
 Centers = Float64[np.ndarray, "N 3"]
 

@@ -2,10 +2,10 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
-from curate.check import DEPTH, Check, Thresholds
+from ..check import DEPTH, Check, Thresholds
 
 if TYPE_CHECKING:
-    from curate.label_grid import View
+    from ..label_grid import View
 
 
 class Coverage(Check):

@@ -2,10 +2,10 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
-from curate.check import FLOW, GEOMETRY, Check, Thresholds
+from ..check import FLOW, GEOMETRY, Check, Thresholds
 
 if TYPE_CHECKING:
-    from curate.label_grid import View
+    from ..label_grid import View
 
 _REJECT = Thresholds(fail_above=0)
 

@@ -4,15 +4,15 @@ from typing import TYPE_CHECKING, ClassVar
 
 import numpy as np
 
-from curate.check import DEPTH, Check, Thresholds, error_above
-from curate.checks.depth_reprojection import log_ratios
-from curate.checks.rigid_flow import OFF_PX, is_outlier, residual
-from shared.labels import pixel_filter
+from ...shared.labels import pixel_filter
+from ..check import DEPTH, Check, Thresholds, error_above
+from .depth_reprojection import log_ratios
+from .rigid_flow import OFF_PX, is_outlier, residual
 
 if TYPE_CHECKING:
     from torch import Tensor
 
-    from curate.label_grid import View
+    from ..label_grid import View
 
 REACH_PX = 24
 """The distance from a depth edge within which pixels are judged, in px at 720 wide."""

@@ -2,10 +2,10 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
-from curate.check import DEPTH, GEOMETRY, Check, Thresholds
+from ..check import DEPTH, GEOMETRY, Check, Thresholds
 
 if TYPE_CHECKING:
-    from curate.label_grid import View
+    from ..label_grid import View
 
 MIN_POINTS = 100
 MIN_RELIEF = 0.01

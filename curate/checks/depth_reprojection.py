@@ -2,13 +2,13 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
-from curate.check import DEPTH, Check, Thresholds, error_above
-from curate.stretches import worst_steps
+from ..check import DEPTH, Check, Thresholds, error_above
+from ..stretches import worst_steps
 
 if TYPE_CHECKING:
     from torch import Tensor
 
-    from curate.label_grid import View
+    from ..label_grid import View
 
 _RATIO = error_above(0.08)
 
@@ -30,7 +30,7 @@ class DepthReprojection(Check):
 
     @staticmethod
     def measure(view: "View") -> dict[str, float | None]:
-        from curate.label_grid import frame_medians, median
+        from ..label_grid import frame_medians, median
 
         scores = {}
         for stride in (1, 4, 8):

@@ -2,11 +2,11 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
-from curate.check import FLOW, Check, Thresholds
-from curate.stretches import worst_steps
+from ..check import FLOW, Check, Thresholds
+from ..stretches import worst_steps
 
 if TYPE_CHECKING:
-    from curate.label_grid import View
+    from ..label_grid import View
 
 
 class FlowCycle(Check):

@@ -4,10 +4,10 @@ from typing import TYPE_CHECKING, ClassVar
 
 import numpy as np
 
-from curate.check import GEOMETRY, Check, Thresholds
+from ..check import GEOMETRY, Check, Thresholds
 
 if TYPE_CHECKING:
-    from curate.label_grid import View
+    from ..label_grid import View
 
 
 class Focal(Check):

@@ -5,7 +5,7 @@ They come with the clip and are judged here once more, so that their thresholds 
 
 from typing import ClassVar
 
-from curate.check import Check, Thresholds
+from ..check import Check, Thresholds
 
 
 class Image(Check):

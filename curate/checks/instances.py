@@ -2,11 +2,11 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
-from curate.check import Check, Thresholds
-from shared.labels.instances import dynamic_areas
+from ...shared.labels.instances import dynamic_areas
+from ..check import Check, Thresholds
 
 if TYPE_CHECKING:
-    from curate.label_grid import View
+    from ..label_grid import View
 
 
 class Instances(Check):

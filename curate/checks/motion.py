@@ -4,12 +4,12 @@ from typing import TYPE_CHECKING, ClassVar
 
 import numpy as np
 
-from curate.check import MASKS, Check, Thresholds
-from curate.stretches import worst_steps
-from curate.upgrade import FormerMask
+from ..check import MASKS, Check, Thresholds
+from ..stretches import worst_steps
+from ..upgrade import FormerMask
 
 if TYPE_CHECKING:
-    from curate.label_grid import View
+    from ..label_grid import View
 
 
 MIN_MASK = 0.02

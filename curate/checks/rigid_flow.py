@@ -2,15 +2,15 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
-from curate.check import FAST_PX, GEOMETRY, Thresholds, error_above
-from curate.stretches import worst_steps
-from curate.upgrade import FormerRigidFlow
+from ..check import FAST_PX, GEOMETRY, Thresholds, error_above
+from ..stretches import worst_steps
+from ..upgrade import FormerRigidFlow
 
 if TYPE_CHECKING:
     from jaxtyping import Bool
     from torch import Tensor
 
-    from curate.label_grid import View
+    from ..label_grid import View
 
 OFF_PX, OFF_SHARE = 4.0, 0.05
 """The outlier threshold, in px at 720 wide and as a share of the flow. On texture, the flow's own errors stay below it."""
@@ -49,7 +49,7 @@ class RigidFlow(FormerRigidFlow):
 
     @staticmethod
     def measure(view: "View") -> dict[str, float | None]:
-        from curate.label_grid import frame_medians, median
+        from ..label_grid import frame_medians, median
 
         error, usable = residual(view, 1)
         scores = {

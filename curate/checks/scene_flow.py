@@ -5,13 +5,13 @@ from typing import TYPE_CHECKING, ClassVar
 
 import numpy as np
 
-from curate.check import FAST_PX, INSTANCE_SEPARATOR, MAX_INSTANCES, SCENE_FLOW, Check, Thresholds, error_above
-from curate.checks.motion import MIN_MASK
-from curate.upgrade import FormerBodySize
-from shared.labels.instances import size_changes, unsteady_motion
+from ...shared.labels.instances import size_changes, unsteady_motion
+from ..check import FAST_PX, INSTANCE_SEPARATOR, MAX_INSTANCES, SCENE_FLOW, Check, Thresholds, error_above
+from ..upgrade import FormerBodySize
+from .motion import MIN_MASK
 
 if TYPE_CHECKING:
-    from curate.label_grid import View
+    from ..label_grid import View
 
 SIZE_NOISE = 0.005
 """The relative change of size per frame that skin, clothes and the bias of flow cause in correct labels. It counts as motion."""
@@ -35,7 +35,7 @@ class SceneFlow(Check):
 
     @staticmethod
     def measure(view: "View") -> dict[str, float | None]:
-        from curate.label_grid import quantile
+        from ..label_grid import quantile
 
         motion = view.clip.motion
         if motion is None or view.median_depth is None:
@@ -107,8 +107,8 @@ def _by_instance(score: str, ids: Iterable[int], pixels: np.ndarray, errors: np.
 
 
 def _reprojection_px(view: "View") -> float | None:
-    from curate.label_grid import median
-    from shared import camera
+    from ...shared import camera
+    from ..label_grid import median
 
     motion = view.clip.motion
     cycle = view.cycle.get(1)

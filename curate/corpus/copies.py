@@ -8,10 +8,10 @@ from typing import Any
 import numpy as np
 from jaxtyping import Int64
 
-from curate.corpus.same_footage import SIGNATURE_SIZE, Footage, is_same
-from curate.corpus.sorted_rows import Hashes, hash_texts
-from shared import shards
-from shared.errors import InputError
+from ...shared import shards
+from ...shared.errors import InputError
+from .same_footage import SIGNATURE_SIZE, Footage, is_same
+from .sorted_rows import Hashes, hash_texts
 
 log = logging.getLogger(__name__)
 

@@ -7,8 +7,8 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from curate.config import Facet
-from shared.shards.index import SCORE
+from ...shared.shards.index import SCORE
+from ..config import Facet
 
 FACETS: tuple[Facet, ...] = get_args(Facet)
 DYNAMIC_SHARE = SCORE + "dyn_ratio"

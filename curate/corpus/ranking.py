@@ -8,14 +8,14 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from jaxtyping import Bool, Float32, Int8, Int64, UInt64
 
-from curate.check import OUTCOMES
-from curate.config import Best, CurateRecipe, Duplicates
-from curate.corpus import balance, copies, duplicates, facets, search
-from curate.corpus.similar import Embeddings
-from curate.corpus.sorted_rows import Hashes, hash_texts
-from curate.verdicts.rules import JudgedTable
-from shared.errors import InputError
-from shared.shards.index import distinct_texts
+from ...shared.errors import InputError
+from ...shared.shards.index import distinct_texts
+from ..check import OUTCOMES
+from ..config import Best, CurateRecipe, Duplicates
+from ..verdicts.rules import JudgedTable
+from . import balance, copies, duplicates, facets, search
+from .similar import Embeddings
+from .sorted_rows import Hashes, hash_texts
 
 Columns = dict[str, np.ndarray]
 _TRIMMED_BITS = 6

@@ -8,8 +8,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from jaxtyping import Bool, Float32, Int64
 
-from shared import shards
-from shared.errors import InputError
+from ...shared import shards
+from ...shared.errors import InputError
 
 
 @dataclass(frozen=True)

@@ -10,8 +10,8 @@ from typing import Any
 import numpy as np
 from jaxtyping import Float16, Float32, Int64, UInt64
 
-from curate.corpus.search import check_size
-from shared.errors import InputError
+from ...shared.errors import InputError
+from .search import check_size
 
 EXACT_UP_TO = 10_000
 """The number of clips up to which all pairs are compared, without an approximate index."""

@@ -14,7 +14,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from jaxtyping import UInt64
 
-from shared.shards.index import distinct_texts
+from ...shared.shards.index import distinct_texts
 
 IN_MEMORY = 200_000
 """The number of rows that are buffered before they are written to disk."""

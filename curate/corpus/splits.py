@@ -12,11 +12,11 @@ import numpy as np
 import pyarrow as pa
 from jaxtyping import UInt64
 
-from curate.config import Splits
-from curate.corpus.sorted_rows import Hashes, hash_texts
-from shared.errors import InputError
-from shared.shards.index import distinct_texts
-from shared.shards.selection import read_split_keys
+from ...shared.errors import InputError
+from ...shared.shards.index import distinct_texts
+from ...shared.shards.selection import read_split_keys
+from ..config import Splits
+from .sorted_rows import Hashes, hash_texts
 
 log = logging.getLogger(__name__)
 

@@ -12,9 +12,12 @@ import numpy as np
 from jaxtyping import UInt8
 from markupsafe import Markup
 
-from curate.config import CurateRecipe
-from curate.report.scene import Scene, build_scene
-from curate.verdicts.explain import (
+from ...shared.clip import AnnotatedClip
+from ...shared.labels import visualize
+from ...shared.process import terminal
+from ...shared.shards import codecs
+from ..config import CurateRecipe
+from ..verdicts.explain import (
     ExplainedScore,
     explained_checks,
     object_words,
@@ -22,10 +25,7 @@ from curate.verdicts.explain import (
     plain_verdict,
     trust_rows,
 )
-from shared.clip import AnnotatedClip
-from shared.labels import visualize
-from shared.process import terminal
-from shared.shards import codecs
+from .scene import Scene, build_scene
 
 LARGEST_PANEL = 640
 """The longer side of a label's panel, in pixels."""

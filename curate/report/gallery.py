@@ -9,16 +9,16 @@ from dataclasses import dataclass
 from itertools import chain, zip_longest
 from typing import Any
 
-from curate.config import CurateRecipe
-from curate.find import index_rows
-from curate.report import clip_page
-from curate.verdicts.explain import object_words, plain_reasons, plain_verdict, trust_words
-from shared import shards
-from shared.errors import InputError
-from shared.output import Content, Output, Result
-from shared.shards import codecs
-from shared.shards.index import VERSION, WORDS
-from shared.shards.selection import TRUST, iter_selection
+from ...shared import shards
+from ...shared.errors import InputError
+from ...shared.output import Content, Output, Result
+from ...shared.shards import codecs
+from ...shared.shards.index import VERSION, WORDS
+from ...shared.shards.selection import TRUST, iter_selection
+from ..config import CurateRecipe
+from ..find import index_rows
+from ..verdicts.explain import object_words, plain_reasons, plain_verdict, trust_words
+from . import clip_page
 
 MOST_ROWS = 20_000
 """The number of rows of the selection that the gallery is drawn from. Rows are in hash order, so the first are a fair sample."""

@@ -7,10 +7,10 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
-from curate.check import OUTCOMES, Thresholds, is_beyond, rejecting_bounds, thresholds_of
-from curate.config import CurateRecipe
-from curate.verdicts import rules
-from curate.verdicts.rules import FAIL
+from ..check import OUTCOMES, Thresholds, is_beyond, rejecting_bounds, thresholds_of
+from ..config import CurateRecipe
+from ..verdicts import rules
+from ..verdicts.rules import FAIL
 
 BINS = 42
 COLORS = {"pass": "#7d8596", "flag": "#efb44c", "fail": "#f2735c"}

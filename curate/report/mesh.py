@@ -9,7 +9,7 @@ import cv2
 import numpy as np
 from jaxtyping import Bool, Float32, Int32, UInt8
 
-from shared.clip import AnnotatedClip
+from ...shared.clip import AnnotatedClip
 
 MAX_DEPTH_IN_MEDIANS = 12.0
 """Points beyond this many median depths are drawn at that depth, so that 16 bits resolve the near ones."""

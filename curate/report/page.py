@@ -5,15 +5,15 @@ from typing import Any, NamedTuple
 
 from markupsafe import Markup
 
-from curate.config import CurateRecipe
-from curate.report.clip_page import pages
-from curate.report.gallery import Card
-from curate.report.histograms import Histogram
-from curate.report.summary import Summary
-from curate.verdicts.explain import complaint
-from curate.verdicts.reviews import MARKS
-from shared.config import dump
-from shared.process import terminal
+from ...shared.config import dump
+from ...shared.process import terminal
+from ..config import CurateRecipe
+from ..verdicts.explain import complaint
+from ..verdicts.reviews import MARKS
+from .clip_page import pages
+from .gallery import Card
+from .histograms import Histogram
+from .summary import Summary
 
 _FACETS = {
     "camera_motion": "Largest camera motion",

@@ -8,11 +8,11 @@ import cv2
 import numpy as np
 from jaxtyping import Bool, Float32, Float64, UInt32
 
-from curate.report import static_scene
-from curate.report.mesh import MAX_DEPTH_IN_MEDIANS, Mesh, View, triangulate
-from shared.clip import AnnotatedClip
-from shared.labels.instances import Instance, dynamic_instances
-from shared.labels.visualize import instance_color
+from ...shared.clip import AnnotatedClip
+from ...shared.labels.instances import Instance, dynamic_instances
+from ...shared.labels.visualize import instance_color
+from . import static_scene
+from .mesh import MAX_DEPTH_IN_MEDIANS, Mesh, View, triangulate
 
 VERTEX = np.dtype([("p", "<u2", 3), ("padding", "<u2"), ("color", "u1", 4)])
 """The layout of a vertex in the page's buffer. Positions are in units of `Scene.step`."""

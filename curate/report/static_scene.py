@@ -11,7 +11,7 @@ import cv2
 import numpy as np
 from jaxtyping import Bool, Float32
 
-from curate.report.mesh import Mesh, View, join, triangulate
+from .mesh import Mesh, View, join, triangulate
 
 MAX_VIEWS = 9
 """The static scene is made of at most this many frames."""

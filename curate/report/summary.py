@@ -9,12 +9,12 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from jaxtyping import Bool, UInt64
 
-from curate.check import OUTCOMES
-from curate.verdicts.explain import advice, complaint
-from curate.verdicts.rules import JudgedTable
-from shared.process import terminal
-from shared.shards.index import SCORE
-from shared.shards.kept import kept_lengths
+from ...shared.process import terminal
+from ...shared.shards.index import SCORE
+from ...shared.shards.kept import kept_lengths
+from ..check import OUTCOMES
+from ..verdicts.explain import advice, complaint
+from ..verdicts.rules import JudgedTable
 
 MOST_REASONS = 4
 """The number of main reasons that the terminal names."""

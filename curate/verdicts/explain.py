@@ -7,17 +7,17 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
-from curate import stretches
-from curate.check import OUTCOMES, Check, Outcome, thresholds_of
-from curate.checks import Checks
-from curate.config import CurateRecipe
-from curate.find import find_row
-from curate.upgrade import FORMER_CHECKS
-from curate.verdicts import rules
-from shared.config import meanings
-from shared.process import terminal
-from shared.shards.index import SCORE
-from shared.shards.selection import find_selected, is_current
+from ...shared.config import meanings
+from ...shared.process import terminal
+from ...shared.shards.index import SCORE
+from ...shared.shards.selection import find_selected, is_current
+from .. import stretches
+from ..check import OUTCOMES, Check, Outcome, thresholds_of
+from ..checks import Checks
+from ..config import CurateRecipe
+from ..find import find_row
+from ..upgrade import FORMER_CHECKS
+from . import rules
 
 _COMPLAINTS = {
     "duplicates": "looks like another clip",

@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from fnmatch import fnmatchcase
 
-from curate.config import Licences
+from ..config import Licences
 
 COMMERCIAL = (
     "apache-2.0",

@@ -8,11 +8,11 @@ import numpy as np
 import pyarrow as pa
 from jaxtyping import Float, Float32
 
-from curate.check import Check, thresholds_of
-from curate.config import CurateRecipe
-from curate.verdicts import rules
-from curate.verdicts.rules import JudgedTable
-from shared.shards.index import SCORE
+from ...shared.shards.index import SCORE
+from ..check import Check, thresholds_of
+from ..config import CurateRecipe
+from . import rules
+from .rules import JudgedTable
 
 STEEPNESS = 4
 FACTORS = {"flag": 0.85, "fail": 0.3}

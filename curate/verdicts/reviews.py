@@ -3,10 +3,10 @@
 import json
 from collections.abc import Mapping
 
-from curate.check import DEPTH, GEOMETRY, MASKS
-from shared import files, tables
-from shared.errors import InputError
-from shared.shards.selection import LABELS
+from ...shared import files, tables
+from ...shared.errors import InputError
+from ...shared.shards.selection import LABELS
+from ..check import DEPTH, GEOMETRY, MASKS
 
 DOUBTS = {"drop": LABELS, "wrong depth": DEPTH, "wrong camera": GEOMETRY, "wrong mask": MASKS}
 """The labels that each mark rejects."""

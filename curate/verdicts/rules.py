@@ -10,8 +10,11 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from jaxtyping import Bool, Int8, Int32, Int64
 
-from curate import stretches
-from curate.check import (
+from ...shared.config import Config
+from ...shared.shards.index import SCORE, distinct_texts
+from ...shared.shards.selection import LABELS
+from .. import stretches
+from ..check import (
     INSTANCE_SEPARATOR,
     MAX_INSTANCES,
     OUTCOMES,
@@ -23,13 +26,10 @@ from curate.check import (
     is_beyond,
     thresholds_of,
 )
-from curate.checks import Checks
-from curate.config import CurateRecipe, checks_for
-from curate.verdicts import licences
-from curate.verdicts.reviews import DOUBTS
-from shared.config import Config
-from shared.shards.index import SCORE, distinct_texts
-from shared.shards.selection import LABELS
+from ..checks import Checks
+from ..config import CurateRecipe, checks_for
+from . import licences
+from .reviews import DOUBTS
 
 Rows = Int64[np.ndarray, " N"]
 FAIL = OUTCOMES.index("fail")

@@ -4,10 +4,10 @@ from typing import ClassVar, Literal
 
 import numpy as np
 
-from annotate.annotator import Annotator
-from annotate.labels import Labels
-from shared.clip import RawDepth
-from shared.errors import InputError
+from worldreel.annotate.annotator import Annotator
+from worldreel.annotate.labels import Labels
+from worldreel.shared.clip import RawDepth
+from worldreel.shared.errors import InputError
 
 
 class MyDepth(Annotator):

@@ -2,7 +2,7 @@
 
 from typing import ClassVar
 
-from curate.check import Check, Thresholds
+from worldreel.curate.check import Check, Thresholds
 
 
 class Exposure(Check):

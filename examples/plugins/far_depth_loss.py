@@ -1,6 +1,6 @@
 """A loss: worldreel train OUT RUN --set phases.1.stage.decoding.far_depth.weight=0.5"""
 
-from train.loss import Term
+from worldreel.train.loss import Term
 
 
 class FarDepth(Term):

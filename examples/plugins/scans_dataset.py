@@ -4,8 +4,8 @@ from typing import ClassVar, Literal
 
 import numpy as np
 
-from annotate.datasets.dataset import About, Choice, Facts, Frame, Scene
-from shared import files
+from worldreel.annotate.datasets.dataset import About, Choice, Facts, Frame, Scene
+from worldreel.shared import files
 
 
 class MyScans(Choice):

@@ -6,14 +6,14 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from pipelines import sources
-from pipelines.engine.manifest import Manifest, Shard
-from pipelines.engine.progress import Progress
-from pipelines.engine.shard import video_key
-from pipelines.maintain.changes import Changes
-from pipelines.maintain.stored import Stored
-from pipelines.sources.lists import Entry
-from shared import files
+from ...shared import files
+from .. import sources
+from ..engine.manifest import Manifest, Shard
+from ..engine.progress import Progress
+from ..engine.shard import video_key
+from ..maintain.changes import Changes
+from ..maintain.stored import Stored
+from ..sources.lists import Entry
 
 log = logging.getLogger(__name__)
 

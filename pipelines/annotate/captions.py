@@ -14,25 +14,25 @@ from typing import Any, Literal
 
 import yaml
 
-from annotate.networks import sharing
-from annotate.plan import Plan
-from annotate.text.base import Describer, Off
-from annotate.text.embedding import Embedding
-from annotate.text.transformers import TransformersCaptioner
-from pipelines.engine.config import Fleet
-from pipelines.engine.parallel import map_tasks
-from pipelines.engine.tasks import Done, Task, Worker
-from pipelines.engine.workers import calls
-from pipelines.engine.workers.pool import InlinePool, LocalPool, WorkerPool, this_machine
-from pipelines.engine.workers.sizing import Machine, fit_workers
-from pipelines.recipes import CaptionChoice, EmbeddingChoice
-from shared import config, files, shards
-from shared.config import Config
-from shared.errors import InputError
-from shared.output import Output
-from shared.process import device, terminal
-from shared.process.terminal import number
-from shared.shards.selection import has_selection
+from ...annotate.networks import sharing
+from ...annotate.plan import Plan
+from ...annotate.text.base import Describer, Off
+from ...annotate.text.embedding import Embedding
+from ...annotate.text.transformers import TransformersCaptioner
+from ...shared import config, files, shards
+from ...shared.config import Config
+from ...shared.errors import InputError
+from ...shared.output import Output
+from ...shared.process import device, terminal
+from ...shared.process.terminal import number
+from ...shared.shards.selection import has_selection
+from ..engine.config import Fleet
+from ..engine.parallel import map_tasks
+from ..engine.tasks import Done, Task, Worker
+from ..engine.workers import calls
+from ..engine.workers.pool import InlinePool, LocalPool, WorkerPool, this_machine
+from ..engine.workers.sizing import Machine, fit_workers
+from ..recipes import CaptionChoice, EmbeddingChoice
 
 log = logging.getLogger(__name__)
 
@@ -129,7 +129,7 @@ def _start(
     out: str, label: Label, overrides: Sequence[str], *, address: str | None, inline: bool
 ) -> tuple[WorkerPool, Options]:
     """The worker pool and the options: OUT's own model or else the default, on GPUs if there are any, with the overrides."""
-    from pipelines.engine.ray_pool import RayPool
+    from ..engine.ray_pool import RayPool
 
     cluster = RayPool(address) if address is not None and not inline else None
     machines = cluster.machines() if cluster else [this_machine(with_gpus=True)]

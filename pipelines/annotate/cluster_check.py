@@ -6,12 +6,12 @@ import shutil
 from importlib.metadata import distributions
 from typing import Any
 
-from pipelines.annotate import preflight, weights
-from pipelines.engine.cluster import machines
-from pipelines.recipes import AnnotateRecipe
-from shared import files
-from shared.errors import InputError
-from shared.process import device
+from ...shared import files
+from ...shared.errors import InputError
+from ...shared.process import device
+from ..engine.cluster import machines
+from ..recipes import AnnotateRecipe
+from . import preflight, weights
 
 _PACKAGES = ("av", "numpy", "opencv-python-headless", "pyarrow", "scenedetect-headless", "torch", "transformers")
 """The packages on which labels depend."""

@@ -1,13 +1,13 @@
 """`worldreel annotate --dry-run`: the stages that would run, what they download, and a forecast for the whole source."""
 
-from annotate.networks import weights
-from annotate.networks.weights import Network
-from annotate.plan import Plan
-from annotate.stage import Stage
-from pipelines import recipes, sources
-from pipelines.annotate import forecast, gpu_memory
-from shared import files
-from shared.process import terminal
+from ...annotate.networks import weights
+from ...annotate.networks.weights import Network
+from ...annotate.plan import Plan
+from ...annotate.stage import Stage
+from ...shared import files
+from ...shared.process import terminal
+from .. import recipes, sources
+from . import forecast, gpu_memory
 
 
 def show(source: str, out: str, recipe: recipes.AnnotateRecipe, *, limit: int | None, on_cluster: bool) -> None:

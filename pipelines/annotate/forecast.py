@@ -11,20 +11,20 @@ from statistics import fmean
 
 import numpy as np
 
-from annotate.datasets.dataset import Dataset
-from annotate.ingest import cut_list, given, sampling
-from pipelines import sources
-from pipelines.annotate import pools, redo
-from pipelines.annotate.worker import TaskRunner
-from pipelines.engine import manifest
-from pipelines.engine.progress import Progress, duration
-from pipelines.engine.tasks import Task
-from pipelines.engine.workers import pool
-from pipelines.recipes import AnnotateRecipe
-from pipelines.sources import Entry
-from shared import files, video
-from shared.errors import InputError
-from shared.process.terminal import number
+from ...annotate.datasets.dataset import Dataset
+from ...annotate.ingest import cut_list, given, sampling
+from ...shared import files, video
+from ...shared.errors import InputError
+from ...shared.process.terminal import number
+from .. import sources
+from ..engine import manifest
+from ..engine.progress import Progress, duration
+from ..engine.tasks import Task
+from ..engine.workers import pool
+from ..recipes import AnnotateRecipe
+from ..sources import Entry
+from . import pools, redo
+from .worker import TaskRunner
 
 _SAMPLE_VIDEOS = 20
 _TRIAL_PIXELS, _MIN_TRIAL_FRAMES = 49 * 240 * 368, 17
@@ -109,7 +109,7 @@ def _clip_lengths(entry: Entry, recipe: AnnotateRecipe) -> list[int]:
     cut = recipe.cut
     try:
         if isinstance(recipe.source, Dataset):
-            from annotate.datasets.importing import clips as importing  # it imports torch
+            from ...annotate.datasets.importing import clips as importing  # it imports torch
 
             return [
                 len(span.frames) for span in importing.spans(recipe.source.open(entry.uri), cut, {}) if not span.reason

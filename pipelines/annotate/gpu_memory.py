@@ -1,9 +1,9 @@
 """The least GPU memory that a recipe needs: all its weights, plus the working memory of its largest stage."""
 
-from annotate.annotator import Annotator
-from pipelines.recipes import AnnotateRecipe
-from shared.errors import InputError
-from shared.process import device
+from ...annotate.annotator import Annotator
+from ...shared.errors import InputError
+from ...shared.process import device
+from ..recipes import AnnotateRecipe
 
 
 def needed(recipe: AnnotateRecipe) -> dict[str, int]:

@@ -7,17 +7,17 @@ import cv2
 import numpy as np
 import torch
 
-from annotate.networks import weights
-from annotate.plan import Plan
-from annotate.provenance import ReadEarlier
-from annotate.runner import Runner
-from curate import measure
-from pipelines.annotate import gpu_memory
-from pipelines.proofs import verdicts
-from pipelines.recipes import AnnotateRecipe
-from shared.clip import AnnotatedClip, Cameras, Clip
-from shared.errors import InputError
-from shared.process.clock import Clock
+from ...annotate.networks import weights
+from ...annotate.plan import Plan
+from ...annotate.provenance import ReadEarlier
+from ...annotate.runner import Runner
+from ...curate import measure
+from ...shared.clip import AnnotatedClip, Cameras, Clip
+from ...shared.errors import InputError
+from ...shared.process.clock import Clock
+from ..proofs import verdicts
+from ..recipes import AnnotateRecipe
+from . import gpu_memory
 
 _TRIAL_SHAPE = (5, 128, 192)
 """Frames, height and width: the smallest clip that every network accepts."""

@@ -4,25 +4,25 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from pipelines import sources
-from pipelines.engine.manifest import Run
-from pipelines.engine.shard import Folders
-from pipelines.engine.tasks import Worker
-from pipelines.engine.workers.pool import InlinePool, LocalPool, WorkerPool, this_machine
-from pipelines.engine.workers.sizing import Machine, fit_workers
-from shared import files
-from shared.files import addresses
+from ...shared import files
+from ...shared.files import addresses
+from .. import sources
+from ..engine.manifest import Run
+from ..engine.shard import Folders
+from ..engine.tasks import Worker
+from ..engine.workers.pool import InlinePool, LocalPool, WorkerPool, this_machine
+from ..engine.workers.sizing import Machine, fit_workers
 
 if TYPE_CHECKING:
-    from pipelines.recipes import AnnotateRecipe
+    from ..recipes import AnnotateRecipe
 
 
 _BYTES_PER_PIXEL = 150
 """Memory per pixel of every frame while a clip is annotated: frames, labels and intermediate results."""
 _PROCESS_BYTES = 2 << 30
 """The memory of a process with torch and the other libraries, before it gets a clip."""
-_WORKER = "pipelines.annotate.worker:TaskRunner"
-_NETWORKS = "pipelines.annotate.worker:load_networks"
+_WORKER = "worldreel.pipelines.annotate.worker:TaskRunner"
+_NETWORKS = "worldreel.pipelines.annotate.worker:load_networks"
 
 
 def starter(
@@ -40,7 +40,7 @@ def starter(
             return InlinePool(worker(recipe, annotates=True, **arguments))
         if address is None:
             return LocalPool(workers(recipe, None, **arguments))
-        from pipelines.engine.ray_pool import RayPool
+        from ..engine.ray_pool import RayPool
 
         pool = RayPool(address)
         pool.workers = workers(recipe, pool.machines(), **arguments)

@@ -6,10 +6,10 @@ import shutil
 
 import numpy as np
 
-from annotate.plan import Plan
-from shared import files
-from shared.errors import InputError
-from shared.process import device
+from ...annotate.plan import Plan
+from ...shared import files
+from ...shared.errors import InputError
+from ...shared.process import device
 
 log = logging.getLogger(__name__)
 
@@ -48,7 +48,7 @@ def check_codecs() -> None:
     """Check that videos can be decoded, and that a few encoded frames can be read back. Raises InputError if PyAV cannot do it."""
     import av
 
-    from shared.shards import codecs
+    from ...shared.shards import codecs
 
     advice = "install PyAV's own wheel: pip install av"
     if missing := [name for name in _DECODERS if name not in av.codecs_available]:

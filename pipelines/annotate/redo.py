@@ -7,15 +7,15 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from annotate.annotator import Annotator
-from annotate.provenance import ReadEarlier
-from pipelines.maintain.options import label_options, stored_options
-from shared import shards
-from shared.clip import AnnotatedClip
-from shared.config import RECORDED, differences, digest
+from ...annotate.annotator import Annotator
+from ...annotate.provenance import ReadEarlier
+from ...shared import shards
+from ...shared.clip import AnnotatedClip
+from ...shared.config import RECORDED, differences, digest
+from ..maintain.options import label_options, stored_options
 
 if TYPE_CHECKING:
-    from pipelines.recipes import AnnotateRecipe
+    from ..recipes import AnnotateRecipe
 
 
 def conflicts(saved: dict[str, Any], recipe: "AnnotateRecipe") -> dict[str, tuple[Any, Any]]:
@@ -64,7 +64,7 @@ def reuse(
 
 def text_licences(clip: AnnotatedClip, out: str) -> set[str]:
     """The licences of the models whose caption and embedding a reused clip has kept. The recipe need not have those models."""
-    from pipelines.annotate.captions import model_of_run  # not at the top: it imports the recipes
+    from .captions import model_of_run  # not at the top: it imports the recipes
 
     licences = set(re.findall(r" \(licence: (.*)\)$", clip.caption_source))
     if clip.embedding is not None and (model := model_of_run(out, "embedding")):

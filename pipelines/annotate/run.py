@@ -8,32 +8,32 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from pipelines import sources
-from pipelines.annotate import pools, preflight, status
-from pipelines.annotate.batches import OpenBatches
-from pipelines.annotate.redo import conflicts, label_keys
-from pipelines.engine import manifest
-from pipelines.engine.journal import Journal
-from pipelines.engine.manifest import Run
-from pipelines.engine.progress import Display, Progress
-from pipelines.engine.scheduler import Scheduler
-from pipelines.engine.shard import Folders, artifacts_folder, artifacts_folders, remove_leftovers
-from pipelines.engine.tars import Tars
-from pipelines.engine.workers.pool import WorkerPool
-from pipelines.maintain import changes, folder, replacement
-from pipelines.maintain.options import label_options, stored_options
-from pipelines.maintain.stored import Stored
-from pipelines.sources import left_out
-from shared import config, files, output
-from shared.errors import InputError
-from shared.output import Output, kinds
-from shared.process import terminal
-from shared.process.terminal import number
+from ...shared import config, files, output
+from ...shared.errors import InputError
+from ...shared.output import Output, kinds
+from ...shared.process import terminal
+from ...shared.process.terminal import number
+from .. import sources
+from ..engine import manifest
+from ..engine.journal import Journal
+from ..engine.manifest import Run
+from ..engine.progress import Display, Progress
+from ..engine.scheduler import Scheduler
+from ..engine.shard import Folders, artifacts_folder, artifacts_folders, remove_leftovers
+from ..engine.tars import Tars
+from ..engine.workers.pool import WorkerPool
+from ..maintain import changes, folder, replacement
+from ..maintain.options import label_options, stored_options
+from ..maintain.stored import Stored
+from ..sources import left_out
+from . import pools, preflight, status
+from .batches import OpenBatches
+from .redo import conflicts, label_keys
 
 if TYPE_CHECKING:
     from rich.console import Console
 
-    from pipelines.recipes import AnnotateRecipe
+    from ..recipes import AnnotateRecipe
 
 log = logging.getLogger(__name__)
 
@@ -87,7 +87,7 @@ def annotate(
     replaces the recipe's workers. Raises InputError or StorageError, one sentence, if annotation cannot start or continue,
     has labeled no clip, or could not replace a finished one.
     """
-    from pipelines.recipes import for_source
+    from ..recipes import for_source
 
     if retry not in (None, "failed", "quarantined"):
         raise InputError(f"--retry {retry}: expected failed or quarantined")

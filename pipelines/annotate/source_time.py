@@ -3,11 +3,11 @@
 from collections import Counter
 from dataclasses import dataclass, field
 
-from annotate.ingest.sampling import GAP, LEFTOVER, SKIPPED, SOURCE, TIME_SCORES, UNEVEN, UNREAD
-from pipelines.engine.progress import duration, split_reason
-from shared import files, shards
-from shared.process.terminal import number
-from shared.shards.index import SCORE
+from ...annotate.ingest.sampling import GAP, LEFTOVER, SKIPPED, SOURCE, TIME_SCORES, UNEVEN, UNREAD
+from ...shared import files, shards
+from ...shared.process.terminal import number
+from ...shared.shards.index import SCORE
+from ..engine.progress import duration, split_reason
 
 _CAUSES = {
     LEFTOVER: "left over at the ends of shots",

@@ -3,14 +3,14 @@
 import json
 from collections.abc import Sequence
 
-from pipelines import upgrade
-from pipelines.annotate import source_time
-from pipelines.engine.progress import Progress
-from pipelines.sources import left_out
-from shared import files, output
-from shared.errors import InputError
-from shared.output import kinds
-from shared.process import terminal
+from ...shared import files, output
+from ...shared.errors import InputError
+from ...shared.output import kinds
+from ...shared.process import terminal
+from .. import upgrade
+from ..engine.progress import Progress
+from ..sources import left_out
+from . import source_time
 
 _DETAILS = (
     "All reasons are in shards/*.parquet, in the rows with the status failed, and the last output of their workers is in "

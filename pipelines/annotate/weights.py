@@ -5,13 +5,13 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
-from annotate.networks import weights
-from annotate.networks.weights import HasStages, Network
-from pipelines.engine.workers.pool import this_machine
-from pipelines.proofs import verdicts
-from pipelines.recipes import AnnotateRecipe
-from shared.config import Config
-from shared.errors import InputError
+from ...annotate.networks import weights
+from ...annotate.networks.weights import HasStages, Network
+from ...shared.config import Config
+from ...shared.errors import InputError
+from ..engine.workers.pool import this_machine
+from ..proofs import verdicts
+from ..recipes import AnnotateRecipe
 
 log = logging.getLogger(__name__)
 

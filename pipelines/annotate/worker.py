@@ -11,27 +11,27 @@ from typing import TYPE_CHECKING, Any
 
 import cv2
 
-from annotate.datasets.dataset import Dataset, Footage
-from annotate.ingest import cut as cutting
-from annotate.ingest import cut_list
-from annotate.ingest.given import KnownCamera
-from annotate.networks import sharing
-from pipelines.annotate import redo
-from pipelines.engine import packing
-from pipelines.engine.shard import read_source_hash, write_source_hash
-from pipelines.engine.tasks import Task
-from pipelines.engine.workers import calls
-from pipelines.maintain.removed import Removed
-from pipelines.sources import Entry, datasets
-from shared import files, shards, video
-from shared.clip import AnnotatedClip
-from shared.errors import InputError, UnreadInput
-from shared.files import addresses
-from shared.process.clock import Clock
+from ...annotate.datasets.dataset import Dataset, Footage
+from ...annotate.ingest import cut as cutting
+from ...annotate.ingest import cut_list
+from ...annotate.ingest.given import KnownCamera
+from ...annotate.networks import sharing
+from ...shared import files, shards, video
+from ...shared.clip import AnnotatedClip
+from ...shared.errors import InputError, UnreadInput
+from ...shared.files import addresses
+from ...shared.process.clock import Clock
+from ..engine import packing
+from ..engine.shard import read_source_hash, write_source_hash
+from ..engine.tasks import Task
+from ..engine.workers import calls
+from ..maintain.removed import Removed
+from ..sources import Entry, datasets
+from . import redo
 
 if TYPE_CHECKING:
-    from pipelines.annotate.labeler import Labeler
-    from pipelines.recipes import AnnotateRecipe
+    from ..recipes import AnnotateRecipe
+    from .labeler import Labeler
 
 
 IsWanted = Callable[[cutting.Span], bool]
@@ -98,8 +98,8 @@ class SceneClips:
     def cut(self, entry: Entry, to: str, is_wanted: IsWanted) -> str:
         """Writes the list of the scene's wanted clips. Raises InputError if the scene is excluded, or its labels fail a check."""
         # not at the top: they import torch, which a worker that only cuts videos does not need
-        from annotate.datasets.importing import clips as importing
-        from annotate.datasets.importing import selfcheck
+        from ...annotate.datasets.importing import clips as importing
+        from ...annotate.datasets.importing import selfcheck
 
         self._dataset.refuse_excluded(entry.uri, entry.place or entry.uri)
         scene = self._open(entry.uri)
@@ -110,7 +110,7 @@ class SceneClips:
         return scene.facts.unused
 
     def load(self, cut_uri: str, number: int) -> AnnotatedClip:
-        from annotate.datasets.importing import clips as importing
+        from ...annotate.datasets.importing import clips as importing
 
         span = cut_list.read_span(cut_uri, number)
         return importing.load(self._open(span.video.uri), span, self._cut, self._dataset.kind)
@@ -143,7 +143,7 @@ class TaskRunner:
 
         Raises InputError if this machine lacks a file of `shared`, which the scheduler sees.
         """
-        from pipelines.recipes import AnnotateRecipe
+        from ..recipes import AnnotateRecipe
 
         if missing := next(itertools.filterfalse(files.exists, shared), None):
             raise InputError(
@@ -158,7 +158,7 @@ class TaskRunner:
         self._labeler = self._load(threads) if annotates else None
 
     def _load(self, threads: int) -> "Labeler":
-        from pipelines.annotate.labeler import Labeler  # not at the top: it imports torch
+        from .labeler import Labeler  # not at the top: it imports torch
 
         with sharing.loading_through(sharing.Client(calls.caller) if calls.caller else None):
             labeler = Labeler(self._recipe, threads)
@@ -228,7 +228,7 @@ def load_networks(*, recipe: dict[str, Any], stages: list[str], threads: int) ->
     """The network process: it loads the networks of these stages, and runs them for the workers of its group."""
     import torch
 
-    from pipelines.recipes import AnnotateRecipe
+    from ..recipes import AnnotateRecipe
 
     cv2.setNumThreads(threads)
     torch.set_num_threads(threads)

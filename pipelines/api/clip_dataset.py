@@ -6,8 +6,8 @@ from collections.abc import Collection
 import pyarrow as pa
 from torch.utils.data import Dataset
 
-from pipelines.api.items import Item, Items, Split
-from shared.shards.kept import sampling_weights
+from ...shared.shards.kept import sampling_weights
+from .items import Item, Items, Split
 
 
 class ClipDataset(Dataset[Item]):

@@ -11,17 +11,17 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from pipelines.curate.kept import ClipFilter
-from shared import files, shards, video
-from shared.clip import AnnotatedClip
-from shared.errors import InputError
-from shared.process import system
-from shared.process.clock import Clock
-from shared.shards.kept import read_kept
+from ...shared import files, shards, video
+from ...shared.clip import AnnotatedClip
+from ...shared.errors import InputError
+from ...shared.process import system
+from ...shared.process.clock import Clock
+from ...shared.shards.kept import read_kept
+from ..curate.kept import ClipFilter
 
 if TYPE_CHECKING:
-    from pipelines.annotate.labeler import Labeler
-    from pipelines.recipes import AnnotateRecipe
+    from ..annotate.labeler import Labeler
+    from ..recipes import AnnotateRecipe
 
 log = logging.getLogger(__name__)
 
@@ -80,14 +80,14 @@ def label(
 
 
 def _recipe(name: str, options: Sequence[str]) -> "AnnotateRecipe":
-    from pipelines import recipes
+    from .. import recipes
 
     return recipes.annotate_recipe(_automatic() if name == "auto" else name, [*recipes.without_gpu(name), *options])
 
 
 @functools.cache
 def _automatic() -> "AnnotateRecipe | dict":
-    from pipelines import recipes
+    from .. import recipes
 
     with files.scratch_folder() as new_run:
         recipe, why = recipes.choose_and_fetch(new_run)
@@ -99,8 +99,8 @@ def _automatic() -> "AnnotateRecipe | dict":
 def _load_labeler(recipe_json: str) -> "Labeler":
     import torch
 
-    from pipelines.annotate.labeler import Labeler
-    from pipelines.recipes import AnnotateRecipe
+    from ..annotate.labeler import Labeler
+    from ..recipes import AnnotateRecipe
 
     recipe = AnnotateRecipe.model_validate_json(recipe_json)
     for annotator in recipe.annotators:
@@ -121,7 +121,7 @@ def _clip_of_array(rgb: np.ndarray, fps: float) -> AnnotatedClip:
 
 
 def _clips_of_video(uri: str, fps: float | None, recipe: "AnnotateRecipe") -> Iterator[AnnotatedClip]:
-    from annotate.ingest import cut
+    from ...annotate.ingest import cut
 
     uri = files.absolute(uri)  # also without a signature, which messages must not show
     probed = video.probe(uri, decoder=recipe.cut.decoder, folder_fps=float(fps or recipe.cut.folder_fps))

@@ -7,13 +7,13 @@ from typing import Any
 
 import numpy as np
 
-from pipelines.export import viewer
-from pipelines.train import generate as command
-from pipelines.train import test_sets
-from shared.clip import AnnotatedClip
-from shared.errors import InputError
-from shared.video import photo
-from train.generate.sampling import Sampler
+from ...shared.clip import AnnotatedClip
+from ...shared.errors import InputError
+from ...shared.video import photo
+from ...train.generate.sampling import Sampler
+from ..export import viewer
+from ..train import generate as command
+from ..train import test_sets
 
 PathLike = str | os.PathLike[str]
 

@@ -10,13 +10,13 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import torch
 
-from shared import files
-from shared.clip import AnnotatedClip, Motion
-from shared.errors import InputError
-from shared.geometry.resize import Resize
-from shared.labels.pixel_filter import PixelFilter
-from shared.shards.kept import NAMED_CLIPS, WEIGHTING, kept_lengths, read_kept, sampling_weights
-from shared.shards.selection import check_current, iter_row_groups, read_schema, selection_uri
+from ...shared import files
+from ...shared.clip import AnnotatedClip, Motion
+from ...shared.errors import InputError
+from ...shared.geometry.resize import Resize
+from ...shared.labels.pixel_filter import PixelFilter
+from ...shared.shards.kept import NAMED_CLIPS, WEIGHTING, kept_lengths, read_kept, sampling_weights
+from ...shared.shards.selection import check_current, iter_row_groups, read_schema, selection_uri
 
 Split = Literal["train", "validation", "test"]
 Item = dict[str, Any]

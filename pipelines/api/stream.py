@@ -12,8 +12,8 @@ from webdataset import filters
 from webdataset.compat import FluidWrapper
 from webdataset.utils import pytorch_worker_info
 
-from pipelines.api.items import Items, Split
-from shared.errors import InputError
+from ...shared.errors import InputError
+from .items import Items, Split
 
 SHUFFLED_ROWS = 10_000
 """The size of the shuffle buffer. It holds rows of the selection, not clips, so it can be large."""

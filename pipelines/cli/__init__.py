@@ -7,11 +7,11 @@ import sys
 from contextlib import suppress
 from importlib import import_module
 
-from pipelines.cli import notes
-from pipelines.cli.common import UsageError
-from pipelines.cli.common import app as app
-from shared.errors import StorageError, is_refusal
-from shared.process import signals, system, terminal
+from ...shared.errors import StorageError, is_refusal
+from ...shared.process import signals, system, terminal
+from . import notes
+from .common import UsageError
+from .common import app as app
 
 _FILES = ("annotate", "curate", "clips", "remove", "train", "generate", "config", "evaluate", "experiments", "tools")
 for _name in (*_FILES, "old_commands"):

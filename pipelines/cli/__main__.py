@@ -1,5 +1,5 @@
-"""`python -m pipelines.cli`."""
+"""`python -m worldreel.pipelines.cli`."""
 
-from pipelines.cli import main
+from . import main
 
 main()

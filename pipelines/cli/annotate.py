@@ -5,7 +5,7 @@ from typing import Annotated, Any
 
 import typer
 
-from pipelines.cli.common import (
+from .common import (
     Address,
     Inline,
     Out,
@@ -49,11 +49,11 @@ def annotate(
     ] = False,
 ) -> None:
     """Cut videos into clips, label them, and write WebDataset shards. Run it again to resume."""
-    from pipelines import recipes
-    from pipelines.annotate import captions, run
-    from shared import output
-    from shared.files import addresses
-    from shared.output import kinds
+    from ...shared import output
+    from ...shared.files import addresses
+    from ...shared.output import kinds
+    from .. import recipes
+    from ..annotate import captions, run
 
     source = addresses.remember(source)
     output.check(out, kinds.ANNOTATION)  # before weights are downloaded
@@ -64,7 +64,7 @@ def annotate(
     elsewhere = recipes.without_gpu(recipe, out, on_cluster=address is not None)
     config = recipes.annotate_recipe(base, [*elsewhere, *set_], source)
     if dry_run:
-        from pipelines.annotate.dry_run import show
+        from ..annotate.dry_run import show
 
         show(source, out, config, limit=limit, on_cluster=address is not None)
         return

@@ -4,9 +4,9 @@ from typing import Annotated, Literal
 
 import typer
 
-from pipelines.cli.common import RESULTS, Clip, Out, app
-from shared.errors import InputError
-from shared.process import terminal
+from ...shared.errors import InputError
+from ...shared.process import terminal
+from .common import RESULTS, Clip, Out, app
 
 Kept = Annotated[bool, typer.Option("--kept", help="Only the clips and frames that curate kept.")]
 Commercial = Annotated[bool, typer.Option("--commercial", help="Only clips licensed for commercial use.")]
@@ -18,13 +18,13 @@ Shot = Annotated[
 @app.command(rich_help_panel=RESULTS)
 def status(out: Out, json_: Annotated[bool, typer.Option("--json", help="Print JSON, for programs.")] = False) -> None:
     """Show the progress of an annotation or a training, while it runs or afterwards."""
-    from shared import output
-    from shared.output import kinds
+    from ...shared import output
+    from ...shared.output import kinds
 
     if output.kind_of(out) is kinds.TRAINING:
-        from pipelines.train.status import show
+        from ..train.status import show
     else:
-        from pipelines.annotate.status import show
+        from ..annotate.status import show
 
     show(out, as_json=json_)
 
@@ -45,7 +45,7 @@ def clips(
 
     --search and --like need embeddings: see `worldreel tools embed`.
     """
-    from pipelines.curate.search import show, show_similar
+    from ..curate.search import show, show_similar
 
     if search is None and like is None:
         show(out, kept=kept, reason=reason, as_json=json_)
@@ -66,7 +66,7 @@ def look(
     rerun: Annotated[str | None, typer.Option(help="Also write all labels to this .rrd file, for rerun.")] = None,
 ) -> None:
     """Write a web page that shows a clip or shot in 3-D, with its labels as videos and its verdict. It opens without a server."""
-    from pipelines.export import viewer
+    from ..export import viewer
 
     viewer.look(out, clip, to, shot=shot, beside=beside, ply=ply, rerun=rerun)
 
@@ -110,7 +110,7 @@ def export(
         raise InputError(
             "--kept and --commercial choose many clips, which need a --format; see `worldreel export --help`"
         )
-    from pipelines.export import run
+    from ..export import run
 
     if format_ is None:
         run.export(out, clip, to, size=size or "stored", shot=shot)
@@ -143,13 +143,13 @@ def publish(
     ] = False,
 ) -> None:
     """Write annotated clips as a dataset, or a trained model, with a card. Others can load it without worldreel."""
-    from pipelines.curate.kept import ClipFilter
-    from pipelines.export.publish import clips
-    from shared import output
-    from shared.output import kinds
+    from ...shared import output
+    from ...shared.output import kinds
+    from ..curate.kept import ClipFilter
+    from ..export.publish import clips
 
     if output.kind_of(out) is kinds.TRAINING:
-        from pipelines.export.publish import model  # it imports torch
+        from ..export.publish import model  # it imports torch
 
         card = model.publish(out, dest, step, private=private, dry_run=dry_run)
         done = f"the model is published in {terminal.plain(dest)}"

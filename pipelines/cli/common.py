@@ -7,8 +7,8 @@ from typing import Annotated, Any
 
 import typer
 
-from shared.errors import InputError
-from shared.version import version
+from ...shared.errors import InputError
+from ...shared.version import version
 
 
 class Commands(typer.Typer):

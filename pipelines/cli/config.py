@@ -4,8 +4,8 @@ from typing import Annotated, Literal
 
 import typer
 
-from pipelines.cli.common import MORE, app, set_option
-from shared.errors import InputError
+from ...shared.errors import InputError
+from .common import MORE, app, set_option
 
 SHORT_FORM = {
     "annotate": "cut.frames cut.fps cut.height cut.width cut.max_clips_per_shot depth.kind caption.kind fleet.workers",
@@ -24,8 +24,8 @@ def config(
     set_: Annotated[list[str], set_option("cut.fps=12")] = [],  # noqa: B006
 ) -> None:
     """Print the options that people change most; or all options of a command, as YAML that you can edit and pass to --recipe."""
-    from pipelines import recipes
-    from shared.config import summarize
+    from ...shared.config import summarize
+    from .. import recipes
 
     if command:
         print(recipes.dump_recipe(command, recipe, set_), end="")

@@ -5,8 +5,8 @@ from typing import Annotated
 
 import typer
 
-from pipelines.cli.common import Out, SetCurate, app
-from shared.process import terminal
+from ...shared.process import terminal
+from .common import Out, SetCurate, app
 
 
 @app.command()
@@ -29,14 +29,14 @@ def curate(
     materialize: Annotated[str | None, typer.Option(hidden=True)] = None,  # a released option; now `publish`
 ) -> None:
     """Decide which clips to keep, with reasons. Writes selection.parquet and report/index.html."""
-    from pipelines.curate import decisions, run
+    from ..curate import decisions, run
 
     decided = decisions.resolve(out, recipe, set_, reviews, fresh=fresh)
     for note in decided.notes:
         print(terminal.plain(note), file=sys.stderr)
     summary = run.curate(out, decided.recipe, marks=decided.marks, dry_run=dry_run, explain=explain, verbose=verbose)
     if materialize and summary and not dry_run:
-        from pipelines.cli.clips import publish
+        from .clips import publish
 
         command = terminal.command("worldreel", "publish", out, materialize, "--kept")
         print(f"--materialize is now a command of its own: {command}", file=sys.stderr)

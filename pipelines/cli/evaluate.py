@@ -4,7 +4,8 @@ from typing import Annotated
 
 import typer
 
-from pipelines.cli.common import (
+from ...shared.errors import InputError
+from .common import (
     Address,
     CurateWith,
     Json,
@@ -16,7 +17,6 @@ from pipelines.cli.common import (
     SetTrain,
     evaluate_app,
 )
-from shared.errors import InputError
 
 Inception = Annotated[str | None, typer.Option(help="Inception network as TorchScript, for FID.")]
 I3D = Annotated[str | None, typer.Option(help="I3D network as TorchScript, for FVD.")]
@@ -32,7 +32,7 @@ def audit(
     address: Address = None,
 ) -> None:
     """Find wrong labels and name the cause, by comparing them with optical flow measured in each clip's frames."""
-    from pipelines.evaluate.audit import run
+    from ..evaluate.audit import run
 
     run.audit(source, report, sample=sample, repair=repair, workers=workers, address=address)
 
@@ -57,8 +57,8 @@ def calibrate(
     set_: SetCurate = [],  # noqa: B006
 ) -> None:
     """Measure how well the checks of `curate` find wrong labels: corrupted on purpose, or the errors of an annotator."""
-    from pipelines import recipes
-    from pipelines.evaluate.thresholds import run
+    from .. import recipes
+    from ..evaluate.thresholds import run
 
     config = recipes.curate_recipe(recipe, set_)
     if sum(option is not None for option in (truth, reviews, filmed)) > 1:
@@ -93,7 +93,7 @@ def evaluate_labels(
     json_: Json = None,
 ) -> None:
     """Compare depth, cameras, flow, scene flow and motion masks with ground truth, per clip and in total."""
-    from pipelines.evaluate.labels.run import print_labels
+    from ..evaluate.labels.run import print_labels
 
     print_labels(pred, truth, json_, protocol=protocol, overrides=set_)
 
@@ -125,8 +125,8 @@ def evaluate_model(
 
     `worldreel tools weights fetch --recipe evaluate` downloads the networks that some columns need.
     """
-    from pipelines import recipes
-    from pipelines.evaluate.model import judge, run
+    from .. import recipes
+    from ..evaluate.model import judge, run
 
     options = judge.Networks(
         subject=subject,
@@ -150,8 +150,8 @@ def evaluate_latents(
     clips: Annotated[int, typer.Option(min=1, help="Measure at most this many kept clips.")] = 8,
 ) -> None:
     """Measure how much depth and flow change when the video VAE encodes and decodes them."""
-    from pipelines import recipes
-    from pipelines.evaluate.model import run
+    from .. import recipes
+    from ..evaluate.model import run
 
     run.evaluate_latents(out, recipes.train_recipe(recipe, set_), clips)
 
@@ -165,7 +165,7 @@ def evaluate_rooms(
     match_objects: Annotated[bool, typer.Option("--match-objects", help="As in `generate`.")] = False,
 ) -> None:
     """Generate synthetic rooms from their first frame and caption, and compare them with the true continuation."""
-    from pipelines.evaluate.model import rooms
+    from ..evaluate.model import rooms
 
     for name, value in rooms.evaluate(run, folder, count=count, render=render, match_objects=match_objects).items():
         print(f"{name:20} {value:.3f}")

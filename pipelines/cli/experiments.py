@@ -4,8 +4,8 @@ from typing import Annotated
 
 import typer
 
-from pipelines.cli.common import JudgeWith, Out, SetSweep, SetTrain, evaluate_app
-from pipelines.cli.evaluate import I3D, Inception
+from .common import JudgeWith, Out, SetSweep, SetTrain, evaluate_app
+from .evaluate import I3D, Inception
 
 
 @evaluate_app.command(rich_help_panel="Experiments")
@@ -26,9 +26,9 @@ def ablate(
     set_: SetTrain = [],  # noqa: B006
 ) -> None:
     """Train the variants of the paper's ablation and compare them on held-out clips. Run it again to resume."""
-    from pipelines import recipes
-    from pipelines.evaluate.experiments import ablation
-    from pipelines.evaluate.model.judge import Networks
+    from .. import recipes
+    from ..evaluate.experiments import ablation
+    from ..evaluate.model.judge import Networks
 
     ablation.ablate(
         out,
@@ -52,6 +52,6 @@ def sweep(
     set_: SetSweep = [],  # noqa: B006
 ) -> None:
     """Train on clips selected by thresholds of different strictness, and compare the models. Run it again to resume."""
-    from pipelines.evaluate.experiments import sweep as sweep_
+    from ..evaluate.experiments import sweep as sweep_
 
     sweep_.sweep(out, folder, sweep_.sweep_recipe(recipe, set_))

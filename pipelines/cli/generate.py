@@ -4,8 +4,8 @@ from typing import Annotated, Literal
 
 import typer
 
-from pipelines.cli.common import RESULTS, app
-from shared.process import terminal
+from ...shared.process import terminal
+from .common import RESULTS, app
 
 
 @app.command(rich_help_panel=RESULTS)
@@ -78,9 +78,9 @@ def generate(
     ] = True,
 ) -> None:
     """Generate a video with depth, pointmaps, cameras, scene flow and motion masks from an image and a prompt."""
-    from pipelines.export.publish import hub
-    from pipelines.train import test_sets
-    from shared.video import photo
+    from ...shared.video import photo
+    from ..export.publish import hub
+    from ..train import test_sets
 
     *run, out = run_and_out
     if len(run) > 1:
@@ -94,9 +94,9 @@ def generate(
         raise typer.BadParameter("expected either --image with its --prompt, or --list")
     model = str(hub.model_folder(run[0])) if run else None
     # imported late: they take seconds to load, and a bad image or folder is refused at once
-    from pipelines.export import viewer
-    from pipelines.train import generate as command
-    from train.generate.sampling import Sampler
+    from ...train.generate.sampling import Sampler
+    from ..export import viewer
+    from ..train import generate as command
 
     options = Sampler(
         method=sampler,
@@ -120,6 +120,6 @@ def generate(
 @app.command(rich_help_panel=RESULTS)
 def demo(folder: Annotated[str, typer.Argument(help="The folder to write.")] = "demo") -> None:
     """Annotate, curate, train and generate once, on three filmed clips that ship with packages. Needs no GPU."""
-    from pipelines.demo.run import run_demo
+    from ..demo.run import run_demo
 
     run_demo(folder)

@@ -1,7 +1,7 @@
 """Commands that earlier releases had at the top level. They keep working there, hidden from `--help`."""
 
-from pipelines.cli import evaluate, experiments, tools
-from pipelines.cli.common import app
+from . import evaluate, experiments, tools
+from .common import app
 
 for _command in (
     tools.caption,

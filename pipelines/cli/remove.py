@@ -4,7 +4,7 @@ from typing import Annotated
 
 import typer
 
-from pipelines.cli.common import RESULTS, Out, app
+from .common import RESULTS, Out, app
 
 
 @app.command(rich_help_panel=RESULTS)
@@ -19,6 +19,6 @@ def remove(
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Print what would be removed and remove nothing.")] = False,
 ) -> None:
     """Remove videos or clips from OUT for good: from its shards, its selection and its report. Source files stay."""
-    from pipelines.maintain import remove as removal
+    from ..maintain import remove as removal
 
     removal.remove(out, names or (), listed=list_, dry_run=dry_run)

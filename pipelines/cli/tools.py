@@ -4,7 +4,7 @@ from typing import Annotated
 
 import typer
 
-from pipelines.cli.common import (
+from .common import (
     Address,
     Commands,
     Inline,
@@ -32,7 +32,7 @@ def caption(
     redo: Annotated[bool, typer.Option("--redo", help="Also replace captions that a model wrote.")] = False,
 ) -> None:
     """Write a caption for each clip that has none. No label changes. Run it again to resume."""
-    from pipelines.annotate import captions
+    from ..annotate import captions
 
     captions.add(out, "caption", set_, address=address, inline=inline, redo=redo)
 
@@ -45,7 +45,7 @@ def embed(
     inline: Inline = False,
 ) -> None:
     """Give each clip an embedding, for `clips --search` and so that `curate` finds copies. Run it again to resume."""
-    from pipelines.annotate import captions
+    from ..annotate import captions
 
     captions.add(out, "embedding", set_, address=address, inline=inline)
 
@@ -53,7 +53,7 @@ def embed(
 @tools_app.command(rich_help_panel=_ADD)
 def score(out: Out) -> None:
     """Compute scores that clips lack because their check is newer than they are. Existing scores stay."""
-    from pipelines.curate.score import add_scores
+    from ..curate.score import add_scores
 
     add_scores(out)
 
@@ -63,7 +63,7 @@ def datasets(
     name: Annotated[str | None, typer.Argument(help="Show this dataset only, with its options.")] = None,
 ) -> None:
     """List the datasets that `annotate` and `evaluate audit` read: their names, addresses, licences, sizes and layouts."""
-    from pipelines.sources.datasets import show
+    from ..sources.datasets import show
 
     show(name)
 
@@ -81,8 +81,8 @@ def check_cluster(
     out: Annotated[str | None, typer.Option(help="Also check that every machine can write to this folder.")] = None,
 ) -> None:
     """Check the packages, weights, credentials, disks and system limits of every machine of a cluster."""
-    from pipelines import recipes
-    from pipelines.annotate import cluster_check
+    from .. import recipes
+    from ..annotate import cluster_check
 
     cluster_check.check(address, recipe, recipes.annotate_recipe(recipe, set_), source=source, out=out)
 
@@ -95,8 +95,8 @@ def cache_text(
     set_: SetTrain = [],  # noqa: B006
 ) -> None:
     """Embed the captions of the kept clips once, so that training does not need the text encoder."""
-    from pipelines import recipes
-    from pipelines.train import run as training
+    from .. import recipes
+    from ..train import run as training
 
     training.cache_text(out, folder, recipes.train_recipe(recipe, set_))
 
@@ -112,16 +112,16 @@ WeightsRecipe = Annotated[
 @weights_app.command("list")
 def weights_list(recipe: WeightsRecipe = "paper", set_: SetAnnotate = []) -> None:  # noqa: B006
     """List the networks: address, size, licence, and where they are on this machine."""
-    from pipelines import recipes
-    from pipelines.annotate import weights
-    from pipelines.evaluate.model import published
+    from .. import recipes
+    from ..annotate import weights
+    from ..evaluate.model import published
 
     if recipe == "evaluate":
         weights.show(published.rows())
         return
     rows = weights.list_rows(*recipes.for_cluster_and_here(recipe, set_))
     if recipe in recipes.TRAIN:
-        from pipelines.train.run import base_model
+        from ..train.run import base_model
 
         rows += base_model(recipes.TRAIN[recipe])
     weights.show(rows)
@@ -136,16 +136,16 @@ def weights_fetch(
     ] = False,
 ) -> None:
     """Download the networks that are missing. Some licences must first be accepted with --set; the error message says how."""
-    from pipelines import recipes
-    from pipelines.annotate import weights
-    from pipelines.evaluate.model import published
+    from .. import recipes
+    from ..annotate import weights
+    from ..evaluate.model import published
 
     if recipe == "evaluate":
         weights.show(published.rows(fetched=True))
         return
     weights.show(weights.fetch(*recipes.for_cluster_and_here(recipe, set_)))
     if training:
-        from pipelines.train.run import base_model
+        from ..train.run import base_model
 
         weights.show(base_model(recipes.TRAIN["paper"], fetched=True))
 
@@ -153,9 +153,9 @@ def weights_fetch(
 @weights_app.command("check")
 def weights_check(recipe: WeightsRecipe = "paper", set_: SetAnnotate = []) -> None:  # noqa: B006
     """Check that every file is on this machine and complete, and that the networks are right about a rendered scene."""
-    from pipelines import recipes
-    from pipelines.annotate import weights
-    from pipelines.evaluate.model import published
+    from .. import recipes
+    from ..annotate import weights
+    from ..evaluate.model import published
 
     if recipe == "evaluate":
         published.check()

@@ -4,7 +4,7 @@ from typing import Annotated
 
 import typer
 
-from pipelines.cli.common import SetTrain, UsageError, app
+from .common import SetTrain, UsageError, app
 
 
 @app.command()
@@ -34,8 +34,8 @@ def train(
     For several GPUs use torchrun, --ranks or --address. OUT may be rooms:COUNT, to train on synthetic rooms.
     Several OUTs get their shares by --set 'mixture={NAME: SHARE, ...}'.
     """
-    from pipelines import recipes
-    from train.data import clips
+    from ...train.data import clips
+    from .. import recipes
 
     *outs, run = outs_and_run
     if not outs:
@@ -45,8 +45,8 @@ def train(
         if not (out.startswith("rooms:") or config.unlabeled):
             clips.find(out)
     # imported late: it takes seconds to load, and an OUT without a selection is refused at once
-    from pipelines.train import run as training
-    from train.request import Command
+    from ...train.request import Command
+    from ..train import run as training
 
     launch = [f"--{name}={value}" for name, value in (("ranks", ranks), ("address", address)) if value]
     typed = Command.typed(outs, run, recipe, set_, back_to, launch)

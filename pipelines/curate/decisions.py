@@ -8,13 +8,13 @@ from pathlib import Path
 
 import yaml
 
-from curate import select, upgrade
-from curate.config import CurateRecipe
-from curate.verdicts import reviews
-from pipelines import recipes
-from shared import files
-from shared.config import differences, load
-from shared.errors import InputError
+from ...curate import select, upgrade
+from ...curate.config import CurateRecipe
+from ...curate.verdicts import reviews
+from ...shared import files
+from ...shared.config import differences, load
+from ...shared.errors import InputError
+from .. import recipes
 
 MAX_NAMED_OPTIONS = 6
 

@@ -8,13 +8,13 @@ from typing import Any
 import numpy as np
 import pyarrow.compute as pc
 
-from curate.config import Licences
-from curate.corpus.sorted_rows import hash_texts
-from curate.verdicts import licences
-from shared import config, shards
-from shared.labels.pixel_filter import PixelFilter
-from shared.shards.kept import WEIGHTING, longest_stretch, sampling_weights
-from shared.shards.selection import Frames, check_current, iter_row_groups, read_schema
+from ...curate.config import Licences
+from ...curate.corpus.sorted_rows import hash_texts
+from ...curate.verdicts import licences
+from ...shared import config, shards
+from ...shared.labels.pixel_filter import PixelFilter
+from ...shared.shards.kept import WEIGHTING, longest_stretch, sampling_weights
+from ...shared.shards.selection import Frames, check_current, iter_row_groups, read_schema
 
 Row = dict[str, Any]
 

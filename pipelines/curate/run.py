@@ -4,15 +4,15 @@ import json
 import logging
 from collections.abc import Mapping
 
-from curate import select
-from curate.config import CurateRecipe
-from curate.report.summary import Summary
-from curate.verdicts.explain import explain as explain_clip
-from shared import files
-from shared.errors import InputError
-from shared.output import Output
-from shared.process import terminal
-from shared.shards import selection
+from ...curate import select
+from ...curate.config import CurateRecipe
+from ...curate.report.summary import Summary
+from ...curate.verdicts.explain import explain as explain_clip
+from ...shared import files
+from ...shared.errors import InputError
+from ...shared.output import Output
+from ...shared.process import terminal
+from ...shared.shards import selection
 
 log = logging.getLogger(__name__)
 
@@ -49,7 +49,7 @@ def curate(
 
 def _write_report(target: Output, out: str, summary: Summary, recipe: CurateRecipe) -> None:
     """Commits report/index.html, with a page for some clips, and report/summary.json."""
-    from curate.report import gallery, histograms, page
+    from ...curate.report import gallery, histograms, page
 
     scores = histograms.histograms(summary.sample, recipe) if summary.sample is not None else []
     cards = gallery.cards(target, recipe)

@@ -2,9 +2,9 @@
 
 from typing import Any
 
-from curate import measure
-from shared import shards
-from shared.shards.index import SCORE
+from ...curate import measure
+from ...shared import shards
+from ...shared.shards.index import SCORE
 
 
 def add_scores(out: str) -> int:

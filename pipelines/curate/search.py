@@ -8,11 +8,11 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
-from curate.verdicts.explain import plain_reasons
-from shared import shards
-from shared.errors import InputError
-from shared.process import terminal
-from shared.shards.selection import TRUST, check_current, is_current, iter_selection
+from ...curate.verdicts.explain import plain_reasons
+from ...shared import shards
+from ...shared.errors import InputError
+from ...shared.process import terminal
+from ...shared.shards.selection import TRUST, check_current, is_current, iter_selection
 
 log = logging.getLogger(__name__)
 
@@ -37,8 +37,8 @@ def show_similar(
     out: str, *, text: str | None, like: str | None, top: int, kept: bool, reason: str | None, as_json: bool
 ) -> None:
     """Print the clips that are most similar to the text, or to the clip `like`: id, cosine similarity, source and caption."""
-    from curate.corpus.search import nearest
-    from curate.corpus.sorted_rows import hash_texts
+    from ...curate.corpus.search import nearest
+    from ...curate.corpus.sorted_rows import hash_texts
 
     if text is not None and like is not None:
         raise InputError("--search and --like are both given, expected one of them")
@@ -63,9 +63,9 @@ def show_similar(
 
 
 def _query(out: str, text: str | None, like: str | None) -> np.ndarray:
-    from annotate.text.embedding import Embedding, Encoder
-    from curate.find import find_row
-    from pipelines.annotate.captions import model_of_run
+    from ...annotate.text.embedding import Embedding, Encoder
+    from ...curate.find import find_row
+    from ..annotate.captions import model_of_run
 
     if like is not None:
         if not (embedding := find_row(out, like)["embedding"]):

@@ -5,7 +5,7 @@ import importlib.util
 from dataclasses import dataclass
 from pathlib import Path
 
-from shared.errors import InputError
+from ...shared.errors import InputError
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -5,12 +5,12 @@ from pathlib import Path
 
 import jinja2
 
-from annotate.depth.multiview import Multiview
-from curate.report.clip_page import pages
-from curate.report.gallery import Card
-from pipelines.recipes import AnnotateRecipe
-from shared import files
-from train.config import TrainRecipe
+from ...annotate.depth.multiview import Multiview
+from ...curate.report.clip_page import pages
+from ...curate.report.gallery import Card
+from ...shared import files
+from ...train.config import TrainRecipe
+from ..recipes import AnnotateRecipe
 
 _LOADERS = [jinja2.PackageLoader("pipelines", "demo"), jinja2.PackageLoader("curate", "report")]  # for the theme
 _pages = pages.overlay(loader=jinja2.ChoiceLoader(_LOADERS))

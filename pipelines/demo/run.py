@@ -8,20 +8,20 @@ from pathlib import Path
 
 from rich.console import Console
 
-from annotate.datasets.synthetic import rooms
-from curate.report import gallery
-from pipelines import recipes
-from pipelines.annotate.run import annotate
-from pipelines.curate.run import curate
-from pipelines.demo import footage, page
-from pipelines.export import viewer
-from pipelines.train import generate
-from pipelines.train import run as training
-from pipelines.train.rooms import HELD_OUT
-from shared import output
-from shared.output import kinds
-from shared.process import terminal
-from shared.shards import selection
+from ...annotate.datasets.synthetic import rooms
+from ...curate.report import gallery
+from ...shared import output
+from ...shared.output import kinds
+from ...shared.process import terminal
+from ...shared.shards import selection
+from .. import recipes
+from ..annotate.run import annotate
+from ..curate.run import curate
+from ..export import viewer
+from ..train import generate
+from ..train import run as training
+from ..train.rooms import HELD_OUT
+from . import footage, page
 
 TRAIN_OPTIONS = (
     "partial_clips=true",

@@ -4,7 +4,7 @@ import random
 from collections import deque
 from collections.abc import Callable, Collection
 
-from pipelines.engine.tasks import Pending, Task, TaskKind
+from .tasks import Pending, Task, TaskKind
 
 _NUM_CANDIDATES = 4
 """The next task is drawn from this many at the head of its queue, so that one which kills every scheduler blocks no others."""

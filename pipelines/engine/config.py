@@ -4,8 +4,8 @@ from typing import Annotated
 
 from pydantic import Field
 
-from shared.config import Config
-from shared.files.buckets import PATIENCE_SECONDS
+from ...shared.config import Config
+from ...shared.files.buckets import PATIENCE_SECONDS
 
 
 class Fleet(Config):

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
-from shared import files
+from ...shared import files
 
 _BUCKET_FLUSH_S = 10.0
 _MAX_LINES = 10_000

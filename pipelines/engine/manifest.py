@@ -16,13 +16,13 @@ from typing import Any
 
 import numpy as np
 
-from pipelines.engine.progress import Progress
-from pipelines.sources import Entry
-from pipelines.sources.lists import with_stamps
-from shared import files
-from shared.config import digest, read_yaml
-from shared.errors import InputError
-from shared.files import addresses, stamps
+from ...shared import files
+from ...shared.config import digest, read_yaml
+from ...shared.errors import InputError
+from ...shared.files import addresses, stamps
+from ..sources import Entry
+from ..sources.lists import with_stamps
+from .progress import Progress
 
 FILE_VIDEOS = 10_000
 """The maximum number of videos in one file of the manifest."""

@@ -3,12 +3,12 @@
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from pipelines.engine.shard import Row, clip_uri, read_source_hash
-from pipelines.sources import Entry
-from shared import files, shards
-from shared.errors import InputError
-from shared.process import heartbeat
-from shared.shards.members import restate
+from ...shared import files, shards
+from ...shared.errors import InputError
+from ...shared.process import heartbeat
+from ...shared.shards.members import restate
+from ..sources import Entry
+from .shard import Row, clip_uri, read_source_hash
 
 Item = tuple[str, Mapping[str, bytes], Row]
 """ID, members and row of a clip, as `write_shard` takes them."""

@@ -10,11 +10,11 @@ from itertools import islice
 from multiprocessing import get_context
 from typing import Any
 
-from pipelines.engine import ray_pool
-from pipelines.engine.tasks import RULES, Done, Failure, Outcome, Task
-from pipelines.engine.workers.pool import WorkerPool
-from shared.errors import InputError, StorageError
-from shared.process import limits
+from ...shared.errors import InputError, StorageError
+from ...shared.process import limits
+from . import ray_pool
+from .tasks import RULES, Done, Failure, Outcome, Task
+from .workers.pool import WorkerPool
 
 
 def map_tasks(pool: WorkerPool, tasks: Iterator[Task]) -> Iterator[tuple[Task, Outcome]]:

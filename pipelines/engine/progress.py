@@ -9,12 +9,12 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
-from annotate.ingest.given import tag_of
-from pipelines.engine.tasks import Done
-from shared import files
-from shared.errors import InputError
-from shared.process import terminal
-from shared.process.terminal import number
+from ...annotate.ingest.given import tag_of
+from ...shared import files
+from ...shared.errors import InputError
+from ...shared.process import terminal
+from ...shared.process.terminal import number
+from .tasks import Done
 
 _MAX_EXAMPLES = 3
 _MAX_UNUSED = 100

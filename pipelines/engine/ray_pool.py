@@ -1,11 +1,14 @@
 """Workers on a Ray cluster. Ray only places actors and passes calls: what is restarted or retried is the scheduler's decision."""
 
+import atexit
 import contextlib
 import functools
 import importlib.util
 import logging
 import os
+import shutil
 import socket
+import tempfile
 import time
 from collections.abc import Sequence
 from concurrent.futures import Future
@@ -13,10 +16,12 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from pipelines.engine.tasks import Failure, Outcome, Task, Worker
-from pipelines.engine.workers.pool import LocalPool, completed_future, groups
-from pipelines.engine.workers.sizing import Machine
-from shared.errors import InputError
+import worldreel_old_imports
+
+from ...shared.errors import InputError
+from .tasks import Failure, Outcome, Task, Worker
+from .workers.pool import LocalPool, completed_future, groups
+from .workers.sizing import Machine
 
 log = logging.getLogger(__name__)
 
@@ -28,7 +33,7 @@ _PATIENCE_S = 600.0
 """How long the scheduler waits for a lost head, in seconds. A machine takes minutes to start."""
 _POLL_S = 5.0
 _ROOT = Path(__file__).resolve().parents[2]
-"""The folder of our packages. Ray's processes import from the folder in which it is started, and a user's may hold a `train.py`."""
+"""The folder of our packages. Ray's processes import from the folder in which it starts, and a user's may hold a `random.py`."""
 _OBJECT_STORE_BYTES = 80_000_000
 """The size of Ray's object store: the minimum that it accepts. Only paths and numbers pass through it."""
 _FOLDERS = ("GOOGLE_APPLICATION_CREDENTIALS", "HF_HOME", "HF_HUB_CACHE", "TORCH_HOME", "WORLDREEL_WEIGHTS")
@@ -229,11 +234,24 @@ def connect(address: str | None) -> tuple[Any, bool]:
 
 
 def runtime_env() -> dict[str, Any]:
-    """Ships our five packages to the machines of a cluster, which have the dependencies already, and the scheduler's keys."""
+    """Ships our source to the machines of a cluster, which have the dependencies already, and the scheduler's keys."""
     return {
-        "py_modules": [str(_ROOT / name) for name in ("annotate", "curate", "pipelines", "shared", "train")],
+        "py_modules": [_package_folder(), worldreel_old_imports.__file__],
         "env_vars": {name: os.environ[name] for name in _SENT_VARIABLES if os.environ.get(name)},
     }
+
+
+@functools.cache
+def _package_folder() -> str:
+    """A folder `worldreel` with the package and nothing else. For a checkout it is a temporary copy, laid out as in a wheel."""
+    if not (_ROOT / "worldreel.py").exists():
+        return str(_ROOT)
+    copy = Path(tempfile.mkdtemp(), "worldreel")
+    atexit.register(shutil.rmtree, copy.parent, ignore_errors=True)
+    for name in worldreel_old_imports.PACKAGES:
+        shutil.copytree(_ROOT / name, copy / name, ignore=shutil.ignore_patterns("__pycache__"))
+    shutil.copy(_ROOT / "worldreel.py", copy / "__init__.py")
+    return str(copy)
 
 
 def explain(error: Exception) -> str:

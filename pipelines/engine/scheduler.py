@@ -21,14 +21,16 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, TypeVar
 
-from pipelines.engine.backlog import Backlog
-from pipelines.engine.config import Fleet
-from pipelines.engine.journal import Journal
-from pipelines.engine.manifest import Shard
-from pipelines.engine.progress import Display, Progress
-from pipelines.engine.shard import FindRows, Folders, OpenShard, clip_uri
-from pipelines.engine.tars import Tars
-from pipelines.engine.tasks import (
+from ...shared import files
+from ...shared.errors import InputError
+from .backlog import Backlog
+from .config import Fleet
+from .journal import Journal
+from .manifest import Shard
+from .progress import Display, Progress
+from .shard import FindRows, Folders, OpenShard, clip_uri
+from .tars import Tars
+from .tasks import (
     MAX_WAIT_S,
     RULES,
     Done,
@@ -41,9 +43,7 @@ from pipelines.engine.tasks import (
     Worker,
     wait_before,
 )
-from pipelines.engine.workers.pool import WorkerPool
-from shared import files
-from shared.errors import InputError
+from .workers.pool import WorkerPool
 
 T = TypeVar("T")
 

@@ -17,16 +17,16 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
-from annotate.ingest import cut_list
-from pipelines.engine.config import Fleet
-from pipelines.engine.manifest import Shard, estimate_bytes, saved_recipe
-from pipelines.engine.progress import Progress
-from pipelines.engine.tars import NAME
-from pipelines.engine.tasks import TIME_LIMITS, Failure, Pending, Task, TaskKind, is_given_up
-from pipelines.sources import Entry
-from shared import files
-from shared.config import digest
-from shared.shards.index import SCORE
+from ...annotate.ingest import cut_list
+from ...shared import files
+from ...shared.config import digest
+from ...shared.shards.index import SCORE
+from ..sources import Entry
+from .config import Fleet
+from .manifest import Shard, estimate_bytes, saved_recipe
+from .progress import Progress
+from .tars import NAME
+from .tasks import TIME_LIMITS, Failure, Pending, Task, TaskKind, is_given_up
 
 Row = dict[str, Any]
 FindRows = Callable[[Shard, Entry], list[Row]]

@@ -8,10 +8,10 @@ import re
 from collections import defaultdict
 from dataclasses import asdict
 
-from pipelines.engine import manifest
-from pipelines.engine.manifest import Run
-from shared.output import Output, Result
-from shared.shards import current
+from ...shared.output import Output, Result
+from ...shared.shards import current
+from . import manifest
+from .manifest import Run
 
 RUN = "run"
 """The record's key of the setup in progress. During a `--redo` that differs from the manifest's, whose clips are still current."""

@@ -4,7 +4,7 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
-from pipelines.engine.config import Fleet
+from .config import Fleet
 
 LOG_BYTES = 4000
 """A failure keeps at most this much of the worker's last output."""

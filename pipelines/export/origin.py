@@ -5,9 +5,9 @@ import sys
 from collections.abc import Iterable
 from typing import Any
 
-from pipelines.curate.kept import Row
-from shared import config, shards
-from shared.shards import current, selection
+from ...shared import config, shards
+from ...shared.shards import current, selection
+from ..curate.kept import Row
 
 
 class Origin:

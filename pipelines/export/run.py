@@ -19,25 +19,25 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any
 
-from curate.find import find_row
-from pipelines.curate.kept import ClipFilter, Row, why_none
-from pipelines.engine import journal
-from pipelines.engine.config import Fleet
-from pipelines.engine.parallel import map_tasks
-from pipelines.engine.tasks import Done, Task, Worker
-from pipelines.engine.workers.pool import InlinePool, LocalPool, this_machine
-from pipelines.export import shots, upgrade, viewer
-from pipelines.export.formats import single
-from pipelines.export.origin import Origin
-from pipelines.export.sequence import Format, Sequence, SizeChoice
-from pipelines.export.source import SourceReader
-from shared import config, files, output, shards
-from shared.errors import InputError
-from shared.output import Output, Result, kinds
-from shared.process import heartbeat, terminal
-from shared.process.terminal import number
-from shared.shards.index import SCORE
-from shared.shards.kept import read_kept
+from ...curate.find import find_row
+from ...shared import config, files, output, shards
+from ...shared.errors import InputError
+from ...shared.output import Output, Result, kinds
+from ...shared.process import heartbeat, terminal
+from ...shared.process.terminal import number
+from ...shared.shards.index import SCORE
+from ...shared.shards.kept import read_kept
+from ..curate.kept import ClipFilter, Row, why_none
+from ..engine import journal
+from ..engine.config import Fleet
+from ..engine.parallel import map_tasks
+from ..engine.tasks import Done, Task, Worker
+from ..engine.workers.pool import InlinePool, LocalPool, this_machine
+from . import shots, upgrade, viewer
+from .formats import single
+from .origin import Origin
+from .sequence import Format, Sequence, SizeChoice
+from .source import SourceReader
 
 log = logging.getLogger(__name__)
 
@@ -192,7 +192,7 @@ def _chosen_groups(
 
 
 def _format(name: str) -> Format:
-    return import_module(f"pipelines.export.formats.{name}").FORMAT
+    return import_module(f"worldreel.pipelines.export.formats.{name}").FORMAT
 
 
 def _parse_size(text: str) -> SizeChoice:

@@ -8,13 +8,13 @@ from typing import Any, Literal
 import numpy as np
 from jaxtyping import Bool, Float32, Float64, Int32, UInt8
 
-from pipelines.export.shots import Shot
-from pipelines.export.source import SourceReader
-from shared.clip import AnnotatedClip, Depth
-from shared.errors import InputError
-from shared.geometry.resize import Resize
-from shared.process import heartbeat
-from shared.source_map import Size
+from ...shared.clip import AnnotatedClip, Depth
+from ...shared.errors import InputError
+from ...shared.geometry.resize import Resize
+from ...shared.process import heartbeat
+from ...shared.source_map import Size
+from .shots import Shot
+from .source import SourceReader
 
 SizeChoice = Size | Literal["source", "stored"]
 _PARTS = ("rgb", "overlay", "cameras", "depth", "flow.forward", "motion.dynamic", "motion.sky", "motion.instances")

@@ -9,12 +9,12 @@ from typing import Any
 import numpy as np
 import torch
 
-from pipelines.curate.kept import Row
-from pipelines.export import joining
-from shared.clip import AnnotatedClip, Flow, Motion
-from shared.errors import InputError
-from shared.geometry.align import Similarity
-from shared.process import heartbeat
+from ...shared.clip import AnnotatedClip, Flow, Motion
+from ...shared.errors import InputError
+from ...shared.geometry.align import Similarity
+from ...shared.process import heartbeat
+from ..curate.kept import Row
+from . import joining
 
 Read = Callable[[Row, Collection[str] | None], AnnotatedClip]
 """Reads these members of the clip of an index row; None reads all."""

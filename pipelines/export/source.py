@@ -6,12 +6,12 @@ import cv2
 import numpy as np
 from jaxtyping import UInt8
 
-from pipelines.engine import manifest
-from shared import files, source_map, video
-from shared.clip import Clip
-from shared.errors import InputError
-from shared.files import addresses, stamps
-from shared.source_map import Size
+from ...shared import files, source_map, video
+from ...shared.clip import Clip
+from ...shared.errors import InputError
+from ...shared.files import addresses, stamps
+from ...shared.source_map import Size
+from ..engine import manifest
 
 _THUMBNAIL = (32, 32)
 _MAX_DIFFERENCE = 12.0

@@ -5,9 +5,9 @@ import shutil
 from collections.abc import Iterable
 from pathlib import Path
 
-from shared import files
-from shared.errors import InputError
-from shared.output import Output, Result
+from ...shared import files
+from ...shared.errors import InputError
+from ...shared.output import Output, Result
 
 _PAGE = rb'(?s)<!doctype html>\n<html lang="en">.*(<div id="stages" class=|<input id="scrub" type="range")'
 _CARD = rb"(?s)---\npretty_name: .* with worldreel\. .*\n(No annotated clip was left out\.|\| left out bec[^#]*\|)\n"

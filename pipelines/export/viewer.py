@@ -12,23 +12,23 @@ import numpy as np
 import pyarrow.compute as pc
 from jaxtyping import Float32, UInt8
 
-from curate.config import CurateRecipe
-from curate.find import find_row
-from curate.report import clip_page
-from curate.report.scene import build_scene
-from pipelines.annotate import status
-from pipelines.curate.kept import ALL_CLIPS
-from pipelines.engine.shard import find_waiting
-from pipelines.export import shots, upgrade
-from pipelines.export.formats import ply as ply_files
-from shared import files, output, shards
-from shared.clip import AnnotatedClip
-from shared.config import digest, load, read_yaml
-from shared.errors import InputError
-from shared.output import kinds
-from shared.process import terminal
-from shared.shards.members import decode
-from shared.shards.selection import find_selected, is_current, read_selection
+from ...curate.config import CurateRecipe
+from ...curate.find import find_row
+from ...curate.report import clip_page
+from ...curate.report.scene import build_scene
+from ...shared import files, output, shards
+from ...shared.clip import AnnotatedClip
+from ...shared.config import digest, load, read_yaml
+from ...shared.errors import InputError
+from ...shared.output import kinds
+from ...shared.process import terminal
+from ...shared.shards.members import decode
+from ...shared.shards.selection import find_selected, is_current, read_selection
+from ..annotate import status
+from ..curate.kept import ALL_CLIPS
+from ..engine.shard import find_waiting
+from . import shots, upgrade
+from .formats import ply as ply_files
 
 log = logging.getLogger(__name__)
 

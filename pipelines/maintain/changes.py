@@ -12,21 +12,21 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 
-from pipelines import upgrade
-from pipelines.engine.shard import video_key
-from pipelines.maintain import moves
-from pipelines.maintain.edit import Edit
-from pipelines.maintain.hashes import READERS, Hashes
-from pipelines.maintain.removed import Removed
-from pipelines.maintain.stored import Recorded, Stored
-from pipelines.sources import Entry, Listing
-from pipelines.sources.lists import with_stamps
-from shared import files
-from shared.files import addresses, stamps
-from shared.output import Output
-from shared.process import terminal
-from shared.process.terminal import number
-from shared.shards.selection import has_selection
+from ...shared import files
+from ...shared.files import addresses, stamps
+from ...shared.output import Output
+from ...shared.process import terminal
+from ...shared.process.terminal import number
+from ...shared.shards.selection import has_selection
+from .. import upgrade
+from ..engine.shard import video_key
+from ..sources import Entry, Listing
+from ..sources.lists import with_stamps
+from . import moves
+from .edit import Edit
+from .hashes import READERS, Hashes
+from .removed import Removed
+from .stored import Recorded, Stored
 
 log = logging.getLogger(__name__)
 

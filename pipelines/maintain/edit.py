@@ -10,15 +10,15 @@ from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Any
 
-from pipelines.engine import manifest, tars
-from pipelines.engine.manifest import Run
-from pipelines.engine.shard import Row, failure_files, video_key
-from pipelines.maintain.stored import CHANGED, Recorded, Stored
-from pipelines.sources import Entry
-from shared import files, shards
-from shared.errors import InputError
-from shared.output import Result
-from shared.shards import current
+from ...shared import files, shards
+from ...shared.errors import InputError
+from ...shared.output import Result
+from ...shared.shards import current
+from ..engine import manifest, tars
+from ..engine.manifest import Run
+from ..engine.shard import Row, failure_files, video_key
+from ..sources import Entry
+from .stored import CHANGED, Recorded, Stored
 
 
 class Edit:

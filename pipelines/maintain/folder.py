@@ -4,14 +4,14 @@ import contextlib
 import logging
 from collections.abc import Iterator
 
-from pipelines.engine.tars import Tars, shard_key
-from pipelines.maintain import upgrade
-from pipelines.maintain.changes import MISSING
-from pipelines.sources import left_out
-from shared import output
-from shared.output import Output, kinds
-from shared.process import terminal
-from shared.process.terminal import number
+from ...shared import output
+from ...shared.output import Output, kinds
+from ...shared.process import terminal
+from ...shared.process.terminal import number
+from ..engine.tars import Tars, shard_key
+from ..sources import left_out
+from . import upgrade
+from .changes import MISSING
 
 log = logging.getLogger(__name__)
 

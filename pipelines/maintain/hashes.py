@@ -5,9 +5,9 @@ import json
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 
-from pipelines.sources import Entry
-from shared import files
-from shared.errors import InputError
+from ...shared import files
+from ...shared.errors import InputError
+from ..sources import Entry
 
 READERS = 8
 """The number of videos that are read at once."""

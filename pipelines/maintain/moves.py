@@ -9,15 +9,15 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Any
 
-from annotate.datasets.dataset import Dataset
-from annotate.ingest import cut as cutting
-from annotate.ingest.cut import Cut
-from pipelines.maintain.stored import Recorded, Stored
-from pipelines.sources import datasets
-from pipelines.sources.lists import Entry
-from shared import files, video
-from shared.errors import InputError
-from shared.source_map import SourceMap
+from ...annotate.datasets.dataset import Dataset
+from ...annotate.ingest import cut as cutting
+from ...annotate.ingest.cut import Cut
+from ...shared import files, video
+from ...shared.errors import InputError
+from ...shared.source_map import SourceMap
+from ..sources import datasets
+from ..sources.lists import Entry
+from .stored import Recorded, Stored
 
 _NUM_COMPARED = 3
 """This many videos are compared with their clips before the whole folder counts as moved."""
@@ -70,7 +70,7 @@ def _has_id(clip: dict[str, Any], entry: Entry, uri: str, recipe: dict[str, Any]
     dataset = datasets.with_options(entry.dataset, recipe.get("source"))
     try:
         if isinstance(dataset, Dataset):
-            from annotate.datasets.importing import clips as importing  # it imports torch
+            from ...annotate.datasets.importing import clips as importing  # it imports torch
 
             whole = importing.as_video(dataset.open(uri).facts, cut.fps, known_as)
         else:

@@ -2,12 +2,12 @@
 
 from typing import TYPE_CHECKING, Any
 
-from annotate.annotator import Annotator
-from pipelines import upgrade
-from shared.config import load
+from ...annotate.annotator import Annotator
+from ...shared.config import load
+from .. import upgrade
 
 if TYPE_CHECKING:
-    from pipelines.recipes import AnnotateRecipe
+    from ..recipes import AnnotateRecipe
 
 
 def label_options(recipe: "AnnotateRecipe") -> dict[str, Any]:
@@ -20,6 +20,6 @@ def label_options(recipe: "AnnotateRecipe") -> dict[str, Any]:
 
 def stored_options(options: dict[str, Any]) -> dict[str, Any]:
     """Stored options as `label_options` gives them today: new ones with their defaults, old ones replaced."""
-    from pipelines.recipes import AnnotateRecipe  # not at the top: `remove` needs no annotator
+    from ..recipes import AnnotateRecipe  # not at the top: `remove` needs no annotator
 
     return label_options(load(AnnotateRecipe, upgrade.upgrade_options(options)))

@@ -5,24 +5,24 @@ import os
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field, replace
 
-from curate.report import gallery
-from pipelines.engine import journal
-from pipelines.engine.progress import Progress
-from pipelines.engine.shard import Row
-from pipelines.maintain import folder, removed
-from pipelines.maintain.edit import Edit
-from pipelines.maintain.hashes import Hashes
-from pipelines.maintain.removed import Removal, Removed
-from pipelines.maintain.stored import Recorded, Stored
-from pipelines.sources import Entry
-from pipelines.sources.lists import with_stamps
-from shared import files, output, shards
-from shared.errors import InputError
-from shared.files import addresses, stamps
-from shared.output import kinds
-from shared.process import terminal
-from shared.process.terminal import number
-from shared.shards import selection
+from ...curate.report import gallery
+from ...shared import files, output, shards
+from ...shared.errors import InputError
+from ...shared.files import addresses, stamps
+from ...shared.output import kinds
+from ...shared.process import terminal
+from ...shared.process.terminal import number
+from ...shared.shards import selection
+from ..engine import journal
+from ..engine.progress import Progress
+from ..engine.shard import Row
+from ..sources import Entry
+from ..sources.lists import with_stamps
+from . import folder, removed
+from .edit import Edit
+from .hashes import Hashes
+from .removed import Removal, Removed
+from .stored import Recorded, Stored
 
 
 @dataclass(kw_only=True)

@@ -6,10 +6,10 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any
 
-from annotate.ingest.cut import Span
-from shared import files
-from shared.errors import InputError
-from shared.files import addresses
+from ...annotate.ingest.cut import Span
+from ...shared import files
+from ...shared.errors import InputError
+from ...shared.files import addresses
 
 
 @dataclass(frozen=True, kw_only=True)

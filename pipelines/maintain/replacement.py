@@ -9,17 +9,17 @@ import logging
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 
-from pipelines.engine import tars
-from pipelines.engine.manifest import Run, shard_name
-from pipelines.engine.shard import Row, failure_files, read_failures, remove_leftovers, video_key
-from pipelines.maintain.edit import Edit, with_replaced
-from pipelines.maintain.stored import Recorded, Stored
-from pipelines.sources import Entry
-from shared import files
-from shared.errors import InputError
-from shared.files import stamps
-from shared.output import Output, Result
-from shared.process import terminal
+from ...shared import files
+from ...shared.errors import InputError
+from ...shared.files import stamps
+from ...shared.output import Output, Result
+from ...shared.process import terminal
+from ..engine import tars
+from ..engine.manifest import Run, shard_name
+from ..engine.shard import Row, failure_files, read_failures, remove_leftovers, video_key
+from ..sources import Entry
+from .edit import Edit, with_replaced
+from .stored import Recorded, Stored
 
 log = logging.getLogger(__name__)
 

@@ -10,18 +10,18 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Any
 
-from annotate.ingest.given import tag_of
-from curate.find import index_rows
-from pipelines.engine import manifest
-from pipelines.engine.progress import Progress
-from pipelines.engine.shard import Row, artifacts_folders, read_source_hash, video_key
-from pipelines.engine.tars import Tars, shard_key, shard_number
-from pipelines.maintain.options import stored_options
-from pipelines.sources import Entry
-from shared import files, shards
-from shared.errors import InputError
-from shared.files import addresses
-from shared.output import Output, Result
+from ...annotate.ingest.given import tag_of
+from ...curate.find import index_rows
+from ...shared import files, shards
+from ...shared.errors import InputError
+from ...shared.files import addresses
+from ...shared.output import Output, Result
+from ..engine import manifest
+from ..engine.progress import Progress
+from ..engine.shard import Row, artifacts_folders, read_source_hash, video_key
+from ..engine.tars import Tars, shard_key, shard_number
+from ..sources import Entry
+from .options import stored_options
 
 CHANGED = "changed"
 """The key of a result that has, for each video whose clips are being replaced, the stamp of its new file."""

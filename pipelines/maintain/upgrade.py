@@ -6,16 +6,16 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from pipelines.engine import journal, manifest, tars
-from pipelines.engine.manifest import Run
-from pipelines.maintain import removed
-from pipelines.maintain.edit import Edit
-from pipelines.maintain.stored import Stored
-from pipelines.sources.lists import Entry
-from pipelines.upgrade import finished_batches, plan_files
-from shared import files
-from shared.output import Output, Result
-from shared.shards.current import EDIT_PLAN, result_of
+from ...shared import files
+from ...shared.output import Output, Result
+from ...shared.shards.current import EDIT_PLAN, result_of
+from ..engine import journal, manifest, tars
+from ..engine.manifest import Run
+from ..sources.lists import Entry
+from ..upgrade import finished_batches, plan_files
+from . import removed
+from .edit import Edit
+from .stored import Stored
 
 _UNUSED = "unused"
 """The key under which files that only earlier releases needed are taken over, to be deleted."""

@@ -11,7 +11,7 @@ import cv2
 import numpy as np
 from jaxtyping import Bool, Float32, UInt8
 
-from annotate.datasets.synthetic import raycast
+from ...annotate.datasets.synthetic import raycast
 
 HEIGHT, WIDTH = 240, 320
 _BALL_RADIUS_M = 0.4

@@ -11,12 +11,12 @@ from typing import Any
 import cv2
 import numpy as np
 
-from annotate.annotator import Annotate, FlowModel
-from annotate.instances.detector import Detect
-from annotate.instances.segmenter import Segment
-from annotate.labels import Inputs
-from annotate.networks.sharing import NoFlow
-from pipelines.proofs import scene
+from ...annotate.annotator import Annotate, FlowModel
+from ...annotate.instances.detector import Detect
+from ...annotate.instances.segmenter import Segment
+from ...annotate.labels import Inputs
+from ...annotate.networks.sharing import NoFlow
+from . import scene
 
 MIN_VALID_SHARE = 0.2
 """The share of the frame that must have valid depth for a depth network to pass."""

@@ -13,20 +13,20 @@ from importlib import metadata
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, TextIO
 
-from annotate.instances import detector, segmenter
-from annotate.motion.options import Motion
-from annotate.networks import weights
-from annotate.networks.weights import Network
-from annotate.plan import Plan
-from annotate.stage import Stage
-from pipelines.engine.workers import heap
-from shared import config
-from shared.errors import InputError
-from shared.process import system
-from shared.version import version
+from ...annotate.instances import detector, segmenter
+from ...annotate.motion.options import Motion
+from ...annotate.networks import weights
+from ...annotate.networks.weights import Network
+from ...annotate.plan import Plan
+from ...annotate.stage import Stage
+from ...shared import config
+from ...shared.errors import InputError
+from ...shared.process import system
+from ...shared.version import version
+from ..engine.workers import heap
 
 if TYPE_CHECKING:
-    from pipelines.proofs.scores import Proof
+    from .scores import Proof
 
 log = logging.getLogger(__name__)
 
@@ -178,7 +178,7 @@ def _recall(subject: Subject) -> Verdict | None:
 
 
 def _proof_of(subject: Subject) -> "Proof":
-    from pipelines.proofs import scores  # not at the top: a remembered verdict needs none of its imports
+    from . import scores  # not at the top: a remembered verdict needs none of its imports
 
     return {"flow": scores.FLOW, "depth": scores.DEPTH, "mask": scores.MASK, "box": scores.BOX}[subject.label]
 

@@ -2,13 +2,13 @@
 
 import numpy as np
 
-from annotate.datasets import reading
-from annotate.datasets.dataset import place_below
-from annotate.datasets.readers.capture import is_capture
-from pipelines.sources.lists import Entry
-from shared import files
-from shared.errors import InputError
-from shared.video import bit_depth, frame_folder
+from ...annotate.datasets import reading
+from ...annotate.datasets.dataset import place_below
+from ...annotate.datasets.readers.capture import is_capture
+from ...shared import files
+from ...shared.errors import InputError
+from ...shared.video import bit_depth, frame_folder
+from .lists import Entry
 
 CAMERA_FILES = (
     "transforms.json",

@@ -6,9 +6,9 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from shared import tables
-from shared.errors import InputError
-from shared.geometry.distortion import COEFFICIENTS, Model
+from ...shared import tables
+from ...shared.errors import InputError
+from ...shared.geometry.distortion import COEFFICIENTS, Model
 
 _COEFFICIENTS = COEFFICIENTS["radial_tangential"]
 TIMES = {"start": ("start", "start_time", "start_seconds"), "end": ("end", "end_time", "end_seconds")}

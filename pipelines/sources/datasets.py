@@ -5,27 +5,27 @@ from typing import Annotated, Any
 
 import yaml
 
-from annotate.datasets.dataset import Dataset, Footage
-from annotate.datasets.readers.bedlam import Bedlam
-from annotate.datasets.readers.bedlam2 import Bedlam2
-from annotate.datasets.readers.capture import Capture
-from annotate.datasets.readers.dynamic_replica import DynamicReplica
-from annotate.datasets.readers.kubric import Kubric
-from annotate.datasets.readers.omniworld import OmniWorld
-from annotate.datasets.readers.panda70m import Panda70M
-from annotate.datasets.readers.point_odyssey import PointOdyssey
-from annotate.datasets.readers.realestate10k import RealEstate10K
-from annotate.datasets.readers.sintel import Sintel
-from annotate.datasets.readers.spatialvid import SpatialVID
-from annotate.datasets.readers.spring import Spring
-from annotate.datasets.readers.tartanair import TartanAir
-from annotate.datasets.readers.tartanair_v2 import TartanAirV2
-from annotate.datasets.readers.virtual_kitti2 import VirtualKitti2
-from annotate.datasets.synthetic.rooms import Rooms
-from annotate.datasets.synthetic.simulated import Mujoco, MujocoRgb
-from shared.config import Config, meanings
-from shared.errors import InputError
-from shared.plugins import Kinds, kinds
+from ...annotate.datasets.dataset import Dataset, Footage
+from ...annotate.datasets.readers.bedlam import Bedlam
+from ...annotate.datasets.readers.bedlam2 import Bedlam2
+from ...annotate.datasets.readers.capture import Capture
+from ...annotate.datasets.readers.dynamic_replica import DynamicReplica
+from ...annotate.datasets.readers.kubric import Kubric
+from ...annotate.datasets.readers.omniworld import OmniWorld
+from ...annotate.datasets.readers.panda70m import Panda70M
+from ...annotate.datasets.readers.point_odyssey import PointOdyssey
+from ...annotate.datasets.readers.realestate10k import RealEstate10K
+from ...annotate.datasets.readers.sintel import Sintel
+from ...annotate.datasets.readers.spatialvid import SpatialVID
+from ...annotate.datasets.readers.spring import Spring
+from ...annotate.datasets.readers.tartanair import TartanAir
+from ...annotate.datasets.readers.tartanair_v2 import TartanAirV2
+from ...annotate.datasets.readers.virtual_kitti2 import VirtualKitti2
+from ...annotate.datasets.synthetic.rooms import Rooms
+from ...annotate.datasets.synthetic.simulated import Mujoco, MujocoRgb
+from ...shared.config import Config, meanings
+from ...shared.errors import InputError
+from ...shared.plugins import Kinds, kinds
 
 Source = Annotated[
     PointOdyssey

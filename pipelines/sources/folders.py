@@ -5,13 +5,13 @@ import os
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 
-from pipelines.sources import captures
-from pipelines.sources.left_out import LeftOut
-from pipelines.sources.lists import Entry
-from shared import files
-from shared.errors import InputError
-from shared.video import SUFFIXES as VIDEO_SUFFIXES
-from shared.video import frame_folder
+from ...shared import files
+from ...shared.errors import InputError
+from ...shared.video import SUFFIXES as VIDEO_SUFFIXES
+from ...shared.video import frame_folder
+from . import captures
+from .left_out import LeftOut
+from .lists import Entry
 
 Captioned = tuple[Entry, str | None]
 """An entry, and the URI of the text file with its caption."""

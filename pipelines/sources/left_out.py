@@ -8,8 +8,8 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from pathlib import PurePosixPath
 
-from shared import files
-from shared.process.terminal import number
+from ...shared import files
+from ...shared.process.terminal import number
 
 FILE_NAME = "left_out.csv"
 """The table in OUT that names every path that is left out, with the columns `path` and `reason`."""

@@ -17,15 +17,15 @@ from collections.abc import Callable, Iterator
 
 import numpy as np
 
-from annotate.datasets.dataset import Dataset, Footage, place_below
-from pipelines.sources import datasets, folders, lists, own_output
-from pipelines.sources.left_out import LeftOut, describe
-from pipelines.sources.lists import Entry
-from shared import files
-from shared.errors import InputError
-from shared.process import terminal
-from shared.process.terminal import number
-from shared.video import SUFFIXES as VIDEO_SUFFIXES
+from ...annotate.datasets.dataset import Dataset, Footage, place_below
+from ...shared import files
+from ...shared.errors import InputError
+from ...shared.process import terminal
+from ...shared.process.terminal import number
+from ...shared.video import SUFFIXES as VIDEO_SUFFIXES
+from . import datasets, folders, lists, own_output
+from .left_out import LeftOut, describe
+from .lists import Entry
 
 log = logging.getLogger(__name__)
 

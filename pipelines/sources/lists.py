@@ -16,18 +16,18 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from annotate.datasets.readers import capture
-from annotate.ingest.given import range_tag
-from pipelines.sources import columns as reading
-from pipelines.sources import own_output
-from pipelines.sources.left_out import LeftOut
-from shared import files, shards, tables
-from shared.errors import InputError
-from shared.files import addresses, stamps
-from shared.process import terminal
-from shared.shards.index import SCORE
-from shared.video import SUFFIXES as VIDEO_SUFFIXES
-from shared.video import hash_content
+from ...annotate.datasets.readers import capture
+from ...annotate.ingest.given import range_tag
+from ...shared import files, shards, tables
+from ...shared.errors import InputError
+from ...shared.files import addresses, stamps
+from ...shared.process import terminal
+from ...shared.shards.index import SCORE
+from ...shared.video import SUFFIXES as VIDEO_SUFFIXES
+from ...shared.video import hash_content
+from . import columns as reading
+from . import own_output
+from .left_out import LeftOut
 
 log = logging.getLogger(__name__)
 

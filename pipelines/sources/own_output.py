@@ -2,9 +2,9 @@
 
 from collections.abc import Collection
 
-from shared import files, output
-from shared.output import kinds, record
-from shared.output.kinds import Kind
+from ...shared import files, output
+from ...shared.output import kinds, record
+from ...shared.output.kinds import Kind
 
 
 def choose_footage(

@@ -10,19 +10,19 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 from typing import Any
 
-from pipelines.engine.progress import left
-from pipelines.train.generator import ClipGenerator, locate
-from pipelines.train.test_sets import Item
-from shared import files, output, shards
-from shared.clip import AnnotatedClip
-from shared.config import digest, load
-from shared.errors import InputError
-from shared.output import Output, kinds
-from shared.process.terminal import number
-from train.config import Size, TrainRecipe
-from train.generate.sampling import Sampler
-from train.models.origin import SHIPPED as SHIPPED
-from train.step import parallel
+from ...shared import files, output, shards
+from ...shared.clip import AnnotatedClip
+from ...shared.config import digest, load
+from ...shared.errors import InputError
+from ...shared.output import Output, kinds
+from ...shared.process.terminal import number
+from ...train.config import Size, TrainRecipe
+from ...train.generate.sampling import Sampler
+from ...train.models.origin import SHIPPED as SHIPPED
+from ...train.step import parallel
+from ..engine.progress import left
+from .generator import ClipGenerator, locate
+from .test_sets import Item
 
 log = logging.getLogger(__name__)
 

@@ -11,22 +11,22 @@ from typing import Any
 import numpy as np
 from jaxtyping import UInt8
 
-from pipelines.export.publish import hub
-from shared.clip import AnnotatedClip
-from shared.config import digest, load
-from shared.errors import InputError
-from shared.process import device
-from train.bases import snapshot
-from train.checkpoint import export, record
-from train.config import Generator, Joint, TrainRecipe
-from train.data import stream
-from train.encoding import text_encoders
-from train.experiments import windows
-from train.generate import placement, sampling
-from train.generate.sampling import Sampler
-from train.models import parts
-from train.models.origin import SHIPPED
-from train.step import parallel
+from ...shared.clip import AnnotatedClip
+from ...shared.config import digest, load
+from ...shared.errors import InputError
+from ...shared.process import device
+from ...train.bases import snapshot
+from ...train.checkpoint import export, record
+from ...train.config import Generator, Joint, TrainRecipe
+from ...train.data import stream
+from ...train.encoding import text_encoders
+from ...train.experiments import windows
+from ...train.generate import placement, sampling
+from ...train.generate.sampling import Sampler
+from ...train.models import parts
+from ...train.models.origin import SHIPPED
+from ...train.step import parallel
+from ..export.publish import hub
 
 log = logging.getLogger(__name__)
 

@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pyarrow as pa
 
-from annotate.datasets.synthetic import rooms
-from shared import output, shards
-from shared.errors import InputError
-from shared.output import Output, kinds
-from shared.shards.selection import FILE_NAME, SELECTION, has_selection, iter_selection, write_selection
-from train.config import Size
+from ...annotate.datasets.synthetic import rooms
+from ...shared import output, shards
+from ...shared.errors import InputError
+from ...shared.output import Output, kinds
+from ...shared.shards.selection import FILE_NAME, SELECTION, has_selection, iter_selection, write_selection
+from ...train.config import Size
 
 PER_SHARD = 100
 SMALL = Size(frames=9, height=64, width=96)

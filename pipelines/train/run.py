@@ -6,23 +6,23 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from pipelines.engine.cluster import ranks as ray_ranks
-from pipelines.export import viewer
-from pipelines.train import rooms
-from shared import output
-from shared.errors import InputError
-from shared.output import kinds
-from shared.process import device
-from shared.process.terminal import number
-from train import bases, loop
-from train.bases import snapshot
-from train.checkpoint import pins
-from train.config import TrainRecipe
-from train.data import clips, prompts
-from train.encoding import text_encoders
-from train.models import origin, parts
-from train.preflight import dry_run
-from train.request import Command
+from ...shared import output
+from ...shared.errors import InputError
+from ...shared.output import kinds
+from ...shared.process import device
+from ...shared.process.terminal import number
+from ...train import bases, loop
+from ...train.bases import snapshot
+from ...train.checkpoint import pins
+from ...train.config import TrainRecipe
+from ...train.data import clips, prompts
+from ...train.encoding import text_encoders
+from ...train.models import origin, parts
+from ...train.preflight import dry_run
+from ...train.request import Command
+from ..engine.cluster import ranks as ray_ranks
+from ..export import viewer
+from . import rooms
 
 PAPER_BASE_BYTES = 21_400_000_000
 """The size that is shown for a base model before it is downloaded."""

@@ -6,15 +6,15 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from pipelines.engine.progress import left
-from shared.config import load
-from shared.errors import InputError
-from shared.output import is_busy, kinds
-from shared.process import terminal
-from train.checkpoint import record
-from train.checkpoint.checkpoints import committed, keep_file, kept
-from train.config import TrainRecipe
-from train.monitoring import log
+from ...shared.config import load
+from ...shared.errors import InputError
+from ...shared.output import is_busy, kinds
+from ...shared.process import terminal
+from ...train.checkpoint import record
+from ...train.checkpoint.checkpoints import committed, keep_file, kept
+from ...train.config import TrainRecipe
+from ...train.monitoring import log
+from ..engine.progress import left
 
 _ORDINARY = ("start", "stopped", "finished")
 

@@ -11,14 +11,14 @@ from typing import Any
 import numpy as np
 from jaxtyping import UInt8
 
-from shared import files, tables
-from shared.config import digest
-from shared.errors import InputError
-from shared.process import terminal
-from shared.process.terminal import number
-from shared.shards.kept import read_kept
-from shared.shards.selection import CURATED, check_current, has_selection, iter_selection
-from shared.video import photo
+from ...shared import files, tables
+from ...shared.config import digest
+from ...shared.errors import InputError
+from ...shared.process import terminal
+from ...shared.process.terminal import number
+from ...shared.shards.kept import read_kept
+from ...shared.shards.selection import CURATED, check_current, has_selection, iter_selection
+from ...shared.video import photo
 
 log = logging.getLogger(__name__)
 

@@ -18,9 +18,9 @@ import yaml
 from pydantic import BaseModel, ConfigDict, ValidationError
 from pydantic_core import to_jsonable_python
 
-from shared.errors import InputError
-from shared.old_names import OldOptions, replace_old
-from shared.version import version
+from ..errors import InputError
+from ..old_names import OldOptions, replace_old
+from ..version import version
 
 R = TypeVar("R", bound="Config")
 log = logging.getLogger(__name__)
@@ -260,7 +260,7 @@ def _read_tree(base: Config | Path | dict[str, Any]) -> tuple[str, dict[str, Any
 
 def read_yaml(uri: str) -> Any:
     """The content of a YAML file. Raises InputError, with the file and the line, if it cannot be parsed."""
-    from shared import tables  # not at the top: it imports numpy, which a recipe in Python does not need
+    from .. import tables  # not at the top: it imports numpy, which a recipe in Python does not need
 
     return _parse_yaml(tables.read_text(uri, max_bytes=MAX_BYTES), uri)
 

@@ -4,7 +4,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from shared.config import Config
+from . import Config
 
 
 class Store(Config):

@@ -28,9 +28,10 @@ from urllib.parse import unquote, urlsplit
 
 import psutil
 
-from shared.errors import InputError, NotFound, StorageError
-from shared.files import addresses
-from shared.files.buckets import (
+from ..errors import InputError, NotFound, StorageError
+from ..process import system
+from . import addresses
+from .buckets import (
     Settings,
     Uri,
     connect,
@@ -42,7 +43,6 @@ from shared.files.buckets import (
     split,
     stamp_of_object,
 )
-from shared.process import system
 
 if TYPE_CHECKING:
     from pyarrow.fs import FileInfo
@@ -588,7 +588,7 @@ def _read_part(handle: Any, offset: int, length: int) -> bytes:
 
 def _open_remote(uri: Uri) -> Any:
     if is_web(uri):
-        from shared.files import web  # imported late: few commands need an HTTP client
+        from . import web  # imported late: few commands need an HTTP client
 
         return retry(uri, "read", lambda: web.open_file(addresses.signed(os.fspath(uri))))
     filesystem, path = resolve(uri)

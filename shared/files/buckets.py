@@ -24,9 +24,9 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 from urllib.parse import unquote, urlsplit
 
-from shared.errors import InputError, NotFound, StorageError
-from shared.files import addresses
-from shared.process import heartbeat
+from ..errors import InputError, NotFound, StorageError
+from ..process import heartbeat
+from . import addresses
 
 if TYPE_CHECKING:
     from pyarrow.fs import FileInfo, FileSystem

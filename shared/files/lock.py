@@ -18,9 +18,9 @@ import threading
 import time
 from typing import Any
 
-from shared import files
-from shared.errors import InputError
-from shared.process import system
+from .. import files
+from ..errors import InputError
+from ..process import system
 
 HEARTBEAT_SECONDS = 10.0
 LATE_SECONDS = 30.0

@@ -9,9 +9,9 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 
-from shared import files
-from shared.errors import InputError, NotFound, StorageError
-from shared.files import addresses, buckets
+from .. import files
+from ..errors import InputError, NotFound, StorageError
+from . import addresses, buckets
 
 ABSENT = "absent"
 """The stamp of a file that does not exist."""
@@ -101,7 +101,7 @@ def combine(stamps: Iterable[str]) -> str:
 
 def _ask_server(uri: str) -> str:
     """The stamp of a URL, by one GET of one byte: a signed URL refuses HEAD. It never retries, so a busy server stalls nothing."""
-    from shared.files import web  # imported late: few commands need an HTTP client
+    from . import web  # imported late: few commands need an HTTP client
 
     with web.request(addresses.signed(uri), "bytes=0-0") as response:
         headers = response.headers

@@ -21,9 +21,9 @@ import weakref
 from collections.abc import Iterator
 from urllib.parse import quote, unquote_to_bytes
 
-from shared.errors import NotFound
-from shared.files import addresses
-from shared.process import heartbeat, system
+from ..errors import NotFound
+from ..process import heartbeat, system
+from . import addresses
 
 _TIMEOUT_SECONDS = 30.0
 _CHUNK_BYTES = 1 << 20

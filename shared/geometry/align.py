@@ -9,7 +9,7 @@ import torch
 from jaxtyping import Float, Float64
 from torch import Tensor
 
-from shared.errors import InputError
+from ..errors import InputError
 
 
 def median_scale(depth: Float[Tensor, " N"], reference: Float[Tensor, " N"]) -> float:

@@ -11,7 +11,7 @@ import torch
 from jaxtyping import Bool, Float, Float64, UInt8
 from torch import Tensor
 
-from shared.geometry import align
+from . import align
 
 MAX_STILL_PATH = 1e-3
 """The trajectory length, as a share of the scene's depth, below which a camera is static: a similarity would fit noise."""

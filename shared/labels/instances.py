@@ -11,7 +11,7 @@ from typing import Any
 import numpy as np
 from jaxtyping import Bool, Float64, Int64
 
-from shared.clip import KEY_STRIDE, AnnotatedClip
+from ..clip import KEY_STRIDE, AnnotatedClip
 
 NUM_SAMPLES = 300
 """The approximate number of an instance's pixels that are sampled in each frame."""

@@ -10,8 +10,8 @@ from typing import Any
 import numpy as np
 from jaxtyping import Float64
 
-from shared.clip import KEY_STRIDE, AnnotatedClip, Cameras
-from shared.labels.instances import Instance
+from ..clip import KEY_STRIDE, AnnotatedClip, Cameras
+from .instances import Instance
 
 AXES = (
     ("truck_left", "truck_right"),

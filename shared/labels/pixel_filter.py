@@ -13,8 +13,8 @@ import numpy as np
 from jaxtyping import Bool, Float32
 from pydantic import Field
 
-from shared.clip import KEY_STRIDE, AnnotatedClip, Cameras, Depth, Flow
-from shared.config import Config
+from ..clip import KEY_STRIDE, AnnotatedClip, Cameras, Depth, Flow
+from ..config import Config
 
 REFERENCE_SIDE_PX = 720
 METADATA = b"worldreel.pixels"
@@ -117,7 +117,7 @@ def _rigid_flow_errors(clip: AnnotatedClip, depth: Depth, cameras: Cameras, flow
     """|F - F_rigid| between neighboring frames; 0 where depth is not valid or the point is behind the next camera."""
     import torch  # imported late: recipes need these options, but not torch
 
-    from shared import camera
+    from .. import camera
 
     poses = torch.tensor(cameras.world_from_cam)
     intrinsics = torch.tensor(cameras.intrinsics)
@@ -155,7 +155,7 @@ def _remove_unreliable(
     if options.cycle_px is not None:
         import torch
 
-        from shared.geometry import warp
+        from ..geometry import warp
 
         error = warp.cycle_error(torch.tensor(flow.forward), torch.tensor(flow.backward))
         valid = valid & (error * scale <= options.cycle_px).numpy()

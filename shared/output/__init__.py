@@ -17,13 +17,13 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from types import MappingProxyType
 from typing import Any, BinaryIO
 
-from shared import files
-from shared.errors import InputError, NotFound
-from shared.files.lock import Lock, is_locked
-from shared.output import kinds, record
-from shared.output.kinds import Kind
-from shared.output.record import Commit, Record
-from shared.output.record import Result as Result
+from .. import files
+from ..errors import InputError, NotFound
+from ..files.lock import Lock, is_locked
+from . import kinds, record
+from .kinds import Kind
+from .record import Commit, Record
+from .record import Result as Result
 
 Content = bytes | Callable[[BinaryIO], None] | str
 """Bytes, a function that writes them, or the URI of a file below `Output.staging`."""

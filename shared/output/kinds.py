@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 
-from shared import files
+from .. import files
 
 
 @dataclass(frozen=True)

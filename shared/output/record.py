@@ -10,9 +10,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from shared import files
-from shared.errors import InputError, NotFound
-from shared.output.kinds import Kind
+from .. import files
+from ..errors import InputError, NotFound
+from .kinds import Kind
 
 FOLDER = ".worldreel"
 SNAPSHOT = "record.json"

@@ -8,8 +8,8 @@ import warnings
 from functools import cache
 from typing import TYPE_CHECKING, NamedTuple
 
-from shared.errors import InputError
-from shared.process import system
+from ..errors import InputError
+from . import system
 
 if TYPE_CHECKING:  # it takes seconds to import
     import torch

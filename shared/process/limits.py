@@ -5,7 +5,7 @@ import os
 from collections.abc import Iterator
 from pathlib import Path
 
-from shared.process import system
+from . import system
 
 OWN_CGROUPS = system.PROC / "self/cgroup"
 CGROUP_ROOT = system.SYS / "fs/cgroup"

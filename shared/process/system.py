@@ -20,7 +20,7 @@ from typing import Any
 
 import psutil
 
-from shared.errors import InputError
+from ..errors import InputError
 
 PROC = Path("/proc")
 SYS = Path("/sys")

@@ -17,18 +17,18 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 import numpy as np
 import pyarrow as pa
 
-from shared import files, output
-from shared.clip import AnnotatedClip
-from shared.config.store import Store as Store
-from shared.errors import InputError
-from shared.labels.instances import dynamic_instances
-from shared.labels.motion_words import camera_motion, object_motion
-from shared.old_names import former_names, with_both_names
-from shared.output import Output, Result, kinds
-from shared.shards import current
-from shared.shards.index import FORMAT, INDEX, SCORE, VERSION, check_paths, without_secrets
-from shared.shards.members import checksums, decode, is_part, ordered, seal, unseal
-from shared.shards.members import encode as encode  # for callers of this module
+from .. import files, output
+from ..clip import AnnotatedClip
+from ..config.store import Store as Store
+from ..errors import InputError
+from ..labels.instances import dynamic_instances
+from ..labels.motion_words import camera_motion, object_motion
+from ..old_names import former_names, with_both_names
+from ..output import Output, Result, kinds
+from . import current
+from .index import FORMAT, INDEX, SCORE, VERSION, check_paths, without_secrets
+from .members import checksums, decode, is_part, ordered, seal, unseal
+from .members import encode as encode  # for callers of this module
 
 if TYPE_CHECKING:
     from pyarrow.parquet import ParquetFile

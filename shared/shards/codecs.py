@@ -29,7 +29,7 @@ import numpy as np
 import pyarrow as pa
 from jaxtyping import Bool, Float32, Float64, Int32, UInt8, UInt16
 
-from shared.errors import InputError
+from ..errors import InputError
 
 VERSION = 1
 """The format version of compact members. Readers refuse a newer one."""
@@ -293,7 +293,7 @@ def decode_rgb(mp4: bytes | BinaryIO, first: int = 0, count: int | None = None) 
     import av
     from av.video.reformatter import VideoReformatter
 
-    from shared.video.decoding import ANY_METADATA
+    from ..video.decoding import ANY_METADATA
 
     frames: list[np.ndarray] = []
     converter = VideoReformatter()  # a forked process inherits PyAV's own without its threads, and would hang

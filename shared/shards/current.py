@@ -9,9 +9,9 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, NamedTuple
 
-from shared import files, output
-from shared.errors import InputError
-from shared.output import Result
+from .. import files, output
+from ..errors import InputError
+from ..output import Result
 
 CORRECTED = "+"
 """The separator in a shard's version before the hash of its index's corrections."""

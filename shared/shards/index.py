@@ -8,9 +8,9 @@ import numpy as np
 import pyarrow as pa
 from jaxtyping import Int32
 
-from shared.errors import InputError
-from shared.files import addresses
-from shared.old_names import FORMER_FIELDS
+from ..errors import InputError
+from ..files import addresses
+from ..old_names import FORMER_FIELDS
 
 FORMAT = 1
 """Version of shards and tables. Readers refuse a newer one."""

@@ -13,11 +13,11 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from jaxtyping import Float32, Int32
 
-from shared import shards
-from shared.clip import KEY_STRIDE, AnnotatedClip
-from shared.labels import pixel_filter
-from shared.labels.pixel_filter import PixelFilter
-from shared.shards.selection import LABELS, Frames
+from .. import shards
+from ..clip import KEY_STRIDE, AnnotatedClip
+from ..labels import pixel_filter
+from ..labels.pixel_filter import PixelFilter
+from .selection import LABELS, Frames
 
 WEIGHTING = ("keep", "weight", "partial_weight", "trusted", "num_frames", "kept_frames")
 """The columns that decide whether a clip is used, and how often it is drawn."""

@@ -12,13 +12,13 @@ from typing import Any
 
 import numpy as np
 
-from shared.clip import AnnotatedClip, Cameras, Depth, Flow, Motion, Points, Tracks
-from shared.config.store import Store
-from shared.errors import InputError
-from shared.files import addresses
-from shared.shards import codecs
-from shared.shards.index import FORMAT
-from shared.source_map import SourceMap
+from ..clip import AnnotatedClip, Cameras, Depth, Flow, Motion, Points, Tracks
+from ..config.store import Store
+from ..errors import InputError
+from ..files import addresses
+from ..source_map import SourceMap
+from . import codecs
+from .index import FORMAT
 
 _SLOTS = {
     "cameras": Cameras,
@@ -304,7 +304,7 @@ def _zeros(shape: list[int], dtype: Any) -> np.ndarray:
 def _unproject_depth(depth: Depth, cameras: Cameras) -> Points:
     import torch  # imported late: only this option needs it
 
-    from shared import camera
+    from .. import camera
 
     z = torch.from_numpy(depth.z).double()
     uv = camera.pixel_centers(z.shape[1], z.shape[2])

@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Literal, NamedTuple
 
 import pyarrow as pa
 
-from shared import files, output, shards
-from shared.errors import InputError
-from shared.output import Output, kinds
-from shared.process import terminal
-from shared.shards import current
-from shared.shards.index import PARTS, VERSION, WORDS, without_secrets
+from .. import files, output, shards
+from ..errors import InputError
+from ..output import Output, kinds
+from ..process import terminal
+from . import current
+from .index import PARTS, VERSION, WORDS, without_secrets
 
 if TYPE_CHECKING:
     from pyarrow.parquet import ParquetFile

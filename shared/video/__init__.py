@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING, Any, Literal
 import numpy as np
 from jaxtyping import Float64, Int64, UInt8
 
-from shared import files
-from shared.errors import InputError
-from shared.files import addresses
-from shared.process import heartbeat
-from shared.video import frame_folder
+from .. import files
+from ..errors import InputError
+from ..files import addresses
+from ..process import heartbeat
+from . import frame_folder
 
 if TYPE_CHECKING:
     import av
@@ -134,7 +134,7 @@ def probe(
     `known_as` is the URI that a video had before it was moved; it keeps its identity.
     Raises InputError, one sentence, if the file is missing, is not a video, or has no frame.
     """
-    from shared.video import decoding
+    from . import decoding
 
     uri = addresses.remember(uri)
     if is_frame_folder(uri):
@@ -182,7 +182,7 @@ def _probe_folder(uri: str, known_as: str, fps: float) -> Video:
 
 def frames(video: Video) -> Iterator[tuple[int, UInt8[np.ndarray, "H W 3"]]]:
     """Number and RGB of every frame that can be decoded exactly, one at a time. The size may change in the middle."""
-    from shared.video import colors
+    from . import colors
 
     for number, frame in enumerate(_decode_all(video)):
         yield number, colors.upright(frame, video.rotation, video.is_mirrored)
@@ -194,7 +194,7 @@ def scan(video: Video, show: Callable[[Thumbnail], Any]) -> Video:
     If the decoder returns exactly the frames that the packets announce, any window can be read. Otherwise the video becomes
     `sequential`. Damaged frames are left out, and `unused` says what is lost. Raises InputError if no frame can be decoded.
     """
-    from shared.video import colors
+    from . import colors
 
     shrink = colors.Shrink(SCAN_PIXELS, video.rotation, video.is_mirrored)
     shown: list[int | None] = []
@@ -225,7 +225,7 @@ def scan_range(video: Video, wanted: range, show: Callable[[Thumbnail], Any]) ->
 
     Frames keep the numbers that `probe` gave them, even if some are lost to damage.
     """
-    from shared.video import colors, decoding
+    from . import colors, decoding
 
     shrink = colors.Shrink(SCAN_PIXELS, video.rotation, video.is_mirrored)
     seconds = video.seconds
@@ -263,7 +263,7 @@ def scan_range(video: Video, wanted: range, show: Callable[[Thumbnail], Any]) ->
 def glimpses(video: Video, within: range, count: int) -> Iterator[UInt8[np.ndarray, "h w"]]:
     """Yields luma thumbnails, as from `scan`, of up to `count` frames spread over a range: those that are cheapest to
     decode."""
-    from shared.video import colors, decoding
+    from . import colors, decoding
 
     numbers = np.linspace(within.start, within.stop - 1, count + 1).astype(int)[1:]
     if video.is_folder:
@@ -284,10 +284,10 @@ def read(video: Video, wanted: Int64[np.ndarray, " N"], fit: Fit | None = None) 
     if len(wanted) == 0 or wanted.min() < 0 or wanted.max() >= video.num_frames:
         asked = f"{wanted.min()} to {wanted.max()}" if len(wanted) else "none"
         raise InputError(f"{video.uri}: asked for frames {asked}, expected some of 0 to {video.num_frames - 1}")
-    from shared.video import colors, decoding
+    from . import colors, decoding
 
     if video.decoder == "decord":
-        from shared.video import decord_reader
+        from . import decord_reader
 
         if video.sequential or not video.plain_seeks:
             why = "not seekable" if video.sequential else "a container without an index or open GOPs"
@@ -314,7 +314,7 @@ def read(video: Video, wanted: Int64[np.ndarray, " N"], fit: Fit | None = None) 
 
 
 def _decode_all(video: Video, **options: Any) -> "Iterator[av.VideoFrame]":
-    from shared.video import decoding
+    from . import decoding
 
     if video.is_folder:
         return (_image(video, number) for number in range(video.num_frames))
@@ -335,7 +335,7 @@ def _upright_size(video: Video, frame: "av.VideoFrame") -> tuple[int, int]:
 
 
 def _decode_up_to(video: Video, first: int, last: int, take: Callable[[int, Any], None]) -> None:
-    from shared.video import decoding
+    from . import decoding
 
     for number, frame in enumerate(decoding.decode_all(video.uri)):
         if not video.sequential and number >= first and frame.pts != video.pts[number]:

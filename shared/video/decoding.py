@@ -18,11 +18,11 @@ import numpy as np
 from av.stream import Disposition
 from jaxtyping import Int64
 
-from shared import files
-from shared.errors import InputError
-from shared.files import buckets
-from shared.process import heartbeat
-from shared.video import Decoder, Video, colors, even_times
+from .. import files
+from ..errors import InputError
+from ..files import buckets
+from ..process import heartbeat
+from . import Decoder, Video, colors, even_times
 
 MAX_SIDE_PX = 8192
 MAX_PIXELS = 8192 * 4320

@@ -7,9 +7,9 @@ from typing import Any
 import numpy as np
 from jaxtyping import Float64, Int64, UInt8
 
-from shared import files
-from shared.errors import InputError
-from shared.files import buckets
+from .. import files
+from ..errors import InputError
+from ..files import buckets
 
 _AT_ONCE = 8
 """The number of frames decoded at once, before they are resized."""

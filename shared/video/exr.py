@@ -6,7 +6,7 @@ import tempfile
 import numpy as np
 import OpenEXR
 
-from shared.errors import InputError
+from ..errors import InputError
 
 
 def read(data: bytes) -> dict[str, np.ndarray]:

@@ -10,10 +10,10 @@ from datetime import datetime
 import numpy as np
 from jaxtyping import Float64, UInt8
 
-from shared import files
-from shared.errors import InputError
-from shared.process import heartbeat
-from shared.video import bit_depth
+from .. import files
+from ..errors import InputError
+from ..process import heartbeat
+from . import bit_depth
 
 SUFFIXES = (".jpg", ".jpeg", ".png", ".webp", ".bmp", ".tif", ".tiff")
 JITTER = 1.6

@@ -8,8 +8,8 @@ import numpy as np
 from jaxtyping import UInt8
 from PIL import Image, ImageCms, ImageOps, UnidentifiedImageError
 
-from shared.errors import InputError
-from shared.video import bit_depth
+from ..errors import InputError
+from . import bit_depth
 
 
 def read(path: str) -> UInt8[np.ndarray, "H W 3"]:

@@ -7,23 +7,23 @@ from typing import Any
 import numpy as np
 import pytest
 
-from annotate.instances.detection import DetectInstances
-from annotate.labels import Labels
-from annotate.motion import evidence
-from annotate.motion.dynamic import FindDynamic
-from annotate.plan import Plan
-from annotate.runner import Runner
-from annotate.stage import Stage
-from curate import measure
-from pipelines.recipes import annotate_recipe
-from shared.clip import AnnotatedClip, RawDepth
-from shared.config.store import Store
-from shared.errors import InputError
-from shared.process.clock import Clock
-from shared.shards import members
 from tests.support import jointed, labeling, scene
 from tests.support.networks.true_masks import TrueMasks
 from tests.support.tiers import slow_except
+from worldreel.annotate.instances.detection import DetectInstances
+from worldreel.annotate.labels import Labels
+from worldreel.annotate.motion import evidence
+from worldreel.annotate.motion.dynamic import FindDynamic
+from worldreel.annotate.plan import Plan
+from worldreel.annotate.runner import Runner
+from worldreel.annotate.stage import Stage
+from worldreel.curate import measure
+from worldreel.pipelines.recipes import annotate_recipe
+from worldreel.shared.clip import AnnotatedClip, RawDepth
+from worldreel.shared.config.store import Store
+from worldreel.shared.errors import InputError
+from worldreel.shared.process.clock import Clock
+from worldreel.shared.shards import members
 
 SIZE = {"frames": 9, "height": 64, "width": 96}
 

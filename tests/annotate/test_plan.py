@@ -13,23 +13,23 @@ from typing import Any, ClassVar
 
 import pytest
 
-from annotate.annotator import Annotator
-from annotate.flow.dis import Dis
-from annotate.plan import Plan
-from annotate.stage import Stage
-from pipelines import recipes
-from shared import shards
-from shared.errors import InputError
-from shared.shards import codecs
 from tests.support import scene
 from tests.support.command import KNOWN_FOCAL, SMALL
+from worldreel.annotate.annotator import Annotator
+from worldreel.annotate.flow.dis import Dis
+from worldreel.annotate.plan import Plan
+from worldreel.annotate.stage import Stage
+from worldreel.pipelines import recipes
+from worldreel.shared import shards
+from worldreel.shared.errors import InputError
+from worldreel.shared.shards import codecs
 
 PACKAGE = """
 from typing import ClassVar
 
 import numpy as np
 
-from annotate.annotator import Annotator
+from worldreel.annotate.annotator import Annotator
 
 
 class Farthest(Annotator):
@@ -44,7 +44,7 @@ class Boxes(Annotator):
     provides: ClassVar = ("instances",)
 
     def load(self):
-        from shared.clip import Instances
+        from worldreel.shared.clip import Instances
 
         def annotate(clip, flow):
             assert clip.cameras is None
@@ -117,7 +117,7 @@ def test_a_recipe_is_refused_when_it_loads_if_it_has_no_plan(monkeypatch: pytest
 def test_an_installed_stage_runs_after_its_inputs_and_before_its_readers(folder: Path) -> None:
     path = os.pathsep.join(map(str, (folder / "site", Path(__file__).resolve().parents[2])))
     options = ["--recipe=embedded", "--inline", *SMALL, KNOWN_FOCAL, *(f"--set={name}={{}}" for name in STAGES)]
-    command = [sys.executable, "-m", "pipelines.cli", "annotate", "video.mp4", "valid", *options]
+    command = [sys.executable, "-m", "worldreel.pipelines.cli", "annotate", "video.mp4", "valid", *options]
     done = subprocess.run(command, cwd=folder, env=os.environ | {"PYTHONPATH": path}, capture_output=True, text=True)
     assert done.stdout.startswith("1 clip annotated"), done.stderr
     events = map(json.loads, (folder / "valid" / "journal.jsonl").read_text().splitlines())

@@ -20,11 +20,6 @@ import cv2
 import numpy as np
 import torch
 
-from pipelines.evaluate.audit import diagnose
-from pipelines.evaluate.audit.worker import examine
-from pipelines.evaluate.thresholds import edits
-from pipelines.sources.datasets import DATASETS
-from shared.clip import AnnotatedClip
 from tests.support import scene
 from tests.support.miniatures import imported
 from tests.support.miniatures.independent import (
@@ -33,6 +28,11 @@ from tests.support.miniatures.independent import (
     world,
 )
 from tests.support.wrong_labels import ERRORS
+from worldreel.pipelines.evaluate.audit import diagnose
+from worldreel.pipelines.evaluate.audit.worker import examine
+from worldreel.pipelines.evaluate.thresholds import edits
+from worldreel.pipelines.sources.datasets import DATASETS
+from worldreel.shared.clip import AnnotatedClip
 
 KINDS = ("lateral", "orbit", "dolly", "handheld", "follow", "many_moving", "static", "pure_rotation")
 BLIND = {"static": {"focal length", "inverted poses", "OpenGL axes"}}

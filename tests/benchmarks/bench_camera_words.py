@@ -13,11 +13,11 @@ from pathlib import Path
 
 import numpy as np
 
-from pipelines.evaluate.ground_truth import npz
-from pipelines.evaluate.ground_truth.truth import PerFrame, stack
-from shared import shards
-from shared.clip import Cameras
-from shared.labels.motion_words import camera_motion, camera_words
+from worldreel.pipelines.evaluate.ground_truth import npz
+from worldreel.pipelines.evaluate.ground_truth.truth import PerFrame, stack
+from worldreel.shared import shards
+from worldreel.shared.clip import Cameras
+from worldreel.shared.labels.motion_words import camera_motion, camera_words
 
 Words = list[str]
 

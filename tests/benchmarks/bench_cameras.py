@@ -19,13 +19,13 @@ import cv2
 import numpy as np
 import torch
 
-from annotate.datasets.synthetic.simulated import Mujoco
-from pipelines.evaluate.ground_truth.truth import GroundTruth
-from pipelines.evaluate.labels.compare import compare
-from pipelines.evaluate.labels.right import Criterion, Rule
-from shared.clip import AnnotatedClip
 from tests.benchmarks.motion_unet import train_motion_unet
 from tests.support import labeling, scene
+from worldreel.annotate.datasets.synthetic.simulated import Mujoco
+from worldreel.pipelines.evaluate.ground_truth.truth import GroundTruth
+from worldreel.pipelines.evaluate.labels.compare import compare
+from worldreel.pipelines.evaluate.labels.right import Criterion, Rule
+from worldreel.shared.clip import AnnotatedClip
 
 CAMERAS = Rule(
     (

@@ -10,10 +10,10 @@ from collections import deque
 from collections.abc import Callable
 from pathlib import Path
 
-from pipelines import sources
-from pipelines.engine.manifest import Manifest, Run
-from pipelines.maintain import changes
-from pipelines.sources.lists import with_stamps
+from worldreel.pipelines import sources
+from worldreel.pipelines.engine.manifest import Manifest, Run
+from worldreel.pipelines.maintain import changes
+from worldreel.pipelines.sources.lists import with_stamps
 
 
 def cpu_seconds(action: Callable[[], object]) -> float:

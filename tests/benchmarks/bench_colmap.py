@@ -21,14 +21,14 @@ import numpy as np
 import pycolmap
 from jaxtyping import UInt8
 
-from pipelines.evaluate import tables
-from pipelines.evaluate.ground_truth import filmed, layouts
-from pipelines.evaluate.ground_truth.truth import GroundTruth
-from pipelines.evaluate.labels.compare import compare
-from shared import source_map
-from shared.clip import AnnotatedClip, Cameras
 from tests.benchmarks import bench_cpu
 from tests.benchmarks.bench_filmed import BUILD
+from worldreel.pipelines.evaluate import tables
+from worldreel.pipelines.evaluate.ground_truth import filmed, layouts
+from worldreel.pipelines.evaluate.ground_truth.truth import GroundTruth
+from worldreel.pipelines.evaluate.labels.compare import compare
+from worldreel.shared import source_map
+from worldreel.shared.clip import AnnotatedClip, Cameras
 
 TITLES = ("clip", "frames", "CPU s", "COLMAP", "ratio", "ATE %", "COLMAP", "registered", "our flags")
 

@@ -15,14 +15,14 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from pipelines.evaluate import tables
-from pipelines.evaluate.ground_truth import layouts
-from pipelines.evaluate.ground_truth.filmed import Filmed
-from pipelines.evaluate.ground_truth.truth import GroundTruth
-from shared import files
-from shared.shards import codecs
 from tests.benchmarks import bench_filmed
 from tests.support import scene
+from worldreel.pipelines.evaluate import tables
+from worldreel.pipelines.evaluate.ground_truth import layouts
+from worldreel.pipelines.evaluate.ground_truth.filmed import Filmed
+from worldreel.pipelines.evaluate.ground_truth.truth import GroundTruth
+from worldreel.shared import files
+from worldreel.shared.shards import codecs
 
 SCENES = ("orbit", "handheld")
 NETWORKS = "(networks)"

@@ -15,19 +15,19 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from annotate.depth.moge2 import MoGe2 as MoGe2Options
-from annotate.depth.transformers import ZOE_DEPTH
-from annotate.ingest.options import Cut
-from annotate.instances import detector, segmenter
-from annotate.networks import weights
-from annotate.networks.cpu import zoedepth
-from annotate.networks.detr import Detr
-from annotate.networks.moge2 import MoGe2
-from annotate.networks.sam2 import Sam2
-from pipelines.engine.workers import heap
-from shared import video
 from tests.support import scene
 from tests.support.networks import filling
+from worldreel.annotate.depth.moge2 import MoGe2 as MoGe2Options
+from worldreel.annotate.depth.transformers import ZOE_DEPTH
+from worldreel.annotate.ingest.options import Cut
+from worldreel.annotate.instances import detector, segmenter
+from worldreel.annotate.networks import weights
+from worldreel.annotate.networks.cpu import zoedepth
+from worldreel.annotate.networks.detr import Detr
+from worldreel.annotate.networks.moge2 import MoGe2
+from worldreel.annotate.networks.sam2 import Sam2
+from worldreel.pipelines.engine.workers import heap
+from worldreel.shared import video
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -20,21 +20,21 @@ import numpy as np
 import pyarrow as pa
 import torch
 
-from shared import shards
-from shared.clip import AnnotatedClip, Flow
-from shared.shards.members import Store
-from shared.shards.selection import SELECTION
 from tests.support import scene
-from train.config import (
+from worldreel.shared import shards
+from worldreel.shared.clip import AnnotatedClip, Flow
+from worldreel.shared.shards.members import Store
+from worldreel.shared.shards.selection import SELECTION
+from worldreel.train.config import (
     Generator,
     Reading,
     Size,
 )
-from train.data import reader
-from train.data.latent_cache import LatentCache, LatentWriter
-from train.data.sample import Batch, Encoded
-from train.data.stream import Stream
-from train.step.stages import Joint
+from worldreel.train.data import reader
+from worldreel.train.data.latent_cache import LatentCache, LatentWriter
+from worldreel.train.data.sample import Batch, Encoded
+from worldreel.train.data.stream import Stream
+from worldreel.train.step.stages import Joint
 
 WARM_UP = 2
 

@@ -19,11 +19,11 @@ import numpy as np
 import pyarrow as pa
 from pyarrow import parquet
 
-from curate import select
-from curate.config import CurateRecipe, Duplicates
-from curate.corpus import search
-from shared.shards.index import FORMAT, INDEX
-from shared.shards.selection import read_selection
+from worldreel.curate import select
+from worldreel.curate.config import CurateRecipe, Duplicates
+from worldreel.curate.corpus import search
+from worldreel.shared.shards.index import FORMAT, INDEX
+from worldreel.shared.shards.selection import read_selection
 
 SIZE = 768
 TOPICS = 2000

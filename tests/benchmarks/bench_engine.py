@@ -14,17 +14,17 @@ from typing import Any
 
 import numpy as np
 
-from annotate.ingest import cut_list
-from annotate.ingest.cut import Span
-from pipelines.annotate import run
-from pipelines.engine import packing
-from pipelines.engine.tasks import Task, Worker
-from pipelines.engine.workers.pool import InlinePool
-from pipelines.recipes import AnnotateRecipe
-from shared import shards
-from shared.config import digest
-from shared.shards.members import seal
-from shared.video import Video
+from worldreel.annotate.ingest import cut_list
+from worldreel.annotate.ingest.cut import Span
+from worldreel.pipelines.annotate import run
+from worldreel.pipelines.engine import packing
+from worldreel.pipelines.engine.tasks import Task, Worker
+from worldreel.pipelines.engine.workers.pool import InlinePool
+from worldreel.pipelines.recipes import AnnotateRecipe
+from worldreel.shared import shards
+from worldreel.shared.config import digest
+from worldreel.shared.shards.members import seal
+from worldreel.shared.video import Video
 
 FPS = 8
 FRAMES = 9

@@ -16,11 +16,11 @@ import cv2
 import numpy as np
 import torch
 
-from pipelines import recipes
-from pipelines.evaluate.model import amt, run
-from pipelines.evaluate.model.judge import Judge, Networks
-from shared.shards import codecs
 from tests.support import scene
+from worldreel.pipelines import recipes
+from worldreel.pipelines.evaluate.model import amt, run
+from worldreel.pipelines.evaluate.model.judge import Judge, Networks
+from worldreel.shared.shards import codecs
 
 
 class Colors(torch.nn.Module):

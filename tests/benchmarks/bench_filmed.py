@@ -14,16 +14,16 @@ from pathlib import Path
 
 import numpy as np
 
-from annotate.datasets import reading
-from annotate.networks import cache
-from pipelines.evaluate.ground_truth import layouts
-from pipelines.evaluate.ground_truth.filmed import Filmed
-from pipelines.recipes import annotate_recipe
-from shared import files
-from shared.errors import InputError
-from shared.shards import codecs
-from shared.shards.selection import has_selection
 from tests.benchmarks import filmed_report, filmed_schedules
+from worldreel.annotate.datasets import reading
+from worldreel.annotate.networks import cache
+from worldreel.pipelines.evaluate.ground_truth import layouts
+from worldreel.pipelines.evaluate.ground_truth.filmed import Filmed
+from worldreel.pipelines.recipes import annotate_recipe
+from worldreel.shared import files
+from worldreel.shared.errors import InputError
+from worldreel.shared.shards import codecs
+from worldreel.shared.shards.selection import has_selection
 
 BUILD = Path(__file__).resolve().parents[2] / "build"
 
@@ -114,7 +114,9 @@ def _has_track(sequence: Filmed) -> bool:
 
 def worldreel(*arguments: object) -> int:
     """The exit code. A command that fails has printed the reason."""
-    return subprocess.run([sys.executable, "-m", "pipelines.cli", *map(str, arguments)], check=False).returncode
+    return subprocess.run(
+        [sys.executable, "-m", "worldreel.pipelines.cli", *map(str, arguments)], check=False
+    ).returncode
 
 
 if __name__ == "__main__":

@@ -16,12 +16,12 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from pipelines.train import generate, rooms
-from shared.shards.selection import SELECTION
-from train import loop
-from train.config import Decoder, Generator, Phase, Reading, Size, TrainRecipe
-from train.experiments.recipes import SHIPPED
-from train.monitoring import log
+from worldreel.pipelines.train import generate, rooms
+from worldreel.shared.shards.selection import SELECTION
+from worldreel.train import loop
+from worldreel.train.config import Decoder, Generator, Phase, Reading, Size, TrainRecipe
+from worldreel.train.experiments.recipes import SHIPPED
+from worldreel.train.monitoring import log
 
 SIZE = Size(frames=25, height=64, width=96)
 NUM_ROOMS = 100

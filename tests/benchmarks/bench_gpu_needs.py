@@ -23,17 +23,17 @@ from torch._subclasses.fake_tensor import FakeTensorMode
 from torch.utils._python_dispatch import TorchDispatchMode
 from torch.utils._pytree import tree_leaves
 
-from annotate.depth import geometry_crafter
-from annotate.flow import sea_raft_video, slots
-from annotate.instances import detector, segmenter
-from annotate.networks import geometry_crafter as gc
-from annotate.networks import moge, moge2, sam2, sea_raft, sharing
-from pipelines.engine.tasks import Call
-from pipelines.engine.workers import calls, heap
-from pipelines.recipes import ANNOTATE
-from shared.clip import AnnotatedClip
 from tests.support.networks import tiny_networks
-from train.costs.memory import Peak
+from worldreel.annotate.depth import geometry_crafter
+from worldreel.annotate.flow import sea_raft_video, slots
+from worldreel.annotate.instances import detector, segmenter
+from worldreel.annotate.networks import geometry_crafter as gc
+from worldreel.annotate.networks import moge, moge2, sam2, sea_raft, sharing
+from worldreel.pipelines.engine.tasks import Call
+from worldreel.pipelines.engine.workers import calls, heap
+from worldreel.pipelines.recipes import ANNOTATE
+from worldreel.shared.clip import AnnotatedClip
+from worldreel.train.costs.memory import Peak
 
 FRAMES, HEIGHT, WIDTH = 49, 480, 720
 

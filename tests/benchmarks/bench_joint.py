@@ -16,21 +16,21 @@ from pathlib import Path
 import numpy as np
 import torch
 
-from pipelines.evaluate.experiments import arms
-from pipelines.evaluate.model import measures
-from pipelines.train import rooms
-from pipelines.train.generate import SHIPPED
-from shared.geometry import metrics
-from train.config import L2_OVER_L1, LABELS, DepthConsistencyTerm, Joint, Regularizing, SmoothFlowTerm
-from train.data import reader
-from train.data.noise import Noise
-from train.data.sample import Batch
-from train.data.stream import Stream
-from train.encoding import latents
-from train.experiments.recipes import ROOMS
-from train.models import parts
-from train.models.parts import Models
-from train.step import stages
+from worldreel.pipelines.evaluate.experiments import arms
+from worldreel.pipelines.evaluate.model import measures
+from worldreel.pipelines.train import rooms
+from worldreel.pipelines.train.generate import SHIPPED
+from worldreel.shared.geometry import metrics
+from worldreel.train.config import L2_OVER_L1, LABELS, DepthConsistencyTerm, Joint, Regularizing, SmoothFlowTerm
+from worldreel.train.data import reader
+from worldreel.train.data.noise import Noise
+from worldreel.train.data.sample import Batch
+from worldreel.train.data.stream import Stream
+from worldreel.train.encoding import latents
+from worldreel.train.experiments.recipes import ROOMS
+from worldreel.train.models import parts
+from worldreel.train.models.parts import Models
+from worldreel.train.step import stages
 
 SUMS = Regularizing(
     depth_consistency=DepthConsistencyTerm(weight=12 * L2_OVER_L1), smooth_flow=SmoothFlowTerm(weight=L2_OVER_L1)

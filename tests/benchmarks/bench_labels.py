@@ -25,18 +25,18 @@ import numpy as np
 import torch
 from jaxtyping import Int32
 
-from annotate.datasets.importing import dynamics
-from annotate.datasets.synthetic.simulated import Mujoco
-from annotate.depth import moge2
-from pipelines.evaluate.ground_truth import npz
-from pipelines.evaluate.ground_truth.truth import GroundTruth, stack, video_name
-from pipelines.evaluate.labels.compare import compare
-from pipelines.sources import VIDEO_SUFFIXES
-from shared import files, shards, video
-from shared.clip import AnnotatedClip
 from tests.benchmarks.motion_unet.train_motion_unet import compressed
 from tests.support import labeling, scene
 from tests.support.networks.stand_in import StandIn
+from worldreel.annotate.datasets.importing import dynamics
+from worldreel.annotate.datasets.synthetic.simulated import Mujoco
+from worldreel.annotate.depth import moge2
+from worldreel.pipelines.evaluate.ground_truth import npz
+from worldreel.pipelines.evaluate.ground_truth.truth import GroundTruth, stack, video_name
+from worldreel.pipelines.evaluate.labels.compare import compare
+from worldreel.pipelines.sources import VIDEO_SUFFIXES
+from worldreel.shared import files, shards, video
+from worldreel.shared.clip import AnnotatedClip
 
 FOCALS_PX = (220.0, 360.0, 430.0)
 FOCAL_KINDS = ("lateral", "orbit", "dolly", "follow", "handheld")

@@ -10,10 +10,10 @@ import pstats
 import sys
 import time
 
-from annotate.ingest.cut import Cut, load_clip, screen_and_cut
-from annotate.ingest.screen import Screen
-from pipelines.demo.footage import STREET
-from shared import video
+from worldreel.annotate.ingest.cut import Cut, load_clip, screen_and_cut
+from worldreel.annotate.ingest.screen import Screen
+from worldreel.pipelines.demo.footage import STREET
+from worldreel.shared import video
 
 PARTS = {"layout": "_find_layout", "repeats": "_distinct", "overlays": "find"}
 FILES = ("scene_frames.py", "overlays/__init__.py")

@@ -10,9 +10,9 @@ import tempfile
 import time
 from pathlib import Path
 
-from annotate.datasets.synthetic import rooms
-from pipelines.export import viewer
 from tests.support.browser import CHROMIUM, Browser
+from worldreel.annotate.datasets.synthetic import rooms
+from worldreel.pipelines.export import viewer
 
 ROTATE = """(async () => {  // frames a second over three seconds, once the page has found out what this machine can draw
   const gl = stages[0].gl, pixel = new Uint8Array(4), rotate = async (seconds) => {

@@ -15,8 +15,8 @@ import numpy as np
 import torch
 
 from tests.support.training import corpus
-from train import loop
-from train.config import (
+from worldreel.train import loop
+from worldreel.train.config import (
     Logging,
     Parallel,
     Phase,
@@ -25,8 +25,8 @@ from train.config import (
     Size,
     TrainRecipe,
 )
-from train.monitoring.log import read
-from train.step.stages import Generator
+from worldreel.train.monitoring.log import read
+from worldreel.train.step.stages import Generator
 
 
 def main() -> None:

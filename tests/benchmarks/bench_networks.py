@@ -13,21 +13,21 @@ import numpy as np
 import torch
 import torch.nn.functional as F
 
-from annotate.annotator import PairFlow
-from annotate.depth import geometry_crafter, moge2
-from annotate.flow import sea_raft
-from annotate.flow.slots import compute_flow
-from annotate.instances import segmenter
-from annotate.networks.clip_vision import ClipVision
-from annotate.networks.geometry_crafter import Networks
-from annotate.networks.moge import MoGe
-from annotate.networks.moge2 import MoGe2
-from annotate.networks.pointmap_vae import PointmapVAE, SVDEncoder
-from annotate.networks.sam2 import Sam2
-from annotate.networks.sea_raft import SeaRAFT
-from annotate.networks.svd_unet import SVDUNet
-from shared.clip import AnnotatedClip
 from tests.support.networks import filling
+from worldreel.annotate.annotator import PairFlow
+from worldreel.annotate.depth import geometry_crafter, moge2
+from worldreel.annotate.flow import sea_raft
+from worldreel.annotate.flow.slots import compute_flow
+from worldreel.annotate.instances import segmenter
+from worldreel.annotate.networks.clip_vision import ClipVision
+from worldreel.annotate.networks.geometry_crafter import Networks
+from worldreel.annotate.networks.moge import MoGe
+from worldreel.annotate.networks.moge2 import MoGe2
+from worldreel.annotate.networks.pointmap_vae import PointmapVAE, SVDEncoder
+from worldreel.annotate.networks.sam2 import Sam2
+from worldreel.annotate.networks.sea_raft import SeaRAFT
+from worldreel.annotate.networks.svd_unet import SVDUNet
+from worldreel.shared.clip import AnnotatedClip
 
 
 def main(arguments: Sequence[str] | None = None) -> None:

@@ -20,9 +20,9 @@ import tempfile
 import time
 from pathlib import Path
 
-from annotate.networks import weights
-from pipelines import recipes
 from tests.support.networks import filling
+from worldreel.annotate.networks import weights
+from worldreel.pipelines import recipes
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -57,7 +57,15 @@ def main() -> None:
         settings = {"OMP_NUM_THREADS": "1", "WORLDREEL_SKIP_PROOFS": "1"} | _made_up_weights(
             options.recipe, Path(folder, "weights")
         )
-        command = [sys.executable, "-m", "pipelines.cli", "annotate", str(Path(folder, "in")), str(out), *config]
+        command = [
+            sys.executable,
+            "-m",
+            "worldreel.pipelines.cli",
+            "annotate",
+            str(Path(folder, "in")),
+            str(out),
+            *config,
+        ]
         subprocess.run(command, cwd=ROOT, env=os.environ | settings, check=True)
         wall = time.monotonic() - began
         done = [

@@ -27,13 +27,13 @@ from unittest.mock import patch
 import numpy as np
 import psutil
 
-from pipelines.annotate import pools
-from pipelines.recipes import annotate_recipe
-from shared.shards import codecs
 from tests.benchmarks import simulated_networks
 from tests.support import scene
 from tests.support.command import worldreel
 from tests.support.networks import tiny_workers
+from worldreel.pipelines.annotate import pools
+from worldreel.pipelines.recipes import annotate_recipe
+from worldreel.shared.shards import codecs
 
 FPS = 8.0
 SIMULATED = [f"{part}.gpus=0" for part in ("flow", "depth", "motion")]

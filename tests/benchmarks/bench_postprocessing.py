@@ -5,12 +5,12 @@ from dataclasses import replace
 
 import numpy as np
 
-from annotate.datasets.synthetic import rooms
-from pipelines.evaluate.model.rooms import score
-from pipelines.train.generate import SHIPPED
-from pipelines.train.rooms import HELD_OUT
-from train.generate.sampling import generate
-from train.models import parts
+from worldreel.annotate.datasets.synthetic import rooms
+from worldreel.pipelines.evaluate.model.rooms import score
+from worldreel.pipelines.train.generate import SHIPPED
+from worldreel.pipelines.train.rooms import HELD_OUT
+from worldreel.train.generate.sampling import generate
+from worldreel.train.models import parts
 
 SMALL = {"frames": 9, "height": 64, "width": 96}
 LARGE = {"frames": 17, "height": 128, "width": 192}

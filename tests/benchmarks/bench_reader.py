@@ -22,9 +22,9 @@ from typing import Any, NamedTuple
 
 import webdataset
 
-from shared import files, shards
-from shared.shards.members import is_part
-from train.step.stages import Generator
+from worldreel.shared import files, shards
+from worldreel.shared.shards.members import is_part
+from worldreel.train.step.stages import Generator
 
 MEMBERS = {
     "json": 4_000, "rgb.mp4": 1_900_000, "depth.wrz": 2_400_000, "flow.forward.wrz": 3_000_000,

@@ -8,9 +8,9 @@ import tempfile
 import time
 from pathlib import Path
 
-from shared import output
-from shared.output import Output, kinds
-from shared.shards import current
+from worldreel.shared import output
+from worldreel.shared.output import Output, kinds
+from worldreel.shared.shards import current
 
 COMMITS = 200
 

@@ -20,13 +20,13 @@ def main() -> None:
     """Prints a line for each command."""
     from rich.console import Console
 
-    from pipelines.annotate import run as annotation
-    from pipelines.engine.workers.pool import InlinePool
-    from pipelines.recipes import AnnotateRecipe
-    from shared import files
     from tests.support.command import worldreel
     from tests.support.servers import bucket_server
     from tests.support.workers import quick
+    from worldreel.pipelines.annotate import run as annotation
+    from worldreel.pipelines.engine.workers.pool import InlinePool
+    from worldreel.pipelines.recipes import AnnotateRecipe
+    from worldreel.shared import files
 
     recipe = AnnotateRecipe.model_validate({"cut": _CUT, "fleet": {"videos_per_shard": 8}})
     with bucket_server.serve() as server, tempfile.TemporaryDirectory() as folder:

@@ -14,12 +14,12 @@ from itertools import islice
 
 import numpy as np
 
-from annotate.datasets.synthetic import rooms
-from pipelines.train import generate
-from pipelines.train.rooms import HELD_OUT
-from train.experiments import windows
-from train.generate.sampling import Sampler
-from train.models import parts
+from worldreel.annotate.datasets.synthetic import rooms
+from worldreel.pipelines.train import generate
+from worldreel.pipelines.train.rooms import HELD_OUT
+from worldreel.train.experiments import windows
+from worldreel.train.generate.sampling import Sampler
+from worldreel.train.models import parts
 
 FRAMES, HEIGHT, WIDTH = 17, 128, 192
 

@@ -18,10 +18,10 @@ import av
 import cv2
 import numpy as np
 
-from annotate.ingest.cut import Cut, screen_and_cut
-from annotate.ingest.screen import Screen
-from shared import video
-from shared.video import decoding
+from worldreel.annotate.ingest.cut import Cut, screen_and_cut
+from worldreel.annotate.ingest.screen import Screen
+from worldreel.shared import video
+from worldreel.shared.video import decoding
 
 REAL = ("bikes.mp4", "carphone_pristine.mp4", "bigbuckbunny.mp4")
 

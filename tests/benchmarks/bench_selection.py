@@ -14,9 +14,9 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from shared.shards.selection import SELECTION
-from train.config import Size
-from train.data.stream import Stream
+from worldreel.shared.shards.selection import SELECTION
+from worldreel.train.config import Size
+from worldreel.train.data.stream import Stream
 
 ROWS = 50_000
 PARTS = [{"name": f"part{number}.wrz", "offset": 10**7 * number, "size": 10**6} for number in range(12)]

@@ -27,12 +27,12 @@ from torch import Tensor
 from torch.nn import functional as F
 from torch.nn.attention import SDPBackend, sdpa_kernel
 
-from train import diffusion
-from train.bases import CogVideoX, Wan, Wan22
-from train.config import Parallel, Size
-from train.costs import flops
-from train.models import dit
-from train.step import parallel
+from worldreel.train import diffusion
+from worldreel.train.bases import CogVideoX, Wan, Wan22
+from worldreel.train.config import Parallel, Size
+from worldreel.train.costs import flops
+from worldreel.train.models import dit
+from worldreel.train.step import parallel
 
 SIZES = (Size(), Size(height=384, width=576), Size(frames=25), Size(height=240, width=368))
 WAYS = {

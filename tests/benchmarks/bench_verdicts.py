@@ -19,25 +19,25 @@ import pyarrow as pa
 import torch
 from scipy import stats
 
-from curate import measure
-from curate.config import CurateRecipe
-from curate.verdicts import rules
-from curate.verdicts.quality import quality
-from pipelines.evaluate import tables
-from pipelines.evaluate.ground_truth import filmed, layouts
-from pipelines.evaluate.ground_truth.truth import GroundTruth, OnDemand
-from pipelines.evaluate.labels.compare import compare
-from pipelines.evaluate.labels.right import FILMED
-from shared import camera, files, video
-from shared.clip import AnnotatedClip, RawDepth
-from shared.config import load
-from shared.geometry import warp
-from shared.shards import codecs
-from shared.shards.index import INDEX, SCORE
-from shared.shards.selection import LABELS
 from tests.benchmarks import bench_filmed
 from tests.support import jointed
 from tests.support.labeling import bare, label
+from worldreel.curate import measure
+from worldreel.curate.config import CurateRecipe
+from worldreel.curate.verdicts import rules
+from worldreel.curate.verdicts.quality import quality
+from worldreel.pipelines.evaluate import tables
+from worldreel.pipelines.evaluate.ground_truth import filmed, layouts
+from worldreel.pipelines.evaluate.ground_truth.truth import GroundTruth, OnDemand
+from worldreel.pipelines.evaluate.labels.compare import compare
+from worldreel.pipelines.evaluate.labels.right import FILMED
+from worldreel.shared import camera, files, video
+from worldreel.shared.clip import AnnotatedClip, RawDepth
+from worldreel.shared.config import load
+from worldreel.shared.geometry import warp
+from worldreel.shared.shards import codecs
+from worldreel.shared.shards.index import INDEX, SCORE
+from worldreel.shared.shards.selection import LABELS
 
 VARIANTS = {
     "plain": "",

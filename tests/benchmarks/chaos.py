@@ -32,11 +32,11 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-from shared import files, shards
 from tests.support import mutants
 from tests.support.servers import bucket_server
 from tests.support.training import corpus
 from tests.support.workers import quick
+from worldreel.shared import files, shards
 
 BIN = Path(sys.executable).parent
 ROOT = Path(__file__).resolve().parents[2]

@@ -27,10 +27,10 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from pipelines.train import rooms
-from pipelines.train import status as training_status
-from shared.output import kind_of, kinds
-from train.monitoring import log
+from worldreel.pipelines.train import rooms
+from worldreel.pipelines.train import status as training_status
+from worldreel.shared.output import kind_of, kinds
+from worldreel.train.monitoring import log
 
 EVERY = 10
 """Steps between checkpoints: the most that a killed training repeats."""

@@ -14,10 +14,10 @@ import tempfile
 import time
 from pathlib import Path
 
-from shared.shards import codecs, read_clips
 from tests.benchmarks import docs_paper
 from tests.support import scene
 from tests.support.command import SMALL
+from worldreel.shared.shards import codecs, read_clips
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = (

@@ -16,13 +16,13 @@ from pathlib import Path
 
 import pytest
 
-from curate.checks import Checks
-from pipelines import recipes
-from pipelines.evaluate.model import published, run
-from shared import shards
 from tests.support.command import worldreel
 from tests.support.miniatures import bedlam, drawing, dynamic_replica, omniworld, point_odyssey, spatialvid
 from tests.support.networks import fake_vipe, scripted, tiny_networks
+from worldreel.curate.checks import Checks
+from worldreel.pipelines import recipes
+from worldreel.pipelines.evaluate.model import published, run
+from worldreel.shared import shards
 
 FRAMES, SIDE = 9, 128
 """The smallest clip that the trainer and all annotators accept."""

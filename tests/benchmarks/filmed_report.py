@@ -9,17 +9,17 @@ from typing import Any
 
 import numpy as np
 
-from curate.verdicts import explain
-from pipelines.evaluate import tables
-from pipelines.evaluate.ground_truth import filmed
-from pipelines.evaluate.ground_truth.filmed import Filmed
-from pipelines.evaluate.ground_truth.truth import GroundTruth
-from pipelines.evaluate.labels.compare import compare
-from pipelines.evaluate.labels.right import FILMED
-from shared import files
-from shared.clip import AnnotatedClip
-from shared.shards.selection import read_selection
 from tests.benchmarks import filmed_sheet
+from worldreel.curate.verdicts import explain
+from worldreel.pipelines.evaluate import tables
+from worldreel.pipelines.evaluate.ground_truth import filmed
+from worldreel.pipelines.evaluate.ground_truth.filmed import Filmed
+from worldreel.pipelines.evaluate.ground_truth.truth import GroundTruth
+from worldreel.pipelines.evaluate.labels.compare import compare
+from worldreel.pipelines.evaluate.labels.right import FILMED
+from worldreel.shared import files
+from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.shards.selection import read_selection
 
 ERRORS = {
     "coverage": "coverage",

@@ -5,15 +5,15 @@ from pathlib import Path
 
 import numpy as np
 
-from annotate.depth.between import seen_frames
-from annotate.flow.dis import Dis
-from pipelines.evaluate import tables
-from pipelines.evaluate.ground_truth import filmed
-from pipelines.evaluate.ground_truth.filmed import Filmed
-from pipelines.evaluate.labels.compare import compare
-from pipelines.recipes import AnnotateRecipe
-from shared.clip import AnnotatedClip
 from tests.benchmarks.filmed_report import COLUMNS, ERRORS
+from worldreel.annotate.depth.between import seen_frames
+from worldreel.annotate.flow.dis import Dis
+from worldreel.pipelines.evaluate import tables
+from worldreel.pipelines.evaluate.ground_truth import filmed
+from worldreel.pipelines.evaluate.ground_truth.filmed import Filmed
+from worldreel.pipelines.evaluate.labels.compare import compare
+from worldreel.pipelines.recipes import AnnotateRecipe
+from worldreel.shared.clip import AnnotatedClip
 
 ALL_FRAMES = ("depth.every=1", "motion.every=1")
 TITLES = ("AbsRel", "J", "track", "scene flow")

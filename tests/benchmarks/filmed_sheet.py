@@ -6,9 +6,9 @@ import cv2
 import numpy as np
 from PIL import Image, ImageDraw, ImageOps
 
-from pipelines.evaluate.ground_truth.truth import GroundTruth
-from shared.clip import AnnotatedClip
-from shared.labels import visualize
+from worldreel.pipelines.evaluate.ground_truth.truth import GroundTruth
+from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.labels import visualize
 
 CLIPS_PER_PAGE = 12
 PANEL = (200, 132)

@@ -12,7 +12,7 @@ export PYTHONPATH=$PWD${PYTHONPATH:+:$PYTHONPATH} PYTHONUNBUFFERED=1 OUT=${GPU_O
 ALL="tests steps wan float8 networks annotation overlap rooms"
 blocks=${*:-$ALL}
 
-worldreel() { python -m pipelines.cli "$@"; }
+worldreel() { python -m worldreel.pipelines.cli "$@"; }
 
 tests() { python -m pytest -rs -m "$MARKS" $(grep -rlE 'mark\.gpu|@needs_gpu' --include='test_*.py' tests); }
 
@@ -58,7 +58,7 @@ done
 machine=$(python -c '
 import importlib.util, sys
 import psutil, pytest, torch
-from shared.process import device
+from worldreel.shared.process import device
 if device.announce(is_large=False).type != "cuda":
     sys.exit("make gpu needs a GPU that torch can use")
 has_float8 = torch.cuda.get_device_capability() >= (8, 9) and importlib.util.find_spec("torchao") is not None

@@ -17,20 +17,20 @@ import cv2
 import numpy as np
 import torch
 
-from annotate.annotator import PairFlow
-from annotate.depth import moge2
-from annotate.flow import warping
-from annotate.flow.dis import Dis
-from annotate.flow.pairs import PairFlows
-from annotate.flow.sea_raft import SeaRaft
-from annotate.instances import detector, segmenter
-from annotate.motion import evidence
-from annotate.networks import sharing
-from pipelines.annotate import labeler, worker
-from shared.clip import AnnotatedClip
-from shared.process.clock import in_network
 from tests.support.networks.stand_in import StandIn
 from tests.support.networks.true_masks import TrueMasks
+from worldreel.annotate.annotator import PairFlow
+from worldreel.annotate.depth import moge2
+from worldreel.annotate.flow import warping
+from worldreel.annotate.flow.dis import Dis
+from worldreel.annotate.flow.pairs import PairFlows
+from worldreel.annotate.flow.sea_raft import SeaRaft
+from worldreel.annotate.instances import detector, segmenter
+from worldreel.annotate.motion import evidence
+from worldreel.annotate.networks import sharing
+from worldreel.pipelines.annotate import labeler, worker
+from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.process.clock import in_network
 
 SEA_RAFT_S = 0.071 / (540 * 960)
 """Per pixel of a pair. SEA-RAFT M takes 71 ms at 540x960 on an RTX 3090 (arXiv 2405.14793)."""

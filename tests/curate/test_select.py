@@ -8,17 +8,17 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from curate import find, select
-from curate.checks import Checks
-from curate.corpus import sorted_rows
-from curate.verdicts.explain import explain
-from shared import files, shards
-from shared.errors import InputError
-from shared.labels.pixel_filter import PixelFilter
-from shared.shards.index import INDEX
-from shared.shards.selection import SELECTION, read_selection
 from tests.support import living
 from tests.support.curation import ALL, curate_recipe, row, selected, write
+from worldreel.curate import find, select
+from worldreel.curate.checks import Checks
+from worldreel.curate.corpus import sorted_rows
+from worldreel.curate.verdicts.explain import explain
+from worldreel.shared import files, shards
+from worldreel.shared.errors import InputError
+from worldreel.shared.labels.pixel_filter import PixelFilter
+from worldreel.shared.shards.index import INDEX
+from worldreel.shared.shards.selection import SELECTION, read_selection
 
 
 def test_each_clip_has_its_reason(tmp_path: Path) -> None:

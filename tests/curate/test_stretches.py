@@ -9,14 +9,14 @@ import pytest
 from pyarrow import parquet
 from scipy.spatial.transform import Rotation
 
-from curate import select, stretches
-from curate.verdicts.explain import explain
-from shared.clip import AnnotatedClip
-from shared.errors import InputError
 from tests.support import scene, shot
 from tests.support.curation import ALL, curate_recipe, row, write
-from train.config import Size
-from train.data.stream import Stream
+from worldreel.curate import select, stretches
+from worldreel.curate.verdicts.explain import explain
+from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.errors import InputError
+from worldreel.train.config import Size
+from worldreel.train.data.stream import Stream
 
 OPTIONS = ["duplicates=null", "splits.validation=0", "splits.test=0"]
 LABELED = dict.fromkeys(("flow", "cameras", "depth", "motion"), "x")

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import numpy as np
 
-from shared import shards
-from shared.clip import AnnotatedClip, Cameras, Depth, Flow, Motion
+from worldreel.shared import shards
+from worldreel.shared.clip import AnnotatedClip, Cameras, Depth, Flow, Motion
 
 FOLDER = Path(__file__).parent
 NAME = "golden-000000"

@@ -26,8 +26,8 @@ class Annotation:
     """The same videos on one machine and on the cluster. A video gives two clips, and each of them takes two seconds."""
 
     def __init__(self, store: BucketServer, num_videos: int, videos_per_shard: int) -> None:
-        from shared import files
         from tests.support.workers import quick
+        from worldreel.shared import files
 
         self.num_videos = num_videos
         self.num_shards = -(-num_videos // videos_per_shard)
@@ -48,7 +48,7 @@ class Annotation:
 
     def begins(self) -> None:
         """Waits until clips are being annotated."""
-        from shared import files
+        from worldreel.shared import files
 
         wait_until(lambda: files.exists("s3://store/out/artifacts") or self._driver.poll() is not None)
 
@@ -59,7 +59,7 @@ class Annotation:
 
     def ends_well(self) -> None:
         """Raises AssertionError if anything is lost or blamed, or differs from what one machine made."""
-        from shared import files, shards
+        from worldreel.shared import files, shards
 
         assert self._driver.wait(hosts.PATIENCE_S) == 0, "the run failed"
         rows = shards.read_index("s3://store/out").to_pylist()
@@ -78,7 +78,7 @@ class Annotation:
         return host.start(*command, PYTHONPATH=str(ROOT), **self._store.environment)
 
     def _committed(self) -> int:
-        from shared import files
+        from worldreel.shared import files
 
         assert self._driver.poll() is None, f"the run ended early, with exit status {self._driver.poll()}"
         if not files.exists("s3://store/out/shards"):

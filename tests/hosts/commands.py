@@ -11,10 +11,10 @@ from tests.hosts.hosts import DISK, BucketServer, Host, wait_until
 
 def run(store: BucketServer) -> None:
     """Raises AssertionError if a command fails."""
-    from shared import files, shards
-    from shared.shards import codecs
     from tests.support import scene
     from tests.support.command import ONE_STEP_EACH, SMALL
+    from worldreel.shared import files, shards
+    from worldreel.shared.shards import codecs
 
     for seed in (0, 1):
         clip = scene.clip("follow", frames=60, height=96, width=128, focal=120.0, seed=seed)

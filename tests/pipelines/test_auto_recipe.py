@@ -4,15 +4,15 @@ import socket
 
 import pytest
 
-from annotate.depth.transformers import ZOE_DEPTH
-from annotate.networks import download_errors, weights
-from curate.config import Licences
-from curate.verdicts import licences
-from pipelines import recipes
-from pipelines.recipes import ANNOTATE
-from shared import config
-from shared.errors import InputError, StorageError
 from tests.support.servers import hub_server
+from worldreel.annotate.depth.transformers import ZOE_DEPTH
+from worldreel.annotate.networks import download_errors, weights
+from worldreel.curate.config import Licences
+from worldreel.curate.verdicts import licences
+from worldreel.pipelines import recipes
+from worldreel.pipelines.recipes import ANNOTATE
+from worldreel.shared import config
+from worldreel.shared.errors import InputError, StorageError
 
 
 @pytest.fixture

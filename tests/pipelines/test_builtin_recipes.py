@@ -7,18 +7,18 @@ from fnmatch import fnmatch
 
 import pytest
 
-from annotate.cameras.vipe import Vipe
-from annotate.depth.geometry_crafter import GeometryCrafter
-from annotate.flow.dis import Dis
-from pipelines import recipes, sources
-from pipelines.annotate import worker
-from shared import shards
-from shared.clip import Instances
-from shared.shards import codecs
 from tests.support import scene
 from tests.support.command import worldreel
 from tests.support.miniatures import spatialvid
 from tests.support.networks import fake_vipe, tiny_networks
+from worldreel.annotate.cameras.vipe import Vipe
+from worldreel.annotate.depth.geometry_crafter import GeometryCrafter
+from worldreel.annotate.flow.dis import Dis
+from worldreel.pipelines import recipes, sources
+from worldreel.pipelines.annotate import worker
+from worldreel.shared import shards
+from worldreel.shared.clip import Instances
+from worldreel.shared.shards import codecs
 
 SHORT = ("cut.frames=5", "cut.min_frames=5", "cut.fps=24", "cut.height=128", "cut.width=128")
 SEA_RAFT = ("flow.gpus=0", "flow.variant=S")

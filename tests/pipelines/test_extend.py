@@ -11,17 +11,17 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from shared.shards import read_clips, read_index
 from tests.annotate.depth.test_transformers_depth import dinov2, save
 from tests.support import scene
+from worldreel.shared.shards import read_clips, read_index
 
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "extend.md"
 PLUGINS = PAGE.parents[1] / "examples" / "plugins"
 FLAT = """
 from typing import ClassVar, Literal
 import numpy as np
-from annotate.annotator import Annotator
-from shared.clip import RawDepth
+from worldreel.annotate.annotator import Annotator
+from worldreel.shared.clip import RawDepth
 
 class Flat(Annotator):
     provides: ClassVar = ("raw_depth",)
@@ -85,7 +85,7 @@ def test_the_page_is_true(place):
     lines[1].append("--set=depth.model=network")
     flat = ["--set=depth.kind=flat", "--set=depth.distance_m=3", "--set=cut.frames=9"]
     lines.append(["annotate", "my_scans:scans", "flat", *short["annotate"], *flat])
-    code = f"from pipelines import cli\nfor line in {lines}:\n    print(*line, flush=True); cli.app(line, standalone_mode=False)"
+    code = f"from worldreel.pipelines import cli\nfor line in {lines}:\n    print(*line, flush=True); cli.app(line, standalone_mode=False)"
     env = os.environ | {"PYTHONPATH": os.pathsep.join(map(str, (place / "site", PLUGINS, PAGE.parents[1])))}
     done = subprocess.run([sys.executable, "-c", code], cwd=place, env=env, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr

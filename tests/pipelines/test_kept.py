@@ -14,18 +14,18 @@ from pyarrow import parquet
 from scipy.spatial.transform import Rotation
 
 import worldreel
-from curate import select
-from shared import shards, video
-from shared.clip import AnnotatedClip, Tracks
-from shared.errors import InputError
-from shared.shards import codecs
-from shared.source_map import SourceMap, load_frames
 from tests.support import scene, shot
 from tests.support.command import worldreel as command
 from tests.support.curation import ALL, curate_recipe
-from train.config import Reading, Size
-from train.data import reader
-from train.data.stream import Stream
+from worldreel.curate import select
+from worldreel.shared import shards, video
+from worldreel.shared.clip import AnnotatedClip, Tracks
+from worldreel.shared.errors import InputError
+from worldreel.shared.shards import codecs
+from worldreel.shared.source_map import SourceMap, load_frames
+from worldreel.train.config import Reading, Size
+from worldreel.train.data import reader
+from worldreel.train.data.stream import Stream
 
 FRAMES = 33
 SIZE = (48, 64)

@@ -9,18 +9,18 @@ import torch
 from huggingface_hub import constants
 from safetensors.torch import load_file, save_file
 
-from annotate.annotator import PairFlow
-from annotate.depth.transformers import ZOE_DEPTH
-from annotate.flow.dis import Dis
-from annotate.flow.sea_raft import SeaRaft
-from annotate.networks import weights
-from pipelines import recipes
-from pipelines.annotate.labeler import Labeler
-from pipelines.proofs import scene, scores, verdicts
-from shared.clip import RawDepth
-from shared.errors import InputError
 from tests.support.command import refusal, worldreel
 from tests.support.networks import tiny_networks
+from worldreel.annotate.annotator import PairFlow
+from worldreel.annotate.depth.transformers import ZOE_DEPTH
+from worldreel.annotate.flow.dis import Dis
+from worldreel.annotate.flow.sea_raft import SeaRaft
+from worldreel.annotate.networks import weights
+from worldreel.pipelines import recipes
+from worldreel.pipelines.annotate.labeler import Labeler
+from worldreel.pipelines.proofs import scene, scores, verdicts
+from worldreel.shared.clip import RawDepth
+from worldreel.shared.errors import InputError
 
 SEA_RAFT = "flow={kind: sea_raft, variant: S}"
 USERS_HUB = Path(os.environ.get("HF_HOME", Path.home() / ".cache" / "huggingface")) / "hub"

@@ -4,9 +4,9 @@ import typing
 
 import pytest
 
-from pipelines import recipes
-from shared import config
-from shared.errors import InputError
+from worldreel.pipelines import recipes
+from worldreel.shared import config
+from worldreel.shared.errors import InputError
 
 
 @pytest.mark.parametrize("name", recipes.ANNOTATE)

@@ -5,8 +5,8 @@ import re
 import pytest
 import typer
 
-from pipelines import cli
 from tests.support.command import refusal, worldreel
+from worldreel.pipelines import cli
 
 GROUPS = {
     "tools": (

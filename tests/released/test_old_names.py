@@ -1,4 +1,4 @@
-"""Python names that a release documented can be imported for ever. A new place goes into the `__init__.py` of their package."""
+"""Python names that a release documented can be imported for ever. A new place goes into worldreel_old_imports.py."""
 
 import warnings
 from importlib import import_module
@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from curate.checks import Checks
-from shared.config import Config
+from worldreel.curate.checks import Checks
+from worldreel.shared.config import Config
 
 DOCUMENTED = {
     "b531e8c": """
@@ -120,11 +120,18 @@ PATHS = """
 @pytest.mark.parametrize(
     "line", sorted({line.strip() for text in DOCUMENTED.values() for line in text.splitlines()[1:-1]})
 )
-def test_a_documented_name_can_be_imported(line: str):
+def test_a_documented_name_gives_the_same_object_as_the_new_one(line: str):
     module, names = line.split(": ")
     with warnings.catch_warnings():
         warnings.simplefilter("ignore", DeprecationWarning)
-        exec(f"from {module} import {', '.join(names.split())}", {})
+        old = {}
+        new = {}
+        exec(f"from {module} import {', '.join(names.split())}", old)
+        exec(
+            f"from {'worldreel' if module == 'worldreel' else 'worldreel.' + module} import {', '.join(names.split())}",
+            new,
+        )
+    assert all(old[name] is new[name] for name in names.split())
 
 
 def test_every_stored_release_has_its_names_listed():
@@ -137,9 +144,9 @@ def test_a_documented_file_stays_where_it_was(path: str):
 
 
 def test_an_old_name_is_the_new_one_and_says_so():
-    with pytest.warns(DeprecationWarning, match=r"shared\.knobs\.Knobs is now shared\.config\.Config"):
+    with pytest.warns(DeprecationWarning, match=r"shared\.knobs\.Knobs is now worldreel\.shared\.config\.Config"):
         from shared.knobs import Knobs  # pyright: ignore[reportMissingImports]
-    with pytest.warns(DeprecationWarning, match=r"curate\.select\.Checks is now curate\.checks\.Checks"):
+    with pytest.warns(DeprecationWarning, match=r"curate\.select\.Checks is now worldreel\.curate\.checks\.Checks"):
         from curate.select import Checks as old_checks  # pyright: ignore[reportAttributeAccessIssue]
     assert (Knobs, old_checks) == (Config, Checks)
 

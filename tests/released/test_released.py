@@ -9,9 +9,9 @@ import numpy as np
 import pytest
 import yaml
 
-from pipelines import recipes
-from shared import shards
 from tests.support.command import KNOWN_FOCAL, worldreel
+from worldreel.pipelines import recipes
+from worldreel.shared import shards
 
 HERE = Path(__file__).parent
 LOADERS = {"annotate": recipes.annotate_recipe, "curate": recipes.curate_recipe, "train": recipes.train_recipe}

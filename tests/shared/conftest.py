@@ -10,7 +10,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from shared.clip import AnnotatedClip, Tracks
+from worldreel.shared.clip import AnnotatedClip, Tracks
 
 GOLDEN = Path(__file__).parents[1] / "golden"
 

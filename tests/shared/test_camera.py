@@ -7,7 +7,7 @@ import pytest
 import torch
 from torch import Tensor
 
-from shared import camera
+from worldreel.shared import camera
 
 BATCHES = [(), (1,), (3, 1, 2)]
 

@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from shared.clip import AnnotatedClip, Cameras, Clip, Depth, Flow, Motion, Points
+from worldreel.shared.clip import AnnotatedClip, Cameras, Clip, Depth, Flow, Motion, Points
 
 MakeClip = Callable[..., AnnotatedClip]
 
@@ -144,7 +144,7 @@ def test_masks_and_frame_numbers_agree_too() -> None:
     code = """
 import numpy as np
 from dataclasses import replace
-from shared.clip import AnnotatedClip, Depth, Flow, Motion, Tracks
+from worldreel.shared.clip import AnnotatedClip, Depth, Flow, Motion, Tracks
 clip = AnnotatedClip(id="a", rgb=np.zeros((5, 4, 6, 3), np.uint8), fps=8.0, source="s", frames=np.arange(5))
 z, valid = np.ones((5, 4, 6), np.float32), np.ones((5, 4, 1), bool)
 flow = Flow(forward=np.zeros((4, 4, 6, 2), np.float32), backward=np.zeros((3, 4, 6, 2), np.float32), source="x")

@@ -6,9 +6,9 @@ from typing import Annotated, Literal
 import pytest
 from pydantic import Field
 
-from shared import config
-from shared.config import Config
-from shared.errors import InputError
+from worldreel.shared import config
+from worldreel.shared.config import Config
+from worldreel.shared.errors import InputError
 
 
 class Fast(Config):

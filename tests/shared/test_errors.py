@@ -6,9 +6,9 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from pipelines.annotate import status
-from shared.errors import InputError, NotFound, is_refusal
 from tests.support.command import worldreel
+from worldreel.pipelines.annotate import status
+from worldreel.shared.errors import InputError, NotFound, is_refusal
 
 
 def test_only_a_deliberate_refusal_is_one() -> None:

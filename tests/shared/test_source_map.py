@@ -8,18 +8,18 @@ import numpy as np
 import pytest
 import torch
 
-from annotate.ingest.cut import Cut, find_clips, load_clip
-from annotate.ingest.given import KnownCamera
-from annotate.ingest.screen import Screen
-from shared import video
-from shared.clip import AnnotatedClip, Clip
-from shared.config.store import Store
-from shared.errors import InputError
-from shared.geometry import distortion
-from shared.shards import members
-from shared.source_map import SourceMap, load_frames
 from tests.support import videos
 from tests.support.disturbances import in_bars, panning
+from worldreel.annotate.ingest.cut import Cut, find_clips, load_clip
+from worldreel.annotate.ingest.given import KnownCamera
+from worldreel.annotate.ingest.screen import Screen
+from worldreel.shared import video
+from worldreel.shared.clip import AnnotatedClip, Clip
+from worldreel.shared.config.store import Store
+from worldreel.shared.errors import InputError
+from worldreel.shared.geometry import distortion
+from worldreel.shared.shards import members
+from worldreel.shared.source_map import SourceMap, load_frames
 
 CUT = Cut(frames=5, fps=24, height=96, width=128)
 LENSES = [("radial_tangential", (-0.25, 0.06, 0.004, -0.003, 0.001)), ("fisheye", ()), ("fisheye", (0.05, -0.01))]

@@ -9,8 +9,8 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from shared import tables
-from shared.errors import InputError
+from worldreel.shared import tables
+from worldreel.shared.errors import InputError
 
 TABLES = {
     "list of videos": """name,caption,aesthetic

@@ -5,7 +5,7 @@ import sys
 from contextlib import redirect_stderr, redirect_stdout
 from unittest.mock import patch
 
-from pipelines import cli
+from worldreel.pipelines import cli
 
 SMALL = ("--set=cut.frames=9", "--set=cut.fps=24", "--set=cut.height=96", "--set=cut.width=128")
 """Options of `worldreel annotate` for clips that take a second."""

@@ -7,14 +7,14 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
-from curate.check import OUTCOMES
-from curate.checks import Checks
-from curate.config import CurateRecipe
-from curate.verdicts import rules
-from shared import shards
-from shared.config import Config, load
-from shared.shards.index import SCORE
-from shared.shards.selection import read_selection
+from worldreel.curate.check import OUTCOMES
+from worldreel.curate.checks import Checks
+from worldreel.curate.config import CurateRecipe
+from worldreel.curate.verdicts import rules
+from worldreel.shared import shards
+from worldreel.shared.config import Config, load
+from worldreel.shared.shards.index import SCORE
+from worldreel.shared.shards.selection import read_selection
 
 _CHECKS = Checks()
 curate_recipe = partial(load, CurateRecipe)

@@ -5,9 +5,9 @@ from dataclasses import dataclass, replace
 
 import numpy as np
 
-from annotate.datasets.synthetic import raycast
-from annotate.datasets.synthetic.raycast import FPS, Body, Hits, World, poses
-from shared.clip import AnnotatedClip
+from worldreel.annotate.datasets.synthetic import raycast
+from worldreel.annotate.datasets.synthetic.raycast import FPS, Body, Hits, World, poses
+from worldreel.shared.clip import AnnotatedClip
 
 ACTIONS = ("walks", "bows", "boxes", "passes_post", "enters_and_leaves")
 CAMERAS = ("fixed", "turning", "traveling")

@@ -6,10 +6,10 @@ from typing import Any
 
 import numpy as np
 
-from annotate.plan import Plan
-from annotate.runner import Runner
-from pipelines.recipes import annotate_recipe
-from shared.clip import AnnotatedClip, Clip
+from worldreel.annotate.plan import Plan
+from worldreel.annotate.runner import Runner
+from worldreel.pipelines.recipes import annotate_recipe
+from worldreel.shared.clip import AnnotatedClip, Clip
 
 
 def bare(clip: Clip, **labels: Any) -> AnnotatedClip:

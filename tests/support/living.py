@@ -13,12 +13,12 @@ from unittest.mock import patch
 
 import numpy as np
 
-from curate import select
-from curate.config import CurateRecipe
-from curate.report import gallery
-from shared import files, shards
-from shared.shards import codecs, selection
-from shared.shards.index import VERSION
+from worldreel.curate import select
+from worldreel.curate.config import CurateRecipe
+from worldreel.curate.report import gallery
+from worldreel.shared import files, shards
+from worldreel.shared.shards import codecs, selection
+from worldreel.shared.shards.index import VERSION
 
 _SIZE = 20_000
 

@@ -4,9 +4,9 @@ from pathlib import Path
 
 import numpy as np
 
-from curate.config import Splits
-from shared.shards.selection import read_selection
 from tests.support import living, scene, shot
+from worldreel.curate.config import Splits
+from worldreel.shared.shards.selection import read_selection
 
 
 def select(out: Path, validation: float = 0.5) -> None:

@@ -14,9 +14,9 @@ from typing import Any
 import cv2
 import numpy as np
 
-from annotate.datasets.synthetic.raycast import Body, World, annotated, cast, centers, poses, project
-from shared.clip import AnnotatedClip
-from shared.shards import codecs
+from worldreel.annotate.datasets.synthetic.raycast import Body, World, annotated, cast, centers, poses, project
+from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.shards import codecs
 
 KINDS = (
     "lateral",  # sideways

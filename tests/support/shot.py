@@ -7,12 +7,12 @@ from pathlib import Path
 import cv2
 import numpy as np
 
-from curate import measure
-from shared import shards, video
-from shared.clip import AnnotatedClip, Flow, Motion
-from shared.shards import codecs
-from shared.source_map import SourceMap
 from tests.support import scene
+from worldreel.curate import measure
+from worldreel.shared import shards, video
+from worldreel.shared.clip import AnnotatedClip, Flow, Motion
+from worldreel.shared.shards import codecs
+from worldreel.shared.source_map import SourceMap
 
 FRAMES = 15
 CLIP_FRAMES = 5

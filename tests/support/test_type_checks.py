@@ -8,8 +8,8 @@ from beartype import beartype
 from beartype.roar import BeartypeCallHintParamViolation
 from jaxtyping import Float
 
-from shared import camera
 from tests.support import type_checks
+from worldreel.shared import camera
 
 
 def test_functions_are_checked() -> None:

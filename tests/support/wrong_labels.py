@@ -6,10 +6,10 @@ from pathlib import Path
 
 import numpy as np
 
-from pipelines.evaluate.thresholds import edits
-from shared import shards
-from shared.clip import AnnotatedClip
 from tests.support import scene
+from worldreel.pipelines.evaluate.thresholds import edits
+from worldreel.shared import shards
+from worldreel.shared.clip import AnnotatedClip
 
 
 def write_run(folder: Path, *clips: AnnotatedClip) -> str:

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.training import corpus
-from train.step import update
+from worldreel.train.step import update
 
 
 @pytest.fixture(scope="session")

@@ -5,12 +5,12 @@ import torch
 
 from tests.support.gpu import card
 from tests.support.training import examples, ranks, runs
-from train.config import Decoder, Generator, Joint, ModelConfig, Parallel
-from train.costs import memory
-from train.data.noise import Noise
-from train.encoding import latents
-from train.models import parts
-from train.step import parallel, stages
+from worldreel.train.config import Decoder, Generator, Joint, ModelConfig, Parallel
+from worldreel.train.costs import memory
+from worldreel.train.data.noise import Noise
+from worldreel.train.encoding import latents
+from worldreel.train.models import parts
+from worldreel.train.step import parallel, stages
 
 pytestmark = [
     pytest.mark.gpu,

@@ -5,8 +5,8 @@ import torch
 from diffusers.schedulers.scheduling_ddim_cogvideox import CogVideoXDDIMScheduler
 from diffusers.schedulers.scheduling_dpm_cogvideox import CogVideoXDPMScheduler
 
-from train import diffusion
-from train.losses import supervised
+from worldreel.train import diffusion
+from worldreel.train.losses import supervised
 
 
 def _scheduler(snr_shift_scale: float = 1.0) -> CogVideoXDDIMScheduler:

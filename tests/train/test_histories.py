@@ -17,20 +17,20 @@ from unittest.mock import Mock
 
 import pytest
 
-from pipelines import recipes
-from pipelines.train import rooms
-from shared import config
-from shared.errors import InputError
 from tests.support.training import histories, runs
 from tests.support.training.histories import Command, Model, Step, is_broken
 from tests.support.training.ranks import quick
-from train import loop, request
-from train.checkpoint import checkpoints, export, pins
-from train.config import ModelConfig
-from train.models import parts
-from train.monitoring.log import read
-from train.progress import Diverged, Progress
-from train.step import parallel, update
+from worldreel.pipelines import recipes
+from worldreel.pipelines.train import rooms
+from worldreel.shared import config
+from worldreel.shared.errors import InputError
+from worldreel.train import loop, request
+from worldreel.train.checkpoint import checkpoints, export, pins
+from worldreel.train.config import ModelConfig
+from worldreel.train.models import parts
+from worldreel.train.monitoring.log import read
+from worldreel.train.progress import Diverged, Progress
+from worldreel.train.step import parallel, update
 
 SAVING = {"every": histories.EVERY, "keep": histories.KEEP}
 

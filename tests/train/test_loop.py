@@ -15,27 +15,27 @@ import pytest
 import torch
 from safetensors.torch import load_file
 
-from shared import files
-from shared.config import load
-from shared.errors import InputError
-from shared.files import buckets
-from shared.output import kinds, write
-from shared.shards import codecs
 from tests.support.processes import forked
 from tests.support.servers import bucket_server
 from tests.support.training import ranks
 from tests.support.training.runs import assert_equal, events, losses, train, weights
-from train import loop
-from train.checkpoint.checkpoints import committed
-from train.config import Adam, Parallel, Size
-from train.costs import memory
-from train.generate.sampling import generate
-from train.models import parts
-from train.monitoring import preview
-from train.monitoring.log import read
-from train.preflight import dry_run
-from train.step import update
-from train.step.parallel import World
+from worldreel.shared import files
+from worldreel.shared.config import load
+from worldreel.shared.errors import InputError
+from worldreel.shared.files import buckets
+from worldreel.shared.output import kinds, write
+from worldreel.shared.shards import codecs
+from worldreel.train import loop
+from worldreel.train.checkpoint.checkpoints import committed
+from worldreel.train.config import Adam, Parallel, Size
+from worldreel.train.costs import memory
+from worldreel.train.generate.sampling import generate
+from worldreel.train.models import parts
+from worldreel.train.monitoring import preview
+from worldreel.train.monitoring.log import read
+from worldreel.train.preflight import dry_run
+from worldreel.train.step import update
+from worldreel.train.step.parallel import World
 
 
 @pytest.fixture(scope="module")

@@ -10,22 +10,22 @@ import huggingface_hub
 import pytest
 from safetensors.torch import load_file
 
-from pipelines.export.publish import model as publishing
-from pipelines.train.run import cache_text
-from shared import config
-from shared.errors import InputError
 from tests.support.command import refusal, worldreel
 from tests.support.training import corpus, ranks
 from tests.support.training.ranks import quick
 from tests.support.training.runs import assert_equal, events, losses, saved_steps, snapshot, train, weights
-from train import loop
-from train.checkpoint import export, pins, record
-from train.config import Change, ModelConfig, Phase, TrainRecipe
-from train.data import reader
-from train.encoding import text_encoders
-from train.models import origin, parts
-from train.preflight import checks
-from train.step import health, update
+from worldreel.pipelines.export.publish import model as publishing
+from worldreel.pipelines.train.run import cache_text
+from worldreel.shared import config
+from worldreel.shared.errors import InputError
+from worldreel.train import loop
+from worldreel.train.checkpoint import export, pins, record
+from worldreel.train.config import Change, ModelConfig, Phase, TrainRecipe
+from worldreel.train.data import reader
+from worldreel.train.encoding import text_encoders
+from worldreel.train.models import origin, parts
+from worldreel.train.preflight import checks
+from worldreel.train.step import health, update
 
 
 def follow(advice: str) -> str:

@@ -6,11 +6,11 @@ import pytest
 import torch
 from safetensors.torch import load_file
 
-from train import loop
-from train.config import Size
-from train.experiments.recipes import SHIPPED
-from train.models import parts
-from train.step import update
+from worldreel.train import loop
+from worldreel.train.config import Size
+from worldreel.train.experiments.recipes import SHIPPED
+from worldreel.train.models import parts
+from worldreel.train.step import update
 
 BATCHES = (1, 1, 3, 2)
 SHORT = SHIPPED.changed(

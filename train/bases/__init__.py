@@ -5,14 +5,14 @@ from typing import Any
 
 from torch import nn
 
-from shared.errors import InputError
-from train.bases import snapshot
-from train.bases.base import Base, network_config
-from train.bases.cogvideox import CogVideoX
-from train.bases.wan import Wan
-from train.bases.wan22 import Wan22
-from train.config.model import NEW_BASES
-from train.extensions import Slot
+from ...shared.errors import InputError
+from ..config.model import NEW_BASES
+from ..extensions import Slot
+from . import snapshot
+from .base import Base, network_config
+from .cogvideox import CogVideoX
+from .wan import Wan
+from .wan22 import Wan22
 
 BASES: tuple[Base, ...] = (CogVideoX(), Wan22(), Wan())
 """The published bases."""

@@ -11,11 +11,11 @@ import torch
 from jaxtyping import Float, Float64, Int64
 from torch import Tensor, nn
 
-from shared.errors import InputError
-from train.bases import snapshot
-from train.config import ModelConfig, TextConfig
-from train.data.noise import Noise
-from train.encoding import latents, text_encoders
+from ...shared.errors import InputError
+from ..config import ModelConfig, TextConfig
+from ..data.noise import Noise
+from ..encoding import latents, text_encoders
+from . import snapshot
 
 Noisy = Float[Tensor, "B F Z h w"]
 """Noisy latents, or their velocity: RGB, then geometry if the transformer has it."""

@@ -13,12 +13,12 @@ from diffusers.schedulers.scheduling_dpm_cogvideox import CogVideoXDPMScheduler
 from jaxtyping import Float, Float64
 from torch import Tensor, nn
 
-from shared.errors import InputError
-from train import diffusion
-from train.bases import sequence
-from train.bases.base import Base, ImageChannels, Noisy, Text, Times, check_schedule, pretrained, schedule_of
-from train.config import TextConfig
-from train.encoding import text_encoders
+from ...shared.errors import InputError
+from .. import diffusion
+from ..config import TextConfig
+from ..encoding import text_encoders
+from . import sequence
+from .base import Base, ImageChannels, Noisy, Text, Times, check_schedule, pretrained, schedule_of
 
 _SCHEDULE: dict[str, Any] = {
     "beta_start": diffusion.BETA_START,

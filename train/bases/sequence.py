@@ -14,7 +14,7 @@ from jaxtyping import Float
 from torch import Tensor, nn
 from torch.nn import functional as F
 
-from shared.errors import InputError
+from ...shared.errors import InputError
 
 
 def divide_tokens(transformer: nn.Module, group: Any, ranks: int) -> None:

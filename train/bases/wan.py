@@ -20,8 +20,13 @@ from jaxtyping import Float, Float64, Int64
 from torch import Tensor
 from torch.nn import functional as F
 
-from shared.errors import InputError
-from train.bases.base import (
+from ...shared.errors import InputError
+from ..config import TextConfig
+from ..data.noise import Noise
+from ..data.sample import sent
+from ..diffusion import NUM_TIMESTEPS
+from ..encoding import latents, text_encoders
+from .base import (
     Base,
     Guide,
     ImageChannels,
@@ -34,11 +39,6 @@ from train.bases.base import (
     pretrained,
     schedule_of,
 )
-from train.config import TextConfig
-from train.data.noise import Noise
-from train.data.sample import sent
-from train.diffusion import NUM_TIMESTEPS
-from train.encoding import latents, text_encoders
 
 TEXT_TOKENS = 512
 """The number of text tokens at the end of the context. The transformer takes those before them as image tokens."""
@@ -106,7 +106,7 @@ class Wan(Base):
         check_schedule(transformer, known | {"_class_name": classes, "num_train_timesteps": (NUM_TIMESTEPS,)})
 
     def negative_prompt(self) -> str:
-        from train.bases.pipeline import wan_negative_prompt  # imported late: it loads the pipelines of diffusers
+        from .pipeline import wan_negative_prompt  # imported late: it loads the pipelines of diffusers
 
         return wan_negative_prompt()
 

@@ -11,12 +11,12 @@ import torch
 from jaxtyping import Float
 from torch import Tensor
 
-from train import diffusion
-from train.bases.base import ImageChannels, Noisy, Text, Times
-from train.bases.wan import Wan
-from train.data.noise import Noise
-from train.data.sample import sent
-from train.encoding import latents
+from .. import diffusion
+from ..data.noise import Noise
+from ..data.sample import sent
+from ..encoding import latents
+from .base import ImageChannels, Noisy, Text, Times
+from .wan import Wan
 
 
 class Wan22(Wan):

@@ -24,11 +24,11 @@ from safetensors.torch import save_file
 from torch import Tensor, nn
 from torch.distributed.tensor import DTensor
 
-from shared import files
-from shared.errors import InputError
-from train import upgrade
-from train.step.optimizer import create_state, restore_quantized
-from train.step.parallel import World
+from ...shared import files
+from ...shared.errors import InputError
+from .. import upgrade
+from ..step.optimizer import create_state, restore_quantized
+from ..step.parallel import World
 
 log = logging.getLogger(__name__)
 

@@ -12,13 +12,13 @@ from pathlib import Path
 from torch import Tensor, nn
 from torch.distributed.checkpoint.state_dict import StateDictOptions, get_model_state_dict
 
-from shared.errors import InputError
-from train.checkpoint import checkpoints, pins, record
-from train.checkpoint.record import TRAINING, Record
-from train.models import parts
-from train.models.parts import Models
-from train.step import parallel, stages
-from train.step.parallel import World
+from ...shared.errors import InputError
+from ..models import parts
+from ..models.parts import Models
+from ..step import parallel, stages
+from ..step.parallel import World
+from . import checkpoints, pins, record
+from .record import TRAINING, Record
 
 
 def folder(run: Path, step: int | None = None) -> Path:

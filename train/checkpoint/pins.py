@@ -13,14 +13,14 @@ from pathlib import Path
 
 import torch
 
-from shared import config, files
-from shared.errors import InputError
-from train import bases
-from train.bases import snapshot
-from train.bases.base import network_config
-from train.config import ModelConfig, TrainRecipe
-from train.encoding import text_encoders
-from train.models import origin
+from ...shared import config, files
+from ...shared.errors import InputError
+from .. import bases
+from ..bases import snapshot
+from ..bases.base import network_config
+from ..config import ModelConfig, TrainRecipe
+from ..encoding import text_encoders
+from ..models import origin
 
 Pins = dict[str, str]
 """For each model name in the recipe: a folder's fingerprint, `@` and a revision, or the first values of a text embedding."""

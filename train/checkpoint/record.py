@@ -7,12 +7,12 @@ from typing import Any
 
 from pydantic import BaseModel
 
-from shared import config
-from shared.errors import InputError
-from train import upgrade
-from train.checkpoint.checkpoints import read_state
-from train.config import Phase, TrainRecipe
-from train.step.health import Health
+from ...shared import config
+from ...shared.errors import InputError
+from .. import upgrade
+from ..config import Phase, TrainRecipe
+from ..step.health import Health
+from .checkpoints import read_state
 
 TRAINING = "training.json"
 

@@ -2,7 +2,7 @@
 
 # ruff: noqa: F401
 
-from train.config.losses import (
+from .losses import (
     L2_OVER_L1,
     CamerasTerm,
     Decoding,
@@ -13,7 +13,7 @@ from train.config.losses import (
     SelfSupervision,
     SmoothFlowTerm,
 )
-from train.config.model import (
+from .model import (
     PAPER_MODEL,
     SIZES,
     DecoderConfig,
@@ -23,8 +23,8 @@ from train.config.model import (
     TextConfig,
     nearest_size,
 )
-from train.config.run import Adam, Change, Logging, Parallel, Phase, Reading, Saving, TrainRecipe
-from train.config.stages import (
+from .run import Adam, Change, Logging, Parallel, Phase, Reading, Saving, TrainRecipe
+from .stages import (
     ARMS,
     LABELS,
     LATENT,

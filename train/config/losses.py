@@ -4,9 +4,9 @@ from typing import Annotated, ClassVar, Literal
 
 from pydantic import Field
 
-from shared.config import Config
-from shared.plugins import with_installed
-from train.loss import SCENE, Term, Weight
+from ...shared.config import Config
+from ...shared.plugins import with_installed
+from ..loss import SCENE, Term, Weight
 
 
 class SceneTerm(Term):

@@ -4,11 +4,11 @@ from typing import Annotated, ClassVar, Literal
 
 from pydantic import Field, model_validator
 
-from shared.config import Config
-from shared.errors import InputError
-from shared.old_names import OldOptions
-from train import OLD_MODEL_OPTIONS
-from train.config.change import FREE
+from ...shared.config import Config
+from ...shared.errors import InputError
+from ...shared.old_names import OldOptions
+from .. import OLD_MODEL_OPTIONS
+from .change import FREE
 
 Count = Annotated[int, Field(ge=1)]
 Share = Annotated[float, Field(ge=0, le=1)]

@@ -1,6 +1,6 @@
 """The paper's recipe. Smaller ones are in `train.experiments.recipes`."""
 
-from train.config import PAPER_MODEL, Decoder, Generator, Joint, Parallel, Phase, TrainRecipe
+from . import PAPER_MODEL, Decoder, Generator, Joint, Parallel, Phase, TrainRecipe
 
 PAPER = TrainRecipe(
     model=PAPER_MODEL,

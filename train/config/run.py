@@ -4,14 +4,14 @@ from typing import Annotated, ClassVar, Literal
 
 from pydantic import Field, model_validator
 
-from shared.config import Config
-from shared.errors import InputError
-from shared.old_names import OldOptions, below
-from train import OLD_RECIPE_OPTIONS
-from train.config.change import DATA, FIXED, FREE, LATER
-from train.config.change import Change as Change
-from train.config.model import Count, ModelConfig, Share, Size
-from train.config.stages import Rendering, Stage
+from ...shared.config import Config
+from ...shared.errors import InputError
+from ...shared.old_names import OldOptions, below
+from .. import OLD_RECIPE_OPTIONS
+from .change import DATA, FIXED, FREE, LATER
+from .change import Change as Change
+from .model import Count, ModelConfig, Share, Size
+from .stages import Rendering, Stage
 
 
 class Phase(Config):

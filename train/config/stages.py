@@ -4,10 +4,10 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from shared.config import Config
-from train.config.losses import Decoding, Regularizing, SelfSupervision
-from train.config.model import Share
-from train.loss import MOTION, SCENE, Term, Weight
+from ...shared.config import Config
+from ..loss import MOTION, SCENE, Term, Weight
+from .losses import Decoding, Regularizing, SelfSupervision
+from .model import Share
 
 LATENT = frozenset({"rgb", "depth.z", "flow.forward", "motion.sky"})
 """Parts of a clip that are encoded into latents."""

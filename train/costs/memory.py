@@ -8,13 +8,13 @@ from torch import Tensor, nn
 from torch._subclasses.fake_tensor import FakeTensorMode
 from torch.utils._python_dispatch import TorchDispatchMode
 
-from train.config import DecoderConfig, Size, TrainRecipe
-from train.costs import flops
-from train.encoding import latents, text_encoders
-from train.models import dpt
-from train.models.parts import Models
-from train.step import parallel, stages
-from train.step.parallel import World
+from ..config import DecoderConfig, Size, TrainRecipe
+from ..encoding import latents, text_encoders
+from ..models import dpt
+from ..models.parts import Models
+from ..step import parallel, stages
+from ..step.parallel import World
+from . import flops
 
 ACTIVATIONS_PER_CHANNEL = {"full": 1, "selective": 3, "none": 25}
 """Activations that a block stores for the backward pass, for each channel of a token, by `activation_checkpointing`.

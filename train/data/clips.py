@@ -12,12 +12,12 @@ import pyarrow.compute as pc
 import pyarrow.parquet as pq
 from jaxtyping import Float32, Int32
 
-from shared import files
-from shared.errors import InputError
-from shared.shards import selection as selections
-from shared.shards.index import check_paths
-from shared.shards.kept import NAMED_CLIPS, WEIGHTING, kept_lengths, per_trusted, sampling_weights, untrusted
-from shared.shards.selection import selection_uri, stored_schema
+from ...shared import files
+from ...shared.errors import InputError
+from ...shared.shards import selection as selections
+from ...shared.shards.index import check_paths
+from ...shared.shards.kept import NAMED_CLIPS, WEIGHTING, kept_lengths, per_trusted, sampling_weights, untrusted
+from ...shared.shards.selection import selection_uri, stored_schema
 
 MAX_ROWS_IN_MEMORY = 100_000
 """A selection with more rows stays on disk."""

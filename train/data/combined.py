@@ -8,11 +8,11 @@ from typing import Any
 
 import pyarrow as pa
 
-from shared import files, output
-from shared.errors import InputError
-from shared.labels.pixel_filter import PixelFilter
-from shared.output import kinds
-from train.data.clips import SUMMARY, Selection
+from ...shared import files, output
+from ...shared.errors import InputError
+from ...shared.labels.pixel_filter import PixelFilter
+from ...shared.output import kinds
+from .clips import SUMMARY, Selection
 
 
 class CombinedSelection(Selection):

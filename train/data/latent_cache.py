@@ -21,11 +21,11 @@ from safetensors.torch import load, save
 from torch import Tensor, nn
 from torch.distributed.tensor import DTensor
 
-from shared import shards
-from shared.errors import InputError
-from shared.files import StorageError
-from train.config import Size
-from train.data.sample import Batch, Encoded
+from ...shared import shards
+from ...shared.errors import InputError
+from ...shared.files import StorageError
+from ..config import Size
+from .sample import Batch, Encoded
 
 log = logging.getLogger(__name__)
 

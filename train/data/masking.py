@@ -10,7 +10,7 @@ from dataclasses import replace
 import numpy as np
 from jaxtyping import Bool
 
-from shared.clip import KEY_STRIDE, AnnotatedClip, Flow, Motion
+from ...shared.clip import KEY_STRIDE, AnnotatedClip, Flow, Motion
 
 GRAY = 128
 """The color that replaces an overlay: the middle of the VAE's range."""

@@ -6,7 +6,7 @@ from functools import lru_cache
 
 import numpy as np
 
-from shared.errors import InputError
+from ...shared.errors import InputError
 
 PERIOD = 4096
 """The length of a schedule. Each name gets its share within 1 / PERIOD."""

@@ -13,7 +13,7 @@ import torch
 from jaxtyping import Float, Int64
 from torch import Tensor
 
-from train.data.sample import sent
+from .sample import sent
 
 GOLDEN_RATIO = 0.6180339887498949
 

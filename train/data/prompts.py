@@ -5,10 +5,10 @@ import re
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any
 
-from shared.shards.kept import sampling_weights, untrusted
-from train.config import TrainRecipe
-from train.data.clips import Selection
-from train.data.sample import prompt
+from ...shared.shards.kept import sampling_weights, untrusted
+from ..config import TrainRecipe
+from .clips import Selection
+from .sample import prompt
 
 MAX_OBJECTS = 3
 """Only the largest dynamic objects are named, because their words take the caption's room in the text encoder."""

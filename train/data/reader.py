@@ -22,17 +22,17 @@ import torch
 from torch import Tensor
 from torch.utils.data import DataLoader, Dataset, get_worker_info
 
-from shared import shards
-from shared.clip import AnnotatedClip
-from shared.errors import InputError
-from shared.files import StorageError
-from shared.labels import pixel_filter
-from shared.shards.kept import instance_parts
-from train.config import Reading, Size, Stage
-from train.data import masking, unlabeled
-from train.data.latent_cache import CachedWindow, LatentCache
-from train.data.sample import Batch, Encoded, Sample, collate, from_clip, placeholder
-from train.data.stream import Draw, Stream
+from ...shared import shards
+from ...shared.clip import AnnotatedClip
+from ...shared.errors import InputError
+from ...shared.files import StorageError
+from ...shared.labels import pixel_filter
+from ...shared.shards.kept import instance_parts
+from ..config import Reading, Size, Stage
+from . import masking, unlabeled
+from .latent_cache import CachedWindow, LatentCache
+from .sample import Batch, Encoded, Sample, collate, from_clip, placeholder
+from .stream import Draw, Stream
 
 log = logging.getLogger(__name__)
 

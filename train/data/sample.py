@@ -14,13 +14,13 @@ from jaxtyping import Bool, Float, Float32, Float64, Int32, UInt8
 from torch import Tensor
 from torch.nn import functional as F
 
-from shared import camera
-from shared.clip import KEY_STRIDE, AnnotatedClip, Flow, Motion, num_keys
-from shared.errors import InputError
-from shared.geometry import warp
-from shared.geometry.resize import Resize
-from train.config import nearest_size
-from train.data import masking
+from ...shared import camera
+from ...shared.clip import KEY_STRIDE, AnnotatedClip, Flow, Motion, num_keys
+from ...shared.errors import InputError
+from ...shared.geometry import warp
+from ...shared.geometry.resize import Resize
+from ..config import nearest_size
+from . import masking
 
 S = TypeVar("S", bound="_Tensors")
 FPS = 8.0

@@ -21,17 +21,17 @@ import torch
 from jaxtyping import Float64, Int32, Int64
 from torch import Tensor
 
-from shared.errors import InputError
-from shared.labels.pixel_filter import PixelFilter
-from shared.shards.kept import NAMED_CLIPS, untrusted_in, window_starts
-from shared.shards.selection import Frames
-from train.config import Size
-from train.data import prompts
-from train.data.clips import Clips, Selection, load_clips
-from train.data.mixture import Schedule, derive_seed, permute
-from train.data.noise import generator
-from train.data.sample import FPS
-from train.data.unlabeled import WORK_KEY
+from ...shared.errors import InputError
+from ...shared.labels.pixel_filter import PixelFilter
+from ...shared.shards.kept import NAMED_CLIPS, untrusted_in, window_starts
+from ...shared.shards.selection import Frames
+from ..config import Size
+from . import prompts
+from .clips import Clips, Selection, load_clips
+from .mixture import Schedule, derive_seed, permute
+from .noise import generator
+from .sample import FPS
+from .unlabeled import WORK_KEY
 
 Split = Literal["train", "validation", "test"]
 

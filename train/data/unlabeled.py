@@ -9,12 +9,12 @@ import av
 import numpy as np
 import pyarrow as pa
 
-from shared import files, shards, tables
-from shared.clip import AnnotatedClip
-from shared.errors import InputError
-from shared.shards import codecs
-from shared.shards.selection import SELECTION
-from shared.video.decoding import ANY_METADATA
+from ...shared import files, shards, tables
+from ...shared.clip import AnnotatedClip
+from ...shared.errors import InputError
+from ...shared.shards import codecs
+from ...shared.shards.selection import SELECTION
+from ...shared.video.decoding import ANY_METADATA
 
 WORK_KEY = "unlabeled"
 """Marks the rows of such tars in a selection."""

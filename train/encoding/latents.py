@@ -15,9 +15,9 @@ import torch
 from jaxtyping import Bool, Float, Float32
 from torch import Tensor
 
-from train.config import LatentConfig
-from train.data.noise import Noise
-from train.data.sample import Batch, Encoded, unit
+from ..config import LatentConfig
+from ..data.noise import Noise
+from ..data.sample import Batch, Encoded, unit
 
 VideoVAE = Any
 """A video VAE of diffusers: the class that `Base.vae` names."""

@@ -14,10 +14,10 @@ from safetensors import safe_open
 from safetensors.torch import load_file, save
 from torch import Tensor
 
-from shared import files
-from shared.errors import InputError
-from train.data import prompts
-from train.data.sample import sent
+from ...shared import files
+from ...shared.errors import InputError
+from ..data import prompts
+from ..data.sample import sent
 
 
 @runtime_checkable

@@ -10,9 +10,9 @@ from jaxtyping import Float
 from torch import Tensor
 from torch.nn import functional as F
 
-from train.data.sample import Predicted
-from train.models import outputs
-from train.models.parts import Models
+from ..data.sample import Predicted
+from ..models import outputs
+from ..models.parts import Models
 
 
 def decode(models: Models, x0: Float[Tensor, "B F Z h w"]) -> tuple[Float[Tensor, "B T H W 3"], Predicted]:

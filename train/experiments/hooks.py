@@ -7,20 +7,20 @@ from jaxtyping import Float
 from safetensors.torch import load_file
 from torch import Tensor
 
-from shared.clip import KEY_STRIDE, AnnotatedClip
-from shared.errors import InputError
-from train import bases
-from train.config import ModelConfig
-from train.experiments import detail, inbetween, matching, warping
-from train.experiments.bases.rooms import Rooms, Rooms2
-from train.experiments.bases.small import SHAPES, SmallCogVideoX
-from train.experiments.renderer import labels, stage
-from train.experiments.renderer.network import Renderer
-from train.generate import sampling
-from train.generate.sampling import Sampler
-from train.models import outputs, parts, upgrade
-from train.models.parts import Models
-from train.step import stages
+from ...shared.clip import KEY_STRIDE, AnnotatedClip
+from ...shared.errors import InputError
+from .. import bases
+from ..config import ModelConfig
+from ..generate import sampling
+from ..generate.sampling import Sampler
+from ..models import outputs, parts, upgrade
+from ..models.parts import Models
+from ..step import stages
+from . import detail, inbetween, matching, warping
+from .bases.rooms import Rooms, Rooms2
+from .bases.small import SHAPES, SmallCogVideoX
+from .renderer import labels, stage
+from .renderer.network import Renderer
 
 
 def register() -> None:

@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import torch
 
-from train.experiments.inbetween import components
-from train.models.outputs import MIN_SPEED, LatentLabels
+from ..models.outputs import MIN_SPEED, LatentLabels
+from .inbetween import components
 
 
 def move_resting_objects(keys: LatentLabels) -> LatentLabels:

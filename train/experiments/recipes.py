@@ -3,7 +3,7 @@
 from functools import partial
 from typing import Any
 
-from train.config import (
+from ..config import (
     SIZES,
     Adam,
     Autoencoder,

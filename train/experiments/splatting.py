@@ -7,10 +7,10 @@ from jaxtyping import Bool, Float
 from torch import Tensor
 from torch.nn import functional as F
 
-from shared import camera
-from shared.geometry import warp
-from train.experiments import holes
-from train.models import outputs
+from ...shared import camera
+from ...shared.geometry import warp
+from ..models import outputs
+from . import holes
 
 NEAR_PLANE = 0.05
 """The smallest depth of a visible point, in units of the scene."""

@@ -6,12 +6,12 @@ import torch
 from jaxtyping import Bool, Float32
 from torch import Tensor
 
-from shared import camera
-from shared.clip import AnnotatedClip
-from shared.geometry import warp
-from train.experiments import holes, inbetween
-from train.experiments.holes import dilate
-from train.experiments.inbetween import INNER_SCALE
+from ...shared import camera
+from ...shared.clip import AnnotatedClip
+from ...shared.geometry import warp
+from . import holes, inbetween
+from .holes import dilate
+from .inbetween import INNER_SCALE
 
 CORE_PX, MARGIN_PX = 2, 3
 """The true boundary of an object is expected at most this far inside its generated mask, and at most this far outside."""

@@ -12,11 +12,11 @@ from jaxtyping import Float32, UInt8
 from torch import Tensor
 from torch.nn import functional as F
 
-from shared import camera
-from shared.clip import AnnotatedClip
-from shared.geometry import warp
-from train.experiments import holes, sprites
-from train.experiments.holes import dilate
+from ...shared import camera
+from ...shared.clip import AnnotatedClip
+from ...shared.geometry import warp
+from . import holes, sprites
+from .holes import dilate
 
 COLOR_TOLERANCE = 20.0
 """Color difference, in levels of 255, between a generated frame and the warped first one at which the warp's weight is 1/e."""

@@ -14,18 +14,18 @@ import torch
 from jaxtyping import Float, UInt8
 from torch import Tensor
 
-from shared import camera
-from shared.clip import KEY_STRIDE, AnnotatedClip
-from shared.errors import InputError
-from shared.geometry import metrics, warp
-from train.data import sample
-from train.encoding import latents
-from train.experiments import splatting
-from train.experiments.detail import downscale_video
-from train.generate import sampling
-from train.generate.sampling import Sampler, denoise
-from train.models import dit
-from train.models.parts import Models
+from ...shared import camera
+from ...shared.clip import KEY_STRIDE, AnnotatedClip
+from ...shared.errors import InputError
+from ...shared.geometry import metrics, warp
+from ..data import sample
+from ..encoding import latents
+from ..generate import sampling
+from ..generate.sampling import Sampler, denoise
+from ..models import dit
+from ..models.parts import Models
+from . import splatting
+from .detail import downscale_video
 
 
 @dataclass(frozen=True, kw_only=True)

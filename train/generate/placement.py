@@ -12,13 +12,13 @@ import torch
 from torch import nn
 from torch._subclasses.fake_tensor import FakeTensorMode
 
-from shared.errors import InputError
-from train.config import Parallel, Size
-from train.costs import flops, memory
-from train.encoding import latents
-from train.models import dpt
-from train.models.parts import Models
-from train.step import parallel
+from ...shared.errors import InputError
+from ..config import Parallel, Size
+from ..costs import flops, memory
+from ..encoding import latents
+from ..models import dpt
+from ..models.parts import Models
+from ..step import parallel
 
 USABLE_SHARE = 0.85
 """The share of free memory that tensors may take. The rest is for cuDNN's workspaces and for fragmentation."""

@@ -11,15 +11,15 @@ from jaxtyping import Float, UInt8
 from torch import Tensor
 from torch.nn import functional as F
 
-from shared.clip import AnnotatedClip, Clip, num_keys
-from shared.config import digest
-from shared.errors import InputError
-from train import diffusion
-from train.data import sample
-from train.data.noise import Noise
-from train.extensions import Slot
-from train.models import dit, outputs
-from train.models.parts import Models
+from ...shared.clip import AnnotatedClip, Clip, num_keys
+from ...shared.config import digest
+from ...shared.errors import InputError
+from .. import diffusion
+from ..data import sample
+from ..data.noise import Noise
+from ..extensions import Slot
+from ..models import dit, outputs
+from ..models.parts import Models
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -4,13 +4,13 @@ import torch
 from jaxtyping import Float
 from torch import Tensor
 
-from shared.clip import KEY_STRIDE
-from train.config import Autoencoder
-from train.data.noise import Noise
-from train.data.sample import Batch, unit
-from train.encoding import latents
-from train.losses.reduce import masked_mean
-from train.models.parts import Models
+from ...shared.clip import KEY_STRIDE
+from ..config import Autoencoder
+from ..data.noise import Noise
+from ..data.sample import Batch, unit
+from ..encoding import latents
+from ..models.parts import Models
+from .reduce import masked_mean
 
 SQUARED_WEIGHT = 4.0
 """Weight of squared errors, which PSNR measures, relative to absolute errors, which keep edges sharp."""

@@ -9,11 +9,11 @@ import torch
 from jaxtyping import Bool, Float, Int64
 from torch import Tensor
 
-from shared import camera
-from shared.geometry import warp
-from train.data.sample import Batch, Predicted
-from train.losses.reduce import root_mean
-from train.models import pose
+from ...shared import camera
+from ...shared.geometry import warp
+from ..data.sample import Batch, Predicted
+from ..models import pose
+from .reduce import root_mean
 
 Reduce = Callable[[Tensor, Tensor], Tensor]
 """Combines maps of squared errors and their masks into one number for each sample; see `train.losses.reduce`."""

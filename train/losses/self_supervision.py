@@ -11,11 +11,11 @@ from jaxtyping import Bool, Float, Int64
 from torch import Tensor
 from torch.nn import functional as F
 
-from shared import camera
-from train.data.sample import Batch, Predicted
-from train.losses import regularizers
-from train.losses.reduce import masked_mean
-from train.models import pose
+from ...shared import camera
+from ..data.sample import Batch, Predicted
+from ..models import pose
+from . import regularizers
+from .reduce import masked_mean
 
 NEAR_PLANE = 0.05
 """The smallest z of a visible point, in units of the mean distance of a scene's points."""

@@ -8,9 +8,9 @@ from jaxtyping import Bool, Float
 from torch import Tensor
 from torch.nn import functional as F
 
-from train.data.sample import Batch, Predicted
-from train.losses.reduce import masked_mean
-from train.models import pose
+from ..data.sample import Batch, Predicted
+from ..models import pose
+from .reduce import masked_mean
 
 
 def diffusion(

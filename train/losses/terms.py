@@ -9,12 +9,12 @@ from jaxtyping import Float, Int64
 from torch import Tensor
 from torch.nn import functional as F
 
-from train.config import Decoding, Regularizing, SelfSupervision
-from train.data.noise import Noise
-from train.data.sample import Batch, Predicted, sent
-from train.loss import Term
-from train.losses import regularizers, self_supervision, supervised
-from train.losses.reduce import root_mean, sum_of_norms
+from ..config import Decoding, Regularizing, SelfSupervision
+from ..data.noise import Noise
+from ..data.sample import Batch, Predicted, sent
+from ..loss import Term
+from . import regularizers, self_supervision, supervised
+from .reduce import root_mean, sum_of_norms
 
 Terms = dict[str, Tensor]
 

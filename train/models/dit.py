@@ -11,9 +11,9 @@ from typing import Any, Literal
 import torch
 from torch import nn
 
-from shared.errors import InputError
-from train import bases
-from train.bases.base import ImageChannels, Noisy, Text, Times
+from ...shared.errors import InputError
+from .. import bases
+from ..bases.base import ImageChannels, Noisy, Text, Times
 
 Transformer = Any
 """A transformer of diffusers: the class that `Base.transformer` names."""

@@ -17,10 +17,10 @@ from torch import Tensor, nn
 from torch.nn import functional as F
 from torch.utils.checkpoint import checkpoint
 
-from shared.clip import num_keys
-from train.config import SIZES, DecoderConfig, Size
-from train.data.sample import Predicted
-from train.models import pose
+from ...shared.clip import num_keys
+from ..config import SIZES, DecoderConfig, Size
+from ..data.sample import Predicted
+from . import pose
 
 OVERVIEW_GRID = 4, 6
 """Rows and columns of the coarse image that the camera's token sees."""

@@ -11,8 +11,8 @@ from peft.utils import get_peft_model_state_dict
 from safetensors.torch import save_file
 from torch import nn
 
-from train import bases
-from train.models.dit import Transformer
+from .. import bases
+from .dit import Transformer
 
 ADAPTED = ["to_q", "to_k", "to_v", "to_out.0"]
 WIDENED = "widened.safetensors"

@@ -2,11 +2,11 @@
 
 from pathlib import Path
 
-from shared import config
-from shared.errors import InputError
-from train import bases
-from train.bases import snapshot
-from train.config import ModelConfig, TrainRecipe
+from ...shared import config
+from ...shared.errors import InputError
+from .. import bases
+from ..bases import snapshot
+from ..config import ModelConfig, TrainRecipe
 
 INHERITED = ("text", "latent", "decoder", "renderer", "detail")
 """The options of a model without which its weights would be lost, or would read other inputs than they were trained on."""

@@ -13,11 +13,11 @@ import torch
 from jaxtyping import Bool, Float, Float32
 from torch import Tensor
 
-from shared import camera
-from shared.clip import KEY_STRIDE, AnnotatedClip, Cameras, Clip, Depth, Flow, Motion
-from shared.geometry import align, warp
-from train.data.sample import Predicted
-from train.models import pose
+from ...shared import camera
+from ...shared.clip import KEY_STRIDE, AnnotatedClip, Cameras, Clip, Depth, Flow, Motion
+from ...shared.geometry import align, warp
+from ..data.sample import Predicted
+from . import pose
 
 SOURCE = "worldreel"
 MIN_DEPTH = 1e-4

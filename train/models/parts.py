@@ -15,19 +15,19 @@ from safetensors.torch import load_file, save_file
 from torch import Tensor, nn
 from torch.distributed.tensor import DTensor
 
-import shared.config
-from shared import files
-from shared.errors import InputError
-from train import bases
-from train.bases import snapshot
-from train.bases.base import Base, pretrained
-from train.config import DecoderConfig, ModelConfig
-from train.data.latent_cache import LatentWriter
-from train.data.sample import FPS, Batch, Predicted, check_size, sent
-from train.encoding import latents, text_encoders
-from train.extensions import Slot
-from train.models import dit, lora, origin, upgrade
-from train.models.dpt import TemporalDPT
+from ...shared import config as configs
+from ...shared import files
+from ...shared.errors import InputError
+from .. import bases
+from ..bases import snapshot
+from ..bases.base import Base, pretrained
+from ..config import DecoderConfig, ModelConfig
+from ..data.latent_cache import LatentWriter
+from ..data.sample import FPS, Batch, Predicted, check_size, sent
+from ..encoding import latents, text_encoders
+from ..extensions import Slot
+from . import dit, lora, origin, upgrade
+from .dpt import TemporalDPT
 
 PARTS = ("vae", "text_encoder", "transformer", "decoder", "renderer")
 WEIGHTS = "diffusion_pytorch_model.safetensors"
@@ -153,7 +153,7 @@ class Models:
         folder = Path(folder)
         dtype = getattr(torch, self.config.export_dtype)
         folder.mkdir(parents=True, exist_ok=True)
-        (folder / "model.yaml").write_bytes(shared.config.save(self.config))
+        (folder / "model.yaml").write_bytes(configs.save(self.config))
         for name, text in self.licences.items():
             (folder / name).write_bytes(text)
         self.base.scheduler(self.dit).save_pretrained(folder / "scheduler")
@@ -273,7 +273,7 @@ def load(folder: Path) -> Models:
     """Loads a model that `Models.save` wrote."""
     if not (folder / "model.yaml").exists():
         raise InputError(f"{folder} holds no model: model.yaml is missing")
-    config = shared.config.load(ModelConfig, folder / "model.yaml")
+    config = configs.load(ModelConfig, folder / "model.yaml")
     needed = ("vae", "transformer", "decoder", *([upgrade.renderer_folder(folder).name] if config.renderer else []))
     missing = [name for name in needed if not any((folder / name).glob("*.safetensors"))]
     if missing:

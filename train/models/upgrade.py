@@ -6,9 +6,9 @@ from pathlib import Path
 import torch
 from torch import Tensor
 
-from train.config import DecoderConfig
-from train.models import pose
-from train.models.dpt import TemporalDPT
+from ..config import DecoderConfig
+from . import pose
+from .dpt import TemporalDPT
 
 CAMERA_OUTPUT_LAYER = "heads.camera.2."
 _RENDERER_NAMES = {

@@ -13,10 +13,10 @@ from typing import Any
 
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn, TimeRemainingColumn
 
-from shared import files, video
-from shared.errors import InputError
-from shared.shards import codecs
-from train.config import Logging
+from ...shared import files, video
+from ...shared.errors import InputError
+from ...shared.shards import codecs
+from ..config import Logging
 
 logger = logging.getLogger(__name__)
 

@@ -16,19 +16,19 @@ import torch
 from jaxtyping import UInt8
 from torch import Tensor, nn
 
-from shared import files, tables
-from shared.clip import AnnotatedClip
-from shared.errors import InputError
-from shared.labels import visualize
-from shared.shards import codecs
-from shared.video import photo
-from train.config import TrainRecipe
-from train.data import reader
-from train.data.stream import Stream, size_for
-from train.generate.sampling import generate
-from train.models.parts import Models
-from train.step import parallel
-from train.step.parallel import World
+from ...shared import files, tables
+from ...shared.clip import AnnotatedClip
+from ...shared.errors import InputError
+from ...shared.labels import visualize
+from ...shared.shards import codecs
+from ...shared.video import photo
+from ..config import TrainRecipe
+from ..data import reader
+from ..data.stream import Stream, size_for
+from ..generate.sampling import generate
+from ..models.parts import Models
+from ..step import parallel
+from ..step.parallel import World
 
 NUM_COLUMNS = 5
 NUM_STEPS = 20

@@ -4,17 +4,17 @@ from dataclasses import replace
 
 import torch
 
-from shared.errors import InputError
-from train.config import Phase, TrainRecipe
-from train.data.clips import Selection
-from train.data.noise import Noise
-from train.data.reader import Samples
-from train.data.stream import Stream
-from train.models.parts import Models
-from train.step import parallel, stages
-from train.step.parallel import World
-from train.step.sums import Sums
-from train.step.update import mean_losses
+from ...shared.errors import InputError
+from ..config import Phase, TrainRecipe
+from ..data.clips import Selection
+from ..data.noise import Noise
+from ..data.reader import Samples
+from ..data.stream import Stream
+from ..models.parts import Models
+from ..step import parallel, stages
+from ..step.parallel import World
+from ..step.sums import Sums
+from ..step.update import mean_losses
 
 
 class Validation:

@@ -17,26 +17,26 @@ import pyarrow.parquet as pq
 import torch
 from torch import nn
 
-from shared import files
-from shared.errors import InputError
-from shared.process import device, limits
-from train import bases
-from train.checkpoint.checkpoints import Checkpoints, find
-from train.config import TrainRecipe
-from train.costs import memory
-from train.data import prompts, unlabeled
-from train.data.clips import Selection
-from train.data.combined import CombinedSelection
-from train.data.noise import Noise
-from train.data.reader import check_shared_memory, read
-from train.data.sample import check_size
-from train.data.stream import Stream
-from train.encoding import text_encoders
-from train.models.parts import Models
-from train.monitoring.log import check as check_trackers
-from train.step import parallel, stages
-from train.step.parallel import World
-from train.step.update import unfreeze
+from ...shared import files
+from ...shared.errors import InputError
+from ...shared.process import device, limits
+from .. import bases
+from ..checkpoint.checkpoints import Checkpoints, find
+from ..config import TrainRecipe
+from ..costs import memory
+from ..data import prompts, unlabeled
+from ..data.clips import Selection
+from ..data.combined import CombinedSelection
+from ..data.noise import Noise
+from ..data.reader import check_shared_memory, read
+from ..data.sample import check_size
+from ..data.stream import Stream
+from ..encoding import text_encoders
+from ..models.parts import Models
+from ..monitoring.log import check as check_trackers
+from ..step import parallel, stages
+from ..step.parallel import World
+from ..step.update import unfreeze
 
 log = logging.getLogger(__name__)
 

@@ -8,16 +8,16 @@ import pyarrow as pa
 import torch
 from huggingface_hub import try_to_load_from_cache
 
-from train.checkpoint import pins
-from train.config import TrainRecipe
-from train.costs import flops, memory
-from train.data.clips import Selection
-from train.models import parts
-from train.monitoring import preview
-from train.preflight import checks
-from train.request import Command, Request
-from train.step import stages
-from train.step.parallel import World
+from ..checkpoint import pins
+from ..config import TrainRecipe
+from ..costs import flops, memory
+from ..data.clips import Selection
+from ..models import parts
+from ..monitoring import preview
+from ..request import Command, Request
+from ..step import stages
+from ..step.parallel import World
+from . import checks
 
 TFLOPS = 384.0
 """TFLOP/s that one H200 reached on the 5B transformer (tests/benchmarks/bench_step.py)."""

@@ -6,8 +6,8 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
-from train.config import Adam, Phase
-from train.step.muon import Muon
+from ..config import Adam, Phase
+from .muon import Muon
 
 
 def build(

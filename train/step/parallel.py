@@ -30,10 +30,10 @@ from torch.distributed.tensor import DTensor, Partial
 from torch.nn.attention import SDPBackend, sdpa_kernel
 from torch.utils import checkpoint as recomputation
 
-from shared.errors import InputError, StorageError
-from shared.process.device import default as default_device
-from train import bases
-from train.config import Parallel, TrainRecipe
+from ...shared.errors import InputError, StorageError
+from ...shared.process.device import default as default_device
+from .. import bases
+from ..config import Parallel, TrainRecipe
 
 ATTENTION = "scaled_dot_product"
 """Part of the name of every attention operator, whatever the backend."""

@@ -11,16 +11,16 @@ import torch
 from jaxtyping import Float
 from torch import Tensor, nn
 
-from shared.errors import InputError
-from train import diffusion
-from train.config import Autoencoder, Decoder, Generator, Joint, Phase, Rendering, SelfSupervised, Stage
-from train.data.noise import Noise
-from train.data.sample import Batch, sent, unit
-from train.encoding import latents
-from train.extensions import Slot
-from train.losses import autoencoder, supervised, terms
-from train.models import dit, lora
-from train.models.parts import Models
+from ...shared.errors import InputError
+from .. import diffusion
+from ..config import Autoencoder, Decoder, Generator, Joint, Phase, Rendering, SelfSupervised, Stage
+from ..data.noise import Noise
+from ..data.sample import Batch, sent, unit
+from ..encoding import latents
+from ..extensions import Slot
+from ..losses import autoencoder, supervised, terms
+from ..models import dit, lora
+from ..models.parts import Models
 
 Losses = dict[str, Tensor]
 RENDERER_LOSSES = Slot[Callable[[Rendering, Models, Batch, Noise], Losses]]("the losses of the stage `renderer`")

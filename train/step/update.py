@@ -11,15 +11,15 @@ from typing import Any, Protocol, runtime_checkable
 import torch
 from torch import Tensor, nn
 
-from shared.errors import InputError
-from train.config import Autoencoder, Generator, Joint, Phase, TrainRecipe
-from train.data.noise import Noise
-from train.data.reader import Failure, Loaded
-from train.models.parts import Models
-from train.step import optimizer, parallel, stages, update_check
-from train.step.health import Health
-from train.step.parallel import World
-from train.step.sums import Sums
+from ...shared.errors import InputError
+from ..config import Autoencoder, Generator, Joint, Phase, TrainRecipe
+from ..data.noise import Noise
+from ..data.reader import Failure, Loaded
+from ..models.parts import Models
+from . import optimizer, parallel, stages, update_check
+from .health import Health
+from .parallel import World
+from .sums import Sums
 
 TIME_RANGES = 4
 """The number of equal ranges of timesteps for which the diffusion loss is logged separately."""

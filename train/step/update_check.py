@@ -6,9 +6,9 @@ from contextlib import contextmanager
 import torch
 from torch import Tensor, nn
 
-from shared.errors import InputError
-from train.step import parallel
-from train.step.parallel import World
+from ...shared.errors import InputError
+from . import parallel
+from .parallel import World
 
 NUM_STEPS = 3
 """The number of steps that are checked. One is too few: layers before a zero-initialized one get their first gradient later."""

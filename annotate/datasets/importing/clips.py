@@ -8,16 +8,16 @@ from fractions import Fraction
 import numpy as np
 from jaxtyping import Bool, Float32, Float64, Int32, Int64
 
-from annotate.datasets import poses
-from annotate.datasets.dataset import Facts, Field, Frame, Scene
-from annotate.datasets.importing import dynamics
-from annotate.datasets.importing.fitting import Fit
-from annotate.datasets.importing.flows import Fields, Flows
-from annotate.ingest import sampling
-from annotate.ingest.cut import Cut, Span, clip_size, spans_of
-from shared.clip import KEY_STRIDE, AnnotatedClip, Cameras, Depth, Motion, Tracks
-from shared.errors import InputError, report_unread
-from shared.video import Video
+from ....shared.clip import KEY_STRIDE, AnnotatedClip, Cameras, Depth, Motion, Tracks
+from ....shared.errors import InputError, report_unread
+from ....shared.video import Video
+from ...ingest import sampling
+from ...ingest.cut import Cut, Span, clip_size, spans_of
+from .. import poses
+from ..dataset import Facts, Field, Frame, Scene
+from . import dynamics
+from .fitting import Fit
+from .flows import Fields, Flows
 
 _TIME_BASE = Fraction(1, 1_000_000)
 Arrays = dict[str, np.ndarray | None]
@@ -66,7 +66,7 @@ def _hash_middle_frame(scene: Scene, span: Span) -> dict[str, int]:
         return {}
     import cv2
 
-    from annotate.ingest.screen import phash
+    from ...ingest.screen import phash
 
     rgb = scene.frame(int(span.frames[len(span.frames) // 2])).rgb
     return {"phash": phash(cv2.cvtColor(rgb, cv2.COLOR_RGB2GRAY))}

@@ -12,10 +12,10 @@ import torch
 from jaxtyping import Bool, Float, Float64
 from torch import Tensor
 
-from annotate.datasets import poses
-from annotate.datasets.importing.dynamics import project_in_front
-from shared import camera
-from shared.geometry import warp
+from ....shared import camera
+from ....shared.geometry import warp
+from .. import poses
+from .dynamics import project_in_front
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

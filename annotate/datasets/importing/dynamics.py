@@ -7,11 +7,11 @@ import numpy as np
 import torch
 from jaxtyping import Bool, Float64, Int32, Int64
 
-from annotate.datasets.dataset import Field, Tracks
-from annotate.datasets.importing.flows import Fields, Flows, follow, limit_length, rigid_flow
-from shared import camera
-from shared.clip import KEY_STRIDE, AnnotatedClip
-from shared.geometry import warp
+from ....shared import camera
+from ....shared.clip import KEY_STRIDE, AnnotatedClip
+from ....shared.geometry import warp
+from ..dataset import Field, Tracks
+from .flows import Fields, Flows, follow, limit_length, rigid_flow
 
 MIN_MOTION_M, MIN_MOTION_OF_Z = 0.002, 0.002
 """A pixel is dynamic if its scene flow exceeds both thresholds, in meters and as a fraction of depth. Less is rounding

@@ -7,9 +7,9 @@ from dataclasses import dataclass
 import numpy as np
 from jaxtyping import Bool, Float32, Float64, UInt8
 
-from annotate.datasets.dataset import Field
-from shared.geometry.resize import Resize, Size, covering_size
-from shared.source_map import SourceMap
+from ....shared.geometry.resize import Resize, Size, covering_size
+from ....shared.source_map import SourceMap
+from ..dataset import Field
 
 _SAME_SURFACE = 1.05
 """Neighboring depths whose ratio is below this are on one surface and can be interpolated."""

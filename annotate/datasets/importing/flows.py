@@ -9,10 +9,10 @@ import torch
 from jaxtyping import Bool, Float32, Int64
 from torch import Tensor
 
-from annotate.datasets.dataset import Field
-from shared import camera
-from shared.clip import KEY_STRIDE, AnnotatedClip, Flow
-from shared.geometry import warp
+from ....shared import camera
+from ....shared.clip import KEY_STRIDE, AnnotatedClip, Flow
+from ....shared.geometry import warp
+from ..dataset import Field
 
 UNKNOWN_FLOW_PX = 8.0
 """The uncertainty assigned where the dataset has no flow, so that stages that need reliable flow skip those pixels."""

@@ -12,11 +12,11 @@ import torch
 from jaxtyping import Bool, Float, Float64
 from torch import Tensor
 
-from annotate.datasets.dataset import Field, Frame, Scene
-from annotate.datasets.importing.conventions import CORRECTIONS, Correction, Geometry
-from shared import camera
-from shared.errors import InputError
-from shared.geometry import warp
+from ....shared import camera
+from ....shared.errors import InputError
+from ....shared.geometry import warp
+from ..dataset import Field, Frame, Scene
+from .conventions import CORRECTIONS, Correction, Geometry
 
 MAX_REPROJECTION_ERROR = 0.05
 """Maximum relative depth error of static points reprojected into another frame (the median, if static pixels are known)."""

@@ -12,10 +12,10 @@ import numpy as np
 from jaxtyping import Float32, Float64, Int32
 from pydantic import Field
 
-from annotate.datasets import poses, reading
-from annotate.datasets.dataset import About, Choice, Exclusion, Frame, Scene
-from shared import files, tables
-from shared.errors import InputError
+from ....shared import files, tables
+from ....shared.errors import InputError
+from .. import poses, reading
+from ..dataset import About, Choice, Exclusion, Frame, Scene
 
 EDGE_RATIO = 1.1
 """Neighboring pixels whose depth ratio exceeds this lie on different surfaces, unless they are on one steep plane."""

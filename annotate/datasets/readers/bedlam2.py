@@ -6,11 +6,11 @@ from typing import Annotated, ClassVar, Literal
 
 from pydantic import Field
 
-from annotate.datasets import reading
-from annotate.datasets.dataset import About, Choice, Exclusion, Scene
-from annotate.datasets.readers import bedlam
-from shared import files
-from shared.errors import InputError
+from ....shared import files
+from ....shared.errors import InputError
+from .. import reading
+from ..dataset import About, Choice, Exclusion, Scene
+from . import bedlam
 
 
 class Bedlam2(Choice):

@@ -11,14 +11,14 @@ import numpy as np
 from jaxtyping import Float32, Float64, UInt8
 from pydantic import Field as Option
 
-from annotate.datasets import reading
-from annotate.datasets.dataset import About, Choice, Facts, Frame, Scene
-from annotate.datasets.readers import capture_colmap, capture_transforms
-from annotate.datasets.readers.capture_views import Camera, View
-from shared import files, tables, video
-from shared.errors import InputError
-from shared.source_map import Size, SourceMap
-from shared.video import frame_folder
+from ....shared import files, tables, video
+from ....shared.errors import InputError
+from ....shared.source_map import Size, SourceMap
+from ....shared.video import frame_folder
+from .. import reading
+from ..dataset import About, Choice, Facts, Frame, Scene
+from . import capture_colmap, capture_transforms
+from .capture_views import Camera, View
 
 _MILLIMETER = 0.001
 _SAME_ASPECT = 0.02

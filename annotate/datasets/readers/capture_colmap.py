@@ -11,12 +11,12 @@ from typing import Any
 import numpy as np
 from jaxtyping import Float32
 
-from annotate.datasets import poses, reading
-from annotate.datasets.readers.capture_views import Camera, View, file_in, with_downscaled
-from shared import files, tables
-from shared.errors import InputError
-from shared.geometry.distortion import COEFFICIENTS
-from shared.video import frame_folder
+from ....shared import files, tables
+from ....shared.errors import InputError
+from ....shared.geometry.distortion import COEFFICIENTS
+from ....shared.video import frame_folder
+from .. import poses, reading
+from .capture_views import Camera, View, file_in, with_downscaled
 
 _MODELS = {
     "SIMPLE_PINHOLE": "f cx cy",

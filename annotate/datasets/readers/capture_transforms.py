@@ -7,12 +7,12 @@ from typing import Any
 
 import numpy as np
 
-from annotate.datasets import poses, reading
-from annotate.datasets.readers.capture_views import Camera, View, file_in, with_downscaled
-from shared import files, tables
-from shared.errors import InputError
-from shared.geometry.distortion import COEFFICIENTS, Model
-from shared.video import frame_folder
+from ....shared import files, tables
+from ....shared.errors import InputError
+from ....shared.geometry.distortion import COEFFICIENTS, Model
+from ....shared.video import frame_folder
+from .. import poses, reading
+from .capture_views import Camera, View, file_in, with_downscaled
 
 NAME = "transforms.json"
 _PERSPECTIVE = ("OPENCV", "FULL_OPENCV", "PINHOLE", "SIMPLE_PINHOLE", "SIMPLE_RADIAL", "RADIAL")

@@ -8,10 +8,10 @@ from dataclasses import dataclass
 import numpy as np
 from jaxtyping import Float64
 
-from annotate.datasets import reading
-from shared import files
-from shared.errors import InputError
-from shared.geometry.distortion import Model
+from ....shared import files
+from ....shared.errors import InputError
+from ....shared.geometry.distortion import Model
+from .. import reading
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -15,10 +15,10 @@ import numpy as np
 from jaxtyping import Float32, Float64, Int32, Int64
 from pydantic import Field as Option
 
-from annotate.datasets import poses, reading
-from annotate.datasets.dataset import About, Choice, Facts, Field, Frame, Scene, Tracks
-from shared import files
-from shared.errors import InputError
+from ....shared import files
+from ....shared.errors import InputError
+from .. import poses, reading
+from ..dataset import About, Choice, Facts, Field, Frame, Scene, Tracks
 
 NEAREST_M = 1e-5
 _PACKED_BYTES = 1 << 15

@@ -15,11 +15,11 @@ import numpy as np
 from jaxtyping import Float64, Int32, UInt8
 from pydantic import Field as Option
 
-from annotate.datasets import poses, reading, tfrecord
-from annotate.datasets.dataset import About, Choice, Facts, Field, Frame, Scene
-from annotate.datasets.readers import kubric_records
-from shared import files, tables
-from shared.errors import InputError
+from ....shared import files, tables
+from ....shared.errors import InputError
+from .. import poses, reading, tfrecord
+from ..dataset import About, Choice, Facts, Field, Frame, Scene
+from . import kubric_records
 
 MAX_DEPTH_STEP_M = 0.1
 """Maximum quantization step of 16-bit depth. With the sky in view, at 1e10 m, the steps are too coarse for anything else."""

@@ -10,8 +10,8 @@ from typing import Any
 import numpy as np
 from jaxtyping import Float64, Int32, UInt8, UInt16
 
-from annotate.datasets import reading, tfrecord
-from shared.errors import InputError
+from ....shared.errors import InputError
+from .. import reading, tfrecord
 
 _SHARD = re.compile(r".+\.tfrecord-\d+-of-\d+")
 

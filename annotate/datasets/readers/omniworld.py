@@ -13,10 +13,10 @@ import numpy as np
 from jaxtyping import Bool, Float64, Int32, Int64
 from pydantic import Field
 
-from annotate.datasets import poses, reading
-from annotate.datasets.dataset import About, Choice, Exclusion, Frame, Scene
-from shared import files, tables
-from shared.errors import InputError, report_unread
+from ....shared import files, tables
+from ....shared.errors import InputError, report_unread
+from .. import poses, reading
+from ..dataset import About, Choice, Exclusion, Frame, Scene
 
 NEAR = 0.0015
 FAR = 65500 / 65535

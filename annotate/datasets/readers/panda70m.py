@@ -7,12 +7,12 @@ from typing import Annotated, Any, ClassVar, Literal
 
 from pydantic import Field
 
-from annotate.datasets import reading
-from annotate.datasets.dataset import About, Choice, Note
-from shared import files, tables
-from shared.clip import AnnotatedClip
-from shared.errors import InputError
-from shared.video import Video
+from ....shared import files, tables
+from ....shared.clip import AnnotatedClip
+from ....shared.errors import InputError
+from ....shared.video import Video
+from .. import reading
+from ..dataset import About, Choice, Note
 
 _KEY = re.compile(r"^\d+(_\d+)?\.json$")
 

@@ -11,10 +11,10 @@ import numpy as np
 from jaxtyping import Bool, Float64, Int64
 from pydantic import Field
 
-from annotate.datasets import poses, reading
-from annotate.datasets.dataset import About, Choice, Exclusion, Frame, Scene, Tracks
-from shared import files
-from shared.errors import InputError
+from ....shared import files
+from ....shared.errors import InputError
+from .. import poses, reading
+from ..dataset import About, Choice, Exclusion, Frame, Scene, Tracks
 
 STEP_M = 1000 / 65535
 MAX_TRAVEL_M = 100.0

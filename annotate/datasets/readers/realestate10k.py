@@ -11,10 +11,10 @@ from typing import ClassVar, Literal
 
 import numpy as np
 
-from annotate.datasets import poses, reading
-from annotate.datasets.dataset import About, Choice, Frame, Scene
-from shared import files, tables
-from shared.errors import InputError
+from ....shared import files, tables
+from ....shared.errors import InputError
+from .. import poses, reading
+from ..dataset import About, Choice, Frame, Scene
 
 _DOCUMENTS = re.compile(r"^(readme|licen[cs]e|notice|checksum|md5|sha\d)", re.IGNORECASE)
 """Text files that describe the dataset itself."""

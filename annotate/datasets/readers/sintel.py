@@ -9,10 +9,10 @@ import numpy as np
 from jaxtyping import Float64
 from pydantic import Field as Option
 
-from annotate.datasets import poses, reading
-from annotate.datasets.dataset import About, Choice, Field, Frame, Scene
-from shared import files
-from shared.errors import InputError, report_unread
+from ....shared import files
+from ....shared.errors import InputError, report_unread
+from .. import poses, reading
+from ..dataset import About, Choice, Field, Frame, Scene
 
 log = logging.getLogger(__name__)
 

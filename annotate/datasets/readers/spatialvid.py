@@ -13,13 +13,13 @@ from typing import Any, ClassVar, Literal
 import numpy as np
 from jaxtyping import Bool, Float32, Float64, Int64
 
-from annotate.datasets import poses, reading
-from annotate.datasets.dataset import About, Choice, Note
-from annotate.datasets.importing.fitting import Fit
-from shared import files, tables
-from shared.clip import AnnotatedClip, Cameras, Depth, Motion
-from shared.errors import InputError, report_unread
-from shared.video import Video, exr
+from ....shared import files, tables
+from ....shared.clip import AnnotatedClip, Cameras, Depth, Motion
+from ....shared.errors import InputError, report_unread
+from ....shared.video import Video, exr
+from .. import poses, reading
+from ..dataset import About, Choice, Note
+from ..importing.fitting import Fit
 
 MIN_DEPTH, MAX_DEPTH = 1e-3, 1e2
 """The dataset clamps depth to this range, so depth at either end is unknown."""

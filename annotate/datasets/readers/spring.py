@@ -13,10 +13,10 @@ import numpy as np
 from jaxtyping import Bool, Float32
 from pydantic import Field as Option
 
-from annotate.datasets import poses, reading
-from annotate.datasets.dataset import About, Choice, Field, Frame, Scene
-from shared import files, tables
-from shared.errors import InputError
+from ....shared import files, tables
+from ....shared.errors import InputError
+from .. import poses, reading
+from ..dataset import About, Choice, Field, Frame, Scene
 
 BASELINE_M = 0.065
 ONE_SURFACE = 1.05

@@ -9,10 +9,10 @@ import numpy as np
 from jaxtyping import Float32, Float64
 from pydantic import Field as Option
 
-from annotate.datasets import poses, reading
-from annotate.datasets.dataset import About, Choice, Exclusion, Field, Frame, Scene
-from shared import files, tables
-from shared.errors import InputError
+from ....shared import files, tables
+from ....shared.errors import InputError
+from .. import poses, reading
+from ..dataset import About, Choice, Exclusion, Field, Frame, Scene
 
 SKY_M = 1000.0
 CAM_FROM_BODY = np.array([[0.0, 1, 0, 0], [0, 0, 1, 0], [1, 0, 0, 0], [0, 0, 0, 1]])

@@ -8,11 +8,11 @@ import numpy as np
 from jaxtyping import Float32
 from pydantic import Field as Option
 
-from annotate.datasets import reading
-from annotate.datasets.dataset import About, Choice, Field, Scene
-from annotate.datasets.readers import tartanair
-from shared import files
-from shared.errors import InputError
+from ....shared import files
+from ....shared.errors import InputError
+from .. import reading
+from ..dataset import About, Choice, Field, Scene
+from . import tartanair
 
 FLOW_ZERO = 32768
 FLOW_STEPS_PER_PX = 64

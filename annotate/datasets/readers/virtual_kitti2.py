@@ -10,10 +10,10 @@ import numpy as np
 from jaxtyping import Float64
 from pydantic import Field as Option
 
-from annotate.datasets import poses, reading
-from annotate.datasets.dataset import About, Choice, Field, Frame, Scene
-from shared import files, tables
-from shared.errors import InputError
+from ....shared import files, tables
+from ....shared.errors import InputError
+from .. import poses, reading
+from ..dataset import About, Choice, Field, Frame, Scene
 
 SKY_CM = 65500
 MOST_SCENE_FLOW_M = 10.0

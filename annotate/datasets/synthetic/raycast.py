@@ -14,7 +14,7 @@ from itertools import pairwise
 
 import numpy as np
 
-from shared.clip import KEY_STRIDE, AnnotatedClip, Cameras, Depth, Flow, Motion
+from ....shared.clip import KEY_STRIDE, AnnotatedClip, Cameras, Depth, Flow, Motion
 
 FPS = 8.0
 BLOCK = 1 << 15

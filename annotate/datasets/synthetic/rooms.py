@@ -11,8 +11,9 @@ from typing import Annotated, ClassVar, Literal
 import numpy as np
 from pydantic import Field as Option
 
-from annotate.datasets.dataset import About, Choice, Facts, Field, Frame, Scene, scene_numbers
-from annotate.datasets.synthetic.raycast import (
+from ....shared.clip import AnnotatedClip
+from ..dataset import About, Choice, Facts, Field, Frame, Scene, scene_numbers
+from .raycast import (
     FPS,
     Body,
     Hits,
@@ -28,7 +29,6 @@ from annotate.datasets.synthetic.raycast import (
     to_body,
     transform,
 )
-from shared.clip import AnnotatedClip
 
 COLORS = {
     "red": (0.86, 0.12, 0.12),

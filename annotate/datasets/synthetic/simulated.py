@@ -16,9 +16,9 @@ import numpy as np
 from jaxtyping import Bool, Float32, Float64, Int32, Int64
 from pydantic import Field as Option
 
-from annotate.datasets import poses
-from annotate.datasets.dataset import About, Choice, Facts, Field, Frame, Scene, scene_numbers
-from shared.errors import InputError
+from ....shared.errors import InputError
+from .. import poses
+from ..dataset import About, Choice, Facts, Field, Frame, Scene, scene_numbers
 
 STEPS_PER_FRAME = (12, 48)
 """Steps of the simulation per frame. The second number is used if the first makes the simulation unstable."""

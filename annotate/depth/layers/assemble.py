@@ -7,15 +7,15 @@ import cv2
 import numpy as np
 from jaxtyping import Bool, Float32
 
-from annotate.cameras.rough_depth import to_log
-from annotate.cameras.triangulate import Triangulation
-from annotate.depth import witness
-from annotate.depth.layers import bodies, correction, static
-from annotate.depth.layers.trust import EDGE_STEP, HALO_SHARE, measure_blur
-from annotate.depth.views import Map, PosedFrames
-from annotate.flow import warping
-from shared.clip import AnnotatedClip
-from shared.geometry.nearest import nearest
+from ....shared.clip import AnnotatedClip
+from ....shared.geometry.nearest import nearest
+from ...cameras.rough_depth import to_log
+from ...cameras.triangulate import Triangulation
+from ...flow import warping
+from .. import witness
+from ..views import Map, PosedFrames
+from . import bodies, correction, static
+from .trust import EDGE_STEP, HALO_SHARE, measure_blur
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

@@ -13,16 +13,16 @@ import numpy as np
 from jaxtyping import Bool, Float32, Float64, Int32
 from scipy import ndimage
 
-from annotate.depth.layers import distance, trust
-from annotate.depth.layers.shape import smooth
-from annotate.depth.layers.steps import measure_step
-from annotate.depth.views import Map
-from annotate.flow import warping
-from annotate.instances.classes import DEFORMABLE
-from shared import camera
-from shared.clip import AnnotatedClip, Cameras, Motion
-from shared.geometry.nearest import nearest
-from shared.geometry.solver import cauchy_weight
+from ....shared import camera
+from ....shared.clip import AnnotatedClip, Cameras, Motion
+from ....shared.geometry.nearest import nearest
+from ....shared.geometry.solver import cauchy_weight
+from ...flow import warping
+from ...instances.classes import DEFORMABLE
+from ..views import Map
+from . import distance, trust
+from .shape import smooth
+from .steps import measure_step
 
 MIN_PIXELS = 200
 """The fewest dynamic pixels outside all instances, connected in space and time, that count as a body."""

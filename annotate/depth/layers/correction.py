@@ -10,10 +10,10 @@ import cv2
 import numpy as np
 from jaxtyping import Float32
 
-from annotate.cameras.triangulate import Triangulation
-from annotate.depth.layers import static
-from annotate.depth.views import Map, PosedFrames
-from shared.geometry.solver import cauchy_weight, weighted_median
+from ....shared.geometry.solver import cauchy_weight, weighted_median
+from ...cameras.triangulate import Triangulation
+from ..views import Map, PosedFrames
+from . import static
 
 NETWORK_SIGMA = 0.15
 """The standard deviation of a network's ln z, once its scale is known."""

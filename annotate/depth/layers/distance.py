@@ -12,10 +12,10 @@ import numpy as np
 from jaxtyping import Float64
 from scipy.ndimage import gaussian_filter1d
 
-from annotate.depth.layers.trust import MAX_FLICKER
-from shared import camera
-from shared.clip import Cameras
-from shared.geometry.solver import cauchy_weight
+from ....shared import camera
+from ....shared.clip import Cameras
+from ....shared.geometry.solver import cauchy_weight
+from .trust import MAX_FLICKER
 
 GROUND_SIGMA = 0.25
 """The standard deviation of the depth of a body's lowest point from its distance, as in a stride, in body sizes."""

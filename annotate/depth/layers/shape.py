@@ -9,11 +9,11 @@ from collections.abc import Mapping
 import numpy as np
 from jaxtyping import Float32, Int32
 
-from annotate.flow import warping
-from annotate.flow.pairs import read
-from shared.clip import Flow
-from shared.geometry.nearest import box_of, nearest
-from shared.geometry.solver import cauchy_weight
+from ....shared.clip import Flow
+from ....shared.geometry.nearest import box_of, nearest
+from ....shared.geometry.solver import cauchy_weight
+from ...flow import warping
+from ...flow.pairs import read
 
 OUTLIER_SIGMAS = 8.0
 """The Cauchy scale, in standard deviations, beyond which a carried shape is dropped because another part now shows there."""

@@ -12,12 +12,12 @@ import cv2
 import numpy as np
 from jaxtyping import Bool, Float32
 
-from annotate.cameras.keyframes import pick_evenly
-from annotate.depth.layers.trust import MAX_FLICKER, deviation
-from annotate.depth.views import Map, PosedFrames, resize_depth
-from annotate.flow import warping
-from shared.geometry.nearest import nearest
-from shared.geometry.solver import cauchy_weight
+from ....shared.geometry.nearest import nearest
+from ....shared.geometry.solver import cauchy_weight
+from ...cameras.keyframes import pick_evenly
+from ...flow import warping
+from ..views import Map, PosedFrames, resize_depth
+from .trust import MAX_FLICKER, deviation
 
 MAX_ANCHORS = 13
 """The most anchors: seen frames from which the surface is fused. Every seen frame is compared with each anchor."""

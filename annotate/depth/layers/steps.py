@@ -7,11 +7,11 @@ import cv2
 import numpy as np
 from jaxtyping import Bool, Float32, Float64, Int32
 
-from annotate.depth.layers.trust import sample_pixels
-from annotate.flow import warping
-from shared import camera
-from shared.clip import AnnotatedClip
-from shared.geometry.solver import cauchy_weight
+from ....shared import camera
+from ....shared.clip import AnnotatedClip
+from ....shared.geometry.solver import cauchy_weight
+from ...flow import warping
+from .trust import sample_pixels
 
 MARGIN = 0.2
 """The share of a mask's radius along its boundary in which flow mixes the body with the background."""

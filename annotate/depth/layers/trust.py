@@ -10,10 +10,10 @@ import cv2
 import numpy as np
 from jaxtyping import Bool, Float32, Int32
 
-from annotate.flow import warping
-from annotate.flow.pairs import read
-from shared import camera
-from shared.clip import AnnotatedClip
+from ....shared import camera
+from ....shared.clip import AnnotatedClip
+from ...flow import warping
+from ...flow.pairs import read
 
 EDGE_STEP = 0.1
 """The change of ln z between nearby pixels above which they lie across a depth edge."""

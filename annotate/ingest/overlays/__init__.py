@@ -18,8 +18,8 @@ def find(rgb: UInt8[np.ndarray, "T H W 3"], fps: float) -> Bool[np.ndarray, "T H
     """The overlay of each frame; None if the clip has none."""
     import cv2
 
-    from annotate.ingest import layout
-    from annotate.ingest.overlays import fixed, text
+    from .. import layout
+    from . import fixed, text
 
     num_frames, height, width, _ = rgb.shape
     if num_frames < _MIN_FRAMES or min(height, width) < _MIN_SIDE_PX:

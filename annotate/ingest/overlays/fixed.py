@@ -7,8 +7,8 @@ import cv2
 import numpy as np
 from jaxtyping import Float32, UInt8
 
-from annotate.ingest.overlays import regions
-from annotate.ingest.overlays.regions import Mask, Slices
+from . import regions
+from .regions import Mask, Slices
 
 Image = Float32[np.ndarray, "H W"]
 

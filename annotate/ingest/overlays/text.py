@@ -6,8 +6,8 @@ import cv2
 import numpy as np
 from jaxtyping import Bool, UInt8
 
-from annotate.ingest.overlays import regions
-from annotate.ingest.overlays.regions import Mask, Slices
+from . import regions
+from .regions import Mask, Slices
 
 Gray = UInt8[np.ndarray, "H W"]
 

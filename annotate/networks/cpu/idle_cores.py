@@ -7,8 +7,8 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import TypeVar
 
-from shared.process import limits, system
-from shared.process.clock import in_network
+from ....shared.process import limits, system
+from ....shared.process.clock import in_network
 
 MAX_AT_ONCE = 8
 """The largest number of frames that are processed in parallel. Each takes some hundred MB."""

@@ -11,7 +11,7 @@ import torch.nn.functional as F
 from jaxtyping import Float32, Int8, UInt8
 from torch import Tensor, nn
 
-from annotate.networks.cpu import self_test
+from . import self_test
 
 MAX_WEIGHT, MAX_INPUT = 64, 255
 """The largest quantized weight and input. A CPU without VNNI adds two products in 16 bits, which these cannot overflow."""

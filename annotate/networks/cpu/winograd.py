@@ -7,7 +7,7 @@ import torch.nn.functional as F
 from jaxtyping import Float32
 from torch import Tensor, nn
 
-from annotate.networks.cpu import self_test
+from . import self_test
 
 MIN_CHANNELS = 64
 """The fewest channels of a convolution that is converted. With fewer, transforming the tiles costs more than it saves."""

@@ -10,7 +10,7 @@ from jaxtyping import Float, UInt8
 from torch import Tensor
 from torch.nn.functional import interpolate, pad
 
-from annotate.networks.cpu import int8
+from . import int8
 
 NUM_PIXELS_ON_CPU = 256 * 384
 """The input area on a CPU, in pixels. It gives depth as good as the processor's size in half the time; less is far worse."""

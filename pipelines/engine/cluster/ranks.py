@@ -14,9 +14,9 @@ from typing import Any, TypeVar
 
 import psutil
 
-from pipelines.engine import ray_pool
-from shared.errors import InputError, is_refusal
-from shared.process import signals
+from ....shared.errors import InputError, is_refusal
+from ....shared.process import signals
+from .. import ray_pool
 
 Outcome = TypeVar("Outcome")
 

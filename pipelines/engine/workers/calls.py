@@ -13,9 +13,9 @@ from collections.abc import Callable
 from multiprocessing.connection import Connection
 from typing import Any
 
-from pipelines.engine.tasks import Call, Done
-from shared.process import system
-from shared.process.clock import Clock
+from ....shared.process import system
+from ....shared.process.clock import Clock
+from ..tasks import Call, Done
 
 KEPT_BYTES = 16 << 20
 """The memory that a mailbox keeps between calls. Writing to fresh pages takes the network process three times as long."""

@@ -21,11 +21,13 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from multiprocessing import connection
 from typing import Any
 
-from pipelines.engine.tasks import LOG_BYTES, TIME_LIMITS, Call, Done, Failure, Outcome, Task, Worker
-from pipelines.engine.workers import calls
-from shared import files
-from shared.process import heartbeat, system
-from shared.process.limits import memory_gib
+import worldreel_old_imports
+
+from ....shared import files
+from ....shared.process import heartbeat, system
+from ....shared.process.limits import memory_gib
+from ..tasks import LOG_BYTES, TIME_LIMITS, Call, Done, Failure, Outcome, Task, Worker
+from . import calls
 
 _POLL_S = 0.25
 """The interval between two checks of memory and time."""
@@ -169,7 +171,10 @@ class Guard:
     def _spawn(self) -> None:
         self._pipe, worker_end = connection.Pipe()
         threads = str(self._worker.threads)
-        path = dict.fromkeys(folder for folder in (*self._worker.path, *sys.path) if folder)
+        home = os.path.dirname(
+            worldreel_old_imports.__file__
+        )  # a checkout may be in `sys.path` only as the working directory
+        path = dict.fromkeys(folder for folder in (*self._worker.path, *sys.path, home) if folder)
         environment = {
             "PYTHONPATH": os.pathsep.join(path),
             "PYTHONFAULTHANDLER": "1",
@@ -180,7 +185,7 @@ class Guard:
             sys.executable,
             "-P",
             "-m",
-            "pipelines.engine.workers.worker_process",
+            "worldreel.pipelines.engine.workers.worker_process",
             str(os.getpid()),
             *map(str, inherited),
             _users_python_path(),

@@ -9,12 +9,12 @@ from concurrent.futures import Future
 from dataclasses import replace
 from typing import Any, Protocol, runtime_checkable
 
-from pipelines.engine.tasks import Done, Outcome, Task, Worker
-from pipelines.engine.workers import worker_process
-from pipelines.engine.workers.guard import Guard, describe_machine
-from pipelines.engine.workers.sizing import Machine
-from shared.errors import InputError
-from shared.process import device, limits
+from ....shared.errors import InputError
+from ....shared.process import device, limits
+from ..tasks import Done, Outcome, Task, Worker
+from . import worker_process
+from .guard import Guard, describe_machine
+from .sizing import Machine
 
 _FILES_PER_PROCESS = 9
 """The open files needed for each worker process: its guard holds five, and four more while it starts the process."""

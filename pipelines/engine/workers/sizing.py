@@ -3,9 +3,9 @@
 import math
 from dataclasses import replace
 
-from pipelines.engine.config import Fleet
-from pipelines.engine.tasks import Worker
-from shared.errors import InputError
+from ....shared.errors import InputError
+from ..config import Fleet
+from ..tasks import Worker
 
 Machine = dict[str, float]
 """The resources of a machine under Ray's names: `CPU`, `GPU`, and `memory` in bytes. Without Ray there is also `processes`:

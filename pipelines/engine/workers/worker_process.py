@@ -13,11 +13,11 @@ from dataclasses import replace
 from multiprocessing import connection
 from typing import Any
 
-from pipelines.engine.tasks import LOG_BYTES, Call, Done, Failure, Outcome, Task, Worker
-from pipelines.engine.workers import calls, heap
-from shared.errors import StorageError, is_refusal
-from shared.files import buckets
-from shared.process import heartbeat, system
+from ....shared.errors import StorageError, is_refusal
+from ....shared.files import buckets
+from ....shared.process import heartbeat, system
+from ..tasks import LOG_BYTES, Call, Done, Failure, Outcome, Task, Worker
+from . import calls, heap
 
 _IDLE_S = 2.0
 """The idle time, in seconds, after which the process gives its free memory back to the system."""

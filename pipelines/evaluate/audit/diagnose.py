@@ -15,13 +15,13 @@ import numpy as np
 import torch
 from jaxtyping import Bool, Float64
 
-from annotate.datasets.importing import conventions
-from annotate.datasets.importing.conventions import Correction, Geometry
-from pipelines.evaluate.audit.evidence import MEDIUM_GAP, MIN_PIXELS, EdgeMatch, Flow, Pair
-from pipelines.evaluate.thresholds import edits
-from shared import camera
-from shared.clip import AnnotatedClip
-from shared.errors import InputError
+from ....annotate.datasets.importing import conventions
+from ....annotate.datasets.importing.conventions import Correction, Geometry
+from ....shared import camera
+from ....shared.clip import AnnotatedClip
+from ....shared.errors import InputError
+from ..thresholds import edits
+from .evidence import MEDIUM_GAP, MIN_PIXELS, EdgeMatch, Flow, Pair
 
 Repair = Callable[[AnnotatedClip], AnnotatedClip]
 Verdict = Literal["sound", "not determined", "doubtful", "wrong"]

@@ -12,11 +12,11 @@ import numpy as np
 import torch
 from jaxtyping import Bool, Float32, Float64, UInt8
 
-from annotate.datasets.importing.conventions import Geometry
-from annotate.flow.dis import Dis
-from shared import camera
-from shared.clip import AnnotatedClip
-from shared.geometry import warp
+from ....annotate.datasets.importing.conventions import Geometry
+from ....annotate.flow.dis import Dis
+from ....shared import camera
+from ....shared.clip import AnnotatedClip
+from ....shared.geometry import warp
 
 Flow = Float32[np.ndarray, "H W 2"]
 Map = Float32[np.ndarray, "H W"]

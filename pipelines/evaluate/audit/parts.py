@@ -10,18 +10,18 @@ from typing import Any, NoReturn
 import numpy as np
 import pyarrow as pa
 
-from annotate.datasets.dataset import Dataset, Scene
-from annotate.datasets.importing import clips
-from annotate.ingest.cut import Cut, Span, clip_id
-from curate.corpus.sorted_rows import hash_texts
-from pipelines import sources
-from pipelines.evaluate.ground_truth.sources import annotated_rows
-from pipelines.sources import datasets, lists
-from shared import files, shards
-from shared.clip import AnnotatedClip
-from shared.config import digest
-from shared.errors import InputError
-from shared.shards import current
+from ....annotate.datasets.dataset import Dataset, Scene
+from ....annotate.datasets.importing import clips
+from ....annotate.ingest.cut import Cut, Span, clip_id
+from ....curate.corpus.sorted_rows import hash_texts
+from ....shared import files, shards
+from ....shared.clip import AnnotatedClip
+from ....shared.config import digest
+from ....shared.errors import InputError
+from ....shared.shards import current
+from ... import sources
+from ...sources import datasets, lists
+from ..ground_truth.sources import annotated_rows
 
 VERSION = 4
 """The version of the audit. Raise it when verdicts change, so that finished parts are audited again."""

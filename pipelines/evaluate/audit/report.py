@@ -6,16 +6,16 @@ from typing import Any, NamedTuple
 
 import pyarrow as pa
 
-from curate.config import CurateRecipe
-from curate.report import gallery
-from curate.report.page import page
-from curate.report.summary import Summary
-from pipelines.evaluate.audit.diagnose import Audit
-from pipelines.evaluate.audit.parts import Part
-from shared import output, shards
-from shared.config import digest
-from shared.output import Output
-from shared.shards import selection
+from ....curate.config import CurateRecipe
+from ....curate.report import gallery
+from ....curate.report.page import page
+from ....curate.report.summary import Summary
+from ....shared import output, shards
+from ....shared.config import digest
+from ....shared.output import Output
+from ....shared.shards import selection
+from .diagnose import Audit
+from .parts import Part
 
 _OUTCOMES = {"sound": "pass", "not determined": "flag", "doubtful": "flag", "wrong": "fail"}
 _KEPT = ("sound", "not determined")

@@ -7,17 +7,17 @@ errors, and its pages show the others. Work is done in parts; a part is reused a
 import contextlib
 from collections.abc import Sequence
 
-from curate.report.summary import Summary
-from pipelines import sources
-from pipelines.engine import parallel
-from pipelines.evaluate.audit import parts, report, worker
-from pipelines.evaluate.audit.parts import Part
-from pipelines.evaluate.audit.worker import Task
-from shared import files, output, shards
-from shared.errors import InputError
-from shared.output import Output, kinds
-from shared.process import limits
-from shared.shards import current, selection
+from ....curate.report.summary import Summary
+from ....shared import files, output, shards
+from ....shared.errors import InputError
+from ....shared.output import Output, kinds
+from ....shared.process import limits
+from ....shared.shards import current, selection
+from ... import sources
+from ...engine import parallel
+from . import parts, report, worker
+from .parts import Part
+from .worker import Task
 
 _PARTS_PER_WORKER, _PARTS_PER_CLUSTER = 4, 512
 """Finished parts are committed in batches of this size."""

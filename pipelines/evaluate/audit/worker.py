@@ -9,13 +9,13 @@ import cv2
 import numpy as np
 import torch
 
-from pipelines.evaluate.audit import diagnose, evidence, parts
-from pipelines.evaluate.audit.diagnose import Audit
-from pipelines.evaluate.audit.parts import Part
-from pipelines.evaluate.audit.report import Verdict
-from shared import files, shards
-from shared.clip import AnnotatedClip
-from shared.config import digest
+from ....shared import files, shards
+from ....shared.clip import AnnotatedClip
+from ....shared.config import digest
+from . import diagnose, evidence, parts
+from .diagnose import Audit
+from .parts import Part
+from .report import Verdict
 
 WIDTH = 160
 """Frames and labels are reduced to about this width in pixels."""

@@ -18,29 +18,29 @@ import cv2
 import numpy as np
 import yaml
 
-from pipelines.evaluate import tables
-from pipelines.evaluate.experiments import arms
-from pipelines.evaluate.experiments.seeds import Measures, format_mean, plot
-from pipelines.evaluate.model.decoder import read_batches
-from pipelines.evaluate.model.judge import Judge, Networks, fingerprint
-from pipelines.evaluate.model.measures import Gaussian, frechet
-from pipelines.evaluate.model.run import GEOMETRY, QUALITY
-from pipelines.recipes import AnnotateRecipe
-from pipelines.train import generate, rooms
-from pipelines.train.run import STOPPED_STATUS
-from shared import files, output
-from shared.clip import AnnotatedClip
-from shared.config import dump, load
-from shared.errors import InputError
-from shared.geometry import metrics
-from shared.output import kinds
-from shared.process import device
-from shared.shards.selection import check_current
-from train import loop
-from train.config import TrainRecipe
-from train.data.sample import Batch
-from train.data.stream import Stream
-from train.models import parts
+from ....shared import files, output
+from ....shared.clip import AnnotatedClip
+from ....shared.config import dump, load
+from ....shared.errors import InputError
+from ....shared.geometry import metrics
+from ....shared.output import kinds
+from ....shared.process import device
+from ....shared.shards.selection import check_current
+from ....train import loop
+from ....train.config import TrainRecipe
+from ....train.data.sample import Batch
+from ....train.data.stream import Stream
+from ....train.models import parts
+from ...recipes import AnnotateRecipe
+from ...train import generate, rooms
+from ...train.run import STOPPED_STATUS
+from .. import tables
+from ..model.decoder import read_batches
+from ..model.judge import Judge, Networks, fingerprint
+from ..model.measures import Gaussian, frechet
+from ..model.run import GEOMETRY, QUALITY
+from . import arms
+from .seeds import Measures, format_mean, plot
 
 Run = tuple[str, int]
 """An arm and a seed."""

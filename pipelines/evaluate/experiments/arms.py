@@ -8,19 +8,19 @@ from jaxtyping import Float, UInt8
 from torch import Tensor
 from torch.nn import functional as F
 
-from pipelines.evaluate.model.decoder import measure_prediction
-from shared.clip import KEY_STRIDE, AnnotatedClip, Flow
-from shared.errors import InputError
-from shared.geometry import metrics, warp
-from shared.labels import visualize
-from train.config import ARMS, Generator, Phase, Stage, TrainRecipe
-from train.data.noise import Noise
-from train.data.sample import Batch, Predicted, unit
-from train.encoding import latents
-from train.generate.sampling import generate
-from train.models import pose
-from train.models.parts import Models
-from train.step import stages
+from ....shared.clip import KEY_STRIDE, AnnotatedClip, Flow
+from ....shared.errors import InputError
+from ....shared.geometry import metrics, warp
+from ....shared.labels import visualize
+from ....train.config import ARMS, Generator, Phase, Stage, TrainRecipe
+from ....train.data.noise import Noise
+from ....train.data.sample import Batch, Predicted, unit
+from ....train.encoding import latents
+from ....train.generate.sampling import generate
+from ....train.models import pose
+from ....train.models.parts import Models
+from ....train.step import stages
+from ..model.decoder import measure_prediction
 
 CLEAN, NOISY = "clean ", "noisy "
 """Prefixes of measures: the decoder read the latent of the true clip, or the transformer's prediction of it from a noisy one."""

@@ -7,7 +7,7 @@ from pathlib import Path
 import numpy as np
 from matplotlib.figure import Figure  # not pyplot: it keeps global state and looks for a display
 
-from shared import files
+from ....shared import files
 
 Measures = dict[str, float]
 PANELS_ACROSS = 5

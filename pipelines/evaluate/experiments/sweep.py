@@ -17,26 +17,26 @@ import pyarrow.compute as pc
 import yaml
 from pydantic import Field, model_validator
 
-from curate import select
-from curate.checks import Checks
-from curate.config import CurateRecipe, Report, Splits
-from curate.verdicts import reviews
-from pipelines.evaluate import tables
-from pipelines.evaluate.experiments.seeds import format_mean, plot
-from pipelines.evaluate.model import decoder
-from pipelines.evaluate.thresholds.strictness import tighten
-from pipelines.train.run import train
-from shared import files, output, shards
-from shared.config import Config, dump, load
-from shared.errors import InputError
-from shared.old_names import OldOptions, below
-from shared.output import kinds
-from shared.process import device
-from shared.shards import current
-from shared.shards.selection import SELECTION, read_selection, write_selection
-from train.config import Decoder, Logging, Phase, TrainRecipe
-from train.data.stream import Stream
-from train.experiments.recipes import TINY
+from ....curate import select
+from ....curate.checks import Checks
+from ....curate.config import CurateRecipe, Report, Splits
+from ....curate.verdicts import reviews
+from ....shared import files, output, shards
+from ....shared.config import Config, dump, load
+from ....shared.errors import InputError
+from ....shared.old_names import OldOptions, below
+from ....shared.output import kinds
+from ....shared.process import device
+from ....shared.shards import current
+from ....shared.shards.selection import SELECTION, read_selection, write_selection
+from ....train.config import Decoder, Logging, Phase, TrainRecipe
+from ....train.data.stream import Stream
+from ....train.experiments.recipes import TINY
+from ...train.run import train
+from .. import tables
+from ..model import decoder
+from ..thresholds.strictness import tighten
+from .seeds import format_mean, plot
 
 DECODER_ONLY = TINY.changed(
     splits=("train",),

@@ -6,10 +6,10 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from pipelines.evaluate.ground_truth.truth import GroundTruth
-from shared import shards
-from shared.clip import AnnotatedClip
-from shared.errors import InputError
+from ....shared import shards
+from ....shared.clip import AnnotatedClip
+from ....shared.errors import InputError
+from .truth import GroundTruth
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

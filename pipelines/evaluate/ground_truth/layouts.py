@@ -8,13 +8,13 @@ from pathlib import Path
 
 import numpy as np
 
-from annotate.datasets import poses, reading
-from pipelines.evaluate.ground_truth import npz, trajectories
-from pipelines.evaluate.ground_truth.filmed import Filmed
-from pipelines.evaluate.ground_truth.truth import GroundTruth, OnDemand
-from pipelines.sources import VIDEO_SUFFIXES
-from shared import tables
-from shared.errors import InputError
+from ....annotate.datasets import poses, reading
+from ....shared import tables
+from ....shared.errors import InputError
+from ...sources import VIDEO_SUFFIXES
+from . import npz, trajectories
+from .filmed import Filmed
+from .truth import GroundTruth, OnDemand
 
 TUM_INTRINSICS = {
     "1": (517.3, 516.5, 319.1, 255.8),

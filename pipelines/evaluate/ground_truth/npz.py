@@ -14,10 +14,10 @@ from pathlib import Path
 
 import numpy as np
 
-from annotate.datasets import reading
-from pipelines.evaluate.ground_truth.truth import GroundTruth
-from shared import camera, files, video
-from shared.errors import InputError
+from ....annotate.datasets import reading
+from ....shared import camera, files, video
+from ....shared.errors import InputError
+from .truth import GroundTruth
 
 log = logging.getLogger(__name__)
 

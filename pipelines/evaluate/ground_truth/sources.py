@@ -13,15 +13,15 @@ from typing import Any
 import numpy as np
 from jaxtyping import Float32
 
-from annotate.datasets import reading
-from annotate.datasets.dataset import Dataset
-from pipelines import sources
-from pipelines.evaluate.ground_truth import npz, trajectories
-from pipelines.evaluate.ground_truth.truth import GroundTruth, OnDemand, PerFrame, video_name
-from pipelines.sources import datasets
-from shared import files, shards
-from shared.clip import Clip
-from shared.errors import InputError
+from ....annotate.datasets import reading
+from ....annotate.datasets.dataset import Dataset
+from ....shared import files, shards
+from ....shared.clip import Clip
+from ....shared.errors import InputError
+from ... import sources
+from ...sources import datasets
+from . import npz, trajectories
+from .truth import GroundTruth, OnDemand, PerFrame, video_name
 
 _TRAJECTORY = r"(?i)(truth|traj|pose|images).*\.txt$"
 """Preferred names of trajectory files, because datasets also list images and measurements in text files."""

@@ -8,8 +8,8 @@ from typing import Any
 
 import numpy as np
 
-from shared.clip import AnnotatedClip, Clip
-from shared.source_map import Size, SourceMap
+from ....shared.clip import AnnotatedClip, Clip
+from ....shared.source_map import Size, SourceMap
 
 PerFrame = Mapping[int, np.ndarray]
 """A label by frame number. Frames without the label are missing."""

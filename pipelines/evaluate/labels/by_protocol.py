@@ -7,16 +7,16 @@ from typing import Any, NamedTuple
 
 import torch
 
-from pipelines.evaluate import tables
-from pipelines.evaluate.ground_truth import sources
-from pipelines.evaluate.ground_truth.truth import GroundTruth, stack, video_name
-from pipelines.evaluate.labels import protocols
-from pipelines.evaluate.labels.protocols import Protocol
-from shared import shards
-from shared.clip import AnnotatedClip
-from shared.config import Config, load
-from shared.errors import InputError
-from shared.geometry import metrics
+from ....shared import shards
+from ....shared.clip import AnnotatedClip
+from ....shared.config import Config, load
+from ....shared.errors import InputError
+from ....shared.geometry import metrics
+from .. import tables
+from ..ground_truth import sources
+from ..ground_truth.truth import GroundTruth, stack, video_name
+from . import protocols
+from .protocols import Protocol
 
 COLUMNS = {
     "AbsRel": "depth.abs_rel",

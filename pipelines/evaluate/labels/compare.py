@@ -9,10 +9,10 @@ import torch
 from jaxtyping import Bool, Float32
 from torch import Tensor
 
-from pipelines.evaluate.ground_truth.truth import GroundTruth, PerFrame, stack
-from shared import camera
-from shared.clip import AnnotatedClip
-from shared.geometry import align, metrics
+from ....shared import camera
+from ....shared.clip import AnnotatedClip
+from ....shared.geometry import align, metrics
+from ..ground_truth.truth import GroundTruth, PerFrame, stack
 
 AFFINE_PIXELS = 1 << 18
 """Scale and shift are fitted on at most this many evenly spaced pixels."""

@@ -16,9 +16,9 @@ from pydantic import Field
 from torch import Tensor
 from torch.nn import functional as F
 
-from shared.config import Config
-from shared.errors import InputError
-from shared.geometry import align, metrics
+from ....shared.config import Config
+from ....shared.errors import InputError
+from ....shared.geometry import align, metrics
 
 Positive = Annotated[float, Field(gt=0)]
 Values = Float[Tensor, " _"]

@@ -8,8 +8,8 @@ import numpy as np
 from jaxtyping import Bool
 from pydantic import AliasChoices, Field
 
-from curate.check import Side
-from shared.config import Config
+from ....curate.check import Side
+from ....shared.config import Config
 
 
 class Criterion(NamedTuple):

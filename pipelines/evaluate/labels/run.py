@@ -4,15 +4,15 @@ import json
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from pipelines.evaluate import tables
-from pipelines.evaluate.ground_truth import sources
-from pipelines.evaluate.ground_truth.truth import GroundTruth, video_name
-from pipelines.evaluate.labels import by_protocol
-from pipelines.evaluate.labels.compare import compare
-from shared import files, output, shards
-from shared.clip import AnnotatedClip
-from shared.errors import InputError
-from shared.geometry import metrics
+from ....shared import files, output, shards
+from ....shared.clip import AnnotatedClip
+from ....shared.errors import InputError
+from ....shared.geometry import metrics
+from .. import tables
+from ..ground_truth import sources
+from ..ground_truth.truth import GroundTruth, video_name
+from . import by_protocol
+from .compare import compare
 
 COLUMNS = {
     "ATE %": "cameras.ate_percent",

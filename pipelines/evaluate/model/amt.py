@@ -12,10 +12,10 @@ import torch.nn.functional as F
 from jaxtyping import Float
 from torch import Tensor, nn
 
-from annotate.networks.loading import Weights, load_strictly, read_state_dict
-from annotate.networks.sea_raft import LEVELS, Correlation
-from shared.errors import InputError
-from shared.geometry import warp
+from ....annotate.networks.loading import Weights, load_strictly, read_state_dict
+from ....annotate.networks.sea_raft import LEVELS, Correlation
+from ....shared.errors import InputError
+from ....shared.geometry import warp
 
 CHANNELS = 20, 32, 44, 56
 """Feature channels at a half, a quarter, an eighth and a sixteenth of the size."""

@@ -7,16 +7,16 @@ from pathlib import Path
 
 import torch
 
-from shared import camera
-from shared.errors import InputError
-from shared.geometry import metrics
-from train.config import LABELS, LatentConfig, TrainRecipe
-from train.data import reader
-from train.data.sample import Batch, Predicted
-from train.data.stream import Stream
-from train.encoding import latents
-from train.models import parts, pose
-from train.step import parallel, stages
+from ....shared import camera
+from ....shared.errors import InputError
+from ....shared.geometry import metrics
+from ....train.config import LABELS, LatentConfig, TrainRecipe
+from ....train.data import reader
+from ....train.data.sample import Batch, Predicted
+from ....train.data.stream import Stream
+from ....train.encoding import latents
+from ....train.models import parts, pose
+from ....train.step import parallel, stages
 
 log = logging.getLogger(__name__)
 

@@ -11,9 +11,9 @@ import torch.nn.functional as F
 from jaxtyping import Float
 from torch import Tensor, nn
 
-from annotate.networks import clip_vision
-from annotate.networks.dinov2 import IMAGENET_MEAN, IMAGENET_STD, Block, patch_embedding, resize_positions
-from annotate.networks.loading import Weights, load_strictly, read_state_dict
+from ....annotate.networks import clip_vision
+from ....annotate.networks.dinov2 import IMAGENET_MEAN, IMAGENET_STD, Block, patch_embedding, resize_positions
+from ....annotate.networks.loading import Weights, load_strictly, read_state_dict
 
 WIDTH = 768
 HEADS = 12

@@ -9,15 +9,15 @@ from pathlib import Path
 import numpy as np
 from jaxtyping import UInt8
 
-from pipelines.train import test_sets
-from shared import files, shards, video
-from shared.clip import AnnotatedClip
-from shared.errors import InputError
-from shared.process import terminal
-from shared.process.terminal import number
-from shared.shards.kept import read_kept
-from shared.shards.selection import check_current, has_selection
-from shared.video import frame_folder, photo
+from ....shared import files, shards, video
+from ....shared.clip import AnnotatedClip
+from ....shared.errors import InputError
+from ....shared.process import terminal
+from ....shared.process.terminal import number
+from ....shared.shards.kept import read_kept
+from ....shared.shards.selection import check_current, has_selection
+from ....shared.video import frame_folder, photo
+from ...train import test_sets
 
 log = logging.getLogger(__name__)
 

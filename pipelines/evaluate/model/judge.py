@@ -8,13 +8,13 @@ import numpy as np
 from jaxtyping import UInt8
 from torch import Tensor
 
-from pipelines.annotate.labeler import Labeler
-from pipelines.evaluate.model import measures, networks, published
-from pipelines.recipes import AnnotateRecipe
-from shared.clip import AnnotatedClip, Clip
-from shared.config import digest
-from shared.errors import InputError
-from shared.process.clock import Clock
+from ....shared.clip import AnnotatedClip, Clip
+from ....shared.config import digest
+from ....shared.errors import InputError
+from ....shared.process.clock import Clock
+from ...annotate.labeler import Labeler
+from ...recipes import AnnotateRecipe
+from . import measures, networks, published
 
 VERSION = 2
 """The version of the measures. Raise it when one changes, so that stored results are measured again."""

@@ -12,11 +12,11 @@ from jaxtyping import Bool, Float, UInt8
 from torch import Tensor
 from torch.nn import functional as F
 
-from shared import camera
-from shared.clip import KEY_STRIDE, AnnotatedClip
-from shared.errors import InputError
-from shared.geometry import align, metrics, warp
-from train.models import outputs
+from ....shared import camera
+from ....shared.clip import KEY_STRIDE, AnnotatedClip
+from ....shared.errors import InputError
+from ....shared.geometry import align, metrics, warp
+from ....train.models import outputs
 
 SIGNATURES = ("static_collapse", "geometric_inconsistency", "camera_scene_confusion")
 """Three known failures: nothing moves; the geometry contradicts the flow or itself; static pixels have scene flow."""

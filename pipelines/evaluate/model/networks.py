@@ -20,13 +20,13 @@ from jaxtyping import Float, UInt8
 from torch import Tensor, nn
 from torch.nn import functional as F
 
-from annotate.networks.dinov2 import IMAGENET_MEAN, IMAGENET_STD
-from annotate.networks.weights import load_pretrained
-from pipelines.evaluate.model.measures import Backbone, Features, Frames, Interpolator
-from shared import files
-from shared.config import digest
-from shared.errors import InputError
-from shared.process import device
+from ....annotate.networks.dinov2 import IMAGENET_MEAN, IMAGENET_STD
+from ....annotate.networks.weights import load_pretrained
+from ....shared import files
+from ....shared.config import digest
+from ....shared.errors import InputError
+from ....shared.process import device
+from .measures import Backbone, Features, Frames, Interpolator
 
 SIDE = 224
 """Side in pixels of the images that most networks take."""

@@ -8,9 +8,9 @@ from typing import Any
 
 from torch import nn
 
-from annotate.networks import weights
-from pipelines.evaluate.model import amt, dreamsim, networks
-from shared.errors import InputError
+from ....annotate.networks import weights
+from ....shared.errors import InputError
+from . import amt, dreamsim, networks
 
 FETCH = "worldreel tools weights fetch --recipe evaluate"
 _HUB = "https://huggingface.co"

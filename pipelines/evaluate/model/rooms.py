@@ -15,18 +15,18 @@ import torch
 from jaxtyping import Bool, Float64, UInt8
 from PIL import Image
 
-from annotate.datasets.synthetic import rooms
-from pipelines.train.generate import generator, size_of
-from pipelines.train.generator import ClipGenerator
-from pipelines.train.rooms import HELD_OUT
-from shared import output
-from shared.clip import KEY_STRIDE, AnnotatedClip
-from shared.config import digest
-from shared.geometry import metrics
-from shared.labels import visualize
-from shared.output import Result, kinds
-from shared.shards import codecs
-from train.config import Size
+from ....annotate.datasets.synthetic import rooms
+from ....shared import output
+from ....shared.clip import KEY_STRIDE, AnnotatedClip
+from ....shared.config import digest
+from ....shared.geometry import metrics
+from ....shared.labels import visualize
+from ....shared.output import Result, kinds
+from ....shared.shards import codecs
+from ....train.config import Size
+from ...train.generate import generator, size_of
+from ...train.generator import ClipGenerator
+from ...train.rooms import HELD_OUT
 
 NUM_SHOWN, COLUMNS = 10, 5
 """The number of rooms that are shown, and how many of them are side by side in the animation."""

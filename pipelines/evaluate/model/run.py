@@ -12,20 +12,20 @@ from typing import Any
 
 import numpy as np
 
-from pipelines.engine import progress
-from pipelines.evaluate import tables
-from pipelines.evaluate.model import decoder, inputs, measures, published
-from pipelines.evaluate.model.judge import Judge, Networks, fingerprint
-from pipelines.recipes import AnnotateRecipe
-from shared import files, output
-from shared.clip import AnnotatedClip
-from shared.errors import InputError
-from shared.geometry import metrics
-from shared.process import device, terminal
-from shared.shards.selection import check_current
-from train.config import LATENT, TrainRecipe
-from train.data.stream import Stream
-from train.models import parts
+from ....shared import files, output
+from ....shared.clip import AnnotatedClip
+from ....shared.errors import InputError
+from ....shared.geometry import metrics
+from ....shared.process import device, terminal
+from ....shared.shards.selection import check_current
+from ....train.config import LATENT, TrainRecipe
+from ....train.data.stream import Stream
+from ....train.models import parts
+from ...engine import progress
+from ...recipes import AnnotateRecipe
+from .. import tables
+from . import decoder, inputs, measures, published
+from .judge import Judge, Networks, fingerprint
 
 log = logging.getLogger(__name__)
 

@@ -13,8 +13,8 @@ import numpy as np
 from jaxtyping import Float32, Float64
 from scipy.spatial.transform import Rotation
 
-from pipelines.evaluate.thresholds.edits import scale_depth, scale_focal, with_poses
-from shared.clip import AnnotatedClip, Flow
+from ....shared.clip import AnnotatedClip, Flow
+from .edits import scale_depth, scale_focal, with_poses
 
 Corruptor = Callable[[AnnotatedClip, float, np.random.Generator], AnnotatedClip]
 

@@ -14,13 +14,13 @@ from dataclasses import dataclass, field
 
 import numpy as np
 
-from curate import measure
-from curate.check import Check, Side, is_beyond, rejecting_bounds
-from curate.checks import Checks
-from pipelines.evaluate import tables
-from pipelines.evaluate.thresholds.corrupt import CORRUPTIONS, Corruption, labels_differ
-from shared.clip import AnnotatedClip
-from shared.errors import InputError
+from ....curate import measure
+from ....curate.check import Check, Side, is_beyond, rejecting_bounds
+from ....curate.checks import Checks
+from ....shared.clip import AnnotatedClip
+from ....shared.errors import InputError
+from .. import tables
+from .corrupt import CORRUPTIONS, Corruption, labels_differ
 
 NUM_BETWEEN = 3
 """The number of strengths that are tried between mild and harmful, evenly spaced in their logarithm."""

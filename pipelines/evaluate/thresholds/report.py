@@ -12,16 +12,16 @@ import numpy as np
 from jaxtyping import Bool, Float64
 from scipy import stats
 
-from curate.check import OUTCOMES, Side, is_beyond, rejecting_bounds
-from curate.config import CurateRecipe
-from curate.verdicts import rules
-from curate.verdicts.quality import quality
-from curate.verdicts.reviews import MARKS
-from curate.verdicts.rules import JudgedTable
-from pipelines.evaluate import tables
-from pipelines.evaluate.labels.right import Criterion, Rule
-from shared.shards.index import distinct_texts
-from shared.shards.selection import LABELS
+from ....curate.check import OUTCOMES, Side, is_beyond, rejecting_bounds
+from ....curate.config import CurateRecipe
+from ....curate.verdicts import rules
+from ....curate.verdicts.quality import quality
+from ....curate.verdicts.reviews import MARKS
+from ....curate.verdicts.rules import JudgedTable
+from ....shared.shards.index import distinct_texts
+from ....shared.shards.selection import LABELS
+from .. import tables
+from ..labels.right import Criterion, Rule
 
 MAX_FOLDS = 25
 """The most folds of the cross-validation. Up to this many sources, each is held out alone."""

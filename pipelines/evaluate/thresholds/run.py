@@ -10,16 +10,16 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from curate.config import CurateRecipe
-from curate.verdicts import reviews, rules
-from pipelines.evaluate.ground_truth import filmed, layouts
-from pipelines.evaluate.labels import right
-from pipelines.evaluate.labels.compare import compare
-from pipelines.evaluate.labels.run import evaluate_labels
-from pipelines.evaluate.thresholds import corruption_report, report
-from pipelines.evaluate.thresholds.report import Reference
-from shared import files, output, shards
-from shared.errors import InputError
+from ....curate.config import CurateRecipe
+from ....curate.verdicts import reviews, rules
+from ....shared import files, output, shards
+from ....shared.errors import InputError
+from ..ground_truth import filmed, layouts
+from ..labels import right
+from ..labels.compare import compare
+from ..labels.run import evaluate_labels
+from . import corruption_report, report
+from .report import Reference
 
 
 def corrupt_and_measure(clips: str, recipe: CurateRecipe, to: str | None) -> str:

@@ -2,8 +2,8 @@
 
 from typing import TypeVar
 
-from curate.check import Check, Thresholds, thresholds_of
-from shared.config import Config
+from ....curate.check import Check, Thresholds, thresholds_of
+from ....shared.config import Config
 
 C = TypeVar("C", bound=Config)
 

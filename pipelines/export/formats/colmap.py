@@ -7,10 +7,10 @@ from typing import TextIO
 import numpy as np
 from scipy.spatial.transform import Rotation
 
-from annotate.cameras.flags import WITHOUT_PARALLAX
-from pipelines.export.formats import ply, points, writers
-from pipelines.export.sequence import Format, Frame, Sequence
-from shared import camera
+from ....annotate.cameras.flags import WITHOUT_PARALLAX
+from ....shared import camera
+from ..sequence import Format, Frame, Sequence
+from . import ply, points, writers
 
 POINT_CLOUD = "points.ply"
 

@@ -9,9 +9,9 @@ import numpy as np
 from jaxtyping import Bool, Float32, UInt8
 from scipy import ndimage
 
-from pipelines.export.formats import writers
-from pipelines.export.sequence import Format, Frame, Sequence
-from shared.errors import InputError
+from ....shared.errors import InputError
+from ..sequence import Format, Frame, Sequence
+from . import writers
 
 _WHEEL_STEPS = (0, 15, 21, 25, 36, 49, 55)
 _WHEEL_COLORS = ((1, 0, 0), (1, 1, 0), (0, 1, 0), (0, 1, 1), (0, 0, 1), (1, 0, 1), (1, 0, 0))

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import numpy as np
 
-from pipelines.export.formats import colmap, ply, points, writers
-from pipelines.export.sequence import Format, Frame, Sequence
+from ..sequence import Format, Frame, Sequence
+from . import colmap, ply, points, writers
 
 OPENCV_FROM_OPENGL = np.diag([1.0, -1.0, -1.0, 1.0])
 DEPTH_PNG_SCALE = 1000.0

@@ -8,7 +8,7 @@ from typing import Any
 
 import numpy as np
 
-from pipelines.export.sequence import Format, Frame, Sequence
+from ..sequence import Format, Frame, Sequence
 
 
 def write(sequence: Sequence, root: Path) -> None:

@@ -6,11 +6,11 @@ import numpy as np
 import torch
 from jaxtyping import Float32, Float64, Int64, UInt8
 
-from pipelines.export.joining import at, static_with_depth
-from shared import camera
-from shared.clip import AnnotatedClip
-from shared.geometry import warp
-from shared.geometry.resize import Resize
+from ....shared import camera
+from ....shared.clip import AnnotatedClip
+from ....shared.geometry import warp
+from ....shared.geometry.resize import Resize
+from ..joining import at, static_with_depth
 
 POINTS_PER_FRAME = 8000
 MAX_ERROR_PX = 1.0

@@ -4,9 +4,9 @@ from pathlib import Path
 
 import numpy as np
 
-from pipelines.export.formats import writers
-from pipelines.export.sequence import Format, Sequence
-from shared import camera
+from ....shared import camera
+from ..sequence import Format, Sequence
+from . import writers
 
 VIDEO = "video_clips/{}.mp4"
 POSES = "pose_files/{}.txt"

@@ -5,10 +5,10 @@ from pathlib import Path
 import cv2
 import numpy as np
 
-from pipelines.export import upgrade
-from pipelines.export.formats import colmap, nerfstudio, writers
-from pipelines.export.sequence import Frame, Sequence
-from shared.video import exr
+from ....shared.video import exr
+from .. import upgrade
+from ..sequence import Frame, Sequence
+from . import colmap, nerfstudio, writers
 
 
 def write(sequence: Sequence, folder: Path) -> None:

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import numpy as np
 
-from pipelines.export.formats import writers
-from pipelines.export.sequence import Format, Frame, Sequence
-from shared.video import exr
+from ....shared.video import exr
+from ..sequence import Format, Frame, Sequence
+from . import writers
 
 _FIRST_PHRASES = ("background", "sky", "dynamic")
 """The names of the mask values 0, 1 and 2. The instances follow; `dynamic` marks dynamic pixels that belong to none."""

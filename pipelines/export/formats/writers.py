@@ -12,8 +12,8 @@ import cv2
 import numpy as np
 from av.video.reformatter import ColorRange, Colorspace, VideoReformatter
 
-from pipelines.export.sequence import Sequence
-from shared.shards import codecs
+from ....shared.shards import codecs
+from ..sequence import Sequence
 
 _X264 = {"crf": "14", "preset": "veryfast", "threads": "1", "x264-params": codecs.X264}
 

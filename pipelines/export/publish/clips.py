@@ -12,21 +12,21 @@ from typing import Any
 import cv2
 import numpy as np
 
-from pipelines.curate.kept import ALL_CLIPS, ClipFilter, Row, why_none
-from pipelines.engine import journal
-from pipelines.export import upgrade
-from pipelines.export.origin import Origin
-from pipelines.export.publish import hub
-from pipelines.export.publish.data_card import PREVIEWS, READER, Codec, Published
-from shared import config, files, output, read_member, shards
-from shared.clip import AnnotatedClip
-from shared.errors import InputError
-from shared.labels import visualize
-from shared.output import Output, Result, kinds
-from shared.shards import current
-from shared.shards.index import INDEX, SCORE
-from shared.shards.kept import read_kept
-from shared.shards.members import seal, unseal
+from ....shared import config, files, output, read_member, shards
+from ....shared.clip import AnnotatedClip
+from ....shared.errors import InputError
+from ....shared.labels import visualize
+from ....shared.output import Output, Result, kinds
+from ....shared.shards import current
+from ....shared.shards.index import INDEX, SCORE
+from ....shared.shards.kept import read_kept
+from ....shared.shards.members import seal, unseal
+from ...curate.kept import ALL_CLIPS, ClipFilter, Row, why_none
+from ...engine import journal
+from .. import upgrade
+from ..origin import Origin
+from . import hub
+from .data_card import PREVIEWS, READER, Codec, Published
 
 CLIPS_PER_SHARD = 256
 _NAMES = {"json": "worldreel.txt"}
@@ -174,8 +174,8 @@ def _without_paths(facts: Row) -> Row:
 
 def _read_and_measure(folder: str, row: Row) -> tuple[AnnotatedClip, Row]:
     """What is kept of a clip, and its index row. The scores and motion words of labels are measured on these frames."""
-    from curate import measure
-    from curate.stretches import SEPARATOR
+    from ....curate import measure
+    from ....curate.stretches import SEPARATOR
 
     clip = read_kept(folder, row)
     stored = shards.read_clip(folder, row, ()).scores

@@ -9,12 +9,12 @@ from typing import Literal
 
 import yaml
 
-from curate.config import Licences
-from curate.verdicts.licences import refusal
-from pipelines.curate.kept import Row
-from pipelines.export.publish import hub
-from shared import files
-from shared.process import terminal
+from ....curate.config import Licences
+from ....curate.verdicts.licences import refusal
+from ....shared import files
+from ....shared.process import terminal
+from ...curate.kept import Row
+from . import hub
 
 Codec = Literal["compact", "plain"]
 READER = "read_member.py"

@@ -6,10 +6,10 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Literal
 
-from pipelines.export import upgrade
-from shared.config import digest
-from shared.errors import InputError
-from shared.output import record
+from ....shared.config import digest
+from ....shared.errors import InputError
+from ....shared.output import record
+from .. import upgrade
 
 Kind = Literal["dataset", "model"]
 _PREFIXES = {"dataset": "hf://datasets/", "model": "hf://"}

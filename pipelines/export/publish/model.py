@@ -13,27 +13,27 @@ from typing import Any, BinaryIO
 import numpy as np
 import yaml
 
-from curate.config import Licences
-from curate.corpus.sorted_rows import hash_texts
-from curate.verdicts.licences import refusal
-from pipelines.curate.kept import clips_of
-from pipelines.export.publish import hub, model_licence
-from pipelines.export.publish.data_card import as_markdown, table
-from pipelines.export.publish.model_licence import Licence
-from shared import output
-from shared.config import digest, load, save
-from shared.output import kinds
-from shared.shards.kept import sampling_weights
-from shared.shards.selection import has_selection
-from train import bases
-from train.checkpoint import export, record
-from train.checkpoint.record import Record
-from train.config import ModelConfig, TrainRecipe
-from train.data import sample
-from train.data.clips import Selection
-from train.models import parts, upgrade
-from train.models.origin import SHIPPED
-from train.monitoring.log import read
+from ....curate.config import Licences
+from ....curate.corpus.sorted_rows import hash_texts
+from ....curate.verdicts.licences import refusal
+from ....shared import output
+from ....shared.config import digest, load, save
+from ....shared.output import kinds
+from ....shared.shards.kept import sampling_weights
+from ....shared.shards.selection import has_selection
+from ....train import bases
+from ....train.checkpoint import export, record
+from ....train.checkpoint.record import Record
+from ....train.config import ModelConfig, TrainRecipe
+from ....train.data import sample
+from ....train.data.clips import Selection
+from ....train.models import parts, upgrade
+from ....train.models.origin import SHIPPED
+from ....train.monitoring.log import read
+from ...curate.kept import clips_of
+from . import hub, model_licence
+from .data_card import as_markdown, table
+from .model_licence import Licence
 
 log = logging.getLogger(__name__)
 

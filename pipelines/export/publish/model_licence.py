@@ -5,9 +5,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from train import bases
-from train.bases import snapshot
-from train.models import origin
+from ....train import bases
+from ....train.bases import snapshot
+from ....train.models import origin
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -6,14 +6,14 @@ from functools import cache
 import numpy as np
 import pytest
 
-from annotate.datasets.synthetic.raycast import Body, annotated, cast, centers, poses
-from annotate.instances.tracking import iou
-from shared.clip import AnnotatedClip, Cameras, RawDepth
 from tests.annotate.cameras.test_flow_ba import labeled, off_path
 from tests.support import scene
 from tests.support.labeling import bare, label, rotation_deg
 from tests.support.networks.stand_in import StandIn
 from tests.support.networks.true_masks import telling
+from worldreel.annotate.datasets.synthetic.raycast import Body, annotated, cast, centers, poses
+from worldreel.annotate.instances.tracking import iou
+from worldreel.shared.clip import AnnotatedClip, Cameras, RawDepth
 
 FRAMES = 8
 SIZE = (96, 144)

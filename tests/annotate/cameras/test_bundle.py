@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 import torch
 
-from annotate.cameras import bundle, epipolar, estimate, keyframes
-from annotate.cameras.bundle import Depths, Problem, SchurSparsity, Solve, State
+from worldreel.annotate.cameras import bundle, epipolar, estimate, keyframes
+from worldreel.annotate.cameras.bundle import Depths, Problem, SchurSparsity, Solve, State
 
 EDGES = torch.tensor([(0, 1), (1, 0), (1, 2), (2, 1), (0, 2), (2, 0)])
 

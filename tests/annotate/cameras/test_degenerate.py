@@ -5,11 +5,11 @@ import numpy as np
 import pytest
 import torch
 
-from annotate.cameras import degenerate, keyframes, steady
-from annotate.cameras.bundle import Problem, State
-from annotate.cameras.degenerate import Agreement
-from shared.clip import AnnotatedClip
 from tests.support.labeling import label
+from worldreel.annotate.cameras import degenerate, keyframes, steady
+from worldreel.annotate.cameras.bundle import Problem, State
+from worldreel.annotate.cameras.degenerate import Agreement
+from worldreel.shared.clip import AnnotatedClip
 
 SIZE = (240, 320)
 GRID, POINTS = keyframes.point_grid(SIZE, 20)

@@ -5,12 +5,12 @@ import numpy as np
 import pytest
 from scipy.spatial.transform import Rotation
 
-from annotate.cameras import flat
-from curate import measure
-from shared.clip import AnnotatedClip, RawDepth
 from tests.support import jointed
 from tests.support.curation import judge
 from tests.support.labeling import bare, label
+from worldreel.annotate.cameras import flat
+from worldreel.curate import measure
+from worldreel.shared.clip import AnnotatedClip, RawDepth
 
 FRAMES, HEIGHT, WIDTH = 9, 128, 192
 INTRINSICS = np.array([[170.0, 0, WIDTH / 2], [0, 170, HEIGHT / 2], [0, 0, 1]])

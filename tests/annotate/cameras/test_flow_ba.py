@@ -7,10 +7,10 @@ import cv2
 import numpy as np
 import pytest
 
-from annotate.cameras import keyframes
-from shared.clip import AnnotatedClip, Cameras, Instances, RawDepth
 from tests.support import scene
 from tests.support.labeling import bare, label, rotation_deg
+from worldreel.annotate.cameras import keyframes
+from worldreel.shared.clip import AnnotatedClip, Cameras, Instances, RawDepth
 
 SMALL = {"frames": 12, "height": 120, "width": 160, "focal": 150.0}
 
@@ -74,7 +74,7 @@ def test_from_a_networks_depth_a_small_translation_is_estimated(monkeypatch: pyt
     ground_truth = scene.recorded("pure_rotation", **SMALL)
     ground_truth = ground_truth.with_(rgb=scene.record(scene.render(replace(world, stage_from_cam=poses), 120, 160)))
     assert not labeled(ground_truth).world_from_cam[:, :3, 3].any()
-    monkeypatch.delattr("annotate.cameras.search.search")
+    monkeypatch.delattr("worldreel.annotate.cameras.search.search")
     found = labeled(ground_truth, raw_depth=network(ground_truth, focal_px=150.0)).world_from_cam[-1, :3, 3]
     true = poses[0, :3, :3].T @ (poses[-1, :3, 3] - poses[0, :3, 3])
     assert found @ true > 0.8 * np.linalg.norm(found) * np.linalg.norm(true) > 0

@@ -7,13 +7,13 @@ import numpy as np
 import pytest
 import torch
 
-from annotate.cameras import bundle, keyframes, search, start
-from annotate.cameras.bundle import Fit, Problem, Solve, State
-from annotate.cameras.focal import Focal
-from annotate.cameras.search import Solution
-from annotate.cameras.views import COARSE
-from shared import camera
 from tests.support.labeling import rotation_deg
+from worldreel.annotate.cameras import bundle, keyframes, search, start
+from worldreel.annotate.cameras.bundle import Fit, Problem, Solve, State
+from worldreel.annotate.cameras.focal import Focal
+from worldreel.annotate.cameras.search import Solution
+from worldreel.annotate.cameras.views import COARSE
+from worldreel.shared import camera
 
 SIZE = (240, 320)
 KEYS = 6

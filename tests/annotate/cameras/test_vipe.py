@@ -6,15 +6,15 @@ import sys
 import numpy as np
 import pytest
 
-from annotate.cameras.vipe import Vipe
-from annotate.external import vipe_session, vipe_weights
-from annotate.flow.dis import Dis
-from shared.clip import AnnotatedClip
-from shared.errors import InputError
-from shared.video import exr
 from tests.support import labeling
 from tests.support.command import refusal, worldreel
 from tests.support.networks import fake_vipe as fake
+from worldreel.annotate.cameras.vipe import Vipe
+from worldreel.annotate.external import vipe_session, vipe_weights
+from worldreel.annotate.flow.dis import Dis
+from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.errors import InputError
+from worldreel.shared.video import exr
 
 T = 5
 H = 36

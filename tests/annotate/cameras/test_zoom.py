@@ -6,10 +6,10 @@ import cv2
 import numpy as np
 import pytest
 
-from shared.clip import AnnotatedClip, Cameras, RawDepth
 from tests.support import scene
 from tests.support.disturbances import panning
 from tests.support.labeling import bare, label
+from worldreel.shared.clip import AnnotatedClip, Cameras, RawDepth
 
 SIZE = {"frames": 13, "height": 180, "width": 240, "focal": 170.0}
 ZOOM = 1.3 ** (0.5 - 0.5 * np.cos(np.linspace(0, np.pi, 13)))

@@ -6,13 +6,13 @@ import numpy as np
 import OpenEXR
 import pytest
 
-from annotate.datasets.importing import clips as importing
-from annotate.datasets.readers.bedlam import EXCLUDED, Bedlam, unreal_pose
-from annotate.datasets.readers.bedlam2 import Bedlam2
-from shared.errors import InputError, UnreadInput
-from shared.video import exr
 from tests.support.miniatures import bedlam as miniature
 from tests.support.miniatures import drawing, imported
+from worldreel.annotate.datasets.importing import clips as importing
+from worldreel.annotate.datasets.readers.bedlam import EXCLUDED, Bedlam, unreal_pose
+from worldreel.annotate.datasets.readers.bedlam2 import Bedlam2
+from worldreel.shared.errors import InputError, UnreadInput
+from worldreel.shared.video import exr
 
 
 @pytest.mark.parametrize("compression", ["none", "zips", "zip"])

@@ -11,12 +11,12 @@ import numpy as np
 import pycolmap
 import pytest
 
-from annotate.datasets.readers.capture import Capture
-from shared import shards
-from shared.errors import InputError
 from tests.support import shot
 from tests.support.command import worldreel
 from tests.support.miniatures import capture, drawing, imported
+from worldreel.annotate.datasets.readers.capture import Capture
+from worldreel.shared import shards
+from worldreel.shared.errors import InputError
 
 
 def edit(root: Path, change: Callable[[dict[str, Any]], object]) -> None:

@@ -8,13 +8,13 @@ import numpy as np
 import pytest
 import torch
 
-from annotate.datasets import reading
-from annotate.datasets.importing import selfcheck
-from annotate.datasets.readers.dynamic_replica import DynamicReplica, camera_of
-from shared.errors import InputError
 from tests.support import labeling
 from tests.support.miniatures import drawing, imported
 from tests.support.miniatures import dynamic_replica as miniature
+from worldreel.annotate.datasets import reading
+from worldreel.annotate.datasets.importing import selfcheck
+from worldreel.annotate.datasets.readers.dynamic_replica import DynamicReplica, camera_of
+from worldreel.shared.errors import InputError
 
 LEFT = DynamicReplica(cameras=("left",))
 

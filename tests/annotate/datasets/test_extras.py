@@ -5,16 +5,16 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from annotate.datasets.importing import selfcheck
-from annotate.datasets.readers.kubric import Kubric
-from annotate.datasets.readers.realestate10k import RealEstate10K
-from annotate.datasets.readers.sintel import Sintel
-from annotate.datasets.readers.spring import Spring
-from annotate.datasets.readers.tartanair import TartanAir
-from annotate.datasets.readers.tartanair_v2 import TartanAirV2
-from annotate.datasets.readers.virtual_kitti2 import VirtualKitti2
-from shared.errors import InputError
 from tests.support.miniatures import extras, imported
+from worldreel.annotate.datasets.importing import selfcheck
+from worldreel.annotate.datasets.readers.kubric import Kubric
+from worldreel.annotate.datasets.readers.realestate10k import RealEstate10K
+from worldreel.annotate.datasets.readers.sintel import Sintel
+from worldreel.annotate.datasets.readers.spring import Spring
+from worldreel.annotate.datasets.readers.tartanair import TartanAir
+from worldreel.annotate.datasets.readers.tartanair_v2 import TartanAirV2
+from worldreel.annotate.datasets.readers.virtual_kitti2 import VirtualKitti2
+from worldreel.shared.errors import InputError
 
 KITTI = VirtualKitti2(cameras=("Camera_0",))
 

@@ -4,11 +4,11 @@ import numpy as np
 import pytest
 from jaxtyping import Int64
 
-from annotate.datasets.dataset import Facts, Field, Frame, Scene
-from annotate.datasets.importing import clips as importing
-from annotate.datasets.importing.fitting import Fit
-from shared.clip import AnnotatedClip
 from tests.support.miniatures import drawing, imported
+from worldreel.annotate.datasets.dataset import Facts, Field, Frame, Scene
+from worldreel.annotate.datasets.importing import clips as importing
+from worldreel.annotate.datasets.importing.fitting import Fit
+from worldreel.shared.clip import AnnotatedClip
 
 
 class Rendered(Scene):

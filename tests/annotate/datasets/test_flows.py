@@ -5,13 +5,13 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from annotate.datasets.dataset import Field
-from annotate.datasets.importing.flows import Flows
-from annotate.motion import measured
-from shared.clip import AnnotatedClip, Flow
 from tests.support import scene
 from tests.support.labeling import label
 from tests.support.miniatures import drawing
+from worldreel.annotate.datasets.dataset import Field
+from worldreel.annotate.datasets.importing.flows import Flows
+from worldreel.annotate.motion import measured
+from worldreel.shared.clip import AnnotatedClip, Flow
 
 SIZE = {"frames": 9, "height": 96, "width": 128}
 

@@ -6,17 +6,17 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from annotate.datasets.readers import spatialvid
-from annotate.datasets.readers.panda70m import Panda70M
-from annotate.datasets.readers.spatialvid import SpatialVID
-from annotate.ingest import cut as cutting
-from annotate.ingest.cut import Cut
-from annotate.ingest.screen import Screen
-from shared import video
-from shared.clip import AnnotatedClip
-from shared.errors import InputError, UnreadInput
 from tests.support.miniatures import drawing
 from tests.support.miniatures import spatialvid as miniature
+from worldreel.annotate.datasets.readers import spatialvid
+from worldreel.annotate.datasets.readers.panda70m import Panda70M
+from worldreel.annotate.datasets.readers.spatialvid import SpatialVID
+from worldreel.annotate.ingest import cut as cutting
+from worldreel.annotate.ingest.cut import Cut
+from worldreel.annotate.ingest.screen import Screen
+from worldreel.shared import video
+from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.errors import InputError, UnreadInput
 
 
 def _clip(uri: str, fps: float, frames: int, height: int = 96, width: int = 128) -> AnnotatedClip:

@@ -8,17 +8,17 @@ from typing import Any
 import numpy as np
 import pytest
 
-from annotate.datasets.importing import clips as importing
-from pipelines import recipes
-from pipelines.annotate import run as annotation
-from pipelines.sources.datasets import DATASETS
-from shared import shards
-from shared.clip import AnnotatedClip
-from shared.config.store import Store
-from shared.shards import read_clips, read_index
 from tests.support.miniatures import imported
 from tests.support.miniatures.independent import extra_sets, movi, paper_sets
 from tests.support.miniatures.independent.world import World
+from worldreel.annotate.datasets.importing import clips as importing
+from worldreel.pipelines import recipes
+from worldreel.pipelines.annotate import run as annotation
+from worldreel.pipelines.sources.datasets import DATASETS
+from worldreel.shared import shards
+from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.config.store import Store
+from worldreel.shared.shards import read_clips, read_index
 
 WORLD = World()
 STILL = World(boxes_move=False, focal=48.0)

@@ -6,14 +6,14 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from annotate.datasets import tfrecord
-from annotate.datasets.importing import selfcheck
-from annotate.datasets.readers import kubric_records
-from annotate.datasets.readers.kubric import Kubric
-from shared.errors import InputError
 from tests.support.miniatures import imported
 from tests.support.miniatures.independent import movi
 from tests.support.miniatures.independent.world import World
+from worldreel.annotate.datasets import tfrecord
+from worldreel.annotate.datasets.importing import selfcheck
+from worldreel.annotate.datasets.readers import kubric_records
+from worldreel.annotate.datasets.readers.kubric import Kubric
+from worldreel.shared.errors import InputError
 
 GOLDEN = Path(__file__).parents[2] / "golden"
 WORLD = World(num_frames=4, width=32, height=24, focal=27.0, ceiling=True)

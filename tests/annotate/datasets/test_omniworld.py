@@ -5,13 +5,13 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from annotate.datasets import reading
-from annotate.datasets.importing import clips as importing
-from annotate.datasets.importing import selfcheck
-from annotate.datasets.readers.omniworld import OmniWorld
-from shared.errors import InputError, UnreadInput
 from tests.support.miniatures import drawing, imported
 from tests.support.miniatures import omniworld as miniature
+from worldreel.annotate.datasets import reading
+from worldreel.annotate.datasets.importing import clips as importing
+from worldreel.annotate.datasets.importing import selfcheck
+from worldreel.annotate.datasets.readers.omniworld import OmniWorld
+from worldreel.shared.errors import InputError, UnreadInput
 
 
 @pytest.mark.parametrize("together", [False, True])

@@ -6,14 +6,14 @@ import cv2
 import numpy as np
 import pytest
 
-from annotate.datasets.importing import clips as importing
-from annotate.datasets.importing import selfcheck
-from annotate.datasets.readers.point_odyssey import PointOdyssey
-from shared import shards
-from shared.errors import InputError
 from tests.support import labeling
 from tests.support.miniatures import drawing, imported
 from tests.support.miniatures import point_odyssey as miniature
+from worldreel.annotate.datasets.importing import clips as importing
+from worldreel.annotate.datasets.importing import selfcheck
+from worldreel.annotate.datasets.readers.point_odyssey import PointOdyssey
+from worldreel.shared import shards
+from worldreel.shared.errors import InputError
 
 
 def test_a_scene_comes_back_as_it_was_written(tmp_path: Path) -> None:

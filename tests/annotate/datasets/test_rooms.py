@@ -3,8 +3,8 @@
 import numpy as np
 import pytest
 
-from annotate.datasets.synthetic import rooms
-from train.experiments.bases.rooms import WORDS
+from worldreel.annotate.datasets.synthetic import rooms
+from worldreel.train.experiments.bases.rooms import WORDS
 
 
 def _seen(clip, p_world: np.ndarray, t: int) -> np.ndarray:

@@ -8,12 +8,12 @@ import numpy as np
 import pytest
 from jaxtyping import Int64
 
-from annotate.datasets.dataset import Facts, Field, Frame, Scene, Tracks
-from annotate.datasets.importing import dynamics, selfcheck
-from annotate.datasets.importing.flows import Flows
-from shared.clip import AnnotatedClip
-from shared.errors import InputError
 from tests.support.miniatures import drawing
+from worldreel.annotate.datasets.dataset import Facts, Field, Frame, Scene, Tracks
+from worldreel.annotate.datasets.importing import dynamics, selfcheck
+from worldreel.annotate.datasets.importing.flows import Flows
+from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.errors import InputError
 
 
 class Exact(Scene):

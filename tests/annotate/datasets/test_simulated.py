@@ -9,14 +9,14 @@ import cv2
 import numpy as np
 import pytest
 
-from annotate.datasets import poses
-from annotate.datasets.importing import clips as importing
-from annotate.datasets.importing import selfcheck
-from annotate.datasets.importing.flows import limit_length
-from annotate.datasets.synthetic.simulated import Mujoco, MujocoRgb, intersect
-from shared.clip import AnnotatedClip
-from shared.errors import InputError
 from tests.support.miniatures import imported
+from worldreel.annotate.datasets import poses
+from worldreel.annotate.datasets.importing import clips as importing
+from worldreel.annotate.datasets.importing import selfcheck
+from worldreel.annotate.datasets.importing.flows import limit_length
+from worldreel.annotate.datasets.synthetic.simulated import Mujoco, MujocoRgb, intersect
+from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.errors import InputError
 
 SMALL = Mujoco(height=96, width=128, frames=12)
 
@@ -179,11 +179,11 @@ def test_a_ray_meets_the_nearest_triangle_where_geometry_says() -> None:
     ids=["driver", "import"],
 )
 def test_a_machine_that_cannot_draw_is_told_what_to_install(environment: dict[str, str]) -> None:
-    code = "from annotate.datasets.synthetic.simulated import Mujoco; Mujoco(frames=2).open('mujoco://000000').frame(0)"
+    code = "from worldreel.annotate.datasets.synthetic.simulated import Mujoco; Mujoco(frames=2).open('mujoco://000000').frame(0)"
     done = subprocess.run([sys.executable, "-c", code], env=os.environ | environment, capture_output=True, text=True)
     assert done.returncode == 1
     last = done.stderr.strip().splitlines()[-1]
-    assert last.startswith("shared.errors.InputError: mujoco: cannot render without a display")
+    assert last.startswith("worldreel.shared.errors.InputError: mujoco: cannot render without a display")
     assert last.endswith("apt install libosmesa6, or libegl1")
 
 

@@ -12,14 +12,14 @@ import h5py
 import numpy as np
 import pytest
 
-from annotate.datasets.importing import selfcheck
-from annotate.datasets.readers.panda70m import Panda70M
-from pipelines.sources.datasets import DATASETS
-from shared.clip import AnnotatedClip
-from shared.errors import InputError
 from tests.support.miniatures import imported
 from tests.support.miniatures.independent import extra_sets, files, paper_sets
 from tests.support.miniatures.independent.world import World, rigid, rotation
+from worldreel.annotate.datasets.importing import selfcheck
+from worldreel.annotate.datasets.readers.panda70m import Panda70M
+from worldreel.pipelines.sources.datasets import DATASETS
+from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.errors import InputError
 
 MINI = World(num_frames=4, width=64, height=48, focal=56.0)
 STILL = replace(MINI, focal=32.0, boxes_move=False)

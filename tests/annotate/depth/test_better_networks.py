@@ -8,10 +8,10 @@ import cv2
 import numpy as np
 import pytest
 
-from annotate.annotator import PairFlow
-from shared.clip import AnnotatedClip, Motion, RawDepth
 from tests.support import jointed
 from tests.support.labeling import bare, label
+from worldreel.annotate.annotator import PairFlow
+from worldreel.shared.clip import AnnotatedClip, Motion, RawDepth
 
 SEEDS = (20, 21, 22)
 """A person walks, bows and boxes, each before another kind of camera."""

@@ -6,13 +6,13 @@ from functools import cache
 import numpy as np
 import pytest
 
-from annotate.depth import between
-from annotate.depth.moge2 import Loaded, MoGe2
-from curate.checks.depth_order import HeldOut
-from shared.clip import AnnotatedClip, Flow, RawDepth
 from tests.support import scene
 from tests.support.labeling import bare, label
 from tests.support.networks.stand_in import StandIn
+from worldreel.annotate.depth import between
+from worldreel.annotate.depth.moge2 import Loaded, MoGe2
+from worldreel.curate.checks.depth_order import HeldOut
+from worldreel.shared.clip import AnnotatedClip, Flow, RawDepth
 
 FLAGS = {"static": "static_camera", "pure_rotation": "rotation_only"}
 

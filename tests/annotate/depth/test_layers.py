@@ -6,14 +6,14 @@ import cv2
 import numpy as np
 import pytest
 
-from annotate.cameras.rough_depth import to_log
-from annotate.depth import sky
-from annotate.depth.layers import distance
-from annotate.depth.layers.trust import MAX_FLICKER
-from annotate.depth.views import PosedFrames
-from shared.clip import AnnotatedClip, Cameras, Flow, Instances, Motion, RawDepth
 from tests.support import scene
 from tests.support.labeling import bare, label
+from worldreel.annotate.cameras.rough_depth import to_log
+from worldreel.annotate.depth import sky
+from worldreel.annotate.depth.layers import distance
+from worldreel.annotate.depth.layers.trust import MAX_FLICKER
+from worldreel.annotate.depth.views import PosedFrames
+from worldreel.shared.clip import AnnotatedClip, Cameras, Flow, Instances, Motion, RawDepth
 
 FRAMES = 17
 HEIGHT = 72

@@ -5,9 +5,9 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from shared import shards
-from shared.clip import AnnotatedClip, RawDepth
 from tests.support import labeling, scene
+from worldreel.shared import shards
+from worldreel.shared.clip import AnnotatedClip, RawDepth
 
 
 def with_instance(name: str, rows: slice, columns: slice, z: float) -> AnnotatedClip:

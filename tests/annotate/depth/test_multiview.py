@@ -6,9 +6,9 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from annotate.annotator import PairFlow
 from tests.support import scene
 from tests.support.labeling import bare, label
+from worldreel.annotate.annotator import PairFlow
 
 SIZE = {"frames": 16, "height": 120, "width": 160, "focal": 150.0}
 

@@ -3,10 +3,10 @@
 import numpy as np
 import pytest
 
-from annotate.datasets.synthetic.raycast import poses
-from annotate.depth.sky import find_sky
-from shared.clip import AnnotatedClip, Cameras, Flow, RawDepth
 from tests.support import scene
+from worldreel.annotate.datasets.synthetic.raycast import poses
+from worldreel.annotate.depth.sky import find_sky
+from worldreel.shared.clip import AnnotatedClip, Cameras, Flow, RawDepth
 
 HEIGHT = 120
 WIDTH = 180

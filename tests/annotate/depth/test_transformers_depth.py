@@ -4,12 +4,12 @@ from dataclasses import replace
 
 import pytest
 
-from annotate.depth.transformers import Transformers
-from annotate.flow.dis import Dis
-from annotate.networks.cpu.zoedepth import without_padding
-from shared.errors import InputError
 from tests.support import scene
 from tests.support.labeling import bare, label
+from worldreel.annotate.depth.transformers import Transformers
+from worldreel.annotate.flow.dis import Dis
+from worldreel.annotate.networks.cpu.zoedepth import without_padding
+from worldreel.shared.errors import InputError
 
 
 def dinov2():

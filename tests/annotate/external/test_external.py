@@ -11,17 +11,17 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from annotate import drivers
-from annotate.external.annotators import External, ExternalFlow
-from annotate.flow import slots as flow_slots
-from annotate.flow.dis import Dis
-from pipelines.engine.tasks import Done, Worker
-from pipelines.engine.workers.guard import Guard
-from pipelines.recipes import annotate_recipe
-from shared import files
-from shared.clip import AnnotatedClip
-from shared.errors import InputError, UnreadInput
 from tests.support import labeling, scene
+from worldreel.annotate import drivers
+from worldreel.annotate.external.annotators import External, ExternalFlow
+from worldreel.annotate.flow import slots as flow_slots
+from worldreel.annotate.flow.dis import Dis
+from worldreel.pipelines.engine.tasks import Done, Worker
+from worldreel.pipelines.engine.workers.guard import Guard
+from worldreel.pipelines.recipes import annotate_recipe
+from worldreel.shared import files
+from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.errors import InputError, UnreadInput
 
 FLOW = Dis().load()
 DRIVER = """
@@ -195,7 +195,7 @@ def test_a_driver_that_was_killed_between_clips_costs_no_clip(command, clip, tmp
 
 @pytest.mark.slow
 def test_a_driver_ends_when_its_owner_is_killed(command, tmp_path):
-    code = f"from annotate.external.process import Driver; d = Driver({command()}, 'm'); print(flush=True); input()"
+    code = f"from worldreel.annotate.external.process import Driver; d = Driver({command()}, 'm'); print(flush=True); input()"
     with subprocess.Popen([sys.executable, "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as owner:
         owner.stdout.readline()
         owner.kill()
@@ -214,7 +214,9 @@ def is_running(pid):
 def test_the_driver_of_a_worker_sees_the_users_path_and_not_worldreels(command, tmp_path, monkeypatch):
     monkeypatch.setenv("PYTHONPATH", os.pathsep.join(("/of/the/user", "/ray/_ray_pkg_0123/train")))
     monkeypatch.setenv("PYTHONSAFEPATH", "1")
-    guard = Guard(Worker(factory="annotate.external.process:Driver", arguments={"command": command(), "name": "m"}))
+    guard = Guard(
+        Worker(factory="worldreel.annotate.external.process:Driver", arguments={"command": command(), "name": "m"})
+    )
     try:
         assert isinstance(guard.start(), Done)
     finally:

@@ -6,18 +6,18 @@ from unittest.mock import patch
 import numpy as np
 import pytest
 
-from annotate.annotator import FlowModel, PairFlow, Start
-from annotate.cameras.flags import IN_DOUBT, WITHOUT_PARALLAX
-from annotate.flow.dis import Dis
-from annotate.flow.sea_raft import Loaded, SeaRaft
-from annotate.networks import sea_raft
-from annotate.networks.sea_raft import SeaRAFT
-from shared.clip import AnnotatedClip
-from shared.config.store import Store
-from shared.shards import members
 from tests.support import scene
 from tests.support.labeling import label
 from tests.support.networks import filling
+from worldreel.annotate.annotator import FlowModel, PairFlow, Start
+from worldreel.annotate.cameras.flags import IN_DOUBT, WITHOUT_PARALLAX
+from worldreel.annotate.flow.dis import Dis
+from worldreel.annotate.flow.sea_raft import Loaded, SeaRaft
+from worldreel.annotate.networks import sea_raft
+from worldreel.annotate.networks.sea_raft import SeaRAFT
+from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.config.store import Store
+from worldreel.shared.shards import members
 
 pytestmark = pytest.mark.slow
 

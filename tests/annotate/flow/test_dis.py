@@ -4,10 +4,10 @@ import cv2
 import numpy as np
 import pytest
 
-from annotate.annotator import FlowModel
-from annotate.flow.dis import Dis, Search
-from annotate.flow.pairs import PairFlows
-from shared.errors import InputError
+from worldreel.annotate.annotator import FlowModel
+from worldreel.annotate.flow.dis import Dis, Search
+from worldreel.annotate.flow.pairs import PairFlows
+from worldreel.shared.errors import InputError
 
 
 @pytest.fixture(scope="module")

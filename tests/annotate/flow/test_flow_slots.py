@@ -2,12 +2,12 @@
 
 import numpy as np
 
-from annotate.annotator import PairFlow
-from annotate.flow.dis import Dis
-from annotate.flow.pairs import PairFlows
-from annotate.flow.slots import compute_flow
-from shared.clip import AnnotatedClip
 from tests.support import scene
+from worldreel.annotate.annotator import PairFlow
+from worldreel.annotate.flow.dis import Dis
+from worldreel.annotate.flow.pairs import PairFlows
+from worldreel.annotate.flow.slots import compute_flow
+from worldreel.shared.clip import AnnotatedClip
 
 
 class Numbered:

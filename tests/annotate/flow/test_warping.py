@@ -2,8 +2,8 @@
 
 import numpy as np
 
-from annotate.flow import warping
-from shared.clip import Flow
+from worldreel.annotate.flow import warping
+from worldreel.shared.clip import Flow
 
 
 def test_origins_from_a_small_grid_are_those_of_the_full_frame() -> None:

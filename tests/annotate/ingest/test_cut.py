@@ -8,15 +8,15 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from annotate.ingest import cut as cutting
-from annotate.ingest.cut import Cut, Span, load_clip, screen_and_cut
-from annotate.ingest.sampling import TIME_SCORES
-from annotate.ingest.screen import Range, Screen
-from shared import shards, video
-from shared.clip import AnnotatedClip
-from shared.errors import InputError
-from shared.source_map import SourceMap
 from tests.support import videos
+from worldreel.annotate.ingest import cut as cutting
+from worldreel.annotate.ingest.cut import Cut, Span, load_clip, screen_and_cut
+from worldreel.annotate.ingest.sampling import TIME_SCORES
+from worldreel.annotate.ingest.screen import Range, Screen
+from worldreel.shared import shards, video
+from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.errors import InputError
+from worldreel.shared.source_map import SourceMap
 
 BIKES_CUTS = (30, 76, 137, 187, 242)
 """First frames of new shots, found by eye."""

@@ -7,10 +7,10 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from annotate.ingest import cut_list
-from annotate.ingest.cut import Span
-from shared import files
-from shared.video import Video
+from worldreel.annotate.ingest import cut_list
+from worldreel.annotate.ingest.cut import Span
+from worldreel.shared import files
+from worldreel.shared.video import Video
 
 VIDEO = Video(uri="a.mp4", fps=25.0, height=48, width=64, num_frames=400, identity="a", pts=np.arange(400) * 512 + 7)
 

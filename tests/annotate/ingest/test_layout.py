@@ -6,13 +6,13 @@ import cv2
 import numpy as np
 import pytest
 
-from annotate.ingest import layout, repeats
-from annotate.ingest.cut import Cut, Span, load_clip, screen_and_cut
-from annotate.ingest.layout import Layout, LayoutOptions
-from annotate.ingest.screen import Screen
-from shared import video
 from tests.support import disturbances, videos
 from tests.support.disturbances import at_rate, in_bars, in_blurred_padding, panning
+from worldreel.annotate.ingest import layout, repeats
+from worldreel.annotate.ingest.cut import Cut, Span, load_clip, screen_and_cut
+from worldreel.annotate.ingest.layout import Layout, LayoutOptions
+from worldreel.annotate.ingest.screen import Screen
+from worldreel.shared import video
 
 CUT = Cut(frames=9, fps=24, height=96, width=128)
 H264 = {"preset": "veryfast", "crf": "23", "g": "30"}

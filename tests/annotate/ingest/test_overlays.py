@@ -7,13 +7,13 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from annotate.ingest import overlays
-from annotate.ingest.cut import Cut, load_clip, screen_and_cut
-from annotate.ingest.screen import Screen
-from shared import video
-from shared.shards import codecs
 from tests.support import disturbances, videos
 from tests.support.disturbances import overlaid, panning
+from worldreel.annotate.ingest import overlays
+from worldreel.annotate.ingest.cut import Cut, load_clip, screen_and_cut
+from worldreel.annotate.ingest.screen import Screen
+from worldreel.shared import video
+from worldreel.shared.shards import codecs
 
 SIZE = (240, 368)
 

@@ -3,8 +3,8 @@
 import numpy as np
 import pytest
 
-from annotate.ingest.options import Cut
-from annotate.ingest.sampling import TIME_SCORES, UNEVEN, Windows, windows
+from worldreel.annotate.ingest.options import Cut
+from worldreel.annotate.ingest.sampling import TIME_SCORES, UNEVEN, Windows, windows
 
 
 def total(found: Windows, *names: str) -> float:

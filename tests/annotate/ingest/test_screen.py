@@ -7,11 +7,11 @@ import cv2
 import numpy as np
 import pytest
 
-from annotate.ingest import screen
-from annotate.ingest.screen import Meter, Range, Screen
-from shared import video
-from shared.video import Thumbnail, Video
 from tests.support import videos
+from worldreel.annotate.ingest import screen
+from worldreel.annotate.ingest.screen import Meter, Range, Screen
+from worldreel.shared import video
+from worldreel.shared.video import Thumbnail, Video
 
 
 def texture(height: int = 360, width: int = 640, seed: int = 0, sigma: float = 3.0) -> np.ndarray:

@@ -7,13 +7,13 @@ import cv2
 import numpy as np
 import pytest
 
-from annotate.ingest.cut import Cut, clip_id, load_clip, screen_and_cut
-from annotate.ingest.screen import Screen
-from shared import video
-from shared.errors import InputError
-from shared.source_map import SourceMap, load_frames
 from tests.support import videos
 from tests.support.disturbances import panning
+from worldreel.annotate.ingest.cut import Cut, clip_id, load_clip, screen_and_cut
+from worldreel.annotate.ingest.screen import Screen
+from worldreel.shared import video
+from worldreel.shared.errors import InputError
+from worldreel.shared.source_map import SourceMap, load_frames
 
 HEIGHT, WIDTH = 160, 240
 CUT = Cut(frames=13, min_frames=13, fps=24, height=HEIGHT, width=WIDTH)

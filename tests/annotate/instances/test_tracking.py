@@ -7,16 +7,16 @@ import cv2
 import numpy as np
 import pytest
 
-from annotate.flow.dis import Dis
-from annotate.instances import detector, prompts, segmenter
-from annotate.instances.detection import DetectInstances
-from annotate.instances.tracking import iou
-from annotate.networks import weights
-from shared.clip import AnnotatedClip, Flow, Instances, Motion
-from shared.errors import InputError
 from tests.support import scene
 from tests.support.labeling import runner
 from tests.support.networks.true_masks import TrueMasks
+from worldreel.annotate.flow.dis import Dis
+from worldreel.annotate.instances import detector, prompts, segmenter
+from worldreel.annotate.instances.detection import DetectInstances
+from worldreel.annotate.instances.tracking import iou
+from worldreel.annotate.networks import weights
+from worldreel.shared.clip import AnnotatedClip, Flow, Instances, Motion
+from worldreel.shared.errors import InputError
 
 GRID = (60, 80)
 
@@ -157,8 +157,8 @@ def test_sam_finds_the_boundary_of_an_object(published: None, prompt: tuple[floa
 
 @pytest.mark.release
 def test_the_default_detector_finds_the_traffic_in_the_demos_video(published: None) -> None:
-    from pipelines.demo.footage import STREET
-    from shared import video
+    from worldreel.pipelines.demo.footage import STREET
+    from worldreel.shared import video
 
     frames = [rgb for number, rgb in video.frames(video.probe(str(STREET.locate()))) if number in (45, 200)]
     detect = detector.load(detector.DEFAULT, "cpu")

@@ -5,11 +5,11 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from annotate.flow.dis import Dis
-from annotate.labels import Inputs
-from shared.clip import AnnotatedClip, RawDepth
 from tests.support import scene
 from tests.support.networks.true_masks import TrueMasks, telling
+from worldreel.annotate.flow.dis import Dis
+from worldreel.annotate.labels import Inputs
+from worldreel.shared.clip import AnnotatedClip, RawDepth
 
 SIZE = {"frames": 9, "height": 96, "width": 128, "focal": 120.0}
 SEEN = [0, 8]

@@ -6,14 +6,14 @@ import numpy as np
 import pytest
 from scipy import ndimage
 
-from annotate.datasets.synthetic.raycast import cast, centers
-from annotate.flow import warping
-from annotate.flow.pairs import read
-from annotate.instances.tracking import iou
-from shared.clip import AnnotatedClip, Instances, RawDepth
 from tests.support import scene
 from tests.support.labeling import bare, label
 from tests.support.networks.true_masks import TrueMasks, telling
+from worldreel.annotate.datasets.synthetic.raycast import cast, centers
+from worldreel.annotate.flow import warping
+from worldreel.annotate.flow.pairs import read
+from worldreel.annotate.instances.tracking import iou
+from worldreel.shared.clip import AnnotatedClip, Instances, RawDepth
 
 SIZE = {"frames": 9, "height": 96, "width": 128, "focal": 120.0}
 

@@ -7,13 +7,13 @@ import numpy as np
 import pytest
 import torch
 
-from annotate.datasets.synthetic import rooms
-from annotate.flow.dis import Dis
-from annotate.flow.slots import compute_flow
-from annotate.motion import cues, evidence, filters
-from shared.clip import AnnotatedClip
 from tests.benchmarks.motion_unet import train_motion_unet
 from tests.support import scene
+from worldreel.annotate.datasets.synthetic import rooms
+from worldreel.annotate.flow.dis import Dis
+from worldreel.annotate.flow.slots import compute_flow
+from worldreel.annotate.motion import cues, evidence, filters
+from worldreel.shared.clip import AnnotatedClip
 
 SIZE = {"frames": 7, "height": 120, "width": 160}
 

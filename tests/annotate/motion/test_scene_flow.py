@@ -6,11 +6,11 @@ import cv2
 import numpy as np
 import pytest
 
-from shared import camera
-from shared.clip import AnnotatedClip, Points
-from shared.clip import Motion as MotionLabels
 from tests.support import scene
 from tests.support.labeling import label
+from worldreel.shared import camera
+from worldreel.shared.clip import AnnotatedClip, Points
+from worldreel.shared.clip import Motion as MotionLabels
 
 SIZE = {"frames": 9, "height": 120, "width": 160, "focal": 150.0}
 

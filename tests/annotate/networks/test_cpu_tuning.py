@@ -10,14 +10,14 @@ import pytest
 import torch
 from torch import Tensor, nn
 
-from annotate.depth.transformers import Loaded, Transformers
-from annotate.flow.dis import Dis
-from annotate.instances.segmenter import Segmenter
-from annotate.networks.cpu import idle_cores, int8, winograd, zoedepth
-from annotate.networks.detr import Detr
-from annotate.networks.sam2 import Sam2
 from tests.support import scene
 from tests.support.networks import filling
+from worldreel.annotate.depth.transformers import Loaded, Transformers
+from worldreel.annotate.flow.dis import Dis
+from worldreel.annotate.instances.segmenter import Segmenter
+from worldreel.annotate.networks.cpu import idle_cores, int8, winograd, zoedepth
+from worldreel.annotate.networks.detr import Detr
+from worldreel.annotate.networks.sam2 import Sam2
 
 needs_int8 = pytest.mark.skipif(not int8.is_fast(), reason="this CPU has no 8-bit kernels")
 LAYERS = {

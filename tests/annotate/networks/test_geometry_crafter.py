@@ -10,18 +10,18 @@ import torch.nn.functional as F
 from pydantic import ValidationError
 from torch import Tensor, nn
 
-from annotate.depth import geometry_crafter as annotator
-from annotate.depth.geometry_crafter import GeometryCrafter, Loaded, MoGePrior, processing_size
-from annotate.networks import clip_vision, moge
-from annotate.networks import geometry_crafter as gc
-from annotate.networks.clip_vision import ClipVision
-from annotate.networks.pointmap_vae import PointmapVAE, SVDEncoder
-from annotate.networks.svd_unet import SVDUNet
-from shared.clip import AnnotatedClip
-from shared.errors import InputError
 from tests.annotate.networks import official
 from tests.support.networks import filling
 from tests.support.networks.tiny_networks import TINY_CLIP, TINY_UNET, TINY_VAE
+from worldreel.annotate.depth import geometry_crafter as annotator
+from worldreel.annotate.depth.geometry_crafter import GeometryCrafter, Loaded, MoGePrior, processing_size
+from worldreel.annotate.networks import clip_vision, moge
+from worldreel.annotate.networks import geometry_crafter as gc
+from worldreel.annotate.networks.clip_vision import ClipVision
+from worldreel.annotate.networks.pointmap_vae import PointmapVAE, SVDEncoder
+from worldreel.annotate.networks.svd_unet import SVDUNet
+from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.errors import InputError
 
 
 @pytest.fixture(scope="module")

@@ -7,13 +7,13 @@ import torch
 import torch.nn.functional as F
 from torch import nn
 
-from annotate.networks import moge
-from annotate.networks.dinov2 import resize_positions
-from annotate.networks.moge import MoGe
-from shared.errors import InputError
 from tests.annotate.networks import official
 from tests.support.networks import filling
 from tests.support.networks.tiny_networks import TINY_MOGE
+from worldreel.annotate.networks import moge
+from worldreel.annotate.networks.dinov2 import resize_positions
+from worldreel.annotate.networks.moge import MoGe
+from worldreel.shared.errors import InputError
 
 
 @pytest.fixture(scope="module")

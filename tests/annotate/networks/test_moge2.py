@@ -7,18 +7,18 @@ import pytest
 import torch
 from torch import nn
 
-from annotate.annotator import PairFlow
-from annotate.cameras import rough_depth
-from annotate.depth import between
-from annotate.depth import moge2 as annotator
-from annotate.depth.moge2 import Loaded
-from annotate.networks import moge
-from annotate.networks.moge2 import BACKBONES, VALID_THRESHOLD, MoGe2, grid
-from shared.clip import AnnotatedClip
 from tests.annotate.networks import official
 from tests.support import scene
 from tests.support.networks import filling
 from tests.support.networks.stand_in import StandIn
+from worldreel.annotate.annotator import PairFlow
+from worldreel.annotate.cameras import rough_depth
+from worldreel.annotate.depth import between
+from worldreel.annotate.depth import moge2 as annotator
+from worldreel.annotate.depth.moge2 import Loaded
+from worldreel.annotate.networks import moge
+from worldreel.annotate.networks.moge2 import BACKBONES, VALID_THRESHOLD, MoGe2, grid
+from worldreel.shared.clip import AnnotatedClip
 
 
 def filled(net: MoGe2) -> dict[str, torch.Tensor]:

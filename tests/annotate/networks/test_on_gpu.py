@@ -6,20 +6,20 @@ import numpy as np
 import pytest
 import torch
 
-from annotate.depth.geometry_crafter import GeometryCrafter
-from annotate.depth.moge2 import MoGe2
-from annotate.flow.retrying import RetryingFlow
-from annotate.flow.sea_raft import SeaRaft
-from annotate.instances import detector, segmenter
-from annotate.networks.sharing import NoFlow
-from pipelines.recipes import ANNOTATE
-from shared import shards
-from shared.shards import codecs
 from tests.support import scene
 from tests.support.command import KNOWN_FOCAL, refusal, worldreel
 from tests.support.gpu import card
 from tests.support.gpu.card import needs_gpu
 from tests.support.networks import tiny_networks, tiny_workers
+from worldreel.annotate.depth.geometry_crafter import GeometryCrafter
+from worldreel.annotate.depth.moge2 import MoGe2
+from worldreel.annotate.flow.retrying import RetryingFlow
+from worldreel.annotate.flow.sea_raft import SeaRaft
+from worldreel.annotate.instances import detector, segmenter
+from worldreel.annotate.networks.sharing import NoFlow
+from worldreel.pipelines.recipes import ANNOTATE
+from worldreel.shared import shards
+from worldreel.shared.shards import codecs
 
 pytestmark = pytest.mark.filterwarnings("default")  # of another build of torch
 POINTS = np.random.default_rng(0).random((16, 2), np.float32)
@@ -34,7 +34,7 @@ def clip(tmp_path_factory):
         for depth in (MoGe2(), GeometryCrafter()):
             tiny_networks.install(recipe.changed(depth=depth), folder, patch)
         patch.setattr(segmenter, "SIZE_ON_CPU_PX", segmenter.SIZE_PX)
-        patch.setattr("annotate.networks.cpu.int8.is_fast", lambda: False)
+        patch.setattr("worldreel.annotate.networks.cpu.int8.is_fast", lambda: False)
         yield scene.clip("lateral", frames=4, height=64, width=96, focal=90.0)
 
 

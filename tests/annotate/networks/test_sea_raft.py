@@ -9,14 +9,14 @@ import torch.nn.functional as F
 from safetensors.torch import save_file
 from torch import Tensor, nn
 
-from annotate.annotator import FlowModel
-from annotate.flow.sea_raft import SeaRaft
-from annotate.flow.sea_raft_video import VideoFlow
-from annotate.networks import sea_raft
-from annotate.networks.sea_raft import Correlation, SeaRAFT, last, smallest_scale, uncertainty
-from shared.errors import InputError
 from tests.annotate.networks import official
 from tests.support.networks import filling
+from worldreel.annotate.annotator import FlowModel
+from worldreel.annotate.flow.sea_raft import SeaRaft
+from worldreel.annotate.flow.sea_raft_video import VideoFlow
+from worldreel.annotate.networks import sea_raft
+from worldreel.annotate.networks.sea_raft import Correlation, SeaRAFT, last, smallest_scale, uncertainty
+from worldreel.shared.errors import InputError
 
 
 @pytest.fixture(scope="module")

@@ -9,15 +9,15 @@ import numpy as np
 import pytest
 import torch
 
-from annotate.external.process import DriverError
-from annotate.networks import sharing
-from annotate.networks.sharing import Client, Host, Remote, shareable
-from annotate.runner import Runner
-from pipelines import recipes
-from shared import shards
-from shared.process.clock import Clock
 from tests.support import labeling, scene
 from tests.support.networks import tiny_networks
+from worldreel.annotate.external.process import DriverError
+from worldreel.annotate.networks import sharing
+from worldreel.annotate.networks.sharing import Client, Host, Remote, shareable
+from worldreel.annotate.runner import Runner
+from worldreel.pipelines import recipes
+from worldreel.shared import shards
+from worldreel.shared.process.clock import Clock
 
 
 def _through_host(load: Callable[[], Any], in_host: Callable[[], Any] | None = None) -> Any:

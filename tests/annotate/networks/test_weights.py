@@ -13,16 +13,16 @@ import torch
 from huggingface_hub.utils import filter_repo_objects
 from safetensors.torch import save_file
 
-from annotate.depth.geometry_crafter import GeometryCrafter
-from annotate.depth.moge2 import MoGe2
-from annotate.flow.dis import Dis
-from annotate.flow.sea_raft import SeaRaft
-from annotate.networks import weights
-from annotate.networks.sea_raft import SeaRAFT
-from pipelines.annotate import weights as command
-from shared.config import Config
-from shared.errors import InputError
 from tests.support.networks import filling
+from worldreel.annotate.depth.geometry_crafter import GeometryCrafter
+from worldreel.annotate.depth.moge2 import MoGe2
+from worldreel.annotate.flow.dis import Dis
+from worldreel.annotate.flow.sea_raft import SeaRaft
+from worldreel.annotate.networks import weights
+from worldreel.annotate.networks.sea_raft import SeaRAFT
+from worldreel.pipelines.annotate import weights as command
+from worldreel.shared.config import Config
+from worldreel.shared.errors import InputError
 
 
 class Recipe(Config):
@@ -210,8 +210,10 @@ def test_a_gpu_that_is_not_there_is_refused(monkeypatch):
 
 def test_options_load_without_torch():
     """A recipe is read and printed by commands that need no network."""
-    names = "annotate.flow.sea_raft, annotate.depth.moge2, annotate.depth.geometry_crafter, "
-    names += "pipelines.annotate.weights"
+    names = (
+        "worldreel.annotate.flow.sea_raft, worldreel.annotate.depth.moge2, worldreel.annotate.depth.geometry_crafter, "
+    )
+    names += "worldreel.pipelines.annotate.weights"
     program = f"import sys, {names}; assert not {{'torch', 'diffusers', 'transformers', 'huggingface_hub'}} & sys.modules.keys()"
     root = Path(__file__).resolve().parents[3]
     subprocess.run([sys.executable, "-c", program], check=True, cwd=root, env={**os.environ, "PYTHONPATH": str(root)})

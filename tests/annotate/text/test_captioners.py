@@ -7,12 +7,12 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
-from annotate.text import server as client
-from annotate.text.transformers import TransformersCaptioner
-from pipelines.recipes import annotate_recipe
-from shared.errors import InputError
 from tests.support import labeling, scene
 from tests.support.networks.text_models import WORDS, ChatServer, chat_server, completion, save_captioner
+from worldreel.annotate.text import server as client
+from worldreel.annotate.text.transformers import TransformersCaptioner
+from worldreel.pipelines.recipes import annotate_recipe
+from worldreel.shared.errors import InputError
 
 FRAMES = np.full((2, 32, 48, 3), 100, np.uint8)
 

@@ -22,13 +22,13 @@ from scipy.spatial.transform import Rotation
 from torch import Tensor
 from torch.nn import functional as F
 
-from annotate.flow import warping
-from annotate.flow.dis import Dis
-from annotate.motion import cues
-from annotate.motion.unet import SHIPPED, MotionUNet
-from shared import files
-from shared.clip import Cameras, Flow
 from tests.benchmarks.motion_unet import playground
+from worldreel.annotate.flow import warping
+from worldreel.annotate.flow.dis import Dis
+from worldreel.annotate.motion import cues
+from worldreel.annotate.motion.unet import SHIPPED, MotionUNet
+from worldreel.shared import files
+from worldreel.shared.clip import Cameras, Flow
 
 GRID = (playground.HEIGHT // 2, playground.WIDTH // 2)
 CROP = (80, 96)

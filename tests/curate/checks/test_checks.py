@@ -10,16 +10,16 @@ import pytest
 from scipy.ndimage import minimum_filter
 from scipy.spatial.transform import Rotation
 
-from curate import measure
-from curate.check import Check, Thresholds, thresholds_of
-from curate.checks import Checks, camera_path
-from pipelines.evaluate.thresholds.corrupt import CORRUPTIONS
-from pipelines.evaluate.thresholds.strictness import tighten
-from shared.clip import AnnotatedClip, Cameras
-from shared.config import Config
-from shared.old_names import FORMER_SCORES
 from tests.support import scene
 from tests.support.curation import judge
+from worldreel.curate import measure
+from worldreel.curate.check import Check, Thresholds, thresholds_of
+from worldreel.curate.checks import Checks, camera_path
+from worldreel.pipelines.evaluate.thresholds.corrupt import CORRUPTIONS
+from worldreel.pipelines.evaluate.thresholds.strictness import tighten
+from worldreel.shared.clip import AnnotatedClip, Cameras
+from worldreel.shared.config import Config
+from worldreel.shared.old_names import FORMER_SCORES
 
 CHECKS = Checks()
 SIZE = {"frames": 17, "height": 96, "width": 128, "focal": 120.0}

@@ -6,11 +6,11 @@ from functools import cache
 import numpy as np
 import pytest
 
-from curate import measure
-from shared.clip import AnnotatedClip, Motion, RawDepth
 from tests.support import scene
 from tests.support.curation import judge
 from tests.support.labeling import bare, label
+from worldreel.curate import measure
+from worldreel.shared.clip import AnnotatedClip, Motion, RawDepth
 
 TRUTH = scene.clip("lateral", frames=9, height=96, width=128, focal=150.0)
 INVERSE = 1 / TRUTH.depth.z

@@ -8,16 +8,16 @@ import pytest
 from pyarrow import parquet
 
 import worldreel
-from curate import measure, select
-from curate.verdicts.explain import explain
-from shared.clip import AnnotatedClip
 from tests.support import jointed
 from tests.support.curation import ALL, curate_recipe, judge
 from tests.support.tiers import slow_except
 from tests.support.wrong_labels import write_run
-from train.config import Reading, Size
-from train.data import reader
-from train.data.stream import Stream
+from worldreel.curate import measure, select
+from worldreel.curate.verdicts.explain import explain
+from worldreel.shared.clip import AnnotatedClip
+from worldreel.train.config import Reading, Size
+from worldreel.train.data import reader
+from worldreel.train.data.stream import Stream
 
 OPTIONS = ["duplicates=null", "splits.validation=0", "splits.test=0"]
 

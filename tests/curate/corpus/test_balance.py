@@ -8,13 +8,13 @@ from typing import Any
 import numpy as np
 import pytest
 
-from curate import select
-from curate.corpus import similar
-from pipelines.recipes import curate_recipe
-from shared.shards.selection import read_selection
 from tests.support.browser import CHROMIUM, Browser
 from tests.support.command import refusal, worldreel
 from tests.support.curation import row, write
+from worldreel.curate import select
+from worldreel.curate.corpus import similar
+from worldreel.pipelines.recipes import curate_recipe
+from worldreel.shared.shards.selection import read_selection
 
 
 def clips(number: int, motion: str, name: str | None, **columns: Any) -> list[dict[str, Any]]:

@@ -6,13 +6,13 @@ import cv2
 import numpy as np
 import pytest
 
-from curate import select
-from curate.corpus.same_footage import Footage, is_same
-from shared import shards
-from shared.clip import AnnotatedClip
-from shared.shards import codecs
-from shared.shards.selection import read_split_keys
 from tests.support.curation import ALL, row, selected
+from worldreel.curate import select
+from worldreel.curate.corpus.same_footage import Footage, is_same
+from worldreel.shared import shards
+from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.shards import codecs
+from worldreel.shared.shards.selection import read_split_keys
 
 HEIGHT, WIDTH = 96, 144
 _NOISE = np.random.default_rng(0).integers(30, 220, (16, 24, 3), np.uint8)

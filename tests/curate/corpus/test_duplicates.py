@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from curate.corpus.duplicates import group_alike
+from worldreel.curate.corpus.duplicates import group_alike
 
 
 @pytest.mark.parametrize("distance", [0, 1, 2, 3])

@@ -8,10 +8,10 @@ from typing import Any
 import pyarrow as pa
 import pytest
 
-from curate import select
-from shared.errors import InputError
-from shared.shards.selection import read_selection, write_selection
 from tests.support.curation import ALL, curate_recipe, row, selected, write
+from worldreel.curate import select
+from worldreel.shared.errors import InputError
+from worldreel.shared.shards.selection import read_selection, write_selection
 
 SHARES = ["splits.validation=0.3", "splits.test=0.2"]
 

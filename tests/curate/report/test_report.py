@@ -10,16 +10,16 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from curate import measure
-from curate.config import CurateRecipe
-from curate.select import curate as select
-from curate.verdicts.explain import explain
-from pipelines.curate import run as curation
-from shared import shards
-from shared.clip import AnnotatedClip
-from shared.config import load
-from shared.errors import InputError
 from tests.support import scene
+from worldreel.curate import measure
+from worldreel.curate.config import CurateRecipe
+from worldreel.curate.select import curate as select
+from worldreel.curate.verdicts.explain import explain
+from worldreel.pipelines.curate import run as curation
+from worldreel.shared import shards
+from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.config import load
+from worldreel.shared.errors import InputError
 
 curate_recipe = partial(load, CurateRecipe)
 ALL = CurateRecipe()
@@ -123,7 +123,7 @@ def test_damaged_clips_cost_their_previews(out: str, tmp_path: Path, capsys: pyt
 
 @pytest.mark.slow
 def test_moving_a_threshold_tells_what_it_keeps(out: str) -> None:
-    from curate.report.histograms import histograms
+    from worldreel.curate.report.histograms import histograms
 
     recipe = curate_recipe(ALL, ["checks.scale_drift.scale_drift.fail_above=0.1"])
     summary = select(out, recipe, dry_run=True)

@@ -8,10 +8,10 @@ import pytest
 from scipy.spatial import KDTree
 from scipy.spatial.transform import Rotation
 
-from annotate.datasets.synthetic import rooms
-from curate.report.scene import Scene, build_scene
-from shared.clip import AnnotatedClip, Tracks
 from tests.support import scene
+from worldreel.annotate.datasets.synthetic import rooms
+from worldreel.curate.report.scene import Scene, build_scene
+from worldreel.shared.clip import AnnotatedClip, Tracks
 
 
 @pytest.fixture(scope="module")

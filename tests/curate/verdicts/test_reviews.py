@@ -7,15 +7,15 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from curate.config import CurateRecipe
-from curate.verdicts import reviews, rules
-from pipelines.evaluate.thresholds import report
-from shared.errors import InputError
 from tests.support.curation import row, selected, write
+from worldreel.curate.config import CurateRecipe
+from worldreel.curate.verdicts import reviews, rules
+from worldreel.pipelines.evaluate.thresholds import report
+from worldreel.shared.errors import InputError
 
 
 def test_a_person_goes_before_the_thresholds_of_scores(tmp_path: Path) -> None:
-    from curate import select
+    from worldreel.curate import select
 
     file = tmp_path / "reviews.json"
     file.write_text(json.dumps({"wrong": "keep", "good": "wrong mask", "short": "keep"}))

@@ -7,14 +7,14 @@ from typing import Any
 import pytest
 from pyarrow import parquet
 
-from curate import select
-from curate.config import PerSource, checks_for
-from curate.verdicts.explain import explain, plain_reasons
-from pipelines.curate.search import list_clips
-from shared.shards.selection import LABELS, SELECTION
 from tests.support import living
 from tests.support.curation import ALL, curate_recipe, write
 from tests.support.curation import row as bare_row
+from worldreel.curate import select
+from worldreel.curate.config import PerSource, checks_for
+from worldreel.curate.verdicts.explain import explain, plain_reasons
+from worldreel.pipelines.curate.search import list_clips
+from worldreel.shared.shards.selection import LABELS, SELECTION
 
 
 def row(clip_id: str, **changes: Any) -> dict[str, Any]:

@@ -9,16 +9,16 @@ import numpy as np
 import pytest
 import yaml
 
-from annotate.text.base import Describer
-from annotate.text.embedding import Embedding, Encoder
-from annotate.text.transformers import TransformersCaptioner
-from pipelines import recipes
-from pipelines.annotate import captions
-from pipelines.engine.workers import pool
-from shared import config, shards
 from tests.support import living, scene
 from tests.support.command import KNOWN_FOCAL, SMALL, refusal, worldreel
 from tests.support.networks.text_models import ChatServer, chat_server, completion, save_embedder
+from worldreel.annotate.text.base import Describer
+from worldreel.annotate.text.embedding import Embedding, Encoder
+from worldreel.annotate.text.transformers import TransformersCaptioner
+from worldreel.pipelines import recipes
+from worldreel.pipelines.annotate import captions
+from worldreel.pipelines.engine.workers import pool
+from worldreel.shared import config, shards
 
 
 @pytest.fixture

@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 from huggingface_hub import constants
 
-from pipelines import recipes
-from pipelines.annotate import forecast
-from shared import shards
-from shared.shards import codecs
 from tests.support import scene
 from tests.support.command import KNOWN_FOCAL, SMALL, worldreel
+from worldreel.pipelines import recipes
+from worldreel.pipelines.annotate import forecast
+from worldreel.shared import shards
+from worldreel.shared.shards import codecs
 
 EMBEDDED = ("--recipe=embedded", "--inline", *SMALL, KNOWN_FOCAL, "--set=fleet.workers=1")
 

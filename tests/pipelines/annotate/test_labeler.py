@@ -5,13 +5,13 @@ from typing import Any
 import numpy as np
 import pytest
 
-from annotate.flow.dis import Dis
-from pipelines.annotate import labeler, pools
-from pipelines.engine.tasks import Failure
-from pipelines.engine.workers.pool import InlinePool
-from pipelines.recipes import AnnotateRecipe
-from shared.clip import AnnotatedClip
-from shared.errors import InputError
+from worldreel.annotate.flow.dis import Dis
+from worldreel.pipelines.annotate import labeler, pools
+from worldreel.pipelines.engine.tasks import Failure
+from worldreel.pipelines.engine.workers.pool import InlinePool
+from worldreel.pipelines.recipes import AnnotateRecipe
+from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.errors import InputError
 
 
 @pytest.fixture(autouse=True)

@@ -6,15 +6,15 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from annotate.labels import Labels
-from annotate.provenance import Result, record
-from pipelines.annotate.redo import conflicts, label_keys, text_licences
-from pipelines.maintain.options import label_options
-from pipelines.recipes import annotate_recipe
-from shared import shards
-from shared.shards import codecs
 from tests.support import scene
 from tests.support.command import KNOWN_FOCAL, SMALL, worldreel
+from worldreel.annotate.labels import Labels
+from worldreel.annotate.provenance import Result, record
+from worldreel.pipelines.annotate.redo import conflicts, label_keys, text_licences
+from worldreel.pipelines.maintain.options import label_options
+from worldreel.pipelines.recipes import annotate_recipe
+from worldreel.shared import shards
+from worldreel.shared.shards import codecs
 
 PLAIN = "--set=store.codec=plain"
 CHANGE = "--set=motion.max_speed_ratio=3"

@@ -22,30 +22,30 @@ import pyarrow.parquet as pq
 import pytest
 import yaml
 
-from annotate.cameras.flow_ba import FlowBA
-from annotate.ingest import cut_list
-from curate import select
-from curate.config import CurateRecipe
-from pipelines import cli
-from pipelines.annotate import pools, status
-from pipelines.engine import manifest, scheduler, tasks
-from pipelines.engine.tasks import Failure, FailureKind, Outcome, Task
-from pipelines.engine.workers.pool import InlinePool
-from pipelines.export import viewer
-from pipelines.recipes import AnnotateRecipe
-from shared import files, output, shards
-from shared.config import load
-from shared.errors import InputError
-from shared.output import kinds
-from shared.shards import codecs
-from shared.shards.selection import read_selection
-from shared.video import Video
 from tests.support import scene
 from tests.support.command import KNOWN_FOCAL, SMALL
 from tests.support.living import contents, stored_bytes
 from tests.support.videos import blank
 from tests.support.workers import quick
 from tests.support.workers.threads import ThreadPool, run_annotate
+from worldreel.annotate.cameras.flow_ba import FlowBA
+from worldreel.annotate.ingest import cut_list
+from worldreel.curate import select
+from worldreel.curate.config import CurateRecipe
+from worldreel.pipelines import cli
+from worldreel.pipelines.annotate import pools, status
+from worldreel.pipelines.engine import manifest, scheduler, tasks
+from worldreel.pipelines.engine.tasks import Failure, FailureKind, Outcome, Task
+from worldreel.pipelines.engine.workers.pool import InlinePool
+from worldreel.pipelines.export import viewer
+from worldreel.pipelines.recipes import AnnotateRecipe
+from worldreel.shared import files, output, shards
+from worldreel.shared.config import load
+from worldreel.shared.errors import InputError
+from worldreel.shared.output import kinds
+from worldreel.shared.shards import codecs
+from worldreel.shared.shards.selection import read_selection
+from worldreel.shared.video import Video
 
 _NAMES = ("a", "b", "c", "d", "e", "f")
 

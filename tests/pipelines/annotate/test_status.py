@@ -10,16 +10,16 @@ from typing import BinaryIO
 import pytest
 from rich.console import Console
 
-from pipelines.annotate import run as annotation
-from pipelines.annotate import status
-from pipelines.engine.progress import Display, Progress
-from pipelines.engine.tasks import Done
-from pipelines.engine.workers.pool import InlinePool
-from shared import files, output, shards, video
-from shared.errors import InputError
-from shared.output import kinds
 from tests.support.command import worldreel
 from tests.support.workers import quick
+from worldreel.pipelines.annotate import run as annotation
+from worldreel.pipelines.annotate import status
+from worldreel.pipelines.engine.progress import Display, Progress
+from worldreel.pipelines.engine.tasks import Done
+from worldreel.pipelines.engine.workers.pool import InlinePool
+from worldreel.shared import files, output, shards, video
+from worldreel.shared.errors import InputError
+from worldreel.shared.output import kinds
 
 
 @pytest.fixture(scope="module")
@@ -160,7 +160,7 @@ def test_time_left_follows_from_the_throughput() -> None:
 
 
 def test_a_log_says_the_same_only_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("pipelines.engine.progress._LINE_S", 0.0)
+    monkeypatch.setattr("worldreel.pipelines.engine.progress._LINE_S", 0.0)
     text = io.StringIO()
     display = Display(str(tmp_path), Console(file=text, width=100))
     for clips_found in (0, 0, 4, 4):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from pipelines.annotate.run import Summary
+from worldreel.pipelines.annotate.run import Summary
 
 
 @pytest.mark.parametrize("failed", [0, 1])

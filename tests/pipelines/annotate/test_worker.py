@@ -4,9 +4,9 @@ import warnings
 
 import pytest
 
-from pipelines.annotate import worker
-from pipelines.engine.tasks import Task
-from shared.errors import UnreadInput
+from worldreel.pipelines.annotate import worker
+from worldreel.pipelines.engine.tasks import Task
+from worldreel.shared.errors import UnreadInput
 
 
 def test_unread_input_becomes_a_note_and_other_warnings_are_shown(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -14,11 +14,11 @@ import torch
 from torch.utils.data import DataLoader, DistributedSampler
 
 import worldreel
-from curate.checks import Checks
-from shared import camera, shards
-from shared.errors import InputError
-from shared.shards.selection import read_selection, write_selection
 from tests.support import command, labeling, scene, shot
+from worldreel.curate.checks import Checks
+from worldreel.shared import camera, shards
+from worldreel.shared.errors import InputError
+from worldreel.shared.shards.selection import read_selection, write_selection
 
 ROOT = Path(__file__).resolve().parents[3]
 SMALL = [option.removeprefix("--set=") for option in command.SMALL]

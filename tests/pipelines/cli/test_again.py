@@ -15,13 +15,13 @@ import numpy as np
 import pytest
 from safetensors.torch import load_file, save_file
 
-from curate.checks import Checks
-from pipelines.annotate import pools
-from shared import shards
-from shared.shards import codecs
 from tests.support import living, scene
 from tests.support.command import KNOWN_FOCAL, ONE_STEP_EACH, refusal, worldreel
 from tests.support.workers import quick
+from worldreel.curate.checks import Checks
+from worldreel.pipelines.annotate import pools
+from worldreel.shared import shards
+from worldreel.shared.shards import codecs
 
 pytestmark = pytest.mark.usefixtures("without_plots")
 

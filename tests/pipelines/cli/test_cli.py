@@ -10,10 +10,10 @@ import numpy as np
 import pyarrow.parquet as pq
 import pytest
 
-from pipelines import cli
-from shared.shards import read_clips
 from tests.support import videos
 from tests.support.command import KNOWN_FOCAL, ONE_STEP_EACH, SMALL, refusal, worldreel
+from worldreel.pipelines import cli
+from worldreel.shared.shards import read_clips
 
 ROOT = Path(__file__).resolve().parents[3]
 
@@ -21,7 +21,10 @@ ROOT = Path(__file__).resolve().parents[3]
 def command(*arguments):
     """A real process."""
     return subprocess.run(
-        [sys.executable, "-m", "pipelines.cli", *map(str, arguments)], cwd=ROOT, capture_output=True, text=True
+        [sys.executable, "-m", "worldreel.pipelines.cli", *map(str, arguments)],
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
     )
 
 
@@ -70,7 +73,9 @@ def test_the_same_command_again_does_nothing_twice(annotated, tmp_path):
 def test_a_killed_run_with_real_annotators_resumes_to_the_same_bytes(annotated, tmp_path):
     """As it ships: a worker in a process of its own, every limit at its default."""
     arguments = ["annotate", str(annotated / "videos"), str(tmp_path / "out"), "--set=fleet.workers=1", *SMALL]
-    driver = subprocess.Popen([sys.executable, "-m", "pipelines.cli", *arguments], cwd=ROOT, stderr=subprocess.DEVNULL)
+    driver = subprocess.Popen(
+        [sys.executable, "-m", "worldreel.pipelines.cli", *arguments], cwd=ROOT, stderr=subprocess.DEVNULL
+    )
     while not list(tmp_path.glob("out/artifacts/*/*.clip")):
         assert driver.poll() is None
         time.sleep(0.05)

@@ -2,8 +2,8 @@
 
 import re
 
-from pipelines import recipes
 from tests.support.command import refusal, worldreel
+from worldreel.pipelines import recipes
 
 LOAD = {"annotate": recipes.annotate_recipe, "curate": recipes.curate_recipe, "train": recipes.train_recipe}
 

@@ -20,11 +20,11 @@ from unittest.mock import patch
 import pytest
 import typer
 
-from pipelines import cli
-from shared import output, shards
-from shared.output import kinds
 from tests.support.command import KNOWN_FOCAL, ONE_STEP_EACH, SMALL
 from tests.support.networks.text_models import chat_server, save_embedder
+from worldreel.pipelines import cli
+from worldreel.shared import output, shards
+from worldreel.shared.output import kinds
 
 pytestmark = pytest.mark.usefixtures("without_plots")
 
@@ -153,7 +153,7 @@ def world(annotated: Path, trained: Path, tmp_path_factory: pytest.TempPathFacto
     with tarfile.open(ROOT / "tests" / "released" / "2dfab80.tar.xz") as tar:
         tar.extractall(root, filter="data")
     save_embedder(root / "siglip")
-    with chat_server() as server, patch("train.monitoring.log.Log.draw"):
+    with chat_server() as server, patch("worldreel.train.monitoring.log.Log.draw"):
         world = World(root, shlex.join(f"--set={option}" for option in server.options))
         inputs = {name: state(root / name) for name in ("out", "run", "videos")}
         for name, writer in WRITERS.items():

@@ -7,10 +7,10 @@ from unittest.mock import patch
 
 import pytest
 
-from pipelines.curate import run as curation
-from pipelines.export import viewer
 from tests.support.command import worldreel
 from tests.support.processes import forked
+from worldreel.pipelines.curate import run as curation
+from worldreel.pipelines.export import viewer
 
 MODULES = {"curate": curation, "look": viewer}
 

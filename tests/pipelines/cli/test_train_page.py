@@ -14,8 +14,8 @@ import pytest
 from accelerate.commands.launch import launch_command_parser
 from torch.distributed.run import get_args_parser
 
-from pipelines import recipes
 from tests.support.command import worldreel
+from worldreel.pipelines import recipes
 
 DOCS = Path(__file__).parents[3] / "docs"
 PAGE = (DOCS / "train.md").read_text().replace("## Stop and resume\n", (DOCS / "runs.md").read_text())

@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from curate.verdicts import reviews
-from pipelines.curate import decisions
 from tests.support.command import refusal, worldreel
 from tests.support.curation import row, selected, write
+from worldreel.curate.verdicts import reviews
+from worldreel.pipelines.curate import decisions
 
 
 @pytest.fixture

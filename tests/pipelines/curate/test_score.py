@@ -4,10 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from curate import measure
-from pipelines.curate import score
-from shared import shards
 from tests.support import scene
+from worldreel.curate import measure
+from worldreel.pipelines.curate import score
+from worldreel.shared import shards
 
 STORE = shards.Store(codec="plain")
 

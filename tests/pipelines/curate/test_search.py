@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from curate import select
-from curate.config import CurateRecipe
-from curate.verdicts import explain
-from pipelines.curate import search
-from shared.errors import InputError
 from tests.support import scene, shot
 from tests.support.command import worldreel
+from worldreel.curate import select
+from worldreel.curate.config import CurateRecipe
+from worldreel.curate.verdicts import explain
+from worldreel.pipelines.curate import search
+from worldreel.shared.errors import InputError
 
 
 @pytest.fixture

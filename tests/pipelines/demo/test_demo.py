@@ -5,13 +5,13 @@ from pathlib import Path
 
 import pytest
 
-from curate import measure
-from curate.config import CurateRecipe
-from curate.select import curate
-from pipelines import recipes
-from pipelines.demo import footage, page
-from shared.errors import InputError
 from tests.support import living, scene, shot
+from worldreel.curate import measure
+from worldreel.curate.config import CurateRecipe
+from worldreel.curate.select import curate
+from worldreel.pipelines import recipes
+from worldreel.pipelines.demo import footage, page
+from worldreel.shared.errors import InputError
 
 
 def test_a_missing_video_names_the_command_that_installs_it() -> None:

@@ -13,16 +13,16 @@ from typing import Any
 import pytest
 from rich.console import Console
 
-from pipelines import cli
-from pipelines.annotate import run as annotation
-from pipelines.annotate import worker
-from pipelines.engine import ray_pool
-from pipelines.engine.ray_pool import RayPool
-from pipelines.engine.tasks import Done, Failure
-from shared import files, shards
-from shared.errors import InputError
 from tests.support.workers import quick
 from tests.support.workers.wild_networks import group, task, wait_for
+from worldreel.pipelines import cli
+from worldreel.pipelines.annotate import run as annotation
+from worldreel.pipelines.annotate import worker
+from worldreel.pipelines.engine import ray_pool
+from worldreel.pipelines.engine.ray_pool import RayPool
+from worldreel.pipelines.engine.tasks import Done, Failure
+from worldreel.shared import files, shards
+from worldreel.shared.errors import InputError
 
 pytestmark = pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # Ray leaves its logs open
 

@@ -8,8 +8,8 @@ import pytest
 import yaml
 from ray.autoscaler._private.util import prepare_config, validate_config
 
-from pipelines.annotate import pools
-from pipelines.recipes import annotate_recipe
+from worldreel.pipelines.annotate import pools
+from worldreel.pipelines.recipes import annotate_recipe
 
 PIPELINES = Path(__file__).parents[3] / "pipelines"
 

@@ -12,10 +12,10 @@ from typing import Any
 
 import pytest
 
-from pipelines.engine.config import Fleet
-from pipelines.engine.tasks import Done, Failure, Outcome, Task, Worker
-from pipelines.engine.workers import guard as guards
-from pipelines.engine.workers.guard import Guard
+from worldreel.pipelines.engine.config import Fleet
+from worldreel.pipelines.engine.tasks import Done, Failure, Outcome, Task, Worker
+from worldreel.pipelines.engine.workers import guard as guards
+from worldreel.pipelines.engine.workers.guard import Guard
 
 ROOT = str(Path(__file__).resolve().parents[3])
 
@@ -120,7 +120,7 @@ def test_child_processes_and_scratch_folders_end_with_their_worker(guard: Guard,
 
 def test_a_worker_dies_with_its_driver() -> None:
     code = (
-        "from pipelines.engine.workers.guard import Guard; from pipelines.engine.tasks import Task, Worker;"
+        "from worldreel.pipelines.engine.workers.guard import Guard; from worldreel.pipelines.engine.tasks import Task, Worker;"
         f"guard = Guard(Worker(factory='tests.support.workers.wild:Wild', path=({ROOT!r},)));"
         "task = lambda name: Task(kind='annotate', key=name, shard='s', timeout_s=100);"
         "print(guard.run(task('fine.mp4')).value['pid'], flush=True); guard.run(task('gil_a.mp4'))"

@@ -6,17 +6,17 @@ from pathlib import Path
 
 import pytest
 
-from annotate.ingest import cut_list
-from pipelines.engine.backlog import Backlog
-from pipelines.engine.manifest import Shard
-from pipelines.engine.progress import Display, Progress
-from pipelines.engine.shard import Folders, OpenShard
-from pipelines.engine.workers.pool import InlinePool
-from pipelines.sources import Entry
-from shared import files, shards
 from tests.support import living
 from tests.support.workers import quick
 from tests.support.workers.threads import run_annotate
+from worldreel.annotate.ingest import cut_list
+from worldreel.pipelines.engine.backlog import Backlog
+from worldreel.pipelines.engine.manifest import Shard
+from worldreel.pipelines.engine.progress import Display, Progress
+from worldreel.pipelines.engine.shard import Folders, OpenShard
+from worldreel.pipelines.engine.workers.pool import InlinePool
+from worldreel.pipelines.sources import Entry
+from worldreel.shared import files, shards
 
 RECIPE = quick.recipe(videos_per_shard=2, clips_per_shard=2)
 
@@ -33,7 +33,7 @@ def videos(tmp_path: Path) -> Path:
 def test_short_videos_do_not_wait_and_clips_are_committed_as_they_come(
     videos: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("pipelines.engine.backlog._NUM_CANDIDATES", 1)
+    monkeypatch.setattr("worldreel.pipelines.engine.backlog._NUM_CANDIDATES", 1)
     count_time = Backlog.count_time
     monkeypatch.setattr(
         Backlog, "count_time", lambda self, kind, _: count_time(self, kind, 100.0 if kind == "cut" else 1.0)

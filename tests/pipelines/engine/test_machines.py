@@ -4,8 +4,8 @@ import os
 
 import pytest
 
-from pipelines.engine import ray_pool
-from pipelines.engine.cluster import machines
+from worldreel.pipelines.engine import ray_pool
+from worldreel.pipelines.engine.cluster import machines
 
 pytestmark = pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # Ray leaves its logs open
 

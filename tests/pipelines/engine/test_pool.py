@@ -1,5 +1,6 @@
 """How many workers fit on the machines, and how a cluster is addressed."""
 
+import shutil
 import subprocess
 import sys
 from contextlib import closing
@@ -8,17 +9,17 @@ from typing import Any
 
 import pytest
 
-import pipelines
-from pipelines.annotate import pools
-from pipelines.engine import ray_pool
-from pipelines.engine.ray_pool import RayPool
-from pipelines.engine.tasks import RULES, Failure, Worker
-from pipelines.engine.workers import pool, sizing
-from pipelines.engine.workers.sizing import Machine
-from pipelines.recipes import AnnotateRecipe, annotate_recipe
-from shared.errors import InputError
-from shared.process import limits
 from tests.support.workers import quick
+from worldreel import pipelines
+from worldreel.pipelines.annotate import pools
+from worldreel.pipelines.engine import ray_pool
+from worldreel.pipelines.engine.ray_pool import RayPool
+from worldreel.pipelines.engine.tasks import RULES, Failure, Worker
+from worldreel.pipelines.engine.workers import pool, sizing
+from worldreel.pipelines.engine.workers.sizing import Machine
+from worldreel.pipelines.recipes import AnnotateRecipe, annotate_recipe
+from worldreel.shared.errors import InputError
+from worldreel.shared.process import limits
 
 
 def _fitting(machines: list[Machine], gpus: float = 0.0, grows: bool = False, **fleet: Any) -> list[Worker]:
@@ -157,8 +158,8 @@ def test_more_workers_run_than_the_soft_limit_of_open_files_allows() -> None:
     code = """
 import resource
 from contextlib import closing
-from pipelines.engine.tasks import Worker
-from pipelines.engine.workers.pool import LocalPool
+from worldreel.pipelines.engine.tasks import Worker
+from worldreel.pipelines.engine.workers.pool import LocalPool
 
 resource.setrlimit(resource.RLIMIT_NOFILE, (12, 60))
 with closing(LocalPool([Worker(factory="builtins:dict")] * 3)) as pool:
@@ -177,10 +178,14 @@ def test_the_key_of_a_caption_server_is_sent_to_a_cluster(monkeypatch: pytest.Mo
     assert ray_pool.runtime_env()["env_vars"]["OPENAI_API_KEY"] == "not-a-real-key"
 
 
-def test_what_is_shipped_to_a_cluster_is_our_packages_alone() -> None:
-    shipped = [Path(folder) for folder in ray_pool.runtime_env()["py_modules"]]
-    assert [folder.name for folder in shipped] == ["annotate", "curate", "pipelines", "shared", "train"]
-    assert all((folder / "__init__.py").is_file() for folder in shipped)
+def test_what_is_shipped_to_a_cluster_is_the_whole_package_and_nothing_else(tmp_path: Path) -> None:
+    package, old_imports = ray_pool.runtime_env()["py_modules"]
+    folders = {path.name for path in Path(package).iterdir() if path.is_dir()} - {"__pycache__"}
+    assert folders == {"annotate", "curate", "pipelines", "shared", "train"}
+    (tmp_path / "worldreel").symlink_to(package)
+    shutil.copy(old_imports, tmp_path)
+    code = "import worldreel.shared.errors as new, shared.errors as old; assert new is old"
+    subprocess.run([sys.executable, "-S", "-E", "-c", code], cwd=tmp_path, check=True)  # without any installation
 
 
 def test_the_slurm_script_is_valid() -> None:

@@ -13,16 +13,16 @@ from unittest.mock import patch
 
 import pytest
 
-from pipelines.engine.cluster import ranks
-from pipelines.evaluate.audit.run import audit
-from pipelines.train import run as training
-from shared import shards
-from shared.errors import InputError
 from tests.support.processes import forked
 from tests.support.training import corpus, runs
 from tests.support.wrong_labels import ERRORS, true_clip
-from train import loop
-from train.config import Adam, Generator, Logging, Parallel, Phase, Reading, Saving, Size, TrainRecipe
+from worldreel.pipelines.engine.cluster import ranks
+from worldreel.pipelines.evaluate.audit.run import audit
+from worldreel.pipelines.train import run as training
+from worldreel.shared import shards
+from worldreel.shared.errors import InputError
+from worldreel.train import loop
+from worldreel.train.config import Adam, Generator, Logging, Parallel, Phase, Reading, Saving, Size, TrainRecipe
 
 pytestmark = pytest.mark.usefixtures("without_plots")
 

@@ -15,15 +15,15 @@ from typing import Any
 
 import pytest
 
-from pipelines import recipes
-from pipelines.engine.tasks import RULES, Done, Failure, Outcome
-from pipelines.engine.workers import guard
-from pipelines.engine.workers.pool import LocalPool
-from shared.shards import codecs
 from tests.support import scene
 from tests.support.command import worldreel
 from tests.support.networks import fake_vipe, tiny_networks
 from tests.support.workers.wild_networks import group, task, wait_for
+from worldreel.pipelines import recipes
+from worldreel.pipelines.engine.tasks import RULES, Done, Failure, Outcome
+from worldreel.pipelines.engine.workers import guard
+from worldreel.pipelines.engine.workers.pool import LocalPool
+from worldreel.shared.shards import codecs
 
 
 @pytest.fixture(scope="module")
@@ -159,7 +159,7 @@ def test_a_run_ends_while_a_call_hangs_and_another_waits(tmp_path: Path) -> None
 def test_the_network_process_dies_with_its_driver(tmp_path: Path) -> None:
     code = (
         "from tests.support.workers.wild_networks import group, task;"
-        "from pipelines.engine.workers.pool import LocalPool;"
+        "from worldreel.pipelines.engine.workers.pool import LocalPool;"
         f"LocalPool(group(1)).submit(0, task('hangs', inside={str(tmp_path)!r})).result()"
     )
     with subprocess.Popen([sys.executable, "-c", code], env=os.environ | {"PYTHONPATH": ":".join(sys.path)}) as driver:

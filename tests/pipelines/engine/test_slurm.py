@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-import pipelines
+from worldreel import pipelines
 
 FOLDER = Path(pipelines.__file__).parent
 PROGRAMS = {

@@ -3,7 +3,7 @@ from functools import partial
 
 import pytest
 
-from pipelines.evaluate.experiments import ablation, seeds, sweep
+from worldreel.pipelines.evaluate.experiments import ablation, seeds, sweep
 
 
 @pytest.fixture

@@ -8,17 +8,17 @@ from pathlib import Path
 import pytest
 import torch
 
-from pipelines import recipes
-from pipelines.evaluate.experiments import ablation, arms
-from pipelines.evaluate.model.judge import Networks
-from shared.config import dump, load
-from shared.errors import InputError
 from tests.support import scene
 from tests.support.networks import scripted
 from tests.support.training import corpus, examples
-from train.config import TrainRecipe
-from train.experiments.recipes import ROOMS_ARMS, SMALL, TINY
-from train.models import parts
+from worldreel.pipelines import recipes
+from worldreel.pipelines.evaluate.experiments import ablation, arms
+from worldreel.pipelines.evaluate.model.judge import Networks
+from worldreel.shared.config import dump, load
+from worldreel.shared.errors import InputError
+from worldreel.train.config import TrainRecipe
+from worldreel.train.experiments.recipes import ROOMS_ARMS, SMALL, TINY
+from worldreel.train.models import parts
 
 ARMS = ("without_joint", "base_finetuned", "frozen_backbone")
 

@@ -8,17 +8,17 @@ import cv2
 import numpy as np
 import pytest
 
-from annotate.datasets.importing import clips as importing
-from annotate.datasets.synthetic.rooms import Rooms
-from annotate.ingest.cut import Cut
-from pipelines.evaluate.audit import diagnose, evidence, run, worker
-from pipelines.evaluate.thresholds import edits
-from shared import shards
-from shared.clip import AnnotatedClip
-from shared.errors import InputError
 from tests.support import scene
 from tests.support.miniatures.independent import paper_sets, world
 from tests.support.wrong_labels import ERRORS, true_clip, write_run, wrong_from
+from worldreel.annotate.datasets.importing import clips as importing
+from worldreel.annotate.datasets.synthetic.rooms import Rooms
+from worldreel.annotate.ingest.cut import Cut
+from worldreel.pipelines.evaluate.audit import diagnose, evidence, run, worker
+from worldreel.pipelines.evaluate.thresholds import edits
+from worldreel.shared import shards
+from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.errors import InputError
 
 
 def test_overlays_and_confidence_are_cut_with_the_frames() -> None:

@@ -5,12 +5,12 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from curate.config import CurateRecipe
-from pipelines.evaluate.ground_truth import layouts
-from shared import video
-from shared.shards import codecs
 from tests.benchmarks import bench_filmed, bench_verdicts
 from tests.benchmarks.bench_verdicts import Case
+from worldreel.curate.config import CurateRecipe
+from worldreel.pipelines.evaluate.ground_truth import layouts
+from worldreel.shared import video
+from worldreel.shared.shards import codecs
 
 
 def test_a_reversed_sequence_has_the_ground_truth_of_its_frames(tmp_path: Path) -> None:

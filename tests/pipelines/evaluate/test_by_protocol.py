@@ -8,12 +8,12 @@ import cv2
 import numpy as np
 import pytest
 
-from pipelines.evaluate.labels import by_protocol
-from pipelines.evaluate.labels.run import print_labels
-from shared.clip import AnnotatedClip
-from shared.errors import InputError
 from tests.support import scene
 from tests.support.wrong_labels import write_run
+from worldreel.pipelines.evaluate.labels import by_protocol
+from worldreel.pipelines.evaluate.labels.run import print_labels
+from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.errors import InputError
 
 
 def publish(folder: Path, clip: AnnotatedClip, scale: float = 2.0) -> Path:

@@ -6,15 +6,15 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from curate import measure
-from curate.config import CurateRecipe
-from pipelines.evaluate.thresholds.run import compare_with_truth
-from shared import shards
-from shared.clip import AnnotatedClip
-from shared.errors import InputError
-from shared.shards import codecs
 from tests.support import scene
 from tests.support.command import refusal, worldreel
+from worldreel.curate import measure
+from worldreel.curate.config import CurateRecipe
+from worldreel.pipelines.evaluate.thresholds.run import compare_with_truth
+from worldreel.shared import shards
+from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.errors import InputError
+from worldreel.shared.shards import codecs
 
 
 def write(folder: Path, clips: list[AnnotatedClip], part: int) -> str:

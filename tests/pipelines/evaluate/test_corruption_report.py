@@ -5,13 +5,13 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from curate.check import Thresholds
-from curate.checks import Checks
-from curate.checks.depth_reprojection import ScaleDrift
-from pipelines.evaluate.thresholds import corrupt, corruption_report
-from pipelines.evaluate.thresholds.corruption_report import Observations
-from shared.errors import InputError
 from tests.support import scene
+from worldreel.curate.check import Thresholds
+from worldreel.curate.checks import Checks
+from worldreel.curate.checks.depth_reprojection import ScaleDrift
+from worldreel.pipelines.evaluate.thresholds import corrupt, corruption_report
+from worldreel.pipelines.evaluate.thresholds.corruption_report import Observations
+from worldreel.shared.errors import InputError
 
 ONLY_DRIFT = Checks(**dict.fromkeys(Checks.model_fields)).changed(
     scale_drift=ScaleDrift(scale_drift=Thresholds(fail_above=5.0)).model_dump()

@@ -10,18 +10,18 @@ import pytest
 from PIL import Image
 from scipy.ndimage import distance_transform_edt
 
-from annotate.datasets import poses
-from pipelines.evaluate.ground_truth import layouts, npz
-from pipelines.evaluate.ground_truth.truth import GroundTruth
-from pipelines.evaluate.labels.compare import compare
-from pipelines.evaluate.labels.right import FILMED
-from shared import shards
-from shared.clip import AnnotatedClip
-from shared.errors import InputError
-from shared.shards import codecs
-from shared.source_map import SourceMap
 from tests.benchmarks import bench_filmed, filmed_report, filmed_sheet
 from tests.support import command, scene
+from worldreel.annotate.datasets import poses
+from worldreel.pipelines.evaluate.ground_truth import layouts, npz
+from worldreel.pipelines.evaluate.ground_truth.truth import GroundTruth
+from worldreel.pipelines.evaluate.labels.compare import compare
+from worldreel.pipelines.evaluate.labels.right import FILMED
+from worldreel.shared import shards
+from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.errors import InputError
+from worldreel.shared.shards import codecs
+from worldreel.shared.source_map import SourceMap
 
 
 def truth_of(clip: AnnotatedClip) -> GroundTruth:

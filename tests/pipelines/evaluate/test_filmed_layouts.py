@@ -6,10 +6,10 @@ import cv2
 import numpy as np
 import pytest
 
-from pipelines.evaluate.ground_truth import layouts
-from shared import video
-from shared.errors import InputError
 from tests.benchmarks import bench_filmed
+from worldreel.pipelines.evaluate.ground_truth import layouts
+from worldreel.shared import video
+from worldreel.shared.errors import InputError
 
 
 def put(path: Path, content: str | np.ndarray) -> None:

@@ -7,14 +7,14 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from pipelines.evaluate.ground_truth.npz import read_packed
-from pipelines.evaluate.ground_truth.truth import GroundTruth, video_name
-from pipelines.evaluate.labels.compare import compare
-from pipelines.evaluate.labels.run import evaluate_labels
-from shared.clip import AnnotatedClip
-from shared.errors import InputError
 from tests.support import scene
 from tests.support.wrong_labels import write_run
+from worldreel.pipelines.evaluate.ground_truth.npz import read_packed
+from worldreel.pipelines.evaluate.ground_truth.truth import GroundTruth, video_name
+from worldreel.pipelines.evaluate.labels.compare import compare
+from worldreel.pipelines.evaluate.labels.run import evaluate_labels
+from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.errors import InputError
 
 
 def npz(folder: Path, clip: AnnotatedClip) -> Path:

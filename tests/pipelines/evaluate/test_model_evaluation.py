@@ -5,18 +5,18 @@ from dataclasses import replace
 
 import pytest
 
-from pipelines import recipes
-from pipelines.evaluate.model import decoder, inputs, run
-from pipelines.evaluate.model.judge import Judge, Networks
-from pipelines.evaluate.model.measures import SIGNATURES
-from shared import shards
-from shared.errors import InputError
-from shared.shards import codecs
 from tests.support import scene, videos
 from tests.support.networks import scripted
 from tests.support.training import corpus
-from train.config import Size
-from train.data.stream import Stream
+from worldreel.pipelines import recipes
+from worldreel.pipelines.evaluate.model import decoder, inputs, run
+from worldreel.pipelines.evaluate.model.judge import Judge, Networks
+from worldreel.pipelines.evaluate.model.measures import SIGNATURES
+from worldreel.shared import shards
+from worldreel.shared.errors import InputError
+from worldreel.shared.shards import codecs
+from worldreel.train.config import Size
+from worldreel.train.data.stream import Stream
 
 JUDGE = recipes.annotate_recipe("embedded", ["cameras.horizontal_fov_deg=56"])
 """Given the focal length, cameras take a third of the time."""

@@ -6,16 +6,16 @@ import numpy as np
 import pytest
 import torch
 
-from pipelines.evaluate.model import decoder, measures
-from pipelines.evaluate.model.run import format_table
-from shared.clip import AnnotatedClip
-from shared.errors import InputError
-from shared.geometry import metrics
 from tests.support import scene
 from tests.support.training import examples
-from train.data import sample
-from train.data.sample import Predicted
-from train.models import pose
+from worldreel.pipelines.evaluate.model import decoder, measures
+from worldreel.pipelines.evaluate.model.run import format_table
+from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.errors import InputError
+from worldreel.shared.geometry import metrics
+from worldreel.train.data import sample
+from worldreel.train.data.sample import Predicted
+from worldreel.train.models import pose
 
 
 def _uniform_flow(pairs: int, speed: float, height: int = 256, width: int = 256) -> np.ndarray:

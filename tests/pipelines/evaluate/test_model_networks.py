@@ -7,8 +7,8 @@ import pytest
 import torch
 from torch import Tensor, nn
 
-from pipelines.evaluate.model import networks
-from shared.errors import InputError
+from worldreel.pipelines.evaluate.model import networks
+from worldreel.shared.errors import InputError
 
 
 class _Mean(nn.Module):

@@ -6,14 +6,14 @@ import pytest
 import torch
 from scipy import optimize
 
-from pipelines.evaluate.labels.protocols import (
+from worldreel.pipelines.evaluate.labels.protocols import (
     PROTOCOLS,
     DepthRule,
     DepthScore,
     MaskRule,
     score_masks,
 )
-from shared.geometry import metrics
+from worldreel.shared.geometry import metrics
 
 
 @pytest.fixture(scope="module")

@@ -10,8 +10,8 @@ import pytest
 import torch
 from torch import Tensor, nn
 
-from pipelines.evaluate.model import amt, dreamsim, judge, networks, published
-from shared.errors import InputError
+from worldreel.pipelines.evaluate.model import amt, dreamsim, judge, networks, published
+from worldreel.shared.errors import InputError
 
 AMT = 0.569382, 0.022503, 0.229307, 0.595947
 DREAMSIM = 0.093620, -0.002962, -0.003072, -0.003109

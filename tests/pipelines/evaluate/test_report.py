@@ -3,15 +3,15 @@
 import numpy as np
 import pyarrow as pa
 
-from curate.check import Thresholds
-from curate.checks import Checks
-from curate.checks.rigid_flow import RigidFlow
-from curate.config import CurateRecipe
-from curate.verdicts import rules
-from pipelines.evaluate.labels.right import EXACT, Usable
-from pipelines.evaluate.thresholds import report
-from pipelines.evaluate.thresholds.report import Reference
-from shared.shards.index import INDEX
+from worldreel.curate.check import Thresholds
+from worldreel.curate.checks import Checks
+from worldreel.curate.checks.rigid_flow import RigidFlow
+from worldreel.curate.config import CurateRecipe
+from worldreel.curate.verdicts import rules
+from worldreel.pipelines.evaluate.labels.right import EXACT, Usable
+from worldreel.pipelines.evaluate.thresholds import report
+from worldreel.pipelines.evaluate.thresholds.report import Reference
+from worldreel.shared.shards.index import INDEX
 
 RECIPE = CurateRecipe(
     checks=Checks(**dict.fromkeys(Checks.model_fields)).model_copy(

@@ -14,20 +14,20 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from curate import measure
-from curate.checks import Checks
-from curate.verdicts import reviews
-from pipelines.evaluate.experiments import sweep
-from pipelines.evaluate.thresholds.strictness import tighten
-from shared import output, shards
-from shared.config import load
-from shared.errors import InputError
-from shared.output import kinds
-from shared.shards import current
-from shared.shards.selection import read_selection
 from tests.support import scene
-from train.config import TrainRecipe
-from train.monitoring.log import Log
+from worldreel.curate import measure
+from worldreel.curate.checks import Checks
+from worldreel.curate.verdicts import reviews
+from worldreel.pipelines.evaluate.experiments import sweep
+from worldreel.pipelines.evaluate.thresholds.strictness import tighten
+from worldreel.shared import output, shards
+from worldreel.shared.config import load
+from worldreel.shared.errors import InputError
+from worldreel.shared.output import kinds
+from worldreel.shared.shards import current
+from worldreel.shared.shards.selection import read_selection
+from worldreel.train.config import TrainRecipe
+from worldreel.train.monitoring.log import Log
 
 pytestmark = pytest.mark.usefixtures("draw_plot")
 

@@ -5,8 +5,8 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from pipelines.evaluate.ground_truth import trajectories
-from shared.errors import InputError
+from worldreel.pipelines.evaluate.ground_truth import trajectories
+from worldreel.shared.errors import InputError
 
 POSES = np.array([np.eye(4), [[0, -1, 0, 1], [1, 0, 0, 2], [0, 0, 1, 3], [0, 0, 0, 1]]], np.float64)
 """world_from_cam: at rest, then turned by 90 degrees about z."""

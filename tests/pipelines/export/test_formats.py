@@ -12,12 +12,12 @@ import OpenEXR
 import pycolmap
 import pytest
 
-from annotate.external import vipe_artifacts
-from pipelines.export.formats import control
-from shared import video
-from shared.shards import codecs
 from tests.support import labeling, scene, shot
 from tests.support.command import worldreel
+from worldreel.annotate.external import vipe_artifacts
+from worldreel.pipelines.export.formats import control
+from worldreel.shared import video
+from worldreel.shared.shards import codecs
 
 NAME = "clip0-3"
 LATER = 12

@@ -14,16 +14,16 @@ import huggingface_hub
 import numpy as np
 import pytest
 
-from pipelines.export.publish import clips as publishing
-from pipelines.export.publish.hub import create
-from pipelines.train import generate
-from shared import shards
-from shared.errors import InputError
-from shared.shards import selection
 from tests.support import scene
 from tests.support.command import refusal, worldreel
 from tests.support.published import held_out_run
 from tests.support.servers import hub_server
+from worldreel.pipelines.export.publish import clips as publishing
+from worldreel.pipelines.export.publish.hub import create
+from worldreel.pipelines.train import generate
+from worldreel.shared import shards
+from worldreel.shared.errors import InputError
+from worldreel.shared.shards import selection
 
 pytestmark = pytest.mark.filterwarnings("ignore:Use 'content:DeprecationWarning")  # the client's own
 

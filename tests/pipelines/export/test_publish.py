@@ -11,20 +11,20 @@ import numpy as np
 import pytest
 import yaml
 
-from curate import measure
-from curate.config import CurateRecipe
-from curate.select import curate as select
-from pipelines.curate.kept import ClipFilter
-from pipelines.export import viewer
-from pipelines.export.publish import clips as publishing
-from pipelines.export.publish import data_card
-from pipelines.export.run import export_all
-from shared import read_member, shards
-from shared.errors import InputError
-from shared.shards import codecs, members, selection
 from tests.support import living, published, scene
 from tests.support.command import refusal, worldreel
 from tests.support.published import held_out_run, visible_files
+from worldreel.curate import measure
+from worldreel.curate.config import CurateRecipe
+from worldreel.curate.select import curate as select
+from worldreel.pipelines.curate.kept import ClipFilter
+from worldreel.pipelines.export import viewer
+from worldreel.pipelines.export.publish import clips as publishing
+from worldreel.pipelines.export.publish import data_card
+from worldreel.pipelines.export.run import export_all
+from worldreel.shared import read_member, shards
+from worldreel.shared.errors import InputError
+from worldreel.shared.shards import codecs, members, selection
 
 
 @pytest.fixture(scope="module")

@@ -10,16 +10,16 @@ import numpy as np
 import pycolmap
 import pytest
 
-from curate.config import Licences
-from pipelines.export import run as exporting
-from shared import files, shards, video
-from shared.clip import AnnotatedClip
-from shared.errors import InputError
-from shared.shards import codecs, selection
-from shared.video import exr
 from tests.support import living, scene, shot
 from tests.support.command import refusal, worldreel
 from tests.support.published import held_out_run, select, visible_files
+from worldreel.curate.config import Licences
+from worldreel.pipelines.export import run as exporting
+from worldreel.shared import files, shards, video
+from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.errors import InputError
+from worldreel.shared.shards import codecs, selection
+from worldreel.shared.video import exr
 
 
 @pytest.fixture(scope="module")

@@ -8,11 +8,11 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from pipelines.export import shots, viewer
-from shared import shards
-from shared.clip import AnnotatedClip
 from tests.support import labeling, scene, shot
 from tests.support.command import worldreel
+from worldreel.pipelines.export import shots, viewer
+from worldreel.shared import shards
+from worldreel.shared.clip import AnnotatedClip
 
 
 @pytest.fixture(scope="module")

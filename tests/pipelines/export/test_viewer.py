@@ -9,13 +9,13 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from curate import measure, select
-from curate.config import CurateRecipe
-from pipelines.export import viewer
-from shared import shards
-from shared.clip import AnnotatedClip
-from shared.errors import InputError
 from tests.support import scene, shot
+from worldreel.curate import measure, select
+from worldreel.curate.config import CurateRecipe
+from worldreel.pipelines.export import viewer
+from worldreel.shared import shards
+from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.errors import InputError
 
 
 @pytest.fixture(scope="module")

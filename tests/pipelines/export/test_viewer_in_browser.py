@@ -12,14 +12,14 @@ import numpy as np
 import pytest
 from typer.testing import CliRunner
 
-from curate.config import CurateRecipe
-from pipelines import cli
-from pipelines.curate import run as curation
-from pipelines.curate import search
-from pipelines.export import viewer
-from shared.clip import AnnotatedClip
 from tests.support import scene, shot
 from tests.support.browser import CHROMIUM, Browser
+from worldreel.curate.config import CurateRecipe
+from worldreel.pipelines import cli
+from worldreel.pipelines.curate import run as curation
+from worldreel.pipelines.curate import search
+from worldreel.pipelines.export import viewer
+from worldreel.shared.clip import AnnotatedClip
 
 pytestmark = pytest.mark.slow
 

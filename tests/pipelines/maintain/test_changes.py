@@ -10,17 +10,17 @@ import cv2
 import numpy as np
 import pytest
 
-from pipelines.export.run import export_all
-from pipelines.maintain.remove import remove
-from shared import files, shards, video
-from shared.errors import InputError
-from shared.files import buckets, stamps
-from shared.shards import selection
-from shared.source_map import load_frames
 from tests.support import living
 from tests.support.disturbances import panning
 from tests.support.workers import quick
 from tests.support.workers.threads import failing, run_annotate
+from worldreel.pipelines.export.run import export_all
+from worldreel.pipelines.maintain.remove import remove
+from worldreel.shared import files, shards, video
+from worldreel.shared.errors import InputError
+from worldreel.shared.files import buckets, stamps
+from worldreel.shared.shards import selection
+from worldreel.shared.source_map import load_frames
 
 Capture = pytest.CaptureFixture[str]
 

@@ -9,16 +9,16 @@ from typing import Any
 
 import pytest
 
-from curate.checks import Checks
-from pipelines import sources
-from pipelines.engine.tasks import Outcome, Task
-from pipelines.export.publish import clips as publishing
-from pipelines.sources.lists import Entry
-from shared import shards
-from shared.shards.selection import read_selection
 from tests.support import living
 from tests.support.workers import quick
 from tests.support.workers.threads import ThreadPool, run_annotate
+from worldreel.curate.checks import Checks
+from worldreel.pipelines import sources
+from worldreel.pipelines.engine.tasks import Outcome, Task
+from worldreel.pipelines.export.publish import clips as publishing
+from worldreel.pipelines.sources.lists import Entry
+from worldreel.shared import shards
+from worldreel.shared.shards.selection import read_selection
 
 
 @pytest.fixture

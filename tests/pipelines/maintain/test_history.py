@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
-from curate.verdicts.reviews import MARKS
-from pipelines.maintain.remove import remove
-from shared import files, shards
 from tests.support import living
 from tests.support.workers import quick
 from tests.support.workers.threads import run_annotate
+from worldreel.curate.verdicts.reviews import MARKS
+from worldreel.pipelines.maintain.remove import remove
+from worldreel.shared import files, shards
 
 Clip = tuple[int, int]
 """The seed of a video, and the first frame."""

@@ -14,17 +14,17 @@ import pytest
 from webdataset.tariterators import group_by_keys, tar_file_expander
 
 import worldreel
-from curate import select
-from curate.config import CurateRecipe
-from pipelines.maintain.remove import remove
-from pipelines.recipes import AnnotateRecipe
-from shared import shards
-from shared.config import load
-from shared.errors import InputError
 from tests.support import living
 from tests.support.tiers import slow_except
 from tests.support.workers import quick
 from tests.support.workers.threads import failing, run_annotate
+from worldreel.curate import select
+from worldreel.curate.config import CurateRecipe
+from worldreel.pipelines.maintain.remove import remove
+from worldreel.pipelines.recipes import AnnotateRecipe
+from worldreel.shared import shards
+from worldreel.shared.config import load
+from worldreel.shared.errors import InputError
 
 RECIPE = load(AnnotateRecipe, quick.recipe(clips_per_shard=3), ["cut.layout.crop=false"])
 RECUT = RECIPE.changed(cut=RECIPE.cut.changed(height=32))

@@ -4,14 +4,14 @@ from pathlib import Path
 
 import pytest
 
-from pipelines.export.publish.clips import publish
-from pipelines.export.run import export_all
-from pipelines.maintain.remove import remove
-from shared import shards
 from tests.support import living
 from tests.support.command import refusal, worldreel
 from tests.support.workers import quick
 from tests.support.workers.threads import run_annotate
+from worldreel.pipelines.export.publish.clips import publish
+from worldreel.pipelines.export.run import export_all
+from worldreel.pipelines.maintain.remove import remove
+from worldreel.shared import shards
 
 
 @pytest.fixture

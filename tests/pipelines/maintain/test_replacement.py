@@ -6,14 +6,14 @@ from typing import Any
 
 import pytest
 
-from pipelines.maintain.remove import remove
-from pipelines.recipes import AnnotateRecipe
-from shared import shards
-from shared.errors import InputError
 from tests.support import living
 from tests.support.videos import blank
 from tests.support.workers import quick
 from tests.support.workers.threads import ThreadPool, failing, run_annotate
+from worldreel.pipelines.maintain.remove import remove
+from worldreel.pipelines.recipes import AnnotateRecipe
+from worldreel.shared import shards
+from worldreel.shared.errors import InputError
 
 RECIPE = quick.recipe(clips_per_shard=2)
 RELABELED = RECIPE.changed(motion={"max_speed_ratio": 3.0})

@@ -11,13 +11,13 @@ from pathlib import Path
 
 import pytest
 
-from pipelines.export.publish.clips import publish
-from pipelines.export.run import export_all
-from shared import shards
-from shared.files import addresses, web
 from tests.support import living
 from tests.support.command import refusal, worldreel
 from tests.support.workers.threads import run_annotate
+from worldreel.pipelines.export.publish.clips import publish
+from worldreel.pipelines.export.run import export_all
+from worldreel.shared import shards
+from worldreel.shared.files import addresses, web
 
 
 class Signed(SimpleHTTPRequestHandler):

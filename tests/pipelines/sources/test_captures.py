@@ -7,14 +7,14 @@ import cv2
 import numpy as np
 import pytest
 
-from pipelines import sources
-from pipelines.sources import captures
-from shared import shards
-from shared.clip import AnnotatedClip
-from shared.video import frame_folder
 from tests.support.miniatures import capture, drawing
 from tests.support.workers import quick
 from tests.support.workers.threads import run_annotate
+from worldreel.pipelines import sources
+from worldreel.pipelines.sources import captures
+from worldreel.shared import shards
+from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.video import frame_folder
 
 CLIP = drawing.true("lateral").clip
 RGB = CLIP.rgb

@@ -9,16 +9,6 @@ import numpy as np
 import pytest
 import yaml
 
-from pipelines import sources
-from pipelines.annotate import run as annotation
-from pipelines.annotate import worker
-from pipelines.engine.workers.pool import InlinePool
-from pipelines.recipes import AnnotateRecipe
-from pipelines.sources import datasets
-from pipelines.sources.datasets import DATASETS
-from shared import config, files, shards
-from shared.clip import AnnotatedClip
-from shared.errors import InputError
 from tests.support.miniatures import (
     bedlam,
     capture,
@@ -33,6 +23,16 @@ from tests.support.miniatures.independent import movi
 from tests.support.miniatures.independent.world import World
 from tests.support.workers import quick
 from tests.support.workers.threads import run_annotate
+from worldreel.pipelines import sources
+from worldreel.pipelines.annotate import run as annotation
+from worldreel.pipelines.annotate import worker
+from worldreel.pipelines.engine.workers.pool import InlinePool
+from worldreel.pipelines.recipes import AnnotateRecipe
+from worldreel.pipelines.sources import datasets
+from worldreel.pipelines.sources.datasets import DATASETS
+from worldreel.shared import config, files, shards
+from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.errors import InputError
 
 WRITERS: dict[str, Callable[[Path], object]] = {
     "pointodyssey": point_odyssey.write,
@@ -209,10 +209,10 @@ def test_options_of_datasets_are_plain_values() -> None:
 
 
 def test_options_of_a_dataset_choose_scenes_and_are_saved(tmp_path: Path) -> None:
-    from pipelines import recipes, sources
-    from pipelines.annotate import worker
-    from pipelines.sources import datasets
     from tests.support.miniatures import point_odyssey
+    from worldreel.pipelines import recipes, sources
+    from worldreel.pipelines.annotate import worker
+    from worldreel.pipelines.sources import datasets
 
     for split_, name in (("train", "a"), ("train", "b"), ("val", "a")):
         point_odyssey.write(tmp_path / "po", name, split=split_)
@@ -238,7 +238,7 @@ def test_options_of_a_dataset_choose_scenes_and_are_saved(tmp_path: Path) -> Non
 
 
 def test_the_options_of_one_dataset_are_listed(capsys: pytest.CaptureFixture[str]) -> None:
-    from pipelines.sources import datasets
+    from worldreel.pipelines.sources import datasets
 
     datasets.show("BEDLAM")
     told = capsys.readouterr().out

@@ -11,15 +11,15 @@ import cv2
 import numpy as np
 import pytest
 
-from pipelines import sources
-from shared import files, shards, video
-from shared.errors import InputError
-from shared.files import buckets, web
-from shared.source_map import load_frames
 from tests.support import living, videos
 from tests.support.disturbances import panning
 from tests.support.workers import quick
 from tests.support.workers.threads import run_annotate
+from worldreel.pipelines import sources
+from worldreel.shared import files, shards, video
+from worldreel.shared.errors import InputError
+from worldreel.shared.files import buckets, web
+from worldreel.shared.source_map import load_frames
 
 
 def rows_of(out: Path, *columns: str) -> list[tuple]:

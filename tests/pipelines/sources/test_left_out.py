@@ -10,16 +10,16 @@ import cv2
 import numpy as np
 import pytest
 
-from annotate.datasets.readers.point_odyssey import PointOdyssey
-from pipelines import sources
-from shared import shards, video
-from shared.errors import InputError
 from tests.support.command import worldreel
 from tests.support.miniatures import drawing
 from tests.support.miniatures.independent import extra_sets, paper_sets, world
 from tests.support.tiers import slow_except
 from tests.support.workers import quick
 from tests.support.workers.threads import run_annotate
+from worldreel.annotate.datasets.readers.point_odyssey import PointOdyssey
+from worldreel.pipelines import sources
+from worldreel.shared import shards, video
+from worldreel.shared.errors import InputError
 
 TEXTURE = np.random.default_rng(0).integers(0, 256, (6, 40, 3), dtype=np.uint8).repeat(8, 0).repeat(8, 1)
 

@@ -7,13 +7,13 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from pipelines import sources
-from pipelines.engine import manifest
-from pipelines.engine.manifest import Manifest, Run
-from shared import files, output
-from shared.errors import InputError
-from shared.output import kinds
 from tests.support.miniatures import capture
+from worldreel.pipelines import sources
+from worldreel.pipelines.engine import manifest
+from worldreel.pipelines.engine.manifest import Manifest, Run
+from worldreel.shared import files, output
+from worldreel.shared.errors import InputError
+from worldreel.shared.output import kinds
 
 
 @pytest.fixture

@@ -8,11 +8,11 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from pipelines import sources
-from shared import files, shards, video
-from shared.errors import InputError
 from tests.support.workers import quick
 from tests.support.workers.threads import run_annotate
+from worldreel.pipelines import sources
+from worldreel.shared import files, shards, video
+from worldreel.shared.errors import InputError
 
 
 def captions(source: Path | str) -> dict[str, str]:

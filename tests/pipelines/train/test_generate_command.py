@@ -10,19 +10,19 @@ import pytest
 from PIL import Image
 
 import worldreel as api
-from pipelines.train import test_sets
-from pipelines.train.generate import generator
-from pipelines.train.generator import ClipGenerator
-from shared import config, files, shards
-from shared.errors import InputError
-from shared.shards import codecs
-from shared.shards.selection import read_selection
 from tests.support.command import worldreel
 from tests.support.gpu.card import needs_gpu
 from tests.support.training import corpus, examples
-from train.config import Size
-from train.experiments.recipes import TINY
-from train.generate.sampling import Sampler
+from worldreel.pipelines.train import test_sets
+from worldreel.pipelines.train.generate import generator
+from worldreel.pipelines.train.generator import ClipGenerator
+from worldreel.shared import config, files, shards
+from worldreel.shared.errors import InputError
+from worldreel.shared.shards import codecs
+from worldreel.shared.shards.selection import read_selection
+from worldreel.train.config import Size
+from worldreel.train.experiments.recipes import TINY
+from worldreel.train.generate.sampling import Sampler
 
 
 @pytest.fixture(scope="module")

@@ -7,18 +7,18 @@ from functools import partial
 import numpy as np
 import pytest
 
-from annotate.datasets.synthetic import rooms as made_rooms
-from pipelines.evaluate.model import rooms as rooms_evaluation
-from pipelines.train import generate, rooms
-from pipelines.train.generator import ClipGenerator
-from shared import shards
-from shared.config import load
-from shared.errors import InputError
-from train.checkpoint import record
-from train.config import TrainRecipe
-from train.data.stream import Stream
-from train.experiments.recipes import ROOMS, SHIPPED
-from train.generate.sampling import Sampler
+from worldreel.annotate.datasets.synthetic import rooms as made_rooms
+from worldreel.pipelines.evaluate.model import rooms as rooms_evaluation
+from worldreel.pipelines.train import generate, rooms
+from worldreel.pipelines.train.generator import ClipGenerator
+from worldreel.shared import shards
+from worldreel.shared.config import load
+from worldreel.shared.errors import InputError
+from worldreel.train.checkpoint import record
+from worldreel.train.config import TrainRecipe
+from worldreel.train.data.stream import Stream
+from worldreel.train.experiments.recipes import ROOMS, SHIPPED
+from worldreel.train.generate.sampling import Sampler
 
 
 def test_the_shipped_model_moves_what_the_caption_says():

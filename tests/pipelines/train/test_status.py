@@ -5,11 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from pipelines.train import status
-from shared import config
-from shared.output import kinds, write
 from tests.support.command import worldreel
-from train.experiments.recipes import TINY
+from worldreel.pipelines.train import status
+from worldreel.shared import config
+from worldreel.shared.output import kinds, write
+from worldreel.train.experiments.recipes import TINY
 
 SPEED = {"phase": "generator", "samples_per_second": 2.0}
 

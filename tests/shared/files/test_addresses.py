@@ -6,7 +6,7 @@ from urllib.parse import quote
 
 import pytest
 
-from shared.files import addresses
+from worldreel.shared.files import addresses
 
 SIGNATURES = {
     "s3": "X-Amz-Algorithm=AWS4&X-Amz-Credential={0}%2F1&X-Amz-Security-Token={0}&X-Amz-Signature={0}&x-id=GetObject",

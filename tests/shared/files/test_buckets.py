@@ -7,8 +7,8 @@ import pytest
 from moto.server import create_backend_app
 from werkzeug.serving import make_server
 
-from shared import files
-from shared.errors import StorageError
+from worldreel.shared import files
+from worldreel.shared.errors import StorageError
 
 
 @contextmanager

@@ -17,11 +17,11 @@ from urllib.parse import quote
 import numpy as np
 import pytest
 
-from shared import files, shards
-from shared.clip import AnnotatedClip
-from shared.errors import InputError
-from shared.files import buckets
 from tests.support.servers.http_handler import Handler
+from worldreel.shared import files, shards
+from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.errors import InputError
+from worldreel.shared.files import buckets
 
 TREE = ("a/1.mp4", "a/2.MP4", "a/b/c/3.mp4", "a.mp4", "a0/4.mp4", "é è+%20#?.mp4", "notes.txt", "z/5.mkv")
 
@@ -169,7 +169,7 @@ def test_a_writer_may_write_more_than_a_part(bucket: str) -> None:
 
 KILLED = """
 import sys, time
-from shared import files
+from worldreel.shared import files
 def write(file):
     file.write(b"x" * 1_000_000); file.flush(); print("writing", flush=True); time.sleep(60)
 files.write_whole(sys.argv[1], write)

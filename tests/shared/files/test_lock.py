@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from shared import files
-from shared.errors import InputError
-from shared.files import lock
-from shared.files.lock import Lock, is_locked
+from worldreel.shared import files
+from worldreel.shared.errors import InputError
+from worldreel.shared.files import lock
+from worldreel.shared.files.lock import Lock, is_locked
 
 
 @pytest.fixture(autouse=True)
@@ -53,7 +53,7 @@ def test_a_second_writer_is_refused(folder: str) -> None:
 
 _HOLD = """
 import os, sys, time
-from shared.files.lock import Lock
+from worldreel.shared.files.lock import Lock
 Lock(sys.argv[1]).__enter__()
 if os.fork() == 0:
     print(os.getpid(), flush=True)

@@ -2,8 +2,8 @@
 
 import pytest
 
-from shared import files
-from shared.files import buckets, stamps
+from worldreel.shared import files
+from worldreel.shared.files import buckets, stamps
 
 
 def test_a_listing_and_a_single_request_give_the_same_stamp(bucket: str, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -10,9 +10,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from shared import files
-from shared.files import buckets, web
 from tests.support.servers.http_handler import Handler
+from worldreel.shared import files
+from worldreel.shared.files import buckets, web
 
 DATA = bytes(range(100))
 

@@ -7,8 +7,8 @@ import pytest
 import torch
 from scipy.spatial.transform import Rotation
 
-from shared.errors import InputError
-from shared.geometry import align
+from worldreel.shared.errors import InputError
+from worldreel.shared.geometry import align
 
 
 def lists(n: int, seed: int = 0) -> tuple[torch.Tensor, torch.Tensor]:

@@ -5,8 +5,8 @@ import pytest
 import torch
 from scipy.spatial.transform import Rotation
 
-from shared.geometry import metrics
 from tests.shared.geometry.test_align import horn
+from worldreel.shared.geometry import metrics
 
 
 def test_depth_by_hand() -> None:

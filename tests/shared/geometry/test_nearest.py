@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from shared.geometry.nearest import nearest
+from worldreel.shared.geometry.nearest import nearest
 
 
 @pytest.mark.parametrize("within_px", [3.5, np.inf])

@@ -3,8 +3,8 @@
 import numpy as np
 import pytest
 
-from shared.geometry.resize import Resize
-from shared.source_map import SourceMap
+from worldreel.shared.geometry.resize import Resize
+from worldreel.shared.source_map import SourceMap
 
 
 @pytest.mark.parametrize(

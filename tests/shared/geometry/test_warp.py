@@ -5,8 +5,8 @@ import pytest
 import torch
 from scipy.ndimage import map_coordinates
 
-from shared.geometry import warp
 from tests.support import scene
+from worldreel.shared.geometry import warp
 
 
 def test_pixel_centers_are_sampled_exactly() -> None:

@@ -4,10 +4,10 @@ import numpy as np
 import pytest
 from pyarrow import parquet
 
-from curate import measure
-from shared import shards
-from shared.labels import instances
 from tests.support import scene
+from worldreel.curate import measure
+from worldreel.shared import shards
+from worldreel.shared.labels import instances
 
 
 def test_position_trajectory_and_size_are_the_worlds() -> None:

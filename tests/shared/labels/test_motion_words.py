@@ -6,10 +6,10 @@ import numpy as np
 import pytest
 from scipy.spatial.transform import Rotation
 
-from shared import shards
-from shared.clip import Cameras
-from shared.labels.motion_words import camera_motion, camera_words
 from tests.support import scene
+from worldreel.shared import shards
+from worldreel.shared.clip import Cameras
+from worldreel.shared.labels.motion_words import camera_motion, camera_words
 
 FRAMES = 33
 FPS = 8.0

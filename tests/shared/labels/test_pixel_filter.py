@@ -8,11 +8,11 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from shared.clip import AnnotatedClip
-from shared.labels import pixel_filter
-from shared.labels.pixel_filter import PixelFilter
-from shared.shards.selection import SELECTION
 from tests.support import scene
+from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.labels import pixel_filter
+from worldreel.shared.labels.pixel_filter import PixelFilter
+from worldreel.shared.shards.selection import SELECTION
 
 
 @pytest.fixture(scope="module")
@@ -66,10 +66,10 @@ def test_scene_flow_where_flow_is_doubtful_is_not_trusted(clip: AnnotatedClip) -
 
 def test_the_trainer_reads_the_options_from_the_selection(tmp_path: Path) -> None:
     """The same shards with and without a pixel filter: only what is valid differs, and a run must not go on under another."""
-    from shared import shards
-    from train.config import Reading
-    from train.data import reader
-    from train.data.stream import Stream
+    from worldreel.shared import shards
+    from worldreel.train.config import Reading
+    from worldreel.train.data import reader
+    from worldreel.train.data.stream import Stream
 
     clip = scene.clip("orbit", frames=9, height=64, width=96, focal=90.0)
     row = shards.index_row(clip)

@@ -2,7 +2,7 @@
 
 import numpy as np
 
-from shared.labels import visualize
+from worldreel.shared.labels import visualize
 
 
 def test_near_is_red_far_is_blue_unknown_is_gray():

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from shared import files, output
-from shared.errors import InputError
-from shared.output import Result, kinds
 from tests.support.living import killed_after
+from worldreel.shared import files, output
+from worldreel.shared.errors import InputError
+from worldreel.shared.output import Result, kinds
 
 
 @pytest.fixture(params=["disk", "bucket"])

@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from shared.process.clock import Clock, in_network
+from worldreel.shared.process.clock import Clock, in_network
 
 
 def test_network_time_is_counted_once_and_for_its_own_stage(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -3,10 +3,10 @@
 import pytest
 import torch
 
-from pipelines import recipes
-from pipelines.annotate import preflight
-from shared.errors import InputError
-from shared.process import device
+from worldreel.pipelines import recipes
+from worldreel.pipelines.annotate import preflight
+from worldreel.shared.errors import InputError
+from worldreel.shared.process import device
 
 
 @pytest.fixture

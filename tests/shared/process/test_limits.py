@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from shared.process import limits
+from worldreel.shared.process import limits
 
 GIB = 2**30
 V1 = "4:memory:/job\n2:cpu,cpuacct:/job\n0::/\n"

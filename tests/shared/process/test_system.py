@@ -9,8 +9,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from shared.process import system
 from tests.support.command import refusal
+from worldreel.shared.process import system
 
 PRELUDE = f"import os, sys, time, worldreel, {system.__name__} as system\n"
 

@@ -5,7 +5,7 @@ import subprocess
 
 import pytest
 
-from shared.process import terminal
+from worldreel.shared.process import terminal
 
 NAMES = (
     "plain.mp4",

@@ -13,8 +13,8 @@ import cv2
 import numpy as np
 import pytest
 
-from shared.errors import InputError
-from shared.shards import codecs
+from worldreel.shared.errors import InputError
+from worldreel.shared.shards import codecs
 
 RANDOM = np.random.default_rng(0)
 SHAPES = [(3, 17, 23), (1, 1, 1), (2, 1, 9), (2, 9, 1), (0, 4, 5), (5, 8, 8)]
@@ -322,7 +322,7 @@ def test_a_window_equals_its_part_of_the_whole(fps: float) -> None:
 
 def test_the_same_frames_make_the_same_bytes_in_every_process() -> None:
     code = (
-        "import sys, hashlib, numpy as np; from shared.shards import codecs;"
+        "import sys, hashlib, numpy as np; from worldreel.shared.shards import codecs;"
         "rgb = np.random.default_rng(5).integers(0, 255, (14, 48, 64, 3), np.uint8);"
         "z = rgb[..., 0] / np.float32(7);"
         "cameras = codecs.encode_cameras(np.zeros((2, 4, 4)), np.zeros((2, 4)));"

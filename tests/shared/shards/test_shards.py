@@ -17,10 +17,10 @@ import pyarrow as pa
 import pytest
 from pyarrow import parquet
 
-from shared import files, shards
-from shared.clip import AnnotatedClip, Points
-from shared.errors import InputError
-from shared.shards.index import INDEX
+from worldreel.shared import files, shards
+from worldreel.shared.clip import AnnotatedClip, Points
+from worldreel.shared.errors import InputError
+from worldreel.shared.shards.index import INDEX
 
 GOLDEN = Path(__file__).parents[2] / "golden"
 COMPACT = shards.Store()
@@ -148,7 +148,7 @@ def digests(folder: Path) -> dict[str, str]:
 @pytest.mark.slow
 def test_the_same_clips_make_the_same_bytes(make_clip: MakeClip, tmp_path: Path) -> None:
     code = (
-        "import sys, runpy; from shared import shards;"
+        "import sys, runpy; from worldreel.shared import shards;"
         f"golden = runpy.run_path({str(GOLDEN / 'make.py')!r});"
         "shards.write_shard(sys.argv[1], 'golden-000000', golden['items']())"
     )

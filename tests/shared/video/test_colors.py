@@ -6,9 +6,9 @@ import av
 import numpy as np
 import pytest
 
-from shared import video
-from shared.errors import InputError
 from tests.support import videos
+from worldreel.shared import video
+from worldreel.shared.errors import InputError
 
 RED = (199, 40, 40)
 STORED = {

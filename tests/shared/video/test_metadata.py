@@ -5,8 +5,8 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from shared import video
-from shared.shards import codecs
+from worldreel.shared import video
+from worldreel.shared.shards import codecs
 
 
 @pytest.fixture

@@ -8,9 +8,9 @@ import numpy as np
 import pytest
 from PIL import Image, ImageCms
 
-from shared.errors import InputError
-from shared.video import photo
 from tests.support import videos
+from worldreel.shared.errors import InputError
+from worldreel.shared.video import photo
 
 IMAGE = videos.pattern(3, 24, 32)
 

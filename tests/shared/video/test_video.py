@@ -14,10 +14,10 @@ import cv2
 import numpy as np
 import pytest
 
-from shared import files, video
-from shared.errors import InputError
-from shared.video import decoding
 from tests.support import videos
+from worldreel.shared import files, video
+from worldreel.shared.errors import InputError
+from worldreel.shared.video import decoding
 
 COUNT = 72
 H264 = {"preset": "veryfast", "g": "20", "bf": "3"}

@@ -13,8 +13,8 @@ import cv2
 import numpy as np
 import OpenEXR
 
-from shared.clip import AnnotatedClip
 from tests.support import scene
+from worldreel.shared.clip import AnnotatedClip
 
 FRAMES = 5
 HEIGHT = 48

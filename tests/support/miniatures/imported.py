@@ -4,12 +4,12 @@ from pathlib import Path
 
 import numpy as np
 
-from annotate.datasets.dataset import Dataset, Scene, place_below
-from annotate.datasets.importing import clips as importing
-from annotate.datasets.importing import selfcheck
-from annotate.ingest.cut import Cut
-from shared.clip import AnnotatedClip
 from tests.support.miniatures import drawing
+from worldreel.annotate.datasets.dataset import Dataset, Scene, place_below
+from worldreel.annotate.datasets.importing import clips as importing
+from worldreel.annotate.datasets.importing import selfcheck
+from worldreel.annotate.ingest.cut import Cut
+from worldreel.shared.clip import AnnotatedClip
 
 
 def cut(fps: float, frames: int = drawing.FRAMES, height: int = drawing.HEIGHT, width: int = drawing.WIDTH) -> Cut:

@@ -6,7 +6,7 @@ import torch
 from jaxtyping import Float32
 from torch import Tensor, nn
 
-from annotate.networks import moge
+from worldreel.annotate.networks import moge
 
 
 class StandIn(nn.Module):

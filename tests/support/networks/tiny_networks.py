@@ -7,13 +7,13 @@ import torch
 import transformers
 from safetensors.torch import save_file
 
-from annotate.depth import geometry_crafter
-from annotate.instances import detector, segmenter
-from annotate.networks import moge, moge2, sam2, sea_raft, weights
-from annotate.networks.clip_vision import ClipVision
-from annotate.networks.pointmap_vae import PointmapVAE, SVDEncoder
-from annotate.networks.svd_unet import SVDUNet
 from tests.support.networks import fake_vipe
+from worldreel.annotate.depth import geometry_crafter
+from worldreel.annotate.instances import detector, segmenter
+from worldreel.annotate.networks import moge, moge2, sam2, sea_raft, weights
+from worldreel.annotate.networks.clip_vision import ClipVision
+from worldreel.annotate.networks.pointmap_vae import PointmapVAE, SVDEncoder
+from worldreel.annotate.networks.svd_unet import SVDUNet
 
 TINY_UNET = {"widths": (32, 64, 64, 64), "heads": (2, 4, 4, 4), "layers": 1, "image_width": 32, "time_id_width": 32}
 TINY_VAE = {"encoder_widths": (32, 32, 64, 64), "encoder_layers": 1, "decoder_widths": (64,) * 4, "decoder_layers": 1}

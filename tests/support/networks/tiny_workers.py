@@ -7,8 +7,8 @@ from contextlib import contextmanager
 
 import pytest
 
-from pipelines.annotate import pools, worker
-from pipelines.recipes import ANNOTATE
+from worldreel.pipelines.annotate import pools, worker
+from worldreel.pipelines.recipes import ANNOTATE
 
 
 @contextmanager

@@ -2,11 +2,11 @@
 
 import numpy as np
 
-from annotate.instances import segmenter
-from annotate.instances.detector import Detection
-from annotate.motion import evidence
-from annotate.motion.dynamic import FindDynamic
-from shared.clip import AnnotatedClip
+from worldreel.annotate.instances import segmenter
+from worldreel.annotate.instances.detector import Detection
+from worldreel.annotate.motion import evidence
+from worldreel.annotate.motion.dynamic import FindDynamic
+from worldreel.shared.clip import AnnotatedClip
 
 
 class TrueMasks:

@@ -2,7 +2,7 @@
 
 import os
 
-from pipelines.engine.workers import heap
+from worldreel.pipelines.engine.workers import heap
 
 # torch's usual check for a GPU starts the driver, which a forked process cannot use
 os.environ["PYTORCH_NVML_BASED_CUDA_CHECK"] = "1"
@@ -12,8 +12,8 @@ with heap.lasting():
     import pytest  # noqa: F401
     import torch
 
-    from pipelines.train import run  # noqa: F401
-    from train.monitoring import log
+    from worldreel.pipelines.train import run  # noqa: F401
+    from worldreel.train.monitoring import log
 
 torch.set_num_threads(1)
 log.Log.draw = lambda _: None  # as the fixture `without_plots` does

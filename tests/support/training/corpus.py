@@ -5,10 +5,10 @@ from pathlib import Path
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from shared import shards
-from shared.shards.members import Store
-from shared.shards.selection import SELECTION
 from tests.support import scene
+from worldreel.shared import shards
+from worldreel.shared.shards.members import Store
+from worldreel.shared.shards.selection import SELECTION
 
 KINDS = ("lateral", "orbit", "follow", "many_moving", "dolly", "handheld")
 

@@ -6,11 +6,11 @@ from functools import cache
 import torch
 
 from tests.support import scene
-from train.config import ModelConfig
-from train.data import sample
-from train.data.sample import Batch, Predicted
-from train.models import parts, pose
-from train.models.parts import Models
+from worldreel.train.config import ModelConfig
+from worldreel.train.data import sample
+from worldreel.train.data.sample import Batch, Predicted
+from worldreel.train.models import parts, pose
+from worldreel.train.models.parts import Models
 
 FRAMES, HEIGHT, WIDTH = 9, 48, 64
 """Three latent frames of 6 x 8 cells."""

@@ -1,6 +1,18 @@
 """Recipes of a few steps, for tests on one rank and on two."""
 
-from train.config import Adam, Decoder, Generator, Joint, Logging, Parallel, Phase, Reading, Saving, Size, TrainRecipe
+from worldreel.train.config import (
+    Adam,
+    Decoder,
+    Generator,
+    Joint,
+    Logging,
+    Parallel,
+    Phase,
+    Reading,
+    Saving,
+    Size,
+    TrainRecipe,
+)
 
 BASE = TrainRecipe(
     seed=3,

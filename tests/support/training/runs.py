@@ -5,9 +5,9 @@ import json
 import torch
 from safetensors.torch import load_file
 
-from train import loop
-from train.checkpoint import checkpoints
-from train.monitoring.log import read
+from worldreel.train import loop
+from worldreel.train.checkpoint import checkpoints
+from worldreel.train.monitoring.log import read
 
 
 def train(recipe, root, run):

@@ -15,11 +15,11 @@ from unittest.mock import patch
 
 import torch
 
-from pipelines.engine.workers import heap
-from shared.errors import InputError, StorageError
 from tests.support.training import ranks
-from train.config import ModelConfig, Size
-from train.config.recipes import PAPER
+from worldreel.pipelines.engine.workers import heap
+from worldreel.shared.errors import InputError, StorageError
+from worldreel.train.config import ModelConfig, Size
+from worldreel.train.config.recipes import PAPER
 
 NUM_RANKS = 2
 STEPS = 2
@@ -63,10 +63,10 @@ def main(root: str, damaged: str, folder: str) -> None:
     heap.keep()
     with heap.lasting():
         from tests.support.training import runs
-        from train import loop
-        from train.data import reader
-        from train.monitoring import log, preview
-        from train.step import parallel
+        from worldreel.train import loop
+        from worldreel.train.data import reader
+        from worldreel.train.monitoring import log, preview
+        from worldreel.train.step import parallel
 
     def fail(recipe, name):
         try:

@@ -13,19 +13,19 @@ from typing import Any
 
 import numpy as np
 
-from annotate.networks import sharing
-from annotate.provenance import ReadEarlier
-from pipelines.annotate import pools, worker
-from pipelines.annotate import run as annotation
-from pipelines.engine.ray_pool import RayPool
-from pipelines.engine.tasks import Worker
-from pipelines.engine.workers import calls
-from pipelines.engine.workers.pool import LocalPool
-from pipelines.recipes import AnnotateRecipe
-from shared.clip import AnnotatedClip, Cameras, Depth, Flow, Motion
-from shared.process.clock import Clock
-from shared.shards import codecs
 from tests.support.workers.wild import misbehave
+from worldreel.annotate.networks import sharing
+from worldreel.annotate.provenance import ReadEarlier
+from worldreel.pipelines.annotate import pools, worker
+from worldreel.pipelines.annotate import run as annotation
+from worldreel.pipelines.engine.ray_pool import RayPool
+from worldreel.pipelines.engine.tasks import Worker
+from worldreel.pipelines.engine.workers import calls
+from worldreel.pipelines.engine.workers.pool import LocalPool
+from worldreel.pipelines.recipes import AnnotateRecipe
+from worldreel.shared.clip import AnnotatedClip, Cameras, Depth, Flow, Motion
+from worldreel.shared.process.clock import Clock
+from worldreel.shared.shards import codecs
 
 ROOT = Path(__file__).resolve().parents[3]
 

@@ -5,11 +5,11 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from pipelines.annotate import run
-from pipelines.engine.tasks import Failure, Outcome, Task
-from pipelines.engine.workers.pool import InlinePool
-from pipelines.recipes import AnnotateRecipe
 from tests.support.workers import quick
+from worldreel.pipelines.annotate import run
+from worldreel.pipelines.engine.tasks import Failure, Outcome, Task
+from worldreel.pipelines.engine.workers.pool import InlinePool
+from worldreel.pipelines.recipes import AnnotateRecipe
 
 
 class ThreadPool:

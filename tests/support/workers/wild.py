@@ -9,11 +9,11 @@ import time
 from pathlib import Path
 from typing import Any
 
-from pipelines.engine.tasks import Task
-from shared import files
-from shared.errors import InputError
-from shared.files import buckets
-from shared.process import heartbeat
+from worldreel.pipelines.engine.tasks import Task
+from worldreel.shared import files
+from worldreel.shared.errors import InputError
+from worldreel.shared.files import buckets
+from worldreel.shared.process import heartbeat
 
 
 class Wild:

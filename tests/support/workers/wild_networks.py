@@ -7,13 +7,13 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from annotate.networks import sharing
-from pipelines.engine.config import Fleet
-from pipelines.engine.tasks import Task, Worker
-from pipelines.engine.workers import calls
-from shared.errors import InputError
-from shared.process.clock import in_network
 from tests.support.workers.wild import misbehave
+from worldreel.annotate.networks import sharing
+from worldreel.pipelines.engine.config import Fleet
+from worldreel.pipelines.engine.tasks import Task, Worker
+from worldreel.pipelines.engine.workers import calls
+from worldreel.shared.errors import InputError
+from worldreel.shared.process.clock import in_network
 
 
 def wait_for(is_true: Callable[[], object]) -> None:

@@ -20,22 +20,22 @@ import transformers
 from PIL import Image
 from safetensors.torch import load_file
 
-from pipelines.export.publish import model as publishing_model
-from shared.errors import InputError
 from tests.support import scene
 from tests.support.tiers import slow_except
 from tests.support.training import examples, ranks
-from train import bases, loop
-from train.bases import base as base_of
-from train.bases import snapshot
-from train.config import ModelConfig, Parallel, Size, TextConfig
-from train.data import sample
-from train.data.noise import Noise
-from train.encoding import latents
-from train.generate.sampling import Sampler, denoise
-from train.models import dit, lora, parts
-from train.preflight import checks as preflight
-from train.step import parallel
+from worldreel.pipelines.export.publish import model as publishing_model
+from worldreel.shared.errors import InputError
+from worldreel.train import bases, loop
+from worldreel.train.bases import base as base_of
+from worldreel.train.bases import snapshot
+from worldreel.train.config import ModelConfig, Parallel, Size, TextConfig
+from worldreel.train.data import sample
+from worldreel.train.data.noise import Noise
+from worldreel.train.encoding import latents
+from worldreel.train.generate.sampling import Sampler, denoise
+from worldreel.train.models import dit, lora, parts
+from worldreel.train.preflight import checks as preflight
+from worldreel.train.step import parallel
 
 SENTENCES = ("a room with a red ball", "the camera pans right", "a blue box slides left", "two dogs play in the grass")
 TEXT = {"vocab_size": 136, "d_model": 32, "d_kv": 16, "d_ff": 64, "num_layers": 1, "num_heads": 2}
@@ -269,7 +269,7 @@ def _by_plain_diffusers(folder: Path, image: np.ndarray, noise: torch.Tensor, fr
 @pytest.mark.filterwarnings("default")  # theirs are not ours to fix
 def test_it_trains_all_stages_and_plain_diffusers_generates_the_same(folder, root, tmp_path, monkeypatch):
     """Stopped and resumed on the way. Without worldreel, from the same noise, with the default guidance."""
-    monkeypatch.delattr("train.extensions.Slot.get")  # a published base needs no experiment
+    monkeypatch.delattr("worldreel.train.extensions.Slot.get")  # a published base needs no experiment
     recipe = ranks.recipe(model=_config(folder), sizes=(Size(frames=9, height=SIZE[0], width=SIZE[1]),))
     stop = threading.Event()
     stop.set()

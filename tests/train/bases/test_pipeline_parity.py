@@ -7,12 +7,12 @@ from diffusers.schedulers.scheduling_ddim_cogvideox import CogVideoXDDIMSchedule
 from PIL import Image
 
 from tests.support import scene
-from train.config import ModelConfig
-from train.data import sample
-from train.data.noise import Noise
-from train.encoding import text_encoders
-from train.generate.sampling import Sampler, denoise
-from train.models import parts
+from worldreel.train.config import ModelConfig
+from worldreel.train.data import sample
+from worldreel.train.data.noise import Noise
+from worldreel.train.encoding import text_encoders
+from worldreel.train.generate.sampling import Sampler, denoise
+from worldreel.train.models import parts
 
 
 def test_sampling_equals_the_pipeline(tmp_path):

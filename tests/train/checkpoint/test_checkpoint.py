@@ -9,12 +9,12 @@ import pytest
 import torch
 from torch import nn
 
-from shared.errors import InputError
-from shared.files import StorageError
 from tests.support.processes import forked
-from train.checkpoint.checkpoints import Checkpoints, committed, find, read_state, upgrade_all
-from train.experiments.recipes import TINY
-from train.step import parallel
+from worldreel.shared.errors import InputError
+from worldreel.shared.files import StorageError
+from worldreel.train.checkpoint.checkpoints import Checkpoints, committed, find, read_state, upgrade_all
+from worldreel.train.experiments.recipes import TINY
+from worldreel.train.step import parallel
 
 
 @pytest.fixture
@@ -116,7 +116,7 @@ def die_while_saving(folder):
     """This process dies by SIGKILL when its file is written, and not yet sealed."""
     net = nn.Linear(64, 64)
     optimizer = torch.optim.AdamW(net.parameters())
-    dying = patch("train.checkpoint.checkpoints._seal", lambda _: signal.raise_signal(signal.SIGKILL))
+    dying = patch("worldreel.train.checkpoint.checkpoints._seal", lambda _: signal.raise_signal(signal.SIGKILL))
     with dying, parallel.join() as world:
         Checkpoints(folder, world).save({"net": net}, optimizer, {}, {"step": 3}, wait=True)
 

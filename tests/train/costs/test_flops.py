@@ -8,9 +8,9 @@ from torch.nn.attention import SDPBackend, sdpa_kernel
 from torch.utils.flop_counter import FlopCounterMode
 
 from tests.benchmarks.bench_step import executed
-from train.config import SIZES, ModelConfig, Size
-from train.costs.flops import Meter, Transformer, decoder_forward, peak, per_sample
-from train.models.parts import build
+from worldreel.train.config import SIZES, ModelConfig, Size
+from worldreel.train.costs.flops import Meter, Transformer, decoder_forward, peak, per_sample
+from worldreel.train.models.parts import build
 
 BASE = Transformer()
 

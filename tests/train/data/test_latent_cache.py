@@ -8,21 +8,21 @@ import pytest
 import torch
 import webdataset
 
-from shared import files
-from shared.labels.pixel_filter import PixelFilter
-from shared.shards import codecs, members
 from tests.support import scene
 from tests.support.training import examples, ranks
-from train import loop
-from train.config import Decoder, Generator, Joint, Parallel, Reading, SelfSupervised, Size
-from train.data import latent_cache, reader
-from train.data.latent_cache import CachedWindow, LatentCache, LatentWriter
-from train.data.noise import Noise
-from train.data.sample import Encoded
-from train.data.stream import Stream
-from train.encoding.latents import encode_batch
-from train.monitoring.log import read
-from train.step import stages
+from worldreel.shared import files
+from worldreel.shared.labels.pixel_filter import PixelFilter
+from worldreel.shared.shards import codecs, members
+from worldreel.train import loop
+from worldreel.train.config import Decoder, Generator, Joint, Parallel, Reading, SelfSupervised, Size
+from worldreel.train.data import latent_cache, reader
+from worldreel.train.data.latent_cache import CachedWindow, LatentCache, LatentWriter
+from worldreel.train.data.noise import Noise
+from worldreel.train.data.sample import Encoded
+from worldreel.train.data.stream import Stream
+from worldreel.train.encoding.latents import encode_batch
+from worldreel.train.monitoring.log import read
+from worldreel.train.step import stages
 
 SIZE = Size(frames=9, height=32, width=48)
 

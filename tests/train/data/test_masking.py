@@ -10,25 +10,34 @@ import pyarrow.parquet as pq
 import pytest
 import torch
 
-from pipelines.export.publish import model as publishing_model
-from pipelines.train import run as training
-from shared import shards
-from shared.clip import AnnotatedClip
-from shared.errors import InputError
-from shared.labels.pixel_filter import PixelFilter
-from shared.shards.index import WORDS
-from shared.shards.selection import LABELS, SELECTION, TRUST
 from tests.support import scene
 from tests.support.training import ranks
-from train import loop
-from train.config import Autoencoder, Decoder, Generator, Joint, ModelConfig, Reading, Rendering, SelfSupervised
-from train.data import clips, reader, sample
-from train.data.noise import Noise
-from train.data.stream import Stream
-from train.losses import supervised
-from train.models import parts
-from train.monitoring.log import read
-from train.step import stages
+from worldreel.pipelines.export.publish import model as publishing_model
+from worldreel.pipelines.train import run as training
+from worldreel.shared import shards
+from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.errors import InputError
+from worldreel.shared.labels.pixel_filter import PixelFilter
+from worldreel.shared.shards.index import WORDS
+from worldreel.shared.shards.selection import LABELS, SELECTION, TRUST
+from worldreel.train import loop
+from worldreel.train.config import (
+    Autoencoder,
+    Decoder,
+    Generator,
+    Joint,
+    ModelConfig,
+    Reading,
+    Rendering,
+    SelfSupervised,
+)
+from worldreel.train.data import clips, reader, sample
+from worldreel.train.data.noise import Noise
+from worldreel.train.data.stream import Stream
+from worldreel.train.losses import supervised
+from worldreel.train.models import parts
+from worldreel.train.monitoring.log import read
+from worldreel.train.step import stages
 
 STAGES = (Autoencoder(geometry_share=1), Decoder(), Joint(), SelfSupervised(), Rendering(latent_weight=1.0))
 SIZE = ranks.BASE.sizes[0]

@@ -2,7 +2,7 @@
 
 import torch
 
-from train.data.noise import Noise, generator
+from worldreel.train.data.noise import Noise, generator
 
 LIKE = torch.zeros(())
 

@@ -5,8 +5,8 @@ import torch
 from safetensors.torch import save_file
 
 from tests.support.training import examples
-from train.data import prompts
-from train.encoding import text_encoders
+from worldreel.train.data import prompts
+from worldreel.train.encoding import text_encoders
 
 ROW = {"fps": 24.0, "camera_motion": ["truck_left"], "object_motion": [{"class": "dog", "direction": "left"}]}
 APPENDED = " Camera: truck left. Objects: dog moves left. (24 frames a second)"

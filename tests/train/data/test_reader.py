@@ -13,18 +13,18 @@ import pytest
 import torch
 from torch.utils.data import DataLoader
 
-from shared import files, shards
-from shared.errors import InputError
-from shared.labels.pixel_filter import PixelFilter
-from shared.shards.selection import SELECTION
 from tests.support import scene
 from tests.support.processes import forked
-from train.config import Decoder, Decoding, Generator, Joint, Reading, Size
-from train.data import reader
-from train.data.clips import Selection
-from train.data.sample import from_clip, prompt
-from train.data.stream import Stream
-from train.loss import Term
+from worldreel.shared import files, shards
+from worldreel.shared.errors import InputError
+from worldreel.shared.labels.pixel_filter import PixelFilter
+from worldreel.shared.shards.selection import SELECTION
+from worldreel.train.config import Decoder, Decoding, Generator, Joint, Reading, Size
+from worldreel.train.data import reader
+from worldreel.train.data.clips import Selection
+from worldreel.train.data.sample import from_clip, prompt
+from worldreel.train.data.stream import Stream
+from worldreel.train.loss import Term
 
 SIZE = Size(frames=17, height=48, width=64)
 SHORT = Size(frames=9, height=32, width=48)

@@ -6,10 +6,10 @@ import numpy as np
 import pytest
 import torch
 
-from shared.clip import AnnotatedClip, Depth
-from shared.errors import InputError
 from tests.support import scene
-from train.data import sample
+from worldreel.shared.clip import AnnotatedClip, Depth
+from worldreel.shared.errors import InputError
+from worldreel.train.data import sample
 
 
 def _project(points: np.ndarray, world_from_cam: np.ndarray, intrinsics: np.ndarray) -> np.ndarray:

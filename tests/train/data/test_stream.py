@@ -8,12 +8,12 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from shared.errors import InputError
-from shared.shards.selection import SELECTION
-from train.config import Size
-from train.data import clips
-from train.data.mixture import PERIOD, Schedule, derive_seed, permute
-from train.data.stream import Stream
+from worldreel.shared.errors import InputError
+from worldreel.shared.shards.selection import SELECTION
+from worldreel.train.config import Size
+from worldreel.train.data import clips
+from worldreel.train.data.mixture import PERIOD, Schedule, derive_seed, permute
+from worldreel.train.data.stream import Stream
 
 SMALL = Size(frames=9, height=64, width=96)
 LONG = Size(frames=17, height=64, width=64)

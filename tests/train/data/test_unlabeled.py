@@ -6,15 +6,15 @@ import numpy as np
 import pytest
 import webdataset
 
-from shared.errors import InputError
-from shared.shards import codecs
 from tests.support import scene
 from tests.support.training import ranks
-from train import loop
-from train.config import Generator
-from train.data import reader, unlabeled
-from train.data.stream import Stream
-from train.monitoring.log import read
+from worldreel.shared.errors import InputError
+from worldreel.shared.shards import codecs
+from worldreel.train import loop
+from worldreel.train.config import Generator
+from worldreel.train.data import reader, unlabeled
+from worldreel.train.data.stream import Stream
+from worldreel.train.monitoring.log import read
 
 
 @pytest.fixture(scope="module")

@@ -5,15 +5,15 @@ from dataclasses import replace
 import pytest
 import torch
 
-from pipelines.evaluate.model import decoder
-from shared.errors import InputError
 from tests.support.training import examples
-from train.config import Generator, LatentConfig
-from train.data import sample
-from train.data.noise import Noise
-from train.encoding import latents, text_encoders
-from train.models import dit
-from train.step import stages
+from worldreel.pipelines.evaluate.model import decoder
+from worldreel.shared.errors import InputError
+from worldreel.train.config import Generator, LatentConfig
+from worldreel.train.data import sample
+from worldreel.train.data.noise import Noise
+from worldreel.train.encoding import latents, text_encoders
+from worldreel.train.models import dit
+from worldreel.train.step import stages
 
 CONFIG = LatentConfig()
 

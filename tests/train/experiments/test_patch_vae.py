@@ -2,13 +2,13 @@
 
 import torch
 
-from annotate.datasets.synthetic import rooms
-from train.config import ModelConfig
-from train.data.sample import unit
-from train.encoding import latents
-from train.experiments.bases.patch_vae import BatchRenorm, PatchVAE
-from train.experiments.recipes import ROOMS_TEXT
-from train.models import parts
+from worldreel.annotate.datasets.synthetic import rooms
+from worldreel.train.config import ModelConfig
+from worldreel.train.data.sample import unit
+from worldreel.train.encoding import latents
+from worldreel.train.experiments.bases.patch_vae import BatchRenorm, PatchVAE
+from worldreel.train.experiments.recipes import ROOMS_TEXT
+from worldreel.train.models import parts
 
 DCT = ModelConfig(base="rooms", vae="dct", text=ROOMS_TEXT)
 

@@ -6,10 +6,10 @@ from torch.nn import functional as F
 
 from tests.support import scene
 from tests.support.training import examples
-from train.config import LatentConfig
-from train.data import sample
-from train.encoding import latents
-from train.experiments.bases import pooling
+from worldreel.train.config import LatentConfig
+from worldreel.train.data import sample
+from worldreel.train.encoding import latents
+from worldreel.train.experiments.bases import pooling
 
 
 def test_the_latent_is_the_average_of_blocks():

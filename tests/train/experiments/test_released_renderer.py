@@ -12,15 +12,15 @@ import pytest
 import torch
 from safetensors.torch import load_file, save_file
 
-from pipelines import recipes
-from shared.errors import InputError
 from tests.support import scene
 from tests.support.networks import filling
-from train.checkpoint.checkpoints import Checkpoints
-from train.config import Rendering
-from train.experiments.renderer.network import Renderer
-from train.generate.sampling import generate
-from train.models import parts, upgrade
+from worldreel.pipelines import recipes
+from worldreel.shared.errors import InputError
+from worldreel.train.checkpoint.checkpoints import Checkpoints
+from worldreel.train.config import Rendering
+from worldreel.train.experiments.renderer.network import Renderer
+from worldreel.train.generate.sampling import generate
+from worldreel.train.models import parts, upgrade
 
 RELEASE = Path(__file__).parents[2] / "released" / "4adf171.tar.xz"
 

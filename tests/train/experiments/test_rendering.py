@@ -10,24 +10,24 @@ import pytest
 import torch
 from pydantic import ValidationError
 
-from pipelines.train.generate import SHIPPED
-from shared import camera
-from shared.config import load
-from shared.errors import InputError
-from shared.geometry import warp
-from shared.video import photo
 from tests.support import scene
 from tests.support.training import examples
-from train.config import ModelConfig, Parallel, Rendering
-from train.data import sample
-from train.data.noise import Noise
-from train.experiments import splatting
-from train.experiments.recipes import ROOMS_RENDERER, TINY
-from train.experiments.renderer import losses
-from train.experiments.renderer.network import Renderer
-from train.generate.sampling import Sampler, decode, denoise, generate
-from train.models import parts
-from train.step import parallel, stages
+from worldreel.pipelines.train.generate import SHIPPED
+from worldreel.shared import camera
+from worldreel.shared.config import load
+from worldreel.shared.errors import InputError
+from worldreel.shared.geometry import warp
+from worldreel.shared.video import photo
+from worldreel.train.config import ModelConfig, Parallel, Rendering
+from worldreel.train.data import sample
+from worldreel.train.data.noise import Noise
+from worldreel.train.experiments import splatting
+from worldreel.train.experiments.recipes import ROOMS_RENDERER, TINY
+from worldreel.train.experiments.renderer import losses
+from worldreel.train.experiments.renderer.network import Renderer
+from worldreel.train.generate.sampling import Sampler, decode, denoise, generate
+from worldreel.train.models import parts
+from worldreel.train.step import parallel, stages
 
 SAMPLER = Sampler(steps=1, guidance=1.0)
 

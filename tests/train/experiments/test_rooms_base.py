@@ -3,10 +3,10 @@
 import pytest
 import torch
 
-from train import bases, diffusion
-from train.config import ModelConfig
-from train.experiments.recipes import ROOMS_TEXT
-from train.models import dit, parts
+from worldreel.train import bases, diffusion
+from worldreel.train.config import ModelConfig
+from worldreel.train.experiments.recipes import ROOMS_TEXT
+from worldreel.train.models import dit, parts
 
 
 def build(base: str) -> parts.Models:

@@ -11,17 +11,17 @@ import pytest
 import torch
 from pydantic import ValidationError
 
-from annotate.datasets.synthetic import rooms
-from pipelines.evaluate.model.rooms import score
-from shared.clip import AnnotatedClip
-from shared.geometry import metrics
 from tests.support.training import examples
-from train.config import LatentConfig, ModelConfig
-from train.data import sample
-from train.encoding import latents
-from train.experiments import detail, inbetween, warping
-from train.generate.sampling import generate
-from train.models import outputs
+from worldreel.annotate.datasets.synthetic import rooms
+from worldreel.pipelines.evaluate.model.rooms import score
+from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.geometry import metrics
+from worldreel.train.config import LatentConfig, ModelConfig
+from worldreel.train.data import sample
+from worldreel.train.encoding import latents
+from worldreel.train.experiments import detail, inbetween, warping
+from worldreel.train.generate.sampling import generate
+from worldreel.train.models import outputs
 
 ROOM = 6
 """A ball rolls away while the camera orbits. Objects that leave the view or hide each other are followed less well."""

@@ -5,11 +5,11 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from shared.errors import InputError
 from tests.support import scene
 from tests.support.training import examples
-from train.experiments import windows
-from train.generate.sampling import Sampler
+from worldreel.shared.errors import InputError
+from worldreel.train.experiments import windows
+from worldreel.train.generate.sampling import Sampler
 
 
 def _part(first: int, last: int):

@@ -2,7 +2,7 @@
 
 import torch
 
-from train.experiments.bases import words
+from worldreel.train.experiments.bases import words
 
 WORDS = "a ball rolls to the left right camera pans"
 

@@ -7,20 +7,20 @@ import numpy as np
 import pytest
 import torch
 
-from shared import shards
-from shared.clip import Clip
-from shared.errors import InputError
 from tests.support import scene
 from tests.support.command import worldreel
 from tests.support.training import corpus, examples, ranks
-from train import loop
-from train.config import LatentConfig
-from train.data import sample, stream
-from train.encoding import latents
-from train.experiments import matching
-from train.experiments.recipes import TINY
-from train.generate.sampling import Sampler, denoise, generate
-from train.models import outputs, parts
+from worldreel.shared import shards
+from worldreel.shared.clip import Clip
+from worldreel.shared.errors import InputError
+from worldreel.train import loop
+from worldreel.train.config import LatentConfig
+from worldreel.train.data import sample, stream
+from worldreel.train.encoding import latents
+from worldreel.train.experiments import matching
+from worldreel.train.experiments.recipes import TINY
+from worldreel.train.generate.sampling import Sampler, denoise, generate
+from worldreel.train.models import outputs, parts
 
 SIZE = {"frames": 17, "height": 48, "width": 64}
 

@@ -7,17 +7,17 @@ from diffusers import AutoencoderKLCogVideoX, CogVideoXTransformer3DModel
 from torch._subclasses.fake_tensor import FakeTensorMode
 from transformers import T5Config, T5EncoderModel
 
-from shared.errors import InputError
 from tests.support.gpu.card import memory, needs_gpu
-from train.bases.cogvideox import CogVideoX
-from train.config import PAPER_MODEL, ModelConfig, Parallel, Size, TextConfig
-from train.costs.memory import Peak
-from train.encoding import text_encoders
-from train.generate import placement
-from train.generate.sampling import generate
-from train.models import dit, parts
-from train.models.dpt import TemporalDPT
-from train.step import parallel
+from worldreel.shared.errors import InputError
+from worldreel.train.bases.cogvideox import CogVideoX
+from worldreel.train.config import PAPER_MODEL, ModelConfig, Parallel, Size, TextConfig
+from worldreel.train.costs.memory import Peak
+from worldreel.train.encoding import text_encoders
+from worldreel.train.generate import placement
+from worldreel.train.generate.sampling import generate
+from worldreel.train.models import dit, parts
+from worldreel.train.models.dpt import TemporalDPT
+from worldreel.train.step import parallel
 
 SIZE = Size(frames=9, height=16, width=32)
 

@@ -16,13 +16,13 @@ from scipy.ndimage import map_coordinates
 from scipy.spatial.transform import Rotation
 from scipy.special import expit, huber
 
-from pipelines import recipes
 from tests.support import scene
-from train.config import ModelConfig
-from train.data import sample
-from train.data.noise import Noise
-from train.models import dit, parts
-from train.step import stages
+from worldreel.pipelines import recipes
+from worldreel.train.config import ModelConfig
+from worldreel.train.data import sample
+from worldreel.train.data.noise import Noise
+from worldreel.train.models import dit, parts
+from worldreel.train.step import stages
 
 PAGE = Path(__file__).resolve().parents[3] / "docs" / "paper.md"
 HEIGHT, WIDTH = 32, 48

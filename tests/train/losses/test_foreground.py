@@ -6,10 +6,10 @@ import pytest
 import torch
 
 from tests.support.training import examples
-from train.config import Generator
-from train.data.noise import Noise
-from train.losses import supervised
-from train.step import stages
+from worldreel.train.config import Generator
+from worldreel.train.data.noise import Noise
+from worldreel.train.losses import supervised
+from worldreel.train.step import stages
 
 
 def test_a_cell_is_dynamic_in_the_latent_frame_of_the_object_and_in_the_next():

@@ -9,12 +9,12 @@ from torch.nn import functional as F
 from torch.utils._python_dispatch import TorchDispatchMode
 
 from tests.support.training import examples
-from train.config import Decoding, Joint, Regularizing, SelfSupervision
-from train.data import sample
-from train.data.noise import Noise
-from train.data.sample import Batch, Predicted
-from train.losses import reduce, regularizers, self_supervision, supervised, terms
-from train.models import pose
+from worldreel.train.config import Decoding, Joint, Regularizing, SelfSupervision
+from worldreel.train.data import sample
+from worldreel.train.data.noise import Noise
+from worldreel.train.data.sample import Batch, Predicted
+from worldreel.train.losses import reduce, regularizers, self_supervision, supervised, terms
+from worldreel.train.models import pose
 
 NOISE = Noise(seed=0, positions=(0,))
 

@@ -5,10 +5,10 @@ import torch
 from diffusers.models.transformers.cogvideox_transformer_3d import CogVideoXTransformer3DModel
 from diffusers.pipelines.cogvideo.pipeline_cogvideox_image2video import CogVideoXImageToVideoPipeline
 
-from shared.errors import InputError
-from train import bases, diffusion
-from train.bases import cogvideox
-from train.models import dit, lora
+from worldreel.shared.errors import InputError
+from worldreel.train import bases, diffusion
+from worldreel.train.bases import cogvideox
+from worldreel.train.models import dit, lora
 
 
 def _base(**changes) -> CogVideoXTransformer3DModel:

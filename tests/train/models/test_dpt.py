@@ -3,8 +3,8 @@
 import pytest
 import torch
 
-from train.config import SIZES, DecoderConfig
-from train.models.dpt import OverTime, TemporalDPT, positions
+from worldreel.train.config import SIZES, DecoderConfig
+from worldreel.train.models.dpt import OverTime, TemporalDPT, positions
 
 
 def _latent(*shape: int) -> torch.Tensor:

@@ -11,11 +11,11 @@ import pytest
 import torch
 from PIL import Image
 
-from shared.errors import InputError
-from shared.shards import codecs
-from train.config import Logging
-from train.monitoring.log import Log, _smooth, check, drop_after, plot, read
-from train.step.sums import Sums
+from worldreel.shared.errors import InputError
+from worldreel.shared.shards import codecs
+from worldreel.train.config import Logging
+from worldreel.train.monitoring.log import Log, _smooth, check, drop_after, plot, read
+from worldreel.train.step.sums import Sums
 
 QUIET = Logging(bar=False, tensorboard=False)
 
@@ -140,7 +140,7 @@ def test_wandb_takes_steps_that_are_done_again(tmp_path, monkeypatch):
 
 def test_wandb_that_cannot_be_is_one_sentence(monkeypatch):
     found = find_spec("wandb")
-    monkeypatch.setattr("train.monitoring.log.find_spec", lambda _: None)
+    monkeypatch.setattr("worldreel.train.monitoring.log.find_spec", lambda _: None)
     with pytest.raises(InputError, match="pip install 'worldreel\\[wandb\\]'"):
         check(Logging(wandb="project"))
     if found:

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from train.monitoring import preview
+from worldreel.train.monitoring import preview
 
 
 def test_going_back_deletes_later_clips_and_no_copy_of_the_user(tmp_path: Path) -> None:

@@ -5,11 +5,11 @@ import re
 import pytest
 import torch
 
-from shared.errors import InputError
 from tests.support.command import refusal, worldreel
 from tests.support.training import ranks
-from train.config import PAPER_MODEL, Size
-from train.preflight import dry_run
+from worldreel.shared.errors import InputError
+from worldreel.train.config import PAPER_MODEL, Size
+from worldreel.train.preflight import dry_run
 
 
 def test_it_names_data_model_memory_and_time(root):

@@ -12,9 +12,9 @@ import torch
 
 from tests.benchmarks.bench_step import BASES, TINY, WIDENED
 from tests.support.processes import forked
-from train.config import Parallel
-from train.models import dit
-from train.step import parallel
+from worldreel.train.config import Parallel
+from worldreel.train.models import dit
+from worldreel.train.step import parallel
 
 
 def loss_and_gradients(net, base, config):

@@ -3,8 +3,8 @@
 import numpy as np
 import pytest
 
-from train.step import health
-from train.step.health import Health
+from worldreel.train.step import health
+from worldreel.train.step.health import Health
 
 
 def first_alarm(losses, norms) -> int | None:

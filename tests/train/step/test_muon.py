@@ -7,8 +7,8 @@ import torch
 from torch import nn
 
 from tests.support.training import ranks
-from train.config import Adam, Generator, Phase
-from train.step.muon import Muon, orthogonalize
+from worldreel.train.config import Adam, Generator, Phase
+from worldreel.train.step.muon import Muon, orthogonalize
 
 OPTIONS = {"lr": 0.01, "weight_decay": 0.1}
 

@@ -13,18 +13,18 @@ from safetensors.torch import load_file
 from torch import nn
 from torch.distributed.tensor import DTensor
 
-from shared.errors import InputError
 from tests.support.training import corpus, ranks, runs
 from tests.support.training import two_ranks as launched
-from train import loop
-from train.bases import sequence
-from train.checkpoint import record
-from train.checkpoint.checkpoints import committed
-from train.config import Autoencoder, Generator, Joint, ModelConfig, Parallel, Phase, Rendering, Size
-from train.data.noise import Noise
-from train.models import parts
-from train.monitoring.log import read
-from train.step import parallel, stages, update
+from worldreel.shared.errors import InputError
+from worldreel.train import loop
+from worldreel.train.bases import sequence
+from worldreel.train.checkpoint import record
+from worldreel.train.checkpoint.checkpoints import committed
+from worldreel.train.config import Autoencoder, Generator, Joint, ModelConfig, Parallel, Phase, Rendering, Size
+from worldreel.train.data.noise import Noise
+from worldreel.train.models import parts
+from worldreel.train.monitoring.log import read
+from worldreel.train.step import parallel, stages, update
 
 pytestmark = pytest.mark.timeout(1800)  # the first test waits for all trainings on two ranks
 
@@ -293,8 +293,8 @@ def test_the_first_rank_alone_writes_logs(two_ranks):
 
 @pytest.fixture(scope="module")
 def batch(root):
-    from train.data import reader
-    from train.data.stream import Stream
+    from worldreel.train.data import reader
+    from worldreel.train.data.stream import Stream
 
     stream = Stream(root, batch=1, sizes=ranks.BASE.sizes)
     return reader.read(stream, str(root), Joint().parts, ranks.BASE.reading, [0]).batch

@@ -8,11 +8,11 @@ import pytest
 import torch
 from pydantic import TypeAdapter
 
-from shared.config import Config
-from shared.errors import InputError
 from tests.support import scene
 from tests.support.training import examples
-from train.config import (
+from worldreel.shared.config import Config
+from worldreel.shared.errors import InputError
+from worldreel.train.config import (
     ARMS,
     LATENT,
     Autoencoder,
@@ -24,11 +24,11 @@ from train.config import (
     SelfSupervised,
     Stage,
 )
-from train.data import sample
-from train.data.noise import Noise
-from train.models import parts
-from train.models.parts import Models
-from train.step import stages
+from worldreel.train.data import sample
+from worldreel.train.data.noise import Noise
+from worldreel.train.models import parts
+from worldreel.train.models.parts import Models
+from worldreel.train.step import stages
 
 ALL = (Autoencoder(), Generator(), Decoder(), Joint(), SelfSupervised(), Rendering(), Rendering(latent_weight=1.0))
 NOISE = Noise(seed=0, positions=(4, 5))

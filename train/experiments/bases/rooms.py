@@ -13,15 +13,15 @@ from diffusers.models.transformers.cogvideox_transformer_3d import CogVideoXTran
 from jaxtyping import Float
 from torch import Tensor
 
-from train import diffusion
-from train.bases.base import ImageChannels, Noisy, Text, Times, pretrained
-from train.bases.cogvideox import CogVideoX
-from train.config import ModelConfig, TextConfig
-from train.data.sample import sent
-from train.encoding import latents, text_encoders
-from train.experiments.bases import words
-from train.experiments.bases.patch_vae import GROUP, PatchVAE
-from train.experiments.bases.small import new_transformer
+from ... import diffusion
+from ...bases.base import ImageChannels, Noisy, Text, Times, pretrained
+from ...bases.cogvideox import CogVideoX
+from ...config import ModelConfig, TextConfig
+from ...data.sample import sent
+from ...encoding import latents, text_encoders
+from . import words
+from .patch_vae import GROUP, PatchVAE
+from .small import new_transformer
 
 DCT = "dct"
 """The value of `model.vae` for a new VAE that starts as a cosine transform."""

@@ -6,9 +6,9 @@ from typing import Any
 from diffusers.models.autoencoders.autoencoder_kl_cogvideox import AutoencoderKLCogVideoX
 from diffusers.models.transformers.cogvideox_transformer_3d import CogVideoXTransformer3DModel
 
-from train.bases.cogvideox import CogVideoX
-from train.config import ModelConfig
-from train.experiments.bases import pooling
+from ...bases.cogvideox import CogVideoX
+from ...config import ModelConfig
+from . import pooling
 
 SHAPES: dict[str, dict[str, Any]] = {
     "tiny": {

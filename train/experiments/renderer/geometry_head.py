@@ -11,12 +11,12 @@ from jaxtyping import Bool, Float
 from torch import Tensor, nn
 from torch.nn import functional as F
 
-from shared.clip import KEY_STRIDE
-from shared.geometry import warp
-from train.data.sample import Predicted
-from train.experiments.holes import dilate
-from train.experiments.renderer.unet import Bottleneck, UNet, zero_init
-from train.models import outputs, pose
+from ....shared.clip import KEY_STRIDE
+from ....shared.geometry import warp
+from ...data.sample import Predicted
+from ...models import outputs, pose
+from ..holes import dilate
+from .unet import Bottleneck, UNet, zero_init
 
 WIDTHS = (48, 80, 128)
 """Channels at four times, twice and once the resolution of the latents."""

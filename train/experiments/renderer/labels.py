@@ -5,11 +5,11 @@ import torch
 from jaxtyping import Float
 from torch import Tensor
 
-from shared import camera
-from shared.clip import KEY_STRIDE, AnnotatedClip, Cameras, Clip, Depth, Flow, Motion
-from train.experiments.renderer.geometry_head import Geometry
-from train.experiments.renderer.network import Rendered
-from train.models import outputs, pose
+from ....shared import camera
+from ....shared.clip import KEY_STRIDE, AnnotatedClip, Cameras, Clip, Depth, Flow, Motion
+from ...models import outputs, pose
+from .geometry_head import Geometry
+from .network import Rendered
 
 
 def annotate(clip: Clip, geometry: Geometry, rendered: Rendered) -> AnnotatedClip:

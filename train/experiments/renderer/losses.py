@@ -5,17 +5,17 @@ from jaxtyping import Bool, Float
 from torch import Tensor
 from torch.nn import functional as F
 
-from shared import camera
-from shared.clip import KEY_STRIDE
-from shared.geometry import warp
-from train.config import Rendering
-from train.data.sample import Batch, Predicted, unit
-from train.experiments.renderer.geometry_head import Geometry
-from train.experiments.renderer.network import Renderer
-from train.experiments.splatting import NEAR_PLANE
-from train.losses import supervised
-from train.losses.reduce import masked_mean
-from train.models import outputs, pose
+from ....shared import camera
+from ....shared.clip import KEY_STRIDE
+from ....shared.geometry import warp
+from ...config import Rendering
+from ...data.sample import Batch, Predicted, unit
+from ...losses import supervised
+from ...losses.reduce import masked_mean
+from ...models import outputs, pose
+from ..splatting import NEAR_PLANE
+from .geometry_head import Geometry
+from .network import Renderer
 
 GRID_STEP_PX = 4
 """The spacing of the points whose tracks are compared."""

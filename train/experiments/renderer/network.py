@@ -11,14 +11,14 @@ from jaxtyping import Bool, Float
 from torch import Tensor, nn
 from torch.nn import functional as F
 
-from shared import camera
-from shared.geometry import warp
-from train.data.sample import Predicted
-from train.experiments import splatting
-from train.experiments.holes import dilate
-from train.experiments.renderer.geometry_head import Geometry, GeometryHead
-from train.experiments.renderer.unet import UNet, zero_init
-from train.models import outputs, pose
+from ....shared import camera
+from ....shared.geometry import warp
+from ...data.sample import Predicted
+from ...models import outputs, pose
+from .. import splatting
+from ..holes import dilate
+from .geometry_head import Geometry, GeometryHead
+from .unet import UNet, zero_init
 
 WIDTHS = (64, 96, 128)
 """Channels at four times, twice and once the resolution of the latents."""

@@ -4,18 +4,18 @@ import torch
 from jaxtyping import Float
 from torch import Tensor
 
-from shared.clip import num_keys
-from train import diffusion
-from train.config import Rendering
-from train.data.noise import Noise
-from train.data.sample import Batch, sent, unit
-from train.encoding import latents
-from train.experiments import detail
-from train.experiments.renderer.losses import Losses, weighted_losses
-from train.experiments.renderer.network import Renderer
-from train.losses import supervised
-from train.models import dit
-from train.models.parts import Models
+from ....shared.clip import num_keys
+from ... import diffusion
+from ...config import Rendering
+from ...data.noise import Noise
+from ...data.sample import Batch, sent, unit
+from ...encoding import latents
+from ...losses import supervised
+from ...models import dit
+from ...models.parts import Models
+from .. import detail
+from .losses import Losses, weighted_losses
+from .network import Renderer
 
 
 def losses(stage: Rendering, models: Models, batch: Batch, noise: Noise) -> Losses:

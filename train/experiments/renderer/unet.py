@@ -8,8 +8,8 @@ from jaxtyping import Float
 from torch import Tensor, nn
 from torch.nn import functional as F
 
-from shared import camera
-from train.models.dpt import Block, Residual
+from ....shared import camera
+from ...models.dpt import Block, Residual
 
 HEAD_CHANNELS = 32
 

@@ -1,0 +1,165 @@
+"""Keeps the imports of earlier releases working: `shared.shards` is `worldreel.shared.shards`, unless the user has a `shared`.
+
+An installation runs `install` whenever Python starts (pipelines/worldreel.pth), so that a program need not import `worldreel`
+first. That is why this module stands outside the package, and imports nothing that takes time.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import warnings
+from importlib import import_module
+from importlib.machinery import ModuleSpec, PathFinder
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from types import CodeType, ModuleType
+    from typing import Any
+
+PACKAGES = ("annotate", "curate", "pipelines", "shared", "train")
+_PREFIX = "worldreel."
+_RENAMED = {
+    "annotate.screen": {"*": "annotate.ingest.screen"},
+    "curate.check": {"Limit": "curate.check.Thresholds"},
+    "curate.corrupt": {"*": "pipelines.evaluate.thresholds.corrupt"},
+    "curate.select": {"Checks": "curate.checks.Checks"},
+    "curate.usable": {"*": "pipelines.evaluate.labels.right"},
+    "shared.knobs": {"Knobs": "shared.config.Config", "*": "shared.config"},
+    "shared.shards": {"index_foreign": "shared.shards.index_plain_tar"},
+    "train.loop": {"TINY": "train.experiments.recipes.TINY"},
+    "train.losses": {"Losses": "train.config.Decoding", "Term": "train.loss.Term"},
+    "train.recipe": {
+        "Keeping": "train.config.Saving",
+        "PAPER": "train.config.recipes.PAPER",
+        "*": "train.experiments.recipes",
+    },
+}
+"""What the documented names of a module are called today. The module may be gone; then `*` names the module of all other names."""
+
+
+def install() -> None:
+    """Puts the finder before all others. In a checkout, Python's own would load our folders a second time under their old names."""
+    if _FINDER in sys.meta_path:
+        sys.meta_path.remove(_FINDER)
+    sys.meta_path.insert(0, _FINDER)
+
+
+def redirect(name: str) -> None:
+    """Makes the import of an old name, which is under way, return the module of the new name."""
+    sys.modules[name] = import_module(_PREFIX + name)
+
+
+class _Finder:
+    """Finds modules by their old names, and gives modules their old attributes."""
+
+    def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
+        if name.startswith(_PREFIX) and name.removeprefix(_PREFIX) in _RENAMED:
+            return _with_old_attributes(name, _find_elsewhere(name, path))
+        if name.partition(".")[0] not in PACKAGES:
+            return None
+        if name in PACKAGES:
+            return _find_elsewhere(name, None) or _alias(name)
+        parent = sys.modules.get(name.rpartition(".")[0])
+        if parent is not None and parent.__name__.startswith(_PREFIX):
+            return _alias(name)
+        if not any(_has_python_files(folder) for folder in path or ()):  # such as a folder `train` with videos
+            return _find_elsewhere(name, path) or _alias(name)
+        return None
+
+
+_FINDER = _Finder()
+
+
+def _find_elsewhere(name: str, path: Sequence[str] | None) -> ModuleSpec | None:
+    """What the other finders make of a name. They do not look for a top-level name in a checkout of worldreel."""
+    for finder in sys.meta_path:
+        if finder is _FINDER or not hasattr(finder, "find_spec"):
+            continue
+        folders = path
+        if finder is PathFinder and path is None:
+            folders = [folder for folder in sys.path if not _is_checkout(folder)]
+        spec = finder.find_spec(name, folders)
+        if spec is not None:
+            return spec
+    return None
+
+
+def _is_checkout(folder: str) -> bool:
+    return all(os.path.isfile(os.path.join(folder, f"{name}.py")) for name in ("worldreel", __name__))
+
+
+def _has_python_files(folder: str) -> bool:
+    """False for a folder of data, which Python takes for a package too."""
+    try:
+        return any(name.endswith(".py") for name in os.listdir(folder))
+    except OSError:  # a package in a zip file
+        return True
+
+
+def _alias(name: str) -> ModuleSpec | None:
+    """The old name of one of our modules, or None if we have no such module."""
+    from importlib.util import find_spec
+
+    try:
+        new = find_spec(_PREFIX + name)
+    except ModuleNotFoundError:
+        return None
+    if new is None:
+        return None
+    loader: Any = _AliasLoader(new)
+    spec = ModuleSpec(name, loader, origin=new.origin)
+    spec.submodule_search_locations = new.submodule_search_locations
+    return spec
+
+
+class _EmptyLoader:
+    """Makes a module without content."""
+
+    def create_module(self, spec: ModuleSpec) -> None:
+        return None
+
+    def exec_module(self, module: ModuleType) -> None:
+        pass
+
+
+class _AliasLoader(_EmptyLoader):
+    """Puts the module of the new name in the place of an empty one."""
+
+    def __init__(self, new: ModuleSpec) -> None:
+        self._new: Any = new
+
+    def exec_module(self, module: ModuleType) -> None:
+        redirect(module.__name__)
+
+    def get_code(self, name: str) -> CodeType:
+        """Serves `python -m pipelines.cli`."""
+        return self._new.loader.get_code(self._new.name)
+
+
+def _with_old_attributes(name: str, spec: ModuleSpec | None) -> ModuleSpec:
+    """Lets a module answer for its renamed attributes. A module that is gone (`spec` is None) has no others."""
+    loader: Any = _EmptyLoader() if spec is None else spec.loader
+    run = loader.exec_module
+
+    def exec_module(module: Any) -> None:
+        run(module)
+        module.__getattr__ = lambda old: _look_up(name.removeprefix(_PREFIX), old)
+
+    loader.exec_module = exec_module
+    return spec or ModuleSpec(name, loader)
+
+
+def _look_up(module: str, old: str) -> Any:
+    """Returns what an attribute is called today, with a DeprecationWarning."""
+    names = _RENAMED[module]
+    if old in names:
+        new = _PREFIX + names[old]
+    elif "*" in names and not old.startswith("_"):
+        new = f"{_PREFIX}{names['*']}.{old}"
+    else:
+        raise AttributeError(f"module {_PREFIX + module!r} has no attribute {old!r}")
+    warnings.warn(f"{module}.{old} is now {new}", DeprecationWarning, stacklevel=3)
+    new_module, _, new_name = new.rpartition(".")
+    return getattr(import_module(new_module), new_name)
