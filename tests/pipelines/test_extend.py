@@ -20,8 +20,8 @@ PLUGINS = PAGE.parents[1] / "examples" / "plugins"
 FLAT = """
 from typing import ClassVar, Literal
 import numpy as np
-from worldreel.annotate.annotator import Annotator
-from worldreel.shared.clip import RawDepth
+from annotate.annotator import Annotator
+from shared.clip import RawDepth
 
 class Flat(Annotator):
     provides: ClassVar = ("raw_depth",)
@@ -35,7 +35,7 @@ class Flat(Annotator):
 
         return annotate
 """
-"""The annotator that this page showed up to 53f2311. It returns the whole clip."""
+"""The annotator that this page showed up to 53f2311. It imports the old names, and returns the whole clip."""
 
 
 @pytest.fixture(scope="module")
@@ -85,7 +85,8 @@ def test_the_page_is_true(place):
     lines[1].append("--set=depth.model=network")
     flat = ["--set=depth.kind=flat", "--set=depth.distance_m=3", "--set=cut.frames=9"]
     lines.append(["annotate", "my_scans:scans", "flat", *short["annotate"], *flat])
-    code = f"from worldreel.pipelines import cli\nfor line in {lines}:\n    print(*line, flush=True); cli.app(line, standalone_mode=False)"
+    code = "from worldreel.pipelines import cli\n"
+    code += f"for line in {lines}:\n    print(*line, flush=True); cli.app(line, standalone_mode=False)"
     env = os.environ | {"PYTHONPATH": os.pathsep.join(map(str, (place / "site", PLUGINS, PAGE.parents[1])))}
     done = subprocess.run([sys.executable, "-c", code], cwd=place, env=env, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr

@@ -1,0 +1,111 @@
+"""worldreel lives beside a project with its own `train.py`, `shared/` and `pipelines/`, from a wheel and from a checkout."""
+
+import os
+import subprocess
+import sys
+import sysconfig
+import venv
+import zipfile
+from pathlib import Path
+
+import pytest
+from hatchling.builders.wheel import WheelBuilder
+
+ROOT = Path(__file__).resolve().parents[1]
+THEIRS = """
+import pipelines.jobs, shared.errors, train
+assert train.OWNER == shared.errors.OWNER == pipelines.jobs.OWNER == "user"
+"""
+OURS = """
+import sys
+before = list(sys.path)
+import worldreel.pipelines.cli, worldreel.train.extensions
+from worldreel.shared.errors import InputError
+assert sys.path == before
+"""
+OLD_NAMES = """
+from shared.errors import InputError
+import train.extensions
+import worldreel.shared.errors, worldreel.train.extensions
+assert InputError is worldreel.shared.errors.InputError
+assert train.extensions is worldreel.train.extensions
+assert train.extensions.__spec__.name == "worldreel.train.extensions"
+"""
+WHOLE_API = """
+if __name__ == "__main__":
+    from torch.utils.data import DataLoader
+
+    out, run = sys.argv[1:]
+    clip = next(worldreel.read_clips(out))
+    (labeled,) = worldreel.label(clip.rgb, recipe="embedded", options=["cameras.horizontal_fov_deg=56"])
+    assert labeled.cameras is not None
+    loader = DataLoader(worldreel.ClipDataset(out), num_workers=1, multiprocessing_context="spawn")
+    assert {batch["id"][0] for batch in loader} == {item["id"] for item in worldreel.stream_clips(out)} != set()
+    (generated,) = worldreel.generate([(clip.rgb[0], "a room")], "generated", run=run, steps=1)
+    assert generated.depth is not None
+"""
+
+pytestmark = pytest.mark.skipif(not (ROOT / "worldreel.py").exists(), reason="building a wheel needs the checkout")
+
+
+@pytest.fixture(scope="module", params=["standard", "editable"])
+def python(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The Python of a new environment with this kind of wheel. It borrows the dependencies, but no `.pth` file, from ours."""
+    folder = tmp_path_factory.mktemp(request.param)
+    venv.create(folder, symlinks=True)
+    (site,) = folder.glob("lib/*/site-packages")
+    (wheel,) = WheelBuilder(str(ROOT)).build(directory=str(folder), versions=[request.param])
+    with zipfile.ZipFile(wheel) as archive:
+        archive.extractall(site)
+    (site / "zz_dependencies.pth").write_text(sysconfig.get_path("purelib"))
+    return folder / "bin" / "python"
+
+
+@pytest.fixture
+def project(tmp_path: Path) -> Path:
+    """A user's project with a module, a package, and a folder without `__init__.py` that have our names."""
+    for name in ("train.py", "shared/__init__.py", "shared/errors.py", "pipelines/jobs.py"):
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text("OWNER = 'user'")
+    return tmp_path
+
+
+def run(folder: Path, *command: object) -> subprocess.CompletedProcess[str]:
+    environment = {name: value for name, value in os.environ.items() if name not in ("PYTHONPATH", "PYTHONSAFEPATH")}
+    done = subprocess.run(list(map(str, command)), cwd=folder, env=environment, capture_output=True, text=True)
+    assert done.returncode == 0, done.stderr
+    return done
+
+
+@pytest.mark.parametrize("code", [THEIRS + OURS, OURS + THEIRS], ids=["theirs first", "ours first"])
+def test_a_project_keeps_its_modules(python: Path, project: Path, code: str) -> None:
+    run(project, python, "-c", code)
+
+
+@pytest.mark.parametrize("name", ["shared.shards", "pipelines.cli"])
+def test_a_users_package_gets_none_of_our_modules(python: Path, project: Path, name: str) -> None:
+    run(project, python, "-c", f"import importlib.util, worldreel; assert importlib.util.find_spec('{name}') is None")
+
+
+def test_old_names_work_without_importing_worldreel_first(python: Path, tmp_path: Path) -> None:
+    run(tmp_path, python, "-c", OLD_NAMES)
+
+
+def test_old_names_work_beside_a_folder_of_data(python: Path, tmp_path: Path) -> None:
+    (tmp_path / "train").mkdir()
+    (tmp_path / "train" / "video.mp4").touch()
+    run(tmp_path, python, "-c", OLD_NAMES)
+
+
+def test_old_names_work_in_a_checkout_that_is_not_installed() -> None:
+    run(ROOT, sys.executable, "-S", "-c", OLD_NAMES)
+
+
+def test_the_old_module_of_the_command_line_runs(python: Path, tmp_path: Path) -> None:
+    assert run(tmp_path, python, "-m", "pipelines.cli", "--version").stdout.startswith("worldreel 0.")
+
+
+@pytest.mark.slow
+def test_a_project_uses_the_whole_api(python: Path, project: Path, trained: Path) -> None:
+    (project / "main.py").write_text(THEIRS + OURS + WHOLE_API + THEIRS)
+    run(project, python, "main.py", trained / "data", trained / "run")
