@@ -32,6 +32,7 @@ nav:
       - Maintain a dataset: maintain.md
       - Export: export.md
       - Train: train.md
+      - What the model is taught: targets.md
       - Resume and change a run: runs.md
       - Generate: generate.md
       - Audit, publish, compare: audit.md

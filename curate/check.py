@@ -88,7 +88,11 @@ class Check(Config):
     """Score -> the errors that it must detect, by their names in `pipelines.evaluate.thresholds.corrupt`. `worldreel evaluate
     calibrate` measures how many of them the threshold rejects."""
     per_instance: ClassVar[tuple[str, ...]] = ()
-    """The scores of scene flow that are also measured for each instance; see `INSTANCE_SEPARATOR`."""
+    """The scores of scene flow along the viewing ray that are also measured for each instance; see `INSTANCE_SEPARATOR`."""
+    is_along_ray: ClassVar[bool] = False
+    """Whether a failure doubts scene flow only along the viewing ray. Training then keeps the motion across it."""
+    weighted_flags: ClassVar[tuple[str, ...]] = ()
+    """The scores whose doubt the weights of the targets express already. Their flags do not make a clip rarer in training."""
     is_confidence: ClassVar[bool] = False
     """Whether the scores measure errors of labels. They then grade the quality, and `evaluate sweep` scales their thresholds."""
 

@@ -112,7 +112,7 @@ class CurateRecipe(Config):
     keep: Literal["pass", "flag"] = "flag"
     """The worst outcome that is kept."""
     flagged_weight: Annotated[float, Field(gt=0, le=1)] = 0.5
-    """How often flagged clips are drawn, compared with those that passed."""
+    """How often flagged clips are drawn, compared with those that passed. A guessed focal length does not count."""
     partial_weight: Annotated[float, Field(ge=0, le=1)] = 0.5
     """How often clips that are usable in part are drawn, compared with those that passed. Only their trusted labels are used."""
     best: Best = Best()

@@ -151,9 +151,12 @@ def _selection_rows(judged: JudgedTable, source: UInt64[np.ndarray, " N"], recip
         table,
         shard=pc.binary_join_element_wise("shards", judged.table["shard"], "/"),  # pyright: ignore[reportAttributeAccessIssue]
         level=judged.levels(),
+        weight=judged.draw_weights(recipe.flagged_weight),
         reasons=judged.reasons(),
         trusted=_label_lists(doubted == 0),
-        **stretches.frame_columns(doubted, judged.table["num_frames"].fill_null(0).to_numpy()),
+        **stretches.frame_columns(
+            doubted, judged.doubted_across_ray(recipe.keep), judged.table["num_frames"].fill_null(0).to_numpy()
+        ),
         usable=judged.usable(recipe.keep),
         source_hash=source,
         complexity=_complexity(judged.table),
@@ -212,7 +215,7 @@ def _decide(clip: UInt64[np.ndarray, " N"], table: pa.Table, corpus: Corpus, rec
             usable[row] = False
         reasons = pa.array(texts, pa.list_(pa.string()))
     keep = level <= OUTCOMES.index(recipe.keep)
-    weight = np.where(level > 0, np.float32(recipe.flagged_weight), np.float32(1)) * keep
+    weight = table["weight"].to_numpy() * keep
     factors = corpus.factors(clip, table["dataset"])
     partial_weight = np.float32(recipe.partial_weight) * (usable & ~keep) * factors
     return _with_columns(

@@ -49,22 +49,30 @@ def worst_steps(
     return {score: worst(scores.values()), **scores} if scores else {}
 
 
-def frame_columns(doubted: Int32[np.ndarray, "N L"], num_frames: Int32[np.ndarray, " N"]) -> dict[str, pa.Array]:
-    """The columns `trusted_frames` and `kept_frames`, from the stretches in which each of `LABELS` is in doubt."""
-    cases = np.ascontiguousarray(np.column_stack((num_frames, doubted)), np.int32)
+def frame_columns(
+    doubted: Int32[np.ndarray, "N L"], across: Int32[np.ndarray, " N"], num_frames: Int32[np.ndarray, " N"]
+) -> dict[str, pa.Array]:
+    """The columns `trusted_frames`, `kept_frames` and `across_frames`.
+
+    `doubted` has the stretches in which each of `LABELS` is in doubt, and `across` those of scene flow across the viewing ray.
+    """
+    cases = np.ascontiguousarray(np.column_stack((num_frames, across, doubted)), np.int32)
     as_bytes = cases.view(np.dtype((np.void, cases.shape[1] * cases.itemsize)))[:, 0]
     _, examples, case_of_row = np.unique(
         as_bytes, return_index=True, return_inverse=True
     )  # there are few distinct ones
     trusted = []
     kept = []
-    for frames, *sets in cases[examples].tolist():
+    trusted_across = []
+    for frames, doubted_across, *sets in cases[examples].tolist():
+        trusted_across.append([] if doubted_across == ABSENT else _frames_without(doubted_across, frames))
         present = {label: one for label, one in zip(LABELS, sets) if one != ABSENT}
         trusted.append({label: _frames_without(one, frames) for label, one in present.items()})
         kept.append(_frames_without(reduce(or_, present.values()), frames) if present else [])
     return {
         "trusted_frames": pa.array(trusted, TRUST.field("trusted_frames").type).take(case_of_row),
         "kept_frames": pa.array(kept, FRAMES).take(case_of_row),
+        "across_frames": pa.array(trusted_across, FRAMES).take(case_of_row),
     }
 
 

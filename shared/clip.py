@@ -175,6 +175,10 @@ class Motion:
         _check_finite("scene flow", self.scene_flow)
         _check_finite("key scene flow", self.key_scene_flow)
 
+    def static(self, frames: int | slice = slice(None)) -> Bool[np.ndarray, "*frames H W"]:
+        """True at the pixels of these frames that are confirmed to be static: neither dynamic nor unknown."""
+        return ~self.dynamic[frames] if self.unknown is None else ~(self.dynamic[frames] | self.unknown[frames])
+
     @classmethod
     def of_masks(cls, dynamic: Bool[np.ndarray, "T H W"], source: str, **others: Any) -> "Motion":
         """Creates motion labels whose scene flow is not known yet. `others` are further fields, such as `instances`."""

@@ -32,7 +32,7 @@ from .data.latent_cache import LatentWriter
 from .data.stream import Stream
 from .encoding import text_encoders
 from .models.parts import Models
-from .monitoring import preview
+from .monitoring import first_samples, preview
 from .monitoring.validation import Validation
 from .preflight import checks
 from .progress import Diverged, Progress
@@ -46,7 +46,7 @@ __all__ = ["PAPER", "Outcome", "TrainRecipe", "train"]
 TOLERATED_DAMAGED_CLIPS = 8
 """This many damaged clips never end a run, unless they are most of its clips."""
 WORKING = (
-    *("recipe.yaml", "metrics.jsonl", "events.jsonl", "loss.png", "wandb-run", WENT_BACK),
+    *("recipe.yaml", "metrics.jsonl", "events.jsonl", "loss.png", first_samples.FILE_NAME, "wandb-run", WENT_BACK),
     *("checkpoints", "preflight", "samples", "model", "model.partial", "model.abandoned", pins.FOLDER),
 )
 """The files and folders of RUN that training replaces or deletes."""
@@ -214,6 +214,12 @@ class _Trainer:
                 "no clip has a caption, so the model will not learn to follow descriptions of a scene: "
                 f"run `worldreel tools caption {self.root}`, then `worldreel curate {self.root}`",
             )
+        for phase in recipe.phases:
+            if not self.stream.has_labels(phase.stage.needs(recipe.model)):
+                sentence = (
+                    f"the stage `{phase.stage.kind}` will learn nothing, because no clip has the labels that it needs"
+                )
+                self.log.tell("no_labels", f"{sentence}; --dry-run names them")
         if recipe.motion_words and not any(selection.has(name, recipe.partial_clips) for name in WORDS.names):
             self.log.tell(
                 "no_motion_words",
@@ -231,6 +237,9 @@ class _Trainer:
     def run_phases(self) -> Outcome:
         """Trains until the last step, or until the run is asked to stop; exports the model at the end."""
         last_step = self.recipe.num_steps
+        with self.world.together():
+            if self.world.is_first and self.step == 0:
+                first_samples.write(self.recipe, self.root, self.stream, self.folder)
         if self.progress.is_at_end_of_phase:  # the run may have failed before it could measure its last weights
             phase = self.recipe.phases[self.recipe.phase_at(self.step - 1)[0]]
             self.progress.judge_last_weights(partial(self._measure, phase))
@@ -255,6 +264,7 @@ class _Trainer:
         self.stepper = stepper = self._stepper(phase, first)
         self.progress.begin_phase(phase, first, self._describe_data(), partial(self._measure, phase))
         meter = Meter(self.models, stages.networks([phase], self.models), self.world.device, self.world.size)
+        stream = self.stream.of_phase(self.recipe, phase)
         pin = self.world.device.type == "cuda" and not self.recipe.reading.keep
         # closing ends the decoding workers: they ignore signals, so this process could not end before them
         with closing(reader.batches(self._samples(phase, last, self.recipe.reading), pin=pin)) as batches:
@@ -263,7 +273,7 @@ class _Trainer:
                     result = stepper(batches, self.step, self.step - first, self.stop)
                 except NotFinite as error:
                     self.progress.stop_not_finite(error)
-                meter.step(self.stream.size(self.step), stepper.recipe.batch)
+                meter.step(stream.size(self.step), stepper.recipe.batch)
                 self.progress.count(result.loss, result.norm, result.skipped)
                 self.stopping = result.stopping
                 stepper.is_torn = False
@@ -339,7 +349,7 @@ class _Trainer:
         renders = any(isinstance(phase.stage, Rendering) for phase in phases)  # it needs the pixels, cached or not
         recipe = self.recipe.of_phase(phase)
         return reader.Samples(
-            self.stream.with_batch(recipe.batch),
+            self.stream.of_phase(self.recipe, phase),
             self.root,
             [phase.stage for phase in phases],
             reading,

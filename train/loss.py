@@ -8,9 +8,26 @@ from ..shared.config import Config
 
 Weight = Annotated[float, Field(ge=0)]
 
-SCENE = frozenset({"depth.z", "motion.sky", "points", "cameras"})
-"""The parts of a clip that give depth, points and cameras, and the unit of length."""
+SCENE = frozenset({"depth.z", "depth.confidence", "motion.sky", "motion.unknown", "points", "cameras"})
+"""The parts of a clip that give depth, points and cameras, their weights, and the unit of length."""
 MOTION = frozenset({"motion.dynamic", "motion.key_scene_flow", "motion.key_scene_flow_valid"})
+GEOMETRY = ("depth", "flow")
+"""The labels of the geometry latent, by their names in the selection's column `trusted`."""
+LABELS_OF_LOSS = {
+    "diffusion_geometry": GEOMETRY,
+    "depth": ("depth",),
+    "sky": ("depth",),
+    "points": ("depth", "cameras"),
+    "cameras": ("cameras",),
+    "mask": ("dynamic",),
+    "scene_flow": ("dynamic",),
+    "depth_consistency": ("depth", "cameras", "dynamic"),
+    "smooth_flow": ("dynamic",),
+    "reprojection": ("flow", "dynamic"),
+    "static_depth": ("flow", "dynamic"),
+    "agreement": ("flow",),
+}
+"""The labels without which a sample does not have a loss. Every sample has the losses that are not named."""
 
 
 class Term(Config):

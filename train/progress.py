@@ -12,6 +12,7 @@ from ..shared.errors import InputError
 from ..shared.process import terminal
 from .checkpoint import checkpoints, export, pins
 from .config import Phase
+from .data import targets
 from .monitoring import preview
 from .monitoring.log import Log
 from .request import Request, Start
@@ -54,6 +55,19 @@ class Progress:
         self.log = Log(
             run, self.recipe.logging, first_step=self.step, last_step=self.recipe.num_steps, writes=world.is_first
         )
+        if self.step and self.record.targets < targets.VERSION:
+            self._begin_corrected_targets()
+        self.record.targets = targets.VERSION
+
+    def _begin_corrected_targets(self) -> None:
+        """Says that a run of an earlier release resumes with today's targets, and measures its loss level anew."""
+        kind = self.recipe.phases[self.recipe.phase_at(self.step - 1)[0]].stage.kind
+        self.record.health = self.record.health.for_other_loss(kind, kind)
+        sentence = (
+            f"{self.request.run} was begun by an earlier release, and resumes with corrected targets: missing depth is no longer "
+            "taught as sky, doubts are weights, and the decoder learns the sky; its losses may jump"
+        )
+        self.log.tell("targets_corrected", sentence, step=self.step)
 
     @property
     def step(self) -> int:

@@ -15,7 +15,7 @@ from ..shared.config import load
 from ..shared.errors import InputError
 from .config import DecoderConfig, TrainRecipe
 from .models import pose
-from .models.upgrade import CAMERA_OUTPUT_LAYER, rename_renderer_weight, upgrade_decoder
+from .models.upgrade import CAMERA_OUTPUT_LAYER, SKY_HEAD, rename_renderer_weight, upgrade_decoder
 from .monitoring import log
 
 _METADATA = "torch.distributed.checkpoint.metadata"
@@ -45,8 +45,8 @@ def rename_checkpoint_tensor(stored: str) -> str:
 
 
 def may_be_missing(name: str) -> bool:
-    """True for tensors that checkpoints of the releases up to 4adf171 lack: the running statistics of the VAE."""
-    return name.startswith("statistics/")
+    """True for tensors that checkpoints of earlier releases lack: the running statistics of the VAE, and the head of the sky."""
+    return name.startswith("statistics/") or SKY_HEAD in name
 
 
 def add_record(state: dict[str, Any], run: Path) -> dict[str, Any]:

@@ -24,6 +24,7 @@ class Degenerate(Check):
     advice: ClassVar = dict.fromkeys(
         ("is_planar", "is_drawn"), "only their video, flow and masks are of use; train with partial_clips=true"
     )
+    weighted_flags: ClassVar = ("is_focal_weak",)
     is_drawn: Thresholds | None = _REJECT
     """The frames show a screen, a slide or a drawing, which has no cameras and no depth."""
     is_planar: Thresholds | None = _REJECT

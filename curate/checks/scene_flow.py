@@ -61,11 +61,13 @@ class BodySize(FormerBodySize):
 
     complaint: ClassVar[str] = "the dynamic objects grow or shrink as they move"
     doubts: ClassVar = SCENE_FLOW
+    is_along_ray: ClassVar[bool] = True
     per_instance: ClassVar = ("size_error",)
     is_confidence: ClassVar[bool] = True
     size_error: Thresholds | None = Thresholds(fail_above=0.7)
     """The motion in depth that would let an instance keep its size, as a share of its motion. An instance beyond the threshold
-    loses its scene flow, and so does the clip if less than a quarter of its dynamic pixels is left. Only estimated depth has it."""
+    loses its motion along the viewing ray, and so does the clip if less than a quarter of its dynamic pixels is left. Only
+    estimated depth has it."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:
@@ -84,6 +86,7 @@ class UnseenMotion(Check):
     complaint: ClassVar[str] = "the depth network saw too few frames to observe how the objects move in depth"
     doubts: ClassVar = SCENE_FLOW
     advice: ClassVar = {"unseen_share": "annotate with depth.every=1, so that the depth network sees all frames"}
+    is_along_ray: ClassVar[bool] = True
     per_instance: ClassVar = ("unseen_share",)
     unseen_share: Thresholds | None = Thresholds(fail_above=0.5)
     """The share of an instance's motion that is no steady translation from one seen frame to the next, times the share of the

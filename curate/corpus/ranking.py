@@ -72,6 +72,7 @@ class Corpus:
             "has_phash": phash.is_valid().to_numpy(zero_copy_only=False),
             "embedding": position[alive].astype(np.int32),
             "level": level[alive],
+            "weight": judged.draw_weights(self._recipe.flagged_weight)[alive],
             "quality": quality[alive],
             "seconds": (table["num_frames"].to_numpy() / table["fps"].to_numpy()).astype(np.float32),
             "faults": _faults(table, level[alive], level[alive] > OUTCOMES.index(self._recipe.keep)),
@@ -100,7 +101,7 @@ class Corpus:
             self._reject(columns, used, beyond, f"balance: more than {max_clips} clips have its {facet}")
         kept = used & is_whole
         self._keep_best(columns, kept, recipe.best)
-        weight = np.where(level > 0, recipe.flagged_weight, 1.0) * kept
+        weight = columns["weight"].astype(np.float64) * kept
         if recipe.balance.by and kept.any():
             rows = _rank_rows(kept, columns["clip"])
             groups = [columns[facets.column(facet)][rows] for facet in recipe.balance.by]

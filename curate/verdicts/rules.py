@@ -8,7 +8,7 @@ from functools import cache
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
-from jaxtyping import Bool, Int8, Int32, Int64
+from jaxtyping import Bool, Float32, Int8, Int32, Int64
 
 from ...shared.config import Config
 from ...shared.shards.index import SCORE, distinct_texts
@@ -57,6 +57,10 @@ class Finding:
     """The labels that the finding puts in doubt; none if it is not about labels, as with a wrong licence."""
     where: Int32[np.ndarray, " N"] | None = None
     """For each row, the set of stretches that lose the doubted labels if the clip is not kept. None: all."""
+    is_along_ray: bool = False
+    """See `Check.is_along_ray`."""
+    is_weighted: bool = False
+    """Whether the score is one of `Check.weighted_flags`."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -105,6 +109,16 @@ class JudgedTable:
             where = stretches.ALL if finding.where is None else finding.where[:, None]
             doubted[finding.rows] |= np.where(np.isin(LABELS, finding.doubts), where, 0)
         return np.where(present, doubted, np.int32(stretches.ABSENT))
+
+    def doubted_across_ray(self, keep: Outcome) -> Int32[np.ndarray, " N"]:
+        """The set of stretches in which scene flow is doubted across the viewing ray too."""
+        others = tuple(finding for finding in self.findings if not finding.is_along_ray)
+        return replace(self, findings=others).doubted(keep)[:, LABELS.index("scene_flow")]
+
+    def draw_weights(self, flagged_weight: float) -> Float32[np.ndarray, " N"]:
+        """How often each clip is drawn if it is kept. A flag does not count if the weights of the targets express it."""
+        others = tuple(finding for finding in self.findings if not finding.is_weighted)
+        return np.where(replace(self, findings=others).levels() > 0, np.float32(flagged_weight), np.float32(1))
 
     def usable(self, keep: Outcome) -> Bool[np.ndarray, " N"]:
         """True for the clips that pass, and for those that fail only because some labels are in doubt."""
@@ -192,7 +206,14 @@ def judge_scores(table: pa.Table, checks: Config, rows: Rows, keep: Outcome = "f
                 doubts = doubted_labels(check, score)
                 where = _stretches_beyond(table, score, losing, rows[beyond])
                 yield Finding(
-                    outcome=outcome, gate=gate, rows=rows[beyond], reasons=reasons, doubts=doubts, where=where
+                    outcome=outcome,
+                    gate=gate,
+                    rows=rows[beyond],
+                    reasons=reasons,
+                    doubts=doubts,
+                    where=where,
+                    is_along_ray=isinstance(check, Check) and check.is_along_ray,
+                    is_weighted=isinstance(check, Check) and score in check.weighted_flags,
                 )
 
 

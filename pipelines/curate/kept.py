@@ -57,7 +57,7 @@ ALL_CLIPS = ClipFilter()
 def _kept_row(folder: str, row: Row, run: Frames | None, doubted: list[int] | None, pixels: PixelFilter) -> Row:
     """The index row of what is kept of a clip. Its `work_key` differs if these are other labels than the stored ones."""
     if pixels.parts:
-        options = pixels.model_dump()
+        options = pixels.model_dump(exclude={"soft_weights"})
         row = row | {"pixels": options, "work_key": f"{row['work_key']}:{config.digest(options)}"}
     if doubted:
         row = row | {"doubted_instances": doubted, "work_key": f"{row['work_key']}:{doubted}"}

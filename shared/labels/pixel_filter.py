@@ -1,4 +1,5 @@
-"""The pixel filter marks unreliable pixels of labels as not valid. It is applied when labels are read; shards are not changed.
+"""The pixel filter finds unreliable pixels of labels. They get no weight (`weights.py`), or are marked as not valid for
+readers that take no weights. Shards are not changed.
 
 `curate` writes its options into the selection, and every reader of that selection applies them. Lengths are in pixels of an image
 whose longer side is 720, whatever the size of the labels.
@@ -38,10 +39,13 @@ class PixelFilter(Config):
     """Scene flow is not used where the flow network's uncertainty is above this threshold."""
     min_confidence: Annotated[float, Field(ge=0, le=1)] = 0.0
     """Depth is not used where its stored confidence is below this threshold. Depth without a confidence is always used."""
+    soft_weights: bool = True
+    """Weigh each target by the confidence of its depth, flow and focal length. Otherwise every weight is 0 or 1."""
 
     def __repr_args__(self) -> Iterator[tuple[str | None, Any]]:
         """Checkpoints and latent caches store a hash of the `repr`, so an option added later appears in it only if it is set."""
-        return ((name, value) for name, value in super().__repr_args__() if name != "min_confidence" or value)
+        unset = (("min_confidence", 0.0), ("soft_weights", True))
+        return (option for option in super().__repr_args__() if option not in unset)
 
     @property
     def parts(self) -> frozenset[str]:
@@ -58,7 +62,7 @@ class PixelFilter(Config):
 
     def metadata(self) -> dict[bytes, bytes]:
         """These options as metadata for the schema of a selection; empty if no option is set."""
-        return {METADATA: json.dumps(self.model_dump()).encode()} if self.parts else {}
+        return {METADATA: json.dumps(self.model_dump()).encode()} if self != PixelFilter() else {}
 
     @classmethod
     def of(cls, metadata: Mapping[bytes, bytes] | None) -> "PixelFilter":
@@ -93,14 +97,14 @@ def near_step(z: Float32[np.ndarray, "H W"], valid: Bool[np.ndarray, "H W"], rea
     return cv2.dilate((farthest / STEP_RATIO > nearest).astype(np.uint8), within_reach) > 0
 
 
-def _filter_depth(clip: AnnotatedClip, options: PixelFilter) -> AnnotatedClip:
-    if clip.depth is None:
-        return clip
+def reliable_depth(clip: AnnotatedClip, options: PixelFilter) -> Bool[np.ndarray, "T H W"]:
+    """True where the clip's depth is valid and passes the filter."""
+    assert clip.depth is not None
     valid = clip.depth.valid.copy()
     if clip.depth.confidence is not None:
         valid &= clip.depth.confidence >= options.min_confidence
     if options.edge_px is not None:
-        reach = max(1, round(options.edge_px / _reference_scale(clip)))
+        reach = max(1, round(options.edge_px / _reference_scale(clip.shape)))
         for frame, z, was_valid in zip(valid, clip.depth.z, clip.depth.valid):
             frame &= ~near_step(z, was_valid, reach)
     if options.residual_px is not None and clip.cameras is not None and clip.flow is not None:
@@ -108,6 +112,13 @@ def _filter_depth(clip: AnnotatedClip, options: PixelFilter) -> AnnotatedClip:
         if clip.motion is not None:
             unexplained &= ~clip.motion.dynamic[:-1]
         valid[:-1] &= ~unexplained
+    return valid
+
+
+def _filter_depth(clip: AnnotatedClip, options: PixelFilter) -> AnnotatedClip:
+    if clip.depth is None:
+        return clip
+    valid = reliable_depth(clip, options)
     z = np.where(valid, clip.depth.z, np.float32(0))
     points = clip.points and replace(clip.points, valid=clip.points.valid & (valid | ~clip.depth.valid))
     return clip.with_(depth=replace(clip.depth, z=z, valid=valid), points=points)
@@ -128,7 +139,7 @@ def _rigid_flow_errors(clip: AnnotatedClip, depth: Depth, cameras: Cameras, flow
         next_from_this = camera.invert(poses[after]) @ poses[this]
         z = torch.tensor(depth.z[this]).double()
         rigid, z_next = camera.rigid_flow(z, next_from_this, intrinsics[this], intrinsics[after])
-        error = (torch.tensor(flow.forward[this]) - rigid).norm(dim=-1) * _reference_scale(clip)
+        error = (torch.tensor(flow.forward[this]) - rigid).norm(dim=-1) * _reference_scale(clip.shape)
         is_known = torch.tensor(depth.valid[this]) & (z_next > 0)
         errors[t] = torch.where(is_known, error, 0)[0].float().numpy()
     return errors
@@ -137,17 +148,16 @@ def _rigid_flow_errors(clip: AnnotatedClip, depth: Depth, cameras: Cameras, flow
 def _filter_motion(clip: AnnotatedClip, options: PixelFilter) -> AnnotatedClip:
     if clip.motion is None:
         return clip
-    scale = _reference_scale(clip)
     valid = clip.motion.scene_flow_valid
     key_valid = clip.motion.key_scene_flow_valid
-    valid = _remove_unreliable(valid, clip.flow, options, scale)
+    valid = with_reliable_flow(valid, clip.flow, options)
     if key_valid is not None:
-        key_valid = _remove_unreliable(key_valid, clip.key_flow, options, scale)
+        key_valid = with_reliable_flow(key_valid, clip.key_flow, options)
     return clip.with_(motion=replace(clip.motion, scene_flow_valid=valid, key_scene_flow_valid=key_valid))
 
 
-def _remove_unreliable(
-    valid: Bool[np.ndarray, "P H W"], flow: Flow | None, options: PixelFilter, scale: float
+def with_reliable_flow(
+    valid: Bool[np.ndarray, "P H W"], flow: Flow | None, options: PixelFilter
 ) -> Bool[np.ndarray, "P H W"]:
     """`valid` without the pixels whose flow is inconsistent or uncertain."""
     if flow is None:
@@ -158,12 +168,12 @@ def _remove_unreliable(
         from ..geometry import warp
 
         error = warp.cycle_error(torch.tensor(flow.forward), torch.tensor(flow.backward))
-        valid = valid & (error * scale <= options.cycle_px).numpy()
+        valid = valid & (error * _reference_scale(valid.shape) <= options.cycle_px).numpy()
     if options.uncertainty is not None and flow.uncertainty is not None:
         valid = valid & (flow.uncertainty <= options.uncertainty)
     return valid
 
 
-def _reference_scale(clip: AnnotatedClip) -> float:
+def _reference_scale(shape: tuple[int, ...]) -> float:
     """The factor from pixels of the labels to pixels at `REFERENCE_SIDE_PX`."""
-    return REFERENCE_SIDE_PX / max(clip.shape[1:])
+    return REFERENCE_SIDE_PX / max(shape[1:])

@@ -2,9 +2,10 @@
 
 A consumer gets all frames of a kept clip, and the `kept_frames` of a clip that is usable in part. The trainer draws windows from
 them. All others need one sequence of each clip, and take the longest stretch. The pixel filter applies to all.
+With `partial_clips`, the trainer takes the frames that have the labels which its stage needs.
 """
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -15,14 +16,19 @@ from jaxtyping import Float32, Int32
 
 from .. import shards
 from ..clip import KEY_STRIDE, AnnotatedClip
-from ..labels import pixel_filter
+from ..labels import pixel_filter, weights
 from ..labels.pixel_filter import PixelFilter
+from ..labels.weights import ACROSS, Doubts, Weights
 from .selection import LABELS, Frames
 
 WEIGHTING = ("keep", "weight", "partial_weight", "trusted", "num_frames", "kept_frames")
 """The columns that decide whether a clip is used, and how often it is drawn."""
 NAMED_CLIPS = 3
 """The number of clips that a message about unusable clips names."""
+
+Needs = tuple[tuple[str, ...], ...]
+"""The sets of labels with which frames are of use to a consumer, the best first. The empty set takes any frames."""
+GEOMETRY_IF_POSSIBLE: Needs = (("depth", "flow"), ())
 
 
 def kept_lengths(rows: pa.Table | pa.RecordBatch) -> Int32[np.ndarray, " N"]:
@@ -43,19 +49,59 @@ def untrusted(trusted: Collection[str] | None) -> frozenset[str]:
 
 
 def untrusted_in(row: Mapping[str, Any], window: Frames) -> frozenset[str]:
-    """The labels of a row of the selection that are not trusted in all of these frames."""
-    return untrusted(row.get("trusted")) - {
-        label
-        for label, stretches in (row.get("trusted_frames") or {}).items()
-        if any(one["first"] <= window.first and window.last <= one["last"] for one in stretches or ())
-    }
+    """The labels of a row of the selection that are not trusted in all of these frames, with `ACROSS` if that is not either."""
+    stretches = row.get("trusted_frames") or {}
+    labels = {label for label in untrusted(row.get("trusted")) if not _covers(stretches.get(label), window)}
+    if "scene_flow" in labels and not _covers(row.get("across_frames"), window):
+        labels.add(ACROSS)
+    return frozenset(labels)
 
 
-def window_starts(row: Mapping[str, Any], frames: int) -> list[int]:
-    """The latent frames at which a window of this length may start: within the kept frames of a clip, if it fits there."""
-    stretches = row.get("kept_frames") or ()
-    starts = [start for one in stretches for start in range(one["first"], one["last"] - frames + 2, KEY_STRIDE)]
-    return starts or list(range(0, row["num_frames"] - frames + 1, KEY_STRIDE))
+def _covers(stretches: Sequence[Mapping[str, int]] | None, window: Frames) -> bool:
+    return any(one["first"] <= window.first and window.last <= one["last"] for one in stretches or ())
+
+
+def doubts_in(row: Mapping[str, Any], window: Frames, pixels: PixelFilter) -> Doubts:
+    """All that a row of the selection says against these frames."""
+    return Doubts(labels=untrusted_in(row, window), instances=tuple(row.get("doubted_instances") or ()), pixels=pixels)
+
+
+def usable_stretches(row: Mapping[str, Any], needs: Needs, min_frames: int, *, partial_clips: bool) -> list[Frames]:
+    """The stretches of at least `min_frames` that have the best possible set of `needs`; none if no set is possible.
+
+    Without `partial_clips`, they lie within the kept frames.
+    """
+    for labels in needs:
+        stretches = [Frames(0, row["num_frames"] - 1)]
+        if not partial_clips and not row["keep"]:
+            stretches = _intersect(stretches, row.get("kept_frames"))
+        for label in untrusted(row.get("trusted")).intersection(labels):
+            stretches = _intersect(stretches, (row.get("trusted_frames") or {}).get(label))
+        long_enough = [stretch for stretch in stretches if stretch.length >= min_frames]
+        if long_enough:
+            return long_enough
+    return []
+
+
+def _intersect(stretches: Sequence[Frames], others: Sequence[Mapping[str, int]] | None) -> list[Frames]:
+    common = (
+        Frames(max(one.first, other["first"]), min(one.last, other["last"]))
+        for one in stretches
+        for other in others or ()
+    )
+    return [stretch for stretch in common if stretch.length > 0]
+
+
+def windows(row: Mapping[str, Any], needs: Needs, frames: int, *, partial_clips: bool) -> list[Frames]:
+    """The windows of this length that begin at a latent frame, are usable, and lack the fewest labels."""
+    found = [
+        Frames(start, start + frames - 1)
+        for stretch in usable_stretches(row, needs, frames, partial_clips=partial_clips)
+        for start in range(stretch.first, stretch.last - frames + 2, KEY_STRIDE)
+    ]
+    num_untrusted = [len(untrusted_in(row, window)) for window in found]
+    fewest = min(num_untrusted, default=0)
+    return [window for window, count in zip(found, num_untrusted) if count == fewest]
 
 
 def sampling_weights(
@@ -69,10 +115,10 @@ def sampling_weights(
     otherwise = batch["partial_weight"].fill_null(0.0).to_numpy() if "partial_weight" in batch.schema.names else 0.0
     if not partial_clips:
         otherwise = np.where(kept_lengths(batch) >= min_frames, otherwise, 0.0)
-    weights = np.where(keep, weight, otherwise).astype(np.float32)
+    drawn = np.where(keep, weight, otherwise).astype(np.float32)
     if "trusted" in batch.schema.names:
-        weights *= per_trusted(batch, lambda trusted: trusted is None or "video" in trusted).astype(bool)
-    return weights
+        drawn *= per_trusted(batch, lambda trusted: trusted is None or "video" in trusted).astype(bool)
+    return drawn
 
 
 def per_trusted(batch: pa.RecordBatch, function: Callable[[list[str] | None], Any]) -> np.ndarray:
@@ -90,7 +136,9 @@ def longest_stretch(row: Mapping[str, Any]) -> Frames | None:
 
 def instance_parts(row: Mapping[str, Any], parts: Collection[str]) -> set[str]:
     """What must be read beside these parts to take the row's `doubted_instances` out of their scene flow."""
-    is_needed = row.get("doubted_instances") and any(part.startswith("motion") for part in parts)
+    is_needed = row.get("doubted_instances") and any(
+        part == "motion" or part.endswith("scene_flow_valid") for part in parts
+    )
     return {"motion.dynamic", "motion.instances"} if is_needed else set()
 
 
@@ -106,6 +154,15 @@ def read_kept(root: str, row: Mapping[str, Any], parts: Collection[str] | None =
         return clip
     unwanted = {part.partition(".")[0] for part in needed} - {part.partition(".")[0] for part in parts}
     return clip.with_(**dict.fromkeys(unwanted))
+
+
+def read_weighted(root: str, row: Mapping[str, Any], parts: Collection[str]) -> Weights:
+    """Reads the same frames as `read_kept`, for a consumer that takes weights. No doubt changes a value of their `clip`."""
+    stretch = longest_stretch(row)
+    pixels = PixelFilter.model_validate(row.get("pixels", {}))
+    clip = shards.read_clip(root, row, {*parts, *weights.PARTS, *pixels.parts, *instance_parts(row, weights.PARTS)})
+    clip = start_at_origin(clip.cut(*stretch)) if stretch else clip
+    return Weights(clip, Doubts(instances=tuple(row.get("doubted_instances") or ()), pixels=pixels))
 
 
 def start_at_origin(clip: AnnotatedClip) -> AnnotatedClip:

@@ -63,7 +63,8 @@ TRUST = pa.schema(
         ("quality", pa.float32()),  # from 0 to 1, higher is better
         ("trusted_frames", pa.struct([(label, FRAMES) for label in LABELS])),  # null for a label that the clip lacks
         ("kept_frames", FRAMES),  # where all its labels are trusted; none if it is rejected for another reason
-        ("doubted_instances", pa.list_(pa.int32())),  # their scene flow is not trusted, even if that of the clip is
+        ("doubted_instances", pa.list_(pa.int32())),  # their scene flow along the viewing ray is not trusted
+        ("across_frames", FRAMES),  # where scene flow is trusted at least across the viewing ray
     ]
 )
 """The verdict for each label, and the quality score."""

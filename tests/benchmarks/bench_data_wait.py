@@ -107,7 +107,7 @@ def keep_latents(samples: reader.Samples) -> None:
             each = {name: torch.randn(shape).bfloat16() for name in names}
             numbers = {name: torch.ones(1) for name in ("depth_min", "depth_max", "flow_max")}
             writer = LatentWriter(samples._fetcher.latents, 100.0)
-            writer.put(batch, Encoded(**each, **numbers))
+            writer.put(batch, Encoded(**each, **numbers, geometry_weight=torch.ones(shape)[:, :, :1]))
             writer.finish()
 
 

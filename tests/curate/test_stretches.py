@@ -96,4 +96,9 @@ def test_training_draws_windows_of_the_kept_frames(out: str) -> None:
     assert stream.at_first_window(draws[0]).start == 8
     with pytest.raises(InputError, match="set partial_clips=true to use 1"):
         Stream(out, sizes=[whole])
-    assert Stream(out, sizes=[whole], partial_clips=True)[0].untrusted == {"cameras", "depth", "scene_flow"}
+    assert Stream(out, sizes=[whole], partial_clips=True)[0].untrusted == {
+        "cameras",
+        "depth",
+        "scene_flow",
+        "scene_flow_across",
+    }

@@ -91,6 +91,7 @@ def test_a_training_resumes(release: Path, tmp_path: Path) -> None:
     assert "trained 3 steps" in said
     steps = [yaml.safe_load(line)["step"] for line in (run / "metrics.jsonl").read_text().splitlines()]
     assert steps[-1] == 3
+    assert (run / "events.jsonl").read_text().count("resumes with corrected targets") == 1
 
 
 def test_a_video_is_known_by_its_clips_and_can_be_removed(release: Path, tmp_path: Path) -> None:

@@ -59,6 +59,8 @@ class Record(BaseModel):
     """The last step whose weights are known to be healthy."""
     pins: dict[str, str] = {}
     """The fingerprint or the revision of the base, see `train.checkpoint.pins`."""
+    targets: int = 1
+    """The version of the targets of the last step; see `train.data.targets.VERSION`."""
     back_to: int | None = None
     """The step that a run of release 2dfab80 last went back to. Later releases record the whole request."""
 

@@ -10,7 +10,7 @@ from ..loss import SCENE, Term, Weight
 
 
 class SceneTerm(Term):
-    """A loss of depth or points."""
+    """A loss of depth, points or the sky."""
 
     parts: ClassVar[frozenset[str]] = SCENE
 
@@ -58,7 +58,7 @@ class DepthConsistencyTerm(Term):
 class SmoothFlowTerm(Term):
     """A loss of differences in the scene flow of dynamic pixels."""
 
-    parts: ClassVar[frozenset[str]] = frozenset({"motion.dynamic", "motion.key_scene_flow_valid"})
+    parts: ClassVar[frozenset[str]] = SCENE | {"motion.dynamic", "motion.key_scene_flow_valid"}
 
 
 class FlowTerm(Term):
@@ -81,6 +81,8 @@ class Decoding(Config):
     cameras: CamerasTerm | None = CamerasTerm()
     mask: MaskTerm | None = MaskTerm()
     scene_flow: SceneFlowTerm | None = SceneFlowTerm()
+    sky: SceneTerm | None = SceneTerm()
+    """The cross entropy of the sky mask, which the paper does not have. Without it, generated sky is a surface in the scene."""
 
 
 class Regularizing(Config):

@@ -121,13 +121,15 @@ class LatentConfig(Config):
     """How depth and flow of a clip become a video in -1..1."""
 
     depth_low: Annotated[float, Field(ge=0, le=1)] = 0.02
-    """The quantile of valid depth that is mapped to -1."""
+    """The quantile of valid depth that is mapped to -1. The limit is nearer if moving objects need that."""
     depth_high: Annotated[float, Field(ge=0, le=1)] = 0.98
     """The quantile of valid depth that is mapped to 1."""
     flow_high: Annotated[float, Field(gt=0, le=1)] = 0.999
     """The quantile of the larger flow component that is mapped to 1."""
     min_flow_diagonals: Annotated[float, Field(gt=0)] = 0.01
     """The smallest range of flow, as a fraction of the image diagonal. It keeps the noise of static clips from being amplified."""
+    rigid_flow: bool = True
+    """Give confirmed static pixels the flow that depth and cameras imply. Estimated flow contradicts them beside moving objects."""
 
 
 class TextConfig(Config):

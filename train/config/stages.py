@@ -5,22 +5,43 @@ from typing import Annotated, Literal
 from pydantic import Field
 
 from ...shared.config import Config
-from ..loss import MOTION, SCENE, Term, Weight
+from ..loss import GEOMETRY, LABELS_OF_LOSS, MOTION, SCENE, Term, Weight
 from .losses import Decoding, Regularizing, SelfSupervision
-from .model import Share
+from .model import ModelConfig, Share
 
-LATENT = frozenset({"rgb", "depth.z", "flow.forward", "motion.sky"})
-"""Parts of a clip that are encoded into latents."""
-LABELS = LATENT | SCENE | MOTION
+LATENT = SCENE | {"rgb", "flow.forward", "motion.dynamic", "motion.scene_flow_valid"}
+"""Parts of a clip that the latents and their weights are made from."""
+LABELS = LATENT | MOTION
 """The parts of a clip that are encoded into latents or serve as labels of the decoder."""
 
 
 class _Stage(Config):
     @property
+    def terms(self) -> dict[str, Term]:
+        """The losses on the decoder's output that are switched on, by name."""
+        groups = (group for _, group in self if isinstance(group, Config))
+        return {name: term for group in groups for name, term in group if isinstance(term, Term)}
+
+    def labels_of(self, loss: str, model: ModelConfig) -> tuple[str, ...]:
+        """The labels without which a sample does not have this loss. A decoder also needs those of the latent that it reads."""
+        labels = set(LABELS_OF_LOSS.get(loss, ()))
+        if loss in self.terms and model.decoder_config.reads == "geometry":
+            labels.update(self.decoder_input)
+        return tuple(sorted(labels))
+
+    @property
+    def decoder_input(self) -> tuple[str, ...]:
+        """The labels that a geometry latent must hold for the decoder to learn from it."""
+        return GEOMETRY
+
+    def needs(self, model: ModelConfig) -> tuple[tuple[str, ...], ...]:
+        """The sets of labels with which a window teaches the stage something, the best first; see `shared.shards.kept.Needs`."""
+        return GEOMETRY, ()
+
+    @property
     def parts_beside_latents(self) -> frozenset[str]:
         """Parts of a clip that are read even if its latents are cached: what the losses of the decoder name."""
-        losses = (loss for _, group in self if isinstance(group, Config) for _, loss in group)
-        return frozenset[str]().union(*(loss.parts for loss in losses if isinstance(loss, Term)))
+        return frozenset[str]().union(*(term.parts for term in self.terms.values()))
 
     @property
     def parts(self) -> frozenset[str]:
@@ -61,7 +82,14 @@ class Generator(_Denoising):
     kind: Literal["generator"] = "generator"
 
 
-class Decoder(_Stage):
+class _DecoderOnly(_Stage):
+    """The base class of the stages that learn nothing from a video without labels."""
+
+    def needs(self, model: ModelConfig) -> tuple[tuple[str, ...], ...]:
+        return tuple(dict.fromkeys(self.labels_of(loss, model) for loss in self.terms))
+
+
+class Decoder(_DecoderOnly):
     """Stage 1b. The decoder learns geometry and motion from clean latents: L_dpt (equation 2)."""
 
     kind: Literal["decoder"] = "decoder"
@@ -85,11 +113,15 @@ class Joint(_Denoising):
     """Freeze the decoder except for its heads, as one arm of the paper's ablation does. Gradients still reach the transformer."""
 
 
-class SelfSupervised(_Stage):
+class SelfSupervised(_DecoderOnly):
     """The decoder learns from video alone: from optical flow and a motion mask, without other labels."""
 
     kind: Literal["self_supervised"] = "self_supervised"
     supervision: SelfSupervision = SelfSupervision()
+
+    @property
+    def decoder_input(self) -> tuple[str, ...]:
+        return ("flow",)
 
 
 class Rendering(_Stage):

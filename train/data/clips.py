@@ -10,20 +10,29 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
-from jaxtyping import Float32, Int32
+from jaxtyping import Float32, Int32, Int64
 
 from ...shared import files
 from ...shared.errors import InputError
 from ...shared.shards import selection as selections
 from ...shared.shards.index import check_paths
-from ...shared.shards.kept import NAMED_CLIPS, WEIGHTING, kept_lengths, per_trusted, sampling_weights, untrusted
+from ...shared.shards.kept import (
+    GEOMETRY_IF_POSSIBLE,
+    NAMED_CLIPS,
+    WEIGHTING,
+    Needs,
+    per_trusted,
+    sampling_weights,
+    untrusted,
+    usable_stretches,
+)
 from ...shared.shards.selection import selection_uri, stored_schema
 
 MAX_ROWS_IN_MEMORY = 100_000
 """A selection with more rows stays on disk."""
 HASHED = ("clip_id", "dataset", "weight", "num_frames", "height", "width", "work_key", "shard")
 """Columns that decide a sample."""
-SUMMARY = (*HASHED, "split", "fps", "trusted_frames", "doubted_instances")
+SUMMARY = (*HASHED, "split", "fps", "trusted_frames", "across_frames", "doubted_instances")
 """Columns that are read for every clip."""
 MAX_CACHED_ROWS = 1000
 """The size of the cache of rows. Reading ahead asks for each row several times."""
@@ -135,19 +144,28 @@ class Clips:
     fps: Float32[np.ndarray, " n"]
     datasets: tuple[str, ...]
     shapes: tuple[tuple[int, int, int], ...]
-    """Frames, height and width. For a clip that is kept in part, the frames are those of its longest kept stretch."""
+    """Frames, height and width. The frames are those of a clip's longest usable stretch; 0 if it has none."""
     digest: bytes
     """A hash of the clips, their weights and their labels. It does not depend on how the selection is cut into batches."""
     num_partial: int
     """The number of clips that only `partial_clips` draws, whether it is set or not."""
     partial_ids: tuple[str, ...]
     """The IDs of the first few clips that only `partial_clips` draws."""
+    lacks_labels: bool
+    """Whether any clip has a label that is missing, or not trusted in all its frames."""
 
 
-def load_clips(selection: Selection, splits: Sequence[str], partial_clips: bool = False, min_frames: int = 1) -> Clips:
+def load_clips(
+    selection: Selection,
+    splits: Sequence[str],
+    partial_clips: bool = False,
+    min_frames: int = 1,
+    needs: Needs = GEOMETRY_IF_POSSIBLE,
+) -> Clips:
     """The clips of these splits that `curate` kept, as a whole or for `min_frames` consecutive frames.
 
-    `partial_clips` adds those that have only some trusted labels. Raises InputError if there is none.
+    `partial_clips` adds those that have only some trusted labels. `needs` decides their usable frames.
+    Raises InputError if there is none.
     """
     digest = hashlib.blake2b(digest_size=16)
     datasets = dict[str, int]()
@@ -155,6 +173,7 @@ def load_clips(selection: Selection, splits: Sequence[str], partial_clips: bool 
     columns: list[tuple[np.ndarray, ...]] = []
     partial_ids: list[str] = []
     num_rows = num_kept = num_partial = 0
+    lacks_labels = False
     for batch in selection.batches():
         weight, whole_weight = (sampling_weights(batch, masked, min_frames) for masked in (partial_clips, False))
         in_splits = pc.is_in(batch["split"], value_set=pa.array(splits, pa.string()))  # pyright: ignore
@@ -167,8 +186,11 @@ def load_clips(selection: Selection, splits: Sequence[str], partial_clips: bool 
         digest.update(_to_bytes(clips, weight[chosen]))
         names = clips["dataset"].dictionary_encode()
         codes = np.array([datasets.setdefault(name, len(datasets)) for name in names.dictionary.to_pylist()], np.int32)
-        frames, height, width = (clips[name].to_numpy().astype(np.int64) for name in ("num_frames", "height", "width"))
-        frames = np.where((lengths := kept_lengths(clips)) >= min_frames, lengths, frames)
+        height, width = (clips[name].to_numpy().astype(np.int64) for name in ("height", "width"))
+        frames = _usable_lengths(clips, needs, min_frames, partial_clips)
+        lacks_labels |= "trusted" in clips.schema.names and bool(
+            per_trusted(clips, lambda names: bool(untrusted(names))).any()
+        )
         packed, which = np.unique(frames << 40 | height << 20 | width, return_inverse=True)
         shape_codes = np.array([shapes.setdefault(int(shape), len(shapes)) for shape in packed], np.int32)
         rows = (chosen + num_rows).astype(np.int32)
@@ -195,7 +217,23 @@ def load_clips(selection: Selection, splits: Sequence[str], partial_clips: bool 
         digest=digest.digest(),
         num_partial=num_partial,
         partial_ids=tuple(partial_ids),
+        lacks_labels=lacks_labels,
     )
+
+
+def _usable_lengths(
+    clips: pa.RecordBatch, needs: Needs, min_frames: int, partial_clips: bool
+) -> Int64[np.ndarray, " n"]:
+    """The length of each clip's longest usable stretch. Only the clips that are not kept whole are looked at one by one."""
+    lengths = clips["num_frames"].to_numpy().astype(np.int64)
+    if "trusted" not in clips.schema.names:
+        return lengths
+    lengths *= per_trusted(clips, lambda trusted: any(map(untrusted(trusted).isdisjoint, needs))).astype(bool)
+    partial = np.flatnonzero(~clips["keep"].to_numpy(zero_copy_only=False))
+    for number, row in zip(partial, clips.take(partial).to_pylist()):
+        stretches = usable_stretches(row, needs, min_frames, partial_clips=partial_clips)
+        lengths[number] = max((stretch.length for stretch in stretches), default=0)
+    return lengths
 
 
 def _to_bytes(batch: pa.RecordBatch, weight: Float32[np.ndarray, " n"]) -> bytes:
@@ -212,6 +250,13 @@ def _to_bytes(batch: pa.RecordBatch, weight: Float32[np.ndarray, " n"]) -> bytes
             in_part = {label: frames[label] for label in masked[row].split(",") if frames and frames.get(label)}
             if in_part:
                 masked[row] += repr(in_part)
+        if "across_frames" in batch.schema.names:
+            for row, columns_of_row in zip(
+                partial, batch.select(["trusted_frames", "across_frames"]).take(partial).to_pylist()
+            ):
+                across = columns_of_row["across_frames"]
+                if across and across != columns_of_row["trusted_frames"]["scene_flow"]:
+                    masked[row] += repr(across)
         masked = pa.array(masked, pa.string())
     if "doubted_instances" in batch.schema.names:
         ids = pc.binary_join(batch["doubted_instances"].cast(pa.list_(pa.string())), ",")  # pyright: ignore

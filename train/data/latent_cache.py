@@ -2,7 +2,7 @@
 
 FOLDER/{identity}/{name}.clip holds one window: the posteriors of both videos, and the first frame. Some bases encode that again
 under fresh noise at every step; for the others its latent is there too. `identity` is a hash of the VAE's weights and precision,
-the options of the geometry video and the pixel filter. `name` is a hash of the window, its size, and the clip's record, which has
+the geometry video's encoding and the pixel filter. `name` is a hash of the window, its size, and the clip's record, which has
 the checksum of every member (the overlay too), and the labels that are not trusted. So a changed clip, verdict, VAE or option leads
 to another file, and nothing stale can be read. Files are written atomically and have checksums. Processes may share the folder.
 """
@@ -25,6 +25,7 @@ from ...shared import shards
 from ...shared.errors import InputError
 from ...shared.files import StorageError
 from ..config import Size
+from . import targets
 from .sample import Batch, Encoded
 
 log = logging.getLogger(__name__)
@@ -136,8 +137,8 @@ class LatentWriter:
 
 
 def identity(vae: nn.Module, config: str, pixel_filter: str) -> str:
-    """A hash of the VAE (its present weights and their precision), the options of the geometry video and the pixel filter."""
-    digest = hashlib.blake2b(f"{config}/{pixel_filter}".encode(), digest_size=16)
+    """A hash of the VAE (its weights and their precision), the options and version of the geometry video and the pixel filter."""
+    digest = hashlib.blake2b(f"{targets.VERSION}/{config}/{pixel_filter}".encode(), digest_size=16)
     for name, value in sorted(vae.state_dict().items()):
         digest.update(f"{name}/{value.dtype}/{tuple(value.shape)}".encode())
         whole = value.full_tensor() if isinstance(value, DTensor) else value

@@ -26,20 +26,21 @@ from ...shared import shards
 from ...shared.clip import AnnotatedClip
 from ...shared.errors import InputError
 from ...shared.files import StorageError
-from ...shared.labels import pixel_filter
-from ...shared.shards.kept import instance_parts
+from ...shared.shards.kept import doubts_in, instance_parts
+from ...shared.shards.selection import Frames
 from ..config import Reading, Size, Stage
-from . import masking, unlabeled
+from . import unlabeled
 from .latent_cache import CachedWindow, LatentCache
-from .sample import Batch, Encoded, Sample, collate, from_clip, placeholder
+from .sample import Batch, Encoded, Sample, collate
 from .stream import Draw, Stream
+from .targets import from_clip, placeholder
 
 log = logging.getLogger(__name__)
 
 
 Members = dict[str, bytes]
-KeptSamples = dict[tuple[int, str], Sample]
-"""Decoded samples by the row of their clip and their size."""
+KeptSamples = dict[tuple[int, int, str], Sample]
+"""Decoded samples by the row of their clip, their first frame and their size."""
 SHARED_MEMORY = Path("/dev/shm")
 DATA_ERRORS = (InputError, OSError)
 """The exceptions that bad data raises. Any other is a bug, and stops training."""
@@ -216,13 +217,16 @@ class Samples(Dataset):
     def __getitem__(self, item: int) -> Loaded:
         draws = self._draws(item)
         if self.config.keep:
-            return _collate(draws, [self._kept_sample(self.stream.at_first_window(draw)) for draw in draws])
-        self._fetch_ahead(item)
-        return _load(self.stream, draws, [future.result() for future in self._pending.pop(item)], self._fetcher)
+            loaded = _collate(draws, [self._kept_sample(self.stream.at_first_window(draw)) for draw in draws])
+        else:
+            self._fetch_ahead(item)
+            loaded = _load(self.stream, draws, [future.result() for future in self._pending.pop(item)], self._fetcher)
+        untrusted = self.stream.untrusted_in_step(draws[0].step)
+        return replace(loaded, batch=replace(loaded.batch, untrusted_in_step=untrusted))
 
     def _kept_sample(self, draw: Draw) -> tuple[Sample, Failure | None]:
         """The sample from memory, if its clip was read before. Failures are not kept, so the clip is tried again."""
-        key = draw.row, str(draw.size)
+        key = draw.row, draw.start, str(draw.size)
         if key not in self._kept:
             sample, failure = _decode(self.stream, draw, self._fetcher(draw, self.stream.row(draw)))
             sample = sample.to(self.device)
@@ -295,9 +299,9 @@ def _decode(stream: Stream, draw: Draw, fetched: Fetched) -> tuple[Sample, Failu
     try:
         if fetched.error is not None:
             raise fetched.error
-        clip = masking.without_labels(_decode_clip(stream, draw, fetched), draw.untrusted)
-        clip = pixel_filter.apply(clip, stream.pixel_filter, stream.row(draw).get("doubted_instances"))
-        sample = from_clip(clip, *size, start=draw.start, first_frame=first_frame)
+        doubts = doubts_in(stream.row(draw), Frames(draw.start, draw.start + draw.size.frames - 1), stream.pixel_filter)
+        clip = _decode_clip(stream, draw, fetched)
+        sample = from_clip(clip, *size, start=draw.start, doubts=doubts, first_frame=first_frame)
         if cached is not None:
             sample = replace(sample, has_depth=cached.has_depth, has_flow=cached.has_flow)
         return sample, None

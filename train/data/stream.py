@@ -23,9 +23,9 @@ from torch import Tensor
 
 from ...shared.errors import InputError
 from ...shared.labels.pixel_filter import PixelFilter
-from ...shared.shards.kept import NAMED_CLIPS, untrusted_in, window_starts
+from ...shared.shards.kept import GEOMETRY_IF_POSSIBLE, NAMED_CLIPS, Needs, untrusted_in, usable_stretches, windows
 from ...shared.shards.selection import Frames
-from ..config import Size
+from ..config import Phase, Size, TrainRecipe
 from . import prompts
 from .clips import Clips, Selection, load_clips
 from .mixture import Schedule, derive_seed, permute
@@ -48,7 +48,7 @@ class Draw:
     """How many times all clips of the dataset were drawn at this size before."""
     size: Size
     start: int
-    """The first frame of the window: any latent frame that leaves room for `size.frames`, within the kept frames if possible."""
+    """The first frame of the window: a latent frame, chosen among those of `shared.shards.kept.windows`."""
     row: int
     """Row number in the selection."""
     unlabeled: bool
@@ -80,9 +80,13 @@ class Stream:
         motion_words: float = 0.0,
     ) -> None:
         self._selection = selection if isinstance(selection, Selection) else Selection(selection)
-        clips = load_clips(
-            self._selection, splits, partial_clips, min((size.frames for size in sizes or ()), default=1)
-        )
+        self._splits = splits
+        self._mixture = mixture
+        self._needs = GEOMETRY_IF_POSSIBLE
+        self._min_frames = min((size.frames for size in sizes or ()), default=1)
+        clips = load_clips(self._selection, splits, partial_clips, self._min_frames)
+        self._by_needs: dict[Needs, Stream | None] = {}
+        self._lacks_labels = clips.lacks_labels
         self.pixel_filter = PixelFilter.of(self._selection.metadata)
         self.seed = seed
         self.batch = batch
@@ -93,23 +97,66 @@ class Stream:
         sizes = _largest_sizes(clips) if sizes is None else sizes
         self._sizes = {str(size): size for size in sizes}
         sources = _clips_by_source(clips, sizes)
-        self.num_clips = sum(len(indices) for indices in sources.values())
+        self._schedule(clips, sources, mixture)
         self.num_too_short = len(clips.row) - self.num_clips
         self._too_short = np.delete(clips.row, np.concatenate(list(sources.values())))[:NAMED_CLIPS].tolist()
+        self.fps = _most_drawn_fps(clips, mixture, sources)
+        """The frame rate that is drawn most often."""
+        filtered = repr(self.pixel_filter).encode() if self.pixel_filter != PixelFilter() else b""
+        self.hash = hashlib.blake2b(clips.digest + filtered, digest_size=16).hexdigest()
+        """A hash of the clips, their weights, their labels and the pixel filter."""
+
+    def _schedule(
+        self,
+        clips: Clips,
+        sources: Mapping[tuple[str, str], Int64[np.ndarray, " _"]],
+        mixture: Mapping[str, float] | None,
+    ) -> None:
+        """Decides the order in which the clips of these datasets and sizes are drawn."""
+        self.num_clips = sum(len(indices) for indices in sources.values())
         weights = {source: float(clips.weight[i].astype(np.float64).sum()) for source, i in sources.items()}
         self._counts = {source: len(indices) for source, indices in sources.items()}
         self._shares = mixture or _by_dataset(weights)
         self._size_schedule, self._dataset_schedules = _schedules(weights, mixture)
-        self.fps = _most_drawn_fps(clips, mixture, sources)
-        """The frame rate that is drawn most often."""
         self._rows = {
             (dataset, size): _rows_of_epoch(clips, indices)
             for (dataset, size), indices in sources.items()
             if not mixture or dataset in mixture
         }
-        filtered = repr(self.pixel_filter).encode() if self.pixel_filter.parts else b""
-        self.hash = hashlib.blake2b(clips.digest + filtered, digest_size=16).hexdigest()
-        """A hash of the clips, their weights, their labels and the pixel filter."""
+
+    def with_labels(self, needs: Needs) -> "Stream":
+        """A stream of only the clips and windows that have one of these sets of labels; this stream if there are none."""
+        return (self._narrowed(needs) or self).with_batch(self.batch)
+
+    def has_labels(self, needs: Needs) -> bool:
+        """Whether any window has one of these sets of labels."""
+        return self._narrowed(needs) is not None
+
+    def _narrowed(self, needs: Needs) -> "Stream | None":
+        if needs == self._needs or not self._lacks_labels:
+            return self
+        if needs not in self._by_needs:
+            self._by_needs[needs] = self._narrow(needs)
+        return self._by_needs[needs]
+
+    def _narrow(self, needs: Needs) -> "Stream | None":
+        clips = load_clips(self._selection, self._splits, self._partial_clips, self._min_frames, needs)
+        try:
+            sources = _clips_by_source(clips, list(self._sizes.values()))
+        except InputError:
+            return None
+        datasets = {dataset for dataset, _ in sources}
+        mixture = {name: share for name, share in (self._mixture or {}).items() if name in datasets}
+        if self._mixture and not mixture:
+            return None
+        stream = copy.copy(self)
+        stream._needs = needs
+        stream._schedule(clips, sources, mixture)
+        return stream
+
+    def of_phase(self, recipe: TrainRecipe, phase: Phase) -> "Stream":
+        """The samples of a phase: those that can teach its stage something, in batches of its size."""
+        return self.with_labels(phase.stage.needs(recipe.model)).with_batch(recipe.of_phase(phase).batch)
 
     def with_batch(self, batch: int) -> "Stream":
         """A stream of the same clips, with another global batch size."""
@@ -127,9 +174,8 @@ class Stream:
         epoch, turn = divmod(number, len(rows))
         row_number = int(rows[permute(turn, len(rows), derive_seed("epoch", self.seed, dataset, size, epoch))])
         row = self._selection.row(row_number)
-        frames = self._sizes[size].frames
-        starts = window_starts(row, frames)
-        start = starts[int(torch.randint(len(starts), (), generator=generator(self.seed, position, "window")))]
+        candidates = self._windows(row, self._sizes[size])
+        window = candidates[int(torch.randint(len(candidates), (), generator=generator(self.seed, position, "window")))]
         chance = float(torch.rand((), generator=generator(self.seed, position, "motion_words")))
         return Draw(
             position=position,
@@ -138,19 +184,34 @@ class Stream:
             dataset=dataset,
             epoch=epoch,
             size=self._sizes[size],
-            start=start,
+            start=window.first,
             row=row_number,
             unlabeled=row["work_key"] == WORK_KEY,
-            untrusted=untrusted_in(row, Frames(start, start + frames - 1)),
+            untrusted=untrusted_in(row, window),
             motion_prompt=prompts.with_motion(row) if chance < self._motion_words else None,
         )
 
     def at_first_window(self, draw: Draw) -> Draw:
         """The draw with the first window that its clip can have."""
         row = self.row(draw)
-        frames = draw.size.frames
-        start = window_starts(row, frames)[0]
-        return replace(draw, start=start, untrusted=untrusted_in(row, Frames(start, start + frames - 1)))
+        window = self._windows(row, draw.size)[0]
+        return replace(draw, start=window.first, untrusted=untrusted_in(row, window))
+
+    def _windows(self, row: Mapping[str, Any], size: Size) -> list[Frames]:
+        return windows(row, self._needs, size.frames, partial_clips=self._partial_clips)
+
+    def windows_of(self, row: Mapping[str, Any]) -> list[Frames]:
+        """The windows that a clip with a sampling weight can have; none if it fits no size."""
+        stretches = usable_stretches(row, self._needs, self._min_frames, partial_clips=self._partial_clips)
+        sizes = list(self._sizes.values())
+        number = _nearest(max((stretch.length for stretch in stretches), default=0), row["height"], row["width"], sizes)
+        return [] if number < 0 else self._windows(row, sizes[number])
+
+    def untrusted_in_step(self, step: int) -> tuple[frozenset[str], ...]:
+        """The labels that each sample of a step lacks. Every rank knows them without asking the others."""
+        if not self._lacks_labels:
+            return (frozenset(),) * self.batch
+        return tuple(self[position].untrusted for position in self.positions(step))
 
     def size(self, step: int) -> Size:
         """The size of every sample of this step."""

@@ -5,34 +5,24 @@ Only this module knows the scaling of the video VAE.
 Latents are `B F C h w` (diffusers' order for the transformer), F = (T - 1) / 4 + 1 latent frames of H/8 x W/8 cells.
 """
 
-import math
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from typing import Any
 
 import torch
-from jaxtyping import Bool, Float, Float32
+from jaxtyping import Float, Float32
 from torch import Tensor
 
 from ..config import LatentConfig
 from ..data.noise import Noise
 from ..data.sample import Batch, Encoded, unit
+from .geometry import cell_weights, geometry_video
 
 VideoVAE = Any
 """A video VAE of diffusers: the class that `Base.vae` names."""
 ImageLatent = Callable[[VideoVAE, Tensor, int], Tensor | None]
 """Encodes the first frame for a number of latent frames, as `Base.image_latent` does."""
-
-
-@dataclass(frozen=True, kw_only=True, eq=False)
-class Ranges:
-    """Each clip's depth range and largest flow, which turn its geometry video back into depth and flow."""
-
-    depth_min: Float32[Tensor, " B"]
-    depth_max: Float32[Tensor, " B"]
-    flow_max: Float32[Tensor, " B"]
-    """The flow that is mapped to 1, in pixels."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -53,37 +43,9 @@ class Latents:
 
     rgb: Moments
     geometry: Moments
+    geometry_weight: Float32[Tensor, "B F 1 h w"]
     image: Float32[Tensor, "B G C h w"] | None
     """The latent of the first frame; None for a base that encodes it under fresh noise at every step."""
-
-
-def geometry_video(batch: Batch, config: LatentConfig) -> tuple[Float32[Tensor, "B T H W 3"], Ranges]:
-    """Depth and forward flow as one video in -1..1, with the ranges that turn it back.
-
-    depth: 2 (z - min) / (max - min) - 1, clipped. min and max are quantiles of the clip's valid z. Pixels without depth are +1.
-    flow:  F / |F|max, clipped. |F|max is a quantile of max(|u|, |v|), and at least a part of the image's diagonal. The last frame
-    has no flow and repeats the one before.
-    """
-    height, width = batch.depth.shape[-2:]
-    depth_min, depth_max = _depth_range(batch, config)
-    longest = batch.flow.abs().amax(-1)
-    (flow_max,) = _quantiles(longest, torch.ones_like(longest, dtype=torch.bool), config.flow_high)
-    flow_max = flow_max.clamp_min(config.min_flow_diagonals * math.hypot(height, width))
-    depth = (2 * (batch.depth - _per_pixel(depth_min)) / _per_pixel(depth_max - depth_min) - 1).clamp(-1, 1)
-    depth = torch.where(batch.depth_valid, depth, 1.0)
-    flow = (batch.flow / _per_pixel(flow_max)[..., None]).clamp(-1, 1)
-    flow = torch.cat((flow, flow[:, -1:]), dim=1)
-    ranges = Ranges(depth_min=depth_min, depth_max=depth_max, flow_max=flow_max)
-    return torch.cat((depth[..., None], flow), dim=-1), ranges
-
-
-def depth_and_flow(
-    video: Float[Tensor, "B T H W 3"], ranges: Ranges
-) -> tuple[Float[Tensor, "B T H W"], Float[Tensor, "B P H W 2"]]:
-    """The inverse of `geometry_video`. Pixels without depth get the clip's largest depth."""
-    span = _per_pixel(ranges.depth_max - ranges.depth_min)
-    depth = (video[..., 0] + 1) / 2 * span + _per_pixel(ranges.depth_min)
-    return depth, video[:, :-1, ..., 1:] * _per_pixel(ranges.flow_max)[..., None]
 
 
 def encode(vae: VideoVAE, video: Float[Tensor, "B T H W 3"]) -> Moments:
@@ -119,7 +81,13 @@ def encode_batch(
         found = [one for one in (image_latent(vae, one, rgb_mean.shape[1]) for one in images) if one is not None]
         image = torch.cat(found).to(rgb_mean.dtype) if found else None
     return Encoded(
-        rgb_mean=rgb_mean, rgb_std=rgb_std, geometry_mean=mean, geometry_std=std, image=image, **vars(ranges)
+        rgb_mean=rgb_mean,
+        rgb_std=rgb_std,
+        geometry_mean=mean,
+        geometry_std=std,
+        geometry_weight=cell_weights(batch, mean),
+        image=image,
+        **vars(ranges),
     )
 
 
@@ -128,6 +96,7 @@ def scale_latents(vae: VideoVAE, encoded: Encoded) -> Latents:
     return Latents(
         rgb=_scaled_moments(vae, encoded.rgb_mean, encoded.rgb_std),
         geometry=_scaled_moments(vae, encoded.geometry_mean, encoded.geometry_std),
+        geometry_weight=encoded.geometry_weight,
         image=None if encoded.image is None else encoded.image.float(),
     )
 
@@ -175,31 +144,3 @@ def add_image_noise(image: Float[Tensor, " B *any"], noise: Noise) -> Float[Tens
     """Adds normal noise. Its standard deviation exp(N(-3, 0.5)) is drawn for each sample."""
     sigma = (noise.normal("image_sigma", (), image) * 0.5 - 3).exp()
     return image + sigma.reshape(-1, *[1] * (image.ndim - 1)) * noise.normal("image", tuple(image.shape[1:]), image)
-
-
-def _depth_range(batch: Batch, config: LatentConfig) -> tuple[Float32[Tensor, " B"], Float32[Tensor, " B"]]:
-    """The smallest and the largest depth of each clip, by quantiles; 0 and 1 for clips without depth."""
-    low, high = _quantiles(batch.depth, batch.depth_valid, config.depth_low, config.depth_high)
-    high = torch.maximum(high, low + 1e-3 * low.abs() + 1e-12)  # all of a wall seen head-on is equally far
-    has_depth = batch.depth_valid.flatten(1).any(1)
-    return torch.where(has_depth, low, 0.0), torch.where(has_depth, high, 1.0)
-
-
-def _quantiles(
-    values: Float32[Tensor, " B *map"], valid: Bool[Tensor, " B *map"], *shares: float
-) -> list[Float32[Tensor, " B"]]:
-    """Quantiles of each sample's valid values, by nearest rank. `torch.quantile` stops at 2^24 values.
-
-    A GPU sorts faster than it selects, because selection uses one block of threads a row.
-    """
-    flat = values.masked_fill(~valid, torch.inf).flatten(1)
-    last = (valid.flatten(1).sum(1) - 1).clamp_min(0)
-    ranks = [(last.double() * share).round().long() for share in shares]
-    if flat.device.type != "cpu":
-        ordered = flat.sort(dim=1).values
-        return [ordered.gather(1, rank[:, None])[:, 0] for rank in ranks]
-    return [torch.stack([row.kthvalue(int(k) + 1).values for row, k in zip(flat, rank)]) for rank in ranks]
-
-
-def _per_pixel(per_clip: Float32[Tensor, " B"]) -> Float32[Tensor, "B 1 1 1"]:
-    return per_clip[:, None, None, None]

@@ -50,6 +50,7 @@ def enlarge_world(predicted: Predicted, detail: int) -> Predicted:
         depth=enlarge(predicted.depth[..., None], detail)[..., 0],
         points=enlarge(predicted.points, detail),
         dynamic_logit=enlarge(predicted.dynamic_logit[..., None], detail)[..., 0],
+        sky_logit=enlarge(predicted.sky_logit[..., None], detail)[..., 0],
         scene_flow=enlarge(predicted.scene_flow, detail),
     )
 

@@ -58,7 +58,8 @@ def decode(
     if models.renderer is not None:
         world, rendered = models.renderer(first[None], z0, decoded, predicted)
         rgb = torch.cat((first[None], rendered.video[0, 1:])) if sampler.render else decoded[0]
-        return labels.annotate(sampling.unlabeled(models, rgb, prompt, sampler), world, rendered)
+        clip = labels.annotate(sampling.unlabeled(models, rgb, prompt, sampler), world, rendered)
+        return outputs.with_sky(clip, predicted.sky_logit[0])
     clip = sampling.unlabeled(models, detail.upscale_video(decoded, config.upscale)[0], prompt, sampler)
     keys = outputs.at_latent_frames(detail.enlarge_world(predicted, config.upscale), gate=bool(sampler.gate_scene_flow))
     if sampler.match_objects:
@@ -71,4 +72,6 @@ def decode(
         assert geometry is not None
         geometry = detail.upscale_video(geometry[None], config.upscale)[0]
         clip = inbetween.annotate(clip, keys, geometry, min_flow, follow_flow=config.object_paths == "flow")
-    return warping.sharpen(clip, sampling.pixels(first)) if config.warp and sampler.render else clip
+    if config.warp and sampler.render:
+        clip = warping.sharpen(clip, sampling.pixels(first))
+    return outputs.with_sky(clip, detail.upscale_world(predicted, config.upscale).sky_logit[0])

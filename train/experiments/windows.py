@@ -137,7 +137,7 @@ def _recall(before: AnnotatedClip, after: AnnotatedClip, overlap: int) -> Annota
         assert clip.depth is not None and clip.cameras is not None and clip.motion is not None  # noqa: PT018
         parts = clip.depth.z, clip.cameras.world_from_cam, clip.cameras.intrinsics
         points = camera.pointmap(*(torch.tensor(part[t : t + 1]).float() for part in parts))
-        static = torch.tensor(~clip.motion.dynamic[t])
+        static = torch.tensor(clip.motion.static(t) & clip.depth.valid[t])
         layer = splatting.splat(points[None], static[None], *cameras)
         shown = warp.sample(
             torch.cat((torch.tensor(clip.rgb[t]), ~static[..., None]), -1).float(), layer.source_uv()[0]
@@ -162,7 +162,10 @@ def _align(before: AnnotatedClip, after: AnnotatedClip, overlap: int) -> tuple[D
     assert after.depth is not None and after.cameras is not None  # noqa: PT018
     valid = before.depth.valid[-overlap:] & after.depth.valid[:overlap]
     log_ratio = np.log(before.depth.z[-overlap:][valid]) - np.log(after.depth.z[:overlap][valid])
+    if not log_ratio.size:  # the overlap shows only sky
+        log_ratio = np.zeros(1)
     scale = float(np.exp(np.median(log_ratio)))
+    unit = np.median(before.depth.z[before.depth.valid]) if before.depth.valid.any() else 1.0
     aligned = transform(after, before.cameras.world_from_cam[-overlap], scale)
     assert aligned.cameras is not None
     before_from_after = np.linalg.inv(before.cameras.world_from_cam[-1]) @ aligned.cameras.world_from_cam[overlap - 1]
@@ -170,7 +173,7 @@ def _align(before: AnnotatedClip, after: AnnotatedClip, overlap: int) -> tuple[D
         color=float(np.abs(before.rgb[-overlap:].astype(float) - after.rgb[:overlap]).mean() / 255),
         depth=float(np.median(np.abs(log_ratio - np.median(log_ratio)))),
         scale=scale,
-        position=float(np.linalg.norm(before_from_after[:3, 3]) / np.median(before.depth.z[before.depth.valid])),
+        position=float(np.linalg.norm(before_from_after[:3, 3]) / unit),
         angle_deg=float(metrics.angle_deg(torch.from_numpy(before_from_after[:3, :3]))),
     )
     return drift, aligned

@@ -108,6 +108,7 @@ def decode(
         keys = outputs.at_latent_frames(predicted, gate=bool(sampler.gate_scene_flow))
         clip = unlabeled(models, video[0], prompt, sampler)
         clip = outputs.annotate(clip, keys, models.geometry_video(z0), config.latent.min_flow_diagonals)
+        clip = outputs.with_sky(clip, predicted.sky_logit[0])
     postprocessing = [option for option in config.postprocessing if sampler.render or option != "warp=true"]
     if models.renderer is None:  # a renderer makes the labels itself
         postprocessing += [f"{name}=true" for name in ("gate_scene_flow", "match_objects") if getattr(sampler, name)]

@@ -8,7 +8,8 @@ from ...shared.clip import KEY_STRIDE
 from ..config import Autoencoder
 from ..data.noise import Noise
 from ..data.sample import Batch, unit
-from ..encoding import latents
+from ..encoding.geometry import geometry_video
+from ..loss import GEOMETRY
 from ..models.parts import Models
 from .reduce import masked_mean
 
@@ -18,8 +19,8 @@ SQUARED_WEIGHT = 4.0
 
 def reconstruction(stage: Autoencoder, models: Models, batch: Batch, noise: Noise) -> Float[Tensor, " B"]:
     """Mean of |x - x̂| + 4 (x - x̂)² for each sample. x is its RGB or its geometry video, x̂ is decoded from a random latent."""
-    geometry, _ = latents.geometry_video(batch, models.config.latent)
-    is_geometry = noise.uniform("which", geometry) < stage.geometry_share
+    geometry, _ = geometry_video(batch, models.config.latent)
+    is_geometry = (noise.uniform("which", geometry) < stage.geometry_share) & batch.has(GEOMETRY)
     video = torch.where(is_geometry[:, None, None, None, None], geometry, unit(batch.rgb))
     posterior = models.vae.encode(video.permute(0, 4, 1, 2, 3)).latent_dist
     latent = posterior.mean + posterior.std * noise.normal("posterior", tuple(posterior.mean.shape[1:]), posterior.mean)

@@ -18,6 +18,11 @@ def masked_mean(
     return (values * weight).flatten(1).sum(1) / torch.where(total > 0, total, torch.ones_like(total))
 
 
+def weighted_mean(errors: Float[Tensor, " B *map"], weight: Float[Tensor, " B *map"]) -> Float[Tensor, " B"]:
+    """The mean of w x over the values that have a weight. Dividing by Σ w instead would undo a doubt about a whole sample."""
+    return masked_mean(errors * weight, weight > 0)
+
+
 def root_mean(
     squares: Float[Tensor, "B N *map"], weight: Float[Tensor, "B N *map"] | Bool[Tensor, "B N *map"]
 ) -> Float[Tensor, " B"]:

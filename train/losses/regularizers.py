@@ -100,11 +100,11 @@ def _static_and_visible(
 ) -> Bool[Tensor, "B N H W"]:
     """True where, by the labels alone, a pixel of frame i is static and, with `max_depth_gap`, frame j shows the same point."""
     source, target = pairs.unbind(-1)
-    has_labels = (batch.has_cameras & batch.has_depth & batch.has_motion)[:, None, None, None]
-    static = batch.key_valid & ~batch.dynamic & ~batch.unknown & has_labels
+    static = batch.points_weight * batch.static_weight > 0
     if max_depth_gap is None:
         return select(static, source)
-    uv, z, inside = reproject(batch.key_depth, batch.world_from_cam, batch.intrinsics, pairs)
+    depth = torch.where(static, batch.key_depth, 0)
+    uv, z, inside = reproject(depth, batch.world_from_cam, batch.intrinsics, pairs)
     static_in_both = select(static, source) & (sample_frames(static.to(z.dtype), target, uv) > 0.999)
-    gap = (sample_frames(batch.key_depth, target, uv) - z).abs()
+    gap = (sample_frames(depth, target, uv) - z).abs()
     return inside & static_in_both & (gap < max_depth_gap * z)

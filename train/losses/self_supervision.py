@@ -7,7 +7,7 @@ predictions. Poses, depth, points and scene flow are predicted; intrinsics are t
 import math
 
 import torch
-from jaxtyping import Bool, Float, Int64
+from jaxtyping import Float, Int64
 from torch import Tensor
 from torch.nn import functional as F
 
@@ -15,7 +15,7 @@ from ...shared import camera
 from ..data.sample import Batch, Predicted
 from ..models import pose
 from . import regularizers
-from .reduce import masked_mean
+from .reduce import masked_mean, weighted_mean
 
 NEAR_PLANE = 0.05
 """The smallest z of a visible point, in units of the mean distance of a scene's points."""
@@ -37,7 +37,7 @@ def reprojection(predicted: Predicted, batch: Batch, huber_delta_diagonals: floa
     error = (uv - _flow_target(batch)) / math.hypot(*batch.key_flow.shape[2:4])
     loss = F.huber_loss(error, torch.zeros_like(error), reduction="none", delta=huber_delta_diagonals).sum(-1)
     too_near = (1 - p_next[..., 2] / NEAR_PLANE).clamp_min(0)
-    return masked_mean(loss / huber_delta_diagonals + too_near, reliable_flow(batch))
+    return weighted_mean(loss / huber_delta_diagonals + too_near, batch.key_flow_weight)
 
 
 def static_depth(predicted: Predicted, batch: Batch) -> Float[Tensor, " B"]:
@@ -46,7 +46,7 @@ def static_depth(predicted: Predicted, batch: Batch) -> Float[Tensor, " B"]:
     _, z, _ = regularizers.reproject(predicted.depth, world_from_cam, intrinsics, pairs)
     z_next = regularizers.sample_frames(predicted.depth, pairs[..., 1], _flow_target(batch))
     gap = (z_next.clamp_min(1e-6).log() - z.clamp_min(1e-6).log()).abs()
-    return masked_mean(gap, reliable_flow(batch) & ~(batch.dynamic | batch.unknown)[:, :-1])
+    return weighted_mean(gap, batch.key_flow_weight * batch.static_weight[:, :-1])
 
 
 def agreement(predicted: Predicted, batch: Batch) -> Float[Tensor, " B"]:
@@ -61,8 +61,7 @@ def agreement(predicted: Predicted, batch: Batch) -> Float[Tensor, " B"]:
     lifted = camera.transform(world_from_cam[:, :, None, None], p_cam)
     scene = ~batch.overlay
     points = masked_mean((predicted.points - lifted).abs().sum(-1), scene)
-    is_static = scene & ~batch.dynamic & ~batch.unknown & batch.has_motion[:, None, None, None]
-    static = masked_mean(predicted.scene_flow.abs().sum(-1), is_static)
+    static = weighted_mean(predicted.scene_flow.abs().sum(-1), batch.static_weight)
     scale = masked_mean(lifted.norm(dim=-1), scene).clamp_min(1e-6).log().square()
     identity = F.pad(predicted.camera.new_ones(1), (6, 0))
     first = (predicted.camera[:, 0, :7] - identity).square().mean(-1)
@@ -84,8 +83,3 @@ def _flow_target(batch: Batch) -> Float[Tensor, "B Q H W 2"]:
     """u + F2d: the pixel of the next latent frame to which the flow leads."""
     height, width = batch.key_flow.shape[2:4]
     return camera.pixel_centers(height, width, like=batch.key_flow) + batch.key_flow
-
-
-def reliable_flow(batch: Batch) -> Bool[Tensor, "B Q H W"]:
-    """Pixels at which forward and backward key flow agree. Without a motion mask there are none: any pixel might be dynamic."""
-    return batch.key_flow_valid & (batch.has_key_flow & batch.has_motion)[:, None, None, None]

@@ -8,9 +8,10 @@ from jaxtyping import Bool, Float
 from torch import Tensor
 from torch.nn import functional as F
 
+from ...shared import camera
 from ..data.sample import Batch, Predicted
 from ..models import pose
-from .reduce import masked_mean
+from .reduce import masked_mean, weighted_mean
 
 
 def diffusion(
@@ -19,17 +20,17 @@ def diffusion(
     overlay: Bool[Tensor, "B K H W"],
     weight: Float[Tensor, "B F 1 h w"] | float = 1.0,
 ) -> Float[Tensor, " B"]:
-    """mean w (v̂ - v)² of one latent, over the cells that contain no pixel of the overlay.
+    """mean w (v̂ - v)² of one latent, over the cells that have a weight and contain no pixel of the overlay.
 
     It equals the published form, mean (ẑ0 - z0)² / (1 - alpha_bar), without computing that weight, which reaches 1176.
     """
-    shows_scene = (_cells(overlay, target_v) == 0).expand_as(target_v)
-    return masked_mean(weight * (predicted_v - target_v).square(), shows_scene)
+    weight = weight * (1 - _cells(overlay, target_v))
+    return weighted_mean((predicted_v - target_v).square(), weight.expand_as(target_v))
 
 
 def dynamic_cells(batch: Batch, latent: Float[Tensor, "B F C h w"]) -> Float[Tensor, "B F 1 h w"]:
     """1 for the cells that contain a dynamic pixel. A latent frame shows the time since the one before it, so both count."""
-    cells = _cells(batch.dynamic, latent)
+    cells = _cells(batch.dynamic & ~batch.unknown, latent)
     return torch.maximum(cells, torch.cat((cells[:, :1], cells[:, :-1]), dim=1))
 
 
@@ -40,20 +41,19 @@ def _cells(mask: Bool[Tensor, "B K H W"], latent: Float[Tensor, "B F C h w"]) ->
 
 
 def depth(predicted: Predicted, batch: Batch) -> Float[Tensor, " B"]:
-    """mean |D - D̂| over valid pixels of the latent frames."""
-    return masked_mean((predicted.depth - batch.key_depth).abs(), batch.key_valid)
+    """mean w |D - D̂| over the latent frames."""
+    return weighted_mean((predicted.depth - batch.key_depth).abs(), batch.depth_weight)
 
 
 def points(predicted: Predicted, batch: Batch) -> Float[Tensor, " B"]:
-    """mean |P - P̂|₁ over valid pixels of the latent frames; the norm sums the three coordinates."""
-    valid = batch.key_valid & batch.has_cameras[:, None, None, None]
-    return masked_mean((predicted.points - batch.points).abs().sum(-1), valid)
+    """mean w |P - P̂|₁ over the latent frames; the norm sums the three coordinates."""
+    return weighted_mean((predicted.points - batch.points).abs().sum(-1), batch.points_weight)
 
 
 def cameras(
     predicted: Predicted, batch: Batch, huber_delta: float = 1.0, *, normalize: bool = True
 ) -> Float[Tensor, " B"]:
-    """mean huber((C - Ĉ) / spread) over the nine numbers of each latent frame's camera (see `train.models.pose`).
+    """mean w huber((C - Ĉ) / spread) over the nine numbers of each latent frame's camera (see `train.models.pose`).
 
     huber(d) = d²/2 for |d| < δ, else δ (|d| - δ/2). Without `normalize` the spread is 1.
     """
@@ -61,26 +61,49 @@ def cameras(
     target = pose.encode(batch.world_from_cam, batch.intrinsics, height, width).to(predicted.camera.dtype)
     error = (predicted.camera - target) / (pose.row(target, *pose.SPREAD) if normalize else 1)
     loss = F.huber_loss(error, torch.zeros_like(error), reduction="none", delta=huber_delta)
-    return (loss * known_camera_values(batch)).flatten(1).mean(1)
-
-
-def known_camera_values(batch: Batch) -> Bool[Tensor, "B 1 9"]:
-    """Which of a camera's nine numbers have a label. The translation needs depth too, which defines the unit of length."""
-    is_translation = torch.arange(9, device=batch.has_cameras.device) < 3
-    return (batch.has_cameras[:, None] & (batch.has_depth[:, None] | ~is_translation))[:, None]
+    return (loss * batch.camera_weight[:, None]).flatten(1).mean(1)
 
 
 def mask(predicted: Predicted, batch: Batch) -> Float[Tensor, " B"]:
-    """mean binary cross entropy of the motion mask over the pixels of the latent frames that are known to be dynamic or static."""
-    target = batch.dynamic.to(predicted.dynamic_logit.dtype)
-    loss = F.binary_cross_entropy_with_logits(predicted.dynamic_logit, target, reduction="none")
-    return masked_mean(loss, batch.has_motion[:, None, None, None] & ~batch.overlay & ~batch.unknown)
+    """The mean of the weighted binary cross entropy of the motion mask."""
+    return weighted_mean(_cross_entropy(predicted.dynamic_logit, batch.dynamic), batch.dynamic_weight)
+
+
+def sky(predicted: Predicted, batch: Batch) -> Float[Tensor, " B"]:
+    """The mean of the weighted binary cross entropy of the sky mask."""
+    return weighted_mean(_cross_entropy(predicted.sky_logit, batch.sky), batch.sky_weight)
+
+
+def _cross_entropy(logit: Float[Tensor, "B K H W"], target: Bool[Tensor, "B K H W"]) -> Float[Tensor, "B K H W"]:
+    return F.binary_cross_entropy_with_logits(logit, target.to(logit.dtype), reduction="none")
 
 
 def scene_flow(predicted: Predicted, batch: Batch, foreground: float = 9.0) -> Float[Tensor, " B"]:
-    """Σ w |F3d - F̂3d|₁ / Σ w with w = M_flow (1 + 9 M_fg): moving pixels are rare, so they weigh ten times as much.
+    """Σ m |w⊥ e⊥ + w∥ e∥|₁ / Σ m, where e⊥ and e∥ are the parts of F̂3d - F3d across and along the viewing ray.
 
-    M_flow is where the label is valid; static pixels are valid with target 0. The last latent frame has no label.
+    m is 1 + 9 M_fg at the pixels that have a weight: moving pixels are rare, so they count ten times.
     """
-    weight = batch.scene_flow_valid * (1 + foreground * batch.dynamic.to(predicted.scene_flow.dtype))
-    return masked_mean((predicted.scene_flow - batch.scene_flow).abs().sum(-1), weight)
+    error = weigh_by_ray(
+        predicted.scene_flow - batch.scene_flow, viewing_rays(batch), batch.across_weight, batch.along_weight
+    )
+    counts = (batch.across_weight > 0) * (1 + foreground * batch.dynamic.to(error.dtype))
+    return masked_mean(error.abs().sum(-1), counts)
+
+
+def weigh_by_ray(
+    error: Float[Tensor, "*map 3"],
+    rays: Float[Tensor, "*map 3"],
+    across: Float[Tensor, "*map"],
+    along: Float[Tensor, "*map"],
+) -> Float[Tensor, "*map 3"]:
+    """Multiplies the part of each vector that is along its unit ray by `along`, and the rest by `across`."""
+    on_ray = (error * rays).sum(-1)
+    return across[..., None] * error + ((along - across) * on_ray)[..., None] * rays
+
+
+def viewing_rays(batch: Batch) -> Float[Tensor, "B K H W 3"]:
+    """The unit vector from the camera through each pixel, in the coordinates of the first camera."""
+    ones = torch.ones_like(batch.key_depth).flatten(0, 1)
+    rotations = F.pad(batch.world_from_cam[..., :3], (0, 1)).flatten(0, 1)
+    rays = camera.pointmap(ones, rotations, batch.intrinsics.flatten(0, 1))
+    return F.normalize(rays, dim=-1).unflatten(0, batch.key_depth.shape[:2])

@@ -33,6 +33,8 @@ def decoding(config: Decoding, predicted: Predicted, batch: Batch) -> Terms:
             terms["mask"] = supervised.mask(predicted, batch)
         if config.scene_flow:
             terms["scene_flow"] = supervised.scene_flow(predicted, batch, config.scene_flow.foreground)
+        if config.sky:
+            terms["sky"] = supervised.sky(predicted, batch)
         for name, term in config:
             if callable(term):  # a loss of another package
                 terms[name] = term(predicted, batch)  # pyright: ignore[reportArgumentType]
@@ -49,7 +51,9 @@ def regularizing(config: Regularizing, predicted: Predicted, batch: Batch, noise
             max_gap = config.depth_consistency.max_depth_gap
             terms["depth_consistency"] = regularizers.depth_consistency(predicted, batch, pairs, max_gap, reduce)
         if config.smooth_flow:
-            terms["smooth_flow"] = regularizers.smooth_flow(predicted, batch.dynamic & batch.scene_flow_valid, reduce)
+            terms["smooth_flow"] = regularizers.smooth_flow(
+                predicted, batch.dynamic & (batch.across_weight > 0), reduce
+            )
     return terms
 
 
@@ -67,7 +71,7 @@ def self_supervising(config: SelfSupervision, predicted: Predicted, batch: Batch
         if config.mask:
             terms["mask"] = supervised.mask(predicted, batch)
         if config.smooth_flow:
-            moving = F.pad(self_supervision.reliable_flow(batch), (0, 0, 0, 0, 0, 1)) & batch.dynamic
+            moving = F.pad(batch.key_flow_valid, (0, 0, 0, 0, 0, 1)) & batch.dynamic
             terms["smooth_flow"] = regularizers.smooth_flow(predicted, moving)
     return terms
 

@@ -24,6 +24,8 @@ from . import pose
 
 OVERVIEW_GRID = 4, 6
 """Rows and columns of the coarse image that the camera's token sees."""
+NO_SKY_LOGIT = -2.0
+"""The sky's logit before training: a probability of 12 %."""
 
 
 class TemporalDPT(nn.Module):
@@ -230,7 +232,7 @@ class OverTime(nn.Module):
 
 
 class Heads(nn.Module):
-    """Outputs of the five tasks, always in float32. Depth is e^x; points are sign(x) (e^|x| - 1)."""
+    """Outputs of the paper's five tasks and of the sky, always in float32. Depth is e^x; points are sign(x) (e^|x| - 1)."""
 
     CHANNELS = ("depth", 1), ("points", 3), ("scene_flow", 3), ("dynamic", 1)
 
@@ -245,6 +247,7 @@ class Heads(nn.Module):
         for last in (self.camera[-1], self.camera_linear):
             nn.init.normal_(last.get_parameter("weight"), std=1e-2)
             nn.init.zeros_(last.get_parameter("bias"))
+        self.tasks["sky"] = sky_head(config)
 
     def forward(
         self,
@@ -264,6 +267,7 @@ class Heads(nn.Module):
                 points=points.sign() * points.abs().expm1(),
                 camera=self._camera(camera.float()),
                 dynamic_logit=maps["dynamic"][..., 0],
+                sky_logit=maps["sky"][..., 0],
                 scene_flow=maps["scene_flow"],
             )
 
@@ -287,6 +291,16 @@ class Task(nn.Sequential):
         first, activation, last = self
         hidden = activation(first(input).permute(0, 2, 3, 1))
         return F.linear(hidden, last.get_parameter("weight").flatten(1), last.get_parameter("bias"))
+
+
+def sky_head(config: DecoderConfig) -> Task:
+    """An untrained head of the sky, which marks no pixel. It has a seed of its own, so it can be added to an earlier model."""
+    with torch.random.fork_rng(devices=[]):
+        torch.default_generator.manual_seed(0)
+        head = Task(config.features // 2, config.head_features, 1)
+    nn.init.zeros_(head[-1].get_parameter("weight"))
+    nn.init.constant_(head[-1].get_parameter("bias"), NO_SKY_LOGIT)
+    return head
 
 
 def positions(rows: int, columns: int, width: int, like: Tensor) -> Float[Tensor, "L D"]:

@@ -6,7 +6,7 @@ geometry video, depth is valid at latent frames only. `stride` is the number of 
 """
 
 import math
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import numpy as np
 import torch
@@ -17,6 +17,7 @@ from ...shared import camera
 from ...shared.clip import KEY_STRIDE, AnnotatedClip, Cameras, Clip, Depth, Flow, Motion
 from ...shared.geometry import align, warp
 from ..data.sample import Predicted
+from ..encoding.geometry import SKY_DISTANCE
 from . import pose
 
 SOURCE = "worldreel"
@@ -37,11 +38,14 @@ class LatentLabels:
     """The pointmap: the depth unprojected by the cameras."""
     dynamic: Bool[Tensor, "K H W"]
     scene_flow: Float[Tensor, "K H W 3"]
+    sky: Bool[Tensor, "K H W"]
     scores: dict[str, float]
 
     def key_flow(self) -> Float[Tensor, "Q H W 2"]:
-        """Optical flow from each latent frame to the next."""
-        return flow_to_next(self.points + self.scene_flow, self.world_from_cam, self.intrinsics)
+        """Optical flow from each latent frame to the next. No loss decides the depth of the sky, so it is put far away."""
+        centers = self.world_from_cam[:, None, None, :3, 3]
+        moved = torch.where(self.sky[..., None], SKY_DISTANCE * (self.points - centers), self.points + self.scene_flow)
+        return flow_to_next(moved, self.world_from_cam, self.intrinsics)
 
 
 def at_latent_frames(predicted: Predicted, *, gate: bool = False) -> LatentLabels:
@@ -61,6 +65,7 @@ def at_latent_frames(predicted: Predicted, *, gate: bool = False) -> LatentLabel
         depth=predicted.depth[0],
         points=points,
         dynamic=dynamic,
+        sky=predicted.sky_logit[0] > 0,
         scene_flow=torch.where(dynamic[..., None], scene_flow, 0) if gate else scene_flow,
         scores={"points_gap": float(points_gap), "scene_flow_leak": scene_flow_leak(scene_flow[:-1], dynamic[:-1])},
     )
@@ -71,7 +76,7 @@ def annotate(
 ) -> AnnotatedClip:
     """The clip with depth, cameras, flow, key flow and motion at every frame. Nothing is metric."""
     clip = with_scene(clip, keys, geometry, min_flow_diagonals)
-    dynamic = torch.stack([_dynamic_at(t, keys.dynamic, clip.flow) for t in range(len(clip.rgb))])
+    dynamic = torch.stack([_mask_at(t, keys.dynamic, clip.flow) for t in range(len(clip.rgb))])
     return with_motion(clip, dynamic, keys.scene_flow, keys.key_flow())
 
 
@@ -111,6 +116,25 @@ def with_motion(
         source=SOURCE,
     )
     return clip.with_(key_flow=_both_ways(key_flow, KEY_STRIDE), motion=motion)
+
+
+def with_sky(clip: AnnotatedClip, sky_logit: Float[Tensor, "K H W"]) -> AnnotatedClip:
+    """The clip with the sky that the decoder found in its latent frames. The sky has no valid depth, and does not move."""
+    assert clip.depth is not None
+    assert clip.motion is not None
+    keys = sky_logit.cpu() > 0
+    if not keys.any():
+        return clip.with_(motion=replace(clip.motion, sky=np.zeros(clip.shape, bool)))
+    sky = torch.stack([_mask_at(t, keys, clip.flow) for t in range(len(clip.rgb))]).numpy()
+    key_scene_flow = clip.motion.key_scene_flow
+    motion = replace(
+        clip.motion,
+        sky=sky,
+        dynamic=clip.motion.dynamic & ~sky,
+        scene_flow=clip.motion.scene_flow * ~sky[:-1, ..., None],
+        key_scene_flow=None if key_scene_flow is None else key_scene_flow * ~sky[:-1:KEY_STRIDE, ..., None],
+    )
+    return clip.with_(depth=replace(clip.depth, z=clip.depth.z * ~sky, valid=clip.depth.valid & ~sky), motion=motion)
 
 
 def between(keys: Float[Tensor, "B K *map"], stride: int = KEY_STRIDE) -> Float[Tensor, "B T *map"]:
@@ -246,13 +270,13 @@ def _both_ways(flow: Float[Tensor, "P H W 2"], stride: int) -> Flow:
     return Flow(forward=forward, backward=backward, stride=stride, source=SOURCE)
 
 
-def _dynamic_at(t: int, dynamic: Bool[Tensor, "K H W"], flow: Flow | None) -> Bool[Tensor, "H W"]:
+def _mask_at(t: int, masks: Bool[Tensor, "K H W"], flow: Flow | None) -> Bool[Tensor, "H W"]:
     """The mask of frame t: the weighted mean of both neighboring latent frames' masks, warped to it along the flow."""
     before, past = divmod(t, KEY_STRIDE)
     if past == 0 or flow is None:
-        return dynamic[(t + KEY_STRIDE // 2) // KEY_STRIDE]
-    earlier = _warp_mask(dynamic[before], flow.backward[KEY_STRIDE * before : t][::-1])
-    later = _warp_mask(dynamic[before + 1], flow.forward[t : KEY_STRIDE * (before + 1)])
+        return masks[(t + KEY_STRIDE // 2) // KEY_STRIDE]
+    earlier = _warp_mask(masks[before], flow.backward[KEY_STRIDE * before : t][::-1])
+    later = _warp_mask(masks[before + 1], flow.forward[t : KEY_STRIDE * (before + 1)])
     return earlier * (KEY_STRIDE - past) + later * past > KEY_STRIDE / 2
 
 

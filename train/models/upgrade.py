@@ -8,9 +8,10 @@ from torch import Tensor
 
 from ..config import DecoderConfig
 from . import pose
-from .dpt import TemporalDPT
+from .dpt import TemporalDPT, sky_head
 
 CAMERA_OUTPUT_LAYER = "heads.camera.2."
+SKY_HEAD = "heads.tasks.sky."
 _RENDERER_NAMES = {
     "join.": "blend.",
     "surveyor.picture.": "geometry_head.image_encoder.",
@@ -41,8 +42,10 @@ def upgrade_decoder(weights: Mapping[str, Tensor], config: DecoderConfig) -> dic
     """Converts the weights of an old decoder to today's, with the same output. Current ones are returned unchanged.
 
     The camera head gave the nine numbers themselves. Today it gives their difference from a camera at rest, in units of
-    `pose.SPREAD`, and two linear layers add to it, which are 0 here.
+    `pose.SPREAD`, and two linear layers add to it, which are 0 here. Decoders up to 30c196c lack the head of the sky.
     """
+    with torch.device("cpu"):
+        weights = {**sky_head(config).state_dict(prefix=SKY_HEAD), **weights}
     if "heads.camera_linear.weight" in weights:
         return dict(weights)
     with torch.device("meta"):

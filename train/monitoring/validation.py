@@ -39,7 +39,7 @@ class Validation:
         device = self.world.device
         steps = -(-num_samples // self.world.data_size) * self.world.data_size
         samples = Samples(
-            self.stream,
+            self.stream.with_labels(phase.stage.needs(self.recipe.model)),
             self.root,
             [phase.stage],
             self.recipe.reading,
@@ -55,5 +55,6 @@ class Validation:
             noise = Noise(seed=0, positions=loaded.positions)
             with parallel.precision(self.recipe.parallel, device):
                 losses = stages.loss(phase.stage, self.models, batch, noise, torch.ones((), device=device))
-            sums.add(losses | {"weight": batch.weight.sum()})
+            divisors = stages.divisors(losses, phase.stage, self.models, batch)
+            sums.add(losses | {f"{name}.weight": divisor for name, divisor in divisors.items()})
         return {f"validation.{name}": value for name, value in mean_losses(sums, self.world).items()}

@@ -183,10 +183,11 @@ def check_steps(
     """
     for phase in recipe.phases:
         of_phase = recipe.of_phase(phase)
-        positions = stream.with_batch(of_phase.batch).positions(0, world.data_rank, world.data_size)
+        samples = stream.of_phase(recipe, phase)
+        positions = samples.positions(0, world.data_rank, world.data_size)
         positions = positions[: of_phase.parallel.micro_batch]
         parameters = unfreeze(phase, models, trained)
-        loaded = read(stream, root, phase.stage.parts, recipe.reading, positions)
+        loaded = read(samples, root, phase.stage.parts, recipe.reading, positions)
         # a second micro-batch needs more memory: it runs beside the gradient of the first
         for _ in range(min(2, of_phase.num_micro_batches(world.size))):
             with parallel.attention(recipe.parallel, world.device):

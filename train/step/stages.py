@@ -1,7 +1,8 @@
 """What each stage of training minimizes, and which weights it moves.
 
 A training loop calls only `loss(stage, models, batch, noise)`. It returns every loss as one number, and `total` to differentiate.
-Means over the batch are Σ weight · loss / Σ weight, so a sample of weight 0 contributes exactly nothing.
+Means over the batch are Σ weight · loss / Σ weight, so a sample of weight 0 contributes exactly nothing. Each loss is averaged
+over the samples that have its labels.
 """
 
 from collections.abc import Callable, Iterable
@@ -17,7 +18,9 @@ from ..config import Autoencoder, Decoder, Generator, Joint, Phase, Rendering, S
 from ..data.noise import Noise
 from ..data.sample import Batch, sent, unit
 from ..encoding import latents
+from ..encoding.geometry import geometry_video
 from ..extensions import Slot
+from ..loss import GEOMETRY
 from ..losses import autoencoder, supervised, terms
 from ..models import dit, lora
 from ..models.parts import Models
@@ -58,38 +61,58 @@ def loss(stage: Stage, models: Models, batch: Batch, noise: Noise, total_weight:
             total = autoencoder.reconstruction(stage, models, batch, noise)
             losses = {"reconstruction": total}
         case Generator():
-            losses = denoise(stage, models, batch, noise).losses
+            losses = _among_labeled(denoise(stage, models, batch, noise).losses, stage, models, batch)
             total = _sum(losses)
         case Decoder():
             losses = terms.decoding(stage.decoding, models.dpt(clean(models, batch)), batch)
+            losses = _among_labeled(losses, stage, models, batch)
             total = terms.weighted_sum(stage.decoding, losses)
         case Joint():
             losses, total = _joint(stage, models, batch, noise)
         case SelfSupervised():
             losses = terms.self_supervising(stage.supervision, models.dpt(clean(models, batch)), batch)
+            losses = _among_labeled(losses, stage, models, batch)
             total = terms.weighted_sum(stage.supervision, losses)
         case Rendering():
-            losses = RENDERER_LOSSES.get()(stage, models, batch, noise)
+            losses = _among_labeled(RENDERER_LOSSES.get()(stage, models, batch, noise), stage, models, batch)
             total = _sum(losses)
     return _means(losses, total, batch, total_weight)
+
+
+def divisors(names: Iterable[str], stage: Stage, models: Models, batch: Batch) -> Losses:
+    """What the batch adds to the divisor of each loss in a mean over several steps. A sample without the loss adds nothing."""
+    return {name: (batch.weight * _factor(stage.labels_of(name, models.config), batch)).sum() for name in names}
+
+
+def _among_labeled(losses: Losses, stage: Stage, models: Models, batch: Batch) -> Losses:
+    """Scales each loss so that its mean over all samples of the step is the mean over those that have its labels."""
+    return {name: loss * _factor(stage.labels_of(name, models.config), batch) for name, loss in losses.items()}
+
+
+def _factor(labels: tuple[str, ...], batch: Batch) -> Float[Tensor, " B"]:
+    """0 for a sample that lacks one of the labels. For the others, the step's number of samples over the number that have them."""
+    has_labels = batch.has(labels).float()
+    if not batch.untrusted_in_step:
+        return has_labels * batch.weight.sum() / (has_labels * batch.weight).sum().clamp_min(1e-6)
+    num_labeled = sum(untrusted.isdisjoint(labels) for untrusted in batch.untrusted_in_step)
+    return has_labels * (len(batch.untrusted_in_step) / max(num_labeled, 1))
 
 
 def _joint(stage: Joint, models: Models, batch: Batch, noise: Noise) -> tuple[Losses, Float[Tensor, " B"]]:
     """L_diff + ᾱ_t (λ_dpt L_dpt + λ_reg L_reg), with geometry decoded from the predicted clean latent."""
     denoised = denoise(stage, models, batch, noise)
     predicted = models.dpt(models.decoder_input(denoised.x0))
-    decoding = terms.decoding(stage.decoding, predicted, batch)
-    regularizing = terms.regularizing(stage.regularizing, predicted, batch, noise)
+    denoising = _among_labeled(denoised.losses, stage, models, batch)
+    decoding = _among_labeled(terms.decoding(stage.decoding, predicted, batch), stage, models, batch)
+    regularizing = _among_labeled(terms.regularizing(stage.regularizing, predicted, batch, noise), stage, models, batch)
     geometry = torch.zeros_like(denoised.signal)
     if decoding:
         geometry = geometry + stage.dpt_weight * terms.weighted_sum(stage.decoding, decoding)
     if regularizing:
         geometry = geometry + stage.reg_weight * terms.weighted_sum(stage.regularizing, regularizing)
-    if models.dpt.config.reads == "geometry":  # without depth and flow, the decoder has read pure noise
-        geometry = geometry * (batch.has_depth & batch.has_flow)
     if stage.weigh_by_signal:
         geometry = denoised.signal * geometry
-    return denoised.losses | decoding | regularizing, _sum(denoised.losses) + geometry
+    return denoising | decoding | regularizing, _sum(denoising) + geometry
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -116,7 +139,7 @@ def denoise(stage: Generator | Joint, models: Models, batch: Batch, noise: Noise
     eps = noise.normal("diffusion", tuple(x0.shape[1:]), x0)
     xt = diffusion.add_noise(x0, eps, signal)
     target = diffusion.velocity(x0, eps, signal)
-    has_geometry = batch.has_depth & batch.has_flow
+    has_geometry = batch.has(GEOMETRY)
     channels = models.base.channels
     if dit.has_geometry(models.dit):
         # A clip without geometry shows pure noise instead, at all times: sampling never meets the latent of missing labels.
@@ -128,9 +151,12 @@ def denoise(stage: Generator | Joint, models: Models, batch: Batch, noise: Noise
     v = dit.predict(models.dit, xt, image, models.context(captions, first), t)
     losses = {"diffusion_rgb": supervised.diffusion(v[:, :, :channels], target[:, :, :channels], batch.overlay)}
     if dit.has_geometry(models.dit):
-        weight = 1 + stage.foreground * supervised.dynamic_cells(batch, v) if stage.foreground else 1.0
-        geometry_loss = supervised.diffusion(v[:, :, channels:], target[:, :, channels:], batch.overlay, weight)
-        losses["diffusion_geometry"] = geometry_loss * has_geometry
+        weight = encoded.geometry_weight
+        if stage.foreground:
+            weight = weight * (1 + stage.foreground * supervised.dynamic_cells(batch, v))
+        losses["diffusion_geometry"] = supervised.diffusion(
+            v[:, :, channels:], target[:, :, channels:], batch.overlay, weight
+        )
     if models.base.min_noise:
         damping = ((1 - signal) / models.base.min_noise).clamp(max=1).to(x0.dtype)
         losses = {name: loss * damping for name, loss in losses.items()}
@@ -149,7 +175,7 @@ def clean(models: Models, batch: Batch) -> Float[Tensor, "B F C h w"]:
     """The mean of the latent that the decoder reads. The other latent is encoded only if the cache will keep it."""
     reads_rgb = models.dpt.config.reads == "rgb"
     if batch.encoded is None and models.cache is None:
-        video = unit(batch.rgb) if reads_rgb else latents.geometry_video(batch, models.config.latent)[0]
+        video = unit(batch.rgb) if reads_rgb else geometry_video(batch, models.config.latent)[0]
         return latents.encode(models.vae, video).mean
     encoded = models.latents(batch)
     return encoded.rgb.mean if reads_rgb else encoded.geometry.mean

@@ -173,7 +173,8 @@ class Stepper:
             losses["total"].backward()
         self._micro_batches.append(({name: loss.detach() for name, loss in losses.items()}, batch.ids))
         self.sums.add({f"loss.{name}": loss * samples_per_rank for name, loss in losses.items()})
-        self.sums.add({"weight": batch.weight.sum()})
+        divisors = stages.divisors(losses, self.phase.stage, self.models, batch)
+        self.sums.add({f"loss.{name}.weight": divisor for name, divisor in divisors.items()})
         if len(loaded.positions) == 1 and isinstance(stage := self.phase.stage, Generator | Joint):
             loss = losses["diffusion_rgb"] * samples_per_rank
             num_times = len(self.models.alpha_bar)
@@ -261,13 +262,12 @@ def unfreeze(phase: Phase, models: Models, trained: Mapping[str, nn.Module]) -> 
 def mean_losses(sums: Sums, world: World) -> dict[str, float]:
     """The mean of every loss since the last call, over steps and ranks. Every rank must call it.
 
-    A sum is divided by that of `{name}.weight` if there is one, else by that of `weight`. Losses without weight are left out.
+    A sum is divided by that of `{name}.weight`. Losses without weight are left out.
     """
     local = sums.take()
     names = sorted(local)
     totals = dict(zip(names, world.sum([local[name] for name in names])))
-    common_weight = totals.pop("weight", 0.0)
-    weights = {name: totals.get(f"{name}.weight", common_weight) for name in totals if not name.endswith(".weight")}
+    weights = {name: totals[f"{name}.weight"] for name in totals if not name.endswith(".weight")}
     return {name: totals[name] / weight for name, weight in weights.items() if weight > 0}
 
 

@@ -94,6 +94,7 @@ def measure_baseline(batch: Batch) -> dict[str, float]:
         points=torch.zeros_like(batch.points),
         camera=camera,
         dynamic_logit=torch.full_like(batch.key_depth, -1.0),
+        sky_logit=torch.full_like(batch.key_depth, -1.0),
         scene_flow=torch.zeros_like(batch.scene_flow),
     )
     errors = measure_prediction(constant, batch)

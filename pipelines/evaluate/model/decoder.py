@@ -15,6 +15,7 @@ from ....train.data import reader
 from ....train.data.sample import Batch, Predicted
 from ....train.data.stream import Stream
 from ....train.encoding import latents
+from ....train.encoding.geometry import depth_and_flow, flow_target, geometry_video
 from ....train.models import parts, pose
 from ....train.step import parallel, stages
 
@@ -69,14 +70,14 @@ def measure_round_trip(vae: latents.VideoVAE, batch: Batch, config: LatentConfig
     """
     if not bool(batch.has_flow) or not batch.depth_valid[:, :-1].any():
         return {}
-    video, ranges = latents.geometry_video(batch, config)
+    video, ranges = geometry_video(batch, config)
     decoded = latents.decode(vae, latents.encode(vae, video).mean)
     valid = batch.depth_valid
     errors = {}
     for suffix, frames in (("", decoded), (" limit", video)):
-        depth, flow = latents.depth_and_flow(frames, ranges)
+        depth, flow = depth_and_flow(frames, ranges)
         errors[f"AbsRel{suffix}"] = float(((depth - batch.depth).abs() / batch.depth)[valid].mean())
-        errors[f"EPE{suffix}"] = float((flow - batch.flow).norm(dim=-1)[valid[:, :-1]].mean())
+        errors[f"EPE{suffix}"] = float((flow - flow_target(batch, config)).norm(dim=-1)[valid[:, :-1]].mean())
     return errors
 
 

@@ -71,7 +71,8 @@ def score(generated: AnnotatedClip, true: AnnotatedClip, opposite: tuple[np.ndar
     half = len(true.rgb) // 2 + 1
     copied = np.broadcast_to(true.rgb[:1], true.rgb.shape)
     keys = slice(None, None, KEY_STRIDE)
-    log_error = np.log(generated.depth.z) - np.log(true.depth.z)
+    has_depth = generated.depth.valid
+    log_error = np.log(generated.depth.z[has_depth]) - np.log(true.depth.z[has_depth])
     rotation, true_rotation = (clip.cameras.world_from_cam[-1, :3, :3] for clip in (generated, true))
     obeys = float("nan")
     if opposite is not None:
@@ -197,7 +198,7 @@ def _draw_row(generated: AnnotatedClip, true: AnnotatedClip) -> UInt8[np.ndarray
     keys = [(len(true.rgb) - 1) * quarter // 4 for quarter in range(1, 5)]
     nearest = true.depth.z[0].min()
     farthest = true.depth.z[0].max()
-    scale = np.median(true.depth.z / generated.depth.z)
+    scale = np.median(true.depth.z[generated.depth.valid] / generated.depth.z[generated.depth.valid])
     depths = [(z - nearest) / (farthest - nearest) for z in (generated.depth.z[0] * scale, true.depth.z[0])]
     masks = [clip.motion.dynamic[-1] for clip in (generated, true)]
     maps = visualize.heat(np.array([*depths, *masks], np.float32), 1.0)

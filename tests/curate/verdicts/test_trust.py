@@ -125,3 +125,20 @@ def test_options_and_reasons_of_earlier_releases_keep_their_meaning() -> None:
         == curate_recipe(ALL, ["checks.instances.num_dynamic_instances.fail_above=1"]).checks
     )
     assert list(plain_reasons(["picture: cut is 9, above 5"])) == ["The image quality is poor"]
+
+
+@pytest.mark.parametrize(("score", "across"), [("unseen_share", True), ("size_error", True), ("sf_reproj_px", False)])
+def test_a_doubt_about_motion_in_depth_leaves_the_motion_across_the_ray(
+    score: str, across: bool, tmp_path: Path
+) -> None:
+    clip = curated(write(tmp_path, [row("clip", **{f"score_{score}": 9.0})]))["clip"]
+    assert "scene_flow" not in clip["trusted"]
+    assert clip["across_frames"] == ([{"first": 0, "last": 48}] if across else [])
+
+
+def test_a_guessed_focal_length_does_not_make_a_clip_rarer(tmp_path: Path) -> None:
+    clips = curated(write(tmp_path, [row("guess", score_is_focal_weak=1.0), row("wide", score_fov_deg=110.0)]))
+    assert {name: (clip["outcome"], clip["weight"]) for name, clip in clips.items()} == {
+        "guess": ("flag", 1),
+        "wide": ("flag", 0.5),
+    }

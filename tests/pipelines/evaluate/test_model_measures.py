@@ -13,7 +13,7 @@ from worldreel.pipelines.evaluate.model.run import format_table
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.errors import InputError
 from worldreel.shared.geometry import metrics
-from worldreel.train.data import sample
+from worldreel.train.data import sample, targets
 from worldreel.train.data.sample import Predicted
 from worldreel.train.models import pose
 
@@ -253,12 +253,13 @@ def test_without_depth_objects_and_cameras_are_still_measured():
 
 def test_errors_of_the_truth_are_none_and_what_is_not_labeled_is_left_out():
     clip = scene.clip("orbit", frames=9, height=48, width=64, focal=60.0)
-    batch = sample.collate([sample.from_clip(clip, 9, 48, 64)])
+    batch = sample.collate([targets.from_clip(clip, 9, 48, 64)])
     perfect = Predicted(
         depth=3 * batch.key_depth.clamp_min(1e-3),
         points=batch.points,
         camera=pose.encode(batch.world_from_cam, batch.intrinsics, 48, 64),
         dynamic_logit=batch.dynamic.float() - 0.5,
+        sky_logit=batch.sky.float() - 0.5,
         scene_flow=batch.scene_flow,
     )
     found = decoder.measure_prediction(perfect, batch)
@@ -266,6 +267,6 @@ def test_errors_of_the_truth_are_none_and_what_is_not_labeled_is_left_out():
     assert found.pop("depth log-RMSE") == pytest.approx(np.log(3), rel=1e-3)
     assert list(found.values()) == pytest.approx([0] * len(found), abs=2e-3)
     assert {"camera position", "scene flow moving"} <= found.keys()
-    bare = sample.collate([sample.from_clip(clip.with_(cameras=None, motion=None), 9, 48, 64)])
+    bare = sample.collate([targets.from_clip(clip.with_(cameras=None, motion=None), 9, 48, 64)])
     names = decoder.measure_prediction(perfect, bare).keys()
     assert {name.split()[0] for name in names} == {"depth", "d1.25"}

@@ -86,8 +86,8 @@ def test_the_trainer_reads_the_options_from_the_selection(tmp_path: Path) -> Non
         assert not loaded.failures
         found[name] = (stream.hash, loaded.batch)
     assert found["all"][0] != found["edges"][0]
-    before = found["all"][1].depth_valid
-    after = found["edges"][1].depth_valid
+    before = found["all"][1].key_valid
+    after = found["edges"][1].key_valid
     assert 0.2 < float(after.sum() / before.sum()) < 0.95
     assert not (after & ~before).any()
 

@@ -7,7 +7,7 @@ import torch
 
 from tests.support import scene
 from worldreel.train.config import ModelConfig
-from worldreel.train.data import sample
+from worldreel.train.data import sample, targets
 from worldreel.train.data.sample import Batch, Predicted
 from worldreel.train.models import parts, pose
 from worldreel.train.models.parts import Models
@@ -19,7 +19,7 @@ FRAMES, HEIGHT, WIDTH = 9, 48, 64
 @cache
 def batch(*kinds: str) -> Batch:
     """Closed-form scenes with every label true."""
-    return sample.collate([sample.from_clip(scene.tiny(kind), FRAMES, HEIGHT, WIDTH) for kind in kinds])
+    return sample.collate([targets.from_clip(scene.tiny(kind), FRAMES, HEIGHT, WIDTH) for kind in kinds])
 
 
 @cache
@@ -33,7 +33,12 @@ def truth(of: Batch, dtype: torch.dtype = torch.float32) -> Predicted:
     camera = pose.encode(of.world_from_cam, of.intrinsics, HEIGHT, WIDTH)
     logit = torch.where(of.dynamic, 30.0, -30.0)
     found = Predicted(
-        depth=of.key_depth, points=of.points, camera=camera, dynamic_logit=logit, scene_flow=of.scene_flow
+        depth=of.key_depth,
+        points=of.points,
+        camera=camera,
+        dynamic_logit=logit,
+        sky_logit=torch.where(of.sky, 30.0, -30.0),
+        scene_flow=of.scene_flow,
     )
     return changed(found, **{name: value.to(dtype) for name, value in vars(found).items()})
 

@@ -31,7 +31,7 @@ from worldreel.train.config import (
     Rendering,
     SelfSupervised,
 )
-from worldreel.train.data import clips, reader, sample
+from worldreel.train.data import clips, reader, sample, targets
 from worldreel.train.data.noise import Noise
 from worldreel.train.data.stream import Stream
 from worldreel.train.losses import supervised
@@ -93,13 +93,13 @@ def _batch(root: str) -> sample.Batch:
     return loaded.batch
 
 
-def _gradient(stage, batch: sample.Batch) -> torch.Tensor:
+def _gradient(stage, batch: sample.Batch, *, learns: bool = True) -> torch.Tensor:
     modules = stages.trainable(stage, _models()).values()
     weights = [weight for module in modules for weight in module.requires_grad_(True).parameters()]
     total = stages.loss(stage, _models(), batch, Noise(seed=0, positions=(0,)))["total"]
     gradient = torch.cat([one.flatten() for one in torch.autograd.grad(total, weights, materialize_grads=True)])
     assert gradient.isfinite().all()
-    assert gradient.any()
+    assert gradient.any() == learns
     return gradient
 
 
@@ -140,17 +140,18 @@ def test_an_untrusted_label_changes_no_gradient(label, tmp_path):
     assert not torch.equal(_gradient(Decoder(), right), _gradient(Decoder(), wrong))
     right, wrong = batches("untrusted", _partial(label))
     for stage in STAGES:
-        assert torch.equal(_gradient(stage, right), _gradient(stage, wrong)), stage.kind
+        learns = (stage.kind, label) not in (("decoder", "depth"), ("decoder", "flow"), ("self_supervised", "flow"))
+        assert torch.equal(_gradient(stage, right, learns=learns), _gradient(stage, wrong, learns=learns)), stage.kind
 
 
 @pytest.mark.parametrize(
     ("doubtful", "masked"),
     [
-        ("flow", {"diffusion_geometry", "reprojection", "static_depth", "agreement"}),
-        ("cameras", {"points", "cameras", "scene_flow", "depth_consistency"}),
-        ("depth", {"diffusion_geometry", "depth", "points", "scene_flow", "depth_consistency"}),
+        ("flow", {"diffusion_geometry", *Joint().terms, *SelfSupervised().terms} - {"smooth_flow"}),
+        ("cameras", {"points", "cameras", "depth_consistency"}),
+        ("depth", {"diffusion_geometry", *Joint().terms} - set(SelfSupervised().terms)),
         ("dynamic", {"mask", "scene_flow", "depth_consistency", "reprojection", "static_depth"}),
-        ("scene_flow", {"scene_flow"}),
+        ("scene_flow", set()),
     ],
 )
 @torch.no_grad()
@@ -165,8 +166,10 @@ def test_without_depth_a_translation_has_no_unit_and_gets_no_loss(tmp_path):
     batch = _batch(_write(tmp_path, _clip(), _partial("depth")))
     farther = batch.world_from_cam.clone()
     farther[..., :3, 3] *= 100
-    for stage in (Decoder(), Rendering()):
-        assert torch.equal(_gradient(stage, batch), _gradient(stage, replace(batch, world_from_cam=farther)))
+    moved = replace(batch, world_from_cam=farther)
+    predicted = _models().dpt(stages.clean(_models(), batch))
+    assert supervised.cameras(predicted, batch) == supervised.cameras(predicted, moved) > 0
+    assert torch.equal(_gradient(Rendering(), batch), _gradient(Rendering(), moved))
 
 
 def _with_overlay() -> AnnotatedClip:
@@ -181,13 +184,13 @@ def test_nothing_under_an_overlay_changes_a_gradient():
     right = wrong = _with_overlay()
     for label in ("video", "flow", "depth", "dynamic", "scene_flow"):
         wrong = _corrupted(wrong, label, right.overlay)
-    right, wrong = (sample.collate([sample.from_clip(clip, **SIZE.model_dump())]) for clip in (right, wrong))
+    right, wrong = (sample.collate([targets.from_clip(clip, **SIZE.model_dump())]) for clip in (right, wrong))
     for stage in (Autoencoder(geometry_share=0), *STAGES):
         assert torch.equal(_gradient(stage, right), _gradient(stage, wrong)), stage.kind
 
 
 def test_latent_cells_with_a_pixel_of_the_overlay_get_no_loss():
-    batch = sample.collate([sample.from_clip(_with_overlay(), 9, 48, 64)])
+    batch = sample.collate([targets.from_clip(_with_overlay(), 9, 48, 64)])
     predicted = torch.ones(1, 3, 2, 6, 8, requires_grad=True)
     supervised.diffusion(predicted, torch.zeros_like(predicted), batch.overlay).backward()
     expected = torch.zeros(3, 6, 8, dtype=torch.bool)
@@ -205,7 +208,7 @@ def test_the_latent_cache_knows_of_overlays_and_verdicts(tmp_path):
     kept = _write(tmp_path / "kept", _with_overlay(), {})
     assert losses(kept, "filling", cached=True) == losses(kept, "cached", cached=True)
     partial = _write(tmp_path / "partial", _with_overlay(), _partial("depth"))
-    assert losses(partial, "other-verdict", cached=True)["loss.diffusion_geometry"] == 0
+    assert "loss.diffusion_geometry" not in losses(partial, "other-verdict", cached=True)
     assert len(list(tmp_path.glob("cache/*/*.clip"))) == 2
 
 

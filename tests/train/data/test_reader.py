@@ -22,8 +22,9 @@ from worldreel.shared.shards.selection import SELECTION
 from worldreel.train.config import Decoder, Decoding, Generator, Joint, Reading, Size
 from worldreel.train.data import reader
 from worldreel.train.data.clips import Selection
-from worldreel.train.data.sample import from_clip, prompt
+from worldreel.train.data.sample import prompt
 from worldreel.train.data.stream import Stream
+from worldreel.train.data.targets import from_clip
 from worldreel.train.loss import Term
 
 SIZE = Size(frames=17, height=48, width=64)

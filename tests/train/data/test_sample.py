@@ -9,7 +9,7 @@ import torch
 from tests.support import scene
 from worldreel.shared.clip import AnnotatedClip, Depth
 from worldreel.shared.errors import InputError
-from worldreel.train.data import sample
+from worldreel.train.data import sample, targets
 
 
 def _project(points: np.ndarray, world_from_cam: np.ndarray, intrinsics: np.ndarray) -> np.ndarray:
@@ -29,7 +29,7 @@ def _without(clip: AnnotatedClip, *slots: str) -> AnnotatedClip:
 
 def test_at_its_own_size_nothing_is_resampled():
     clip = scene.tiny("orbit")
-    found = sample.from_clip(clip, 9, 48, 64)
+    found = targets.from_clip(clip, 9, 48, 64)
     assert np.array_equal(found.rgb, clip.rgb)
     assert np.array_equal(found.depth, clip.depth.z)
     assert np.allclose(found.key_depth * found.scale, clip.depth.z[::4], rtol=1e-6)
@@ -40,13 +40,13 @@ def test_at_its_own_size_nothing_is_resampled():
 
 
 def test_the_mean_point_is_one_unit_away():
-    found = sample.from_clip(scene.tiny("handheld"), 9, 48, 64)
+    found = targets.from_clip(scene.tiny("handheld"), 9, 48, 64)
     assert found.points[found.key_valid].norm(dim=-1).mean() == pytest.approx(1, abs=1e-4)
 
 
 @pytest.mark.parametrize(("height", "width", "start"), [(48, 64, 0), (32, 64, 0), (48, 48, 4), (80, 96, 0)])
 def test_points_cameras_flow_and_scene_flow_agree_at_any_size(height, width, start):
-    found = sample.from_clip(scene.tiny("many_moving", frames=17), 9, height, width, start=start)
+    found = targets.from_clip(scene.tiny("many_moving", frames=17), 9, height, width, start=start)
     lens = found.intrinsics.numpy()
     pose = found.world_from_cam.double().numpy()
     assert np.allclose(pose[0], np.eye(4))
@@ -61,9 +61,9 @@ def test_points_cameras_flow_and_scene_flow_agree_at_any_size(height, width, sta
 
 def test_a_resized_picture_shows_the_same():
     clip = scene.tiny("static")
-    small = sample.from_clip(clip, 9, 32, 64).rgb
+    small = targets.from_clip(clip, 9, 32, 64).rgb
     assert torch.equal(small, torch.tensor(clip.rgb)[:, 8:40])
-    large = sample.from_clip(clip, 9, 96, 128).rgb.float()
+    large = targets.from_clip(clip, 9, 96, 128).rgb.float()
     back = large.unflatten(1, (48, 2)).unflatten(3, (64, 2)).mean((2, 4))
     assert (back - torch.tensor(clip.rgb)).abs().mean() < 6
 
@@ -85,17 +85,17 @@ def test_illegal_sizes_are_refused_with_the_nearest_legal_one(size, nearest):
 
 def test_a_window_beyond_the_clip_is_refused():
     with pytest.raises(InputError, match="9 frames from frame 4"):
-        sample.from_clip(scene.tiny("static"), 9, 48, 64, start=4)
+        targets.from_clip(scene.tiny("static"), 9, 48, 64, start=4)
 
 
 def test_what_is_missing_is_flagged_and_finite():
     clip = scene.tiny("orbit")
-    bare = sample.from_clip(_without(clip, "depth", "cameras", "flow", "key_flow", "motion"), 9, 48, 64)
+    bare = targets.from_clip(_without(clip, "depth", "cameras", "flow", "key_flow", "motion"), 9, 48, 64)
     flags = ("has_depth", "has_cameras", "has_flow", "has_key_flow", "has_motion")
     assert not any(getattr(bare, flag) for flag in flags)
-    full = sample.from_clip(clip, 9, 48, 64)
+    full = targets.from_clip(clip, 9, 48, 64)
     assert all(getattr(full, flag) for flag in flags)
-    batch = sample.collate([bare, full, sample.placeholder(9, 48, 64, id="torn")])
+    batch = sample.collate([bare, full, targets.placeholder(9, 48, 64, id="torn")])
     assert batch.weight.tolist() == [1, 1, 0]
     values = [value for value in vars(batch).values() if isinstance(value, torch.Tensor)]
     assert all(torch.isfinite(value).all() for value in values)
@@ -108,7 +108,7 @@ def test_a_camera_that_only_turns_has_no_depth_and_unit_scale():
     clip = replace(
         clip, depth=Depth(z=nowhere, valid=nowhere > 0, metric=False, source="x"), motion=None, key_flow=None
     )
-    found = sample.from_clip(clip, 9, 48, 64)
+    found = targets.from_clip(clip, 9, 48, 64)
     assert found.scale == 1
     assert not found.has_depth
     assert found.has_cameras
@@ -118,7 +118,7 @@ def test_the_sky_is_no_depth():
     clip = scene.tiny("static")
     sky = np.zeros(clip.shape, bool)
     sky[:, :10] = True
-    found = sample.from_clip(replace(clip, motion=replace(clip.motion, sky=sky)), 9, 48, 64)
+    found = targets.from_clip(replace(clip, motion=replace(clip.motion, sky=sky)), 9, 48, 64)
     assert not found.depth_valid[:, :10].any()
     assert not found.key_valid[:, :10].any()
     assert found.depth_valid[:, 10:].all()
@@ -126,4 +126,4 @@ def test_the_sky_is_no_depth():
 
 def test_a_batch_has_one_size():
     with pytest.raises(InputError, match="expected one size"):
-        sample.collate([sample.placeholder(9, 48, 64, id="a"), sample.placeholder(9, 64, 64, id="b")])
+        sample.collate([targets.placeholder(9, 48, 64, id="a"), targets.placeholder(9, 64, 64, id="b")])

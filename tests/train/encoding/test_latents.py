@@ -9,13 +9,15 @@ from tests.support.training import examples
 from worldreel.pipelines.evaluate.model import decoder
 from worldreel.shared.errors import InputError
 from worldreel.train.config import Generator, LatentConfig
-from worldreel.train.data import sample
+from worldreel.train.data import sample, targets
 from worldreel.train.data.noise import Noise
 from worldreel.train.encoding import latents, text_encoders
+from worldreel.train.encoding.geometry import depth_and_flow, geometry_video
 from worldreel.train.models import dit
 from worldreel.train.step import stages
 
 CONFIG = LatentConfig()
+STORED_FLOW = LatentConfig(rigid_flow=False)
 
 
 def _noise(size: int) -> Noise:
@@ -28,7 +30,7 @@ def test_depth_and_flow_fill_the_range_as_the_formula_says():
     flow = torch.zeros_like(batch.flow)
     flow[..., 0] = 4.0
     flow[..., 1] = -2.0
-    video, ranges = latents.geometry_video(replace(batch, depth=depth, flow=flow), CONFIG)
+    video, ranges = geometry_video(replace(batch, depth=depth, flow=flow), STORED_FLOW)
     assert ranges.depth_min.item() == pytest.approx(1.02, abs=1e-3)
     assert ranges.depth_max.item() == pytest.approx(1.98, abs=1e-3)
     assert ranges.flow_max.item() == 4
@@ -42,7 +44,7 @@ def test_the_sky_is_far_away_and_the_last_flow_repeats():
     batch = examples.batch("orbit")
     valid = batch.depth_valid.clone()
     valid[:, :, :10] = False
-    video, _ = latents.geometry_video(replace(batch, depth_valid=valid), CONFIG)
+    video, _ = geometry_video(replace(batch, depth_valid=valid, frame_sky=~valid), CONFIG)
     assert (video[:, :, :10, :, 0] == 1).all()
     assert torch.equal(video[:, -1, ..., 1:], video[:, -2, ..., 1:])
 
@@ -50,15 +52,15 @@ def test_the_sky_is_far_away_and_the_last_flow_repeats():
 def test_a_still_clip_does_not_amplify_noise():
     batch = examples.batch("static")
     still = replace(batch, flow=torch.full_like(batch.flow, 1e-3))
-    video, ranges = latents.geometry_video(still, CONFIG)
+    video, ranges = geometry_video(still, STORED_FLOW)
     assert ranges.flow_max.item() == pytest.approx(0.01 * (48**2 + 64**2) ** 0.5)
     assert video[..., 1:].abs().max() < 0.01
 
 
 def test_the_geometry_video_can_be_undone_within_its_range():
     batch = examples.batch("orbit", "handheld")
-    video, ranges = latents.geometry_video(batch, CONFIG)
-    depth, flow = latents.depth_and_flow(video, ranges)
+    video, ranges = geometry_video(batch, CONFIG)
+    depth, flow = depth_and_flow(video, ranges)
     inside = video[..., 0].abs() < 1
     assert inside.float().mean() > 0.9
     assert torch.allclose(depth[inside], batch.depth[inside], rtol=1e-5)
@@ -69,14 +71,14 @@ def test_the_geometry_video_can_be_undone_within_its_range():
 def test_scale_and_shift_of_depth_do_not_reach_the_latent():
     batch = examples.batch("orbit")
     other = replace(batch, depth=3 * batch.depth + 2)
-    assert torch.allclose(latents.geometry_video(batch, CONFIG)[0], latents.geometry_video(other, CONFIG)[0], atol=1e-5)
+    assert torch.allclose(geometry_video(batch, STORED_FLOW)[0], geometry_video(other, STORED_FLOW)[0], atol=1e-5)
 
 
 def test_without_any_depth_everything_stays_finite():
-    empty = sample.collate([sample.placeholder(9, 48, 64, id="torn")])
-    video, ranges = latents.geometry_video(empty, CONFIG)
+    empty = sample.collate([targets.placeholder(9, 48, 64, id="torn")])
+    video, ranges = geometry_video(empty, CONFIG)
     assert torch.isfinite(video).all()
-    assert (video[..., 0] == 1).all()
+    assert (video[..., 0] < 1).all()
     assert (ranges.depth_max > ranges.depth_min).all()
 
 

@@ -7,8 +7,9 @@ from torch.nn import functional as F
 from tests.support import scene
 from tests.support.training import examples
 from worldreel.train.config import LatentConfig
-from worldreel.train.data import sample
+from worldreel.train.data import sample, targets
 from worldreel.train.encoding import latents
+from worldreel.train.encoding.geometry import depth_and_flow, geometry_video
 from worldreel.train.experiments.bases import pooling
 
 
@@ -32,10 +33,10 @@ def test_what_does_not_vary_comes_back():
 @pytest.mark.parametrize("kind", ["orbit", "many_moving"])
 def test_depth_and_flow_survive_the_round_trip(kind, capsys):
     clip = scene.clip(kind, frames=9, height=96, width=128, focal=120.0)
-    batch = sample.collate([sample.from_clip(clip, 9, 96, 128)])
+    batch = sample.collate([targets.from_clip(clip, 9, 96, 128)])
     vae = examples.built().vae
-    video, ranges = latents.geometry_video(batch, LatentConfig())
-    depth, flow = latents.depth_and_flow(latents.decode(vae, latents.encode(vae, video).mean), ranges)
+    video, ranges = geometry_video(batch, LatentConfig())
+    depth, flow = depth_and_flow(latents.decode(vae, latents.encode(vae, video).mean), ranges)
     relative = ((depth - batch.depth).abs() / batch.depth).mean().item()
     off = (flow - batch.flow).norm(dim=-1).mean().item()
     with capsys.disabled():

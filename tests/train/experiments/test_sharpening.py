@@ -17,8 +17,8 @@ from worldreel.pipelines.evaluate.model.rooms import score
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.geometry import metrics
 from worldreel.train.config import LatentConfig, ModelConfig
-from worldreel.train.data import sample
-from worldreel.train.encoding import latents
+from worldreel.train.data import sample, targets
+from worldreel.train.encoding.geometry import geometry_video
 from worldreel.train.experiments import detail, inbetween, warping
 from worldreel.train.generate.sampling import generate
 from worldreel.train.models import outputs
@@ -41,8 +41,8 @@ def upscaled(true) -> AnnotatedClip:
 
 def upscale(room: int, video: AnnotatedClip, *, follow_flow: bool = False) -> AnnotatedClip:
     size = {"frames": examples.FRAMES, "height": examples.HEIGHT, "width": examples.WIDTH}
-    batch = sample.collate([sample.from_clip(rooms.clip(room, **size), **size)])
-    geometry = detail.upscale_video(latents.geometry_video(batch, LatentConfig())[0], 2)[0]
+    batch = sample.collate([targets.from_clip(rooms.clip(room, **size), **size)])
+    geometry = detail.upscale_video(geometry_video(batch, LatentConfig())[0], 2)[0]
     keys = outputs.at_latent_frames(detail.enlarge_world(examples.truth(batch), 2), gate=True)
     return inbetween.annotate(video, keys, geometry, 0.005, follow_flow=follow_flow)
 

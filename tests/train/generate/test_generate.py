@@ -16,7 +16,7 @@ from worldreel.shared.errors import InputError
 from worldreel.train import loop
 from worldreel.train.config import LatentConfig
 from worldreel.train.data import sample, stream
-from worldreel.train.encoding import latents
+from worldreel.train.encoding.geometry import geometry_video
 from worldreel.train.experiments import matching
 from worldreel.train.experiments.recipes import TINY
 from worldreel.train.generate.sampling import Sampler, denoise, generate
@@ -87,7 +87,7 @@ def test_an_illegal_size_is_refused():
 def test_a_true_prediction_gives_the_true_clip(kind):
     clip = scene.tiny(kind)
     batch = examples.batch(kind)
-    video, _ = latents.geometry_video(batch, LatentConfig())
+    video, _ = geometry_video(batch, LatentConfig())
     bare = Clip(id="x", rgb=clip.rgb, fps=8.0, source="scene", frames=np.arange(9))
     made = outputs.annotate(bare, outputs.at_latent_frames(examples.truth(batch)), video[0], 0.01)
     scale = batch.scale.item()

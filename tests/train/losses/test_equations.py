@@ -19,7 +19,7 @@ from scipy.special import expit, huber
 from tests.support import scene
 from worldreel.pipelines import recipes
 from worldreel.train.config import ModelConfig
-from worldreel.train.data import sample
+from worldreel.train.data import sample, targets
 from worldreel.train.data.noise import Noise
 from worldreel.train.models import dit, parts
 from worldreel.train.step import stages
@@ -96,10 +96,13 @@ def test_every_literal_option_changes_the_recipe(table, load):
 def test_the_literal_options_give_the_papers_losses(models, position, monkeypatch):
     options = re.findall(r"`--set (phases\.[^`]+)`", PAGE.read_text())
     generator, decoder, joint = (phase.stage for phase in recipes.train_recipe("paper", options).phases)
-    batch = sample.collate([sample.from_clip(scene.tiny("many_moving"), 9, HEIGHT, WIDTH)])
-    batch.key_valid[..., :8] = False
+    batch = sample.collate([targets.from_clip(scene.tiny("many_moving"), 9, HEIGHT, WIDTH)])
+    batch.depth_weight[..., :8] = 0
+    batch.points_weight[..., :8] = 0
     batch.world_from_cam[0, -1, 0, 3] += 3  # into the linear part of the Huber loss
     label = _arrays(batch)
+    label.key_valid = label.depth_weight == 1
+    label.scene_flow_valid = label.across_weight == 1
     noise = Noise(seed=0, positions=(position,))
     calls = []
     predict = dit.predict

@@ -10,7 +10,7 @@ from torch.utils._python_dispatch import TorchDispatchMode
 
 from tests.support.training import examples
 from worldreel.train.config import Decoding, Joint, Regularizing, SelfSupervision
-from worldreel.train.data import sample
+from worldreel.train.data import sample, targets
 from worldreel.train.data.noise import Noise
 from worldreel.train.data.sample import Batch, Predicted
 from worldreel.train.losses import reduce, regularizers, self_supervision, supervised, terms
@@ -32,9 +32,11 @@ def _by_hand() -> tuple[Predicted, Batch]:
     dynamic[:, 0, 0, 0] = True
     batch = replace(
         batch,
-        key_valid=key_valid,
+        depth_weight=key_valid.float(),
+        points_weight=key_valid.float(),
         dynamic=dynamic,
-        scene_flow_valid=key_valid,
+        across_weight=key_valid.float(),
+        along_weight=key_valid.float(),
         key_depth=torch.ones_like(batch.key_depth),
         points=torch.zeros_like(batch.points),
         scene_flow=torch.zeros_like(batch.scene_flow),
@@ -177,7 +179,7 @@ def test_self_supervision_grows_with_each_error():
 
 
 def test_nothing_valid_costs_nothing_and_moves_nothing():
-    batch = sample.collate([sample.placeholder(9, 48, 64, id="torn")])
+    batch = sample.collate([targets.placeholder(9, 48, 64, id="torn")])
     predicted = examples.truth(batch)
     leaves = {name: (value + 0.1).requires_grad_() for name, value in vars(predicted).items()}
     predicted = examples.changed(predicted, **leaves)
@@ -256,16 +258,14 @@ def test_points_behind_the_camera_are_pulled_in_front_of_it():
     points = truth.points.clone().requires_grad_()
     wrong = examples.changed(truth, camera=camera, points=points)
     (gradient,) = torch.autograd.grad(self_supervision.reprojection(wrong, batch).sum(), points)
-    assert (
-        gradient[:, 0, ..., 2][self_supervision.reliable_flow(batch)[:, 0]] < 0
-    ).all()  # ahead is where the loss falls
+    assert (gradient[:, 0, ..., 2][batch.key_flow_valid[:, 0]] < 0).all()  # ahead is where the loss falls
 
 
 def _little(kind: str = "many_moving") -> tuple[Batch, dict[str, torch.Tensor]]:
     """A 4 x 4 corner of a scene in float64, with predictions near the ground truth."""
     batch = examples.batch(kind)
     maps = [name for name, value in vars(batch).items() if isinstance(value, torch.Tensor) and value.ndim > 3]
-    cut = {name: getattr(batch, name)[:, :, 20:24, 28:32] for name in maps if name != "world_from_cam"}
+    cut = {name: getattr(batch, name)[:, :, 20:24, 28:32] for name in maps if not name.endswith("_from_cam")}
     lens = batch.intrinsics.clone()
     lens[..., 2] -= 28
     lens[..., 3] -= 20

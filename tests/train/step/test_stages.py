@@ -24,7 +24,7 @@ from worldreel.train.config import (
     SelfSupervised,
     Stage,
 )
-from worldreel.train.data import sample
+from worldreel.train.data import sample, targets
 from worldreel.train.data.noise import Noise
 from worldreel.train.models import parts
 from worldreel.train.models.parts import Models
@@ -37,7 +37,7 @@ NOISE = Noise(seed=0, positions=(4, 5))
 @cache
 def _batch(*kinds: str) -> sample.Batch:
     """Nothing here depends on the size."""
-    return sample.collate([sample.from_clip(scene.tiny(kind), 9, 16, 48) for kind in kinds])
+    return sample.collate([targets.from_clip(scene.tiny(kind), 9, 16, 48) for kind in kinds])
 
 
 @cache
@@ -99,7 +99,7 @@ def test_a_batch_is_the_mean_of_its_samples_whatever_the_split(stage):
 
 
 def test_a_batch_of_placeholders_costs_nothing():
-    empty = sample.collate([sample.placeholder(9, 16, 48, id="a"), sample.placeholder(9, 16, 48, id="b")])
+    empty = sample.collate([targets.placeholder(9, 16, 48, id="a"), targets.placeholder(9, 16, 48, id="b")])
     for stage in ALL:
         assert all(value.item() == 0 for value in stages.loss(stage, _models(), empty, NOISE).values())
 
@@ -109,7 +109,7 @@ def test_the_joint_loss_is_equation_four():
     batch = _batch("many_moving")
     one = Noise(seed=0, positions=(4,))
     found = stages.loss(Joint(weigh_by_signal=False), of, batch, one)
-    dpt = found["depth"] + found["points"] + found["cameras"] + found["mask"] + 5 * found["scene_flow"]
+    dpt = found["depth"] + found["points"] + found["cameras"] + found["mask"] + 5 * found["scene_flow"] + found["sky"]
     pixels = (480 * 720) ** 0.5  # of the paper, which adds up norms
     reg = 12 / pixels * found["depth_consistency"] + found["smooth_flow"] / pixels
     diffusion = found["diffusion_rgb"] + found["diffusion_geometry"]

@@ -11,7 +11,7 @@ from ....shared.geometry import warp
 from ...config import Rendering
 from ...data.sample import Batch, Predicted, unit
 from ...losses import supervised
-from ...losses.reduce import masked_mean
+from ...losses.reduce import masked_mean, weighted_mean
 from ...models import outputs, pose
 from ..splatting import NEAR_PLANE
 from .geometry_head import Geometry
@@ -44,16 +44,23 @@ def weighted_losses(
     geometry, rendered = renderer(video[:, 0], z, decoded, predicted, keys)
     log_z = torch.cat((geometry.depth.log()[:, None], rendered.log_z), dim=1)
     logit = torch.cat((geometry.dynamic_logit[:, None], rendered.dynamic_logit), dim=1)
-    depth, valid, dynamic = (_first_twice(label) for label in (batch.key_depth, batch.key_valid, batch.dynamic))
+    depth = _first_twice(batch.key_depth)
+    dynamic = _first_twice(batch.dynamic)
     mask_loss = F.binary_cross_entropy_with_logits(logit, dynamic.float(), reduction="none")
     colors = torch.where(batch.overlay[..., None], video[:, keys], rendered.video)  # the overlay has no error
     return {
-        "color": _color(colors, video[:, keys]) + _blur(colors, video[:, keys], batch.dynamic),
-        "depth": masked_mean((log_z - depth.clamp_min(outputs.MIN_DEPTH).log()).abs(), valid),
-        "mask": stage.mask_weight * masked_mean(mask_loss, ~_first_twice(batch.overlay)) * batch.has_motion,
+        "color": _color(colors, video[:, keys]) + _blur(colors, video[:, keys], _moving(batch)),
+        "depth": weighted_mean(
+            (log_z - depth.clamp_min(outputs.MIN_DEPTH).log()).abs(), _first_twice(batch.depth_weight)
+        ),
+        "mask": stage.mask_weight * weighted_mean(mask_loss, _first_twice(batch.dynamic_weight)),
         "motion": _cameras(geometry, batch) + _scene_flow(geometry, batch),
         "tracks": stage.track_weight * (_tracks(geometry, batch) + _centers(geometry, batch) / 2),
     }
+
+
+def _moving(batch: Batch) -> Bool[Tensor, "B K H W"]:
+    return batch.dynamic & ~batch.unknown
 
 
 def _first_twice(label: Tensor) -> Tensor:
@@ -87,21 +94,24 @@ def _target_cameras(batch: Batch) -> Float[Tensor, "B T 9"]:
 
 def _cameras(geometry: Geometry, batch: Batch) -> Float[Tensor, " B"]:
     error = (geometry.camera - _target_cameras(batch)) / pose.row(geometry.camera, *pose.SPREAD)
-    return (error.abs() * supervised.known_camera_values(batch)).flatten(1).mean(1)
+    return (error.abs() * batch.camera_weight[:, None]).flatten(1).mean(1)
 
 
 def _scene_flow(geometry: Geometry, batch: Batch) -> Float[Tensor, " B"]:
     """The error of scene flow to the second latent frame. Tracks in the image say little about motion along the line of sight."""
     uv = _grid(batch)
     error = geometry.displacement(uv, slice(KEY_STRIDE, KEY_STRIDE + 1))[:, 0] - _at(batch.scene_flow[:, 0], uv)
-    return masked_mean(error.abs().sum(-1), _at(batch.dynamic[:, 0] & batch.scene_flow_valid[:, 0], uv))
+    across = _at(batch.across_weight[:, 0] * batch.dynamic[:, 0], uv)
+    rays = _at(supervised.viewing_rays(batch)[:, 0], uv)
+    error = supervised.weigh_by_ray(error, rays, across, _at(batch.along_weight[:, 0], uv))
+    return masked_mean(error.abs().sum(-1), across > 0)
 
 
 def _tracks(geometry: Geometry, batch: Batch) -> Float[Tensor, " B"]:
     """The error in pixels of the tracks of the first frame's points: the mean of static ones plus the mean of dynamic ones."""
     uv = _grid(batch)
     size = batch.key_depth.shape[2:]
-    dynamic = _at(batch.dynamic[:, 0], uv)
+    dynamic = _at(_moving(batch)[:, 0], uv)
 
     def project(depth: Tensor, cameras: Tensor, displacement: Tensor | float = 0.0) -> Tensor:
         world_from_cam, intrinsics = pose.decode(cameras, *size)
@@ -110,18 +120,18 @@ def _tracks(geometry: Geometry, batch: Batch) -> Float[Tensor, " B"]:
 
     predicted = project(geometry.depth, geometry.camera, geometry.displacement(uv) * dynamic[:, None, :, None])
     static = project(batch.key_depth[:, 0], _target_cameras(batch))
-    static_valid = (~dynamic & _at(batch.key_valid[:, 0], uv) & batch.has_cameras[:, None])[:, None]
+    static_weight = _at(batch.static_weight[:, 0] * batch.points_weight[:, 0], uv)[:, None]
     total = torch.zeros_like(batch.weight)
-    for target, valid in ((static, static_valid), _chain_flow(batch, uv)):
+    for target, weight in ((static, static_weight), _chain_flow(batch, uv)):
         distance = ((predicted - target).square().sum(-1) + 0.01).sqrt()
-        total = total + masked_mean(distance, valid & warp.in_bounds(target, *size))
+        total = total + weighted_mean(distance, weight.float() * warp.in_bounds(target, *size))
     return total * batch.has_motion
 
 
 def _chain_flow(batch: Batch, uv: Float[Tensor, "B N 2"]) -> tuple[Float[Tensor, "B T N 2"], Bool[Tensor, "B T N"]]:
     """Tracks of the dynamic points by optical flow, and whether each stays visible until the next latent frame."""
     tracks = [uv]
-    valid = [_at(batch.dynamic[:, 0], uv) & batch.has_flow[:, None]]
+    valid = [_at(_moving(batch)[:, 0], uv) & batch.has_flow[:, None]]
     for t, flow in enumerate(batch.flow.unbind(1)):
         visible = True if t % KEY_STRIDE else _at(batch.key_flow_valid[:, t // KEY_STRIDE], tracks[-1])
         valid.append(valid[-1] & visible)
@@ -136,7 +146,7 @@ def _centers(geometry: Geometry, batch: Batch) -> Float[Tensor, " B"]:
     index = (ids % MAX_INSTANCES)[..., None].expand_as(uv)
     centers = uv.new_zeros(len(uv), MAX_INSTANCES, 2).scatter_reduce(1, index, uv, "mean", include_self=False)
     error = uv + _at(geometry.center_offset, uv) - centers.gather(1, index)
-    return masked_mean(error.abs().sum(-1), (ids > 0) & _at(batch.dynamic[:, 0], uv))
+    return masked_mean(error.abs().sum(-1), (ids > 0) & _at(_moving(batch)[:, 0], uv))
 
 
 def _grid(batch: Batch) -> Float[Tensor, "B N 2"]:

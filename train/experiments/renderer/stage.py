@@ -10,6 +10,7 @@ from ...config import Rendering
 from ...data.noise import Noise
 from ...data.sample import Batch, sent, unit
 from ...encoding import latents
+from ...encoding.geometry import cell_weights, geometry_video
 from ...losses import supervised
 from ...models import dit
 from ...models.parts import Models
@@ -47,13 +48,13 @@ def _generate(
 def _latent_error(models: Models, z: Float[Tensor, "B F Z h w"], batch: Batch) -> Float[Tensor, " B"]:
     """The squared error of the generated latents; of the geometry latent only if the clip has its labels."""
 
-    def error(generated: Tensor, video: Tensor) -> Tensor:
+    def error(generated: Tensor, video: Tensor, weight: Tensor | float = 1.0) -> Tensor:
         target = latents.encode(models.vae, detail.downscale_video(video, models.config.detail)).mean
-        return supervised.diffusion(generated, target, batch.overlay)
+        return supervised.diffusion(generated, target, batch.overlay, weight)
 
     channels = models.base.channels
     total = error(z[:, :, :channels], unit(batch.rgb))
     if dit.has_geometry(models.dit):
-        geometry = latents.geometry_video(batch, models.config.latent)[0]
-        total = total + error(z[:, :, channels:], geometry) * (batch.has_depth & batch.has_flow)
+        geometry = geometry_video(batch, models.config.latent)[0]
+        total = total + error(z[:, :, channels:], geometry, cell_weights(batch, z))
     return total

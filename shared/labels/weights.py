@@ -1,0 +1,225 @@
+"""How much each pixel of each target counts. The trainer and the Python API take all their weights from here.
+
+A target is a value and a weight from 0 to 1. Doubt lowers the weight of what is doubted, and leaves the value as it is. The doubts
+are validity, confidence, unknown pixels, overlays, the pixel filter and the verdicts of `curate`. Exact labels have the weight 1.
+"""
+
+from dataclasses import dataclass, field
+from functools import cached_property
+from typing import NamedTuple
+
+import numpy as np
+from jaxtyping import Bool, Float32
+
+from ..clip import KEY_STRIDE, AnnotatedClip
+from . import pixel_filter
+from .pixel_filter import PixelFilter
+
+ACROSS = "scene_flow_across"
+"""The name of a verdict on a part of a label: scene flow across the viewing ray, which optical flow observes directly."""
+UNIT_SIGMA = 0.1
+"""A relative standard deviation σ has the confidence 1 / (1 + σ / UNIT_SIGMA), as shards store it for depth."""
+FULL_CONFIDENCE = 0.5
+"""The confidence from which a target has its full weight: that of a standard deviation of 10 %."""
+GUESSED_FOCAL_SIGMA = 0.3
+"""The relative standard deviation of a default focal length, for cameras that state none."""
+UNCONFIRMED_FLOW = 0.5
+"""The weight of an object's estimated flow where it failed the tests of scene flow, such as the forward-backward test."""
+
+Mask = Bool[np.ndarray, "N H W"]
+Weight = Float32[np.ndarray, "N H W"]
+
+
+@dataclass(frozen=True, kw_only=True)
+class Doubts:
+    """What `curate` says against the labels of some frames of a clip."""
+
+    labels: frozenset[str] = frozenset()
+    """The labels that are not trusted. `scene_flow` without `ACROSS` doubts only the motion along the viewing ray."""
+    instances: tuple[int, ...] = ()
+    """The IDs of the instances whose motion along the viewing ray is doubted; 0 stands for dynamic pixels outside all."""
+    pixels: PixelFilter = field(default_factory=PixelFilter)
+
+
+NO_DOUBTS = Doubts()
+
+
+class SceneFlowWeights(NamedTuple):
+    """The weights of scene flow across the viewing ray and along it. The second is never the larger."""
+
+    across: np.ndarray
+    along: np.ndarray
+
+
+class CameraWeights(NamedTuple):
+    """The weights of the parts of all cameras of a clip."""
+
+    translation: float
+    rotation: float
+    field_of_view: float
+
+
+class Weights:
+    """The weights of a clip's targets, at the clip's size. A label that was not read has the weight 0.
+
+    A method's `stride` is 1 for all frames, or `KEY_STRIDE` for the latent frames.
+    """
+
+    def __init__(self, clip: AnnotatedClip, doubts: Doubts = NO_DOUBTS) -> None:
+        self.clip = _without_untrusted(clip, doubts.labels)
+        """The clip without the labels that are rejected as a whole, so that nothing can be derived from them."""
+        self._doubts = doubts
+        self._nowhere = np.broadcast_to(np.False_, clip.shape)
+        self._is_scene = np.broadcast_to(np.True_, clip.shape) if clip.overlay is None else ~clip.overlay
+        # Both are stored with the dynamic mask, but concern depth even if that mask is rejected.
+        self._sky = clip.motion and clip.motion.sky
+        self._unknown = clip.motion and clip.motion.unknown
+
+    @cached_property
+    def is_sky(self) -> Mask:
+        if self._sky is None or "depth" in self._doubts.labels:
+            return self._nowhere
+        return self._sky & self._is_scene
+
+    @cached_property
+    def has_depth(self) -> Mask:
+        """True where the clip has an estimate of depth, however doubtful. The sky has none."""
+        if self.clip.depth is None:
+            return self._nowhere
+        return self.clip.depth.valid & self._is_scene & ~self.is_sky
+
+    @cached_property
+    def has_own_depth(self) -> Mask:
+        """True where the depth belongs to the pixel. An unknown pixel may show a limb, but has the depth of what is behind it."""
+        return self.has_depth if self._unknown is None else self.has_depth & ~self._unknown
+
+    @cached_property
+    def is_dynamic(self) -> Mask:
+        return self._nowhere if self.clip.motion is None else self.clip.motion.dynamic & self._is_scene
+
+    @cached_property
+    def is_static(self) -> Mask:
+        """True at the pixels that are confirmed to be static."""
+        return self._nowhere if self.clip.motion is None else self.clip.motion.static() & self._is_scene
+
+    def video(self, stride: int = 1) -> Weight:
+        return self._is_scene[::stride].astype(np.float32)
+
+    def depth(self, stride: int = 1) -> Weight:
+        return self._by_confidence(self._has_reliable_depth[::stride], slice(None, None, stride))
+
+    def points(self, stride: int = 1) -> Weight:
+        """The weight of the pointmap, which needs depth, poses and the focal length."""
+        weight = self.depth(stride) * np.float32(self._focal)
+        return weight if self.clip.points is None else weight * self.clip.points.valid[::stride]
+
+    def sky(self, stride: int = 1) -> Weight:
+        """The weight of the sky mask. A pixel without depth may be sky that nothing has marked."""
+        return (self.is_sky[::stride] | self.has_depth[::stride]).astype(np.float32)
+
+    def dynamic(self, stride: int = 1) -> Weight:
+        """The weight of the dynamic mask."""
+        return (self.is_dynamic[::stride] | self.is_static[::stride]).astype(np.float32)
+
+    def flow(self) -> Weight:
+        """The weight of forward flow. It does not depend on the flow's values, so they need not be read."""
+        if "flow" in self._doubts.labels:
+            return self._nowhere[:-1].astype(np.float32)
+        weight = self.video()[:-1]
+        if self._confidence is not None and self.clip.motion is not None:
+            weight[self.is_dynamic[:-1] & ~self.clip.motion.scene_flow_valid] = UNCONFIRMED_FLOW
+        return weight
+
+    def key_flow(self) -> Weight:
+        """The weight of the flow between latent frames. A loss on it must know whether a pixel is static or dynamic."""
+        flow = self.clip.key_flow
+        if flow is None:
+            return self._nowhere[::KEY_STRIDE][:-1].astype(np.float32)
+        import torch  # imported late: reading labels needs no torch
+
+        from ..geometry import warp
+
+        backward = flow.backward * self._is_scene[KEY_STRIDE::KEY_STRIDE, ..., None]
+        is_consistent = warp.cycle_ok(torch.tensor(flow.forward), torch.tensor(backward)).numpy()
+        return self.dynamic(KEY_STRIDE)[:-1] * is_consistent
+
+    def geometry(self) -> Weight:
+        """The weight of the video of depth and flow. The last frame repeats the flow of the one before."""
+        flow = self.flow()
+        return np.minimum(self.depth() + self.is_sky, np.concatenate((flow, flow[-1:])))
+
+    def scene_flow(self, stride: int = 1) -> SceneFlowWeights:
+        """The weights of scene flow over `stride` frames. Static pixels are zero in any unit, so they need only the mask."""
+        starts = slice(0, -stride, stride)
+        motion = self.clip.motion
+        valid = motion and (motion.scene_flow_valid if stride == 1 else motion.key_scene_flow_valid)
+        if motion is None or valid is None:
+            none = self._nowhere[starts].astype(np.float32)
+            return SceneFlowWeights(across=none, along=none)
+        static = (self.is_static[starts] & (valid | self.is_sky[starts])).astype(np.float32)
+        if not self.has_object_motion:
+            return SceneFlowWeights(across=static, along=static)
+        flow = self.clip.flow if stride == 1 else self.clip.key_flow
+        moving = pixel_filter.with_reliable_flow(valid & self.is_dynamic[starts], flow, self._doubts.pixels)
+        if "scene_flow" in self._doubts.labels:
+            return SceneFlowWeights(across=static + moving, along=static)
+        ids = 0 if motion.instances is None else motion.instances[starts]
+        along = self._by_confidence(moving & ~np.isin(ids, self._doubts.instances), starts)
+        return SceneFlowWeights(across=static + moving, along=static + along * np.float32(self._focal))
+
+    @property
+    def has_object_motion(self) -> bool:
+        """False if the vectors of scene flow are rejected, or lack the cameras and the depth that give them axes and a unit."""
+        return ACROSS not in self._doubts.labels and self.clip.cameras is not None and bool(self.has_own_depth.any())
+
+    def cameras(self) -> CameraWeights:
+        """An uncertain focal length costs the field of view most. A camera at rest has the same pose for any focal length."""
+        if self.clip.cameras is None:
+            return CameraWeights(translation=0.0, rotation=0.0, field_of_view=0.0)
+        pose = 1.0 if "static_camera" in self.clip.cameras.flags else self._focal
+        has_unit = self.has_own_depth.any()
+        return CameraWeights(translation=pose if has_unit else 0.0, rotation=pose, field_of_view=self._focal**2)
+
+    @property
+    def _focal(self) -> float:
+        """The weight of what is computed with the focal length."""
+        cameras = self.clip.cameras
+        if cameras is None:
+            return 0.0
+        if not self._doubts.pixels.soft_weights:
+            return 1.0
+        sigma = cameras.focal_rel_ci or (GUESSED_FOCAL_SIGMA if cameras.focal_source == "prior" else 0.0)
+        return min(1.0, 1 / (1 + sigma / UNIT_SIGMA) / FULL_CONFIDENCE)
+
+    @property
+    def _confidence(self) -> Weight | None:
+        """The confidence of estimated depth; None for ground truth, which states none, and without soft weights."""
+        if self.clip.depth is None or not self._doubts.pixels.soft_weights:
+            return None
+        return self.clip.depth.confidence
+
+    @cached_property
+    def _has_reliable_depth(self) -> Mask:
+        if self.clip.depth is None or not self._doubts.pixels.parts:
+            return self.has_own_depth
+        return self.has_own_depth & pixel_filter.reliable_depth(self.clip, self._doubts.pixels)
+
+    def _by_confidence(self, counts: Mask, frames: slice) -> Weight:
+        """The weight that the confidence of depth gives to the pixels that count, in these frames."""
+        if self._confidence is None:
+            return counts.astype(np.float32)
+        return np.minimum(self._confidence[frames] / np.float32(FULL_CONFIDENCE), counts)
+
+
+PARTS = frozenset({"overlay", "cameras", "depth", "motion.dynamic", "motion.sky", "motion.scene_flow_valid"})
+"""The members of a shard that the weights of all frames are computed from, beside those of the pixel filter."""
+
+
+def _without_untrusted(clip: AnnotatedClip, untrusted: frozenset[str]) -> AnnotatedClip:
+    slots = {
+        "flow": ("flow", "key_flow"),
+        "cameras": ("cameras",),
+        "depth": ("depth", "points"),
+        "dynamic": ("motion",),
+    }
+    return clip.with_(**{slot: None for label in untrusted for slot in slots.get(label, ())})

@@ -1,0 +1,65 @@
+"""A doubt costs only what is doubted."""
+
+from dataclasses import replace
+
+import numpy as np
+import pytest
+
+from tests.support import scene
+from tests.support.training import doubtful
+from worldreel.shared.labels.weights import ACROSS, Doubts, Weights
+
+
+def test_exact_labels_have_the_weight_one():
+    clip = scene.tiny("many_moving")
+    weights = Weights(clip)
+    for weight in (
+        weights.depth(),
+        weights.points(),
+        weights.geometry(),
+        weights.dynamic(),
+        np.array(weights.cameras()),
+    ):
+        assert (weight == 1).all()
+    for weight in weights.scene_flow():
+        assert np.array_equal(weight, clip.motion.scene_flow_valid)
+
+
+@pytest.mark.parametrize(("confidence", "expected"), [(0.125, 0.25), (0.5, 1), (1, 1)])
+def test_confidence_lowers_the_weight_of_depth(confidence, expected):
+    clip = scene.tiny("orbit")
+    clip = clip.with_(depth=replace(clip.depth, confidence=np.full(clip.shape, confidence, np.float32)))
+    assert (Weights(clip).depth() == expected).all()
+
+
+@pytest.mark.parametrize(("untrusted", "across"), [({"scene_flow"}, 1), ({"scene_flow", ACROSS}, 0), ({"depth"}, 0)])
+def test_a_verdict_on_scene_flow_leaves_the_static_zeros(untrusted, across):
+    clip = scene.tiny("many_moving")
+    weights = Weights(clip, Doubts(labels=frozenset(untrusted))).scene_flow()
+    dynamic = clip.motion.dynamic[:-1]
+    valid = clip.motion.scene_flow_valid
+    assert np.array_equal(weights.along, valid & ~dynamic)
+    assert np.array_equal(weights.across, valid * np.where(dynamic, across, 1))
+
+
+def test_a_doubted_instance_loses_only_its_motion_along_the_ray():
+    clip = scene.tiny("many_moving")
+    weights = Weights(clip, Doubts(instances=(1,))).scene_flow()
+    is_doubted = (clip.motion.dynamic & (clip.motion.instances == 1))[:-1]
+    assert is_doubted.any()
+    assert np.array_equal(weights.across, clip.motion.scene_flow_valid)
+    assert np.array_equal(weights.along, clip.motion.scene_flow_valid & ~is_doubted)
+
+
+@pytest.mark.parametrize(("flags", "pose"), [(None, 0.5), ("static_camera", 1)])
+def test_a_guessed_focal_length_costs_only_what_depends_on_it(flags, pose):
+    clip = scene.tiny("orbit")
+    weights = Weights(clip.with_(cameras=replace(clip.cameras, focal_source="prior", degenerate=flags)))
+    assert weights.cameras() == pytest.approx((pose, pose, 0.25))
+    assert (weights.points() == 0.5).all()
+    assert (weights.geometry() == 1).all()
+
+
+def test_the_sky_is_taught_to_stand_still():
+    made = doubtful.make()
+    assert (Weights(made.clip).scene_flow().along[made.sky[:-1]] == 1).all()

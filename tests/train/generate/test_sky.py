@@ -1,0 +1,44 @@
+"""A model learns where the sky is, and a generated clip has no depth there."""
+
+from dataclasses import replace
+
+import numpy as np
+import pytest
+import torch
+
+from tests.support.training import doubtful
+from worldreel.train.config import (
+    Decoding,
+    ModelConfig,
+)
+from worldreel.train.generate import sampling
+from worldreel.train.losses import terms
+from worldreel.train.models import parts
+
+
+@pytest.fixture(scope="module")
+def taught():
+    """A model whose decoder has seen one clip with sky, and the latents of that clip."""
+    models = parts.build(ModelConfig())
+    batch = doubtful.batch(doubtful.make().clip)
+    latents = models.latents(batch)
+    optimizer = torch.optim.Adam(models.dpt.parameters(), lr=5e-3)
+    for _ in range(40):
+        optimizer.zero_grad()
+        terms.decoding(Decoding(), models.dpt(latents.geometry.mean), batch)["sky"].backward()
+        optimizer.step()
+    return models, torch.cat((latents.rgb.mean, latents.geometry.mean), dim=2)
+
+
+@pytest.mark.parametrize("warp", [False, True])
+@torch.no_grad()
+def test_a_generated_clip_marks_the_sky_that_was_taught(taught, warp):
+    models, z0 = taught
+    models = replace(models, config=models.config.changed(warp=warp))
+    clip = sampling.decode(models, z0, torch.zeros(48, 64, 3), "", sampling.Sampler())
+    sky = clip.motion.sky
+    true = doubtful.make().sky
+    assert (sky & true).sum() / (sky | true).sum() > 0.7
+    assert np.array_equal(clip.depth.valid, ~sky)
+    assert not clip.depth.z[sky].any()
+    assert not clip.motion.key_scene_flow[sky[:-1:4]].any()

@@ -1,0 +1,104 @@
+"""For every registered loss, a target without weight changes neither the loss nor its gradient."""
+
+from dataclasses import replace
+
+import numpy as np
+import pytest
+import torch
+
+from tests.support.training import doubtful, examples
+from worldreel.shared.labels.pixel_filter import PixelFilter
+from worldreel.shared.labels.weights import Doubts
+from worldreel.train.config import (
+    Decoding,
+    Generator,
+    Regularizing,
+    Rendering,
+    SelfSupervision,
+)
+from worldreel.train.data import sample
+from worldreel.train.data.noise import Noise
+from worldreel.train.data.sample import Predicted
+from worldreel.train.losses import supervised, terms
+from worldreel.train.step import stages
+
+NOISE = Noise(seed=0, positions=(0,))
+FAMILIES = {
+    Decoding: terms.decoding,
+    Regularizing: lambda config, predicted, batch: terms.regularizing(config, predicted, batch, NOISE),
+    SelfSupervision: terms.self_supervising,
+}
+LOSSES = [(family, name) for family in FAMILIES for name, term in family() if hasattr(term, "weight")]
+MIN_CONFIDENCE = 0.2
+DOUBTS = Doubts(labels=frozenset({"scene_flow"}), pixels=PixelFilter(min_confidence=MIN_CONFIDENCE))
+
+
+def right_and_wrong(seed: int) -> tuple[sample.Batch, sample.Batch]:
+    """A batch, and the same with nonsense wherever it must not count. Those places come from the clip, not from the weights."""
+    made = doubtful.make(seed)
+    clip = made.clip
+    right = doubtful.batch(clip, DOUBTS)
+
+    def at_keys(mask: np.ndarray) -> torch.Tensor:
+        return torch.tensor(mask[None, ::4])
+
+    unknown = at_keys(made.unknown | clip.overlay)
+    no_depth = unknown | at_keys(clip.depth.confidence < MIN_CONFIDENCE)
+    no_motion = unknown | at_keys(made.holes)
+    no_motion[:, -1] = True
+    rays = right.points - right.world_from_cam[:, :, None, None, :3, 3]
+    wrong = replace(
+        right,
+        key_depth=right.key_depth + 3 * no_depth,
+        points=right.points + 3 * no_depth[..., None],
+        dynamic=right.dynamic ^ unknown,
+        sky=right.sky ^ at_keys(made.holes | clip.overlay),
+        key_flow=right.key_flow + 3 * unknown[:, :-1, ..., None],
+        scene_flow=right.scene_flow + no_motion[..., None] + rays * right.dynamic[..., None],
+    )
+    return right, wrong
+
+
+@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize(("family", "name"), LOSSES)
+def test_a_loss_of_the_decoder_ignores_targets_without_weight(family, name, seed):
+    random = torch.Generator().manual_seed(seed)
+    truth = examples.truth(examples.batch("many_moving"))
+    leaves = {
+        key: value.clamp(-2, 2) + 0.02 * torch.randn(value.shape, generator=random)
+        for key, value in vars(truth).items()
+    }
+    inputs = [leaf.requires_grad_() for leaf in leaves.values()]
+
+    def loss_and_gradient(batch: sample.Batch) -> tuple[torch.Tensor, ...]:
+        loss = FAMILIES[family](family(), Predicted(**leaves), batch)[name]
+        return loss, *torch.autograd.grad(loss, inputs, materialize_grads=True)
+
+    right, wrong = map(loss_and_gradient, right_and_wrong(seed))
+    assert right[0] > 0
+    torch.testing.assert_close(wrong, right, rtol=1e-5, atol=1e-9)
+
+
+def test_the_losses_of_the_renderer_ignore_targets_without_weight():
+    models = examples.built(renderer=True)
+    with torch.no_grad():
+        right, wrong = (stages.loss(Rendering(), models, batch, NOISE) for batch in right_and_wrong(0))
+    torch.testing.assert_close(wrong, right, rtol=1e-5, atol=1e-9)
+
+
+def test_the_diffusion_loss_ignores_geometry_cells_without_weight(monkeypatch):
+    predicted = torch.zeros(1, 3, 32, 6, 8, requires_grad=True)
+    monkeypatch.setattr("worldreel.train.models.dit.predict", lambda *_: predicted)
+    stages.loss(Generator(), examples.built(), doubtful.batch(doubtful.make().clip), NOISE)["total"].backward()
+    rgb, geometry = predicted.grad[0].chunk(2, dim=1)
+    assert not geometry[..., 2, 0].any()  # a hole in all frames
+    assert geometry[..., 0, :].all()  # the sky
+    assert rgb[..., 2, 0].all()
+
+
+def test_a_doubt_about_a_whole_sample_lowers_its_loss():
+    batch = examples.batch("orbit")
+    predicted = replace(examples.truth(batch), depth=batch.key_depth + 1)
+    assert supervised.depth(predicted, replace(batch, depth_weight=batch.depth_weight / 4)).item() == pytest.approx(
+        0.25
+    )

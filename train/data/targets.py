@@ -1,0 +1,277 @@
+"""Turns a window of a clip into a sample: the value of every target at training size, and its weight.
+
+A value is the best estimate, whatever is doubted. So no pixel filter changes a value, or the unit of length.
+"""
+
+from dataclasses import replace
+from typing import Any
+
+import numpy as np
+import torch
+from jaxtyping import Bool, Float32, Float64, UInt8
+from torch import Tensor
+
+from ...shared import camera
+from ...shared.clip import KEY_STRIDE, AnnotatedClip, Flow, num_keys
+from ...shared.errors import InputError
+from ...shared.geometry.resize import Resize
+from ...shared.labels.weights import NO_DOUBTS, Doubts, Weights
+from . import holes
+from .sample import FPS, Sample, check_size, prompt, resize_rgb
+
+VERSION = 2
+"""Raise it when the same clip gives other targets. It separates latent caches, and a run that resumes across it says so."""
+GRAY = 128
+"""The color that replaces an overlay: the middle of the VAE's range."""
+_KEYS = slice(None, None, KEY_STRIDE)
+
+
+def from_clip(
+    clip: AnnotatedClip,
+    frames: int,
+    height: int,
+    width: int,
+    *,
+    start: int = 0,
+    doubts: Doubts = NO_DOUBTS,
+    first_frame: UInt8[Tensor, "H W 3"] | None = None,
+) -> Sample:
+    """The window of `frames` from frame `start` on, resized, center-cropped and scale-normalized.
+
+    `first_frame` is the window's first frame at training size, if its latents come from the cache; the clip's own pixels are not
+    used then.
+
+    Raises InputError if the size is not one of the model's, or the clip is too short for the window.
+    """
+    check_size(frames, height, width)
+    if start < 0 or start % KEY_STRIDE or start + frames > len(clip.rgb):
+        raise InputError(
+            f"{clip.id}: a window of {frames} frames from frame {start} was asked for, of {len(clip.rgb)} frames;"
+            f" windows start at multiples of {KEY_STRIDE}"
+        )
+    weights = Weights(clip.cut(start, start + frames - 1), doubts)
+    clip = weights.clip
+    crop = Resize.covering(clip.shape[1:], (height, width), exact_ties=False)
+    is_cached = first_frame is not None
+    has_geometry = clip.depth is not None and clip.flow is not None and not is_cached
+    scene = _scene(weights, crop)
+    return Sample(
+        rgb=_rgb(clip, crop) if first_frame is None else first_frame[None],
+        overlay=_overlay(clip, crop),
+        **_geometry_inputs(weights, crop, 1 if is_cached else frames),
+        geometry_weight=_geometry_weight(weights, crop) if has_geometry else _zeros(num_keys(frames), height, width),
+        **scene,
+        **_motion(weights, crop, scene["scale"]),
+        weight=torch.ones(()),
+        has_flow=torch.tensor(clip.flow is not None),
+        id=clip.id,
+        caption=prompt(clip.caption, clip.fps),
+    )
+
+
+def placeholder(
+    frames: int, height: int, width: int, *, id: str, first_frame: UInt8[Tensor, "H W 3"] | None = None
+) -> Sample:
+    """Replaces a sample that could not be read, so that later samples keep their positions. Finite numbers, weight 0."""
+    empty = AnnotatedClip(
+        id=id,
+        rgb=np.zeros((frames, height, width, 3), np.uint8),
+        fps=FPS,
+        source="",
+        frames=np.arange(frames),
+    )
+    return replace(from_clip(empty, frames, height, width, first_frame=first_frame), weight=torch.zeros(()))
+
+
+def _rgb(clip: AnnotatedClip, crop: Resize) -> UInt8[Tensor, "T H W 3"]:
+    rgb = clip.rgb if clip.overlay is None else np.where(clip.overlay[..., None], np.uint8(GRAY), clip.rgb)
+    return resize_rgb(rgb, crop)
+
+
+def _overlay(clip: AnnotatedClip, crop: Resize) -> Bool[Tensor, "K H W"]:
+    """The union of the overlay over each latent frame's frames. It is resized like the colors, so that no thin line is lost."""
+    if (window := clip.overlay) is None:
+        return torch.zeros((), dtype=torch.bool).expand(num_keys(len(clip.rgb)), *crop.size)
+    groups = np.concatenate((window[:1], window[1:].reshape(-1, KEY_STRIDE, *window.shape[1:]).any(1)))
+    return resize_rgb(groups[..., None] * np.uint8(255), crop)[..., 0] > 0
+
+
+def _geometry_inputs(weights: Weights, crop: Resize, num_frames: int) -> dict[str, Any]:
+    """The fields of a sample that the first frames of its geometry video are made from."""
+    clip = weights.clip
+    known = crop.nearest_frames(weights.has_depth[:num_frames])
+    sky = crop.nearest_frames(weights.is_sky[:num_frames])
+    dynamic = crop.nearest_frames(weights.is_dynamic[:num_frames])
+    depth = _zeros(*known.shape)
+    if clip.depth is not None:
+        depth = torch.from_numpy(holes.fill(crop.nearest_frames(clip.depth.z[:num_frames]), known, sky, dynamic))
+    world_from_cam, intrinsics = _cameras(clip, crop, slice(num_frames))
+    return {
+        "depth": depth,
+        "depth_valid": torch.from_numpy(known),
+        "flow": _flow(clip, clip.flow, crop, num_frames - 1),
+        "frame_sky": torch.from_numpy(sky),
+        "frame_dynamic": torch.from_numpy(dynamic),
+        "rigid": _resize(_is_rigid(weights)[: num_frames - 1], crop),
+        "next_from_cam": (camera.invert(world_from_cam[1:]) @ world_from_cam[:-1]).float(),
+        "frame_intrinsics": intrinsics.float(),
+    }
+
+
+def _is_rigid(weights: Weights) -> Bool[np.ndarray, "T H W"]:
+    """True where depth and pinhole cameras give the best flow: on the confirmed static scene, and behind an overlay."""
+    clip = weights.clip
+    if clip.cameras is None or clip.depth is None or clip.points is not None:
+        return np.zeros(clip.shape, bool)
+    is_rigid = weights.is_static & (weights.has_depth | weights.is_sky)
+    return is_rigid if clip.overlay is None else is_rigid | clip.overlay
+
+
+def _geometry_weight(weights: Weights, crop: Resize) -> Float32[Tensor, "K H W"]:
+    weight = weights.geometry()
+    later = weight[1:].reshape(-1, KEY_STRIDE, *weight.shape[1:]).mean(1)
+    return _resize(np.concatenate((weight[:1], later)), crop)
+
+
+def _scene(weights: Weights, crop: Resize) -> dict[str, Any]:
+    """The fields of a sample for depth, points, cameras and the sky, and its unit of length."""
+    clip = weights.clip
+    counts = _resize(weights.has_own_depth[_KEYS], crop)
+    depth = _zeros(*counts.shape)
+    if clip.depth is not None:
+        depth = _resize(clip.depth.z[_KEYS] * weights.has_depth[_KEYS], crop)
+    if clip.points is not None:
+        counts = counts & _resize(clip.points.valid[_KEYS], crop)
+    world_from_cam, intrinsics = _cameras(clip, crop, _KEYS)
+    points = _points(clip, crop, depth, world_from_cam, intrinsics)
+    scale = _mean_length(points if clip.cameras is not None else depth[..., None], counts)
+    world_from_cam[:, :3, 3] /= scale.double()
+    return {
+        "key_depth": _divide(depth, scale),
+        "depth_weight": _resize(weights.depth(KEY_STRIDE), crop),
+        "points": _divide(points, scale),
+        "points_weight": _resize(weights.points(KEY_STRIDE), crop),
+        "world_from_cam": world_from_cam.float(),
+        "intrinsics": intrinsics.float(),
+        "camera_weight": torch.tensor(weights.cameras()).repeat_interleave(torch.tensor((3, 4, 2))),
+        "sky": _resize(weights.is_sky[_KEYS], crop),
+        "sky_weight": _resize(weights.sky(KEY_STRIDE), crop),
+        "scale": scale,
+        "has_depth": counts.any(),
+        "has_cameras": torch.tensor(clip.cameras is not None),
+    }
+
+
+def _motion(weights: Weights, crop: Resize, scale: Float32[Tensor, ""]) -> dict[str, Any]:
+    """The fields of a sample for the dynamic mask, the instances, scene flow and the flow between latent frames."""
+    clip = weights.clip
+    dynamic = _resize(weights.is_dynamic[_KEYS], crop)
+    ids = clip.motion and clip.motion.instances
+    instances = torch.zeros((), dtype=torch.int32).expand(dynamic.shape)
+    if ids is not None:
+        instances = _resize(ids[_KEYS] if clip.overlay is None else ids[_KEYS] * ~clip.overlay[_KEYS], crop)
+    scene_flow_weights = weights.scene_flow(KEY_STRIDE)
+    return {
+        "dynamic": dynamic,
+        "dynamic_weight": _resize(weights.dynamic(KEY_STRIDE), crop),
+        "instances": instances,
+        "scene_flow": _divide(_scene_flow(weights, crop), scale),
+        "across_weight": _resize(_with_last_frame(scene_flow_weights.across), crop),
+        "along_weight": _resize(_with_last_frame(scene_flow_weights.along), crop),
+        "key_flow": _flow(clip, clip.key_flow, crop, len(dynamic) - 1),
+        "key_flow_weight": _resize(weights.key_flow(), crop),
+        "has_motion": torch.tensor(clip.motion is not None),
+        "has_instances": torch.tensor(ids is not None),
+        "has_key_flow": torch.tensor(clip.key_flow is not None),
+    }
+
+
+def _scene_flow(weights: Weights, crop: Resize) -> Float32[Tensor, "K H W 3"]:
+    """Scene flow in the coordinates of the first camera; 0 where it is not valid, as on the sky."""
+    clip = weights.clip
+    vectors = clip.motion and clip.motion.key_scene_flow
+    valid = clip.motion and clip.motion.key_scene_flow_valid
+    if vectors is None or valid is None or clip.cameras is None or not weights.has_object_motion:
+        return _zeros(num_keys(len(clip.rgb)), *crop.size, 3)
+    world_from_first = torch.tensor(clip.cameras.world_from_cam[0, :3, :3]).float()
+    scene_flow = torch.zeros((len(vectors) + 1, *crop.size, 3))
+    torch.matmul(_resize(vectors, crop), world_from_first, out=scene_flow[:-1])
+    scene_flow[:-1].masked_fill_(~_resize(valid, crop)[..., None], 0)
+    return scene_flow
+
+
+def _flow(clip: AnnotatedClip, flow: Flow | None, crop: Resize, num_pairs: int) -> Float32[Tensor, "P H W 2"]:
+    """Forward flow at training size; 0 under the overlay, whose flow is not that of the scene."""
+    if flow is None:
+        return _zeros(num_pairs, *crop.size, 2)
+    forward = flow.forward[:num_pairs]
+    if clip.overlay is not None:
+        forward = forward * ~clip.overlay[:: flow.stride][:num_pairs, ..., None]
+    return torch.from_numpy(crop.nearest_flow(forward))
+
+
+def _cameras(
+    clip: AnnotatedClip, crop: Resize, frames: slice
+) -> tuple[Float64[Tensor, "K 4 4"], Float64[Tensor, "K 4"]]:
+    """`world_from_cam` (the world is the window's first camera) and intrinsics of these frames.
+
+    Without cameras: the identity, and a focal length equal to the image's width.
+    """
+    if clip.cameras is None:
+        count = len(clip.rgb[frames])
+        height, width = crop.size
+        intrinsics = torch.tensor([width, width, width / 2, height / 2], dtype=torch.float64)
+        identity = torch.eye(4, dtype=torch.float64)
+        return identity.repeat(count, 1, 1), intrinsics.repeat(count, 1)
+    world_from_cam = torch.from_numpy(clip.cameras.world_from_cam[frames].copy())
+    first_from_world = camera.invert(world_from_cam[0])
+    intrinsics = torch.from_numpy(crop.intrinsics(clip.cameras.intrinsics[frames]))
+    return first_from_world @ world_from_cam, intrinsics
+
+
+def _points(
+    clip: AnnotatedClip,
+    crop: Resize,
+    depth: Float32[Tensor, "K H W"],
+    world_from_cam: Float64[Tensor, "K 4 4"],
+    intrinsics: Float64[Tensor, "K 4"],
+) -> Float32[Tensor, "K H W 3"]:
+    """Stored points if the clip has them, otherwise depth lifted by the cameras; 0 without depth."""
+    if clip.cameras is None or clip.depth is None:
+        return _zeros(*depth.shape, 3)
+    if clip.points is not None:
+        p_cam = _resize(clip.points.p_cam[_KEYS], crop).double()
+        points = camera.transform(world_from_cam[:, None, None], p_cam).float()
+    else:
+        points = torch.empty((*depth.shape, 3))
+        for k, z in enumerate(depth):  # one frame at a time fits the processor's cache
+            points[k] = camera.pointmap(z[None].double(), world_from_cam[k, None], intrinsics[k, None])[0]
+    return points.masked_fill_((depth == 0)[..., None], 0)
+
+
+def _mean_length(points: Float32[Tensor, "K H W C"], valid: Bool[Tensor, "K H W"]) -> Float32[Tensor, ""]:
+    """The mean length of valid points, 1 without any. Summed in float64, and without a copy of the valid points."""
+    count = int(valid.count_nonzero())
+    if not count:
+        return torch.ones(())
+    squares = sum((axis * axis for axis in points.unbind(-1)), torch.zeros(()))
+    return (squares.sqrt_().masked_fill_(~valid, 0).sum(dtype=torch.float64) / count).float()
+
+
+def _resize(maps: np.ndarray, crop: Resize) -> Tensor:
+    """Maps at training size. Those that are 0 everywhere take no memory."""
+    resized = torch.from_numpy(crop.nearest_frames(maps))
+    return resized if maps.any() else resized.new_zeros(()).expand(resized.shape)
+
+
+def _with_last_frame(steps: Float32[np.ndarray, "Q H W"]) -> Float32[np.ndarray, "K H W"]:
+    return np.concatenate((steps, np.zeros_like(steps[:1])))
+
+
+def _zeros(*shape: int) -> Float32[Tensor, "..."]:
+    """Expanded zeros, which cost neither memory nor time on the way from one process to another."""
+    return torch.zeros(()).expand(shape)
+
+
+def _divide(values: Float32[Tensor, "*shape"], scale: Float32[Tensor, ""]) -> Float32[Tensor, "*shape"]:
+    return values / scale if any(values.stride()) else values  # expanded zeros stay as they are

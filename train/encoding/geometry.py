@@ -1,0 +1,113 @@
+"""The geometry video: depth and flow as three channels that a video VAE can encode. It holds values only, and no doubt."""
+
+import math
+from dataclasses import dataclass
+
+import torch
+from jaxtyping import Bool, Float, Float32
+from torch import Tensor
+from torch.nn import functional as F
+
+from ...shared import camera
+from ..config import LatentConfig
+from ..data.sample import Batch
+
+FARTHEST_HOLE = 0.9
+"""The largest value of a filled hole. The far value, 1, stands for the sky and for surfaces that are known to be far."""
+DYNAMIC_OUTLIERS = 0.05
+"""The factor on `depth_low` for dynamic pixels. Moving objects are often the nearest of a clip, and must keep their shape."""
+SKY_DISTANCE = 1e6
+"""The depth at which the sky gets its flow, in units of the scene. No translation moves it there."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Ranges:
+    """Each clip's depth range and largest flow, which turn its geometry video back into depth and flow."""
+
+    depth_min: Float32[Tensor, " B"]
+    depth_max: Float32[Tensor, " B"]
+    flow_max: Float32[Tensor, " B"]
+    """The flow that is mapped to 1, in pixels."""
+
+
+def geometry_video(batch: Batch, config: LatentConfig) -> tuple[Float32[Tensor, "B T H W 3"], Ranges]:
+    """Depth and forward flow as one video in -1..1, with the ranges that turn it back.
+
+    depth: 2 (z - min) / (max - min) - 1, clipped. min and max are quantiles of the clip's valid z. The sky is +1.
+    flow:  F / |F|max, clipped. |F|max is a quantile of max(|u|, |v|), and at least a part of the image's diagonal. The last frame
+    has no flow and repeats the one before.
+    """
+    height, width = batch.depth.shape[-2:]
+    depth_min, depth_max = _depth_range(batch, config)
+    depth = (2 * (batch.depth - _per_pixel(depth_min)) / _per_pixel(depth_max - depth_min) - 1).clamp(-1, 1)
+    depth = torch.where(batch.depth_valid, depth, depth.clamp_max(FARTHEST_HOLE))
+    depth = torch.where(batch.frame_sky, 1.0, depth)
+
+    flow = flow_target(batch, config)
+    longest = flow.abs().amax(-1)
+    (flow_max,) = _quantiles(longest, torch.ones_like(longest, dtype=torch.bool), config.flow_high)
+    flow_max = flow_max.clamp_min(config.min_flow_diagonals * math.hypot(height, width))
+    flow = (flow / _per_pixel(flow_max)[..., None]).clamp(-1, 1)
+    flow = torch.cat((flow, flow[:, -1:]), dim=1)
+    ranges = Ranges(depth_min=depth_min, depth_max=depth_max, flow_max=flow_max)
+    return torch.cat((depth[..., None], flow), dim=-1), ranges
+
+
+def flow_target(batch: Batch, config: LatentConfig) -> Float32[Tensor, "B P H W 2"]:
+    """The flow that the geometry video holds, in pixels. On the static scene it agrees with depth and cameras."""
+    if not config.rigid_flow:
+        return batch.flow
+    z = torch.where(batch.frame_sky, SKY_DISTANCE * _per_pixel(batch.scale), batch.depth)[:, :-1]
+    intrinsics = batch.frame_intrinsics
+    p_next = camera.pointmap(z.flatten(0, 1), batch.next_from_cam.flatten(0, 1), intrinsics[:, :-1].flatten(0, 1))
+    p_next = p_next.unflatten(0, z.shape[:2])
+    rigid = camera.project(p_next, intrinsics[:, 1:, None, None]) - camera.pixel_centers(*z.shape[2:], like=z)
+    is_in_front = p_next[..., 2] > 0
+    return torch.where((batch.rigid & is_in_front)[..., None], rigid, batch.flow)
+
+
+def cell_weights(batch: Batch, latent: Float[Tensor, "B F C h w"]) -> Float32[Tensor, "B F 1 h w"]:
+    """The weight of each cell of the geometry latent: the mean weight of its pixels."""
+    frames, _, rows, columns = latent.shape[1:]
+    return F.adaptive_avg_pool3d(batch.geometry_weight[:, None], (frames, rows, columns)).transpose(1, 2).float()
+
+
+def depth_and_flow(
+    video: Float[Tensor, "B T H W 3"], ranges: Ranges
+) -> tuple[Float[Tensor, "B T H W"], Float[Tensor, "B P H W 2"]]:
+    """The inverse of `geometry_video`. The sky gets the clip's largest depth."""
+    span = _per_pixel(ranges.depth_max - ranges.depth_min)
+    depth = (video[..., 0] + 1) / 2 * span + _per_pixel(ranges.depth_min)
+    return depth, video[:, :-1, ..., 1:] * _per_pixel(ranges.flow_max)[..., None]
+
+
+def _depth_range(batch: Batch, config: LatentConfig) -> tuple[Float32[Tensor, " B"], Float32[Tensor, " B"]]:
+    """The smallest and the largest depth of each clip, by quantiles; 0 and 1 for clips without depth."""
+    low, high = _quantiles(batch.depth, batch.depth_valid, config.depth_low, config.depth_high)
+    (dynamic_low,) = _quantiles(
+        batch.depth, batch.depth_valid & batch.frame_dynamic, DYNAMIC_OUTLIERS * config.depth_low
+    )
+    low = torch.minimum(low, dynamic_low)
+    high = torch.maximum(high, low + 1e-3 * low.abs() + 1e-12)  # all of a wall seen head-on is equally far
+    has_depth = batch.depth_valid.flatten(1).any(1)
+    return torch.where(has_depth, low, 0.0), torch.where(has_depth, high, 1.0)
+
+
+def _quantiles(
+    values: Float32[Tensor, " B *map"], valid: Bool[Tensor, " B *map"], *shares: float
+) -> list[Float32[Tensor, " B"]]:
+    """Quantiles of each sample's valid values, by nearest rank; infinite without any. `torch.quantile` stops at 2^24 values.
+
+    A GPU sorts faster than it selects, because selection uses one block of threads a row.
+    """
+    flat = values.masked_fill(~valid, torch.inf).flatten(1)
+    last = (valid.flatten(1).sum(1) - 1).clamp_min(0)
+    ranks = [(last.double() * share).round().long() for share in shares]
+    if flat.device.type != "cpu":
+        ordered = flat.sort(dim=1).values
+        return [ordered.gather(1, rank[:, None])[:, 0] for rank in ranks]
+    return [torch.stack([row.kthvalue(int(k) + 1).values for row, k in zip(flat, rank)]) for rank in ranks]
+
+
+def _per_pixel(per_clip: Float32[Tensor, " B"]) -> Float32[Tensor, "B 1 1 1"]:
+    return per_clip[:, None, None, None]
