@@ -87,7 +87,7 @@ def static_with_depth(clip: AnnotatedClip, t: int) -> Bool[np.ndarray, "H W"]:
     """The pixels of a frame that show the static scene and have depth."""
     usable = np.zeros(clip.shape[1:], bool) if clip.depth is None else clip.depth.valid[t]
     if clip.motion is not None:
-        usable = usable & ~clip.motion.dynamic[t]
+        usable = usable & clip.motion.static(t)
     return usable if clip.overlay is None else usable & ~clip.overlay[t]
 
 

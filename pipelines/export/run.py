@@ -49,6 +49,8 @@ _LISTS = "lists"
 """The key of the result with the files that list many clips."""
 PROGRESS_EVERY_S = 20.0
 SHOWN_NOTES = 10
+_VERSION = 2
+"""A part of every sequence's fingerprint. Raise it if the same labels and options give other files than before."""
 _IGNORED_COLUMNS = (SCORE, "embedding")
 """Prefixes of the index columns that no format exports, so that their changes outdate no export."""
 _WITHOUT_SOURCE = "its source cannot be read again"
@@ -277,7 +279,7 @@ def _tasks(
         rows = [{name: value for name, value in row.items() if not name.startswith(_IGNORED_COLUMNS)} for row in group]
         clip_id = rows[0]["clip_id"]
         rows = list(map(origin.with_split, rows))
-        fingerprint = origin.fingerprint(rows, settings)
+        fingerprint = origin.fingerprint(rows, settings, _VERSION)
         others.discard(key := _key(clip_id))
         if target.is_up_to_date(key, fingerprint):
             record = json.loads(files.read_bytes(target.uri(key)))

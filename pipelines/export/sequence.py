@@ -60,6 +60,15 @@ class Frame:
         return self._or_zeros(self.clip.motion and self.clip.motion.dynamic, bool)
 
     @property
+    def unknown(self) -> Bool[np.ndarray, "H W"]:
+        return self._or_zeros(self.clip.motion and self.clip.motion.unknown, bool)
+
+    @property
+    def may_move(self) -> Bool[np.ndarray, "H W"]:
+        """The dynamic and the unknown pixels: what a format with one mask must not offer as static."""
+        return self.dynamic | self.unknown
+
+    @property
     def sky(self) -> Bool[np.ndarray, "H W"]:
         return self._or_zeros(self.clip.motion and self.clip.motion.sky, bool)
 

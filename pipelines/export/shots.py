@@ -171,6 +171,7 @@ def overview(shot: Shot, max_frames: int) -> AnnotatedClip:
         motion=clip.motion
         and Motion(
             dynamic=whole["dynamic"],
+            unknown=whole["unknown"],
             scene_flow=whole["scene_flow"][:-1] * stride,
             scene_flow_valid=whole["scene_flow_valid"][:-1],
             instances=whole["instances"] if whole["instances"].any() else None,
@@ -196,6 +197,7 @@ def _per_frame(clip: AnnotatedClip) -> dict[str, np.ndarray]:
         "z": clip.depth.z,
         "flow": pad(clip.flow.forward) if clip.flow else np.zeros((*clip.shape, 2), np.float32),
         "dynamic": motion.dynamic,
+        "unknown": np.zeros(clip.shape, bool) if motion.unknown is None else motion.unknown,
         "scene_flow": pad(motion.scene_flow),
         "scene_flow_valid": pad(motion.scene_flow_valid),
         "instances": np.zeros(clip.shape, np.int32) if motion.instances is None else motion.instances,

@@ -154,7 +154,7 @@ def points(clip: AnnotatedClip) -> tuple[Float32[np.ndarray, "N 3"], UInt8[np.nd
     assert geometry is not None  # else there is no pointmap
     shown = geometry.valid.copy()
     if clip.motion is not None:
-        shown[1:] &= ~clip.motion.dynamic[1:]
+        shown[1:] &= clip.motion.static()[1:]
     p = p_world[shown]
     color = rgb[shown]
     step = max(1, len(p) // MAX_POINTS)

@@ -38,9 +38,9 @@ def image_name(number: int) -> str:
 
 
 def write_image_and_mask(frame: Frame, folder: Path) -> None:
-    """Writes a frame and its mask, which is 0 where a reconstruction should ignore it: on dynamic pixels and overlays."""
+    """Writes a frame and its mask, which is 0 where a reconstruction should ignore it: on what may move, and on overlays."""
     name = image_name(frame.number)
-    mask = ~(frame.dynamic | frame.overlay) * np.uint8(255)
+    mask = ~(frame.may_move | frame.overlay) * np.uint8(255)
     writers.new_file(folder / "images" / name).write_bytes(writers.png(frame.rgb))
     writers.new_file(folder / "masks" / name).write_bytes(writers.png(mask))
 

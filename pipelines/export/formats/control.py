@@ -33,9 +33,9 @@ def write(sequence: Sequence, root: Path) -> None:
         arriving = None
         for frame in sequence.frames():
             video(frame.rgb)
-            masked(np.where(frame.dynamic[..., None], np.uint8(MISSING_GRAY), frame.rgb))
+            masked(np.where(frame.may_move[..., None], np.uint8(MISSING_GRAY), frame.rgb))
             depth(np.rint(255 * ((_inverse_depth(frame) - far) / (near - far)).clip(0, 1)).astype(np.uint8))
-            mask(frame.dynamic * np.uint8(255))
+            mask(frame.may_move * np.uint8(255))
             # As in VACE, a frame shows the flow that arrives at it. The first frame of a clip shows the flow that leaves it.
             leaving = None if (vectors := frame.flow) is None else flow_colors(vectors)
             shown = leaving if arriving is None else arriving

@@ -38,6 +38,7 @@ def _arrays(frame: Frame) -> dict[str, Any]:
         "intrinsics": frame.intrinsics,
         "depth": frame.depth,
         "masks": frame.dynamic,
+        "unknown": frame.unknown,
         "sky": frame.sky,
         "instances": frame.instances,
         "source_frames": frame.clip.frames[frame.t],

@@ -10,7 +10,7 @@ from ..sequence import Format, Frame, Sequence
 from . import writers
 
 _FIRST_PHRASES = ("background", "sky", "dynamic")
-"""The names of the mask values 0, 1 and 2. The instances follow; `dynamic` marks dynamic pixels that belong to none."""
+"""The names of the mask values 0, 1 and 2. The instances follow; `dynamic` marks other dynamic or unknown pixels."""
 SKY_DEPTH = 1000.0
 """The depth that is written for the sky, beyond the scene, because GEN3C drops pixels without depth."""
 GEN3C_FRAMES = 121
@@ -53,7 +53,7 @@ def write(sequence: Sequence, root: Path) -> None:
 
 def _mask(frame: Frame) -> np.ndarray:
     ids = frame.instances
-    values = np.select((ids > 0, frame.dynamic, frame.sky), (ids + len(_FIRST_PHRASES) - 1, 2, 1))
+    values = np.select((ids > 0, frame.may_move, frame.sky), (ids + len(_FIRST_PHRASES) - 1, 2, 1))
     return values.astype(np.uint8 if values.max() < 256 else np.uint16)
 
 

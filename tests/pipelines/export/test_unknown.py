@@ -1,0 +1,51 @@
+"""No export offers an unknown pixel as static."""
+
+import zipfile
+from pathlib import Path
+
+import cv2
+import numpy as np
+import pytest
+
+from tests.support.command import worldreel
+from tests.support.training import doubtful
+from worldreel.pipelines.export.joining import static_with_depth
+from worldreel.shared import shards
+from worldreel.shared.shards import codecs
+
+
+def _npz(to: Path) -> np.ndarray:
+    with np.load(next(to.glob("*.npz"))) as arrays:
+        return arrays["unknown"][0]
+
+
+def _black_in_mask(to: Path) -> np.ndarray:
+    return cv2.imread(str(min(to.glob("*/masks/*"))), cv2.IMREAD_GRAYSCALE) == 0
+
+
+def _control(to: Path) -> np.ndarray:
+    return codecs.decode_rgb(next(to.glob("*/mask.mp4")).read_bytes())[0, ..., 0] > 127
+
+
+def _vipe(to: Path) -> np.ndarray:
+    with zipfile.ZipFile(next(to.glob("mask/*.zip"))) as masks:
+        return cv2.imdecode(np.frombuffer(masks.read("00000.png"), np.uint8), cv2.IMREAD_UNCHANGED) > 1
+
+
+MARKED = {"npz": _npz, "colmap": _black_in_mask, "nerfstudio": _black_in_mask, "control": _control, "vipe": _vipe}
+
+
+@pytest.mark.parametrize("name", MARKED)
+def test_a_format_marks_unknown_pixels(name, tmp_path):
+    made = doubtful.make()
+    item = (made.clip.id, shards.encode(made.clip, shards.Store()), shards.index_row(made.clip))
+    shards.write_shard(tmp_path / "out" / "shards", "a", [item])
+    worldreel("export", tmp_path / "out", "--format", name, "--workers=1", "--to", tmp_path / "to")
+    marked = MARKED[name](tmp_path / "to")
+    assert marked[made.unknown[0]].all()
+    assert not marked[made.sky[0]].any()
+
+
+def test_unknown_pixels_give_no_points_of_the_static_scene():
+    made = doubtful.make()
+    assert not static_with_depth(made.clip, 0)[made.unknown[0]].any()
