@@ -22,15 +22,17 @@ class ClipDataset(Dataset[Item]):
         frames: int | None = None,
         size: tuple[int, int] | None = None,
         labels: Collection[str] | None = None,
+        weights: bool = False,
     ) -> None:
         """`split` takes one split of the selection; the default is all kept clips. Items have the first `frames` frames of a clip,
         by default as many as the shortest clip has. They are resized and cropped at the center to `size` (height, width), by
         default the most frequent size. `labels` names what they hold, such as `["rgb", "cameras"]`; the default is everything.
+        `weights` adds the trainer's weight of each label. Doubted values then stay in the item, with a lower weight.
 
         Warns if clips are left out, or shortened by default. Raises InputError if the selection is missing or out of date, or if no
         clip is left.
         """
-        self._items = Items(os.fspath(out), split, frames, size, labels)
+        self._items = Items(os.fspath(out), split, frames, size, labels, weights)
         batches = list(self._items.rows())
         self._rows = pa.Table.from_batches(batches)
         self.frames: int = self._items.frames

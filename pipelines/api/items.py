@@ -15,7 +15,8 @@ from ...shared.clip import AnnotatedClip, Motion
 from ...shared.errors import InputError
 from ...shared.geometry.resize import Resize
 from ...shared.labels.pixel_filter import PixelFilter
-from ...shared.shards.kept import NAMED_CLIPS, WEIGHTING, kept_lengths, read_kept, sampling_weights
+from ...shared.labels.weights import Weights
+from ...shared.shards.kept import NAMED_CLIPS, WEIGHTING, kept_lengths, read_kept, read_weighted, sampling_weights
 from ...shared.shards.selection import check_current, iter_row_groups, read_schema, selection_uri
 
 Split = Literal["train", "validation", "test"]
@@ -49,6 +50,7 @@ class Items:
         frames: int | None,
         size: tuple[int, int] | None,
         labels: Collection[str] | None,
+        weights: bool,
     ) -> None:
         if (frames is not None and frames < 2) or (size is not None and min(size) < 1):
             raise InputError(f"frames is {frames} and size is {size}, expected at least 2 frames and a size above 0")
@@ -57,6 +59,7 @@ class Items:
         check_current(out)
         self._out = out
         self._split = split
+        self._has_weights = weights
         self._pixels = PixelFilter.of(read_schema(out).metadata).model_dump()
         self._required = [name for name in _REQUIRED if name in self._labels]
         self._identity = files.identity(selection_uri(out))
@@ -79,15 +82,21 @@ class Items:
     def read(self, row: dict[str, Any]) -> Item:
         """Reads the item of a row. Only the bytes of the chosen labels are read."""
         parts = [member for name in self._labels for member in _MEMBERS[name]]
+        row = row | {"pixels": self._pixels}
         try:
-            clip = read_kept(self._out, row | {"pixels": self._pixels}, parts).cut(0, self.frames - 1)
+            weights = read_weighted(self._out, row, parts) if self._has_weights else None
+            clip = read_kept(self._out, row, parts) if weights is None else weights.clip
         except InputError:
             check_current(self._out)  # the shard may have been replaced since the dataset was made
             raise
+        clip = clip.cut(0, self.frames - 1)
         item: Item = {"id": clip.id, "caption": clip.caption, "fps": clip.fps}
-        if scaled := ("cameras" in self._labels and clip.cameras) or clip.depth:
+        if scaled := ("cameras" in self._labels and clip.cameras) or ("depth" in self._labels and clip.depth):
             item["metric"] = scaled.metric
-        return item | {name: torch.tensor(array) for name, array in self._arrays(clip)}
+        arrays = dict(self._arrays(clip))
+        if weights is not None:
+            arrays.update(self._weight_arrays(weights))
+        return item | {name: torch.tensor(array) for name, array in arrays.items()}
 
     def _shortest(self) -> int:
         """The length of the shortest clip that is kept whole; if there is none, that of the shortest kept stretch."""
@@ -151,9 +160,9 @@ class Items:
         if clip.cameras and "cameras" in self._labels:
             yield "world_from_cam", clip.cameras.world_from_cam.astype(np.float32)
             yield "intrinsics", view.intrinsics(clip.cameras.intrinsics).astype(np.float32)
-        if clip.depth:
+        if clip.depth and "depth" in self._labels:
             yield "depth", resize_frames(view.depth, clip.depth.z)
-        if clip.flow:
+        if clip.flow and "flow" in self._labels:
             yield "flow", resize_frames(view.flow, clip.flow.forward)
         if self._labels.isdisjoint({"dynamic", "scene_flow"}):
             return
@@ -165,6 +174,25 @@ class Items:
         if "scene_flow" in self._labels:
             yield "scene_flow", resize_frames(view.nearest, motion.scene_flow)
             yield "scene_flow_valid", resize_frames(view.nearest, motion.scene_flow_valid)
+
+    def _weight_arrays(self, weights: Weights) -> Iterator[tuple[str, np.ndarray]]:
+        resize = Resize.covering(weights.clip.shape[1:], self.size).nearest_frames
+        frames = slice(self.frames)
+        steps = slice(self.frames - 1)
+        if "rgb" in self._labels:
+            yield "rgb_weight", resize(weights.video()[frames])
+        if "cameras" in self._labels:
+            yield "camera_weight", np.array(weights.cameras(), np.float32)
+        if "depth" in self._labels:
+            yield "depth_weight", resize(weights.depth()[frames])
+        if "flow" in self._labels:
+            yield "flow_weight", resize(weights.flow()[steps])
+        if "dynamic" in self._labels:
+            yield "dynamic_weight", resize(weights.dynamic()[frames])
+        if "scene_flow" in self._labels:
+            scene_flow = weights.scene_flow()
+            yield "across_weight", resize(scene_flow.across[steps])
+            yield "along_weight", resize(scene_flow.along[steps])
 
 
 def _chosen_labels(labels: Collection[str] | None) -> set[str]:

@@ -28,6 +28,7 @@ def stream_clips(
     frames: int | None = None,
     size: tuple[int, int] | None = None,
     labels: Collection[str] | None = None,
+    weights: bool = False,
     shuffle: bool = False,
     seed: int | None = None,
 ) -> Any:  # webdataset has no type annotations
@@ -36,7 +37,7 @@ def stream_clips(
     In one pass, each item goes to one worker of one rank. `shuffle` gives another order in each pass. The orders follow from
     `seed`, by default that of `torch.manual_seed`.
     """
-    items = Items(os.fspath(out), split, frames, size, labels)
+    items = Items(os.fspath(out), split, frames, size, labels, weights)
     seed = torch.initial_seed() if seed is None else seed
     return _Pipeline(_Share(items, seed if shuffle else None)).map(items.read)
 
