@@ -11,6 +11,7 @@ from huggingface_hub import try_to_load_from_cache
 from ..checkpoint import pins
 from ..config import TrainRecipe
 from ..costs import flops, memory
+from ..data import taught
 from ..data.clips import Selection
 from ..models import parts
 from ..monitoring import preview
@@ -53,6 +54,8 @@ def report(
     with torch.device("meta"):
         models = parts.build(recipe.model)
     lines += [f"        {note}" for note in checks.describe_left_out(recipe, selection, stream, models).values()]
+    heading, *losses = taught.describe(recipe, outs[0] if table is None else "", selection, stream)
+    lines += [f"taught  {heading}", *(f"        {line}" for line in losses)]
     lines.append(_describe_base(recipe.model.base))
     world = World(rank=0, size=gpus, device=torch.device("cuda"), group=None)
     needed = f"memory  about {memory.of_step(recipe, models, world) / 2**30:.0f} GiB on each of {gpus} GPUs"
