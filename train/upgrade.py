@@ -13,6 +13,7 @@ from torch.distributed.checkpoint.metadata import StorageMeta, TensorStorageMeta
 
 from ..shared.config import load
 from ..shared.errors import InputError
+from ..shared.files.paths import AnyPath
 from .config import DecoderConfig, TrainRecipe
 from .models import pose
 from .models.upgrade import CAMERA_OUTPUT_LAYER, SKY_HEAD, rename_renderer_weight, upgrade_decoder
@@ -49,7 +50,7 @@ def may_be_missing(name: str) -> bool:
     return name.startswith("statistics/") or SKY_HEAD in name
 
 
-def add_record(state: dict[str, Any], run: Path) -> dict[str, Any]:
+def add_record(state: dict[str, Any], run: AnyPath) -> dict[str, Any]:
     """The state of a checkpoint of the releases up to 53f2311, with the spans that its recipe and the run's events tell of."""
     events = log.read(run / "events.jsonl")
     skipped = {int(event["step"]) for event in events if event["event"] == "spike_skipped"}

@@ -1,6 +1,6 @@
 """OUT/journal.jsonl: every event as a line of JSON, for people and dashboards. No result depends on it.
 
-Objects in a bucket cannot be appended to, so there the journal is a folder with a new object every few seconds.
+Objects in a bucket, mounted or not, cannot be appended to, so there the journal is a folder with a new object every few seconds.
 """
 
 import json
@@ -8,9 +8,11 @@ import os
 import time
 from collections.abc import Iterator
 from contextlib import suppress
+from itertools import chain
 from typing import Any
 
 from ...shared import files
+from ...shared.files import mounts
 
 _BUCKET_FLUSH_S = 10.0
 _MAX_LINES = 10_000
@@ -22,7 +24,7 @@ class Journal:
 
     def __init__(self, out: str) -> None:
         self._out = out
-        self._bucket = files.is_remote(out)
+        self._bucket = files.is_remote(out) or mounts.is_mounted(out)
         self._lines: list[bytes] = []
         self._sent = time.monotonic()
 
@@ -61,9 +63,9 @@ def record(out: str, event: str, **facts: Any) -> None:
 
 def read(out: str, *events: str) -> Iterator[dict[str, Any]]:
     """The events of these kinds, the oldest first. Lines that a crash has torn are skipped."""
-    place = files.join(out, "journal" if files.is_remote(out) else "journal.jsonl")
+    places = filter(files.exists, (files.join(out, name) for name in ("journal.jsonl", "journal")))
     marks = [f'"event": "{event}"'.encode() for event in events]
-    for uri in files.list_files(place) if files.exists(place) else ():
+    for uri in chain.from_iterable(map(files.list_files, places)):
         with files.open_input(uri) as file:
             for line in filter(lambda line: any(mark in line for mark in marks), file):
                 with suppress(ValueError):

@@ -14,12 +14,12 @@ import os
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from dataclasses import asdict, dataclass
-from pathlib import Path
 from typing import Any
 
 from ...annotate.ingest import cut_list
 from ...shared import files
 from ...shared.config import digest
+from ...shared.files import local_copy
 from ...shared.shards.index import SCORE
 from ..sources import Entry
 from .config import Fleet
@@ -59,11 +59,7 @@ def artifacts_folder(out: str, scratch: str | None, *, on_cluster: bool) -> str:
         return files.join(scratch, digest(out))
     if on_cluster or not files.is_remote(out):
         return files.join(out, "artifacts")
-    # not in the shared temporary folder, where other users could plant files
-    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "worldreel"
-    with files.explain_errors(cache, "write"):
-        cache.mkdir(mode=0o700, parents=True, exist_ok=True)
-    return str(cache / digest(out))
+    return str(local_copy.cache_folder() / digest(out))
 
 
 def artifacts_folders(out: str) -> list[str]:

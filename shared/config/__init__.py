@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from enum import Enum
 from functools import cache, reduce
 from itertools import pairwise
-from pathlib import Path
+from os import PathLike
 from typing import Any, ClassVar, TypeVar
 
 import yaml
@@ -61,7 +61,9 @@ class Config(BaseModel):
         return {name: field.default for name, field in type(self).model_fields.items() if mark in field.metadata}
 
 
-def load(model: type[R], base: R | Path | dict[str, Any], overrides: Sequence[str] = (), *, advise: bool = False) -> R:
+def load(
+    model: type[R], base: R | PathLike[str] | dict[str, Any], overrides: Sequence[str] = (), *, advise: bool = False
+) -> R:
     """Makes a validated recipe from a model, a YAML file or a mapping, with `path.to.option=value` overrides.
 
     A part of the path may be an index into a list: `phases.1.steps=500`. The index after the last appends an entry. If an
@@ -246,7 +248,7 @@ def _fill_defaults(model: type[Config], name: str, tree: dict[str, Any], advise:
         return tree  # an override may add what is missing
 
 
-def _read_tree(base: Config | Path | dict[str, Any]) -> tuple[str, dict[str, Any]]:
+def _read_tree(base: Config | PathLike[str] | dict[str, Any]) -> tuple[str, dict[str, Any]]:
     """A name for messages, and the options as plain mappings and lists."""
     if isinstance(base, Config):
         return "recipe", base.model_dump(mode="json")

@@ -29,7 +29,7 @@ from urllib.parse import unquote, urlsplit
 import psutil
 
 from ..errors import InputError, NotFound, StorageError
-from ..process import system
+from ..process import heartbeat, system
 from . import addresses
 from .buckets import (
     Settings,
@@ -55,8 +55,10 @@ OPEN_HANDLES = 128
 STALE_SECONDS = 3600.0
 """The age, in seconds since its last change, at which a temporary file of another machine counts as abandoned."""
 _REQUESTS = 16
-_MAX_COPY_BYTES = 5 * 10**9
-"""The largest object that a server copies in one request."""
+_MAX_COPY_BYTES = 64 << 20
+"""The largest object that a server is asked to copy. It is silent meanwhile, so a larger one could outlast any timeout."""
+_SEND_BYTES = 80 << 20
+"""The bytes of an upload that are under way at once. They are held in memory, and a lock's heartbeat waits behind them."""
 
 T = TypeVar("T")
 Choose = Callable[[str, Collection[str]], Collection[str]]
@@ -238,14 +240,23 @@ def read_up_to(uri: Uri, offset: int, length: int) -> bytes:
 def write_whole(uri: Uri, content: bytes | Callable[[BinaryIO], None]) -> None:
     """Writes a file atomically: it is complete or absent, even if the writer is killed. Creates folders as needed.
 
-    Locally it writes a temporary file beside it, syncs and renames it. To a bucket it sends everything in one call, and the object
-    appears when that is complete; if `content` is a function, it writes to a local temporary file first.
+    Locally it writes a temporary file beside it, syncs and renames it. In a bucket, the object appears when its upload
+    is complete; if `content` is a function, it writes to a local temporary file first.
     """
     if is_remote(uri):
         _write_remote(uri, content)
     else:
         with explain_errors(uri, "write"):
             _write_local(split(uri)[1], content)
+
+
+def upload(path: Uri, to: Uri) -> None:
+    """Copies a local file to a bucket, where it appears when it is complete."""
+    import pyarrow as pa
+
+    with pa.memory_map(os.fspath(path)) as file:
+        buffer = file.read_buffer()
+        retry(to, "write", lambda: _send(to, buffer))
 
 
 def open_to_readers(folder: Path) -> None:
@@ -651,24 +662,32 @@ def _sync(path: str) -> None:
 
 def _write_remote(uri: Uri, content: bytes | Callable[[BinaryIO], None]) -> None:
     if callable(content):
-        import pyarrow as pa
-
         with tempfile.NamedTemporaryFile(prefix=_scratch_prefix(os.getpid())) as file:
             with explain_errors(file.name, "write"):
                 content(file)  # pyright: ignore[reportArgumentType]
                 file.flush()
-            with pa.memory_map(file.name) as staged:
-                buffer = staged.read_buffer()
-                retry(uri, "write", lambda: _send(uri, buffer))
+            upload(file.name, uri)
     else:
         retry(uri, "write", lambda: _send(uri, content))
 
 
 def _send(uri: Uri, content: Any) -> None:
-    """Writes in one call, because an exception between two writes would close the stream and publish half of the object."""
     filesystem, path = resolve(uri)
-    with filesystem.open_output_stream(path) as stream:
-        stream.write(content)
+
+    def write() -> None:
+        with filesystem.open_output_stream(path, compression=None) as stream:
+            stream.write(content[:_SEND_BYTES])
+            for start in range(_SEND_BYTES, len(content), _SEND_BYTES):
+                stream.flush()
+                heartbeat.move_on()
+                stream.write(content[start : start + _SEND_BYTES])
+
+    if len(content) <= _SEND_BYTES:
+        write()
+    else:
+        # Signals reach only the main thread. Between two writes, one would close the stream and publish half of the object.
+        with ThreadPoolExecutor(1) as thread:
+            thread.submit(write).result()
     _remote_handle.cache_clear()  # it may hold a handle to the object that was replaced
 
 

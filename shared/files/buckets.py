@@ -6,7 +6,7 @@ Buckets are read and written by pyarrow, and configured by environment variables
 
 * s3: `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, `AWS_SESSION_TOKEN`, `AWS_PROFILE` and the rest of the AWS chain;
   `AWS_REGION` or `AWS_DEFAULT_REGION`; `AWS_ENDPOINT_URL_S3` or `AWS_ENDPOINT_URL` for other S3-compatible servers;
-  `AWS_S3_ADDRESSING_STYLE=virtual` for those that need the bucket in the host name.
+  `AWS_S3_ADDRESSING_STYLE=virtual` for those that need the bucket in the host name; `AWS_CA_BUNDLE` for a private certificate.
 * gs: `GOOGLE_APPLICATION_CREDENTIALS` and the rest of Google's chain; `STORAGE_EMULATOR_HOST` for an emulator (anonymous).
 """
 
@@ -46,6 +46,8 @@ MAX_WAIT_SECONDS = 20.0
 
 _COARSE_NS = 2 * 10**9
 """The coarsest resolution of the modification times that buckets and disks store, in nanoseconds."""
+_SILENCE_SECONDS = 20.0
+"""How long an S3 request may transfer nothing. Large files travel in parts, so this need not grow with their size."""
 _GOOGLE_TIMEOUT_SECONDS = 5.0  # per attempt; by default the client retries for 15 minutes
 
 Uri = str | os.PathLike[str]
@@ -127,8 +129,9 @@ def settings(scheme: str) -> Settings:
         endpoint = environment("AWS_ENDPOINT_URL_S3") or environment("AWS_ENDPOINT_URL")
         region = environment("AWS_REGION") or environment("AWS_DEFAULT_REGION")
         style = environment("AWS_S3_ADDRESSING_STYLE")
+        certificates = environment("AWS_CA_BUNDLE")
         # pyarrow reads the credentials itself; they are returned so that a change makes a new connection
-        return endpoint, region, style, environment("AWS_ACCESS_KEY_ID"), environment("AWS_PROFILE")
+        return endpoint, region, style, certificates, environment("AWS_ACCESS_KEY_ID"), environment("AWS_PROFILE")
     if scheme == "gs":
         return environment("STORAGE_EMULATOR_HOST"), environment("GOOGLE_APPLICATION_CREDENTIALS")
     return ()
@@ -152,9 +155,17 @@ def connect(scheme: str, pid: int, settings: Settings) -> "FileSystem":
     options: dict[str, Any] = {
         "allow_delayed_open": True,  # small objects in one request
         "retry_strategy": fs.AwsDefaultS3RetryStrategy(max_attempts=2),  # `retry` repeats whole operations
+        "request_timeout": _SILENCE_SECONDS,
         "force_virtual_addressing": settings[2] == "virtual",
         "region": settings[1] or ("us-east-1" if server else None),  # without a region, pyarrow asks Amazon
     }
+    if settings[3]:
+        certificates = os.path.expanduser(settings[3])
+        if not os.path.isfile(certificates):
+            raise StorageError(
+                f"{certificates}: no such file, but AWS_CA_BUNDLE names it; correct or unset that variable"
+            )
+        options["tls_ca_file_path"] = certificates
     if server:
         options |= {"endpoint_override": str(endpoint.netloc) + endpoint.path.rstrip("/"), "scheme": endpoint.scheme}
     return cast("FileSystem", _S3(options))

@@ -3,7 +3,8 @@
 On a disk it is a `flock` on the file `lock`: the kernel frees it when the process ends, however it ends. On a network disk that
 does not pass `flock` on to other machines, it works among the processes of one machine.
 
-Buckets, and file systems such as Lustre by default, have no `flock`. There each writer has a file `lock.HOST-PID-...`, which it
+Buckets, and file systems such as Lustre by default, have no `flock`, and that of a mounted bucket reaches no other machine.
+There each writer has a file `lock.HOST-PID-...`, which it
 rewrites every few seconds (a heartbeat). It first writes its own file, then looks for others, so that of two writers that start at
 once at least one sees the other. Clocks are not compared: the writer of a file that changes is alive. If a file does not change for
 `STALE_SECONDS`, its writer is dead, and the file is removed.
@@ -21,6 +22,7 @@ from typing import Any
 from .. import files
 from ..errors import InputError
 from ..process import system
+from . import mounts
 
 HEARTBEAT_SECONDS = 10.0
 LATE_SECONDS = 30.0
@@ -45,7 +47,7 @@ class Lock:
 
     def __enter__(self) -> "Lock":
         self._lock = _DiskLock(self._folder, self._place)
-        if files.is_remote(self._place) or not self._lock.acquire():
+        if files.is_remote(self._place) or mounts.is_mounted(self._place) or not self._lock.acquire():
             self._lock = _HeartbeatLock(self._folder, self._place)
             self._lock.acquire()
         return self
@@ -208,9 +210,7 @@ class _HeartbeatLock:
 
 
 def _list_locks(folder: files.Uri) -> list[str]:
-    if not files.exists(folder):
-        return []
-    return [files.join(folder, name) for name in files.list_folder(folder) if name.startswith("lock.")]
+    return [files.join(folder, name) for name in sorted(files.sizes(folder)) if name.startswith("lock.")]
 
 
 def _read(uri: str) -> dict[str, Any] | None:

@@ -7,7 +7,9 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from ...shared import tables
+from ...shared import files, output, tables
+from ...shared.errors import InputError
+from ...shared.files import local_copy, paths
 
 PARTS = ("transformer", "vae", "text_encoder", "tokenizer", "image_encoder", "image_processor")
 """Subfolders that training reads. Only Wan 2.1 has the last two."""
@@ -43,10 +45,12 @@ def read_licences(base: str | Path) -> dict[str, bytes]:
 
 
 def fetch(base: str | Path, patterns: Sequence[str] = PATTERNS, *, local_files_only: bool = False) -> Path:
-    """The folder `base`, or else the snapshot of that name in the hub's cache, with the files that match `patterns`.
+    """The folder `base`, the copy of one in a bucket, or the snapshot in the hub's cache, with the files that match `patterns`.
 
     Missing files are downloaded; without a network the cached snapshot is used. Raises OSError if there is none.
     """
+    if files.is_remote(base):
+        return _download(paths.of(base), patterns)
     if Path(base).is_dir():
         return Path(base)
     from huggingface_hub import snapshot_download
@@ -58,3 +62,16 @@ def fetch(base: str | Path, patterns: Sequence[str] = PATTERNS, *, local_files_o
         return Path(snapshot_download(name, revision=revision or None, **options))
     except HFValidationError:
         raise FileNotFoundError("it is neither a folder nor a name on the hub") from None
+
+
+def without_address(base: str) -> str:
+    """The copy on this machine of a base that is in a bucket; any other base as it is."""
+    return str(fetch(base)) if files.is_remote(base) else base
+
+
+def _download(model: paths.AnyPath, patterns: Sequence[str]) -> Path:
+    if not model.is_dir():
+        raise FileNotFoundError(f"there is no folder {model}")
+    if not output.is_settled(model.parent if model.name == "model" else model):
+        raise InputError(f"{model}: is being written; wait for that command to end, or repeat it if it was interrupted")
+    return local_copy.fetch(model, patterns)

@@ -15,6 +15,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 
 from ...shared import files, video
 from ...shared.errors import InputError
+from ...shared.files.paths import AnyPath
 from ...shared.shards import codecs
 from ..config import Logging
 
@@ -137,7 +138,7 @@ def drop_after(path: Path, step: int) -> None:
         files.write_whole(path, "".join(kept).encode())
 
 
-def read(path: Path) -> list[Record]:
+def read(path: AnyPath) -> list[Record]:
     """The records of a log file, without a last line that was cut short when the process was killed."""
     lines = path.read_text().splitlines() if path.exists() else []
     return [record for line in lines if (record := _record(line)) is not None]

@@ -1,0 +1,112 @@
+"""This machine's copies of files in buckets, for libraries that need a disk. The bucket has the originals, so a copy may be lost.
+
+A path on a disk is its own copy: for it, these functions transfer nothing.
+"""
+
+import contextlib
+import functools
+import hashlib
+import os
+import shutil
+from collections.abc import Callable, Collection, Iterator, Sequence
+from fnmatch import fnmatchcase
+from pathlib import Path
+
+from .. import files
+from ..errors import InputError, NotFound
+from ..process import system
+from .paths import AnyPath, BucketPath
+
+
+def cache_folder() -> Path:
+    """The user's cache. It is not in the shared temporary folder, where other users could plant files."""
+    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "worldreel"
+    with files.explain_errors(cache, "write"):
+        cache.mkdir(mode=0o700, parents=True, exist_ok=True)
+    return cache
+
+
+def place(path: AnyPath) -> Path:
+    """Where the copy of a file or folder is kept."""
+    if isinstance(path, Path):
+        return path
+    scheme, key = files.split(path)
+    if ".." in key.split("/") or key.startswith("/"):
+        raise InputError(f"{path}: has a name that leads out of its folder; rename it")
+    server = _hash(f"{scheme} {files.settings(scheme)[0]}")
+    return cache_folder() / "buckets" / server / key
+
+
+def fetch(folder: AnyPath, patterns: Sequence[str] = ("*",)) -> Path:
+    """Updates the copies of the files that match, and returns their folder. In a pattern, `*` matches slashes too."""
+    copy = place(folder)
+    if isinstance(folder, BucketPath):
+        names = set(_list(folder, patterns))
+        for name in set(_list(copy, patterns)) - names:
+            files.remove(copy / name)
+            files.remove_empty((copy / name).parent, up_to=copy)
+        files.for_each(functools.partial(_update, _download), [str(folder / name) for name in names])
+    return copy
+
+
+def send(folder: AnyPath, patterns: Sequence[str] = ("*",)) -> None:
+    """Uploads the copies that match and differ from the bucket's files."""
+    if isinstance(folder, BucketPath):
+        for name in _list(place(folder), patterns):
+            _update(_upload, str(folder / name))
+
+
+def _list(folder: AnyPath, patterns: Sequence[str]) -> Iterator[str]:
+    """The names of the files that match. Only subfolders that a pattern names are listed."""
+
+    def choose(parent: str, names: Collection[str]) -> Collection[str]:
+        if parent != str(folder):
+            return names
+        return [name for name in names if any(fnmatchcase(name.rstrip("/"), each.split("/")[0]) for each in patterns)]
+
+    with contextlib.suppress(NotFound):
+        for uri, _ in files.list_stamped(folder, choose=choose):
+            name = uri.removeprefix(f"{folder}/")
+            if any(fnmatchcase(name, pattern) for pattern in patterns):
+                yield name
+
+
+def _update(transfer: Callable[[str, Path], str], uri: str) -> None:
+    """Calls `transfer` unless the file and its copy are as the last transfer left them. The ranks of a machine take turns."""
+    copy = place(BucketPath(uri))
+    path = cache_folder() / "buckets" / "stamps" / _hash(str(copy))
+    with files.explain_errors(copy, "write"):
+        path.parent.mkdir(parents=True, exist_ok=True)
+        with path.open("a+") as stamps, system.locked(stamps.fileno()):
+            stamps.seek(0)
+            with contextlib.suppress(NotFound, FileNotFoundError):
+                if stamps.read() == f"{_stamp(copy)} {files.identity(uri)}":
+                    return
+            stamps.truncate(0)
+            stamps.write(transfer(uri, copy))
+            stamps.flush()
+
+
+def _download(uri: str, copy: Path) -> str:
+    identity = files.identity(uri)
+    files.sweep(copy.parent)
+    with files.open_input(uri) as file:
+        files.write_whole(copy, functools.partial(shutil.copyfileobj, file))
+    if files.identity(uri) != identity:
+        raise InputError(f"{uri}: changed while it was downloaded; run the same command again")
+    return f"{_stamp(copy)} {identity}"
+
+
+def _upload(uri: str, copy: Path) -> str:
+    stamp = _stamp(copy)  # first, because a log may grow meanwhile
+    files.upload(copy, uri)
+    return f"{stamp} {files.identity(uri)}"
+
+
+def _stamp(path: Path) -> str:
+    facts = path.stat()
+    return f"{facts.st_size} {facts.st_mtime_ns}"
+
+
+def _hash(text: str) -> str:
+    return hashlib.blake2b(os.fsencode(text), digest_size=8).hexdigest()

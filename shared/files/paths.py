@@ -1,0 +1,93 @@
+"""Paths that may be in a bucket. `pathlib.Path` would turn `s3://bucket/run` into a local folder named `s3:`."""
+
+import os
+from collections.abc import Iterator
+from dataclasses import dataclass
+from fnmatch import fnmatchcase
+from pathlib import Path
+
+from .. import files
+from ..errors import InputError, NotFound
+from . import addresses
+
+
+@dataclass(frozen=True, order=True)
+class BucketPath:
+    """An address with the reading methods of `pathlib.Path`. To write it, pass it to the functions of `shared.files`."""
+
+    uri: str
+
+    def __str__(self) -> str:
+        return self.uri
+
+    def __fspath__(self) -> str:
+        return self.uri
+
+    def __truediv__(self, name: str) -> "BucketPath":
+        return BucketPath(f"{self.uri}/{name}".rstrip("/"))
+
+    @property
+    def name(self) -> str:
+        return self.uri.rpartition("/")[2]
+
+    @property
+    def parent(self) -> "BucketPath":
+        """The folder above. A bucket is its own parent."""
+        above = self.uri.rpartition("/")[0]
+        return self if above.endswith(":/") else BucketPath(above)
+
+    def exists(self) -> bool:
+        return files.exists(self)
+
+    def is_dir(self) -> bool:
+        return files.is_folder(self)
+
+    def read_bytes(self) -> bytes:
+        return files.read_bytes(self)
+
+    def read_text(self) -> str:
+        return self.read_bytes().decode()
+
+    def glob(self, pattern: str) -> "Iterator[BucketPath]":
+        """The files and folders that match a pattern without `**`. Hidden ones are skipped."""
+        first, _, rest = pattern.partition("/")
+        try:
+            names = files.list_folder(self)
+        except NotFound:
+            return
+        for name in names:
+            if not fnmatchcase(name.rstrip("/"), first):
+                continue
+            if not rest:
+                yield self / name
+            elif name.endswith("/"):
+                yield from (self / name).glob(rest)
+
+
+AnyPath = Path | BucketPath
+
+
+def of(uri: files.Uri) -> AnyPath:
+    """The path on a disk or in a bucket. Raises InputError for any other address."""
+    text = os.fspath(uri)
+    if not files.is_remote(text):
+        return Path(expand(text))
+    files.resolve(text)
+    return BucketPath(files.absolute(text).rstrip("/"))
+
+
+def expand(text: str) -> str:
+    """Turns `file://` and `~/` into a plain path. A shell leaves the tilde in `--to=~/folder`."""
+    return files.absolute(text) if text.startswith(("file://", "~/")) else text
+
+
+def canonical(uri: files.Uri) -> str:
+    """The one spelling of a place: absolute and without links. An address loses its secrets, which may be renewed."""
+    absolute = files.absolute(os.fspath(uri))
+    return absolute.rstrip("/") if files.is_remote(absolute) else os.path.realpath(absolute)
+
+
+def require_local(text: str, name: str) -> None:
+    """Raises InputError if the value of the argument or option `name` is an address."""
+    if "://" in text:
+        raise InputError(f"{addresses.public(text)}: is an address, but {name} must be on a disk; give a local path")
