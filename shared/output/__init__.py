@@ -9,7 +9,6 @@ then deletes what they supersede. A file that worldreel did not write is never r
 """
 
 import contextlib
-import hashlib
 import os
 import re
 import uuid
@@ -19,8 +18,9 @@ from typing import Any, BinaryIO
 
 from .. import files
 from ..errors import InputError, NotFound
+from ..files import mounts, paths
 from ..files.lock import Lock, is_locked
-from . import kinds, record
+from . import checksums, kinds, record
 from .kinds import Kind
 from .record import Commit, Record
 from .record import Result as Result
@@ -55,6 +55,7 @@ def write(
     """
     folder = files.absolute(os.fspath(folder)).rstrip("/") or "/"
     check(folder, kind, inputs=inputs)
+    mounts.check(folder, like_a_disk=kind is kinds.TRAINING)
     is_new = not files.exists(folder)
     try:
         with Lock(folder, record.place(folder, kind)) as lock:
@@ -73,8 +74,9 @@ def write(
 def check(folder: files.Uri, kind: Kind, *, inputs: Iterable[files.Uri] = ()) -> None:
     """Raises InputError if `write` would refuse the folder for its kind. It writes nothing, so a command can ask early."""
     folder = files.absolute(os.fspath(folder)).rstrip("/") or "/"
-    parent, _, name = _real(folder).rpartition("/")
-    if any(_real(each) == _real(folder) for each in inputs):
+    files.resolve(folder)  # refuses an address that cannot be written
+    parent, _, name = paths.canonical(folder).rpartition("/")
+    if any(paths.canonical(each) == paths.canonical(folder) for each in inputs):
         raise InputError(f"{folder}: is also the input of this command, expected another folder to write to")
     if files.exists(folder) and not files.is_folder(folder):
         raise InputError(f"{folder}: is a file, expected a folder")
@@ -105,11 +107,18 @@ def is_busy(folder: files.Uri, kind: Kind) -> bool:
     return is_locked(record.place(os.fspath(folder), kind))
 
 
+def is_settled(folder: files.Uri) -> bool:
+    """False if files of the last commit are not in place yet, so that a library would read a mix of old and new ones."""
+    state = read(folder)
+    return state is None or all(state.uri(name) == files.join(folder, name) for name in state.moves)
+
+
 def check_file(uri: str, beginning: bytes) -> None:
     """For an option that names one file: raises InputError if a file is there that this command did not write.
 
     A single file has no record, so the command's own are known by their first bytes, which match the pattern `beginning`.
     """
+    files.resolve(uri)  # refuses an address that cannot be written
     if files.is_folder(uri):
         raise InputError(f"{uri}: is a folder, expected the name of a file")
     is_pipe = not files.is_remote(uri) and not os.path.isfile(files.split(uri)[1])
@@ -133,7 +142,7 @@ class Output:
         self._is_claimed_now = not state.load()
         self._is_inherited = not state.working and kinds.has_mark(self.folder, state.kind)
         new = sorted(set(working) - state.working)
-        self.check_names(() if self._is_inherited else new)
+        self.check_names(() if self._is_inherited else filter(self._has_content, new))
         if self._is_claimed_now:
             state.apply(Commit(results=self._inherit() if self._is_inherited else {}, working=new))
             state.save()
@@ -209,24 +218,58 @@ class Output:
         if not results and not contents:
             return
         self.check_names(contents)
-        staged = {name: self.stage(each).removeprefix(f"{self._record.place}/") for name, each in contents.items()}
-        checksums = {
-            name: _checksum(each)
-            for name, each in contents.items()
-            if isinstance(each, bytes) and not self._is_working(name) and not name.endswith(".parquet")
-        }
+        written = self._write_in_place(results, contents)
+        staged = {name: self.stage(each) for name, each in contents.items() if name not in written}
+        moves = {name: uri.removeprefix(f"{self._record.place}/") for name, uri in staged.items()}
+        sums = self._checksums(contents, written | staged)
         superseded = [name for key in results for name in self.results.get(key, Result()).files]
-        self._append(Commit(results=results, moves=staged, checksums=checksums))
+        self._append(Commit(results=results, moves=moves, checksums=sums))
         self._move()
         self._delete(superseded)
 
     def close(self, *, is_refused: bool = False) -> None:
         """Deletes what no result has, and writes the snapshot. A refused command that has written nothing gives the folder back."""
         self.lock.check()
-        is_untouched = self._is_inherited or not any(files.exists(self.uri(name)) for name in self._record.working)
+        is_untouched = self._is_inherited or not any(map(self._has_content, self._record.working))
         self._tidy()
         if is_refused and self._is_claimed_now and self._record.version == 0 and is_untouched:
             files.remove(files.join(self._record.place, record.SNAPSHOT))
+
+    def _write_in_place(self, results: Mapping[str, Result | None], contents: Mapping[str, Content]) -> dict[str, str]:
+        """Writes the streamed files that replace nothing under their own names, because a move in a bucket is a copy.
+
+        Returns their URIs by name.
+        """
+        if not files.is_remote(self.folder):
+            return {}
+        of_results = {name for result in results.values() if result for name in result.files}
+        streamed = {name: each for name, each in contents.items() if callable(each) and name in of_results}
+        new = [name for name in streamed if not self._record.uses[name] and not files.exists(self.uri(name))]
+        if new:
+            self._append(Commit(reserved=new))
+        for name in new:
+            files.write_whole(self.uri(name), streamed[name])
+        return {name: self.uri(name) for name in new}
+
+    def _checksums(self, contents: Mapping[str, Content], uris: Mapping[str, str]) -> dict[str, str]:
+        """The checksums of the files that people may edit. `uris` says where each content was written."""
+        found = {}
+        to_read = {}
+        for name, content in contents.items():
+            if self._is_working(name) or name.endswith(record.SHARD_SUFFIXES):
+                continue
+            if isinstance(content, bytes):
+                found[name] = checksums.of_bytes(content)
+            else:
+                to_read[name] = uris[name]
+        return found | dict(zip(to_read, files.for_each(checksums.of_file, to_read.values())))
+
+    def _has_content(self, name: str) -> bool:
+        """False also for an empty folder, such as a link to a larger disk that the user has prepared."""
+        uri = self.uri(name)
+        if not files.is_remote(uri) and os.path.isdir(uri):
+            return any(entry != "lost+found" for entry in os.listdir(uri))
+        return files.exists(uri)
 
     def _inherit(self) -> dict[str, Result]:
         """The results that an earlier release left in the folder: each file under its name, and a shard without suffix."""
@@ -262,8 +305,7 @@ class Output:
             files.remove_empty(self.uri(parent), up_to=self.folder)
         for name in unused:
             self._listings.get(os.path.dirname(name), {}).pop(os.path.basename(name), None)
-            del self._record.uses[name]
-            self._record.checksums.pop(name, None)
+            self._record.forget(name)
 
     def _tidy(self) -> None:
         """Finishes the last commit, which may have been killed, and deletes what was written for commits that never came."""
@@ -281,10 +323,11 @@ class Output:
         return any(f"{name}/".startswith(f"{working}/") for working in self._record.working)
 
     def _is_ours(self, name: str) -> bool:
-        if name not in self._record.checksums:
-            return name in self._record.uses or self._is_working(name)
+        checksum = self._record.checksum(name)
+        if not checksum:
+            return checksum is not None or self._is_working(name)
         try:
-            return _checksum(files.read_bytes(self.uri(name))) == self._record.checksums[name]
+            return checksums.of_file(self.uri(name)) == checksum
         except NotFound:
             return True
 
@@ -298,11 +341,3 @@ def _recorded_kind(folder: str) -> Kind | None:
     names = files.list_folder(place) if files.is_folder(place := files.join(folder, record.FOLDER)) else ()
     recorded = (kind for kind in kinds.ALL if f"{kind.name}/" in names)
     return next((kind for kind in recorded if files.exists(files.join(place, kind.name, record.SNAPSHOT))), None)
-
-
-def _real(uri: files.Uri) -> str:
-    return os.fspath(uri).rstrip("/") if files.is_remote(uri) else os.path.realpath(files.absolute(os.fspath(uri)))
-
-
-def _checksum(content: bytes) -> str:
-    return hashlib.blake2b(content, digest_size=8).hexdigest()

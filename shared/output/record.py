@@ -5,6 +5,7 @@ commits into the snapshot. Readers need no lock.
 """
 
 import json
+import os
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -12,11 +13,14 @@ from typing import Any
 
 from .. import files
 from ..errors import InputError, NotFound
+from .checksums import of_bytes
 from .kinds import Kind
 
 FOLDER = ".worldreel"
 SNAPSHOT = "record.json"
-_FORMAT = 1
+SHARD_SUFFIXES = (".tar", ".parquet")
+"""Files with these suffixes get no checksum: nobody edits them by hand, and a damaged one must be replaceable."""
+_FORMAT = 2
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -46,6 +50,8 @@ class Commit:
     moves: Mapping[str, str] = field(default_factory=dict)
     """The staged path of each file's new content. The files are moved after the commit, and a move can be repeated."""
     checksums: Mapping[str, str] = field(default_factory=dict)
+    deleted: Mapping[str, str] = field(default_factory=dict)
+    """The checksum of each deleted file, by a hash of its name. A mirror that deletes nothing still has these files."""
 
 
 class Record:
@@ -60,6 +66,7 @@ class Record:
         self.uses: Counter[str] = Counter()
         """The reference count of each file that worldreel has written or reserved. A file that no result uses is deleted."""
         self.checksums: dict[str, str] = {}
+        self._deleted: dict[str, str] = {}
         self.moves: Mapping[str, str] = {}
         """The staged path of each file of the last commit. The files of all earlier commits are in place."""
         self.version = self.snapshot_version = 0
@@ -93,6 +100,7 @@ class Record:
         results = dict(sorted(self.results.items()))
         checksums = dict(sorted(self.checksums.items()))
         whole = Commit(results=results, working=sorted(self.working), reserved=unused, checksums=checksums)
+        whole.deleted = dict(sorted(self._deleted.items()))
         _write(files.join(self.place, SNAPSHOT), self.version, whole)
         self.snapshot_version = self.version
         files.for_each(files.remove, [self._commit_uri(each) for each in self._list_commits()])
@@ -109,7 +117,21 @@ class Record:
         for name in commit.moves:
             self.checksums.pop(name, None)
         self.checksums |= commit.checksums
+        self._deleted |= commit.deleted
         self.moves = commit.moves
+
+    def forget(self, name: str) -> None:
+        """Notes that a file is deleted. Only a hash of its name stays, because the name may be that of a removed clip."""
+        del self.uses[name]
+        checksum = self.checksums.pop(name, "")
+        if checksum or name.endswith(SHARD_SUFFIXES):
+            self._deleted[of_bytes(os.fsencode(name))] = checksum
+
+    def checksum(self, name: str) -> str | None:
+        """The checksum of a file that worldreel wrote, even if it has deleted it since; empty if it has none. None for others."""
+        if name in self.uses or name in self.checksums:
+            return self.checksums.get(name, "")
+        return self._deleted.get(of_bytes(os.fsencode(name)))
 
     def uri(self, name: str) -> str:
         """Where the committed content of a file is. It is still staged if its writer was killed before the move."""

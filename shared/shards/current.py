@@ -1,7 +1,7 @@
 """Which shards of a folder are current. Every reader asks this module, so all agree.
 
 The folder's record decides (`shared.output`). A shard that no record knows is current if it has an index: it is of an earlier
-release, or somebody has copied it there.
+release, or somebody has copied it there. The record also knows the shards that were deleted, which a mirror may still have.
 """
 
 import hashlib
@@ -37,7 +37,7 @@ def list_current(folder: str) -> dict[str, Current]:
     listed = {prefix + name for name in files.sizes(folder) if name.endswith(".parquet")}  # before the record is read
     if (record := output.read(root)) is None:
         return {_stem(name): Current(files.join(root, name), "") for name in sorted(listed)}
-    unknown = (name for name in listed if name not in record.uses)
+    unknown = (name for name in listed if record.checksum(name) is None)
     found = {name: "" for name in unknown if files.exists(files.join(root, name))}
     for result in record.results.values():
         if result.is_current and (name := name_of(result)):

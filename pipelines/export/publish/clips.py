@@ -109,11 +109,11 @@ def _write_shard(target: Output, origin: Origin, stem: str, rows: list[Row], cod
     name = f"{stem}.{fingerprint[:8]}"
     before = target.results.get(key := f"shards/{name}", Result(is_current=False))
     if current.version(before) != fingerprint or not target.is_whole(before):
-        staging = target.staging()
+        target.reserve(current.files_of(name))
         items = (_item(origin.shards, row, codec) for row in rows)
-        shards.write_shard(files.join(staging, "shards"), name, items, names=_NAMES)
+        shards.write_shard(target.uri("shards"), name, items, names=_NAMES)
         result = current.result_of(name, fingerprint, is_current=before.is_current)
-        target.commit({key: result}, output.staged_files(staging))
+        target.commit({key: result})
     return key
 
 
