@@ -82,6 +82,8 @@ INDEX = pa.schema(
         *zip(WORDS.names, WORDS.types),
         ("embedding", pa.list_(pa.float32())),  # of length 1; null unless the recipe asks for it
         ("phash", pa.int64()),  # perceptual hash of a frame near the middle; null where there is none
+        ("sketch", pa.string()),  # see `shared.shards.sketch`; null in indexes of earlier releases
+        ("source_pixels", pa.int64()),  # of a frame of the source, without bars; null where `sketch` is
         ("work_key", pa.string()),  # hash of clip, recipe and models: another value means other labels
         ("split", pa.string()),  # of a published clip that was curated; `curate` keeps it
         ("format", pa.int32()),
