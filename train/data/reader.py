@@ -7,13 +7,17 @@ starts, and a run can start in the middle at no cost.
 """
 
 import hashlib
-import logging
+import multiprocessing
 import os
+import re
 import shutil
 import signal
+import tempfile
 from collections.abc import Collection, Generator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
+from functools import partial
+from multiprocessing.connection import Connection
 from multiprocessing.queues import Queue
 from pathlib import Path
 from typing import Any
@@ -35,13 +39,12 @@ from .sample import Batch, Encoded, Sample, collate
 from .stream import Draw, Stream
 from .targets import from_clip, placeholder
 
-log = logging.getLogger(__name__)
-
-
 Members = dict[str, bytes]
 KeptSamples = dict[tuple[int, int, str], Sample]
 """Decoded samples by the row of their clip, their first frame and their size."""
 SHARED_MEMORY = Path("/dev/shm")
+_MAX_TMPDIR_BYTES = 64
+"""A worker sends batches through a socket below TMPDIR. Its path may have 103 bytes, of which Python's names take up to 36."""
 DATA_ERRORS = (InputError, OSError)
 """The exceptions that bad data raises. Any other is a bug, and stops training."""
 
@@ -326,13 +329,14 @@ def batches(samples: Samples, *, pin: bool = False) -> Generator[Loaded, None, N
     if workers:
         # Forking a process that has threads and open connections can hang for ever, so workers start afresh.
         options = {"multiprocessing_context": "spawn", "prefetch_factor": samples.config.prefetch}
+    causes, report = multiprocessing.Pipe(duplex=False)
     loader = DataLoader(
         samples,
         batch_size=None,
         sampler=range(len(samples)),
         num_workers=workers,
         pin_memory=pin,
-        worker_init_fn=_start_worker,
+        worker_init_fn=partial(_start_worker, report),
         generator=torch.Generator(),  # the loader draws a seed, which must not come from the global generator
         **options,
     )
@@ -341,12 +345,26 @@ def batches(samples: Samples, *, pin: bool = False) -> Generator[Loaded, None, N
     except StorageError as error:  # torch puts a worker's traceback before the message
         raise StorageError(str(error).strip().rpartition("StorageError: ")[2]) from None
     except RuntimeError as error:
-        if "exited unexpectedly" not in str(error):
+        if "DataLoader worker (pid" not in str(error):
             raise
+        cause = causes.recv_bytes().decode() if causes.poll() else _describe_death(error)
         raise InputError(
-            f"a decoding worker died, perhaps because memory or {SHARED_MEMORY} is full: run the same command again "
-            "to resume, with fewer reading.workers"
+            f"a decoding worker {cause}: run the same command again to resume, with fewer reading.workers or with 0"
         ) from error
+    finally:
+        causes.close()
+        report.close()
+
+
+def _describe_death(error: RuntimeError) -> str:
+    """What torch knows of a worker that ended without a word."""
+    said = f"{error} {error.__cause__}"
+    if "signal: Killed" in said:
+        return "died of SIGKILL, which the system sends when memory is full"
+    if "signal: Bus error" in said:
+        return f"died of SIGBUS, which the system sends when {SHARED_MEMORY} is full"
+    how = re.search(r"signal: [\w ]+|exit code \d+", said)
+    return f"died ({how[0]})" if how else "died"
 
 
 def check_shared_memory(config: Reading, sizes: Sequence[Size], micro_batch: int) -> None:
@@ -366,17 +384,24 @@ def check_shared_memory(config: Reading, sizes: Sequence[Size], micro_batch: int
         )
 
 
-def _start_worker(_worker: int) -> None:
-    """Makes a decoding worker ignore signals, and exit if it cannot send a batch.
+def _start_worker(report: Connection, _worker: int) -> None:
+    """Makes a decoding worker ignore signals, and exit if it cannot send a batch. It sends the cause to `report`.
 
     A signal to the whole process group must not end the workers before the trainer has saved. They end when it does. A batch that
     cannot be sent is dropped by Python in silence, and the trainer would wait for it for ever.
     """
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     signal.signal(signal.SIGINT, signal.SIG_IGN)
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    if len(os.fsencode(tempfile.gettempdir())) > _MAX_TMPDIR_BYTES:
+        writable = (folder for folder in ("/tmp", "/var/tmp", str(SHARED_MEMORY)) if os.access(folder, os.W_OK))
+        tempfile.tempdir = next(writable, None)
 
     def end(error: Exception, _batch: Any) -> None:
-        log.warning(f"a decoding worker could not send a batch: {error}")
-        os._exit(1)
+        cause = "TMPDIR is too long for a socket" if "AF_UNIX" in str(error) else str(error).partition("\n")[0]
+        try:
+            report.send_bytes(f"could not send a batch through {SHARED_MEMORY} ({cause})".encode())
+        finally:
+            os._exit(1)
 
     Queue._on_queue_feeder_error = staticmethod(end)  # pyright: ignore[reportAttributeAccessIssue]

@@ -1,7 +1,9 @@
 """What the reader hands out, against reading each clip by hand."""
 
+import multiprocessing
 import os
 import shutil
+import signal
 import threading
 from dataclasses import fields, replace
 from typing import ClassVar
@@ -308,8 +310,35 @@ def test_a_batch_that_cannot_be_sent_never_hangs_the_trainer(root, forked_worker
     lost = Unsendable(
         stream, str(root), [Joint()], Reading(workers=1, threads=1), first_step=0, last_step=3, micro_batch=1
     )
-    with pytest.raises(InputError, match="a decoding worker died, perhaps because memory or /dev/shm is full"):
+    with pytest.raises(InputError, match=r"a decoding worker could not send a batch .*cannot pickle '_thread.lock'"):
         next(reader.batches(lost))
+
+
+class HungUp(reader.Samples):
+    """A worker whose terminal is lost."""
+
+    def __getitem__(self, item):
+        os.kill(os.getpid(), signal.SIGHUP)
+        return super().__getitem__(item)
+
+
+def one_batch(kind, root):
+    stream = Stream(root, batch=1, sizes=[SHORT], splits=ALL)
+    return kind(stream, str(root), [Joint()], Reading(workers=1, threads=1), first_step=0, last_step=1, micro_batch=1)
+
+
+@pytest.mark.slow
+def test_a_worker_outlives_its_terminal(root, forked_workers):
+    assert [loaded.failures for loaded in reader.batches(one_batch(HungUp, root))] == [()]
+
+
+@pytest.mark.slow
+def test_workers_send_batches_whatever_the_length_of_tmpdir(root, tmp_path, monkeypatch):
+    folder = tmp_path / ("long" * 30)
+    folder.mkdir()
+    monkeypatch.setenv("TMPDIR", str(folder))
+    monkeypatch.delitem(multiprocessing.current_process()._config, "tempdir", raising=False)  # that of earlier tests
+    assert [loaded.failures for loaded in reader.batches(one_batch(reader.Samples, root))] == [()]
 
 
 def test_too_little_shared_memory_is_refused_before_the_first_step(monkeypatch):
