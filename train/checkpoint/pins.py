@@ -6,6 +6,7 @@ only their encoder is compared.
 
 import hashlib
 import json
+import logging
 import shutil
 from contextlib import suppress
 from functools import partial
@@ -20,7 +21,10 @@ from ..bases import snapshot
 from ..bases.base import network_config
 from ..config import ModelConfig, TrainRecipe
 from ..encoding import text_encoders
-from ..models import origin
+from ..encoding.text_encoders import is_same_embedding
+from ..models import origin, parts, text_cache
+
+log = logging.getLogger(__name__)
 
 Pins = dict[str, str]
 """For each model name in the recipe: a folder's fingerprint, `@` and a revision, or the first values of a text embedding."""
@@ -38,19 +42,23 @@ def read(run: Path) -> Pins:
 
 def locate(recipe: TrainRecipe, run: Path, pins: Pins) -> TrainRecipe:
     """The recipe from which the model is built: it names the run's copy or revision of the base, if there is one."""
+    return recipe.model_copy(update={"model": _locate_model(recipe.model, run, pins)})
+
+
+def _locate_model(model: ModelConfig, run: Path, pins: Pins) -> ModelConfig:
     places = {}
-    for option, name in _sources(recipe.model).items():
+    for option, name in sources(model).items():
         if pins.get(name, "").startswith("@"):
             places[option] = name.partition("@")[0] + pins[name]
         elif name in pins and (run / FOLDER / pins[name]).is_dir():
             places[option] = str(run / FOLDER / pins[name])
-    return recipe.model_copy(update={"model": recipe.model.model_copy(update=places)})
+    return model.model_copy(update=places)
 
 
 def secure(model: ModelConfig, run: Path, known: Pins) -> Pins:
     """Verifies what is pinned and pins the rest. One process calls it. Raises InputError if something pinned has changed."""
     pins: Pins = {}
-    for option, name in _sources(model).items():
+    for option, name in sources(model).items():
         pin = known.get(name)
         if pin is None:  # these explain what is missing
             if option == "base":
@@ -71,12 +79,22 @@ def secure(model: ModelConfig, run: Path, known: Pins) -> Pins:
                 f"{name}: holds the embeddings of another text encoder than the one that {run} began with; "
                 "write them again with that one, or start a new run"
             )
+        if pins != known:
+            _check_cache(model, _locate_model(model, run, pins))
     return pins
 
 
-def is_same_embedding(left: torch.Tensor, right: torch.Tensor) -> bool:
-    """Whether two text embeddings differ only by rounding, as those of two devices do."""
-    return left.shape == right.shape and bool((left - right).float().norm() <= 0.1 * right.float().norm())
+def _check_cache(model: ModelConfig, located: ModelConfig) -> None:
+    """Raises InputError unless the model's own encoder wrote its cached text. The encoder is loaded for this, on the CPU."""
+    folder = Path(model.text.folder)
+    encoder = parts.encoder_behind_cache(located)
+    if encoder is None and bases.is_published(model.base):
+        log.warning(f"{model.base}: has no text encoder, so the trained model will take only the prompts in {folder}")
+    elif encoder is None or not text_cache.is_written_by(folder, encoder):
+        raise InputError(
+            f"{text_cache.describe_mismatch(folder, model)}; "
+            "run `worldreel tools cache-text` with this run's options and another folder"
+        )
 
 
 def commit(run: Path, pins: Pins) -> None:
@@ -88,7 +106,7 @@ def commit(run: Path, pins: Pins) -> None:
             shutil.rmtree(stamp.parent)
 
 
-def _sources(model: ModelConfig) -> dict[str, str]:
+def sources(model: ModelConfig) -> dict[str, str]:
     """The option that names published or trained weights, with its value; nothing if all weights are random."""
     if bases.is_published(model.base):
         return {"base": model.base}

@@ -41,6 +41,39 @@ class Span(BaseModel):
         )
 
 
+class LicensedClips(BaseModel):
+    """The clips of one OUT that have the same licences."""
+
+    out: str
+    """A hash of the OUT's path, which is private."""
+    licence: str
+    """The licence of the pixels; empty if none is stated."""
+    annotators: tuple[str, ...]
+    """The licences of the annotators."""
+    count: int
+
+
+class EarlierRun(BaseModel):
+    """A run whose model another one started from."""
+
+    model: str
+    steps: list[str]
+    """The lines of `Record.describe`."""
+    clips: list[LicensedClips | None]
+    """The run's data. None stands for data whose licences are not known."""
+
+
+class Ancestry(BaseModel):
+    """Where the weights come from that a run starts with."""
+
+    first_base: str
+    """The base that worldreel did not train."""
+    licence: str | None
+    """The hub's identifier of that base's licence, such as apache-2.0 or other; None for random weights."""
+    runs: list[EarlierRun] = []
+    """The runs since then, the earliest first."""
+
+
 class Record(BaseModel):
     """The state of a run beside its tensors."""
 
@@ -59,6 +92,10 @@ class Record(BaseModel):
     """The last step whose weights are known to be healthy."""
     pins: dict[str, str] = {}
     """The fingerprint or the revision of the base, see `train.checkpoint.pins`."""
+    ancestry: Ancestry | None = None
+    """See `train.checkpoint.lineage`. Records of the releases up to 30c196c have neither this nor `licences`."""
+    licences: dict[str, list[LicensedClips]] = {}
+    """The licences of the data, for each selection that the run has had."""
     targets: int = 1
     """The version of the targets of the last step; see `train.data.targets.VERSION`."""
     back_to: int | None = None

@@ -137,7 +137,7 @@ class TextConfig(Config):
 
     kind: Literal["t5", "bytes", "cached"] = "t5"
     """`t5` is the base model's own encoder. `bytes` is a small byte-level encoder that needs no download. `cached` reads embeddings
-    from `folder`."""
+    from `folder` during training; the trained model has the encoder that wrote them."""
     length: Count = 226
     """The number of tokens. Padding is part of the input and is never masked."""
     width: Count = 32

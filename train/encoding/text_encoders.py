@@ -74,6 +74,11 @@ class CachedText:
         self.folder = folder
         self.width = self._read("").shape[-1]
 
+    @staticmethod
+    def exists(folder: Path) -> bool:
+        """Whether `cache_text` has written into the folder."""
+        return _text_path(folder, "").exists()
+
     def __call__(self, captions: Sequence[str]) -> Float[Tensor, "B L D"]:
         return torch.stack([self._read(caption) for caption in captions])
 
@@ -96,6 +101,11 @@ def cache_text(encoder: T5, captions: Sequence[str], folder: Path) -> None:
         text = prompts.shorten(caption, encoder.fits)
         if not path.exists() or (text != caption and _embedded_text(path) != text):
             files.write_whole(path, save({"embedding": encoder([text])[0].contiguous().cpu()}, {"text": text}))
+
+
+def is_same_embedding(left: Tensor, right: Tensor) -> bool:
+    """Whether two text embeddings differ only by rounding, as those of two devices do."""
+    return left.shape == right.shape and bool((left - right).float().norm() <= 0.1 * right.float().norm())
 
 
 def _embedded_text(path: Path) -> str | None:

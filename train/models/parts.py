@@ -2,9 +2,10 @@
 
 import copy
 import json
+import logging
 import shutil
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -26,8 +27,10 @@ from ..data.latent_cache import LatentWriter
 from ..data.sample import FPS, Batch, Predicted, check_size, sent
 from ..encoding import latents, text_encoders
 from ..extensions import Slot
-from . import dit, lora, origin, upgrade
+from . import dit, lora, origin, text_cache, upgrade
 from .dpt import TemporalDPT
+
+log = logging.getLogger(__name__)
 
 PARTS = ("vae", "text_encoder", "transformer", "decoder", "renderer")
 WEIGHTS = "diffusion_pytorch_model.safetensors"
@@ -44,6 +47,8 @@ class Models:
     dit: dit.Transformer
     dpt: TemporalDPT
     alpha_bar: Float64[Tensor, " steps"]
+    built_from: ModelConfig | None = None
+    """The options with the place from which the base was read, such as a run's copy of it; None: `config`."""
     renderer: nn.Module | None = None
     extra_parts: Mapping[str, Any] = field(default_factory=dict)
     """Further parts that the base needs, by their folder."""
@@ -144,13 +149,29 @@ class Models:
         self.activate(getattr(self.text, "encoder", None))
         return self.base.context(sent(self.text(captions), image.device), self.extra_parts, image)
 
+    def with_text_encoder(self) -> "Models":
+        """The model with its own text encoder in place of cached captions, if that encoder can be found."""
+        if not isinstance(self.text, text_encoders.CachedText):
+            return self
+        located = self.built_from or self.config
+        encoder = encoder_behind_cache(located)
+        if encoder is None or not text_cache.is_written_by(self.text.folder, encoder):
+            log.warning(
+                f"{self.config.base}: lacks the text encoder that wrote {self.text.folder}, "
+                "so the model takes only the prompts that are cached there"
+            )
+            return self
+        return replace(self, text=encoder, config=self.config.changed(text=text_cache.without_cache(located).text))
+
     def save(self, folder: str | Path) -> None:
         """Writes each part in a folder of its own.
 
         Adapters are merged into the transformer's weights, so that diffusers alone can load it, and are also saved separately in
-        `adapters`.
+        `adapters`. A model that was trained on cached captions gets its text encoder.
         """
-        folder = Path(folder)
+        self.with_text_encoder()._write(Path(folder))
+
+    def _write(self, folder: Path) -> None:
         dtype = getattr(torch, self.config.export_dtype)
         folder.mkdir(parents=True, exist_ok=True)
         (folder / "model.yaml").write_bytes(configs.save(self.config))
@@ -168,6 +189,7 @@ class Models:
         _save(lora.merge(self.dit), dtype, folder / "transformer")
         if self.config.lora_rank and self.base.pipeline:
             lora.save(self.dit, self.base.pipeline, folder / "adapters")
+            lora.name_base(folder / "adapters", self.config, (self.built_from or self.config).base)
         _save_weights(self.dpt, dtype, folder / "decoder")
         (folder / "decoder" / "config.json").write_text(json.dumps(self.dpt.config.model_dump(), indent=2))
         if self.renderer is not None:
@@ -208,9 +230,14 @@ def _build(config: ModelConfig, source: str | Path, trained: tuple[Path, ModelCo
     """Loads the parts that `source` has, and initializes the others. `trained` is what `origin.find` says of it."""
     folder = trained[0] if trained else Path(source)
     base = bases.find(source)
+    uncached = text_cache.without_cache(config)
+    is_random = not bases.is_published(str(source))
+    has_new_text = is_random or (uncached.text.kind == "bytes" and not (folder / "text_encoder").is_dir())
     with torch.random.fork_rng(devices=[]):
         torch.manual_seed(config.seed)
-        vae, transformer = base.networks(source, config)
+        vae, transformer = base.networks(source, uncached)
+        if config.text.kind == "cached" and has_new_text:
+            _text(uncached, base, folder)  # the random weights that follow must be those of a run without the cache
         text = _text(config, base, folder)
         # text-to-video models lack the input channels for the first frame
         missing = base.channels + base.image_channels - transformer.config.in_channels
@@ -231,11 +258,10 @@ def _build(config: ModelConfig, source: str | Path, trained: tuple[Path, ModelCo
         raise InputError(f"text embeddings are {text.width} wide, the transformer expects {expected}")
     with torch.device("cpu"):  # the networks can be on `meta`
         alpha_bar = base.alpha_bar(transformer)
-    is_random = not bases.is_published(str(source))
     dtype = getattr(torch, config.dtype)
     is_new = {
         "vae": is_random and not base.loads_vae(config),
-        "text_encoder": is_random or (config.text.kind == "bytes" and not (folder / "text_encoder").is_dir()),
+        "text_encoder": has_new_text,
         "transformer": is_random,
         "the transformer's added channels": not is_random and missing + geometry,
         "adapters": config.lora_rank,
@@ -244,6 +270,7 @@ def _build(config: ModelConfig, source: str | Path, trained: tuple[Path, ModelCo
     }
     return Models(
         config=config,
+        built_from=config,
         base=base,
         vae=vae.eval().requires_grad_(False),
         text=text,
@@ -269,6 +296,17 @@ def text_encoder(config: ModelConfig) -> text_encoders.TextEncoder:
     return build(config).text  # random weights depend on all that is drawn before them
 
 
+def encoder_behind_cache(config: ModelConfig) -> text_encoders.T5 | None:
+    """The text encoder that a model with cached captions has without the cache; None if its base has no such encoder."""
+    uncached = text_cache.without_cache(config)
+    try:
+        encoder = text_encoder(uncached)
+    except InputError:
+        return None
+    assert isinstance(encoder, text_encoders.T5)
+    return encoder
+
+
 def load(folder: Path) -> Models:
     """Loads a model that `Models.save` wrote."""
     if not (folder / "model.yaml").exists():
@@ -278,7 +316,7 @@ def load(folder: Path) -> Models:
     missing = [name for name in needed if not any((folder / name).glob("*.safetensors"))]
     if missing:
         raise InputError(f"{folder} lacks {', '.join(missing)}: the model was not saved or copied completely")
-    return _build(config, folder, (folder, config))
+    return _build(config, folder, (folder, config)).with_text_encoder()  # releases up to 30c196c saved none
 
 
 def _load_decoder(folder: Path, base: Base) -> TemporalDPT:
@@ -294,9 +332,9 @@ def _text(config: ModelConfig, base: Base, folder: Path) -> text_encoders.TextEn
     if text.kind == "cached":
         return text_encoders.CachedText(Path(text.folder))
     from transformers import ByT5Tokenizer, T5Config, T5EncoderModel
-    from transformers.utils import logging
+    from transformers.utils.logging import disable_progress_bar
 
-    logging.disable_progress_bar()  # it would break the trainer's own
+    disable_progress_bar()  # it would break the trainer's own
 
     if text.kind == "t5":
         return base.text(folder, text)

@@ -62,5 +62,6 @@ def upgrade_decoder(weights: Mapping[str, Tensor], config: DecoderConfig) -> dic
 
 
 def has_old_layout(folder: Path) -> bool:
-    """True for a model that b531e8c exported. Loading and saving it gives today's layout."""
-    return "learned_positions" in (folder / "model.yaml").read_text()
+    """True for a model that b531e8c exported, or that lacks its text encoder. Loading and saving it gives today's layout."""
+    options = (folder / "model.yaml").read_text()
+    return "learned_positions" in options or "kind: cached" in options

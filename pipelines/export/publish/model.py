@@ -10,27 +10,20 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, BinaryIO
 
-import numpy as np
 import yaml
 
 from ....curate.config import Licences
-from ....curate.corpus.sorted_rows import hash_texts
 from ....curate.verdicts.licences import refusal
 from ....shared import output
 from ....shared.config import digest, load, save
 from ....shared.output import kinds
-from ....shared.shards.kept import sampling_weights
-from ....shared.shards.selection import has_selection
 from ....train import bases
-from ....train.checkpoint import export, record
-from ....train.checkpoint.record import Record
+from ....train.checkpoint import export, lineage, record
+from ....train.checkpoint.record import Ancestry, EarlierRun, LicensedClips, Record
 from ....train.config import ModelConfig, TrainRecipe
 from ....train.data import sample
-from ....train.data.clips import Selection
 from ....train.models import parts, upgrade
 from ....train.models.origin import SHIPPED
-from ....train.monitoring.log import read
-from ...curate.kept import clips_of
 from . import hub, model_licence
 from .data_card import as_markdown, table
 from .model_licence import Licence
@@ -57,10 +50,11 @@ def publish(run: str, dest: str, step: int | None = None, *, private: bool = Fal
     if repository and not dry_run:
         hub.create(repository, "model", private=private)
     with _in_todays_layout(folder) as model:
-        licence = model_licence.of_base(model, done.recipe.model.base)
-        card = _card(Path(run), model, done, licence, Path(dest).name, repository)
+        ancestry = lineage.ancestry_of(done)
+        licence = model_licence.of_base(model, ancestry)
+        card = _card(Path(run), model, done, ancestry, licence, Path(dest).name, repository)
         if licence.is_missing:
-            log.warning(f"{done.recipe.model.base}: has no licence file; add its licence to {dest} yourself")
+            log.warning(f"{ancestry.first_base}: has no licence file; add its licence to {dest} yourself")
         pipeline = Path(bases.__file__).with_name("pipeline.py")  # an earlier release exported an older one
         extra = {
             **licence.texts,
@@ -86,11 +80,14 @@ def _copy(path: Path, to: BinaryIO) -> None:
         shutil.copyfileobj(file, to)
 
 
-def _card(run: Path, model: Path, done: Record, licence: Licence, folder: str, repository: str | None) -> str:
+def _card(
+    run: Path, model: Path, done: Record, ancestry: Ancestry, licence: Licence, folder: str, repository: str | None
+) -> str:
     recipe = done.recipe
     base = recipe.model.base
     index = model / "model_index.json"
-    data, restricted = _data(run, done)
+    clips = lineage.clips_of(done, run)
+    restricted = _describe_restrictions([*clips, *(each for earlier in ancestry.runs for each in earlier.clips)])
     about: dict[str, Any] = {
         **licence.fields(has_restricted_data=bool(restricted)),
         "tags": ["video-generation", "image-to-video", "4d", "worldreel"],
@@ -100,7 +97,6 @@ def _card(run: Path, model: Path, done: Record, licence: Licence, folder: str, r
         about["library_name"] = "diffusers"
     if hub.was_downloaded(base):
         about["base_model"] = base
-    steps = "\n".join(f"* {as_markdown(line)}" for line in done.describe())
     return f"""---
 {yaml.safe_dump(about, sort_keys=False)}---
 # {(repository or folder).rpartition("/")[2]}
@@ -119,10 +115,8 @@ This generates the video with all labels, and a page that shows it in 3-D.
 {_in_diffusers(index, recipe, repository) if index.exists() else ""}
 ## What it was trained on
 
-{steps}
-
-{data}
-
+{_describe_run(done.describe(), clips)}
+{"".join(map(_describe_earlier_run, reversed(ancestry.runs)))}
 ## Licence
 
 {licence.describe()}
@@ -176,32 +170,33 @@ made = pipeline(
 """
 
 
-def _data(run: Path, done: Record) -> tuple[str, str]:
-    """The licences of the clips that the model was trained on, and why some are not for commercial use; empty if all are."""
-    selections = {span.selection for span in done.spans}
-    starts = [event for event in read(run / "events.jsonl") if event["event"] == "start"]
-    # the last place of each selection; earlier releases named one OUT as `data`, and their spans have no selection
-    places: dict[Any, Any] = {event["selection"]: event.get("outs") or [event.get("data")] for event in starts}
-    outs = {out for selection, outs in places.items() if selections & {selection, None} for out in outs}
-    if not outs or any(out is None or not has_selection(out) for out in outs):
-        return "What it was trained on could not be read when this card was written.", "Its data may be non-commercial."
+def _describe_run(steps: list[str], clips: list[LicensedClips | None]) -> str:
+    """The steps of one run, and the licences of its videos."""
     licences = Counter[str]()
+    for each in filter(None, clips):
+        licences[each.licence or "not stated"] += each.count
+    paragraphs = ["\n".join(f"* {as_markdown(line)}" for line in steps)]
+    if licences:
+        paragraphs.append(table("licence of the videos it was trained on", "clips", licences))
+    if None in clips:
+        paragraphs.append("What it was trained on could not be read in full.")
+    return "\n\n".join(paragraphs)
+
+
+def _describe_earlier_run(run: EarlierRun) -> str:
+    return f"\n### Before that: {as_markdown(run.model)}\n\n{_describe_run(run.steps, run.clips)}\n"
+
+
+def _describe_restrictions(clips: list[LicensedClips | None]) -> str:
+    """Why some of these clips are not for commercial use; empty if all are."""
     reasons = Counter[str]()
-    for out in sorted(outs):
-        batches = Selection(out, shards_elsewhere=True).batches()  # no shard is read
-        drawn = [
-            hash_texts(batch["clip_id"].filter(sampling_weights(batch, done.recipe.partial_clips) > 0))
-            for batch in batches
-        ]
-        for row in clips_of(out, np.sort(np.concatenate(drawn)), Counter(), commercial=False):
-            licences[row["licence"] or "not stated"] += 1
-            if reason := refusal(Licences(commercial_ok=True), row["licence"], row["annotator_licences"] or ()):
-                reasons[reason] += 1
-    restricted = (
-        "**Some of its training videos or labels are non-commercial, or not known to allow commercial use.**\n\n"
-    )
-    restricted = restricted + table("reason", "clips", reasons) if reasons else ""
-    return table("licence of the videos it was trained on", "clips", licences), restricted
+    for each in filter(None, clips):
+        if reason := refusal(Licences(commercial_ok=True), each.licence, each.annotators):
+            reasons[reason] += each.count
+    if not reasons:
+        return "Its data may be non-commercial." if None in clips else ""
+    warning = "**Some of its training videos or labels are non-commercial, or not known to allow commercial use.**"
+    return f"{warning}\n\n{table('reason', 'clips', reasons)}"
 
 
 @contextmanager
@@ -213,4 +208,6 @@ def _in_todays_layout(folder: Path) -> Iterator[Path]:
     with TemporaryDirectory() as temporary:
         parts.load(folder).save(temporary)
         shutil.copy(folder / record.TRAINING, temporary)
+        if (folder / "adapters").is_dir():  # those of a loaded model are new
+            shutil.copytree(folder / "adapters", Path(temporary, "adapters"), dirs_exist_ok=True)
         yield Path(temporary)

@@ -1,0 +1,65 @@
+"""Ties a cache of text embeddings to the encoder that wrote it, so that a model is the same with and without the cache."""
+
+from pathlib import Path
+
+from ...shared import config as configs
+from ...shared import files
+from ...shared.errors import InputError
+from .. import bases
+from ..config import ModelConfig
+from ..config.model import TextConfig
+from ..encoding.text_encoders import T5, CachedText, is_same_embedding
+from . import origin
+
+_ENCODER = "encoder.yaml"
+
+
+class Encoder(configs.Config):
+    """The encoder that wrote a cache."""
+
+    base: str
+    text: TextConfig
+
+
+def claim(folder: Path, encoder: T5, model: ModelConfig) -> None:
+    """Records that the cache is of this model's encoder. Raises InputError if another encoder has written into it."""
+    if CachedText.exists(folder) and not is_written_by(folder, encoder):
+        raise InputError(f"{describe_mismatch(folder, model)}; choose another folder")
+    files.write_whole(folder / _ENCODER, configs.save(Encoder(base=model.base, text=model.text)))
+
+
+def is_written_by(folder: Path, encoder: T5) -> bool:
+    """Whether the encoder reproduces the cache. Names cannot tell: a base may have been moved or replaced."""
+    return is_same_embedding(encoder([""]).cpu(), CachedText(folder)([""]))
+
+
+def describe_mismatch(folder: Path, model: ModelConfig) -> str:
+    named = _read(folder)
+    writer = f" ({named.text.kind} of {named.base}, {named.text.length} tokens)" if named else ""
+    return f"{folder}: holds the embeddings of another text encoder{writer} than this recipe's, that of {model.base}"
+
+
+def without_cache(model: ModelConfig) -> ModelConfig:
+    """The options of the same model with its own text encoder. Text options that are not set are those of the cache."""
+    if model.text.kind != "cached":
+        return model
+    named = _read(Path(model.text.folder))
+    text = named.text if named else _infer_options(model)
+    return model.changed(text=text.changed(**model.text.model_dump(exclude={"kind", "folder"}, exclude_defaults=True)))
+
+
+def _read(folder: Path) -> Encoder | None:
+    return configs.load(Encoder, folder / _ENCODER) if (folder / _ENCODER).exists() else None
+
+
+def _infer_options(model: ModelConfig) -> TextConfig:
+    """The encoder's options for a cache of the releases up to 30c196c, which does not name them."""
+    embedding = CachedText(Path(model.text.folder))([""])[0]
+    trained = origin.find(model.base)
+    if trained and trained[1].text.kind != "cached":
+        text = trained[1].text
+    elif bases.is_published(model.base):
+        text = TextConfig()
+    else:
+        text = TextConfig(kind="t5" if model.base.startswith("rooms") else "bytes", width=embedding.shape[1])
+    return text.changed(length=len(embedding), dtype="bfloat16" if embedding.element_size() == 2 else "float32")
