@@ -7,10 +7,10 @@ import re
 from collections import Counter, defaultdict
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 from ...shared import config, files, shards
 from ...shared.errors import InputError
+from ...shared.files.paths import AnyPath
 from ...shared.shards.kept import WEIGHTING, sampling_weights
 from ...shared.shards.selection import has_selection, iter_row_groups
 from .. import bases
@@ -41,7 +41,7 @@ def ancestry_of(done: Record) -> Ancestry:
     return done.ancestry or _trace(done.recipe.model, frozenset())
 
 
-def clips_of(done: Record, run: Path) -> list[LicensedClips | None]:
+def clips_of(done: Record, run: AnyPath) -> list[LicensedClips | None]:
     """The licences of all data of a run. None stands for data that was not recorded and cannot be read."""
     selections = dict.fromkeys(span.selection for span in done.spans)
     found = [done.licences.get(name or "") or _count_from_events(done, run, name) for name in selections]
@@ -85,7 +85,7 @@ def _stated_licence(base: str) -> str | None:
     return stated[1] if stated else "other"
 
 
-def _count_from_events(done: Record, run: Path, selection: str | None) -> list[LicensedClips] | None:
+def _count_from_events(done: Record, run: AnyPath, selection: str | None) -> list[LicensedClips] | None:
     """Counts the data of a release up to 30c196c where it was last. The first ones named one OUT, and no selection in spans."""
     starts = [event for event in read(run / "events.jsonl") if event["event"] == "start"]
     places = {event["selection"]: event.get("outs") or [event.get("data")] for event in starts}

@@ -1,6 +1,6 @@
 """Pins the pretrained weights of a run, so that its frozen networks stay those of its first start.
 
-A base or a VAE in a folder is copied into RUN/pinned. One on the hub is held at its revision. Cached text embeddings may grow, so
+A base or a VAE in a folder or a bucket is copied into RUN/pinned. One on the hub is held at its revision. Cached text embeddings may grow, so
 only their encoder is compared.
 """
 
@@ -16,6 +16,8 @@ import torch
 
 from ...shared import config, files
 from ...shared.errors import InputError
+from ...shared.files import local_copy, paths
+from ...shared.files.paths import AnyPath
 from .. import bases
 from ..bases import snapshot
 from ..bases.base import network_config
@@ -35,27 +37,27 @@ _PATTERNS = {"base": (*snapshot.PATTERNS, *origin.TRAINED_PATTERNS, "adapters/*"
 """The files that a model reads from the value of each of these options."""
 
 
-def read(run: Path) -> Pins:
+def read(run: AnyPath) -> Pins:
     """The pins of the run's last start. Runs of the releases up to 2dfab80 have none before they resume."""
     return json.loads((run / _PINS).read_text()) if (run / _PINS).exists() else {}
 
 
-def locate(recipe: TrainRecipe, run: Path, pins: Pins) -> TrainRecipe:
+def locate(recipe: TrainRecipe, run: AnyPath, pins: Pins) -> TrainRecipe:
     """The recipe from which the model is built: it names the run's copy or revision of the base, if there is one."""
     return recipe.model_copy(update={"model": _locate_model(recipe.model, run, pins)})
 
 
-def _locate_model(model: ModelConfig, run: Path, pins: Pins) -> ModelConfig:
+def _locate_model(model: ModelConfig, run: AnyPath, pins: Pins) -> ModelConfig:
     places = {}
     for option, name in sources(model).items():
         if pins.get(name, "").startswith("@"):
             places[option] = name.partition("@")[0] + pins[name]
         elif name in pins and (run / FOLDER / pins[name]).is_dir():
-            places[option] = str(run / FOLDER / pins[name])
+            places[option] = str(local_copy.fetch(run / FOLDER / pins[name]))
     return model.model_copy(update=places)
 
 
-def secure(model: ModelConfig, run: Path, known: Pins) -> Pins:
+def secure(model: ModelConfig, run: AnyPath, known: Pins) -> Pins:
     """Verifies what is pinned and pins the rest. One process calls it. Raises InputError if something pinned has changed."""
     pins: Pins = {}
     for option, name in sources(model).items():
@@ -65,10 +67,14 @@ def secure(model: ModelConfig, run: Path, known: Pins) -> Pins:
                 bases.find(name)
             else:
                 network_config(bases.BASES[0].vae, name, "vae")
-        if pin is None and not Path(name).is_dir():
+        if pin is None and not paths.of(name).is_dir():
             pin = "@" + snapshot.fetch(name, ["vae/config.json"]).name
-        elif pin is None or not (pin.startswith("@") or _is_intact(run / FOLDER / pin, _PATTERNS[option])):
-            pin = _copy(Path(name), _PATTERNS[option], run / FOLDER, pin)
+        elif pin is None or not (
+            pin.startswith("@") or _is_intact(local_copy.fetch(run / FOLDER / pin), _PATTERNS[option])
+        ):
+            source = local_copy.fetch(paths.of(name), _PATTERNS[option])
+            pin = _copy(source, _PATTERNS[option], local_copy.place(run / FOLDER), pin)
+            local_copy.send(run / FOLDER / pin)
         pins[name] = pin
     if model.text.kind == "cached":
         name = model.text.folder
@@ -97,13 +103,13 @@ def _check_cache(model: ModelConfig, located: ModelConfig) -> None:
         )
 
 
-def commit(run: Path, pins: Pins) -> None:
+def commit(run: AnyPath, pins: Pins) -> None:
     """Records the pins of a start, and deletes the copies that they do not name."""
     if pins != read(run):
         files.write_whole(run / _PINS, json.dumps(pins, indent=1).encode())
-    for stamp in (run / FOLDER).glob("*/.stamp"):
-        if stamp.parent.name not in pins.values():
-            shutil.rmtree(stamp.parent)
+    for copy in (run / FOLDER).glob("[0-9a-f]" * 32):
+        if copy.name not in pins.values():
+            files.remove_folder(copy)
 
 
 def sources(model: ModelConfig) -> dict[str, str]:
@@ -146,8 +152,8 @@ def _is_intact(copy: Path, patterns: tuple[str, ...]) -> bool:
 
 
 def _list(model: Path, patterns: tuple[str, ...]) -> dict[str, Path]:
-    paths = (path for pattern in patterns for path in model.glob(pattern) if path.is_file())
-    return {str(path.relative_to(model)): path for path in paths}
+    found = (path for pattern in patterns for path in model.glob(pattern) if path.is_file())
+    return {str(path.relative_to(model)): path for path in found}
 
 
 def _stamp(model: Path, patterns: tuple[str, ...]) -> str:

@@ -2,13 +2,13 @@
 
 import json
 from contextlib import suppress
-from pathlib import Path
 from typing import Any
 
 from pydantic import BaseModel
 
 from ...shared import config
 from ...shared.errors import InputError
+from ...shared.files.paths import AnyPath
 from .. import upgrade
 from ..config import Phase, TrainRecipe
 from ..step.health import Health
@@ -112,12 +112,12 @@ class Record(BaseModel):
         return [*map(str, self.spans), *([f"left out as damaged: {damaged}"] if damaged else [])]
 
 
-def of_checkpoint(path: Path) -> Record:
+def of_checkpoint(path: AnyPath) -> Record:
     """The record of one of RUN/checkpoints. Raises InputError if it is damaged."""
-    return _parse(read_state(path), path.parents[1])
+    return _parse(read_state(path), path.parent.parent)
 
 
-def of_model(folder: Path) -> Record | None:
+def of_model(folder: AnyPath) -> Record | None:
     """The record of RUN/model or RUN/model-STEP; None if there is no such model."""
     if not (folder / TRAINING).exists():
         return None
@@ -130,6 +130,6 @@ def of_model(folder: Path) -> Record | None:
     return _parse(state, run)
 
 
-def _parse(state: dict[str, Any], run: Path) -> Record:
+def _parse(state: dict[str, Any], run: AnyPath) -> Record:
     state["recipe"] = config.load(TrainRecipe, state["recipe"])
     return Record.model_validate(state if "spans" in state else upgrade.add_record(state, run))

@@ -223,7 +223,7 @@ RENDERER = Slot[Callable[[ModelConfig, int, int, Path], nn.Module]]("the rendere
 
 def build(config: ModelConfig) -> Models:
     """Builds the model with which training starts. Of a base that worldreel trained, it loads every part."""
-    return _build(config, config.base, origin.find(config.base))
+    return _build(config, snapshot.without_address(config.base), origin.find(config.base))
 
 
 def _build(config: ModelConfig, source: str | Path, trained: tuple[Path, ModelConfig] | None) -> Models:
@@ -292,7 +292,7 @@ def text_encoder(config: ModelConfig) -> text_encoders.TextEncoder:
     if config.text.kind == "cached":
         raise InputError("model.text.kind is cached: set it to t5 or bytes to write the cache")
     if config.text.kind == "t5" and bases.is_published(config.base):
-        return _text(config, bases.find(config.base), Path(config.base))
+        return _text(config, bases.find(config.base), Path(snapshot.without_address(config.base)))
     return build(config).text  # random weights depend on all that is drawn before them
 
 

@@ -16,6 +16,7 @@ from ....curate.config import Licences
 from ....curate.verdicts.licences import refusal
 from ....shared import output
 from ....shared.config import digest, load, save
+from ....shared.files import paths
 from ....shared.output import kinds
 from ....train import bases
 from ....train.checkpoint import export, lineage, record
@@ -44,7 +45,7 @@ def publish(run: str, dest: str, step: int | None = None, *, private: bool = Fal
     repository = hub.repository(dest, "model")
     if not repository:
         output.check(dest, kinds.MODEL, inputs=[run])
-    folder = export.folder(Path(run), step)
+    folder = export.folder(paths.of(run), step)
     done = record.of_model(folder)
     assert done is not None
     if repository and not dry_run:
@@ -52,7 +53,7 @@ def publish(run: str, dest: str, step: int | None = None, *, private: bool = Fal
     with _in_todays_layout(folder) as model:
         ancestry = lineage.ancestry_of(done)
         licence = model_licence.of_base(model, ancestry)
-        card = _card(Path(run), model, done, ancestry, licence, Path(dest).name, repository)
+        card = _card(paths.of(run), model, done, ancestry, licence, Path(dest).name, repository)
         if licence.is_missing:
             log.warning(f"{ancestry.first_base}: has no licence file; add its licence to {dest} yourself")
         pipeline = Path(bases.__file__).with_name("pipeline.py")  # an earlier release exported an older one
@@ -81,7 +82,13 @@ def _copy(path: Path, to: BinaryIO) -> None:
 
 
 def _card(
-    run: Path, model: Path, done: Record, ancestry: Ancestry, licence: Licence, folder: str, repository: str | None
+    run: paths.AnyPath,
+    model: Path,
+    done: Record,
+    ancestry: Ancestry,
+    licence: Licence,
+    folder: str,
+    repository: str | None,
 ) -> str:
     recipe = done.recipe
     base = recipe.model.base
