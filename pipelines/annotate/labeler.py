@@ -16,6 +16,7 @@ from ...shared.clip import AnnotatedClip, Cameras, Clip
 from ...shared.errors import InputError
 from ...shared.process.clock import Clock
 from ..proofs import verdicts
+from ..proofs.trials import Trial
 from ..recipes import AnnotateRecipe
 from . import gpu_memory
 
@@ -49,10 +50,13 @@ class Labeler:
     def trial(self) -> None:
         """Run all annotators on a small synthetic clip, so that setup errors appear before real clips are annotated.
 
-        It is skipped if the recipe needs no weights and no GPU. Raises InputError, one sentence, with the stage's name.
+        It is skipped if the recipe needs no weights and no GPU, or has passed before. Raises InputError with the stage's name.
         """
         has_own_networks = any(not network.is_pretrained for _, _, network in weights.needed(self._recipe))
         if not has_own_networks and all(a.skip_smoke_test and not a.gpus for a in self._recipe.annotators):
+            return
+        trial = Trial(self._recipe, self._recipe.plan)
+        if trial.has_passed():
             return
         clip = trial_clip()
         if not self._recipe.cameras.supports_smoke_test:
@@ -64,6 +68,7 @@ class Labeler:
             raise InputError(
                 f"{name}: fails on a trial of {len(clip.rgb)} frames: {type(error).__name__}: {error}"
             ) from error
+        trial.remember()
 
 
 def trial_clip() -> AnnotatedClip:

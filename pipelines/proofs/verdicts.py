@@ -7,7 +7,7 @@ import gc
 import json
 import logging
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from importlib import metadata
 from pathlib import Path
@@ -210,10 +210,15 @@ def _read(record: TextIO | None) -> Verdict | None:
 
 def _record_path(subject: Subject) -> Path:
     places = filter(None, [*map(weights.find, subject.networks), subject.folder])
+    return path_for(subject.name, subject.settings, places, on_gpu=subject.gpus > 0)
+
+
+def path_for(name: str, settings: Any, places: Iterable[Path], *, on_gpu: bool) -> Path:
+    """The file that remembers a result for these settings, the weights in these places, and this machine."""
     paths = [path for place in places for path in (sorted(place.glob("*")) if place.is_dir() else [place])]
     stamps = [(str(path.resolve()), path.stat().st_size, path.stat().st_mtime_ns) for path in paths]
-    libraries = [metadata.version(name) for name in ("torch", "transformers")]
-    key = config.digest([subject.name, subject.settings, stamps, libraries, _device(on_gpu=subject.gpus > 0)])
+    libraries = [metadata.version(library) for library in ("torch", "transformers")]
+    key = config.digest([name, settings, stamps, libraries, _device(on_gpu=on_gpu)])
     return Path.home() / ".cache" / "worldreel" / "proofs" / f"{key}.json"
 
 
