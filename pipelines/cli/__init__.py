@@ -2,7 +2,6 @@
 
 import atexit
 import os
-import signal
 import sys
 from contextlib import suppress
 from importlib import import_module
@@ -47,7 +46,7 @@ def run() -> int:
     try:
         if {"--help", "--version"}.isdisjoint(sys.argv):
             system.check_supported()
-        with signals.handled(signal.SIGTERM, _interrupt):
+        with signals.asked_to_end(_interrupt):
             status = app(prog_name="worldreel", standalone_mode=False)
     except SystemExit as ended:
         return ended.code if isinstance(ended.code, int) else 1
@@ -72,6 +71,6 @@ def run() -> int:
 
 
 def _interrupt() -> None:
-    """Lets SIGTERM end every command as Ctrl-C does: spot machines get it before they are taken away, and containers when they are
-    stopped, where it would otherwise be ignored. `train` saves a checkpoint first."""
+    """Lets SIGTERM and SIGHUP end every command as Ctrl-C does. Spot machines get SIGTERM before they are taken away, and
+    containers when they are stopped, where it would otherwise be ignored. `train` saves a checkpoint first."""
     raise KeyboardInterrupt

@@ -36,7 +36,14 @@ _ROOT = Path(__file__).resolve().parents[2]
 """The folder of our packages. Ray's processes import from the folder in which it starts, and a user's may hold a `random.py`."""
 _OBJECT_STORE_BYTES = 80_000_000
 """The size of Ray's object store: the minimum that it accepts. Only paths and numbers pass through it."""
-_FOLDERS = ("GOOGLE_APPLICATION_CREDENTIALS", "HF_HOME", "HF_HUB_CACHE", "TORCH_HOME", "WORLDREEL_WEIGHTS")
+_FOLDERS = (
+    "AWS_CA_BUNDLE",
+    "GOOGLE_APPLICATION_CREDENTIALS",
+    "HF_HOME",
+    "HF_HUB_CACHE",
+    "TORCH_HOME",
+    "WORLDREEL_WEIGHTS",
+)
 _SENT_VARIABLES = (
     *_FOLDERS,
     "AWS_ACCESS_KEY_ID",
@@ -44,7 +51,6 @@ _SENT_VARIABLES = (
     "AWS_SESSION_TOKEN",
     "AWS_PROFILE",
     "AWS_REGION",
-    "AWS_CA_BUNDLE",
     "AWS_DEFAULT_REGION",
     "AWS_ENDPOINT_URL",
     "AWS_ENDPOINT_URL_S3",

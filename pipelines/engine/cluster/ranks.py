@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 
 import psutil
 
-from ....shared.errors import InputError, is_refusal
+from ....shared.errors import InputError, StorageError, is_refusal
 from ....shared.process import signals
 from .. import ray_pool
 
@@ -33,7 +33,9 @@ class _Rank:
             free.bind(("", 0))  # torch binds the port on all addresses, so it must be free on all
             return _own_address(), free.getsockname()[1]
 
-    def train(self, environment: dict[str, str], folder: str, train: Callable[..., Outcome]) -> Outcome | InputError:
+    def train(
+        self, environment: dict[str, str], folder: str, train: Callable[..., Outcome]
+    ) -> Outcome | InputError | StorageError:
         """Trains until the end, in `folder`. A refusal is returned, because Ray would wrap an exception in a traceback."""
         with contextlib.suppress(OSError):  # another machine may not have it
             os.chdir(folder)
@@ -43,6 +45,8 @@ class _Rank:
             os.environ.setdefault("GLOO_SOCKET_IFNAME", interface)
         try:
             return train(stop=self._stop)
+        except StorageError as error:
+            return error
         except ValueError as error:
             if not is_refusal(error):
                 raise
@@ -71,10 +75,11 @@ def _interface(address: str) -> str | None:
 def run(train: Callable[..., Outcome], *, address: str | None, ranks: int | None) -> Outcome:
     """Calls `train(stop=event)` in every rank on the cluster at `address`. `ranks` None: one for each GPU, or one without GPUs.
 
-    After SIGTERM or Ctrl-C it writes a checkpoint and ends. Raises InputError if the cluster has no room, if the recipe or data are
-    refused, and if a rank died.
+    After SIGTERM, SIGHUP or Ctrl-C it writes a checkpoint and ends. Raises InputError if the cluster has no room, if the recipe or
+    data are refused, and if a rank died.
     """
-    ray, must_shut_down = ray_pool.connect(address)
+    with signals.children_survive_hangup():  # the ranks need Ray until they have saved
+        ray, must_shut_down = ray_pool.connect(address)
     try:
         return _train_on(ray, train, ranks)
     finally:
@@ -131,11 +136,11 @@ def _wait_for(ray: Any, calls: list[Any], actors: list[Any]) -> Any:
     stopping = False
     running = calls
     outcomes = []
-    with signals.handled(signal.SIGTERM, signaled.set), signals.handled(signal.SIGINT, signaled.set):
+    with signals.asked_to_end(signaled.set), signals.handled(signal.SIGINT, signaled.set):
         while running:
             done, running = ray.wait(running, timeout=0.5)
             for outcome in ray.get(done):
-                if isinstance(outcome, InputError):
+                if isinstance(outcome, InputError | StorageError):
                     raise outcome
                 outcomes.append(outcome)
             if signaled.is_set() and not stopping:
