@@ -18,6 +18,7 @@ from torch import nn
 
 from ..shared import files, output
 from ..shared.errors import InputError
+from ..shared.files import local_copy, paths
 from ..shared.output import kinds
 from ..shared.process import signals
 from ..shared.shards.index import WORDS
@@ -71,24 +72,25 @@ def train(
     back_to: int | None = None,
     typed: Command | None = None,
 ) -> Outcome:
-    """Trains on the selection in `root`, or on several, and writes everything into the folder `run`. Called again, it resumes.
+    """Trains on the selection in `root`, or on several, into `run`: a folder on a disk or in a bucket. Called again, it resumes.
 
-    Runs as a single process, or as one of the ranks that torchrun or Ray started. After SIGTERM or Ctrl-C, or once another thread
-    sets `stop`, it finishes the step, saves and returns. `show` writes the page of each clip that is generated on the way.
+    Runs as a single process, or as one of the ranks that torchrun or Ray started. After SIGTERM, SIGHUP or Ctrl-C, or once a
+    thread sets `stop`, it finishes the step, saves and returns. `show` writes the page of each clip that is generated on the way.
     `back_to` gives up all steps after that one first, unless the same request has done that before; `typed` is its command line.
     Raises InputError with one sentence if the run cannot work.
     """
-    folder = Path(run)
+    folder = paths.of(run)
     stop = stop or threading.Event()
     outs = (root,) if isinstance(root, str) else tuple(root)
     # clusters send SIGTERM some time before they take a machine back
-    with parallel.join() as world, signals.handled(signal.SIGTERM, stop.set), ExitStack() as stack:
+    with parallel.join() as world, signals.asked_to_end(stop.set), ExitStack() as stack:
         checks.check_machine(recipe, world.size)
         checks.check_device(recipe)
         world = parallel.with_sequence_parallel(world, recipe.parallel)
         with world.together():
             if world.is_first:
                 check_folders(recipe, outs, run)
+                export.settle(folder)
         selection = checks.open_selection(recipe, outs, folder, world)
         stream = checks.open_stream(recipe, selection)
         request = Request(recipe=recipe, outs=outs, selection=stream.hash, run=folder, back_to=back_to, typed=typed)
@@ -96,11 +98,12 @@ def train(
             repeated = "" if back_to is None else f"; {request.describe_repetition()}"
             message = f"{run} is finished; its model is {run}/model{repeated}"
             return Outcome(step=recipe.num_steps, finished=True, message=message)
+        target = None
         with world.together():
             if world.is_first:
-                stack.enter_context(output.write(folder, kinds.TRAINING, working=WORKING))
+                target = stack.enter_context(output.write(folder, kinds.TRAINING, working=WORKING))
                 upgrade_all(folder / "checkpoints")
-        trainer = _Trainer(request, selection, stream, world, stop, show)
+        trainer = _Trainer(request, selection, stream, world, stop, show, target)
         stack.callback(trainer.close)
         try:
             # not before: until the first step there is nothing to save
@@ -114,6 +117,9 @@ def train(
 def check_folders(recipe: TrainRecipe, outs: Sequence[str], run: str) -> None:
     """Raises InputError if `run` holds something else than a training, or if a selection judged labels that have changed since."""
     output.check(run, kinds.TRAINING, inputs=outs)
+    if files.is_remote(run) and Path(run, "recipe.yaml").exists() and not files.exists(files.join(run, "recipe.yaml")):
+        advice = "copy that folder to the bucket to resume it, or rename it to begin anew"
+        raise InputError(f"{run}: an earlier release wrote this run to the local folder {Path(run)}; {advice}")
     for out in () if recipe.unlabeled else outs:
         clips.check_current(out)
 
@@ -129,6 +135,7 @@ class _Trainer:
         world: World,
         stop: threading.Event,
         show: preview.Show | None,
+        target: output.Output | None,
     ) -> None:
         """Prepares the first step: builds the models, and restores the checkpoint. Only then does it change the run's folder."""
         self.request = request
@@ -136,6 +143,8 @@ class _Trainer:
         self.world = world
         self.stop = stop
         self.show = show
+        self.target = target
+        """The locked RUN, on the first rank."""
         self.root = request.outs[0]
         self.folder = request.run
         self.start = request.start(world)
@@ -163,7 +172,7 @@ class _Trainer:
         self.stopping = False
         """Whether any rank was asked to stop. All ranks agree on it."""
         self.samples_in_memory: reader.KeptSamples = {}
-        self.progress = Progress(request, self.start, world)
+        self.progress = Progress(request, self.start, world, target)
         self.checkpoints = self.progress.checkpoints
         self.log = self.progress.log
         self._record_start(selection)
@@ -251,7 +260,7 @@ class _Trainer:
             self.log.event("stopped", step=self.step)
             message = f"stopped at step {self.step} of {last_step} and saved; run the same command again to resume"
             return Outcome(step=self.step, finished=False, message=message)
-        path = export.save(self.trained, self.ema, self.folder, self.record, self.world)
+        path = export.save(self.trained, self.ema, self.folder, self.record, self.world, self.target)
         self.log.event("finished", step=self.step, model=str(path))
         skipped = sum(span.skipped for span in self.record.spans)
         steps = f"{self.step} steps" + (f", of which {skipped} were skipped" if skipped else "")
@@ -324,7 +333,9 @@ class _Trainer:
         if recipe.latent_cache and self.latents is None and not isinstance(phase.stage, Autoencoder):
             options = recipe.model.latent.model_dump_json()
             identity = latent_cache.identity(self.models.vae, options, repr(self.stream.pixel_filter))
-            cache = latent_cache.LatentCache(folder=self.folder / recipe.latent_cache, identity=identity)
+            cache = latent_cache.LatentCache(
+                folder=local_copy.place(self.folder) / recipe.latent_cache, identity=identity
+            )
             self.latents = LatentWriter(cache, recipe.latent_cache_gb)
 
     def _stepper(self, phase: Phase, first: int) -> Stepper:

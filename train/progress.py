@@ -9,7 +9,7 @@ from typing import NoReturn
 
 from ..shared import config, files
 from ..shared.errors import InputError
-from ..shared.process import terminal
+from ..shared.output import Output
 from .checkpoint import checkpoints, export, pins
 from .config import Phase
 from .data import targets
@@ -30,8 +30,11 @@ class Diverged(InputError):
 class Progress:
     """Follows one call of `train` from its start to its last step."""
 
-    def __init__(self, request: Request, start: Start, world: World) -> None:
-        """Makes the first changes to RUN: deletes what came after the start, and writes the options and the request."""
+    def __init__(self, request: Request, start: Start, world: World, target: Output | None = None) -> None:
+        """Makes the first changes to RUN: deletes what came after the start, and writes the options and the request.
+
+        `target` is the locked RUN, which the first rank has.
+        """
         self.request = request
         self.start = start
         self.world = world
@@ -39,12 +42,14 @@ class Progress:
         self.recipe = start.record.recipe
         self.first_step = start.record.step
         run = request.run
-        self.checkpoints = checkpoints.Checkpoints(run / "checkpoints", world, keep=self.recipe.checkpoints.keep)
+        self.checkpoints = checkpoints.Checkpoints(
+            run / "checkpoints", world, keep=self.recipe.checkpoints.keep, before_commit=lambda: self.log.upload()
+        )
         self.checkpoints.healthy_step = self.record.healthy_step
         if world.is_first:
             preview.abandon_after(run / "samples", self.step)
             if start.goes_back:  # a model is deleted only if the user asked for it
-                export.abandon_after(run, self.step)
+                export.abandon_after(run, self.step, target)
         self.checkpoints.abandon_after(self.step)
         if world.is_first:
             pins.commit(run, self.record.pins)
@@ -53,7 +58,12 @@ class Progress:
                 self.checkpoints.release(self.step)
             request.remember()  # last: if the process is killed before, the same command completes the way back
         self.log = Log(
-            run, self.recipe.logging, first_step=self.step, last_step=self.recipe.num_steps, writes=world.is_first
+            run,
+            self.recipe.logging,
+            first_step=self.step,
+            last_step=self.recipe.num_steps,
+            writes=world.is_first,
+            check_lock=target.lock.check if target else lambda: None,
         )
         if self.step and self.record.targets < targets.VERSION:
             self._begin_corrected_targets()
@@ -146,7 +156,7 @@ class Progress:
     def _warn_diverged(self) -> None:
         sentence = f"{self._describe_divergence()}; {self._advise_going_back(self.step - 1)} unless it recovers"
         for step in checkpoints.kept(self.checkpoints.folder)[-1:]:
-            release = terminal.command("rm", str(checkpoints.keep_file(self.checkpoints.folder, step)))
+            release = checkpoints.release_command(self.checkpoints.folder, step)
             sentence += f"; the checkpoint of step {step} stays until then, or until `{release}`"
         self.log.tell("diverged", sentence, step=self.step)
 

@@ -10,7 +10,6 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import count
-from pathlib import Path
 from typing import Any
 
 import yaml
@@ -19,6 +18,8 @@ from pydantic import BaseModel, Field
 from ..shared import config, files, tables
 from ..shared.config import to_inline_yaml
 from ..shared.errors import InputError
+from ..shared.files import paths
+from ..shared.files.paths import AnyPath
 from ..shared.process import terminal
 from .checkpoint import checkpoints, pins, record
 from .checkpoint.record import Record
@@ -34,6 +35,8 @@ class Command(BaseModel):
     """A request as it was given. It holds nothing that RUN or the data decide, so it is equal when a job is requeued."""
 
     outs: list[str]
+    places: list[str] = []
+    """The OUTs as absolute paths without links. Release 30c196c stored none."""
     recipe: str
     """The name of a built-in recipe, or a hash of the options in a file or in a Python object."""
     options: list[str] = []
@@ -53,17 +56,43 @@ class Command(BaseModel):
         launch: Sequence[str] = (),
     ) -> "Command":
         """The command with these arguments. A recipe file counts by its content, except RUN's own, which training rewrites."""
-        path = Path(recipe)
-        if path.suffix in (".yaml", ".yml") and path.resolve() != Path(run, "recipe.yaml").resolve():
+        if recipe.endswith((".yaml", ".yml")) and not paths.is_same(recipe, files.join(run, "recipe.yaml")):
             recipe = config.digest(yaml.safe_dump(yaml.safe_load(tables.read_text(recipe))))
-        return cls(outs=_names(outs), recipe=recipe, options=list(options), back_to=back_to, launch=list(launch))
+        return cls(
+            outs=_names(outs),
+            places=_places(outs),
+            recipe=recipe,
+            options=list(options),
+            back_to=back_to,
+            launch=list(launch),
+        )
+
+    def repeats(self, earlier: "Command") -> bool:
+        """Whether this is the earlier request, however its paths are spelled."""
+        if self.back_to != earlier.back_to or len(self.options) != len(earlier.options):
+            return False
+        both_name_the_runs_recipe = self.recipe.endswith(".yaml") and earlier.recipe.endswith(".yaml")
+        return (
+            (self.recipe == earlier.recipe or both_name_the_runs_recipe)
+            and all(map(_is_same_option, self.options, earlier.options))
+            and self._has_outs_of(earlier)
+        )
+
+    def _has_outs_of(self, earlier: "Command") -> bool:
+        """Equal spellings count too, because a job may be requeued on a machine that mounts its folder elsewhere."""
+        if self.outs == earlier.outs or self.places == (earlier.places or _places(earlier.outs)):
+            return True
+        if earlier.places or len(self.outs) != len(earlier.outs):
+            return False
+        # the folder in which the earlier command ran is not known
+        return all(any(place.endswith(f"/{out}") for place in self.places) for out in earlier.outs)
 
 
 @dataclass(frozen=True, kw_only=True)
 class Start:
     """Where and how a run continues."""
 
-    checkpoint: Path | None
+    checkpoint: AnyPath | None
     """The checkpoint to restore; None to start at step 0."""
     record: Record
     """The checkpoint's record, with the options and the data of the remaining steps."""
@@ -82,7 +111,7 @@ class Request:
     outs: tuple[str, ...]
     selection: str
     """The hash of the data in `outs`."""
-    run: Path
+    run: AnyPath
     back_to: int | None = None
     typed: Command | None = None
     """The command line. Without one, `recipe` is the request as it was given."""
@@ -90,7 +119,10 @@ class Request:
     @cached_property
     def command(self) -> Command:
         return self.typed or Command(
-            outs=_names(self.outs), recipe=config.digest(self.recipe.model_dump(mode="json")), back_to=self.back_to
+            outs=_names(self.outs),
+            places=_places(self.outs),
+            recipe=config.digest(self.recipe.model_dump(mode="json")),
+            back_to=self.back_to,
         )
 
     def remember(self) -> None:
@@ -154,7 +186,7 @@ class Request:
         words = *self._back_to_words(step, options), *(word for option in options for word in ("--set", option))
         return f"go back with `{self._command(str(self.run), *words)}`"
 
-    def _find_checkpoint(self, goes_back: bool, world: World | None) -> Path | None:
+    def _find_checkpoint(self, goes_back: bool, world: World | None) -> AnyPath | None:
         if not (self.back_to if goes_back else self._steps()):
             return None
         try:
@@ -175,7 +207,7 @@ class Request:
         if self.back_to is None:
             return False
         if went_back := self._went_back():
-            return went_back.model_dump() != self.command.model_dump()
+            return not self.command.repeats(went_back)
         for path in checkpoints.committed(self.run / "checkpoints")[-1:]:
             with suppress(InputError):  # release 2dfab80 recorded only the step
                 done = record.of_checkpoint(path)
@@ -289,7 +321,7 @@ class Request:
     def _advise_new_run(self, done: Record) -> str:
         model = f"{self.run}/model"
         before = ""
-        if not Path(model).exists():
+        if not paths.of(model).exists():
             model = _unused(f"{self.run}-model")
             step = checkpoints.kept(self.run / "checkpoints")[-1:] if done.health.num_diverged else []
             words = "publish", str(self.run), model, *(f"--step={number}" for number in step)
@@ -311,14 +343,24 @@ class Request:
 
 
 def _names(outs: Sequence[str]) -> list[str]:
-    """The OUTs of a command in one spelling and order. An address loses its secrets, which may be renewed."""
+    """The OUTs of a command as they were given, sorted. An address loses its secrets, which may be renewed."""
     return sorted(files.absolute(out).rstrip("/") if "://" in out else os.path.normpath(out) for out in outs)
+
+
+def _places(outs: Sequence[str]) -> list[str]:
+    return sorted(map(paths.canonical, outs))
+
+
+def _is_same_option(left: str, right: str) -> bool:
+    name, _, value = left.partition("=")
+    other_name, _, other_value = right.partition("=")
+    return name == other_name and paths.is_same(value, other_value)
 
 
 def _unused(path: str) -> str:
     """The path if nothing is there, or else the first of PATH-2, PATH-3, ... that is free."""
     names = (f"{path}-{number}" if number > 1 else path for number in count(1))
-    return next(name for name in names if not Path(name).exists())
+    return next(name for name in names if not paths.of(name).exists())
 
 
 def _declared(option: str) -> Change:

@@ -20,6 +20,7 @@ from ...shared import files, output, shards
 from ...shared.clip import AnnotatedClip
 from ...shared.config import digest, load, read_yaml
 from ...shared.errors import InputError
+from ...shared.files import paths
 from ...shared.output import kinds
 from ...shared.process import terminal
 from ...shared.shards.members import decode
@@ -51,7 +52,7 @@ def look(
     beside: str | None = None,
     ply: str | None = None,
     rerun: str | None = None,
-) -> Path:
+) -> paths.AnyPath:
     """Write a clip of OUT, or with `shot` its whole shot, as `to`/index.html, and return the path of the page.
 
     `beside` is another OUT that has the same clip, such as its ground truth. `ply` and `rerun` are files for other viewers.
@@ -85,7 +86,7 @@ def look(
     return page
 
 
-def show(clip: AnnotatedClip, to: str, *, truth: AnnotatedClip | None = None) -> Path:
+def show(clip: AnnotatedClip, to: str, *, truth: AnnotatedClip | None = None) -> paths.AnyPath:
     """Write the same page for a clip in memory, such as a generated one, optionally with its ground truth beside it."""
     clips = {"": clip} if truth is None else {"generated": clip, "ground truth": truth}
     return _write(clips, to, shards.index_row(clip), None, CurateRecipe())
@@ -215,10 +216,10 @@ def _write(
     row: Mapping[str, Any],
     selected: Mapping[str, Any] | None,
     recipe: CurateRecipe,
-) -> Path:
+) -> paths.AnyPath:
     scripts = [f"<script>{clip_page.labels(clip)}</script>" for clip in clips.values()]
     page = clip_page.page(row, selected, recipe, scripts, list(clips))
     with output.write(to, kinds.PAGE) as target:
         upgrade.adopt_page(target, _PAGE)
         target.put(_PAGE, digest(page), {_PAGE: page.encode()})
-    return Path(to) / _PAGE
+    return paths.of(to) / _PAGE

@@ -14,6 +14,7 @@ from jaxtyping import UInt8
 from ...shared.clip import AnnotatedClip
 from ...shared.config import digest, load
 from ...shared.errors import InputError
+from ...shared.files.paths import AnyPath
 from ...shared.process import device
 from ...train.bases import snapshot
 from ...train.checkpoint import export, record
@@ -153,13 +154,13 @@ class ClipGenerator:
         return notes
 
 
-def locate(run: str | None, step: int | None = None) -> tuple[Path, Path]:
+def locate(run: str | None, step: int | None = None) -> tuple[AnyPath, Path]:
     """The folders of the recipe and of the model: of a training run, of a published model, or without `run` of the shipped one."""
     root = SHIPPED if run is None else hub.model_folder(run)
     is_published = (root / "model.yaml").exists()
     if step is not None and (is_published or run is None):
         raise InputError(f"{run or 'the shipped model'}: has no checkpoints; leave out --step, or name a training run")
-    return root, root if is_published else export.folder(root, step)
+    return root, snapshot.fetch(str(root), ["*"]) if is_published else export.folder(root, step)
 
 
 def _hash_file(path: Path) -> str:

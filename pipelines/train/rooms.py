@@ -2,13 +2,14 @@
 
 import time
 from collections.abc import Iterator, Sequence
-from pathlib import Path
 
 import pyarrow as pa
 
 from ...annotate.datasets.synthetic import rooms
 from ...shared import output, shards
 from ...shared.errors import InputError
+from ...shared.files import paths
+from ...shared.files.paths import AnyPath
 from ...shared.output import Output, kinds
 from ...shared.shards.selection import FILE_NAME, SELECTION, has_selection, iter_selection, write_selection
 from ...train.config import Size
@@ -23,14 +24,14 @@ _POLL_SECONDS = 0.2
 _KEPT = {"keep": True, "weight": 1.0, "outcome": "pass", "reasons": []}
 
 
-def prepare_data(out: str, folder: Path, size: Size, *, held_out: int = 0) -> str:
+def prepare_data(out: str, folder: AnyPath, size: Size, *, held_out: int = 0) -> str:
     """The annotated folder to train on: `out` itself or, for `rooms:4000`, `folder`/data with 4000 rooms rendered there."""
     if not out.startswith("rooms:"):
         return out
     return render(out.removeprefix("rooms:"), folder / "data", size, held_out=held_out)
 
 
-def planned(out: str, folder: Path, size: Size) -> pa.Table | None:
+def planned(out: str, folder: AnyPath, size: Size) -> pa.Table | None:
     """The selection that `prepare_data` would render, or None if there is nothing to render. The first room stands for all."""
     if not out.startswith("rooms:") or has_selection(folder / "data"):
         return None
@@ -39,7 +40,7 @@ def planned(out: str, folder: Path, size: Size) -> pa.Table | None:
     return pa.Table.from_pylist([{**row, "clip_id": f"room-{number}"} for number in numbers], schema=SELECTION)
 
 
-def render(numbers: str, out: Path, size: Size = SMALL, *, held_out: int = 0) -> str:
+def render(numbers: str, out: AnyPath, size: Size = SMALL, *, held_out: int = 0) -> str:
     """Writes rooms (COUNT or FIRST-LAST) as an annotated folder with all clips selected. Finished shards are kept.
 
     The first `held_out` rooms of `HELD_OUT` are added as the test split. Of several ranks, one renders and the others wait.
@@ -68,7 +69,7 @@ def _numbers(count_or_range: str) -> list[int]:
 
 
 def _render(for_training: Sequence[int], target: Output, size: Size, held_out: int) -> None:
-    out = Path(target.folder)
+    out = paths.of(target.folder)
     for_test = HELD_OUT[:held_out]
     keys = []
     for part in (*_parts(for_training), *_parts(for_test)):

@@ -8,6 +8,7 @@ from typing import Any
 
 from ...shared import output
 from ...shared.errors import InputError
+from ...shared.files import paths
 from ...shared.output import kinds
 from ...shared.process import device
 from ...shared.process.terminal import number
@@ -47,7 +48,7 @@ def train(
     other than 0.
     """
     output.check(run, kinds.TRAINING)  # before rooms are rendered into it
-    outs = [rooms.prepare_data(one, Path(run), recipe.sizes[0]) for one in ([out] if isinstance(out, str) else out)]
+    outs = [rooms.prepare_data(one, paths.of(run), recipe.sizes[0]) for one in ([out] if isinstance(out, str) else out)]
     train_rank = partial(loop.train, recipe, outs, run, show=viewer.show, back_to=back_to, typed=typed)
     is_here = address is None and ranks is None
     outcome = train_rank() if is_here else ray_ranks.run(train_rank, address=address, ranks=ranks)
@@ -59,9 +60,9 @@ def train(
 def plan(outs: Sequence[str], run: str, recipe: TrainRecipe, ranks: int, typed: Command | None = None) -> str:
     """Describes what `train` would read and take. Rooms are rendered only if they are mixed with another OUT."""
     loop.check_folders(recipe, [out for out in outs if not out.startswith("rooms:")], run)
-    table = rooms.planned(outs[0], Path(run), recipe.sizes[0]) if len(outs) == 1 else None
+    table = rooms.planned(outs[0], paths.of(run), recipe.sizes[0]) if len(outs) == 1 else None
     if table is None:
-        outs = [rooms.prepare_data(out, Path(run), recipe.sizes[0]) for out in outs]
+        outs = [rooms.prepare_data(out, paths.of(run), recipe.sizes[0]) for out in outs]
     return dry_run.report(recipe, outs, run, ranks, table, typed)
 
 

@@ -8,10 +8,11 @@ from typing import Any
 
 from ...shared.config import load
 from ...shared.errors import InputError
+from ...shared.files import paths
+from ...shared.files.paths import AnyPath
 from ...shared.output import is_busy, kinds
-from ...shared.process import terminal
 from ...train.checkpoint import record
-from ...train.checkpoint.checkpoints import committed, keep_file, kept
+from ...train.checkpoint.checkpoints import committed, kept, release_command
 from ...train.config import TrainRecipe
 from ...train.monitoring import log
 from ..engine.progress import left
@@ -20,27 +21,27 @@ _ORDINARY = ("start", "stopped", "finished")
 
 
 def show(run: str, *, as_json: bool = False) -> None:
-    """Print the progress, and draw the losses so far."""
-    folder = Path(run)
-    if (folder / "metrics.jsonl").exists():
+    """Print the progress, and draw the losses so far. In a bucket, only the trainer draws them."""
+    folder = paths.of(run)
+    if isinstance(folder, Path) and (folder / "metrics.jsonl").exists():
         log.plot(folder / "metrics.jsonl", folder / "loss.png")
     found = facts(folder)
     print(json.dumps(found, indent=1) if as_json else "\n".join(lines(folder, found)))
 
 
-def facts(run: Path) -> dict[str, Any]:
+def facts(run: AnyPath) -> dict[str, Any]:
     """Step, speed, losses, checkpoints and unusual events of a run."""
     # written when the model is loaded and every part was tried
     recipe = load(TrainRecipe, run / "recipe.yaml") if (run / "recipe.yaml").exists() else None
     measured = [line for line in log.read(run / "metrics.jsonl") if "samples_per_second" in line]
     last = measured[-1] if measured else {}
-    paths = committed(run / "checkpoints")
+    saved = committed(run / "checkpoints")
     model = record.of_model(run / "model")
-    checkpoints = [int(path.name) for path in paths]
+    checkpoints = [int(path.name) for path in saved]
     done = model
-    if paths and (model is None or model.step < checkpoints[-1]):
+    if saved and (model is None or model.step < checkpoints[-1]):
         with suppress(InputError, OSError):  # it is damaged, or the trainer has just deleted it
-            done = record.of_checkpoint(paths[-1])
+            done = record.of_checkpoint(saved[-1])
     # a run can be saved before it is measured
     step = max(int(last.get("step", 0)), *checkpoints, model.step if model else 0)
     speed = float(last.get("samples_per_second", 0))
@@ -66,11 +67,11 @@ def facts(run: Path) -> dict[str, Any]:
         "kept": kept(run / "checkpoints"),
         "record": done.describe() if done else [],
         "events": {kind: times for kind, times in events.items() if kind not in _ORDINARY},
-        "samples": [str(path) for path in sorted((run / "samples").glob("*.mp4"))],
+        "samples": sorted(map(str, (run / "samples").glob("*.mp4"))),
     }
 
 
-def lines(run: Path, found: dict[str, Any]) -> list[str]:
+def lines(run: AnyPath, found: dict[str, Any]) -> list[str]:
     """The result of `facts` as lines of text."""
     if found["steps"] is None and found["at_work"]:
         return ["running: it is loading the model and checking the setup"]
@@ -101,7 +102,7 @@ def lines(run: Path, found: dict[str, Any]) -> list[str]:
         steps = ", ".join(map(str, found["checkpoints"]))
         shown.append(f"checkpoints of steps {steps}: worldreel generate {run} NEW --step N makes a video with one")
     for step in found["kept"]:
-        release = terminal.command("rm", str(keep_file(run / "checkpoints", step)))
+        release = release_command(run / "checkpoints", step)
         shown.append(
             f"the checkpoint of step {step} is kept, because the run diverged after it; `{release}` releases it"
         )

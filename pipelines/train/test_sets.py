@@ -14,6 +14,7 @@ from jaxtyping import UInt8
 from ...shared import files, tables
 from ...shared.config import digest
 from ...shared.errors import InputError
+from ...shared.files import paths
 from ...shared.process import terminal
 from ...shared.process.terminal import number
 from ...shared.shards.kept import read_kept
@@ -55,6 +56,7 @@ def read(source: str, test_set: str | None = None) -> list[Item]:
         raise InputError(
             f"{source}: is no folder, but --test-set needs a curated OUT; leave that option out for a table"
         )
+    paths.require_local(source, "a table of images")
     return _read_table(source)
 
 

@@ -87,6 +87,13 @@ def canonical(uri: files.Uri) -> str:
     return absolute.rstrip("/") if files.is_remote(absolute) else os.path.realpath(absolute)
 
 
+def is_same(left: str, right: str) -> bool:
+    """Whether two texts are equal, or are two spellings of one path."""
+    if "://" in left or "://" in right:
+        return addresses.public(left).rstrip("/") == addresses.public(right).rstrip("/")
+    return left == right or (bool(left and right) and canonical(left) == canonical(right))
+
+
 def require_local(text: str, name: str) -> None:
     """Raises InputError if the value of the argument or option `name` is an address."""
     if "://" in text:

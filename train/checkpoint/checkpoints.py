@@ -3,32 +3,35 @@
 RUN/checkpoints/{step:08d}/ holds one safetensors file for each rank, with that rank's rows of each tensor, and `state.json`: the
 run's `Record`. Beside each file lies its checksum, as `sha256sum -c` reads it; that of `state.json` is written last and makes the
 checkpoint whole. A checkpoint with a file named `keep` is deleted only by going back. Nothing is ever unpickled.
+
+On a disk, a checkpoint is written as STEP.partial and then renamed. A bucket cannot rename, so there it is written in place.
 """
 
 import hashlib
 import json
 import logging
-import os
 import re
 import shutil
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
 import torch
-from safetensors import SafetensorError, safe_open
-from safetensors.torch import save_file
 from torch import Tensor, nn
 from torch.distributed.tensor import DTensor
 
 from ...shared import files
 from ...shared.errors import InputError
+from ...shared.files import local_copy
+from ...shared.files.paths import AnyPath, BucketPath
+from ...shared.process import terminal
 from .. import upgrade
 from ..step.optimizer import create_state, restore_quantized
 from ..step.parallel import World
+from . import tensor_files
 
 log = logging.getLogger(__name__)
 
@@ -43,21 +46,24 @@ class AllDamaged(InputError):
 
 
 class Checkpoints:
-    """The checkpoints of one run, in a folder that all ranks share. Every rank must make every call."""
+    """The checkpoints of one run, in a bucket or in a folder that all ranks share. Every rank must make every call."""
 
-    def __init__(self, folder: Path, world: World, *, keep: int = 3) -> None:
+    def __init__(
+        self, folder: AnyPath, world: World, *, keep: int = 3, before_commit: Callable[[], None] = lambda: None
+    ) -> None:
+        """`before_commit` is called on the first rank. If it raises an error, the checkpoint does not count."""
+        self._before_commit = before_commit
+        self._is_committed = False
         self.folder = folder
         self.world = world
         self.keep = keep
         self.healthy_step: int | None = None
         """The newest checkpoint up to this step is never deleted."""
         self._writer = ThreadPoolExecutor(1, thread_name_prefix="checkpoint")
-        self._pending: tuple[Path, dict[str, Any], Future[None]] | None = None
+        self._pending: tuple[AnyPath, dict[str, Any], Future[None]] | None = None
         self._has_surplus = world.is_first
         if world.is_first:
-            folder.mkdir(parents=True, exist_ok=True)
-            for partial in folder.glob("*.partial"):
-                shutil.rmtree(partial)
+            _prepare(folder)
         world.wait()
 
     def abandon_after(self, step: int) -> None:
@@ -67,8 +73,7 @@ class Checkpoints:
                 if not _find_damage(path):
                     _remove(path)
                 else:
-                    shutil.rmtree(path.with_suffix(".damaged"), ignore_errors=True)
-                    path.rename(path.with_suffix(".damaged"))
+                    _set_aside(path)
         self.world.wait()
 
     def confirm(self, step: int) -> None:
@@ -89,7 +94,7 @@ class Checkpoints:
 
     def release(self, step: int) -> None:
         """Removes the `keep` file of a checkpoint, so that it can be pruned. Only the first rank calls it."""
-        keep_file(self.folder, step).unlink(missing_ok=True)
+        files.remove(keep_file(self.folder, step))
 
     def save(
         self,
@@ -105,7 +110,11 @@ class Checkpoints:
         `state["step"]` names the checkpoint. `wait` returns only when all is written.
         """
         self.finish()
-        partial = self.folder / f"{state['step']:08d}.partial"
+        partial = self.folder / f"{state['step']:08d}"
+        if isinstance(partial, Path):
+            partial = partial.with_suffix(".partial")
+        elif _checksum_file(partial / STATE).exists():  # writing it again would endanger it
+            return
         rows = dict[str, int]()
         tensors = dict[str, Tensor]()
         for name, tensor in _named_tensors(trained, optimizer, ema):
@@ -117,6 +126,7 @@ class Checkpoints:
                 tensors[name] = local.detach().to("cpu", copy=True).contiguous()
         future = self._writer.submit(_write, partial / f"rank-{self.world.rank:05d}.safetensors", tensors, rows)
         self._pending = (partial, {**state, "ranks": self.world.size}, future)
+        self._is_committed = False
         if wait:
             self.finish()
 
@@ -129,19 +139,18 @@ class Checkpoints:
     def finish(self) -> None:
         """Waits until every rank has written the pending checkpoint. Raises StorageError if one could not."""
         if self._pending is not None:
-            self._pending[2].result()
-            self.world.wait()
-            self._commit()
-            if self.world.is_first and self._pending[0].exists():
-                raise InputError(
-                    f"{self._pending[0]}: lacks files of other ranks; RUN must be a folder that all ranks share"
-                )
+            with self.world.together():
+                self._pending[2].result()
+            with self.world.together():
+                self._commit()
+                if self.world.is_first and not self._is_committed:
+                    advice = "RUN must be in a bucket, or in a folder that all ranks share"
+                    raise InputError(f"{self._pending[0]}: lacks files of other ranks; {advice}")
             self._pending = None
-            self.world.wait()
 
     @staticmethod
     def restore(
-        path: Path,
+        path: AnyPath,
         trained: Mapping[str, nn.Module],
         optimizer: torch.optim.Optimizer | None,
         ema: Mapping[str, Tensor],
@@ -153,8 +162,8 @@ class Checkpoints:
         """
         with ExitStack() as open_files, torch.no_grad():
             pieces: Pieces = defaultdict(list)
-            for file_path in sorted(path.glob("rank-*.safetensors")):
-                file: Any = open_files.enter_context(safe_open(file_path, "pt"))
+            for file_path in sorted(path.glob("rank-*.safetensors"), key=str):
+                file: Any = open_files.enter_context(tensor_files.open_file(file_path))
                 for name, row in json.loads(file.metadata()["rows"]).items():
                     pieces[upgrade.rename_checkpoint_tensor(name)].append((row, file, name))
             if optimizer is not None:
@@ -170,18 +179,23 @@ class Checkpoints:
         """On the first rank, once all ranks' files are there: writes the state, names the checkpoint, removes old ones."""
         assert self._pending is not None
         partial, state, _ = self._pending
-        if not self.world.is_first or len(list(partial.glob("*.sha256"))) < state["ranks"]:
+        if not self.world.is_first or self._is_committed:
             return
+        if len(list(partial.glob("rank-*.sha256"))) < state["ranks"]:
+            return
+        self._before_commit()
         files.write_whole(partial / STATE, json.dumps(state, indent=1).encode())
         _seal(partial / STATE)
-        path = partial.with_suffix("")
-        if path.exists():  # the same step, saved again because the run was asked to stop
-            _remove(path)
-        partial.rename(path)
+        if isinstance(partial, Path):
+            path = partial.with_suffix("")
+            if path.exists():  # the same step, saved again because the run was asked to stop
+                _remove(path)
+            partial.rename(path)
+        self._is_committed = True
         self._prune()
-        log.debug("checkpoint step=%d path=%s", state["step"], path)
+        log.debug("checkpoint step=%d folder=%s", state["step"], self.folder)
 
-    def _newest_healthy(self) -> Path | None:
+    def _newest_healthy(self) -> AnyPath | None:
         paths = reversed(committed(self.folder))
         return next((path for path in paths if self.healthy_step is None or int(path.name) <= self.healthy_step), None)
 
@@ -194,7 +208,7 @@ class Checkpoints:
                 _remove(path)
 
 
-def find(folder: Path, step: int | None, world: World | None = None) -> Path:
+def find(folder: AnyPath, step: int | None, world: World | None = None) -> AnyPath:
     """The undamaged checkpoint of this step, or the newest one. With a `world`, all ranks share the work, and must call it.
 
     Raises InputError, listing the available steps, if there is none.
@@ -215,40 +229,52 @@ def find(folder: Path, step: int | None, world: World | None = None) -> Path:
     raise InputError(f"{folder}: expected {asked}, found {f'that {damage[0]}' if damage else f'those of {steps}'}")
 
 
-def read_state(path: Path) -> dict[str, Any]:
+def read_state(path: AnyPath) -> dict[str, Any]:
     """The state of a checkpoint. Raises InputError if it is damaged."""
     if not _is_whole(path / STATE):
         raise InputError(f"{path / STATE} is damaged")
     return json.loads((path / STATE).read_text())
 
 
-def checksum(path: Path) -> str:
+def checksum(path: AnyPath) -> str:
     """A hash of all that a checkpoint holds."""
-    return hashlib.sha256(b"".join(file.read_bytes() for file in sorted(path.glob("*.sha256")))).hexdigest()
+    return hashlib.sha256(b"".join(file.read_bytes() for file in sorted(path.glob("*.sha256"), key=str))).hexdigest()
 
 
-def committed(folder: Path) -> list[Path]:
+def committed(folder: AnyPath) -> list[AnyPath]:
     """Checkpoints that were written completely, oldest first."""
     return [path for path in _list(folder) if _checksum_file(path / STATE).exists()]
 
 
-def kept(folder: Path) -> list[int]:
+def kept(folder: AnyPath) -> list[int]:
     """The steps of the checkpoints that stay until the user releases them, by deleting their `keep_file`."""
     return [int(path.name) for path in committed(folder) if keep_file(folder, int(path.name)).exists()]
 
 
-def keep_file(folder: Path, step: int) -> Path:
+def keep_file(folder: AnyPath, step: int) -> AnyPath:
     return folder / f"{step:08d}" / "keep"
 
 
-def _list(folder: Path) -> list[Path]:
-    return sorted(path for path in folder.glob("*") if re.fullmatch(r"\d{8}", path.name))
+def release_command(folder: AnyPath, step: int) -> str:
+    """The shell command that deletes a checkpoint's `keep_file`."""
+    program = {"file": (), "s3": ("aws", "s3"), "gs": ("gcloud", "storage")}[files.split(folder)[0]]
+    return terminal.command(*program, "rm", str(keep_file(folder, step)))
 
 
-def upgrade_all(folder: Path) -> None:
+def _list(folder: AnyPath) -> list[AnyPath]:
+    return sorted(folder.glob("[0-9]" * 8), key=str)
+
+
+def upgrade_all(folder: AnyPath) -> None:
     """Writes the checkpoints of an earlier release anew, each in its own folder, and removes their old files."""
     for path in _list(folder):
-        if _checksum_file(path / STATE).exists() or (old := upgrade.read_checkpoint(path)) is None:
+        if _checksum_file(path / STATE).exists():
+            continue
+        if isinstance(path, BucketPath):
+            if (path / ".metadata").exists():
+                raise InputError(f"{path}: is a checkpoint of an early release; resume its run once on a disk")
+            continue
+        if (old := upgrade.read_checkpoint(path)) is None:
             continue
         tensors, state = old
         _write(path / "rank-00000.safetensors", tensors, dict.fromkeys(tensors, 0))
@@ -301,7 +327,7 @@ def _is_writer(tensor: Tensor, world: World) -> bool:
     )
 
 
-def _read_rows(tensor: Tensor, name: str, pieces: Pieces, path: Path) -> None:
+def _read_rows(tensor: Tensor, name: str, pieces: Pieces, path: AnyPath) -> None:
     """Reads this rank's rows of a tensor from the pieces, which another number of ranks may have written."""
     first, local = _local_rows(tensor)
     rows = torch.empty(local.shape) if _is_quantized(local) else local
@@ -333,30 +359,38 @@ def _is_quantized(tensor: Tensor) -> bool:
     return hasattr(tensor, "codes")
 
 
-def _write(path: Path, tensors: dict[str, Tensor], rows: dict[str, int]) -> None:
-    with files.explain_errors(path, "write"):
-        path.parent.mkdir(parents=True, exist_ok=True)
-        try:
-            save_file(tensors, path, metadata={"rows": json.dumps(rows)})
-        except SafetensorError as error:
-            raise files.StorageError(f"{path}: cannot write it: {error}") from None
-        files.open_to_readers(path.parent)
+def _write(path: AnyPath, tensors: dict[str, Tensor], rows: dict[str, int]) -> None:
+    metadata = {"rows": json.dumps(rows)}
+    if isinstance(path, Path):
+        tensor_files.write(path, tensors, metadata)
         _seal(path)
+        return
+    # one folder for each rank and all steps, so that killed uploads cannot fill the disk
+    local = local_copy.place(path.parent.parent) / Path(path.name).stem / path.name
+    try:
+        tensor_files.write(local, tensors, metadata)
+        files.upload(local, path)
+        files.write_whole(_checksum_file(path), _checksum_line(local))
+    finally:
+        shutil.rmtree(local.parent, ignore_errors=True)
 
 
-def _seal(path: Path) -> None:
+def _seal(path: AnyPath) -> None:
     """Flushes a file to the disk, then writes its checksum beside it."""
-    with path.open("rb") as file:
-        os.fsync(file.fileno())
-        digest = hashlib.file_digest(file, "sha256").hexdigest()
-    files.write_whole(_checksum_file(path), f"{digest}  {path.name}\n".encode())
+    files.sync(path)
+    files.write_whole(_checksum_file(path), _checksum_line(path))
 
 
-def _checksum_file(path: Path) -> Path:
-    return path.with_name(f"{path.name}.sha256")
+def _checksum_line(path: AnyPath) -> bytes:
+    with files.open_input(path) as file:
+        return f"{hashlib.file_digest(file, 'sha256').hexdigest()}  {path.name}\n".encode()
 
 
-def _find_damage(path: Path, rank: int = 0, num_ranks: int = 1) -> str:
+def _checksum_file(path: AnyPath) -> AnyPath:
+    return path.parent / f"{path.name}.sha256"
+
+
+def _find_damage(path: AnyPath, rank: int = 0, num_ranks: int = 1) -> str:
     """Names the first file that differs from its checksum; empty if none does. Each rank checks its share of the files."""
     if not _is_whole(path / STATE):
         return f"{path / STATE} is damaged"
@@ -365,14 +399,36 @@ def _find_damage(path: Path, rank: int = 0, num_ranks: int = 1) -> str:
     return next((f"{file} is damaged" for file in share if not _is_whole(file)), "")
 
 
-def _is_whole(path: Path) -> bool:
+def _is_whole(path: AnyPath) -> bool:
     try:
-        with path.open("rb") as file:
-            return _checksum_file(path).read_text().startswith(hashlib.file_digest(file, "sha256").hexdigest())
-    except (FileNotFoundError, UnicodeDecodeError):
+        return files.read_bytes(_checksum_file(path)).startswith(_checksum_line(path).split()[0])
+    except files.NotFound:
         return False
 
 
-def _remove(path: Path) -> None:
-    _checksum_file(path / STATE).unlink()  # first, so that a half-removed folder never counts as a checkpoint
-    shutil.rmtree(path)
+def _remove(path: AnyPath) -> None:
+    files.remove(_checksum_file(path / STATE))  # first, so that a half-removed folder never counts as a checkpoint
+    files.remove_folder(path)
+
+
+def _prepare(folder: AnyPath) -> None:
+    """Makes the folder, and deletes the checkpoints whose writers were killed."""
+    if isinstance(folder, Path):
+        folder.mkdir(parents=True, exist_ok=True)
+        unfinished = set(folder.glob("*.partial"))
+    else:
+        unfinished = set(_list(folder)) - set(committed(folder))
+    for path in unfinished:
+        files.remove_folder(path)
+
+
+def _set_aside(path: AnyPath) -> None:
+    """Renames a damaged checkpoint to STEP.damaged."""
+    damaged = path.parent / f"{path.name}.damaged"
+    files.remove_folder(damaged)
+    if isinstance(path, Path):
+        path.rename(damaged)
+        return
+    for file in sorted(path.glob("*")):
+        files.move(file, damaged / file.name)
+    files.remove_folder(path)

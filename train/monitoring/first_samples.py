@@ -1,7 +1,6 @@
 """One image of a run's first samples: the two videos, and each target above its weight."""
 
 from collections.abc import Iterator
-from pathlib import Path
 from typing import NamedTuple
 
 import cv2
@@ -10,6 +9,7 @@ from torch import Tensor
 
 from ...shared import files
 from ...shared.clip import KEY_STRIDE
+from ...shared.files.paths import AnyPath
 from ...shared.labels import visualize
 from ..config import LABELS, LatentConfig, TrainRecipe
 from ..data import reader
@@ -34,7 +34,7 @@ class _Target(NamedTuple):
     weight: Tensor
 
 
-def write(recipe: TrainRecipe, root: str, stream: Stream, run: Path) -> None:
+def write(recipe: TrainRecipe, root: str, stream: Stream, run: AnyPath) -> None:
     """Draws a middle frame of each of the first samples."""
     phase = recipe.phases[0]
     stream = stream.of_phase(recipe, phase)

@@ -6,7 +6,8 @@ import logging
 import os
 import time
 import uuid
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
@@ -15,6 +16,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 
 from ...shared import files, video
 from ...shared.errors import InputError
+from ...shared.files import local_copy
 from ...shared.files.paths import AnyPath
 from ...shared.shards import codecs
 from ..config import Logging
@@ -23,6 +25,9 @@ logger = logging.getLogger(__name__)
 
 
 Record = dict[str, float | int | str]
+UPLOAD_SECONDS = 30.0
+"""How often the logs of a run in a bucket are uploaded between checkpoints."""
+_FILES = ("metrics.jsonl", "events.jsonl", "loss.png", "wandb-run", "tensorboard/*")
 SMOOTHING = 0.9
 GIF_PX = 640
 """The largest side of a video in TensorBoard, in pixels. Its videos are GIFs, which grow large."""
@@ -43,29 +48,46 @@ def check(config: Logging) -> None:
 
 
 class Log:
-    """Writes the run's log files. Only the first rank writes (`writes`); on the others every call does nothing."""
+    """Writes the run's log files. Only the first rank writes (`writes`); on the others every call does nothing.
 
-    def __init__(self, run: Path, config: Logging, *, first_step: int, last_step: int, writes: bool) -> None:
+    A bucket cannot append, so its logs are written to their local copy and uploaded. `check_lock` is called before each upload.
+    """
+
+    def __init__(
+        self,
+        run: AnyPath,
+        config: Logging,
+        *,
+        first_step: int,
+        last_step: int,
+        writes: bool,
+        check_lock: Callable[[], None] = lambda: None,
+    ) -> None:
         self.run = run
+        self._check_lock = check_lock
+        self._uploader = ThreadPoolExecutor(1, thread_name_prefix="log")
+        self._upload: Future[None] | None = None
+        self._upload_due = 0.0
         self.writes = writes
         self._drawn_bytes = -1
         self._trackers: list[_TensorBoard | _WandB] = []
         self._bar: Progress | None = None
         if not writes:
             return
-        run.mkdir(parents=True, exist_ok=True)
-        drop_after(run / "metrics.jsonl", first_step)
-        self._metrics = (run / "metrics.jsonl").open("a")
-        self._events = (run / "events.jsonl").open("a")
+        self._local = local_copy.fetch(run, _FILES)
+        self._local.mkdir(parents=True, exist_ok=True)
+        drop_after(self._local / "metrics.jsonl", first_step)
+        self._metrics = (self._local / "metrics.jsonl").open("a")
+        self._events = (self._local / "events.jsonl").open("a")
         if config.tensorboard:
             if find_spec("tensorboard") is None:
                 self.tell(
                     "no_tensorboard", f"TensorBoard is not installed: {run}/loss.png has the curves, at each checkpoint"
                 )
             else:
-                self._trackers.append(_TensorBoard(run, first_step))
+                self._trackers.append(_TensorBoard(self._local, first_step))
         if config.wandb:
-            self._trackers.append(_WandB(run, config.wandb))
+            self._trackers.append(_WandB(self._local, config.wandb))
         if config.bar:
             self._bar = Progress(
                 TextColumn("{task.description}"),
@@ -86,8 +108,17 @@ class Log:
         self._metrics.flush()
         for tracker in self._trackers:
             tracker.metrics(step, record)
+        is_idle = self._upload is None or self._upload.done()
+        if files.is_remote(self.run) and is_idle and time.monotonic() > self._upload_due:
+            self._upload_due = time.monotonic() + UPLOAD_SECONDS
+            self._upload = self._uploader.submit(self.upload)  # a lasting error is raised by the next checkpoint
 
-    def videos(self, step: int, clips: Sequence[tuple[str, Path]]) -> None:
+    def upload(self) -> None:
+        """Brings the logs in a bucket up to date. Raises InputError if another trainer has taken over."""
+        self._check_lock()
+        local_copy.send(self.run, _FILES)
+
+    def videos(self, step: int, clips: Sequence[tuple[str, AnyPath]]) -> None:
         """Shows clips that the model generated after `step` steps: their prompts and MP4 files, always in the same order."""
         for tracker in self._trackers:
             tracker.videos(step, clips)
@@ -113,9 +144,9 @@ class Log:
         """Draws the losses so far, if there are new ones."""
         if not self.writes:
             return
-        size = (self.run / "metrics.jsonl").stat().st_size
+        size = (self._local / "metrics.jsonl").stat().st_size
         if size != self._drawn_bytes:
-            plot(self.run / "metrics.jsonl", self.run / "loss.png")
+            plot(self._local / "metrics.jsonl", self._local / "loss.png")
             self._drawn_bytes = size
 
     def close(self) -> None:
@@ -129,6 +160,8 @@ class Log:
         self._metrics.close()
         self._events.close()
         self.draw()
+        self._uploader.shutdown()
+        self.upload()
 
 
 def drop_after(path: Path, step: int) -> None:
@@ -222,7 +255,7 @@ class _TensorBoard:
                 self._writer.add_scalar(name.replace(".", "/"), value, step)
         self._writer.flush()
 
-    def videos(self, step: int, clips: Sequence[tuple[str, Path]]) -> None:
+    def videos(self, step: int, clips: Sequence[tuple[str, AnyPath]]) -> None:
         """Logs videos as GIFs, without torch's own `add_video`, which needs one more package to write a GIF."""
         from tensorboard.compat.proto.summary_pb2 import Summary, SummaryMetadata  # pyright: ignore
 
@@ -239,7 +272,7 @@ class _TensorBoard:
         self._writer.close()
 
 
-def _gif(mp4: Path) -> tuple[bytes, int, int]:
+def _gif(mp4: AnyPath) -> tuple[bytes, int, int]:
     """A GIF, its width and its height."""
     from PIL import Image
 
@@ -273,9 +306,11 @@ class _WandB:
     def metrics(self, step: int, record: Record) -> None:
         self._session.log({**record, "step": step})
 
-    def videos(self, step: int, clips: Sequence[tuple[str, Path]]) -> None:
+    def videos(self, step: int, clips: Sequence[tuple[str, AnyPath]]) -> None:
         videos = {
-            f"clips/{number}": self._wandb.Video(str(path), caption=prompt, format="mp4")
+            f"clips/{number}": self._wandb.Video(
+                str(local_copy.fetch(path.parent, [path.name]) / path.name), caption=prompt, format="mp4"
+            )
             for number, (prompt, path) in enumerate(clips)
         }
         self._session.log({**videos, "step": step})

@@ -3,12 +3,10 @@
 import html
 import os
 import re
-import shutil
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from pathlib import Path
 
 import cv2
 import numpy as np
@@ -19,6 +17,7 @@ from torch import Tensor, nn
 from ...shared import files, tables
 from ...shared.clip import AnnotatedClip
 from ...shared.errors import InputError
+from ...shared.files.paths import AnyPath
 from ...shared.labels import visualize
 from ...shared.shards import codecs
 from ...shared.video import photo
@@ -68,11 +67,11 @@ def write(
     of: Sequence[Example],
     models: Models,
     world: World,
-    folder: Path,
+    folder: AnyPath,
     step: int,
     show: Show | None,
     stop: threading.Event,
-) -> list[tuple[str, Path]]:
+) -> list[tuple[str, AnyPath]]:
     """Generates a clip of each example into `folder`: a PNG, an MP4 and, by `show`, its page. Every rank must call it.
 
     Once `stop` is set on some rank, no further clip is begun. Returns the prompts and MP4 files, on the first rank. Raises
@@ -105,7 +104,7 @@ def write(
         if world.is_first:
             path = folder / (f"{step:08d}-{number}" if recipe.validation.prompts else f"{step:08d}")
             _draw(clip, path)
-            made.append((example.prompt, Path(f"{path}.mp4")))
+            made.append((example.prompt, folder / f"{path.name}.mp4"))
             if show is not None:
                 show(clip, str(path))
     if world.is_first:
@@ -133,13 +132,13 @@ def exported(trained: Mapping[str, nn.Module], averages: Mapping[str, Tensor]) -
         swap()
 
 
-def _page(folder: Path, prompts: Sequence[str]) -> str:
+def _page(folder: AnyPath, prompts: Sequence[str]) -> str:
     """All clips so far: a row for each step, the newest first, and a column for each prompt."""
     rows = dict[str, list[str]]()
-    for path in sorted(folder.glob("*.mp4"), reverse=True):
-        if match := re.match(r"(\d+)", path.stem):
+    for path in sorted(folder.glob("*.mp4"), key=str, reverse=True):
+        if match := re.match(r"(\d+)", path.name):
             video = f"<video src='{path.name}' controls loop muted></video>"
-            page = f"{path.stem}/index.html"
+            page = f"{path.name.removesuffix('.mp4')}/index.html"
             linked = f"<a href='{page}'>in 3-D</a>" if (folder / page).exists() else ""
             rows.setdefault(match[1], []).insert(0, f"<td>{video}<br>{linked}</td>")
     head = "".join(f"<th>{html.escape(prompt)}</th>" for prompt in prompts)
@@ -151,23 +150,23 @@ def _page(folder: Path, prompts: Sequence[str]) -> str:
     )
 
 
-def abandon_after(folder: Path, step: int) -> None:
+def abandon_after(folder: AnyPath, step: int) -> None:
     """Deletes the clips of later steps, and the page that shows them."""
     for path in list(folder.glob("*")):
         is_ours = re.fullmatch(r"\d{8}(-\d+)?(\.mp4|\.png)?", path.name)  # people keep copies under other names
         if is_ours and int(path.name[:8]) > step:
-            (folder / "index.html").unlink(missing_ok=True)
-            (shutil.rmtree if path.is_dir() else os.remove)(path)
+            files.remove(folder / "index.html")
+            (files.remove_folder if path.is_dir() else files.remove)(path)
 
 
-def _draw(clip: AnnotatedClip, path: Path) -> None:
+def _draw(clip: AnnotatedClip, path: AnyPath) -> None:
     """Draws six rows of images as `path`.png, and the six videos side by side as `path`.mp4."""
-    path.parent.mkdir(parents=True, exist_ok=True)
     videos = draw_labels(clip)
     shown = np.linspace(0, len(clip.rgb) - 1, NUM_COLUMNS).round().astype(int)
-    cv2.imwrite(f"{path}.png", np.vstack([np.hstack(list(video[shown])) for video in videos])[..., ::-1])
+    sheet = np.vstack([np.hstack(list(video[shown])) for video in videos])
+    files.write_whole(f"{path}.png", cv2.imencode(".png", sheet[..., ::-1])[1].tobytes())
     left, right = np.concatenate(videos[0::2], axis=1), np.concatenate(videos[1::2], axis=1)
-    Path(f"{path}.mp4").write_bytes(codecs.encode_rgb(np.concatenate((left, right), axis=2), clip.fps))
+    files.write_whole(f"{path}.mp4", codecs.encode_rgb(np.concatenate((left, right), axis=2), clip.fps))
 
 
 def draw_labels(clip: AnnotatedClip) -> list[UInt8[np.ndarray, "T H W 3"]]:

@@ -4,6 +4,7 @@ They read a sample of every source, compare the memory needed with the device's,
 checkpoint.
 """
 
+import io
 import itertools
 import logging
 import math
@@ -11,7 +12,6 @@ import os
 import shutil
 from collections.abc import Sequence
 from importlib.util import find_spec
-from pathlib import Path
 
 import pyarrow.parquet as pq
 import torch
@@ -19,6 +19,8 @@ from torch import nn
 
 from ...shared import files
 from ...shared.errors import InputError
+from ...shared.files import local_copy
+from ...shared.files.paths import AnyPath, BucketPath
 from ...shared.process import device, limits
 from .. import bases
 from ..checkpoint.checkpoints import Checkpoints, find
@@ -66,7 +68,7 @@ def check_machine(recipe: TrainRecipe, num_ranks: int) -> None:
 
 
 def open_selection(
-    recipe: TrainRecipe, outs: Sequence[str], run: Path | None = None, world: World | None = None
+    recipe: TrainRecipe, outs: Sequence[str], run: AnyPath | None = None, world: World | None = None
 ) -> Selection:
     """The clips of all OUTs. Plain tars are listed into `run` by the first rank for all, because that opens every video."""
     if not recipe.unlabeled:
@@ -79,11 +81,11 @@ def open_selection(
     path = run / "tars.parquet"
     with world.together():
         if world.is_first:
-            before = pq.read_table(path) if path.exists() else None
+            before = pq.read_table(io.BytesIO(path.read_bytes())) if path.exists() else None
             table = unlabeled.selection(outs[0], before)
             if before is None or not table.equals(before):  # another trainer may be reading it
                 files.write_whole(path, lambda file: pq.write_table(table, file, row_group_size=ROWS_PER_GROUP))
-    return Selection(path, shards_elsewhere=recipe.shards_elsewhere)
+    return Selection(local_copy.fetch(run, [path.name]) / path.name, shards_elsewhere=recipe.shards_elsewhere)
 
 
 def open_stream(recipe: TrainRecipe, selection: Selection) -> Stream:
@@ -118,7 +120,7 @@ def describe_left_out(recipe: TrainRecipe, selection: Selection, stream: Stream,
     return {kind: sentence for kind, sentence in sentences.items() if sentence}
 
 
-def check_disk(recipe: TrainRecipe, models: Models, folder: Path) -> None:
+def check_disk(recipe: TrainRecipe, models: Models, folder: AnyPath) -> None:
     """Raises InputError if the checkpoints and the model have no room in the folder."""
     needed, free = disk_gib(recipe, models, folder)
     if needed > free:
@@ -127,10 +129,13 @@ def check_disk(recipe: TrainRecipe, models: Models, folder: Path) -> None:
         )
 
 
-def disk_gib(recipe: TrainRecipe, models: Models, folder: Path) -> tuple[float, float]:
-    """The disk space that a run needs, and the free space where its folder is or will be, in GiB."""
-    there = next(path for path in (folder, *folder.absolute().parents) if path.exists())
-    return memory.on_disk(recipe, models) / 2**30, shutil.disk_usage(there).free / 2**30
+def disk_gib(recipe: TrainRecipe, models: Models, folder: AnyPath) -> tuple[float, float]:
+    """The disk space that a run needs, and the free space where its checkpoints will be, in GiB. A bucket has no limit."""
+    needed = memory.on_disk(recipe, models) / 2**30
+    if isinstance(folder, BucketPath):
+        return needed, math.inf
+    there = next(path for path in (folder / "checkpoints", folder, *folder.absolute().parents) if path.exists())
+    return needed, shutil.disk_usage(there).free / 2**30
 
 
 def check_data(recipe: TrainRecipe, root: str, stream: Stream, world: World) -> None:
@@ -175,7 +180,7 @@ def check_steps(
     world: World,
     models: Models,
     trained: dict[str, nn.Module],
-    folder: Path,
+    folder: AnyPath,
 ) -> None:
     """Computes the gradient of every phase on the first samples, then saves and restores a checkpoint. Changes no weight.
 
@@ -203,7 +208,7 @@ def check_steps(
     _check_checkpoint(world, trained, folder / "preflight")
 
 
-def _check_checkpoint(world: World, trained: dict[str, nn.Module], folder: Path) -> None:
+def _check_checkpoint(world: World, trained: dict[str, nn.Module], folder: AnyPath) -> None:
     parameters = dict(nn.ModuleDict(trained).named_parameters())
     originals = {name: parameter.detach().clone() for name, parameter in parameters.items()}
     checkpoints = Checkpoints(folder, world)
@@ -217,4 +222,4 @@ def _check_checkpoint(world: World, trained: dict[str, nn.Module], folder: Path)
             raise InputError(f"{folder}: {name} did not come back from a checkpoint as it was saved")
     world.wait()
     if world.is_first:
-        shutil.rmtree(folder)
+        files.remove_folder(folder)

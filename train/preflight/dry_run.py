@@ -8,6 +8,8 @@ import pyarrow as pa
 import torch
 from huggingface_hub import try_to_load_from_cache
 
+from ...shared import files
+from ...shared.files import paths
 from ..checkpoint import pins
 from ..config import TrainRecipe
 from ..costs import flops, memory
@@ -41,10 +43,10 @@ def report(
     selection = checks.open_selection(recipe, outs) if table is None else Selection(table)
     stream = checks.open_stream(recipe, selection)
     back_to = typed.back_to if typed else None
-    request = Request(recipe=recipe, outs=outs, selection=stream.hash, run=Path(run), back_to=back_to, typed=typed)
+    request = Request(recipe=recipe, outs=outs, selection=stream.hash, run=paths.of(run), back_to=back_to, typed=typed)
     if not request.is_done():
         recipe = request.start().record.recipe
-    recipe = pins.locate(recipe, Path(run), pins.read(Path(run)))
+    recipe = pins.locate(recipe, paths.of(run), pins.read(paths.of(run)))
     if recipe.validation.prompts:
         preview.examples(recipe, outs[0], stream)
     checks.check_sizes(recipe)
@@ -64,9 +66,10 @@ def report(
     if recipe.validation.prompts or recipe.logging.sample_every:
         needed += f"; {memory.of_video(recipe, models, world) / 2**30:.0f} while it makes a video"
     lines.append(needed)
-    disk, free = checks.disk_gib(recipe, models, Path(run))
+    disk, free = checks.disk_gib(recipe, models, paths.of(run))
+    room = "" if files.is_remote(run) else f"; {free:.0f} are free"
     lines.append(
-        f"disk    about {disk:.0f} GiB in {run}, for {recipe.checkpoints.keep} checkpoints and the model; {free:.0f} are free"
+        f"disk    about {disk:.0f} GiB in {run}, for {recipe.checkpoints.keep} checkpoints and the model{room}"
     )
     for phase in recipe.phases:
         trained = stages.networks([phase], models)
@@ -81,6 +84,8 @@ def _describe_base(base: str) -> str:
     if Path(base).is_dir():
         size = sum(path.stat().st_size for path in Path(base).rglob("*.safetensors")) / 1e9
         return f"model   {base}: {size:.1f} GB of weights in this folder"
+    if files.is_remote(base):
+        return f"model   {base}: is read from its bucket"
     if "/" not in base:
         return f"model   {base}: random weights, nothing to load"
     is_cached = isinstance(try_to_load_from_cache(base, "transformer/config.json"), str)

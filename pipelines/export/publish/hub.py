@@ -8,6 +8,7 @@ from typing import Any, Literal
 
 from ....shared.config import digest
 from ....shared.errors import InputError
+from ....shared.files import paths
 from ....shared.output import record
 from .. import upgrade
 
@@ -78,10 +79,10 @@ def upload(folder: str | Path, name: str, kind: Kind, extra: Mapping[str, bytes]
             api.delete_files(name, old, repo_type=kind)
 
 
-def model_folder(run: str) -> Path:
+def model_folder(run: str) -> paths.AnyPath:
     """The training run in the folder `run`; if there is none, the model `USER/NAME` or `hf://USER/NAME` from the hub."""
     name = run.removeprefix("hf://")
-    folder = Path(run)
+    folder = Path(run) if run.startswith("hf://") else paths.of(run)
     if not folder.exists() and _NAME.fullmatch(name):
         from huggingface_hub import snapshot_download
 
