@@ -3,7 +3,7 @@
 import logging
 import os
 from collections.abc import Sequence
-from pathlib import Path
+from contextlib import suppress
 from typing import Annotated, Any, ClassVar, TypeVar
 
 from pydantic import model_validator
@@ -33,6 +33,7 @@ from ..shared import config, output
 from ..shared.config import Config, load
 from ..shared.config.store import Store
 from ..shared.errors import InputError
+from ..shared.files import paths
 from ..shared.old_names import OldOptions
 from ..shared.output import kinds
 from ..shared.plugins import Kinds, defined_in, with_installed
@@ -49,7 +50,7 @@ from ..train.experiments.recipes import (
     SMALL,
     TINY,
 )
-from . import sources, upgrade
+from . import path_options, sources, upgrade
 from .engine.config import Fleet
 from .engine.manifest import saved_recipe
 from .engine.workers.pool import this_machine
@@ -226,7 +227,9 @@ def annotate_recipe(
         raise InputError(f"--set {wrong}: SOURCE names no dataset, so it has no such option")
     kind = [f"source.kind={named[0]}"] if named else []
     base = _base(name_or_file, ANNOTATE) if isinstance(name_or_file, str) else name_or_file
-    return load(AnnotateRecipe, base, [*kind, *overrides], advise=isinstance(name_or_file, str))
+    recipe = load(AnnotateRecipe, base, [*kind, *overrides], advise=isinstance(name_or_file, str))
+    path_options.check(recipe)
+    return recipe
 
 
 def for_source(recipe: AnnotateRecipe, source: str) -> AnnotateRecipe:
@@ -273,18 +276,27 @@ TRAIN |= {old: TRAIN[new] for old, new in upgrade.TRAIN_RECIPES.items()}
 
 def train_recipe(name_or_file: str, overrides: Sequence[str]) -> TrainRecipe:
     """A built-in recipe or a YAML file, with `--set` overrides."""
-    return load(TrainRecipe, _base(name_or_file, TRAIN), overrides, advise=True)
+    recipe = load(TrainRecipe, _base(name_or_file, TRAIN), overrides, advise=True)
+    path_options.check(recipe)
+    return recipe
 
 
 def recipe_of_run(run: str, name_or_file: str, overrides: Sequence[str]) -> TrainRecipe:
     """The recipe for training in the folder `run`. If it was begun, it keeps its options; `--set` or a YAML file changes them."""
     base = _base(name_or_file, TRAIN)
-    saved = Path(run) / "recipe.yaml"
-    if isinstance(base, TrainRecipe) and saved.exists() and output.kind_of(run) is kinds.TRAINING:
+    saved = paths.of(run) / "recipe.yaml"
+    is_begun = saved.exists() and output.kind_of(run) is kinds.TRAINING
+    if isinstance(base, TrainRecipe) and is_begun:
         base = saved
         if os.environ.get("RANK", "0") == "0":
             log.info(f"{run} resumes with the options that it began with ({saved}), and those of --set")
-    return load(TrainRecipe, base, overrides)
+    recipe = load(TrainRecipe, base, overrides)
+    before = None
+    if is_begun:
+        with suppress(InputError):  # a recipe file may stand in for a damaged one
+            before = load(TrainRecipe, saved)
+    path_options.check(recipe, before)
+    return recipe if before is None else path_options.spelled_as(before, recipe)
 
 
 def dump_recipe(command: str, name_or_file: str | None, overrides: Sequence[str]) -> str:
@@ -299,10 +311,9 @@ def dump_recipe(command: str, name_or_file: str | None, overrides: Sequence[str]
     return f"# Save this as my.yaml, change it, and use it: worldreel {command} {arguments} --recipe my.yaml\n\n{text}"
 
 
-def _base(name_or_file: str, built_in: dict[str, R]) -> R | Path:
+def _base(name_or_file: str, built_in: dict[str, R]) -> R | paths.AnyPath:
     if name_or_file in built_in:
         return built_in[name_or_file]
-    path = Path(name_or_file)
-    if path.suffix in (".yaml", ".yml"):
-        return path
+    if name_or_file.endswith((".yaml", ".yml")):
+        return paths.of(name_or_file)
     raise InputError(f"recipe {name_or_file!r}: expected one of {', '.join(built_in)}, or a .yaml file")

@@ -6,7 +6,7 @@ import typer
 
 from ...shared.errors import InputError
 from ...shared.process import terminal
-from .common import RESULTS, Clip, Out, app
+from .common import LOCAL, RESULTS, Clip, Out, app
 
 Kept = Annotated[bool, typer.Option("--kept", help="Only the clips and frames that curate kept.")]
 Commercial = Annotated[bool, typer.Option("--commercial", help="Only clips licensed for commercial use.")]
@@ -63,7 +63,9 @@ def look(
         str | None, typer.Option(help="Another annotated folder with the same clip, such as its ground truth.")
     ] = None,
     ply: Annotated[str | None, typer.Option(help="Also write the points to this .ply file.")] = None,
-    rerun: Annotated[str | None, typer.Option(help="Also write all labels to this .rrd file, for rerun.")] = None,
+    rerun: Annotated[
+        str | None, LOCAL, typer.Option(help="Also write all labels to this .rrd file, for rerun.")
+    ] = None,
 ) -> None:
     """Write a web page that shows a clip or shot in 3-D, with its labels as videos and its verdict. It opens without a server."""
     from ..export import viewer

@@ -3,38 +3,55 @@
 import functools
 import inspect
 from collections.abc import Callable
-from typing import Annotated, Any
+from typing import Annotated, Any, get_args
 
 import typer
 
 from ...shared.errors import InputError
 from ...shared.version import version
 
+LOCAL = "local"
+"""Marks an argument that must be on a disk, as in `Annotated[str, LOCAL, typer.Option()]`. Other paths may be in a bucket."""
+
 
 class Commands(typer.Typer):
-    """Refuses empty arguments: in `worldreel curate "$OUT"` without the variable, OUT would be the root of the disk."""
+    """Checks the arguments of every command before it begins."""
 
     def command(self, *args: Any, **options: Any) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
         register = super().command(*args, **options)
 
         def add(function: Callable[..., Any]) -> Callable[..., Any]:
-            register(_refuse_empty(function))
+            register(_with_checks(function))
             return function
 
         return add
 
 
-def _refuse_empty(function: Callable[..., Any]) -> Callable[..., Any]:
-    defaults = {name: parameter.default for name, parameter in inspect.signature(function).parameters.items()}
+def _with_checks(function: Callable[..., Any]) -> Callable[..., Any]:
+    parameters = inspect.signature(function).parameters
 
     @functools.wraps(function)
     def checked(**arguments: Any) -> Any:
-        for name, value in arguments.items():
-            if "" in (value if isinstance(value, list) else [value]) and defaults[name] != "":
-                raise InputError(f"{name.strip('_').upper()} is empty, expected a value")
-        return function(**arguments)
+        return function(**{name: _check(value, parameters[name]) for name, value in arguments.items()})
 
     return checked
+
+
+def _check(value: Any, parameter: inspect.Parameter) -> Any:
+    """Returns the value with `file://` and `~/` expanded. Raises InputError if it is empty, or an address that must be local."""
+    from ...shared.files import paths
+
+    if isinstance(value, list):
+        return [_check(each, parameter) for each in value]
+    if not isinstance(value, str):
+        return value
+    name = parameter.name.strip("_").upper()
+    if not value and parameter.default != "":  # with an unset variable, "$OUT" would be the root of the disk
+        raise InputError(f"{name} is empty, expected a value")
+    value = paths.expand(value)
+    if LOCAL in get_args(parameter.annotation):
+        paths.require_local(value, name)
+    return value
 
 
 UsageError: Any = typer.BadParameter.__base__

@@ -6,6 +6,7 @@ import typer
 
 from ...shared.errors import InputError
 from .common import (
+    LOCAL,
     Address,
     CurateWith,
     Json,
@@ -18,8 +19,8 @@ from .common import (
     evaluate_app,
 )
 
-Inception = Annotated[str | None, typer.Option(help="Inception network as TorchScript, for FID.")]
-I3D = Annotated[str | None, typer.Option(help="I3D network as TorchScript, for FVD.")]
+Inception = Annotated[str | None, LOCAL, typer.Option(help="Inception network as TorchScript, for FID.")]
+I3D = Annotated[str | None, LOCAL, typer.Option(help="I3D network as TorchScript, for FVD.")]
 
 
 @evaluate_app.command(rich_help_panel="Check labels and thresholds")
@@ -46,6 +47,7 @@ def calibrate(
     ] = None,
     filmed: Annotated[
         str | None,
+        LOCAL,
         typer.Option(
             help="Compare them with filmed ground truth in this folder: DAVIS, TUM RGB-D, 7-Scenes, KITTI, your own."
         ),
@@ -57,6 +59,7 @@ def calibrate(
     set_: SetCurate = [],  # noqa: B006
 ) -> None:
     """Measure how well the checks of `curate` find wrong labels: corrupted on purpose, or the errors of an annotator."""
+    from ...shared.files import paths
     from .. import recipes
     from ..evaluate.thresholds import run
 
@@ -66,6 +69,7 @@ def calibrate(
     if filmed is None and (static or held_out):
         raise InputError("--static and --held-out name filmed sequences, expected --filmed FOLDER with them")
     if filmed is not None:
+        paths.require_local(clips, "with --filmed, CLIPS")
         run.compare_with_filmed(clips, filmed, config, to, static=static, held_out=held_out)
     elif reviews is not None:
         run.compare_with_reviews(clips, reviews, config, to)
@@ -106,10 +110,12 @@ def evaluate_model(
     recipe: Annotated[str, typer.Option(help=JudgeWith)] = "embedded",
     set_: SetAnnotate = [],  # noqa: B006
     json_: Json = None,
-    subject: Annotated[str | None, typer.Option(help="DINO weights. Default here and below: the fetched ones.")] = None,
-    background: Annotated[str | None, typer.Option(help="CLIP weights, for background consistency.")] = None,
-    image_background: Annotated[str | None, typer.Option(help="DreamSim folder, for i2v background.")] = None,
-    interpolator: Annotated[str | None, typer.Option(help="AMT weights, for motion smoothness.")] = None,
+    subject: Annotated[
+        str | None, LOCAL, typer.Option(help="DINO weights. Default here and below: the fetched ones.")
+    ] = None,
+    background: Annotated[str | None, LOCAL, typer.Option(help="CLIP weights, for background consistency.")] = None,
+    image_background: Annotated[str | None, LOCAL, typer.Option(help="DreamSim folder, for i2v background.")] = None,
+    interpolator: Annotated[str | None, LOCAL, typer.Option(help="AMT weights, for motion smoothness.")] = None,
     fid: Inception = None,
     fvd: I3D = None,
     real: Annotated[
@@ -118,7 +124,7 @@ def evaluate_model(
     ] = None,
     fvd_frames: Annotated[int, typer.Option(min=1, help="FVD looks at this many first frames of each clip.")] = 16,
     images: Annotated[
-        str | None, typer.Option(help="The input images, named like the videos. Generated clips have their own.")
+        str | None, LOCAL, typer.Option(help="The input images, named like the videos. Generated clips have their own.")
     ] = None,
 ) -> None:
     """Measure motion, image quality and geometry of generated clips, in the layout of the paper's tables.

@@ -4,14 +4,14 @@ from typing import Annotated
 
 import typer
 
-from .common import JudgeWith, Out, SetSweep, SetTrain, evaluate_app
+from .common import LOCAL, JudgeWith, Out, SetSweep, SetTrain, evaluate_app
 from .evaluate import I3D, Inception
 
 
 @evaluate_app.command(rich_help_panel="Experiments")
 def ablate(
     out: Out,
-    folder: Annotated[str, typer.Argument(help="The folder to write the runs, the table and the plot to.")],
+    folder: Annotated[str, LOCAL, typer.Argument(help="The folder to write the runs, the table and the plot to.")],
     recipe: Annotated[str, typer.Option(help="tiny, small, medium, paper, or a .yaml file.")] = "small",
     arms: Annotated[str, typer.Option(help="Names of the variants to train, separated by commas.")] = (
         "base_finetuned,without_geometry_latent,without_joint,frozen_backbone,full"
@@ -47,7 +47,7 @@ def ablate(
 @evaluate_app.command(rich_help_panel="Experiments")
 def sweep(
     out: Out,
-    folder: Annotated[str, typer.Argument(help="The folder to write the runs, the table and the plot to.")],
+    folder: Annotated[str, LOCAL, typer.Argument(help="The folder to write the runs, the table and the plot to.")],
     recipe: Annotated[str, typer.Option(help="default, or a .yaml file such as FOLDER/sweep.yaml.")] = "default",
     set_: SetSweep = [],  # noqa: B006
 ) -> None:

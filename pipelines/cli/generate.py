@@ -5,7 +5,7 @@ from typing import Annotated, Literal
 import typer
 
 from ...shared.process import terminal
-from .common import RESULTS, app
+from .common import LOCAL, RESULTS, app
 
 
 @app.command(rich_help_panel=RESULTS)
@@ -18,7 +18,7 @@ def generate(
             "write.",
         ),
     ],
-    image: Annotated[str | None, typer.Option(help="The image that the video starts with.")] = None,
+    image: Annotated[str | None, LOCAL, typer.Option(help="The image that the video starts with.")] = None,
     prompt: Annotated[str, typer.Option(help="What happens in the video.")] = "",
     table: Annotated[
         str | None,
@@ -118,7 +118,7 @@ def generate(
 
 
 @app.command(rich_help_panel=RESULTS)
-def demo(folder: Annotated[str, typer.Argument(help="The folder to write.")] = "demo") -> None:
+def demo(folder: Annotated[str, LOCAL, typer.Argument(help="The folder to write.")] = "demo") -> None:
     """Annotate, curate, train and generate once, on three filmed clips that ship with packages. Needs no GPU."""
     from ..demo.run import run_demo
 

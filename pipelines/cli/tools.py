@@ -5,6 +5,7 @@ from typing import Annotated
 import typer
 
 from .common import (
+    LOCAL,
     Address,
     Commands,
     Inline,
@@ -90,7 +91,7 @@ def check_cluster(
 @tools_app.command("cache-text", rich_help_panel=_PREPARE)
 def cache_text(
     out: Out,
-    folder: Annotated[str, typer.Argument(help="The folder to write the embeddings to.")],
+    folder: Annotated[str, LOCAL, typer.Argument(help="The folder to write the embeddings to.")],
     recipe: Annotated[str, typer.Option(help="The training recipe that names the text encoder.")] = "paper",
     set_: SetTrain = [],  # noqa: B006
 ) -> None:

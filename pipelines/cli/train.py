@@ -13,7 +13,7 @@ def train(
         list[str],
         typer.Argument(
             metavar="OUT... RUN",
-            help="One or more annotated folders (paths, s3:// or gs://), and the folder of the training run.",
+            help="One or more annotated folders, and the folder of the training run: paths, s3:// or gs://.",
         ),
     ],
     recipe: Annotated[

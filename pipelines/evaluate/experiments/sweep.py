@@ -24,6 +24,7 @@ from ....curate.verdicts import reviews
 from ....shared import files, output, shards
 from ....shared.config import Config, dump, load
 from ....shared.errors import InputError
+from ....shared.files import paths
 from ....shared.old_names import OldOptions, below
 from ....shared.output import kinds
 from ....shared.process import device
@@ -92,7 +93,9 @@ class SweepRecipe(Config):
 
 def sweep_recipe(name_or_file: str, overrides: Sequence[str]) -> SweepRecipe:
     """`default` or a YAML file, with `--set` overrides."""
-    return load(SweepRecipe, SweepRecipe() if name_or_file == "default" else Path(name_or_file), overrides, advise=True)
+    return load(
+        SweepRecipe, SweepRecipe() if name_or_file == "default" else paths.of(name_or_file), overrides, advise=True
+    )
 
 
 class Point(Config):

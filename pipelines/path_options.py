@@ -1,0 +1,56 @@
+"""The options of recipes that name files: which must be on a disk, and when two spellings mean the same."""
+
+from functools import reduce
+
+from ..annotate.cameras.vipe import Vipe
+from ..annotate.depth.geometry_crafter import GeometryCrafter
+from ..annotate.depth.moge2 import MoGe2
+from ..annotate.depth.transformers import Transformers
+from ..annotate.flow.sea_raft import SeaRaft
+from ..annotate.motion.options import Motion
+from ..annotate.text.embedding import Embedding
+from ..annotate.text.transformers import TransformersCaptioner
+from ..shared import config, files
+from ..shared.config import Config
+from ..shared.files import paths
+from ..train.config.model import TextConfig
+from ..train.config.run import Reading, TrainRecipe, Validating
+
+_LOCAL: dict[type[Config], tuple[str, ...]] = {
+    Vipe: ("python", "weights_dir"),
+    Transformers: ("model",),
+    Motion: ("detector",),
+    Embedding: ("model",),
+    TransformersCaptioner: ("model",),
+    TextConfig: ("folder",),
+    Reading: ("cache",),
+    Validating: ("prompts",),
+    TrainRecipe: ("latent_cache",),
+}
+_LOCAL_OR_WEB: dict[type[Config], str] = {GeometryCrafter: "moge_weights", MoGe2: "weights", SeaRaft: "weights"}
+_FIXED_IN_A_RUN = ("model.base", "model.vae", "model.text.folder")
+
+
+def check(options: Config, saved: Config | None = None, prefix: str = "") -> None:
+    """Raises InputError if an option that needs a disk has an address.
+
+    A value that a run has `saved` passes, because earlier releases took an address for the name of a local folder.
+    """
+    for name, value in options:
+        before = getattr(saved, name, None)
+        if isinstance(value, Config):
+            check(value, before, f"{prefix}{name}.")
+        elif isinstance(value, str) and value != before:
+            is_local = name in _LOCAL.get(type(options), ())
+            if is_local or (name == _LOCAL_OR_WEB.get(type(options)) and not files.is_web(value)):
+                paths.require_local(value, prefix + name)
+
+
+def spelled_as(saved: TrainRecipe, recipe: TrainRecipe) -> TrainRecipe:
+    """The recipe with a run's own spelling of the paths that the run must keep."""
+    overrides = []
+    for option in _FIXED_IN_A_RUN:
+        before, now = (str(reduce(getattr, option.split("."), each)) for each in (saved, recipe))
+        if before != now and paths.is_same(before, now):
+            overrides.append(f"{option}={config.to_inline_yaml(before)}")
+    return config.load(TrainRecipe, recipe, overrides) if overrides else recipe
