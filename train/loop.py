@@ -22,7 +22,7 @@ from ..shared.files import local_copy, paths
 from ..shared.output import kinds
 from ..shared.process import signals
 from ..shared.shards.index import WORDS
-from .checkpoint import export, pins
+from .checkpoint import export, lineage, pins
 from .checkpoint.checkpoints import Checkpoints, upgrade_all
 from .config import Autoencoder, Phase, Reading, Rendering, TrainRecipe
 from .config.recipes import PAPER
@@ -155,6 +155,7 @@ class _Trainer:
         with world.together():
             if world.is_first:
                 self.record.pins = pins.secure(recipe.model, self.folder, self.record.pins)
+                lineage.remember(self.record, request.outs)
         self.record.pins = world.gather(self.record.pins)[0]
         checks.check_sizes(pins.locate(recipe, self.folder, self.record.pins))
         self.record.fps = recipe.model.fps or stream.fps

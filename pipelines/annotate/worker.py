@@ -21,6 +21,7 @@ from ...shared.clip import AnnotatedClip
 from ...shared.errors import InputError, UnreadInput
 from ...shared.files import addresses
 from ...shared.process.clock import Clock
+from ...shared.shards import sketch
 from ..engine import packing
 from ..engine.shard import read_source_hash, write_source_hash
 from ..engine.tasks import Task
@@ -216,6 +217,7 @@ class TaskRunner:
         clip = self._labeler(clip, clock, read_earlier)
         key = redo.work_key(clip.id, read_source_hash(to.rpartition("/")[0], listed), self._recipe)
         row = shards.index_row(clip, dataset=listed.dataset, work_key=key, annotator_licences=licences)
+        row |= sketch.columns(clip)
         members = shards.encode(clip, self._recipe.store, truth=source.truth)
         clock.lap("encode")
         shards.write_artifact(to, clip.id, members, row)

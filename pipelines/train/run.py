@@ -1,7 +1,6 @@
 """`worldreel train` and `worldreel tools cache-text`."""
 
 from collections.abc import Sequence
-from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -14,11 +13,10 @@ from ...shared.process import device
 from ...shared.process.terminal import number
 from ...train import bases, loop
 from ...train.bases import snapshot
-from ...train.checkpoint import pins
 from ...train.config import TrainRecipe
 from ...train.data import clips, prompts
 from ...train.encoding import text_encoders
-from ...train.models import origin, parts
+from ...train.models import origin, parts, text_cache
 from ...train.preflight import dry_run
 from ...train.request import Command
 from ..engine.cluster import ranks as ray_ranks
@@ -99,19 +97,14 @@ def cache_text(out: str, folder: str, recipe: TrainRecipe) -> None:
     clips.check_current(out)
     selection = clips.Selection(out, shards_elsewhere=True)  # no shard is read
     captions = sorted(set(prompts.of_selection(selection, recipe)))
-    encoder = parts.text_encoder(origin.inherit(recipe).model)
+    model = origin.inherit(recipe).model
+    encoder = parts.text_encoder(model)
     assert isinstance(encoder, text_encoders.T5)
     encoder.encoder.to(device.announce(is_large=bases.is_published(recipe.model.base)))
     if too_long := prompts.describe_long(captions, encoder.fits):
         print(too_long)
     with output.write(folder, kinds.TEXT_CACHE):
-        stored = None
-        with suppress(InputError):  # the cache is new
-            stored = text_encoders.CachedText(Path(folder))([""])
-        if stored is not None and not pins.is_same_embedding(encoder([""]).cpu(), stored):
-            raise InputError(
-                f"{folder}: holds the embeddings of another text encoder than this recipe's; choose another folder"
-            )
+        text_cache.claim(Path(folder), encoder, model)
         text_encoders.cache_text(encoder, captions, Path(folder))
     print(
         f"{number(len(captions), 'caption')} in {folder}; train with --set model.text.kind=cached --set model.text.folder={folder}"
