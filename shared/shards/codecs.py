@@ -35,6 +35,7 @@ VERSION = 1
 """The format version of compact members. Readers refuse a newer one."""
 
 LOG_STEP = 1e-3
+COARSE_FLOW_STEP_PX = 1 / 16
 FLOW_STEP_PX = 1 / 64
 FINE_FLOW_STEP_PX = 1 / 1024
 _CENTER = 32768  # the u16 code of a flow of 0
@@ -87,13 +88,16 @@ def decode_depth(data: bytes) -> Float32[np.ndarray, "T H W"]:
     return z
 
 
-def encode_flow(flow: Float32[np.ndarray, "P H W 2"], *, fine: bool = False) -> bytes:
+def encode_flow(flow: Float32[np.ndarray, "P H W 2"], *, fine: bool = False, coarse: bool = False) -> bytes:
     """Encodes flow to within 1/128 px if no component exceeds 511.9 px; the error doubles for twice the length, and so on.
 
-    `fine`: 1/2048 px up to 31.9 px, and so on. Raises InputError if flow is not finite.
+    `fine`: 1/2048 px up to 31.9 px, and so on. `coarse`: 1/32 px, far below the error of an estimate.
+    Raises InputError if flow is not finite.
     """
     largest = _largest_magnitude(flow)
     step = FINE_FLOW_STEP_PX if fine else FLOW_STEP_PX
+    if coarse:
+        step = COARSE_FLOW_STEP_PX
     while largest > step * (_CENTER - 1):
         step *= 2
 

@@ -76,7 +76,8 @@ _ADDED = {"motion.unknown": "motion.dynamic"}
 def encode(clip: AnnotatedClip, store: Store, truth: str = "") -> dict[str, bytes]:
     """The clip's members by suffix, in the order of the tar. Raises InputError for values that cannot be encoded.
 
-    Depth and flow from the source `truth` are ground truth, and are stored with finer steps than estimates.
+    Depth and flow from the source `truth` are ground truth, and are stored with finer steps. Flow that a stage estimated is
+    stored with coarser ones, because it is most of a clip's bytes.
     """
     exact = store.codec == "plain"
     slots = {slot: part for slot in _SLOTS if (part := getattr(clip, slot)) is not None}
@@ -86,9 +87,12 @@ def encode(clip: AnnotatedClip, store: Store, truth: str = "") -> dict[str, byte
     members = {"rgb.mp4": codecs.encode_rgb(clip.rgb, clip.fps, 0 if exact else store.rgb_crf)}
     if clip.cameras is not None:
         members["cameras.npz"] = codecs.encode_cameras(clip.cameras.world_from_cam, clip.cameras.intrinsics)
+    has_estimated_flow = any("flow" in stage.get("labels", ()) for stage in clip.provenance.values())
     for name, array in arrays.items():
         fine = bool(truth) and slots[name.partition(".")[0]].source == truth
-        members[f"{name}.{'npy' if exact else 'wrz'}"] = _encode_array(clip.id, name, array, exact, fine)
+        members[f"{name}.{'npy' if exact else 'wrz'}"] = _encode_array(
+            clip.id, name, array, exact, fine, has_estimated_flow
+        )
     if clip.overlay is not None:
         members[f"overlay.{'npy' if exact else 'wrz'}"] = _encode_array(clip.id, "overlay", clip.overlay, exact, False)
     if clip.input_image is not None:
@@ -250,12 +254,16 @@ def _arrays(slot: str, part: Any) -> dict[str, np.ndarray]:
     return {f"{slot}.{name}": getattr(part, name) for name in names}
 
 
-def _encode_array(clip_id: str, name: str, array: np.ndarray, exact: bool, fine: bool) -> bytes:
+def _encode_array(
+    clip_id: str, name: str, array: np.ndarray, exact: bool, fine: bool, coarse_flow: bool = False
+) -> bytes:
     stem = _stem(f"{name}.wrz")
     encode, _ = _COMPACT[stem]
     try:
         if exact:
             return codecs.encode_plain(array)
+        if coarse_flow and not fine and encode is codecs.encode_flow:
+            return codecs.encode_flow(array, coarse=True)
         return encode(array, fine=True) if fine and stem in _FINE else encode(array)
     except ValueError as error:
         raise InputError(f"{clip_id}: {name}: {error}") from None

@@ -17,6 +17,7 @@ import pyarrow as pa
 import pytest
 from pyarrow import parquet
 
+from worldreel.annotate.datasets.synthetic import rooms
 from worldreel.shared import files, shards
 from worldreel.shared.clip import AnnotatedClip, Points
 from worldreel.shared.errors import InputError
@@ -434,3 +435,13 @@ def test_the_golden_shard_is_readable_for_ever(golden: dict) -> None:
     rows = shards.read_index(GOLDEN).to_pylist()
     assert [(row["clip_id"], row["status"], row["reason"]) for row in rows][1] == ("c9d0", "screened", "too dark")
     assert sum(path.stat().st_size for path in GOLDEN.glob("golden-*")) < 62_000
+
+
+@pytest.mark.parametrize(
+    ("is_estimated", "truth", "error_px"), [(True, "", 1 / 32), (False, "", 1 / 128), (False, "rooms", 1 / 2048)]
+)
+def test_only_estimated_flow_is_stored_coarsely(is_estimated: bool, truth: str, error_px: float) -> None:
+    room = rooms.clip(0, frames=5, height=16, width=24)
+    room = room.with_(provenance={"flow": {"labels": ["flow", "key_flow"]}} if is_estimated else {})
+    stored = shards.decode(room.id, shards.encode(room, shards.Store(), truth=truth))
+    assert np.abs(stored.flow.forward - room.flow.forward).max() == pytest.approx(error_px, rel=0.1)
