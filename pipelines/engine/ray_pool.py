@@ -36,6 +36,8 @@ _ROOT = Path(__file__).resolve().parents[2]
 """The folder of our packages. Ray's processes import from the folder in which it starts, and a user's may hold a `random.py`."""
 _OBJECT_STORE_BYTES = 80_000_000
 """The size of Ray's object store: the minimum that it accepts. Only paths and numbers pass through it."""
+_MAX_TMPDIR_BYTES = 35
+"""The path of a socket may have 103 bytes on macOS, of which Ray's own names take 68."""
 _FOLDERS = (
     "AWS_CA_BUNDLE",
     "GOOGLE_APPLICATION_CREDENTIALS",
@@ -213,6 +215,8 @@ def connect(address: str | None) -> tuple[Any, bool]:
     os.environ.setdefault("RAY_ENABLE_AUTO_CONNECT", "0")  # otherwise Ray starts on this machine when a cluster is gone
     if address is None:  # then Ray listens to this machine only, on Linux too
         os.environ.setdefault("RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER", "0")
+        if len(os.fsencode(os.environ.get("TMPDIR", ""))) > _MAX_TMPDIR_BYTES:
+            os.environ.setdefault("RAY_TMPDIR", "/tmp")
     import ray
 
     if ray.is_initialized():
