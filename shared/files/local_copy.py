@@ -11,6 +11,7 @@ import shutil
 from collections.abc import Callable, Collection, Iterator, Sequence
 from fnmatch import fnmatchcase
 from pathlib import Path
+from typing import TextIO
 
 from .. import files
 from ..errors import InputError, NotFound
@@ -56,6 +57,23 @@ def send(folder: AnyPath, patterns: Sequence[str] = ("*",)) -> None:
             _update(_upload, str(folder / name))
 
 
+@contextlib.contextmanager
+def alone(folder: AnyPath) -> Iterator[None]:
+    """Lets one process of this machine at a time derive files in the copy of a bucket's folder."""
+    with _open_stamps(place(folder)) if isinstance(folder, BucketPath) else contextlib.nullcontext():
+        yield
+
+
+@contextlib.contextmanager
+def _open_stamps(copy: Path) -> Iterator[TextIO]:
+    """The locked file that describes the last transfer of a copy."""
+    path = cache_folder() / "buckets" / "stamps" / _hash(str(copy))
+    path.parent.mkdir(parents=True, exist_ok=True)
+    with path.open("a+") as stamps, system.locked(stamps.fileno()):
+        stamps.seek(0)
+        yield stamps
+
+
 def _list(folder: AnyPath, patterns: Sequence[str]) -> Iterator[str]:
     """The names of the files that match. Only subfolders that a pattern names are listed."""
 
@@ -74,17 +92,13 @@ def _list(folder: AnyPath, patterns: Sequence[str]) -> Iterator[str]:
 def _update(transfer: Callable[[str, Path], str], uri: str) -> None:
     """Calls `transfer` unless the file and its copy are as the last transfer left them. The ranks of a machine take turns."""
     copy = place(BucketPath(uri))
-    path = cache_folder() / "buckets" / "stamps" / _hash(str(copy))
-    with files.explain_errors(copy, "write"):
-        path.parent.mkdir(parents=True, exist_ok=True)
-        with path.open("a+") as stamps, system.locked(stamps.fileno()):
-            stamps.seek(0)
-            with contextlib.suppress(NotFound, FileNotFoundError):
-                if stamps.read() == f"{_stamp(copy)} {files.identity(uri)}":
-                    return
-            stamps.truncate(0)
-            stamps.write(transfer(uri, copy))
-            stamps.flush()
+    with files.explain_errors(copy, "write"), _open_stamps(copy) as stamps:
+        with contextlib.suppress(NotFound, FileNotFoundError):
+            if stamps.read() == f"{_stamp(copy)} {files.identity(uri)}":
+                return
+        stamps.truncate(0)
+        stamps.write(transfer(uri, copy))
+        stamps.flush()
 
 
 def _download(uri: str, copy: Path) -> str:

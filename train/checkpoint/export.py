@@ -41,6 +41,11 @@ def folder(run: AnyPath, step: int | None = None) -> Path:
         return finished
     if step is None and (finished / TRAINING).exists():
         return snapshot.fetch(str(finished), ["*"])
+    with local_copy.alone(run):
+        return _of_checkpoint(run, step)
+
+
+def _of_checkpoint(run: AnyPath, step: int | None) -> Path:
     checkpoints.upgrade_all(run / "checkpoints")
     checkpoint = checkpoints.find(run / "checkpoints", step)
     path = local_copy.place(run) / f"model-{int(checkpoint.name)}"
@@ -86,7 +91,7 @@ def abandon_after(run: AnyPath, step: int, target: Output | None = None) -> None
 
 
 def settle(run: AnyPath) -> None:
-    """Moves the files of a model into place, if its trainer was killed just after it had committed them."""
+    """Completes or undoes the upload of a model whose trainer was killed."""
     if not output.is_settled(run):
         with output.write(run, kinds.TRAINING):
             pass
