@@ -5,11 +5,13 @@ It can be killed at any time; the same command resumes where it stopped.
 
 import logging
 from collections.abc import Callable
+from contextlib import nullcontext
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from ...shared import config, files, output
 from ...shared.errors import InputError
+from ...shared.files import memo
 from ...shared.output import Output, kinds
 from ...shared.process import terminal
 from ...shared.process.terminal import number
@@ -99,7 +101,7 @@ def annotate(
     if not redo:
         _refuse_other_recipe(out, recipe)
 
-    with folder.write(out) as target:
+    with manifest.remembered(out), folder.write(out) as target:
         files.check_writable(out)
         run, earlier = _choose_run(target, source, recipe, redo=redo)
         changed = changes.follow(listing, target)
@@ -133,7 +135,9 @@ def annotate(
 def _check_before_writing(listing: sources.Listing, out: str, recipe: "AnnotateRecipe", *, on_cluster: bool) -> None:
     """Raises InputError if the source, an annotator, OUT or this machine cannot be used."""
     try:
-        sources.check(listing, writes_captions=any("caption" in stage.provides for stage in recipe.plan.stages))
+        is_bucket_folder = listing.source.startswith("s3://") and files.is_folder(listing.source)
+        with memo.remembered(listing.source) if is_bucket_folder else nullcontext():
+            sources.check(listing, writes_captions=any("caption" in stage.provides for stage in recipe.plan.stages))
     except files.NotFound:
         if not files.exists(files.join(out, "recipe.yaml")):  # an OUT whose videos are all done needs no source
             raise
@@ -188,6 +192,7 @@ def _label_batches(
         remove_leftovers(place, keep=batches.is_open)
 
     def start() -> WorkerPool:
+        memo.stop()  # workers write to OUT
         pool = start_pool()
         preflight.check_room(folders.artifacts, clip_bytes, len(pool.workers))
         return pool

@@ -51,7 +51,7 @@ def count(out: str) -> SourceTime:
     time = SourceTime()
     folder = files.join(out, "shards")
     columns = ["status", "reason", *(SCORE + name for name in (*TIME_SCORES, UNEVEN))]
-    for table in shards.iter_index(folder, columns) if files.exists(folder) else ():
+    for table in shards.iter_index(out, columns) if files.exists(folder) else ():
         for row in table.to_pylist():
             time.lost.update({cause: row[SCORE + name] for name, cause in _CAUSES.items() if row.get(SCORE + name)})
             if (seconds := row.get(SCORE + SOURCE)) is None:

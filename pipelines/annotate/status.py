@@ -8,6 +8,7 @@ from ...shared.errors import InputError
 from ...shared.output import kinds
 from ...shared.process import terminal
 from .. import upgrade
+from ..engine import manifest
 from ..engine.progress import Progress
 from ..sources import left_out
 from . import source_time
@@ -26,18 +27,20 @@ def command(out: str) -> str:
 
 def show(out: str, *, as_json: bool = False) -> None:
     """Prints the progress of an annotation. Raises InputError if the folder holds none."""
-    kind = output.kind_of(out)
-    if kind not in (None, kinds.ANNOTATION):
-        raise InputError(f"{out}: holds {kind.title}, expected annotated videos or a training run")
-    out = files.absolute(out)
-    progress = upgrade.count_progress(out) or Progress.read(out)
-    is_running = output.is_busy(out, kinds.ANNOTATION)
-    time = source_time.count(out)
+    with manifest.remembered(out):
+        kind = output.kind_of(out)
+        if kind not in (None, kinds.ANNOTATION):
+            raise InputError(f"{out}: holds {kind.title}, expected annotated videos or a training run")
+        out = files.absolute(out)
+        progress = upgrade.count_progress(out) or Progress.read(out)
+        is_running = output.is_busy(out, kinds.ANNOTATION)
+        time = source_time.count(out)
+        on_left_out = list(left_out.describe_saved(out))
     if as_json:
         facts = {"complete": progress.complete, "at_work": is_running, **vars(progress), "source_time": vars(time)}
         print(json.dumps(facts, indent=1))
     else:
-        said = [*lines(progress, is_running, time.lines()), *left_out.describe_saved(out)]
+        said = [*lines(progress, is_running, time.lines()), *on_left_out]
         print("\n".join(map(terminal.plain, said)))
 
 

@@ -54,19 +54,21 @@ def annotate(
     from ...shared.output import kinds
     from .. import recipes
     from ..annotate import captions, run
+    from ..engine import manifest
 
     source = addresses.remember(source)
-    output.check(out, kinds.ANNOTATION)  # before weights are downloaded
-    base: Any = recipe
-    if recipe == "auto":
-        base, why = recipes.choose_and_fetch(out, fetch=not dry_run)
-        print(why, file=sys.stderr)
-    elsewhere = recipes.without_gpu(recipe, out, on_cluster=address is not None)
-    config = recipes.annotate_recipe(base, [*elsewhere, *set_], source)
-    if dry_run:
-        from ..annotate.dry_run import show
+    with manifest.remembered(out):
+        output.check(out, kinds.ANNOTATION)  # before weights are downloaded
+        base: Any = recipe
+        if recipe == "auto":
+            base, why = recipes.choose_and_fetch(out, fetch=not dry_run)
+            print(why, file=sys.stderr)
+        elsewhere = recipes.without_gpu(recipe, out, on_cluster=address is not None)
+        config = recipes.annotate_recipe(base, [*elsewhere, *set_], source)
+        if dry_run:
+            from ..annotate.dry_run import show
 
-        show(source, out, config, limit=limit, on_cluster=address is not None)
-        return
-    print(run.annotate(source, out, config, inline=inline, address=address, retry=retry, redo=redo, limit=limit))
-    captions.report_missing(out, config.plan)
+            show(source, out, config, limit=limit, on_cluster=address is not None)
+            return
+        print(run.annotate(source, out, config, inline=inline, address=address, retry=retry, redo=redo, limit=limit))
+        captions.report_missing(out, config.plan)

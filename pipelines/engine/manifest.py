@@ -11,6 +11,7 @@ import hashlib
 import itertools
 import json
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractContextManager
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
@@ -19,7 +20,8 @@ import numpy as np
 from ...shared import files
 from ...shared.config import digest, read_yaml
 from ...shared.errors import InputError
-from ...shared.files import addresses, stamps
+from ...shared.files import addresses, memo, stamps
+from ...shared.output import record
 from ..sources import Entry
 from ..sources.lists import with_stamps
 from .progress import Progress
@@ -169,6 +171,11 @@ def shard_name(run: str, number: int) -> str:
 def signed_addresses(out: str) -> dict[str, str]:
     """The signed address of each video of OUT that has one, by its public address."""
     return {entry.uri: entry.signed for uri in list_files(out) for _, entry in read(uri) if entry.signed}
+
+
+def remembered(out: str) -> AbstractContextManager[None]:
+    """Within it, the manifest and the other small files of an OUT in a bucket are read once; see `shared.files.memo`."""
+    return memo.remembered(out, "manifest", record.FOLDER)
 
 
 def saved_recipe(out: str) -> dict[str, Any]:

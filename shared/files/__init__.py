@@ -30,7 +30,7 @@ import psutil
 
 from ..errors import InputError, NotFound, StorageError
 from ..process import heartbeat, system
-from . import addresses
+from . import addresses, memo
 from .buckets import (
     Settings,
     Uri,
@@ -211,6 +211,9 @@ def open_input(uri: Uri) -> io.BufferedReader:
         _refuse_broken_link(split(uri)[1])
         with explain_errors(uri, "read"):
             return open(split(uri)[1], "rb")
+    content = memo.content(uri, lambda: _Ranges(uri).readall())
+    if content is not None:
+        return io.BufferedReader(io.BytesIO(content))
     return io.BufferedReader(_Ranges(uri), READ_AHEAD_BYTES)
 
 
@@ -276,6 +279,7 @@ def move(uri: Uri, to: Uri) -> None:
     if size(uri) < _MAX_COPY_BYTES:
         filesystem, path = resolve(uri)
         retry(to, "write", lambda: filesystem.copy_file(path, resolve(to)[1]))
+        _forget(to)
     else:
         with open_input(uri) as file:
             write_whole(to, functools.partial(shutil.copyfileobj, file))
@@ -315,9 +319,9 @@ def remove(uri: Uri) -> None:
         with contextlib.suppress(FileNotFoundError):
             filesystem.delete_file(path)
 
-    if exists(uri):
+    if split(uri)[0] == "s3" or exists(uri):  # on S3, pyarrow asks by itself
         retry(uri, "remove", delete)
-        _remote_handle.cache_clear()
+        _forget(uri)
 
 
 def remove_folder(uri: Uri) -> None:
@@ -334,7 +338,7 @@ def remove_folder(uri: Uri) -> None:
 
     if exists(uri):
         retry(uri, "remove", delete)
-    _remote_handle.cache_clear()
+    _forget(uri)
 
 
 def check_writable(folder: Uri) -> None:
@@ -448,7 +452,7 @@ def _stat(uri: Uri) -> "FileInfo":
     """Returns file information. For a file within a tar, it is that of the tar."""
     within = _MEMBER.fullmatch(os.fspath(uri))
     filesystem, path = resolve(within["tar"] if within else uri)
-    return retry(uri, "read", lambda: filesystem.get_file_info(path))
+    return memo.stat(uri) or retry(uri, "read", lambda: filesystem.get_file_info(path))
 
 
 def _refuse_broken_link(path: str) -> None:
@@ -542,7 +546,8 @@ def _list_remote(folder: str, *, recursive: bool) -> Iterator[tuple[str, str]]:
 
     filesystem, path = resolve(folder)
     selector = fs.FileSelector(path, recursive=recursive)
-    for info in retry(folder, "list", lambda: filesystem.get_file_info(selector)):
+    remembered = None if recursive else memo.listing(folder)
+    for info in remembered or retry(folder, "list", lambda: filesystem.get_file_info(selector)):
         yield info.path[len(path) + 1 :], "" if info.type == fs.FileType.Directory else stamp_of_object(info)
 
 
@@ -688,7 +693,13 @@ def _send(uri: Uri, content: Any) -> None:
         # Signals reach only the main thread. Between two writes, one would close the stream and publish half of the object.
         with ThreadPoolExecutor(1) as thread:
             thread.submit(write).result()
-    _remote_handle.cache_clear()  # it may hold a handle to the object that was replaced
+    _forget(uri)
+
+
+def _forget(uri: Uri) -> None:
+    """Drops what this process knows of a file or folder that it has changed."""
+    _remote_handle.cache_clear()
+    memo.forget(uri)
 
 
 def _is_abandoned(entry: "os.DirEntry[str]") -> bool:

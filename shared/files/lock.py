@@ -22,7 +22,7 @@ from typing import Any
 from .. import files
 from ..errors import InputError
 from ..process import system
-from . import mounts
+from . import memo, mounts
 
 HEARTBEAT_SECONDS = 10.0
 LATE_SECONDS = 30.0
@@ -50,6 +50,7 @@ class Lock:
         if files.is_remote(self._place) or mounts.is_mounted(self._place) or not self._lock.acquire():
             self._lock = _HeartbeatLock(self._folder, self._place)
             self._lock.acquire()
+        memo.forget()  # the last holder may have changed the folder
         return self
 
     def __exit__(self, *error: object) -> None:

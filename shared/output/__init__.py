@@ -18,7 +18,7 @@ from typing import Any, BinaryIO
 
 from .. import files
 from ..errors import InputError, NotFound
-from ..files import mounts, paths
+from ..files import memo, mounts, paths
 from ..files.lock import Lock, is_locked
 from . import checksums, kinds, record
 from .kinds import Kind
@@ -91,9 +91,10 @@ def check(folder: files.Uri, kind: Kind, *, inputs: Iterable[files.Uri] = ()) ->
 def kind_of(folder: files.Uri) -> Kind | None:
     """What a folder holds, by its record or else by the files of earlier releases; None if it is not worldreel's."""
     folder = os.fspath(folder)
-    if not files.is_folder(folder):
-        return None
-    return _recorded_kind(folder) or next((kind for kind in kinds.ALL if kinds.has_mark(folder, kind)), None)
+    with memo.remembered(folder):
+        if not files.is_folder(folder):
+            return None
+        return _recorded_kind(folder) or next((kind for kind in kinds.ALL if kinds.has_mark(folder, kind)), None)
 
 
 def read(folder: files.Uri) -> Record | None:
@@ -108,9 +109,11 @@ def is_busy(folder: files.Uri, kind: Kind) -> bool:
 
 
 def is_settled(folder: files.Uri) -> bool:
-    """False if files of the last commit are not in place yet, so that a library would read a mix of old and new ones."""
+    """False while the files of a change are written or moved: a library that knows no record would read half of them."""
     state = read(folder)
-    return state is None or all(state.uri(name) == files.join(folder, name) for name in state.moves)
+    if state is None:
+        return True
+    return all(state.uses.values()) and all(state.uri(name) == files.join(folder, name) for name in state.moves)
 
 
 def check_file(uri: str, beginning: bytes) -> None:

@@ -64,6 +64,10 @@ def main() -> None:
                 files.write_whole(f"{bucket}/in-{videos}/{seed:03d}.mp4", video.read_bytes())
         print(f"annotate, one machine: {count(lambda videos: annotate(videos, None), _VIDEOS, 2):.1f} requests a clip")
         print(f"annotate, a cluster: {count(lambda videos: annotate(videos, 'cluster'), _VIDEOS, 2):.1f}")
+        for command in (("annotate", f"{bucket}/in-{_VIDEOS[0]}"), ("status",)):
+            server.requests.clear()
+            worldreel(*command, f"{bucket}/None-{_VIDEOS[0]}")
+            print(f"{command[0]} of a finished OUT: {len(server.requests)} requests in all")
         keep = ("--set=keep=flag", "--set=checks.coverage=null", "--set=checks.degenerate=null")
         curate = count(lambda videos: worldreel("curate", f"{bucket}/cluster-{videos}", *keep), _VIDEOS, 2)
         print(f"curate: {curate:.1f}")
