@@ -7,7 +7,6 @@ import shutil
 import subprocess
 import sys
 import time
-import urllib.request
 from collections.abc import Callable, Generator, Iterator
 from pathlib import Path
 
@@ -16,6 +15,7 @@ import pytest
 import torch
 
 from tests.support import type_checks
+from tests.support.servers import minio
 
 torch.set_num_threads(1)
 cv2.setNumThreads(1)
@@ -60,6 +60,13 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.freeze()
         gc.set_threshold(10_000)
         gc.enable()
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Marks the tests that take the fixture `bucket`, or that ask for it in the case of that name."""
+    cases = item.name.partition("[")[2].rstrip("]").split("-")
+    if "bucket" in getattr(item, "fixturenames", ()) or {"bucket", "s3"}.intersection(cases):
+        item.add_marker("bucket")
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
@@ -164,7 +171,11 @@ def trained(once: Once, annotated: Path) -> Path:
 
 @pytest.fixture(scope="session")
 def s3_server() -> Iterator[str]:
-    """The endpoint of a moto server in a process of its own, on a free port of this machine."""
+    """The endpoint of a server on a free port of this machine: MinIO under `make test-buckets`, and otherwise moto."""
+    if minio.VARIABLE in os.environ:
+        with minio.serve() as endpoint:
+            yield endpoint
+        return
     code = (
         "from moto.server import ThreadedMotoServer as S; s = S(ip_address='127.0.0.1', port=0); s.start();"
         "print(); print(s.get_host_and_port()[1], flush=True); import threading; threading.Event().wait()"
@@ -179,15 +190,9 @@ def s3_server() -> Iterator[str]:
 
 
 @pytest.fixture
-def bucket(s3_server: str, monkeypatch: pytest.MonkeyPatch) -> str:
-    """An empty bucket, reached through the usual environment variables."""
-    name = f"b{os.getpid()}-{time.time_ns()}"
-    urllib.request.urlopen(urllib.request.Request(f"{s3_server}/{name}", method="PUT")).close()
-    for variable, value in {
-        "AWS_ENDPOINT_URL": s3_server,
-        "AWS_ACCESS_KEY_ID": "someone",
-        "AWS_SECRET_ACCESS_KEY": "something",
-        "AWS_EC2_METADATA_DISABLED": "true",
-    }.items():
+def bucket(s3_server: str, monkeypatch: pytest.MonkeyPatch, tmp_path_factory: pytest.TempPathFactory) -> str:
+    """An empty bucket, reached through the usual environment variables, and an empty cache for the copies of its files."""
+    settings = {"AWS_ENDPOINT_URL": s3_server, "XDG_CACHE_HOME": str(tmp_path_factory.mktemp("cache"))}
+    for variable, value in (minio.CREDENTIALS | settings).items():
         monkeypatch.setenv(variable, value)
-    return f"s3://{name}"
+    return minio.create_bucket(s3_server, f"b{os.getpid()}-{time.time_ns()}")

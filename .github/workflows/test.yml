@@ -17,6 +17,14 @@ jobs:
       - run: make test
       - run: make test-slow
       - run: make docs
+  buckets:
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with: {python-version: "3.12", cache: pip, cache-dependency-path: constraints/cpu.txt}
+      - run: make test-buckets CONDA="$CONDA/bin/conda"
   macos:
     runs-on: macos-latest
     timeout-minutes: 60

@@ -44,6 +44,8 @@ def run(store: BucketServer) -> None:
     options = ("--recipe", "rooms", *ONE_STEP_EACH, "--set=batch=2", "--set=parallel.micro_batch=1")
     both = ("--ranks", "2", "--address", address)  # each has one CPU, for one rank
     worldreel(first, "train", "s3://store/out", f"{DISK}/run", *options, *both)
+    worldreel(first, "train", "s3://store/out", "s3://store/run", *options, *both)
+    assert "complete" in worldreel(elsewhere, "status", "s3://store/run")
 
 
 if __name__ == "__main__":

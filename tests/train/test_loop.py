@@ -58,8 +58,7 @@ def stages(root, tmp_path_factory):
 
 def test_a_run_leaves_what_it_promises(stages):
     assert {path.name for path in stages.iterdir()} == {
-        "targets.png",
-        "recipe.yaml", "events.jsonl", "metrics.jsonl", "checkpoints", "model", ".worldreel",
+        "recipe.yaml", "events.jsonl", "metrics.jsonl", "checkpoints", "model", "targets.png", ".worldreel",
     }  # fmt: skip
     assert [record["phase"] for record in read(stages / "metrics.jsonl")] == ["generator", "decoder", "joint"]
     for record in read(stages / "metrics.jsonl"):

@@ -1,11 +1,14 @@
 """All annotators of a recipe, and the trial that each worker makes before it takes a clip."""
 
+from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
 
 from worldreel.annotate.flow.dis import Dis
+from worldreel.annotate.flow.sea_raft import SeaRaft
 from worldreel.pipelines.annotate import labeler, pools
 from worldreel.pipelines.engine.tasks import Failure
 from worldreel.pipelines.engine.workers.pool import InlinePool
@@ -75,3 +78,23 @@ def test_cameras_that_cannot_be_tried_on_a_few_frames_are_given(monkeypatch: pyt
     monkeypatch.setattr(type(recipe.cameras), "supports_smoke_test", True)
     with pytest.raises(InputError, match=r"cameras \(flow_ba\): fails on a trial"):
         labeler.Labeler(recipe, 1).trial()
+
+
+def test_a_trial_is_repeated_only_after_a_failure_or_with_other_weights(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    label = Mock(side_effect=[RuntimeError("broken"), None, None])
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setattr(SeaRaft, "load", lambda self: Dis().load())
+    monkeypatch.setattr(labeler.Labeler, "__call__", label)
+    weights = tmp_path / "flow.safetensors"
+    weights.write_bytes(b"1")
+    recipe = AnnotateRecipe(flow=SeaRaft(weights=str(weights), gpus=0))
+    with pytest.raises(InputError, match="broken"):
+        labeler.Labeler(recipe, 1).trial()
+    for _ in range(2):
+        labeler.Labeler(recipe, 1).trial()
+    assert label.call_count == 2
+    weights.write_bytes(b"22")
+    labeler.Labeler(recipe, 1).trial()
+    assert label.call_count == 3

@@ -1,16 +1,22 @@
-"""SIGTERM ends every command, in containers too, where a process that does not ask for it never sees it."""
+"""SIGTERM ends every command, in containers too, where a process that does not ask for it never sees it. So does SIGHUP."""
 
+import os
+import pty
 import signal
+import sys
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
 import pytest
 
-from tests.support.command import worldreel
+from tests.support.command import ONE_STEP_EACH, worldreel
 from tests.support.processes import forked
+from tests.support.training import runs
+from worldreel.pipelines import cli
 from worldreel.pipelines.curate import run as curation
 from worldreel.pipelines.export import viewer
+from worldreel.train.step import update
 
 MODULES = {"curate": curation, "look": viewer}
 
@@ -29,3 +35,36 @@ def terminate(command: str, folder: Path) -> None:
 @pytest.mark.parametrize("command", MODULES)
 def test_sigterm_ends_a_command(command: str, tmp_path: Path) -> None:
     forked.run(terminate, command, tmp_path)
+
+
+def lose_the_terminal(owner: Any, name: str, words: list[str], nohup: bool = False) -> None:
+    """Runs a command whose terminal closes when it calls this function."""
+    window, terminal = pty.openpty()
+    for descriptor in () if nohup else (1, 2):
+        os.dup2(terminal, descriptor)
+    signal.signal(signal.SIGHUP, signal.SIG_IGN if nohup else signal.SIG_DFL)
+    owner = MODULES.get(owner, owner)
+    plain = getattr(owner, name)
+
+    def hang_up(*arguments: Any, **named: Any) -> Any:
+        setattr(owner, name, plain)
+        os.close(window)
+        signal.raise_signal(signal.SIGHUP)
+        return plain(*arguments, **named)
+
+    setattr(owner, name, hang_up)
+    sys.argv = ["worldreel", *words]
+    sys.exit(cli.run())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("nohup", "code"), [(False, 130), (True, 0)])
+def test_a_lost_terminal_ends_a_command_except_under_nohup(trained: Path, nohup: bool, code: int) -> None:
+    forked.run(lose_the_terminal, "curate", "curate", ["curate", str(trained / "data"), "--dry-run"], nohup, code=code)
+
+
+@pytest.mark.slow
+def test_a_lost_terminal_saves_a_training(trained: Path, tmp_path: Path) -> None:
+    words = ["train", str(trained / "data"), str(tmp_path), *ONE_STEP_EACH, "--set=phases.0.steps=5"]
+    forked.run(lose_the_terminal, update.Stepper, "_backward", words, code=143)
+    assert runs.saved_steps(tmp_path) == [1]

@@ -1,18 +1,18 @@
-"""Stores with several regions, and stores that need the bucket in the host name."""
+"""Stores with several regions, a private certificate, or the bucket in the host name; and large files."""
 
 import threading
 from contextlib import contextmanager
 
 import pytest
 from moto.server import create_backend_app
-from werkzeug.serving import make_server
+from werkzeug.serving import make_server, make_ssl_devcert
 
 from worldreel.shared import files
 from worldreel.shared.errors import StorageError
 
 
 @contextmanager
-def store(monkeypatch, refuse):
+def store(monkeypatch, refuse, certificate=None):
     """moto's S3 on this machine. `refuse(environ)` may return the status, error code and headers of a refusal."""
     storage = create_backend_app("s3")
 
@@ -25,9 +25,10 @@ def store(monkeypatch, refuse):
         start_response(status, [*headers, ("Content-Length", str(len(body)))])
         return [b"" if environ["REQUEST_METHOD"] == "HEAD" else body]
 
-    server = make_server("127.0.0.1", 0, answer, threaded=True)
+    server = make_server("127.0.0.1", 0, answer, threaded=True, ssl_context=certificate)
     threading.Thread(target=server.serve_forever, args=(0.05,)).start()
-    monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://localhost:{server.port}")
+    scheme = "https" if certificate else "http"
+    monkeypatch.setenv("AWS_ENDPOINT_URL", f"{scheme}://localhost:{server.port}")
     for name, value in {"ACCESS_KEY_ID": "a", "SECRET_ACCESS_KEY": "b", "EC2_METADATA_DISABLED": "true"}.items():
         monkeypatch.setenv(f"AWS_{name}", value)
     try:
@@ -74,3 +75,35 @@ def test_a_store_that_needs_the_bucket_in_the_host_name(monkeypatch):
         monkeypatch.setenv("AWS_S3_ADDRESSING_STYLE", "virtual")
         files.write_whole("s3://hosted/a", b"1")
         assert files.read_bytes("s3://hosted/a") == b"1"
+
+
+@pytest.mark.slow
+def test_a_private_certificate_is_trusted_by_its_variable(monkeypatch, tmp_path):
+    certificate = make_ssl_devcert(str(tmp_path / "store"), host="localhost")
+    monkeypatch.setenv("AWS_CA_BUNDLE", certificate[0])
+    with store(monkeypatch, lambda environ: None, certificate) as create:
+        create("private")
+        assert files.is_folder("s3://private")
+
+
+@pytest.mark.slow
+def test_a_large_file_is_moved_without_a_copy_on_the_server(monkeypatch):
+    monkeypatch.setattr(files, "_MAX_COPY_BYTES", 100)
+    monkeypatch.setattr(files, "_SEND_BYTES", 100)
+    denied = ("403 Forbidden", "AccessDenied", [])
+    with store(monkeypatch, lambda environ: "HTTP_X_AMZ_COPY_SOURCE" in environ and denied) as create:
+        create("large")
+        files.write_whole("s3://large/a", bytes(range(256)))
+        files.move("s3://large/a", "s3://large/b")
+        assert files.read_bytes("s3://large/b") == bytes(range(256))
+
+
+@pytest.mark.slow
+def test_an_upload_that_fails_in_a_later_part_leaves_no_file(monkeypatch):
+    monkeypatch.setattr(files, "_SEND_BYTES", 10 << 20)
+    denied = ("403 Forbidden", "AccessDenied", [])
+    with store(monkeypatch, lambda environ: "partNumber=2" in environ["QUERY_STRING"] and denied) as create:
+        create("parts")
+        with pytest.raises(StorageError, match="no permission"):
+            files.write_whole("s3://parts/a", bytes(21 << 20))
+        assert not files.exists("s3://parts/a")

@@ -17,6 +17,7 @@ from urllib.parse import quote
 import numpy as np
 import pytest
 
+from tests.support.servers import minio
 from tests.support.servers.http_handler import Handler
 from worldreel.shared import files, shards
 from worldreel.shared.clip import AnnotatedClip
@@ -368,6 +369,7 @@ def test_a_server_that_is_busy_for_minutes_is_waited_for(
         files.read_bytes("s3://b/x")
 
 
+@pytest.mark.skipif(minio.VARIABLE in os.environ, reason="MinIO refuses such keys")
 def test_keys_with_an_empty_name_are_listed_and_refused_by_name(bucket: str, s3_server: str) -> None:
     for key in ("in/", "in//a.mp4", "in/b.mp4", "in/sub/", "in/sub/c.mp4", "in/sub//d.mp4", "in/empty/"):
         url = f"{s3_server}/{bucket.removeprefix('s3://')}/{key}"

@@ -174,3 +174,21 @@ def test_a_bad_record_is_refused(tmp_path: Path, content: str, message: str) -> 
     with pytest.raises(InputError, match=message), output.write(tmp_path / "to", kinds.EXPORT):
         pass
     assert (tmp_path / "victim").exists()
+
+
+def test_a_staged_file_that_somebody_has_corrected_stays(folder: str) -> None:
+    with output.write(folder, kinds.EXPORT) as target:
+        target.put("a", "1", {"mask.png": target.stage(b"ours")})
+    files.write_whole(f"{folder}/mask.png", b"mine")
+    with pytest.raises(InputError, match=r"mask\.png: was changed"), output.write(folder, kinds.EXPORT) as target:
+        target.put("a", "1", {"mask.png": target.stage(b"ours")})
+    assert visible(folder) == {"mask.png": b"mine"}
+
+
+def test_a_users_file_under_the_name_of_a_deleted_one_stays(tmp_path: Path) -> None:
+    with output.write(tmp_path, kinds.EXPORT) as target:
+        target.put("a", "1", {"a": b"ours"})
+        target.keep_only([])
+        (tmp_path / "a").write_bytes(b"mine")
+        with pytest.raises(InputError, match="is not worldreel's"):
+            target.put("a", "2", {"a": b"ours"})

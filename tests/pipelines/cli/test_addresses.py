@@ -1,0 +1,168 @@
+"""A law: every argument and every option of a recipe that names a path takes an address, or refuses it before any work.
+
+An address counts as taken once the command turns to the bucket for it. The tests of each command show what it then does there.
+"""
+
+import contextlib
+import os
+import shlex
+import shutil
+from collections.abc import Iterator
+from typing import Any, get_type_hints
+
+import pytest
+import typer
+
+from tests.support.command import refusal, worldreel
+from worldreel.pipelines import cli, path_options
+from worldreel.shared import files
+from worldreel.shared.config import Config
+from worldreel.shared.errors import InputError
+from worldreel.train.models.origin import SHIPPED
+
+ADDRESS = "s3://bucket/place.yaml"
+COMMANDS = {
+    "annotate": "videos new --recipe=embedded --inline",
+    "curate": "out",
+    "status": "out",
+    "clips": "out",
+    "look": "out",
+    "export": "out",
+    "publish": "out new",
+    "remove": "out clip",
+    "train": "out new",
+    "generate": "run new --image=first.png",
+    "demo": "new",
+    "config": "train",
+    "evaluate audit": "out new",
+    "evaluate calibrate": "out",
+    "evaluate labels": "out out",
+    "evaluate model": "out",
+    "evaluate latents": "out",
+    "evaluate rooms": "new",
+    "evaluate ablate": "out new",
+    "evaluate sweep": "out new",
+    "tools caption": "out",
+    "tools embed": "out",
+    "tools score": "out",
+    "tools cache-text": "out new --recipe=tiny",
+}
+"""The arguments with which each command works."""
+NO_PATHS = "set_ address retry explain reason search like clip size prompt negative_prompt then static held_out protocol arms seeds"
+NOT_OPENED_HERE = {"remove": ("names",), "tools datasets": ("name",), "tools check-cluster": ("source", "out")}
+"""Names that are only compared, and the addresses that the machines of a cluster open (`tests/hosts/commands.py`)."""
+OPTIONS = {
+    "base": "train out new --set=model.base=",
+    "vae": "train out new --recipe=rooms --set=model.vae=",
+    "reviews": "curate out --set=reviews=",
+    "scratch": "annotate videos new --recipe=embedded --inline --set=fleet.scratch=",
+    "exclude_list": "annotate rooms:1 new --recipe=embedded --inline --set=source.exclude_list=",
+}
+"""The options of recipes that take an address."""
+TEXT_OPTIONS = (
+    "kind weights_licence detector_licence revision prompt url why dataset source group wandb ServerCaptioner.model"
+)
+
+
+class Reached(BaseException):
+    """The command has turned to the bucket."""
+
+
+def command_lines(group: Any, above: str = "") -> Iterator[str]:
+    """Each command once for each of its paths, with the address in that place."""
+    for word, command in group.commands.items():
+        name = f"{above} {word}".strip()
+        if command.hidden:  # the old name of another
+            continue
+        if hasattr(command, "commands"):
+            yield from command_lines(command, name)
+            continue
+        words = COMMANDS.get(name, "").split()
+        positions = [number for number, each in enumerate(words) if not each.startswith("--")]
+        for number, parameter in enumerate(command.params):
+            is_text = get_type_hints(command.callback)[parameter.name] in (str, str | None, list[str], list[str] | None)
+            if not is_text or parameter.name in (*NO_PATHS.split(), *NOT_OPENED_HERE.get(name, ())):
+                continue
+            if parameter.opts[0].startswith("--"):
+                others = words[:-1] if parameter.name == "table" else words  # it replaces the image
+                yield shlex.join([*name.split(), *others, parameter.opts[0], ADDRESS])
+                continue
+            for position in positions if parameter.nargs == -1 else [number]:
+                yield shlex.join([*name.split(), *words[:position], ADDRESS, *words[position + 1 :]])
+
+
+LINES = list(command_lines(typer.main.get_command(cli.app)))
+assert f"train out {ADDRESS}" in LINES
+
+
+@pytest.fixture
+def project(annotated, trained, tmp_path, monkeypatch):
+    shutil.copytree(trained / "data", tmp_path / "out")
+    for name, target in {
+        "videos": annotated / "videos",
+        "run": trained / "run",
+        "first.png": SHIPPED / "room.png",
+    }.items():
+        (tmp_path / name).symlink_to(target)
+    monkeypatch.chdir(tmp_path)
+
+    def reach(*_):
+        raise Reached
+
+    monkeypatch.setattr(files.buckets, "_S3", reach)
+    files.connect.cache_clear()
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("project")
+@pytest.mark.parametrize("line", [*LINES, *(line + ADDRESS for line in OPTIONS.values())])
+def test_an_address_is_taken_or_refused_at_once(line):
+    before = set(os.listdir())
+    try:
+        said = refusal(*shlex.split(line))
+    except Reached:
+        assert not os.path.exists("s3:")
+    else:
+        assert said.startswith(f"worldreel: {ADDRESS}: ")
+        assert "local" in said
+        assert set(os.listdir()) == before
+
+
+def groups_of_options(base: type[Config] = Config) -> Iterator[type[Config]]:
+    for group in base.__subclasses__():
+        if group.__module__.startswith("worldreel.") and not group.__module__.startswith(
+            "worldreel.pipelines.evaluate"
+        ):
+            yield group
+            yield from groups_of_options(group)
+
+
+def test_every_other_path_of_a_recipe_refuses_an_address():
+    worldreel("config")  # it imports all recipes
+    accepted = []
+    for group in groups_of_options():
+        for name, field in group.model_fields.items():
+            is_known = {name, f"{group.__name__}.{name}"} & {*OPTIONS, *TEXT_OPTIONS.split()}
+            if field.annotation in (str, str | None) and not is_known:
+                with contextlib.suppress(InputError):
+                    path_options.check(group.model_construct(**{name: ADDRESS}))
+                    accepted.append(f"{group.__name__}.{name}")
+    assert not accepted
+
+
+@pytest.mark.parametrize(
+    "line", ["train out new --set=reading.cache=", "annotate in new --recipe=light --set=depth.weights="]
+)
+def test_commands_check_their_recipes(line, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    assert f"{line.split('=')[-2]} must be on a disk" in refusal(*shlex.split(line + ADDRESS))
+    assert not os.listdir()
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("project")
+@pytest.mark.parametrize("spelling", ["file://{}/texts", "~/texts"])
+def test_other_spellings_of_a_local_path_lead_there(spelling, tmp_path, monkeypatch):
+    monkeypatch.setenv("HOME", str(tmp_path))
+    worldreel("tools", "cache-text", "out", spelling.format(tmp_path), "--recipe=tiny")
+    assert any(tmp_path.glob("texts/**/*.safetensors"))

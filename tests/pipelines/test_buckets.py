@@ -1,0 +1,65 @@
+"""What commands ask of a bucket: few requests, and no copy of a large file."""
+
+import os
+import shutil
+import uuid
+
+import numpy as np
+import pytest
+
+from tests.support import living
+from tests.support.command import worldreel
+from tests.support.servers import bucket_server, minio
+from tests.support.workers.threads import run_annotate
+from worldreel.shared import files, shards
+from worldreel.shared.clip import AnnotatedClip, Clip
+from worldreel.shared.files import buckets
+
+pytestmark = pytest.mark.slow
+
+
+def test_commands_with_nothing_to_do_send_few_requests(monkeypatch, tmp_path):
+    monkeypatch.setattr(buckets, "_COARSE_NS", 0)  # a video that is only seconds old would be read again
+    with bucket_server.serve() as server:
+        for name, value in (server.environment | {"XDG_CACHE_HOME": str(tmp_path)}).items():
+            monkeypatch.setenv(name, value)
+        store = server.create(uuid.uuid4().hex)
+        living.put(f"{store}/in", a=0)
+        run_annotate(f"{store}/in", f"{store}/out")
+        for command, limit in ((("annotate", f"{store}/in"), 60), (("status",), 30)):
+            server.requests.clear()
+            worldreel(*command, f"{store}/out")
+            assert len([request for request in server.requests if "/lock." not in request]) <= limit
+
+
+@pytest.mark.parametrize(("folder", "suffix"), [("data", ".tar"), ("run", ".safetensors")])
+def test_publish_moves_no_large_file(trained, bucket, folder, suffix, tmp_path, monkeypatch):
+    moved = []
+    move = files.move
+
+    def watch(uri, to):
+        moved.append(to)
+        move(uri, to)
+
+    monkeypatch.setattr(files, "move", watch)
+    worldreel("publish", shutil.copytree(trained / folder, tmp_path / folder), f"{bucket}/to")
+    assert any(files.list_files(f"{bucket}/to", (suffix,)))
+    assert not [uri for uri in moved if uri.endswith(suffix)]
+
+
+@pytest.mark.skipif(minio.VARIABLE not in os.environ, reason="it needs a real server: make test-buckets")
+def test_a_tar_of_2_gb_is_published(bucket, tmp_path):
+    noise = np.random.default_rng(0).integers(0, 256, (9, 480, 720, 3), dtype=np.uint8)
+    clip = AnnotatedClip.of(Clip(id="0", rgb=noise, fps=8.0, source="noise", frames=np.arange(9)))
+    members = shards.encode(clip, shards.Store(rgb_crf=0))
+    count = 2**31 // sum(map(len, members.values())) + 1
+    items = ((str(number), members, shards.index_row(clip.with_(id=str(number)))) for number in range(count))
+    shards.write_shard(tmp_path / "out" / "shards", "large", items)
+    worldreel("publish", tmp_path / "out", f"{bucket}/to")
+    shutil.rmtree(tmp_path / "out")
+    (tar,) = files.list_files(f"{bucket}/to", (".tar",))
+    assert files.size(tar) > 2**31
+    rows = shards.read_index(f"{bucket}/to").to_pylist()
+    assert len(rows) == count
+    for row in rows:
+        assert shards.read_members(f"{bucket}/to/shards", row)["rgb.mp4"] == members["rgb.mp4"]
