@@ -17,6 +17,7 @@ import numpy as np
 import torch
 
 from tests.support import scene
+from tests.support.networks import scripted
 from worldreel.pipelines import recipes
 from worldreel.pipelines.evaluate.model import amt, run
 from worldreel.pipelines.evaluate.model.judge import Judge, Networks
@@ -64,8 +65,7 @@ def main() -> None:
         movie(here / "large", asked.clips, 49, 480, 720)
         movie(here / "small", asked.more, 9, 128, 192)
         torch.save(amt.AMT().state_dict(), here / "amt.pth")
-        torch.jit.script(Colors()).save(str(here / "colors.pt"))
-        colors = str(here / "colors.pt")
+        colors = scripted.save(Colors(), here / "colors.pt")
         options = Networks(interpolator=str(here / "amt.pth"), fid=colors, fvd=colors)
         folders = [str(here / "large"), str(here / "small")]
         run.evaluate_model(folders, recipes.annotate_recipe("embedded", []), options=options, real=str(here / "large"))

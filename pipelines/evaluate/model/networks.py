@@ -135,9 +135,15 @@ def _pixels(rgb: UInt8[np.ndarray, "T H W 3"]) -> Float[Tensor, "T 3 H W"]:
 def _script(path: str) -> Any:
     if not Path(path).is_file():
         raise InputError(f"{path}: no such file, expected TorchScript or a folder of transformers with its config.json")
+    # The networks are published only in this format. torch 2.16 has no public function for it any more, but still a private one.
+    load = getattr(torch.jit, "load", None) or getattr(getattr(torch.jit, "_serialization", None), "load", None)
+    if load is None:
+        raise InputError(
+            f"{path}: torch {torch.__version__} reads no TorchScript; install the version in constraints/cpu.txt"
+        )
     try:
-        with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # the published format
-            return torch.jit.load(path, map_location=DEVICE).eval()
+        with warnings.catch_warnings(action="ignore"):  # torch calls the format deprecated
+            return load(path, map_location=DEVICE).eval()
     except RuntimeError as error:
         raise InputError(f"{path}: not a TorchScript file ({str(error).splitlines()[0]})") from None
 

@@ -7,6 +7,7 @@ import pytest
 import torch
 from torch import Tensor, nn
 
+from tests.support.networks import scripted
 from worldreel.pipelines.evaluate.model import networks
 from worldreel.shared.errors import InputError
 
@@ -34,13 +35,7 @@ class _Published(nn.Module):
 
 @pytest.fixture
 def saved(tmp_path):
-    def _save(module: nn.Module) -> str:
-        path = str(tmp_path / f"{type(module).__name__}.pt")
-        with pytest.warns(DeprecationWarning, match="deprecated"):
-            torch.jit.save(torch.jit.script(module), path)
-        return path
-
-    return _save
+    return lambda module: scripted.save(module, tmp_path / f"{type(module).__name__}.pt")
 
 
 def _rgb(frames: int = 5) -> np.ndarray:
@@ -132,3 +127,11 @@ def test_what_is_no_network_is_refused(tmp_path):
     (tmp_path / "config.json").write_text("{}")
     with pytest.raises(InputError, match="not a model of transformers"):
         networks.backbone(str(tmp_path))
+
+
+def test_a_torch_without_torchscript_is_named(saved, monkeypatch):
+    path = saved(_Middle())
+    monkeypatch.delattr(torch.jit, "load", raising=False)
+    monkeypatch.delattr(torch.jit, "_serialization")
+    with pytest.raises(InputError, match="reads no TorchScript"):
+        networks._script(path)

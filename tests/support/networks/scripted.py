@@ -19,15 +19,17 @@ class _Blend(nn.Module):
 
 def mean_color(path: Path) -> str:
     """Writes a network whose features are the mean color of a frame or a video."""
-    return _save(_MeanColor(), path)
+    return save(_MeanColor(), path)
 
 
 def blend(path: Path) -> str:
     """Writes an interpolator that averages two frames."""
-    return _save(_Blend(), path)
+    return save(_Blend(), path)
 
 
-def _save(network: nn.Module, path: Path) -> str:
-    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
-        torch.jit.script(network).save(str(path))
+def save(network: nn.Module, path: Path) -> str:
+    with warnings.catch_warnings(
+        action="ignore"
+    ):  # torch calls the format deprecated, and 2.16 has only this private function
+        torch.jit._script.script(network).save(str(path))
     return str(path)
