@@ -25,6 +25,8 @@ GUESSED_FOCAL_SIGMA = 0.3
 """The relative standard deviation of a default focal length, for cameras that state none."""
 UNCONFIRMED_FLOW = 0.5
 """The weight of an object's estimated flow where it failed the tests of scene flow, such as the forward-backward test."""
+PARTS = frozenset({"overlay", "cameras", "depth", "motion.dynamic", "motion.sky", "motion.scene_flow_valid"})
+"""The members of a shard that the weights of all frames are computed from, beside those of the pixel filter."""
 
 Mask = Bool[np.ndarray, "N H W"]
 Weight = Float32[np.ndarray, "N H W"]
@@ -69,8 +71,8 @@ class Weights:
         self.clip = _without_untrusted(clip, doubts.labels)
         """The clip without the labels that are rejected as a whole, so that nothing can be derived from them."""
         self._doubts = doubts
-        self._nowhere = np.broadcast_to(np.False_, clip.shape)
-        self._is_scene = np.broadcast_to(np.True_, clip.shape) if clip.overlay is None else ~clip.overlay
+        self._nowhere = np.zeros(clip.shape, bool)
+        self._is_scene = np.ones(clip.shape, bool) if clip.overlay is None else ~clip.overlay
         # Both are stored with the dynamic mask, but concern depth even if that mask is rejected.
         self._sky = clip.motion and clip.motion.sky
         self._unknown = clip.motion and clip.motion.unknown
@@ -163,8 +165,10 @@ class Weights:
         moving = pixel_filter.with_reliable_flow(valid & self.is_dynamic[starts], flow, self._doubts.pixels)
         if "scene_flow" in self._doubts.labels:
             return SceneFlowWeights(across=static + moving, along=static)
-        ids = 0 if motion.instances is None else motion.instances[starts]
-        along = self._by_confidence(moving & ~np.isin(ids, self._doubts.instances), starts)
+        along = self._by_confidence(moving, starts)
+        if self._doubts.instances:
+            ids = 0 if motion.instances is None else motion.instances[starts]
+            along *= ~np.isin(ids, self._doubts.instances)
         return SceneFlowWeights(across=static + moving, along=static + along * np.float32(self._focal))
 
     @property
@@ -209,10 +213,6 @@ class Weights:
         if self._confidence is None:
             return counts.astype(np.float32)
         return np.minimum(self._confidence[frames] / np.float32(FULL_CONFIDENCE), counts)
-
-
-PARTS = frozenset({"overlay", "cameras", "depth", "motion.dynamic", "motion.sky", "motion.scene_flow_valid"})
-"""The members of a shard that the weights of all frames are computed from, beside those of the pixel filter."""
 
 
 def _without_untrusted(clip: AnnotatedClip, untrusted: frozenset[str]) -> AnnotatedClip:

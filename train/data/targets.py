@@ -259,9 +259,11 @@ def _mean_length(points: Float32[Tensor, "K H W C"], valid: Bool[Tensor, "K H W"
 
 
 def _resize(maps: np.ndarray, crop: Resize) -> Tensor:
-    """Maps at training size. Those that are 0 everywhere take no memory."""
-    resized = torch.from_numpy(crop.nearest_frames(maps))
-    return resized if maps.any() else resized.new_zeros(()).expand(resized.shape)
+    """Maps at training size. Constant ones, such as the weights of exact labels, take no memory."""
+    resized = crop.nearest_frames(maps)
+    if resized.size and resized.min() == resized.max():
+        return torch.from_numpy(np.array(resized.flat[0])).expand(resized.shape)
+    return torch.from_numpy(resized)
 
 
 def _with_last_frame(steps: Float32[np.ndarray, "Q H W"]) -> Float32[np.ndarray, "K H W"]:
@@ -274,4 +276,4 @@ def _zeros(*shape: int) -> Float32[Tensor, "..."]:
 
 
 def _divide(values: Float32[Tensor, "*shape"], scale: Float32[Tensor, ""]) -> Float32[Tensor, "*shape"]:
-    return values / scale if any(values.stride()) else values  # expanded zeros stay as they are
+    return values / scale if any(values.stride()) else (values[(0,) * values.ndim] / scale).expand(values.shape)

@@ -5,6 +5,7 @@ Only the networks and the random numbers are the trainer's. The noise schedule i
 
 import itertools
 import re
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -97,8 +98,8 @@ def test_the_literal_options_give_the_papers_losses(models, position, monkeypatc
     options = re.findall(r"`--set (phases\.[^`]+)`", PAGE.read_text())
     generator, decoder, joint = (phase.stage for phase in recipes.train_recipe("paper", options).phases)
     batch = sample.collate([targets.from_clip(scene.tiny("many_moving"), 9, HEIGHT, WIDTH)])
-    batch.depth_weight[..., :8] = 0
-    batch.points_weight[..., :8] = 0
+    weight = batch.depth_weight * (torch.arange(WIDTH) >= 8)
+    batch = replace(batch, depth_weight=weight, points_weight=weight)
     batch.world_from_cam[0, -1, 0, 3] += 3  # into the linear part of the Huber loss
     label = _arrays(batch)
     label.key_valid = label.depth_weight == 1
