@@ -44,7 +44,7 @@ class SourceMap:
     first_frame: int | None = None
     """For frames that were cut out of a clip, the number in the source of the frame that has `first_pts`."""
     seconds: tuple[float, ...] | None = None
-    """When the source shows each of the clip's frames, if their steps are uneven; otherwise None."""
+    """When the source shows each of the clip's frames, if their steps are uneven or follow a gap in time; otherwise None."""
 
     @classmethod
     def centered(cls, source_size: Size, size: Size, crop: Box | None = None, pixel_aspect: float = 1.0) -> "SourceMap":
@@ -203,7 +203,9 @@ def load_frames(
     first = int(clip.frames[0]) if mapping.first_frame is None else mapping.first_frame
     has_times = mapping.first_pts is not None and not video.is_folder  # earlier releases gave all folders even times
     if has_times and video.pts[first : first + 1].tolist() != [mapping.first_pts]:
-        video = videos.scan(video, lambda _: None)  # frames that were lost to damage have no numbers
+        video = videos.scan(video, lambda _: None)  # the decoder may show fewer frames than the packets announce
+        if video.pts[first : first + 1].tolist() != [mapping.first_pts]:
+            video = video.without_lost()  # as a clip of an earlier release counts
         if video.pts[first : first + 1].tolist() != [mapping.first_pts]:
             raise InputError(f"{clip.source}: is another video now, expected the one that clip {clip.id} was cut from")
     video = replace(video, height=mapping.source_size[0], width=mapping.source_size[1])

@@ -16,6 +16,7 @@ from ...shared.clip import Clip
 from ...shared.errors import InputError
 from ...shared.source_map import Size, SourceMap
 from ...shared.video import Video
+from ...shared.video.frame_folder import JITTER
 from . import given, overlays, sampling, wide_lens
 from .given import KnownCamera
 from .layout import Layout
@@ -89,10 +90,12 @@ def find_clips(
     tag = given.range_tag(start, end)
 
     counted_seconds = 0.0
+    first_gap = _find_first_gap(video)
 
     def report(spans: list[Span]) -> None:
         nonlocal counted_seconds
         counted_seconds += _count_seconds(spans)
+        spans = [_with_times(span, seconds) if span.frames[0] >= first_gap else span for span in spans]
         found([replace(span, id=span.id + tag) for span in spans])
 
     def measure(thumbnail: videos.Thumbnail, layout: Layout, shift: float) -> None:
@@ -110,12 +113,28 @@ def find_clips(
     seen = videos.scan_range(video, wanted, frames.add) if tag else videos.scan(video, frames.add)
     frames.flush()
     seconds = seen.seconds
+    first_gap = _find_first_gap(seen)
     *spans, last = (span for part in parts for span in part.rest(seen, seconds))
     duration = min(end or np.inf, video.stated_seconds) - start
     report([*spans, _with_missing_time(last, duration - counted_seconds - _count_seconds([*spans, last]), seen)])
     if end is not None and end > video.stated_seconds + _LATE_END_S and not seen.unused:
         return replace(seen, unused=f"{video.stated_seconds:.2f} to {end:g} s: the list's end is after the video's")
     return seen
+
+
+def _find_first_gap(video: Video) -> int:
+    """The first frame of a file that follows a gap in time. From there on, programs that fill gaps count frames differently."""
+    if video.is_folder or video.num_frames < 2:
+        return video.num_frames
+    steps = np.diff(video.pts)
+    gaps = np.flatnonzero(steps > JITTER * np.median(steps))
+    return int(gaps[0]) + 1 if len(gaps) else video.num_frames
+
+
+def _with_times(span: Span, seconds: Float64[np.ndarray, " N"]) -> Span:
+    if span.source_map is None or span.reason:
+        return span
+    return replace(span, source_map=replace(span.source_map, seconds=tuple(seconds[span.frames].round(6).tolist())))
 
 
 def _count_seconds(spans: list[Span]) -> float:
@@ -255,7 +274,7 @@ def _read_clip(span: Span, cut: Cut, mapping: SourceMap) -> Clip:
     size = clip_size(*mapping.shown_size, cut)
     known = mapping.given_intrinsics
     rgb = videos.read(video, span.frames, mapping.resampler(size))
-    seconds = tuple(video.seconds[span.frames].round(6).tolist()) if sampling.UNEVEN in span.scores else None
+    seconds = tuple(video.seconds[span.frames].round(6).tolist()) if sampling.UNEVEN in span.scores else mapping.seconds
     return Clip(
         id=span.id,
         rgb=rgb,
@@ -309,7 +328,9 @@ def spans_of(
 
 def clip_id(video: Video, frames: list[int], fps: float, cut: Cut, mapping: SourceMap | None = None) -> str:
     """A clip's ID, which is the same in every annotation of the same video. Another crop or camera gives another ID."""
-    content = f"{video.identity} {frames} {cut.frames} {fps!r} {cut.height} {cut.width}"
+    # Lost frames do not count, so that the reviews and labels of earlier releases stay with their clips.
+    decoded = [number - bisect_left(video.lost, number) for number in frames]
+    content = f"{video.identity} {decoded} {cut.frames} {fps!r} {cut.height} {cut.width}"
     if mapping is not None and (mapping.given_intrinsics or mapping.crop != (0, 0, *mapping.source_size[::-1])):
         model = None if mapping.is_estimated else mapping.distortion_model  # it is estimated after the clip has its id
         content += f" {mapping.crop} {mapping.given_intrinsics} {model} {mapping.distortion}"

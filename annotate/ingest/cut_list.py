@@ -52,7 +52,7 @@ class Writer:
         """Adds the next clips, those that are screened out too."""
         self._spans += spans
         while len(self._spans) > (count := _next(self._written) - self._written):
-            self._write(_part(self._uri, self._written), self._spans[:count], self._spans[0].video)
+            self._write(_part(self._uri, self._written), self._spans[:count], self._spans[count - 1].video)
             self._written = self._written + count
             self._spans = self._spans[count:]
 

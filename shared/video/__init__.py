@@ -6,7 +6,8 @@ of the file can be read exactly. Functions import `decoding` late: recipes need 
 """
 
 import hashlib
-from collections.abc import Callable, Iterator
+import itertools
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from fractions import Fraction
 from typing import TYPE_CHECKING, Any, Literal
@@ -75,6 +76,10 @@ class Video:
     """Whether decoders that do not verify their seeks also find the right frame."""
     is_folder: bool = False
     """Whether the video is a folder of numbered images."""
+    num_leading: int = 0
+    """The number of frames before the first key frame. No decoder shows them, so `scan` takes them out."""
+    lost: Sequence[int] = ()
+    """The frames that `scan` found lost to damage, in order. They keep their numbers and times, but cannot be read."""
     time_base: Fraction = Fraction(1, 1_000_000)
     pts: Int64[np.ndarray, " N"]
     """Presentation time of every frame, in `time_base`."""
@@ -93,6 +98,12 @@ class Video:
     def rounding_seconds(self) -> float:
         """By how much a stated duration may differ from that of the frames without any of them being lost."""
         return max(2 / self.fps, 0.1)
+
+    def without_lost(self) -> "Video":
+        """The video with only the frames that can be read, numbered anew, as the releases up to 30c196c counted them."""
+        count = self.num_frames - len(self.lost)
+        pts = self.pts[:count] if self.sequential else np.delete(self.pts, list(self.lost))
+        return replace(self, num_frames=count, pts=pts, lost=())
 
 
 @dataclass(frozen=True, eq=False)
@@ -184,7 +195,7 @@ def frames(video: Video) -> Iterator[tuple[int, UInt8[np.ndarray, "H W 3"]]]:
     """Number and RGB of every frame that can be decoded exactly, one at a time. The size may change in the middle."""
     from . import colors
 
-    for number, frame in enumerate(_decode_all(video)):
+    for number, frame in zip(_readable(video), _decode_all(video)) if video.lost else _number_frames(video):
         yield number, colors.upright(frame, video.rotation, video.is_mirrored)
 
 
@@ -192,29 +203,34 @@ def scan(video: Video, show: Callable[[Thumbnail], Any]) -> Video:
     """Calls `show` with a thumbnail of every frame, and returns the video with its metadata corrected by the scan.
 
     If the decoder returns exactly the frames that the packets announce, any window can be read. Otherwise the video becomes
-    `sequential`. Damaged frames are left out, and `unused` says what is lost. Raises InputError if no frame can be decoded.
+    `sequential`. Damaged frames are `lost`, and `unused` says how much that is. Raises InputError if no frame can be decoded.
     """
     from . import colors
 
     shrink = colors.Shrink(SCAN_PIXELS, video.rotation, video.is_mirrored)
     shown: list[int | None] = []
+    lost: list[int] = []
     damaged: set[int] = set()
     size = None
     plain = True
     as_announced = True
-    for number, frame in enumerate(_decode_all(video, rough=True, on_damage=lambda: damaged.add(len(shown)))):
-        shown.append(frame.pts)
+    numbered = _number_frames(video, rough=True, on_damage=lambda: damaged.add(len(shown) - len(lost)))
+    for number, frame in numbered:
         size_before = size
         size = _upright_size(video, frame)
-        is_first = size != size_before or number in damaged
+        is_first = size != size_before or len(shown) - len(lost) in damaged
+        if skipped := range(len(shown), number):
+            lost += skipped
+            shown += video.pts[video.pts < frame.pts][-len(skipped) :].tolist()
+        shown.append(frame.pts)
         expected = None if video.sequential else video.pts[number] if number < video.num_frames else -1
-        as_announced = as_announced and expected in (None, frame.pts)
+        as_announced = as_announced and not lost and expected in (None, frame.pts)
         seconds = _seconds(video, number, frame.pts)
         show(Thumbnail(number, seconds, size, is_first, *shrink(frame), as_announced))
         plain = plain and colors.is_plain(frame)
     if not shown:
         raise InputError(f"{video.uri}: not one frame can be decoded, expected a video")
-    seen = _with_times(video, shown)
+    seen = replace(_with_times(video, shown), lost=tuple(lost), num_leading=0)
     begins_late = not video.sequential and bool(shown[0] != video.pts[0])
     unused = _describe_loss(seen, begins_late, damaged)
     return replace(seen, unused=unused, decoder=video.decoder if plain else "pyav")
@@ -284,6 +300,8 @@ def read(video: Video, wanted: Int64[np.ndarray, " N"], fit: Fit | None = None) 
     if len(wanted) == 0 or wanted.min() < 0 or wanted.max() >= video.num_frames:
         asked = f"{wanted.min()} to {wanted.max()}" if len(wanted) else "none"
         raise InputError(f"{video.uri}: asked for frames {asked}, expected some of 0 to {video.num_frames - 1}")
+    if len(lost := np.intersect1d(wanted, video.lost)):
+        raise InputError(f"{video.uri}: frame {lost[0]} is damaged")
     from . import colors, decoding
 
     if video.decoder == "decord":
@@ -321,6 +339,34 @@ def _decode_all(video: Video, **options: Any) -> "Iterator[av.VideoFrame]":
     return decoding.decode_all(video.uri, **options)
 
 
+def _number_frames(
+    video: Video, *, rough: bool = False, on_damage: Callable[[], Any] = lambda: None
+) -> "Iterator[tuple[int, av.VideoFrame]]":
+    """Decodes all frames, each with its number in the video. Frames that are lost to damage count, if the packets have times."""
+    follows_damage = False
+
+    def note_damage() -> None:
+        nonlocal follows_damage
+        follows_damage = True
+        on_damage()
+
+    number = 0
+    expected = video.num_leading
+    for frame in _decode_all(video, rough=rough, on_damage=note_damage):
+        position = expected if video.sequential or frame.pts is None else int(np.searchsorted(video.pts, frame.pts))
+        if follows_damage:
+            number += max(position - expected, 0)
+        yield number, frame
+        number += 1
+        expected = position + 1
+        follows_damage = False
+
+
+def _readable(video: Video) -> Iterator[int]:
+    """The numbers of the frames that the decoder returns of a scanned video."""
+    return itertools.filterfalse(set(video.lost).__contains__, itertools.count())
+
+
 def _image(video: Video, number: int) -> "av.VideoFrame":
     """One image of a folder, as a decoder would return it."""
     import av
@@ -337,7 +383,7 @@ def _upright_size(video: Video, frame: "av.VideoFrame") -> tuple[int, int]:
 def _decode_up_to(video: Video, first: int, last: int, take: Callable[[int, Any], None]) -> None:
     from . import decoding
 
-    for number, frame in enumerate(decoding.decode_all(video.uri)):
+    for number, frame in zip(_readable(video), decoding.decode_all(video.uri)):
         if not video.sequential and number >= first and frame.pts != video.pts[number]:
             raise InputError(f"{video.uri}: frame {number} is decoded out of order, expected the order of its packets")
         take(number, frame)
@@ -368,15 +414,16 @@ def _seconds(video: Video, number: int, pts: int | None) -> float:
 
 
 def _describe_loss(video: Video, begins_late: bool, damaged: set[int]) -> str:
-    """Describes how much of the video is lost. `damaged` holds the frame numbers that follow damage, possibly one past the
-    end."""
+    """Describes how much of the video is lost. `damaged` holds the numbers of frames that were decoded before each damage."""
+    first = video.lost[0] if video.lost else min(damaged - {0}, default=None)
+    video = video.without_lost()
     seconds = video.seconds
     step = 1 / video.fps
     gaps = [float(seconds[number] - seconds[number - 1]) - step for number in damaged if 0 < number < video.num_frames]
     lost = video.stated_seconds - video.duration + sum(max(gap, 0) for gap in gaps)
     if lost <= video.rounding_seconds:
         return ""
-    if first := min(damaged - {0}, default=0):
+    if first is not None:
         reason = f"damaged at frame {first}"
     else:
         reason = "begins between two key frames" if begins_late else f"breaks off after frame {video.num_frames - 1}"

@@ -120,6 +120,7 @@ def inspect(uri: str, known_as: str, decoder: Decoder) -> Video:
             rotation=rotation,
             is_mirrored=is_mirrored,
             plain_seeks=packets.closed_gops and container.format.name not in _WITHOUT_INDEX,
+            num_leading=0 if packets.first_key_pts is None else int(np.searchsorted(pts, packets.first_key_pts)),
             time_base=time_base,
             pts=pts,
         )
@@ -246,6 +247,7 @@ class _Packets:
         self.pts: list[int | None] = []
         self.num_bytes = 0
         self.closed_gops = True
+        self.first_key_pts: int | None = None
         self.digest = hashlib.blake2b(digest_size=16)
         self._times: dict[int, tuple[int, int]] = {}
         """For each stream, the earliest start and the latest end of its packets, in its time base."""
@@ -262,6 +264,8 @@ class _Packets:
                 self._note_time(packet)
                 if packet.stream_index != self._stream.index:
                     continue
+                if packet.is_keyframe and self.first_key_pts is None:
+                    self.first_key_pts = packet.pts
                 if packet.size and not packet.is_discard:
                     self.pts.append(packet.pts)
                     self.num_bytes += packet.size

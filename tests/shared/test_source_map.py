@@ -107,6 +107,22 @@ def test_clips_after_damage_and_clips_without_a_map_are_read_again(tmp_path: Pat
     assert np.array_equal(load_frames(last, (96, 128)), last.rgb)
 
 
+def test_a_clip_of_an_earlier_release_that_did_not_count_lost_frames_is_read_again(tmp_path: Path) -> None:
+    uri = videos.write(tmp_path / "a.mp4", panning(48), options={"g": "12", "x264-params": "scenecut=0"})
+    videos.blank(tmp_path / "a.mp4", 0.4, 0.42)
+    last = clips_of(uri)[-1]
+    num_lost = 48 - len(list(video.frames(video.probe(uri))))
+    assert num_lost
+    assert np.array_equal(load_frames(replace(last, frames=last.frames - num_lost), (96, 128)), last.rgb)
+
+
+def test_clips_after_missing_packets_carry_their_times(tmp_path: Path) -> None:
+    times_ms = [40 * number for number in (*range(24), *range(48, 72))]
+    first, *_, last = clips_of(videos.write(tmp_path / "a.mkv", panning(48), times_ms=times_ms))
+    assert first.source_map.seconds is None
+    assert last.source_map.seconds == pytest.approx([times_ms[number] / 1000 for number in last.frames])
+
+
 def test_pixels_map_to_the_source() -> None:
     mapping = SourceMap.centered((120, 200), (50, 50), crop=(0, 10, 200, 110))
     assert mapping.to_source(np.array([[0.0, 0.0], [50.0, 50.0]]), (50, 50)).tolist() == [[50, 10], [150, 110]]

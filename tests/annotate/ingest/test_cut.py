@@ -211,12 +211,10 @@ def test_damage_costs_only_the_clips_that_it_hits(tmp_path: Path) -> None:
     assert sum(span.scores.get(name, 0) for span in spans for name in TIME_SCORES) == pytest.approx(4, abs=0.01)
     assert spans[-1].scores["unread_seconds"] > 0.1
     assert 2 < len(kept) < len(sound)
-    numbers = np.round(kept[-1].video.seconds * 24).astype(int)
-    assert numbers[kept[-1].frames[0]] > 48, "nothing after the damage is used"
+    assert kept[-1].frames[0] > 48, "nothing after the damage is used"
     for span in kept:
-        shown = numbers[span.frames]
-        assert (np.diff(shown) == 1).all()
-        assert np.array_equal(video.read(span.video, span.frames), truth[shown])
+        assert (np.diff(span.frames) == 1).all()
+        assert np.array_equal(video.read(span.video, span.frames), truth[span.frames])
 
 
 @pytest.mark.slow

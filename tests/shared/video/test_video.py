@@ -181,7 +181,7 @@ def test_flipped_bits_end_the_video_where_they_are_noticed(write: Write) -> None
     found = video.scan(video.probe(str(path)), lambda _: None)
     assert " of 3.00 s: " in found.unused
     assert 0 < found.num_frames < COUNT
-    assert len(list(video.frames(found))) == found.num_frames
+    assert len(list(video.frames(found))) == found.num_frames - len(found.lost)
     with pytest.raises(InputError, match="expected some of 0 to"):
         video.read(found, np.array([found.num_frames]))
 
@@ -191,13 +191,16 @@ def test_a_hole_costs_only_frames_that_depend_on_it(write: Write) -> None:
     truth = whole_decode(path)
     videos.blank(path, 0.5, 0.6)
     found = video.scan(video.probe(str(path)), lambda _: None)
-    kept = np.round(found.seconds * 24).astype(int)
+    kept = np.array([number for number, _ in video.frames(video.probe(str(path)))])
+    assert sorted([*kept, *found.lost]) == list(range(COUNT))
     assert {0, COUNT - 1} <= set(kept.tolist())
-    assert 0 < COUNT - found.num_frames <= 40, "key frames are 20 apart"
+    assert 0 < len(found.lost) <= 40, "key frames are 20 apart"
     assert re.fullmatch(rf"{(COUNT - len(kept)) / 24:.2f} of 3.00 s: damaged at frame \d+", found.unused)
     assert np.array_equal(np.stack([rgb for _, rgb in video.frames(found)]), truth[kept])
-    for wanted in (np.arange(4), np.arange(found.num_frames)[-5:]):
-        assert np.array_equal(video.read(found, wanted), truth[kept[wanted]])
+    for wanted in (kept[:4], kept[-5:], kept[[0, -1]]):
+        assert np.array_equal(video.read(found, wanted), truth[wanted])
+    with pytest.raises(InputError, match=f"frame {found.lost[0]} is damaged"):
+        video.read(found, np.arange(COUNT))
 
 
 def test_a_recording_that_begins_between_key_frames_begins_at_the_next(write: Write) -> None:
