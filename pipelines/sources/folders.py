@@ -1,5 +1,6 @@
 """Sorts the files below a folder into videos, captions, folders of frames and captures. All others are left out with a reason."""
 
+import functools
 import itertools
 import os
 from collections.abc import Iterable, Iterator
@@ -12,6 +13,7 @@ from ...shared.video import frame_folder
 from . import captures
 from .left_out import LeftOut
 from .lists import Entry
+from .stills import Stills
 
 Captioned = tuple[Entry, str | None]
 """An entry, and the URI of the text file with its caption."""
@@ -58,8 +60,9 @@ def find_footage(found: Iterable[tuple[str, str]], root: str, left_out: LeftOut)
     yield from _pair_with_texts(videos_and_texts(), left_out)
     may_be_video = [has_frames[folder] and folder not in with_videos for folder in has_frames]
     by_uri: dict[str, Captioned] = {}
+    examine = functools.partial(_examine_images, root=root, stills=Stills(with_videos))
     with ThreadPoolExecutor(_EXAMINED_AT_ONCE) as readers:
-        for entry, unused in readers.map(_examine_images, has_frames, may_be_video, itertools.repeat(root)):
+        for entry, unused in readers.map(examine, has_frames, may_be_video):
             for uri, reason in unused:
                 left_out.add(uri, reason)
             if entry is not None:
@@ -85,20 +88,26 @@ def add_lost_scenes(root: str, scenes: Iterable[str], left_out: LeftOut) -> None
                 left_out.add(uri, _NO_TARGET if stamp == files.NO_TARGET else _NO_SCENE)
 
 
-def _examine_images(folder: str, may_be_video: bool, root: str) -> tuple[Captioned | None, list[tuple[str, str]]]:
+def _examine_images(
+    folder: str, may_be_video: bool, root: str, stills: Stills
+) -> tuple[Captioned | None, list[tuple[str, str]]]:
     """The capture or video that the images of a folder belong to, and the paths that are left out with their reasons."""
     if may_be_video and (capture := captures.find_capture(folder, root)):
         return (capture, None), []
-    images = [name for name in files.list_folder(folder) if name.lower().endswith(frame_folder.SUFFIXES)]
+    names = list(files.list_folder(folder))
+    images = [name for name in names if name.lower().endswith(frame_folder.SUFFIXES)]
     if not may_be_video:
         return None, [(files.join(folder, name), _IMAGE) for name in images]
     video = Entry(uri=folder), text if files.exists(text := f"{folder}.txt") else None
     try:
         frames = frame_folder.choose_frames(folder, images)
     except InputError:  # cutting it says why
-        return video, []
+        reason = stills.reason(folder, images, names)
+        return (None, [(folder, reason)]) if reason else (video, [])
     if not captures.is_footage(folder, frames):
         return None, [(folder, _LABELS)]
+    if reason := stills.reason(folder, frames, names):
+        return None, [(folder, reason)]
     return video, [(files.join(folder, name), _IMAGE) for name in sorted(set(images) - set(frames))]
 
 

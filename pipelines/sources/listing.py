@@ -23,6 +23,7 @@ from ...shared.errors import InputError
 from ...shared.process import terminal
 from ...shared.process.terminal import number
 from ...shared.video import SUFFIXES as VIDEO_SUFFIXES
+from ...shared.video import frame_folder, is_frame_folder
 from . import datasets, folders, lists, own_output
 from .left_out import LeftOut, describe
 from .lists import Entry
@@ -35,6 +36,9 @@ NUM_CHECKED_VIDEOS = 1000
 _NO_CAPTION = (
     "no video has a caption, which training needs for prompts; `worldreel tools caption OUT` writes them afterwards"
 )
+_STILL = "a still image, which cannot be labeled; a list names videos or folders of frames"
+_LISTED_STILLS = "stills, which the folder's list names one by one"
+_NOT_LISTED = "not named in videos.txt; add it there, and its caption to the prompts"
 _PREFIX = re.compile(r"^([A-Za-z][A-Za-z0-9_-]+):(?!//)(.*)$")
 
 
@@ -67,25 +71,50 @@ def _then_report(listing: Iterator[Entry], source: str, left_out: LeftOut) -> It
 
 
 def _videos_or_tars(source: str, left_out: LeftOut) -> Iterator[Entry]:
-    """The rows of a folder's list, then the videos that it does not name. If there are neither, the videos in its tars."""
+    """The rows of a folder's list, then the videos that it does not name, unless the list is `videos.txt`.
+
+    If there are neither, the videos in its tars.
+    """
     described = list_behind(source)
-    if described == source:
-        yield from lists.read(source)
-        return
     named: set[str] = set()
+    with_stills: set[str] = set()
     for entry in lists.read(described) if described else ():
-        named.add(entry.uri)
+        if entry.uri.lower().endswith(frame_folder.SUFFIXES):
+            left_out.add(entry.uri, _STILL)
+            with_stills.add(entry.uri.rpartition("/")[0])
+            continue
+        if described != source:
+            named.add(entry.uri)
         yield entry
+    if described == source:
+        return
     has_videos = bool(named)
+    frame_folders: list[str] = []
+    names_all = described == files.join(source, "videos.txt")
     for entry in _videos(source, left_out):
         has_videos |= entry.stamp != files.NO_TARGET
-        if entry.uri not in named:
-            yield entry
+        if entry.uri in named:
+            continue
+        if names_all or entry.uri in with_stills:
+            left_out.add(entry.uri, _NOT_LISTED if names_all else _LISTED_STILLS)
+            left_out.used -= {entry.uri, f"{entry.uri}.txt"}
+            continue
+        if entry.dataset == "video" and not files.is_web(entry.uri) and is_frame_folder(entry.uri):
+            frame_folders.append(entry.uri)
+        yield entry
+    _announce_frame_folders(frame_folders)
     left_out.used |= named | set(lists.files_of(described) if described else ())
     if not has_videos:
         tars = [uri for uri, stamp in files.list_stamped(source, (".tar",)) if stamp != files.NO_TARGET]
         left_out.used.update(tars)
         yield from lists.read_tars(tars, left_out)
+
+
+def _announce_frame_folders(uris: list[str]) -> None:
+    """Says which folders of images are taken for videos, because numbers in names do not prove a sequence in time."""
+    if uris:
+        names = ", ".join(map(files.printable, uris[:3])) + (", ..." if len(uris) > 3 else "")
+        log.info(terminal.plain(f"{number(len(uris), 'folder')} of numbered images, each read as one video: {names}"))
 
 
 class Listing:

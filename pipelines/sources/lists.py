@@ -24,7 +24,7 @@ from ...shared.files import addresses, stamps
 from ...shared.process import terminal
 from ...shared.shards.index import SCORE
 from ...shared.video import SUFFIXES as VIDEO_SUFFIXES
-from ...shared.video import hash_content
+from ...shared.video import frame_folder, hash_content
 from . import columns as reading
 from . import own_output
 from .left_out import LeftOut
@@ -346,7 +346,10 @@ def _locate(uri: str, where: str, name: str) -> str:
 def _read_caption(uri: str) -> str:
     """The text beside a video. If it is something else, such as a long transcript, the video has no caption."""
     try:
-        return _checked_caption(uri, tables.read_text(uri))
+        text = tables.read_text(uri)
+        if sum(line.strip().lower().endswith(frame_folder.SUFFIXES) for line in text.splitlines()) > 1:
+            raise InputError(f"{uri}: lists images, expected a caption")
+        return _checked_caption(uri, text)
     except InputError as error:
         if (folder := uri.rpartition("/")[0]) not in _reported:
             _reported.add(folder)

@@ -131,7 +131,9 @@ def test_every_path_is_used_or_named(tmp_path: Path, seed: int, capsys: pytest.C
     rows = list(csv.DictReader(io.StringIO(listing.left_out_table().decode())))
     assert (used, failed) == (tree.used, tree.failed)
     assert sorted(Path(row["path"]) for row in rows if row["reason"]) == sorted(tree.left_out)
-    counts = [int(line.split(": ")[1].split()[0]) for line in capsys.readouterr().err.splitlines()]
+    counts = [
+        int(line.split(": ")[1].split()[0]) for line in capsys.readouterr().err.splitlines() if "left out" in line
+    ]
     assert sum(counts) == len(tree.left_out)
 
 

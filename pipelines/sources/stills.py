@@ -1,0 +1,72 @@
+"""Recognizes numbered images that are stills, and not the frames of a video."""
+
+import functools
+import itertools
+import os
+import re
+
+from ...annotate.datasets import reading
+from ...shared import files, tables
+from ...shared.errors import InputError
+from ...shared.video import SUFFIXES as VIDEO_SUFFIXES
+
+_SAMPLES = 5
+_ADVICE = "if they are the frames of one video, name their folder in a list"
+
+
+class Stills:
+    """Judges the folders of images in one SOURCE."""
+
+    def __init__(self, folders_with_videos: set[str]) -> None:
+        self._beside: dict[str, list[str]] = {}
+        """For each folder, itself and its subfolders, as far as they hold videos."""
+        for folder in folders_with_videos:
+            for place in (folder, folder.rpartition("/")[0]):
+                self._beside.setdefault(place, []).append(folder)
+        self._video_stems = functools.lru_cache(maxsize=1024)(_list_video_stems)
+
+    def reason(self, folder: str, images: list[str], names: list[str]) -> str:
+        """Why these images of a folder are stills; empty if nothing shows it. `names` are all files of the folder."""
+        if self._belong_to_videos(folder, images):
+            return f"stills, each named like a video; {_ADVICE}"
+        try:
+            if _have_caption_files(folder, images, names):
+                return f"stills with a caption each, which cannot be labeled; {_ADVICE}"
+            if _differ_in_size(folder, images):
+                return f"stills of different sizes, which cannot be labeled; {_ADVICE}"
+        except InputError:  # cutting the folder says which image cannot be read
+            pass
+        return ""
+
+    def _belong_to_videos(self, folder: str, images: list[str]) -> bool:
+        stems = set(map(_stem, images))
+        nearby = map(self._video_stems, self._beside.get(folder.rpartition("/")[0], ()))
+        return any(2 * len(stems & videos) > len(stems | videos) for videos in nearby)
+
+
+def _stem(name: str) -> str:
+    return os.path.splitext(name)[0]
+
+
+def _sample(names: list[str]) -> list[str]:
+    return list(dict.fromkeys(names[index * len(names) // _SAMPLES] for index in range(_SAMPLES)))
+
+
+def _list_video_stems(folder: str) -> set[str]:
+    return {_stem(name) for name in files.list_folder(folder) if name.lower().endswith(VIDEO_SUFFIXES)}
+
+
+def _have_caption_files(folder: str, images: list[str], names: list[str]) -> bool:
+    """Whether most images have a text of words. Those beside real frames hold numbers, such as poses or boxes."""
+    owners = {*images, *map(_stem, images)}
+    texts = [name for name in names if name.lower().endswith((".txt", ".caption")) and _stem(name) in owners]
+    if 2 * len(texts) <= len(images):
+        return False
+    text = " ".join(tables.read_text(files.join(folder, name)) for name in _sample(texts))
+    return len(re.findall(r"[^\W\d_]", text)) > 2 * len(re.findall(r"\d", text))
+
+
+def _differ_in_size(folder: str, images: list[str]) -> bool:
+    """Whether the size changes more often than that of a recording, which may be turned once and back."""
+    sizes = [reading.pixels(files.join(folder, name)).shape[:2] for name in _sample(images)]
+    return sum(size != following for size, following in itertools.pairwise(sizes)) > 2

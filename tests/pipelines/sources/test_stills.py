@@ -1,0 +1,64 @@
+"""Numbered stills are named and left out; numbered frames are a video."""
+
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from tests.support.miniatures import drawing
+from worldreel.pipelines import sources
+
+TEXTURE = np.random.default_rng(0).integers(0, 256, (48, 80, 3), dtype=np.uint8)
+NUMBERS = range(6)
+
+
+@pytest.fixture
+def root(tmp_path: Path) -> Path:
+    """A video, and numbered images in `images`."""
+    (tmp_path / "walk.mp4").touch()
+    for number in NUMBERS:
+        drawing.image(tmp_path / "images" / f"{number}.png", TEXTURE[:, number : number + 64])
+    return tmp_path
+
+
+def listed(root: Path, texts: dict[str, str]) -> dict[str, str]:
+    """Adds files, and returns the caption of each entry by its name."""
+    for name, text in texts.items():
+        (root / name).parent.mkdir(exist_ok=True)
+        (root / name).write_text(text)
+    return {Path(entry.uri).name: entry.caption for entry in sources.entries(str(root))}
+
+
+@pytest.mark.parametrize(
+    ("texts", "reason"),
+    [
+        ({"videos.txt": "walk.mp4", "prompts.txt": "A walk"}, "not named in videos.txt"),
+        ({f"videos/{number}.mp4": "" for number in NUMBERS}, "stills, each named like a video"),
+        ({f"images/{number}.txt": f"photo {number}" for number in NUMBERS}, "stills with a caption each"),
+        ({"metadata.csv": "file_name,text\nimages/0.png,A cat\n"}, "stills, which the folder's list names"),
+    ],
+)
+def test_stills_are_left_out_with_their_reason(texts: dict[str, str], reason: str, root: Path, caplog) -> None:
+    assert not {"images", "0.png"} & set(listed(root, texts))
+    assert f"({root}/images): {reason}" in caplog.text
+
+
+def test_images_of_many_sizes_are_stills(root: Path) -> None:
+    for number in NUMBERS:
+        drawing.image(root / "images" / f"{number}.png", TEXTURE[number:])
+    assert set(listed(root, {})) == {"walk.mp4"}
+
+
+@pytest.mark.parametrize(
+    "texts",
+    [
+        {f"images/{number}.txt": "Car 0.00 0 1.85 387.63 181.54" for number in NUMBERS},
+        {"images.txt": "0.0 images/0.png\n0.1 images/1.png\n"},
+        {"videos/1.mp4": ""},
+    ],
+)
+def test_frames_beside_other_files_are_announced_as_a_video_without_a_caption(
+    texts: dict[str, str], root: Path, caplog
+) -> None:
+    assert listed(root, texts)["images"] == ""
+    assert f"1 folder of numbered images, each read as one video: {root}/images" in caplog.text
