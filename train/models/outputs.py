@@ -89,7 +89,7 @@ def with_scene(
     flow = None if geometry is None else _flow(geometry.cpu().double(), keys.key_flow(), min_flow_diagonals)
     return AnnotatedClip.of(
         clip,
-        depth=_depth(keys.depth, geometry, frames, stride),
+        depth=_depth(keys.depth, keys.sky, geometry, frames, stride),
         cameras=_cameras(keys.world_from_cam, keys.intrinsics, frames, stride),
         flow=None if flow is None else _both_ways(flow, 1),
         scores=keys.scores,
@@ -192,25 +192,34 @@ def _cameras(
     )
 
 
-def _depth(keys: Float[Tensor, "K H W"], geometry: Float[Tensor, "T H W 3"] | None, frames: int, stride: int) -> Depth:
+def _depth(
+    keys: Float[Tensor, "K H W"],
+    sky: Bool[Tensor, "K H W"],
+    geometry: Float[Tensor, "T H W 3"] | None,
+    frames: int,
+    stride: int,
+) -> Depth:
     valid = torch.ones((frames, *keys.shape[1:]), dtype=torch.bool)
     if geometry is None:
         z = interpolate(keys, frames, stride)
         valid[:] = (torch.arange(frames) % stride == 0)[:, None, None]
     else:
-        z = _depth_of_video(keys, geometry[..., 0].cpu().double(), stride)
+        z = _depth_of_video(keys, sky, geometry[..., 0].cpu().double(), stride)
         z[::stride] = keys
     z = torch.where(valid, z.clamp_min(MIN_DEPTH), 0)
     return Depth(z=z.float().numpy(), valid=valid.numpy(), metric=False, source=SOURCE)
 
 
-def _depth_of_video(keys: Float[Tensor, "K H W"], video: Float[Tensor, "T H W"], stride: int) -> Float[Tensor, "T H W"]:
+def _depth_of_video(
+    keys: Float[Tensor, "K H W"], sky: Bool[Tensor, "K H W"], video: Float[Tensor, "T H W"], stride: int
+) -> Float[Tensor, "T H W"]:
     """Depth of every frame from the geometry video.
 
     Scale and shift are fitted to the decoder's depth at the latent frames. The ratio that remains there is interpolated in time.
+    No loss decides the decoder's depth of the sky, so it is not used.
     """
     at_keys = video[::stride]
-    inside = (at_keys.abs() < 0.98).flatten()  # beyond it the video is clipped, or shows the sky
+    inside = ((at_keys.abs() < 0.98) & ~sky).flatten()  # beyond it the video is clipped, or shows the sky
     every = max(1, inside.numel() // 20_000)
     normalized, depth = (values.flatten()[inside][::every] for values in (at_keys, keys))
     scale = 0.0
@@ -218,7 +227,7 @@ def _depth_of_video(keys: Float[Tensor, "K H W"], video: Float[Tensor, "T H W"],
     if len(normalized) > 100 and normalized.std() > 1e-3:
         scale, shift = align.lad_scale_shift(normalized, depth)
     fitted = (scale * video + shift).clamp_min(MIN_DEPTH)
-    ratio = (keys / fitted[::stride]).clamp(1e-2, 1e2).log()
+    ratio = (keys / fitted[::stride]).clamp(1e-2, 1e2).log().masked_fill(sky, 0)
     return fitted * interpolate(ratio, len(video), stride).exp()
 
 
