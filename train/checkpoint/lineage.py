@@ -7,6 +7,7 @@ import re
 from collections import Counter, defaultdict
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
+from typing import Any
 
 from ...shared import config, files, shards
 from ...shared.errors import InputError
@@ -88,7 +89,7 @@ def _stated_licence(base: str) -> str | None:
 def _count_from_events(done: Record, run: AnyPath, selection: str | None) -> list[LicensedClips] | None:
     """Counts the data of a release up to 30c196c where it was last. The first ones named one OUT, and no selection in spans."""
     starts = [event for event in read(run / "events.jsonl") if event["event"] == "start"]
-    places = {event["selection"]: event.get("outs") or [event.get("data")] for event in starts}
+    places: dict[Any, Any] = {event["selection"]: event.get("outs") or [event.get("data")] for event in starts}
     outs = {out or "" for name, outs in places.items() if selection in (name, None) for out in outs}
     return _count(sorted(outs), done.recipe.partial_clips)
 

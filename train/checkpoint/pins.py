@@ -1,7 +1,7 @@
 """Pins the pretrained weights of a run, so that its frozen networks stay those of its first start.
 
-A base or a VAE in a folder or a bucket is copied into RUN/pinned. One on the hub is held at its revision. Cached text embeddings may grow, so
-only their encoder is compared.
+A base or a VAE in a folder or a bucket is copied into RUN/pinned. One on the hub is held at its revision. Cached text embeddings
+may grow, so only their encoder is compared.
 """
 
 import hashlib
@@ -23,7 +23,6 @@ from ..bases import snapshot
 from ..bases.base import network_config
 from ..config import ModelConfig, TrainRecipe
 from ..encoding import text_encoders
-from ..encoding.text_encoders import is_same_embedding
 from ..models import origin, parts, text_cache
 
 log = logging.getLogger(__name__)
@@ -80,7 +79,7 @@ def secure(model: ModelConfig, run: AnyPath, known: Pins) -> Pins:
         name = model.text.folder
         now = text_encoders.CachedText(Path(model.text.folder))([""]).flatten()[:16].float()
         pins[name] = known.get(name) or json.dumps(now.tolist())
-        if not is_same_embedding(now, torch.tensor(json.loads(pins[name]))):
+        if not text_encoders.is_same_embedding(now, torch.tensor(json.loads(pins[name]))):
             raise InputError(
                 f"{name}: holds the embeddings of another text encoder than the one that {run} began with; "
                 "write them again with that one, or start a new run"

@@ -1,0 +1,127 @@
+"""An option for speed or memory never changes what the model is: each is followed from `train` to plain diffusers."""
+
+import shutil
+from functools import partial
+from pathlib import Path
+
+import numpy as np
+import pytest
+import torch
+from diffusers import DiffusionPipeline
+from PIL import Image
+
+from tests.support.command import worldreel
+from tests.support.published import visible_files
+from tests.support.training.ranks import quick
+from tests.support.training.runs import assert_equal, train, weights
+from worldreel.pipelines.train.run import cache_text
+from worldreel.shared import config, shards
+from worldreel.shared.errors import InputError
+from worldreel.train.config import ModelConfig, TrainRecipe
+from worldreel.train.models import parts
+
+pytestmark = pytest.mark.slow
+
+RECIPE = quick(("generator", 1))
+CACHED = ["model.text.kind=cached", "model.text.folder=scratch"]
+PROMPT = "a new prompt"
+
+
+def with_options(*options: str) -> TrainRecipe:
+    return config.load(TrainRecipe, RECIPE, options)
+
+
+def in_diffusers(model: Path) -> np.ndarray:
+    pipeline = DiffusionPipeline.from_pretrained(str(model), trust_remote_code=True)
+    pipeline.set_progress_bar_config(disable=True)
+    size = {"height": 16, "width": 16, "num_frames": 9, "num_inference_steps": 2}
+    image = Image.new("RGB", (16, 16), "red")
+    noise = torch.Generator().manual_seed(0)
+    return pipeline(image=image, prompt=PROMPT, generator=noise, output_type="np", **size).frames[0]
+
+
+def follow(recipe: TrainRecipe, data: Path, folder: Path) -> None:
+    """Trains, deletes every cache, publishes, and generates from what was published."""
+    train(recipe, data, folder / "run")
+    shutil.rmtree(folder / "scratch", ignore_errors=True)
+    published = folder / "published"
+    worldreel("publish", folder / "run", published)
+    worldreel(
+        "generate", published, folder / "new", "--image", published / "first.png", "--prompt", PROMPT, "--steps=2"
+    )
+
+
+@pytest.fixture(autouse=True)
+def in_own_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+@pytest.fixture(scope="session")
+def plain(once, small) -> Path:
+    return once("without-speed-options", partial(follow, RECIPE, small))
+
+
+@pytest.mark.parametrize(
+    ("options", "is_exact"),
+    [
+        (["latent_cache=scratch"], False),
+        (CACHED, True),
+        pytest.param(["parallel.compile=true"], False, marks=pytest.mark.release),
+        (["phases.0.optimizer=muon"], False),
+        (["parallel.precision=bfloat16"], False),
+        (["model.lora_rank=2"], False),
+        (["adam.bits=8"], False),
+        (["parallel.offload=true"], True),
+        (["parallel.activation_checkpointing=full"], True),
+    ],
+    ids=str,
+)
+@pytest.mark.filterwarnings("ignore:The .grad attribute")  # the compiler inspects its inputs
+def test_an_option_for_speed_gives_the_same_model(options, is_exact, plain, small, tmp_path, monkeypatch):
+    monkeypatch.setattr(torch, "compile", partial(torch.compile, backend="eager"))  # kernels take minutes to build
+    if "adam.bits=8" in options:
+        pytest.importorskip("torchao")
+    if options == CACHED:
+        cache_text(str(small), "scratch", RECIPE)
+    follow(with_options(*options), small, tmp_path)
+    found = visible_files(tmp_path / "published")
+    expected = visible_files(plain / "published")
+    assert {name for name in found if not name.startswith("adapters/")} == set(expected)
+    same = (
+        "text_encoder/",
+        "vae/",
+        "model_index.json",
+        *(("transformer/", "decoder/", "model.yaml") if is_exact else ()),
+    )
+    assert [name for name in expected if name.startswith(same) and found[name] != expected[name]] == []
+    (clip,) = shards.read_clips(tmp_path / "new")
+    (plain_clip,) = shards.read_clips(plain / "new")
+    assert np.abs(clip.rgb.astype(int) - plain_clip.rgb).mean() < 5
+    assert np.abs(in_diffusers(tmp_path / "published") - in_diffusers(plain / "published")).mean() < 0.02
+
+
+@pytest.mark.parametrize("is_named", [True, False])
+def test_the_cache_of_another_encoder_is_refused(is_named, plain, small, tmp_path):
+    parts.build(ModelConfig(seed=9)).save("other")
+    cache_text(str(small), "scratch", with_options("model.base=other"))
+    if not is_named:  # as earlier releases wrote it
+        Path("scratch/encoder.yaml").unlink()
+    with pytest.raises(InputError, match="another text encoder " + (r"\(bytes of other" if is_named else "than")):
+        train(with_options(f"model.base={plain}/run/model", *CACHED), small, tmp_path / "run")
+
+
+def test_a_loaded_encoder_and_its_cache_train_the_same_weights(plain, small, tmp_path):
+    options = [f"model.base={plain}/run/model", "model.lora_rank=2"]
+    cache_text(str(small), "scratch", with_options(*options))
+    train(with_options(*options), small, tmp_path / "live")
+    train(with_options(*options, *CACHED), small, tmp_path / "cached")
+    assert_equal(weights(tmp_path / "cached"), weights(tmp_path / "live"))
+
+
+def test_a_model_that_an_earlier_release_saved_without_its_encoder_gets_it_back(plain, small):
+    cache_text(str(small), "scratch", RECIPE)
+    Path("scratch/encoder.yaml").unlink()
+    shutil.copytree(plain / "run", "run", ignore=shutil.ignore_patterns("text_encoder", "tokenizer"))
+    Path("run/model/model.yaml").write_bytes(config.save(with_options(*CACHED).model))
+    worldreel("publish", "run", "published")
+    assert parts.load(Path("published")).text([PROMPT]).equal(parts.load(plain / "run/model").text([PROMPT]))
