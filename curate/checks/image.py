@@ -5,11 +5,17 @@ They come with the clip and are judged here once more, so that their thresholds 
 
 from typing import ClassVar
 
+from pydantic import ConfigDict
+
 from ..check import Check, Thresholds
 
 
 class Image(Check):
-    """Image quality. The scores come with the clip; this check measures none."""
+    """Image quality. The scores come with the clip; this check measures none. A column `score.NAME` of the list of videos
+    can have thresholds here too: checks.image.NAME.fail_above=0.5."""
+
+    model_config = ConfigDict(extra="allow")
+    __pydantic_extra__: dict[str, Thresholds | None]  # pyright: ignore[reportIncompatibleVariableOverride]
 
     complaint: ClassVar[str] = "the image quality is poor"
     luminance: Thresholds | None = Thresholds(flag_below=20.0, flag_above=200.0)
@@ -36,3 +42,9 @@ class Image(Check):
     bitrate: Thresholds | None = None
     upscale: Thresholds | None = Thresholds(flag_above=2.0)
     """The factor by which the frames were enlarged."""
+
+
+def is_listed_score(gate: str) -> bool:
+    """Whether `check.score` names a score that only the user's list of videos defines."""
+    check, _, score = gate.partition(".")
+    return check == "image" and score not in ("", *Image.model_fields)

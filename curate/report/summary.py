@@ -13,6 +13,7 @@ from ...shared.process import terminal
 from ...shared.shards.index import SCORE
 from ...shared.shards.kept import kept_lengths
 from ..check import OUTCOMES
+from ..checks.image import is_listed_score
 from ..verdicts.explain import advice, complaint
 from ..verdicts.rules import JudgedTable
 
@@ -36,6 +37,8 @@ class Summary:
     failed_only_by: Counter[str] = field(default_factory=Counter)
     """Gate -> clips that no other gate rejects: those that would be kept without it."""
     flagged_by: Counter[str] = field(default_factory=Counter)
+    not_judged_by: Counter[str] = field(default_factory=Counter)
+    """Gate with a threshold of the user's -> annotated clips that lack its score."""
     outcome: Counter[str] = field(default_factory=Counter)
     """The number of clips with each final outcome: pass, flag or fail."""
     kept: int = 0
@@ -95,7 +98,7 @@ class Summary:
         )
         self.with_kept_frames += int(np.count_nonzero(kept_lengths(dropped)))
         first_reasons = pc.list_element(dropped["reasons"], 0)  # pyright: ignore[reportAttributeAccessIssue]
-        self.main_reasons.update(reason.partition(":")[0] for reason in first_reasons.to_pylist())
+        self.main_reasons.update(map(_main_gate, first_reasons.to_pylist()))
         for fps, frames in zip(kept["fps"].to_pylist(), kept["num_frames"].to_pylist()):
             self.kept_frames[fps] += frames
         self.kept_captions += len(kept) - kept["caption"].fill_null("").to_pylist().count("")
@@ -133,6 +136,10 @@ class Summary:
             lines += [
                 f"{self.partial} of those not kept are usable in part{stretches if self.with_kept_frames else ''}"
             ]
+        lines += [
+            f"checks.{gate} could not judge {number} of {self.status['annotated']} clips: they lack this score, so they pass it"
+            for gate, number in sorted(self.not_judged_by.items())
+        ]
         if verbose:
             lines += self._count_lines()
         lines += self._advice_lines(out)
@@ -159,6 +166,13 @@ class Summary:
     def numbers(self) -> dict[str, Any]:
         """All counts without the sample, for JSON."""
         return {name: dict(v) if isinstance(v, Counter) else v for name, v in vars(self).items() if name != "sample"}
+
+
+def _main_gate(reason: str) -> str:
+    """The check that gave a reason. Each score of a list counts by itself, because they have nothing in common."""
+    check, _, text = reason.partition(": ")
+    gate = f"{check}.{text.rpartition(' is ')[0]}"
+    return gate if is_listed_score(gate) else check
 
 
 def _add_counts(counter: Counter[str], values: pa.ChunkedArray) -> None:

@@ -14,6 +14,7 @@ from ...shared.shards.selection import find_selected, is_current
 from .. import stretches
 from ..check import OUTCOMES, Check, Outcome, thresholds_of
 from ..checks import Checks
+from ..checks.image import is_listed_score
 from ..config import CurateRecipe
 from ..find import find_row
 from ..upgrade import FORMER_CHECKS
@@ -174,6 +175,8 @@ def object_words(instances: Iterable[Mapping[str, Any]]) -> list[str]:
 def complaint(gate: str) -> str:
     """Says what is wrong with the clips that a gate rejects, in plain words."""
     name, _, score = gate.partition(".")
+    if is_listed_score(gate):
+        return f"The score {score} is beyond its threshold"
     check = Checks.model_fields[name].default if name in Checks.model_fields else None
     words = getattr(check, "complaints_by_score", {}).get(score) or (
         check.complaint if check else _COMPLAINTS.get(gate, gate)

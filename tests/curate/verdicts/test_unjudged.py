@@ -1,0 +1,49 @@
+"""Any score of a list can have a threshold, and a threshold says what it could not judge."""
+
+from pathlib import Path
+
+import pytest
+
+from tests.support.curation import ALL, curate_recipe, row, selected, write
+from worldreel.curate import select
+from worldreel.pipelines.curate.decisions import read_options
+from worldreel.shared.errors import InputError
+
+NSFW = "checks.image.nsfw.fail_above=0.5"
+
+
+@pytest.fixture
+def out(tmp_path: Path) -> str:
+    scored = [row("safe", score_nsfw=0.1), row("unsafe", score_nsfw=0.9)]
+    return write(tmp_path, scored, [row("unknown", dataset="own"), row("torn", status="failed")])
+
+
+def test_a_score_of_the_list_rejects_clips_under_its_own_name(out: str) -> None:
+    summary = select.curate(out, curate_recipe(ALL, [NSFW]))
+    assert {name for name, clip in selected(out).items() if clip["keep"]} == {"safe", "unknown"}
+    assert "  1 not kept: The score nsfw is beyond its threshold" in summary.lines()
+
+
+def test_its_threshold_holds_for_the_next_selection(out: str) -> None:
+    select.curate(out, curate_recipe(ALL, [NSFW]))
+    assert select.curate(out, read_options(out)).failed_by == {"image.nsfw": 1}
+
+
+@pytest.mark.parametrize(
+    ("option", "expected"),
+    [
+        ("keep=flag", []),
+        (NSFW, ["checks.image.nsfw could not judge 1 of 3 clips"]),
+        ("checks.image.aesthetic.fail_below=5", ["checks.image.aesthetic could not judge 3 of 3 clips"]),
+        ("checks.motion.dyn_ratio.fail_below=0.1", ["checks.motion.dyn_ratio could not judge 3 of 3 clips"]),
+        ("per_source=[{dataset: video, set: {image.nsfw.fail_above: 0.5}}]", []),
+    ],
+)
+def test_clips_without_the_score_of_a_users_threshold_are_counted(option: str, expected: list[str], out: str) -> None:
+    lines = select.curate(out, curate_recipe(ALL, [option])).lines()
+    assert [line.partition(":")[0] for line in lines if "could not judge" in line] == expected
+
+
+def test_a_misspelled_score_is_refused(out: str) -> None:
+    with pytest.raises(InputError, match=r"checks.image.nswf: no clip .* \(did you mean nsfw\?\)"):
+        select.curate(out, curate_recipe(ALL, ["checks.image.nswf.fail_above=0.5"]))
