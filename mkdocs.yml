@@ -29,6 +29,7 @@ nav:
       - Sources: sources.md
       - Captions and search: captions.md
       - Curate: curate.md
+      - Copies and splits: copies.md
       - Maintain a dataset: maintain.md
       - Export: export.md
       - Train: train.md
@@ -38,7 +39,8 @@ nav:
       - Audit, publish, compare: audit.md
       - Reproduce the paper: paper.md
       - From a bucket to a model: bucket-to-model.md
-      - Clusters and buckets: clusters.md
+      - Clusters: clusters.md
+      - Buckets: buckets.md
       - Troubleshooting: troubleshooting.md
   - Reference:
       - Python API: python.md

@@ -27,13 +27,14 @@ class PerSource(Config):
 
 
 class Duplicates(Config):
-    """Copies: clips that look alike, and whose frames then show the same recording. One of them is kept: preferably one with a
-    caption, then one without flags, then the largest."""
+    """Copies: clips of which better ones show more than half. Better is, in this order: with trusted labels, with a caption, of a
+    source with larger frames, without flags, of a longer source, of a higher bit rate."""
 
     max_distance_bits: Annotated[int, Field(ge=0, le=3)] = 3
-    """The largest Hamming distance between the 64-bit perceptual hashes of two clips that look alike."""
+    """The largest Hamming distance between the 64-bit perceptual hashes of two clips that look alike. Sketches of all
+    frames find further ones."""
     min_similarity: Annotated[float, Field(gt=0, le=1)] | None = 0.97
-    """The least cosine between the embeddings of clips that look alike. It suits the default embedding.model. None: hashes only."""
+    """The least cosine between the embeddings of clips that look alike. It suits the default embedding.model. None: not used."""
     within_source: bool = False
     """Also compare clips of one source, which show different moments."""
 

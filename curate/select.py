@@ -2,8 +2,8 @@
 
 One pass over the indexes judges every clip by its own row, and gives the rows to a sort by the clip's hash. Then follows what
 depends on all clips (duplicates, splits, mixture), and the sorted rows are written. Shards are opened only to verify copies.
-Memory stays bounded: some 150 bytes a clip and the sort's share. The same clips give the same selection, whatever files and order
-they come in.
+Memory stays bounded: some 150 bytes a clip, 1.5 kB to search its sketch, and the sort's share. The same clips give the same
+selection, whatever files and order they come in.
 """
 
 from collections import deque
@@ -26,11 +26,12 @@ from . import stretches
 from .check import OUTCOMES
 from .config import Best, CurateRecipe
 from .corpus import facets
+from .corpus.copies import stored
 from .corpus.ranking import Corpus
 from .corpus.sorted_rows import SortedRows, hash_texts
 from .corpus.splits import Splitter
 from .report.summary import Evaluation, Sample, Summary
-from .verdicts import quality, reviews, rules
+from .verdicts import quality, reviews, rules, unjudged
 from .verdicts.rules import FAIL, JudgedTable
 
 BATCH = 50_000
@@ -69,12 +70,13 @@ def _select(out_uri: str, recipe: CurateRecipe, marks: Mapping[str, str], target
     summary = Summary()
     sample = Sample(recipe.report.sample)
     splitter = Splitter(out_uri, recipe.splits)
-    with SortedRows() as rows, closing(Corpus(out_uri, recipe)) as corpus:
+    with SortedRows() as rows, closing(Corpus(out_uri, recipe, may_write=target == out_uri and not dry_run)) as corpus:
         for judged in _judged_tables(out_uri, recipe, marks):
             clip = hash_texts(judged.table["clip_id"])
             source = splitter.hash_sources(judged.table)
             splitter.add(judged.table, clip, source)
             summary.count(judged)
+            summary.not_judged_by.update(unjudged.count(judged, recipe))
             sample.add(clip, judged)
             graded = quality.quality(judged, recipe)
             corpus.add(judged, clip, source, graded)
@@ -87,6 +89,7 @@ def _select(out_uri: str, recipe: CurateRecipe, marks: Mapping[str, str], target
                 f"{out_uri}: annotated none of the {summary.found} clips that it found ({summary.not_annotated}); "
                 "change what the reason names and run `worldreel annotate` again"
             )
+        unjudged.check_names(out_uri, summary.not_judged_by, summary.status["annotated"])
         corpus.decide()
         splitter.decide(corpus.copies)
         summary.failed_by.update(corpus.rejected_by)
@@ -111,6 +114,7 @@ def _judged_tables(out_uri: str, recipe: CurateRecipe, marks: Mapping[str, str])
         "unused",
         "caption_source",
         *facets.COLUMNS,
+        *((*stored.COLUMNS, SCORE + "bitrate") if recipe.duplicates else ()),
         *(["embedding"] if recipe.duplicates and recipe.duplicates.min_similarity else []),
         *rules.columns(recipe),
         *quality.COLUMNS,

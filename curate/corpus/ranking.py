@@ -1,5 +1,6 @@
-"""Ranks all clips to drop duplicates, apply caps, and weight them for balance and mixture. It holds about 70 bytes a clip."""
+"""Ranks all clips to drop duplicates, apply caps, and weight them for balance and mixture. It holds about 100 bytes a clip."""
 
+import logging
 from collections import Counter
 from collections.abc import Iterator
 
@@ -12,21 +13,26 @@ from ...shared.errors import InputError
 from ...shared.shards.index import distinct_texts
 from ..check import OUTCOMES
 from ..config import Best, CurateRecipe, Duplicates
-from ..verdicts.rules import JudgedTable
-from . import balance, copies, duplicates, facets, search
+from ..verdicts.rules import JudgedTable, column
+from . import balance, duplicates, facets, search
+from .copies import proposals, stored
+from .copies.finder import Finder
 from .similar import Embeddings
 from .sorted_rows import Hashes, hash_texts
 
+log = logging.getLogger(__name__)
+
 Columns = dict[str, np.ndarray]
-_TRIMMED_BITS = 6
-"""Hamming distance, in bits, up to which a perceptual hash may be that of a trimmed copy. Both clips stay, in the same split."""
+_EMBEDDING_CANDIDATES = 3
+"""The number of best clips with a like embedding that a clip is compared with. One camera may have thousands of takes."""
 
 
 class Corpus:
-    """The decisions that need all clips. Call `add` for every table, then `decide` once, and `close` to free a temporary file."""
+    """The decisions that need all clips. Call `add` for every table, then `decide` once, and `close` to free temporary files."""
 
-    def __init__(self, out_uri: str, recipe: CurateRecipe) -> None:
-        self._out_uri = out_uri
+    def __init__(self, out_uri: str, recipe: CurateRecipe, *, may_write: bool = False) -> None:
+        """With `may_write`, comparisons of frames are remembered in OUT."""
+        self._stored = stored.StoredClips(out_uri, may_write=may_write)
         self._recipe = recipe
         self._columns: dict[str, list[np.ndarray]] = {}
         self._ids: list[pa.Array] = []
@@ -39,10 +45,11 @@ class Corpus:
         self._mixture_factors: dict[str, float] = {}
         self.rejected_by: Counter[str] = Counter()
         self.copies = np.zeros((0, 2), np.uint64)
-        """The hashes of the sources of each copy and its original."""
+        """The hashes of the pairs of sources that share footage."""
 
     def close(self) -> None:
         self._embeddings.close()
+        self._stored.close()
 
     def add(self, judged: JudgedTable, clip: Hashes, source: Hashes, quality: Float32[np.ndarray, " N"]) -> None:
         """Remember the clips that may be used, as a whole or in part."""
@@ -60,6 +67,8 @@ class Corpus:
             facets.column(facet): hash_texts(facets.groups(table, facet))[alive]
             for facet in (*config.by, *config.max_clips)
         }
+        if self._recipe.duplicates is not None:
+            self._stored.add(table.select(stored.COLUMNS).take(alive))
         needed = ["clip_id", "dataset", "phash", "caption", "caption_source", "height", "width", "num_frames", "fps"]
         table = table.select(needed).take(pa.array(alive)).combine_chunks()
         phash = table["phash"]
@@ -75,7 +84,10 @@ class Corpus:
             "weight": judged.draw_weights(self._recipe.flagged_weight)[alive],
             "quality": quality[alive],
             "seconds": (table["num_frames"].to_numpy() / table["fps"].to_numpy()).astype(np.float32),
-            "faults": _faults(table, level[alive], level[alive] > OUTCOMES.index(self._recipe.keep)),
+            "fps": table["fps"].to_numpy(),
+            "faults": _faults(table, level[alive] > OUTCOMES.index(self._recipe.keep)),
+            "pixels": table["height"].fill_null(0).to_numpy() * table["width"].fill_null(0).to_numpy(),
+            "bitrate": np.nan_to_num(column(judged.table, "bitrate")[alive]),
             "dataset": np.array(codes, np.int32)[indices],
         }
         for name, values in (columns | groups).items():
@@ -140,33 +152,33 @@ class Corpus:
                 self._reject(columns, kept, rows[total > amount], f"best: not among the best {amount:.10g} {unit}")
 
     def _reject_duplicates(self, columns: Columns, kept: np.ndarray, config: Duplicates) -> None:
-        """Perceptual hashes propose copies, then the embeddings of the clips that are left. The frames decide."""
-        clip = columns["clip"]
+        """Perceptual hashes propose copies, then the sketches and embeddings of the clips that are left. The frames decide."""
         source = columns["clip" if config.within_source else "source"]
-
-        def rank(has_feature: np.ndarray) -> np.ndarray:
-            return _rank_rows(kept & has_feature, clip, columns["source"], columns["faults"])
-
-        def find(rows: np.ndarray, group: np.ndarray, **how: bool) -> np.ndarray:
-            original = copies.find_originals(self._out_uri, clip[rows], source[rows], group, **how)
-            pairs = np.c_[rows, rows[original]][original >= 0]
-            self.copies = np.r_[self.copies, columns["source"][pairs]]
-            return pairs
-
-        def reject(rows: np.ndarray, group: np.ndarray, *, may_be_cropped: bool) -> None:
-            copy, original = find(rows, group, may_be_cropped=may_be_cropped).T
-            self._reject(columns, kept, copy, "duplicates: looks like ", original)
-
-        rows = rank(columns["has_phash"])
-        reject(rows, duplicates.group_alike(columns["phash"][rows], config.max_distance_bits), may_be_cropped=False)
+        takes_part = kept & (columns["has_phash"] | (columns["embedding"] >= 0))
+        if len(np.unique(source[takes_part])) < 2:
+            return
+        self._stored.finish(takes_part)
+        finder = Finder(
+            self._stored, _rank_copies(columns, takes_part, self._stored.source_pixels), source, columns["fps"]
+        )
+        rows = finder.remaining(columns["has_phash"])
+        group = duplicates.group_alike(columns["phash"][rows], config.max_distance_bits)
+        finder.examine(rows[proposals.with_leaders(group, 1)])
+        finder.search_sketches()
         if config.min_similarity is not None:
-            rows = rank(columns["embedding"] >= 0)
+            rows = finder.remaining(columns["embedding"] >= 0)
             positions = columns["embedding"][rows].astype(np.int64)
             alike = self._embeddings.originals(positions, source[rows], config.min_similarity)
-            group = duplicates.follow_to_roots(np.where(alike >= 0, alike, np.arange(len(rows))))
-            reject(rows, group, may_be_cropped=True)
-        rows = rank(columns["has_phash"])
-        find(rows, duplicates.group_alike(columns["phash"][rows], _TRIMMED_BITS), needs_frames=True)
+            parent = np.where(alike >= 0, alike, np.arange(len(rows)))
+            leaders = proposals.with_leaders(duplicates.follow_to_roots(parent), _EMBEDDING_CANDIDATES)
+            finder.examine(np.r_[rows[leaders], np.c_[rows, rows[parent]]], may_be_cropped=True)
+        if errors := self._stored.errors:
+            log.warning(
+                "%d clips may be copies, but stay because they cannot be read: %s", len(errors), errors[min(errors)]
+            )
+        self.copies = columns["source"][finder.overlaps]
+        rows = np.flatnonzero(finder.original >= 0)
+        self._reject(columns, kept, rows, "duplicates: looks like ", finder.original[rows])
 
     def _reject(
         self, columns: Columns, kept: np.ndarray, rows: np.ndarray, reason: str, originals: np.ndarray | None = None
@@ -196,13 +208,27 @@ def _find(hashes: UInt64[np.ndarray, " K"], clip: Hashes) -> tuple[Int64[np.ndar
     return rows, indices[rows]
 
 
-def _faults(table: pa.Table, level: Int8[np.ndarray, " N"], is_partial: np.ndarray) -> Int64[np.ndarray, " N"]:
-    """A sort key, smaller for the better copy. Worst first: doubtful labels, no caption, a model's caption, flags, small size."""
+def _rank_copies(
+    columns: Columns, is_chosen: Bool[np.ndarray, " N"], source_pixels: np.ndarray
+) -> Int64[np.ndarray, " M"]:
+    """The chosen rows in the order in which copies are preferred; see `Duplicates`."""
+    source = np.unique(columns["source"], return_inverse=True)[1]
+    source_seconds = np.bincount(source, columns["seconds"] * is_chosen).astype(np.float32)[source]
+    keys = (
+        columns["faults"],
+        -source_pixels,
+        columns["level"],
+        -columns["pixels"],
+        -source_seconds,
+        -columns["bitrate"],
+    )
+    return _rank_rows(is_chosen, columns["clip"], columns["source"], *reversed(keys))
+
+
+def _faults(table: pa.Table, is_partial: np.ndarray) -> Int8[np.ndarray, " N"]:
+    """A sort key, smaller for the better copy. Worst first: doubtful labels, no caption, a model's caption."""
     has_caption, is_by_model = (
         pc.greater(pc.utf8_length(table[name]), 0).fill_null(False).to_numpy()  # pyright: ignore[reportAttributeAccessIssue]
         for name in ("caption", "caption_source")
     )
-    height, width = (table[name].fill_null(0).to_numpy().astype(np.int64) for name in ("height", "width"))
-    return (
-        len(OUTCOMES) * (4 * is_partial + 2 * ~has_caption + is_by_model) + level.astype(np.int64)
-    ) * 2**40 - height * width
+    return (4 * is_partial + 2 * ~has_caption + is_by_model).astype(np.int8)

@@ -8,11 +8,13 @@ import pytest
 
 from tests.support.curation import ALL, row, selected
 from worldreel.curate import select
-from worldreel.curate.corpus.same_footage import Footage, is_same
+from worldreel.curate.corpus.copies import proposals
+from worldreel.curate.corpus.copies.same_footage import Footage, find_overlap
 from worldreel.shared import shards
 from worldreel.shared.clip import AnnotatedClip
-from worldreel.shared.shards import codecs
+from worldreel.shared.shards import codecs, sketch
 from worldreel.shared.shards.selection import read_split_keys
+from worldreel.shared.source_map import SourceMap
 
 HEIGHT, WIDTH = 96, 144
 _NOISE = np.random.default_rng(0).integers(30, 220, (16, 24, 3), np.uint8)
@@ -42,7 +44,11 @@ def write(out: Path, clips: dict[str, np.ndarray], **columns: object) -> str:
     for name, rgb in clips.items():
         clip = AnnotatedClip(id=name, rgb=rgb, fps=8, source=name, frames=np.arange(len(rgb)))
         items.append(
-            (name, shards.encode(clip, shards.Store()), row(name, height=rgb.shape[1], width=rgb.shape[2], **columns))
+            (
+                name,
+                shards.encode(clip, shards.Store()),
+                row(name, num_frames=len(rgb), height=rgb.shape[1], width=rgb.shape[2], **columns),
+            )
         )
     shards.write_shard(str(out / "shards"), next(iter(clips)), items)
     return str(out)
@@ -59,19 +65,100 @@ def test_takes_of_one_camera_stay_and_a_copy_of_any_of_them_goes(tmp_path: Path)
     clips |= {f"copy{number}": reencoded(resized(clips[f"take{number}"], 80, 120)) for number in (1, 4, 6)}
     expected = {f"copy{number}": [f"duplicates: looks like take{number}"] for number in (1, 4, 6)}
     assert dropped(write(tmp_path, clips, phash=7)) == expected
+    assert len(set(split_keys(tmp_path).values())) == 8
 
 
-def test_a_trimmed_copy_with_another_hash_stays_and_shares_its_split(tmp_path: Path) -> None:
-    whole = take(0, 13)
-    for name, rgb, phash in (
-        ("original", whole[:11], 0),
-        ("trimmed", whole[2:], 0b111111),
-        ("other", take(3), 0b1111 << 9),
-    ):
-        write(tmp_path, {name: rgb}, phash=phash)
+def flight(seed: int, count: int = 36) -> np.ndarray:
+    """A camera pans over a landscape of its own."""
+    noise = np.random.default_rng(seed).integers(30, 220, (6, 24, 3), np.uint8)
+    landscape = cv2.resize(noise, (4 * HEIGHT, HEIGHT), interpolation=cv2.INTER_CUBIC)
+    return np.stack([landscape[:, 5 * number : 5 * number + WIDTH] for number in range(count)])
+
+
+def write_video(out: Path, name: str, frames: np.ndarray, *, scale: int = 1, has_sketch: bool = True) -> None:
+    """Cuts clips of 12 frames from a source that is `scale` times as large. Their perceptual hashes are unrelated."""
+    mapping = SourceMap.centered((scale * HEIGHT, scale * WIDTH), (HEIGHT, WIDTH))
+    hashes = np.random.default_rng(list(name.encode()))
+    items = []
+    for first in range(0, len(frames) - 11, 12):
+        numbers = np.arange(first, first + 12)
+        clip = AnnotatedClip(
+            id=f"{name}-{first}", rgb=frames[numbers], fps=8, source=name, frames=numbers, source_map=mapping
+        )
+        columns = row(clip.id, source=name, num_frames=12, phash=int(hashes.integers(2**63)))
+        items.append(
+            (clip.id, shards.encode(clip, shards.Store()), columns | (sketch.columns(clip) if has_sketch else {}))
+        )
+    shards.write_shard(str(out / "shards"), name, items)
+
+
+def split_keys(out: Path) -> dict[str, int]:
+    return {clip["source"]: clip["split_key"] for clip in read_split_keys(str(out)).to_pylist()}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("start", "has_sketch"), [(1, True), (6, True), (8, False)])
+def test_a_copy_goes_wherever_it_begins(start: int, has_sketch: bool, tmp_path: Path) -> None:
+    for name, frames in (("original", flight(0)), ("copy", reencoded(flight(0)[start:])), ("other", flight(1, 12))):
+        write_video(tmp_path, name, frames, has_sketch=has_sketch)
+    assert set(dropped(str(tmp_path))) == {"copy-0", "copy-12"}
+    keys = split_keys(tmp_path)
+    assert keys["original"] == keys["copy"] != keys["other"]
+
+
+def test_videos_that_share_a_few_frames_both_stay_in_one_split(tmp_path: Path) -> None:
+    write_video(tmp_path, "early", flight(0)[:12])
+    write_video(tmp_path, "late", flight(0)[8:20])
     assert dropped(str(tmp_path)) == {}
-    keys = {clip["clip_id"]: clip["split_key"] for clip in read_split_keys(str(tmp_path)).to_pylist()}
-    assert keys["original"] == keys["trimmed"] != keys["other"]
+    assert len(set(split_keys(tmp_path).values())) == 1
+
+
+@pytest.mark.parametrize(("large", "small"), ["ab", "ba"])
+def test_the_larger_source_stays_though_both_are_stored_at_one_size(large: str, small: str, tmp_path: Path) -> None:
+    write_video(tmp_path, large, flight(0, 12), scale=2)
+    write_video(tmp_path, small, flight(0, 12))
+    assert set(dropped(str(tmp_path))) == {f"{small}-0"}
+
+
+@pytest.mark.slow
+def test_one_of_many_copies_stays(tmp_path: Path) -> None:
+    for number in range(16):
+        write_video(tmp_path, f"upload{number}", flight(0, 12 + number % 3)[number % 3 :])
+    assert len(dropped(str(tmp_path))) == 15
+
+
+@pytest.mark.slow
+def test_a_second_selection_reads_no_frames_unless_its_cache_is_damaged(tmp_path: Path) -> None:
+    write_video(tmp_path, "original", flight(0, 24), has_sketch=False)
+    write_video(tmp_path, "copy", flight(0, 24)[5:], has_sketch=False)
+    assert set(dropped(str(tmp_path))) == {"copy-0"}
+    for path in tmp_path.glob(".worldreel/copies/*/*"):
+        path.write_bytes(b"torn")
+    assert set(dropped(str(tmp_path))) == {"copy-0"}
+    for tar in tmp_path.glob("shards/*.tar"):
+        tar.write_bytes(bytes(tar.stat().st_size))
+    assert set(dropped(str(tmp_path))) == {"copy-0"}
+
+
+@pytest.mark.slow
+def test_few_pairs_are_proposed_among_many_takes_and_the_copies_are_among_them() -> None:
+    random = np.random.default_rng(0)
+    takes = random.uniform(50, 200, 48) + random.normal(0, 1, (200, 18, 48)).cumsum(1)
+    sketches = np.concatenate([takes[:, :12], takes[:20, 6:] * 0.9 + 10]).round().astype(np.uint8)
+    pairs = proposals.by_sketches(lambda clip: sketches[clip], np.full(220, 8.0), np.arange(220))
+    assert {(number, 200 + number) for number in range(20)} <= set(map(tuple, np.sort(pairs).tolist()))
+    assert len(pairs) < 2 * len(sketches)
+
+
+def test_a_copy_may_be_sampled_at_other_moments() -> None:
+    overlap = find_overlap(Footage.of(flight(0)[:24:2], 8), Footage.of(flight(0)[13::2], 8))
+    assert np.allclose(overlap, [(0.54, 1), (0, 0.46)], atol=0.05)
+
+
+def test_takes_along_one_camera_path_differ_by_a_small_object() -> None:
+    with_box = flight(0, 12)
+    with_box[:, 40:50, 60:70] = 255
+    assert not find_overlap(Footage.of(flight(0, 12), 8), Footage.of(with_box, 8))
 
 
 def test_embeddings_propose_mirrored_and_cropped_copies_but_do_not_decide(tmp_path: Path) -> None:
@@ -82,20 +169,20 @@ def test_embeddings_propose_mirrored_and_cropped_copies_but_do_not_decide(tmp_pa
 def test_copies_may_be_trimmed_brightened_or_of_another_rate() -> None:
     whole = take(0, 13)
     original = Footage.of(whole[:11], 8)
-    assert is_same(original, Footage.of(whole[2:], 8))
-    assert is_same(original, Footage.of((whole[:11] * 0.8 + 30).astype(np.uint8), 8))
-    assert is_same(original, Footage.of(whole[:11:2], 4))
+    assert find_overlap(original, Footage.of(whole[2:], 8))
+    assert find_overlap(original, Footage.of((whole[:11] * 0.8 + 30).astype(np.uint8), 8))
+    assert find_overlap(original, Footage.of(whole[:11:2], 4))
 
 
 @pytest.mark.parametrize("other", [take(3, still=5), take(0, still=5)[::-1], take(0, still=9)])
 def test_takes_that_share_a_still_beginning_differ(other: np.ndarray) -> None:
-    assert not is_same(Footage.of(take(0, still=5), 8), Footage.of(other, 8))
+    assert not find_overlap(Footage.of(take(0, still=5), 8), Footage.of(other, 8))
 
 
 def test_clips_that_cannot_be_read_are_no_copies(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     out = write(tmp_path, {"a": take(0), "b": take(0)}, phash=7)
-    assert len(dropped(out)) == 1
+    assert select.curate(out, ALL, dry_run=True).kept == 1
     tar = tmp_path / "shards" / "a.tar"
     tar.write_bytes(bytes(tar.stat().st_size))
     assert dropped(out) == {}
-    assert "2 clips look like others, but stay because they cannot be read" in caplog.text
+    assert "2 clips may be copies, but stay because they cannot be read" in caplog.text

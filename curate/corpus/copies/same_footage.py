@@ -10,11 +10,20 @@ import cv2
 import numpy as np
 from jaxtyping import Bool, Float32, Float64, UInt8
 
+from .alignment import align_motion, match_frames
+
 SIZE = (96, 64)
 """Width and height at which frames are compared, whatever their shape."""
 NOISE_LEVELS = 8.0
 """The difference, in levels of 255, that a region of a copy may have from the original."""
-SIGNATURE_SIZE = 4 * 8 * 12
+_MOTION_SIZE = (12, 8)
+"""Width and height at which motion is compared. It is coarse, because a copy may be sampled at other moments."""
+_MAX_MISMATCH = 0.2
+_UNSTEADY_SHARE = 0.02
+"""The share of the moving pixels that may differ where the motion as a whole is the same: between two frames, fine texture and
+limbs can go there and back."""
+_OTHER_MOMENTS = 0.1
+"""Clips were sampled at other moments if their moving pixels differ by more than this share of the change from frame to frame."""
 _FEATURE_SCALE = 4
 _MIN_INLIERS = 12
 _REGION = (3, 3)
@@ -23,6 +32,8 @@ _NEARBY = (5, 5)
 Frames = Float32[np.ndarray, "T h w 3"]
 OtherFrames = Float32[np.ndarray, "S h w 3"]
 Mask = Bool[np.ndarray, "h w"]
+Overlap = list[tuple[float, float]]
+"""For each of two clips, the start and the end of what they share, as shares of its length."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -43,50 +54,67 @@ class Footage:
         size = SIZE[0] * _FEATURE_SCALE, SIZE[1] * _FEATURE_SCALE
         return cls(frames, fps, cv2.resize(gray, size, interpolation=cv2.INTER_AREA))
 
-    @property
-    def signature(self) -> Float32[np.ndarray, " S"]:
-        """A unit vector of four tiny frames. Among many takes, a clip's copy has one of the nearest signatures."""
-        chosen = self.frames[np.linspace(0, len(self.frames) - 1, 4).round().astype(int)].astype(np.float32)
-        cells = np.stack([cv2.resize(frame[..., 0], (12, 8), interpolation=cv2.INTER_AREA) for frame in chosen])
-        centered = cells.ravel() - cells.mean()
-        return centered / max(float(np.linalg.norm(centered)), 1e-6)
 
-
-def is_same(one: Footage, other: Footage, *, may_be_cropped: bool = False) -> bool:
-    """Whether the clips show the same recording for at least half of the shorter one.
+def find_overlap(one: Footage, other: Footage, *, may_be_cropped: bool = False) -> Overlap | None:
+    """Where the clips show the same recording; None if they do not. Without motion, that must be half of the shorter one.
 
     Either may be re-encoded, resized, brightened, trimmed or of another rate; with `may_be_cropped` also cropped or mirrored.
     """
     if one.fps > other.fps:
-        one, other = other, one
+        overlap = find_overlap(other, one, may_be_cropped=may_be_cropped)
+        return overlap and overlap[::-1]
     frames = one.frames.astype(np.float32)
     other_frames = other.frames.astype(np.float32)
     step = other.fps / one.fps
-    if _agree(frames, other_frames, step, np.ones(SIZE[::-1], bool)):
-        return True
+    if overlap := _overlap(frames, other_frames, step, np.ones(SIZE[::-1], bool)):
+        return overlap
     if not may_be_cropped or (transform := _find_transform(one.middle, other.middle)) is None:
-        return False
+        return None
     inside = cv2.warpAffine(np.ones(SIZE[::-1], np.float32), transform, SIZE) > 0.99
     inside = cv2.erode(inside.astype(np.uint8), np.ones((5, 5), np.uint8)) > 0
     warped = np.stack([cv2.warpAffine(frame, transform, SIZE, borderMode=cv2.BORDER_REPLICATE) for frame in frames])
-    return bool(inside.mean() > 0.25) and _agree(warped, other_frames, step, inside)
+    return _overlap(warped, other_frames, step, inside) if inside.mean() > 0.25 else None
 
 
-def _agree(frames: Frames, other: OtherFrames, step: float, inside: Mask) -> bool:
-    """Whether no region differs where the clips overlap in time. `step` frames of `other` last as long as one of `frames`."""
+def _overlap(frames: Frames, other: OtherFrames, step: float, inside: Mask) -> Overlap | None:
+    """The overlap in time in which no region differs. `step` frames of `other` last as long as one of `frames`."""
     frames, other = (np.stack([cv2.GaussianBlur(frame, (0, 0), 0.8) for frame in clip]) for clip in (frames, other))
+    moving = align_motion(_cells(frames, inside), _cells(other, inside), step, _MAX_MISMATCH)
+    if moving and _agree(frames[moving.own], other[moving.matched], inside, _UNSTEADY_SHARE):
+        return [_stretch(moving.own, len(frames)), _stretch(moving.matched, len(other))]
     own, matched = _align_in_time(frames, other, step, inside)
-    if not (_holds_motion(frames, own) and _holds_motion(other, matched)):
-        return False
-    frames = frames[own]
-    other = other[matched]
+    if _holds_motion(frames, own) and _holds_motion(other, matched) and _agree(frames[own], other[matched], inside):
+        return [_stretch(own, len(frames)), _stretch(matched, len(other))]
+    return None
+
+
+def _cells(frames: Frames, inside: Mask) -> Float32[np.ndarray, "T D"]:
+    return np.stack(
+        [cv2.resize(luma, _MOTION_SIZE, interpolation=cv2.INTER_AREA).ravel() for luma in frames[..., 0] * inside]
+    )
+
+
+def _stretch(indices: np.ndarray, count: int) -> tuple[float, float]:
+    return int(indices[0]) / count, int(indices[-1] + 1) / count
+
+
+def _agree(frames: Frames, other: Frames, inside: Mask, unsteady_share: float = 0.0) -> bool:
+    """Whether corresponding frames differ in no still region, and in at most this share of the moving pixels."""
     frames = _match_colors(frames, other, inside)
     difference = _regional(frames - other)
     # Clips that were sampled at other moments differ where both of them change from frame to frame.
-    motion = np.minimum(_change_nearby(frames), _change_nearby(other))
+    changes = [_change_nearby(clip) for clip in (frames, other)]
+    motion = np.minimum(*changes)
     allowed = NOISE_LEVELS + 2 * min(float(np.median(difference[:, inside])), NOISE_LEVELS / 2) + motion
-    differs = (difference > allowed)[:, inside]
-    return not (differs[1:-1] if len(differs) > 2 else differs).any()  # at the ends, motion is known on one side only
+    judged = np.repeat(inside[None], len(frames), axis=0)
+    if len(frames) > 2:
+        judged[[0, -1]] = False  # at the ends, motion is known on one side only
+    differs = judged & (difference > allowed)
+    moves = judged & (motion > NOISE_LEVELS)
+    if (differs & (np.maximum(*changes) <= NOISE_LEVELS)).any():
+        return False
+    is_at_other_moments = difference[moves].sum() > _OTHER_MOMENTS * motion[moves].sum()
+    return bool(differs.sum() <= (unsteady_share * moves.sum() if is_at_other_moments else 0))
 
 
 def _align_in_time(frames: Frames, other: OtherFrames, step: float, inside: Mask) -> tuple[np.ndarray, np.ndarray]:
@@ -95,13 +123,8 @@ def _align_in_time(frames: Frames, other: OtherFrames, step: float, inside: Mask
     own = own - own.mean()
     others = others - others.mean()
     errors = (own**2).sum(1)[:, None] + (others**2).sum(1) - 2 * own @ others.T
-    positions = np.arange(len(own)) * step
-    shifts = sorted(np.arange(-np.ceil(positions[-1]), len(others), 0.5), key=abs)
-    pairings = []
-    for shift in shifts:
-        matched = np.floor(positions + shift + 0.5).astype(int)
-        overlap = np.flatnonzero((matched >= 0) & (matched < len(others)))
-        pairings.append((overlap, matched[overlap]))
+    shifted = match_frames(len(own), len(others), step)
+    pairings = [(np.flatnonzero(matched >= 0), matched[matched >= 0]) for matched in shifted]
     longest = max(len(overlap) for overlap, _ in pairings)
     # A shorter overlap must fit much better.
     return min(

@@ -1,0 +1,101 @@
+"""Proposes the pairs of clips whose frames are worth comparing: a few for each clip, however many look alike.
+
+If two clips overlap, the first or the last frame of one lies within the other. So a k-d tree holds only a few frames of each clip,
+its probes, and all frames look for the nearest ones.
+"""
+
+from collections.abc import Callable
+
+import numpy as np
+from jaxtyping import Float32, Int64
+
+from ....shared.process import limits
+from ....shared.shards.sketch import HEIGHT, WIDTH, Sketch
+from .alignment import align_motion
+
+Pairs = Int64[np.ndarray, "_ 2"]
+
+_PROBES = 5
+_NEIGHBORS = _PROBES + 7
+"""The number of probes that a frame finds, among which are those of its own clip."""
+_CLIPS_PER_PROBE = 3
+_PAIRS_PER_CLIP = 4
+_MAX_DISTANCE = 0.3
+"""Between the descriptors of frames that may show nearly the same moment. Those of unrelated frames are about 1.4 apart."""
+_STILL_DISTANCE = 0.05
+"""A clip is compared with the nearest one within this distance even if their sketches show no common motion."""
+_MAX_MISMATCH = 0.4
+_CHUNK = 256
+_HIT = np.dtype([("probe", np.int64), ("clip", np.int32), ("distance", np.float32)])
+
+
+def with_leaders(group: np.ndarray, count: int) -> Pairs:
+    """Pairs each clip with the first `count` clips of its group."""
+    order = np.argsort(group, kind="stable")
+    first = np.searchsorted(group[order], group[order])
+    pairs = []
+    for rank in range(count):
+        later = np.flatnonzero(np.arange(len(order)) > first + rank)
+        pairs.append(np.c_[order[later], order[first[later] + rank]])
+    return np.concatenate(pairs)
+
+
+def by_sketches(sketch_of: Callable[[int], Sketch], fps: np.ndarray, source: np.ndarray) -> Pairs:
+    """Pairs of clips of different sources whose sketches overlap in time."""
+    hits = _find_probes(sketch_of, source)
+    pairs = np.c_[hits["probe"] // _PROBES, hits["clip"]]
+    nearest = _lowest(pairs[:, 0], hits["distance"], 1)
+    alike = pairs[nearest[hits["distance"][nearest] <= _STILL_DISTANCE]]
+
+    def mismatch(pair: list[int]) -> float:
+        slow, fast = sorted(pair, key=lambda clip: fps[clip])
+        step = float(fps[fast] / fps[slow])
+        found = align_motion(sketch_of(slow).astype(float), sketch_of(fast).astype(float), step, _MAX_MISMATCH)
+        return np.inf if found is None else found.mismatch
+
+    pairs = np.unique(np.sort(pairs), axis=0)
+    mismatches = np.array([mismatch(pair.tolist()) for pair in pairs])
+    best = _lowest(pairs.ravel(), mismatches.repeat(2), _PAIRS_PER_CLIP) // 2
+    return np.concatenate([alike, pairs[best[np.isfinite(mismatches[best])]]])
+
+
+def _find_probes(sketch_of: Callable[[int], Sketch], source: np.ndarray) -> np.ndarray:
+    """For each probe the clips of other sources that have the nearest frames, as `_HIT`."""
+    from scipy.spatial import KDTree
+
+    chunks = np.array_split(np.arange(len(source)), len(source) // _CHUNK + 1)
+    probes = (np.concatenate([_choose_probes(sketch_of(clip)) for clip in clips.tolist()]) for clips in chunks)
+    tree = KDTree(np.concatenate([_describe(frames) for frames in probes]), leafsize=32)
+    found = []
+    for clips in chunks:
+        sketches = [sketch_of(clip) for clip in clips.tolist()]
+        frames = _describe(np.concatenate(sketches))
+        # An approximate search (`eps`) visits few leaves, so its time hardly grows with the tree.
+        near = tree.query(frames, _NEIGHBORS, eps=5, distance_upper_bound=_MAX_DISTANCE, workers=limits.num_cores())
+        hits = np.zeros((len(frames), _NEIGHBORS), _HIT)
+        hits["distance"], hits["probe"] = near
+        hits["clip"] = clips.repeat([len(sketch) for sketch in sketches])[:, None]
+        hits = hits[np.isfinite(hits["distance"])]
+        hits = hits[source[hits["probe"] // _PROBES] != source[hits["clip"]]]
+        found.append(hits[_lowest(hits["probe"] * len(source) + hits["clip"], hits["distance"], 1)])
+    hits = np.concatenate(found)
+    return hits[_lowest(hits["probe"], hits["distance"], _CLIPS_PER_PROBE)]
+
+
+def _choose_probes(sketch: Sketch) -> Sketch:
+    return sketch[np.arange(_PROBES) * (len(sketch) - 1) // (_PROBES - 1)]
+
+
+def _describe(frames: Sketch) -> Float32[np.ndarray, "N D"]:
+    """The lowest cosine frequencies of each frame, as a unit vector that does not depend on brightness and contrast."""
+    from scipy.fft import dctn
+
+    spectrum = np.asarray(dctn(frames.reshape(-1, HEIGHT, WIDTH).astype(np.float32), axes=(1, 2), norm="ortho"))
+    low = spectrum[:, :4, :5].reshape(len(frames), -1)[:, 1:]
+    return low / np.maximum(np.linalg.norm(low, axis=1, keepdims=True), 1)
+
+
+def _lowest(key: np.ndarray, value: np.ndarray, count: int) -> Int64[np.ndarray, " M"]:
+    """The indices of the `count` lowest values of each key."""
+    order = np.lexsort((value, key))
+    return order[np.arange(len(order)) - np.searchsorted(key[order], key[order]) < count]

@@ -1,0 +1,161 @@
+"""The stored frames of the clips that may be copies: their sketches, and comparisons between them."""
+
+import logging
+import os
+import tempfile
+from functools import lru_cache
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+from jaxtyping import Float64
+
+from ....shared import shards
+from ....shared.clip import AnnotatedClip
+from ....shared.errors import InputError
+from ....shared.process import limits
+from ....shared.shards import sketch
+from .memo import Answer, Memo
+from .proposals import Pairs
+from .same_footage import Footage, find_overlap
+
+log = logging.getLogger(__name__)
+
+COLUMNS = ("clip_id", "shard", "parts", "num_frames", "sketch", "source_pixels")
+"""The columns of the index that `StoredClips.add` reads."""
+_CACHED_CLIPS = 64
+"""The least number of clips whose downscaled frames stay in memory, about 1 MB each."""
+_ANNOUNCED_FROM = 100
+"""The number of clips or pairs from which the user is told what takes the time."""
+_FACTS = np.dtype([("row", np.int32), ("frames", np.int32), ("pixels", np.int32), ("sketch", np.int64)])
+"""Of a clip: its row among those with frames, their number, the source's pixels, and its sketch's offset. -1 stands for none."""
+
+
+class StoredClips:
+    """Clips, numbered in the order of `add`. Call `finish` after the last, and `close` to free the file of their sketches."""
+
+    def __init__(self, out_uri: str, *, may_write: bool) -> None:
+        self._folder = shards.folder_of(out_uri)
+        self._sketches = tempfile.TemporaryFile(prefix="worldreel-curate-")  # noqa: SIM115
+        self._known_sketches = Memo(out_uri, "sketches-1", may_write=may_write)
+        self._known_overlaps = Memo(out_uri, "overlaps-1", may_write=may_write)
+        self._added_rows: list[pa.Table] = []
+        self._added_facts: list[np.ndarray] = []
+        self._footage = lru_cache(_CACHED_CLIPS + 2 * limits.num_cores())(self._read_footage)
+        self.errors: dict[int, InputError] = {}
+        """Why each clip that was needed could not be read."""
+
+    def close(self) -> None:
+        self._sketches.close()
+
+    def add(self, table: pa.Table) -> None:
+        parts = _video_parts(table["parts"].combine_chunks())
+        with_frames = np.flatnonzero(parts.value_lengths().to_numpy() > 1)
+        facts = np.full(len(table), -1, _FACTS)
+        facts["row"][with_frames] = sum(map(len, self._added_rows)) + np.arange(len(with_frames))
+        facts["frames"] = table["num_frames"].fill_null(0).to_numpy()
+        facts["pixels"] = table["source_pixels"].fill_null(-1).to_numpy()
+        for clip, text in zip(with_frames, table["sketch"].take(with_frames).to_pylist()):
+            facts["sketch"][clip] = self._keep_sketch(text, int(facts["frames"][clip]))
+        self._added_facts.append(facts)
+        self._added_rows.append(table.select(["clip_id", "shard"]).append_column("parts", parts).take(with_frames))
+
+    def finish(self, wanted: np.ndarray) -> None:
+        """Makes the sketches that the `wanted` clips lack, as those of earlier releases do."""
+        self._rows = pa.concat_tables(self._added_rows)
+        self._facts = np.concatenate(self._added_facts)
+        self._added_facts.clear()
+        lacking = np.flatnonzero(wanted & self.has_frames & ~self.has_sketch).tolist()
+        if len(lacking) >= _ANNOUNCED_FROM:
+            log.info(f"{len(lacking):,} clips have no sketch in their index; to find copies, each is decoded once")
+        for clip, columns in self._known_sketches.answer(
+            {self._key(clip): clip for clip in lacking}, self._make_sketch
+        ):
+            self._facts["sketch"][clip] = self._keep_sketch(columns["sketch"], int(self._facts["frames"][clip]))
+            self._facts["pixels"][clip] = columns["source_pixels"]
+        self._sketches.flush()
+
+    @property
+    def has_frames(self) -> np.ndarray:
+        return self._facts["row"] >= 0
+
+    @property
+    def has_sketch(self) -> np.ndarray:
+        return self._facts["sketch"] >= 0
+
+    @property
+    def source_pixels(self) -> np.ndarray:
+        return self._facts["pixels"]
+
+    def sketch_of(self, clip: int) -> sketch.Sketch:
+        facts = self._facts[clip]
+        cells = os.pread(self._sketches.fileno(), facts["frames"] * sketch.CELLS, facts["sketch"])
+        return np.frombuffer(cells, np.uint8).reshape(-1, sketch.CELLS)
+
+    def compare(self, pairs: Pairs, *, may_be_cropped: bool) -> Float64[np.ndarray, "P 2"]:
+        """The stretch of each pair's first clip that the second shows too: its start and end as shares of the clip, or 0 and 0.
+
+        A clip that cannot be read shares nothing. If one was stored without frames, the proposal of the pair decides.
+        """
+        is_comparable = self.has_frames[pairs].all(axis=1)
+        stretches = np.zeros((len(pairs), 2))
+        stretches[~is_comparable, 1] = 1
+        # The order within a pair follows the thresholds, and must not change the question.
+        ordered = {
+            index: sorted(pairs[index].tolist(), key=self._key) for index in np.flatnonzero(is_comparable).tolist()
+        }
+        questions = {f"{self._key(a)} {self._key(b)} {may_be_cropped}": index for index, (a, b) in ordered.items()}
+        if len(questions) >= _ANNOUNCED_FROM:
+            log.info(f"{len(questions):,} pairs of clips look alike; the frames of new pairs are compared")
+
+        def compare_pair(index: int) -> Answer | None:
+            one, other = map(self._footage, ordered[index])
+            if one is None or other is None:
+                return None
+            return {"stretches": find_overlap(one, other, may_be_cropped=may_be_cropped)}
+
+        for index, answer in self._known_overlaps.answer(questions, compare_pair):
+            if answer["stretches"]:
+                stretches[index] = answer["stretches"][ordered[index].index(pairs[index, 0])]
+        return stretches
+
+    def _keep_sketch(self, text: str | None, num_frames: int) -> int:
+        """Writes a sketch into the temporary file, and returns its offset; -1 if the text is none."""
+        cells = sketch.parse(text, num_frames)
+        if cells is None:
+            return -1
+        offset = self._sketches.tell()
+        self._sketches.write(cells.tobytes())
+        return offset
+
+    def _row(self, clip: int) -> dict[str, Any]:
+        return self._rows.slice(self._facts["row"][clip], 1).to_pylist()[0]
+
+    def _key(self, clip: int) -> str:
+        """Identifies a clip's stored frames. It stays the same when labels, captions or shards change."""
+        row = self._row(clip)
+        return f"{row['clip_id']}:{sum(part['size'] for part in row['parts'] if part['name'] != 'json')}"
+
+    def _read(self, clip: int) -> AnnotatedClip | None:
+        try:
+            return shards.read_clip(self._folder, self._row(clip), ["rgb"])
+        except InputError as error:
+            self.errors[clip] = error
+            return None
+
+    def _make_sketch(self, clip: int) -> Answer | None:
+        stored = self._read(clip)
+        return None if stored is None else sketch.columns(stored)
+
+    def _read_footage(self, clip: int) -> Footage | None:
+        stored = self._read(clip)
+        return None if stored is None else Footage.of(stored.rgb, stored.fps)
+
+
+def _video_parts(parts: pa.ListArray) -> pa.ListArray:
+    """The column `parts` without the labels."""
+    flat = parts.flatten()
+    is_needed = pc.match_substring_regex(flat.field("name"), r"^(json|rgb)(\.|$)")  # pyright: ignore[reportAttributeAccessIssue]
+    counts = np.bincount(parts.value_parent_indices().filter(is_needed).to_numpy(), minlength=len(parts))
+    return pa.ListArray.from_arrays(pa.array(np.r_[0, counts.cumsum()], pa.int32()), flat.filter(is_needed))
