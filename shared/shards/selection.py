@@ -17,7 +17,7 @@ from .. import files, output, shards
 from ..errors import InputError
 from ..output import Output, kinds
 from ..process import terminal
-from . import current
+from . import current, memo
 from .index import PARTS, VERSION, WORDS, without_secrets
 
 if TYPE_CHECKING:
@@ -225,9 +225,10 @@ def write_selection(
 
 
 def drop_clips(out: str, clip_ids: Collection[str]) -> None:
-    """Takes these clips out of the selection, if the folder has one."""
+    """Takes these clips out of the selection, if the folder has one, and out of what `curate` remembers."""
     import pyarrow.compute as pc
 
+    memo.forget(out, clip_ids)
     dropped = pa.array(list(clip_ids), pa.string())
     _rewrite(out, lambda table: table.filter(~pc.field("clip_id").isin(dropped)))
 

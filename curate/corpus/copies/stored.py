@@ -16,7 +16,7 @@ from ....shared.clip import AnnotatedClip
 from ....shared.errors import InputError
 from ....shared.process import limits
 from ....shared.shards import sketch
-from .memo import Answer, Memo
+from ....shared.shards.memo import Answer, Memo
 from .proposals import Pairs
 from .same_footage import Footage, find_overlap
 

@@ -5,6 +5,7 @@ from pathlib import Path
 import cv2
 import numpy as np
 import pytest
+from pyarrow import parquet
 
 from tests.support.curation import ALL, row, selected
 from worldreel.curate import select
@@ -13,7 +14,7 @@ from worldreel.curate.corpus.copies.same_footage import Footage, find_overlap
 from worldreel.shared import shards
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.shards import codecs, sketch
-from worldreel.shared.shards.selection import read_split_keys
+from worldreel.shared.shards.selection import drop_clips, read_split_keys
 from worldreel.shared.source_map import SourceMap
 
 HEIGHT, WIDTH = 96, 144
@@ -148,6 +149,16 @@ def test_few_pairs_are_proposed_among_many_takes_and_the_copies_are_among_them()
     pairs = proposals.by_sketches(lambda clip: sketches[clip], np.full(220, 8.0), np.arange(220))
     assert {(number, 200 + number) for number in range(20)} <= set(map(tuple, np.sort(pairs).tolist()))
     assert len(pairs) < 2 * len(sketches)
+
+
+def test_nothing_is_remembered_of_a_removed_clip(tmp_path: Path) -> None:
+    for name in ("stays", "removed"):
+        write_video(tmp_path, name, flight(0, 12), has_sketch=False)
+    dropped(str(tmp_path))
+    drop_clips(str(tmp_path), ["removed-0"])
+    remembered = str([parquet.read_table(path).to_pylist() for path in tmp_path.glob(".worldreel/copies/*/*")])
+    assert "stays-0" in remembered
+    assert "removed-0" not in remembered
 
 
 def test_a_copy_may_be_sampled_at_other_moments() -> None:
