@@ -149,7 +149,11 @@ def meanings(model: type[Config]) -> dict[str, str]:
     """Returns the docstring below each option. Pydantic could collect them too, but would slow down every import."""
     found: dict[str, str] = {}
     for part in reversed([part for part in model.__mro__ if issubclass(part, Config)]):
-        (definition,) = ast.parse(textwrap.dedent(inspect.getsource(part))).body
+        try:
+            source = inspect.getsource(part)
+        except OSError:  # a class that `with_installed` made; its base has the docstrings
+            continue
+        (definition,) = ast.parse(textwrap.dedent(source)).body
         assert isinstance(definition, ast.ClassDef)
         for option, below in pairwise(definition.body):
             match option, below:
