@@ -38,32 +38,17 @@ def curate(
     print("\n".join(map(terminal.plain, summary.lines(out, verbose=verbose))))
     if dry_run:
         return summary
-    for line in _describe_taught(out):
-        print(terminal.plain(line))
+    from . import taught  # it imports torch, which a dry run does not need
+
     with selection.write(out) as target:
+        for line in taught.describe(target, reads_shards=recipe.report.previews > 0):
+            print(terminal.plain(line))
         _write_report(target, out, summary, recipe)
     page = files.join(out, "report", "index.html")
     print(terminal.plain(page))
     if not (summary.kept or summary.with_kept_frames or (partial_clips and summary.partial)):
         raise InputError(f"{out}: none of {summary.status['annotated']} annotated clips is kept; {page} says why")
     return summary
-
-
-def _describe_taught(out: str) -> list[str]:
-    """What the stages of the paper would learn from all splits of the selection; nothing if no clip can be trained on."""
-    from ...train.config.recipes import PAPER
-    from ...train.data import taught  # it imports torch, which a dry run does not need
-    from ...train.data.clips import Selection
-    from ...train.data.stream import Stream
-
-    recipe = PAPER.changed(splits=("train", "validation", "test"))
-    clips = Selection(out)
-    try:
-        stream = Stream(clips, splits=recipe.splits, partial_clips=recipe.partial_clips)
-    except InputError:
-        return []
-    lines = taught.describe(recipe, out, clips, stream)
-    return ["what training with partial_clips=true is taught:", *(f"  {line}" for line in lines)]
 
 
 def _write_report(target: Output, out: str, summary: Summary, recipe: CurateRecipe) -> None:

@@ -56,7 +56,8 @@ def report(
     with torch.device("meta"):
         models = parts.build(recipe.model)
     lines += [f"        {note}" for note in checks.describe_left_out(recipe, selection, stream, models).values()]
-    heading, *losses = taught.describe(recipe, outs[0] if table is None else "", selection, stream)
+    counts = taught.count_pixels(recipe, outs[0], selection) if table is None else {}
+    heading, *losses = taught.describe(recipe, selection, stream, counts)
     lines += [f"taught  {heading}", *(f"        {line}" for line in losses)]
     lines.append(_describe_base(recipe.model.base))
     world = World(rank=0, size=gpus, device=torch.device("cuda"), group=None)

@@ -1,0 +1,39 @@
+"""Tells the user of `curate` what the stages of the paper would learn from all splits of the selection."""
+
+from pydantic import TypeAdapter
+
+from ...shared import files
+from ...shared.errors import InputError
+from ...shared.output import Output
+from ...train.config.recipes import PAPER
+from ...train.data import taught
+from ...train.data.clips import Selection
+from ...train.data.moving_pixels import ClipCounts
+from ...train.data.stream import Stream
+
+_RECIPE = PAPER.changed(splits=("train", "validation", "test"))
+_COUNTS = "report/moving_pixels.json"
+_AS_JSON = TypeAdapter(dict[str, ClipCounts])
+
+
+def describe(target: Output, *, reads_shards: bool) -> list[str]:
+    """The lines to print; none if no clip can be trained on."""
+    selection = Selection(target.folder)
+    try:
+        stream = Stream(selection, splits=_RECIPE.splits, partial_clips=_RECIPE.partial_clips)
+    except InputError:
+        return []
+    counts = _count_pixels(target, selection) if reads_shards else {}
+    lines = taught.describe(_RECIPE, selection, stream, counts)
+    return ["what training with partial_clips=true is taught:", *(f"  {line}" for line in lines)]
+
+
+def _count_pixels(target: Output, selection: Selection) -> dict[str, ClipCounts]:
+    """The counts stay with the report, so that `curate` with other thresholds reads no clip again."""
+    earlier = {}
+    if target.is_up_to_date(_COUNTS, ""):
+        earlier = _AS_JSON.validate_json(files.read_bytes(target.uri(_COUNTS)))
+    counts = taught.count_pixels(_RECIPE, target.folder, selection, earlier)
+    if counts != earlier:
+        target.put(_COUNTS, "", {_COUNTS: _AS_JSON.dump_json(counts)})
+    return counts

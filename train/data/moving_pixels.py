@@ -1,0 +1,108 @@
+"""Counts the moving pixels of a clip that reach each loss, and what becomes of the others.
+
+Counting reads the clip, but does not depend on verdicts. So a caller can keep the counts, and try other thresholds without a shard.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Mapping
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from ...shared import shards
+from ...shared.clip import KEY_STRIDE
+from ...shared.config import digest
+from ...shared.labels import weights
+from ...shared.labels.pixel_filter import PixelFilter
+from ...shared.labels.weights import ACROSS, Doubts, Weights
+from ...shared.shards.selection import Frames
+from . import targets
+
+MIN_WEIGHT = 0.25
+"""A pixel with a lower weight does not count as taught."""
+REACHED = "reached"
+ALONG = "scene_flow along the ray"
+
+
+class Target(NamedTuple):
+    """A target that moving pixels have."""
+
+    loss: str
+    weigh: Callable[[Weights], np.ndarray]
+    """Returns its weights in the latent frames."""
+    labels: tuple[str, ...] = ()
+    """The labels that moving pixels need beside those of the loss."""
+
+
+TARGETS = {
+    "diffusion_rgb": Target("diffusion_rgb", lambda of: of.video(KEY_STRIDE)),
+    "diffusion_geometry": Target("diffusion_geometry", lambda of: of.geometry()[::KEY_STRIDE]),
+    "depth": Target("depth", lambda of: of.depth(KEY_STRIDE)),
+    "points": Target("points", lambda of: of.points(KEY_STRIDE)),
+    "mask": Target("mask", lambda of: of.dynamic(KEY_STRIDE)),
+    "scene_flow": Target("scene_flow", lambda of: of.scene_flow(KEY_STRIDE).across, (ACROSS,)),
+    ALONG: Target("scene_flow", lambda of: of.scene_flow(KEY_STRIDE).along, ("scene_flow",)),
+}
+
+
+class Count(NamedTuple):
+    """The moving pixels of one instance in one latent frame."""
+
+    frame: int
+    instance: int
+    moving: int
+    weighted: int
+    """Those that have a weight without the pixel filter."""
+    filtered: int
+    """Those that have a weight with it."""
+
+
+ClipCounts = dict[str, list[Count]]
+"""The counts of a clip for each of `TARGETS`."""
+
+
+def fingerprint(row: Mapping[str, Any], pixels: PixelFilter) -> str:
+    """A hash of all that decides the counts of a row of the selection."""
+    return digest([targets.VERSION, repr(pixels), *(row[name] for name in ("clip_id", "shard", "work_key", "parts"))])
+
+
+def count(root: str, row: Mapping[str, Any], pixels: PixelFilter) -> ClipCounts:
+    """Reads a clip's masks and depth, and counts in the latent frames that have a next one."""
+    clip = shards.read_clip(
+        root, row, {*weights.PARTS, *pixels.parts, "motion.key_scene_flow_valid", "motion.instances"}
+    )
+    counts: ClipCounts = {name: [] for name in TARGETS}
+    motion = clip.motion
+    if motion is None or not motion.dynamic.any():
+        return counts
+    without_filter = Weights(clip, Doubts(pixels=PixelFilter(soft_weights=pixels.soft_weights)))
+    with_filter = Weights(clip, Doubts(pixels=pixels))
+    for name, target in TARGETS.items():
+        weighted = target.weigh(without_filter) >= MIN_WEIGHT
+        filtered = target.weigh(with_filter) >= MIN_WEIGHT if pixels.parts else weighted
+        for key, frame in enumerate(range(0, len(clip.rgb) - KEY_STRIDE, KEY_STRIDE)):
+            moving = motion.dynamic[frame]
+            ids = np.zeros(moving.sum(), int) if motion.instances is None else motion.instances[frame][moving]
+            instances, index = np.unique(ids, return_inverse=True)
+            sums = (
+                np.bincount(index, mask[moving]).astype(int).tolist() for mask in (moving, weighted[key], filtered[key])
+            )
+            counts[name] += [Count(frame, *numbers) for numbers in zip(instances.tolist(), *sums)]
+    return counts
+
+
+def fates(name: str, counts: ClipCounts, row: Mapping[str, Any], windows: list[Frames]) -> Counter[str]:
+    """How many moving pixels reach a target that is taught in these windows, and how many are lost to each cause."""
+    check = (row["reasons"] or ["the selection"])[0].partition(":")[0]
+    not_drawn = "in no window with these labels" if row["keep"] else f"rejected by {check}"
+    found = Counter[str]()
+    for one in counts[name]:
+        if not any(window.first <= one.frame < window.last for window in windows):
+            found[not_drawn] += one.moving
+        elif name == ALONG and one.instance in (row.get("doubted_instances") or ()):
+            found["doubted instances"] += one.moving
+        else:
+            found["not valid, or of low confidence"] += one.moving - one.weighted
+            found["the pixel filter"] += one.weighted - one.filtered
+            found[REACHED] += one.filtered
+    return found
