@@ -33,7 +33,7 @@ def prepare_data(out: str, folder: AnyPath, size: Size, *, held_out: int = 0) ->
 
 def planned(out: str, folder: AnyPath, size: Size) -> pa.Table | None:
     """The selection that `prepare_data` would render, or None if there is nothing to render. The first room stands for all."""
-    if not out.startswith("rooms:") or has_selection(folder / "data"):
+    if not out.startswith("rooms:") or has_selection(str(folder / "data")):
         return None
     numbers = _numbers(out.removeprefix("rooms:"))
     row = {**_item(size, numbers[0])[2], **_KEPT, "split": "train"}
@@ -46,13 +46,13 @@ def render(numbers: str, out: AnyPath, size: Size = SMALL, *, held_out: int = 0)
     The first `held_out` rooms of `HELD_OUT` are added as the test split. Of several ranks, one renders and the others wait.
     """
     for_training = _numbers(numbers)
-    while not has_selection(out):
+    while not has_selection(str(out)):
         try:
             with output.write(str(out), kinds.ROOMS, working=[FILE_NAME]) as target:
-                if not has_selection(out):
+                if not has_selection(str(out)):
                     _render(for_training, target, size, held_out)
         except InputError:
-            if not output.is_busy(str(out), kinds.ROOMS) and not has_selection(out):
+            if not output.is_busy(str(out), kinds.ROOMS) and not has_selection(str(out)):
                 raise
             time.sleep(_POLL_SECONDS)
     columns = ["clip_id", "num_frames", "height", "width"]
@@ -87,7 +87,7 @@ def _render(for_training: Sequence[int], target: Output, size: Size, held_out: i
         split = "test" if row["clip_id"] in test_ids else "train"
         selection.append({**row, **_KEPT, "shard": f"shards/{row['shard']}", "split": split})
     table = pa.Table.from_pylist(selection, schema=SELECTION)
-    write_selection(out, [table], compression="snappy")
+    write_selection(str(out), [table], compression="snappy")
 
 
 def _parts(numbers: Sequence[int]) -> Iterator[Sequence[int]]:
