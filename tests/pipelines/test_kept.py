@@ -176,9 +176,9 @@ def test_trainers_get_the_frames_of_the_reader_and_name_the_clips_that_are_too_s
     for draw in {draw.clip_id: draw for draw in draws if draw.start >= KEPT[draw.clip_id][0]}.values():
         expected = clips[draw.clip_id].depth.z[draw.start - KEPT[draw.clip_id][0] :][:frames]
         if len(expected) == frames:  # otherwise the window lies in a shorter run
-            assert np.array_equal(
-                reader.read(stream, out, ["depth"], Reading(), [draw.position]).batch.depth[0], expected
-            )
+            batch = reader.read(stream, out, ["depth"], Reading(), [draw.position]).batch
+            assert np.array_equal(batch.depth[0].numpy()[expected > 0], expected[expected > 0])
+            assert np.array_equal(batch.depth_weight[0] > 0, expected[::4] > 0)
 
     unused = clips.keys() - usable
     messages = [str(warning.message) for warning in caught]

@@ -29,7 +29,8 @@ SIZE = Size(frames=9, height=32, width=48)
 
 @pytest.fixture
 def decoded(monkeypatch):
-    """Names of what is decoded."""
+    """Names of what the steps decode. The image of the first samples needs their pixels, cached or not."""
+    monkeypatch.setattr("worldreel.train.monitoring.first_samples.write", lambda *_: None)
     found = []
     plain = codecs.decode_rgb
     monkeypatch.setattr(codecs, "decode_rgb", lambda *a: found.append("rgb") or plain(*a))

@@ -147,7 +147,7 @@ def test_an_untrusted_label_changes_no_gradient(label, tmp_path):
 @pytest.mark.parametrize(
     ("doubtful", "masked"),
     [
-        ("flow", {"diffusion_geometry", *Joint().terms, *SelfSupervised().terms} - {"smooth_flow"}),
+        ("flow", {"total", "diffusion_geometry", *Joint().terms, *SelfSupervised().terms} - {"smooth_flow"}),
         ("cameras", {"points", "cameras", "depth_consistency"}),
         ("depth", {"diffusion_geometry", *Joint().terms} - set(SelfSupervised().terms)),
         ("dynamic", {"mask", "scene_flow", "depth_consistency", "reprojection", "static_depth"}),

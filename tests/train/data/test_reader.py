@@ -360,7 +360,7 @@ def test_a_worker_that_dies_is_a_sentence(root, forked_workers):
 
 
 @pytest.mark.parametrize("min_confidence", [0.0, 0.5])
-def test_the_confidence_of_depth_is_read_only_if_the_pixel_filter_needs_it(tmp_path, monkeypatch, min_confidence):
+def test_the_confidence_of_depth_reaches_the_batch_as_a_weight(tmp_path, min_confidence):
     clip = scene.tiny("orbit")
     confidence = np.ones_like(clip.depth.z)
     confidence[:, :10] = 0.25
@@ -369,10 +369,6 @@ def test_the_confidence_of_depth_is_read_only_if_the_pixel_filter_needs_it(tmp_p
     (row,) = shards.read_index(tmp_path).to_pylist()
     schema = SELECTION.with_metadata(PixelFilter(min_confidence=min_confidence).metadata())
     stream = Stream(pa.Table.from_pylist([row | {"keep": True, "weight": 1.0, "split": "train"}], schema=schema))
-    decode = shards.decode
-    members = []
-    monkeypatch.setattr(shards, "decode", lambda name, found: members.extend(found) or decode(name, found))
     batch = reader.read(stream, str(tmp_path), Joint().parts, Reading(), [0]).batch
-    assert ("depth.confidence.wrz" in members) == bool(min_confidence)
-    assert batch.key_valid[0, :, 10:].all()
-    assert batch.key_valid[0, :, :10].any() == (not min_confidence)
+    assert (batch.depth_weight[0, :, 10:] == 1).all()
+    assert (batch.depth_weight[0, :, :10] == (0 if min_confidence else 0.5)).all()

@@ -66,7 +66,7 @@ def test_the_generators_rgb_half_trains_on_them(tars, tmp_path):
     assert loop.train(ranks.generator(1, unlabeled=True), str(folder), str(tmp_path)).finished
     (record,) = read(tmp_path / "metrics.jsonl")
     assert record["loss.diffusion_rgb"] > 0
-    assert record["loss.diffusion_geometry"] == 0
+    assert "loss.diffusion_geometry" not in record
 
 
 def test_tars_without_videos_are_refused(tmp_path):

@@ -56,8 +56,9 @@ def test_every_weight_gets_gradient():
     for module in decoder.modules():
         if isinstance(module, OverTime):
             torch.nn.init.normal_(module.out.weight, std=0.02)  # past its start as the identity
+    torch.nn.init.normal_(decoder.heads.tasks["sky"][-1].weight, std=0.02)  # past its start at zero
     found = decoder(_latent(1, 3, 16, 6, 8))
-    parts = (found.depth, found.points, found.camera, found.dynamic_logit, found.scene_flow)
+    parts = (found.depth, found.points, found.camera, found.dynamic_logit, found.sky_logit, found.scene_flow)
     sum((part * _latent(*part.shape)).sum() for part in parts).backward()
     assert not [name for name, value in decoder.named_parameters() if value.grad is None or not value.grad.any()]
 
