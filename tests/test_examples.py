@@ -12,6 +12,8 @@ import pytest
 from tests.support.command import KNOWN_FOCAL, SMALL, worldreel
 from worldreel.shared.shards import read_clips
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).resolve().parents[1]
 
 

@@ -57,6 +57,7 @@ LICENCES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", recipes.ANNOTATE)
 def test_each_label_comes_from_the_recipes_own_annotator(name, tmp_path, monkeypatch):
     video = tmp_path / "video.mp4"

@@ -72,6 +72,7 @@ def _save_network(folder):
     save(net, folder)
 
 
+@pytest.mark.slow
 def test_the_page_is_true(place):
     commands = re.findall(r"^worldreel (.*)$", PAGE.read_text(), re.MULTILINE)
     assert len(commands) == 4

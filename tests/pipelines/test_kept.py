@@ -150,6 +150,7 @@ def test_export_publish_and_the_list_of_clips_agree_with_the_reader(out: str, tm
     assert all(parquet.read_table(tmp_path / "set/selection.parquet")["keep"].to_pylist())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("frames", [9, 17, 25, 33])
 def test_trainers_get_the_frames_of_the_reader_and_name_the_clips_that_are_too_short(out: str, frames: int) -> None:
     clips = {clip.id: clip for clip in worldreel.read_clips(out, kept=True)}
@@ -188,6 +189,7 @@ def test_trainers_get_the_frames_of_the_reader_and_name_the_clips_that_are_too_s
     assert all(f"of 6 kept clips, {len(unused)} have fewer than {frames} frames" in message for message in messages)
 
 
+@pytest.mark.slow
 def test_publish_takes_out_the_scene_flow_of_doubted_instances(truth: AnnotatedClip, tmp_path: Path) -> None:
     assert truth.motion.dynamic.any()
     motion = replace(truth.motion, instances=truth.motion.dynamic.astype(np.int32), classes=("box",))

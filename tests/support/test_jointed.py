@@ -19,6 +19,7 @@ def test_flow_carries_the_texture_of_the_body_to_any_frame(seed: int) -> None:
     assert np.median(carried) < 0.3 * np.median(np.abs(gray[9] - gray[6])[body])
 
 
+@pytest.mark.slow
 def test_the_body_is_occluded_and_enters_and_leaves() -> None:
     def areas(action: str) -> np.ndarray:
         motion = jointed.scene(0, action=action, camera="fixed").clip.motion

@@ -380,6 +380,7 @@ def test_prompts_give_videos_by_the_weights_that_are_exported(root, tmp_path):
     assert page.count("<video") == 2
 
 
+@pytest.mark.slow
 def test_a_run_that_is_stopped_while_it_makes_videos_has_saved_and_begins_no_other(root, tmp_path):
     cv2.imwrite(str(tmp_path / "a.png"), np.zeros((32, 48, 3), np.uint8))
     (tmp_path / "list.csv").write_text("image\na.png\na.png\n")
@@ -397,6 +398,7 @@ def test_a_run_that_is_stopped_while_it_makes_videos_has_saved_and_begins_no_oth
     assert [path.name for path in (run / "samples").glob("*.mp4")] == ["00000001-0.mp4"]
 
 
+@pytest.mark.slow
 def test_a_clip_that_does_not_fit_into_memory_ends_no_run(root, four, tmp_path, monkeypatch):
     def fail(*_, **__):
         raise torch.OutOfMemoryError("CUDA out of memory")

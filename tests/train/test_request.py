@@ -71,6 +71,7 @@ def test_steps_that_are_done_keep_their_meaning(small, finished, option, said):
     assert snapshot(finished) == before
 
 
+@pytest.mark.slow
 def test_more_steps_for_a_phase_that_is_over_go_to_that_stage(small, run):
     assert "trained 5 steps" in follow(refusal("train", small, run, "--set", "phases.0.steps=4"))
     shown = re.findall(r"steps (\d) to (\d): (\w+)", worldreel("status", run))
@@ -87,6 +88,7 @@ def test_options_that_change_on_the_way_are_said_and_recorded(small, run):
     assert spans == [(0, 0.001, ""), (2, 0.001, ""), (3, 0.01, changes)]
 
 
+@pytest.mark.slow
 def test_a_finished_run_takes_new_data_only_in_new_steps(small, root, run, tmp_path):
     assert "does not exist" in refusal("train", tmp_path / "nowhere", run)
     assert "keeps its data unless" in refusal("train", root, run, "--set", "phases.1.steps=2")
@@ -105,6 +107,7 @@ def test_a_model_is_not_trained_again_because_its_checkpoints_are_gone(small, ru
     assert "has no checkpoint to continue from" in refusal("train", small, run, "--set", "phases.1.steps=2")
 
 
+@pytest.mark.slow
 def test_the_model_of_a_step_is_never_that_of_abandoned_weights(small, run):
     def of_step(step):
         return load_file(export.folder(run, step) / "transformer" / parts.WEIGHTS)
@@ -125,6 +128,7 @@ def test_the_model_of_a_step_has_the_averaged_weights(small, tmp_path):
     assert_equal(load_file(export.folder(tmp_path, 2) / "transformer" / parts.WEIGHTS), weights(tmp_path))
 
 
+@pytest.mark.slow
 def test_a_run_that_diverges_keeps_its_last_healthy_checkpoint_and_goes_back_to_it(small, tmp_path, before_step):
     with pytest.raises(InputError, match="has diverged") as refused:
         train(ranks.DIVERGING.changed(batch=1), small, tmp_path)
@@ -145,6 +149,7 @@ def test_a_run_that_diverges_keeps_its_last_healthy_checkpoint_and_goes_back_to_
     assert max(loss for _, loss in losses(tmp_path)) < 5
 
 
+@pytest.mark.slow
 def test_a_run_that_has_diverged_does_not_go_on_to_the_end_of_a_long_phase(small, tmp_path, monkeypatch):
     monkeypatch.setattr(health, "PATIENCE", 1)
     with pytest.raises(InputError, match=r"has diverged.* --back-to 0 "):
@@ -152,6 +157,7 @@ def test_a_run_that_has_diverged_does_not_go_on_to_the_end_of_a_long_phase(small
     assert len(losses(tmp_path)) < 8
 
 
+@pytest.mark.slow
 def test_each_phase_has_its_own_spikes(small, tmp_path, monkeypatch):
     norms = iter([1.0, 1.0, 10.0, 8.0, 8.0, 8.0])
     plain = update.parallel.clip
@@ -164,6 +170,7 @@ def test_each_phase_has_its_own_spikes(small, tmp_path, monkeypatch):
     assert (event["step"], event["norm"], len(event["samples"])) == (2, 10.0, 1)
 
 
+@pytest.mark.slow
 def test_a_damaged_clip_is_named_once_and_moves_nothing(small, tmp_path, monkeypatch):
     out = shutil.copytree(small, tmp_path / "out")
     run = tmp_path / "run"
@@ -180,6 +187,7 @@ def test_a_damaged_clip_is_named_once_and_moves_nothing(small, tmp_path, monkeyp
     assert f"left out as damaged: {clip} from step 1" in worldreel("status", run)
 
 
+@pytest.mark.slow
 def test_many_damaged_clips_stop_a_run_after_it_has_saved(small, tmp_path):
     out = shutil.copytree(small, tmp_path / "out")
     run = tmp_path / "run"
@@ -193,6 +201,7 @@ def test_many_damaged_clips_stop_a_run_after_it_has_saved(small, tmp_path):
     assert "of which 4 were skipped" in train(quick(("generator", 5)), small, run).message
 
 
+@pytest.mark.slow
 def test_a_trained_model_is_a_starting_point_at_another_size(small, finished, tmp_path):
     sizes = [{"frames": 9, "height": 16, "width": 32}]
     recipe = quick(("joint", 1, 1e-6), sizes=sizes, model={"base": str(finished / "model")})
@@ -203,6 +212,7 @@ def test_a_trained_model_is_a_starting_point_at_another_size(small, finished, tm
         assert 0 < max(float((low[name] - high[name]).abs().max()) for name in low) < 1e-5
 
 
+@pytest.mark.slow
 def test_a_run_keeps_the_frozen_weights_of_its_first_start(small, tmp_path):
     """With LoRA, nearly all of the transformer is read from the base."""
     base = tmp_path / "base"
@@ -221,6 +231,7 @@ def test_a_run_keeps_the_frozen_weights_of_its_first_start(small, tmp_path):
     assert "no longer holds that model" in refusal("train", small, run, "--set", "phases.0.steps=4")
 
 
+@pytest.mark.slow
 def test_a_run_keeps_the_revision_of_a_base_on_the_hub(small, tmp_path, monkeypatch):
     cached = tmp_path / "models--someone--base"
     run = tmp_path / "run"

@@ -33,6 +33,7 @@ def whole(root, tmp_path_factory):
     return run
 
 
+@pytest.mark.slow
 def test_a_resumed_run_has_the_same_weights_and_statistics(root, whole, tmp_path, monkeypatch):
     stop = threading.Event()
     batches = []
@@ -52,6 +53,7 @@ def test_a_resumed_run_has_the_same_weights_and_statistics(root, whole, tmp_path
         assert all(torch.equal(resumed[name], expected[name]) for name in expected)
 
 
+@pytest.mark.slow
 def test_latents_are_cached_under_the_trained_vae(root, whole, tmp_path):
     """Another run starts from the same VAE and trains it for fewer steps. It must not read the first run's latents."""
     phases = (SHORT.phases[0].changed(steps=1), SHORT.phases[1].changed(steps=1))

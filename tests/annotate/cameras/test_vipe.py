@@ -55,6 +55,7 @@ def test_a_clip_comes_back_in_our_conventions(options, tmp_path, monkeypatch):
     assert sorted(path.name for path in tmp_path.iterdir()) == ["env", "weights"]
 
 
+@pytest.mark.slow
 def test_its_depth_is_used_where_the_recipe_has_no_network_for_depth(options):
     clip = labeling.label(a_clip(shape=(T, 96, 128)), f"cameras={options.model_dump_json()}")
     assert (clip.cameras.source, clip.depth.source) == ("vipe-default", "vipe-default")

@@ -78,6 +78,7 @@ def test_the_tuned_detector_computes_the_same_features() -> None:
     assert relative_error(net.model(image).encoder_last_hidden_state, expected) < 0.06
 
 
+@pytest.mark.slow
 def test_sam_embeds_a_frame_once_for_two_stages() -> None:
     with torch.device("meta"):
         net = Sam2("tiny", 64)
@@ -113,6 +114,7 @@ def test_zoe_depth_keeps_its_pixels_in_place_and_loses_its_bad_border() -> None:
     assert np.abs(found.numpy() - rgb[..., 0]).max() < 2
 
 
+@pytest.mark.slow
 def test_zoe_depth_gives_the_same_bytes_on_any_number_of_cores(monkeypatch: pytest.MonkeyPatch) -> None:
     from transformers import BeitConfig, ZoeDepthConfig, ZoeDepthForDepthEstimation, ZoeDepthImageProcessor
 

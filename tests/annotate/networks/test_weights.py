@@ -73,6 +73,7 @@ def test_a_recipes_networks_are_listed_with_their_terms():
     assert 6000 < sum(row["megabytes"] for row in heavy) < 6800
 
 
+@pytest.mark.slow
 def test_a_file_put_by_hand_is_found_and_runs(tmp_path):
     annotator = SeaRaft(variant="S")
     path = put(annotator.networks()[0], official_state())
@@ -83,6 +84,7 @@ def test_a_file_put_by_hand_is_found_and_runs(tmp_path):
     assert np.isfinite(answer.flow).all()
 
 
+@pytest.mark.slow
 def test_the_authors_own_file_name_is_found_too():
     network = SeaRaft(variant="S").networks()[0]
     network.place.parent.mkdir(parents=True)
@@ -120,6 +122,7 @@ def test_ones_own_file_is_never_looked_for_on_the_hub(offline, tmp_path):
         annotator.load()
 
 
+@pytest.mark.slow
 def test_check_names_what_differs():
     network = SeaRaft(variant="S").networks()[0]
     path = put(network, {key: t for key, t in official_state().items() if key != "flow_head.0.bias"})
@@ -208,6 +211,7 @@ def test_a_gpu_that_is_not_there_is_refused(monkeypatch):
         weights.device_of(0.5)
 
 
+@pytest.mark.slow
 def test_options_load_without_torch():
     """A recipe is read and printed by commands that need no network."""
     names = (

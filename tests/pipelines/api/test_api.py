@@ -164,6 +164,7 @@ def test_ranks_take_equal_steps_even_with_more_readers_than_clips(out: Path, mon
             list(worldreel.stream_clips(out, frames=9, labels=["cameras"]))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("num_workers", [0, 1])
 def test_epochs_continue_and_shuffling_has_a_seed(out: Path, num_workers: int) -> None:
     def read(length: int, **options: object) -> list[str]:
@@ -189,6 +190,7 @@ def test_a_dataset_works_after_a_change_of_directory(out: Path, monkeypatch: pyt
     assert dataset[0]["id"] == next(iter(stream))["id"]
 
 
+@pytest.mark.slow
 def test_an_item_says_which_pixels_are_not_known_to_be_static(tmp_path: Path) -> None:
     clip = scene.tiny("orbit")
     unknown = ~clip.motion.dynamic & (np.arange(64) < 8)

@@ -111,6 +111,7 @@ def test_waiting_for_storage_and_making_progress_are_no_hang(guard: Guard, name:
     assert isinstance(guard.run(_task(name, timeout_s=1.0)), Done)  # takes two seconds
 
 
+@pytest.mark.slow
 def test_child_processes_and_scratch_folders_end_with_their_worker(guard: Guard, tmp_path: Path) -> None:
     assert isinstance(guard.run(_task("child", 2.0, to=str(tmp_path / "child.txt"))), Failure)
     child, folder = (tmp_path / "child.txt").read_text().split()
@@ -118,6 +119,7 @@ def test_child_processes_and_scratch_folders_end_with_their_worker(guard: Guard,
     assert not Path(folder).exists()
 
 
+@pytest.mark.slow
 def test_a_worker_dies_with_its_driver() -> None:
     code = (
         "from worldreel.pipelines.engine.workers.guard import Guard; from worldreel.pipelines.engine.tasks import Task, Worker;"
@@ -132,6 +134,7 @@ def test_a_worker_dies_with_its_driver() -> None:
     _until_gone(worker)
 
 
+@pytest.mark.slow
 def test_workers_are_recycled() -> None:
     guard = Guard(_worker(recycle_after=1))
     answers = [guard.run(_task("fine")) for _ in range(2)]

@@ -131,6 +131,7 @@ def test_the_network_process_gets_a_core_before_its_workers(pool: LocalPool) -> 
     assert networks < worker or networks == 19  # there is no lower priority
 
 
+@pytest.mark.slow
 def test_a_network_process_that_dies_between_calls_costs_nothing(pool: LocalPool) -> None:
     before = _value(pool.submit(0, task("fine")))
     os.kill(before["network_pid"], signal.SIGSEGV)

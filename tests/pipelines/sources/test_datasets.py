@@ -99,6 +99,7 @@ def test_a_dataset_goes_through_the_whole_command(tmp_path: Path) -> None:
     assert rows["annotated"]["metric"]
 
 
+@pytest.mark.slow
 def test_a_dataset_that_was_moved_keeps_its_clips(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     extras.sintel(tmp_path / "data")
     recipe = _recipe("sintel")
@@ -115,6 +116,7 @@ def test_a_dataset_that_was_moved_keeps_its_clips(tmp_path: Path, capsys: pytest
     assert f"moved here from {tmp_path}/data; their clips are kept" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_a_replaced_scene_is_labeled_again(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     def run(root: str) -> tuple[bool, str]:
         run_annotate(f"spring:{tmp_path / root}", tmp_path / "out", _recipe("spring"))
@@ -132,6 +134,7 @@ def test_a_replaced_scene_is_labeled_again(tmp_path: Path, capsys: pytest.Captur
     assert (is_changed, new_key != key) == (True, True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["pointodyssey", "dynamic_replica", "spatialvid", "spring", "realestate10k"])
 def test_a_bucket_is_read_as_a_folder_is(tmp_path: Path, bucket: str, kind: str) -> None:
     """Images and an npz that is streamed; a gzipped index and torch files; a video and a zip; HDF5; text."""
@@ -154,6 +157,7 @@ def test_a_bucket_is_read_as_a_folder_is(tmp_path: Path, bucket: str, kind: str)
         np.testing.assert_array_equal(here.motion.dynamic, there.motion.dynamic)
 
 
+@pytest.mark.slow
 def test_records_in_a_bucket_are_read_as_those_in_a_folder_are(tmp_path: Path, bucket: str) -> None:
     world = World(num_frames=drawing.FRAMES, width=64, height=48, focal=56.0, ceiling=True)
     shard = movi.write(tmp_path / "data", world, records=2)
@@ -171,6 +175,7 @@ def test_records_in_a_bucket_are_read_as_those_in_a_folder_are(tmp_path: Path, b
     np.testing.assert_array_equal(here.motion.dynamic, world.dynamic)
 
 
+@pytest.mark.slow
 def test_all_miniatures_together_are_small(tmp_path: Path) -> None:
     for kind, write in WRITERS.items():
         write(tmp_path / kind)

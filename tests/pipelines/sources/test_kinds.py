@@ -149,6 +149,7 @@ def write_frames(folder: Path, frames: np.ndarray, pattern: str = "frame_{}.png"
         cv2.imwrite(str(folder / pattern.format(number)), rgb[..., ::-1])
 
 
+@pytest.mark.slow
 def test_a_folder_of_numbered_images_is_a_video(tmp_path: Path) -> None:
     frames = panning(5, 48, 64)
     write_frames(tmp_path / "in" / "walk", frames)
@@ -215,6 +216,7 @@ def site(
     web.open_file.cache_clear()
 
 
+@pytest.mark.slow
 def test_addresses_are_read_and_a_dead_link_costs_only_its_row(site: ThreadingHTTPServer, tmp_path: Path) -> None:
     path = quick.video(tmp_path / "a café.mp4", 0, frames=5)
     (tmp_path / "list.csv").write_text(f"url\n{site.address}/a café.mp4?key=1\n{site.address}/gone.mp4\n", "utf-8")

@@ -137,6 +137,7 @@ def test_every_path_is_used_or_named(tmp_path: Path, seed: int, capsys: pytest.C
     assert sum(counts) == len(tree.left_out)
 
 
+@pytest.mark.slow
 def test_links_without_a_target_fail_until_their_disk_is_mounted(tmp_path: Path) -> None:
     quick.video(tmp_path / "in" / "plain.mp4", 0)
     (tmp_path / "in" / "dangling.mp4").symlink_to(tmp_path / "disk" / "x.mp4")
@@ -235,6 +236,7 @@ def test_frames_of_floats_have_their_real_range(tmp_path: Path, white: int) -> N
     np.testing.assert_array_equal(video.read(video.probe(str(tmp_path)), np.arange(1))[0], TEXTURE)
 
 
+@pytest.mark.slow
 def test_a_run_keeps_the_table_until_nothing_is_left_out(tmp_path: Path) -> None:
     source = quick.video(tmp_path / "in" / "a.mp4", 0).parent
     out = tmp_path / "out"

@@ -124,6 +124,7 @@ def test_webdataset_tars_are_a_source(tmp_path: Path) -> None:
     np.testing.assert_array_equal(video.read(within, wanted), video.read(alone, wanted))
 
 
+@pytest.mark.slow
 def test_tars_and_folders_with_metadata_are_annotated_once(tmp_path: Path) -> None:
     folder = tmp_path / "folder"
     tars = tmp_path / "tars"

@@ -48,6 +48,7 @@ def _results(out):
     return {path.relative_to(out): path.read_bytes() for path in out.glob("[siv]*/*")}
 
 
+@pytest.mark.slow
 def test_a_list_resumes_and_follows_its_rows_but_keeps_the_videos_of_other_options(model, table, tmp_path, monkeypatch):
     out = tmp_path / "out"
     made = []
@@ -73,6 +74,7 @@ def test_a_list_resumes_and_follows_its_rows_but_keeps_the_videos_of_other_optio
     assert _results(out) == _results(tmp_path / "fresh")
 
 
+@pytest.mark.slow
 def test_a_second_model_does_not_replace_the_clip_of_the_first(model, table, tmp_path):
     other = shutil.copytree(model, tmp_path / "other")
     examples.built(sampling_steps=1, guidance=1.0, seed=1).dit.save_pretrained(other / "transformer")
@@ -84,6 +86,7 @@ def test_a_second_model_does_not_replace_the_clip_of_the_first(model, table, tmp
     assert {record["step"] for record in records} == {None, 4}
 
 
+@pytest.mark.slow
 def test_a_bad_row_is_refused_before_any_work(model, table, tmp_path):
     table.write_text(table.read_text() + "d.png,four\n")
     with pytest.raises(InputError, match=r"line 5: .*d\.png: no such file"):
@@ -102,6 +105,7 @@ def test_every_row_has_its_own_video_or_is_named(table, capsys):
     ]
 
 
+@pytest.mark.slow
 def test_a_test_set_starts_from_the_first_frames_of_its_clips(model, tmp_path):
     root = corpus.write(tmp_path / "root", height=16, width=32)
     rows = read_selection(root).to_pylist()
@@ -134,6 +138,7 @@ def test_two_ranks_write_what_one_writes(model, table, tmp_path):
     assert _results(tmp_path / "two") == _results(tmp_path / "one")
 
 
+@pytest.mark.slow
 def test_the_shipped_model_ignores_punctuation_and_says_what_it_does_not_read(capsys):
     shipped = generator(None)
     plain = "a red ball rolls closer the camera pans right"

@@ -21,6 +21,7 @@ from worldreel.train.experiments.recipes import ROOMS, SHIPPED
 from worldreel.train.generate.sampling import Sampler
 
 
+@pytest.mark.slow
 def test_the_shipped_model_moves_what_the_caption_says():
     """Means over two rooms, with thresholds a little worse than what the weights reach on them."""
     generate_clip = generate.generator(None)
@@ -52,11 +53,13 @@ def test_the_shipped_model_was_trained_by_its_recipe():
     assert record.of_model(generate.SHIPPED / "model").step == SHIPPED.num_steps
 
 
+@pytest.mark.slow
 def test_sampling_options_that_a_model_was_not_trained_for_are_named(capsys):
     ClipGenerator(None, Sampler(steps=20, guidance=6.0)).warn([])
     assert re.search(r"use --steps 1\n.*use --guidance 1", capsys.readouterr().err)
 
 
+@pytest.mark.slow
 def test_rooms_become_a_selection_to_train_on(tmp_path):
     folder = rooms.render("7-9", tmp_path, held_out=1)
     stream = Stream(folder, seed=0, batch=2, sizes=ROOMS.sizes)

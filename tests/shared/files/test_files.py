@@ -157,6 +157,7 @@ def test_a_failing_writer_leaves_what_was_there(root: str) -> None:
         assert os.listdir(files.split(root)[1]) == ["x"]
 
 
+@pytest.mark.slow
 def test_a_writer_may_write_more_than_a_part(bucket: str) -> None:
     data = np.random.default_rng(2).bytes(27 << 20)
 
@@ -353,6 +354,7 @@ def test_a_large_file_that_is_read_to_its_end_takes_few_requests(moody: type[Moo
         assert file.read(10) == moody.content[5:15]
 
 
+@pytest.mark.slow
 def test_a_server_that_is_busy_for_minutes_is_waited_for(
     moody: type[Moody], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

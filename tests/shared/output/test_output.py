@@ -27,6 +27,7 @@ def committed(folder: str) -> dict[str, bytes]:
     return {name: files.read_bytes(record.uri(name)) for result in record.results.values() for name in result.files}
 
 
+@pytest.mark.slow
 def test_a_result_replaces_all_its_files_and_no_others(folder: str) -> None:
     files.write_whole(f"{folder}/a/notes.txt", b"mine")
     with output.write(folder, kinds.EXPORT) as target:

@@ -320,6 +320,7 @@ def test_a_window_equals_its_part_of_the_whole(fps: float) -> None:
         codecs.decode_rgb(mp4, 38, 3)
 
 
+@pytest.mark.slow
 def test_the_same_frames_make_the_same_bytes_in_every_process() -> None:
     code = (
         "import sys, hashlib, numpy as np; from worldreel.shared.shards import codecs;"

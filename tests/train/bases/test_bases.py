@@ -266,6 +266,7 @@ def _by_plain_diffusers(folder: Path, image: np.ndarray, noise: torch.Tensor, fr
         )  # fmt: skip
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("default")  # theirs are not ours to fix
 def test_it_trains_all_stages_and_plain_diffusers_generates_the_same(folder, root, tmp_path, monkeypatch):
     """Stopped and resumed on the way. Without worldreel, from the same noise, with the default guidance."""

@@ -51,6 +51,7 @@ def test_the_formula_agrees_with_counting_operators():
     assert counter.get_total_flops() == pytest.approx(one.forward(tokens), rel=0.01)
 
 
+@pytest.mark.slow
 def test_the_decoder_is_counted_where_it_works():
     """Four times the pixels are four times the work, and attention more; the counted model need not fit into memory."""
     small = Size(frames=9, height=64, width=96)

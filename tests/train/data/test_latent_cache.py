@@ -62,6 +62,7 @@ def train(root, run, cache="", **changes):
     return records(run)
 
 
+@pytest.mark.slow
 def test_all_stages_train_the_same_bits_from_kept_latents(root, tmp_path, decoded):
     """Live, while the cache is filled, and from the cache: losses of every term and lengths of gradients."""
     live = train(root, tmp_path / "live")
@@ -74,6 +75,7 @@ def test_all_stages_train_the_same_bits_from_kept_latents(root, tmp_path, decode
     assert "motion.dynamic" in decoded  # the decoder's labels are still read
 
 
+@pytest.mark.slow
 def test_what_one_stage_keeps_serves_the_others(root, tmp_path):
     """The first stage knows no cameras, and so another unit of length; its latents are those of the later stages to the bit."""
     one = [{**phase, "steps": 1} for phase in ranks.BASE.model_dump()["phases"]]
@@ -86,6 +88,7 @@ def test_what_one_stage_keeps_serves_the_others(root, tmp_path):
     assert sorted(path.name for path in (tmp_path / "cache").glob("*/*.clip")) == kept
 
 
+@pytest.mark.slow
 def test_a_batch_of_which_only_some_is_kept_is_decoded_whole(root, tmp_path):
     both = {"parallel": Parallel(activation_checkpointing="none", micro_batch=2), "phases": ranks.generator(2).phases}
     live = train(root, tmp_path / "live", **both)
@@ -175,6 +178,7 @@ def _changed(vae):
     return other
 
 
+@pytest.mark.slow
 def test_half_precision_is_kept_to_the_bit(tmp_path):
     batch = examples.batch("orbit", "lateral")
     vae = _half(examples.built().vae)
@@ -209,6 +213,7 @@ def test_a_full_folder_takes_no_more_and_keeps_what_it_has(tmp_path):
     assert 3 <= len(list(tmp_path.glob("x/*.clip"))) <= 4
 
 
+@pytest.mark.slow
 def test_a_disk_that_cannot_be_written_does_not_stop_the_run(root, tmp_path, caplog):
     (tmp_path / "cache").write_text("a file where the folder should be")
     assert train(root, tmp_path / "run", tmp_path / "cache", phases=ranks.generator(2).phases)
@@ -233,6 +238,7 @@ def test_a_torn_label_beside_kept_latents_weighs_nothing(root, tmp_path):
     assert found["total"] == 0
 
 
+@pytest.mark.slow
 def test_unlabeled_videos_are_kept_too(tmp_path, decoded):
     rgb = scene.clip("orbit", frames=9, height=32, width=48, focal=40.0).rgb
     (tmp_path / "tars").mkdir()

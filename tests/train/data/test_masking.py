@@ -127,6 +127,7 @@ def _corrupted(clip: AnnotatedClip, label: str, where: np.ndarray) -> AnnotatedC
     return clip.with_(motion=replace(motion, key_scene_flow=motion.key_scene_flow + keys[:-1, ..., None]))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("label", LABELS[1:])
 def test_an_untrusted_label_changes_no_gradient(label, tmp_path):
     """The pixel filter is on, because it compares labels with each other."""
@@ -180,6 +181,7 @@ def _with_overlay() -> AnnotatedClip:
     return _clip().with_(overlay=overlay)
 
 
+@pytest.mark.slow
 def test_nothing_under_an_overlay_changes_a_gradient():
     right = wrong = _with_overlay()
     for label in ("video", "flow", "depth", "dynamic", "scene_flow"):
@@ -199,6 +201,7 @@ def test_latent_cells_with_a_pixel_of_the_overlay_get_no_loss():
     assert torch.equal(predicted.grad[0, :, 0] == 0, expected)
 
 
+@pytest.mark.slow
 def test_the_latent_cache_knows_of_overlays_and_verdicts(tmp_path):
     def losses(root: str, name: str, cached: bool) -> dict:
         recipe = ranks.generator(1, batch=1, partial_clips=True, latent_cache=str(tmp_path / "cache") * cached)
@@ -253,6 +256,7 @@ def test_motion_words_of_untrusted_labels_are_left_out(tmp_path):
     }
 
 
+@pytest.mark.slow
 def test_cached_text_has_every_prompt_of_the_run(tmp_path):
     root = _write(tmp_path / "out", _clip(), MOTION, MOTION | _partial("depth") | {"caption": "A hall"})
     recipe = ranks.generator(1, batch=6, partial_clips=True, motion_words=0.5)

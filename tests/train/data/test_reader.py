@@ -137,6 +137,7 @@ def test_the_global_batch_does_not_depend_on_ranks(root, world, micro):
     assert_same({position: sample for mine in ranks for position, sample in mine.items()}, alone)
 
 
+@pytest.mark.slow
 def test_workers_change_nothing_and_no_epoch_is_short(root):
     """Three epochs of six clips through two processes, started in the middle."""
     stream = Stream(root, seed=5, batch=2, sizes=[SHORT], splits=ALL)
@@ -210,6 +211,7 @@ def test_a_fault_of_the_program_is_not_taken_for_bad_data(root, monkeypatch):
         next(reader.batches(samples(root, Stream(root, batch=1, sizes=[SHORT], splits=ALL))))
 
 
+@pytest.mark.slow
 def test_a_longer_clip_is_entered_at_its_samples_own_dice(root):
     """17 frames give three windows of 9; all of them are drawn, and the same at every look."""
     stream = Stream(root, seed=1, batch=1, sizes=[SHORT], splits=ALL)

@@ -97,12 +97,14 @@ def test_every_clip_once_an_epoch_and_no_duplicate_across_ranks(world):
     assert orders[0] != orders[1] != orders[2]
 
 
+@pytest.mark.slow
 def test_the_mixture_decides_how_often_a_data_set_is_seen():
     stream = Stream(selection({"a": 5, "b": 50, "c": 7}), batch=2, sizes=[SMALL], mixture={"a": 3.0, "b": 1.0})
     seen = Counter(stream[position].dataset for position in range(PERIOD))
     assert seen == {"a": 3072, "b": 1024}
 
 
+@pytest.mark.slow
 def test_a_step_has_one_size_and_overall_shares_stay():
     """A tenth of `a` and all of `b` are long: of 0.75 and 0.25 the long size gets 0.075 + 0.25 of the steps."""
     shape = {"height": 64, "width": lambda i: 64 if i % 10 == 0 else 96, "num_frames": 17}

@@ -117,6 +117,7 @@ def test_the_user_is_told_what_reaches_each_loss(out, command, tmp_path):
     assert "without a caption: 3 of 4 clips" in said
 
 
+@pytest.mark.slow
 def test_the_user_is_told_what_a_pixel_filter_costs(tmp_path):
     out = curated(tmp_path / "out", [doubtful.make().clip], "pixels.min_confidence=0.9")
     assert table(worldreel("train", out, tmp_path / "run", "--dry-run"))["depth"][3].startswith("the pixel filter")

@@ -61,6 +61,7 @@ def test_a_tar_is_looked_through_once(tars, monkeypatch):
     (folder / "another.tar").unlink()
 
 
+@pytest.mark.slow
 def test_the_generators_rgb_half_trains_on_them(tars, tmp_path):
     folder, _ = tars
     assert loop.train(ranks.generator(1, unlabeled=True), str(folder), str(tmp_path)).finished

@@ -30,6 +30,7 @@ def test_what_does_not_vary_comes_back():
     assert (again - video)[..., 4:-4, 4:-4].abs().max() < 0.02
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["orbit", "many_moving"])
 def test_depth_and_flow_survive_the_round_trip(kind, capsys):
     clip = scene.clip(kind, frames=9, height=96, width=128, focal=120.0)

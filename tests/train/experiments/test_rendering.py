@@ -74,6 +74,7 @@ def test_a_new_renderer_renders_the_world_of_the_decoder():
     assert losses._tracks(geometry, of) < 0.25 * losses._tracks(at_rest, of)
 
 
+@pytest.mark.slow
 def test_a_renderer_learns_a_clip():
     models = parts.build(ModelConfig(renderer=True))
     of = examples.batch("orbit")
@@ -101,6 +102,7 @@ def test_a_renderer_adds_detail():
         ROOMS_RENDERER.changed(phases=TINY.phases)
 
 
+@pytest.mark.slow
 def test_a_generated_clip_begins_with_the_given_image(tmp_path):
     image = scene.tiny("orbit").rgb[0]
     models = examples.built(renderer=True)
@@ -119,6 +121,7 @@ def test_a_generated_clip_begins_with_the_given_image(tmp_path):
     assert np.array_equal(soft.depth.z, rendered.depth.z)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("renderer", [False, True])
 def test_in_the_half_precision_of_a_gpu_it_renders_the_same_world(renderer):
     """The shipped model as it is, and with a new renderer, which takes over the geometry of its decoder."""

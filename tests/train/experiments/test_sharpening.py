@@ -62,6 +62,7 @@ def test_an_upscaled_clip_has_the_true_motion_also_between_the_latent_frames(ups
     assert np.median(np.abs(upscaled.key_flow.forward[key] - true.key_flow.forward[key])) < 0.2
 
 
+@pytest.mark.slow
 def test_scene_flow_can_follow_a_bounce():
     room = next(n for n in range(99) if "bounces to" in rooms.build(n, frames=2, height=16, width=16)[2])
     true = rooms.clip(room, frames=17, height=2 * examples.HEIGHT, width=2 * examples.WIDTH)
@@ -86,6 +87,7 @@ def test_warping_sharpens_the_video_and_keeps_the_labels(upscaled, true):
     assert (sharp.depth, sharp.cameras, sharp.motion) == (upscaled.depth, upscaled.cameras, upscaled.motion)
 
 
+@pytest.mark.slow
 def test_a_model_upscales_and_warps_at_twice_its_frame_rate(true):
     models = examples.built(warp=True, upscale=2)
     clip = generate(models, true.rgb[0], "a room", frames=17, height=96, width=128, steps=1, guidance=1.0)

@@ -68,6 +68,7 @@ def test_a_seam_that_does_not_fit_is_measured():
     assert windows._align(before, jumped, 5)[0].position > 0.05
 
 
+@pytest.mark.slow
 def test_windows_follow_each_other():
     whole, drifts = windows.generate_long(
         examples.built(),

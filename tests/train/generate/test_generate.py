@@ -48,6 +48,7 @@ def test_every_output_is_there_and_readable(tmp_path):
     assert np.array_equal(again.depth.z, clip.depth.z)
 
 
+@pytest.mark.slow
 def test_the_seed_decides():
     first = _made()
     same = _made()
@@ -152,6 +153,7 @@ def test_a_picture_gets_the_trained_size_of_its_shape(shape, expected):
     assert (size.frames, size.height, size.width) == expected
 
 
+@pytest.mark.slow
 def test_the_frame_rate_of_training_is_that_of_generation(tmp_path, monkeypatch):
     """For the finished model and for a checkpoint; `--fps` asks for another one."""
     root = corpus.write(tmp_path / "root", height=32, width=48, clip_fps=24.0)

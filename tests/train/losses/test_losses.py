@@ -135,6 +135,7 @@ def test_depth_consistency_grows_with_each_error(kind):
         assert _loss(examples.changed(truth, **changed)) > 1.1 * at_truth + 1e-4
 
 
+@pytest.mark.slow
 def test_soft_depth_is_not_better_for_being_flat():
     """A decoder that blurs depth edges must still want the true contrast: L_reg asks less of flat depth, but not that much less."""
     batch = examples.batch("lateral", "orbit", "dolly")

@@ -12,6 +12,7 @@ from worldreel.train.config import PAPER_MODEL, Size
 from worldreel.train.preflight import dry_run
 
 
+@pytest.mark.slow
 def test_it_names_data_model_memory_and_time(root):
     logging = ranks.BASE.logging.model_copy(update={"sample_every": 1})
     lines = dry_run.report(ranks.recipe(logging=logging), str(root), "run", 2).splitlines()
@@ -40,6 +41,7 @@ def test_what_the_run_would_refuse_is_refused(root):
         dry_run.report(ranks.recipe(validation={"prompts": "nowhere.csv"}), str(root), "run", 1)
 
 
+@pytest.mark.slow
 def test_rooms_are_counted_before_they_are_rendered(tmp_path):
     assert "rooms:3: 3 clips" in worldreel("train", "rooms:3", tmp_path / "run", "--dry-run")
     assert not any(tmp_path.iterdir())

@@ -81,6 +81,7 @@ def moved(mode, module):
                 part._buffers[name] = mode.from_tensor(value).to(DEVICE, non_blocking=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stage", [Generator(), Decoder(), Joint(), SelfSupervised()], ids=lambda stage: stage.kind)
 def test_a_step_waits_for_nothing(stage, mode):
     with unset_fake_temporarily():

@@ -73,6 +73,7 @@ def test_a_stage_moves_what_it_names_and_nothing_else(stage):
         assert any(value.any() for name, value in gradients.items() if name.startswith(part))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stage", ALL, ids=lambda stage: stage.kind)
 def test_a_sample_of_weight_zero_contributes_exactly_nothing(stage):
     of = _models()
@@ -98,6 +99,7 @@ def test_a_batch_is_the_mean_of_its_samples_whatever_the_split(stage):
         assert value.item() == pytest.approx(sum(one[name].item() for one in alone), rel=1e-4, abs=1e-6)
 
 
+@pytest.mark.slow
 def test_a_batch_of_placeholders_costs_nothing():
     empty = sample.collate([targets.placeholder(9, 16, 48, id="a"), targets.placeholder(9, 16, 48, id="b")])
     for stage in ALL:
@@ -153,6 +155,7 @@ def test_a_loss_that_is_not_finite_leaves_no_gradient_that_is():
     assert not any(torch.isfinite(value).all() for value in gradients.values())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ARMS)
 def test_every_arm_of_the_ablation_trains(name):
     arm = ARMS[name]
@@ -174,6 +177,7 @@ def test_stages_are_chosen_by_their_kind():
     assert "motion.key_scene_flow" not in SelfSupervised().parts
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lora_rank", [0, 2])
 def test_a_saved_model_does_the_same(tmp_path, lora_rank):
     of = parts.build(ModelConfig(lora_rank=lora_rank))
