@@ -17,6 +17,8 @@ def test_it_names_data_model_memory_and_time(root):
     logging = ranks.BASE.logging.model_copy(update={"sample_every": 1})
     lines = dry_run.report(ranks.recipe(logging=logging), str(root), "run", 2).splitlines()
     assert "prompts are too long for the text encoder" in lines.pop(1)
+    assert lines.pop(1).startswith("taught")
+    lines = [line for line in lines if not line.startswith(" ")]  # the rows of that table
     assert [line.split()[0] for line in lines] == ["data", "model", "memory", "disk", "stage", "stage", "stage"]
     assert "9x16x48 in 100 % of the steps" in lines[0]
     assert re.fullmatch(r"memory  about 0 GiB on each of 2 GPUs; 0 while it makes a video", lines[2])
