@@ -61,13 +61,12 @@ class BodySize(FormerBodySize):
 
     complaint: ClassVar[str] = "the dynamic objects grow or shrink as they move"
     doubts: ClassVar = SCENE_FLOW
-    is_along_ray: ClassVar[bool] = True
     per_instance: ClassVar = ("size_error",)
     is_confidence: ClassVar[bool] = True
     size_error: Thresholds | None = Thresholds(fail_above=0.7)
     """The motion in depth that would let an instance keep its size, as a share of its motion. An instance beyond the threshold
-    loses its motion along the viewing ray, and so does the clip if less than a quarter of its dynamic pixels is left. Only
-    estimated depth has it."""
+    loses its motion along the viewing ray. If less than a quarter of the dynamic pixels is left, the masks or their tracks are
+    likely wrong, and the clip loses the whole motion of its objects. Only estimated depth has it."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:
@@ -90,7 +89,7 @@ class UnseenMotion(Check):
     per_instance: ClassVar = ("unseen_share",)
     unseen_share: Thresholds | None = Thresholds(fail_above=0.5)
     """The share of an instance's motion that is no steady translation from one seen frame to the next, times the share of the
-    frames that were not seen. It estimates the relative error of scene flow, and decides as `size_error` does."""
+    frames that were not seen. It estimates the relative error of scene flow, and doubts its part along the viewing ray."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:

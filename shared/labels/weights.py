@@ -163,13 +163,14 @@ class Weights:
             return SceneFlowWeights(across=static, along=static)
         flow = self.clip.flow if stride == 1 else self.clip.key_flow
         moving = pixel_filter.with_reliable_flow(valid & self.is_dynamic[starts], flow, self._doubts.pixels)
+        across = static + moving * np.float32(self._focal)
         if "scene_flow" in self._doubts.labels:
-            return SceneFlowWeights(across=static + moving, along=static)
+            return SceneFlowWeights(across=across, along=static)
         along = self._by_confidence(moving, starts)
         if self._doubts.instances:
             ids = 0 if motion.instances is None else motion.instances[starts]
             along *= ~np.isin(ids, self._doubts.instances)
-        return SceneFlowWeights(across=static + moving, along=static + along * np.float32(self._focal))
+        return SceneFlowWeights(across=across, along=static + along * np.float32(self._focal))
 
     @property
     def has_object_motion(self) -> bool:

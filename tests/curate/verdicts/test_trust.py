@@ -127,7 +127,7 @@ def test_options_and_reasons_of_earlier_releases_keep_their_meaning() -> None:
     assert list(plain_reasons(["picture: cut is 9, above 5"])) == ["The image quality is poor"]
 
 
-@pytest.mark.parametrize(("score", "across"), [("unseen_share", True), ("size_error", True), ("sf_reproj_px", False)])
+@pytest.mark.parametrize(("score", "across"), [("unseen_share", True), ("size_error", False), ("sf_reproj_px", False)])
 def test_a_doubt_about_motion_in_depth_leaves_the_motion_across_the_ray(
     score: str, across: bool, tmp_path: Path
 ) -> None:

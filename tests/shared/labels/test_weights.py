@@ -53,11 +53,13 @@ def test_a_doubted_instance_loses_only_its_motion_along_the_ray():
 
 @pytest.mark.parametrize(("flags", "pose"), [(None, 0.5), ("static_camera", 1)])
 def test_a_guessed_focal_length_costs_only_what_depends_on_it(flags, pose):
-    clip = scene.tiny("orbit")
+    clip = scene.tiny("many_moving")
     weights = Weights(clip.with_(cameras=replace(clip.cameras, focal_source="prior", degenerate=flags)))
     assert weights.cameras() == pytest.approx((pose, pose, 0.25))
     assert (weights.points() == 0.5).all()
     assert (weights.geometry() == 1).all()
+    for weight in weights.scene_flow():
+        assert np.array_equal(weight, clip.motion.scene_flow_valid * np.where(clip.motion.dynamic[:-1], 0.5, 1))
 
 
 def test_the_sky_is_taught_to_stand_still():
