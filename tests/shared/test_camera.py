@@ -186,3 +186,8 @@ def test_plane_homographies_move_pixels_as_projection_does() -> None:
     moved = np.column_stack((uv, np.ones(2))) @ (at_infinity + per_inverse_depth / 4).T
     expected = camera.project(camera.transform(pose, camera.unproject(uv, np.full(2, 4.0), source)), target)
     np.testing.assert_allclose(moved[:, :2] / moved[:, 2:], expected)
+
+
+def test_resized_intrinsics_follow_each_axis():
+    resized = camera.resized(np.array([100.0, 100.0, 40.0, 30.0]), (60, 80), (120, 40))
+    assert resized.tolist() == [50, 200, 20, 60]

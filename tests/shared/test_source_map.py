@@ -126,3 +126,7 @@ def test_clips_after_missing_packets_carry_their_times(tmp_path: Path) -> None:
 def test_pixels_map_to_the_source() -> None:
     mapping = SourceMap.centered((120, 200), (50, 50), crop=(0, 10, 200, 110))
     assert mapping.to_source(np.array([[0.0, 0.0], [50.0, 50.0]]), (50, 50)).tolist() == [[50, 10], [150, 110]]
+
+
+def test_a_square_of_wide_pixels_has_fewer_columns():
+    assert SourceMap.centered((100, 100), (50, 50), pixel_aspect=2.0).window == (25, 0, 50, 100)

@@ -433,3 +433,10 @@ def test_generated_clips_are_drawn_on_the_way(root, four, tmp_path):
     assert cv2.imread(str(image)).shape == (6 * 16, 5 * 48, 3)
     assert codecs.decode_rgb(video.read_bytes()).shape == (9, 3 * 16, 2 * 48, 3)
     assert losses(tmp_path) == losses(four)[:2]
+
+
+def test_a_request_to_stop_ends_the_run_after_its_step(root, tmp_path):
+    stop = threading.Event()
+    stop.set()
+    outcome = loop.train(ranks.generator(2), str(root), str(tmp_path), stop)
+    assert (outcome.step, outcome.finished) == (1, False)

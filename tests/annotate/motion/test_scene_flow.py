@@ -8,6 +8,9 @@ import pytest
 
 from tests.support import scene
 from tests.support.labeling import label
+from worldreel.annotate.labels import Inputs, RawSceneFlow
+from worldreel.annotate.motion import options
+from worldreel.annotate.motion.scene_flow import find_scene_flow
 from worldreel.shared import camera
 from worldreel.shared.clip import AnnotatedClip, Points
 from worldreel.shared.clip import Motion as MotionLabels
@@ -127,3 +130,11 @@ def test_uncertain_flow_is_not_used(ground_truth: AnnotatedClip) -> None:
 def test_ground_truth_is_kept(ground_truth: AnnotatedClip) -> None:
     kept = label(ground_truth).motion
     assert all(part is getattr(kept, name) for name, part in vars(ground_truth.motion).items())
+
+
+def test_a_networks_scene_flow_is_brought_into_the_clips_axes_and_unit(ground_truth: AnnotatedClip) -> None:
+    true = ground_truth.motion
+    in_camera = np.einsum("tji,thwj->thwi", ground_truth.cameras.world_from_cam[:-1, :3, :3], true.scene_flow)
+    raw = RawSceneFlow(vectors=np.float32(3 * in_camera), valid=true.scene_flow_valid, z=3 * ground_truth.depth.z)
+    vectors = find_scene_flow(Inputs.of(ground_truth, raw_scene_flow=raw), options.Motion()).scene_flow.vectors
+    np.testing.assert_allclose(vectors[raw.valid], true.scene_flow[raw.valid], atol=1e-6)

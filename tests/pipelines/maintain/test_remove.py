@@ -69,7 +69,6 @@ def test_a_removed_video_does_not_come_back_until_that_is_revoked(source: Path, 
     assert run_annotate(source, out).videos == 4
 
 
-@pytest.mark.slow
 def test_a_removed_clip_does_not_come_back_under_another_name_or_recipe(source: Path, out: Path) -> None:
     clips = living.clips(out)
     assert "0 videos and 1 clip removed" in worldreel("remove", out, clips["a", 0][0])

@@ -19,7 +19,7 @@ from worldreel.train.config import (
 from worldreel.train.data import sample
 from worldreel.train.data.noise import Noise
 from worldreel.train.data.sample import Predicted
-from worldreel.train.losses import supervised, terms
+from worldreel.train.losses import terms
 from worldreel.train.step import stages
 
 NOISE = Noise(seed=0, positions=(0,))
@@ -96,9 +96,20 @@ def test_the_diffusion_loss_ignores_geometry_cells_without_weight(monkeypatch):
     assert rgb[..., 2, 0].all()
 
 
-def test_a_doubt_about_a_whole_sample_lowers_its_loss():
+@pytest.mark.parametrize(
+    ("weights", "loss"),
+    [
+        ("depth", "depth"),
+        ("points", "points"),
+        ("camera", "cameras"),
+        ("dynamic", "mask"),
+        ("sky", "sky"),
+        ("across along", "scene_flow"),
+    ],
+)
+def test_a_weight_scales_its_own_loss_and_no_other(weights, loss):
     batch = examples.batch("orbit")
-    predicted = replace(examples.truth(batch), depth=batch.key_depth + 1)
-    assert supervised.depth(predicted, replace(batch, depth_weight=batch.depth_weight / 4)).item() == pytest.approx(
-        0.25
-    )
+    predicted = Predicted(**{name: torch.ones_like(value) for name, value in vars(examples.truth(batch)).items()})
+    doubted = replace(batch, **{f"{name}_weight": getattr(batch, f"{name}_weight") / 4 for name in weights.split()})
+    full = terms.decoding(Decoding(), predicted, batch)
+    torch.testing.assert_close(terms.decoding(Decoding(), predicted, doubted), full | {loss: full[loss] / 4})
