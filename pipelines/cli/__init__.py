@@ -7,7 +7,7 @@ from contextlib import suppress
 from importlib import import_module
 
 from ...shared.errors import StorageError, is_refusal
-from ...shared.process import signals, system, terminal
+from ...shared.process import signals, terminal
 from . import notes
 from .common import UsageError
 from .common import app as app
@@ -45,6 +45,8 @@ def run() -> int:
     notes.show()
     try:
         if {"--help", "--version"}.isdisjoint(sys.argv):
+            from ...shared.process import system  # psutil would slow down `--help`
+
             system.check_supported()
         with signals.asked_to_end(_interrupt):
             status = app(prog_name="worldreel", standalone_mode=False)
