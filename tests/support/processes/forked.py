@@ -12,6 +12,8 @@ from multiprocessing import forkserver
 from multiprocessing.process import BaseProcess
 from pathlib import Path
 
+import torch
+
 ROOT = Path(__file__).parents[3]
 
 CONTEXT = multiprocessing.get_context("forkserver")
@@ -42,4 +44,7 @@ def run(function: Callable[..., object], *arguments: object, code: int = 0) -> N
 def _main(environment: dict[str, str], function: Callable[..., object], arguments: tuple[object, ...]) -> None:
     os.environ.clear()  # the server has the environment of the test that first needed it
     os.environ.update(environment)
+    torch.set_num_threads(
+        1
+    )  # it renews torch's thread pool after the fork; two threads that do so at once abort the process
     function(*arguments)
