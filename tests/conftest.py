@@ -34,6 +34,8 @@ STARTUP = str(Path(__file__).parent / "support" / "processes" / "startup")
 os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, (os.environ.get("PYTHONPATH"), STARTUP)))
 
 
+FORKING = ("api", "lock", "system")
+"""Files that fork pytest's process. They come before all others, because a fork can crash in Ray's library once Ray has run."""
 LONGEST = (
     "parallel",
     "simulated_gpu",
@@ -47,7 +49,7 @@ LONGEST = (
     "loop",
     "histories",
 )
-"""Files that keep a worker for half a minute, or wait for processes: they begin first, so that none is left alone at the end."""
+"""Files that keep a worker for half a minute, or wait for processes: they begin early, so that none is left alone at the end."""
 
 
 @pytest.hookimpl(wrapper=True)
@@ -70,7 +72,7 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    rank = {f"test_{name}": place for place, name in enumerate(LONGEST)}
+    rank = {f"test_{name}": place for place, name in enumerate((*FORKING, *LONGEST))}
     items.sort(key=lambda item: rank.get(item.path.stem, len(rank)))
 
 
