@@ -1,7 +1,6 @@
 """The stored frames of the clips that may be copies: their sketches, and comparisons between them."""
 
 import logging
-import os
 import tempfile
 from functools import lru_cache
 from typing import Any
@@ -14,7 +13,7 @@ from jaxtyping import Float64
 from ....shared import shards
 from ....shared.clip import AnnotatedClip
 from ....shared.errors import InputError
-from ....shared.process import limits
+from ....shared.process import limits, system
 from ....shared.shards import sketch
 from ....shared.shards.memo import Answer, Memo
 from .proposals import Pairs
@@ -90,7 +89,7 @@ class StoredClips:
 
     def sketch_of(self, clip: int) -> sketch.Sketch:
         facts = self._facts[clip]
-        cells = os.pread(self._sketches.fileno(), facts["frames"] * sketch.CELLS, facts["sketch"])
+        cells = system.read_at(self._sketches.fileno(), facts["frames"] * sketch.CELLS, facts["sketch"])
         return np.frombuffer(cells, np.uint8).reshape(-1, sketch.CELLS)
 
     def compare(self, pairs: Pairs, *, may_be_cropped: bool) -> Float64[np.ndarray, "P 2"]:
