@@ -1,10 +1,10 @@
 """Any depth model of the transformers library, by its hub id: Depth Anything, Depth Pro, ZoeDepth, DPT and what comes next."""
 
 from dataclasses import replace
-from typing import Annotated, Any, ClassVar, Literal
+from typing import Annotated, Any, ClassVar, Literal, NamedTuple
 
 import numpy as np
-from jaxtyping import UInt8
+from jaxtyping import Float, UInt8
 from pydantic import Field
 
 from ...shared.clip import AnnotatedClip, RawDepth
@@ -12,7 +12,7 @@ from ...shared.config import FREE
 from ..annotator import Annotate, Annotator, FlowModel
 from ..labels import Labels
 from ..networks.batches import in_batches
-from ..networks.cache import Arrays, cached
+from ..networks.cache import cached
 from ..networks.cpu.idle_cores import map_frames
 from ..networks.sharing import shareable
 from ..networks.weights import cannot_load, device_of, get_pretrained, hub_weights, load_pretrained
@@ -28,7 +28,7 @@ class Transformers(Annotator):
     provides: ClassVar = ("raw_depth",)
     uses: ClassVar = ("flow",)
     scores: ClassVar = ()
-    version: ClassVar[int] = 4
+    version: ClassVar[int] = 5
 
     kind: Literal["transformers"] = "transformers"
     model: str = "depth-anything/Depth-Anything-V2-Small-hf"
@@ -66,6 +66,17 @@ class Transformers(Annotator):
         return Loaded(self, processor, net)
 
 
+class _Batch(NamedTuple):
+    """What the network gives for the frames of one call."""
+
+    z: Float[np.ndarray, "B H W"]
+    """Depth, or relative inverse depth, at the size of the frames."""
+    focals_px: Float[np.ndarray, " N"]
+    """Empty if the model gives no focal length."""
+    head_logits: Float[np.ndarray, " heads"]
+    """The logits of the model's metric heads, summed over the frames. The network used the head with the largest."""
+
+
 class Loaded:
     """Gives `raw_depth` by a loaded model of transformers."""
 
@@ -93,7 +104,9 @@ class Loaded:
         size = config.frames_at_once
         parts = [clip.rgb[frames[start : start + size]] for start in range(0, len(frames), size)]
         found = map_frames(self._run, parts, on_cpu=self._device == "cpu")
-        z, focals = (np.concatenate(arrays) for arrays in zip(*(batch for part in found for batch in part)))
+        batches = [batch for part in self._with_one_head(parts, found) for batch in part]
+        z = np.concatenate([batch.z for batch in batches])
+        focals = np.concatenate([batch.focals_px for batch in batches])
         known: dict[str, Any] = {
             "source": f"transformers({config.model})",
             "focal_px": float(np.median(focals)) if len(focals) else None,
@@ -104,31 +117,48 @@ class Loaded:
             )
         )
 
-    def _run(self, rgb: UInt8[np.ndarray, "B H W 3"]) -> list[Arrays]:
-        def run(some: slice) -> Arrays:
-            return cached(self._name, [rgb[some]], lambda: self._predict(rgb[some]))
+    def _with_one_head(self, parts: list[np.ndarray], found: list[list[_Batch]]) -> list[list[_Batch]]:
+        """Repeats the parts for which ZoeDepth chose another head than the clip's. Its heads can differ by a factor of six."""
+        from ..networks.cpu import zoedepth
+
+        head = int(np.sum([batch.head_logits for part in found for batch in part], axis=0).argmax())
+        others = [n for n, part in enumerate(found) if any(batch.head_logits.argmax() != head for batch in part)]
+        if not others:
+            return found
+        with zoedepth.use_head(self._net, head):
+            again = map_frames(lambda n: self._run(parts[n], f" head {head}"), others, on_cpu=self._device == "cpu")
+        replaced = dict(zip(others, again))
+        return [replaced.get(n, part) for n, part in enumerate(found)]
+
+    def _run(self, rgb: UInt8[np.ndarray, "B H W 3"], cache_suffix: str = "") -> list[_Batch]:
+        def run(some: slice) -> _Batch:
+            return _Batch(*cached(self._name + cache_suffix, [rgb[some]], lambda: self._predict(rgb[some])))
 
         return in_batches(run, len(rgb), len(rgb))
 
-    def _predict(self, rgb: UInt8[np.ndarray, "B H W 3"]) -> Arrays:
-        """z or relative inverse depth at the size of the frames, and their focal lengths in pixels if the model gives them."""
+    def _predict(self, rgb: UInt8[np.ndarray, "B H W 3"]) -> _Batch:
         import torch
 
         from ..networks.cpu import zoedepth
 
         size = (rgb.shape[1], rgb.shape[2])
         focals = []
+        logits = None
         with torch.inference_mode():
             if self._is_tuned:
-                depth = zoedepth.predict_small(self._net, self._processor, rgb)
+                depth, logits = zoedepth.predict_small(self._net, self._processor, rgb)
             elif self._net.config.model_type == "zoedepth":
-                depth = zoedepth.predict(self._net, self._processor, rgb)
+                depth, logits = zoedepth.predict(self._net, self._processor, rgb)
             else:
                 outputs = self._net(**self._processor(images=list(rgb), return_tensors="pt").to(self._device))
                 resized = self._processor.post_process_depth_estimation(outputs, target_sizes=[size] * len(rgb))
                 depth = torch.stack([output["predicted_depth"].squeeze() for output in resized])
                 focals = [float(output["focal_length"]) for output in resized if output.get("focal_length") is not None]
-        return [np.nan_to_num(depth.float().cpu().numpy(), posinf=0, neginf=0).clip(min=0), np.array(focals)]
+        return _Batch(
+            z=np.nan_to_num(depth.float().cpu().numpy(), posinf=0, neginf=0).clip(min=0),
+            focals_px=np.array(focals),
+            head_logits=np.zeros(1) if logits is None else logits.sum(0).float().cpu().numpy(),
+        )
 
 
 def _is_midas(config: Any) -> bool:

@@ -43,9 +43,9 @@ def zoe_depth(rgb: np.ndarray) -> Case:
     processor = AutoImageProcessor.from_pretrained(ZOE_DEPTH.source)
     net = AutoModelForDepthEstimation.from_pretrained(ZOE_DEPTH.source)
     return Case(
-        published=lambda: zoedepth.predict(net, processor, rgb[None]),
+        published=lambda: zoedepth.predict(net, processor, rgb[None]).depth,
         tune=lambda: zoedepth.tune_for_cpu(net),
-        tuned=lambda: zoedepth.predict_small(net, processor, rgb[None]),
+        tuned=lambda: zoedepth.predict_small(net, processor, rgb[None]).depth,
     )
 
 

@@ -2,7 +2,9 @@
 
 import functools
 import math
-from typing import Any
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any, NamedTuple
 
 import numpy as np
 import torch
@@ -20,6 +22,26 @@ SIDE_MULTIPLE = 32
 """The number that the input's height and width must be multiples of."""
 
 
+class Prediction(NamedTuple):
+    depth: Float[Tensor, "B H W"]
+    """Depth in meters."""
+    head_logits: Float[Tensor, "B heads"] | None
+    """How well each metric head suits each frame: indoors or outdoors. None for a model with one head."""
+
+
+@contextmanager
+def use_head(net: Any, head: int) -> Iterator[None]:
+    """Makes the network use this metric head, whichever its classifier prefers."""
+
+    def overrule(module: torch.nn.Module, inputs: Any, logits: Tensor) -> Tensor:
+        forced = torch.zeros_like(logits)
+        forced[:, head] = 1
+        return forced
+
+    with net.metric_head.mlp_classifier.register_forward_hook(overrule):
+        yield
+
+
 def tune_for_cpu(net: Any) -> None:
     """Speeds the network up for a CPU, in place. The metric head's bins stay float32: rounded depth turns surfaces into stairs."""
     if int8.is_fast():
@@ -32,20 +54,21 @@ def tune_for_cpu(net: Any) -> None:
             module.forward = functools.lru_cache(maxsize=1)(module.forward)
 
 
-def predict(net: Any, processor: Any, rgb: UInt8[np.ndarray, "B H W 3"]) -> Float[Tensor, "B H W"]:
-    """Depth in meters, with the size and padding of the published processor."""
-    depth = net(**processor(images=list(rgb), return_tensors="pt").to(net.device)).predicted_depth
-    return without_padding(depth, (rgb.shape[1], rgb.shape[2]), processor.do_pad)
+def predict(net: Any, processor: Any, rgb: UInt8[np.ndarray, "B H W 3"]) -> Prediction:
+    """Predicts with the size and padding of the published processor."""
+    outputs = net(**processor(images=list(rgb), return_tensors="pt").to(net.device))
+    depth = without_padding(outputs.predicted_depth, (rgb.shape[1], rgb.shape[2]), processor.do_pad)
+    return Prediction(depth, outputs.domain_logits)
 
 
-def predict_small(net: Any, processor: Any, rgb: UInt8[np.ndarray, "B H W 3"]) -> Float[Tensor, "B H W"]:
-    """Depth in meters from a smaller input with a narrow margin, for a CPU."""
+def predict_small(net: Any, processor: Any, rgb: UInt8[np.ndarray, "B H W 3"]) -> Prediction:
+    """Predicts from a smaller input with a narrow margin, for a CPU."""
     height, width = (side - 2 * MARGIN_PX for side in small_size(rgb.shape[1], rgb.shape[2]))
     options = {"do_pad": False, "keep_aspect_ratio": False, "size": {"height": height, "width": width}}
     images = processor(images=list(rgb), return_tensors="pt", **options).pixel_values
-    depth = net(pad(images, (MARGIN_PX,) * 4, "reflect")).predicted_depth
-    inner = depth[:, None, MARGIN_PX:-MARGIN_PX, MARGIN_PX:-MARGIN_PX]
-    return interpolate(inner, rgb.shape[1:3], mode="bilinear")[:, 0]
+    outputs = net(pad(images, (MARGIN_PX,) * 4, "reflect"))
+    inner = outputs.predicted_depth[:, None, MARGIN_PX:-MARGIN_PX, MARGIN_PX:-MARGIN_PX]
+    return Prediction(interpolate(inner, rgb.shape[1:3], mode="bilinear")[:, 0], outputs.domain_logits)
 
 
 def small_size(height: int, width: int) -> tuple[int, int]:

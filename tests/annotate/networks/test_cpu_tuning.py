@@ -1,6 +1,7 @@
 """Networks that are tuned for a CPU give what the published ones give, whatever runs beside them."""
 
 import copy
+import itertools
 import threading
 from pathlib import Path
 from types import SimpleNamespace
@@ -106,16 +107,15 @@ def test_zoe_depth_keeps_its_pixels_in_place_and_loses_its_bad_border() -> None:
 
     def red_with_bad_border(images: Tensor) -> SimpleNamespace:
         red = (images[:, 0, 3:-3, 3:-3] + 1) * 127.5
-        return SimpleNamespace(predicted_depth=nn.functional.pad(red, (3,) * 4, value=1000))
+        return SimpleNamespace(predicted_depth=nn.functional.pad(red, (3,) * 4, value=1000), domain_logits=None)
 
     rgb = np.zeros((1, 100, 150, 3), np.uint8)
     rgb[..., 0] = np.arange(100)[:, None] + np.arange(150)
-    found = zoedepth.predict_small(red_with_bad_border, ZoeDepthImageProcessor(), rgb)
+    found = zoedepth.predict_small(red_with_bad_border, ZoeDepthImageProcessor(), rgb).depth
     assert np.abs(found.numpy() - rgb[..., 0]).max() < 2
 
 
-@pytest.mark.slow
-def test_zoe_depth_gives_the_same_bytes_on_any_number_of_cores(monkeypatch: pytest.MonkeyPatch) -> None:
+def small_zoe_depth(monkeypatch: pytest.MonkeyPatch, **options: object) -> tuple[Loaded, nn.Module]:
     from transformers import BeitConfig, ZoeDepthConfig, ZoeDepthForDepthEstimation, ZoeDepthImageProcessor
 
     sizes = {"hidden_size": 64, "intermediate_size": 64, "num_hidden_layers": 4, "num_attention_heads": 2}
@@ -123,10 +123,35 @@ def test_zoe_depth_gives_the_same_bytes_on_any_number_of_cores(monkeypatch: pyte
         **sizes, out_indices=[1, 2, 3, 4], reshape_hidden_states=False, use_relative_position_bias=True
     )
     config = ZoeDepthConfig(
-        backbone_config=backbone, neck_hidden_sizes=[64] * 4, fusion_hidden_size=64, bottleneck_features=64
+        backbone_config=backbone, neck_hidden_sizes=[64] * 4, fusion_hidden_size=64, bottleneck_features=64, **options
     )
     monkeypatch.setattr(zoedepth, "NUM_PIXELS_ON_CPU", 64 * 96)
-    model = Loaded(Transformers(every=1), ZoeDepthImageProcessor(), ZoeDepthForDepthEstimation(config))
+    net = ZoeDepthForDepthEstimation(config)
+    return Loaded(Transformers(every=1), ZoeDepthImageProcessor(), net), net
+
+
+def test_zoe_depth_uses_one_head_for_a_whole_clip(monkeypatch: pytest.MonkeyPatch) -> None:
+    heads = [{"name": name, "n_bins": 4, "min_depth": 0.001, "max_depth": 80.0} for name in ("indoors", "outdoors")]
+    classifier = {
+        "num_patch_transformer_layers": 4,
+        "patch_transformer_hidden_size": 128,
+        "patch_transformer_intermediate_size": 16,
+        "patch_transformer_num_attention_heads": 2,
+    }
+    model, net = small_zoe_depth(monkeypatch, bin_configurations=heads, **classifier)
+    net.metric_head.seed_bin_regressors["outdoors"].conv2.bias.data.fill_(20)
+    monkeypatch.setattr(idle_cores, "free_cores", lambda: 1)
+    clip = scene.tiny("lateral", frames=3).with_(depth=None)
+    for votes, is_outdoors in (([0, 1, 1], True), ([1, 0, 0], False)):
+        logits = itertools.cycle(torch.eye(2)[votes].split(1))
+        monkeypatch.setattr(net.metric_head.mlp_classifier, "forward", lambda _, logits=logits: next(logits))
+        z = model(clip, Dis().load()).raw_depth.z
+        assert (z.mean((1, 2)) > 10).tolist() == [is_outdoors] * 3
+
+
+@pytest.mark.slow
+def test_zoe_depth_gives_the_same_bytes_on_any_number_of_cores(monkeypatch: pytest.MonkeyPatch) -> None:
+    model, _ = small_zoe_depth(monkeypatch)
     clip = scene.clip("lateral", frames=3, height=56, width=70, focal=70.0).with_(depth=None)
     found = []
     for cores in (3, 1):
