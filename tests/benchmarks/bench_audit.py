@@ -1,10 +1,12 @@
 """How often the audit finds wrong labels and names the cause, on scenes with exact ground truth.
 
     python tests/benchmarks/bench_audit.py [--scenes 200] [--first SEED]
+    python tests/benchmarks/bench_audit.py --filmed FOLDER
 
 Every scene is audited with its true labels, and again with one error. `found` counts the errors that the audit reports, `named`
 those whose first cause is the right one, and `repaired` says how far the repaired labels are from the ground truth. Every fourth
 scene is written in the file layout of a dataset and read by its importer. Errors that are unobservable are left out: see `BLIND`.
+With `--filmed`, the first frames of each video with sensor depth and poses are audited, as they are and with each of their errors.
 """
 
 import argparse
@@ -13,7 +15,7 @@ from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from functools import cached_property
-from itertools import count
+from itertools import count, islice
 from pathlib import Path
 
 import cv2
@@ -30,15 +32,18 @@ from tests.support.miniatures.independent import (
 from tests.support.wrong_labels import ERRORS
 from worldreel.pipelines.evaluate.audit import diagnose
 from worldreel.pipelines.evaluate.audit.worker import examine
+from worldreel.pipelines.evaluate.ground_truth import layouts
 from worldreel.pipelines.evaluate.thresholds import edits
 from worldreel.pipelines.sources.datasets import DATASETS
-from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared import video
+from worldreel.shared.clip import AnnotatedClip, Clip
 
 KINDS = ("lateral", "orbit", "dolly", "handheld", "follow", "many_moving", "static", "pure_rotation")
 BLIND = {"static": {"focal length", "inverted poses", "OpenGL axes"}}
 """Errors that leave no trace in the frames of this kind of scene."""
 NEEDS = {"depth scale": "depth", "flow length": "flow", "motion mask": "motion"}
 """Labels without which there is no such error."""
+FILMED_FRAMES = 17
 MINIATURES = {
     "pointodyssey": (paper_sets.point_odyssey, 30.0),
     "tartanair": (extra_sets.tartanair, 10.0),
@@ -76,9 +81,13 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--scenes", type=int, default=200)
     parser.add_argument("--first", type=int, default=1000)
+    parser.add_argument("--filmed", type=Path)
     asked = parser.parse_args()
     torch.set_num_threads(1)
     cv2.setNumThreads(1)
+    if asked.filmed:
+        _audit_filmed(asked.filmed)
+        return
     tried = Counter[str]()
     found = Counter[str]()
     named = Counter[str]()
@@ -115,6 +124,28 @@ def main() -> None:
         print(f"{cause:16} {tried[cause]:3} tried, {found[cause]:3} found, {named[cause]:3} named{repaired}")
     total = tried.total()
     print(f"together: {found.total() / total:.1%} found, {named.total() / total:.1%} named")
+
+
+def _audit_filmed(folder: Path) -> None:
+    for clip in _filmed_clips(folder):
+        print(f"{clip.id}: {_describe(examine(clip))}")
+        for cause in (cause for cause in ERRORS if _has(clip, cause)):
+            print(f"    with {cause}: {_describe(examine(ERRORS[cause](clip)))}", flush=True)
+
+
+def _describe(audit: diagnose.Audit) -> str:
+    return "; ".join((audit.verdict, *(finding.cause for finding in audit.findings)))
+
+
+def _filmed_clips(folder: Path) -> Iterator[AnnotatedClip]:
+    """The first frames that have a depth, of each video with true depth and poses."""
+    for name, sequence in layouts.find(folder).items():
+        truth = sequence.ground_truth and sequence.ground_truth()
+        if sequence.video and truth and truth.depth and truth.world_from_cam:
+            probed = video.probe(str(sequence.video))
+            frames = dict(islice(((t, rgb) for t, rgb in video.frames(probed) if t in truth.depth), FILMED_FRAMES))
+            rgb = np.stack(list(frames.values()))
+            yield truth.label(Clip(id=name, rgb=rgb, fps=probed.fps, source=name, frames=np.array(list(frames))))
 
 
 def _scene(seed: int, kind: str) -> AnnotatedClip:

@@ -32,7 +32,7 @@ ERRORS: dict[str, Callable[[AnnotatedClip], AnnotatedClip]] = {
     "focal length": lambda clip: edits.scale_focal(clip, 1.25),
     "inverted poses": edits.invert_poses,
     "OpenGL axes": edits.flip_axes,
-    "depth scale": lambda clip: edits.scale_depth(clip, np.where(np.arange(13) >= 6, 1.1, 1.0)),
+    "depth scale": lambda clip: edits.scale_depth(clip, np.where(np.arange(clip.shape[0]) >= 6, 1.1, 1.0)),
     "shifted frames": lambda clip: edits.shift_labels(clip, -1),
     "flow length": lambda clip: edits.scale_flow(clip, 0.5),
     "motion mask": mirrored_mask,

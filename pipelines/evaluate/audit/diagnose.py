@@ -2,6 +2,7 @@
 
 The cause is found by trying corrections, each from the frame on at which the disagreement begins. The one that makes labels and
 frames agree tells what was wrong. Masks, flow, captions and the order of frames have tests of their own.
+Depth and cameras that no correction improves are doubted only beyond the usual errors of sensors.
 """
 
 import re
@@ -21,7 +22,7 @@ from ....shared import camera
 from ....shared.clip import AnnotatedClip
 from ....shared.errors import InputError
 from ..thresholds import edits
-from .evidence import MEDIUM_GAP, MIN_PIXELS, EdgeMatch, Flow, Pair
+from .evidence import MEDIUM_GAP, MIN_PIXELS, OUTLIER_SHARE, UNMARKED_SHARE, EdgeMatch, Flow, Pair
 
 Repair = Callable[[AnnotatedClip], AnnotatedClip]
 Verdict = Literal["sound", "not determined", "doubtful", "wrong"]
@@ -36,7 +37,7 @@ MIN_FACTOR_ERROR = 0.07
 """The smallest relative error of the focal length or of the depth's unit that is reported. Flow cannot resolve less."""
 NUM_TRIAL_PAIRS = 3
 """Corrections are tried on this many pairs of frames, those that disagree most. The best is then checked on all."""
-MIN_DEPTH_JUMP, MIN_JUMP_RATIO = 0.03, 5.0
+MIN_DEPTH_JUMP, MIN_JUMP_RATIO = 0.03, 8.0
 """The scale of depth jumps where its logarithm changes by this much, and by this multiple of its median change."""
 CLEAR_EDGE_GAIN = 0.1
 """A frame clearly belongs to a depth map if it matches this much more of its edges than another frame does."""
@@ -90,7 +91,7 @@ def audit(clip: AnnotatedClip, pairs: Sequence[Pair], edges: EdgeMatch) -> Audit
         )
     by_label = [] if clip.flow is None else [_disagreement_of_flow(clip, pairs)]
     if has_geometry:
-        by_label.append(_disagreement_of_geometry(clip, pairs))
+        by_label.append(_disagreement_of_geometry(clip, pairs, of_sensor=True))
     by_step = np.fmax.reduce([_by_step(values, pairs) for values in by_label])
     unseen = np.flatnonzero(np.isnan(_by_step(by_label[-1], pairs)))
     agreement = None if np.isnan(by_step).all() else 1 - float(np.nanmax(by_step))
@@ -122,11 +123,17 @@ def apply_repairs(clip: AnnotatedClip, findings: Iterable[Finding]) -> Annotated
 
 
 def _disagreement_of_geometry(
-    clip: AnnotatedClip, pairs: Sequence[Pair], correct: Correction = lambda geometry: geometry
+    clip: AnnotatedClip,
+    pairs: Sequence[Pair],
+    correct: Correction = lambda geometry: geometry,
+    *,
+    of_sensor: bool = False,
 ) -> Float64[np.ndarray, " N"]:
     """For each pair, the mean disagreement of the static pixels with depth and cameras; NaN if too few have reliable flow."""
     geometry = correct(edits.geometry_of(clip))
-    return np.array([pair.mean_disagreement(pair.rigid_flow(geometry), _static(clip, pair)) for pair in pairs])
+    outlier_share = UNMARKED_SHARE if of_sensor and clip.motion is None else OUTLIER_SHARE
+    measure = partial(Pair.mean_disagreement, of_sensor=of_sensor, outlier_share=outlier_share)
+    return np.array([measure(pair, pair.rigid_flow(geometry), _static(clip, pair)) for pair in pairs])
 
 
 def _static(clip: AnnotatedClip, pair: Pair) -> Bool[np.ndarray, "H W"]:
@@ -196,13 +203,24 @@ def _find_correction(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Finding | No
     best = (_best_correction(clip, worst, start) for start in sorted(starts))
     tried = [(np.nan_to_num(_disagreement_of_geometry(clip, pairs, fix)), cause, fix) for cause, fix in best]
     after, cause, correct = min(tried, key=lambda trial: trial[0].mean())
+    evidence = _describe_gain(before, after)
+    if evidence is None:  # the sensor's own errors may hide the gain
+        before = np.nan_to_num(_disagreement_of_geometry(clip, pairs, of_sensor=True))
+        after = np.nan_to_num(_disagreement_of_geometry(clip, pairs, correct, of_sensor=True))
+        evidence = _describe_gain(before, after) if before.mean() >= MIN_DISAGREEMENT else None
+    if evidence is None:
+        return None
+    return Finding(cause=cause, evidence=evidence, repair=partial(edits.corrected, correct=correct))
+
+
+def _describe_gain(before: Float64[np.ndarray, " N"], after: Float64[np.ndarray, " N"]) -> str | None:
+    """What a correction does to the disagreement of the pairs, in words; None if it gains too little to be accepted."""
     changed = np.maximum(before, after) >= before.max() / 4
     was = before[changed].mean()
     now = after[changed].mean()
     if was < MIN_DISAGREEMENT or now > min(MAX_REMAINING_SHARE * was, MAX_DISAGREEMENT):
         return None
-    evidence = f"agreement with the frames rises from {1 - was:.2f} to {1 - now:.2f} when it is repaired"
-    return Finding(cause=cause, evidence=evidence, repair=partial(edits.corrected, correct=correct))
+    return f"agreement with the frames rises from {1 - was:.2f} to {1 - now:.2f} when it is repaired"
 
 
 def _best_correction(clip: AnnotatedClip, pairs: Sequence[Pair], start: int) -> tuple[str, Correction]:

@@ -26,12 +26,17 @@ MEDIUM_GAP, LONG_GAP = 4, 16
 """The gaps, in frames, of the pairs that are compared besides adjacent frames. Slow motion shows only over such gaps."""
 MIN_TOLERANCE_PX, RELATIVE_TOLERANCE = 1.0, 0.12
 """A label disagrees fully if it is off by the larger of this distance and this share of the flow."""
+SENSOR_SHARE_OF_SIDE, SENSOR_SHARE_OF_FLOW = 0.004, 0.08
+"""Sensor depth and poses may miss the flow by this share of the frame's long side plus this share of the flow. Their clocks and
+calibrations are not exact, and the shutter rolls. Chosen on TUM RGB-D, KITTI and a HoloLens."""
 COLOR_NOISE = 1.0
 """The color difference, of 255 levels, that rounding and compression cause."""
 MIN_PIXELS, MIN_RELIABLE_AREA = 50, 0.05
 """A pair of frames says nothing if its flow is reliable in fewer pixels, or in a smaller share of the frame."""
 OUTLIER_SHARE = 0.2
 """This share of the pixels may contradict exact labels: shadows, reflections and occlusions do not move with their surface."""
+UNMARKED_SHARE = 0.6
+"""`OUTLIER_SHARE` for sensor labels without a dynamic mask. In traffic, vehicles have more than half of the textured pixels."""
 MIN_DEPTH_STEP = 0.05
 """Adjacent pixels lie on different surfaces if the logarithm of their depth steps by this much more than beside them."""
 
@@ -73,16 +78,26 @@ class Pair:
         there = _sample(self.rgb[self.second], flow)
         return cv2.blur(cv2.transform(cv2.absdiff(there, self.rgb[self.first]), np.full((1, 3), 1 / 3)), (5, 5))
 
-    def disagreement(self, flow: Flow) -> Map:
-        """How clearly the frames contradict this flow at each pixel, from 0 to 1."""
-        return (_length(flow - self.flow) / _tolerance(self.length)).clip(max=1) * self._color_evidence(flow).clip(0, 1)
+    def disagreement(self, flow: Flow, *, of_sensor: bool = False) -> Map:
+        """How clearly the frames contradict this flow at each pixel, from 0 to 1. `of_sensor` excuses a sensor's usual error."""
+        error = _length(flow - self.flow)
+        if of_sensor:
+            error -= SENSOR_SHARE_OF_SIDE * max(error.shape) + SENSOR_SHARE_OF_FLOW * self.length
+        return (error / _tolerance(self.length)).clip(0, 1) * self._color_evidence(flow).clip(0, 1)
 
-    def mean_disagreement(self, flow: Flow, where: np.ndarray | bool = True) -> float:
+    def mean_disagreement(
+        self,
+        flow: Flow,
+        where: np.ndarray | bool = True,
+        *,
+        of_sensor: bool = False,
+        outlier_share: float = OUTLIER_SHARE,
+    ) -> float:
         """The mean over these pixels, as far as their flow is reliable, without the outliers; NaN if they are too few."""
-        values = np.sort(self.disagreement(flow)[self.is_reliable & where])
+        values = np.sort(self.disagreement(flow, of_sensor=of_sensor)[self.is_reliable & where])
         if len(values) < max(MIN_PIXELS, MIN_RELIABLE_AREA * self.length.size):
             return np.nan
-        return float(values[: round((1 - OUTLIER_SHARE) * len(values))].mean())
+        return float(values[: round((1 - outlier_share) * len(values))].mean())
 
     def color_misfit(self, flow: Flow, where: Bool[np.ndarray, "H W"]) -> float:
         """The mean log ratio of the color differences that this flow and the measured one leave; NaN for too few pixels."""

@@ -1,19 +1,20 @@
 """The one type of ground truth. The other modules of this package read files, datasets and shards into it."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from itertools import pairwise
 from pathlib import PurePosixPath
 from typing import Any
 
 import numpy as np
 
-from ....shared.clip import AnnotatedClip, Clip
+from ....shared.clip import AnnotatedClip, Cameras, Clip, Depth, Motion
 from ....shared.source_map import Size, SourceMap
 
 PerFrame = Mapping[int, np.ndarray]
 """A label by frame number. Frames without the label are missing."""
 
+_SOURCE = "ground truth"
 _OF_STEPS = ("flow", "visible", "scene_flow", "scene_flow_valid")
 
 
@@ -123,6 +124,24 @@ class GroundTruth:
             track_px=select("track_px", lambda uv: mapping.from_source(uv * zoom, size)),
             static=self.static,
         )
+
+    def label(self, clip: Clip) -> AnnotatedClip:
+        """The clip's frames with the true depth, cameras and dynamic masks, and no other label. Only depth may skip frames."""
+        true = self.for_clip(clip)
+        labels: dict[str, Any] = {}
+        if true.depth:
+            unknown = np.zeros(clip.shape[1:], np.float32)
+            z = np.stack([true.depth.get(t, unknown) for t in true.frames])
+            labels["depth"] = Depth(z=z, valid=z > 0, metric=True, source=_SOURCE)
+        if len(true.world_from_cam) == len(true.intrinsics) == len(true.frames):
+            poses = stack(true.world_from_cam)
+            u, _, vt = np.linalg.svd(poses[:, :3, :3])
+            poses[:, :3, :3] = u @ vt  # the rotations of a tracker drift away from orthogonality
+            intrinsics = stack(true.intrinsics)
+            labels["cameras"] = Cameras(world_from_cam=poses, intrinsics=intrinsics, metric=True, source=_SOURCE)
+        if len(true.dynamic) == len(true.frames):
+            labels["motion"] = Motion.of_masks(stack(true.dynamic), _SOURCE)
+        return AnnotatedClip(**{one.name: getattr(clip, one.name) for one in fields(Clip)}, **labels)
 
     def _source_map(self, clip: Clip) -> SourceMap:
         """Where the clip's pixels are in these labels. A clip that stores no map was cropped at the center."""

@@ -7,6 +7,7 @@ from pathlib import Path
 import cv2
 import numpy as np
 import pytest
+from scipy.spatial.transform import Rotation
 
 from tests.support import scene
 from tests.support.miniatures.independent import paper_sets, world
@@ -112,6 +113,23 @@ def test_depth_that_spills_over_boundaries_is_not_taken_for_a_shift() -> None:
     clip = _room(3, frames=17)
     z = np.stack([cv2.erode(each, np.ones((3, 3), np.uint8)) for each in clip.depth.z])
     assert worker.examine(clip.with_(depth=replace(clip.depth, z=z))).verdict == "sound"
+
+
+@pytest.mark.parametrize(("jitter_px", "verdict"), [(0.7, "sound"), (3.0, "doubtful")])
+def test_poses_are_doubted_only_beyond_the_jitter_of_a_sensor(jitter_px: float, verdict: str) -> None:
+    clip = true_clip().cut(0, 4).with_(flow=None, key_flow=None)
+    poses = clip.cameras.world_from_cam.copy()
+    poses[1::2, :3, :3] @= Rotation.from_rotvec((jitter_px / clip.cameras.intrinsics[0, 0], 0, 0)).as_matrix()
+    assert worker.examine(clip.with_(cameras=replace(clip.cameras, world_from_cam=poses))).verdict == verdict
+
+
+@pytest.mark.parametrize(("has_mask", "verdict"), [(False, "sound"), (True, "doubtful")])
+def test_traffic_contradicts_only_labels_that_call_it_static(has_mask: bool, verdict: str) -> None:
+    clip = scene.clip("static", frames=5, height=64, width=96, focal=90.0).with_(flow=None, key_flow=None)
+    texture = np.random.default_rng(0).integers(0, 256, (16, 24, 3), np.uint8).repeat(4, 0).repeat(4, 1)
+    rgb = np.stack([np.vstack((texture[:30], np.roll(texture[30:], 2 * t, 1))) for t in range(5)])
+    motion = replace(clip.motion, dynamic=np.zeros(clip.shape, bool)) if has_mask else None
+    assert worker.examine(clip.with_(rgb=rgb, motion=motion)).verdict == verdict
 
 
 def test_flow_that_skips_a_period_of_the_texture_is_no_evidence() -> None:
