@@ -17,6 +17,8 @@ if TYPE_CHECKING:
 
 Outcome = Literal["pass", "flag", "fail"]
 Side = Literal["below", "above"]
+Decision = tuple[Outcome, Side, float, Bool[np.ndarray, " N"]]
+"""A bound with its outcome and side, and a mask of the clips for which it decides."""
 OUTCOMES: tuple[Outcome, ...] = ("pass", "flag", "fail")
 """The outcomes of a check, from best to worst."""
 
@@ -55,9 +57,7 @@ class Thresholds(Config):
         )
         return [(outcome, side, bound) for outcome, side, bound in bounds if bound is not None]
 
-    def decisions(
-        self, scores: Float[np.ndarray, " N"]
-    ) -> Iterator[tuple[Outcome, Side, float, Bool[np.ndarray, " N"]]]:
+    def decisions(self, scores: Float[np.ndarray, " N"]) -> Iterator[Decision]:
         """Yields each bound that is set, with a mask of the scores for which it is the first bound that they violate."""
         undecided = np.ones(len(scores), bool)
         for outcome, side, bound in self.bounds():
@@ -83,16 +83,21 @@ class Check(Config):
     doubts_by_score: ClassVar[Mapping[str, tuple[str, ...]]] = {}
     """Score -> the labels that replace `doubts` for this score."""
     advice: ClassVar[Mapping[str, str]] = {}
-    """Score -> what to do about the clips that it rejects."""
+    """Score -> what to do about the clips that it rejects or flags."""
     notices: ClassVar[Mapping[str, tuple[str, ...]]] = {}
     """Score -> the errors that it must detect, by their names in `pipelines.evaluate.thresholds.corrupt`. `worldreel evaluate
     calibrate` measures how many of them the threshold rejects."""
     per_instance: ClassVar[tuple[str, ...]] = ()
-    """The scores of scene flow along the viewing ray that are also measured for each instance; see `INSTANCE_SEPARATOR`."""
+    """The scores of scene flow along the viewing ray that are also measured for each instance; see `INSTANCE_SEPARATOR`.
+    Even a flag of such a score withholds the doubted motion, though the clip is kept."""
+    min_dynamic_share: ClassVar[float] = 0.0
+    """A clip with a smaller share of dynamic pixels is only flagged by this check: its objects are too small to cost the rest."""
     is_along_ray: ClassVar[bool] = False
     """Whether a failure doubts scene flow only along the viewing ray. Training then keeps the motion across it."""
     weighted_flags: ClassVar[tuple[str, ...]] = ()
     """The scores whose doubt the weights of the targets express already. Their flags do not make a clip rarer in training."""
+    regional_flags: ClassVar[tuple[str, ...]] = ()
+    """The scores whose flags doubt the regions in which depth has a low confidence."""
     is_confidence: ClassVar[bool] = False
     """Whether the scores measure errors of labels. They then grade the quality, and `evaluate sweep` scales their thresholds."""
 

@@ -140,12 +140,17 @@ class View:
         scene = self.scene[:: flow.stride][: len(forward)]
         return Cycle(forward=forward.double(), error_px=error.double().where(scene, math.inf), agrees=agrees & scene)
 
-    def landing(self, stride: int, every: int = 1) -> Landing | None:
-        """Reprojects frames 0, every, 2 every, ... into the frames `stride` later; None without depth or cameras."""
+    def landing(self, stride: int, every: int = 1, *, translates: bool = True) -> Landing | None:
+        """Reprojects frames 0, every, 2 every, ... into the frames `stride` later; None without depth or cameras.
+
+        Without `translates`, the cameras only rotate.
+        """
         if self.z is None or self.world_from_cam is None or self.intrinsics is None:
             return None
         start = torch.arange(0, max(0, self.num_frames - stride), every)
         then_from_now = camera.invert(self.world_from_cam[start + stride]) @ self.world_from_cam[start]
+        if not translates:
+            then_from_now[:, :3, 3] = 0
         p_cam = camera.unproject(self.uv, self.z[start], self.intrinsics[start, None])
         p_then = camera.transform(then_from_now[:, None], p_cam)
         uv = camera.project(p_then, self.intrinsics[start + stride, None])

@@ -159,8 +159,12 @@ def _selection_rows(judged: JudgedTable, source: UInt64[np.ndarray, " N"], recip
         reasons=judged.reasons(),
         trusted=_label_lists(doubted == 0),
         **stretches.frame_columns(
-            doubted, judged.doubted_across_ray(recipe.keep), judged.table["num_frames"].fill_null(0).to_numpy()
+            doubted,
+            judged.rejected(recipe.keep),
+            judged.doubted_across_ray(recipe.keep),
+            judged.table["num_frames"].fill_null(0).to_numpy(),
         ),
+        doubted_depth=judged.doubted_depth(),
         usable=judged.usable(recipe.keep),
         source_hash=source,
         complexity=_complexity(judged.table),

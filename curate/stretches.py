@@ -6,8 +6,6 @@ stretches share a frame, so every step from one frame to the next belongs to exa
 
 import math
 from collections.abc import Callable, Iterable
-from functools import reduce
-from operator import or_
 
 import numpy as np
 import pyarrow as pa
@@ -50,13 +48,17 @@ def worst_steps(
 
 
 def frame_columns(
-    doubted: Int32[np.ndarray, "N L"], across: Int32[np.ndarray, " N"], num_frames: Int32[np.ndarray, " N"]
+    doubted: Int32[np.ndarray, "N L"],
+    rejected: Int32[np.ndarray, " N"],
+    across: Int32[np.ndarray, " N"],
+    num_frames: Int32[np.ndarray, " N"],
 ) -> dict[str, pa.Array]:
     """The columns `trusted_frames`, `kept_frames` and `across_frames`.
 
     `doubted` has the stretches in which each of `LABELS` is in doubt, and `across` those of scene flow across the viewing ray.
+    `rejected` has the stretches that are not kept.
     """
-    cases = np.ascontiguousarray(np.column_stack((num_frames, across, doubted)), np.int32)
+    cases = np.ascontiguousarray(np.column_stack((num_frames, rejected, across, doubted)), np.int32)
     as_bytes = cases.view(np.dtype((np.void, cases.shape[1] * cases.itemsize)))[:, 0]
     _, examples, case_of_row = np.unique(
         as_bytes, return_index=True, return_inverse=True
@@ -64,11 +66,11 @@ def frame_columns(
     trusted = []
     kept = []
     trusted_across = []
-    for frames, doubted_across, *sets in cases[examples].tolist():
+    for frames, not_kept, doubted_across, *sets in cases[examples].tolist():
         trusted_across.append([] if doubted_across == ABSENT else _frames_without(doubted_across, frames))
         present = {label: one for label, one in zip(LABELS, sets) if one != ABSENT}
         trusted.append({label: _frames_without(one, frames) for label, one in present.items()})
-        kept.append(_frames_without(reduce(or_, present.values()), frames) if present else [])
+        kept.append(_frames_without(not_kept, frames))
     return {
         "trusted_frames": pa.array(trusted, TRUST.field("trusted_frames").type).take(case_of_row),
         "kept_frames": pa.array(kept, FRAMES).take(case_of_row),

@@ -2,6 +2,7 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
+from ...shared.labels.pixel_filter import LOW_CONFIDENCE
 from ..check import DEPTH, Check, Thresholds
 
 if TYPE_CHECKING:
@@ -12,6 +13,9 @@ class Coverage(Check):
     """Enough pixels have a depth to learn from."""
 
     complaint: ClassVar[str] = "too few pixels have a depth"
+    complaints_by_score: ClassVar = {"doubted_cover": "some regions have a doubtful depth"}
+    weighted_flags: ClassVar = ("doubted_cover",)
+    regional_flags: ClassVar = weighted_flags
     doubts: ClassVar = DEPTH
     advice: ClassVar = dict.fromkeys(
         ("is_without_parallax", "static_cover"),
@@ -21,6 +25,8 @@ class Coverage(Check):
     """Share of pixels with valid depth, outside overlays."""
     static_cover: Thresholds | None = Thresholds(fail_below=0.6)
     """Share of static pixels with valid depth, without the sky. Only estimated depth has it: ground truth may be sparse."""
+    doubted_cover: Thresholds | None = Thresholds(flag_above=0.05)
+    """Share of pixels that are static and whose network depth has a confidence below 0.25, such as a window or a possible sky."""
     is_without_parallax: Thresholds | None = Thresholds(fail_above=0)
     """1 if no pixel has a depth because the camera is static or only rotates. Such a clip needs a depth network."""
     uncertainty: Thresholds | None = None
@@ -39,6 +45,11 @@ class Coverage(Check):
                 scores["depth_cover"] = cover
                 if view.is_depth_estimated and view.static.any():
                     scores["static_cover"] = float(view.grid(view.depth[1])[view.static].double().mean())
+        depth = view.clip.depth
+        is_of_network = "depth_gap_frames" in view.clip.scores
+        if is_of_network and depth is not None and depth.confidence is not None and view.clip.motion is not None:
+            is_doubted = depth.valid & (depth.confidence < LOW_CONFIDENCE) & view.clip.motion.static()
+            scores["doubted_cover"] = float(is_doubted.mean())
         if view.clip.flow is not None and view.clip.flow.uncertainty is not None:
             uncertainty = view.grid(view.clip.flow.uncertainty)
             scores["uncertainty"] = float(uncertainty.mean())

@@ -22,7 +22,8 @@ class Degenerate(Check):
     doubts: ClassVar = GEOMETRY
     doubts_by_score: ClassVar = {"is_dynamic_dominated": ("dynamic", *GEOMETRY), "is_flow_unreliable": FLOW}
     advice: ClassVar = dict.fromkeys(
-        ("is_planar", "is_drawn"), "only their video, flow and masks are of use; train with partial_clips=true"
+        ("is_planar", "is_drawn"),
+        "only their video, flow and the masks of detected objects are of use; train with partial_clips=true",
     )
     weighted_flags: ClassVar = ("is_focal_weak",)
     is_drawn: Thresholds | None = _REJECT

@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
-from ..check import DEPTH, GEOMETRY, Check, Thresholds
+from ..check import GEOMETRY, Check, Thresholds
 
 if TYPE_CHECKING:
     from ..label_grid import View
@@ -21,17 +21,6 @@ class NetworkDepth(Check):
     network_agreement: Thresholds | None = Thresholds(fail_below=0.5)
     """The rank correlation of the network's depth and triangulated depth. It is negative if either is inside out, and
     low if blur or a rolling shutter outweighs the parallax."""
-
-
-class HeldOut(Check):
-    """The network's depth of one frame predicts its depth of another. The score comes with the clip, as that of `network_depth`."""
-
-    complaint: ClassVar[str] = "the depth of one frame does not predict that of another"
-    doubts: ClassVar = DEPTH
-    is_confidence: ClassVar[bool] = True
-    depth_held_out: Thresholds | None = Thresholds(fail_above=0.105)
-    """An estimate of AbsRel: the mean relative error of static depth, carried into a frame that it was not made from.
-    Single regions that are far off do not count: they have a low confidence."""
 
 
 class Meters(Check):

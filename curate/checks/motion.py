@@ -16,6 +16,10 @@ MIN_MASK = 0.02
 """Masks that cover a smaller share of the clip are not judged for flicker: stray pixels always flicker, and do little harm."""
 STRAY_SHARE = MIN_MASK / 4
 """The share of a frame that stray pixels may cover. It is added to the denominators of the mask scores."""
+DERIVED_MASKS = ("motion_unet(", "rigid(")
+"""The beginnings of the sources of masks that mark what the cameras do not explain."""
+MIN_DETECTED = 0.6
+"""The least `mask_detected` at which derived masks are trusted although their cameras are not."""
 GAP_FRAMES = 4
 """The radius, in frames, of the test for lost masks: a mask is lost if it is larger both before and after."""
 
@@ -49,20 +53,34 @@ class Mask(FormerMask):
     an object, or that mark errors of the flow, do not follow the pixels."""
     mask_lost: Thresholds | None = Thresholds(fail_above=0.33)
     """The share of the dynamic area that drops out of the mask without occlusion and soon returns. Only for estimated instances."""
+    mask_detected: Thresholds | None = None
+    """The IoU of the dynamic masks and the instances that a detector has named, which needs no cameras. Below 0.6, or without
+    instances, the masks are lost together with the cameras."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:
         motion = view.clip.motion
         cycle = view.cycle.get(1)
+        scores = _compare_with_detector(view)
         if motion is None or cycle is None or not len(cycle.forward) or motion.dynamic.mean() < MIN_MASK:
-            return {}
+            return scores
         gained, lost, union = _compare_with_next(view)
-        scores = {"mask_error": float((gained + lost).mean()) / (union + STRAY_SHARE)}
+        scores["mask_error"] = float((gained + lost).mean()) / (union + STRAY_SHARE)
         if not view.is_depth_estimated or motion.instances is None:
             return scores
         gaps = _find_gaps(np.r_[0, (gained - lost).cumsum()])
         gaps /= gaps + motion.dynamic.mean(axis=(1, 2)) + STRAY_SHARE
         return scores | worst_steps("mask_lost", np.maximum(gaps[:-1], gaps[1:]))
+
+
+def _compare_with_detector(view: "View") -> dict[str, float]:
+    motion = view.clip.motion
+    if motion is None or motion.instances is None:
+        return {}
+    named = [number for number, name in enumerate(motion.classes, 1) if name]
+    detected = np.isin(view.grid(motion.instances).numpy(), named)
+    dynamic = view.grid(motion.dynamic).numpy()
+    return {"mask_detected": float(1 - np.mean(detected != dynamic) / (np.mean(detected | dynamic) + STRAY_SHARE))}
 
 
 def _compare_with_next(view: "View") -> tuple[np.ndarray, np.ndarray, float]:

@@ -62,11 +62,14 @@ class BodySize(FormerBodySize):
     complaint: ClassVar[str] = "the dynamic objects grow or shrink as they move"
     doubts: ClassVar = SCENE_FLOW
     per_instance: ClassVar = ("size_error",)
+    weighted_flags: ClassVar = per_instance
+    min_dynamic_share: ClassVar[float] = MIN_MASK
     is_confidence: ClassVar[bool] = True
     size_error: Thresholds | None = Thresholds(fail_above=0.7)
     """The motion in depth that would let an instance keep its size, as a share of its motion. An instance beyond the threshold
     loses its motion along the viewing ray. If less than a quarter of the dynamic pixels is left, the masks or their tracks are
-    likely wrong, and the clip loses the whole motion of its objects. Only estimated depth has it."""
+    likely wrong, and the clip loses the whole motion of its objects. It is still kept if they cover less than 2 % of its
+    pixels. Only estimated depth has it."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:
@@ -84,10 +87,11 @@ class UnseenMotion(Check):
 
     complaint: ClassVar[str] = "the depth network saw too few frames to observe how the objects move in depth"
     doubts: ClassVar = SCENE_FLOW
-    advice: ClassVar = {"unseen_share": "annotate with depth.every=1, so that the depth network sees all frames"}
+    advice: ClassVar = {"unseen_share": "to keep the motion in depth of unsteady objects, annotate with depth.every=1"}
     is_along_ray: ClassVar[bool] = True
     per_instance: ClassVar = ("unseen_share",)
-    unseen_share: Thresholds | None = Thresholds(fail_above=0.5)
+    weighted_flags: ClassVar = per_instance
+    unseen_share: Thresholds | None = Thresholds(flag_above=0.5)
     """The share of an instance's motion that is no steady translation from one seen frame to the next, times the share of the
     frames that were not seen. It estimates the relative error of scene flow, and doubts its part along the viewing ray."""
 

@@ -47,7 +47,7 @@ class Card:
     """The reasons in plain words, the main one first, each with the scores that cause it."""
     quality: float | None
     trusted: str
-    """The labels that may be used of a clip that is usable in part; otherwise empty."""
+    """The labels that may be used of a clip that is usable in part, or kept without some motion; otherwise empty."""
     caption: str
     camera_motion: list[str]
     object_motion: list[str]
@@ -90,7 +90,7 @@ def _card(row: Mapping[str, Any], preview: str | None, damage: str) -> Card:
         gates=tuple(dict.fromkeys(reason.partition(":")[0] for reason in row["reasons"])),
         reasons=plain_reasons(row["reasons"]),
         quality=row["quality"],
-        trusted=trust_words(row) if row["partial_weight"] else "",
+        trusted=trust_words(row) if row["partial_weight"] or (row["keep"] and row.get("doubted_instances")) else "",
         caption=row["caption"] or "",
         camera_motion=row["camera_motion"] or [],
         object_motion=object_words(instances),

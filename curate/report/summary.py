@@ -156,7 +156,7 @@ class Summary:
         return [*lines, f"splits: {splits}"] if splits else lines
 
     def _advice_lines(self, out: str) -> list[str]:
-        lines = list(dict.fromkeys(filter(None, map(advice, sorted(self.failed_by)))))
+        lines = list(dict.fromkeys(filter(None, map(advice, sorted(self.failed_by | self.flagged_by)))))
         if self.kept_captions < self.kept:
             lack = f"{self.kept - self.kept_captions} of the kept clips lack a caption"
             lack = lack if self.kept_captions else "no kept clip has a caption"

@@ -143,6 +143,8 @@ def trust_words(selected: Mapping[str, Any]) -> str:
     in_part = [f"{label_words(labels)} in frames {frames}" for frames, labels in labels_by_frames.items()]
     if selected.get("doubted_instances") and "scene_flow" in selected["trusted"]:
         in_part.append(f"no scene flow of the instances {', '.join(map(str, selected['doubted_instances']))}")
+    if selected.get("across_frames") and not selected["trusted_frames"]["scene_flow"]:
+        in_part.append("scene flow only across the viewing ray")
     return "; ".join([label_words(selected["trusted"]), *in_part])
 
 

@@ -19,6 +19,7 @@ from ..check import (
     MAX_INSTANCES,
     OUTCOMES,
     Check,
+    Decision,
     Outcome,
     Side,
     Thresholds,
@@ -27,6 +28,7 @@ from ..check import (
     thresholds_of,
 )
 from ..checks import Checks
+from ..checks.motion import DERIVED_MASKS, MIN_DETECTED
 from ..config import CurateRecipe, checks_for
 from . import licences
 from .reviews import DOUBTS
@@ -61,6 +63,10 @@ class Finding:
     """See `Check.is_along_ray`."""
     is_weighted: bool = False
     """Whether the score is one of `Check.weighted_flags`."""
+    is_regional: bool = False
+    """Whether the score is one of `Check.regional_flags`."""
+    withholds: bool = False
+    """Whether the doubted labels are not trusted even if the clip is kept; see `Check.per_instance`."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -95,25 +101,38 @@ class JudgedTable:
         return pa.ListArray.from_arrays(pa.array(ends, pa.int32()), by_row)
 
     def trusted(self, keep: Outcome) -> Bool[np.ndarray, "N L"]:
-        """True for each of `LABELS` that a clip has and that no finding worse than `keep` doubts."""
+        """True for each of `LABELS` that a clip has and that is doubted in no stretch."""
         return self.doubted(keep) == 0
 
     def doubted(self, keep: Outcome) -> Int32[np.ndarray, "N L"]:
-        """For each of `LABELS`, the set of stretches in which a finding worse than `keep` doubts it, or `stretches.ABSENT`."""
+        """For each of `LABELS`, the set of stretches in which it is rejected or withheld, or `stretches.ABSENT`."""
+        return self._doubted_by([*self._worse_than(keep), *(one for one in self.findings if one.withholds)])
+
+    def rejected(self, keep: Outcome) -> Int32[np.ndarray, " N"]:
+        """The set of stretches in which a finding worse than `keep` doubts a label that the clip has; all without labels."""
+        of_labels = self._doubted_by(self._worse_than(keep)).clip(min=0)
+        return np.where(self.annotated(), np.bitwise_or.reduce(of_labels, axis=1), np.int32(stretches.ALL))
+
+    def _doubted_by(self, findings: list[Finding]) -> Int32[np.ndarray, "N L"]:
         present = np.repeat(self.annotated()[:, None], len(LABELS), axis=1)
         for label, slots in _SLOTS.items():
             sources = [pc.map_lookup(self.table["annotators"], slot, "first") for slot in slots]  # pyright: ignore
             present[:, LABELS.index(label)] &= np.any([source.is_valid().to_numpy() for source in sources], axis=0)
         doubted = np.zeros(present.shape, np.int32)
-        for finding in self._worse_than(keep):
+        for finding in findings:
             where = stretches.ALL if finding.where is None else finding.where[:, None]
             doubted[finding.rows] |= np.where(np.isin(LABELS, finding.doubts), where, 0)
+        doubted[:, LABELS.index("dynamic")] |= doubted[:, LABELS.index("cameras")] * _masks_need_cameras(self.table)
         return np.where(present, doubted, np.int32(stretches.ABSENT))
 
     def doubted_across_ray(self, keep: Outcome) -> Int32[np.ndarray, " N"]:
         """The set of stretches in which scene flow is doubted across the viewing ray too."""
         others = tuple(finding for finding in self.findings if not finding.is_along_ray)
         return replace(self, findings=others).doubted(keep)[:, LABELS.index("scene_flow")]
+
+    def doubted_depth(self) -> Bool[np.ndarray, " N"]:
+        """True for the clips whose depth is doubted where its confidence is low."""
+        return replace(self, findings=tuple(one for one in self.findings if one.is_regional)).levels() > 0
 
     def draw_weights(self, flagged_weight: float) -> Float32[np.ndarray, " N"]:
         """How often each clip is drawn if it is kept. A flag does not count if the weights of the targets express it."""
@@ -147,19 +166,20 @@ def columns(recipe: CurateRecipe) -> set[str]:
     names = {score for checks in every for _, check in checks for score in thresholds_of(check)}
     scores = {SCORE + name for score in names for name in (score, *stretches.score_names(score))}
     scores |= {SCORE + name for checks in every for name, _, _ in _instance_scores(checks)}
+    scores |= {SCORE + "dyn_ratio", SCORE + "mask_detected"}
     facts = {"clip_id", "status", "reason", "source", "dataset", "num_frames", "fps", "annotators"}
     return scores | facts | ({"licence", "annotator_licences"} if _judges_licences(recipe) else set())
 
 
 def doubted_instances(table: pa.Table, recipe: CurateRecipe, reviews: Mapping[str, str]) -> pa.Array:
-    """For each row, the IDs of the instances that fail a threshold. A person's `keep` overrules it."""
+    """For each row, the IDs of the instances that are beyond a threshold. A person's `keep` overrules it."""
     doubted = dict[int, set[int]]()
     present = set(table.column_names)
     for checks, rows in checks_of_rows(table, recipe):
         for score, instance, thresholds in _instance_scores(checks):
             if SCORE + score in present:
-                for outcome, _, _, beyond in thresholds.decisions(column(table, score)[rows]):
-                    for row in rows[beyond & (outcome != recipe.keep)].tolist():
+                for *_, beyond in thresholds.decisions(column(table, score)[rows]):
+                    for row in rows[beyond].tolist():
                         doubted.setdefault(row, set()).add(instance)
     marks = (reviews.get(clip_id) for clip_id in table["clip_id"].to_pylist())
     lists = [() if mark == "keep" else sorted(doubted.get(row, ())) for row, mark in enumerate(marks)]
@@ -196,11 +216,12 @@ def checks_of_rows(table: pa.Table, recipe: CurateRecipe) -> Iterator[tuple[Chec
 
 def judge_scores(table: pa.Table, checks: Config, rows: Rows, keep: Outcome = "flag") -> Iterator[Finding]:
     """Yields the findings of these checks: for each clip and score, at most that of the worst bound that it violates."""
+    dynamic_share = column(table, "dyn_ratio")[rows]
     for name, check in checks:
         for score, thresholds in thresholds_of(check).items():
             values = column(table, score)[rows]
             losing = [bound[1:] for bound in thresholds.bounds() if bound[0] != keep]
-            for outcome, side, bound, beyond in thresholds.decisions(values):
+            for outcome, side, bound, beyond in _in_proportion(check, thresholds.decisions(values), dynamic_share):
                 reasons = [_reason(name, score, side, bound, value) for value in values[beyond].tolist()]
                 gate = f"{name}.{score}"
                 doubts = doubted_labels(check, score)
@@ -214,7 +235,26 @@ def judge_scores(table: pa.Table, checks: Config, rows: Rows, keep: Outcome = "f
                     where=where,
                     is_along_ray=isinstance(check, Check) and check.is_along_ray,
                     is_weighted=isinstance(check, Check) and score in check.weighted_flags,
+                    is_regional=isinstance(check, Check) and score in check.regional_flags,
+                    withholds=isinstance(check, Check) and score in check.per_instance,
                 )
+
+
+def _in_proportion(check: Config, decisions: Iterator[Decision], dynamic_share: np.ndarray) -> Iterator[Decision]:
+    """The decisions, with a flag in place of a failure for the clips below `Check.min_dynamic_share`."""
+    is_minor = dynamic_share < (check.min_dynamic_share if isinstance(check, Check) else 0)
+    for outcome, side, bound, beyond in decisions:
+        yield outcome, side, bound, beyond & ~is_minor
+        if is_minor.any():
+            yield "flag", side, bound, beyond & is_minor
+
+
+def _masks_need_cameras(table: pa.Table) -> Bool[np.ndarray, " N"]:
+    """True where the dynamic masks were derived from the cameras, and no detector confirms them."""
+    sources = pc.map_lookup(table["annotators"], "motion", "first").fill_null("")  # pyright: ignore
+    texts, indices = distinct_texts(sources)
+    is_derived = np.array([text.startswith(DERIVED_MASKS) for text in texts], bool)[indices]
+    return is_derived & ~(column(table, "mask_detected") >= MIN_DETECTED)
 
 
 def _stretches_beyond(

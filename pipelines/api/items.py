@@ -16,7 +16,15 @@ from ...shared.errors import InputError
 from ...shared.geometry.resize import Resize
 from ...shared.labels.pixel_filter import PixelFilter
 from ...shared.labels.weights import Weights
-from ...shared.shards.kept import NAMED_CLIPS, WEIGHTING, kept_lengths, read_kept, read_weighted, sampling_weights
+from ...shared.shards.kept import (
+    DOUBTING,
+    NAMED_CLIPS,
+    WEIGHTING,
+    kept_lengths,
+    read_kept,
+    read_weighted,
+    sampling_weights,
+)
 from ...shared.shards.selection import check_current, iter_row_groups, read_schema, selection_uri
 
 Split = Literal["train", "validation", "test"]
@@ -33,7 +41,7 @@ _MEMBERS = {
 """For each label of an item, the members of a shard that hold it."""
 _REQUIRED = ("cameras", "depth", "flow")
 """The labels that a clip must have if they are asked for. Motion is optional: without it, all pixels are `unknown`."""
-_COLUMNS = ("clip_id", "split", "height", "width", "caption", "shard", "parts", "doubted_instances", *WEIGHTING)
+_COLUMNS = ("clip_id", "split", "height", "width", "caption", "shard", "parts", *DOUBTING, *WEIGHTING)
 
 
 class Items:

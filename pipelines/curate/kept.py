@@ -12,8 +12,8 @@ from ...curate.config import Licences
 from ...curate.corpus.sorted_rows import hash_texts
 from ...curate.verdicts import licences
 from ...shared import config, shards
-from ...shared.labels.pixel_filter import PixelFilter
-from ...shared.shards.kept import WEIGHTING, longest_stretch, sampling_weights
+from ...shared.labels.pixel_filter import EVERY_INSTANCE, PixelFilter
+from ...shared.shards.kept import DOUBTING, WEIGHTING, longest_stretch, sampling_weights, withholds_motion
 from ...shared.shards.selection import Frames, check_current, iter_row_groups, read_schema
 
 Row = dict[str, Any]
@@ -37,30 +37,36 @@ class ClipFilter:
         folder = shards.folder_of(out)
         hashes = [np.zeros(0, np.uint64)]
         stretches = dict[str, Frames | None]()
-        doubted: dict[str, list[int]] = {}
-        for batch in iter_row_groups(out, ["clip_id", "doubted_instances", *WEIGHTING]):
+        doubted: dict[str, Row] = {}
+        for batch in iter_row_groups(out, ["clip_id", *DOUBTING, *WEIGHTING]):
             used = batch.filter(sampling_weights(batch) > 0)
             hashes.append(hash_texts(used["clip_id"]))
             stretches |= {row["clip_id"]: longest_stretch(row) for row in used.filter(~pc.field("keep")).to_pylist()}
-            if "doubted_instances" in used.schema.names:
-                ids = zip(used["clip_id"].to_pylist(), used["doubted_instances"].to_pylist())
-                doubted |= {clip_id: instances for clip_id, instances in ids if instances}
+            doubted |= {row["clip_id"]: doubts for row in used.to_pylist() if (doubts := _doubts_of(row))}
         rows = clips_of(out, np.concatenate(hashes), left_out, commercial=self.commercial)
         return (
-            _kept_row(folder, row, stretches.get(row["clip_id"]), doubted.get(row["clip_id"]), pixels) for row in rows
+            _kept_row(folder, row, stretches.get(row["clip_id"]), doubted.get(row["clip_id"], {}), pixels)
+            for row in rows
         )
 
 
 ALL_CLIPS = ClipFilter()
 
 
-def _kept_row(folder: str, row: Row, run: Frames | None, doubted: list[int] | None, pixels: PixelFilter) -> Row:
+def _doubts_of(selected: Row) -> Row:
+    """The columns that make `read_kept` mark the doubted pixels of a row of the selection."""
+    instances = [EVERY_INSTANCE] if withholds_motion(selected) else selected.get("doubted_instances")
+    columns = {"doubted_instances": instances, "doubted_depth": selected.get("doubted_depth")}
+    return {name: value for name, value in columns.items() if value}
+
+
+def _kept_row(folder: str, row: Row, run: Frames | None, doubts: Row, pixels: PixelFilter) -> Row:
     """The index row of what is kept of a clip. Its `work_key` differs if these are other labels than the stored ones."""
     if pixels.parts:
         options = pixels.model_dump(exclude={"soft_weights"})
         row = row | {"pixels": options, "work_key": f"{row['work_key']}:{config.digest(options)}"}
-    if doubted:
-        row = row | {"doubted_instances": doubted, "work_key": f"{row['work_key']}:{doubted}"}
+    for column, doubted in doubts.items():
+        row = row | {column: doubted, "work_key": f"{row['work_key']}:{doubted}"}
     if run is None:
         return row
     numbers = shards.read_clip(folder, row, ()).frames

@@ -20,6 +20,10 @@ from ..config import Config
 REFERENCE_SIDE_PX = 720
 METADATA = b"worldreel.pixels"
 """Key in the Parquet schema of a selection; the value is the options as JSON."""
+LOW_CONFIDENCE = 0.25
+"""The confidence below which depth is doubted: that of a standard deviation of 30 %."""
+EVERY_INSTANCE = -1
+"""In place of an instance ID: all dynamic pixels."""
 STEP_RATIO = 1.15
 """The ratio of neighboring depths above which they form a depth step."""
 
@@ -78,7 +82,8 @@ def apply(clip: AnnotatedClip, options: PixelFilter, doubted_instances: Sequence
     """
     if doubted_instances and (motion := clip.motion) is not None:
         ids = 0 if motion.instances is None else motion.instances
-        trusted = ~(motion.dynamic & np.isin(ids, doubted_instances))
+        is_doubted = EVERY_INSTANCE in doubted_instances or np.isin(ids, doubted_instances)
+        trusted = ~(motion.dynamic & is_doubted)
         key_valid = motion.key_scene_flow_valid
         key_valid = None if key_valid is None else key_valid & trusted[::KEY_STRIDE][:-1]
         valid = motion.scene_flow_valid & trusted[:-1]

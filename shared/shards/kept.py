@@ -17,12 +17,14 @@ from jaxtyping import Float32, Int32
 from .. import shards
 from ..clip import KEY_STRIDE, AnnotatedClip
 from ..labels import pixel_filter, weights
-from ..labels.pixel_filter import PixelFilter
+from ..labels.pixel_filter import EVERY_INSTANCE, LOW_CONFIDENCE, PixelFilter
 from ..labels.weights import ACROSS, Doubts, Weights
 from .selection import LABELS, Frames
 
 WEIGHTING = ("keep", "weight", "partial_weight", "trusted", "num_frames", "kept_frames")
 """The columns that decide whether a clip is used, and how often it is drawn."""
+DOUBTING = ("trusted_frames", "across_frames", "doubted_instances", "doubted_depth")
+"""The further columns that say what is doubted within the frames that are used."""
 NAMED_CLIPS = 3
 """The number of clips that a message about unusable clips names."""
 
@@ -134,21 +136,35 @@ def longest_stretch(row: Mapping[str, Any]) -> Frames | None:
     return max((Frames(**one) for one in stretches), key=lambda one: one.length, default=None)
 
 
-def instance_parts(row: Mapping[str, Any], parts: Collection[str]) -> set[str]:
-    """What must be read beside these parts to take the row's `doubted_instances` out of their scene flow."""
-    is_needed = row.get("doubted_instances") and any(
-        part == "motion" or part.endswith("scene_flow_valid") for part in parts
-    )
+def withholds_motion(row: Mapping[str, Any]) -> bool:
+    """Whether the kept frames have trusted masks, but the scene flow of their objects is not trusted."""
+    labels = _kept_doubts(row).labels
+    return "scene_flow" in labels and "dynamic" not in labels
+
+
+def _kept_doubts(row: Mapping[str, Any]) -> Doubts:
+    """All that is said against a row's longest stretch of kept frames. The row's `pixels` is the pixel filter."""
+    frames = longest_stretch(row) or Frames(0, row["num_frames"] - 1)
+    return doubts_in(row, frames, PixelFilter.model_validate(row.get("pixels", {})))
+
+
+def instance_parts(doubted: Sequence[int] | None, parts: Collection[str]) -> set[str]:
+    """What must be read beside these parts to take the doubted instances out of their scene flow."""
+    is_needed = doubted and any(part == "motion" or part.endswith("scene_flow_valid") for part in parts)
     return {"motion.dynamic", "motion.instances"} if is_needed else set()
 
 
 def read_kept(root: str, row: Mapping[str, Any], parts: Collection[str] | None = None) -> AnnotatedClip:
-    """Reads a row's longest stretch of kept frames, as `shards.read_clip` reads a clip. The row's `pixels` is the pixel filter."""
+    """Reads a row's longest stretch of kept frames, as `shards.read_clip` reads a clip. What is doubted is marked as not valid."""
     stretch = longest_stretch(row)
-    pixels = PixelFilter.model_validate(row.get("pixels", {}))
-    needed = pixels.parts | ({"cameras"} if stretch else set()) | instance_parts(row, parts or ())
+    doubts = _kept_doubts(row)
+    instances = (EVERY_INSTANCE,) if withholds_motion(row) else doubts.instances
+    pixels = doubts.pixels
+    if row.get("doubted_depth"):
+        pixels = pixels.changed(min_confidence=max(pixels.min_confidence, LOW_CONFIDENCE))
+    needed = pixels.parts | ({"cameras"} if stretch else set()) | instance_parts(instances, parts or ())
     clip = shards.read_clip(root, row, None if parts is None else {*parts, *needed})
-    clip = pixel_filter.apply(clip, pixels, row.get("doubted_instances"))
+    clip = pixel_filter.apply(clip, pixels, instances)
     clip = start_at_origin(clip.cut(*stretch)) if stretch else clip
     if parts is None:
         return clip
@@ -159,10 +175,11 @@ def read_kept(root: str, row: Mapping[str, Any], parts: Collection[str] | None =
 def read_weighted(root: str, row: Mapping[str, Any], parts: Collection[str]) -> Weights:
     """Reads the same frames as `read_kept`, for a consumer that takes weights. No doubt changes a value of their `clip`."""
     stretch = longest_stretch(row)
-    pixels = PixelFilter.model_validate(row.get("pixels", {}))
-    clip = shards.read_clip(root, row, {*parts, *weights.PARTS, *pixels.parts, *instance_parts(row, weights.PARTS)})
+    doubts = _kept_doubts(row)
+    needed = weights.PARTS | doubts.pixels.parts | instance_parts(doubts.instances, weights.PARTS)
+    clip = shards.read_clip(root, row, {*parts, *needed})
     clip = start_at_origin(clip.cut(*stretch)) if stretch else clip
-    return Weights(clip, Doubts(instances=tuple(row.get("doubted_instances") or ()), pixels=pixels))
+    return Weights(clip, doubts)
 
 
 def start_at_origin(clip: AnnotatedClip) -> AnnotatedClip:

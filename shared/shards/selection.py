@@ -58,13 +58,14 @@ FRAMES = pa.list_(pa.struct([("first", pa.int32()), ("last", pa.int32())]))
 
 TRUST = pa.schema(
     [
-        ("trusted", pa.list_(pa.string())),  # of LABELS, those that the clip has and no failed check doubts
+        ("trusted", pa.list_(pa.string())),  # of LABELS, those that the clip has and that are neither rejected nor withheld
         ("partial_weight", pa.float32()),  # `weight` of a clip that is not kept only for doubtful labels; otherwise 0
         ("quality", pa.float32()),  # from 0 to 1, higher is better
         ("trusted_frames", pa.struct([(label, FRAMES) for label in LABELS])),  # null for a label that the clip lacks
-        ("kept_frames", FRAMES),  # where all its labels are trusted; none if it is rejected for another reason
+        ("kept_frames", FRAMES),  # where it fails no check; none if it is rejected for another reason
         ("doubted_instances", pa.list_(pa.int32())),  # their scene flow along the viewing ray is not trusted
         ("across_frames", FRAMES),  # where scene flow is trusted at least across the viewing ray
+        ("doubted_depth", pa.bool_()),  # whether depth of a low confidence is not valid for readers without weights
     ]
 )
 """The verdict for each label, and the quality score."""

@@ -203,3 +203,45 @@ def test_publish_takes_out_the_scene_flow_of_doubted_instances(truth: AnnotatedC
     (published,) = worldreel.read_clips(tmp_path / "set")
     assert kept.motion.scene_flow_valid.sum() < motion.scene_flow_valid.sum()
     assert np.array_equal(published.motion.scene_flow_valid, kept.motion.scene_flow_valid)
+
+
+@pytest.fixture(scope="module")
+def unseen(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A kept clip whose motion in depth is doubted as a whole, though no single instance is."""
+    out = shot.store(
+        [scene.tiny("orbit", frames=9).with_(scores={"unseen_share": 0.9})], tmp_path_factory.mktemp("unseen")
+    )
+    select.curate(str(out), curate_recipe(ALL, ["duplicates=null"]))
+    return out
+
+
+def test_readers_without_weights_get_no_withheld_motion(unseen: Path, tmp_path: Path) -> None:
+    (stored,) = worldreel.read_clips(unseen)
+    expected = stored.motion.scene_flow_valid & ~stored.motion.dynamic[:-1]
+    assert expected.sum() < stored.motion.scene_flow_valid.sum()
+    command("publish", unseen, tmp_path / "set", "--kept")
+    for (clip,) in (worldreel.read_clips(unseen, kept=True), worldreel.read_clips(tmp_path / "set")):
+        assert np.array_equal(clip.motion.scene_flow_valid, expected)
+    item = worldreel.ClipDataset(str(unseen), labels=["scene_flow"])[0]
+    assert np.array_equal(item["scene_flow_valid"][:8], expected)
+
+
+def test_withheld_motion_keeps_its_weight_across_the_ray(unseen: Path) -> None:
+    item = worldreel.ClipDataset(str(unseen), labels=["scene_flow", "dynamic"], weights=True)[0]
+    moving = item["dynamic"][:8] & item["scene_flow_valid"][:8]
+    assert item["across_weight"][:8][moving].min() == 1
+    assert item["along_weight"][:8][moving].max() == 0
+
+
+def test_a_doubted_region_has_a_low_weight_or_no_valid_depth(tmp_path: Path) -> None:
+    clip = scene.tiny("orbit", frames=9)
+    window = np.broadcast_to(np.arange(SIZE[1]) < 16, clip.shape)
+    depth = replace(clip.depth, confidence=np.where(window, 0.125, 0.5).astype(np.float32))
+    out = shot.store([clip.with_(depth=depth, scores={"depth_gap_frames": 1})], tmp_path / "out")
+    select.curate(str(out), curate_recipe(ALL, ["duplicates=null"]))
+    command("publish", out, tmp_path / "set", "--kept")
+    for (kept,) in (worldreel.read_clips(out, kept=True), worldreel.read_clips(tmp_path / "set")):
+        assert np.array_equal(kept.depth.valid, ~window)
+    assert np.array_equal(worldreel.ClipDataset(str(out), labels=["depth"])[0]["depth"] > 0, ~window)
+    weighted = worldreel.ClipDataset(str(out), labels=["depth"], weights=True)[0]
+    np.testing.assert_allclose(weighted["depth_weight"], np.where(window, 0.25, 1), atol=0.01)

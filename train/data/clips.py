@@ -17,6 +17,7 @@ from ...shared.errors import InputError
 from ...shared.shards import selection as selections
 from ...shared.shards.index import check_paths
 from ...shared.shards.kept import (
+    DOUBTING,
     GEOMETRY_IF_POSSIBLE,
     NAMED_CLIPS,
     WEIGHTING,
@@ -32,7 +33,7 @@ MAX_ROWS_IN_MEMORY = 100_000
 """A selection with more rows stays on disk."""
 HASHED = ("clip_id", "dataset", "weight", "num_frames", "height", "width", "work_key", "shard")
 """Columns that decide a sample."""
-SUMMARY = (*HASHED, "split", "fps", "trusted_frames", "across_frames", "doubted_instances")
+SUMMARY = (*HASHED, "split", "fps", *DOUBTING)
 """Columns that are read for every clip."""
 MAX_CACHED_ROWS = 1000
 """The size of the cache of rows. Reading ahead asks for each row several times."""

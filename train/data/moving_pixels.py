@@ -15,6 +15,7 @@ from ...shared.config import digest
 from ...shared.labels import weights
 from ...shared.labels.pixel_filter import PixelFilter
 from ...shared.labels.weights import ACROSS, Doubts, Weights
+from ...shared.shards.kept import withholds_motion
 from ...shared.shards.selection import Frames
 from . import targets
 
@@ -95,6 +96,8 @@ def fates(name: str, counts: ClipCounts, row: Mapping[str, Any], windows: list[F
     """How many moving pixels reach a target that is taught in these windows, and how many are lost to each cause."""
     check = (row["reasons"] or ["the selection"])[0].partition(":")[0]
     not_drawn = "in no window with these labels" if row["keep"] else f"rejected by {check}"
+    if row["keep"] and TARGETS[name].loss == "scene_flow" and withholds_motion(row):
+        not_drawn = "doubted instances"
     found = Counter[str]()
     for one in counts[name]:
         if not any(window.first <= one.frame < window.last for window in windows):

@@ -163,7 +163,7 @@ class Fetcher:
             return Fetched(error=error)
 
     def _read(self, row: Mapping[str, Any], wanted: frozenset[str]) -> Members:
-        wanted |= {"overlay", *instance_parts(row, wanted)}
+        wanted |= {"overlay", *instance_parts(row.get("doubted_instances"), wanted)}
         parts = None if row["work_key"] == unlabeled.WORK_KEY else tuple(sorted(wanted))
         if self.cache is None:
             return shards.read_members(self.root, row, parts)
@@ -174,6 +174,35 @@ class Fetcher:
             members = shards.read_members(self.root, row, parts)
             self.cache.put(name, row["clip_id"], members)
         return members
+
+
+class _Resized:
+    """Samples in host memory. All windows of a clip are cut when it is first decoded, because decoding costs most."""
+
+    def __init__(self, stream: Stream, fetcher: Fetcher, gigabytes: float) -> None:
+        self._stream = stream
+        self._fetcher = fetcher
+        self._free_bytes = gigabytes * 2**30
+        self._windows: dict[int, dict[int, Sample]] = {}
+        """The samples by the row of their clip and their first frame."""
+
+    @property
+    def has_room(self) -> bool:
+        return self._free_bytes > 0
+
+    def sample(self, draw: Draw) -> tuple[Sample, Failure | None]:
+        if draw.row not in self._windows:
+            row = self._stream.row(draw)
+            fetched = self._fetcher(draw, row)
+            try:
+                clip = _decode_clip(self._stream, draw, fetched)
+                starts = [window.first for window in self._stream.windows_of(row)]
+                windows = {start: _cut(self._stream, replace(draw, start=start), clip) for start in starts}
+            except DATA_ERRORS:
+                return _decode(self._stream, draw, fetched)
+            self._windows[draw.row] = windows
+            self._free_bytes -= sum(sample.num_bytes for sample in windows.values())
+        return self._windows[draw.row][draw.start], None
 
 
 class Samples(Dataset):
@@ -211,6 +240,8 @@ class Samples(Dataset):
         beside_latents = frozenset[str]().union(*(stage.parts_beside_latents for stage in stages))
         beside_latents = beside_latents and beside_latents | filtered
         self._fetcher = Fetcher(root, config, parts, beside_latents, None if config.keep else latents)
+        repeats_clips = self.length * micro_batch > stream.num_clips
+        self._resized = _Resized(stream, self._fetcher, config.memory_gb if repeats_clips and latents is None else 0)
         self._pool: ThreadPoolExecutor | None = None
         self._pending: dict[int, list[Future[Fetched]]] = {}
 
@@ -221,6 +252,8 @@ class Samples(Dataset):
         draws = self._draws(item)
         if self.config.keep:
             loaded = _collate(draws, [self._kept_sample(self.stream.at_first_window(draw)) for draw in draws])
+        elif self._resized.has_room:
+            loaded = _collate(draws, [self._resized.sample(draw) for draw in draws])
         else:
             self._fetch_ahead(item)
             loaded = _load(self.stream, draws, [future.result() for future in self._pending.pop(item)], self._fetcher)
@@ -300,11 +333,7 @@ def _decode(stream: Stream, draw: Draw, fetched: Fetched) -> tuple[Sample, Failu
     cached = fetched.cached
     first_frame = None if cached is None else cached.first_frame
     try:
-        if fetched.error is not None:
-            raise fetched.error
-        doubts = doubts_in(stream.row(draw), Frames(draw.start, draw.start + draw.size.frames - 1), stream.pixel_filter)
-        clip = _decode_clip(stream, draw, fetched)
-        sample = from_clip(clip, *size, start=draw.start, doubts=doubts, first_frame=first_frame)
+        sample = _cut(stream, draw, _decode_clip(stream, draw, fetched), first_frame)
         if cached is not None:
             sample = replace(sample, has_depth=cached.has_depth, has_flow=cached.has_flow)
         return sample, None
@@ -313,8 +342,19 @@ def _decode(stream: Stream, draw: Draw, fetched: Fetched) -> tuple[Sample, Failu
         return placeholder(*size, id=draw.clip_id, first_frame=first_frame), failure
 
 
+def _cut(stream: Stream, draw: Draw, clip: AnnotatedClip, first_frame: Tensor | None = None) -> Sample:
+    """The draw's window of a decoded clip."""
+    size = draw.size
+    doubts = doubts_in(stream.row(draw), Frames(draw.start, draw.start + size.frames - 1), stream.pixel_filter)
+    return from_clip(
+        clip, size.frames, size.height, size.width, start=draw.start, doubts=doubts, first_frame=first_frame
+    )
+
+
 def _decode_clip(stream: Stream, draw: Draw, fetched: Fetched) -> AnnotatedClip:
     """The clip with the caption of the selection, which may have been corrected since the tar was written."""
+    if fetched.error is not None:
+        raise fetched.error
     if draw.unlabeled:
         return unlabeled.decode(draw.clip_id, fetched.members, pixels=fetched.cached is None)
     clip = shards.decode(draw.clip_id, fetched.members)
@@ -373,9 +413,8 @@ def check_shared_memory(config: Reading, sizes: Sequence[Size], micro_batch: int
         return
     largest = max(sizes, key=lambda size: size.frames * size.height * size.width)
     sample = placeholder(largest.frames, largest.height, largest.width, id="largest")
-    sample_bytes = sum(value.nbytes for value in vars(sample).values() if isinstance(value, Tensor))
     workers = config.workers * int(os.environ.get("LOCAL_WORLD_SIZE", 1))
-    needed = workers * config.prefetch * micro_batch * sample_bytes
+    needed = workers * config.prefetch * micro_batch * sample.num_bytes
     free = shutil.disk_usage(SHARED_MEMORY).free
     if needed > free:
         raise InputError(

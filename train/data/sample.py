@@ -181,6 +181,11 @@ class Sample(_Tensors):
     id: str
     caption: str
 
+    @property
+    def num_bytes(self) -> int:
+        """The size of the sample's tensors in a batch."""
+        return sum(value.nbytes for value in vars(self).values() if isinstance(value, Tensor))
+
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Batch(_Tensors):

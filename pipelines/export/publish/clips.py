@@ -135,7 +135,7 @@ def _check_same_clips(target: Output, out: str) -> None:
 
 def _item(folder: str, row: Row, codec: Codec) -> tuple[str, dict[str, bytes], Row]:
     """The ID, the members and the index row of a published clip."""
-    if row.keys() & {"kept_frames", "pixels", "doubted_instances"}:
+    if row.keys() & {"kept_frames", "pixels", "doubted_instances", "doubted_depth"}:
         clip, row = _read_and_measure(folder, row)
         members = shards.encode(clip, shards.Store(codec=codec), truth=row["dataset"])
     else:

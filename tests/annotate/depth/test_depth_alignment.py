@@ -11,7 +11,7 @@ from tests.support.labeling import bare, label
 from tests.support.networks.stand_in import StandIn
 from worldreel.annotate.depth import between
 from worldreel.annotate.depth.moge2 import Loaded, MoGe2
-from worldreel.curate.checks.depth_order import HeldOut
+from worldreel.curate.checks.held_out import HeldOut
 from worldreel.shared.clip import AnnotatedClip, Flow, RawDepth
 
 FLAGS = {"static": "static_camera", "pure_rotation": "rotation_only"}
@@ -129,7 +129,7 @@ def test_a_region_in_which_the_network_contradicts_itself_loses_only_its_own_con
     said[::2, 24:, :columns] /= 2
     clip = joined(ground_truth, said)
     still = ~ground_truth.motion.dynamic
-    assert (clip.scores["depth_held_out"] < HeldOut().depth_held_out.fail_above) == is_trusted
+    assert (clip.scores["depth_held_out"] < HeldOut().depth_held_out.flag_above) == is_trusted
     assert clip.depth.valid.all()
     if is_trusted:
         assert np.median(clip.depth.confidence[..., :columns][still[..., :columns]]) < 0.25

@@ -516,3 +516,10 @@ def test_static_cameras_have_no_jerk() -> None:
     back_and_forth = np.zeros((21, 3))
     back_and_forth[1::2, 0] = 1
     assert camera_path.jerk(back_and_forth) == pytest.approx(2)
+
+
+@pytest.mark.parametrize(("name", "is_confirmed"), [("dog", True), ("", False)])
+def test_only_an_instance_that_a_detector_named_confirms_a_mask(name: str, is_confirmed: bool) -> None:
+    clip = scene.tiny("orbit", frames=5)
+    motion = replace(clip.motion, instances=clip.motion.dynamic.astype(np.int32), classes=(name,))
+    assert measure.scores(clip.with_(motion=motion))["mask_detected"] == pytest.approx(float(is_confirmed), abs=0.2)

@@ -142,3 +142,32 @@ def test_a_guessed_focal_length_does_not_make_a_clip_rarer(tmp_path: Path) -> No
         "guess": ("flag", 1),
         "wide": ("flag", 0.5),
     }
+
+
+@pytest.mark.parametrize(
+    ("score", "dynamic_share", "weight"), [("unseen_share", 0.2, 1), ("size_error", 0.006, 1), ("size_error", 0.2, 0)]
+)
+def test_doubted_motion_rejects_a_clip_only_if_large_objects_are_wrong(
+    score: str, dynamic_share: float, weight: int, tmp_path: Path
+) -> None:
+    clip = curated(write(tmp_path, [row("clip", score_dyn_ratio=dynamic_share, **{f"score_{score}": 9.0})]))["clip"]
+    assert (clip["weight"], len(clip["kept_frames"])) == (weight, weight)
+    assert tuple(clip["trusted"]) == LABELS[:-1]
+
+
+@pytest.mark.parametrize(
+    ("source", "detected", "poor_fit", "is_trusted"),
+    [
+        ("motion_unet(dis)", None, 1.0, False),
+        ("motion_unet(dis), sam2(detr)", 0.2, 1.0, False),
+        ("motion_unet(dis), sam2(detr)", 0.9, 1.0, True),
+        ("motion_unet(dis), sam2(detr)", 0.2, 0.0, True),
+        ("sintel", None, 1.0, True),
+    ],
+)
+def test_masks_from_rejected_cameras_need_a_witness(
+    source: str, detected: float | None, poor_fit: float, is_trusted: bool, tmp_path: Path
+) -> None:
+    scores = {"score_is_poor_fit": poor_fit} | ({"score_mask_detected": detected} if detected else {})
+    clip = curated(write(tmp_path, [row("clip", annotators={"cameras": "x", "motion": source}, **scores)]))["clip"]
+    assert ("dynamic" in clip["trusted"]) == is_trusted

@@ -240,6 +240,18 @@ def test_what_is_kept_is_the_same_and_read_once(root, monkeypatch):
         Reading(keep=True, workers=1)
 
 
+@pytest.mark.parametrize(("memory_gb", "fits"), [(1.0, True), (1e-6, False)])
+def test_cached_windows_are_the_same_and_decoded_once_if_they_fit(root, monkeypatch, memory_gb, fits):
+    stream = Stream(root, batch=2, sizes=[SHORT], splits=ALL)
+    plain = everything(reader.batches(samples(root, stream, last=9)))
+    decoded: list[str] = []
+    decode = shards.decode
+    monkeypatch.setattr(shards, "decode", lambda name, members: decoded.append(name) or decode(name, members))
+    cached = samples(root, stream, config=HERE.changed(memory_gb=memory_gb), last=9)
+    assert_same(everything(reader.batches(cached)), plain)
+    assert len(decoded) == (stream.num_clips if fits else 18)
+
+
 def test_the_cache_spares_the_shards(root, tmp_path):
     copy = tmp_path / "copy"
     shutil.copytree(root, copy)
