@@ -17,7 +17,7 @@ from ..cameras.triangulate import Triangulation, triangulate
 from ..cameras.views import LONG_SIDE_PX
 from ..flow import warping
 from ..labels import Labels, Unit
-from . import meters, witness
+from . import meters, sky, witness
 from .layers import assemble
 from .witness import MIN_POINTS
 
@@ -171,7 +171,10 @@ def _corrected(clip: AnnotatedClip, raw: RawDepth, found: Triangulation) -> tupl
     found = replace(found, precision=found.precision * ~_may_move(clip, seen, found))
     layered = assemble.build(clip, seen, found)
     valid = layered.z > 0
-    facts = {"metric": raw.metric, "source": raw.source, "confidence": confidence(layered.sigma, valid)}
+    assert clip.motion is not None
+    may_be_sky = warping.resized_mask(sky.find_doubtful(clip, raw) & ~clip.motion.dynamic, layered.sigma.shape[1:])
+    sigma = np.maximum(layered.sigma, may_be_sky * np.float32(witness.MAX_ERROR))
+    facts = {"metric": raw.metric, "source": raw.source, "confidence": confidence(sigma, valid)}
     scores = layered.scores | {"depth_gap_frames": (len(valid) - 1) / max(len(seen) - 1, 1)}
     return Depth(z=layered.z, valid=valid, from_network=True, **facts), layered.log_unit, scores
 

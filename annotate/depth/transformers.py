@@ -121,10 +121,11 @@ class Loaded:
         """Repeats the parts for which ZoeDepth chose another head than the clip's. Its heads can differ by a factor of six."""
         from ..networks.cpu import zoedepth
 
-        head = int(np.sum([batch.head_logits for part in found for batch in part], axis=0).argmax())
-        others = [n for n, part in enumerate(found) if any(batch.head_logits.argmax() != head for batch in part)]
-        if not others:
+        votes = [int(batch.head_logits.argmax()) for part in found for batch in part]
+        if len(set(votes)) == 1:
             return found
+        head = zoedepth.choose_head(self._net, votes)
+        others = [n for n, part in enumerate(found) if any(batch.head_logits.argmax() != head for batch in part)]
         with zoedepth.use_head(self._net, head):
             again = map_frames(lambda n: self._run(parts[n], f" head {head}"), others, on_cpu=self._device == "cpu")
         replaced = dict(zip(others, again))

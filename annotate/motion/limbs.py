@@ -6,7 +6,7 @@ from jaxtyping import Bool, Float32, Int32, UInt8, UInt16
 from scipy import ndimage
 
 from ...shared.geometry.nearest import nearest
-from ..depth.sky import COLOR_BINS, color_bins
+from ..depth.far_masks import COLOR_BINS, color_bins
 from .evidence import DYNAMIC_LOGIT, Odds
 
 MAX_LIMB_DISTANCE = 0.05

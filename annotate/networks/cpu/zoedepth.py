@@ -2,7 +2,7 @@
 
 import functools
 import math
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, NamedTuple
 
@@ -18,6 +18,8 @@ NUM_PIXELS_ON_CPU = 256 * 384
 """The input area on a CPU, in pixels. It gives depth as good as the processor's size in half the time; less is far worse."""
 MARGIN_PX = 16
 """The input has a mirrored margin of one patch: the network's outermost three pixels are off by up to a tenth."""
+MIN_OUTDOOR_SHARE = 0.2
+"""A clip is outdoors if this share of its frames is. The classifier often takes a street for a room, and rarely the reverse."""
 SIDE_MULTIPLE = 32
 """The number that the input's height and width must be multiples of."""
 
@@ -27,6 +29,13 @@ class Prediction(NamedTuple):
     """Depth in meters."""
     head_logits: Float[Tensor, "B heads"] | None
     """How well each metric head suits each frame: indoors or outdoors. None for a model with one head."""
+
+
+def choose_head(net: Any, votes: Sequence[int]) -> int:
+    """The metric head for a clip whose frames chose these. The outdoor head is the one that reaches farthest."""
+    by_reach = sorted(set(votes), key=lambda head: net.config.bin_configurations[head]["max_depth"])
+    is_outdoors = votes.count(by_reach[-1]) >= MIN_OUTDOOR_SHARE * len(votes)
+    return by_reach[-1] if is_outdoors else by_reach[0]
 
 
 @contextmanager

@@ -158,12 +158,13 @@ def outdoors(color: tuple[int, int, int], z: float, **facts: bool) -> tuple[Anno
 @pytest.mark.parametrize(
     ("color", "z", "is_sky"),
     [
-        ((110, 160, 220), 5, True),
+        ((110, 160, 220), 20, True),
+        ((110, 160, 220), 5, False),
         ((240, 240, 245), 20, True),
         ((240, 240, 245), 5, False),
         ((200, 170, 120), 20, False),
     ],
-    ids=["blue", "overcast", "ceiling", "facade"],
+    ids=["blue", "blue wall", "overcast", "ceiling", "facade"],
 )
 def test_the_sky_is_found_where_the_network_gives_it_a_depth(
     color: tuple[int, int, int], z: float, is_sky: bool
@@ -181,6 +182,19 @@ def test_the_sky_of_a_network_that_marks_it_is_never_dynamic_and_has_no_depth() 
 
 
 def test_an_instance_is_not_sky() -> None:
-    clip, top = outdoors((110, 160, 220), 5)
+    clip, top = outdoors((110, 160, 220), 20)
     shirt = top & (np.arange(WIDTH) < 20)
     assert not sky.find_sky(clip.with_(instances=Instances(ids=shirt.astype(np.int32), source="drawn")))[shirt].any()
+
+
+@pytest.mark.parametrize(
+    ("color", "is_doubted"), [((110, 160, 220), True), ((240, 240, 245), False)], ids=["blue", "white"]
+)
+def test_a_wall_that_may_be_sky_keeps_its_depth_with_a_low_confidence(
+    color: tuple[int, int, int], is_doubted: bool
+) -> None:
+    clip, top = outdoors(color, 5)
+    depth = label(clip, until="alignment").depth
+    assert np.median(depth.z[top]) == pytest.approx(5, rel=0.02)
+    assert (0 < np.median(depth.confidence[top]) < 0.25) == is_doubted
+    assert np.median(depth.confidence[~top]) > 0.25

@@ -125,3 +125,8 @@ def test_a_slope_of_snow_beside_the_sky_is_not_sky() -> None:
     sky = sky_of(rgb, np.select([slope, ABOVE], [300.0, SKY_M], GROUND_M))
     assert sky[ABOVE & ~slope].mean() > 0.95
     assert not sky[slope].any()
+
+
+def test_haze_that_is_darker_than_the_scene_is_not_sky() -> None:
+    rgb = np.where(ABOVE[..., None], painted((140, 145, 150)), painted((230, 200, 180), 15))
+    assert not sky_of(rgb, np.where(ABOVE, SKY_M, GROUND_M)).any()

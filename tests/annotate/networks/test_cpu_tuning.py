@@ -131,7 +131,10 @@ def small_zoe_depth(monkeypatch: pytest.MonkeyPatch, **options: object) -> tuple
 
 
 def test_zoe_depth_uses_one_head_for_a_whole_clip(monkeypatch: pytest.MonkeyPatch) -> None:
-    heads = [{"name": name, "n_bins": 4, "min_depth": 0.001, "max_depth": 80.0} for name in ("indoors", "outdoors")]
+    heads = [
+        {"name": name, "n_bins": 4, "min_depth": 0.001, "max_depth": reach}
+        for name, reach in (("indoors", 10.0), ("outdoors", 80.0))
+    ]
     classifier = {
         "num_patch_transformer_layers": 4,
         "patch_transformer_hidden_size": 128,
@@ -141,12 +144,12 @@ def test_zoe_depth_uses_one_head_for_a_whole_clip(monkeypatch: pytest.MonkeyPatc
     model, net = small_zoe_depth(monkeypatch, bin_configurations=heads, **classifier)
     net.metric_head.seed_bin_regressors["outdoors"].conv2.bias.data.fill_(20)
     monkeypatch.setattr(idle_cores, "free_cores", lambda: 1)
-    clip = scene.tiny("lateral", frames=3).with_(depth=None)
-    for votes, is_outdoors in (([0, 1, 1], True), ([1, 0, 0], False)):
+    clip = scene.tiny("lateral", frames=6).with_(depth=None)
+    for votes, is_outdoors in (([0, 1, 1, 0, 0, 0], True), ([1, 0, 0, 0, 0, 0], False)):
         logits = itertools.cycle(torch.eye(2)[votes].split(1))
         monkeypatch.setattr(net.metric_head.mlp_classifier, "forward", lambda _, logits=logits: next(logits))
         z = model(clip, Dis().load()).raw_depth.z
-        assert (z.mean((1, 2)) > 10).tolist() == [is_outdoors] * 3
+        assert (z.mean((1, 2)) > 10).tolist() == [is_outdoors] * 6
 
 
 @pytest.mark.slow
