@@ -40,6 +40,7 @@ from ..shared.plugins import Kinds, defined_in, with_installed
 from ..train.config import TrainRecipe
 from ..train.config.recipes import PAPER
 from ..train.experiments.recipes import (
+    DECODER,
     MEDIUM,
     ROOMS,
     ROOMS_ARMS,
@@ -261,6 +262,7 @@ def curate_recipe(name_or_file: str, overrides: Sequence[str]) -> CurateRecipe:
 
 TRAIN = {
     "tiny": TINY,
+    "decoder": DECODER,
     "small": SMALL,
     "medium": MEDIUM,
     "paper": PAPER,

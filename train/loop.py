@@ -24,7 +24,7 @@ from ..shared.process import signals
 from ..shared.shards.index import WORDS
 from .checkpoint import export, lineage, pins
 from .checkpoint.checkpoints import Checkpoints, upgrade_all
-from .config import Autoencoder, Phase, Reading, Rendering, TrainRecipe
+from .config import Autoencoder, Decoder, Phase, Reading, Rendering, TrainRecipe
 from .config.recipes import PAPER
 from .costs.flops import Meter
 from .data import clips, latent_cache, reader
@@ -33,7 +33,7 @@ from .data.latent_cache import LatentWriter
 from .data.stream import Stream
 from .encoding import text_encoders
 from .models.parts import Models
-from .monitoring import first_samples, preview
+from .monitoring import first_samples, predictions, preview
 from .monitoring.validation import Validation
 from .preflight import checks
 from .progress import Diverged, Progress
@@ -47,7 +47,8 @@ __all__ = ["PAPER", "Outcome", "TrainRecipe", "train"]
 TOLERATED_DAMAGED_CLIPS = 8
 """This many damaged clips never end a run, unless they are most of its clips."""
 WORKING = (
-    *("recipe.yaml", "metrics.jsonl", "events.jsonl", "loss.png", first_samples.FILE_NAME, "wandb-run", WENT_BACK),
+    *("recipe.yaml", "metrics.jsonl", "events.jsonl", "wandb-run", WENT_BACK),
+    *("loss.png", first_samples.FILE_NAME, predictions.FILE_NAME),
     *("checkpoints", "preflight", "samples", "model", "model.partial", "model.abandoned", pins.FOLDER),
 )
 """The files and folders of RUN that training replaces or deletes."""
@@ -261,11 +262,22 @@ class _Trainer:
             self.log.event("stopped", step=self.step)
             message = f"stopped at step {self.step} of {last_step} and saved; run the same command again to resume"
             return Outcome(step=self.step, finished=False, message=message)
+        shown = self._show_predictions()
         path = export.save(self.trained, self.ema, self.folder, self.record, self.world, self.target)
         self.log.event("finished", step=self.step, model=str(path))
         skipped = sum(span.skipped for span in self.record.spans)
         steps = f"{self.step} steps" + (f", of which {skipped} were skipped" if skipped else "")
-        return Outcome(step=self.step, finished=True, message=f"trained {steps}; the model is {path}")
+        return Outcome(step=self.step, finished=True, message=f"trained {steps}; the model is {path}{shown}")
+
+    def _show_predictions(self) -> str:
+        """Draws what a run that trains only the decoder has learned. Returns a clause that names the image, if there is one."""
+        if not all(isinstance(phase.stage, Decoder) for phase in self.recipe.phases):
+            return ""
+        with preview.exported(self.trained, self.ema):
+            predictions.write(
+                self.recipe, self.root, self.stream, self.validation.stream, self.models, self.world, self.folder
+            )
+        return f"; {self.folder / predictions.FILE_NAME} shows its predictions"
 
     def _run_phase(self, phase: Phase, first: int, last: int) -> None:
         """Trains from the current step to the phase's last, or until the run is asked to stop; ends with a checkpoint."""

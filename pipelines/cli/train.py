@@ -17,7 +17,10 @@ def train(
         ),
     ],
     recipe: Annotated[
-        str, typer.Option(help="tiny, small, medium, paper, shipped (that of the model that ships), or a .yaml file.")
+        str,
+        typer.Option(
+            help="tiny, decoder, small, medium, paper, shipped (that of the model that ships), or a .yaml file."
+        ),
     ] = "tiny",
     set_: SetTrain = [],  # noqa: B006
     address: Annotated[str | None, typer.Option(help="The Ray cluster to train on. Default: this machine.")] = None,

@@ -10,6 +10,7 @@ from ...curate.report.clip_page import pages
 from ...curate.report.gallery import Card
 from ...shared import files
 from ...train.config import TrainRecipe
+from ...train.monitoring import predictions
 from ..recipes import AnnotateRecipe
 
 _LOADERS = [jinja2.PackageLoader("pipelines", "demo"), jinja2.PackageLoader("curate", "report")]  # for the theme
@@ -25,6 +26,7 @@ def write(
         cards=cards,
         num_kept=sum(card.keep for card in cards),
         num_steps=sum(phase.steps for phase in train_recipe.phases),
+        has_predictions=(root / "run" / predictions.FILE_NAME).exists(),
         prompt=prompt,
     )
     path = root / "index.html"

@@ -23,15 +23,8 @@ from ..train import run as training
 from ..train.rooms import HELD_OUT
 from . import footage, page
 
-TRAIN_OPTIONS = (
-    "partial_clips=true",
-    "model.text.length=96",
-    "logging.bar=false",
-    "phases.0.steps=8",
-    "phases.1.steps=8",
-    "phases.2.steps=4",
-)
-"""Shortens training: a few steps of each stage show that it works. Also lengthens captions, of which `tiny` reads 16 bytes."""
+TRAIN_OPTIONS = ("splits=[train,validation,test]", "model.text.length=96", "logging.bar=false")
+"""Trains on all three clips, whichever split their paths fall into. The longer text spares a warning about their captions."""
 
 
 def run_demo(folder: str) -> None:
@@ -63,8 +56,8 @@ def _run_steps(root: Path) -> None:
     for card in cards:
         print(terminal.plain(f"    {card.verdict}: {card.caption or card.clip_id}"))
 
-    train_recipe = recipes.train_recipe("tiny", TRAIN_OPTIONS)
-    with _step("3/4 train: every stage at a tiny size, far too briefly to learn", log):
+    train_recipe = recipes.train_recipe("decoder", TRAIN_OPTIONS)
+    with _step("3/4 train: a tiny decoder learns the geometry and motion of these clips", log):
         if not (root / "run" / "model").exists():  # a finished run would refuse a selection that has changed since
             training.train(data, str(root / "run"), train_recipe)
 

@@ -45,6 +45,17 @@ TINY = TrainRecipe(
 )
 """Every stage in a minute or two on a laptop's CPU, from random weights. It shows that all parts work, and learns nothing."""
 
+DECODER = TINY.changed(
+    splits=("train",),
+    partial_clips=True,
+    phases=(Phase(stage=Decoder(), steps=400, learning_rate=4e-3, cooldown=0.5, optimizer="muon"),),
+    reading=Reading(workers=0, memory_gb=2),
+    parallel=Parallel(micro_batch=2, activation_checkpointing="none"),
+    checkpoints=Saving(every=200, keep=1),
+    logging=Logging(every=10, validate_every=0, tensorboard=False),
+)
+"""Only the tiny decoder, which visibly fits a few clips in a minute or two on a CPU. Its model generates nothing."""
+
 SMALL = TrainRecipe(
     batch=2,
     sizes=(Size(frames=9, height=64, width=96),),
@@ -55,7 +66,7 @@ SMALL = TrainRecipe(
         Phase(stage=Joint(), steps=250, learning_rate=3e-4),
     ),
     adam=Adam(warmup_steps=20),
-    reading=Reading(workers=0),
+    reading=Reading(workers=0, memory_gb=2),
     parallel=Parallel(micro_batch=2, activation_checkpointing="none"),
     checkpoints=Saving(every=250, keep=1),
     logging=Logging(every=50, validate_every=0, tensorboard=False),

@@ -3,11 +3,9 @@
 from collections.abc import Iterator
 from typing import NamedTuple
 
-import cv2
 import numpy as np
 from torch import Tensor
 
-from ...shared import files
 from ...shared.clip import KEY_STRIDE
 from ...shared.files.paths import AnyPath
 from ...shared.labels import visualize
@@ -18,12 +16,10 @@ from ..data.stream import Stream
 from ..encoding.geometry import geometry_video
 from ..generate.sampling import pixels
 from ..losses.supervised import viewing_rays
+from . import sheet
 
 FILE_NAME = "targets.png"
 NUM_SAMPLES = 4
-TILE_PX = 192
-"""The width of the image of one target."""
-_BACKGROUND = 48
 
 
 class _Target(NamedTuple):
@@ -41,12 +37,12 @@ def write(recipe: TrainRecipe, root: str, stream: Stream, run: AnyPath) -> None:
     rows = []
     for position in range(min(NUM_SAMPLES, stream.num_clips, phase.steps * stream.batch)):
         batch = reader.read(stream, root, LABELS, recipe.reading, [position]).batch
-        columns = np.hstack([_draw(target) for target in _targets(batch, recipe.model.latent)])
+        columns = [_draw(target) for target in _targets(batch, recipe.model.latent)]
         translation, rotation, field_of_view = batch.camera_weight[0, [0, 3, 7]].tolist()
         cameras = f"translation {translation:.2g}, rotation {rotation:.2g}, field of view {field_of_view:.2g}"
         title = f"clip {batch.ids[0]}: targets above their weights (white is 1). Weights of the camera: {cameras}"
-        rows += [_text(title, columns.shape[1]), columns]
-    files.write_whole(run / FILE_NAME, cv2.imencode(".png", np.vstack(rows)[..., ::-1])[1].tobytes())
+        rows.append(sheet.row(title, columns))
+    sheet.write(run / FILE_NAME, rows)
 
 
 def _targets(batch: Batch, config: LatentConfig) -> Iterator[_Target]:
@@ -69,13 +65,5 @@ def _targets(batch: Batch, config: LatentConfig) -> Iterator[_Target]:
 
 
 def _draw(target: _Target) -> np.ndarray:
-    height, width = target.weight.shape
     weight = pixels(2 * target.weight[..., None].expand(-1, -1, 3) - 1)
-    size = (TILE_PX, 2 * round(TILE_PX * height / width))
-    both = cv2.resize(np.vstack((target.image, weight)), size, interpolation=cv2.INTER_AREA)
-    return np.pad(np.vstack((_text(target.name, TILE_PX), both)), ((0, 8), (2, 2), (0, 0)), constant_values=_BACKGROUND)
-
-
-def _text(text: str, width: int) -> np.ndarray:
-    strip = np.full((20, width, 3), _BACKGROUND, np.uint8)
-    return cv2.putText(strip, text, (2, 14), cv2.FONT_HERSHEY_SIMPLEX, 0.45, (255, 255, 255), 1, cv2.LINE_AA)
+    return sheet.column(target.name, target.image, weight)

@@ -1,0 +1,44 @@
+"""The recipe `decoder` learns on a CPU, and shows what it has learned."""
+
+from pathlib import Path
+from unittest.mock import patch
+
+import cv2
+import pytest
+from pyarrow import parquet
+
+from worldreel.pipelines import recipes
+from worldreel.pipelines.train import rooms
+from worldreel.train import loop
+from worldreel.train.config import Size
+from worldreel.train.monitoring import log, sheet
+
+SMALL = ["sizes=[{frames: 9, height: 32, width: 48}]", "preflight=false"]
+
+
+@pytest.fixture(scope="module")
+def out(tmp_path_factory: pytest.TempPathFactory) -> str:
+    """Room 0 to train on, and room 1 in the validation split."""
+    folder = rooms.render("2", tmp_path_factory.mktemp("rooms"), Size(frames=9, height=32, width=48))
+    table = parquet.read_table(f"{folder}/selection.parquet")
+    rows = [row | {"split": split} for row, split in zip(table.to_pylist(), ("train", "validation"))]
+    parquet.write_table(table.from_pylist(rows, table.schema), f"{folder}/selection.parquet")
+    return folder
+
+
+@pytest.mark.slow
+def test_the_loss_falls_to_less_than_half(out: str, tmp_path: Path) -> None:
+    loop.train(recipes.train_recipe("decoder", [*SMALL, "phases.0.steps=80"]), out, str(tmp_path))
+    first, *_, last = log.read(tmp_path / "metrics.jsonl")
+    assert last["loss.total"] < first["loss.total"] / 2
+
+
+@pytest.mark.parametrize(("splits", "origin"), [("train", "held out"), ("train,validation", "from the training data")])
+def test_the_image_says_which_clips_were_held_out(out: str, splits: str, origin: str, tmp_path: Path) -> None:
+    recipe = recipes.train_recipe("decoder", [*SMALL, "phases.0.steps=1", f"splits=[{splits}]"])
+    with patch.object(sheet, "row", wraps=sheet.row) as row:
+        outcome = loop.train(recipe, out, str(tmp_path))
+    titles = [call.args[0].partition(":")[0] for call in row.call_args_list if "predictions" in call.args[0]]
+    assert sorted(titles) == ["clip room-0, from the training data", f"clip room-1, {origin}"]
+    assert str(tmp_path / "predictions.png") in outcome.message
+    assert cv2.imread(str(tmp_path / "predictions.png")).std() > 20
