@@ -53,5 +53,6 @@ def sweep(
 ) -> None:
     """Train on clips selected by thresholds of different strictness, and compare the models. Run it again to resume."""
     from ..evaluate.experiments import sweep as sweep_
+    from ..evaluate.experiments.sweep_points import sweep_recipe
 
-    sweep_.sweep(out, folder, sweep_.sweep_recipe(recipe, set_))
+    sweep_.sweep(out, folder, sweep_recipe(recipe, set_))

@@ -17,10 +17,9 @@ from ....train.data.noise import Noise
 from ....train.data.sample import Batch, Predicted, unit
 from ....train.encoding import latents
 from ....train.generate.sampling import generate
-from ....train.models import pose
 from ....train.models.parts import Models
 from ....train.step import stages
-from ..model.decoder import measure_prediction
+from ..model.decoder import measure_prediction, predict_constant
 
 CLEAN, NOISY = "clean ", "noisy "
 """Prefixes of measures: the decoder read the latent of the true clip, or the transformer's prediction of it from a noisy one."""
@@ -88,16 +87,7 @@ def measure_baseline(batch: Batch) -> dict[str, float]:
 
     A trained model has to beat them.
     """
-    camera = batch.world_from_cam.new_tensor(pose.REST).expand(1, batch.key_depth.shape[1], 9)
-    constant = Predicted(
-        depth=torch.ones_like(batch.key_depth),
-        points=torch.zeros_like(batch.points),
-        camera=camera,
-        dynamic_logit=torch.full_like(batch.key_depth, -1.0),
-        sky_logit=torch.full_like(batch.key_depth, -1.0),
-        scene_flow=torch.zeros_like(batch.scene_flow),
-    )
-    errors = measure_prediction(constant, batch)
+    errors = measure_prediction(predict_constant(batch), batch)
     rgb = batch.rgb[0]
     psnr = metrics.psnr(rgb[:1].expand_as(rgb[1:]), rgb[1:])
     return metrics.prefixed(CLEAN, errors) | metrics.prefixed(NOISY, errors) | {"made PSNR": psnr}

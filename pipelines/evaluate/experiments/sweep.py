@@ -5,46 +5,40 @@ continues an interrupted sweep. All points are measured on the same held-out cli
 """
 
 import hashlib
-import itertools
 import json
-from collections.abc import Sequence
+from collections import defaultdict
+from collections.abc import Callable, Collection
+from dataclasses import dataclass
 from pathlib import Path
-from typing import Annotated, Any, ClassVar
+from typing import Any
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 import yaml
-from pydantic import Field, model_validator
 
 from ....curate import select
-from ....curate.checks import Checks
-from ....curate.config import CurateRecipe, Report, Splits
+from ....curate.config import CurateRecipe
 from ....curate.verdicts import reviews
 from ....shared import files, output, shards
-from ....shared.config import Config, dump, load
+from ....shared.config import dump, load
 from ....shared.errors import InputError
-from ....shared.files import paths
-from ....shared.old_names import OldOptions, below
+from ....shared.geometry import metrics
 from ....shared.output import kinds
 from ....shared.process import device
 from ....shared.shards import current
-from ....shared.shards.selection import SELECTION, read_selection, write_selection
-from ....train.config import Decoder, Logging, Phase, TrainRecipe
+from ....shared.shards.kept import sampling_weights
+from ....shared.shards.selection import CURATED, SELECTION, read_selection, write_selection
+from ....train.config import TrainRecipe
 from ....train.data.stream import Stream
-from ....train.experiments.recipes import TINY
+from ...sources import lists
+from ...train import rooms
 from ...train.run import train
 from .. import tables
 from ..model import decoder
-from ..thresholds.strictness import tighten
-from .seeds import format_mean, plot
-
-DECODER_ONLY = TINY.changed(
-    splits=("train",),
-    phases=(Phase(stage=Decoder(), steps=300, learning_rate=1e-3),),
-    logging=Logging(every=10, validate_every=0, tensorboard=False, bar=False),
-)
-"""Trains only the decoder, on clean latents: of all parts it learns fastest, and depends most on the labels."""
+from .filmed import FilmedWindows
+from .seeds import Measures, format_mean, plot
+from .sweep_points import NO_CHECKS, Point, SweepRecipe, curate_recipe, points
 
 MEASURES = {
     "depth log-RMSE scaled": "↓",
@@ -56,82 +50,19 @@ MEASURES = {
     "scene flow static": "↓",
 }
 """The errors of the decoder that are reported, with the direction in which each is better."""
+TRIVIAL = "trivial prediction"
 
 
-class SweepRecipe(Config):
-    """What is varied, and how each point selects, trains and is measured."""
+@dataclass(frozen=True, kw_only=True)
+class _HeldOut:
+    """What every point is measured on."""
 
-    strictness: Annotated[tuple[Annotated[float, Field(ge=0)], ...], Field(min_length=1)] = (0.0, 0.5, 1.0, 2.0)
-    """Factors by which thresholds on label errors are stricter than those of `curate`; 0: no such thresholds."""
-    vary: dict[str, tuple[float | None, ...]] = Field(default_factory=dict)
-    """Further options of `curate` to vary, by path: {pixels.residual_px: [1, 3, null]}. Every combination is a point."""
-    control: bool = False
-    """Add a control to every point: training on as many clips, drawn at random from those of strictness 0. It shows which effects
-    come from the labels and which from the number of clips."""
-    seeds: Annotated[tuple[int, ...], Field(min_length=1)] = (0,)
-    """Every point is trained with each seed. Differences between seeds are not caused by the labels."""
-    held_out: str = ""
-    """Another annotated folder with true labels to measure on; empty: the validation split of OUT, with its own labels."""
-    held_out_clips: Annotated[int, Field(ge=1)] = 64
-    curate: CurateRecipe = CurateRecipe(splits=Splits(validation=0.2, test=0), report=Report(previews=0))
-    train: TrainRecipe = DECODER_ONLY
-
-    old_options: ClassVar[OldOptions] = {
-        **below("train", TrainRecipe.old_options),
-        **below("curate", CurateRecipe.old_options),
-    }
-
-    @model_validator(mode="after")
-    def _points_exist(self) -> "SweepRecipe":
-        if self.train.splits != ("train",):
-            raise InputError(
-                f"train.splits is {self.train.splits}: a sweep trains on `train` alone and measures on the rest"
-            )
-        points(self)
-        return self
-
-
-def sweep_recipe(name_or_file: str, overrides: Sequence[str]) -> SweepRecipe:
-    """`default` or a YAML file, with `--set` overrides."""
-    return load(
-        SweepRecipe, SweepRecipe() if name_or_file == "default" else paths.of(name_or_file), overrides, advise=True
-    )
-
-
-class Point(Config):
-    """One selection and one seed."""
-
-    strictness: float
-    varied: dict[str, float | None]
-    seed: int
-    control: bool = False
-    """Train on as many clips as this point keeps, drawn from those that strictness 0 keeps."""
-
-    @property
-    def label(self) -> str:
-        more = "".join(
-            f", {path.rpartition('.')[2]} {'off' if v is None else f'{v:g}'}" for path, v in self.varied.items()
-        )
-        return f"strictness {self.strictness:g}{more}{', as many at random' if self.control else ''}"
-
-
-def points(recipe: SweepRecipe) -> list[Point]:
-    """Every combination, in the order of the recipe. Raises InputError if `vary` names no option of `curate`."""
-    result = []
-    combinations = itertools.product(recipe.strictness, itertools.product(*recipe.vary.values()), recipe.seeds)
-    for strictness, values, seed in combinations:
-        point = Point(strictness=strictness, varied=dict(zip(recipe.vary, values)), seed=seed)
-        _curate_recipe(recipe, point)
-        result.append(point)
-        if recipe.control and strictness > 0:
-            result.append(point.model_copy(update={"control": True}))
-    return result
-
-
-def _curate_recipe(recipe: SweepRecipe, point: Point) -> CurateRecipe:
-    overrides = [f"{path}={'null' if value is None else value}" for path, value in point.varied.items()]
-    chosen = load(CurateRecipe, recipe.curate, overrides)
-    return chosen.model_copy(update={"checks": tighten(chosen.checks, 0.0 if point.control else point.strictness)})
+    sources: Collection[str]
+    """The videos that no point trains on."""
+    validation: pa.Table
+    """The rows of the validation split in each point's selection."""
+    num_clips: int
+    measure: Callable[[decoder.Predict], Measures]
 
 
 def sweep(out: str, folder: str, recipe: SweepRecipe) -> list[dict[str, Any]]:
@@ -144,7 +75,8 @@ def sweep(out: str, folder: str, recipe: SweepRecipe) -> list[dict[str, Any]]:
     with output.write(folder, kinds.SWEEP, working=working, inputs=[out, recipe.held_out or out]):
         device.announce(is_large=True)
         definition = _check_definition(root, out, recipe)
-        held_out = _select_held_out(out, root, recipe)
+        held_out = _hold_out_filmed(out, recipe) if recipe.filmed else _hold_out_annotated(out, root, recipe)
+        trivial = held_out.measure(decoder.predict_constant)
         files.write_whole(str(root / "sweep.json"), (json.dumps(definition, indent=1) + "\n").encode())
         files.write_whole(str(root / "sweep.yaml"), definition["recipe"].encode())
         results: list[dict[str, Any]] = []
@@ -154,7 +86,7 @@ def sweep(out: str, folder: str, recipe: SweepRecipe) -> list[dict[str, Any]]:
                 result = _run_point(out, place, point, recipe, held_out, results)
                 files.write_whole(str(place / "result.json"), (json.dumps(result, indent=1) + "\n").encode())
             results.append(json.loads((place / "result.json").read_text()))
-            _write_results(root, results)
+            _write_results(root, results, trivial)
     print((root / "table.md").read_text(), end="")
     print(f"{root / 'table.md'}  {root / 'sweep.png'}")
     return results
@@ -165,6 +97,8 @@ def _check_definition(root: Path, out: str, recipe: SweepRecipe) -> dict[str, st
     now = {"recipe": dump(recipe), "indexes": _fingerprint(out)}
     if recipe.held_out:
         now["held_out_indexes"] = _fingerprint(recipe.held_out)
+    if recipe.filmed:
+        now["held_out_indexes"] = lists.stamp_tree(recipe.filmed)
     path = root / "sweep.json"
     before = json.loads(path.read_text()) if path.exists() else dict(now)
     # an earlier release wrote fewer options
@@ -187,29 +121,52 @@ def _fingerprint(out: str) -> str:
     return hashlib.blake2b("".join((*lines, *marks)).encode(), digest_size=16).hexdigest()
 
 
-def _select_held_out(out: str, root: Path, recipe: SweepRecipe) -> pa.Table:
-    """The clips that every point is measured on, as the validation split."""
+def _hold_out_filmed(out: str, recipe: SweepRecipe) -> _HeldOut:
+    windows = FilmedWindows(out, recipe.filmed, recipe.held_out_sequences, recipe.train.sizes[0])
+    for note in windows.notes:
+        print(note)
+    return _HeldOut(
+        sources=windows.sources,
+        validation=CURATED.empty_table(),
+        num_clips=len(windows.by_clip),
+        measure=windows.measure,
+    )
+
+
+def _hold_out_annotated(out: str, root: Path, recipe: SweepRecipe) -> _HeldOut:
+    """The clips of `recipe.held_out`, or else the validation split of OUT, with their own labels."""
     if recipe.held_out:
-        keep_all = CurateRecipe(checks=Checks(**dict.fromkeys(Checks.model_fields)), duplicates=None)
-        kept = _select(recipe.held_out, keep_all, root / "held_out")
+        rows = _select(recipe.held_out, CurateRecipe(checks=NO_CHECKS, duplicates=None), root / "held_out")
     else:
-        kept = _select(out, recipe.curate, root / "held_out").filter(pc.field("split") == "validation")
+        rows = _select(out, recipe.curate, root / "held_out").filter(pc.field("split") == "validation")
+    kept = _with_split(rows.filter(rows["keep"]), "validation")
     if not len(kept):
         raise InputError(
             f"{recipe.held_out or out}: no clip is held out, expected some: raise curate.splits.validation or set held_out"
         )
-    return _with_split(kept, "validation")
+    # Without the pixel filter, all points are measured on the same pixels.
+    stream = Stream(kept.replace_schema_metadata(), sizes=recipe.train.sizes, splits=("validation",))
+    batches = list(decoder.read_batches(stream, str(root), recipe.train, recipe.held_out_clips))
+
+    def measure(predict: decoder.Predict) -> Measures:
+        return metrics.average([decoder.measure_prediction(predict(batch), batch) for batch in batches])
+
+    return _HeldOut(sources=kept["source"].to_pylist(), validation=kept, num_clips=len(batches), measure=measure)
 
 
 def _select(out: str, recipe: CurateRecipe, folder: Path) -> pa.Table:
-    """The clips that the recipe keeps. Shards have absolute URIs, so that clips of several OUTs can be in one selection."""
+    """Curates OUT into the folder, and returns all rows with their verdicts."""
     select.curate(out, recipe, to=str(folder))
-    table = read_selection(str(folder))
+    return _read_rows(str(folder), out, CURATED)
+
+
+def _read_rows(folder: str, out: str, schema: pa.Schema) -> pa.Table:
+    """The folder's selection of clips of `out`. Shards get absolute URIs, so that clips of several OUTs can be in one selection."""
+    table = read_selection(folder, schema.names)
     assert table is not None
-    table = table.filter(table["keep"])
     absolute = out if files.is_remote(out) else str(Path(out).resolve())
     shard = pa.array([files.join(absolute, name) for name in table["shard"].to_pylist()], pa.string())
-    return table.set_column(table.column_names.index("shard"), "shard", shard)
+    return table.set_column(table.column_names.index("shard"), "shard", shard).cast(schema)
 
 
 def _with_split(table: pa.Table, split: str) -> pa.Table:
@@ -217,36 +174,65 @@ def _with_split(table: pa.Table, split: str) -> pa.Table:
 
 
 def _run_point(
-    out: str, place: Path, point: Point, recipe: SweepRecipe, held_out: pa.Table, done: list[dict[str, Any]]
+    out: str, place: Path, point: Point, recipe: SweepRecipe, held_out: _HeldOut, done: list[dict[str, Any]]
 ) -> dict[str, Any]:
     """Selects, trains and measures one point. If an earlier point has the same selection and seed, its result is copied."""
-    curate = _curate_recipe(recipe, point)
-    is_held_out = pc.field("source").isin(held_out["source"].unique())
-    kept = _with_split(_select(out, curate, place / "curated").filter(~is_held_out), "train")
+    root = place.parent.parent
+    curate = curate_recipe(recipe, point)
+    training = recipe.train.changed(
+        seed=point.seed, model=recipe.train.model.changed(seed=point.seed), shards_elsewhere=True
+    )
+    kept = CURATED.empty_table()
+    if not point.only_rooms:
+        kept = _for_training(_select(out, curate, place / "curated"), held_out, training)
     if point.control:
         original = point.changed(control=False).label, point.seed
         kept = _draw(kept, next(row["clips"] for row in done if (row["label"], row["seed"]) == original), point.seed)
     row: dict[str, Any] = {"label": point.label, **point.model_dump(), "clips": len(kept), "run": "", "measures": {}}
-    if not len(kept):
+    if not len(kept) and not point.only_rooms:
         return row | {"note": "no clip is kept"}
-    write_selection(place, [kept, held_out], SELECTION.with_metadata(curate.pixels.metadata()))
-    training = recipe.train.model_copy(update={"seed": point.seed, "shards_elsewhere": True})
-    selection = Stream(kept, sizes=training.sizes).hash
+    if recipe.rooms:
+        rendered = rooms.render(str(recipe.rooms), root / "rooms", training.sizes[0])
+        training = training.changed(mixture=_shares(kept, training) | {"rooms": 1.0})
+        kept = pa.concat_tables([kept, _read_rows(rendered, rendered, SELECTION)], promote_options="default")
+    kept = kept.replace_schema_metadata(curate.pixels.metadata())
+    write_selection(place, [kept, held_out.validation], kept.schema)
+    selection = Stream(kept, sizes=training.sizes, partial_clips=training.partial_clips).hash
     for other in done:
         if (other.get("selection"), other["seed"]) == (selection, point.seed):
             same = {name: other[name] for name in ("run", "measures", "selection", "held_out")}
             return row | same | {"note": f"the selection of {other['label']}"}
     train(str(place), str(place / "run"), training)
-    # `SELECTION` has no pixel filter, so all points are measured on the same pixels.
-    stream = Stream(held_out.cast(SELECTION), seed=0, batch=1, sizes=training.sizes, splits=("validation",))
-    batches = list(decoder.read_batches(stream, str(place), training, recipe.held_out_clips))
-    errors = decoder.measure_held_out(place / "run" / "model", training, batches)
+    with decoder.load_decoder(place / "run" / "model", training) as predict:
+        errors = held_out.measure(predict)
     return row | {
-        "run": str((place / "run").relative_to(place.parent.parent)),
+        "run": str((place / "run").relative_to(root)),
         "selection": selection,
-        "held_out": len(batches),
+        "held_out": held_out.num_clips,
         "measures": {name: errors[name] for name in MEASURES if name in errors},
     }
+
+
+def _for_training(rows: pa.Table, held_out: _HeldOut, recipe: TrainRecipe) -> pa.Table:
+    """The rows that training can draw, without the held-out videos and their copies, which have the same `split_key`."""
+    keys = rows.filter(pc.field("source").isin(list(held_out.sources)))["split_key"]
+    rows = rows.filter(~pc.field("split_key").isin(keys))
+    return _with_split(rows.filter(_weights(rows, recipe) > 0), "train")
+
+
+def _weights(rows: pa.Table, recipe: TrainRecipe) -> np.ndarray:
+    min_frames = min(size.frames for size in recipe.sizes)
+    weights = (sampling_weights(batch, recipe.partial_clips, min_frames) for batch in rows.to_batches() if len(batch))
+    return np.concatenate([np.zeros(0), *weights])
+
+
+def _shares(rows: pa.Table, recipe: TrainRecipe) -> dict[str, float]:
+    """The share of each dataset among the samples that are drawn from these rows."""
+    weights = _weights(rows, recipe)
+    shares = defaultdict[str, float](float)
+    for dataset, share in zip(rows["dataset"].to_pylist(), (weights / weights.sum()).tolist()):
+        shares[dataset] += share
+    return dict(shares)
 
 
 def _draw(table: pa.Table, number: int, seed: int) -> pa.Table:
@@ -254,7 +240,7 @@ def _draw(table: pa.Table, number: int, seed: int) -> pa.Table:
     return table.take(pa.array(np.sort(rng.choice(len(table), min(number, len(table)), replace=False))))
 
 
-def _write_results(root: Path, results: list[dict[str, Any]]) -> None:
+def _write_results(root: Path, results: list[dict[str, Any]], trivial: Measures) -> None:
     """Writes the plot and the table, which has a row for each set of thresholds."""
     groups: dict[str, list[dict[str, Any]]] = {}
     for row in results:
@@ -263,10 +249,10 @@ def _write_results(root: Path, results: list[dict[str, Any]]) -> None:
     titles = {
         f"{name} {arrow}": name for name, arrow in MEASURES.items() if any(name in r["measures"] for r in results)
     }
-    lines = []
+    lines = [(TRIVIAL, 0, 0, *(format_mean([trivial], name) for name in titles.values()), "")]
     for label, rows in groups.items():
         means = (format_mean(runs[label], name) for name in titles.values())
         lines.append((label, rows[0]["clips"], len(rows), *means, rows[0].get("note", "")))
     table = tables.markdown(("thresholds", "training clips", "seeds", *titles, ""), lines)
     files.write_whole(str(root / "table.md"), (table + "\n").encode())
-    plot(root / "sweep.png", runs, {"training clips": "clips", **titles})
+    plot(root / "sweep.png", {TRIVIAL: [trivial], **runs}, {"training clips": "clips", **titles})

@@ -2,7 +2,8 @@
 
 import itertools
 import logging
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import torch
@@ -20,6 +21,8 @@ from ....train.models import parts, pose
 from ....train.step import parallel, stages
 
 log = logging.getLogger(__name__)
+
+Predict = Callable[[Batch], Predicted]
 
 
 def read_batches(
@@ -51,14 +54,24 @@ def read_batches(
         log.warning(f"{root}: not measured, because they could not be read: {', '.join(failures)}")
 
 
-def measure_held_out(model: Path, recipe: TrainRecipe, batches: Iterable[Batch]) -> dict[str, float]:
-    """The mean errors of a trained decoder that reads the clean latents of these clips."""
+@contextmanager
+def load_decoder(model: Path, recipe: TrainRecipe) -> Iterator[Predict]:
+    """A trained decoder that reads the clean latent of a batch."""
     models = parts.load(model)
-    errors = []
     with parallel.inference(models.modules, recipe.parallel):
-        for batch in batches:
-            errors.append(measure_prediction(models.dpt(stages.clean(models, batch.to(models.device))).cpu(), batch))
-    return metrics.average(errors)
+        yield lambda batch: models.dpt(stages.clean(models, batch.to(models.device))).cpu()
+
+
+def predict_constant(batch: Batch) -> Predicted:
+    """The trivial prediction, which a trained decoder has to beat: a constant depth, a camera at rest and a static world."""
+    return Predicted(
+        depth=torch.ones_like(batch.key_depth),
+        points=torch.zeros_like(batch.points),
+        camera=batch.world_from_cam.new_tensor(pose.REST).expand(*batch.key_depth.shape[:2], 9),
+        dynamic_logit=torch.full_like(batch.key_depth, -1.0),
+        sky_logit=torch.full_like(batch.key_depth, -1.0),
+        scene_flow=torch.zeros_like(batch.scene_flow),
+    )
 
 
 @torch.no_grad()

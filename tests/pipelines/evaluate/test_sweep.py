@@ -19,14 +19,18 @@ from worldreel.curate import measure
 from worldreel.curate.checks import Checks
 from worldreel.curate.verdicts import reviews
 from worldreel.pipelines.evaluate.experiments import sweep
+from worldreel.pipelines.evaluate.experiments.filmed import FilmedWindows
+from worldreel.pipelines.evaluate.experiments.sweep_points import SweepRecipe, sweep_recipe
+from worldreel.pipelines.evaluate.model.decoder import predict_constant
 from worldreel.pipelines.evaluate.thresholds.strictness import tighten
 from worldreel.shared import output, shards
 from worldreel.shared.config import load
 from worldreel.shared.errors import InputError
+from worldreel.shared.labels.pixel_filter import PixelFilter
 from worldreel.shared.output import kinds
-from worldreel.shared.shards import current
-from worldreel.shared.shards.selection import read_selection
-from worldreel.train.config import TrainRecipe
+from worldreel.shared.shards import codecs, current
+from worldreel.shared.shards.selection import read_schema, read_selection
+from worldreel.train.config import Size, TrainRecipe
 from worldreel.train.monitoring.log import Log
 
 pytestmark = pytest.mark.usefixtures("draw_plot")
@@ -60,7 +64,7 @@ class Resumed:
     """A sweep with a control, which was interrupted before its second training and then finished."""
 
     folder: Path
-    recipe: sweep.SweepRecipe
+    recipe: SweepRecipe
     table_when_interrupted: str
     trained: list[str]
     """The point of each training."""
@@ -71,7 +75,7 @@ class Resumed:
 @pytest.fixture(scope="module")
 def resumed(out: str, tmp_path_factory: pytest.TempPathFactory) -> Resumed:
     folder = tmp_path_factory.mktemp("sweep")
-    recipe = sweep.sweep_recipe("default", [*FAST, "control=true", f"held_out={Path(out).parent / 'true'}"])
+    recipe = sweep_recipe("default", [*FAST, "control=true", f"held_out={Path(out).parent / 'true'}"])
     trained: list[str] = []
     train = sweep.train
 
@@ -137,11 +141,11 @@ def test_the_table_is_printed(resumed: Resumed) -> None:
 
 def test_a_sweep_is_refused_when_its_recipe_has_changed(out: str, resumed: Resumed) -> None:
     with pytest.raises(InputError, match="holds a sweep with another recipe, expected the same"):
-        sweep.sweep(out, str(resumed.folder), load(sweep.SweepRecipe, resumed.recipe, ["seeds=[1]"]))
+        sweep.sweep(out, str(resumed.folder), load(SweepRecipe, resumed.recipe, ["seeds=[1]"]))
 
 
 def test_a_sweep_continues_in_a_release_with_more_options(out: str, tmp_path: Path) -> None:
-    recipe = sweep.sweep_recipe("default", [*FAST, "strictness=[1000000]", f"held_out={Path(out).parent / 'true'}"])
+    recipe = sweep_recipe("default", [*FAST, "strictness=[1000000]", f"held_out={Path(out).parent / 'true'}"])
     rows = sweep.sweep(out, str(tmp_path), recipe)
     definition = (tmp_path / "sweep.json").read_text()
     older = definition.replace(r"  divergence: 3.0\n", "")
@@ -153,7 +157,7 @@ def test_a_sweep_continues_in_a_release_with_more_options(out: str, tmp_path: Pa
 @pytest.mark.parametrize("change", ["review", "shard"])
 def test_a_sweep_is_refused_when_its_clips_have_changed(change: str, out: str, tmp_path: Path) -> None:
     copy = shutil.copytree(out, tmp_path / "out")
-    recipe = sweep.sweep_recipe("default", [*FAST, "strictness=[1000000]", f"held_out={Path(out).parent / 'true'}"])
+    recipe = sweep_recipe("default", [*FAST, "strictness=[1000000]", f"held_out={Path(out).parent / 'true'}"])
     sweep.sweep(str(copy), str(tmp_path / "sweep"), recipe)
     if change == "review":
         reviews.store(str(copy), {next(shards.read_clips(copy)).id: "keep"})
@@ -166,9 +170,7 @@ def test_a_sweep_is_refused_when_its_clips_have_changed(change: str, out: str, t
 
 @pytest.mark.slow
 def test_one_selection_is_trained_once(out: str, tmp_path: Path) -> None:
-    recipe = sweep.sweep_recipe(
-        "default", [*FAST, "strictness=[1,0.9,1000000]", f"held_out={Path(out).parent / 'true'}"]
-    )
+    recipe = sweep_recipe("default", [*FAST, "strictness=[1,0.9,1000000]", f"held_out={Path(out).parent / 'true'}"])
     one, same, none = sweep.sweep(out, str(tmp_path), recipe)
     assert (same["note"], same["run"], same["measures"]) == (
         "the selection of strictness 1",
@@ -196,19 +198,55 @@ def test_a_control_is_drawn_by_its_seed_without_replacement() -> None:
 
 def test_a_sweep_is_refused_until_clips_are_held_out(out: str, tmp_path: Path) -> None:
     with pytest.raises(InputError, match="no clip is held out, expected some"):
-        sweep.sweep(out, str(tmp_path), sweep.sweep_recipe("default", [*FAST, "curate.splits.validation=0"]))
+        sweep.sweep(out, str(tmp_path), sweep_recipe("default", [*FAST, "curate.splits.validation=0"]))
     advised = [*FAST, "strictness=[1000000]", f"held_out={Path(out).parent / 'true'}"]
-    assert sweep.sweep(out, str(tmp_path), sweep.sweep_recipe("default", advised))
+    assert sweep.sweep(out, str(tmp_path), sweep_recipe("default", advised))
+
+
+@pytest.fixture(scope="module")
+def filmed(out: str, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The ground truth of the video v2, which contradicts its labels: a flat wall, measured in every second frame."""
+    folder = tmp_path_factory.mktemp("filmed")
+    clip = next(clip for clip in shards.read_clips(out) if clip.source == "v2")
+    (folder / "v2").mkdir()
+    (folder / "v2" / "video.mp4").write_bytes(codecs.encode_rgb(clip.rgb, clip.fps))
+    np.savez(folder / "v2" / "truth.npz", depth_frames=np.arange(0, 9, 2), depth=np.full((5, 24, 36), 7.0))
+    return folder
+
+
+def test_a_decoder_reads_the_labels_and_is_scored_against_the_ground_truth(out: str, filmed: Path) -> None:
+    windows = FilmedWindows(out, str(filmed), ["v*"], Size(frames=9, height=32, width=48))
+    assert windows.measure(predict_constant) == pytest.approx({"depth log-RMSE scaled": 0, "d1.25 scaled": 1}, abs=1e-6)
+    of_labels = windows.measure(lambda batch: replace(predict_constant(batch), depth=batch.key_depth))
+    assert of_labels["depth log-RMSE scaled"] > 0.1
+
+
+@pytest.mark.slow
+def test_rooms_are_compared_with_all_labels_and_with_curated_ones(out: str, filmed: Path, tmp_path: Path) -> None:
+    options = [*FAST, "strictness=[null,1]", "rooms=2", f"filmed={filmed}", "train.partial_clips=true"]
+    rows = sweep.sweep(out, str(tmp_path), sweep_recipe("default", options))
+    assert [(row["label"], row["clips"]) for row in rows] == [
+        ("rooms alone", 0),
+        ("not curated", 2),
+        ("strictness 1", 2),
+    ]
+    for point, is_curated in (("001", False), ("002", True)):
+        place = str(tmp_path / "points" / point)
+        trusted = {row["source"]: row["trusted"] for row in read_selection(place, ["source", "trusted"]).to_pylist()}
+        assert "v2" not in trusted
+        assert ("depth" not in trusted["v1"]) == is_curated
+        assert PixelFilter.of(read_schema(place).metadata).soft_weights == is_curated
+    assert "| trivial prediction | 0 | 0 |" in (tmp_path / "table.md").read_text()
 
 
 def test_varying_an_unknown_option_is_refused() -> None:
     with pytest.raises(InputError, match=r"unknown option pixels\.edge, did you mean pixels\.edge_px"):
-        sweep.sweep_recipe("default", ["vary={pixels.edge: [1]}"])
+        sweep_recipe("default", ["vary={pixels.edge: [1]}"])
 
 
 def test_training_on_the_test_split_is_refused() -> None:
     with pytest.raises(InputError, match="a sweep trains on `train` alone"):
-        sweep.sweep_recipe("default", ["train.splits=[train,test]"])
+        sweep_recipe("default", ["train.splits=[train,test]"])
 
 
 def test_tighten_scales_thresholds() -> None:

@@ -1,0 +1,55 @@
+"""Scores a decoder against the ground truth of filmed sequences. It reads the latent of their estimated labels, as in training."""
+
+from collections import defaultdict
+from collections.abc import Sequence
+from pathlib import Path
+
+from ....shared.errors import InputError
+from ....shared.files import paths
+from ....shared.geometry import metrics
+from ....train.config import Size
+from ....train.data.sample import Batch, collate
+from ....train.data.targets import from_clip
+from ..ground_truth import filmed, layouts
+from ..model.decoder import Predict, measure_prediction
+from .seeds import Measures
+
+_WITHOUT_UNIT = ("depth log-RMSE scaled", "d1.25 scaled", "camera angle", "mask IoU")
+"""The measures that need no unit of length. Sparse ground truth would give a sample another unit than its labels do."""
+
+
+class FilmedWindows:
+    """Consecutive windows of the clips that an OUT has of some sequences, each with its labels and with its ground truth."""
+
+    def __init__(self, out: str, folder: str, patterns: Sequence[str], size: Size) -> None:
+        """Raises InputError if no window has ground truth."""
+        paths.require_local(out, "with `filmed`, OUT")
+        sequences = layouts.find(Path(folder), patterns)
+        rows, omitted = filmed.match_rows(Path(out), sequences)
+        self.notes = [note for note in omitted if note.startswith("Not annotated")]
+        """A sentence for each clip or sequence that is held out, but cannot be scored."""
+        self.sources = {row["source"] for _, row in rows}
+        self.by_clip = defaultdict[str, list[tuple[Batch, Batch]]](list)
+        with_truth = [(name, row) for name, row in rows if sequences[name].ground_truth]
+        for name, clip, truth in filmed.read_clips(Path(out), with_truth, sequences):
+            assert truth is not None
+            true = truth.label(clip)
+            if len(clip.rgb) < size.frames or not (true.depth or true.cameras or true.motion):
+                self.notes.append(f"Not scored: {name} has no {size.frames} frames with true depth, poses or masks")
+                continue
+            for start in range(0, len(clip.rgb) - size.frames + 1, size.frames - 1):
+                labels, target = (collate([from_clip(one, **size.model_dump(), start=start)]) for one in (clip, true))
+                self.by_clip[clip.id].append((labels, target))
+        if not self.by_clip:
+            raise InputError(
+                f"{folder}: no held-out sequence has {size.frames} annotated frames with true depth, poses or masks; "
+                "name others in held_out_sequences"
+            )
+
+    def measure(self, predict: Predict) -> Measures:
+        """The mean errors over the clips, each of which counts alike."""
+        of_clips = [
+            metrics.average([measure_prediction(predict(labels), true) for labels, true in windows])
+            for windows in self.by_clip.values()
+        ]
+        return {name: error for name, error in metrics.average(of_clips).items() if name in _WITHOUT_UNIT}

@@ -1,0 +1,34 @@
+# Do filmed labels, and does their curation, give a better decoder? docs/results.md has the command and the result.
+rooms: 200
+strictness: [null, 1, 1.5]
+seeds: [0, 1, 2]
+held_out_sequences:
+  - 7scenes_kitchen_*
+  - caliscope_board_desk
+  - davis_bmx-trees
+  - davis_car-shadow
+  - davis_goat
+  - davis_tennis
+  - kitti_cyclist_van_*
+  - kitti_odo_1
+  - ntu_sign_000
+  - re10k_living
+  - sbi_board
+  - xiph_ice
+train:
+  batch: 2
+  sizes: [{frames: 9, height: 64, width: 96}]
+  partial_clips: true
+  preflight: false
+  model:
+    base: rooms2
+    vae: train/weights/rooms/model
+    decoder: tiny
+    text: {kind: t5, length: 16, width: 160, dtype: float32}
+  phases:
+    - {stage: {kind: decoder}, steps: 800, learning_rate: 0.004, cooldown: 0.5, optimizer: muon}
+  adam: {warmup_steps: 20}
+  reading: {workers: 0, memory_gb: 4}
+  parallel: {micro_batch: 2, activation_checkpointing: none}
+  checkpoints: {every: 400, keep: 1}
+  logging: {every: 50, validate_every: 0, tensorboard: false, bar: false}
