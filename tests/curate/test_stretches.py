@@ -108,4 +108,6 @@ def test_training_draws_windows_of_the_kept_frames(out: str) -> None:
 @pytest.mark.parametrize(("doubted", "kept"), [(0b1100, [{"first": 0, "last": 16}]), (0b1110, [])])
 def test_good_stretches_stay_if_they_are_at_least_half(doubted: int, kept: list) -> None:
     sets = np.full((1, 6), doubted, np.int32)
-    assert stretches.frame_columns(sets, sets[:, 0], np.array([33], np.int32))["kept_frames"].to_pylist() == [kept]
+    assert stretches.frame_columns(sets, sets.max(1), sets[:, 0], np.array([33], np.int32))[
+        "kept_frames"
+    ].to_pylist() == [kept]

@@ -89,7 +89,7 @@ class StoredClips:
 
     def sketch_of(self, clip: int) -> sketch.Sketch:
         facts = self._facts[clip]
-        cells = system.read_at(self._sketches.fileno(), facts["frames"] * sketch.CELLS, facts["sketch"])
+        cells = system.read_at(self._sketches.fileno(), int(facts["frames"]) * sketch.CELLS, int(facts["sketch"]))
         return np.frombuffer(cells, np.uint8).reshape(-1, sketch.CELLS)
 
     def compare(self, pairs: Pairs, *, may_be_cropped: bool) -> Float64[np.ndarray, "P 2"]:
