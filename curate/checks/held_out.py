@@ -3,7 +3,7 @@
 import math
 from typing import TYPE_CHECKING, ClassVar
 
-from ..check import DEPTH, Check, Thresholds
+from ..check import DEPTH, GEOMETRY, Check, Thresholds
 
 if TYPE_CHECKING:
     from ..label_grid import View
@@ -19,6 +19,7 @@ class HeldOut(Check):
 
     complaint: ClassVar[str] = "the depth of one frame does not predict that of another"
     doubts: ClassVar = DEPTH
+    doubts_by_score: ClassVar = {"depth_error": GEOMETRY}  # wrong cameras miss the parallax as wrong depth does
     regional_flags: ClassVar = ("depth_held_out",)
     is_confidence: ClassVar[bool] = True
     depth_error: Thresholds | None = Thresholds(fail_above=0.105)
