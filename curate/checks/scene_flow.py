@@ -62,13 +62,12 @@ class BodySize(FormerBodySize):
     complaint: ClassVar[str] = "the dynamic objects grow or shrink as they move"
     doubts: ClassVar = SCENE_FLOW
     per_instance: ClassVar = ("size_error",)
-    weighted_flags: ClassVar = per_instance
     min_dynamic_share: ClassVar[float] = MIN_MASK
     is_confidence: ClassVar[bool] = True
-    size_error: Thresholds | None = Thresholds(fail_above=0.7)
-    """The motion in depth that would let an instance keep its size, as a share of its motion. An instance beyond the threshold
+    size_error: Thresholds | None = Thresholds(flag_above=0.7, fail_above=1.4)
+    """The motion in depth that would let an instance keep its size, as a share of its motion. An instance beyond a threshold
     loses its motion along the viewing ray. If less than a quarter of the dynamic pixels is left, the masks or their tracks are
-    likely wrong, and the clip loses the whole motion of its objects. It is still kept if they cover less than 2 % of its
+    likely wrong, and the clip loses the whole motion of its objects. It never fails if they cover less than 2 % of its
     pixels. Only estimated depth has it."""
 
     @staticmethod

@@ -16,7 +16,8 @@ from .rules import JudgedTable
 
 STEEPNESS = 4
 FACTORS = {"flag": 0.85, "fail": 0.3}
-"""The factor on the quality of a clip that fails, or has a flag that is no measured error, such as a guessed focal length."""
+"""The factor on the quality of a clip that fails, or has a flag that is no measured error, such as a guessed focal length.
+A clip that is kept without the motion of its objects ranks as one that fails."""
 USUAL_FLOW_PX = 4.0
 """The mean flow of a usual clip, in px a frame at 720 wide. Faster clips may err more, or static ones would always rank first."""
 COLUMNS = (f"{SCORE}flow_px", f"{SCORE}motion")
@@ -36,8 +37,10 @@ def quality(judged: JudgedTable, recipe: CurateRecipe) -> Float32[np.ndarray, " 
                 graded.add(name)
     factor = judged.annotated().astype(np.float32)
     for finding in judged.findings:
-        if finding.doubts and (finding.outcome == "fail" or finding.gate.partition(".")[0] not in graded):
-            factor[finding.rows] = np.minimum(factor[finding.rows], FACTORS[finding.outcome])
+        loses_motion = finding.withholds and not finding.is_along_ray
+        outcome = "fail" if loses_motion else finding.outcome
+        if finding.doubts and (outcome == "fail" or finding.gate.partition(".")[0] not in graded):
+            factor[finding.rows] = np.minimum(factor[finding.rows], FACTORS[outcome])
     return factor * grade
 
 

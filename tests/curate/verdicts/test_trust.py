@@ -145,13 +145,19 @@ def test_a_guessed_focal_length_does_not_make_a_clip_rarer(tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize(
-    ("score", "dynamic_share", "weight"), [("unseen_share", 0.2, 1), ("size_error", 0.006, 1), ("size_error", 0.2, 0)]
+    ("scores", "dynamic_share", "weight"),
+    [
+        ({"score_unseen_share": 0.9}, 0.2, 1),
+        ({"score_size_error": 0.9}, 0.2, 0.5),
+        ({"score_size_error": 9.0}, 0.006, 0.5),
+        ({"score_size_error": 9.0}, 0.2, 0),
+    ],
 )
-def test_doubted_motion_rejects_a_clip_only_if_large_objects_are_wrong(
-    score: str, dynamic_share: float, weight: int, tmp_path: Path
+def test_doubted_motion_rejects_a_clip_only_if_large_objects_are_far_off(
+    scores: dict, dynamic_share: float, weight: float, tmp_path: Path
 ) -> None:
-    clip = curated(write(tmp_path, [row("clip", score_dyn_ratio=dynamic_share, **{f"score_{score}": 9.0})]))["clip"]
-    assert (clip["weight"], len(clip["kept_frames"])) == (weight, weight)
+    clip = curated(write(tmp_path, [row("clip", score_dyn_ratio=dynamic_share, **scores)]))["clip"]
+    assert (clip["weight"], len(clip["kept_frames"])) == (weight, weight > 0)
     assert tuple(clip["trusted"]) == LABELS[:-1]
 
 
