@@ -128,8 +128,6 @@ class LatentConfig(Config):
     """The quantile of the larger flow component that is mapped to 1."""
     min_flow_diagonals: Annotated[float, Field(gt=0)] = 0.01
     """The smallest range of flow, as a fraction of the image diagonal. It keeps the noise of static clips from being amplified."""
-    log_depth: bool = False
-    """Map the logarithm of depth to -1..1, which leaves more of that range to the foreground. The paper maps depth itself."""
     rigid_flow: bool = True
     """Give confirmed static pixels the flow that depth and cameras imply. Estimated flow contradicts them beside moving objects."""
 

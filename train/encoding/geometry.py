@@ -34,14 +34,12 @@ def geometry_video(batch: Batch, config: LatentConfig) -> tuple[Float32[Tensor, 
     """Depth and forward flow as one video in -1..1, with the ranges that turn it back.
 
     depth: 2 (z - min) / (max - min) - 1, clipped. min and max are quantiles of the clip's valid z. The sky is +1.
-           With `log_depth`, all three are logarithms.
     flow:  F / |F|max, clipped. |F|max is a quantile of max(|u|, |v|), and at least a part of the image's diagonal. The last frame
     has no flow and repeats the one before.
     """
     height, width = batch.depth.shape[-2:]
     depth_min, depth_max = _depth_range(batch, config)
-    z, near, far = (to_axis(one, config) for one in (batch.depth, depth_min, depth_max))
-    depth = (2 * (z - _per_pixel(near)) / _per_pixel(far - near) - 1).clamp(-1, 1)
+    depth = (2 * (batch.depth - _per_pixel(depth_min)) / _per_pixel(depth_max - depth_min) - 1).clamp(-1, 1)
     depth = torch.where(batch.depth_valid, depth, depth.clamp_max(FARTHEST_HOLE))
     depth = torch.where(batch.frame_sky, 1.0, depth)
 
@@ -75,22 +73,12 @@ def cell_weights(batch: Batch, latent: Float[Tensor, "B F C h w"]) -> Float32[Te
 
 
 def depth_and_flow(
-    video: Float[Tensor, "B T H W 3"], ranges: Ranges, config: LatentConfig
+    video: Float[Tensor, "B T H W 3"], ranges: Ranges
 ) -> tuple[Float[Tensor, "B T H W"], Float[Tensor, "B P H W 2"]]:
     """The inverse of `geometry_video`. The sky gets the clip's largest depth."""
-    near, far = (_per_pixel(to_axis(one, config)) for one in (ranges.depth_min, ranges.depth_max))
-    depth = from_axis((video[..., 0] + 1) / 2 * (far - near) + near, config)
+    span = _per_pixel(ranges.depth_max - ranges.depth_min)
+    depth = (video[..., 0] + 1) / 2 * span + _per_pixel(ranges.depth_min)
     return depth, video[:, :-1, ..., 1:] * _per_pixel(ranges.flow_max)[..., None]
-
-
-def to_axis(depth: Float[Tensor, "*shape"], config: LatentConfig) -> Float[Tensor, "*shape"]:
-    """The quantity that the depth channel is linear in: depth, or its logarithm."""
-    return depth.clamp_min(1e-12).log() if config.log_depth else depth
-
-
-def from_axis(values: Float[Tensor, "*shape"], config: LatentConfig) -> Float[Tensor, "*shape"]:
-    """The inverse of `to_axis`."""
-    return values.exp() if config.log_depth else values
 
 
 def _depth_range(batch: Batch, config: LatentConfig) -> tuple[Float32[Tensor, " B"], Float32[Tensor, " B"]]:

@@ -65,13 +65,13 @@ def decode(
     if sampler.match_objects:
         keys = matching.move_resting_objects(keys)
     geometry = models.geometry_video(z0)
-    latent = config.latent.changed(min_flow_diagonals=config.latent.min_flow_diagonals / config.upscale)
+    min_flow = config.latent.min_flow_diagonals / config.upscale
     if config.upscale == 1:
-        clip = outputs.annotate(clip, keys, geometry, latent)
+        clip = outputs.annotate(clip, keys, geometry, min_flow)
     else:
         assert geometry is not None
         geometry = detail.upscale_video(geometry[None], config.upscale)[0]
-        clip = inbetween.annotate(clip, keys, geometry, latent, follow_flow=config.object_paths == "flow")
+        clip = inbetween.annotate(clip, keys, geometry, min_flow, follow_flow=config.object_paths == "flow")
     if config.warp and sampler.render:
         clip = warping.sharpen(clip, sampling.pixels(first))
     return outputs.with_sky(clip, detail.upscale_world(predicted, config.upscale).sky_logit[0])

@@ -15,7 +15,6 @@ from torch.nn import functional as F
 from ...shared import camera
 from ...shared.clip import KEY_STRIDE, AnnotatedClip, Clip
 from ...shared.geometry import warp
-from ..config import LatentConfig
 from ..models import outputs
 from ..models.outputs import MIN_DEPTH, LatentLabels
 
@@ -41,10 +40,10 @@ class Scene:
 
 
 def annotate(
-    clip: Clip, keys: LatentLabels, geometry: Float[Tensor, "T H W 3"], config: LatentConfig, *, follow_flow: bool
+    clip: Clip, keys: LatentLabels, geometry: Float[Tensor, "T H W 3"], min_flow_diagonals: float, *, follow_flow: bool
 ) -> AnnotatedClip:
     """`outputs.annotate` for a clip that stores motion at more frames than the decoder predicts."""
-    clip = outputs.with_scene(clip, keys, geometry, config)
+    clip = outputs.with_scene(clip, keys, geometry, min_flow_diagonals)
     assert clip.depth is not None and clip.cameras is not None and clip.flow is not None  # noqa: PT018
     z, poses, intrinsics = map(torch.from_numpy, (clip.depth.z, clip.cameras.world_from_cam, clip.cameras.intrinsics))
     scene = Scene(points=keys.points.float(), world_from_cam=poses.float(), intrinsics=intrinsics.float())

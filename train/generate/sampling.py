@@ -107,7 +107,7 @@ def decode(
         video, predicted = models.decode(z0)
         keys = outputs.at_latent_frames(predicted, gate=bool(sampler.gate_scene_flow))
         clip = unlabeled(models, video[0], prompt, sampler)
-        clip = outputs.annotate(clip, keys, models.geometry_video(z0), config.latent)
+        clip = outputs.annotate(clip, keys, models.geometry_video(z0), config.latent.min_flow_diagonals)
         clip = outputs.with_sky(clip, predicted.sky_logit[0])
     postprocessing = [option for option in config.postprocessing if sampler.render or option != "warp=true"]
     if models.renderer is None:  # a renderer makes the labels itself

@@ -16,9 +16,8 @@ from torch import Tensor
 from ...shared import camera
 from ...shared.clip import KEY_STRIDE, AnnotatedClip, Cameras, Clip, Depth, Flow, Motion
 from ...shared.geometry import align, warp
-from ..config import LatentConfig
 from ..data.sample import Predicted
-from ..encoding.geometry import SKY_DISTANCE, from_axis, to_axis
+from ..encoding.geometry import SKY_DISTANCE
 from . import pose
 
 SOURCE = "worldreel"
@@ -73,24 +72,24 @@ def at_latent_frames(predicted: Predicted, *, gate: bool = False) -> LatentLabel
 
 
 def annotate(
-    clip: Clip, keys: LatentLabels, geometry: Float[Tensor, "T H W 3"] | None, config: LatentConfig
+    clip: Clip, keys: LatentLabels, geometry: Float[Tensor, "T H W 3"] | None, min_flow_diagonals: float
 ) -> AnnotatedClip:
     """The clip with depth, cameras, flow, key flow and motion at every frame. Nothing is metric."""
-    clip = with_scene(clip, keys, geometry, config)
+    clip = with_scene(clip, keys, geometry, min_flow_diagonals)
     dynamic = torch.stack([_mask_at(t, keys.dynamic, clip.flow) for t in range(len(clip.rgb))])
     return with_motion(clip, dynamic, keys.scene_flow, keys.key_flow())
 
 
 def with_scene(
-    clip: Clip, keys: LatentLabels, geometry: Float[Tensor, "T H W 3"] | None, config: LatentConfig
+    clip: Clip, keys: LatentLabels, geometry: Float[Tensor, "T H W 3"] | None, min_flow_diagonals: float
 ) -> AnnotatedClip:
     """The clip with depth and cameras, and with optical flow if there is a geometry video."""
     frames = len(clip.rgb)
     stride = (frames - 1) // (len(keys.depth) - 1)
-    flow = None if geometry is None else _flow(geometry.cpu().double(), keys.key_flow(), config.min_flow_diagonals)
+    flow = None if geometry is None else _flow(geometry.cpu().double(), keys.key_flow(), min_flow_diagonals)
     return AnnotatedClip.of(
         clip,
-        depth=_depth(keys.depth, keys.sky, geometry, frames, stride, config),
+        depth=_depth(keys.depth, keys.sky, geometry, frames, stride),
         cameras=_cameras(keys.world_from_cam, keys.intrinsics, frames, stride),
         flow=None if flow is None else _both_ways(flow, 1),
         scores=keys.scores,
@@ -199,25 +198,20 @@ def _depth(
     geometry: Float[Tensor, "T H W 3"] | None,
     frames: int,
     stride: int,
-    config: LatentConfig,
 ) -> Depth:
     valid = torch.ones((frames, *keys.shape[1:]), dtype=torch.bool)
     if geometry is None:
         z = interpolate(keys, frames, stride)
         valid[:] = (torch.arange(frames) % stride == 0)[:, None, None]
     else:
-        z = _depth_of_video(keys, sky, geometry[..., 0].cpu().double(), stride, config)
+        z = _depth_of_video(keys, sky, geometry[..., 0].cpu().double(), stride)
         z[::stride] = keys
     z = torch.where(valid, z.clamp_min(MIN_DEPTH), 0)
     return Depth(z=z.float().numpy(), valid=valid.numpy(), metric=False, source=SOURCE)
 
 
 def _depth_of_video(
-    keys: Float[Tensor, "K H W"],
-    sky: Bool[Tensor, "K H W"],
-    video: Float[Tensor, "T H W"],
-    stride: int,
-    config: LatentConfig,
+    keys: Float[Tensor, "K H W"], sky: Bool[Tensor, "K H W"], video: Float[Tensor, "T H W"], stride: int
 ) -> Float[Tensor, "T H W"]:
     """Depth of every frame from the geometry video.
 
@@ -227,13 +221,12 @@ def _depth_of_video(
     at_keys = video[::stride]
     inside = ((at_keys.abs() < 0.98) & ~sky).flatten()  # beyond it the video is clipped, or shows the sky
     every = max(1, inside.numel() // 20_000)
-    on_axis = to_axis(keys, config)
-    normalized, depth = (values.flatten()[inside][::every] for values in (at_keys, on_axis))
+    normalized, depth = (values.flatten()[inside][::every] for values in (at_keys, keys))
     scale = 0.0
-    shift = float(on_axis.median())
+    shift = float(keys.median())
     if len(normalized) > 100 and normalized.std() > 1e-3:
         scale, shift = align.lad_scale_shift(normalized, depth)
-    fitted = from_axis(scale * video + shift, config).clamp_min(MIN_DEPTH)
+    fitted = (scale * video + shift).clamp_min(MIN_DEPTH)
     ratio = (keys / fitted[::stride]).clamp(1e-2, 1e2).log().masked_fill(sky, 0)
     return fitted * interpolate(ratio, len(video), stride).exp()
 

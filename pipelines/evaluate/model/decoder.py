@@ -88,7 +88,7 @@ def measure_round_trip(vae: latents.VideoVAE, batch: Batch, config: LatentConfig
     valid = batch.depth_valid
     errors = {}
     for suffix, frames in (("", decoded), (" limit", video)):
-        depth, flow = depth_and_flow(frames, ranges, config)
+        depth, flow = depth_and_flow(frames, ranges)
         errors[f"AbsRel{suffix}"] = float(((depth - batch.depth).abs() / batch.depth)[valid].mean())
         errors[f"EPE{suffix}"] = float((flow - flow_target(batch, config)).norm(dim=-1)[valid[:, :-1]].mean())
     return errors

@@ -57,11 +57,10 @@ def test_a_still_clip_does_not_amplify_noise():
     assert video[..., 1:].abs().max() < 0.01
 
 
-@pytest.mark.parametrize("config", [CONFIG, CONFIG.changed(log_depth=True)], ids=["linear", "logarithmic"])
-def test_the_geometry_video_can_be_undone_within_its_range(config):
+def test_the_geometry_video_can_be_undone_within_its_range():
     batch = examples.batch("orbit", "handheld")
-    video, ranges = geometry_video(batch, config)
-    depth, flow = depth_and_flow(video, ranges, config)
+    video, ranges = geometry_video(batch, CONFIG)
+    depth, flow = depth_and_flow(video, ranges)
     inside = video[..., 0].abs() < 1
     assert inside.float().mean() > 0.9
     assert torch.allclose(depth[inside], batch.depth[inside], rtol=1e-5)

@@ -37,7 +37,7 @@ def test_depth_and_flow_survive_the_round_trip(kind, capsys):
     batch = sample.collate([targets.from_clip(clip, 9, 96, 128)])
     vae = examples.built().vae
     video, ranges = geometry_video(batch, LatentConfig())
-    depth, flow = depth_and_flow(latents.decode(vae, latents.encode(vae, video).mean), ranges, LatentConfig())
+    depth, flow = depth_and_flow(latents.decode(vae, latents.encode(vae, video).mean), ranges)
     relative = ((depth - batch.depth).abs() / batch.depth).mean().item()
     off = (flow - batch.flow).norm(dim=-1).mean().item()
     with capsys.disabled():

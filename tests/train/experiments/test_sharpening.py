@@ -44,7 +44,7 @@ def upscale(room: int, video: AnnotatedClip, *, follow_flow: bool = False) -> An
     batch = sample.collate([targets.from_clip(rooms.clip(room, **size), **size)])
     geometry = detail.upscale_video(geometry_video(batch, LatentConfig())[0], 2)[0]
     keys = outputs.at_latent_frames(detail.enlarge_world(examples.truth(batch), 2), gate=True)
-    return inbetween.annotate(video, keys, geometry, LatentConfig(min_flow_diagonals=0.005), follow_flow=follow_flow)
+    return inbetween.annotate(video, keys, geometry, 0.005, follow_flow=follow_flow)
 
 
 def psnr(clip: AnnotatedClip, true: AnnotatedClip) -> float:

@@ -90,7 +90,7 @@ def test_a_true_prediction_gives_the_true_clip(kind):
     batch = examples.batch(kind)
     video, _ = geometry_video(batch, LatentConfig())
     bare = Clip(id="x", rgb=clip.rgb, fps=8.0, source="scene", frames=np.arange(9))
-    made = outputs.annotate(bare, outputs.at_latent_frames(examples.truth(batch)), video[0], LatentConfig())
+    made = outputs.annotate(bare, outputs.at_latent_frames(examples.truth(batch)), video[0], 0.01)
     scale = batch.scale.item()
     off = np.abs(np.log(made.depth.z * scale / clip.depth.z))
     assert off[::4].max() < 1e-3
@@ -114,7 +114,7 @@ def test_scene_flow_is_the_decoders_unless_objects_are_matched():
     bare = Clip(id="x", rgb=clip.rgb, fps=8.0, source="scene", frames=np.arange(9))
     truth = examples.truth(batch)
     resting = outputs.at_latent_frames(replace(truth, scene_flow=torch.zeros_like(truth.scene_flow)))
-    own = outputs.annotate(bare, resting, None, LatentConfig()).motion
+    own = outputs.annotate(bare, resting, None, 0.01).motion
     assert own.key_scene_flow_valid.all()
     assert not own.key_scene_flow.any()
     matched = matching.move_resting_objects(resting).scene_flow[0].numpy() * batch.scale.item()
@@ -173,13 +173,3 @@ def test_the_frame_rate_of_training_is_that_of_generation(tmp_path, monkeypatch)
         worldreel("generate", run, out, "--image", tmp_path / "first.png", "--prompt", "a room", "--steps", 1, *options)
         (clip,) = shards.read_clips(str(out / "shards"))
         assert (clip.fps, clip.caption, read_by_model[-2:]) == (fps, "a room", [text, ""])
-
-
-def test_logarithmic_depth_gives_the_exact_depth_between_latent_frames():
-    config = LatentConfig(log_depth=True, depth_low=0, depth_high=1)
-    batch = examples.batch("orbit")
-    rgb = batch.rgb[0].numpy()
-    bare = Clip(id="a", rgb=rgb, fps=8.0, source="a", frames=np.arange(len(rgb)))
-    keys = outputs.at_latent_frames(examples.truth(batch))
-    made = outputs.annotate(bare, keys, geometry_video(batch, config)[0][0], config)
-    np.testing.assert_allclose(made.depth.z, batch.depth[0] / batch.scale, rtol=0.005)
