@@ -54,3 +54,4 @@ nav:
       - ViPE: vipe.md
       - Benchmarks: benchmark.md
   - Results: results.md
+  - Limits: limits.md
