@@ -46,7 +46,7 @@ def curated(out: Path, clips: list, *options: str) -> str:
 
 @pytest.fixture(scope="module")
 def out(tmp_path_factory) -> str:
-    """Four clips with the same moving pixels. One is kept, one lacks motion in depth, and two lack depth and cameras."""
+    """Four clips with the same moving pixels. Two are kept, one of them without motion in depth; two lack depth and cameras."""
     clip = scene.tiny("many_moving")
     clip = clip.with_(motion=replace(clip.motion, key_scene_flow_valid=np.ones_like(clip.motion.key_scene_flow_valid)))
     clips = [
@@ -111,7 +111,7 @@ def test_the_user_is_told_what_reaches_each_loss(out, command, tmp_path):
     )
     said = worldreel(command, out, *options)
     assert table(said)["diffusion_rgb"] == ["generator", "100 %", "100 %"]
-    assert table(said)["diffusion_geometry"] == ["generator", "60 %", "50 %", "rejected by degenerate (50 %)"]
+    assert table(said)["diffusion_geometry"] == ["generator", "66 %", "50 %", "rejected by degenerate (50 %)"]
     assert table(said)["scene_flow"][:3] == ["decoder", "100 %", "50 %"]
     assert table(said)["scene_flow along the ray"][2] == "25 %"
     assert "without a caption: 3 of 4 clips" in said
