@@ -56,8 +56,7 @@ class Finder:
         pairs = pairs[self._source[pairs[:, 0]] != self._source[pairs[:, 1]]]
         ranks = np.unique(np.sort(self._rank[pairs]), axis=0)  # pairs with a common clip follow each other
         pairs = self._ranked[ranks[:, ::-1]]
-        stretches = self._stored.compare(pairs, may_be_cropped=may_be_cropped)
-        is_shared = stretches[:, 1] > 0
+        is_shared, stretches = self._stored.compare(pairs, may_be_cropped=may_be_cropped)
         self.overlaps = np.concatenate([self.overlaps, pairs[is_shared]])
         self._stretches = np.concatenate([self._stretches, stretches[is_shared]])
         self._decide()

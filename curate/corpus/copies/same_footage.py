@@ -24,6 +24,11 @@ _UNSTEADY_SHARE = 0.02
 limbs can go there and back."""
 _OTHER_MOMENTS = 0.1
 """Clips were sampled at other moments if their moving pixels differ by more than this share of the change from frame to frame."""
+_MIN_DETAIL_CORRELATION = 0.7
+"""Between the moving details of one recording. Filmed copies with a logo or subtitles have over 0.8, and other takes under 0.1."""
+_DETAIL_NOISE = 0.05
+"""The variance of details, in squared gray levels, that is no evidence of motion."""
+_BLUR_SIGMA = 0.8
 _FEATURE_SCALE = 4
 _MIN_INLIERS = 12
 _REGION = (3, 3)
@@ -76,9 +81,37 @@ def find_overlap(one: Footage, other: Footage, *, may_be_cropped: bool = False) 
     return _overlap(warped, other_frames, step, inside) if inside.mean() > 0.25 else None
 
 
+def have_same_motion(one: Footage, other: Footage) -> bool:
+    """Whether the same details move in the same way in a stretch of both clips, even under a logo, subtitles or other colors.
+
+    That does not make one a copy: two renderings of one scene may differ only by a small object.
+    """
+    slow, fast = sorted((one, other), key=lambda footage: footage.fps)
+    frames = slow.frames.astype(np.float32)
+    other_frames = fast.frames.astype(np.float32)
+    everywhere = np.ones(SIZE[::-1], bool)
+    step = fast.fps / slow.fps
+    moving = align_motion(_cells(frames, everywhere), _cells(other_frames, everywhere), step, _MAX_MISMATCH)
+    if moving is None:
+        return False
+    details = _moving_details(frames[moving.own])
+    other_details = _moving_details(other_frames[moving.matched])
+    deviations = np.sqrt((details.var() + _DETAIL_NOISE) * (other_details.var() + _DETAIL_NOISE))
+    return bool((details * other_details).mean() > _MIN_DETAIL_CORRELATION * deviations)
+
+
+def _moving_details(frames: Frames) -> Float32[np.ndarray, "T h w"]:
+    """Band-passed luma without its mean over time. Changes of light are too smooth to remain, and a still scene cancels."""
+    blurred = (cv2.GaussianBlur(luma, (0, 0), _BLUR_SIGMA) for luma in frames[..., 0])
+    details = np.stack([luma - cv2.blur(luma, (7, 7)) for luma in blurred])
+    return details - details.mean(0)
+
+
 def _overlap(frames: Frames, other: OtherFrames, step: float, inside: Mask) -> Overlap | None:
     """The overlap in time in which no region differs. `step` frames of `other` last as long as one of `frames`."""
-    frames, other = (np.stack([cv2.GaussianBlur(frame, (0, 0), 0.8) for frame in clip]) for clip in (frames, other))
+    frames, other = (
+        np.stack([cv2.GaussianBlur(frame, (0, 0), _BLUR_SIGMA) for frame in clip]) for clip in (frames, other)
+    )
     moving = align_motion(_cells(frames, inside), _cells(other, inside), step, _MAX_MISMATCH)
     if moving and _agree(frames[moving.own], other[moving.matched], inside, _UNSTEADY_SHARE):
         return [_stretch(moving.own, len(frames)), _stretch(moving.matched, len(other))]

@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
-from jaxtyping import Float64
+from jaxtyping import Bool, Float64
 
 from ....shared import shards
 from ....shared.clip import AnnotatedClip
@@ -17,7 +17,7 @@ from ....shared.process import limits, system
 from ....shared.shards import sketch
 from ....shared.shards.memo import Answer, Memo
 from .proposals import Pairs
-from .same_footage import Footage, find_overlap
+from .same_footage import Footage, find_overlap, have_same_motion
 
 log = logging.getLogger(__name__)
 
@@ -38,7 +38,7 @@ class StoredClips:
         self._folder = shards.folder_of(out_uri)
         self._sketches = tempfile.TemporaryFile(prefix="worldreel-curate-")  # noqa: SIM115
         self._known_sketches = Memo(out_uri, "sketches-1", may_write=may_write)
-        self._known_overlaps = Memo(out_uri, "overlaps-1", may_write=may_write)
+        self._known_overlaps = Memo(out_uri, "overlaps-2", may_write=may_write)
         self._added_rows: list[pa.Table] = []
         self._added_facts: list[np.ndarray] = []
         self._footage = lru_cache(_CACHED_CLIPS + 2 * limits.num_cores())(self._read_footage)
@@ -92,14 +92,18 @@ class StoredClips:
         cells = system.read_at(self._sketches.fileno(), int(facts["frames"]) * sketch.CELLS, int(facts["sketch"]))
         return np.frombuffer(cells, np.uint8).reshape(-1, sketch.CELLS)
 
-    def compare(self, pairs: Pairs, *, may_be_cropped: bool) -> Float64[np.ndarray, "P 2"]:
-        """The stretch of each pair's first clip that the second shows too: its start and end as shares of the clip, or 0 and 0.
+    def compare(
+        self, pairs: Pairs, *, may_be_cropped: bool
+    ) -> tuple[Bool[np.ndarray, " P"], Float64[np.ndarray, "P 2"]]:
+        """Whether each pair shares footage, and the stretch of its first clip that the second shows unedited.
 
+        A stretch is its start and end as shares of the clip, or 0 and 0.
         A clip that cannot be read shares nothing. If one was stored without frames, the proposal of the pair decides.
         """
         is_comparable = self.has_frames[pairs].all(axis=1)
         stretches = np.zeros((len(pairs), 2))
-        stretches[~is_comparable, 1] = 1
+        is_shared = ~is_comparable
+        stretches[is_shared, 1] = 1
         # The order within a pair follows the thresholds, and must not change the question.
         ordered = {
             index: sorted(pairs[index].tolist(), key=self._key) for index in np.flatnonzero(is_comparable).tolist()
@@ -112,12 +116,14 @@ class StoredClips:
             one, other = map(self._footage, ordered[index])
             if one is None or other is None:
                 return None
-            return {"stretches": find_overlap(one, other, may_be_cropped=may_be_cropped)}
+            overlap = find_overlap(one, other, may_be_cropped=may_be_cropped)
+            return {"stretches": overlap, "is_shared": overlap is not None or have_same_motion(one, other)}
 
         for index, answer in self._known_overlaps.answer(questions, compare_pair):
+            is_shared[index] = answer["is_shared"]
             if answer["stretches"]:
                 stretches[index] = answer["stretches"][ordered[index].index(pairs[index, 0])]
-        return stretches
+        return is_shared, stretches
 
     def _keep_sketch(self, text: str | None, num_frames: int) -> int:
         """Writes a sketch into the temporary file, and returns its offset; -1 if the text is none."""

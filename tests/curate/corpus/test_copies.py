@@ -114,6 +114,36 @@ def test_videos_that_share_a_few_frames_both_stay_in_one_split(tmp_path: Path) -
     assert len(set(split_keys(tmp_path).values())) == 1
 
 
+def with_logo(frames: np.ndarray) -> np.ndarray:
+    marked = frames.copy()
+    marked[:, 4:10, 128:138] = 255
+    return marked
+
+
+def graded(frames: np.ndarray) -> np.ndarray:
+    """Tints the top of each frame."""
+    tint = np.where(np.arange(HEIGHT)[:, None, None] < HEIGHT // 4, (60, -20, -60), 0)
+    return (frames + tint).clip(0, 255).astype(np.uint8)
+
+
+@pytest.mark.parametrize("edit", [with_logo, graded])
+def test_an_edited_copy_stays_in_the_split_of_its_original(edit, tmp_path: Path) -> None:
+    write_video(tmp_path, "original", take(0, 12))
+    write_video(tmp_path, "edited", edit(take(0, 14)[2:]))
+    write_video(tmp_path, "other take", edit(take(3, 12)))
+    assert dropped(str(tmp_path)) == {}
+    keys = split_keys(tmp_path)
+    assert keys["original"] == keys["edited"] != keys["other take"]
+
+
+def test_takes_under_the_same_changing_light_do_not_share_a_split(tmp_path: Path) -> None:
+    light = np.linspace(0, 1, 12)[:, None, None, None] * np.linspace(-100, 100, WIDTH)[:, None]
+    for name, angle in (("right", 0), ("left", 3)):
+        write_video(tmp_path, name, (take(angle, 12) / 4 + 96 + light * 0.9).astype(np.uint8))
+    dropped(str(tmp_path))
+    assert len(set(split_keys(tmp_path).values())) == 2
+
+
 @pytest.mark.parametrize(("large", "small"), ["ab", "ba"])
 def test_the_larger_source_stays_though_both_are_stored_at_one_size(large: str, small: str, tmp_path: Path) -> None:
     write_video(tmp_path, large, flight(0, 12), scale=2)
