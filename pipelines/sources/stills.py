@@ -4,14 +4,29 @@ import functools
 import itertools
 import os
 import re
+from typing import NamedTuple
 
-from ...annotate.datasets import reading
+import numpy as np
+
 from ...shared import files, tables
 from ...shared.errors import InputError
 from ...shared.video import SUFFIXES as VIDEO_SUFFIXES
+from ...shared.video import frame_folder
 
 _SAMPLES = 5
+_THUMBNAIL = (16, 12)
+_MAX_MISMATCH = 0.65
+"""Between neighboring frames of a video. Filmed ones have less than 0.25, and unrelated photographs about 1."""
+_NOISE = 200.0
+"""The variance, in squared gray levels, below which thumbnails are too plain to be called unrelated."""
 _ADVICE = "if they are the frames of one video, name their folder in a list"
+
+
+class _Preview(NamedTuple):
+    """The size of an image, and its gray thumbnail."""
+
+    size: tuple[int, ...]
+    gray: np.ndarray
 
 
 class Stills:
@@ -32,10 +47,13 @@ class Stills:
         try:
             if _have_caption_files(folder, images, names):
                 return f"stills with a caption each, which cannot be labeled; {_ADVICE}"
-            if _differ_in_size(folder, images):
-                return f"stills of different sizes, which cannot be labeled; {_ADVICE}"
+            pairs = _read_neighbors(folder, images)
         except InputError:  # cutting the folder says which image cannot be read
-            pass
+            return ""
+        if _differ_in_size([image for image, _ in pairs]):
+            return f"stills of different sizes, which cannot be labeled; {_ADVICE}"
+        if len(pairs) == _SAMPLES and np.median([_mismatch(*pair) for pair in pairs]) > _MAX_MISMATCH:
+            return f"stills of unrelated scenes, which cannot be labeled; {_ADVICE}"
         return ""
 
     def _belong_to_videos(self, folder: str, images: list[str]) -> bool:
@@ -49,7 +67,7 @@ def _stem(name: str) -> str:
 
 
 def _sample(names: list[str]) -> list[str]:
-    return list(dict.fromkeys(names[index * len(names) // _SAMPLES] for index in range(_SAMPLES)))
+    return list(dict.fromkeys(names[index * len(names) // _SAMPLES] for index in range(_SAMPLES) if names))
 
 
 def _list_video_stems(folder: str) -> set[str]:
@@ -66,7 +84,24 @@ def _have_caption_files(folder: str, images: list[str], names: list[str]) -> boo
     return len(re.findall(r"[^\W\d_]", text)) > 2 * len(re.findall(r"\d", text))
 
 
-def _differ_in_size(folder: str, images: list[str]) -> bool:
+def _read_neighbors(folder: str, images: list[str]) -> list[tuple[_Preview, _Preview]]:
+    """A few images from all over the folder, each with the one that follows it."""
+    following = dict(itertools.pairwise(images))
+    return [(_read_preview(folder, name), _read_preview(folder, following[name])) for name in _sample(images[:-1])]
+
+
+def _read_preview(folder: str, name: str) -> _Preview:
+    import cv2
+
+    rgb = frame_folder.read_image(files.join(folder, name))
+    return _Preview(rgb.shape[:2], cv2.resize(rgb, _THUMBNAIL, interpolation=cv2.INTER_AREA).mean(-1))
+
+
+def _differ_in_size(images: list[_Preview]) -> bool:
     """Whether the size changes more often than that of a recording, which may be turned once and back."""
-    sizes = [reading.pixels(files.join(folder, name)).shape[:2] for name in _sample(images)]
-    return sum(size != following for size, following in itertools.pairwise(sizes)) > 2
+    return sum(image.size != following.size for image, following in itertools.pairwise(images)) > 2
+
+
+def _mismatch(image: _Preview, other: _Preview) -> float:
+    """0 for images that differ only in brightness, and about 1 for unrelated ones."""
+    return float((image.gray - other.gray).var() / (image.gray.var() + other.gray.var() + _NOISE))

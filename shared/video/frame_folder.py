@@ -98,7 +98,11 @@ def read(folder: str, identity: str, number: int) -> UInt8[np.ndarray, "H W 3"]:
     if number >= len(names):
         raise InputError(f"{folder}: ends before frame {number}")
     heartbeat.move_on()
-    uri = files.join(folder, names[number])
+    return read_image(files.join(folder, names[number]))
+
+
+def read_image(uri: str) -> UInt8[np.ndarray, "H W 3"]:
+    """RGB of an image of any bit depth, upright. Raises InputError if the file is not an image."""
     if (rgb := bit_depth.decode_rgb(files.read_bytes(uri))) is None:
         raise InputError(f"{uri}: cannot be decoded, expected an image; replace or remove it")
     return rgb

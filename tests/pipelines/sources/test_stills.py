@@ -2,6 +2,7 @@
 
 from pathlib import Path
 
+import cv2
 import numpy as np
 import pytest
 
@@ -47,6 +48,19 @@ def test_images_of_many_sizes_are_stills(root: Path) -> None:
     for number in NUMBERS:
         drawing.image(root / "images" / f"{number}.png", TEXTURE[number:])
     assert set(listed(root, {})) == {"walk.mp4"}
+
+
+@pytest.mark.parametrize(
+    ("scenes", "contrast", "is_video"),
+    [((0, 1, 2, 3, 4, 5), 256, False), ((0, 0, 1, 1, 2, 2), 256, True), ((0, 1, 2, 3, 4, 5), 16, True)],
+    ids=["photographs", "a film with cuts", "noise at night"],
+)
+def test_unrelated_images_of_one_size_are_stills(scenes, contrast: int, is_video: bool, root: Path, caplog) -> None:
+    for number, scene in enumerate(scenes):
+        colors = np.random.default_rng(scene).integers(0, contrast, (6, 8, 3), np.uint8)
+        drawing.image(root / "images" / f"{number}.png", cv2.resize(colors, (64, 48)))
+    assert ("images" in listed(root, {})) == is_video
+    assert ("stills of unrelated scenes" in caplog.text) != is_video
 
 
 @pytest.mark.parametrize(
