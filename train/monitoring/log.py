@@ -27,6 +27,8 @@ logger = logging.getLogger(__name__)
 Record = dict[str, float | int | str]
 UPLOAD_SECONDS = 30.0
 """How often the logs of a run in a bucket are uploaded between checkpoints."""
+LINE_SECONDS = 60.0
+"""How often progress is printed where no bar can be redrawn, as in the log of a Slurm job."""
 _FILES = ("metrics.jsonl", "events.jsonl", "loss.png", "wandb-run", "tensorboard/*")
 SMOOTHING = 0.9
 GIF_PX = 640
@@ -72,6 +74,7 @@ class Log:
         self._drawn_bytes = -1
         self._trackers: list[_TensorBoard | _WandB] = []
         self._bar: Progress | None = None
+        self._line_due = time.monotonic() + LINE_SECONDS
         if not writes:
             return
         self._local = local_copy.fetch(run, _FILES)
@@ -137,8 +140,12 @@ class Log:
         self._events.flush()
 
     def step(self, step: int, text: str) -> None:
-        if self._bar is not None:
-            self._bar.update(self._task, completed=step, description=text)
+        if self._bar is None:
+            return
+        self._bar.update(self._task, completed=step, description=text)
+        if not self._bar.console.is_interactive and time.monotonic() >= self._line_due:
+            self._line_due = time.monotonic() + LINE_SECONDS
+            self._bar.console.print(self._bar)
 
     def draw(self) -> None:
         """Draws the losses so far, if there are new ones."""

@@ -2,8 +2,10 @@
 
 import io
 import json
+import re
 from contextlib import closing
 from importlib.util import find_spec
+from types import SimpleNamespace
 
 import cv2
 import numpy as np
@@ -159,3 +161,13 @@ def test_a_smoothed_curve_does_not_hang_on_its_first_value():
     assert _smooth((3.0,) * 500) == pytest.approx([3.0] * 500)
     ripple = tuple(1.0 + (-1) ** i * 0.5 for i in range(500))
     assert _smooth(ripple)[-1] == pytest.approx(1, abs=0.05)
+
+
+def test_progress_reaches_a_log_file_once_a_minute(tmp_path, monkeypatch, capsys):
+    clock = SimpleNamespace(monotonic=lambda: 25.0 * step)
+    monkeypatch.setattr("worldreel.train.monitoring.log.time", clock)
+    step = 0
+    with closing(Log(tmp_path, QUIET.changed(bar=True), first_step=0, last_step=9, writes=True)) as log:
+        for step in range(1, 8):
+            log.step(step, "decoder")
+        assert re.findall(r"decoder .* (\d)/9", capsys.readouterr().out) == ["3", "6"]
