@@ -152,7 +152,7 @@ class Logging(Config):
     wandb: str = ""
     """The Weights & Biases project to log to. If it is empty, W&B is not used."""
     bar: bool = True
-    """Show a progress bar."""
+    """Show a progress bar; without a terminal, print it once a minute."""
 
 
 class Validating(Config):
@@ -232,10 +232,13 @@ class TrainRecipe(Config):
 
     def of_phase(self, phase: Phase) -> "TrainRecipe":
         """The recipe with the batch of this phase. A micro-batch is at most that large."""
-        if phase.batch is None:
-            return self
-        parallel = self.parallel.changed(micro_batch=min(self.parallel.micro_batch, phase.batch))
-        return self.model_copy(update={"batch": phase.batch, "parallel": parallel})
+        batch = phase.batch or self.batch
+        parallel = self.parallel.changed(micro_batch=min(self.parallel.micro_batch, batch))
+        return self.model_copy(update={"batch": batch, "parallel": parallel})
+
+    @property
+    def largest_micro_batch(self) -> int:
+        return max(self.of_phase(phase).parallel.micro_batch for phase in self.phases)
 
     def num_samples(self, num_steps: int) -> int:
         """The number of samples in the first steps of the run."""

@@ -39,7 +39,7 @@ def of_step(recipe: TrainRecipe, models: Models, world: World) -> float:
     elif recipe.parallel.mode != "ddp":
         state = state / world.size
         gradients = gradients / world.size
-    encoding = _vae_peak(recipe, models, world.device, decodes=False) * recipe.parallel.micro_batch
+    encoding = _vae_peak(recipe, models, world.device, decodes=False) * recipe.largest_micro_batch
     absent = gradients if recipe.num_micro_batches(world.size) <= 1 else 0.0
     at_work = max(state - absent + max(activation_bytes(recipe, models), encoding), state)
     return frozen_bytes(recipe, models, world.device) + at_work
@@ -78,7 +78,7 @@ def activation_bytes(recipe: TrainRecipe, models: Models) -> float:
             models.config.decoder_config, size, checkpointing, models.base.channels, models.base.cell
         )
     by_phase = [sum(by_network.get(name, 0.0) for name in stages.networks([phase], models)) for phase in recipe.phases]
-    return max(by_phase) * recipe.parallel.micro_batch
+    return max(by_phase) * recipe.largest_micro_batch
 
 
 def decoder_activation_bytes(

@@ -64,7 +64,7 @@ def check_machine(recipe: TrainRecipe, num_ranks: int) -> None:
     check_trackers(recipe.logging)
     if recipe.adam.bits == 8 and find_spec("torchao") is None:
         raise InputError("adam.bits=8 needs the package torchao: pip install 'worldreel[float8]'")
-    check_shared_memory(recipe.reading, recipe.sizes, recipe.parallel.micro_batch)
+    check_shared_memory(recipe.reading, recipe.sizes, recipe.largest_micro_batch)
 
 
 def open_selection(
@@ -112,7 +112,8 @@ def check_sizes(recipe: TrainRecipe) -> None:
 def describe_left_out(recipe: TrainRecipe, selection: Selection, stream: Stream, models: Models) -> dict[str, str]:
     """Sentences about the clips that are unused or masked and the prompts that are cut, by the name of their event."""
     sentences = {"unused_clips": stream.describe_unused(), "partial_clips": stream.describe_partial()}
-    if isinstance(models.text, text_encoders.T5):  # otherwise `cache-text` has counted the long prompts
+    reads_prompts = "dit" in stages.networks(recipe.phases, models)
+    if reads_prompts and isinstance(models.text, text_encoders.T5):  # `cache-text` counts the long prompts of a cache
         first = list(itertools.islice(prompts.of_selection(selection, recipe), COUNTED_PROMPTS))
         said = sentences["long_prompts"] = prompts.describe_long(set(first), models.text.fits)
         if said and len(first) == COUNTED_PROMPTS:

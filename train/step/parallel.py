@@ -5,6 +5,7 @@ is FSDP2; replicas are its hybrid form with shards of one rank. Weights, gradien
 arithmetic is bfloat16.
 """
 
+import math
 import os
 import warnings
 from collections.abc import Callable, Iterable, Iterator
@@ -160,7 +161,8 @@ def check(recipe: TrainRecipe, world_size: int) -> None:
             )
         if share % micro_batch:
             raise InputError(
-                f"a rank's share of the batch is {share}, not a multiple of parallel.micro_batch={micro_batch}"
+                f"a rank's share of the batch is {share}, not a multiple of parallel.micro_batch={micro_batch}: "
+                f"set parallel.micro_batch={math.gcd(share, micro_batch)}"
             )
 
 

@@ -28,7 +28,6 @@ OURS = {
     "hf://USER/NAME": "published",
     "USER/NAME new …": "published made --image first.png --steps 1",
     "--recipe paper": "--recipe tiny",
-    "--recipe decoder": "--recipe decoder --set parallel.micro_batch=1",  # the test trains with a batch of one
     "--address head:6379": "",  # `test_ranks` has a cluster
     "curate out": "curate out --set keep=flag",
     "cache-text out": "cache-text --recipe tiny out",

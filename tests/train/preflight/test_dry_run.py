@@ -48,3 +48,8 @@ def test_rooms_are_counted_before_they_are_rendered(tmp_path):
 def test_a_run_that_was_begun_is_looked_at(trained):
     said = refusal("train", trained / "data", trained / "run", "--dry-run", "--set", "batch=6")
     assert "was trained with batch=" in said
+
+
+@pytest.mark.slow
+def test_long_prompts_do_not_concern_a_decoder(root):
+    assert "too long" not in dry_run.report(ranks.recipe(phases=ranks.BASE.phases[1:2]), str(root), "run", 1)

@@ -361,8 +361,10 @@ def test_half_precision_masters_are_refused():
 def test_batches_that_ranks_cannot_share_are_refused():
     with pytest.raises(InputError, match="batch is 2, which does not divide among 3 ranks"):
         parallel.check(ranks.BASE, 3)
-    with pytest.raises(InputError, match=r"share of the batch is 1, not a multiple of parallel\.micro_batch=4"):
-        parallel.check(ranks.recipe(parallel=Parallel(micro_batch=4)), 2)
+    with pytest.raises(
+        InputError, match=r"is 6, not a multiple of parallel\.micro_batch=4: set parallel\.micro_batch=2"
+    ):
+        parallel.check(ranks.recipe(batch=12, parallel=Parallel(micro_batch=4)), 2)
     with pytest.raises(InputError, match=r"parallel\.sequence_parallel is 2, which does not divide 3 ranks"):
         parallel.check(ranks.recipe(parallel=Parallel(sequence_parallel=2)), 3)
     with pytest.raises(ValueError, match=r"with compile=true was never tried: set parallel\.compile=false"):
