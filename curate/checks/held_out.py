@@ -1,4 +1,8 @@
-"""Estimates the error of the depth that was stored from a network, by frames that this depth was not made from."""
+"""Estimates the error of the depth that was stored from a network, by how well one frame predicts another.
+
+The parallax is no independent witness: the flow that measures it has also corrected the stored depth. So the difference between
+the network's own frames has a threshold too.
+"""
 
 import math
 from typing import TYPE_CHECKING, ClassVar

@@ -45,7 +45,7 @@ class Summary:
     partial: int = 0
     """Clips that are not kept, but whose trusted labels a trainer may use."""
     with_kept_frames: int = 0
-    """The number of clips that are usable in part and have a stretch in which all labels are trusted."""
+    """The number of clips that are usable in part and have a stretch in which no check fails."""
     main_reasons: Counter[str] = field(default_factory=Counter)
     """Check or other gate -> annotated clips that are not kept, and whose first reason it is."""
     kept_frames: Counter[float] = field(default_factory=Counter)
@@ -132,7 +132,7 @@ class Summary:
         if rest := sum(number for _, number in reasons[MOST_REASONS:]):
             lines += [f"  {rest} not kept for other reasons, which --verbose counts"]
         if self.partial:
-            stretches = f", {self.with_kept_frames} with a stretch in which all labels are trusted"
+            stretches = f", {self.with_kept_frames} with a stretch in which no check fails"
             lines += [
                 f"{self.partial} of those not kept are usable in part{stretches if self.with_kept_frames else ''}"
             ]

@@ -142,7 +142,9 @@ def trust_words(selected: Mapping[str, Any]) -> str:
             labels_by_frames.setdefault(frames, []).append(label)
     in_part = [f"{label_words(labels)} in frames {frames}" for frames, labels in labels_by_frames.items()]
     if selected.get("doubted_instances") and "scene_flow" in selected["trusted"]:
-        in_part.append(f"no scene flow of the instances {', '.join(map(str, selected['doubted_instances']))}")
+        instances = selected["doubted_instances"]
+        noun = "instance" if len(instances) == 1 else "instances"
+        in_part.append(f"scene flow of {noun} {', '.join(map(str, instances))} only across the viewing ray")
     if selected.get("across_frames") and not selected["trusted_frames"]["scene_flow"]:
         in_part.append("scene flow only across the viewing ray")
     return "; ".join([label_words(selected["trusted"]), *in_part])

@@ -283,7 +283,7 @@ def test_an_out_named_data_mixes_with_rooms(small, tmp_path, monkeypatch):
     Path("my.yaml").write_bytes(config.save(quick(("generator", 1), mixture={"data": 1, "rooms": 3})))
     said = worldreel("train", "data", "rooms:1", "mixed", "--recipe", "my.yaml", "--dry-run")
     assert "25 % from 6 clips of data" in said
-    assert "75 % from 1 clips of rooms" in said
+    assert "75 % from 1 clip of rooms" in said
 
 
 def test_several_outs_get_their_shares(small, root, tmp_path):

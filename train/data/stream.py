@@ -221,7 +221,7 @@ class Stream:
         """Each dataset, with its share of the samples and its number of clips."""
         total = sum(self._shares.values())
         return ", ".join(
-            f"{100 * self._shares.get(name, 0) / total:.3g} % from {count:,.0f} clips of {name}"
+            f"{100 * self._shares.get(name, 0) / total:.3g} % from {count:,.0f} clip{'' if count == 1 else 's'} of {name}"
             for name, count in _by_dataset(self._counts).items()
         )
 

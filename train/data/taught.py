@@ -78,7 +78,8 @@ def _share(counts: Counter[str], fate: str = REACHED) -> str:
 
 
 def _largest_cause(counts: Counter[str]) -> str:
-    causes = [cause for cause, count in counts.most_common() if count and cause != REACHED]
+    rounds_to_zero = 0.005 * counts.total()
+    causes = [cause for cause, count in counts.most_common() if count > rounds_to_zero and cause != REACHED]
     return f"{causes[0]} ({_share(counts, causes[0])})" if causes else ""
 
 

@@ -58,7 +58,7 @@ def test_a_small_wrong_instance_costs_only_its_own_scene_flow(tmp_path: Path) ->
     assert 10 < (truth.motion.instances == 2).sum((1, 2)).max() < 0.01 * truth.rgb[0, ..., 0].size
     row = curated(tmp_path, receding(truth, 2))
     assert (row["keep"], row["doubted_instances"]) == (True, [2])
-    assert "no scene flow of the instances 2" in explain(str(tmp_path), truth.id, ALL)
+    assert "scene flow of instance 2 only across the viewing ray" in explain(str(tmp_path), truth.id, ALL)
 
     expected = truth.motion.instances != 2
     (clip,) = worldreel.read_clips(tmp_path, kept=True)
