@@ -1,6 +1,8 @@
 """An option for speed or memory never changes what the model is: each is followed from `train` to plain diffusers."""
 
 import shutil
+import subprocess
+import sys
 from functools import partial
 from pathlib import Path
 
@@ -40,9 +42,20 @@ def in_diffusers(model: Path) -> np.ndarray:
     return pipeline(image=image, prompt=PROMPT, generator=noise, output_type="np", **size).frames[0]
 
 
+def train_on_ranks(recipe: TrainRecipe, data: Path, folder: Path) -> None:
+    (folder / "recipe.yaml").write_bytes(config.save(recipe))
+    programs = Path(sys.executable).parent
+    launcher = [programs / "torchrun", "--standalone", f"--nproc-per-node={recipe.parallel.sequence_parallel}"]
+    command = [programs / "worldreel", "train", data, folder / "run", "--recipe", folder / "recipe.yaml"]
+    subprocess.run([*launcher, "--local-addr=127.0.0.1", *command], check=True)
+
+
 def follow(recipe: TrainRecipe, data: Path, folder: Path) -> None:
     """Trains, deletes every cache, publishes, and generates from what was published."""
-    train(recipe, data, folder / "run")
+    if recipe.parallel.sequence_parallel == 1:
+        train(recipe, data, folder / "run")
+    else:
+        train_on_ranks(recipe, data, folder)
     shutil.rmtree(folder / "scratch", ignore_errors=True)
     published = folder / "published"
     worldreel("publish", folder / "run", published)
@@ -73,6 +86,7 @@ def plain(once, small) -> Path:
         (["adam.bits=8"], False),
         (["parallel.offload=true"], True),
         (["parallel.activation_checkpointing=full"], True),
+        pytest.param(["parallel.sequence_parallel=2"], False, marks=pytest.mark.release),
     ],
     ids=str,
 )
