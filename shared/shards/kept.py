@@ -138,14 +138,17 @@ def longest_stretch(row: Mapping[str, Any]) -> Frames | None:
 
 def withholds_motion(row: Mapping[str, Any]) -> bool:
     """Whether the kept frames have trusted masks, but the scene flow of their objects is not trusted."""
-    labels = _kept_doubts(row).labels
+    labels = untrusted_in(row, _kept_frames(row))
     return "scene_flow" in labels and "dynamic" not in labels
+
+
+def _kept_frames(row: Mapping[str, Any]) -> Frames:
+    return longest_stretch(row) or Frames(0, row["num_frames"] - 1)
 
 
 def _kept_doubts(row: Mapping[str, Any]) -> Doubts:
     """All that is said against a row's longest stretch of kept frames. The row's `pixels` is the pixel filter."""
-    frames = longest_stretch(row) or Frames(0, row["num_frames"] - 1)
-    return doubts_in(row, frames, PixelFilter.model_validate(row.get("pixels", {})))
+    return doubts_in(row, _kept_frames(row), PixelFilter.model_validate(row.get("pixels", {})))
 
 
 def instance_parts(doubted: Sequence[int] | None, parts: Collection[str]) -> set[str]:

@@ -58,10 +58,7 @@ FRAMES = pa.list_(pa.struct([("first", pa.int32()), ("last", pa.int32())]))
 
 TRUST = pa.schema(
     [
-        (
-            "trusted",
-            pa.list_(pa.string()),
-        ),  # of LABELS, those that the clip has and that are neither rejected nor withheld
+        ("trusted", pa.list_(pa.string())),  # the clip's LABELS that are neither rejected nor withheld
         ("partial_weight", pa.float32()),  # `weight` of a clip that is not kept only for doubtful labels; otherwise 0
         ("quality", pa.float32()),  # from 0 to 1, higher is better
         ("trusted_frames", pa.struct([(label, FRAMES) for label in LABELS])),  # null for a label that the clip lacks

@@ -6,7 +6,6 @@ The answers are kept in the run's record, because data and earlier runs may be c
 import re
 from collections import Counter, defaultdict
 from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from ...shared import config, files, shards
@@ -24,8 +23,6 @@ from .record import Ancestry, EarlierRun, LicensedClips, Record
 
 Terms = tuple[str, tuple[str, ...]]
 """The licence of a clip's pixels, and those of its annotators."""
-
-_READ_AT_ONCE = 32
 
 
 def remember(done: Record, outs: Sequence[str]) -> None:
@@ -113,12 +110,11 @@ def _count_terms(out: str, partial_clips: bool) -> Counter[Terms]:
     for batch in iter_row_groups(out, ["clip_id", "shard", *WEIGHTING]):
         used = batch.filter(sampling_weights(batch, partial_clips) > 0)
         for shard, clip_id in zip(used["shard"].to_pylist(), used["clip_id"].to_pylist()):
-            drawn[shard].add(clip_id)
+            drawn[files.join(out, shard)].add(clip_id)
 
     def count(shard: str) -> Counter[Terms]:
-        (index,) = shards.iter_index(files.join(out, shard), ["clip_id", "licence", "annotator_licences"])
+        (index,) = shards.iter_index(shard, ["clip_id", "licence", "annotator_licences"])
         rows = (row for row in index.to_pylist() if row["clip_id"] in drawn[shard])
         return Counter((row["licence"] or "", tuple(row["annotator_licences"] or ())) for row in rows)
 
-    with ThreadPoolExecutor(_READ_AT_ONCE) as readers:
-        return sum(readers.map(count, drawn), Counter[Terms]())
+    return sum(files.for_each(count, drawn), Counter[Terms]())
