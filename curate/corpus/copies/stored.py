@@ -100,7 +100,7 @@ class StoredClips:
         A stretch is its start and end as shares of the clip, or 0 and 0.
         A clip that cannot be read shares nothing. If one was stored without frames, the proposal of the pair decides.
         """
-        is_comparable = self.has_frames[pairs].all(axis=1)
+        is_comparable = self.has_frames[pairs[:, 0]] & self.has_frames[pairs[:, 1]]
         stretches = np.zeros((len(pairs), 2))
         is_shared = ~is_comparable
         stretches[is_shared, 1] = 1
