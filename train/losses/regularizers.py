@@ -91,8 +91,8 @@ def sample_frames(
 
 def select(values: Tensor, frames: Int64[Tensor, "B N"]) -> Tensor:
     """`B K ...` -> `B N ...`: the chosen frames of each sample."""
-    rows = torch.arange(len(values), device=values.device)[:, None]
-    return values[rows, frames]
+    # The gradient of `values[rows, frames]` is summed in the order in which CPU threads arrive, so no two runs would be equal.
+    return torch.stack([sample.index_select(0, chosen) for sample, chosen in zip(values, frames)])
 
 
 def _static_and_visible(
