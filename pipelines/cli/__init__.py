@@ -27,6 +27,8 @@ def main() -> None:
     """
     status = 1
     os.environ["PYTHONSAFEPATH"] = "1"  # no process that we start imports a `random.py` from the working directory
+    # torch's threads spin while they wait. If another program takes one core, that slows small networks tenfold.
+    os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")
 
     def exit_at_once() -> None:
         with suppress(OSError):
