@@ -38,23 +38,22 @@ TINY = TrainRecipe(
         Phase(stage=Joint(), steps=10, learning_rate=3e-4),
     ),
     adam=Adam(warmup_steps=5),
-    reading=Reading(workers=0),
+    reading=Reading(workers=0, memory_gb=2),
     parallel=Parallel(activation_checkpointing="none"),
     checkpoints=Saving(every=25, keep=2),
     logging=Logging(every=1, validate_every=0, tensorboard=False),
 )
-"""Every stage in a minute or two on a laptop's CPU, from random weights. It shows that all parts work, and learns nothing."""
+"""A few steps of every stage on a CPU, from random weights. It shows that all parts work, and learns nothing."""
 
 DECODER = TINY.changed(
     splits=("train",),
     partial_clips=True,
     phases=(Phase(stage=Decoder(), steps=400, learning_rate=4e-3, cooldown=0.5, optimizer="muon"),),
-    reading=Reading(workers=0, memory_gb=2),
     parallel=Parallel(micro_batch=2, activation_checkpointing="none"),
     checkpoints=Saving(every=200, keep=1),
     logging=Logging(every=10, validate_every=0, tensorboard=False),
 )
-"""Only the tiny decoder, which visibly fits a few clips in a minute or two on a CPU. Its model generates nothing."""
+"""Only the tiny decoder, which visibly fits a few clips on a CPU. Its model generates nothing."""
 
 SMALL = TrainRecipe(
     batch=2,
@@ -71,7 +70,7 @@ SMALL = TrainRecipe(
     checkpoints=Saving(every=250, keep=1),
     logging=Logging(every=50, validate_every=0, tensorboard=False),
 )
-"""Small models that do learn from random weights, in minutes on a CPU: to compare ways of training, not to generate clips."""
+"""Small models that do learn from random weights on a CPU: to compare ways of training, not to generate clips."""
 
 MEDIUM = TrainRecipe(
     batch=16,
@@ -88,7 +87,7 @@ MEDIUM = TrainRecipe(
     checkpoints=Saving(every=1000, keep=1),
     logging=Logging(every=20, validate_every=0, tensorboard=False, bar=False),
 )
-"""Random weights for one GPU and a few hundred clips that fit in its memory: a minute or two for each stage."""
+"""Random weights for one GPU and a few hundred clips that fit in its memory."""
 
 ROOMS_TEXT = TextConfig(length=16, width=160, skipped=("a", "an", "the", "to", "and"), dtype="float32")
 
@@ -140,8 +139,7 @@ SHIPPED = TrainRecipe(
     logging=Logging(every=25, validate_every=0, tensorboard=False),
     latent_cache="latents",
 )
-"""The model that ships, from random weights: its VAE, then the paper's three stages. It takes 2.5 hours on one CPU core, in
-bfloat16."""
+"""The model that ships, from random weights: its VAE, then the paper's three stages."""
 
 ROOMS_VAE = TrainRecipe(
     batch=8,
@@ -154,7 +152,7 @@ ROOMS_VAE = TrainRecipe(
     checkpoints=Saving(every=500, keep=2),
     logging=Logging(every=20, validate_every=0, tensorboard=False, bar=False),
 )
-"""A video VAE for rooms, in ten minutes on one CPU core."""
+"""A video VAE for rooms, small enough for one CPU core."""
 
 ROOMS = TrainRecipe(
     batch=32,
