@@ -25,7 +25,8 @@ limbs can go there and back."""
 _OTHER_MOMENTS = 0.1
 """Clips were sampled at other moments if their moving pixels differ by more than this share of the change from frame to frame."""
 _MIN_DETAIL_CORRELATION = 0.7
-"""Between the moving details of one recording. Filmed copies with a logo or subtitles have over 0.8, and other takes under 0.1."""
+"""Between the moving details of one recording. Filmed copies with a logo or subtitles have over 0.8. Other takes reach it only
+if a machine repeats its motion."""
 _DETAIL_NOISE = 0.05
 """The variance of details, in squared gray levels, that is no evidence of motion."""
 _BLUR_SIGMA = 0.8
