@@ -47,13 +47,13 @@ class Stills:
         try:
             if _have_caption_files(folder, images, names):
                 return f"stills with a caption each, which cannot be labeled; {_ADVICE}"
-            pairs = _read_neighbors(folder, images)
+            previews = {name: _read_preview(folder, name) for name in _sample(images)}
+            if _differ_in_size(list(previews.values())):
+                return f"stills of different sizes, which cannot be labeled; {_ADVICE}"
+            if _are_unrelated(folder, images, previews):
+                return f"stills of unrelated scenes, which cannot be labeled; {_ADVICE}"
         except InputError:  # cutting the folder says which image cannot be read
-            return ""
-        if _differ_in_size([image for image, _ in pairs]):
-            return f"stills of different sizes, which cannot be labeled; {_ADVICE}"
-        if len(pairs) == _SAMPLES and np.median([_mismatch(*pair) for pair in pairs]) > _MAX_MISMATCH:
-            return f"stills of unrelated scenes, which cannot be labeled; {_ADVICE}"
+            pass
         return ""
 
     def _belong_to_videos(self, folder: str, images: list[str]) -> bool:
@@ -67,7 +67,7 @@ def _stem(name: str) -> str:
 
 
 def _sample(names: list[str]) -> list[str]:
-    return list(dict.fromkeys(names[index * len(names) // _SAMPLES] for index in range(_SAMPLES) if names))
+    return list(dict.fromkeys(names[index * len(names) // _SAMPLES] for index in range(_SAMPLES)))
 
 
 def _list_video_stems(folder: str) -> set[str]:
@@ -84,10 +84,14 @@ def _have_caption_files(folder: str, images: list[str], names: list[str]) -> boo
     return len(re.findall(r"[^\W\d_]", text)) > 2 * len(re.findall(r"\d", text))
 
 
-def _read_neighbors(folder: str, images: list[str]) -> list[tuple[_Preview, _Preview]]:
-    """A few images from all over the folder, each with the one that follows it."""
-    following = dict(itertools.pairwise(images))
-    return [(_read_preview(folder, name), _read_preview(folder, following[name])) for name in _sample(images[:-1])]
+def _are_unrelated(folder: str, images: list[str], previews: dict[str, _Preview]) -> bool:
+    """Whether most sampled images show another scene than the next one of their sequence."""
+    mismatches = [
+        _mismatch(previews[name], _read_preview(folder, following))
+        for name, following in itertools.pairwise(images)
+        if name in previews and frame_folder.pattern(name) == frame_folder.pattern(following)
+    ]
+    return len(mismatches) == _SAMPLES and bool(np.median(mismatches) > _MAX_MISMATCH)
 
 
 def _read_preview(folder: str, name: str) -> _Preview:

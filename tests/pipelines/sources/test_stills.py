@@ -76,3 +76,17 @@ def test_frames_beside_other_files_are_announced_as_a_video_without_a_caption(
 ) -> None:
     assert listed(root, texts)["images"] == ""
     assert f"1 folder of numbered images, each read as one video: {root}/images" in caplog.text
+
+
+def test_four_images_of_four_sizes_are_stills(root: Path) -> None:
+    for number in range(4):
+        drawing.image(root / "few" / f"{number}.png", TEXTURE[number:])
+    assert "few" not in listed(root, {})
+
+
+def test_the_frames_of_two_cameras_in_one_folder_are_not_called_stills(root: Path) -> None:
+    colors = cv2.resize(TEXTURE[:6, :8], (64, 48))
+    for number in NUMBERS:
+        drawing.image(root / "rig" / f"{number}_front.png", colors)
+        drawing.image(root / "rig" / f"{number}_rear.png", 255 - colors)
+    assert "rig" in listed(root, {})
