@@ -110,11 +110,12 @@ def _count_terms(out: str, partial_clips: bool) -> Counter[Terms]:
     for batch in iter_row_groups(out, ["clip_id", "shard", *WEIGHTING]):
         used = batch.filter(sampling_weights(batch, partial_clips) > 0)
         for shard, clip_id in zip(used["shard"].to_pylist(), used["clip_id"].to_pylist()):
-            drawn[files.join(out, shard)].add(clip_id)
+            drawn[shard].add(clip_id)
+    by_uri = {files.join(out, shard): clip_ids for shard, clip_ids in drawn.items()}
 
     def count(shard: str) -> Counter[Terms]:
         (index,) = shards.iter_index(shard, ["clip_id", "licence", "annotator_licences"])
-        rows = (row for row in index.to_pylist() if row["clip_id"] in drawn[shard])
+        rows = (row for row in index.to_pylist() if row["clip_id"] in by_uri[shard])
         return Counter((row["licence"] or "", tuple(row["annotator_licences"] or ())) for row in rows)
 
-    return sum(files.for_each(count, drawn), Counter[Terms]())
+    return sum(files.for_each(count, by_uri), Counter[Terms]())
