@@ -14,12 +14,13 @@ import cv2
 import pytest
 import torch
 
-from tests.support import type_checks
+from tests.support import ray_home, type_checks
 from tests.support.servers import minio
 
 torch.set_num_threads(1)
 cv2.setNumThreads(1)
 type_checks.install()
+ray_home.enter()
 # only a loss of power shows whether a file has reached the disk, and syncing takes a third of the time of a small run
 os.fsync = lambda fd: None
 # Ray reads its token once a process, and writes one where there is none: all tests of a process have to share one

@@ -36,6 +36,7 @@ _RAY = {
 _BOOT = """
 cd $1; mount -t tmpfs tmpfs /tmp; mkdir -p $1; mount --no-canonicalize --bind . $1  # the checkout may be in /tmp
 mount -t tmpfs -o size=1g tmpfs /dev/shm; mkdir /tmp/home
+echo {} > /tmp/home/ray_bootstrap_config.yaml  # see tests/support/ray_home.py
 hostname $0; ip link set lo up; echo up
 while sleep 1000; do :; done"""
 

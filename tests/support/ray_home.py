@@ -1,0 +1,20 @@
+"""A home folder in which the head of a Ray cluster contacts no other machine.
+
+A head asks the metadata addresses of three clouds where it runs, even if usage reports are off. Only a cluster's
+configuration in the home folder prevents that.
+"""
+
+import atexit
+import os
+import shutil
+import tempfile
+from pathlib import Path
+
+
+def enter() -> None:
+    """Gives this process and its children such a home folder. Downloaded networks are still found in the user's own."""
+    os.environ.setdefault("HF_HOME", str(Path.home() / ".cache" / "huggingface"))
+    home = tempfile.mkdtemp(prefix="home-")
+    atexit.register(shutil.rmtree, home, ignore_errors=True)
+    Path(home, "ray_bootstrap_config.yaml").write_text("{}\n")
+    os.environ["HOME"] = home
