@@ -6,7 +6,6 @@ model: a `FlowModel` for flow, an `Annotate` for everything else. It runs once i
 `annotate/cameras`; recipes find it there by its `kind`.
 """
 
-from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Annotated, Any, ClassVar, Protocol, runtime_checkable
 
@@ -30,13 +29,12 @@ class PairFlow:
     uncertainty: Float32[np.ndarray, "N H W"] | None = None
 
 
-Start = Callable[[int, int], Float32[np.ndarray, "H W 2"] | None]
-"""Gives an initial flow between two frames, by chaining the flows of the frames between; None if there are none."""
-
-
 @runtime_checkable
 class FlowModel(Protocol):
-    """A loaded flow annotator. It takes any pairs of frames of one clip in one call, so that it can share work between them."""
+    """A loaded flow annotator. It gets all pairs of adjacent frames of a clip in one call, so that it can share work.
+
+    The flow model that a stage is given takes any pairs.
+    """
 
     source: str
 

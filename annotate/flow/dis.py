@@ -1,6 +1,7 @@
 """OpenCV's dense inverse search: optical flow without weights, in hundredths of a second (Kroeger et al., ECCV 2016)."""
 
 import math
+from collections.abc import Sequence
 from typing import Annotated, Any, ClassVar, Literal
 
 import numpy as np
@@ -8,13 +9,14 @@ from jaxtyping import Float32, Int64, UInt8
 from pydantic import Field
 
 from ...shared.errors import InputError
-from ..annotator import Annotator, FlowModel, PairFlow, Start
+from ..annotator import Annotator, FlowModel, PairFlow
 
 
 class Dis(Annotator):
     """Optical flow by dense inverse search (DIS), on the CPU."""
 
     kind: Literal["dis"] = "dis"
+    version: ClassVar[int] = 2
     skip_smoke_test: ClassVar[bool] = True
     finest_scale: Annotated[int, Field(ge=0, le=5)] = 0
     """The finest pyramid level searched; flow is upsampled from 1/2^this of the size. 1 takes half the time, with a third
@@ -29,16 +31,14 @@ class Dis(Annotator):
     """Number of OpenCV threads per worker. More than one may change the last bits of the result."""
 
     def load(self) -> FlowModel:
-        return _Loaded(self)
+        import cv2
+
+        cv2.setNumThreads(self.threads)
+        return DisFlow(self)
 
 
 _PATCH_PX = 8
 """The patch size. A pyramid level with a shorter side crashes OpenCV, not always with an exception."""
-
-
-DRIFT_PX = 1.0
-"""The largest distance of a match from the initial flow, times the square root of the frame gap. A farther match is taken for the
-next tile of a repeated texture, and rejected."""
 
 
 class Search:
@@ -90,30 +90,26 @@ class Search:
         return dis
 
 
-class _Loaded:
+class DisFlow:
+    """DIS as a `FlowModel`. It can also refine a given flow."""
+
     source = "dis"
-    takes_start = True
 
     def __init__(self, config: Dis) -> None:
-        import cv2
-
-        cv2.setNumThreads(config.threads)
         self._search = Search(config.finest_scale, config.patch_stride, config.descents, config.refinements)
 
     def __call__(
-        self, rgb: UInt8[np.ndarray, "T H W 3"], pairs: Int64[np.ndarray, "N 2"], start: Start | None = None
+        self,
+        rgb: UInt8[np.ndarray, "T H W 3"],
+        pairs: Int64[np.ndarray, "N 2"],
+        start: Sequence[np.ndarray] | None = None,
     ) -> PairFlow:
+        """`start` has an initial flow for each pair."""
         import cv2
 
         gray = {t: cv2.cvtColor(rgb[t], cv2.COLOR_RGB2GRAY) for t in np.unique(pairs).tolist()}
         flow = np.empty((len(pairs), *rgb.shape[1:3], 2), np.float32)
-        for out, (first, second) in zip(flow, pairs.tolist()):
-            guess = start and start(first, second)
-            if guess is None:
-                out[...] = self._search(gray[first], gray[second])
-                continue
-            out[...] = self._search(gray[first], gray[second], guess.copy())
-            u, v = np.moveaxis(out - guess, -1, 0)
-            drifted = u * u + v * v > DRIFT_PX**2 * abs(second - first)
-            cv2.copyTo(guess, drifted.view(np.uint8), out)
+        for index, (first, second) in enumerate(pairs.tolist()):
+            initial = None if start is None else start[index].copy()
+            flow[index] = self._search(gray[first], gray[second], initial)
         return PairFlow(flow=flow)

@@ -4,7 +4,7 @@ import numpy as np
 from jaxtyping import Int64, UInt8
 
 from ...shared.process.clock import in_network
-from ..annotator import FlowModel, PairFlow, Start
+from ..annotator import FlowModel, PairFlow
 from ..networks.batches import in_batches
 
 
@@ -14,13 +14,12 @@ class RetryingFlow:
     def __init__(self, model: FlowModel) -> None:
         self._model = model
         self.source = model.source
-        self.takes_start = getattr(model, "takes_start", False)
 
-    def __call__(self, rgb: UInt8[np.ndarray, "T H W 3"], pairs: Int64[np.ndarray, "N 2"], *start: Start) -> PairFlow:
+    def __call__(self, rgb: UInt8[np.ndarray, "T H W 3"], pairs: Int64[np.ndarray, "N 2"]) -> PairFlow:
         with in_network():
-            parts = in_batches(lambda some: self._model(rgb, pairs[some], *start), len(pairs), len(pairs))
+            parts = in_batches(lambda some: self._model(rgb, pairs[some]), len(pairs), len(pairs))
         if len(parts) <= 1:
-            return parts[0] if parts else self._model(rgb, pairs, *start)
+            return parts[0] if parts else self._model(rgb, pairs)
         known = [part.uncertainty for part in parts if part.uncertainty is not None]
         uncertainty = np.concatenate(known) if known else None
         return PairFlow(flow=np.concatenate([part.flow for part in parts]), uncertainty=uncertainty)

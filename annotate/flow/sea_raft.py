@@ -8,6 +8,7 @@ from pydantic import Field
 
 from ...shared.config import FREE, RECORDED
 from ..annotator import Annotator, FlowModel, PairFlow
+from ..networks.cache import cached
 from ..networks.sharing import shareable
 from ..networks.weights import Network, device_of, get
 
@@ -23,6 +24,7 @@ class SeaRaft(Annotator):
     """Optical flow by SEA-RAFT (arXiv 2405.14793), with the official weights."""
 
     licence: ClassVar[str] = "BSD-3-Clause"
+    version: ClassVar[int] = 2
     accept_licence: ClassVar[bool] = True
     saves_memory: ClassVar[str] = "lower flow.max_volume_mib"
 
@@ -85,6 +87,7 @@ class Loaded:
         from .sea_raft_video import VideoFlow
 
         self.source = f"sea-raft-{config.variant.lower()}"
+        self._name = str(config.label_options())
         self._scale = config.scale
         self._device = device_of(config.gpus)
         self._video = VideoFlow(
@@ -97,6 +100,10 @@ class Loaded:
 
     def __call__(self, rgb: UInt8[np.ndarray, "T H W 3"], pairs: Int64[np.ndarray, "N 2"]) -> PairFlow:
         """Flow in pixels of `rgb`, with its uncertainty. Raises ValueError for a pair outside the clip."""
+        flow, uncertainty = cached(self._name, [rgb, pairs], lambda: self._predict(rgb, pairs))
+        return PairFlow(flow=flow, uncertainty=uncertainty)
+
+    def _predict(self, rgb: UInt8[np.ndarray, "T H W 3"], pairs: Int64[np.ndarray, "N 2"]) -> list[np.ndarray]:
         import torch
 
         from ..networks.sea_raft import smallest_scale, uncertainty
@@ -116,4 +123,4 @@ class Loaded:
                 uncertain[position].copy_(spread, non_blocking=True)
         if on_gpu:
             torch.cuda.synchronize()
-        return PairFlow(flow=flow.numpy(), uncertainty=uncertain.numpy())
+        return [flow.numpy(), uncertain.numpy()]

@@ -15,7 +15,7 @@ import numpy as np
 from jaxtyping import Float32
 
 from ...shared.clip import Flow
-from .pairs import read, reduced_field
+from .fields import read, reduced_field
 
 Coordinates = tuple[Float32[np.ndarray, "_ _"], Float32[np.ndarray, "_ _"]]
 """Pixel coordinates: an array of columns u, and one of rows v."""

@@ -17,7 +17,7 @@ from ...shared.clip import Clip, Flow
 from ...shared.geometry.nearest import box_of
 from ...shared.geometry.solver import cauchy_weight
 from ..flow import warping
-from ..flow.pairs import read
+from ..flow.fields import read
 from .segmenter import Segment
 
 NUM_PIXELS = 240 * 384

@@ -36,10 +36,11 @@ def _with_proofs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     ("change", "is_right"),
     [
         (lambda flow: flow, True),
-        (lambda flow: flow + 1, True),
+        (lambda flow: flow + 0.5, True),
         (np.zeros_like, False),
         (np.negative, False),
-        (lambda flow: flow / 2, False),
+        (lambda flow: 0.7 * flow, False),
+        (lambda flow: 1.3 * flow, False),
         (lambda flow: flow[..., ::-1], False),
         (lambda flow: flow * np.nan, False),
     ],

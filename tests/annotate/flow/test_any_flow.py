@@ -7,14 +7,15 @@ import numpy as np
 import pytest
 
 from tests.support import scene
+from tests.support.curation import judge
 from tests.support.labeling import label
 from tests.support.networks import filling
-from worldreel.annotate.annotator import FlowModel, PairFlow, Start
-from worldreel.annotate.cameras.flags import IN_DOUBT, WITHOUT_PARALLAX
+from worldreel.annotate.annotator import FlowModel, PairFlow
 from worldreel.annotate.flow.dis import Dis
 from worldreel.annotate.flow.sea_raft import Loaded, SeaRaft
 from worldreel.annotate.networks import sea_raft
 from worldreel.annotate.networks.sea_raft import SeaRAFT
+from worldreel.curate import measure
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.config.store import Store
 from worldreel.shared.shards import members
@@ -29,23 +30,16 @@ FLAGS = {
 
 
 class Counting:
-    """A model that notes what it is asked for at full size."""
+    """A model that notes what it is asked for."""
 
-    source = "dis"
-    takes_start = True
-
-    def __init__(self, width: int) -> None:
-        self._model = Dis().load()
-        self._width = width
+    def __init__(self, model: FlowModel) -> None:
+        self._model = model
+        self.source = model.source
         self.asked: list[tuple[int, int]] = []
 
-    def __call__(self, rgb: np.ndarray, pairs: np.ndarray, *start: Start) -> PairFlow:
-        if rgb.shape[2] == self._width:
-            self.asked += [(i, j) for i, j in pairs.tolist()]
-        return self._model(rgb, pairs, *start)
-
-
-dis = Counting(width=160)
+    def __call__(self, rgb: np.ndarray, pairs: np.ndarray) -> PairFlow:
+        self.asked += [(i, j) for i, j in pairs.tolist()]
+        return self._model(rgb, pairs)
 
 
 def labeled(model: FlowModel) -> AnnotatedClip:
@@ -63,7 +57,7 @@ def pair() -> tuple[AnnotatedClip, AnnotatedClip]:
     with patch.dict(sea_raft.BLOCKS, S=(1, 1, 1)), patch.dict(sea_raft.ITERATIONS, S=1):
         net = SeaRAFT("S")
         net.load_checkpoint(filling.state(net))
-    return labeled(dis), labeled(Loaded(SeaRaft(variant="S"), net))
+    return labeled(Dis().load()), labeled(Loaded(SeaRaft(variant="S"), net))
 
 
 def test_the_same_members_of_the_same_shapes(pair: tuple[AnnotatedClip, AnnotatedClip]) -> None:
@@ -87,14 +81,14 @@ def test_what_is_told_of_cameras_and_motion_is_of_the_same_kinds(pair: tuple[Ann
 
 
 def test_accuracy_is_what_changes(pair: tuple[AnnotatedClip, AnnotatedClip]) -> None:
-    classical, neural = pair
-    assert classical.cameras is not None
-    assert neural.cameras is not None
-    assert IN_DOUBT.isdisjoint(classical.cameras.flags)
-    assert not (IN_DOUBT | WITHOUT_PARALLAX).isdisjoint(neural.cameras.flags)  # flow by random weights gives no cameras
+    """Refinement can rescue cameras from the flow of random weights. The stored flow is the network's, and is rejected."""
+    classical, neural = (judge(measure.scores(clip)) for clip in pair)
+    assert "flow_cycle" not in classical
+    assert neural["flow_cycle"][0] == "fail"
 
 
-def test_few_searches_are_made_and_none_twice(pair: tuple[AnnotatedClip, AnnotatedClip]) -> None:
-    """Nothing takes more time. 8 are between neighbors, and 2 between key frames of the video encoder."""
-    assert len(dis.asked) == len(set(dis.asked))
-    assert len(dis.asked) <= 10
+def test_a_network_is_asked_once_for_each_pair_of_adjacent_frames() -> None:
+    network = Counting(Dis().load())
+    network.source = "network"
+    labeled(network)
+    assert sorted(network.asked) == [(i, j) for i in range(5) for j in range(5) if abs(i - j) == 1]

@@ -91,5 +91,5 @@ def test_a_start_is_forgotten(shifted: np.ndarray) -> None:
     pairs = np.array([[0, 1], [2, 3]])
     used = Dis().load()
     fresh = Dis().load()
-    used(shifted, pairs, lambda first, second: np.full((*shifted.shape[1:3], 2), 9, np.float32))
+    used(shifted, pairs, [np.full((*shifted.shape[1:3], 2), 9, np.float32)] * 2)
     np.testing.assert_array_equal(used(shifted, pairs).flow, fresh(shifted, pairs).flow)

@@ -25,7 +25,7 @@ class Numbered:
 
 
 def clip_of(frames: int) -> AnnotatedClip:
-    rgb = np.zeros((frames, 2, 3, 3), np.uint8)
+    rgb = np.zeros((frames, 16, 24, 3), np.uint8)
     return AnnotatedClip(id="a", rgb=rgb, fps=8.0, source="a.mp4", frames=np.arange(frames))
 
 
@@ -35,10 +35,10 @@ def test_every_slot_has_its_pairs_from_one_call():
     assert model.calls == 1
     assert clip.flow.forward[:, 0, 0].tolist() == [[t, t + 1] for t in range(9)]
     assert clip.flow.backward[:, 0, 0].tolist() == [[t + 1, t] for t in range(9)]
-    assert clip.key_flow.forward[:, 0, 0].tolist() == [[0, 4], [4, 8]]
-    assert clip.key_flow.backward[:, 0, 0].tolist() == [[4, 0], [8, 4]]
+    assert clip.key_flow.forward[:, 0, 0].tolist() == [[0 + 1 + 2 + 3, 10], [4 + 5 + 6 + 7, 26]]
+    assert clip.key_flow.backward[:, 0, 0].tolist() == [[10, 6], [26, 22]]
     assert clip.flow.uncertainty[:, 0, 0].tolist() == list(range(9))
-    assert clip.key_flow.uncertainty[:, 0, 0].tolist() == [0, 4]
+    assert clip.key_flow.uncertainty[:, 0, 0].tolist() == [3, 7]
 
 
 def test_filled_slots_are_kept():
@@ -46,15 +46,15 @@ def test_filled_slots_are_kept():
     half = clip_of(9).with_(flow=compute_flow(clip_of(9), model).flow)
     again = compute_flow(half, model)
     assert again.flow is None
-    assert again.key_flow.forward[:, 0, 0].tolist() == [[0, 4], [4, 8]]
+    assert again.key_flow.forward[:, 0, 0].tolist() == [[0 + 1 + 2 + 3, 10], [4 + 5 + 6 + 7, 26]]
     assert not compute_flow(half.with_(key_flow=again.key_flow), model).by_name()
     assert model.calls == 2
 
 
 def test_short_clips_have_empty_slots():
     alone = compute_flow(clip_of(1), Numbered())
-    assert alone.flow.forward.shape == alone.key_flow.backward.shape == (0, 2, 3, 2)
-    assert compute_flow(clip_of(3), Numbered()).key_flow.forward.shape == (0, 2, 3, 2)
+    assert alone.flow.forward.shape == alone.key_flow.backward.shape == (0, 16, 24, 2)
+    assert compute_flow(clip_of(3), Numbered()).key_flow.forward.shape == (0, 16, 24, 2)
 
 
 def test_flow_slots_hold_both_directions_and_both_strides() -> None:
@@ -65,8 +65,7 @@ def test_flow_slots_hold_both_directions_and_both_strides() -> None:
     assert filled.key_flow is not None
     assert filled.flow.forward.shape == (9, 48, 64, 2)
     assert filled.key_flow.forward.shape == (2, 48, 64, 2)
-    direct = Dis().load()(clip.rgb, np.array([(8, 4)])).flow[0]
-    assert (filled.key_flow.backward[1] == direct).all()
+    assert np.median(np.abs(filled.key_flow.backward - clip.key_flow.backward)) < 0.2
 
 
 def test_a_clip_of_one_frame_has_no_flow() -> None:

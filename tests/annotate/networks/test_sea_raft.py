@@ -337,6 +337,17 @@ def test_the_annotator_answers_in_pixels_of_the_clip(annotator, net):
 
 
 @pytest.mark.slow
+def test_a_benchmark_runs_the_network_once(annotator, tmp_path, monkeypatch):
+    monkeypatch.setenv("WORLDREEL_NETWORK_CACHE", str(tmp_path))
+    asked = texture(2, 122, 126).round().to(torch.uint8).permute(0, 2, 3, 1).numpy(), np.array([[1, 0]])
+    first = annotator.load()(*asked)
+    monkeypatch.delattr("worldreel.annotate.flow.sea_raft_video.VideoFlow.__call__")
+    again = annotator.load()(*asked)
+    assert np.array_equal(again.flow, first.flow)
+    assert np.array_equal(again.uncertainty, first.uncertainty)
+
+
+@pytest.mark.slow
 def test_small_one_frame_and_empty_requests(annotator):
     flow_model = annotator.load()
     small = np.zeros((1, 40, 70, 3), np.uint8)

@@ -1,0 +1,50 @@
+"""Samples images at pixel coordinates or along a flow field, and reduces flow fields."""
+
+import cv2
+import numpy as np
+import torch
+from jaxtyping import Float, Float32, Num
+from torch import Tensor
+
+Field = Float32[np.ndarray, "H W 2"]
+
+MAX_REMAP_WIDTH = 30_000
+"""The number of coordinates per row passed to `cv2.remap`, which needs fewer than 32,767."""
+
+
+def read(
+    image: Num[np.ndarray, "H W *C"],
+    u: Float32[np.ndarray, "n m"],
+    v: Float32[np.ndarray, "n m"],
+    how: int = cv2.INTER_LINEAR,
+) -> Num[np.ndarray, "..."]:
+    """Samples an image at any number of coordinates (origin at the first pixel's center), replicating the border."""
+    if u.shape[1] <= MAX_REMAP_WIDTH:
+        return cv2.remap(image, u, v, how, borderMode=cv2.BORDER_REPLICATE)
+    starts = range(0, u.shape[1], MAX_REMAP_WIDTH)
+    return np.concatenate(
+        [read(image, u[:, s : s + MAX_REMAP_WIDTH], v[:, s : s + MAX_REMAP_WIDTH], how) for s in starts], axis=1
+    )
+
+
+def read_along(image: Num[np.ndarray, "H W *C"], flow: Field) -> Num[np.ndarray, "H W *C"]:
+    """Samples an image where the flow of each pixel ends."""
+    v, u = (axis.astype(np.float32) for axis in np.ogrid[: flow.shape[0], : flow.shape[1]])
+    return read(image, u + flow[..., 0], v + flow[..., 1])
+
+
+def reduced_field(field: Field, size: tuple[int, int]) -> Float32[np.ndarray, "h w 2"]:
+    """Returns one flow field on a smaller grid, in pixels of that grid."""
+    if field.shape[:2] == size:
+        return field
+    is_slight = field.shape[1] < 2 * size[1]  # linear interpolation then leaves out no pixel, and is five times as fast
+    small = cv2.resize(field, size[::-1], interpolation=cv2.INTER_LINEAR if is_slight else cv2.INTER_AREA)
+    small[..., 0] *= size[1] / field.shape[1]  # broadcasting over a dimension of two takes ten times as long
+    small[..., 1] *= size[0] / field.shape[0]
+    return np.asarray(small, np.float32)
+
+
+def length(vectors: Float[Tensor, "*any 2"]) -> Float[Tensor, "*any"]:
+    """Returns the vectors' lengths. `norm` over a dimension of size two takes four times as long."""
+    u, v = vectors.unbind(-1)
+    return torch.addcmul(u * u, v, v).sqrt()

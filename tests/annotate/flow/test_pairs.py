@@ -1,0 +1,77 @@
+"""One path for every flow model: adjacent pairs, chains, refinement where it helps, and trust from the frames."""
+
+from collections.abc import Callable
+
+import cv2
+import numpy as np
+import pytest
+import torch
+
+from tests.support import jointed
+from worldreel.annotate.annotator import PairFlow
+from worldreel.annotate.flow.pairs import PairFlows
+
+STEP_PX = 2
+POINTS = torch.cartesian_prod(torch.arange(20.5, 70, 4), torch.arange(12.5, 52, 4))
+
+
+def sliding() -> np.ndarray:
+    noise = np.random.default_rng(0).integers(0, 255, (16, 24, 3), np.uint8)
+    texture = cv2.resize(noise, (96, 64), interpolation=cv2.INTER_CUBIC)
+    return np.stack([np.roll(texture, STEP_PX * t, axis=1) for t in range(5)])
+
+
+class Model:
+    source = "network"
+
+    def __init__(self, flow: Callable[[int, int], object], uncertainty: Callable[[int], object] | None = None) -> None:
+        self._flow = flow
+        self._uncertainty = uncertainty
+
+    def __call__(self, rgb: np.ndarray, pairs: np.ndarray) -> PairFlow:
+        flow = np.stack([np.full((*rgb.shape[1:3], 2), self._flow(i, j), np.float32) for i, j in pairs.tolist()])
+        if self._uncertainty is None:
+            return PairFlow(flow=flow)
+        uncertainty = [np.full(rgb.shape[1:3], self._uncertainty(min(pair)), np.float32) for pair in pairs]
+        return PairFlow(flow=flow, uncertainty=np.stack(uncertainty))
+
+
+def exact(first: int, last: int) -> np.ndarray:
+    return np.array((STEP_PX * (last - first), 0))
+
+
+def measure(model: Model, first: int, last: int) -> tuple[np.ndarray, np.ndarray]:
+    """The flow at the points and its confidence, as geometry reads them."""
+    flow, confidence, _ = PairFlows(sliding(), model).at_most(384).at_points(np.array([(first, last)]), POINTS)
+    return flow[0].numpy(), confidence[0].numpy()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("gap", [1, 4])
+def test_exact_flow_stays_exact_in_noisy_frames(gap: int) -> None:
+    scene = jointed.scene(20)
+    noise = np.random.default_rng(0).normal(0, 4, scene.clip.rgb.shape)
+    rgb = (scene.clip.rgb + noise).clip(0, 255).astype(np.uint8)
+    (found,) = PairFlows(rgb, Model(scene.flow)).at_most(384).get(np.array([(0, gap)]))
+    errors = np.linalg.norm(found - scene.flow(0, gap), axis=-1)[scene.visible(0, gap)]
+    assert np.quantile(errors, 0.85) < 0.01
+
+
+def test_imprecise_flow_is_refined_for_geometry_and_stored_as_it_came() -> None:
+    model = Model(lambda i, j: exact(i, j) + np.array((0.4, 0.3)))
+    flow, confidence = measure(model, 0, 1)
+    assert np.abs(flow - exact(0, 1)).mean() < 0.05
+    assert confidence.min() > 0.8
+    assert (PairFlows(sliding(), model).get(np.array([(0, 1)])) == np.float32((2.4, 0.3))).all()
+
+
+@pytest.mark.parametrize("pair", [(0, 1), (2, 0)])
+def test_flow_that_is_consistent_but_wrong_is_not_trusted(pair: tuple[int, int]) -> None:
+    assert measure(Model(exact), *pair)[1].min() > 0.9
+    assert np.median(measure(Model(lambda i, j: -1.5 * exact(i, j)), *pair)[1]) < 0.4
+
+
+@pytest.mark.parametrize(("pair", "is_trusted"), [((0, 2), True), ((1, 4), False), ((3, 2), False), ((4, 0), False)])
+def test_a_chain_is_as_uncertain_as_its_worst_step(pair: tuple[int, int], is_trusted: bool) -> None:
+    _, confidence = measure(Model(exact, uncertainty=lambda t: 3 * (t == 2)), *pair)
+    assert ((confidence > 0.5) == is_trusted).all()
