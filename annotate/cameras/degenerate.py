@@ -11,6 +11,8 @@ from .bundle import Problem, State
 
 STILL_PX = 0.35
 """The length of flow, in pixels, below which it counts as noise."""
+LOW_PARALLAX_PX = 1.5
+"""Below this `parallax_spread` the flow says little about depth."""
 BORDER = 2
 """The width of the frame's border, in points of the coarse grid."""
 BACKGROUND_BORDER, BACKGROUND_SEPARATION = 0.73, 0.94

@@ -16,14 +16,12 @@ from .search import COMMON_NOISE_PX
 from .views import LONG_SIDE_PX, Views
 from .zoom import MIN_ZOOM
 
-LOW_PARALLAX_PX = 1.5
-"""Below this `degenerate.parallax_spread` the flow says little about depth."""
 WEAK_FOCAL = 0.15
 """The relative standard deviation above which a focal length is little more than a guess."""
 POOR_FIT_PX, POOR_FIT_CYCLES = 0.3, 3
 """A fit is poor if its noise exceeds both this many pixels and this multiple of the flow's forward-backward error."""
-MIN_EXPLAINED, MIN_CONFIDENT = 0.65, 0.35
-"""The shares of the flow that the cameras must explain, and that must be consistent."""
+MIN_EXPLAINED, MIN_CONFIDENT = 0.65, 0.3
+"""The shares of the flow that the cameras must explain, and that must be confident."""
 
 
 def find_flags(clip: Inputs, flow: FlowModel) -> Labels:
@@ -79,7 +77,7 @@ def _diagnose(views: Views, cameras: Cameras, focal_px: float, *, carried: bool)
     only_rotates = degenerate.only_rotates(far, rotating, state, fit.sigma_px)
     tests = {
         "rotation_only": only_rotates,
-        "low_parallax": not only_rotates and scores["spread_px"] < LOW_PARALLAX_PX,
+        "low_parallax": not only_rotates and scores["spread_px"] < degenerate.LOW_PARALLAX_PX,
         "poor_fit": fit.sigma_px > max(POOR_FIT_PX, POOR_FIT_CYCLES * scores["cycle_px"]),
         "dynamic_dominated": agreement.is_doubtful(MIN_EXPLAINED),
         "flow_unreliable": scores["confident"] < MIN_CONFIDENT,

@@ -1,7 +1,7 @@
 """From flow to poses and focal lengths. Everything is in pixels at the working size of `Views`.
 
-With a network's depth there is one start, from that depth. Without it, `search.py` tries several. The keyframes are solved on a
-coarse grid, then on a fine one, and the frames between them last.
+`search.py` solves the keyframes from several starts by flow alone. A network's depth gives one more start, which wins where
+the parallax is too small to decide. The keyframes are then refined on a fine grid, and the frames between them are solved last.
 """
 
 from dataclasses import dataclass, replace
@@ -48,7 +48,7 @@ def estimate(views: Views, focal: Focal, *, has_attached: bool = False) -> Estim
     if not has_attached and (steadied := steady.rotations(views, focal.px)) is not None:
         found = Solution.of(views.coarse, *steadied)
         return still if steady.is_still(found.state) else _solve_rotating(views, found, focal, calibrate=False)
-    found = search.search(views, focal) if views.prior is None else _solve_from_prior(views, focal)
+    found = search.search(views, focal) if views.prior is None else _solve_with_prior(views, focal)
     if not has_attached and (zooming := zoom.on_a_tripod(views, found, focal)) is not None:
         return _solve_rotating(views, *zooming)
     if views.prior is not None:
@@ -58,6 +58,14 @@ def estimate(views: Views, focal: Focal, *, has_attached: bool = False) -> Estim
         return _solve_rotating(views, rotating, focal)
     found, is_ambiguous = search.resolve_mirror(views.coarse, found, focal)
     return replace(_solve_moving(views, found, focal), is_ambiguous=is_ambiguous)
+
+
+def _solve_with_prior(views: Views, focal: Focal) -> Solution:
+    """The better of the solutions from the network's depth and from flow alone. Without parallax, flow alone only fits noise."""
+    of_prior = _solve_from_prior(views, focal)
+    if degenerate.parallax_spread(views.far, of_prior.state) < degenerate.LOW_PARALLAX_PX:
+        return of_prior
+    return search.best_of(views.coarse, (of_prior, search.search(views, focal)))
 
 
 def _solve_from_prior(views: Views, focal: Focal) -> Solution:

@@ -14,14 +14,14 @@ from ..networks.weights import device_of
 
 
 class FlowBA(Annotator):
-    """Dense bundle adjustment on optical flow. It starts from a network's depth if the recipe has one, and needs no weights."""
+    """Dense bundle adjustment on optical flow. It uses a network's depth if the recipe has one, and needs no weights."""
 
     provides: ClassVar = ("cameras",)
     requires: ClassVar = ("flow", "attached")
     uses: ClassVar = ("raw_depth", "instances", "dynamic")
     scores: ClassVar = ()
     is_fallback: ClassVar[bool] = True
-    version: ClassVar[int] = 8
+    version: ClassVar[int] = 9
     skip_smoke_test: ClassVar[bool] = True
 
     kind: Literal["flow_ba"] = "flow_ba"

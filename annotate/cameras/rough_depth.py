@@ -7,7 +7,7 @@ from jaxtyping import Float32
 from ...shared.clip import Flow, RawDepth
 from ...shared.geometry.solver import weighted_median
 from ..flow import warping
-from ..flow.pairs import read
+from ..flow.fields import read
 from ..flow.warping import MIN_TRUST
 
 

@@ -1,4 +1,4 @@
-"""The cameras of a clip without network depth: bundle adjustment from several starts, and a choice among their solutions.
+"""The cameras of a clip by flow alone: bundle adjustment from several starts, and a choice among their solutions.
 
 The solution that explains most of the flow wins. Flow alone cannot tell a scene from its mirror image in depth when the parallax is
 small, so the winner is then compared with its mirrored twin.
@@ -120,12 +120,10 @@ def _starts(views: Views, focal: Focal) -> Iterator[Solution]:
     problem = views.coarse
     num_keys = len(views.keys)
     focals = _focals(focal)
-    agreement, static = epipolar.vote(problem, num_keys)
-    voted = epipolar.reweight(problem, static, agreement)
     begins = [(start.before_a_plane, focals[0]), *((start.by_two_views, f) for f in (*focals[1:], focals[0]))]
     seen: list[Tensor] = []
     for begin, focal_px in begins:
-        found = Solution.of(problem, *_first_solution(voted, begin(problem, num_keys, focal_px), focal))
+        found = Solution.of(problem, *_first_solution(problem, begin(problem, num_keys, focal_px), focal))
         yield found
         static = epipolar.static_by_residual(problem, found.state, COMMON_NOISE_PX)
         is_repeated = any(torch.mean((static - other).abs()) < SAME_SOLUTION for other in seen)

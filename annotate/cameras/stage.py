@@ -10,4 +10,5 @@ ATTACHED = Stage(
     requires=("flow",),
     uses=("raw_depth", "instances", "dynamic"),
     is_fallback=True,
+    version=2,
 )

@@ -14,13 +14,16 @@ from ...shared import camera
 from ...shared.clip import Cameras
 from ...shared.geometry.solver import cauchy_weight
 from ..flow import warping
-from ..flow.pairs import PairFlows, length
+from ..flow.fields import length
+from ..flow.pairs import PairFlows
 from . import keyframes
 from .bundle import CONFIDENT, MAX_INVERSE_DEPTH, NEAR_Z, dot, noise_px
 
 MIN_NOISE_PX = 0.1
-OUTLIER_PX, OUTLIER_SHARE = 0.5, 0.03
-"""An outlier's residual exceeds the noise by this many pixels, and by this share of its flow."""
+ERROR_SHARE = 0.03
+"""The error of flow as a share of its length. Blur, rolling shutter and distortion cause it."""
+OUTLIER_PX = 0.5
+"""An outlier's residual exceeds the expected error by this many pixels."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -170,13 +173,13 @@ def _evaluate(seen: _Observations, d: Float[Tensor, " N"], grid: tuple[int, int]
     squared = dot(residual, residual)
     noise = _noise(seen, squared)
     is_seen = (seen.weight > CONFIDENT).sum(0) >= min_views
-    longer = seen.flow_px / (
-        seen.flow_px[:, ::5].median() + 1
-    )  # long flow errs more: by blur, rolling shutter and distortion
-    precision = (seen.weight * dot(jacobian, jacobian) / (noise**2 * (1 + longer**2) / 2)).sum(0)
-    error = ((seen.weight * squared.clamp(max=100)).sum(0) / seen.weight.sum(0).clamp(min=1e-6)).sqrt()
-    error = torch.from_numpy(cv2.medianBlur(error.view(grid).numpy(), 5)).flatten()
-    is_outlier = error > 2 * noise + OUTLIER_PX + OUTLIER_SHARE * seen.flow_px.mean(0)
+    misfit = ((seen.weight * squared.clamp(max=100)).sum(0) / seen.weight.sum(0).clamp(min=1e-6)).view(grid).numpy()
+    # A point's own residuals show where flow fails, as on a wet road. They are too few to do without the frame's noise.
+    own = torch.from_numpy(cv2.blur(misfit, (3, 3))).flatten()
+    variance = (noise**2 + own + (ERROR_SHARE * seen.flow_px) ** 2) / 2
+    precision = (seen.weight * dot(jacobian, jacobian) / variance).sum(0)
+    error = torch.from_numpy(cv2.medianBlur(misfit, 5)).flatten().sqrt()
+    is_outlier = error > 2 * noise + OUTLIER_PX + ERROR_SHARE * seen.flow_px.mean(0)
     return _FrameMaps(
         inverse_depth=d.view(grid).numpy(),
         precision=(precision * is_seen).view(grid).numpy(),

@@ -182,6 +182,6 @@ def test_everything_stays_on_the_device(problem: Problem, state: State) -> None:
     step, depth_step, _ = bundle.solve_step(normal, columns, how.damping)
     found = bundle._apply_step(start, step, depth_step)
     between = estimate._interpolate_poses(found, [0, 2, 4], [1, 3])
-    static = epipolar.tally(there, there.weight, len(state.rotation))
+    static = epipolar.static_by_residual(there, found, 0.3)
     for tensor in (*vars(between).values(), static, epipolar.reweight(there, static).weight, between.cam_from_world()):
         assert tensor.is_meta

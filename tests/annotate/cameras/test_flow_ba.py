@@ -183,3 +183,10 @@ def test_frames_are_compared_with_keyframes_around_them() -> None:
     assert keyframes.around(keys, 7) == [1, 2, 0, 3]
     assert keyframes.around(keys, 10) == [0, 1, 3, 4]
     assert keyframes.around([0, 2], 1) == [0, 1]
+
+
+@pytest.mark.slow
+def test_a_network_that_turns_the_scene_inside_out_does_not_mislead_the_cameras() -> None:
+    ground_truth = scene.recorded("orbit", **SMALL | {"frames": 33})
+    inverted = ground_truth.with_(depth=replace(ground_truth.depth, z=1 / ground_truth.depth.z))
+    assert off_path(labeled(ground_truth, raw_depth=network(inverted)), ground_truth.cameras) < 0.03
