@@ -23,7 +23,7 @@ from ..instances import prompts
 from ..instances.segmenter import Segment
 from ..instances.tracking import Tracker
 from ..labels import Dynamic, Inputs, Labels, has_measured_geometry
-from . import depth_conflict, evidence, measured, verify, voting
+from . import evidence, measured, verify, voting
 from .evidence import DYNAMIC_LOGIT, MAX_LOGIT, Odds, Weigh
 from .limbs import add_limbs
 
@@ -49,6 +49,7 @@ class FindDynamic:
             nothing = np.zeros(clip.shape, bool)
             return Labels(dynamic=_label(nothing, None, clip.instances, sky, f"motion_unet({flow.source})"))
         assert clip.flow is not None
+        assert clip.cameras is not None
         hidden = reduce(
             np.logical_or, (one for one in (clip.overlay, sky) if one is not None), np.zeros(clip.shape, bool)
         )
@@ -57,84 +58,59 @@ class FindDynamic:
         nearness = _find_nearness(clip, small)
         vote = voting.Vote(clip, pairs, small, nearness * _has_parallax(clip), self.still_px)
         if is_measured := has_measured_geometry(clip):
-            logits = np.where(measured.not_rigid(clip, pairs), MAX_LOGIT, -MAX_LOGIT).astype(np.float32)
-            found = _Evidence(of_pixels=logits, of_objects=logits)
+            odds = np.where(measured.not_rigid(clip, pairs), MAX_LOGIT, -MAX_LOGIT).astype(np.float32)
         else:
-            found = self._gather_evidence(clip, small, hidden)
+            odds = self.weigh(clip.rgb, clip.cameras, small)
+            odds = np.where(warping.resized_mask(hidden, odds.shape[1:]), np.float32(-MAX_LOGIT), odds)
         if self.segment is None or is_measured:
-            dynamic = _decide_with_given(clip, found, vote)
+            dynamic = _decide_with_given(clip, odds, vote)
             instances = clip.instances
         else:
             tracker = Tracker(clip, clip.flow, self.segment, self.every)
-            dynamic, instances = _decide_with_sam(clip, found, vote, tracker, small, nearness)
+            dynamic, instances = _decide_with_sam(clip, odds, vote, tracker, small)
         if not is_measured:
             dynamic |= _find_attached(clip, nearness)
         dynamic &= ~hidden
-        unknown = None if is_measured else _find_unknown(dynamic, instances, found) & ~hidden
+        unknown = None if is_measured else _find_unknown(dynamic, instances, odds) & ~hidden
         source = f"{'rigid' if is_measured else 'motion_unet'}({flow.source})"
-        return Labels(
-            dynamic=_label(dynamic, unknown, instances, sky, source), scores=_scores(dynamic, found.of_pixels)
-        )
-
-    def _gather_evidence(self, clip: AnnotatedClip, flow: Flow, hidden: Masks) -> "_Evidence":
-        cameras = clip.cameras
-        raw = clip.raw_depth
-        assert cameras is not None
-        of_pixels = self.weigh(clip.rgb, cameras, flow)
-        hidden = warping.resized_mask(hidden, of_pixels.shape[1:])
-        of_objects = of_pixels
-        if raw is not None and raw.from_network and not raw.in_unit_of_cameras and _has_parallax(clip):
-            of_objects = np.maximum(of_pixels, depth_conflict.weigh(cameras, raw, flow, (of_pixels < 0) & ~hidden))
-        least = np.float32(-MAX_LOGIT)
-        return _Evidence(of_pixels=np.where(hidden, least, of_pixels), of_objects=np.where(hidden, least, of_objects))
+        return Labels(dynamic=_label(dynamic, unknown, instances, sky, source), scores=_scores(dynamic, odds))
 
 
-@dataclass(frozen=True, kw_only=True, eq=False)
-class _Evidence:
-    """The log odds that a pixel moves."""
-
-    of_pixels: Odds
-    of_objects: Odds
-    """The log odds including the conflicts between parallax and a depth network, which are too coarse to decide single pixels."""
-
-
-def _decide_with_given(clip: AnnotatedClip, found: _Evidence, vote: voting.Vote) -> Masks:
+def _decide_with_given(clip: AnnotatedClip, odds: Odds, vote: voting.Vote) -> Masks:
     """Decides without SAM: each given instance moves or rests as a whole, and every other pixel is judged by itself."""
-    dynamic = _exceed(found.of_pixels, DYNAMIC_LOGIT, clip.shape[1:])
+    dynamic = _exceed(odds, DYNAMIC_LOGIT, clip.shape[1:])
     if clip.instances is None:
         return dynamic
     ids = clip.instances.ids
     count = clip.instances.count
-    moves = vote(warping.resized_mask(ids, found.of_objects.shape[1:]), count, _probability(found.of_objects))
+    moves = vote(warping.resized_mask(ids, odds.shape[1:]), count, _probability(odds))
     return np.where(ids > 0, _paint(moves, ids), dynamic)
 
 
 def _decide_with_sam(
-    clip: AnnotatedClip, found: _Evidence, vote: voting.Vote, tracker: Tracker, flow: Flow, nearness: voting.Maps
+    clip: AnnotatedClip, odds: Odds, vote: voting.Vote, tracker: Tracker, flow: Flow
 ) -> tuple[Masks, Instances]:
     """Decides with SAM: only instances move, both the given ones and those that SAM finds where motion is likely.
 
     A part joins its instance only if it moves by itself.
     """
     given = clip.instances or Instances(ids=np.zeros(clip.shape, np.int32), source="sam2")
-    odds = prompts.without_stuff(found.of_objects, warping.resized_mask(given.ids, found.of_objects.shape[1:]) > 0)
+    odds = prompts.without_stuff(odds, warping.resized_mask(given.ids, odds.shape[1:]) > 0)
     probability = _probability(odds)
     num_given = given.count
     instances, owners = prompts.with_prompted(given, tracker, probability)
     ids = warping.resized_mask(instances.ids, odds.shape[1:])
     moves = vote(ids, len(instances.classes), probability)
-    of_pixels = np.minimum(found.of_pixels, odds)
     every_id = np.arange(len(owners))
     is_part = every_id != owners
     if (prompted := ids * (_paint(moves, ids) & (ids > num_given))).any():
-        by_flow = (of_pixels > DYNAMIC_LOGIT) & ~is_part[ids]  # flow smears an instance's motion over what it touches
-        by_depth = (odds > DYNAMIC_LOGIT) & (found.of_objects > found.of_pixels) & (nearness > 1)
-        moves[:, verify.find_static(clip, flow, tracker.keyframes, prompted, by_flow, by_depth)] = False
+        by_flow = (odds > DYNAMIC_LOGIT) & ~is_part[ids]  # flow smears an instance's motion over what it touches
+        moves[:, verify.find_static(clip, flow, tracker.keyframes, prompted, by_flow)] = False
     stays = moves.any(0) | (every_id <= num_given)
     is_whole = stays & ~is_part
     instances = _renumber(instances, (np.cumsum(is_whole) - 1)[owners] * stays, is_whole)
     dynamic = _paint(moves[:, is_whole], instances.ids)
-    add_limbs(dynamic, instances.ids, clip.rgb, of_pixels)
+    add_limbs(dynamic, instances.ids, clip.rgb, odds)
     return dynamic, instances
 
 
@@ -150,17 +126,17 @@ def _renumber(instances: Instances, new_ids: Int[np.ndarray, " N"], is_kept: Boo
     return replace(instances, ids=new_ids.astype(np.int32)[instances.ids], classes=classes)
 
 
-def _find_unknown(dynamic: Masks, instances: Instances | None, found: _Evidence) -> Masks:
+def _find_unknown(dynamic: Masks, instances: Instances | None, odds: Odds) -> Masks:
     """The pixels that are not dynamic, and whose flow and colors in the frames around are not those of a static scene either.
 
     An instance that seems to move over its whole track is static nowhere. Nor is a cell of the evidence's grid beside a dynamic
     pixel: it mixes the object with what the object covers and uncovers.
     """
-    grid = found.of_pixels.shape[1:]
-    unknown = _exceed(found.of_pixels, 0, dynamic.shape[1:])
+    grid = odds.shape[1:]
+    unknown = _exceed(odds, 0, dynamic.shape[1:])
     if instances is not None:
         ids = warping.resized_mask(instances.ids, grid)
-        unknown |= voting.seem_to_move(ids, instances.count, _probability(found.of_objects))[instances.ids]
+        unknown |= voting.seem_to_move(ids, instances.count, _probability(odds))[instances.ids]
     cell = cv2.getStructuringElement(cv2.MORPH_ELLIPSE, (2 * round(dynamic.shape[1] / grid[0]) + 1,) * 2)
     return (unknown | np.stack([cv2.dilate(one.view(np.uint8), cell) > 0 for one in dynamic])) & ~dynamic
 

@@ -11,7 +11,7 @@ from ...shared import camera
 from ...shared.clip import Cameras, Flow
 from ...shared.process.clock import in_network
 from ..flow import warping
-from ..flow.pairs import read
+from ..flow.fields import read
 from ..flow.warping import MIN_TRUST
 from ..networks.sharing import shareable
 from .cues import Cues

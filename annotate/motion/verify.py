@@ -1,8 +1,8 @@
 """Tests whether the instances that motion alone suggested could be static after all.
 
-Flow fails on plain surfaces and at near edges, and a depth network misjudges what is far. Neither shows that something moves. So
-an instance moves if reliable flow says so, if no static depth explains its colors in the frames around, or if it
-is near and the network rules out that depth. Colors alone cannot refute reliable flow: they miss a motion of less than a pixel.
+Flow fails on plain surfaces and at near edges, which does not show that something moves. So an instance moves if reliable
+flow says so, or if no static depth explains its colors in the frames around. Colors alone cannot refute reliable flow: they
+miss a motion of less than a pixel.
 """
 
 from collections.abc import Sequence
@@ -40,9 +40,8 @@ def find_static(
     frames: Sequence[int],
     ids: Int32[np.ndarray, "T h w"],
     by_flow: Bool[np.ndarray, "T h w"],
-    by_depth: Bool[np.ndarray, "T h w"],
 ) -> list[int]:
-    """The IDs of the instances that may be static. `by_flow` and `by_depth` mark the pixels that move by each kind of evidence."""
+    """The IDs of the instances that may be static. `by_flow` marks the pixels that seem to move."""
     assert clip.cameras is not None
     views = PosedFrames.of(clip).resize(ids.shape[1:])
     tracks = Tracks(flow, clip.cameras, clip.shape[1:])
@@ -54,7 +53,7 @@ def find_static(
         gray = cv2.cvtColor(views.rgb[t], cv2.COLOR_RGB2GRAY)
         contrast = cv2.morphologyEx(gray, cv2.MORPH_GRADIENT, np.ones((3, 3), np.uint8)).astype(np.float32)
         is_plain = has_cameras & by_flow[t] & _rules_out_static(tracks, others, t, contrast)
-        against = is_plain - 0.5, by_depth[t] - 0.5, *_excess(views, tracks, others, t, contrast)
+        against = is_plain - 0.5, *_excess(views, tracks, others, t, contrast)
         areas, *sums = (np.bincount(ids[t].ravel(), one, count) for one in (None, *map(np.ravel, against)))
         shown += areas
         contradicted += areas * (np.max(sums, 0) > 0)

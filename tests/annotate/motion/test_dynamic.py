@@ -11,7 +11,7 @@ from tests.support.labeling import bare, label
 from tests.support.networks.true_masks import TrueMasks, telling
 from worldreel.annotate.datasets.synthetic.raycast import cast, centers
 from worldreel.annotate.flow import warping
-from worldreel.annotate.flow.pairs import read
+from worldreel.annotate.flow.fields import read
 from worldreel.annotate.instances.tracking import iou
 from worldreel.shared.clip import AnnotatedClip, Instances, RawDepth
 
@@ -222,3 +222,14 @@ def test_an_instance_that_keeps_its_size_and_place_before_a_traveling_camera_mov
     instances = Instances(ids=mask.astype(np.int32), classes=("truck",), source="detector")
     motion = found(ground_truth, np.zeros(mask.shape, bool), instances=instances, raw_depth=raw).motion
     assert (motion.dynamic == (mask & moves)).all()
+
+
+@pytest.mark.slow
+def test_an_object_that_the_depth_network_misplaces_is_static() -> None:
+    ground_truth = scene.clip("lateral", **SIZE)
+    roof = np.zeros(ground_truth.shape, np.int32)
+    roof[:, 10:40, 10:45] = 1
+    z = ground_truth.depth.z / np.where(roof, np.float32(5), np.float32(1))
+    raw = RawDepth(z=z, valid=z > 0, metric=True, source="network")
+    masks = TrueMasks(ground_truth.with_(motion=replace(ground_truth.motion, instances=roof)))
+    assert not found(ground_truth, np.zeros(roof.shape, bool), masks, raw_depth=raw).motion.dynamic.any()
