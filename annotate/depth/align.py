@@ -9,7 +9,6 @@ from jaxtyping import Bool, Float32
 
 from ...shared.clip import AnnotatedClip, Depth, RawDepth
 from ...shared.geometry.align import lad_scale_shift
-from ...shared.geometry.solver import weighted_median
 from ..annotator import FlowModel
 from ..cameras import flags
 from ..cameras.keyframes import with_keyframes
@@ -25,8 +24,6 @@ SPACING_PX = 4
 """The spacing of the grid on which depth is compared with triangulation, at the cameras' working size."""
 MAX_REL_SIGMA = 0.1
 """The relative standard deviation up to which a triangulated point may serve to fit a scale."""
-NEAR_BODY_SHARE = 0.08
-"""The width of a Gaussian window, in long sides, and the dynamic share of that window above which a point is near a body."""
 
 
 def align(clip: AnnotatedClip, flow: FlowModel) -> Labels:
@@ -105,29 +102,6 @@ def _static(clip: AnnotatedClip, found: Triangulation) -> Bool[np.ndarray, "T h 
     return np.stack([cv2.dilate(one, np.ones((3, 3), np.uint8)) == 0 for one in cells])
 
 
-def _may_move(
-    clip: AnnotatedClip, seen: Float32[np.ndarray, "K H W"], found: Triangulation
-) -> Bool[np.ndarray, "K h w"]:
-    """Grid points that may move unnoticed, which triangulation would take for static ones at another depth.
-
-    These are all instances, and what lies near a dynamic object and has its parallax rather than the one that the network expects:
-    a car's shadow follows the car, and would push the road away.
-    """
-    assert clip.motion is not None
-    grid = found.precision.shape[1:]
-    parallax = found.inverse_depth
-    dynamic = warping.resized_mask(clip.motion.dynamic[found.frames], grid).astype(np.float32)
-    share, total = (
-        np.stack([cv2.GaussianBlur(one, (0, 0), NEAR_BODY_SHARE * max(grid)) for one in maps])
-        for maps in (dynamic, dynamic * parallax)
-    )
-    z = warping.resized(seen, grid, cv2.INTER_NEAREST_EXACT) + 1e-9
-    expected = weighted_median((parallax * z)[:, ::3, ::3], certain(clip, found)[:, ::3, ::3]) / z
-    follows = (share > NEAR_BODY_SHARE) & (np.abs(parallax - total / (share + 1e-9)) < np.abs(parallax - expected))
-    ids = clip.motion.instances
-    return follows if ids is None else follows | (warping.resized_mask(ids[found.frames], grid) > 0)
-
-
 def _log_ratios(raw: RawDepth, found: Triangulation, usable: Bool[np.ndarray, "K h w"]) -> Float32[np.ndarray, " N"]:
     """ln of the raw depth over the triangulated depth, at the usable grid points."""
     z = warping.resized(raw.z[found.frames], usable.shape[1:], cv2.INTER_NEAREST_EXACT)
@@ -142,7 +116,10 @@ def _defer_to_meters(clip: AnnotatedClip, raw: RawDepth, found: Triangulation) -
     usable = certain(clip, found)
     if usable.mean() < 0.1 or not len(log_ratios := _log_ratios(raw, found, usable)):
         return replace(found, precision=np.zeros_like(found.precision))
-    ratio = np.exp(np.median(log_ratios))
+    # Noise makes the points that it brings nearer seem more certain, so the network's depth chooses them again.
+    z = warping.resized(raw.z[found.frames], usable.shape[1:], cv2.INTER_NEAREST_EXACT)
+    expected = np.exp(np.median(log_ratios)) * (z > 0) / (z + 1e-9)
+    ratio = np.median((z * found.inverse_depth)[certain(clip, replace(found, inverse_depth=expected))])
     if abs(ratio - 1) * np.median((found.inverse_depth * np.sqrt(found.precision))[usable]) > 1:
         return found
     return replace(found, inverse_depth=found.inverse_depth / ratio, precision=found.precision * ratio**2)
@@ -168,7 +145,6 @@ def _corrected(clip: AnnotatedClip, raw: RawDepth, found: Triangulation) -> tupl
         seen = _from_relative(seen, found.inverse_depth, certain(clip, found))
     if not seen.any():
         return _masked(raw.plain(), raw.valid), 0.0, {}
-    found = replace(found, precision=found.precision * ~_may_move(clip, seen, found))
     layered = assemble.build(clip, seen, found)
     valid = layered.z > 0
     assert clip.motion is not None

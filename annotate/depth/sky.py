@@ -16,7 +16,7 @@ from ...shared.clip import KEY_STRIDE, AnnotatedClip, Flow, RawDepth
 from ...shared.geometry.nearest import nearest
 from ..cameras.flags import WITHOUT_PARALLAX
 from ..flow import warping
-from ..flow.pairs import read
+from ..flow.fields import read
 from . import far_masks
 from .layers.static import COLOR_NOISE, choose_anchors
 from .views import Map, PosedFrames

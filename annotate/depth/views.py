@@ -14,7 +14,7 @@ from ...shared import camera
 from ...shared.clip import AnnotatedClip
 from ..cameras.rough_depth import to_log
 from ..flow import warping
-from ..flow.pairs import read
+from ..flow.fields import read
 
 NEAR_Z = 0.05
 """The near plane, as a share of a point's depth in its own camera. Nearer points count as not visible."""

@@ -30,6 +30,8 @@ MAX_RELIEF = 0.4
 """The largest depth offset of a limb from its body, for a blurry network. The unit is the square root of the body's area."""
 DRIFT_SIGMA = 0.06
 """The standard deviation of a part's motion in depth relative to its body, in body sizes after one second."""
+JOINT_SIGMA = 0.045
+"""The error that joints add to a step in ln z that flow measures. Limbs that spread look like an approach."""
 BOUNDARY_PX = 4.0
 """The width, in pixels, over which a blurry network mixes a body with the background, and one part with the next."""
 MAX_TOUCHING = 0.1
@@ -112,8 +114,9 @@ def paint(
         for patch in of_frame:
             network = float(medians[t, patch.number] + shifts[t, patch.number])
             sighting = _sight(patch, ids[t], log_z[t], network)
-            if not deforms[patch.number] and t + 1 < len(ids):
+            if t + 1 < len(ids):
                 step, sigma = measure_step(clip, ids, t, patch.number, shape)
+                sigma = float(np.hypot(sigma, JOINT_SIGMA * deforms[patch.number]))
                 sighting = replace(sighting, step=step, step_sigma=sigma)
             sightings.setdefault(patch.number, {})[t] = sighting
     distances = np.full(sizes.shape, np.nan, np.float32)

@@ -1,4 +1,4 @@
-"""Corrects a network's depth by triangulation, as far as triangulation is the more certain of the two and the frames confirm it.
+"""Fuses a network's depth with triangulation. Each counts by its precision, and both precisions are measured on the clip.
 
 Everything is ln z on the grid of the triangulation, for the frames that the network saw. It is NaN outside the static scene.
 """
@@ -11,15 +11,15 @@ import numpy as np
 from jaxtyping import Float32
 
 from ....shared.geometry.solver import cauchy_weight, weighted_median
-from ...cameras.triangulate import Triangulation
+from ...cameras.triangulate import ERROR_SHARE, Triangulation
 from ..views import Map, PosedFrames
 from . import static
 
 NETWORK_SIGMA = 0.15
-"""The standard deviation of a network's ln z, once its scale is known."""
+"""The standard deviation of a network's ln z, once its scale is known, unless parallax measures it."""
 SCALE_SIGMA, ANCHOR_SIGMA, LINK_SIGMA = 0.15, 0.06, 0.04
 """Standard deviations of a frame's scale: around the clip's, by triangulation at best, and relative to another frame."""
-FLOW_BIAS = 5.0
+FLOW_BIAS = 2.0
 """The factor from the flow's residual to its true error. Neighbors share the errors of flow and poses, which do not average out."""
 RADII = (0.2, 0.04, 0.012)
 """The radii over which the correction is smoothed, from coarse to fine, as shares of the long side."""
@@ -29,6 +29,8 @@ GAPS = (1, 4)
 """The distances in frames to the earlier and later frames on which a correction is tested."""
 CLEAR_GAIN = 0.06
 """The relative drop in photometric error at which a correction is applied in full."""
+POOR_NETWORK = 0.2
+"""The measured error of a network from which a correction needs no such drop. Every network errs as much in some regions."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -42,18 +44,19 @@ class Corrected:
 
 
 def correct(log_z: static.Maps, frames: Sequence[int], found: Triangulation, views: PosedFrames) -> Corrected:
-    """Corrects the scale and the shape of each frame's ln z. `views` test the change, and need twice the grid's resolution."""
+    """Corrects the scale and the shape of each frame's ln z. `views` need twice the grid's resolution."""
     precision = found.precision * (np.isfinite(log_z) & ~found.is_outlier) / np.float32(FLOW_BIAS**2)
     anchors, certainty = _triangulate_scales(log_z, found.inverse_depth, precision)
     scales = _solve_scales(log_z, frames, anchors, certainty, views.resize(log_z.shape[1:]))
     corrected = log_z + scales[:, None, None]
     sigma = np.full(log_z.shape, NETWORK_SIGMA, np.float32)
+    error = _measure_network(corrected, found.inverse_depth, precision)
+    # Flow has systematic errors too. So the better the network is, the more the frames must confirm a change.
+    credit = 2 * error / POOR_NETWORK - 1
     for k in np.flatnonzero(certainty).tolist():
-        # Only the shape is corrected: flow can be consistently too short, which `_solve_scales` has weighed already.
-        unit = np.exp(anchors[k] - scales[k])
-        change, fused_sigma = _fuse(corrected[k], found.inverse_depth[k] * unit, precision[k] / unit**2)
-        corrected[k] += change * _confirm(corrected[k], change, frames[k], views)
-        sigma[k] = fused_sigma
+        change, sigma[k] = _fuse(corrected[k], found.inverse_depth[k], precision[k], max(error, POOR_NETWORK))
+        gain = _photometric_gain(corrected[k], change, frames[k], views)
+        corrected[k] += change * (credit + gain / CLEAR_GAIN).clip(0, 1)
     return Corrected(log_z=corrected, sigma=sigma, scales=scales)
 
 
@@ -63,11 +66,11 @@ def _triangulate_scales(
     """The offset of each frame's ln z that aligns it with triangulation, and its confidence from 0 to 1."""
     z = np.exp(np.nan_to_num(log_z))
     ratios = inverse_depth * z
-    weights = precision / z**2
-    overall = weighted_median(ratios[:, ::2, ::2], weights[:, ::2, ::2])
+    is_measured = 1 - cauchy_weight(precision * inverse_depth**2, 1 / NETWORK_SIGMA)
+    overall = weighted_median(ratios[:, ::2, ::2], is_measured[:, ::2, ::2])
     if not overall > 0:
         return np.zeros(len(z), np.float32), np.zeros(len(z), np.float32)
-    weights = 1 - cauchy_weight(weights * overall**2, 1 / NETWORK_SIGMA)
+    weights = 1 - cauchy_weight(precision * (overall / z) ** 2, 1 / NETWORK_SIGMA)
     of_frames = [max(weighted_median(ratio, weight), overall / 10) for ratio, weight in zip(ratios, weights)]
     return -np.log(of_frames, dtype=np.float32), weights.mean((1, 2), dtype=np.float32)
 
@@ -96,7 +99,15 @@ def _solve_scales(
     return (overall + scales).astype(np.float32)
 
 
-def _fuse(log_z: Map, inverse_depth: Map, precision: Map) -> tuple[Map, Map]:
+def _measure_network(log_z: static.Maps, inverse_depth: static.Maps, precision: static.Maps) -> float:
+    """The network's mean relative error where triangulation is precise. It tends to `NETWORK_SIGMA` without parallax."""
+    z = np.exp(np.nan_to_num(log_z))
+    weight = precision / (z**2 + ERROR_SHARE**2 * precision)
+    error = np.abs(inverse_depth * z - 1).clip(max=1)
+    return float((np.mean(weight * error) + 1 / NETWORK_SIGMA) / (np.mean(weight) + NETWORK_SIGMA**-2))
+
+
+def _fuse(log_z: Map, inverse_depth: Map, precision: Map, network_sigma: float) -> tuple[Map, Map]:
     """The change that fuses triangulation into one frame's ln z, and the standard deviation after it.
 
     The measurement is the ratio of the inverse depths, whose noise is symmetric even without parallax. Its local mean is weighed
@@ -107,15 +118,17 @@ def _fuse(log_z: Map, inverse_depth: Map, precision: Map) -> tuple[Map, Map]:
         z = np.exp(fused)
         excess = inverse_depth * z - 1
         variance = z**2 / (precision + 1e-12)
-        weight = cauchy_weight(excess**2 / (variance + NETWORK_SIGMA**2), 3.0) / (variance + 0.02**2)
+        # Half the depth is as unlikely as twice the depth. Reflections, and flow that fails, seem infinitely far.
+        expected = variance + network_sigma**2 * (1 + excess).clip(min=0)
+        weight = cauchy_weight(excess**2 / expected, 1.5) / (variance + ERROR_SHARE**2)
         total, support = _blur_by_depth((weight * excess.clip(-1, 2), weight), fused, radius)
-        fused = fused - np.log1p((total / (support + NETWORK_SIGMA**-2)).clip(min=-0.8))
+        fused = fused - np.log1p((total / (support + network_sigma**-2)).clip(min=-0.8))
     unexplained = np.minimum((inverse_depth * np.exp(fused) - 1) ** 2, 1) * weight / (weight + NETWORK_SIGMA**-2)
     return fused - log_z, np.sqrt(1 / (support + NETWORK_SIGMA**-2) + cv2.blur(unexplained, (3, 3)))
 
 
-def _confirm(log_z: Map, change: Map, t: int, views: PosedFrames) -> Map:
-    """A weight from 0 to 1 for a change of frame t's depth: how much it lowers the photometric error in the neighboring frames."""
+def _photometric_gain(log_z: Map, change: Map, t: int, views: PosedFrames) -> Map:
+    """The share by which a change of frame t's depth lowers the photometric error in the neighboring frames."""
     fine = [cv2.resize(one, views.size[::-1], interpolation=cv2.INTER_NEAREST_EXACT) for one in (log_z, log_z + change)]
     costs = np.zeros((2, *views.size), np.float32)
     for other in (t + sign * gap for gap in GAPS for sign in (-1, 1)):
@@ -125,7 +138,7 @@ def _confirm(log_z: Map, change: Map, t: int, views: PosedFrames) -> Map:
             costs += np.minimum(differences, 2 * static.COLOR_NOISE) * np.isfinite(z_before + z_after)
     coarse = tuple(cv2.resize(cost, log_z.shape[::-1], interpolation=cv2.INTER_AREA) for cost in costs)
     without, with_change = _blur_by_depth(coarse, np.nan_to_num(log_z, nan=np.nanmedian(log_z)), RADII[1])
-    return ((without - with_change) / (CLEAR_GAIN * (without + 1))).clip(0, 1)
+    return (without - with_change) / (without + 1)
 
 
 def _blur_by_depth(values: tuple[np.ndarray, ...], log_z: Map, radius: float) -> Float32[np.ndarray, "N h w"]:

@@ -1,7 +1,7 @@
 """The distance of one body in every frame, by robust least squares on ln z.
 
 The network measures it, and so does the ground below the body. Each errs for a while in the same direction, so frames that are
-close together count as one measurement. Flow measures the steps of a rigid body (see `steps`). Otherwise a body accelerates little
+close together count as one measurement. Flow measures how fast the body grows (see `steps`). Beyond that, a body accelerates little
 along the line of sight.
 """
 

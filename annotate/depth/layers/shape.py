@@ -13,7 +13,7 @@ from ....shared.clip import Flow
 from ....shared.geometry.nearest import box_of, nearest
 from ....shared.geometry.solver import cauchy_weight
 from ...flow import warping
-from ...flow.pairs import read
+from ...flow.fields import read
 
 OUTLIER_SIGMAS = 8.0
 """The Cauchy scale, in standard deviations, beyond which a carried shape is dropped because another part now shows there."""

@@ -1,4 +1,4 @@
-"""Measures a rigid body's change of distance between adjacent frames, by fitting a rigid motion to its flow.
+"""Measures a body's change of distance between adjacent frames, by fitting a rigid motion to its flow.
 
 Its image grows as it approaches. Flow shows that far more precisely than a network's depth does.
 """

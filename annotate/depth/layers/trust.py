@@ -13,7 +13,7 @@ from jaxtyping import Bool, Float32, Int32
 from ....shared import camera
 from ....shared.clip import AnnotatedClip
 from ...flow import warping
-from ...flow.pairs import read
+from ...flow.fields import read
 
 EDGE_STEP = 0.1
 """The change of ln z between nearby pixels above which they lie across a depth edge."""

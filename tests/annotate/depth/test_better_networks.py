@@ -117,3 +117,17 @@ def test_flow_tells_how_a_rigid_body_approaches_where_the_network_does_not() -> 
     motion = Motion.of_masks(mask, "given")
     z = label(clip.with_(depth=None, raw_depth=raw, flow=flow, motion=motion), until="alignment").depth.z
     np.testing.assert_allclose(z[:, 48, 72], distance, rtol=0.02)
+
+
+def test_a_person_whom_the_network_sees_once_approaches_as_fast_as_the_flow_spreads() -> None:
+    distance = np.linspace(4, 2.8, 17, dtype=np.float32)
+    clip = jointed.scene(0, camera="fixed").clip
+    v, u = np.mgrid[:96, :144].astype(np.float32) - np.float32([47.5, 71.5])[:, None, None]
+    mask = np.hypot(2 * u, v) < 100 / distance[:, None, None]
+    growth = (distance[:-1] / distance[1:])[:, None, None, None]
+    forward, backward = ((one - 1) * np.stack((u, v), -1) * mask[1:, ..., None] for one in (growth, 1 / growth))
+    raw = RawDepth.of_frames(np.where(mask[:1], np.float32(4), np.float32(8)), (0,), 17, metric=True, source="network")
+    flow = replace(clip.flow, forward=forward, backward=backward)
+    motion = Motion.of_masks(mask, "given", instances=mask.astype(np.int32), classes=["person"])
+    z = label(clip.with_(depth=None, raw_depth=raw, flow=flow, motion=motion), until="alignment").depth.z
+    np.testing.assert_allclose(z[:, 48, 72], distance, rtol=0.03)

@@ -196,3 +196,11 @@ def test_a_network_sees_more_frames_where_the_view_changes_fast(step_px: int, fr
     clip = scene.tiny(frames=17).with_(flow=Flow(forward=forward, backward=-forward, source="pan"))
     assert between.seen_frames(clip, None) == frames
     assert between.seen_frames(clip, 16) == [0, 16]
+
+
+@pytest.mark.slow
+def test_parallax_restores_the_depth_range_that_a_network_compresses():
+    ground_truth = scene.recorded("lateral", frames=25, height=120, width=160, focal=150.0)
+    z = ground_truth.depth.z
+    still = ~ground_truth.motion.dynamic
+    assert abs_rel(joined(ground_truth, z**0.2).depth.z, z, still) < 0.45 * abs_rel(z**0.2, z, still)
