@@ -91,7 +91,8 @@ bench-labels: $(VENV)/dev.stamp  ## labels of rendered clips against exact groun
 bench-filmed: $(VENV)/dev.stamp  ## labels of filmed footage against ground truth; DATA=FOLDER, see docs/benchmark.md
 	$(if $(DATA),,$(error Name a folder of videos or a dataset: make bench-filmed DATA=FOLDER))
 	$(BIN)/python tests/benchmarks/bench_filmed.py "$$DATA" $(if $(RECIPE),--recipe "$$RECIPE") $(if $(SET),--set "$$SET") \
-		$(if $(ONLY),--only "$$ONLY") $(if $(STATIC),--static "$$STATIC") $(if $(RUN),--run "$$RUN") $(if $(OUT),--out "$$OUT")
+		$(if $(ONLY),--only "$$ONLY") $(if $(STATIC),--static "$$STATIC") $(if $(RUN),--run "$$RUN") $(if $(OUT),--out "$$OUT") \
+		$(if $(BEFORE),--before "$$BEFORE") $(if $(HELD_OUT),--held-out "$$HELD_OUT") $(if $(RECORDINGS),--recordings "$$RECORDINGS")
 
 chaos: $(VENV)/dev.stamp  ## kill processes and hosts and interrupt storage, many times; no work may be lost
 	$(BIN)/python tests/benchmarks/chaos.py

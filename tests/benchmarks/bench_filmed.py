@@ -14,7 +14,7 @@ from pathlib import Path
 
 import numpy as np
 
-from tests.benchmarks import filmed_report, filmed_schedules
+from tests.benchmarks import filmed_report, filmed_schedules, filmed_versions
 from worldreel.annotate.datasets import reading
 from worldreel.annotate.networks import cache
 from worldreel.pipelines.evaluate.ground_truth import layouts
@@ -28,13 +28,16 @@ from worldreel.shared.shards.selection import has_selection
 BUILD = Path(__file__).resolve().parents[2] / "build"
 
 
-def main(arguments: Sequence[str] | None = None) -> None:
+def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("data", type=Path, help="a folder of videos, of videos with ground truth, or of a dataset")
     parser.add_argument("--recipe", default="auto", help="as for `worldreel annotate`")
     parser.add_argument("--set", action="append", default=[], help="options of the recipe, separated by blanks")
     parser.add_argument("--inline", action="store_true", help="as for `worldreel annotate`")
     parser.add_argument("--only", default="", help="patterns of the sequences to take, separated by blanks")
+    parser.add_argument("--held-out", default="", help="patterns of sequences whose recordings are left out")
+    parser.add_argument("--recordings", default="", help="patterns, each of which matches the parts of one recording")
+    parser.add_argument("--before", type=Path, help="the folder of another version's results, to compare with")
     parser.add_argument("--static", default="", help="patterns of further sequences in which nothing moves")
     parser.add_argument(
         "--schedules", type=int, default=2, help="for how many sequences the networks also see all frames"
@@ -45,9 +48,22 @@ def main(arguments: Sequence[str] | None = None) -> None:
     asked = parser.parse_args(arguments)
     if asked.run and (asked.set or asked.recipe != "auto"):
         parser.error("--run scores a run as it is, so --recipe and --set cannot be given with it")
+    return asked
 
-    sequences = layouts.find(asked.data, asked.only.split())
-    static = layouts.match_names(list(layouts.find(asked.data)), asked.static.split())
+
+def main(arguments: Sequence[str] | None = None) -> None:
+    asked = parse(arguments)
+    names = list(layouts.find(asked.data))
+    static = layouts.match_names(names, asked.static.split())
+    recordings = filmed_versions.name_recordings(names, asked.recordings.split())
+    held_out = {recordings[name] for name in layouts.match_names(names, asked.held_out.split())}
+    wanted = layouts.find(asked.data, asked.only.split())
+    sequences = {name: sequence for name, sequence in wanted.items() if recordings[name] not in held_out}
+    if not sequences:
+        raise InputError(f"--held-out {asked.held_out}: leaves no sequence, expected about a third to be held out")
+    if held_out:
+        print(f"Held out: {len(wanted) - len(sequences)} of {len(wanted)} sequences")
+    before = filmed_versions.read_results(asked.before) if asked.before else None  # this call may replace the file
     variant = asked.run.resolve().name if asked.run else Path(asked.recipe).stem
     out = asked.out or BUILD / "filmed" / f"{asked.data.resolve().name}-{variant}"
     run = asked.run or annotate(sequences, out / "annotated", asked)
@@ -55,6 +71,9 @@ def main(arguments: Sequence[str] | None = None) -> None:
     if not has_selection(run) and worldreel("curate", run) and not has_selection(run):
         sys.exit(1)
     print(filmed_report.write(run, sequences, out, static))
+    if before is not None:
+        after = filmed_versions.read_results(out)
+        print("\n" + filmed_versions.tabulate(before, after, {name: recordings[name] for name in sequences}))
     if asked.schedules and not asked.run:
         compare_schedules(run, sequences, static, out / "all-frames", asked)
     print(f"The figures and the contact sheets are in {out}")

@@ -21,6 +21,7 @@ from worldreel.shared import files
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.shards.selection import read_selection
 
+RESULTS = "results.json"
 ERRORS = {
     "coverage": "coverage",
     "ate_cm": "cameras.ate_cm",
@@ -30,6 +31,8 @@ ERRORS = {
     "rotation_error_deg": "cameras.drift_deg",
     "abs_rel": "depth.median.abs_rel",
     "focal_error_percent": "cameras.focal_bias_percent",
+    "mean_focal_error_percent": "cameras.focal_error_percent",
+    "false_zoom_percent": "cameras.false_zoom_percent",
     "jaccard": "dynamic.jaccard",
     "false_dynamic": "dynamic.false_share",
     "track_error": "track.error",
@@ -41,6 +44,7 @@ COLUMNS = {
     "ATE %": "ate_percent",
     "rotation °": "rotation_error_deg",
     "focal %": "focal_error_percent",
+    "zoom %": "false_zoom_percent",
     "AbsRel": "abs_rel",
     "coverage": "coverage",
     "J": "jaccard",
@@ -50,6 +54,7 @@ COLUMNS = {
 }
 AGGREGATES: dict[str, tuple[str, Callable[[list[float]], Any], str]] = {
     "median_ate_percent": ("median ATE, % of the path", np.median, "ate_percent"),
+    "median_focal_error_percent": ("median error of the focal length, %", np.median, "mean_focal_error_percent"),
     "mean_abs_rel": ("mean AbsRel", np.mean, "abs_rel"),
     "median_coverage": ("median depth coverage", np.median, "coverage"),
     "least_coverage": ("least depth coverage", min, "coverage"),
@@ -110,7 +115,7 @@ def write(run: Path, sequences: Mapping[str, Filmed], out: Path, static: Collect
             page = []
     summary = summarize(results)
     document = {"summary": summary, "clips": list(map(asdict, results)), "omitted": omitted}
-    files.write_whole(out / "results.json", json.dumps(document, indent=1, allow_nan=False).encode() + b"\n")
+    files.write_whole(out / RESULTS, json.dumps(document, indent=1, allow_nan=False).encode() + b"\n")
     return "\n".join((_table(results), "", *_summary_lines(summary), *omitted))
 
 
@@ -122,6 +127,7 @@ def summarize(results: Sequence[Scored]) -> dict[str, int | float | None]:
         "right": sum(result.wrong == [] for result in results),
         "kept": sum(result.kept for result in results),
         "kept_and_wrong": sum(result.kept and bool(result.wrong) for result in results),
+        "false_zooms": sum("zoom" in (result.wrong or ()) for result in results),
     }
     for name, (_, aggregate, key) in AGGREGATES.items():
         values = [result.errors[key] for result in results if key in result.errors]

@@ -116,8 +116,10 @@ def _compare_focal_length(clip: AnnotatedClip, truth: GroundTruth) -> Errors:
         return {}
     predicted = clip.cameras.intrinsics[list(truth.intrinsics), :2]
     true = stack(truth.intrinsics)[:, :2]
+    ratios = predicted.mean(1) / true.mean(1)
     return {
-        "focal_error_percent": 100 * float(np.abs(predicted.mean(1) / true.mean(1) - 1).mean()),
+        "focal_error_percent": 100 * float(np.abs(ratios - 1).mean()),
+        "false_zoom_percent": 100 * float(ratios.max() / ratios.min() - 1),
         "focal_bias_percent": 100 * float(predicted[0, 0] / true[0, 0] - 1),
     }
 

@@ -84,6 +84,8 @@ FILMED = Rule(
     (
         Criterion("trajectory", "cameras", "cameras.ate_cm", "above", 1.5, unless=("cameras.ate_of_spread", 0.15)),
         Criterion("rotation", "cameras", "cameras.drift_deg", "above", 4.0, unless=("cameras.drift_of_rotation", 0.1)),
+        Criterion("focal", "cameras", "cameras.focal_error_percent", "above", 20.0),
+        Criterion("zoom", "cameras", "cameras.false_zoom_percent", "above", 5.0),
         Criterion("depth", "depth", "depth.median.abs_rel", "above", 0.12),
         Criterion("depth", "depth", "depth.pixels", "below", 101),
         Criterion("coverage", "coverage", "coverage", "below", 0.6),

@@ -74,9 +74,13 @@ def test_each_planted_error_is_found_in_its_label() -> None:
     standing[:, :3, 3] = 0
     rotated[-1, :3, :3] @= poses.rotation(np.array([1, 0, np.tan(np.radians(3)), 0]))
     top = np.broadcast_to(np.arange(48)[:, None] < 24, true.shape).copy()
+    longer = cameras.intrinsics * (1.3, 1.3, 1, 1)
+    zooming = cameras.intrinsics * np.linspace((1, 1, 1, 1), (1.1, 1.1, 1, 1), true.shape[0])
     for label, planted, figure, value in (
         ("trajectory", {"cameras": replace(cameras, world_from_cam=standing)}, "cameras.ate_of_spread", 1),
         ("rotation", {"cameras": replace(cameras, world_from_cam=rotated)}, "cameras.drift_deg", 6),
+        ("focal", {"cameras": replace(cameras, intrinsics=longer)}, "cameras.focal_error_percent", 30),
+        ("zoom", {"cameras": replace(cameras, intrinsics=zooming)}, "cameras.false_zoom_percent", 10),
         ("depth", {"depth": replace(depth, z=np.where(top, depth.z, depth.z / 2))}, "depth.median.abs_rel", 0.25),
         ("coverage", {"depth": replace(depth, valid=top)}, "coverage", 0.5),
         ("masks", {"motion": replace(motion, dynamic=~motion.dynamic)}, "dynamic.jaccard", 0),
@@ -153,6 +157,24 @@ def test_an_existing_run_without_ground_truth(annotated: Path, tmp_path: Path, m
     filmed_report.write(run, layouts.find(annotated / "videos"), tmp_path, static=["good"])
     worst = max(clip.motion.dynamic.mean() for clip in shards.read_clips(run))
     assert json.loads((tmp_path / "results.json").read_text())["summary"]["worst_false_dynamic"] == worst
+
+
+@pytest.mark.slow
+def test_a_run_is_compared_with_earlier_results_without_held_out_recordings(
+    annotated: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    run = shutil.copytree(annotated / "data", tmp_path / "run")
+    command.worldreel("curate", run)
+    filmed_report.write(run, layouts.find(annotated / "videos"), tmp_path)
+    earlier = json.loads((tmp_path / "results.json").read_text())
+    earlier["clips"][0]["errors"]["coverage"] += 0.25
+    (tmp_path / "results.json").write_text(json.dumps(earlier))
+    folders = [str(annotated / "videos"), f"--run={run}", f"--out={tmp_path}", f"--before={tmp_path}"]
+    capsys.readouterr()
+    bench_filmed.main([*folders, "--held-out=empty", "--recordings=[es]*"])
+    printed = capsys.readouterr().out
+    assert all(text in printed for text in ("-0.250", "-0.125", "Not annotated: truncated"))
+    assert not any(name in printed for name in ("empty", "sound"))
 
 
 @pytest.mark.slow
