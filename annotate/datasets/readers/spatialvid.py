@@ -23,6 +23,7 @@ from ..importing.fitting import Fit
 
 MIN_DEPTH, MAX_DEPTH = 1e-3, 1e2
 """The dataset clamps depth to this range, so depth at either end is unknown."""
+_ANNOTATED_FPS = 5
 _CAPTIONS = ("scenesummary", "scenedescription", "caption", "videocaption", "summary")
 _SCORES = {
     "motionscore": "motion",
@@ -70,7 +71,7 @@ class SpatialVID(Choice):
             return clip
         if not files.exists(files.join(paths.annotations, "poses.npy")):
             return _without("labels", "videos without a poses.npy", clip)
-        cameras = _AnnotatedFrames.read(paths)
+        cameras = _AnnotatedFrames.read(paths, video)
         if clip.frames[0] < cameras.frames[0] or clip.frames[-1] > cameras.frames[-1]:
             return _without("labels", "clips that reach beyond the annotated frames", clip)
         fit = Fit.between((video.height, video.width), clip.shape[1:])
@@ -118,19 +119,38 @@ class _AnnotatedFrames:
     """fx, fy, cx, cy as fractions of width and height."""
 
     @classmethod
-    def read(cls, paths: _Paths) -> "_AnnotatedFrames":
+    def read(cls, paths: _Paths, video: Video) -> "_AnnotatedFrames":
         folder = paths.annotations
         rows = reading.array(files.join(folder, "poses.npy")).astype(np.float64)
         intrinsics = reading.array(files.join(folder, "intrinsics.npy")).astype(np.float64)
-        indexes = tables.numbers(files.join(folder, "indexes.txt"))
-        if not len(rows) == len(intrinsics) == len(indexes) or rows.shape[1:] != (7,) or intrinsics.shape[1:] != (4,):
-            shapes = f"{rows.shape} poses, {intrinsics.shape} intrinsics and {len(indexes)} indexes"
+        frames = _read_frame_numbers(paths, video, len(rows))
+        if not len(rows) == len(intrinsics) == len(frames) or rows.shape[1:] != (7,) or intrinsics.shape[1:] != (4,):
+            shapes = f"{rows.shape} poses, {intrinsics.shape} intrinsics and {len(frames)} indexes"
             raise InputError(f"{folder}: holds {shapes}, expected as many of each")
         cam_from_world = poses.from_quaternions(f"{folder}/poses.npy", rows[:, [6, 3, 4, 5]], rows[:, :3])
-        frames = indexes[:, 1].astype(np.int64)
         if (np.diff(frames) <= 0).any():
             raise InputError(f"{folder}/indexes.txt: frame numbers are not increasing")
         return cls(frames=frames, world_from_cam=poses.inverse(cam_from_world), intrinsics=intrinsics)
+
+
+def _read_frame_numbers(paths: _Paths, video: Video, num_poses: int) -> Int64[np.ndarray, " N"]:
+    """The annotated frames: those of `indexes.txt`, or else every int(fps / 5)-th, which is the dataset's rule."""
+    if files.exists(uri := files.join(paths.annotations, "indexes.txt")):
+        with reading.expect(uri, "a pose's number and its frame's in each line"):
+            return tables.numbers(uri)[:, 1].astype(np.int64)
+    step = max(int(video.fps / _ANNOTATED_FPS), 1)
+    expected = video.num_frames // step
+    if num_poses < expected:
+        raise InputError(
+            f"{paths.annotations}: holds {num_poses} poses, expected at least {expected}, one for every {step} frames; "
+            "add the dataset's indexes.txt, or --set source.labels=false"
+        )
+    if num_poses > expected + 1:
+        report_unread(
+            f"{paths.root}: videos without an indexes.txt end before their poses do; "
+            "if their start or frame rate was changed, their cameras are wrong: --set source.labels=false"
+        )
+    return step * np.arange(num_poses, dtype=np.int64)
 
 
 def _without(labels: str, which: str, clip: AnnotatedClip) -> AnnotatedClip:

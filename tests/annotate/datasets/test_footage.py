@@ -1,6 +1,7 @@
 """SpatialVID and Panda-70M: real video, cut like any other, with the datasets' labels."""
 
 import zipfile
+from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
@@ -74,6 +75,22 @@ def test_a_missing_file_of_labels_is_reported(tmp_path: Path, name: str, label: 
     next(tmp_path.rglob(name)).unlink()
     with pytest.warns(UnreadInput, match=f"videos without a {name.removeprefix('*.')}"):
         assert getattr(_clip(uri, 30.0, drawing.FRAMES), label) is None
+
+
+@pytest.mark.slow
+def test_without_indexes_the_frame_rate_says_which_frames_have_poses(tmp_path: Path) -> None:
+    uri = str(miniature.write(tmp_path, every=6))
+    indexes = next(tmp_path.rglob("indexes.txt"))
+    indexes.write_text("# total 5 indexes\n" + indexes.read_text())
+    listed = _clip(uri, 5.0, 5)
+    indexes.unlink()
+    clip = _clip(uri, 5.0, 5)
+    np.testing.assert_array_equal(clip.pointmap(), listed.pointmap())
+    with pytest.warns(UnreadInput, match="end before their poses"):
+        faster = SpatialVID().complete(clip.with_(frames=11 * np.arange(5)), replace(video.probe(uri), fps=59.94))
+    np.testing.assert_allclose(faster.pointmap(), listed.pointmap(), atol=1e-6)
+    with pytest.raises(InputError, match="holds 5 poses, expected at least 8, one for every 3 frames"):
+        SpatialVID().complete(clip, replace(video.probe(uri), fps=15.0))
 
 
 def test_a_clip_beyond_the_annotated_frames_is_reported(tmp_path: Path) -> None:
