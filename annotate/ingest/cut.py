@@ -24,7 +24,7 @@ from .options import Cut
 from .sampling import Windows
 from .scene_frames import SceneFrames
 from .screen import Meter, Screen
-from .shots import CutDetector
+from .shots import Shots
 
 _MIN_SIDE_PX = 32
 _LONG_SHOT_S = 30.0
@@ -103,7 +103,7 @@ def find_clips(
             if parts and thumbnail.as_announced:
                 report(parts.pop().rest(video, seconds))
             mapping = _source_map(video, thumbnail.size, layout, camera, cut)
-            parts.append(_Part(thumbnail, mapping, layout.reason, cut, screen))
+            parts.append(_Part(thumbnail, mapping, layout.reason, cut, screen, video.fps))
         parts[-1].add(thumbnail, shift)
         if thumbnail.as_announced and (spans := parts[-1].settled(video, seconds)):
             report(spans)
@@ -165,18 +165,20 @@ class _Part:
     Its distinct frames are counted from 0; `_numbers` has their numbers in the source.
     """
 
-    def __init__(self, thumbnail: videos.Thumbnail, mapping: SourceMap, reason: str, cut: Cut, screen: Screen) -> None:
+    def __init__(
+        self, thumbnail: videos.Thumbnail, mapping: SourceMap, reason: str, cut: Cut, screen: Screen, fps: float
+    ) -> None:
         """`reason` says why the layout of these frames cannot be used; it is empty if it can."""
         self._mapping = mapping
         self._reason = reason
         self._cut = cut
         self._screen = screen
-        self._detector = CutDetector(cut)
+        self._shots = Shots(cut, fps)
         self._numbers: list[int] = []
         self._shifts: list[float] = []
         """When each frame was filmed, minus when the file shows it. They differ where repeats were dropped."""
         self._cuts: list[int] = []
-        """The first frames of the shots after the current one."""
+        """The first frames of the shots and transitions after the current one."""
         self._start, self._is_begun = 0, False
         """The current shot's first frame after the clips that were found in it, and whether there are any."""
         self._look_at = thumbnail.seconds + _LONG_SHOT_S
@@ -190,7 +192,7 @@ class _Part:
         self._shifts.append(shift)
         if self._reason:
             return
-        self._cuts += self._detector.add(thumbnail.bgr)
+        self._cuts += self._shots.add(thumbnail)
         self._meter.add(replace(thumbnail, number=index))
 
     def settled(self, video: Video, seconds: Float64[np.ndarray, " N"]) -> list[Span]:
@@ -203,7 +205,7 @@ class _Part:
         if self._seconds < self._look_at or self._cut.max_clips_per_shot or self._reason:
             return []
         self._look_at = self._seconds + _LONG_SHOT_S / 2
-        known = range(self._start, len(self._numbers) - 1 - self._cut.min_shot_frames - _LATE_CUT_FRAMES)
+        known = range(self._start, self._shots.num_decided - 1 - self._cut.min_shot_frames - _LATE_CUT_FRAMES)
         spans = self._cut_shot(video, seconds, known, is_cut=False) if known else []
         if len(spans) < 2:
             return []
@@ -216,6 +218,7 @@ class _Part:
         if self._reason:
             numbers = np.array(self._numbers)
             return spans_of(video, sampling.refuse(seconds[numbers], self._cut, self._reason), numbers, self._cut)
+        self._cuts += self._shots.finish()
         spans = []
         while self._cuts:
             spans += self._next_shot(video, seconds, self._cuts.pop(0), is_cut=True)
@@ -233,6 +236,9 @@ class _Part:
         video = replace(video, height=self._mapping.source_size[0], width=self._mapping.source_size[1])
         numbers = np.array(self._numbers[shot.start : shot.stop])
         times = seconds[numbers] + self._shifts[shot.start : shot.stop]
+        if self._shots.is_transition(shot.start):
+            reason = f"transition: a dissolve, fade or wipe of {len(shot)} frames (cut.transitions)"
+            return spans_of(video, sampling.refuse(times, self._cut, reason), numbers, self._cut)
         least_fps = self._meter.least_fps(shot.start, shot.stop)
         first = self._cut.trim_frames if shot.start > 0 and not self._is_begun else 0
         end = len(shot) - (self._cut.trim_frames if is_cut else 0)

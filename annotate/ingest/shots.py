@@ -1,10 +1,11 @@
-"""Finds the cuts between shots, frame by frame."""
+"""Finds the cuts and the gradual transitions between shots, frame by frame."""
 
 from collections import deque
 
 import numpy as np
 from jaxtyping import Float32, UInt8
 
+from ...shared.video import Thumbnail, transitions
 from .options import Cut
 
 _NEIGHBORS = 2
@@ -14,6 +15,76 @@ _CONTRAST_PER_CONTENT = 0.04
 """The factor from `min_content` to a faint cut's least luma change: by default 0.6 of what shuffling the pixels would give."""
 _NOISE = 2.0
 """Mean change of luma that the keyframes of an encoder can cause."""
+
+
+class Shots:
+    """Divides frames, counted from 0, into shots and the transitions between them."""
+
+    def __init__(self, cut: Cut, fps: float) -> None:
+        self._cut_detector = CutDetector(cut)
+        self._transitions = None if cut.transitions is False else TransitionDetector(fps)
+        self._cuts: set[int] = set()
+        self._last_start = 0
+        self.num_decided = 0
+        """The number of frames of which it is known whether they belong to a transition."""
+
+    def add(self, thumbnail: Thumbnail) -> list[int]:
+        """Takes the next frame. Returns the first frames of the shots and transitions that are decided with it."""
+        cuts = self._cut_detector.add(thumbnail.bgr)
+        if self._transitions is None:
+            self.num_decided += 1
+            return cuts
+        self._cuts.update(cuts)
+        self._transitions.add(thumbnail.luma)
+        return self._decide(self._transitions.inside)
+
+    def finish(self) -> list[int]:
+        """Like `add`, after the last frame."""
+        if self._transitions is None:
+            return []
+        self._transitions.finish()
+        return self._decide(self._transitions.inside)
+
+    def is_transition(self, index: int) -> bool:
+        return self._transitions is not None and self._transitions.inside[index]
+
+    def _decide(self, inside: list[bool]) -> list[int]:
+        edges = {t for t in range(max(self.num_decided, 1), len(inside)) if inside[t] != inside[t - 1]}
+        self.num_decided = len(inside)
+        cuts = {t for t in self._cuts if t < len(inside)}
+        self._cuts -= cuts
+        # with a large `min_shot_frames`, a cut can be reported after a later transition
+        starts = sorted(edges | {t for t in cuts if t > self._last_start and not inside[t]})
+        self._last_start = max(starts, default=self._last_start)
+        return starts
+
+
+class TransitionDetector:
+    """Applies `transitions.find` to a video of any length, in blocks that overlap."""
+
+    def __init__(self, fps: float) -> None:
+        self._fps = fps
+        self._context = transitions.window_frames(fps)
+        """The number of frames before and after a frame that are needed to decide it."""
+        self._recent: deque[transitions.Frame] = deque(maxlen=4 * self._context)
+        self._num_waiting = 0
+        self.inside: list[bool] = []
+        """For each frame that is decided, whether it belongs to a transition."""
+
+    def add(self, luma: UInt8[np.ndarray, "H W"]) -> None:
+        self._recent.append(transitions.shrink(luma))
+        self._num_waiting += 1
+        if self._num_waiting + self._context == self._recent.maxlen:
+            self._decide(self._num_waiting - self._context)
+
+    def finish(self) -> None:
+        """Decides the last frames."""
+        self._decide(self._num_waiting)
+
+    def _decide(self, count: int) -> None:
+        waiting = transitions.find(self._recent, self._fps)[-self._num_waiting :]
+        self.inside += waiting[:count].tolist()
+        self._num_waiting -= count
 
 
 class CutDetector:

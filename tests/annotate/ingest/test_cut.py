@@ -51,8 +51,8 @@ def spans_of(path: Path, cut: Cut, **gates: Range | None) -> list[Span]:
 @pytest.mark.slow
 def test_clips_are_found_while_a_long_shot_goes_on(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """They are those that are found when it has ended."""
-    film = video.probe(videos.write(tmp_path / "a.mp4", scene(120, seed=1), options=H264))
-    cut = Cut(frames=9, fps=24, height=96, width=128)
+    film = video.probe(videos.write(tmp_path / "a.mp4", scene(140, seed=1), fps=8, options=H264))
+    cut = Cut(frames=9, fps=8, height=96, width=128)
     in_the_end = [(span.id, span.scores) for span in screen_and_cut(film, cut, Screen())]
     monkeypatch.setattr(cutting, "_LONG_SHOT_S", 1.0)
     calls: list[list[tuple]] = []

@@ -1,0 +1,171 @@
+"""Finds gradual transitions in small gray frames: dissolves, fades and wipes.
+
+Fast motion also replaces all that a frame shows, so each kind is recognized by how it does that. `bench_transitions` measures
+the misses and the false cuts.
+"""
+
+import functools
+import math
+from collections.abc import Iterator, Sequence
+
+import numpy as np
+from jaxtyping import Bool, Float32, UInt8
+
+Frame = Float32[np.ndarray, "h w"]
+Frames = Float32[np.ndarray, "T h w"]
+
+_WIDTH, _HEIGHT = 64, 36
+_LONGEST_S = 2.2
+"""The longest time over which frames are compared."""
+_NOISE = 1.0
+"""The variance of gray levels that encoding causes."""
+_SAME_SCENE = 0.5
+"""The similarity of details above which two frames show one scene."""
+_MAX_BLEND_ERROR = 1.35
+"""The middle of an exact dissolve has 0.5, and filmed motion rarely less than 1.6."""
+_MIN_WIPE_SCORE = 0.9
+"""Most wipes have more than 1.2, and an object that crosses the whole frame up to 0.8."""
+_STRIPS = 32
+_BLANK = 0.2
+"""A frame with less than this share of a scene's contrast is blank. It may still show a logo."""
+_CUT_SHARE = 0.7
+"""A change is a hard cut if one step makes this share of it."""
+_MARGIN = 0.2
+"""The share of its length by which a dissolve or wipe is extended at each end."""
+
+
+def shrink(gray: UInt8[np.ndarray, "H W"]) -> Frame:
+    """A frame at the size at which transitions are found."""
+    import cv2
+
+    return cv2.resize(gray, (_WIDTH, _HEIGHT), interpolation=cv2.INTER_AREA).astype(np.float32)
+
+
+def window_frames(fps: float) -> int:
+    """The largest number of steps between frames that are compared. Its limits are for time lapses and slow motion."""
+    return int(np.clip(_LONGEST_S * fps, 4, 132))
+
+
+def find(small: Sequence[Frame], fps: float) -> Bool[np.ndarray, " T"]:
+    """True for the frames that belong to a transition. `small` are consecutive frames from `shrink`."""
+    import cv2
+
+    frames = np.stack(small)
+    details = frames - np.stack([cv2.blur(frame, (5, 5)) for frame in small])
+    products = _mean_products(details) + _NOISE
+    differ = 2 * products < _SAME_SCENE * np.add.outer(products.diagonal(), products.diagonal())
+    contrasts = np.sqrt(frames.var((1, 2)) + _NOISE)
+    window = window_frames(fps)
+    inside = _find_fades_in(contrasts, window) | _find_fades_in(contrasts[::-1], window)[::-1]
+    inside |= _find_wipes(frames, differ, window)
+    distances = _squared_distances(frames)
+    for _, first, last in sorted(_find_blends(frames, details, distances, differ, window)):
+        is_cut = distances.diagonal(1)[first:last].max() > _CUT_SHARE**2 * distances[first, last]
+        if not is_cut and not inside[first:last].any():  # only the best blend of a transition locates it
+            inside[_locate_dissolve(distances, first, last)] = True
+    return inside
+
+
+def _find_fades_in(contrasts: Float32[np.ndarray, " T"], window: int) -> Bool[np.ndarray, " T"]:
+    """True where the contrast rises gradually from that of an almost blank frame."""
+    inside = np.zeros(len(contrasts), bool)
+    for first in np.flatnonzero(np.diff(contrasts) > 0):
+        last = first + _count_ramp_steps(contrasts[first : first + window + 1])
+        rises = np.diff(contrasts[first : last + 1])
+        if contrasts[first] < _BLANK * contrasts[last] and rises.max() < _CUT_SHARE * rises.sum():
+            inside[first:last] = True
+    return inside
+
+
+def _find_blends(
+    frames: Frames, details: Frames, distances: Float32[np.ndarray, "T T"], differ: Bool[np.ndarray, "T T"], window: int
+) -> Iterator[tuple[float, int, int]]:
+    """(Error, first, last) for each two frames that differ, and whose mean resembles the frame midway between them.
+
+    Motion disturbs the pixels of a dissolve, but not its statistics (Alattar 1993): the middle has the mean brightness of the
+    ends, half their variance, and half the energy of their details in each region.
+    """
+    means = frames.mean((1, 2))
+    contrasts = np.sqrt(frames.var((1, 2)) + _NOISE)
+    energies = np.square(details).reshape(-1, 3, _HEIGHT // 3, 4, _WIDTH // 4).mean((2, 4)) + _NOISE
+    for half in range(1, window // 2 + 1):
+        first = np.flatnonzero(differ.diagonal(2 * half))
+        middle = first + half
+        last = middle + half
+        # the squared distance from the mean of the ends, by Apollonius's theorem
+        pixels = (distances[first, middle] + distances[middle, last]) / (2 * distances[first, last]) - 0.25
+        brightness = np.abs(means[middle] - (means[first] + means[last]) / 2) / contrasts[middle]
+        variance = np.square(2 * contrasts[middle] / (contrasts[first] + contrasts[last]))
+        energy = np.log(4 * energies[middle] / (energies[first] + energies[last]))
+        error = pixels + brightness + variance + np.sqrt(np.square(energy).mean((1, 2)))
+        fits = error < _MAX_BLEND_ERROR
+        yield from zip(error[fits].tolist(), first[fits].tolist(), last[fits].tolist())
+
+
+def _locate_dissolve(distances: Float32[np.ndarray, "T T"], first: int, last: int) -> slice:
+    """The frames that move steadily away from `first` and towards `last`, from the middle of these two outwards."""
+    progress = distances[first] - distances[last]
+    middle = (first + last) // 2
+    before = middle - _count_ramp_steps(-progress[middle::-1][: last - first + 1])
+    after = middle + _count_ramp_steps(progress[middle:][: last - first + 1])
+    return _frames_between(before, after)
+
+
+def _count_ramp_steps(values: Float32[np.ndarray, " N"]) -> int:
+    """The number of steps for which values rise, until their slope falls below half of its mean so far."""
+    return 1 + int(np.argmax((values[1:] - values[0]) / np.sqrt(np.arange(1, len(values)))))
+
+
+def _frames_between(before: int, after: int) -> slice:
+    """The frames between two others, and a margin: the ends of a transition change too little to be found."""
+    margin = round(_MARGIN * (after - before))
+    return slice(max(before + 1 - margin, 0), after + margin)
+
+
+def _find_wipes(frames: Frames, differ: Bool[np.ndarray, "T T"], window: int) -> Bool[np.ndarray, " T"]:
+    """True for the frames of wipes.
+
+    A wipe is a cut that reaches the strips of a frame one after the other. Its score is the height of each strip's largest
+    change, times how well the times of these changes are ordered.
+    """
+    from scipy.ndimage import median_filter
+
+    steps = np.abs(np.diff(frames, axis=0)).reshape(-1, _HEIGHT * _WIDTH)
+    changes = np.log(steps + 4 * _NOISE) @ _make_strips()
+    changes -= np.median(changes, axis=2, keepdims=True)  # a cut or a jolt changes all strips at once
+    apart = _STRIPS // 5  # a fast wipe passes several strips in one step
+    inside = np.zeros(len(frames), bool)
+    for start in range(0, len(steps), math.ceil(window / 8)):
+        within = changes[:, start : start + window]
+        times = start + within.argmax(1)
+        order = np.sign(times[:, apart:] - times[:, :-apart]).mean(1)
+        scores = order**2 * (within.max(1) - within.mean(1)).mean(1)
+        if scores.max() > _MIN_WIPE_SCORE:
+            passing = median_filter(times[scores.argmax()], 5, mode="mirror")
+            before = int(passing.min())
+            after = int(passing.max()) + 1
+            inside[_frames_between(before, after)] |= differ[before, after]
+    return inside
+
+
+@functools.cache
+def _make_strips() -> Float32[np.ndarray, "shapes pixels strips"]:
+    """For each shape of a wipe, the weights that average a frame over strips of equal area, in the order of the wipe."""
+    x, y = np.meshgrid(np.linspace(-1, 1, _WIDTH), np.linspace(-1, 1, _HEIGHT))
+    edges = x, y, x + y, x - y
+    doors = abs(x), abs(y)
+    irises = np.hypot(x, y), np.hypot(x * _WIDTH, y * _HEIGHT), np.maximum(*doors)
+    clock = np.arctan2(x, y)
+    ranks = np.reshape((*edges, *doors, *irises, clock), (-1, x.size)).argsort(kind="stable").argsort()
+    return np.eye(_STRIPS, dtype=np.float32)[ranks * _STRIPS // x.size] * (_STRIPS / x.size)
+
+
+def _squared_distances(frames: Frames) -> Float32[np.ndarray, "T T"]:
+    """The mean squared difference of each two frames, apart from their brightness."""
+    products = _mean_products(frames - frames.mean((1, 2), keepdims=True))
+    return np.add.outer(products.diagonal(), products.diagonal()) - 2 * products
+
+
+def _mean_products(frames: Frames) -> Float32[np.ndarray, "T T"]:
+    pixels = frames.reshape(len(frames), -1)
+    return pixels @ pixels.T / pixels.shape[1]
