@@ -233,6 +233,13 @@ def annotate_recipe(
     return recipe
 
 
+def for_out(recipe: AnnotateRecipe, out: str) -> AnnotateRecipe:
+    """The recipe with the `cut.transitions` of OUT unless it sets its own, so that OUT keeps its clips and their IDs."""
+    if recipe.cut.transitions is None and (began := saved_recipe(out)):
+        return recipe.changed(cut=recipe.cut.changed(transitions=upgrade.cuts_transitions(began)))
+    return recipe
+
+
 def for_source(recipe: AnnotateRecipe, source: str) -> AnnotateRecipe:
     """The recipe with `source` set to the options of the dataset that SOURCE names, or to None for videos."""
     named = sources.parse_dataset(source)

@@ -39,11 +39,16 @@ def finished_batches(names: Collection[str]) -> set[str]:
 
 
 def upgrade_options(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Removes `after` from the stored options of an OUT. The order of stages now follows from what they declare."""
+    """The stored options of an OUT with `cut.transitions`, and without `after`: stages now declare their order."""
     slots = {
         slot: {name: value for name, value in options[slot].items() if name != "after"} for slot in ("cameras", "depth")
     }
-    return {**options, **slots}
+    return {**options, **slots, "cut": {**options["cut"], "transitions": cuts_transitions(options)}}
+
+
+def cuts_transitions(options: Mapping[str, Any]) -> bool | None:
+    """`cut.transitions` of an OUT's stored options. The releases without this option found only hard cuts."""
+    return options.get("cut", {}).get("transitions", False)
 
 
 def start_time(out: str) -> float:

@@ -21,7 +21,7 @@ from ..engine import manifest
 from ..engine.progress import Progress, duration
 from ..engine.tasks import Task
 from ..engine.workers import pool
-from ..recipes import AnnotateRecipe
+from ..recipes import AnnotateRecipe, for_out
 from ..sources import Entry
 from . import pools, redo
 from .worker import TaskRunner
@@ -51,7 +51,7 @@ class _Cost:
 def lines(source: str, out: str, recipe: AnnotateRecipe, *, limit: int | None, on_cluster: bool) -> Iterator[str]:
     """The forecast for the whole source, and what it rests on. Raises InputError if the source has no videos."""
     num_videos, sample = _count_and_sample(itertools.islice(sources.entries(source, recipe.source), limit))
-    progress = _progress_of_recipe(out, recipe)
+    progress = _progress_of_recipe(out, for_out(recipe, out))
     if progress.complete and progress.timed_clips:
         num_clips = num_videos * progress.annotated / progress.videos
         cost = _cost_in_run(progress, out)

@@ -15,7 +15,7 @@ from ...shared.files import memo
 from ...shared.output import Output, kinds
 from ...shared.process import terminal
 from ...shared.process.terminal import number
-from .. import sources
+from .. import sources, upgrade
 from ..engine import manifest
 from ..engine.journal import Journal
 from ..engine.manifest import Run
@@ -89,7 +89,7 @@ def annotate(
     replaces the recipe's workers. Raises InputError or StorageError, one sentence, if annotation cannot start or continue,
     has labeled no clip, or could not replace a finished one.
     """
-    from ..recipes import for_source
+    from ..recipes import for_out, for_source
 
     if retry not in (None, "failed", "quarantined"):
         raise InputError(f"--retry {retry}: expected failed or quarantined")
@@ -98,6 +98,7 @@ def annotate(
     recipe = for_source(recipe, source)
     listing = sources.Listing(source, recipe.source)
     _check_before_writing(listing, out, recipe, on_cluster=address is not None)
+    recipe = for_out(recipe, out)
     if not redo:
         _refuse_other_recipe(out, recipe)
 
@@ -152,7 +153,9 @@ def _refuse_other_recipe(out: str, recipe: "AnnotateRecipe") -> None:
     """Raises InputError with the first option that affects labels and differs from OUT's recipe."""
     if not (manifest.list_files(out) and (saved := manifest.saved_recipe(out))):
         return
-    for path, (old, new) in conflicts(config.load(type(recipe), saved).model_dump(mode="json"), recipe).items():
+    options = config.load(type(recipe), saved).model_dump(mode="json")
+    options["cut"]["transitions"] = upgrade.cuts_transitions(saved)
+    for path, (old, new) in conflicts(options, recipe).items():
         advice = "choose another folder, or add --redo to relabel it"
         raise InputError(f"{out}: was annotated with another recipe ({path}: {old}, now {new}); {advice}")
 
