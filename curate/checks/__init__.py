@@ -17,6 +17,7 @@ from ...shared.plugins import with_installed
 from ..upgrade import Sampson, rename_checks
 
 _FIRST = (
+    "one_shot",
     "image",
     "degenerate",
     "network_depth",

@@ -1,0 +1,25 @@
+"""Checks that a clip shows one shot. Earlier releases cut videos only at hard cuts."""
+
+from typing import TYPE_CHECKING, ClassVar
+
+from ..check import Check, Thresholds
+
+if TYPE_CHECKING:
+    from ..label_grid import View
+
+
+class OneShot(Check):
+    """No dissolve, fade or wipe replaces the scene."""
+
+    complaint: ClassVar[str] = "a dissolve, fade or wipe replaces the scene"
+    transition_share: Thresholds | None = Thresholds(fail_above=0.0)
+    """Share of the frames that belong to such a transition."""
+
+    @staticmethod
+    def measure(view: "View") -> dict[str, float]:
+        import cv2
+
+        from ...shared.video import transitions
+
+        frames = [transitions.shrink(cv2.cvtColor(rgb, cv2.COLOR_RGB2GRAY)) for rgb in view.clip.rgb]
+        return {"transition_share": float(transitions.find(frames, view.clip.fps).mean())}
