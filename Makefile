@@ -78,7 +78,7 @@ docs-check: $(VENV)/dev.stamp  ## run the commands that README and docs show; PA
 	$(BIN)/python tests/benchmarks/docs_check.py $(PAGES)
 
 # These benchmarks need arguments or a GPU.
-OWN_COMMAND := filmed joint networks start storage verdicts
+OWN_COMMAND := filmed joint networks start storage transitions verdicts
 
 bench: $(VENV)/dev.stamp  ## every benchmark that needs no GPU and no data of yours, one after the other; none fails by a clock
 	for file in $(filter-out $(OWN_COMMAND:%=tests/benchmarks/bench_%.py),$(sort $(wildcard tests/benchmarks/bench_*.py))); do \
