@@ -24,7 +24,7 @@ _SAME_SCENE = 0.5
 _MAX_BLEND_ERROR = 1.35
 """The middle of an exact dissolve has 0.5, and filmed motion rarely less than 1.6."""
 _MIN_WIPE_SCORE = 0.9
-"""Most wipes have more than 1.2, and an object that crosses the whole frame up to 0.8."""
+"""Most wipes have more than 1.2, and a near object that crosses the whole frame can have about as much as this."""
 _STRIPS = 32
 _BLANK = 0.2
 """A frame with less than this share of a scene's contrast is blank. It may still show a logo."""
@@ -52,18 +52,25 @@ def find(small: Sequence[Frame], fps: float) -> Bool[np.ndarray, " T"]:
 
     frames = np.stack(small)
     details = frames - np.stack([cv2.blur(frame, (5, 5)) for frame in small])
-    products = _mean_products(details) + _NOISE
-    differ = 2 * products < _SAME_SCENE * np.add.outer(products.diagonal(), products.diagonal())
+    distances = _squared_distances(frames)
+    differ = _differ_gradually(details, distances)
     contrasts = np.sqrt(frames.var((1, 2)) + _NOISE)
     window = window_frames(fps)
     inside = _find_fades_in(contrasts, window) | _find_fades_in(contrasts[::-1], window)[::-1]
     inside |= _find_wipes(frames, differ, window)
-    distances = _squared_distances(frames)
     for _, first, last in sorted(_find_blends(frames, details, distances, differ, window)):
-        is_cut = distances.diagonal(1)[first:last].max() > _CUT_SHARE**2 * distances[first, last]
-        if not is_cut and not inside[first:last].any():  # only the best blend of a transition locates it
+        if not inside[first:last].any():  # only the best blend of a transition locates it
             inside[_locate_dissolve(distances, first, last)] = True
     return inside
+
+
+def _differ_gradually(details: Frames, distances: Float32[np.ndarray, "T T"]) -> Bool[np.ndarray, "T T"]:
+    """True for a frame and a later one if their details differ, and no hard cut between them is the cause."""
+    products = _mean_products(details) + _NOISE
+    similarity = 2 * products / np.add.outer(products.diagonal(), products.diagonal())
+    steps = np.broadcast_to(np.r_[0, distances.diagonal(1)], distances.shape)
+    largest_step = np.maximum.accumulate(np.triu(steps, 1), axis=1)
+    return (similarity < _SAME_SCENE) & (largest_step < _CUT_SHARE**2 * distances)
 
 
 def _find_fades_in(contrasts: Float32[np.ndarray, " T"], window: int) -> Bool[np.ndarray, " T"]:
