@@ -299,8 +299,9 @@ def test_checks_are_checks_and_scores_have_one_home() -> None:
 def test_partly_filled_clips_have_fewer_scores() -> None:
     whole = true("lateral")
     bare = AnnotatedClip(id="bare", rgb=whole.rgb, fps=8.0, source="x", frames=whole.frames)
-    assert measure.scores(bare) == {}
+    assert measure.scores(bare) == {"transition_share": 0}
     assert set(measure.scores(bare.with_(flow=whole.flow))) == {
+        "transition_share",
         "flow_px",
         "fb_ok",
         "fb_ok_worst",
