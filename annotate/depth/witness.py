@@ -28,7 +28,7 @@ CONTRADICTION = 0.3
 def compare_order(raw: RawDepth, found: Triangulation, certain: Bool[np.ndarray, "K h w"]) -> dict[str, float]:
     """The mean rank correlation of the network's depth and triangulated depth; absent without parallax, or in a flat scene.
 
-    The cameras started from the network's depth, but each point is triangulated from its own flow alone.
+    The network's depth was a prior of the cameras, but each point is triangulated from its own flow alone.
     """
     correlations = []
     for k, t in list(enumerate(found.frames))[:: -(-len(found.frames) // MAX_FRAMES)]:
