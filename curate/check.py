@@ -4,30 +4,34 @@
 """
 
 from collections.abc import Iterator, Mapping
-from typing import TYPE_CHECKING, ClassVar, Literal
+from typing import TYPE_CHECKING, ClassVar, Literal, NamedTuple
 
 import numpy as np
 from jaxtyping import Bool, Float
+from pydantic import ConfigDict
 
 from ..shared.config import Config
-from ..shared.shards.selection import LABELS
+from ..shared.labels.exclusions import ACROSS, with_dependents
 
 if TYPE_CHECKING:
     from .label_grid import View
 
 Outcome = Literal["pass", "flag", "fail"]
 Side = Literal["below", "above"]
-Decision = tuple[Outcome, Side, float, Bool[np.ndarray, " N"]]
-"""A bound with its outcome and side, and a mask of the clips for which it decides."""
 OUTCOMES: tuple[Outcome, ...] = ("pass", "flag", "fail")
 """The outcomes of a check, from best to worst."""
 
+EFFECTS = ("fail", "exclude", "flag", "note")
+"""What a bound can do, the strongest first: reject the clip, exclude a region, draw it less often, or only report."""
+
+CHOICE = with_dependents("video")
+FLOW = with_dependents("flow")
+GEOMETRY = with_dependents("cameras")
+DEPTH = with_dependents("depth")
+MASKS = with_dependents("dynamic")
 SCENE_FLOW = ("scene_flow",)
-MASKS = ("dynamic", *SCENE_FLOW)
-DEPTH = ("depth", *SCENE_FLOW)
-GEOMETRY = ("cameras", *DEPTH)
-FLOW = ("flow", "dynamic", *GEOMETRY)
-"""Values for `Check.doubts`: each is a label, with the labels that are computed from it."""
+ALONG_RAY = ("scene_flow_along",)
+"""Values for `Check.doubts`. `CHOICE` leaves nothing of a clip. `ALONG_RAY` leaves scene flow across the ray."""
 
 INSTANCE_SEPARATOR = "#"
 """The separator in `NAME#ID`, under which the score of one instance is stored. The threshold of `NAME` judges it."""
@@ -39,6 +43,18 @@ FAST_PX = 20.0
 scene flow that is 5 % off stays below 1.2 px, and scene flow that is 100 % off above 3.7."""
 
 
+class Bound(NamedTuple):
+    """One option of `Thresholds`, such as `fail_above=2`."""
+
+    effect: str
+    side: Side
+    value: float
+
+    @property
+    def outcome(self) -> Outcome:
+        return "fail" if self.effect == "fail" else "flag"
+
+
 class Thresholds(Config):
     """The thresholds of a score. A clip without the score is not judged by it."""
 
@@ -47,23 +63,30 @@ class Thresholds(Config):
     flag_above: float | None = None
     fail_above: float | None = None
 
-    def bounds(self) -> list[tuple[Outcome, Side, float]]:
-        """The bounds that are set, those that reject first."""
-        bounds: tuple[tuple[Outcome, Side, float | None], ...] = (
-            ("fail", "below", self.fail_below),
-            ("fail", "above", self.fail_above),
-            ("flag", "below", self.flag_below),
-            ("flag", "above", self.flag_above),
-        )
-        return [(outcome, side, bound) for outcome, side, bound in bounds if bound is not None]
+    def bounds(self) -> list[Bound]:
+        """The bounds that are set, the strongest first."""
+        return [
+            Bound(effect, side, value)
+            for effect in EFFECTS
+            for side in ("below", "above")
+            if (value := vars(self).get(f"{effect}_{side}")) is not None
+        ]
 
-    def decisions(self, scores: Float[np.ndarray, " N"]) -> Iterator[Decision]:
-        """Yields each bound that is set, with a mask of the scores for which it is the first bound that they violate."""
-        undecided = np.ones(len(scores), bool)
-        for outcome, side, bound in self.bounds():
-            beyond = undecided & is_beyond(scores, side, bound)
-            undecided &= ~beyond
-            yield outcome, side, bound, beyond
+
+class RegionThresholds(Thresholds):
+    """The thresholds of a score that locates an error: in depth of a low confidence, or in the motion of objects."""
+
+    model_config = ConfigDict(from_attributes=True)  # accepts plain `Thresholds`
+    exclude_above: float | None = None
+    """Excludes that region. The clip is kept, and drawn as often as before."""
+
+
+class NoteThresholds(Thresholds):
+    """The thresholds of a score whose doubt the weights of the targets express already."""
+
+    model_config = ConfigDict(from_attributes=True)
+    note_above: float | None = None
+    """Only adds a reason. The clip is kept, and drawn as often as before."""
 
 
 def error_above(bound: float) -> Thresholds:
@@ -78,8 +101,10 @@ class Check(Config):
     """What is wrong with a clip beyond the thresholds: a clause in plain words."""
     complaints_by_score: ClassVar[Mapping[str, str]] = {}
     """Score -> a complaint that replaces `complaint` for this score."""
-    doubts: ClassVar[tuple[str, ...]] = LABELS
-    """The labels that are not trusted in a clip that fails. By default these are all, with the video itself."""
+    content: ClassVar[Mapping[str, tuple[str, str]]] = {}
+    """The scores of what a clip shows, with the complaints below and above a bound. Their bounds are choices."""
+    doubts: ClassVar[tuple[str, ...]] = CHOICE
+    """The labels that a failure of any other score excludes."""
     doubts_by_score: ClassVar[Mapping[str, tuple[str, ...]]] = {}
     """Score -> the labels that replace `doubts` for this score."""
     advice: ClassVar[Mapping[str, str]] = {}
@@ -87,17 +112,6 @@ class Check(Config):
     notices: ClassVar[Mapping[str, tuple[str, ...]]] = {}
     """Score -> the errors that it must detect, by their names in `pipelines.evaluate.thresholds.corrupt`. `worldreel evaluate
     calibrate` measures how many of them the threshold rejects."""
-    per_instance: ClassVar[tuple[str, ...]] = ()
-    """The scores of scene flow along the viewing ray that are also measured for each instance; see `INSTANCE_SEPARATOR`.
-    Even a flag of such a score withholds the doubted motion, though the clip is kept."""
-    min_dynamic_share: ClassVar[float] = 0.0
-    """A clip with a smaller share of dynamic pixels is only flagged by this check: its objects are too small to cost the rest."""
-    is_along_ray: ClassVar[bool] = False
-    """Whether a failure doubts scene flow only along the viewing ray. Training then keeps the motion across it."""
-    weighted_flags: ClassVar[tuple[str, ...]] = ()
-    """The scores whose doubt the weights of the targets express already. Their flags do not make a clip rarer in training."""
-    regional_flags: ClassVar[tuple[str, ...]] = ()
-    """The scores whose flags doubt the regions in which depth has a low confidence."""
     is_confidence: ClassVar[bool] = False
     """Whether the scores measure errors of labels. They then grade the quality, and `evaluate sweep` scales their thresholds."""
 
@@ -120,15 +134,30 @@ def thresholds_of(check: Config | None) -> dict[str, Thresholds]:
     return {name: thresholds for name, thresholds in check or () if isinstance(thresholds, Thresholds)}
 
 
-def doubted_labels(check: Config, score: str) -> tuple[str, ...]:
-    """The labels that a failure of this score puts in doubt. The checks of older plug-ins do not derive from `Check`."""
-    return check.doubts_by_score.get(score, check.doubts) if isinstance(check, Check) else LABELS
+def meaning(check: Config, score: str, side: Side) -> tuple[tuple[str, ...], str]:
+    """The labels that a failure on this side of a score excludes, and its complaint."""
+    if not isinstance(check, Check):  # of an older plug-in
+        return CHOICE, getattr(check, "complaint", "")
+    if score in check.content:
+        return CHOICE, check.content[score][side == "above"]
+    field = type(check).model_fields.get(score)
+    bad_sides = (
+        {bound.side for bound in field.default.bounds()} if field and isinstance(field.default, Thresholds) else set()
+    )
+    if field is None or (bad_sides and side not in bad_sides):  # a score of the user's, or a small error
+        return CHOICE, f"the score {score} is {side} its threshold"
+    labels = check.doubts_by_score.get(score, check.doubts)
+    if labels == ALONG_RAY:
+        labels = ("scene_flow",)
+    elif "scene_flow" in labels:
+        labels = (*labels, ACROSS)
+    return labels, check.complaints_by_score.get(score) or getattr(check, "complaint", "")
 
 
 def rejecting_bounds(checks: Config) -> Iterator[tuple[str, str, Side, float]]:
     """(Check, score, side, bound) of every bound that rejects clips."""
     for name, check in checks:
         for score, thresholds in thresholds_of(check).items():
-            for outcome, side, bound in thresholds.bounds():
-                if outcome == "fail":
+            for effect, side, bound in thresholds.bounds():
+                if effect == "fail":
                     yield name, score, side, bound

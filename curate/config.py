@@ -1,7 +1,7 @@
 """The options of a selection."""
 
 import re
-from typing import Annotated, ClassVar, Literal
+from typing import Annotated, Any, ClassVar, Literal
 
 from pydantic import Field, model_validator
 
@@ -9,6 +9,7 @@ from ..shared.config import Config, load
 from ..shared.errors import InputError
 from ..shared.labels.pixel_filter import PixelFilter
 from ..shared.old_names import OldOptions
+from . import upgrade
 from .checks import Checks
 
 Facet = Literal["camera_motion", "object_motion", "class", "source"]
@@ -80,6 +81,8 @@ class Splits(Config):
     """The seed of the split. Another one holds out other videos."""
     group: str | None = None
     """A regular expression. Videos share a split if it finds the same text in their paths: `([^/]*)_part` or `.*/`."""
+    given: bool = True
+    """Whether a video has the split that its folder, its list or its publication gives it."""
 
     @model_validator(mode="after")
     def _is_possible(self) -> "Splits":
@@ -111,9 +114,9 @@ class CurateRecipe(Config):
     checks: Checks = Checks()
     per_source: tuple[PerSource, ...] = ()
     keep: Literal["pass", "flag"] = "flag"
-    """The worst outcome that is kept."""
+    """The worst outcome that is kept. With `pass`, every bound acts like one that fails."""
     flagged_weight: Annotated[float, Field(gt=0, le=1)] = 0.5
-    """How often flagged clips are drawn, compared with those that passed. A guessed focal length does not count."""
+    """How often clips beyond a `flag_above` or `flag_below` are drawn, compared with the others."""
     partial_weight: Annotated[float, Field(ge=0, le=1)] = 0.5
     """How often clips that are usable in part are drawn, compared with those that passed. Only their trusted labels are used."""
     best: Best = Best()
@@ -122,6 +125,10 @@ class CurateRecipe(Config):
     fps: Annotated[float, Field(gt=0)] | None = None
     """Keep only clips of this rate, give or take 5 %: steps of 1/8 s and of 1/24 s are not the same motion. None: any rate."""
     licences: Licences = Licences()
+    keep_list: str | None = None
+    """A file of clip IDs, one a line or in a column `clip_id`. All other clips are dropped."""
+    drop_list: str | None = None
+    """A file like `keep_list`, whose clips are dropped."""
     reviews: str | None = None
     """A file saved by the report's gallery. What a person said of a clip overrules the thresholds. OUT keeps the marks."""
     duplicates: Duplicates | None = Duplicates()
@@ -135,6 +142,11 @@ class CurateRecipe(Config):
     """Size of the `general` (any) and `complex` (most motion) evaluation sets, drawn from the validation split."""
     report: Report = Report()
 
+    @model_validator(mode="before")
+    @classmethod
+    def _of_any_release(cls, options: Any) -> Any:
+        return upgrade.convert_recipe(options)
+
     @model_validator(mode="after")
     def _thresholds_exist(self) -> "CurateRecipe":
         for index, entry in enumerate(self.per_source):
@@ -147,4 +159,5 @@ class CurateRecipe(Config):
 
 def checks_for(checks: Checks, entry: PerSource) -> Checks:
     """The checks with the entry's thresholds. Raises InputError for one that does not exist."""
-    return load(Checks, checks, [f"{path}={'null' if bound is None else bound}" for path, bound in entry.set.items()])
+    overrides = [f"{path}={'null' if bound is None else bound}" for path, bound in entry.set.items()]
+    return load(Checks, checks, upgrade.complete_overrides(overrides, prefix=""))

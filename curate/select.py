@@ -7,8 +7,9 @@ selection, whatever files and order they come in.
 """
 
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import closing, nullcontext
+from itertools import compress
 from typing import Any
 
 import numpy as np
@@ -19,9 +20,10 @@ from jaxtyping import Bool, Float32, UInt64
 from ..shared import files, shards
 from ..shared.config import save
 from ..shared.errors import InputError
-from ..shared.shards import selection
+from ..shared.labels.exclusions import Exclusion, other_frames
+from ..shared.shards import selection, trust_columns
 from ..shared.shards.index import INDEX, SCORE, VERSION
-from ..shared.shards.selection import CURATED, LABELS, read_selection, write_selection
+from ..shared.shards.selection import CURATED, OPTIONS, read_selection, write_selection
 from . import stretches
 from .check import OUTCOMES
 from .config import Best, CurateRecipe
@@ -31,8 +33,8 @@ from .corpus.ranking import Corpus
 from .corpus.sorted_rows import SortedRows, hash_texts
 from .corpus.splits import Splitter
 from .report.summary import Evaluation, Sample, Summary
-from .verdicts import quality, reviews, rules, unjudged
-from .verdicts.rules import FAIL, JudgedTable
+from .verdicts import clip_lists, quality, reviews, rules, unjudged
+from .verdicts.rules import FAIL, JUDGED, JudgedTable
 
 BATCH = 50_000
 """The number of rows that are judged at once, from as many indexes as it takes."""
@@ -43,8 +45,6 @@ ROW_GROUP = 5_000
 _COPIED = [name for name in CURATED.names if name in (*INDEX.names, VERSION) and name != "shard"]
 _COMPLEXITY = {"parallax": 1.0, "rot_angle_rad": 1.0, "motion_strength": 30.0}
 """The weights of a clip's motion score: camera path in median depths, rotation in radians, and 30 frames of object motion."""
-OPTIONS = "selection.yaml"
-"""The name of the file in OUT that holds the recipe of the present selection."""
 
 
 def curate(
@@ -77,11 +77,11 @@ def _select(out_uri: str, recipe: CurateRecipe, marks: Mapping[str, str], target
             splitter.add(judged.table, clip, source)
             summary.count(judged)
             summary.not_judged_by.update(unjudged.count(judged, recipe))
+            summary.outdated += unjudged.count_outdated(judged)
             sample.add(clip, judged)
             graded = quality.quality(judged, recipe)
             corpus.add(judged, clip, source, graded)
-            more = {"quality": graded, "doubted_instances": rules.doubted_instances(judged.table, recipe, marks)}
-            rows.add(clip, _with_columns(_selection_rows(judged, source, recipe), **more))
+            rows.add(clip, _with_columns(_selection_rows(judged, source, recipe), quality=graded))
         if not summary.status["annotated"]:
             if not summary.found:
                 raise InputError(f"{out_uri}: holds no clips: run `worldreel annotate` first")
@@ -118,10 +118,12 @@ def _judged_tables(out_uri: str, recipe: CurateRecipe, marks: Mapping[str, str])
         *(["embedding"] if recipe.duplicates and recipe.duplicates.min_similarity else []),
         *rules.columns(recipe),
         *quality.COLUMNS,
+        *unjudged.COLUMNS,
         *(SCORE + score for score in _COMPLEXITY),
     }
+    lists = clip_lists.read(out_uri, recipe)
     for index in _batches(shards.iter_index(out_uri, columns)):
-        yield rules.judge(index, recipe, marks)
+        yield rules.judge(index, recipe, marks, lists)
 
 
 def _batches(tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
@@ -150,22 +152,22 @@ def _concatenate(tables: list[pa.Table]) -> pa.Table:
 def _selection_rows(judged: JudgedTable, source: UInt64[np.ndarray, " N"], recipe: CurateRecipe) -> pa.Table:
     """The columns of the selection that need no other clip, and those that `_decide` needs for the rest."""
     table = judged.table.select([name for name in _COPIED if name in judged.table.column_names])
-    doubted = judged.doubted(recipe.keep)
+    num_frames = judged.table["num_frames"].fill_null(0).to_numpy()
+    failed = np.bitwise_or.reduce(judged.failed.clip(min=0), axis=1)
+
+    def encode_regions(*is_excluded: bool) -> dict[str, Any]:
+        return trust_columns.encode_regions(list(compress(judged.regions, is_excluded)))
+
     return _with_columns(
         table,
         shard=pc.binary_join_element_wise("shards", judged.table["shard"], "/"),  # pyright: ignore[reportAttributeAccessIssue]
         level=judged.levels(),
         weight=judged.draw_weights(recipe.flagged_weight),
         reasons=judged.reasons(),
-        trusted=_label_lists(doubted == 0),
-        **stretches.frame_columns(
-            doubted,
-            judged.rejected(recipe.keep),
-            judged.doubted_across_ray(recipe.keep),
-            judged.table["num_frames"].fill_null(0).to_numpy(),
-        ),
-        doubted_depth=judged.doubted_depth(),
-        usable=judged.usable(recipe.keep),
+        **_per_case(_kept_frames, [CURATED.field("kept_frames")], num_frames, failed),
+        **_per_case(_encode_labels, trust_columns.OF_LABELS, num_frames, judged.excluded()),
+        **_per_case(encode_regions, trust_columns.OF_REGIONS, *judged.regions.values()),
+        usable=judged.is_chosen,
         source_hash=source,
         complexity=_complexity(judged.table),
         annotated=judged.annotated(),
@@ -173,9 +175,28 @@ def _selection_rows(judged: JudgedTable, source: UInt64[np.ndarray, " N"], recip
     )
 
 
-def _label_lists(chosen: Bool[np.ndarray, "N L"]) -> pa.ListArray:
-    offsets = pa.array(np.r_[0, chosen.sum(axis=1).cumsum()], pa.int32())
-    return pa.ListArray.from_arrays(offsets, pa.array(LABELS).take(pa.array(np.nonzero(chosen)[1])))
+def _per_case(
+    encode: Callable[..., dict[str, Any]], fields: Iterable[pa.Field], *arguments: np.ndarray
+) -> dict[str, pa.Array]:
+    """The columns that `encode` returns for the arguments of each row. It is called once for each distinct case."""
+    cases = np.ascontiguousarray(np.column_stack(arguments))
+    _, examples, case_of_row = np.unique(
+        cases.view(f"V{cases[0].nbytes}")[:, 0], return_index=True, return_inverse=True
+    )
+    rows = [encode(*case) for case in cases[examples].tolist()]
+    return {field.name: pa.array([row[field.name] for row in rows], field.type).take(case_of_row) for field in fields}
+
+
+def _kept_frames(num_frames: int, failed: int) -> dict[str, Any]:
+    return {"kept_frames": other_frames(stretches.lost_frames(failed, num_frames), num_frames)}
+
+
+def _encode_labels(num_frames: int, *excluded: int) -> dict[str, Any]:
+    lost = {
+        label: stretches.lost_frames(one, num_frames) for label, one in zip(JUDGED, excluded) if one != stretches.ABSENT
+    }
+    exclusions = [Exclusion(label, frames) for label in lost for frames in lost[label]]
+    return trust_columns.encode_labels(exclusions, lost.keys(), num_frames)
 
 
 def _complexity(table: pa.Table) -> Float32[np.ndarray, " N"]:
@@ -199,7 +220,7 @@ def _decided_tables(
             clip = hashes[begin : begin + BATCH]
             table = _decide(clip, part.slice(begin, BATCH), corpus, recipe)
             keys = splitter.keys(table["source_hash"].to_numpy())
-            table = _with_columns(table, split_key=keys, split=splitter.assign(keys, table["split"]))
+            table = _with_columns(table, split_key=keys, split=splitter.assign(keys, table))
             was_kept = None
             if kept_before is not None:
                 was_kept = np.searchsorted(kept_before, clip, "right") > np.searchsorted(kept_before, clip, "left")

@@ -4,14 +4,14 @@ A score that is measured for each stretch is stored as `NAME@0`, `NAME@1`, ..., 
 stretches share a frame, so every step from one frame to the next belongs to exactly one.
 """
 
+import functools
 import math
 from collections.abc import Callable, Iterable
 
 import numpy as np
-import pyarrow as pa
-from jaxtyping import Float, Int32
+from jaxtyping import Float
 
-from ..shared.shards.selection import FRAMES, LABELS, TRUST, Frames
+from ..shared.labels.exclusions import Frames, other_frames
 
 STEPS = 8
 """The length of a stretch in steps between frames. It then has 9 frames, the fewest that can be trained on."""
@@ -47,47 +47,9 @@ def worst_steps(
     return {score: worst(scores.values()), **scores} if scores else {}
 
 
-def frame_columns(
-    doubted: Int32[np.ndarray, "N L"],
-    rejected: Int32[np.ndarray, " N"],
-    across: Int32[np.ndarray, " N"],
-    num_frames: Int32[np.ndarray, " N"],
-) -> dict[str, pa.Array]:
-    """The columns `trusted_frames`, `kept_frames` and `across_frames`.
-
-    `doubted` has the stretches in which each of `LABELS` is in doubt, and `across` those of scene flow across the viewing ray.
-    `rejected` has the stretches that are not kept.
-    """
-    cases = np.ascontiguousarray(np.column_stack((num_frames, rejected, across, doubted)), np.int32)
-    as_bytes = cases.view(np.dtype((np.void, cases.shape[1] * cases.itemsize)))[:, 0]
-    _, examples, case_of_row = np.unique(
-        as_bytes, return_index=True, return_inverse=True
-    )  # there are few distinct ones
-    trusted = []
-    kept = []
-    trusted_across = []
-    for frames, not_kept, doubted_across, *sets in cases[examples].tolist():
-        trusted_across.append([] if doubted_across == ABSENT else _frames_without(doubted_across, frames))
-        present = {label: one for label, one in zip(LABELS, sets) if one != ABSENT}
-        trusted.append({label: _frames_without(one, frames) for label, one in present.items()})
-        kept.append(_frames_without(not_kept, frames))
-    return {
-        "trusted_frames": pa.array(trusted, TRUST.field("trusted_frames").type).take(case_of_row),
-        "kept_frames": pa.array(kept, FRAMES).take(case_of_row),
-        "across_frames": pa.array(trusted_across, FRAMES).take(case_of_row),
-    }
-
-
-def _frames_without(doubted: int, num_frames: int) -> list[dict[str, int]]:
-    """The frames outside these stretches. There are none if most stretches are in doubt: the rest may pass by luck."""
+@functools.lru_cache(maxsize=1 << 16)
+def lost_frames(failed: int, num_frames: int) -> tuple[Frames, ...]:
+    """The frames that are in no passing stretch; all if most stretches fail, because the rest may pass by luck."""
     stretches = split(num_frames)
-    good = [stretch for number, stretch in enumerate(stretches) if not doubted >> number & 1]
-    if 2 * len(good) < len(stretches):
-        return []
-    joined: list[dict[str, int]] = []
-    for first, last in good:
-        if joined and joined[-1]["last"] == first:
-            joined[-1]["last"] = last
-        else:
-            joined.append({"first": first, "last": last})
-    return joined
+    good = [stretch for number, stretch in enumerate(stretches) if not failed >> number & 1]
+    return tuple(other_frames(good if 2 * len(good) >= len(stretches) else (), num_frames))

@@ -1,6 +1,6 @@
 """Reads what earlier releases stored differently: names of checks and scores, scores that are no longer measured, and reviews."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar
 
 from ..shared.old_names import FORMER_SCORES
@@ -8,6 +8,16 @@ from ..shared.shards.selection import has_selection, iter_selection
 from .check import GEOMETRY, Check, Thresholds, error_above
 
 FORMER_CHECKS = {"picture": "image", "things": "instances"}
+_EXCEPTIONS = {"body_size.size_error": "large_size_error", "held_out.depth_held_out": "depth_held_out_alone"}
+"""A released score -> the score that rejects some clips in its place, unless a recipe says where the first fails."""
+_FLAGS_OF_0AA322A = {
+    ("degenerate", "is_focal_weak"): ("note_above",),
+    ("coverage", "doubted_cover"): ("exclude_above",),
+    ("unseen_motion", "unseen_share"): ("exclude_above",),
+    ("held_out", "depth_held_out"): ("flag_above", "exclude_above"),
+    ("body_size", "size_error"): ("flag_above", "exclude_above"),
+}
+"""The bounds that `flag_above` of these scores stood for in that release."""
 
 
 class Sampson(Check):
@@ -49,6 +59,65 @@ class FormerBodySize(Check):
     """Only in clips of earlier releases: `size_error` between the top and the bottom of the largest body."""
 
 
+class FormerHeldOut(Check):
+    """Judges the clips that lack `depth_error` as their release did."""
+
+    depth_held_out_alone: Thresholds | None = Thresholds(fail_above=0.105)
+    """Only in clips of earlier releases: `depth_held_out` without a `depth_error`. Setting `depth_held_out.fail_above`
+    switches it off."""
+
+
+def convert_recipe(options: Any) -> Any:
+    """Gives a recipe that 0aa322a wrote the bounds with which it has the same effects today.
+
+    Only that release wrote `pixels.soft_weights` together with exactly four bounds for these scores.
+    """
+    if _find(options, "pixels", "soft_weights") is None:
+        return options
+    for (check, score), names in _FLAGS_OF_0AA322A.items():
+        bounds = _find(options, "checks", check, score)
+        if not isinstance(bounds, dict) or bounds.keys() != Thresholds.model_fields.keys():
+            continue
+        changes: dict[str, Any] = {score: {"flag_above": None} | dict.fromkeys(names, bounds["flag_above"])}
+        if (score, bounds["fail_above"]) == ("depth_held_out", 0.16):
+            changes["depth_held_out_alone"] = {"fail_above": 0.105}
+        if (score, bounds["fail_above"]) == ("size_error", 1.4):
+            flag = 1.4 if bounds["flag_above"] is None else min(bounds["flag_above"], 1.4)
+            changes = {
+                score: {"fail_above": None} | dict.fromkeys(names, flag),
+                "large_size_error": {"fail_above": 1.4},
+            }
+        options = _merge(options, {"checks": {check: changes}})
+        if isinstance(entries := options.get("per_source"), list):
+            options["per_source"] = [_convert_source(entry, f"{check}.{score}", names) for entry in entries]
+    return options
+
+
+def _convert_source(entry: Any, gate: str, names: tuple[str, ...]) -> Any:
+    bounds = _find(entry, "set")
+    flag = f"{gate}.flag_above"
+    if not isinstance(bounds, dict) or flag not in bounds:
+        return entry
+    return _merge(entry, {"set": {flag: None} | {f"{gate}.{name}": bounds[flag] for name in names}})
+
+
+def without_unnamed_exceptions(checks: Any) -> Any:
+    """Switches off the `_EXCEPTIONS` of the scores that a file names without them, so that its bounds decide alone."""
+    for gate, exception in _EXCEPTIONS.items():
+        check, score = gate.split(".")
+        scores = _find(checks, check)
+        if isinstance(scores, dict) and score in scores:
+            checks = checks | {check: {exception: None} | scores}
+    return checks
+
+
+def complete_overrides(overrides: Sequence[str], prefix: str = "checks.") -> list[str]:
+    """The arguments of `--set`, after those that switch off the `_EXCEPTIONS` which they replace."""
+    paths = {override.partition("=")[0].removesuffix(".fail_above") for override in overrides}
+    replaced = (f"{gate.split('.')[0]}.{name}" for gate, name in _EXCEPTIONS.items() if prefix + gate in paths)
+    return [*(f"{prefix}{gate}=null" for gate in replaced), *overrides]
+
+
 def rename_checks(options: Any) -> Any:
     """Merges the options of renamed checks and scores into today's.
 
@@ -77,6 +146,12 @@ def marks_in_selection(out_uri: str) -> dict[str, str]:
         for reason in row["reasons"]
         if reason.startswith(prefix)
     }
+
+
+def _find(options: Any, *path: str) -> Any:
+    for name in path:
+        options = options.get(name) if isinstance(options, dict) else None
+    return options
 
 
 def _rename(options: Any, names: dict[str, str]) -> Any:

@@ -14,7 +14,7 @@ from pydantic import model_validator
 
 from ...shared.config import Config
 from ...shared.plugins import with_installed
-from ..upgrade import Sampson, rename_checks
+from ..upgrade import Sampson, rename_checks, without_unnamed_exceptions
 
 _FIRST = (
     "image",
@@ -58,4 +58,4 @@ class Checks(Config):
     @model_validator(mode="before")
     @classmethod
     def _with_former_names(cls, options: Any) -> Any:
-        return rename_checks(options)
+        return without_unnamed_exceptions(rename_checks(options))

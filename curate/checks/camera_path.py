@@ -29,7 +29,18 @@ MAX_STILL_STEP = 3e-3
 class CameraPath(Check):
     """The camera does not rotate too fast to be tracked. It may shake: `rigid_flow` notices jitter that the frames do not show."""
 
-    complaint: ClassVar[str] = "the camera rotates too fast to be tracked"
+    complaint: ClassVar[str] = "the camera's motion is beyond a threshold"
+    complaints_by_score: ClassVar = {
+        "pose_turn_deg": "the camera rotates too fast to be tracked",
+        "pose_anomaly": "the camera's trajectory jumps",
+    }
+    content: ClassVar = {
+        **dict.fromkeys(("parallax", "move_dist"), ("the camera moves too little", "the camera moves too far")),
+        "pose_jerk": ("the camera is too steady", "the camera shakes"),
+        "rot_angle_rad": ("the camera rotates too little", "the camera rotates too much"),
+        "traj_turns": ("the trajectory has too few turns", "the trajectory has too many turns"),
+        **dict.fromkeys(("dolly", "truck", "pedestal"), ("the camera moves in another direction",) * 2),
+    }
     doubts: ClassVar = GEOMETRY
     pose_anomaly: Thresholds | None = None
     """How often two extrapolations in a row, at 5 Hz, miss the next center by 6 % of the near depth."""

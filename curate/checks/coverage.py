@@ -2,8 +2,8 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
-from ...shared.labels.pixel_filter import LOW_CONFIDENCE
-from ..check import DEPTH, Check, Thresholds
+from ...shared.labels.exclusions import LOW_CONFIDENCE
+from ..check import DEPTH, Check, RegionThresholds, Thresholds
 
 if TYPE_CHECKING:
     from ..label_grid import View
@@ -13,9 +13,10 @@ class Coverage(Check):
     """Enough pixels have a depth to learn from."""
 
     complaint: ClassVar[str] = "too few pixels have a depth"
-    complaints_by_score: ClassVar = {"doubted_cover": "some regions have a doubtful depth"}
-    weighted_flags: ClassVar = ("doubted_cover",)
-    regional_flags: ClassVar = weighted_flags
+    complaints_by_score: ClassVar = {
+        "doubted_cover": "some regions have a doubtful depth",
+        **dict.fromkeys(("uncertainty", "uncertain"), "the flow network is uncertain"),
+    }
     doubts: ClassVar = DEPTH
     advice: ClassVar = dict.fromkeys(
         ("is_without_parallax", "static_cover"),
@@ -25,7 +26,7 @@ class Coverage(Check):
     """Share of pixels with valid depth, outside overlays."""
     static_cover: Thresholds | None = Thresholds(fail_below=0.6)
     """Share of static pixels with valid depth, without the sky. Only estimated depth has it: ground truth may be sparse."""
-    doubted_cover: Thresholds | None = Thresholds(flag_above=0.05)
+    doubted_cover: RegionThresholds | None = RegionThresholds(exclude_above=0.05)
     """Share of pixels that are static and whose network depth has a confidence below 0.25, such as a window or a possible sky."""
     is_without_parallax: Thresholds | None = Thresholds(fail_above=0)
     """1 if no pixel has a depth because the camera is static or only rotates. Such a clip needs a depth network."""

@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
-from ..check import FLOW, GEOMETRY, Check, Thresholds
+from ..check import FLOW, GEOMETRY, Check, NoteThresholds, Thresholds
 
 if TYPE_CHECKING:
     from ..label_grid import View
@@ -19,13 +19,17 @@ class Degenerate(Check):
         "is_planar": "the scene is flat",
         "is_focal_weak": "the focal length is a guess",
     }
+    content: ClassVar = {
+        "is_static_camera": ("the camera moves", "the camera stands still"),
+        "is_rotation_only": ("the camera does not just rotate", "the camera only rotates"),
+        "is_low_parallax": ("the parallax is not low", "the parallax is low"),
+    }
     doubts: ClassVar = GEOMETRY
     doubts_by_score: ClassVar = {"is_dynamic_dominated": ("dynamic", *GEOMETRY), "is_flow_unreliable": FLOW}
     advice: ClassVar = dict.fromkeys(
         ("is_planar", "is_drawn"),
         "only their video, flow and the masks of detected objects are of use; train with partial_clips=true",
     )
-    weighted_flags: ClassVar = ("is_focal_weak",)
     is_drawn: Thresholds | None = _REJECT
     """The frames show a screen, a slide or a drawing, which has no cameras and no depth."""
     is_planar: Thresholds | None = _REJECT
@@ -42,7 +46,7 @@ class Degenerate(Check):
     """The camera does not move. Like pure rotation and low parallax, this is no error: `coverage` rejects clips without depth."""
     is_rotation_only: Thresholds | None = None
     is_low_parallax: Thresholds | None = None
-    is_focal_weak: Thresholds | None = Thresholds(flag_above=0)
+    is_focal_weak: NoteThresholds | None = NoteThresholds(note_above=0)
     """The focal length is little more than a guess, as that of a fixed camera or of a straight drive."""
 
     @staticmethod

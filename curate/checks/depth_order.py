@@ -1,4 +1,4 @@
-"""Checks estimated depth against independent evidence. Flow is not such evidence: even inverted depth can explain it."""
+"""Checks the order of near and far, and the unit. The error of flow shows neither: even inverted depth explains it."""
 
 from typing import TYPE_CHECKING, ClassVar
 
@@ -27,7 +27,7 @@ class Meters(Check):
     """Whether more than a depth network says that the unit is meters. The score comes with the clip."""
 
     complaint: ClassVar[str] = "only a network guessed its meters"
-    doubts: ClassVar = GEOMETRY
+    content: ClassVar = {"is_scale_guessed": ("its meters are confirmed", complaint)}
     is_scale_guessed: Thresholds | None = None
     """1 if neither metric cameras nor people or cars confirm the network's meters. They can be off by a factor of three or more."""
 

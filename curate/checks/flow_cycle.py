@@ -13,6 +13,7 @@ class FlowCycle(Check):
     """Forward and backward flow agree for most pixels that stay in the image."""
 
     complaint: ClassVar[str] = "forward and backward flow disagree"
+    content: ClassVar = {"flow_px": ("the image moves too slowly", "the image moves too fast")}
     doubts: ClassVar = FLOW
     notices: ClassVar = {"fb_ok": ("flow_noise",), "fb_ok_worst": ("flow_noise",)}
     is_confidence: ClassVar[bool] = True

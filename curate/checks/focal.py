@@ -14,6 +14,8 @@ class Focal(Check):
     """The field of view is that of a common lens. A zoom is no error: if it is wrong, `rigid_flow` notices."""
 
     complaint: ClassVar[str] = "the focal length is implausible"
+    complaints_by_score: ClassVar = {"focal_rel_ci": "the focal length is uncertain"}
+    content: ClassVar = {"focal_drift": ("the camera zooms too little", "the camera zooms")}
     doubts: ClassVar = GEOMETRY
     focal_drift: Thresholds | None = None
     """The zoom: (max - min) / median of the focal length over the frames."""

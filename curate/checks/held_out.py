@@ -7,7 +7,8 @@ the network's own frames has a threshold too.
 import math
 from typing import TYPE_CHECKING, ClassVar
 
-from ..check import DEPTH, GEOMETRY, Check, Thresholds
+from ..check import DEPTH, RegionThresholds, Thresholds
+from ..upgrade import FormerHeldOut
 
 if TYPE_CHECKING:
     from ..label_grid import View
@@ -18,19 +19,18 @@ DEPTH_SHARE = 0.6
 """The share of the parallax's error that is counted as that of depth. The rest is that of the flow and the cameras."""
 
 
-class HeldOut(Check):
-    """The depth of one frame predicts what another shows."""
+class HeldOut(FormerHeldOut):
+    """The depth of a network is consistent. Only `depth_held_out` compares it with frames that it did not use."""
 
     complaint: ClassVar[str] = "the depth of one frame does not predict that of another"
     doubts: ClassVar = DEPTH
-    doubts_by_score: ClassVar = {"depth_error": GEOMETRY}  # wrong cameras miss the parallax as wrong depth does
-    regional_flags: ClassVar = ("depth_held_out",)
+    complaints_by_score: ClassVar = {"depth_error": "the stored depth does not fit the parallax or the other frames"}
     is_confidence: ClassVar[bool] = True
     depth_error: Thresholds | None = Thresholds(fail_above=0.105)
     """An estimate of the stored depth's AbsRel, from the relative error of the parallax that it predicts. It is at most
     `depth_held_out`, because water and blur spoil only the flow. Without parallax, it is the error of one of two frames that
-    differ by `depth_held_out`."""
-    depth_held_out: Thresholds | None = Thresholds(flag_above=0.105, fail_above=0.16)
+    differ by `depth_held_out`. The same flow has corrected the depth, so a low value does not prove it right."""
+    depth_held_out: RegionThresholds | None = RegionThresholds(flag_above=0.105, exclude_above=0.105, fail_above=0.16)
     """The mean relative difference of static depth between the frames that the network saw, before they are merged. It comes with
     the clip. Single regions that are far off do not count: they have a low confidence."""
 

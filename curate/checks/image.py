@@ -43,6 +43,20 @@ class Image(Check):
     upscale: Thresholds | None = Thresholds(flag_above=2.0)
     """The factor by which the frames were enlarged."""
 
+    content: ClassVar = {
+        "luminance": ("the frames are too dark", "the frames are too bright"),
+        "contrast": ("the contrast is too low", "the contrast is too high"),
+        "blur": ("the frames are blurred", "the frames are too sharp"),
+        **dict.fromkeys(("motion", "motion2"), ("the image moves too slowly", "the image moves too fast")),
+        "frozen": ("too few frames repeat", "many frames repeat"),
+        "letterbox": ("the black borders are too small", "the frames have black borders"),
+        "cut": ("it has no cut", "it may contain a cut"),
+        "text_area": ("it shows too little text", "it shows too much text"),
+        **{name: (f"its {name} is too low", f"its {name} is too high") for name in ("clip_score", "bitrate")},
+        "aesthetic": ("its aesthetic score is too low", "its aesthetic score is too high"),
+        "upscale": ("the frames were not enlarged enough", "the frames were enlarged"),
+    }
+
 
 def is_listed_score(gate: str) -> bool:
     """Whether `check.score` names a score that only the user's list of videos defines."""

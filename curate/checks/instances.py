@@ -12,7 +12,11 @@ if TYPE_CHECKING:
 class Instances(Check):
     """Dynamic instances. Clips without instances are not judged; `annotate` finds them with `motion.objects=sam2`."""
 
-    complaint: ClassVar[str] = "the dynamic objects are too many or too large"
+    complaint: ClassVar[str] = "the number or size of the dynamic objects is beyond a threshold"
+    content: ClassVar = {
+        "num_dynamic_instances": ("too few objects move", "too many objects move"),
+        "largest_dynamic_share": ("the dynamic objects are too small", "a dynamic object is too large"),
+    }
     num_dynamic_instances: Thresholds | None = None
     """Number of instances that move at some time."""
     largest_dynamic_share: Thresholds | None = None

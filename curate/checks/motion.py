@@ -27,7 +27,11 @@ GAP_FRAMES = 4
 class Motion(Check):
     """Share and strength of object motion."""
 
-    complaint: ClassVar[str] = "most of the frame is dynamic"
+    complaint: ClassVar[str] = "the objects move too little or too much"
+    content: ClassVar = {
+        "dyn_ratio": ("too little of the frame is dynamic", "too much of the frame is dynamic"),
+        "motion_strength": ("the objects move too slowly", "the objects move too fast"),
+    }
     dyn_ratio: Thresholds | None = Thresholds(flag_above=0.6)
     """Share of dynamic pixels. Above the threshold, few pixels are left to estimate cameras from."""
     motion_strength: Thresholds | None = None

@@ -6,7 +6,17 @@ from typing import TYPE_CHECKING, ClassVar
 import numpy as np
 
 from ...shared.labels.instances import size_changes, unsteady_motion
-from ..check import FAST_PX, INSTANCE_SEPARATOR, MAX_INSTANCES, SCENE_FLOW, Check, Thresholds, error_above
+from ..check import (
+    ALONG_RAY,
+    FAST_PX,
+    INSTANCE_SEPARATOR,
+    MAX_INSTANCES,
+    SCENE_FLOW,
+    Check,
+    RegionThresholds,
+    Thresholds,
+    error_above,
+)
 from ..upgrade import FormerBodySize
 from .motion import MIN_MASK
 
@@ -21,6 +31,11 @@ class SceneFlow(Check):
     """The motion of objects in 3-D agrees with their motion in the image."""
 
     complaint: ClassVar[str] = "scene flow does not agree with optical flow"
+    complaints_by_score: ClassVar = {
+        "sf_static": "static pixels have scene flow",
+        "sf_kept": "few dynamic pixels have valid scene flow",
+    }
+    content: ClassVar = {"sf_speed": ("the objects move too slowly", "the objects move too fast")}
     doubts: ClassVar = SCENE_FLOW
     notices: ClassVar = {"sf_reproj_px": ("wrong_scene_flow",), "sf_static": ("leaking_scene_flow",)}
     sf_reproj_px: Thresholds | None = error_above(2.5)
@@ -61,14 +76,14 @@ class BodySize(FormerBodySize):
 
     complaint: ClassVar[str] = "the dynamic objects grow or shrink as they move"
     doubts: ClassVar = SCENE_FLOW
-    per_instance: ClassVar = ("size_error",)
-    min_dynamic_share: ClassVar[float] = MIN_MASK
     is_confidence: ClassVar[bool] = True
-    size_error: Thresholds | None = Thresholds(flag_above=0.7, fail_above=1.4)
-    """The motion in depth that would let an instance keep its size, as a share of its motion. An instance beyond a threshold
-    loses its motion along the viewing ray. If less than a quarter of the dynamic pixels is left, the masks or their tracks are
-    likely wrong, and the clip loses the whole motion of its objects. It never fails if they cover less than 2 % of its
-    pixels. Only estimated depth has it."""
+    large_size_error: Thresholds | None = Thresholds(fail_above=1.4)
+    """`size_error` of the clips whose objects cover at least 2 % of the pixels. Smaller ones should not cost a clip.
+    Setting `size_error.fail_above` switches it off."""
+    size_error: RegionThresholds | None = RegionThresholds(flag_above=0.7, exclude_above=0.7)
+    """The motion in depth that would let an instance keep its size, as a share of its motion. An excluded instance
+    loses its motion along the viewing ray. A clip's score is the one that three quarters of its dynamic pixels reach;
+    beyond the bound, its masks are likely wrong, and all object motion is excluded. Only for estimated depth."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:
@@ -85,12 +100,9 @@ class UnseenMotion(Check):
     """
 
     complaint: ClassVar[str] = "the depth network saw too few frames to observe how the objects move in depth"
-    doubts: ClassVar = SCENE_FLOW
+    doubts: ClassVar = ALONG_RAY
     advice: ClassVar = {"unseen_share": "to keep the motion in depth of unsteady objects, annotate with depth.every=1"}
-    is_along_ray: ClassVar[bool] = True
-    per_instance: ClassVar = ("unseen_share",)
-    weighted_flags: ClassVar = per_instance
-    unseen_share: Thresholds | None = Thresholds(flag_above=0.5)
+    unseen_share: RegionThresholds | None = RegionThresholds(exclude_above=0.5)
     """The share of an instance's motion that is no steady translation from one seen frame to the next, times the share of the
     frames that were not seen. It estimates the relative error of scene flow, and doubts its part along the viewing ray."""
 

@@ -55,7 +55,7 @@ class Corpus:
         """Remember the clips that may be used, as a whole or in part."""
         table = judged.table
         level = judged.levels()
-        usable = judged.usable(self._recipe.keep)
+        usable = judged.is_chosen
         alive = np.flatnonzero(usable)
         config = self._recipe.balance
         position = np.full(len(table), -1)

@@ -55,8 +55,8 @@ def histograms(sample: pa.Table, recipe: CurateRecipe) -> list[Histogram]:
             if not len(measured) or measured.min() == measured.max():
                 continue
             moves = []
-            for outcome, side, bound in thresholds.bounds():
-                if outcome == "fail" and bound:
+            for effect, side, bound in thresholds.bounds():
+                if effect == "fail" and bound:
                     candidates = ~otherwise_rejected & (num_rejecting - is_beyond(values, side, bound) == 0)
                     bounds = [factor * bound for factor in THRESHOLD_FACTORS]
                     kept = [float((candidates & ~is_beyond(values, side, moved)).mean()) for moved in bounds]
@@ -71,12 +71,12 @@ def _svg(values: np.ndarray, thresholds: Thresholds) -> str:
     import matplotlib as mpl
     from matplotlib.figure import Figure
 
-    bounds = [(outcome, bound) for outcome, _, bound in thresholds.bounds()]
+    bounds = [(bound.outcome, bound.value) for bound in thresholds.bounds()]
     low, high = np.quantile(values, (0.005, 0.995))
     low, high = min([low, *(bound for _, bound in bounds)]), max([high, *(bound for _, bound in bounds)])
     levels = np.zeros(len(values), int)
-    for outcome, _, _, beyond in thresholds.decisions(values):
-        levels[beyond] = OUTCOMES.index(outcome)
+    for one in reversed(thresholds.bounds()):
+        levels[is_beyond(values, one.side, one.value)] = OUTCOMES.index(one.outcome)
     with mpl.rc_context(_STYLE):
         figure = Figure(figsize=(4.2, 1.5))
         axes = figure.add_axes((0.03, 0.17, 0.94, 0.81))  # a layout that fits itself takes half of the time

@@ -21,7 +21,7 @@ _FACETS = {
     "class": "Class of the largest dynamic instance",
     "source": "Source video",
 }
-_FLAGGED = {"flag": "Flagged clips are kept with a lower weight.", "pass": "This recipe does not keep flagged clips."}
+_FLAGGED = {"flag": "Flagged clips are kept.", "pass": "This recipe does not keep flagged clips."}
 
 
 class Bar(NamedTuple):
@@ -41,8 +41,9 @@ def page(
     histograms: Sequence[Histogram],
     cards: Sequence[Card],
     facts: Sequence[tuple[str, str]] = (),
+    taught: Sequence[str] = (),
 ) -> str:
-    """The whole page as HTML. `facts` are further numbers for its top, each with its meaning."""
+    """The whole page as HTML. `facts` are further numbers for its top, and `taught` is the table of losses."""
     annotated = summary.status["annotated"]
     duration, unit = summary.kept_duration
     dropped = ("Why clips are not kept", "A clip may be beyond several thresholds.", _gates(summary, "fail"))
@@ -71,6 +72,7 @@ def page(
         change=(summary.newly_kept, summary.newly_dropped) if summary.newly_kept is not None else None,
         sample=len(summary.sample) if summary.sample is not None else 0,
         histograms=[(histogram, Markup(histogram.svg)) for histogram in histograms],
+        taught=taught,
         recipe=dump(recipe),
         command=terminal.command,
     )
@@ -99,7 +101,8 @@ def _gates(summary: Summary, outcome: str) -> Iterator[Bar]:
     for gate, number in sorted(counts.items(), key=lambda item: (-item[1], item[0])):
         alone = summary.failed_only_by.get(gate) if outcome == "fail" else None
         note = gate if alone is None else f"{gate} · {alone:,} for this reason alone"
-        yield _bar(complaint(gate), note, number, summary.status["annotated"], outcome)
+        words = ". ".join(summary.complaints.get(f"{outcome} {gate}", [complaint(gate)]))
+        yield _bar(words, note, number, summary.status["annotated"], outcome)
 
 
 def _bar(text: str, note: str, number: int, whole: int, color: str) -> Bar:

@@ -19,6 +19,8 @@ from ..verdicts.rules import JudgedTable
 
 MOST_REASONS = 4
 """The number of main reasons that the terminal names."""
+_VALUE = r"( is )\S+(, )|looks like .*"
+"""The part of a reason that differs from clip to clip: the value of a score, or the ID of an original."""
 
 
 @dataclass(kw_only=True, eq=False)
@@ -48,6 +50,12 @@ class Summary:
     """The number of clips that are usable in part and have a stretch in which no check fails."""
     main_reasons: Counter[str] = field(default_factory=Counter)
     """Check or other gate -> annotated clips that are not kept, and whose first reason it is."""
+    main_complaints: Counter[str] = field(default_factory=Counter)
+    """The same clips by the words for their first reason, which depend on the score and its side."""
+    complaints: dict[str, list[str]] = field(default_factory=dict)
+    """`outcome gate` -> the words for its reasons."""
+    outdated: int = 0
+    """Rejected clips that lack a score of a newer release."""
     kept_frames: Counter[float] = field(default_factory=Counter)
     """Frame rate -> kept frames."""
     kept_captions: int = 0
@@ -80,6 +88,8 @@ class Summary:
             rows = finding.rows[annotated[finding.rows]]
             if not len(rows):
                 continue
+            key = f"{finding.outcome} {finding.gate}"
+            self.complaints[key] = sorted({*self.complaints.get(key, ()), complaint(finding.reasons[0])})
             if finding.outcome == "fail":
                 self.failed_by[finding.gate] += len(rows)
                 self.failed_only_by[finding.gate] += int((failures[rows] == 1).sum())
@@ -98,7 +108,10 @@ class Summary:
         )
         self.with_kept_frames += int(np.count_nonzero(kept_lengths(dropped)))
         first_reasons = pc.list_element(dropped["reasons"], 0)  # pyright: ignore[reportAttributeAccessIssue]
-        self.main_reasons.update(map(_main_gate, first_reasons.to_pylist()))
+        without_values = pc.replace_substring_regex(first_reasons, _VALUE, r"\1\2")  # pyright: ignore
+        for reason, number in Counter(without_values.to_pylist()).items():
+            self.main_reasons[_main_gate(reason)] += number
+            self.main_complaints[complaint(reason)] += number
         for fps, frames in zip(kept["fps"].to_pylist(), kept["num_frames"].to_pylist()):
             self.kept_frames[fps] += frames
         self.kept_captions += len(kept) - kept["caption"].fill_null("").to_pylist().count("")
@@ -127,8 +140,8 @@ class Summary:
         lines = [f"{self.kept} kept of {self.status['annotated']} annotated, {' '.join(self.kept_duration)}{others}"]
         if repeated := self.found - sum(self.outcome.values()):
             lines += [f"  {repeated} of them rows of clips that another shard holds too: left out"]
-        reasons = sorted(self.main_reasons.items(), key=lambda item: (-item[1], item[0]))
-        lines += [f"  {number} not kept: {complaint(gate)}" for gate, number in reasons[:MOST_REASONS]]
+        reasons = sorted(self.main_complaints.items(), key=lambda item: (-item[1], item[0]))
+        lines += [f"  {number} not kept: {words}" for words, number in reasons[:MOST_REASONS]]
         if rest := sum(number for _, number in reasons[MOST_REASONS:]):
             lines += [f"  {rest} not kept for other reasons, which --verbose counts"]
         if self.partial:
@@ -157,6 +170,9 @@ class Summary:
 
     def _advice_lines(self, out: str) -> list[str]:
         lines = list(dict.fromkeys(filter(None, map(advice, sorted(self.failed_by | self.flagged_by)))))
+        if self.outdated:
+            lack = f"{terminal.number(self.outdated, 'clip')} of an earlier release failed without today's scores"
+            lines += [f"{lack}; `{terminal.command('worldreel', 'tools', 'score', out)}` adds them"]
         if self.kept_captions < self.kept:
             lack = f"{self.kept - self.kept_captions} of the kept clips lack a caption"
             lack = lack if self.kept_captions else "no kept clip has a caption"

@@ -8,13 +8,14 @@ import numpy as np
 import pyarrow as pa
 
 from ...shared.config import meanings
+from ...shared.labels.exclusions import ACROSS, LABELS, UNSURE_DEPTH, frames_with
 from ...shared.process import terminal
+from ...shared.shards import trust_columns
 from ...shared.shards.index import SCORE
 from ...shared.shards.selection import find_selected, is_current
 from .. import stretches
-from ..check import OUTCOMES, Check, Outcome, thresholds_of
+from ..check import OUTCOMES, Check, Outcome, meaning, thresholds_of
 from ..checks import Checks
-from ..checks.image import is_listed_score
 from ..config import CurateRecipe
 from ..find import find_row
 from ..upgrade import FORMER_CHECKS
@@ -28,6 +29,8 @@ _COMPLAINTS = {
     "min_frames": "too short",
     "fps": "another frame rate",
     "mixture": "its dataset is not in the mixture",
+    "keep_list": "not in your list of clips to keep",
+    "drop_list": "in your list of clips to drop",
     "review": "a person said so",
 }
 """The complaints of the gates that are not checks."""
@@ -92,19 +95,21 @@ def explained_checks(row: Mapping[str, Any], recipe: CurateRecipe) -> Iterator[E
         | {SCORE + name: pa.array([value], pa.float32()) for name, value in scores.items()}
     )
     checks = next(checks for checks, rows in rules.checks_of_rows(table, recipe) if len(rows))
-    beyond: dict[str, Outcome] = {
-        f.gate: f.outcome for f in rules.judge_scores(table, checks, np.arange(1)) if len(f.rows)
-    }
+    judged = rules.JudgedTable(table)
+    judged.apply_checks(checks, np.arange(1))
+    beyond: dict[str, Outcome] = {finding.gate: finding.outcome for finding in judged.findings}
     not_judged = {name for name in scores if stretches.SEPARATOR not in name}
     for name, check in checks:
         if check is None:
             continue
+        values = {score: float(rules.column(table, score)[0]) for score in thresholds_of(check)}
+        scores = {score: value for score, value in values.items() if not np.isnan(value)} | scores
         explained = [
             ExplainedScore(
                 name=score,
                 value=scores.get(score),
                 outcome=beyond.get(f"{name}.{score}", "pass") if score in scores else None,
-                thresholds=", ".join(f"{outcome} {side} {bound:g}" for outcome, side, bound in thresholds.bounds()),
+                thresholds=", ".join(f"{effect} {side} {bound:g}" for effect, side, bound in thresholds.bounds()),
                 about=meanings(type(check)).get(score, ""),
             )
             for score, thresholds in thresholds_of(check).items()
@@ -135,23 +140,28 @@ def trust_rows(selected: Mapping[str, Any]) -> list[tuple[str, str]]:
 
 def trust_words(selected: Mapping[str, Any]) -> str:
     """Says what is trusted of a row of the selection: `video, flow; cameras, depth in frames 0 to 16 and 24 to 48`."""
+    exclusions = trust_columns.decode(selected)
+    untrusted = trust_columns.untrusted(selected)
+    trusted = {label: frames_with(exclusions, (label,), selected["num_frames"] or 0) for label in (*LABELS, ACROSS)}
     labels_by_frames: dict[str, list[str]] = {}
-    for label, trusted in (selected.get("trusted_frames") or {}).items():
-        if trusted and label not in selected["trusted"]:
-            frames = " and ".join(f"{one['first']} to {one['last']}" for one in trusted)
+    for label in LABELS:
+        if trusted[label] and label in untrusted:
+            frames = " and ".join(f"{first} to {last}" for first, last in trusted[label])
             labels_by_frames.setdefault(frames, []).append(label)
     in_part = [f"{label_words(labels)} in frames {frames}" for frames, labels in labels_by_frames.items()]
-    if selected.get("doubted_instances") and "scene_flow" in selected["trusted"]:
-        instances = selected["doubted_instances"]
+    instances = [str(one.region) for one in exclusions if isinstance(one.region, int)]
+    if instances and trusted["scene_flow"]:
         noun = "instance" if len(instances) == 1 else "instances"
-        in_part.append(f"scene flow of {noun} {', '.join(map(str, instances))} only across the viewing ray")
-    if selected.get("across_frames") and not selected["trusted_frames"]["scene_flow"]:
+        in_part.append(f"scene flow of {noun} {', '.join(instances)} only across the viewing ray")
+    if trusted[ACROSS] and not trusted["scene_flow"]:
         in_part.append("scene flow only across the viewing ray")
-    return "; ".join([label_words(selected["trusted"]), *in_part])
+    if UNSURE_DEPTH in exclusions and trusted["depth"]:
+        in_part.append("not the depth of a low confidence")
+    return "; ".join([label_words(label for label in LABELS if label not in untrusted), *in_part])
 
 
 def label_words(labels: Iterable[str]) -> str:
-    """Formats the column `trusted` as a phrase for the report and the terminal."""
+    """Formats labels as a phrase for the report and the terminal."""
     return ", ".join(labels).replace("dynamic", "masks").replace("_", " ") or "none"
 
 
@@ -164,7 +174,7 @@ def plain_reasons(reasons: Iterable[str]) -> dict[str, str]:
         if gate in Checks.model_fields:
             score = text.partition(" ")[0]
             detail = score.removeprefix("is_").replace("_", " ") if score.startswith("is_") else text
-            details.setdefault(complaint(f"{gate}.{score}"), []).append(detail)
+            details.setdefault(complaint(reason), []).append(detail)
         else:
             details.setdefault(reason[:1].upper() + reason[1:], [])
     return {words: "; ".join(scores) for words, scores in details.items()}
@@ -176,16 +186,17 @@ def object_words(instances: Iterable[Mapping[str, Any]]) -> list[str]:
     return list(dict.fromkeys(phrase.replace("_", " ") for phrase in phrases))
 
 
-def complaint(gate: str) -> str:
-    """Says what is wrong with the clips that a gate rejects, in plain words."""
-    name, _, score = gate.partition(".")
-    if is_listed_score(gate):
-        return f"The score {score} is beyond its threshold"
-    check = Checks.model_fields[name].default if name in Checks.model_fields else None
-    words = getattr(check, "complaints_by_score", {}).get(score) or (
-        check.complaint if check else _COMPLAINTS.get(gate, gate)
-    )
-    return words[0].upper() + words[1:]
+def complaint(reason: str) -> str:
+    """Says in plain words what is wrong with a clip, given a stored reason or only the name that it begins with."""
+    name, _, text = reason.partition(": ")
+    field = Checks.model_fields.get(FORMER_CHECKS.get(name, name))
+    if field is None:
+        words = _COMPLAINTS.get(name, name)
+    elif score := text.rpartition(" is ")[0]:
+        _, words = meaning(field.default, score, "below" if ", below " in text else "above")
+    else:
+        words = field.default.complaint
+    return words[:1].upper() + words[1:]
 
 
 def advice(gate: str) -> str:

@@ -8,6 +8,7 @@ import numpy as np
 import pyarrow as pa
 from jaxtyping import Float, Float32
 
+from ...shared.labels.exclusions import ACROSS, Exclusion
 from ...shared.shards.index import SCORE
 from ..check import Check, thresholds_of
 from ..config import CurateRecipe
@@ -36,11 +37,10 @@ def quality(judged: JudgedTable, recipe: CurateRecipe) -> Float32[np.ndarray, " 
                 grade[rows] /= 1 + np.nan_to_num(worst[rows]).clip(min=0) ** STEEPNESS
                 graded.add(name)
     factor = judged.annotated().astype(np.float32)
+    factor[judged.regions[Exclusion(ACROSS)]] *= FACTORS["fail"]
     for finding in judged.findings:
-        loses_motion = finding.withholds and not finding.is_along_ray
-        outcome = "fail" if loses_motion else finding.outcome
-        if finding.doubts and (outcome == "fail" or finding.gate.partition(".")[0] not in graded):
-            factor[finding.rows] = np.minimum(factor[finding.rows], FACTORS[outcome])
+        if finding.labels and (finding.outcome == "fail" or finding.gate.partition(".")[0] not in graded):
+            factor[finding.rows] = np.minimum(factor[finding.rows], FACTORS[finding.outcome])
     return factor * grade
 
 
@@ -59,7 +59,7 @@ def _ratios(table: pa.Table, check: Check) -> list[Float[np.ndarray, " N"]]:
     """Each error of a check over its rejecting threshold. Scores with a lower threshold are shares of good pixels."""
     ratios = []
     for score, thresholds in thresholds_of(check).items():
-        values = rules.column(table, score)
+        values = rules.column(table, "size_error" if score == "large_size_error" else score)  # small objects count too
         if thresholds.fail_above:
             ratios.append(values / thresholds.fail_above)
         if thresholds.fail_below is not None and thresholds.fail_below < 1:

@@ -5,10 +5,9 @@ from collections.abc import Mapping
 
 from ...shared import files, tables
 from ...shared.errors import InputError
-from ...shared.shards.selection import LABELS
-from ..check import DEPTH, GEOMETRY, MASKS
+from ..check import CHOICE, DEPTH, GEOMETRY, MASKS
 
-DOUBTS = {"drop": LABELS, "wrong depth": DEPTH, "wrong camera": GEOMETRY, "wrong mask": MASKS}
+DOUBTS = {"drop": CHOICE, "wrong depth": DEPTH, "wrong camera": GEOMETRY, "wrong mask": MASKS}
 """The labels that each mark rejects."""
 MARKS = ("keep", *DOUBTS)
 """What a person can say of a clip; all but the first drop it."""
@@ -27,6 +26,8 @@ def update(marks: Mapping[str, str], uri: str | None) -> dict[str, str]:
     """The marks with those that the file adds, changes or revokes. Raises InputError if it does not hold reviews."""
     if not uri:
         return dict(marks)
+    if uri.lower().endswith((".csv", ".tsv", ".parquet", ".jsonl")):
+        raise InputError(f"{uri}: is a table, expected reviews.json; use --set keep_list=FILE or drop_list=FILE")
     reviews = tables.read_json(uri)
     if not isinstance(reviews, dict) or not all(isinstance(mark, str | None) for mark in reviews.values()):
         raise InputError(f"{uri}: expected an object of clip ids and what was said of them")

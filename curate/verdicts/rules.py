@@ -1,9 +1,13 @@
-"""Judges the rows of an index: each clip's worst outcome, all its reasons, and the labels to trust. All verdicts come from here."""
+"""Judges the rows of an index. All verdicts come from here.
 
-from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, replace
+A *choice* drops a clip for every consumer. An *exclusion* takes an unreliable part out of a clip that is chosen.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
 from fnmatch import fnmatchcase
-from functools import cache
+from functools import cache, cached_property
+from typing import NamedTuple
 
 import numpy as np
 import pyarrow as pa
@@ -11,70 +15,143 @@ import pyarrow.compute as pc
 from jaxtyping import Bool, Float32, Int8, Int32, Int64
 
 from ...shared.config import Config
+from ...shared.labels.exclusions import ACROSS, LABELS, UNSURE_DEPTH, Exclusion
 from ...shared.shards.index import SCORE, distinct_texts
-from ...shared.shards.selection import LABELS
 from .. import stretches
 from ..check import (
     INSTANCE_SEPARATOR,
     MAX_INSTANCES,
     OUTCOMES,
-    Check,
-    Decision,
+    Bound,
     Outcome,
-    Side,
+    RegionThresholds,
     Thresholds,
-    doubted_labels,
     is_beyond,
+    meaning,
     thresholds_of,
 )
 from ..checks import Checks
-from ..checks.motion import DERIVED_MASKS, MIN_DETECTED
+from ..checks.motion import DERIVED_MASKS, MIN_DETECTED, MIN_MASK
 from ..config import CurateRecipe, checks_for
 from . import licences
+from .clip_lists import ClipList
 from .reviews import DOUBTS
 
 Rows = Int64[np.ndarray, " N"]
 FAIL = OUTCOMES.index("fail")
+JUDGED = (*LABELS, ACROSS)
+"""The labels along the axis L."""
 _SLOTS = {
     "flow": ("flow",),
     "cameras": ("cameras",),
     "depth": ("depth", "points"),
-    "dynamic": ("motion",),
-    "scene_flow": ("motion",),
+    **dict.fromkeys(("dynamic", "scene_flow", ACROSS), ("motion",)),
 }
 """Label -> its slots. A clip has the label if the column `annotators` names one of them."""
+_DERIVED = {
+    "large_size_error": ("size_error", "dyn_ratio", lambda share: ~(share < MIN_MASK)),
+    "depth_held_out_alone": ("depth_held_out", "depth_error", np.isnan),
+}
+"""The scores that are not stored. Each equals the first stored score in the clips whose second one passes the test."""
 
 
-@dataclass(frozen=True, kw_only=True, eq=False)
-class Finding:
-    """The clips of a table that one gate flags or rejects."""
+class Finding(NamedTuple):
+    """The clips of a table for which one gate gives a reason."""
 
-    outcome: Outcome
     gate: str
     """`check.score`, or a name without a dot for what is no score, such as `licences`."""
     rows: Rows
     reasons: list[str]
     """The reason for each of `rows`."""
-    doubts: tuple[str, ...] = ()
-    """The labels that the finding puts in doubt; none if it is not about labels, as with a wrong licence."""
-    where: Int32[np.ndarray, " N"] | None = None
-    """For each row, the set of stretches that lose the doubted labels if the clip is not kept. None: all."""
-    is_along_ray: bool = False
-    """See `Check.is_along_ray`."""
-    is_weighted: bool = False
-    """Whether the score is one of `Check.weighted_flags`."""
-    is_regional: bool = False
-    """Whether the score is one of `Check.regional_flags`."""
-    withholds: bool = False
-    """Whether the doubted labels are not trusted even if the clip is kept; see `Check.per_instance`."""
+    outcome: Outcome = "fail"
+    labels: tuple[str, ...] = ()
+    """The labels that the gate judges; none if it does not look at the clip, as with a licence."""
 
 
-@dataclass(frozen=True, kw_only=True, eq=False)
 class JudgedTable:
-    """Rows of an index, and the findings about them."""
+    """Rows of an index, and the verdicts that were given so far. `keep` is the worst outcome that is kept."""
 
-    table: pa.Table
-    findings: tuple[Finding, ...]
+    def __init__(self, table: pa.Table, keep: Outcome = "flag") -> None:
+        self.table = table
+        self.findings: list[Finding] = []
+        self.is_chosen = np.ones(len(table), bool)
+        self.regions = defaultdict[Exclusion, np.ndarray](lambda: np.zeros(len(table), bool))
+        """For each exclusion that leaves a clip kept, True at the rows that have it."""
+        self._keep = keep
+        self._is_flagged = np.zeros(len(table), bool)
+        self._failed = np.zeros((len(table), len(JUDGED)), np.int32)
+
+    def reject(self, finding: Finding) -> None:
+        """Adds a failure that no score decides."""
+        if len(finding.rows):
+            self.findings.append(finding)
+            self._fail(finding.rows, finding.labels, stretches.ALL)
+
+    def apply_checks(self, checks: Config, rows: Rows) -> None:
+        for name, check in checks:
+            for score, thresholds in thresholds_of(check).items():
+                self._apply_thresholds(name, check, score, thresholds, rows)
+
+    def _apply_thresholds(self, name: str, check: Config, score: str, thresholds: Thresholds, rows: Rows) -> None:
+        """Every bound has its effect, but only the strongest that a clip is beyond gives a reason."""
+        values = column(self.table, score)
+        has_reason = np.zeros(len(values), bool)
+        for bound in thresholds.bounds():
+            labels, _ = meaning(check, score, bound.side)
+            beyond = rows[self._is_beyond(score, bound)[rows]]
+            effect = "fail" if self._keep == "pass" else bound.effect
+            if effect == "fail" and len(beyond):
+                self._fail(beyond, labels, self._stretches_beyond(score, bound, beyond))
+            if effect in ("fail", "exclude") and isinstance(thresholds, RegionThresholds) and "video" not in labels:
+                for exclusion, of_region in self._regions_of(score, labels):
+                    self.regions[exclusion][rows] |= self._is_beyond(of_region, bound)[rows]
+            self._is_flagged[beyond] |= effect == "flag"
+            if len(new := beyond[~has_reason[beyond]]):
+                limit = f"{bound.side} {bound.value:g}"
+                reasons = [f"{name}: {score} is {value:.3g}, {limit}" for value in values[new].tolist()]
+                self.findings.append(Finding(f"{name}.{score}", new, reasons, bound.outcome, labels))
+            has_reason[beyond] = True
+
+    def _fail(self, rows: Rows, labels: tuple[str, ...], where: np.ndarray | int) -> None:
+        self.is_chosen[rows] &= bool(labels) and "video" not in labels
+        self._failed[rows] |= np.outer(where, np.isin(JUDGED, labels))
+
+    def _regions_of(self, score: str, labels: tuple[str, ...]) -> list[tuple[Exclusion, str]]:
+        """The regions in which a score locates errors, each with the name of the score that judges it."""
+        if "depth" in labels:
+            return [(UNSURE_DEPTH, score)]
+        stored = set(self.table.column_names)
+        of_instances = [
+            (Exclusion("scene_flow", region=instance), name)
+            for instance, name in enumerate(_instance_names(score))
+            if SCORE + name in stored
+        ]
+        return [*((Exclusion(label), score) for label in labels), *of_instances]
+
+    def _is_beyond(self, score: str, bound: Bound) -> Bool[np.ndarray, " N"]:
+        return is_beyond(column(self.table, score), bound.side, bound.value)
+
+    def _stretches_beyond(self, score: str, bound: Bound, rows: Rows) -> Int64[np.ndarray, " N"]:
+        """The set of stretches that are beyond the bound; all of a clip that has the score only as a whole."""
+        names = enumerate(stretches.score_names(score))
+        where = sum(self._is_beyond(name, bound)[rows] * 2**number for number, name in names)
+        return np.where(where == 0, stretches.ALL, where)
+
+    @cached_property
+    def failed(self) -> Int32[np.ndarray, "N L"]:
+        """For each label, the set of stretches in which it fails, or `stretches.ABSENT`."""
+        failed = self._failed.copy()
+        failed[:, JUDGED.index("dynamic")] |= failed[:, JUDGED.index("cameras")] * _masks_need_cameras(self.table)
+        for label, slots in _SLOTS.items():
+            lacks = np.all([_annotator(self.table, slot).is_null().to_numpy() for slot in slots], axis=0)
+            failed[lacks, JUDGED.index(label)] = stretches.ABSENT
+        failed[~self.annotated()] = stretches.ABSENT
+        return failed
+
+    def excluded(self) -> Int32[np.ndarray, "N L"]:
+        """Like `failed`, with the labels that are excluded from clips which are kept."""
+        is_excluded = np.column_stack([self.regions[Exclusion(label)] for label in JUDGED])
+        return self.failed | is_excluded * np.int32(stretches.ALL)
 
     def annotated(self) -> Bool[np.ndarray, " N"]:
         return _annotated(self.table)
@@ -100,106 +177,55 @@ class JudgedTable:
         by_row = texts.take(pa.array(np.argsort(rows, kind="stable")))
         return pa.ListArray.from_arrays(pa.array(ends, pa.int32()), by_row)
 
-    def trusted(self, keep: Outcome) -> Bool[np.ndarray, "N L"]:
-        """True for each of `LABELS` that a clip has and that is doubted in no stretch."""
-        return self.doubted(keep) == 0
-
-    def doubted(self, keep: Outcome) -> Int32[np.ndarray, "N L"]:
-        """For each of `LABELS`, the set of stretches in which it is rejected or withheld, or `stretches.ABSENT`."""
-        return self._doubted_by([*self._worse_than(keep), *(one for one in self.findings if one.withholds)])
-
-    def rejected(self, keep: Outcome) -> Int32[np.ndarray, " N"]:
-        """The set of stretches in which a finding worse than `keep` doubts a label that the clip has; all without labels."""
-        of_labels = self._doubted_by(self._worse_than(keep)).clip(min=0)
-        return np.where(self.annotated(), np.bitwise_or.reduce(of_labels, axis=1), np.int32(stretches.ALL))
-
-    def _doubted_by(self, findings: list[Finding]) -> Int32[np.ndarray, "N L"]:
-        present = np.repeat(self.annotated()[:, None], len(LABELS), axis=1)
-        for label, slots in _SLOTS.items():
-            sources = [pc.map_lookup(self.table["annotators"], slot, "first") for slot in slots]  # pyright: ignore
-            present[:, LABELS.index(label)] &= np.any([source.is_valid().to_numpy() for source in sources], axis=0)
-        doubted = np.zeros(present.shape, np.int32)
-        for finding in findings:
-            where = stretches.ALL if finding.where is None else finding.where[:, None]
-            doubted[finding.rows] |= np.where(np.isin(LABELS, finding.doubts), where, 0)
-        doubted[:, LABELS.index("dynamic")] |= doubted[:, LABELS.index("cameras")] * _masks_need_cameras(self.table)
-        return np.where(present, doubted, np.int32(stretches.ABSENT))
-
-    def doubted_across_ray(self, keep: Outcome) -> Int32[np.ndarray, " N"]:
-        """The set of stretches in which scene flow is doubted across the viewing ray too."""
-        others = tuple(finding for finding in self.findings if not finding.is_along_ray)
-        return replace(self, findings=others).doubted(keep)[:, LABELS.index("scene_flow")]
-
-    def doubted_depth(self) -> Bool[np.ndarray, " N"]:
-        """True for the clips whose depth is doubted where its confidence is low."""
-        return replace(self, findings=tuple(one for one in self.findings if one.is_regional)).levels() > 0
+    def trusted(self) -> Bool[np.ndarray, "N K"]:
+        """True for each of `LABELS` that a clip has and that is excluded in no stretch."""
+        return self.excluded()[:, : len(LABELS)] == 0
 
     def draw_weights(self, flagged_weight: float) -> Float32[np.ndarray, " N"]:
-        """How often each clip is drawn if it is kept. A flag does not count if the weights of the targets express it."""
-        others = tuple(finding for finding in self.findings if not finding.is_weighted)
-        return np.where(replace(self, findings=others).levels() > 0, np.float32(flagged_weight), np.float32(1))
-
-    def usable(self, keep: Outcome) -> Bool[np.ndarray, " N"]:
-        """True for the clips that pass, and for those that fail only because some labels are in doubt."""
-        usable = np.ones(len(self.table), bool)
-        for finding in self._worse_than(keep):
-            usable[finding.rows] &= bool(finding.doubts) and "video" not in finding.doubts
-        return usable
-
-    def _worse_than(self, keep: Outcome) -> list[Finding]:
-        return [finding for finding in self.findings if OUTCOMES.index(finding.outcome) > OUTCOMES.index(keep)]
+        """How often each clip is drawn if it is kept."""
+        return np.where(self._is_flagged, np.float32(flagged_weight), np.float32(1))
 
 
-def judge(table: pa.Table, recipe: CurateRecipe, reviews: Mapping[str, str] | None = None) -> JudgedTable:
-    """Judge every clip by its own row. `reviews` (clip id to a person's mark) overrule the thresholds."""
-    findings = [*_judge_facts(table, recipe)]
-    for checks, rows in checks_of_rows(table, recipe):
-        findings += judge_scores(table, checks, rows, recipe.keep)
+def judge(
+    table: pa.Table, recipe: CurateRecipe, reviews: Mapping[str, str] | None = None, lists: Sequence[ClipList] = ()
+) -> JudgedTable:
+    """Judges every clip by its own row. `reviews` maps clip IDs to a person's marks, which overrule the thresholds."""
+    judged = JudgedTable(table, recipe.keep)
+    marks = np.full(len(table), "")
     if reviews:
-        findings = _apply_reviews(table, findings, reviews)
-    return JudgedTable(table=table, findings=tuple(finding for finding in findings if len(finding.rows)))
+        marks = np.array([reviews.get(clip_id, "") for clip_id in table["clip_id"].to_pylist()], str)
+    for mark, labels in DOUBTS.items():
+        rows = np.flatnonzero(marks == mark)
+        judged.reject(Finding("review", rows, [f"review: a person said {mark}"] * len(rows), labels=labels))
+    for finding in _judge_facts(table, recipe, lists):
+        judged.reject(finding)
+    for checks, rows in checks_of_rows(table, recipe):
+        judged.apply_checks(checks, rows[marks[rows] != "keep"])
+    return judged
 
 
 def columns(recipe: CurateRecipe) -> set[str]:
     """The columns of an index by which this recipe judges."""
     every = [recipe.checks, *(checks_for(recipe.checks, entry) for entry in recipe.per_source)]
-    names = {score for checks in every for _, check in checks for score in thresholds_of(check)}
-    scores = {SCORE + name for score in names for name in (score, *stretches.score_names(score))}
-    scores |= {SCORE + name for checks in every for name, _, _ in _instance_scores(checks)}
-    scores |= {SCORE + "dyn_ratio", SCORE + "mask_detected"}
+    scores = {"mask_detected", *(stored for derived in _DERIVED.values() for stored in derived[:2])}
+    for score, thresholds in (item for checks in every for _, check in checks for item in thresholds_of(check).items()):
+        of_instances = _instance_names(score) if isinstance(thresholds, RegionThresholds) else ()
+        scores |= {score, *stretches.score_names(score), *of_instances}
     facts = {"clip_id", "status", "reason", "source", "dataset", "num_frames", "fps", "annotators"}
-    return scores | facts | ({"licence", "annotator_licences"} if _judges_licences(recipe) else set())
+    terms = {"licence", "annotator_licences"} if _judges_licences(recipe) else set()
+    return {SCORE + score for score in scores} | facts | terms
 
 
-def doubted_instances(table: pa.Table, recipe: CurateRecipe, reviews: Mapping[str, str]) -> pa.Array:
-    """For each row, the IDs of the instances that are beyond a threshold. A person's `keep` overrules it."""
-    doubted = dict[int, set[int]]()
-    present = set(table.column_names)
-    for checks, rows in checks_of_rows(table, recipe):
-        for score, instance, thresholds in _instance_scores(checks):
-            if SCORE + score in present:
-                for *_, beyond in thresholds.decisions(column(table, score)[rows]):
-                    for row in rows[beyond].tolist():
-                        doubted.setdefault(row, set()).add(instance)
-    marks = (reviews.get(clip_id) for clip_id in table["clip_id"].to_pylist())
-    lists = [() if mark == "keep" else sorted(doubted.get(row, ())) for row, mark in enumerate(marks)]
-    return pa.array(lists, pa.list_(pa.int32()))
-
-
-def _instance_scores(checks: Checks) -> Iterator[tuple[str, int, Thresholds]]:
-    """Name, instance ID and thresholds of every score that an instance may have."""
-    for _, check in checks:
-        for score, thresholds in thresholds_of(check).items():
-            if isinstance(check, Check) and score in check.per_instance:
-                yield from (
-                    (f"{score}{INSTANCE_SEPARATOR}{instance}", instance, thresholds)
-                    for instance in range(MAX_INSTANCES)
-                )
+def _instance_names(score: str) -> list[str]:
+    return [f"{score}{INSTANCE_SEPARATOR}{instance}" for instance in range(MAX_INSTANCES)]
 
 
 def column(table: pa.Table, score: str) -> np.ndarray:
     """The float32 values of a score, NaN where a clip has none; all NaN if the table lacks the column."""
-    if SCORE + score not in table.column_names:
+    if score in _DERIVED:
+        stored, other, applies = _DERIVED[score]
+        return np.where(applies(column(table, other)), column(table, stored), np.float32("nan"))
+    if table.schema.get_field_index(SCORE + score) < 0:
         return np.full(len(table), np.nan, np.float32)
     return table[SCORE + score].to_numpy()
 
@@ -214,115 +240,47 @@ def checks_of_rows(table: pa.Table, recipe: CurateRecipe) -> Iterator[tuple[Chec
     yield recipe.checks, rest
 
 
-def judge_scores(table: pa.Table, checks: Config, rows: Rows, keep: Outcome = "flag") -> Iterator[Finding]:
-    """Yields the findings of these checks: for each clip and score, at most that of the worst bound that it violates."""
-    dynamic_share = column(table, "dyn_ratio")[rows]
-    for name, check in checks:
-        for score, thresholds in thresholds_of(check).items():
-            values = column(table, score)[rows]
-            losing = [bound[1:] for bound in thresholds.bounds() if bound[0] != keep]
-            for outcome, side, bound, beyond in _in_proportion(check, thresholds.decisions(values), dynamic_share):
-                reasons = [_reason(name, score, side, bound, value) for value in values[beyond].tolist()]
-                gate = f"{name}.{score}"
-                doubts = doubted_labels(check, score)
-                where = _stretches_beyond(table, score, losing, rows[beyond])
-                yield Finding(
-                    outcome=outcome,
-                    gate=gate,
-                    rows=rows[beyond],
-                    reasons=reasons,
-                    doubts=doubts,
-                    where=where,
-                    is_along_ray=isinstance(check, Check) and check.is_along_ray,
-                    is_weighted=isinstance(check, Check) and score in check.weighted_flags,
-                    is_regional=isinstance(check, Check) and score in check.regional_flags,
-                    withholds=isinstance(check, Check) and score in check.per_instance,
-                )
-
-
-def _in_proportion(check: Config, decisions: Iterator[Decision], dynamic_share: np.ndarray) -> Iterator[Decision]:
-    """The decisions, with a flag in place of a failure for the clips below `Check.min_dynamic_share`."""
-    is_minor = dynamic_share < (check.min_dynamic_share if isinstance(check, Check) else 0)
-    for outcome, side, bound, beyond in decisions:
-        yield outcome, side, bound, beyond & ~is_minor
-        if is_minor.any():
-            yield "flag", side, bound, beyond & is_minor
-
-
 def _masks_need_cameras(table: pa.Table) -> Bool[np.ndarray, " N"]:
     """True where the dynamic masks were derived from the cameras, and no detector confirms them."""
-    sources = pc.map_lookup(table["annotators"], "motion", "first").fill_null("")  # pyright: ignore
-    texts, indices = distinct_texts(sources)
+    texts, indices = distinct_texts(_annotator(table, "motion"))
     is_derived = np.array([text.startswith(DERIVED_MASKS) for text in texts], bool)[indices]
     return is_derived & ~(column(table, "mask_detected") >= MIN_DETECTED)
 
 
-def _stretches_beyond(
-    table: pa.Table, score: str, bounds: list[tuple[Side, float]], rows: Rows
-) -> Int32[np.ndarray, " N"]:
-    """The stretches of these clips that are beyond a bound; all of a clip that has the score only as a whole."""
-    where = np.zeros(len(rows), np.int32)
-    for number, name in enumerate(stretches.score_names(score) if len(rows) else ()):
-        for side, bound in bounds:
-            where[is_beyond(column(table, name)[rows], side, bound)] |= 1 << number
-    return np.where(where == 0, np.int32(stretches.ALL), where)
+def _annotator(table: pa.Table, slot: str) -> pa.ChunkedArray:
+    return pc.map_lookup(table["annotators"], slot, "first")  # pyright: ignore[reportAttributeAccessIssue]
 
 
-def _apply_reviews(table: pa.Table, findings: list[Finding], reviews: Mapping[str, str]) -> list[Finding]:
-    marks = np.array([reviews.get(clip_id, "") for clip_id in table["clip_id"].to_pylist()], object)
-    reviewed = []
-    for mark, doubts in DOUBTS.items():
-        rows = np.flatnonzero(marks == mark)
-        reasons = [f"review: a person said {mark}"] * len(rows)
-        reviewed.append(Finding(outcome="fail", gate="review", rows=rows, reasons=reasons, doubts=doubts))
-    for finding in findings:
-        is_score = "." in finding.gate
-        stays = [not is_score or mark != "keep" for mark in marks[finding.rows]]
-        reasons = [text for text, stay in zip(finding.reasons, stays) if stay]
-        chosen = np.array(stays, bool)
-        where = None if finding.where is None else finding.where[chosen]
-        reviewed.append(replace(finding, rows=finding.rows[chosen], reasons=reasons, where=where))
-    return reviewed
-
-
-def _reason(check: str, score: str, side: Side, bound: float, value: float) -> str:
-    """Formats a reason, such as `rigid_flow: rigid_flow_px is 3.1, above 2`."""
-    return f"{check}: {score} is {value:.3g}, {side} {bound:g}"
-
-
-def _judge_facts(table: pa.Table, recipe: CurateRecipe) -> Iterator[Finding]:
-    """Rejections that need no score: not annotated, too short, another rate, not in the mixture, or the wrong licence."""
+def _judge_facts(table: pa.Table, recipe: CurateRecipe, lists: Sequence[ClipList]) -> Iterator[Finding]:
+    """Choices that need no score: annotation, lists of clips, length, frame rate, mixture and licence."""
     annotated = _annotated(table)
     missing = np.flatnonzero(~annotated)
     causes = table.select(["status", "reason"]).take(pa.array(missing)).to_pylist()
     texts = [f"{row['status']}: {row['reason']}" if row["reason"] else row["status"] for row in causes]
-    yield _rejection("annotation", missing, texts)
+    yield Finding("annotation", missing, texts)
+    for listed in lists:
+        rows = np.flatnonzero(annotated & listed.drops(table["clip_id"].to_pylist()))
+        yield Finding(listed.option, rows, [listed.reason] * len(rows))
     short = np.flatnonzero(annotated & (table["num_frames"].to_numpy() < recipe.min_frames))
-    yield _rejection("min_frames", short, [f"min_frames: shorter than {recipe.min_frames} frames"] * len(short))
+    yield Finding("min_frames", short, [f"min_frames: shorter than {recipe.min_frames} frames"] * len(short))
     if recipe.fps is not None:
         fps = table["fps"].to_numpy()
         other = np.flatnonzero(annotated & ~(np.abs(fps / recipe.fps - 1) <= 0.05))  # NaN is another rate
-        yield _rejection(
-            "fps", other, [f"fps: is {rate:.3g}, asked for {recipe.fps:g}" for rate in fps[other].tolist()]
-        )
+        yield Finding("fps", other, [f"fps: is {rate:.3g}, asked for {recipe.fps:g}" for rate in fps[other].tolist()])
     if recipe.mixture:
         dataset = table["dataset"].fill_null("").to_numpy().astype(str)
         unnamed = np.flatnonzero(annotated & ~np.isin(dataset, list(recipe.mixture)))
-        yield _rejection("mixture", unnamed, [f"mixture: names no share of {name}" for name in dataset[unnamed]])
+        yield Finding("mixture", unnamed, [f"mixture: names no share of {name}" for name in dataset[unnamed]])
     if _judges_licences(recipe):
         refusal = cache(lambda pixels, annotators: licences.refusal(recipe.licences, pixels, annotators))
         terms = zip(table["licence"].to_pylist(), table["annotator_licences"].to_pylist())
         refusals = [refusal(pixels, tuple(annotators or ())) for pixels, annotators in terms]
         refused = np.flatnonzero(annotated & np.array([text != "" for text in refusals], bool))
-        yield _rejection("licences", refused, [refusals[row] for row in refused])
+        yield Finding("licences", refused, [refusals[row] for row in refused])
 
 
 def _judges_licences(recipe: CurateRecipe) -> bool:
     return recipe.licences.commercial_ok or recipe.licences.allowed is not None
-
-
-def _rejection(gate: str, rows: Rows, reasons: list[str]) -> Finding:
-    return Finding(outcome="fail", gate=gate, rows=rows, reasons=reasons)
 
 
 def _annotated(table: pa.Table) -> Bool[np.ndarray, " N"]:

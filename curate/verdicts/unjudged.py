@@ -1,4 +1,4 @@
-"""Counts the clips that a threshold of the user's lets pass only because they lack its score."""
+"""Counts the clips that lack a score which would judge them."""
 
 import difflib
 from collections import Counter
@@ -14,6 +14,17 @@ from ..checks.image import is_listed_score
 from ..config import CurateRecipe
 from . import rules
 from .rules import JudgedTable
+
+_NEWER = {"depth_held_out": "depth_error", "num_dynamic_instances": "mask_detected"}
+"""A score -> a newer one that every clip with the first has today."""
+COLUMNS = tuple(SCORE + score for pair in _NEWER.items() for score in pair)
+
+
+def count_outdated(judged: JudgedTable) -> int:
+    """The number of rejected clips that lack a newer score, which may save some of their labels."""
+    has = {name: ~np.isnan(rules.column(judged.table, name)) for pair in _NEWER.items() for name in pair}
+    is_old = np.any([has[old] & ~has[new] for old, new in _NEWER.items()], axis=0)
+    return int((is_old & judged.is_chosen & (judged.levels() == rules.FAIL)).sum())
 
 
 def count(judged: JudgedTable, recipe: CurateRecipe) -> Counter[str]:

@@ -8,12 +8,13 @@ from pathlib import Path
 
 import yaml
 
-from ...curate import select, upgrade
+from ...curate import upgrade
 from ...curate.config import CurateRecipe
-from ...curate.verdicts import reviews
+from ...curate.verdicts import clip_lists, reviews
 from ...shared import files
 from ...shared.config import differences, load
 from ...shared.errors import InputError
+from ...shared.shards import selection
 from .. import recipes
 
 MAX_NAMED_OPTIONS = 6
@@ -28,16 +29,30 @@ class Decisions:
 
 
 def resolve(
-    out: str, recipe_name: str | None, overrides: Sequence[str], reviews_file: str | None, *, fresh: bool = False
+    out: str,
+    recipe_name: str | None,
+    overrides: Sequence[str],
+    reviews_file: str | None,
+    *,
+    fresh: bool = False,
+    writes: bool = True,
 ) -> Decisions:
     """Combines what OUT was last curated with and the arguments `--recipe`, `--set`, `--reviews` and `--fresh`.
 
-    Raises InputError if an option is wrong, or a file cannot be read.
+    Raises InputError if an option is wrong, a file cannot be read, or a command that `writes` would undo an edit.
     """
     saved = None if fresh else read_options(out)
     notes = []
+    if writes and selection.is_edited(out):
+        uri = selection.selection_uri(out)
+        if not (fresh or reviews_file or any(override.startswith(clip_lists.OPTIONS) for override in overrides)):
+            raise InputError(
+                f"{uri}: was edited by another program, and curate would undo that; copy it to FILE and add "
+                "--set keep_list=FILE to keep only its kept clips, or --set keep_list=null to discard the edit"
+            )
+        notes.append(f"{uri} was edited by another program, and is now replaced")
     if saved is not None and recipe_name is None:
-        recipe = load(CurateRecipe, saved, overrides)
+        recipe = load(CurateRecipe, saved, upgrade.complete_overrides(overrides))
         options = _name_changes(CurateRecipe(), recipe) or "the defaults"
         origin = "its options and those of --set" if overrides else "its options"
         notes.append(f"{out} continues with {origin} ({options}); --fresh starts afresh")
@@ -54,14 +69,18 @@ def resolve(
     if held := sum(marks.get(clip) == mark for clip, mark in earlier.items()):
         clips = "1 clip" if held == 1 else f"{held} clips"
         notes.append(f"{out} continues with its reviews of {clips}; --set reviews=null revokes them")
-    if file and "://" not in file:
-        file = os.path.abspath(Path(file).expanduser())  # the next command may run in another folder
-    return Decisions(recipe=recipe.changed(reviews=file), marks=marks, notes=notes)
+    lists = {option: _absolute(getattr(recipe, option)) for option in clip_lists.OPTIONS}
+    return Decisions(recipe=recipe.changed(reviews=_absolute(file), **lists), marks=marks, notes=notes)
+
+
+def _absolute(file: str | None) -> str | None:
+    """The next command may run in another folder."""
+    return os.path.abspath(Path(file).expanduser()) if file and "://" not in file else file
 
 
 def read_options(out: str) -> CurateRecipe | None:
     """The options that OUT was last curated with; None if it has none. Raises InputError if they cannot be read."""
-    uri = files.join(out, select.OPTIONS)
+    uri = files.join(out, selection.OPTIONS)
     if not files.exists(uri):
         return None
     text = files.read_bytes(uri)

@@ -12,8 +12,9 @@ from ...curate.config import Licences
 from ...curate.corpus.sorted_rows import hash_texts
 from ...curate.verdicts import licences
 from ...shared import config, shards
-from ...shared.labels.pixel_filter import EVERY_INSTANCE, PixelFilter
-from ...shared.shards.kept import DOUBTING, WEIGHTING, longest_stretch, sampling_weights, withholds_motion
+from ...shared.labels.pixel_filter import PixelFilter
+from ...shared.shards import trust_columns
+from ...shared.shards.kept import DOUBTING, WEIGHTING, kept_doubts, longest_stretch, sampling_weights
 from ...shared.shards.selection import Frames, check_current, iter_row_groups, read_schema
 
 Row = dict[str, Any]
@@ -55,9 +56,7 @@ ALL_CLIPS = ClipFilter()
 
 def _doubts_of(selected: Row) -> Row:
     """The columns that make `read_kept` mark the doubted pixels of a row of the selection."""
-    instances = [EVERY_INSTANCE] if withholds_motion(selected) else selected.get("doubted_instances")
-    columns = {"doubted_instances": instances, "doubted_depth": selected.get("doubted_depth")}
-    return {name: value for name, value in columns.items() if value}
+    return trust_columns.for_index_row(selected, all_instances=kept_doubts(selected).of_all_objects)
 
 
 def _kept_row(folder: str, row: Row, run: Frames | None, doubts: Row, pixels: PixelFilter) -> Row:

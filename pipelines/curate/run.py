@@ -41,9 +41,12 @@ def curate(
     from . import taught  # it imports torch, which a dry run does not need
 
     with selection.write(out) as target:
-        for line in taught.describe(target, reads_shards=recipe.report.previews > 0):
-            print(terminal.plain(line))
-        _write_report(target, out, summary, recipe)
+        limit, losses = taught.describe(target, reads_shards=recipe.report.previews > 0)
+        if limit:
+            print(terminal.plain(f"what limits training most: {limit}"))
+        if verbose and losses:
+            print("what training with partial_clips=true is taught:", *map(terminal.plain, losses), sep="\n  ")
+        _write_report(target, out, summary, recipe, losses)
     page = files.join(out, "report", "index.html")
     print(terminal.plain(page))
     if not (summary.kept or summary.with_kept_frames or (partial_clips and summary.partial)):
@@ -51,7 +54,7 @@ def curate(
     return summary
 
 
-def _write_report(target: Output, out: str, summary: Summary, recipe: CurateRecipe) -> None:
+def _write_report(target: Output, out: str, summary: Summary, recipe: CurateRecipe, losses: list[str]) -> None:
     """Commits report/index.html, with a page for some clips, and report/summary.json."""
     from ...curate.report import gallery, histograms, page
 
@@ -60,5 +63,6 @@ def _write_report(target: Output, out: str, summary: Summary, recipe: CurateReci
     if damaged := [card.damage for card in cards if card.damage]:
         log.warning(f"the report lacks previews of {len(damaged)} of its clips: {terminal.plain(damaged[0])}")
     numbers = json.dumps(summary.numbers(), indent=1) + "\n"
-    for name, text in (("summary.json", numbers), ("index.html", page.page(out, summary, recipe, scores, cards))):
+    html = page.page(out, summary, recipe, scores, cards, taught=losses)
+    for name, text in (("summary.json", numbers), ("index.html", html)):
         target.put(f"report/{name}", "", {f"report/{name}": text.encode()})

@@ -14,6 +14,7 @@ import re
 import tempfile
 import weakref
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 
 import numpy as np
 
@@ -24,7 +25,7 @@ from ...shared.process import terminal
 from ...shared.process.terminal import number
 from ...shared.video import SUFFIXES as VIDEO_SUFFIXES
 from ...shared.video import frame_folder, is_frame_folder
-from . import datasets, folders, lists, own_output
+from . import datasets, folders, lists, own_output, splits
 from .left_out import LeftOut, describe
 from .lists import Entry
 
@@ -56,12 +57,22 @@ def entries(source: str, config: Dataset | Footage | None = None, left_out: Left
         nothing = f"scene of {dataset.about.title}{asked}, expected {dataset.about.layout}"
     else:
         source = files.absolute(source)
-        listing = map(lists.with_signature, _videos_or_tars(source, left_out))
+        listing = map(lists.with_signature, _with_splits(_videos_or_tars(source, left_out), source))
         nothing = f"video, expected video files ({', '.join(VIDEO_SUFFIXES[:5])}, ...) or numbered images"
     listing = _then_report(listing, source, left_out)
     if (first := next(listing, None)) is None:
         raise InputError(f"{source}: holds no {nothing}")
     return itertools.chain((first,), listing)
+
+
+def _with_splits(listing: Iterator[Entry], source: str) -> Iterator[Entry]:
+    """Gives the videos without a split that of their folder below SOURCE, or below the folder of their list."""
+    root = place(source)
+    if root.lower().endswith(lists.SUFFIXES):
+        root = root.rpartition("/")[0]
+    for entry in listing:
+        split = "" if entry.split else splits.of_folders(root, entry.uri)
+        yield replace(entry, split=split) if split else entry
 
 
 def _then_report(listing: Iterator[Entry], source: str, left_out: LeftOut) -> Iterator[Entry]:

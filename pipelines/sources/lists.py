@@ -26,7 +26,7 @@ from ...shared.shards.index import SCORE
 from ...shared.video import SUFFIXES as VIDEO_SUFFIXES
 from ...shared.video import frame_folder, hash_content
 from . import columns as reading
-from . import own_output
+from . import own_output, splits
 from .left_out import LeftOut
 
 log = logging.getLogger(__name__)
@@ -40,6 +40,7 @@ _MEANINGS = {
     "caption": tables.CAPTIONS,
     "licence": ("licence", "license"),
     "dataset": ("dataset",),
+    "split": ("split",),
     **reading.MEANINGS,
 }
 """Names of the columns that are read. If several of one kind hold a value, the first counts."""
@@ -69,6 +70,8 @@ class Entry:
     """Selects the reader: `video`, or the kind of the dataset that the scene belongs to."""
     dataset_name: str = ""
     """The dataset that a list puts a video into. The index has it in place of `video`, so a mixture can give it a share."""
+    split: str = ""
+    """The split that a list or the name of a folder gives the video; empty if `curate` draws one."""
     scores: Mapping[str, float] = field(default_factory=dict)
     """Scores from the list, for every clip of the video. `curate` treats them like measured ones."""
     place: str = ""
@@ -119,10 +122,12 @@ class Entry:
     @property
     def stated(self) -> dict[str, Any]:
         """Columns of the index that the source states for all clips of a video. Datasets state them for each clip."""
+        split = {"split": self.split} if self.split else {}
         if self.dataset != "video":
-            return {}
+            return split
+        stated = {"caption": self.caption, "licence": self.licence, "dataset": self.dataset_name or "video"}
         scores = {SCORE + name: score for name, score in self.scores.items()}
-        return {"caption": self.caption, "licence": self.licence, "dataset": self.dataset_name or "video", **scores}
+        return stated | scores | split
 
 
 def read(uri: str) -> Iterator[Entry]:
@@ -288,6 +293,7 @@ def _entry(uri: str, row: tables.Row) -> Entry:
         caption=_checked_caption(row.where, caption),
         licence=licence,
         dataset_name=_text(row, columns.get("dataset")).strip(),
+        split=splits.of_cell(uri, str(row.cells.get(columns.get("split", ""), ""))),
         scores={name: score for name, score in scores.items() if math.isfinite(score)},
     )
 

@@ -6,7 +6,7 @@ whose longer side is 720, whatever the size of the labels.
 """
 
 import json
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Annotated, Any
 
@@ -14,16 +14,12 @@ import numpy as np
 from jaxtyping import Bool, Float32
 from pydantic import Field
 
-from ..clip import KEY_STRIDE, AnnotatedClip, Cameras, Depth, Flow
+from ..clip import AnnotatedClip, Cameras, Depth, Flow
 from ..config import Config
 
 REFERENCE_SIDE_PX = 720
 METADATA = b"worldreel.pixels"
 """Key in the Parquet schema of a selection; the value is the options as JSON."""
-LOW_CONFIDENCE = 0.25
-"""The confidence below which depth is doubted: that of a standard deviation of 30 %."""
-EVERY_INSTANCE = -1
-"""In place of an instance ID: all dynamic pixels."""
 STEP_RATIO = 1.15
 """The ratio of neighboring depths above which they form a depth step."""
 
@@ -75,19 +71,8 @@ class PixelFilter(Config):
         return cls() if options is None else cls.model_validate_json(options)
 
 
-def apply(clip: AnnotatedClip, options: PixelFilter, doubted_instances: Sequence[int] | None = None) -> AnnotatedClip:
-    """The clip with the filtered pixels marked as not valid. Options that need labels which the clip lacks do nothing.
-
-    The dynamic pixels of `doubted_instances` lose their scene flow; 0 stands for those outside all instances.
-    """
-    if doubted_instances and (motion := clip.motion) is not None:
-        ids = 0 if motion.instances is None else motion.instances
-        is_doubted = EVERY_INSTANCE in doubted_instances or np.isin(ids, doubted_instances)
-        trusted = ~(motion.dynamic & is_doubted)
-        key_valid = motion.key_scene_flow_valid
-        key_valid = None if key_valid is None else key_valid & trusted[::KEY_STRIDE][:-1]
-        valid = motion.scene_flow_valid & trusted[:-1]
-        clip = clip.with_(motion=replace(motion, scene_flow_valid=valid, key_scene_flow_valid=key_valid))
+def apply(clip: AnnotatedClip, options: PixelFilter) -> AnnotatedClip:
+    """The clip with the filtered pixels marked as not valid. An option does nothing if the clip lacks its labels."""
     return _filter_motion(_filter_depth(clip, options), options) if options.parts else clip
 
 
@@ -153,9 +138,8 @@ def _rigid_flow_errors(clip: AnnotatedClip, depth: Depth, cameras: Cameras, flow
 def _filter_motion(clip: AnnotatedClip, options: PixelFilter) -> AnnotatedClip:
     if clip.motion is None:
         return clip
-    valid = clip.motion.scene_flow_valid
+    valid = with_reliable_flow(clip.motion.scene_flow_valid, clip.flow, options)
     key_valid = clip.motion.key_scene_flow_valid
-    valid = with_reliable_flow(valid, clip.flow, options)
     if key_valid is not None:
         key_valid = with_reliable_flow(key_valid, clip.key_flow, options)
     return clip.with_(motion=replace(clip.motion, scene_flow_valid=valid, key_scene_flow_valid=key_valid))

@@ -1,22 +1,22 @@
-"""How much each pixel of each target counts. The trainer and the Python API take all their weights from here.
+"""Turns exclusions into weights and masks. The trainer, the Python API, `export` and `publish` take theirs from here.
 
-A target is a value and a weight from 0 to 1. Doubt lowers the weight of what is doubted, and leaves the value as it is. The doubts
-are validity, confidence, unknown pixels, overlays, the pixel filter and the verdicts of `curate`. Exact labels have the weight 1.
+A target is a value and a weight from 0 to 1. Validity, confidence, unknown pixels, overlays, the pixel filter and
+exclusions lower the weight, and leave the value as it is. Exact labels have the weight 1.
 """
 
-from dataclasses import dataclass, field
+from collections.abc import Collection
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import NamedTuple
 
 import numpy as np
 from jaxtyping import Bool, Float32
 
-from ..clip import KEY_STRIDE, AnnotatedClip
+from ..clip import KEY_STRIDE, AnnotatedClip, Motion
 from . import pixel_filter
+from .exclusions import ACROSS, LOW_CONFIDENCE, UNSURE_DEPTH, Exclusion
 from .pixel_filter import PixelFilter
 
-ACROSS = "scene_flow_across"
-"""The name of a verdict on a part of a label: scene flow across the viewing ray, which optical flow observes directly."""
 UNIT_SIGMA = 0.1
 """A relative standard deviation σ has the confidence 1 / (1 + σ / UNIT_SIGMA), as shards store it for depth."""
 FULL_CONFIDENCE = 0.5
@@ -34,16 +34,54 @@ Weight = Float32[np.ndarray, "N H W"]
 
 @dataclass(frozen=True, kw_only=True)
 class Doubts:
-    """What `curate` says against the labels of some frames of a clip."""
+    """The exclusions that touch a window of a clip, and the pixel filter."""
 
     labels: frozenset[str] = frozenset()
-    """The labels that are not trusted. `scene_flow` without `ACROSS` doubts only the motion along the viewing ray."""
+    """The labels that are excluded. `scene_flow` without `ACROSS` excludes only the motion along the viewing ray."""
     instances: tuple[int, ...] = ()
-    """The IDs of the instances whose motion along the viewing ray is doubted; 0 stands for dynamic pixels outside all."""
+    """The IDs of the instances whose motion along the viewing ray is excluded."""
+    unsure_depth: bool = False
+    """Whether depth of a low confidence is excluded."""
     pixels: PixelFilter = field(default_factory=PixelFilter)
+
+    @classmethod
+    def of(cls, exclusions: Collection[Exclusion], pixels: PixelFilter) -> "Doubts":
+        return cls(
+            labels=frozenset(one.label for one in exclusions if one.region == "all"),
+            instances=tuple(one.region for one in exclusions if isinstance(one.region, int)),
+            unsure_depth=UNSURE_DEPTH in exclusions,
+            pixels=pixels,
+        )
+
+    @property
+    def hard_filter(self) -> PixelFilter:
+        """The pixel filter for masks and for weights of 0 or 1, which cannot express a low confidence."""
+        least = max(self.pixels.min_confidence, LOW_CONFIDENCE)
+        return self.pixels.changed(min_confidence=least) if self.unsure_depth else self.pixels
+
+    @property
+    def of_all_objects(self) -> bool:
+        """Whether the masks are trusted, but the scene flow of all their objects is excluded."""
+        return "scene_flow" in self.labels and "dynamic" not in self.labels
+
+    def excluded_motion(self, motion: Motion, frames: slice) -> Mask:
+        """True at the pixels of these frames whose motion along the viewing ray is excluded."""
+        ids = 0 if motion.instances is None or not self.instances else motion.instances[frames]
+        return motion.dynamic[frames] & (self.of_all_objects or np.isin(ids, self.instances))
 
 
 NO_DOUBTS = Doubts()
+
+
+def mark_invalid(clip: AnnotatedClip, doubts: Doubts) -> AnnotatedClip:
+    """The clip for a consumer that takes no weights: excluded and filtered pixels are marked as not valid."""
+    if (motion := clip.motion) is not None and (doubts.of_all_objects or doubts.instances):
+        trusted = ~doubts.excluded_motion(motion, slice(None))
+        key_valid = motion.key_scene_flow_valid
+        key_valid = None if key_valid is None else key_valid & trusted[::KEY_STRIDE][:-1]
+        valid = motion.scene_flow_valid & trusted[:-1]
+        clip = clip.with_(motion=replace(motion, scene_flow_valid=valid, key_scene_flow_valid=key_valid))
+    return pixel_filter.apply(clip, doubts.hard_filter)
 
 
 class SceneFlowWeights(NamedTuple):
@@ -164,12 +202,7 @@ class Weights:
         flow = self.clip.flow if stride == 1 else self.clip.key_flow
         moving = pixel_filter.with_reliable_flow(valid & self.is_dynamic[starts], flow, self._doubts.pixels)
         across = static + moving * np.float32(self._focal)
-        if "scene_flow" in self._doubts.labels:
-            return SceneFlowWeights(across=across, along=static)
-        along = self._by_confidence(moving, starts)
-        if self._doubts.instances:
-            ids = 0 if motion.instances is None else motion.instances[starts]
-            along *= ~np.isin(ids, self._doubts.instances)
+        along = self._by_confidence(moving & ~self._doubts.excluded_motion(motion, starts), starts)
         return SceneFlowWeights(across=across, along=static + along * np.float32(self._focal))
 
     @property
@@ -205,9 +238,10 @@ class Weights:
 
     @cached_property
     def _has_reliable_depth(self) -> Mask:
-        if self.clip.depth is None or not self._doubts.pixels.parts:
+        pixels = self._doubts.pixels if self._doubts.pixels.soft_weights else self._doubts.hard_filter
+        if self.clip.depth is None or not pixels.parts:
             return self.has_own_depth
-        return self.has_own_depth & pixel_filter.reliable_depth(self.clip, self._doubts.pixels)
+        return self.has_own_depth & pixel_filter.reliable_depth(self.clip, pixels)
 
     def _by_confidence(self, counts: Mask, frames: slice) -> Weight:
         """The weight that the confidence of depth gives to the pixels that count, in these frames."""

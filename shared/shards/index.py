@@ -85,7 +85,7 @@ INDEX = pa.schema(
         ("sketch", pa.string()),  # see `shared.shards.sketch`; null in indexes of earlier releases
         ("source_pixels", pa.int64()),  # of a frame of the source, without bars; null where `sketch` is
         ("work_key", pa.string()),  # hash of clip, recipe and models: another value means other labels
-        ("split", pa.string()),  # of a published clip that was curated; `curate` keeps it
+        ("split", pa.string()),  # given by a folder, a list or a publication; `curate` keeps it
         ("format", pa.int32()),
         ("shard", pa.string()),  # file name of the tar beside this index
         ("parts", PARTS),

@@ -5,26 +5,26 @@ them. All others need one sequence of each clip, and take the longest stretch. T
 With `partial_clips`, the trainer takes the frames that have the labels which its stage needs.
 """
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
 import numpy as np
 import pyarrow as pa
-import pyarrow.compute as pc
 from jaxtyping import Float32, Int32
 
 from .. import shards
 from ..clip import KEY_STRIDE, AnnotatedClip
-from ..labels import pixel_filter, weights
-from ..labels.pixel_filter import EVERY_INSTANCE, LOW_CONFIDENCE, PixelFilter
-from ..labels.weights import ACROSS, Doubts, Weights
-from .selection import LABELS, Frames
+from ..labels import weights
+from ..labels.exclusions import Exclusion, Frames, frames_with, other_frames
+from ..labels.pixel_filter import PixelFilter
+from ..labels.weights import NO_DOUBTS, Doubts, Weights
+from . import trust_columns
 
-WEIGHTING = ("keep", "weight", "partial_weight", "trusted", "num_frames", "kept_frames")
+WEIGHTING = ("keep", "weight", "partial_weight", "num_frames", "kept_frames", trust_columns.SUMMARY)
 """The columns that decide whether a clip is used, and how often it is drawn."""
-DOUBTING = ("trusted_frames", "across_frames", "doubted_instances", "doubted_depth")
-"""The further columns that say what is doubted within the frames that are used."""
+DOUBTING = tuple(name for name in trust_columns.NAMES if name not in WEIGHTING)
+"""The further columns that hold a clip's exclusions."""
 NAMED_CLIPS = 3
 """The number of clips that a message about unusable clips names."""
 
@@ -45,27 +45,9 @@ def kept_lengths(rows: pa.Table | pa.RecordBatch) -> Int32[np.ndarray, " N"]:
     return lengths
 
 
-def untrusted(trusted: Collection[str] | None) -> frozenset[str]:
-    """The labels that a value of the column `trusted` leaves out. A selection without the column trusts all."""
-    return frozenset() if trusted is None else frozenset(LABELS).difference(trusted)
-
-
-def untrusted_in(row: Mapping[str, Any], window: Frames) -> frozenset[str]:
-    """The labels of a row of the selection that are not trusted in all of these frames, with `ACROSS` if that is not either."""
-    stretches = row.get("trusted_frames") or {}
-    labels = {label for label in untrusted(row.get("trusted")) if not _covers(stretches.get(label), window)}
-    if "scene_flow" in labels and not _covers(row.get("across_frames"), window):
-        labels.add(ACROSS)
-    return frozenset(labels)
-
-
-def _covers(stretches: Sequence[Mapping[str, int]] | None, window: Frames) -> bool:
-    return any(one["first"] <= window.first and window.last <= one["last"] for one in stretches or ())
-
-
-def doubts_in(row: Mapping[str, Any], window: Frames, pixels: PixelFilter) -> Doubts:
-    """All that a row of the selection says against these frames."""
-    return Doubts(labels=untrusted_in(row, window), instances=tuple(row.get("doubted_instances") or ()), pixels=pixels)
+def doubts_in(row: Mapping[str, Any], window: Frames, pixels: PixelFilter = NO_DOUBTS.pixels) -> Doubts:
+    """Returns what to exclude in this window of a row of the selection."""
+    return Doubts.of([one for one in trust_columns.decode(row) if one.touches(window)], pixels)
 
 
 def usable_stretches(row: Mapping[str, Any], needs: Needs, min_frames: int, *, partial_clips: bool) -> list[Frames]:
@@ -73,25 +55,14 @@ def usable_stretches(row: Mapping[str, Any], needs: Needs, min_frames: int, *, p
 
     Without `partial_clips`, they lie within the kept frames.
     """
+    exclusions = trust_columns.decode(row)
+    if not partial_clips and not row["keep"]:
+        exclusions += [Exclusion("video", frames) for frames in other_frames(_kept_stretches(row), row["num_frames"])]
     for labels in needs:
-        stretches = [Frames(0, row["num_frames"] - 1)]
-        if not partial_clips and not row["keep"]:
-            stretches = _intersect(stretches, row.get("kept_frames"))
-        for label in untrusted(row.get("trusted")).intersection(labels):
-            stretches = _intersect(stretches, (row.get("trusted_frames") or {}).get(label))
-        long_enough = [stretch for stretch in stretches if stretch.length >= min_frames]
-        if long_enough:
+        stretches = frames_with(exclusions, ("video", *labels), row["num_frames"])
+        if long_enough := [stretch for stretch in stretches if stretch.length >= min_frames]:
             return long_enough
     return []
-
-
-def _intersect(stretches: Sequence[Frames], others: Sequence[Mapping[str, int]] | None) -> list[Frames]:
-    common = (
-        Frames(max(one.first, other["first"]), min(one.last, other["last"]))
-        for one in stretches
-        for other in others or ()
-    )
-    return [stretch for stretch in common if stretch.length > 0]
 
 
 def windows(row: Mapping[str, Any], needs: Needs, frames: int, *, partial_clips: bool) -> list[Frames]:
@@ -101,7 +72,7 @@ def windows(row: Mapping[str, Any], needs: Needs, frames: int, *, partial_clips:
         for stretch in usable_stretches(row, needs, frames, partial_clips=partial_clips)
         for start in range(stretch.first, stretch.last - frames + 2, KEY_STRIDE)
     ]
-    num_untrusted = [len(untrusted_in(row, window)) for window in found]
+    num_untrusted = [len(doubts_in(row, window).labels) for window in found]
     fewest = min(num_untrusted, default=0)
     return [window for window, count in zip(found, num_untrusted) if count == fewest]
 
@@ -117,58 +88,38 @@ def sampling_weights(
     otherwise = batch["partial_weight"].fill_null(0.0).to_numpy() if "partial_weight" in batch.schema.names else 0.0
     if not partial_clips:
         otherwise = np.where(kept_lengths(batch) >= min_frames, otherwise, 0.0)
-    drawn = np.where(keep, weight, otherwise).astype(np.float32)
-    if "trusted" in batch.schema.names:
-        drawn *= per_trusted(batch, lambda trusted: trusted is None or "video" in trusted).astype(bool)
-    return drawn
-
-
-def per_trusted(batch: pa.RecordBatch, function: Callable[[list[str] | None], Any]) -> np.ndarray:
-    """A function of each row's `trusted`. Millions of rows have only a few distinct values, so it is called once for each."""
-    joined = pc.binary_join(batch["trusted"], ",").dictionary_encode(null_encoding="encode")  # pyright: ignore
-    values = [function(None if names is None else names.split(",")) for names in joined.dictionary.to_pylist()]
-    return np.array(values, object)[joined.indices.to_numpy()]
+    has_video = trust_columns.map_untrusted(batch, lambda labels: "video" not in labels)
+    return np.where(keep, weight, otherwise).astype(np.float32) * has_video
 
 
 def longest_stretch(row: Mapping[str, Any]) -> Frames | None:
     """The longest stretch of kept frames of a clip that is usable in part; None for any other row."""
-    stretches = () if row.get("keep", True) else row.get("kept_frames") or ()
-    return max((Frames(**one) for one in stretches), key=lambda one: one.length, default=None)
+    return None if row.get("keep", True) else max(_kept_stretches(row), key=lambda one: one.length, default=None)
 
 
-def withholds_motion(row: Mapping[str, Any]) -> bool:
-    """Whether the kept frames have trusted masks, but the scene flow of their objects is not trusted."""
-    labels = untrusted_in(row, _kept_frames(row))
-    return "scene_flow" in labels and "dynamic" not in labels
+def _kept_stretches(row: Mapping[str, Any]) -> list[Frames]:
+    return [Frames(**one) for one in row.get("kept_frames") or ()]
 
 
-def _kept_frames(row: Mapping[str, Any]) -> Frames:
-    return longest_stretch(row) or Frames(0, row["num_frames"] - 1)
+def kept_doubts(row: Mapping[str, Any]) -> Doubts:
+    """Returns what to exclude in a row's longest stretch of kept frames. The row's `pixels` is the pixel filter."""
+    frames = longest_stretch(row) or Frames(0, row["num_frames"] - 1)
+    return doubts_in(row, frames, PixelFilter.model_validate(row.get("pixels", {})))
 
 
-def _kept_doubts(row: Mapping[str, Any]) -> Doubts:
-    """All that is said against a row's longest stretch of kept frames. The row's `pixels` is the pixel filter."""
-    return doubts_in(row, _kept_frames(row), PixelFilter.model_validate(row.get("pixels", {})))
-
-
-def instance_parts(doubted: Sequence[int] | None, parts: Collection[str]) -> set[str]:
+def instance_parts(doubted: Sequence[int] | bool | None, parts: Collection[str]) -> set[str]:
     """What must be read beside these parts to take the doubted instances out of their scene flow."""
     is_needed = doubted and any(part == "motion" or part.endswith("scene_flow_valid") for part in parts)
     return {"motion.dynamic", "motion.instances"} if is_needed else set()
 
 
 def read_kept(root: str, row: Mapping[str, Any], parts: Collection[str] | None = None) -> AnnotatedClip:
-    """Reads a row's longest stretch of kept frames, as `shards.read_clip` reads a clip. What is doubted is marked as not valid."""
-    stretch = longest_stretch(row)
-    doubts = _kept_doubts(row)
-    instances = (EVERY_INSTANCE,) if withholds_motion(row) else doubts.instances
-    pixels = doubts.pixels
-    if row.get("doubted_depth"):
-        pixels = pixels.changed(min_confidence=max(pixels.min_confidence, LOW_CONFIDENCE))
-    needed = pixels.parts | ({"cameras"} if stretch else set()) | instance_parts(instances, parts or ())
+    """Reads a row's longest stretch of kept frames, as `shards.read_clip` does. Excluded pixels are not valid."""
+    doubts = kept_doubts(row)
+    needed = doubts.hard_filter.parts | instance_parts(doubts.instances or doubts.of_all_objects, parts or ())
+    needed |= {"cameras"} if longest_stretch(row) else set()
     clip = shards.read_clip(root, row, None if parts is None else {*parts, *needed})
-    clip = pixel_filter.apply(clip, pixels, instances)
-    clip = start_at_origin(clip.cut(*stretch)) if stretch else clip
+    clip = _cut_to_kept(weights.mark_invalid(clip, doubts), row)
     if parts is None:
         return clip
     unwanted = {part.partition(".")[0] for part in needed} - {part.partition(".")[0] for part in parts}
@@ -177,12 +128,14 @@ def read_kept(root: str, row: Mapping[str, Any], parts: Collection[str] | None =
 
 def read_weighted(root: str, row: Mapping[str, Any], parts: Collection[str]) -> Weights:
     """Reads the same frames as `read_kept`, for a consumer that takes weights. No doubt changes a value of their `clip`."""
-    stretch = longest_stretch(row)
-    doubts = _kept_doubts(row)
+    doubts = kept_doubts(row)
     needed = weights.PARTS | doubts.pixels.parts | instance_parts(doubts.instances, weights.PARTS)
-    clip = shards.read_clip(root, row, {*parts, *needed})
-    clip = start_at_origin(clip.cut(*stretch)) if stretch else clip
-    return Weights(clip, doubts)
+    return Weights(_cut_to_kept(shards.read_clip(root, row, {*parts, *needed}), row), doubts)
+
+
+def _cut_to_kept(clip: AnnotatedClip, row: Mapping[str, Any]) -> AnnotatedClip:
+    stretch = longest_stretch(row)
+    return start_at_origin(clip.cut(*stretch)) if stretch else clip
 
 
 def start_at_origin(clip: AnnotatedClip) -> AnnotatedClip:

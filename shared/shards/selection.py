@@ -1,6 +1,6 @@
 """The selection: the table that says which clips of an OUT are kept, how often they are drawn, and why the others are not.
 
-This module alone knows its file name and its columns, and reads and writes it. Parquet is imported where it is used, so that
+This module alone knows its file name, and reads and writes it. Parquet is imported where it is used, so that
 commands and workers that need no selection start faster.
 """
 
@@ -9,15 +9,19 @@ import logging
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, BinaryIO, Literal, NamedTuple
+from typing import TYPE_CHECKING, Any, BinaryIO, Literal
 
 import pyarrow as pa
 
 from .. import files, output, shards
+from ..config import read_yaml
 from ..errors import InputError
+from ..labels.exclusions import LABELS as LABELS
+from ..labels.exclusions import Frames as Frames
+from ..labels.pixel_filter import PixelFilter
 from ..output import Output, kinds
 from ..process import terminal
-from . import current, memo
+from . import current, memo, trust_columns
 from .index import PARTS, VERSION, WORDS, without_secrets
 
 if TYPE_CHECKING:
@@ -27,6 +31,10 @@ log = logging.getLogger(__name__)
 
 
 FILE_NAME = "selection.parquet"
+OPTIONS = "selection.yaml"
+"""The name of the file in OUT that holds the recipe of the present selection."""
+_WRITER = b"worldreel.writer"
+"""A key of the metadata. The footer says `worldreel`, but the schema, which other programs copy, says `other`."""
 
 SELECTION = pa.schema(
     [
@@ -50,39 +58,19 @@ SELECTION = pa.schema(
 )
 """The columns that every selection has. With them alone the trainer can read the byte ranges of any kept clip."""
 
-LABELS = ("video", "flow", "cameras", "depth", "dynamic", "scene_flow")
-"""The labels that get a verdict of their own."""
-
-FRAMES = pa.list_(pa.struct([("first", pa.int32()), ("last", pa.int32())]))
-"""Stretches of a clip's frames, counted from 0 and in order. Both ends belong to a stretch."""
-
 TRUST = pa.schema(
     [
-        ("trusted", pa.list_(pa.string())),  # the clip's LABELS that are neither rejected nor withheld
         ("partial_weight", pa.float32()),  # `weight` of a clip that is not kept only for doubtful labels; otherwise 0
+        ("kept_frames", trust_columns.FRAMES),  # where it fails no check; none if a choice drops it
         ("quality", pa.float32()),  # from 0 to 1, higher is better
-        ("trusted_frames", pa.struct([(label, FRAMES) for label in LABELS])),  # null for a label that the clip lacks
-        ("kept_frames", FRAMES),  # where it fails no check; none if it is rejected for another reason
-        ("doubted_instances", pa.list_(pa.int32())),  # their scene flow along the viewing ray is not trusted
-        ("across_frames", FRAMES),  # where scene flow is trusted at least across the viewing ray
-        ("doubted_depth", pa.bool_()),  # whether depth of a low confidence is not valid for readers without weights
+        *trust_columns.OF_LABELS,
+        *trust_columns.OF_REGIONS,
     ]
 )
-"""The verdict for each label, and the quality score."""
+"""What can be used of each clip, and its quality."""
 
 CURATED = pa.schema([*SELECTION, *WORDS, *TRUST, ("split_key", pa.uint64()), (VERSION, pa.string())])
 """The columns that `curate` writes. Selections of audits, of synthetic rooms and of earlier releases have only `SELECTION`."""
-
-
-class Frames(NamedTuple):
-    """A stretch of a clip's frames, with both ends."""
-
-    first: int
-    last: int
-
-    @property
-    def length(self) -> int:
-        return self.last - self.first + 1
 
 
 def selection_uri(out: str | Path) -> str:
@@ -91,11 +79,37 @@ def selection_uri(out: str | Path) -> str:
 
 def write(out: str | Path) -> AbstractContextManager[Output]:
     """Locks the selection of a folder, with its options, its reviews and its report."""
-    return output.write(out, kinds.CURATION, working=(FILE_NAME, "selection.yaml", "selection.reviews.json"))
+    return output.write(out, kinds.CURATION, working=(FILE_NAME, OPTIONS, "selection.reviews.json"))
 
 
 def has_selection(out: str | Path) -> bool:
     return files.exists(selection_uri(out))
+
+
+def is_edited(out: str | Path) -> bool:
+    """Whether another program, such as pandas or DuckDB, has written the selection since `curate` did."""
+    if not files.exists(files.join(str(out), OPTIONS)) or not has_selection(out):
+        return False
+    with _open(out) as selection:
+        footer = selection.metadata
+    keys = footer.metadata or {}
+    # Earlier releases left no mark, but all wrote with Arrow and zstd.
+    is_zstd = not footer.num_row_groups or footer.row_group(0).column(0).compression == "ZSTD"
+    is_like_ours = is_zstd and footer.created_by.startswith("parquet-cpp") and b"pandas" not in keys
+    return not is_like_ours or keys.get(_WRITER) == b"other"
+
+
+@functools.lru_cache(maxsize=16)
+def _warn_of_edit(out: str) -> None:
+    """Warns once, though a command may check its selection several times."""
+    options = read_yaml(files.join(out, OPTIONS))
+    is_lost = PixelFilter.of(read_schema(out).metadata) != PixelFilter.model_validate(options.get("pixels", {}))
+    message = (
+        f"{selection_uri(out)}: was edited by another program{', which dropped its pixel filter' if is_lost else ''}; "
+        "a clip is still used if it has `keep` and a `weight`, or else a `partial_weight`; to choose clips, copy it to "
+        f"FILE and run `{terminal.command('worldreel', 'curate', out, '--set', 'keep_list=FILE')}`"
+    )
+    log.warning(terminal.plain(message))
 
 
 def check_current(out: str | Path) -> None:
@@ -104,6 +118,8 @@ def check_current(out: str | Path) -> None:
     Every consumer of a selection calls it first, or `is_current` if it can do without one.
     """
     read_schema(str(out))
+    if is_edited(out):
+        _warn_of_edit(str(out))
     now = current.list_current(files.join(str(out), "shards"))
     stale = [
         row["clip_id_count"]
@@ -198,7 +214,7 @@ def read_schema(out: str) -> pa.Schema:
 
 def find_selected(out: str, clip_id: str) -> dict[str, Any] | None:
     """Reads the verdict of one clip. Returns None without a selection, or if the clip is newer than it."""
-    columns = ["clip_id", "keep", "outcome", "reasons", "weight", "split", "shard", *TRUST.names]
+    columns = ["clip_id", "keep", "outcome", "reasons", "weight", "split", "shard", "num_frames", *TRUST.names]
     for group, ids in enumerate(iter_row_groups(out, ["clip_id"]) if has_selection(out) else ()):
         if (row := ids["clip_id"].index(clip_id).as_py()) >= 0:
             (rows,) = iter_row_groups(out, columns, [group])
@@ -213,14 +229,18 @@ def write_selection(
     *,
     row_group: int | None = None,
     compression: Literal["zstd", "snappy"] = "zstd",
+    as_edited: bool = False,
 ) -> None:
     """Writes the columns of `schema` of all tables as the selection, whole or not at all. One table at a time is in memory."""
     from pyarrow import parquet
 
     def write(file: BinaryIO) -> None:
-        with parquet.ParquetWriter(file, schema, compression=compression) as writer:
+        marked = schema.with_metadata({**(schema.metadata or {}), _WRITER: b"other"})
+        with parquet.ParquetWriter(file, marked, compression=compression) as writer:
             for table in tables:
                 writer.write_table(table.select(schema.names).cast(schema), row_group_size=row_group)
+            if not as_edited:
+                writer.add_key_value_metadata({_WRITER: b"worldreel"})
 
     files.write_whole(selection_uri(out), write)
 
@@ -264,4 +284,4 @@ def _rewrite(out: str, change: Callable[[pa.Table], pa.Table]) -> None:
     """Changes each row group of the selection, and keeps its columns and metadata."""
     if has_selection(out):
         tables = (change(pa.Table.from_batches([rows])) for rows in iter_row_groups(out))
-        write_selection(out, filter(len, tables), read_schema(out))
+        write_selection(out, filter(len, tables), read_schema(out), as_edited=is_edited(out))

@@ -5,7 +5,6 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-import numpy as np
 import pytest
 from pyarrow import parquet
 from scipy.spatial.transform import Rotation
@@ -105,9 +104,6 @@ def test_training_draws_windows_of_the_kept_frames(out: str) -> None:
     }
 
 
-@pytest.mark.parametrize(("doubted", "kept"), [(0b1100, [{"first": 0, "last": 16}]), (0b1110, [])])
-def test_good_stretches_stay_if_they_are_at_least_half(doubted: int, kept: list) -> None:
-    sets = np.full((1, 6), doubted, np.int32)
-    assert stretches.frame_columns(sets, sets.max(1), sets[:, 0], np.array([33], np.int32))[
-        "kept_frames"
-    ].to_pylist() == [kept]
+@pytest.mark.parametrize(("failed", "lost"), [(0b1100, (17, 32)), (0b1110, (0, 32))])
+def test_good_stretches_stay_if_they_are_at_least_half(failed: int, lost: tuple) -> None:
+    assert stretches.lost_frames(failed, 33) == (lost,)

@@ -49,6 +49,7 @@ def selected(out: str) -> dict[str, dict[str, Any]]:
 def judge(scores: dict[str, float], checks: Config = _CHECKS) -> dict[str, tuple[str, str]]:
     """Check -> (its worst outcome, the reason) for one clip; a check that finds nothing is left out."""
     table = pa.table({SCORE + name: pa.array([value], pa.float32()) for name, value in scores.items()} | {"id": ["x"]})
-    found = [finding for finding in rules.judge_scores(table, checks, np.arange(1)) if len(finding.rows)]
-    found.sort(key=lambda finding: OUTCOMES.index(finding.outcome))
+    judged = rules.JudgedTable(table)
+    judged.apply_checks(checks, np.arange(1))
+    found = sorted(judged.findings, key=lambda finding: OUTCOMES.index(finding.outcome))
     return {finding.gate.partition(".")[0]: (finding.outcome, finding.reasons[0]) for finding in found}

@@ -23,7 +23,7 @@ from torch import Tensor
 
 from ...shared.errors import InputError
 from ...shared.labels.pixel_filter import PixelFilter
-from ...shared.shards.kept import GEOMETRY_IF_POSSIBLE, NAMED_CLIPS, Needs, untrusted_in, usable_stretches, windows
+from ...shared.shards.kept import GEOMETRY_IF_POSSIBLE, NAMED_CLIPS, Needs, doubts_in, usable_stretches, windows
 from ...shared.shards.selection import Frames
 from ..config import Phase, Size, TrainRecipe
 from . import prompts
@@ -187,7 +187,7 @@ class Stream:
             start=window.first,
             row=row_number,
             unlabeled=row["work_key"] == WORK_KEY,
-            untrusted=untrusted_in(row, window),
+            untrusted=self._untrusted(row, window),
             motion_prompt=prompts.with_motion(row) if chance < self._motion_words else None,
         )
 
@@ -195,7 +195,13 @@ class Stream:
         """The draw with the first window that its clip can have."""
         row = self.row(draw)
         window = self._windows(row, draw.size)[0]
-        return replace(draw, start=window.first, untrusted=untrusted_in(row, window))
+        return replace(draw, start=window.first, untrusted=self._untrusted(row, window))
+
+    def _untrusted(self, row: Mapping[str, Any], window: Frames) -> frozenset[str]:
+        doubts = doubts_in(row, window)
+        # The set also names a window in the latent cache, so it must hold all that changes the weights of its latents.
+        changes_weights = doubts.unsure_depth and not self.pixel_filter.soft_weights
+        return doubts.labels | {"unsure_depth"} if changes_weights else doubts.labels
 
     def _windows(self, row: Mapping[str, Any], size: Size) -> list[Frames]:
         return windows(row, self._needs, size.frames, partial_clips=self._partial_clips)

@@ -25,6 +25,6 @@ def tighten(checks: C, times: float) -> C:
 
 def _tighten_bounds(thresholds: Thresholds, times: float) -> Thresholds:
     bounds = {}
-    for outcome, side, bound in thresholds.bounds():
-        bounds[f"{outcome}_{side}"] = bound / times if side == "above" else 1 - (1 - bound) / times
-    return Thresholds(**bounds)
+    for effect, side, bound in thresholds.bounds():
+        bounds[f"{effect}_{side}"] = bound / times if side == "above" else 1 - (1 - bound) / times
+    return thresholds.changed(**bounds)

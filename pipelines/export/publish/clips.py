@@ -16,10 +16,11 @@ from ....shared import config, files, output, read_member, shards
 from ....shared.clip import AnnotatedClip
 from ....shared.errors import InputError
 from ....shared.labels import visualize
+from ....shared.labels.weights import NO_DOUBTS
 from ....shared.output import Output, Result, kinds
 from ....shared.shards import current
 from ....shared.shards.index import INDEX, SCORE
-from ....shared.shards.kept import read_kept
+from ....shared.shards.kept import kept_doubts, longest_stretch, read_kept
 from ....shared.shards.members import seal, unseal
 from ...curate.kept import ALL_CLIPS, ClipFilter, Row, why_none
 from ...engine import journal
@@ -135,7 +136,7 @@ def _check_same_clips(target: Output, out: str) -> None:
 
 def _item(folder: str, row: Row, codec: Codec) -> tuple[str, dict[str, bytes], Row]:
     """The ID, the members and the index row of a published clip."""
-    if row.keys() & {"kept_frames", "pixels", "doubted_instances", "doubted_depth"}:
+    if longest_stretch(row) or kept_doubts(row) != NO_DOUBTS:
         clip, row = _read_and_measure(folder, row)
         members = shards.encode(clip, shards.Store(codec=codec), truth=row["dataset"])
     else:

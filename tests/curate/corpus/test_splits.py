@@ -96,3 +96,11 @@ def test_a_pattern_groups_the_parts_of_a_recording(tmp_path: Path, caplog: pytes
     for pattern, said in (("take", "matches no video's path"), ("(", "no regular expression")):
         with pytest.raises(InputError, match=said):
             splits(tmp_path, parts(1, "/a"), f"splits.group={pattern}")
+
+
+def test_copies_follow_a_given_split_or_are_counted(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    videos = [video("held", split="test", phash=1), video("copy", phash=1), video("leak", split="train", phash=1)]
+    no_shares = ["splits.validation=0", "splits.test=0"]
+    assert splits(tmp_path, videos, *no_shares) == {"held": "test", "copy": "test", "leak": "train"}
+    assert "held-out footage is also in 1 video" in caplog.text
+    assert set(splits(tmp_path, videos, *no_shares, "splits.given=false").values()) == {"train"}

@@ -124,7 +124,7 @@ def test_options_and_reasons_of_earlier_releases_keep_their_meaning() -> None:
         checks_for(ALL.checks, of_source)
         == curate_recipe(ALL, ["checks.instances.num_dynamic_instances.fail_above=1"]).checks
     )
-    assert list(plain_reasons(["picture: cut is 9, above 5"])) == ["The image quality is poor"]
+    assert list(plain_reasons(["picture: cut is 9, above 5"])) == ["It may contain a cut"]
 
 
 @pytest.mark.parametrize(("score", "across"), [("unseen_share", True), ("size_error", False), ("sf_reproj_px", False)])

@@ -21,7 +21,7 @@ def out(tmp_path: Path) -> str:
 def test_a_score_of_the_list_rejects_clips_under_its_own_name(out: str) -> None:
     summary = select.curate(out, curate_recipe(ALL, [NSFW]))
     assert {name for name, clip in selected(out).items() if clip["keep"]} == {"safe", "unknown"}
-    assert "  1 not kept: The score nsfw is beyond its threshold" in summary.lines()
+    assert "  1 not kept: The score nsfw is above its threshold" in summary.lines()
 
 
 def test_its_threshold_holds_for_the_next_selection(out: str) -> None:

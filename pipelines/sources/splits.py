@@ -1,0 +1,36 @@
+"""The split that a user gives a video: in a column `split` of a list, or by the name of a folder."""
+
+import functools
+import logging
+
+from ...shared.process import terminal
+
+log = logging.getLogger(__name__)
+
+_FOLDERS = {
+    **dict.fromkeys(("train", "training"), "train"),
+    **dict.fromkeys(("val", "valid", "validation"), "validation"),
+    **dict.fromkeys(("test", "testing"), "test"),
+}
+_CELLS = _FOLDERS | {"dev": "validation", "eval": "validation", "": ""}
+
+
+def of_folders(root: str, uri: str) -> str:
+    """The split that the outermost such folder between `root` and the video is named like; empty if there is none."""
+    prefix = root.rstrip("/") + "/"
+    folders = uri.removeprefix(prefix).lower().split("/")[:-1] if uri.startswith(prefix) else ()
+    return next((_FOLDERS[name] for name in folders if name in _FOLDERS), "")
+
+
+def of_cell(uri: str, cell: str) -> str:
+    """The split that a cell of a list names; empty for other values, because the column may mean something else."""
+    name = cell.strip().lower()
+    if name not in _CELLS:
+        _warn_once(uri, cell[:40] if name.isalpha() else "other values")
+    return _CELLS.get(name, "")
+
+
+@functools.cache
+def _warn_once(uri: str, found: str) -> None:
+    expected = "expected train, validation or test; correct it, or those videos may be trained on"
+    log.warning(terminal.plain(f"{uri}: the column split holds {found}, {expected}"))

@@ -1,0 +1,70 @@
+"""Exclusions: which label of a clip is unreliable, in which frames, and in which region. `curate` finds them."""
+
+from collections.abc import Iterable
+from typing import Literal, NamedTuple
+
+LABELS = ("video", "flow", "cameras", "depth", "dynamic", "scene_flow")
+"""The labels of a clip that get a verdict."""
+ACROSS = "scene_flow_across"
+"""The part of scene flow across the viewing ray. Optical flow observes it, so it can outlast `scene_flow`."""
+
+DEPENDENTS = {
+    "video": ("flow",),
+    "flow": ("cameras", "dynamic"),
+    "cameras": ("depth",),
+    "depth": (ACROSS,),
+    "dynamic": (ACROSS,),
+    ACROSS: ("scene_flow",),
+    "scene_flow": (),
+}
+"""Label -> the labels that are computed from it, and so are excluded with it."""
+
+LOW_CONFIDENCE = 0.25
+"""The confidence of depth below which a pixel is in the region `low_confidence`: a standard deviation of 30 %."""
+
+
+class Frames(NamedTuple):
+    """A stretch of a clip's frames, with both ends."""
+
+    first: int
+    last: int
+
+    @property
+    def length(self) -> int:
+        return self.last - self.first + 1
+
+
+class Exclusion(NamedTuple):
+    """A part of a label that must not be learned from."""
+
+    label: str
+    frames: Frames | None = None
+    """None stands for all frames."""
+    region: Literal["all", "low_confidence"] | int = "all"
+    """A number is the ID of an instance; 0 stands for the dynamic pixels outside all instances."""
+
+    def touches(self, window: Frames) -> bool:
+        return self.frames is None or (self.frames.first <= window.last and window.first <= self.frames.last)
+
+
+UNSURE_DEPTH = Exclusion("depth", region="low_confidence")
+
+
+def with_dependents(label: str) -> tuple[str, ...]:
+    """The label, and all labels that are excluded with it."""
+    return (label, *dict.fromkeys(each for dependent in DEPENDENTS[label] for each in with_dependents(dependent)))
+
+
+def other_frames(stretches: Iterable[Frames | None], num_frames: int) -> list[Frames]:
+    """The frames of a clip that are in none of these stretches. None stands for all frames."""
+    gaps = []
+    start = 0
+    for first, last in sorted(stretch or (0, num_frames) for stretch in stretches):
+        gaps.append(Frames(start, first - 1))
+        start = max(start, last + 1)
+    return [gap for gap in (*gaps, Frames(start, num_frames - 1)) if gap.length > 0]
+
+
+def frames_with(exclusions: Iterable[Exclusion], labels: tuple[str, ...], num_frames: int) -> list[Frames]:
+    """The frames in which none of these labels is excluded at all pixels."""
+    return other_frames((one.frames for one in exclusions if one.label in labels and one.region == "all"), num_frames)

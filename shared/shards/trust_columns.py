@@ -1,0 +1,109 @@
+"""Stores exclusions in the columns of a selection, and reads them back. No other module knows these columns.
+
+Users read them, and each release has added some. A column that is missing or null excludes nothing.
+"""
+
+from collections.abc import Callable, Collection, Mapping
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+
+from ..labels.exclusions import ACROSS, LABELS, UNSURE_DEPTH, Exclusion, Frames, frames_with, other_frames
+
+Row = Mapping[str, Any]
+
+FRAMES = pa.list_(pa.struct([("first", pa.int32()), ("last", pa.int32())]))
+"""Stretches of a clip's frames, counted from 0 and in order. Both ends belong to a stretch."""
+OF_LABELS = pa.schema(
+    [
+        ("trusted", pa.list_(pa.string())),  # the labels that the clip has, and that are excluded in no frame
+        ("trusted_frames", pa.struct([(label, FRAMES) for label in LABELS])),  # null for a label that the clip lacks
+        ("across_frames", FRAMES),  # where scene flow is trusted at least across the viewing ray
+    ]
+)
+OF_REGIONS = pa.schema(
+    [
+        ("doubted_instances", pa.list_(pa.int32())),  # their scene flow is excluded along the viewing ray
+        ("doubted_depth", pa.bool_()),  # whether depth of a low confidence is excluded
+    ]
+)
+NAMES = (*OF_LABELS.names, *OF_REGIONS.names)
+SUMMARY = "trusted"
+"""The only column that `untrusted` and `map_untrusted` need."""
+_EVERY_INSTANCE = -1
+
+
+def encode_labels(exclusions: Collection[Exclusion], present: Collection[str], num_frames: int) -> dict[str, Any]:
+    """The columns `OF_LABELS` of a clip that has the labels `present`."""
+    frames = {label: frames_with(exclusions, (label,), num_frames) for label in present}
+    return {
+        "trusted": [label for label in LABELS if frames.get(label) == [(0, num_frames - 1)]],
+        "trusted_frames": {label: frames.get(label) for label in LABELS},
+        "across_frames": frames.get(ACROSS, []),
+    }
+
+
+def encode_regions(exclusions: Collection[Exclusion]) -> dict[str, Any]:
+    """The columns `OF_REGIONS` of a clip."""
+    instances = sorted(one.region for one in exclusions if isinstance(one.region, int))
+    return {"doubted_instances": instances, "doubted_depth": UNSURE_DEPTH in exclusions}
+
+
+def decode(row: Row) -> list[Exclusion]:
+    """The exclusions of a row. A label that the clip lacks is excluded in all frames."""
+    trusted = {label: (row.get("trusted_frames") or {}).get(label) for label in untrusted(row)}
+    if "scene_flow" in trusted:
+        trusted[ACROSS] = row.get("across_frames") or trusted["scene_flow"]
+    exclusions = [UNSURE_DEPTH] if row.get("doubted_depth") else []
+    for label, stretches in trusted.items():
+        excluded = other_frames((Frames(**one) for one in stretches), row["num_frames"]) if stretches else [None]
+        exclusions += [Exclusion(label, frames) for frames in excluded]
+    for instance in row.get("doubted_instances") or ():
+        exclusions.append(Exclusion("scene_flow", region="all" if instance == _EVERY_INSTANCE else instance))
+    return exclusions
+
+
+def untrusted(row: Row) -> frozenset[str]:
+    """Those of `LABELS` that a clip lacks, or that are excluded in some frame."""
+    return frozenset() if row.get("trusted") is None else frozenset(LABELS).difference(row["trusted"])
+
+
+def map_untrusted(batch: pa.RecordBatch, function: Callable[[frozenset[str]], Any]) -> np.ndarray:
+    """A function of each row's `untrusted`. It is called once for each distinct value, of which there are few."""
+    import pyarrow.compute as pc
+
+    if "trusted" not in batch.schema.names or not len(batch):
+        return np.full(len(batch), function(frozenset()))
+    joined = pc.binary_join(batch["trusted"].cast(pa.list_(pa.string())), ",")  # pyright: ignore
+    distinct = joined.fill_null(",".join(LABELS)).dictionary_encode()
+    values = [function(untrusted({"trusted": names.split(",")})) for names in distinct.dictionary.to_pylist()]
+    return np.array(values)[distinct.indices.to_numpy()]
+
+
+def for_index_row(row: Row, *, all_instances: bool) -> dict[str, Any]:
+    """The columns that carry a row's excluded regions into its index row. Exports store a hash of them."""
+    columns = {name: row.get(name) for name in OF_REGIONS.names}
+    if all_instances:
+        columns["doubted_instances"] = [_EVERY_INSTANCE]
+    return {name: value for name, value in columns.items() if value}
+
+
+def fingerprints(batch: pa.RecordBatch) -> pa.Array:
+    """A text for the exclusions of each row. Checkpoints store a hash of these texts, so they must never change."""
+    import pyarrow.compute as pc
+
+    texts = [""] * len(batch)
+    partial = np.flatnonzero(~batch["keep"].to_numpy(zero_copy_only=False))
+    stored = batch.select([name for name in OF_LABELS.names if name in batch.schema.names])
+    for number, row in zip(partial, stored.take(partial).to_pylist()):
+        labels = sorted(untrusted(row))
+        frames = row.get("trusted_frames") or {}
+        in_part = {label: frames[label] for label in labels if frames.get(label)}
+        across = row.get("across_frames") != frames.get("scene_flow") and row.get("across_frames")
+        texts[number] = f"{','.join(labels)}{in_part or ''}{across or ''}"
+    ids = ""
+    if "doubted_instances" in batch.schema.names:
+        ids = pc.binary_join(batch["doubted_instances"].cast(pa.list_(pa.string())), ",")  # pyright: ignore
+    of_labels = pa.array(texts, pa.string())
+    return pc.binary_join_element_wise(of_labels, ids, "", null_handling="replace")  # pyright: ignore

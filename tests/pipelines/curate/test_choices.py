@@ -1,0 +1,108 @@
+"""The user's own decisions: filters on content, lists of clips, and edits of the selection."""
+
+import shutil
+from pathlib import Path
+
+import pandas as pd
+import pytest
+from pyarrow import parquet
+
+from tests.support.curation import row, write
+from worldreel.curate import select
+from worldreel.pipelines.curate import decisions
+from worldreel.shared.errors import InputError
+from worldreel.shared.shards import selection
+
+
+@pytest.fixture
+def out(tmp_path: Path) -> str:
+    """Three clips. The third is usable in part."""
+    turns = {"a": 1.0, "b": 2.0, "c": 99.0}
+    rows = [
+        row(name, annotators={"cameras": "x"}, score_pose_turn_deg=turn, score_parallax=turn)
+        for name, turn in turns.items()
+    ]
+    return write(tmp_path / "out", rows)
+
+
+def curate(out: str, *options: str) -> str:
+    return "\n".join(select.curate(out, decisions.resolve(out, None, options, None).recipe).lines())
+
+
+def used(out: str) -> set[str]:
+    rows = parquet.read_table(f"{out}/selection.parquet").to_pylist()
+    return {row["clip_id"] for row in rows if row["weight"] or row["partial_weight"]}
+
+
+@pytest.mark.parametrize(
+    ("bound", "words", "left"),
+    [
+        ("parallax.fail_below", "The camera moves too little", "bc"),
+        ("parallax.fail_above", "The camera moves too far", "a"),
+        ("pose_turn_deg.fail_below", "The score pose_turn_deg is below its threshold", "bc"),
+        ("pose_turn_deg.fail_above", "The camera rotates too fast to be tracked", "abc"),
+    ],
+)
+def test_only_an_error_leaves_a_clip_usable_in_part(out: str, bound: str, words: str, left: str) -> None:
+    assert f"not kept: {words}" in curate(out, f"checks.camera_path.{bound}=1.5")
+    assert used(out) == set(left)
+
+
+@pytest.mark.parametrize(
+    ("option", "text", "left"),
+    [
+        ("keep_list", "a\nc\n", "ac"),
+        ("keep_list", "Clip ID;keep\na;FALSE\nb;True\n", "b"),
+        ("drop_list", ",clip_id,keep\n0,a,True\n1,c,False\n", "b"),
+        ("drop_list", "clip_id\n", "abc"),
+    ],
+)
+def test_a_list_holds_until_it_is_revoked(out: str, option: str, text: str, left: str, tmp_path: Path) -> None:
+    (tmp_path / "list.csv").write_text(text)
+    curate(out, f"{option}={tmp_path}/list.csv")
+    curate(out)
+    assert used(out) == set(left)
+    (tmp_path / "list.csv").unlink()
+    with pytest.raises(InputError, match=f"--set {option}=null"):
+        curate(out)
+
+
+@pytest.mark.parametrize(
+    ("text", "said"),
+    [("x\n", "keeps no clip"), ("0,a\n", "line 1: has several cells"), ("clip_id,keep\na,\n", "true or false")],
+)
+def test_an_unclear_list_is_refused(out: str, text: str, said: str, tmp_path: Path) -> None:
+    (tmp_path / "list.csv").write_text(text)
+    with pytest.raises(InputError, match=said):
+        curate(out, f"keep_list={tmp_path}/list.csv")
+
+
+def test_unknown_ids_are_named(out: str, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    (tmp_path / "list.txt").write_text("a\ntypo\n")
+    curate(out, f"drop_list={tmp_path}/list.txt")
+    assert "does not have, such as typo" in caplog.text
+
+
+@pytest.mark.parametrize("program", ["pandas", "arrow"])
+def test_an_edit_is_named_and_never_undone(
+    out: str, program: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    curate(out, "pixels.min_confidence=0.5")
+    file = f"{out}/selection.parquet"
+    selection.drop_clips(out, ["other"])
+    assert not selection.is_edited(out)
+    if program == "pandas":
+        pd.read_parquet(file).assign(keep=lambda table: table["clip_id"] == "a").to_parquet(file)
+    else:
+        parquet.write_table(parquet.read_table(file, filters=[("clip_id", "=", "a")]), file, compression="zstd")
+    selection.drop_clips(out, ["other"])
+    selection.check_current(out)
+    assert "was edited" in caplog.text
+    assert ("dropped its pixel filter" in caplog.text) == (program == "pandas")
+    with pytest.raises(InputError, match="would undo that"):
+        curate(out)
+    with pytest.raises(InputError, match="copy it"):
+        curate(out, f"keep_list={file}")
+    curate(out, f"keep_list={shutil.copy(file, tmp_path)}")
+    assert used(out) == {"a"}
+    assert not selection.is_edited(out)

@@ -1,0 +1,88 @@
+"""Released thresholds, recipes and selections keep their meaning."""
+
+import tarfile
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+import pyarrow as pa
+import pytest
+import yaml
+from pyarrow import parquet
+
+from tests.support.curation import curate_recipe, row, write
+from worldreel.curate import select
+from worldreel.pipelines import recipes
+from worldreel.shared.labels.exclusions import ACROSS, LABELS, Frames
+from worldreel.shared.shards import kept, trust_columns
+
+CLIPS = {
+    "small": {"score_size_error": 3.0, "score_dyn_ratio": 0.01},
+    "large": {"score_size_error": 3.0, "score_dyn_ratio": 0.2},
+    "mild": {"score_size_error": 0.4},
+    "steady": {"score_unseen_share": 0.3},
+    "dancer": {"score_unseen_share": 0.9},
+    "guess": {"score_is_focal_weak": 1.0},
+    "old": {"score_depth_held_out": 0.155},
+}
+
+
+@cache
+def stored_recipe(release: str) -> dict[str, Any]:
+    with tarfile.open(Path(__file__).parent / f"{release}.tar.xz") as tar:
+        return yaml.load(tar.extractfile(f"{release}/recipes.yaml"), yaml.CSafeLoader)["curate"]["default"]
+
+
+def verdicts(folder: Path, recipe: Any) -> dict[str, tuple[float, bool]]:
+    """For each clip its weight, and whether its scene flow is trusted."""
+    annotators = dict.fromkeys(("flow", "cameras", "depth", "motion"), "x")
+    select.curate(write(folder, [row(name, annotators=annotators, **scores) for name, scores in CLIPS.items()]), recipe)
+    rows = parquet.read_table(folder / "selection.parquet").to_pylist()
+    return {row["clip_id"]: (row["weight"], "scene_flow" in row["trusted"]) for row in rows}
+
+
+@pytest.mark.parametrize(
+    ("option", "clip", "verdict"),
+    [
+        ("checks.body_size.size_error.fail_above=0.3", "small", (0, False)),
+        ("checks.body_size.size_error.fail_above=5", "large", (0.5, False)),
+        ("checks.body_size.size_error=null", "large", (1, True)),
+        ("per_source=[{set: {body_size.size_error: null}}]", "large", (1, True)),
+        ("checks.body_size.size_error.flag_above=0.3", "mild", (0.5, True)),
+        ("checks.unseen_motion.unseen_share.flag_above=0.2", "steady", (0.5, True)),
+        ("keep=flag", "old", (0, False)),
+        ("checks.held_out.depth_held_out={fail_above: 0.2}", "old", (1, True)),
+    ],
+)
+def test_a_bound_means_what_it_says(option: str, clip: str, verdict: tuple, tmp_path: Path) -> None:
+    assert verdicts(tmp_path, recipes.curate_recipe("default", [option]))[clip] == verdict
+
+
+@pytest.mark.parametrize(
+    ("release", "weights"), [("30c196c", (0, 0, 1, 1, 0, 0.5, 0)), ("0aa322a", (0.5, 0, 1, 1, 1, 1, 0))]
+)
+def test_a_stored_recipe_gives_its_verdicts(release: str, weights: tuple, tmp_path: Path) -> None:
+    recipe = curate_recipe(stored_recipe(release))
+    assert curate_recipe(recipe) == recipe
+    found = verdicts(tmp_path, recipe)
+    assert found == {name: (weight, name in ("mild", "steady", "guess")) for name, weight in zip(CLIPS, weights)}
+
+
+def test_curate_says_how_old_clips_get_newer_scores(tmp_path: Path) -> None:
+    out = write(tmp_path, [row("old", **CLIPS["old"]), row("new", score_depth_error=9.0, **CLIPS["old"])])
+    said = "1 clip of an earlier release failed without today's scores; `worldreel tools score OUT` adds them"
+    assert said in select.curate(out, curate_recipe({})).lines()
+
+
+def test_a_selection_of_30c196c_keeps_its_stretches_and_its_hash() -> None:
+    selected = {
+        "keep": False,
+        "num_frames": 17,
+        "trusted": LABELS[:-1],
+        "trusted_frames": {"scene_flow": [{"first": 0, "last": 8}]},
+        "doubted_instances": [1, 2],
+    }
+    assert kept.doubts_in(selected, Frames(0, 8)).labels == set()
+    assert kept.doubts_in(selected, Frames(4, 12)).labels == {"scene_flow", ACROSS}
+    (text,) = trust_columns.fingerprints(pa.RecordBatch.from_pylist([selected])).to_pylist()
+    assert text == "scene_flow{'scene_flow': [{'first': 0, 'last': 8}]}1,2"
