@@ -29,6 +29,7 @@ from ..annotate.text.embedding import Embedding
 from ..annotate.text.server import ServerCaptioner
 from ..annotate.text.transformers import TransformersCaptioner
 from ..curate.config import CurateRecipe
+from ..curate.upgrade import complete_overrides
 from ..shared import config, output
 from ..shared.config import Config, load
 from ..shared.config.store import Store
@@ -257,7 +258,7 @@ CURATE = {"default": CurateRecipe()}
 
 def curate_recipe(name_or_file: str, overrides: Sequence[str]) -> CurateRecipe:
     """The built-in recipe or a YAML file, with `--set` overrides."""
-    return load(CurateRecipe, _base(name_or_file, CURATE), overrides, advise=True)
+    return load(CurateRecipe, _base(name_or_file, CURATE), complete_overrides(overrides), advise=True)
 
 
 TRAIN = {

@@ -56,7 +56,7 @@ def _read_row(folder: str, row: Row) -> Item:
 
 def _restate(clip: Item, new: Row) -> Item:
     clip_id, members, row = clip
-    if new and row.get("caption_source"):  # a caption of the user wins over a model's; an empty one does not
+    if "caption" in new and row.get("caption_source"):  # the user's caption wins over a model's; an empty one does not
         new = new | ({"caption_source": ""} if new["caption"] else {"caption": row["caption"]})
     if members and any(row[name] != new.get(name, row[name]) for name in ("caption", "licence")):
         members = {**members, "json": restate(members["json"], caption=new["caption"], licence=new["licence"])}

@@ -22,12 +22,11 @@ from ...shared.shards.kept import (
     NAMED_CLIPS,
     WEIGHTING,
     Needs,
-    per_trusted,
     sampling_weights,
-    untrusted,
     usable_stretches,
 )
 from ...shared.shards.selection import selection_uri, stored_schema
+from ...shared.shards.trust_columns import fingerprints, map_untrusted
 
 MAX_ROWS_IN_MEMORY = 100_000
 """A selection with more rows stays on disk."""
@@ -189,9 +188,7 @@ def load_clips(
         codes = np.array([datasets.setdefault(name, len(datasets)) for name in names.dictionary.to_pylist()], np.int32)
         height, width = (clips[name].to_numpy().astype(np.int64) for name in ("height", "width"))
         frames = _usable_lengths(clips, needs, min_frames, partial_clips)
-        lacks_labels |= "trusted" in clips.schema.names and bool(
-            per_trusted(clips, lambda names: bool(untrusted(names))).any()
-        )
+        lacks_labels |= bool(map_untrusted(clips, bool).any())
         packed, which = np.unique(frames << 40 | height << 20 | width, return_inverse=True)
         shape_codes = np.array([shapes.setdefault(int(shape), len(shapes)) for shape in packed], np.int32)
         rows = (chosen + num_rows).astype(np.int32)
@@ -227,9 +224,7 @@ def _usable_lengths(
 ) -> Int64[np.ndarray, " n"]:
     """The length of each clip's longest usable stretch. Only the clips that are not kept whole are looked at one by one."""
     lengths = clips["num_frames"].to_numpy().astype(np.int64)
-    if "trusted" not in clips.schema.names:
-        return lengths
-    lengths *= per_trusted(clips, lambda trusted: any(map(untrusted(trusted).isdisjoint, needs))).astype(bool)
+    lengths *= map_untrusted(clips, lambda labels: any(map(labels.isdisjoint, needs)))
     partial = np.flatnonzero(~clips["keep"].to_numpy(zero_copy_only=False))
     for number, row in zip(partial, clips.take(partial).to_pylist()):
         stretches = usable_stretches(row, needs, min_frames, partial_clips=partial_clips)
@@ -240,27 +235,6 @@ def _usable_lengths(
 def _to_bytes(batch: pa.RecordBatch, weight: Float32[np.ndarray, " n"]) -> bytes:
     """The columns that decide a sample, row by row, so that the digest does not depend on where batches end."""
     columns = [(pa.array(weight) if name == "weight" else batch[name]).cast(pa.string()) for name in HASHED]
-    masked: Any = ""  # a kept clip adds nothing, so that checkpoints of earlier releases resume after a new `curate`
-    if "trusted" in batch.schema.names:
-        names = per_trusted(batch, lambda trusted: ",".join(sorted(untrusted(trusted))))
-        masked = pa.array(np.where(batch["keep"].to_numpy(zero_copy_only=False), "", names), pa.string())
-    if "trusted_frames" in batch.schema.names:
-        masked = masked.to_pylist()
-        partial = np.flatnonzero(~batch["keep"].to_numpy(zero_copy_only=False))
-        for row, frames in zip(partial, batch["trusted_frames"].take(partial).to_pylist()):
-            in_part = {label: frames[label] for label in masked[row].split(",") if frames and frames.get(label)}
-            if in_part:
-                masked[row] += repr(in_part)
-        if "across_frames" in batch.schema.names:
-            for row, columns_of_row in zip(
-                partial, batch.select(["trusted_frames", "across_frames"]).take(partial).to_pylist()
-            ):
-                across = columns_of_row["across_frames"]
-                if across and across != columns_of_row["trusted_frames"]["scene_flow"]:
-                    masked[row] += repr(across)
-        masked = pa.array(masked, pa.string())
-    if "doubted_instances" in batch.schema.names:
-        ids = pc.binary_join(batch["doubted_instances"].cast(pa.list_(pa.string())), ",")  # pyright: ignore
-        masked = pc.binary_join_element_wise(masked, ids, "", null_handling="replace")  # pyright: ignore
+    masked = fingerprints(batch)
     joined: pa.StringArray = pc.binary_join_element_wise(*columns, masked, "\0", null_handling="replace")  # pyright: ignore
     return b"".join(memoryview(buffer) for buffer in joined.buffers()[2:] if buffer is not None)

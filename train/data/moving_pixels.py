@@ -15,7 +15,7 @@ from ...shared.config import digest
 from ...shared.labels import weights
 from ...shared.labels.pixel_filter import PixelFilter
 from ...shared.labels.weights import ACROSS, Doubts, Weights
-from ...shared.shards.kept import withholds_motion
+from ...shared.shards.kept import kept_doubts
 from ...shared.shards.selection import Frames
 from . import targets
 
@@ -94,15 +94,16 @@ def count(root: str, row: Mapping[str, Any], pixels: PixelFilter) -> ClipCounts:
 
 def fates(name: str, counts: ClipCounts, row: Mapping[str, Any], windows: list[Frames]) -> Counter[str]:
     """How many moving pixels reach a target that is taught in these windows, and how many are lost to each cause."""
+    doubts = kept_doubts(row)
     check = (row["reasons"] or ["the selection"])[0].partition(":")[0]
     not_drawn = "in no window with these labels" if row["keep"] else f"rejected by {check}"
-    if row["keep"] and TARGETS[name].loss == "scene_flow" and withholds_motion(row):
+    if row["keep"] and TARGETS[name].loss == "scene_flow" and doubts.of_all_objects:
         not_drawn = "doubted instances"
     found = Counter[str]()
     for one in counts[name]:
         if not any(window.first <= one.frame < window.last for window in windows):
             found[not_drawn] += one.moving
-        elif name == ALONG and one.instance in (row.get("doubted_instances") or ()):
+        elif name == ALONG and one.instance in doubts.instances:
             found["doubted instances"] += one.moving
         else:
             found["not valid, or of low confidence"] += one.moving - one.weighted

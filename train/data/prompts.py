@@ -5,7 +5,8 @@ import re
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any
 
-from ...shared.shards.kept import sampling_weights, untrusted
+from ...shared.shards.kept import sampling_weights
+from ...shared.shards.trust_columns import untrusted
 from ..config import TrainRecipe
 from .clips import Selection
 from .sample import prompt
@@ -25,7 +26,7 @@ def with_motion(row: Mapping[str, Any]) -> str | None:
     For example: "A park. Camera: truck left, slow, steady. Objects: dog moves left, person moves closer."
     """
     sentences = []
-    doubtful = untrusted(row.get("trusted"))
+    doubtful = untrusted(row)
     if row.get("camera_motion") and "cameras" not in doubtful:
         sentences.append(f"Camera: {', '.join(row['camera_motion']).replace('_', ' ')}.")
     if row.get("object_motion") and doubtful.isdisjoint({"cameras", "depth", "dynamic"}):
@@ -45,7 +46,7 @@ def _object_phrase(instance: Mapping[str, Any]) -> str:
 
 def of_selection(selection: Selection, recipe: TrainRecipe) -> Iterator[str]:
     """Yields every prompt that training or validation can draw with this recipe, once for each clip that has it."""
-    columns = ("keep", "weight", "partial_weight", "trusted", "caption", "fps", "camera_motion", "object_motion")
+    columns = ("caption", "fps", "camera_motion", "object_motion")
     for batch in selection.batches(columns):
         for row in batch.filter(sampling_weights(batch, recipe.partial_clips) > 0).to_pylist():
             yield prompt(row["caption"] or "", row["fps"])

@@ -15,7 +15,8 @@ import pyarrow as pa
 from ...shared.errors import InputError
 from ...shared.labels.pixel_filter import PixelFilter
 from ...shared.process.terminal import number
-from ...shared.shards.kept import sampling_weights, untrusted_in
+from ...shared.shards.kept import doubts_in, sampling_weights
+from ...shared.shards.trust_columns import map_untrusted
 from ..config import Generator, Joint, Stage, TrainRecipe
 from . import moving_pixels
 from .clips import Selection
@@ -42,10 +43,7 @@ def count_pixels(
 
 def describe(recipe: TrainRecipe, selection: Selection, stream: Stream, counts: Mapping[str, ClipCounts]) -> list[str]:
     """A table with a line for each loss, in the first stage that has it. `counts` are those of `count_pixels`, or none."""
-    stages: dict[str, Stage] = {}
-    for phase in recipe.phases:
-        for loss in _losses(phase.stage, recipe):
-            stages.setdefault(loss, phase.stage)
+    stages = _first_stages(recipe)
     pixels = _fates_of_pixels(recipe, selection, stream, stages, counts)
     streams = {stage.kind: stream.with_labels(stage.needs(recipe.model)) for stage in stages.values()}
     draws = {kind: [one[position].untrusted for position in range(NUM_DRAWS)] for kind, one in streams.items()}
@@ -59,6 +57,25 @@ def describe(recipe: TrainRecipe, selection: Selection, stream: Stream, counts: 
     if len(counts) == NUM_CLIPS:
         lines.append(f"moving pixels were counted in {NUM_CLIPS} clips")
     return [*lines, *_describe_captions(selection, recipe)]
+
+
+def describe_limit(recipe: TrainRecipe, selection: Selection, stream: Stream, counts: Mapping[str, ClipCounts]) -> str:
+    """Names the loss that the fewest moving pixels reach, and the largest cause; empty if none are lost."""
+    pixels = _fates_of_pixels(recipe, selection, stream, _first_stages(recipe), counts)
+    losses = [name for name, fates in pixels.items() if name != ALONG and _largest_cause(fates)]
+    if not losses:
+        return ""
+    loss = min(reversed(losses), key=lambda name: pixels[name][REACHED])
+    cause = _largest_cause(pixels[loss])
+    return f"{_share(pixels[loss])} of the moving pixels reach the {loss} loss; largest cause: {cause}"
+
+
+def _first_stages(recipe: TrainRecipe) -> dict[str, Stage]:
+    stages: dict[str, Stage] = {}
+    for phase in recipe.phases:
+        for loss in _losses(phase.stage, recipe):
+            stages.setdefault(loss, phase.stage)
+    return stages
 
 
 def _losses(stage: Stage, recipe: TrainRecipe) -> Iterator[str]:
@@ -103,11 +120,10 @@ def _sample_rows(selection: Selection, recipe: TrainRecipe) -> list[dict[str, An
     """Rows of annotated clips from all over the selection, each with `is_drawn`."""
     is_candidate = []
     is_drawn = []
-    for batch in selection.batches(["split"]):
+    for batch in selection.batches(["split", "work_key"]):
         drawn = sampling_weights(batch, recipe.partial_clips) > 0
-        has_labels = drawn
-        if "trusted" in batch.schema.names:
-            has_labels = drawn | (batch["trusted"].value_lengths().fill_null(0).to_numpy() > 0)
+        is_annotated = batch["work_key"].is_valid().to_numpy(zero_copy_only=False)
+        has_labels = is_annotated & map_untrusted(batch, lambda labels: "video" not in labels)
         is_candidate.append(has_labels & _in_splits(batch, recipe))
         is_drawn.append(drawn)
     candidates = np.flatnonzero(np.concatenate(is_candidate))
@@ -135,6 +151,6 @@ def _fates_of_pixels(
             stage = stages[target.loss]
             labels = (*stage.labels_of(target.loss, recipe.model), *target.labels)
             windows = stream.with_labels(stage.needs(recipe.model)).windows_of(row) if row["is_drawn"] else []
-            windows = [window for window in windows if untrusted_in(row, window).isdisjoint(labels)]
+            windows = [window for window in windows if doubts_in(row, window).labels.isdisjoint(labels)]
             fates[name].update(moving_pixels.fates(name, of_clip, row, windows))
     return fates

@@ -107,7 +107,7 @@ def test_the_user_is_told_what_reaches_each_loss(out, command, tmp_path):
     options = (
         [tmp_path / "run", "--dry-run", "--set=partial_clips=true"]
         if command == "train"
-        else [f"--set={one}" for one in OPTIONS]
+        else ["--verbose", *(f"--set={one}" for one in OPTIONS)]
     )
     said = worldreel(command, out, *options)
     assert table(said)["diffusion_rgb"] == ["generator", "100 %", "100 %"]
@@ -115,6 +115,15 @@ def test_the_user_is_told_what_reaches_each_loss(out, command, tmp_path):
     assert table(said)["scene_flow"][:3] == ["decoder", "100 %", "50 %"]
     assert table(said)["scene_flow along the ray"][2] == "25 %"
     assert "without a caption: 3 of 4 clips" in said
+
+
+@pytest.mark.slow
+def test_curate_names_the_limit_and_leaves_the_table_to_the_report(out):
+    said = worldreel("curate", out, "--set=report.previews=1")
+    assert "what limits training most: 50 % of the moving pixels reach the scene_flow loss" in said
+    assert said.splitlines()[-1].startswith("next: worldreel train")
+    assert "diffusion_rgb" not in said
+    assert "diffusion_rgb" in Path(out, "report", "index.html").read_text()
 
 
 @pytest.mark.slow
