@@ -74,19 +74,20 @@ class Thresholds(Config):
 
 
 class RegionThresholds(Thresholds):
-    """The thresholds of a score that locates an error: in depth of a low confidence, or in the motion of objects."""
+    """The thresholds of a score that locates an error: in depth of a low confidence, or in the motion of objects.
+
+    `exclude_above` excludes that region. The clip is kept, and drawn as often as before.
+    """
 
     model_config = ConfigDict(from_attributes=True)  # accepts plain `Thresholds`
     exclude_above: float | None = None
-    """Excludes that region. The clip is kept, and drawn as often as before."""
 
 
 class NoteThresholds(Thresholds):
-    """The thresholds of a score whose doubt the weights of the targets express already."""
+    """The thresholds of a score whose doubt the weights express already. `note_above` only adds a reason."""
 
     model_config = ConfigDict(from_attributes=True)
     note_above: float | None = None
-    """Only adds a reason. The clip is kept, and drawn as often as before."""
 
 
 def error_above(bound: float) -> Thresholds:

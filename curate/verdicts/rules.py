@@ -4,9 +4,9 @@ A *choice* drops a clip for every consumer. An *exclusion* takes an unreliable p
 """
 
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from fnmatch import fnmatchcase
-from functools import cache, cached_property
+from functools import cache, cached_property, partial
 from typing import NamedTuple
 
 import numpy as np
@@ -222,9 +222,18 @@ def _instance_names(score: str) -> list[str]:
 
 def column(table: pa.Table, score: str) -> np.ndarray:
     """The float32 values of a score, NaN where a clip has none; all NaN if the table lacks the column."""
-    if score in _DERIVED:
-        stored, other, applies = _DERIVED[score]
-        return np.where(applies(column(table, other)), column(table, stored), np.float32("nan"))
+    return derive(score, partial(_stored_column, table))
+
+
+def derive(score: str, stored: Callable[[str], np.ndarray]) -> np.ndarray:
+    """The values of any score, given a function that returns those of a stored score."""
+    if score not in _DERIVED:
+        return stored(score)
+    source, other, applies = _DERIVED[score]
+    return np.where(applies(stored(other)), stored(source), np.float32("nan"))
+
+
+def _stored_column(table: pa.Table, score: str) -> np.ndarray:
     if table.schema.get_field_index(SCORE + score) < 0:
         return np.full(len(table), np.nan, np.float32)
     return table[SCORE + score].to_numpy()

@@ -17,6 +17,7 @@ import numpy as np
 from ....curate import measure
 from ....curate.check import Check, Side, is_beyond, rejecting_bounds
 from ....curate.checks import Checks
+from ....curate.verdicts.rules import derive
 from ....shared.clip import AnnotatedClip
 from ....shared.errors import InputError
 from .. import tables
@@ -195,7 +196,7 @@ def rejected_share(rows: list[Scores], checks: Checks) -> float:
 def _rejected_shares(rows: list[Scores], checks: Checks) -> dict[str, float]:
     rejected = {"any": np.zeros(len(rows), bool)}
     for _, score, side, bound in rejecting_bounds(checks):
-        beyond = is_beyond(_values(rows, score), side, bound)
+        beyond = is_beyond(derive(score, lambda stored: _values(rows, stored)), side, bound)
         rejected[score] = rejected.get(score, False) | beyond
         rejected["any"] = rejected["any"] | beyond
     return {score: float(clips.mean()) for score, clips in rejected.items()}
