@@ -54,7 +54,7 @@ def test_exact_flow_stays_exact_in_noisy_frames(gap: int) -> None:
     rgb = (scene.clip.rgb + noise).clip(0, 255).astype(np.uint8)
     (found,) = PairFlows(rgb, Model(scene.flow)).at_most(384).get(np.array([(0, gap)]))
     errors = np.linalg.norm(found - scene.flow(0, gap), axis=-1)[scene.visible(0, gap)]
-    assert np.quantile(errors, 0.85) < 0.01
+    assert np.quantile(errors, 0.85) < 0.005 * gap  # a chain mixes two surfaces at their boundary
 
 
 def test_imprecise_flow_is_refined_for_geometry_and_stored_as_it_came() -> None:
