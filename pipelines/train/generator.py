@@ -32,7 +32,7 @@ from ..export.publish import hub
 log = logging.getLogger(__name__)
 
 
-VERSION = 1
+VERSION = 2
 """A part of every clip's fingerprint. Raise it if the same model and options give another clip than before."""
 LARGE_MODEL_BYTES = 1 << 30
 """A model with larger files would take hours on a CPU."""

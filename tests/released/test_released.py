@@ -75,7 +75,7 @@ def test_a_model_generates_what_it_generated_then(release: Path, tmp_path: Path)
     (now,), (then,) = (shards.read_clips(str(folder / "shards")) for folder in (made, release / "generated"))
     assert now.depth is not None
     assert then.depth is not None
-    np.testing.assert_allclose(now.depth.z, then.depth.z, rtol=2e-3)
+    np.testing.assert_allclose(now.depth.z[::4], then.depth.z[::4], rtol=2e-3)  # the frames of the decoder
     np.testing.assert_allclose(now.cameras.world_from_cam, then.cameras.world_from_cam, atol=1e-5)
     assert then.id in worldreel("evaluate", "model", release / "generated", KNOWN_FOCAL)
 

@@ -1,8 +1,8 @@
 """From the decoder's output at the latent frames to the labels of a clip at every frame.
 
-At latent frames the labels are the decoder's output. Between them, cameras are interpolated, masks follow the decoded flow, and
-depth is that of the decoded geometry video, whose unknown range is fitted to the decoder's depth at the latent frames. Without a
-geometry video, depth is valid at latent frames only. `stride` is the number of frames from one latent frame to the next.
+At latent frames the labels are the decoder's output. Between them, cameras are interpolated, depth is that of the
+latent frames' points, moved by their scene flow, and masks and scene flow follow the decoded flow. Without a geometry
+video, depth and scene flow are valid at latent frames only. `stride` is the number of frames between latent frames.
 """
 
 import math
@@ -18,13 +18,21 @@ from ...shared.clip import KEY_STRIDE, AnnotatedClip, Cameras, Clip, Depth, Flow
 from ...shared.geometry import align, warp
 from ..data.sample import Predicted
 from ..encoding.geometry import SKY_DISTANCE
-from . import pose
+from . import pose, tracking
+from .video_depth import VideoDepth
 
 SOURCE = "worldreel"
 MIN_DEPTH = 1e-4
 """The least depth, in units of the scene: depth at a valid pixel must be above zero."""
 MIN_SPEED = 0.005
 """Displacement between latent frames, in units of the scene, below which a point is static."""
+SAME_SURFACE_LOG_Z = 0.2
+"""Log depths that differ by less than this belong to one surface."""
+MIN_VIDEO_FLOW = 0.1
+"""Flow of the geometry video that is shorter than this share of its range may be noise."""
+NUM_SCALE_FITS = 3
+HIDDEN_WEIGHT = 0.01
+"""The weight of a latent frame's mask for a pixel that is hidden in that frame."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -40,6 +48,11 @@ class LatentLabels:
     scene_flow: Float[Tensor, "K H W 3"]
     sky: Bool[Tensor, "K H W"]
     scores: dict[str, float]
+
+    def depth_with_far_sky(self) -> Float[Tensor, "K H W"]:
+        """The depth, with the sky behind every surface, because no loss decides its depth."""
+        farthest = self.depth.masked_fill(self.sky, 0).max()
+        return torch.where(self.sky, farthest, self.depth).clamp_min(MIN_DEPTH)
 
     def key_flow(self) -> Float[Tensor, "Q H W 2"]:
         """Optical flow from each latent frame to the next. No loss decides the depth of the sky, so it is put far away."""
@@ -76,7 +89,7 @@ def annotate(
 ) -> AnnotatedClip:
     """The clip with depth, cameras, flow, key flow and motion at every frame. Nothing is metric."""
     clip = with_scene(clip, keys, geometry, min_flow_diagonals)
-    dynamic = torch.stack([_mask_at(t, keys.dynamic, clip.flow) for t in range(len(clip.rgb))])
+    dynamic = _propagate_masks(keys.dynamic, clip.flow)
     return with_motion(clip, dynamic, keys.scene_flow, keys.key_flow())
 
 
@@ -86,14 +99,16 @@ def with_scene(
     """The clip with depth and cameras, and with optical flow if there is a geometry video."""
     frames = len(clip.rgb)
     stride = (frames - 1) // (len(keys.depth) - 1)
-    flow = None if geometry is None else _flow(geometry.cpu().double(), keys.key_flow(), min_flow_diagonals)
-    return AnnotatedClip.of(
-        clip,
-        depth=_depth(keys.depth, keys.sky, geometry, frames, stride),
-        cameras=_cameras(keys.world_from_cam, keys.intrinsics, frames, stride),
-        flow=None if flow is None else _both_ways(flow, 1),
-        scores=keys.scores,
-    )
+    cameras = _cameras(keys.world_from_cam, keys.intrinsics, frames, stride)
+    z = torch.zeros(clip.shape)
+    z[::stride] = keys.depth_with_far_sky()
+    flow = None
+    if geometry is not None:
+        geometry = geometry.cpu().float()
+        _fill_depth(z, keys, cameras, geometry[..., 0], stride)
+        flow = _both_ways(_flow(geometry, keys.key_flow().float(), min_flow_diagonals), z, 1)
+    depth = Depth(z=z.numpy(), valid=z.numpy() > 0, metric=False, source=SOURCE)
+    return AnnotatedClip.of(clip, depth=depth, cameras=cameras, flow=flow, scores=keys.scores)
 
 
 def with_motion(
@@ -103,19 +118,17 @@ def with_motion(
     key_flow: Float[Tensor, "Q H W 2"],
 ) -> AnnotatedClip:
     """The clip with these masks, and flows over `KEY_STRIDE` frames. A quarter of the scene flow is that of a single step."""
-    steps = torch.zeros(*dynamic[1:].shape, 3)
-    valid = np.zeros(dynamic[1:].shape, bool)
-    steps[::KEY_STRIDE] = scene_flow[:-1].float() / KEY_STRIDE
-    valid[::KEY_STRIDE] = True
+    assert clip.depth is not None
+    steps, valid = _propagate_scene_flow(scene_flow.float() / KEY_STRIDE, dynamic, clip.flow)
     motion = Motion(
         dynamic=dynamic.numpy(),
         scene_flow=steps.numpy(),
-        scene_flow_valid=valid,
+        scene_flow_valid=valid.numpy(),
         key_scene_flow=scene_flow[:-1].float().numpy(),
-        key_scene_flow_valid=valid[::KEY_STRIDE].copy(),
+        key_scene_flow_valid=valid[::KEY_STRIDE].numpy().copy(),
         source=SOURCE,
     )
-    return clip.with_(key_flow=_both_ways(key_flow, KEY_STRIDE), motion=motion)
+    return clip.with_(key_flow=_both_ways(key_flow.float(), torch.from_numpy(clip.depth.z), KEY_STRIDE), motion=motion)
 
 
 def with_sky(clip: AnnotatedClip, sky_logit: Float[Tensor, "K H W"]) -> AnnotatedClip:
@@ -125,7 +138,7 @@ def with_sky(clip: AnnotatedClip, sky_logit: Float[Tensor, "K H W"]) -> Annotate
     keys = sky_logit.cpu() > 0
     if not keys.any():
         return clip.with_(motion=replace(clip.motion, sky=np.zeros(clip.shape, bool)))
-    sky = torch.stack([_mask_at(t, keys, clip.flow) for t in range(len(clip.rgb))]).numpy()
+    sky = _propagate_masks(keys, clip.flow).numpy()
     key_scene_flow = clip.motion.key_scene_flow
     motion = replace(
         clip.motion,
@@ -163,14 +176,6 @@ def scene_flow_leak(scene_flow: Float[Tensor, "Q H W 3"], dynamic: Bool[Tensor, 
     return min(1.0, static_speed / max(dynamic_speed, MIN_SPEED * unit))
 
 
-def invert_flow(flow: Float[Tensor, "P H W 2"], num_rounds: int = 5) -> Float[Tensor, "P H W 2"]:
-    """The backward flow B(q) = -F(u) with u + F(u) = q, by fixed-point iteration. Hidden pixels get their neighbor's."""
-    back = -flow
-    for _ in range(num_rounds):
-        back = -warp.sample(flow, warp.targets(back))
-    return back
-
-
 def _cameras(
     world_from_key: Float[Tensor, "K 4 4"], intrinsics: Float[Tensor, "K 4"], frames: int, stride: int
 ) -> Cameras:
@@ -192,43 +197,48 @@ def _cameras(
     )
 
 
-def _depth(
-    keys: Float[Tensor, "K H W"],
-    sky: Bool[Tensor, "K H W"],
-    geometry: Float[Tensor, "T H W 3"] | None,
-    frames: int,
-    stride: int,
-) -> Depth:
-    valid = torch.ones((frames, *keys.shape[1:]), dtype=torch.bool)
-    if geometry is None:
-        z = interpolate(keys, frames, stride)
-        valid[:] = (torch.arange(frames) % stride == 0)[:, None, None]
-    else:
-        z = _depth_of_video(keys, sky, geometry[..., 0].cpu().double(), stride)
-        z[::stride] = keys
-    z = torch.where(valid, z.clamp_min(MIN_DEPTH), 0)
-    return Depth(z=z.float().numpy(), valid=valid.numpy(), metric=False, source=SOURCE)
+def _fill_depth(
+    z: Float32[Tensor, "T H W"], keys: LatentLabels, cameras: Cameras, video: Float32[Tensor, "T H W"], stride: int
+) -> None:
+    """Fills in the frames between the latent frames of `z`. `video` is the depth channel of the geometry video."""
+    video_depth = VideoDepth.fit(video[::stride][~keys.sky], z[::stride][~keys.sky])
+    poses = torch.from_numpy(cameras.world_from_cam).float()
+    intrinsics = torch.from_numpy(cameras.intrinsics).float()
+    points = camera.pointmap(z[::stride], poses[::stride], intrinsics[::stride])
+    scene_flow = keys.scene_flow.float() * keys.dynamic[..., None]
+    for t in range(len(z)):
+        k, past = divmod(t, stride)
+        if past == 0:
+            continue
+        share = past / stride
+        view = poses[t], intrinsics[t]
+        objects = _render_log_depth(points[k] + share * scene_flow[k], keys.dynamic[k], *view)
+        earlier, later = (_render_log_depth(points[key], ~keys.dynamic[key], *view) for key in (k, k + 1))
+        agree = (earlier - later).abs() < SAME_SURFACE_LOG_Z
+        static = torch.where(agree, torch.lerp(earlier, later, share), torch.minimum(earlier, later))
+        seen = torch.minimum(static, objects).exp()
+        z[t] = torch.where(seen.isfinite(), seen, torch.maximum(z[t - past], z[t - past + stride]))
+        if video_depth is not None:
+            z[t] = video_depth.correct(z[t], video[t])
 
 
-def _depth_of_video(
-    keys: Float[Tensor, "K H W"], sky: Bool[Tensor, "K H W"], video: Float[Tensor, "T H W"], stride: int
-) -> Float[Tensor, "T H W"]:
-    """Depth of every frame from the geometry video.
-
-    Scale and shift are fitted to the decoder's depth at the latent frames. The ratio that remains there is interpolated in time.
-    No loss decides the decoder's depth of the sky, so it is not used.
-    """
-    at_keys = video[::stride]
-    inside = ((at_keys.abs() < 0.98) & ~sky).flatten()  # beyond it the video is clipped, or shows the sky
-    every = max(1, inside.numel() // 20_000)
-    normalized, depth = (values.flatten()[inside][::every] for values in (at_keys, keys))
-    scale = 0.0
-    shift = float(keys.median())
-    if len(normalized) > 100 and normalized.std() > 1e-3:
-        scale, shift = align.lad_scale_shift(normalized, depth)
-    fitted = (scale * video + shift).clamp_min(MIN_DEPTH)
-    ratio = (keys / fitted[::stride]).clamp(1e-2, 1e2).log().masked_fill(sky, 0)
-    return fitted * interpolate(ratio, len(video), stride).exp()
+def _render_log_depth(
+    p_world: Float32[Tensor, "H W 3"],
+    mask: Bool[Tensor, "H W"],
+    world_from_cam: Float32[Tensor, "4 4"],
+    intrinsics: Float32[Tensor, " 4"],
+) -> Float32[Tensor, "H W"]:
+    """The log depth at which a camera sees the masked part of a pointmap; infinite where it sees none of it."""
+    with torch.autocast("cpu", enabled=False):
+        p_cam = camera.transform(camera.invert(world_from_cam), p_world)
+    grid = camera.pixel_centers(*mask.shape, like=p_cam)
+    flow = camera.project(p_cam, intrinsics, near=MIN_DEPTH) - grid
+    z = p_cam[..., 2]
+    backward, is_seen = tracking.invert(flow, torch.where(mask & (z > MIN_DEPTH), z, torch.inf))
+    source = grid + backward
+    is_seen &= warp.sample(mask[..., None].float(), source, mode="nearest")[..., 0] > 0
+    log_z = tracking.sample_surface(z.clamp_min(MIN_DEPTH).log()[..., None], source, SAME_SURFACE_LOG_Z)[..., 0]
+    return torch.where(is_seen, log_z, torch.inf)
 
 
 def project(
@@ -261,37 +271,75 @@ def _flow(
 ) -> Float[Tensor, "P H W 2"]:
     """The geometry video's flow in pixels. Its unknown scale is fitted to the key flow, and at least the floor of the encoding."""
     normalized = geometry[:-1, ..., 1:]
-    steps = normalized.unflatten(0, (len(key_flow), -1)).sum(1)
-    length = steps.norm(dim=-1)
-    along = (key_flow * steps).sum(-1) / length.clamp_min(1e-9)
-    every = max(1, length.numel() // 20_000)
+    intervals = normalized.unflatten(0, (len(key_flow), -1))
     floor = min_flow_diagonals * math.hypot(*key_flow.shape[1:3])
-    moving = length.flatten()[::every] > 1e-3
-    if not moving.any():
+    moves = intervals[:, 0].norm(dim=-1) > MIN_VIDEO_FLOW
+    if not moves.any():
         return normalized * floor
-    scale = align.lad_scale(length.flatten()[::every][moving], along.flatten()[::every][moving])
-    return normalized * max(scale, floor)
+    grid = camera.pixel_centers(*moves.shape[1:], like=normalized)
+    starts = [grid[mask] for mask in moves]
+
+    def fit(displacements: Float[Tensor, "N 2"]) -> float:
+        length = displacements.norm(dim=-1).clamp_min(1e-9)
+        along = (key_flow[moves] * displacements).sum(-1) / length
+        return max(align.lad_scale(length, along), floor)
+
+    # Key flow follows a point, whose trajectory depends on the scale. The first fit assumes a constant velocity.
+    scale = fit(intervals[:, 0][moves] * intervals.shape[1])
+    for _ in range(NUM_SCALE_FITS):
+        moved = [tracking.follow(steps * scale, uv) - uv for steps, uv in zip(intervals, starts)]
+        scale = fit(torch.cat(moved) / scale)
+    return normalized * scale
 
 
-def _both_ways(flow: Float[Tensor, "P H W 2"], stride: int) -> Flow:
-    forward = flow.float().numpy()
-    backward = invert_flow(flow).float().numpy()
-    return Flow(forward=forward, backward=backward, stride=stride, source=SOURCE)
+def _both_ways(flow: Float32[Tensor, "P H W 2"], z: Float32[Tensor, "T H W"], stride: int) -> Flow:
+    backward = torch.stack([tracking.invert(step, depth)[0] for step, depth in zip(flow, z[::stride])])
+    return Flow(forward=flow.numpy(), backward=backward.numpy(), stride=stride, source=SOURCE)
 
 
-def _mask_at(t: int, masks: Bool[Tensor, "K H W"], flow: Flow | None) -> Bool[Tensor, "H W"]:
-    """The mask of frame t: the weighted mean of both neighboring latent frames' masks, warped to it along the flow."""
-    before, past = divmod(t, KEY_STRIDE)
-    if past == 0 or flow is None:
-        return masks[(t + KEY_STRIDE // 2) // KEY_STRIDE]
-    earlier = _warp_mask(masks[before], flow.backward[KEY_STRIDE * before : t][::-1])
-    later = _warp_mask(masks[before + 1], flow.forward[t : KEY_STRIDE * (before + 1)])
-    return earlier * (KEY_STRIDE - past) + later * past > KEY_STRIDE / 2
+def _track(flow: Flow, start: int, end: int) -> tuple[Float32[Tensor, "H W 2"], Bool[Tensor, "H W"]]:
+    """Where the pixels of frame `start` are in frame `end`, and whether they are visible until then."""
+    steps = slice(min(start, end), max(start, end))
+    forward = torch.from_numpy(flow.forward[steps])
+    backward = torch.from_numpy(flow.backward[steps])
+    return tracking.track(forward, backward) if start < end else tracking.track(backward.flip(0), forward.flip(0))
 
 
-def _warp_mask(mask: Bool[Tensor, "H W"], steps: Float32[np.ndarray, "S H W 2"]) -> Float32[Tensor, "H W"]:
-    """The mask where each pixel is after following the flow of all steps."""
-    uv = warp.targets(torch.zeros(1, *mask.shape, 2))
-    for step in torch.from_numpy(steps.copy()):
-        uv = uv + warp.sample(step[None], uv)
-    return warp.sample(mask[None, ..., None].float(), uv)[0, ..., 0]
+def _propagate_masks(masks: Bool[Tensor, "K H W"], flow: Flow | None) -> Bool[Tensor, "T H W"]:
+    """The mask of every frame: a weighted vote of the two latent frames around it, to which its pixels are tracked."""
+    frames = range((len(masks) - 1) * KEY_STRIDE + 1)
+    result = torch.stack([masks[(t + KEY_STRIDE // 2) // KEY_STRIDE] for t in frames])
+    for t in frames:
+        before, past = divmod(t, KEY_STRIDE)
+        if past == 0 or flow is None:
+            continue
+        votes = torch.zeros(masks.shape[1:])
+        for key, weight in (before, KEY_STRIDE - past), (before + 1, past):
+            uv, is_visible = _track(flow, t, key * KEY_STRIDE)
+            vote = warp.sample(masks[key, ..., None].float(), uv)[..., 0] - 0.5
+            votes += weight * torch.where(is_visible, 1.0, HIDDEN_WEIGHT) * vote
+        result[t] = votes > 0
+    return result
+
+
+def _propagate_scene_flow(
+    key_steps: Float32[Tensor, "K H W 3"], dynamic: Bool[Tensor, "T H W"], flow: Flow | None
+) -> tuple[Float32[Tensor, "P H W 3"], Bool[Tensor, "P H W"]]:
+    """The scene flow of every frame, and where it is valid. A point keeps its velocity until the next latent frame.
+
+    It is not valid for a dynamic pixel that the latent frame before does not show as one.
+    """
+    steps = torch.zeros(*dynamic[1:].shape, 3)
+    valid = torch.zeros_like(dynamic[1:])
+    steps[::KEY_STRIDE] = key_steps[:-1]
+    valid[::KEY_STRIDE] = True
+    for t in range(len(steps)):
+        before, past = divmod(t, KEY_STRIDE)
+        if past == 0 or flow is None:
+            continue
+        uv, is_visible = _track(flow, t, t - past)
+        was_dynamic = warp.sample(dynamic[t - past, ..., None].float(), uv, mode="nearest")[..., 0] > 0
+        moves = dynamic[t] & was_dynamic & is_visible
+        steps[t][moves] = warp.sample(key_steps[before], uv[moves], mode="nearest")
+        valid[t] = moves | ~dynamic[t]
+    return steps, valid

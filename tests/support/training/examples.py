@@ -30,7 +30,7 @@ def built(**config) -> Models:
 
 def truth(of: Batch, dtype: torch.dtype = torch.float32) -> Predicted:
     """What a perfect decoder would say."""
-    camera = pose.encode(of.world_from_cam, of.intrinsics, HEIGHT, WIDTH)
+    camera = pose.encode(of.world_from_cam, of.intrinsics, *of.key_depth.shape[-2:])
     logit = torch.where(of.dynamic, 30.0, -30.0)
     found = Predicted(
         depth=of.key_depth,

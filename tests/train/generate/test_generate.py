@@ -135,13 +135,6 @@ def test_rotations_between_key_frames_take_the_shorter_arc():
     assert np.allclose(np.unwrap(turned)[[2, 6]], [1.5, 4.5], atol=1e-6)
 
 
-def test_the_flow_back_ends_where_it_began():
-    clip = scene.tiny("orbit")
-    forward = torch.tensor(clip.flow.forward)
-    back = outputs.invert_flow(forward).numpy()
-    assert np.median(np.abs(back - clip.flow.backward)) < 0.1
-
-
 @pytest.mark.parametrize(
     ("shape", "expected"), [((96, 64), (17, 96, 64)), ((90, 160), (17, 64, 96)), ((50, 50), (9, 64, 64))]
 )
