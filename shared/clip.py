@@ -380,6 +380,8 @@ def _slice_arrays(label: Any, which: slice, **others: slice | None) -> Any:
 def _check_finite(name: str, array: np.ndarray | None) -> None:
     if array is None:
         return
+    if not any(array.strides):  # one number stands for a label that was not read
+        array = array.flat[:1]
     with np.errstate(all="ignore"):  # the sum of squares takes half the time, but may overflow
         is_finite = np.isfinite(np.vdot(array, array)) or np.isfinite(array).all()
     if not is_finite:

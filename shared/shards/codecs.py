@@ -12,6 +12,7 @@ Dense images are differenced in both directions (d = q[y, x] - q[y, x-1] - q[y-1
 everything is split into byte planes before zstd: smooth images become mostly small numbers. Differenced members have `delta` in
 their header.
 
+A decoder that takes `frames` decodes only those entries of the first axis. The others are 0, and take no memory.
 Every decoder raises InputError, one sentence, for bytes that are not a member of its kind.
 """
 
@@ -22,7 +23,7 @@ import sys
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from fractions import Fraction
-from itertools import pairwise
+from itertools import pairwise, product
 from typing import Any, BinaryIO
 
 import numpy as np
@@ -47,6 +48,7 @@ _TRACK_EXPONENT = 22  # differences, doubled by their zigzag, stay well within 3
 _TRIAL_STRIDE = 8  # every eighth pair of scene flow is compressed as a trial
 _UNCERTAINTY_BITS = 3  # mantissa bits that are rounded away, of f16's ten
 _MAX_EXPONENT = math.log(np.finfo(np.float32).max)
+ALL = slice(None)
 _GOP = 12
 _U2 = np.dtype(np.uint16)
 _I4 = np.dtype(np.int32)
@@ -77,14 +79,14 @@ def encode_depth(z: Float32[np.ndarray, "T H W"], *, fine: bool = False) -> byte
     return _pack(z, "log", quantize, delta=True, step=step, offset=nearest)
 
 
-def decode_depth(data: bytes) -> Float32[np.ndarray, "T H W"]:
+def decode_depth(data: bytes, frames: slice = ALL) -> Float32[np.ndarray, "T H W"]:
     planes, header = _unpack(data, "log", ndim=3)
     exponents = header.offset + header.step * np.arange(-1, 65535, dtype=np.float64)
     table = np.exp(np.minimum(exponents, _MAX_EXPONENT)).astype(np.float32)
     table[0] = 0
-    z = np.empty(header.shape, np.float32)
-    for number, codes in _decode_images(planes, header):
-        z[number] = table[codes]
+    z = np.zeros(header.shape, np.float32)
+    for index, codes in _decode_images(planes, header, frames):
+        table.take(codes, out=z[index], mode="wrap")
     return z
 
 
@@ -108,12 +110,12 @@ def encode_flow(flow: Float32[np.ndarray, "P H W 2"], *, fine: bool = False, coa
     return _pack(_planar(flow), "linear", quantize, delta=True, step=step, offset=-_CENTER * step)
 
 
-def decode_flow(data: bytes) -> Float32[np.ndarray, "P H W 2"]:
+def decode_flow(data: bytes, frames: slice = ALL) -> Float32[np.ndarray, "P H W 2"]:
     planes, header = _unpack(data, "linear", ndim=4)
     num_pairs, channels, height, width = header.shape
-    flow = np.empty((num_pairs, height, width, channels), np.float32)
-    for number, codes in _decode_images(planes, header):
-        image = flow[number // channels, ..., number % channels]
+    flow = np.zeros((num_pairs, height, width, channels), np.float32)
+    for index, codes in _decode_images(planes, header, frames):
+        image = _planar(flow)[index]
         np.multiply(codes, np.float32(header.step), out=image, casting="unsafe")
         image += np.float32(header.offset)
     return flow
@@ -153,18 +155,21 @@ def encode_uncertainty(uncertainty: Float32[np.ndarray, "P H W"]) -> bytes:
     return _pack_half(uncertainty, _half_step(uncertainty), delta=True, drop_bits=_UNCERTAINTY_BITS)
 
 
-def decode_half(data: bytes) -> Float32[np.ndarray, "*shape"]:
+def decode_half(data: bytes, frames: slice = ALL) -> Float32[np.ndarray, "*shape"]:
     """Decodes scene flow, points or uncertainty."""
     planes, header = _unpack(data, "half")
-    codes = np.empty(header.shape, np.uint16)
+    if len(header.shape) not in (3, 4):
+        raise InputError(f"a half member of shape {header.shape}, expected 3 or 4 dimensions")
+    halves = np.arange(1 << 16, dtype=np.uint16)
     if header.delta:
-        images = codes.reshape(-1, *codes.shape[-2:])
-        for number, image in _decode_images(planes, header):
-            images[number] = np.where(image >> 15, image & 0x7FFF, ~image)
-    else:
-        codes[...] = _join_bytes(planes, _U2).reshape(header.shape)
-    codes = np.ascontiguousarray(np.moveaxis(codes, 1, -1)) if codes.ndim == 4 else codes
-    return codes.view(np.float16).astype(np.float32) * np.float32(header.step)
+        halves = np.where(halves >> 15, halves & 0x7FFF, ~halves)
+    with np.errstate(all="ignore"):  # not every code is a number
+        table = halves.view(np.float16).astype(np.float32) * np.float32(header.step)
+    count, *channels, height, width = header.shape
+    values = np.zeros((count, height, width, *channels), np.float32)
+    for index, codes in _decode_images(planes, header, frames):
+        _planar(values)[index] = table.take(codes, mode="wrap")
+    return values
 
 
 def encode_mask(true: Bool[np.ndarray, "*shape"]) -> bytes:
@@ -174,7 +179,7 @@ def encode_mask(true: Bool[np.ndarray, "*shape"]) -> bytes:
 
 def decode_mask(data: bytes) -> Bool[np.ndarray, "*shape"]:
     planes, header = _unpack(data, "bits")
-    return np.unpackbits(planes[0], count=math.prod(header.shape)).reshape(header.shape).astype(bool)
+    return np.unpackbits(planes[0], count=math.prod(header.shape)).reshape(header.shape).view(bool)
 
 
 def encode_instances(instances: Int32[np.ndarray, "T H W"]) -> bytes:
@@ -182,9 +187,13 @@ def encode_instances(instances: Int32[np.ndarray, "T H W"]) -> bytes:
     return _pack(instances, "int32")
 
 
-def decode_instances(data: bytes) -> Int32[np.ndarray, "T H W"]:
+def decode_instances(data: bytes, frames: slice = ALL) -> Int32[np.ndarray, "T H W"]:
     planes, header = _unpack(data, "int32")
-    return _join_bytes(planes, np.dtype(np.int32)).reshape(header.shape)
+    instances = np.zeros(header.shape, np.int32)
+    for byte, plane in enumerate(planes.reshape(len(planes), *header.shape)[:, frames]):
+        if plane.any():
+            instances[frames] |= plane.astype(np.int32) << 8 * byte
+    return instances
 
 
 def encode_image(rgb: UInt8[np.ndarray, "H W 3"]) -> bytes:
@@ -437,7 +446,7 @@ def _unpack(data: bytes, kind: str, ndim: int | None = None) -> tuple[UInt8[np.n
     count = math.prod(header.shape)
     num_bytes = -(-count // 8) if kind == "bits" else count * dtype.itemsize
     try:
-        raw = _zstd().decompress(body, decompressed_size=num_bytes, asbytes=True)
+        raw = _zstd().decompress(body, decompressed_size=num_bytes)
     except (pa.ArrowException, OSError, OverflowError, MemoryError) as error:
         raise InputError(f"a torn or corrupt {kind} member ({error})") from None
     if len(raw) != num_bytes:
@@ -450,25 +459,25 @@ def _join_bytes(planes: UInt8[np.ndarray, "bytes n"], dtype: np.dtype) -> np.nda
 
 
 def _decode_images(
-    planes: UInt8[np.ndarray, "2 n"], header: _Header
-) -> Iterator[tuple[int, UInt16[np.ndarray, "H W"]]]:
-    """Every image of 16-bit codes with its number, without differences. The array is reused for the next image.
+    planes: UInt8[np.ndarray, "2 n"], header: _Header, frames: slice
+) -> Iterator[tuple[tuple[int, ...], UInt16[np.ndarray, "H W"]]]:
+    """Each image of 16-bit codes of these frames with its index, without differences. The array is reused.
 
     A single image fits the processor's cache; whole clips would pass through memory a dozen times.
     """
     height, width = header.shape[-2:]
-    low, high = planes.reshape(2, math.prod(header.shape[:-2]), height, width)
+    low, high = planes.reshape(2, *header.shape)
     codes = np.empty((height, width), np.uint16)
     scratch = np.empty((height, width), np.uint16)
-    for number in range(len(low)):
-        codes[...] = high[number]
-        scratch[...] = low[number]
+    for index in product(range(len(low))[frames], *map(range, header.shape[1:-2])):
+        codes[...] = high[index]
+        scratch[...] = low[index]
         codes <<= 8
         codes |= scratch
         if header.delta:
             _undo_zigzag(codes, scratch)
             _undo_difference(codes)
-        yield number, codes
+        yield index, codes
 
 
 def _difference(codes: UInt16[np.ndarray, "*batch H W"]) -> UInt16[np.ndarray, "*batch H W"]:
@@ -483,9 +492,14 @@ def _difference(codes: UInt16[np.ndarray, "*batch H W"]) -> UInt16[np.ndarray, "
 
 def _undo_difference(differences: UInt16[np.ndarray, "H W"]) -> None:
     """Undoes `_difference` in place."""
-    for above, row in pairwise(differences):  # four times as fast as accumulating over this axis
+    rows = np.flatnonzero(
+        differences.max(axis=1, initial=0)
+    )  # the others repeat the row above, as most of scene flow's
+    sums = np.zeros((len(rows) + 1, differences.shape[1]), np.uint16)
+    np.add.accumulate(differences[rows], axis=-1, dtype=np.uint16, out=sums[1:])
+    for above, row in pairwise(sums):  # four times as fast as accumulating over this axis
         row += above
-    np.add.accumulate(differences, axis=-1, dtype=np.uint16, out=differences)
+    sums.take(rows.searchsorted(np.arange(len(differences)), side="right"), axis=0, out=differences, mode="clip")
 
 
 def _zigzag(codes: UInt16[np.ndarray, "*shape"]) -> UInt16[np.ndarray, "*shape"]:

@@ -12,7 +12,7 @@ from typing import Any
 
 import numpy as np
 
-from ..clip import AnnotatedClip, Cameras, Depth, Flow, Motion, Points, Tracks
+from ..clip import KEY_STRIDE, AnnotatedClip, Cameras, Depth, Flow, Motion, Points, Tracks
 from ..config.store import Store
 from ..errors import InputError
 from ..files import addresses
@@ -35,7 +35,7 @@ _SCENE_FLOW = (codecs.encode_scene_flow, codecs.decode_half)
 _UNCERTAINTY = (codecs.encode_uncertainty, codecs.decode_half)
 _MASK = (codecs.encode_mask, codecs.decode_mask)
 
-_COMPACT: dict[str, tuple[Callable[..., bytes], Callable[[bytes], np.ndarray]]] = {
+_COMPACT: dict[str, tuple[Callable[..., bytes], Callable[..., np.ndarray]]] = {
     "overlay": _MASK,
     "flow.forward": _FLOW,
     "depth.z": (codecs.encode_depth, codecs.decode_depth),
@@ -123,11 +123,13 @@ def encode(clip: AnnotatedClip, store: Store, truth: str = "") -> dict[str, byte
     return {suffix: members[suffix] for suffix in ordered(members)}
 
 
-def decode(clip_id: str, members: Mapping[str, bytes]) -> AnnotatedClip:
+def decode(clip_id: str, members: Mapping[str, bytes], frames: range | None = None) -> AnnotatedClip:
     """The clip with the labels that `members` hold. `json` must be one of them; unknown members are ignored.
 
     A slot without any member stays empty. If some arrays of a slot are missing, they are 0 and take no memory, so that
     `flow.forward` can be read without `flow.backward`; missing frames are black. Raises InputError that names clip and member.
+
+    `frames` are the only frames whose labels are needed. The depth, flows and instances of others may then be 0.
     """
     facts = _read_facts(clip_id, members)
     arrays: dict[str, dict[str, np.ndarray]] = {}
@@ -136,7 +138,7 @@ def decode(clip_id: str, members: Mapping[str, bytes]) -> AnnotatedClip:
         if suffix in expected:
             if checksum(data) != expected[suffix]:
                 raise InputError(f"clip {clip_id}: {suffix} is corrupt, or of another clip: its checksum differs")
-            slot, decoded = _decode_member(clip_id, suffix, data)
+            slot, decoded = _decode_member(clip_id, suffix, data, frames)
             arrays.setdefault(slot, {}).update(decoded)
     try:
         rgb = arrays.pop("rgb", {}).get("rgb", _zeros(facts["shapes"]["rgb"], np.uint8))
@@ -269,7 +271,7 @@ def _encode_array(
         raise InputError(f"{clip_id}: {name}: {error}") from None
 
 
-def _decode_member(clip_id: str, suffix: str, data: bytes) -> tuple[str, dict[str, np.ndarray]]:
+def _decode_member(clip_id: str, suffix: str, data: bytes, frames: range | None) -> tuple[str, dict[str, np.ndarray]]:
     """The slot, and its arrays by field."""
     stem = _stem(suffix)
     slot, _, field = stem.partition(".")
@@ -281,12 +283,21 @@ def _decode_member(clip_id: str, suffix: str, data: bytes) -> tuple[str, dict[st
         if slot == "cameras":
             world_from_cam, intrinsics = codecs.decode_cameras(data)
             return slot, {"world_from_cam": world_from_cam, "intrinsics": intrinsics}
-        array = codecs.decode_plain(data) if suffix.endswith(".npy") else _COMPACT[stem][1](data)
+        array = codecs.decode_plain(data) if suffix.endswith(".npy") else _decode_compact(stem, data, frames)
     except ValueError as error:
         raise InputError(f"clip {clip_id}: {suffix}: {error}") from None
     if stem == "depth.z":
         return slot, {"z": array, "valid": array > 0}
     return slot, {field or slot: array}
+
+
+def _decode_compact(stem: str, data: bytes, frames: range | None) -> np.ndarray:
+    encode, decode = _COMPACT[stem]
+    if frames is None or encode in (codecs.encode_mask, codecs.encode_tracks):  # these cost little
+        return decode(data)
+    if "key_" in stem:
+        return decode(data, slice(frames[0] // KEY_STRIDE, frames[-1] // KEY_STRIDE + 1))
+    return decode(data, slice(frames.start, frames.stop, frames.step))
 
 
 def _scalar_fields(slot: str, part: Any) -> dict[str, Any]:

@@ -100,9 +100,13 @@ class LatentWriter:
         self._pending: list[Future[None]] = []
         self._measure_folder()
 
+    @property
+    def is_full(self) -> bool:
+        return self._folder_bytes + self._written_bytes >= self._max_bytes
+
     def put(self, batch: Batch, encoded: Encoded) -> None:
         """Writes the latents of the samples that have a name in `batch.cache_names`."""
-        if self._folder_bytes + self._written_bytes >= self._max_bytes or not any(batch.cache_names):
+        if self.is_full or not any(batch.cache_names):
             return
         for row, sample in enumerate(encoded.map_tensors(Tensor.cpu).split()):
             if batch.cache_names[row]:

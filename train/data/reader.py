@@ -1,6 +1,7 @@
 """From positions of the stream to batches: threads fetch the bytes that a stage needs, worker processes decode them.
 
-If a window's latents are cached (`train.data.latent_cache`), its pixels and flow are neither read nor decoded.
+If a window's latents are cached (`train.data.latent_cache`), its pixels and flow are neither read nor decoded, and
+its labels are decoded only at the latent frames.
 
 There is no state to save: micro-batch i of a rank is a pure function of i. So the number of workers may change between any two
 starts, and a run can start in the middle at no cost.
@@ -13,6 +14,7 @@ import re
 import shutil
 import signal
 import tempfile
+import time
 from collections.abc import Collection, Generator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
@@ -27,7 +29,7 @@ from torch import Tensor
 from torch.utils.data import DataLoader, Dataset, get_worker_info
 
 from ...shared import shards
-from ...shared.clip import AnnotatedClip
+from ...shared.clip import KEY_STRIDE, AnnotatedClip
 from ...shared.errors import InputError
 from ...shared.files import StorageError
 from ...shared.shards.kept import doubts_in, instance_parts
@@ -235,11 +237,7 @@ class Samples(Dataset):
         self.world = world
         self.per_step = stream.batch // world // micro_batch
         self.length = (last_step - first_step) * self.per_step
-        filtered = stream.pixel_filter.parts  # what the pixel filter reads to filter the stages' labels
-        parts = filtered.union(*(stage.parts for stage in stages))
-        beside_latents = frozenset[str]().union(*(stage.parts_beside_latents for stage in stages))
-        beside_latents = beside_latents and beside_latents | filtered
-        self._fetcher = Fetcher(root, config, parts, beside_latents, None if config.keep else latents)
+        self._fetcher = Fetcher(root, config, *_parts_of(stream, stages), None if config.keep else latents)
         repeats_clips = self.length * micro_batch > stream.num_clips
         self._resized = _Resized(stream, self._fetcher, config.memory_gb if repeats_clips and latents is None else 0)
         self._pool: ThreadPoolExecutor | None = None
@@ -295,6 +293,31 @@ def read(stream: Stream, root: str, parts: Collection[str], config: Reading, pos
     return _load(stream, draws, [fetcher(draw, stream.row(draw)) for draw in draws], fetcher)
 
 
+def time_sample(stream: Stream, root: str, stage: Stage, position: int, *, is_cached: bool) -> float | None:
+    """The CPU seconds that a worker needs for a sample, with or without cached latents; None if it cannot be read."""
+    draw = stream[position]
+    parts, beside_latents = _parts_of(stream, [stage])
+    fetcher = Fetcher(root, Reading(), beside_latents if is_cached else parts)
+    first_frame = torch.zeros(draw.size.height, draw.size.width, 3, dtype=torch.uint8) if is_cached else None
+    num_threads = torch.get_num_threads()
+    torch.set_num_threads(1)  # as in a worker
+    started = time.process_time()
+    try:
+        _decode_window(stream, draw, fetcher(draw, stream.row(draw)), first_frame)
+    except DATA_ERRORS:
+        return None
+    finally:
+        torch.set_num_threads(num_threads)
+    return time.process_time() - started
+
+
+def _parts_of(stream: Stream, stages: Sequence[Stage]) -> tuple[frozenset[str], frozenset[str]]:
+    """The parts of a clip that the stages and the pixel filter need: without cached latents, and beside them."""
+    filtered = stream.pixel_filter.parts
+    beside_latents = frozenset[str]().union(*(stage.parts_beside_latents for stage in stages))
+    return filtered.union(*(stage.parts for stage in stages)), beside_latents and beside_latents | filtered
+
+
 def _load(stream: Stream, draws: list[Draw], fetched: list[Fetched], fetcher: Fetcher) -> Loaded:
     """Decodes a batch. It uses cached latents only if all its samples have them, because a batch has one shape."""
     cached = [one.cached for one in fetched if one.cached is not None]
@@ -333,13 +356,19 @@ def _decode(stream: Stream, draw: Draw, fetched: Fetched) -> tuple[Sample, Failu
     cached = fetched.cached
     first_frame = None if cached is None else cached.first_frame
     try:
-        sample = _cut(stream, draw, _decode_clip(stream, draw, fetched), first_frame)
+        sample = _decode_window(stream, draw, fetched, first_frame)
         if cached is not None:
             sample = replace(sample, has_depth=cached.has_depth, has_flow=cached.has_flow)
         return sample, None
     except DATA_ERRORS as error:
         failure = Failure(position=draw.position, clip_id=draw.clip_id, reason=str(error))
         return placeholder(*size, id=draw.clip_id, first_frame=first_frame), failure
+
+
+def _decode_window(stream: Stream, draw: Draw, fetched: Fetched, first_frame: Tensor | None) -> Sample:
+    """Decodes only the draw's window; beside cached latents, which bring `first_frame`, only its latent frames."""
+    frames = range(draw.start, draw.start + draw.size.frames, 1 if first_frame is None else KEY_STRIDE)
+    return _cut(stream, draw, _decode_clip(stream, draw, fetched, frames), first_frame)
 
 
 def _cut(stream: Stream, draw: Draw, clip: AnnotatedClip, first_frame: Tensor | None = None) -> Sample:
@@ -351,13 +380,13 @@ def _cut(stream: Stream, draw: Draw, clip: AnnotatedClip, first_frame: Tensor | 
     )
 
 
-def _decode_clip(stream: Stream, draw: Draw, fetched: Fetched) -> AnnotatedClip:
+def _decode_clip(stream: Stream, draw: Draw, fetched: Fetched, frames: range | None = None) -> AnnotatedClip:
     """The clip with the caption of the selection, which may have been corrected since the tar was written."""
     if fetched.error is not None:
         raise fetched.error
     if draw.unlabeled:
-        return unlabeled.decode(draw.clip_id, fetched.members, pixels=fetched.cached is None)
-    clip = shards.decode(draw.clip_id, fetched.members)
+        return unlabeled.decode(draw.clip_id, fetched.members, pixels=frames is None or frames.step == 1)
+    clip = shards.decode(draw.clip_id, fetched.members, frames)
     caption = stream.row(draw)["caption"]
     return clip if caption is None else clip.with_(caption=caption)
 

@@ -15,6 +15,7 @@ from jaxtyping import Bool, Float, Float32, Int32, UInt8
 from torch import Tensor
 from torch.nn import functional as F
 
+from ...shared import camera
 from ...shared.errors import InputError
 from ...shared.geometry.resize import Resize
 from ..config import nearest_size
@@ -92,8 +93,8 @@ class _Tensors:
     key_flow_weight: Float[Tensor, "*B Q H W"]
     key_depth: Float[Tensor, "*B K H W"]
     depth_weight: Float[Tensor, "*B K H W"]
-    points: Float[Tensor, "*B K H W 3"]
-    """The pointmap, in the coordinates of the first camera."""
+    stored_points: Float[Tensor, "*B K H W 3"]
+    """The pointmap of a clip that stores one, because its camera is no pinhole. Losses read `points`."""
     points_weight: Float[Tensor, "*B K H W"]
     world_from_cam: Float[Tensor, "*B K 4 4"]
     intrinsics: Float[Tensor, "*B K 4"]
@@ -123,6 +124,20 @@ class _Tensors:
     has_cameras: Bool[Tensor, "*B"]
     has_motion: Bool[Tensor, "*B"]
     has_instances: Bool[Tensor, "*B"]
+    has_stored_points: Bool[Tensor, "*B"]
+
+    @property
+    def points(self) -> Float[Tensor, "*B K H W 3"]:
+        """The pointmap in the coordinates of the first camera; 0 without depth. It is computed on the device."""
+        z = self.key_depth
+        lifted = camera.pointmap(z.flatten(0, -3), self.world_from_cam.flatten(0, -3), self.intrinsics.flatten(0, -2))
+        is_lifted = (z > 0) & (self.has_cameras & ~self.has_stored_points)[..., None, None, None]
+        return torch.where(is_lifted[..., None], lifted.view(*z.shape, 3), self.stored_points)
+
+    @property
+    def moving(self) -> Bool[Tensor, "*B K H W"]:
+        """Dynamic pixels whose scene flow has a weight."""
+        return self.dynamic & (self.across_weight > 0)
 
     @property
     def static_weight(self) -> Float[Tensor, "*B K H W"]:

@@ -3,6 +3,7 @@
 A value is the best estimate, whatever is doubted. So no pixel filter changes a value, or the unit of length.
 """
 
+from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any
 
@@ -103,7 +104,7 @@ def _geometry_inputs(weights: Weights, crop: Resize, num_frames: int) -> dict[st
     sky = crop.nearest_frames(weights.is_sky[:num_frames])
     dynamic = crop.nearest_frames(weights.is_dynamic[:num_frames])
     depth = _zeros(*known.shape)
-    if clip.depth is not None:
+    if clip.depth is not None and num_frames > 1:
         depth = torch.from_numpy(holes.fill(crop.nearest_frames(clip.depth.z[:num_frames]), known, sky, dynamic))
     world_from_cam, intrinsics = _cameras(clip, crop, slice(num_frames))
     return {
@@ -112,19 +113,19 @@ def _geometry_inputs(weights: Weights, crop: Resize, num_frames: int) -> dict[st
         "flow": _flow(clip, clip.flow, crop, num_frames - 1),
         "frame_sky": torch.from_numpy(sky),
         "frame_dynamic": torch.from_numpy(dynamic),
-        "rigid": _resize(_is_rigid(weights)[: num_frames - 1], crop),
+        "rigid": _resize(_is_rigid(weights, slice(num_frames - 1)), crop),
         "next_from_cam": (camera.invert(world_from_cam[1:]) @ world_from_cam[:-1]).float(),
         "frame_intrinsics": intrinsics.float(),
     }
 
 
-def _is_rigid(weights: Weights) -> Bool[np.ndarray, "T H W"]:
+def _is_rigid(weights: Weights, frames: slice) -> Bool[np.ndarray, "P H W"]:
     """True where depth and pinhole cameras give the best flow: on the confirmed static scene, and behind an overlay."""
     clip = weights.clip
     if clip.cameras is None or clip.depth is None or clip.points is not None:
-        return np.zeros(clip.shape, bool)
-    is_rigid = weights.is_static & (weights.has_depth | weights.is_sky)
-    return is_rigid if clip.overlay is None else is_rigid | clip.overlay
+        return np.zeros(clip.shape, bool)[frames]
+    is_rigid = weights.is_static[frames] & (weights.has_depth[frames] | weights.is_sky[frames])
+    return is_rigid if clip.overlay is None else is_rigid | clip.overlay[frames]
 
 
 def _geometry_weight(weights: Weights, crop: Resize) -> Float32[Tensor, "K H W"]:
@@ -143,13 +144,19 @@ def _scene(weights: Weights, crop: Resize) -> dict[str, Any]:
     if clip.points is not None:
         counts = counts & _resize(clip.points.valid[_KEYS], crop)
     world_from_cam, intrinsics = _cameras(clip, crop, _KEYS)
-    points = _points(clip, crop, depth, world_from_cam, intrinsics)
-    scale = _mean_length(points if clip.cameras is not None else depth[..., None], counts)
+    points = _stored_points(clip, crop, depth, world_from_cam)
+    if points is not None:
+        distances = points.norm(dim=-1)
+    elif clip.cameras is not None:
+        distances = map(_distances, depth, world_from_cam.float(), intrinsics.float())
+    else:
+        distances = depth
+    scale = _mean(distances, counts)
     world_from_cam[:, :3, 3] /= scale.double()
     return {
         "key_depth": _divide(depth, scale),
         "depth_weight": _resize(weights.depth(KEY_STRIDE), crop),
-        "points": _divide(points, scale),
+        "stored_points": _zeros(*depth.shape, 3) if points is None else points / scale,
         "points_weight": _resize(weights.points(KEY_STRIDE), crop),
         "world_from_cam": world_from_cam.float(),
         "intrinsics": intrinsics.float(),
@@ -157,7 +164,8 @@ def _scene(weights: Weights, crop: Resize) -> dict[str, Any]:
         "sky": _resize(weights.is_sky[_KEYS], crop),
         "sky_weight": _resize(weights.sky(KEY_STRIDE), crop),
         "scale": scale,
-        "has_depth": counts.any(),
+        "has_depth": torch.tensor(bool(counts.numpy().any())),
+        "has_stored_points": torch.tensor(points is not None),
         "has_cameras": torch.tensor(clip.cameras is not None),
     }
 
@@ -175,29 +183,31 @@ def _motion(weights: Weights, crop: Resize, scale: Float32[Tensor, ""]) -> dict[
         "dynamic": dynamic,
         "dynamic_weight": _resize(weights.dynamic(KEY_STRIDE), crop),
         "instances": instances,
-        "scene_flow": _divide(_scene_flow(weights, crop), scale),
+        "scene_flow": _scene_flow(weights, crop, scale),
         "across_weight": _resize(_with_last_frame(scene_flow_weights.across), crop),
         "along_weight": _resize(_with_last_frame(scene_flow_weights.along), crop),
         "key_flow": _flow(clip, clip.key_flow, crop, len(dynamic) - 1),
-        "key_flow_weight": _resize(weights.key_flow(), crop),
+        "key_flow_weight": _resize(weights.key_flow(), crop) if clip.key_flow else _zeros(*dynamic[1:].shape),
         "has_motion": torch.tensor(clip.motion is not None),
         "has_instances": torch.tensor(ids is not None),
         "has_key_flow": torch.tensor(clip.key_flow is not None),
     }
 
 
-def _scene_flow(weights: Weights, crop: Resize) -> Float32[Tensor, "K H W 3"]:
+def _scene_flow(weights: Weights, crop: Resize, scale: Float32[Tensor, ""]) -> Float32[Tensor, "K H W 3"]:
     """Scene flow in the coordinates of the first camera; 0 where it is not valid, as on the sky."""
     clip = weights.clip
     vectors = clip.motion and clip.motion.key_scene_flow
     valid = clip.motion and clip.motion.key_scene_flow_valid
     if vectors is None or valid is None or clip.cameras is None or not weights.has_object_motion:
         return _zeros(num_keys(len(clip.rgb)), *crop.size, 3)
-    world_from_first = torch.tensor(clip.cameras.world_from_cam[0, :3, :3]).float()
-    scene_flow = torch.zeros((len(vectors) + 1, *crop.size, 3))
-    torch.matmul(_resize(vectors, crop), world_from_first, out=scene_flow[:-1])
-    scene_flow[:-1].masked_fill_(~_resize(valid, crop)[..., None], 0)
-    return scene_flow
+    world_from_first = (clip.cameras.world_from_cam[0, :3, :3] / float(scale)).astype(np.float32)
+    scene_flow = np.zeros((len(vectors) + 1, *crop.size, 3), np.float32)
+    for target, frame, is_valid in zip(scene_flow, crop.nearest_frames(vectors), crop.nearest_frames(valid)):
+        moving = np.flatnonzero(frame != 0) // 3  # usually few; a pixel appears once for each axis
+        moving = moving[is_valid.take(moving)]
+        target.reshape(-1, 3)[moving] = frame.reshape(-1, 3).take(moving, axis=0) @ world_from_first
+    return torch.from_numpy(scene_flow)
 
 
 def _flow(clip: AnnotatedClip, flow: Flow | None, crop: Resize, num_pairs: int) -> Float32[Tensor, "P H W 2"]:
@@ -229,39 +239,43 @@ def _cameras(
     return first_from_world @ world_from_cam, intrinsics
 
 
-def _points(
-    clip: AnnotatedClip,
-    crop: Resize,
-    depth: Float32[Tensor, "K H W"],
-    world_from_cam: Float64[Tensor, "K 4 4"],
-    intrinsics: Float64[Tensor, "K 4"],
-) -> Float32[Tensor, "K H W 3"]:
-    """Stored points if the clip has them, otherwise depth lifted by the cameras; 0 without depth."""
-    if clip.cameras is None or clip.depth is None:
-        return _zeros(*depth.shape, 3)
-    if clip.points is not None:
-        p_cam = _resize(clip.points.p_cam[_KEYS], crop).double()
-        points = camera.transform(world_from_cam[:, None, None], p_cam).float()
-    else:
-        points = torch.empty((*depth.shape, 3))
-        for k, z in enumerate(depth):  # one frame at a time fits the processor's cache
-            points[k] = camera.pointmap(z[None].double(), world_from_cam[k, None], intrinsics[k, None])[0]
-    return points.masked_fill_((depth == 0)[..., None], 0)
+def _stored_points(
+    clip: AnnotatedClip, crop: Resize, depth: Float32[Tensor, "K H W"], world_from_cam: Float64[Tensor, "K 4 4"]
+) -> Float32[Tensor, "K H W 3"] | None:
+    """The clip's own points in the coordinates of the first camera; 0 without depth."""
+    if clip.points is None or clip.cameras is None or clip.depth is None:
+        return None
+    p_cam = _resize(clip.points.p_cam[_KEYS], crop).double()
+    return camera.transform(world_from_cam[:, None, None], p_cam).float().masked_fill_((depth == 0)[..., None], 0)
 
 
-def _mean_length(points: Float32[Tensor, "K H W C"], valid: Bool[Tensor, "K H W"]) -> Float32[Tensor, ""]:
-    """The mean length of valid points, 1 without any. Summed in float64, and without a copy of the valid points."""
-    count = int(valid.count_nonzero())
+def _distances(
+    z: Float32[Tensor, "H W"], world_from_cam: Float32[Tensor, "4 4"], intrinsics: Float32[Tensor, " 4"]
+) -> Float32[Tensor, "H W"]:
+    """The distance of a frame's points from the world's origin. It takes a fraction of the time of its pointmap."""
+    height, width = z.shape
+    origin = camera.invert(world_from_cam)[:3, 3]
+    columns = camera.rays(camera.pixel_centers(1, width, like=z), intrinsics)[..., 0]
+    rows = camera.rays(camera.pixel_centers(height, 1, like=z), intrinsics)[..., 1]
+    squares = (z - origin[2]).square_()
+    squares += (z * columns).sub_(origin[0]).square_()
+    squares += (z * rows).sub_(origin[1]).square_()
+    return squares.sqrt_()
+
+
+def _mean(frames: Iterable[Float32[Tensor, "H W"]], valid: Bool[Tensor, "K H W"]) -> Float32[Tensor, ""]:
+    """The mean of the valid values, 1 without any. NumPy's sum does not depend on the number of threads."""
+    count = np.count_nonzero(valid.numpy())
     if not count:
         return torch.ones(())
-    squares = sum((axis * axis for axis in points.unbind(-1)), torch.zeros(()))
-    return (squares.sqrt_().masked_fill_(~valid, 0).sum(dtype=torch.float64) / count).float()
+    total = sum(float((frame.numpy() * mask).sum()) for frame, mask in zip(frames, valid.numpy()))
+    return torch.tensor(total / count, dtype=torch.float32)
 
 
 def _resize(maps: np.ndarray, crop: Resize) -> Tensor:
     """Maps at training size. Constant ones, such as the weights of exact labels, take no memory."""
     resized = crop.nearest_frames(maps)
-    if resized.size and resized.min() == resized.max():
+    if resized.size and all((frame == resized.flat[0]).all() for frame in resized):
         return torch.from_numpy(np.array(resized.flat[0])).expand(resized.shape)
     return torch.from_numpy(resized)
 

@@ -1,5 +1,7 @@
 """`worldreel train --dry-run`: the data, memory and time that a run would need. It loads no weights and writes nothing."""
 
+import math
+import statistics
 from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
@@ -11,10 +13,11 @@ from huggingface_hub import try_to_load_from_cache
 from ...shared import files
 from ...shared.files import paths
 from ..checkpoint import pins
-from ..config import TrainRecipe
+from ..config import Autoencoder, Phase, Rendering, TrainRecipe
 from ..costs import flops, memory
-from ..data import taught
+from ..data import reader, taught
 from ..data.clips import Selection
+from ..data.stream import Stream
 from ..models import parts
 from ..monitoring import preview
 from ..request import Command, Request
@@ -24,6 +27,9 @@ from . import checks
 
 TFLOPS = 384.0
 """TFLOP/s that one H200 reached on the 5B transformer (tests/benchmarks/bench_step.py)."""
+TIMED_SAMPLES = 3
+MAX_ADVISED_WORKERS = 32
+"""Few machines have more cores for each GPU."""
 
 
 def report(
@@ -72,13 +78,53 @@ def report(
     lines.append(
         f"disk    about {disk:.0f} GiB in {run}, for {recipe.checkpoints.keep} checkpoints and the model{room}"
     )
+    num_uncached = stream.num_clips
     for phase in recipe.phases:
         trained = stages.networks([phase], models)
         samples = phase.steps * recipe.of_phase(phase).batch
         per_sample = sum(flops.per_sample(models, trained, size) * n for size, n in steps_by_size.items()) / 1000
-        hours = per_sample * samples / (gpus * TFLOPS * 1e12) / 3600
+        gpu_seconds = per_sample / (TFLOPS * 1e12)
+        num_cached = 0
+        if recipe.latent_cache and not recipe.reading.keep and not isinstance(phase.stage, Autoencoder | Rendering):
+            num_cached = max(0, samples - num_uncached)
+            num_uncached = max(0, num_uncached - samples)
+        cpu_seconds = _time_reader(recipe, outs[0], stream, phase, num_cached / samples) if table is None else None
+        seconds, limit = _find_limit(gpu_seconds, cpu_seconds, recipe.reading.workers)
+        hours = seconds * samples / gpus / 3600
         lines.append(f"stage   {phase.stage.kind}: {phase.steps} steps, {samples} samples, {hours:.1f} h on H200s")
+        lines.append(f"        {limit}")
     return "\n".join(lines)
+
+
+def _time_reader(recipe: TrainRecipe, root: str, stream: Stream, phase: Phase, cached_share: float) -> float | None:
+    """The mean CPU seconds that a sample of the phase takes on this machine; None if none can be read."""
+    stream = stream.of_phase(recipe, phase)
+    shares = {False: 1 - cached_share, True: cached_share}
+    if recipe.reading.keep or (recipe.reading.memory_gb and not recipe.latent_cache):  # a clip is decoded once
+        shares = {False: min(1.0, stream.num_clips / (phase.steps * stream.batch))}
+    mean = 0.0
+    for is_cached in filter(shares.get, shares):
+        positions = (step * stream.batch for step in range(TIMED_SAMPLES))
+        times = (reader.time_sample(stream, root, phase.stage, one, is_cached=is_cached) for one in positions)
+        measured = [seconds for seconds in times if seconds is not None]
+        if not measured:
+            return None
+        mean += shares[is_cached] * statistics.median(measured)
+    return mean
+
+
+def _find_limit(gpu_seconds: float, cpu_seconds: float | None, workers: int) -> tuple[float, str]:
+    """The seconds that a rank needs for a sample, and a sentence that says whether its GPU or its reader limits it."""
+    if cpu_seconds is None:
+        return gpu_seconds, "without the reader's time, because no sample can be read yet"
+    reader_seconds = cpu_seconds / max(workers, 1)
+    seconds = max(gpu_seconds, reader_seconds) if workers else gpu_seconds + reader_seconds
+    times = f"a sample takes {gpu_seconds:.2g} s on the GPU, and {cpu_seconds:.2g} CPU s to read on this machine"
+    if reader_seconds <= gpu_seconds:
+        return seconds, f"the GPU is the limit: {times}"
+    needed = math.ceil(cpu_seconds / gpu_seconds) if gpu_seconds else math.inf
+    advice = f"; reading.workers={needed} would keep up" if needed <= MAX_ADVISED_WORKERS else ""
+    return seconds, f"the reader is the limit: {times}{advice}"
 
 
 def _describe_base(base: str) -> str:

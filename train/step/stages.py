@@ -174,7 +174,7 @@ def _sample_latents(models: Models, encoded: latents.Latents, noise: Noise) -> F
 def clean(models: Models, batch: Batch) -> Float[Tensor, "B F C h w"]:
     """The mean of the latent that the decoder reads. The other latent is encoded only if the cache will keep it."""
     reads_rgb = models.dpt.config.reads == "rgb"
-    if batch.encoded is None and models.cache is None:
+    if batch.encoded is None and (models.cache is None or models.cache.is_full):
         video = unit(batch.rgb) if reads_rgb else geometry_video(batch, models.config.latent)[0]
         return latents.encode(models.vae, video).mean
     encoded = models.latents(batch)

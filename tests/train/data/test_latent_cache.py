@@ -40,7 +40,7 @@ def decoded(monkeypatch):
 
 
 def _noted(found, name, decode):
-    return lambda data: found.append(name) or decode(data)
+    return lambda *given: found.append(name) or decode(*given)
 
 
 @pytest.fixture

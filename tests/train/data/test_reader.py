@@ -246,7 +246,7 @@ def test_cached_windows_are_the_same_and_decoded_once_if_they_fit(root, monkeypa
     plain = everything(reader.batches(samples(root, stream, last=9)))
     decoded: list[str] = []
     decode = shards.decode
-    monkeypatch.setattr(shards, "decode", lambda name, members: decoded.append(name) or decode(name, members))
+    monkeypatch.setattr(shards, "decode", lambda name, *rest: decoded.append(name) or decode(name, *rest))
     cached = samples(root, stream, config=HERE.changed(memory_gb=memory_gb), last=9)
     assert_same(everything(reader.batches(cached)), plain)
     assert len(decoded) == (stream.num_clips if fits else 18)

@@ -102,6 +102,7 @@ def test_the_literal_options_give_the_papers_losses(models, position, monkeypatc
     batch = replace(batch, depth_weight=weight, points_weight=weight)
     batch.world_from_cam[0, -1, 0, 3] += 3  # into the linear part of the Huber loss
     label = _arrays(batch)
+    label.points = batch.points[0].double().numpy()
     label.key_valid = label.depth_weight == 1
     label.scene_flow_valid = label.across_weight == 1
     noise = Noise(seed=0, positions=(position,))

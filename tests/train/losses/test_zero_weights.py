@@ -50,7 +50,6 @@ def right_and_wrong(seed: int) -> tuple[sample.Batch, sample.Batch]:
     wrong = replace(
         right,
         key_depth=right.key_depth + 3 * no_depth,
-        points=right.points + 3 * no_depth[..., None],
         dynamic=right.dynamic ^ unknown,
         sky=right.sky ^ at_keys(made.holes | clip.overlay),
         key_flow=right.key_flow + 3 * unknown[:, :-1, ..., None],

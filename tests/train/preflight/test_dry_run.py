@@ -18,6 +18,7 @@ def test_it_names_data_model_memory_and_time(root):
     lines = dry_run.report(ranks.recipe(logging=logging), str(root), "run", 2).splitlines()
     assert "prompts are too long for the text encoder" in lines.pop(1)
     assert lines.pop(1).startswith("taught")
+    assert "CPU s to read on this machine" in lines[-1]
     lines = [line for line in lines if not line.startswith(" ")]  # the rows of that table
     assert [line.split()[0] for line in lines] == ["data", "model", "memory", "disk", "stage", "stage", "stage"]
     assert "9x16x48 in 100 % of the steps" in lines[0]
@@ -53,3 +54,16 @@ def test_a_run_that_was_begun_is_looked_at(trained):
 @pytest.mark.slow
 def test_long_prompts_do_not_concern_a_decoder(root):
     assert "too long" not in dry_run.report(ranks.recipe(phases=ranks.BASE.phases[1:2]), str(root), "run", 1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("cache", "hours", "limit"),
+    [("", "20.0", "reader is the limit: .*workers=8 "), ("latents", "5.0", "GPU is the limit")],
+)
+def test_the_slower_of_reader_and_gpu_decides_the_time(root, monkeypatch, cache, hours, limit):
+    monkeypatch.setattr(dry_run.flops, "per_sample", lambda *_: 0.5 * dry_run.TFLOPS * 1e12)
+    monkeypatch.setattr(dry_run.reader, "time_sample", lambda *_, is_cached: 0.5 if is_cached else 4.0)
+    phase = ranks.BASE.phases[1].changed(steps=36_000)
+    recipe = ranks.recipe(phases=[phase], batch=2, reading={"workers": 2}, latent_cache=cache)
+    assert re.search(rf" {hours} h on H200s\n +the {limit}", dry_run.report(recipe, str(root), "run", 2))
