@@ -9,6 +9,7 @@ from .losses import (
     DepthConsistencyTerm,
     MaskTerm,
     Regularizing,
+    SceneFlowTerm,
     SceneTerm,
     SelfSupervision,
     SmoothFlowTerm,

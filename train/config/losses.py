@@ -32,8 +32,9 @@ class MaskTerm(Term):
 class SceneFlowTerm(Term):
     weight: Weight = 5.0
     """The weight of this loss in the total."""
-    foreground: Weight = 9.0
-    """The extra weight of dynamic pixels; static pixels have the weight 1."""
+    foreground: Weight | None = None
+    """The extra weight of dynamic pixels in one mean over all pixels; static ones have the weight 1. With null, both
+    kinds have a mean of their own, relative to the speed of the sample's objects, so that small and slow ones count."""
 
 
 L2_OVER_L1 = (480 * 720) ** -0.5

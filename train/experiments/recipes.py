@@ -22,6 +22,7 @@ from ..config import (
     Regularizing,
     Rendering,
     Saving,
+    SceneFlowTerm,
     SceneTerm,
     Size,
     TextConfig,
@@ -45,10 +46,15 @@ TINY = TrainRecipe(
 )
 """A few steps of every stage on a CPU, from random weights. It shows that all parts work, and learns nothing."""
 
+_SMALL_OBJECTS = Decoding(mask=MaskTerm(weight=10.0), scene_flow=SceneFlowTerm(weight=15.0))
+"""With the paper's weights, depth and points take all of a short training, because few pixels move."""
+
 DECODER = TINY.changed(
     splits=("train",),
     partial_clips=True,
-    phases=(Phase(stage=Decoder(), steps=400, learning_rate=4e-3, cooldown=0.5, optimizer="muon"),),
+    phases=(
+        Phase(stage=Decoder(decoding=_SMALL_OBJECTS), steps=400, learning_rate=4e-3, cooldown=0.5, optimizer="muon"),
+    ),
     parallel=Parallel(micro_batch=2, activation_checkpointing="none"),
     checkpoints=Saving(every=200, keep=1),
     logging=Logging(every=10, validate_every=0, tensorboard=False),
@@ -92,7 +98,10 @@ MEDIUM = TrainRecipe(
 ROOMS_TEXT = TextConfig(length=16, width=160, skipped=("a", "an", "the", "to", "and"), dtype="float32")
 
 _LABELS = Decoding(
-    points=SceneTerm(weight=0.3), cameras=CamerasTerm(weight=10.0, huber_delta=0.05), mask=MaskTerm(weight=3.0)
+    points=SceneTerm(weight=0.3),
+    cameras=CamerasTerm(weight=10.0, huber_delta=0.05),
+    mask=MaskTerm(weight=3.0),
+    scene_flow=SceneFlowTerm(foreground=9.0),
 )
 """The shipped decoder's losses. Warping needs exact cameras and masks; with a narrow Huber loss small camera errors count."""
 _ONE_STEP: dict[str, Any] = {"caption_dropout": 0.0, "image_dropout": 0.0, "least_time": 1.0, "foreground": 4.0}

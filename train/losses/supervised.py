@@ -3,6 +3,8 @@
 Depth, points and scene flow are in units of the scene; points and scene flow are in the first camera's frame.
 """
 
+from functools import partial
+
 import torch
 from jaxtyping import Bool, Float
 from torch import Tensor
@@ -12,6 +14,11 @@ from ...shared import camera
 from ..data.sample import Batch, Predicted
 from ..models import pose
 from .reduce import masked_mean, weighted_mean
+
+USUAL_SPEED = 0.1
+"""The speed to which `balanced_scene_flow` scales a sample's objects, in units of the scene per latent frame."""
+MIN_SPEED = 0.01
+"""Slower objects are scaled as if they had this speed, so that the noise of their labels is not amplified."""
 
 
 def diffusion(
@@ -79,15 +86,33 @@ def _cross_entropy(logit: Float[Tensor, "B K H W"], target: Bool[Tensor, "B K H 
 
 
 def scene_flow(predicted: Predicted, batch: Batch, foreground: float = 9.0) -> Float[Tensor, " B"]:
-    """Σ m |w⊥ e⊥ + w∥ e∥|₁ / Σ m, where e⊥ and e∥ are the parts of F̂3d - F3d across and along the viewing ray.
-
-    m is 1 + 9 M_fg at the pixels that have a weight: moving pixels are rare, so they count ten times.
-    """
-    error = weigh_by_ray(
-        predicted.scene_flow - batch.scene_flow, viewing_rays(batch), batch.across_weight, batch.along_weight
-    )
+    """Σ m |e|₁ / Σ m, where e is the `scene_flow_error`, and m is 1 + `foreground` · M_fg at pixels with a weight."""
+    error = scene_flow_error(predicted, batch)
     counts = (batch.across_weight > 0) * (1 + foreground * batch.dynamic.to(error.dtype))
     return masked_mean(error.abs().sum(-1), counts)
+
+
+def balanced_scene_flow(predicted: Predicted, batch: Batch) -> Float[Tensor, " B"]:
+    """mean |e / s|₁ over moving pixels + mean huber(e / s) over static ones, where s is the mean speed of the former.
+
+    Under an L1 loss, static pixels pull with full force at the slightest noise. The head then reaches their exact zero
+    by switching off its ReLUs, and never learns any motion. The Huber loss lets go of a pixel that is nearly still.
+    """
+    moving = batch.moving
+    weigh = partial(weigh_by_ray, rays=viewing_rays(batch), across=batch.across_weight, along=batch.along_weight)
+    trusted_speeds = weigh(batch.scene_flow).norm(dim=-1) / batch.across_weight
+    speed = torch.where(moving.flatten(1).any(1), masked_mean(trusted_speeds, moving), USUAL_SPEED)
+    error = (predicted.scene_flow - batch.scene_flow) / speed.clamp_min(MIN_SPEED)[:, None, None, None, None]
+    huber = F.smooth_l1_loss(error, torch.zeros_like(error), reduction="none")
+    of_moving = masked_mean(weigh(error).abs().sum(-1), moving)
+    of_static = weighted_mean(huber.sum(-1), batch.across_weight * ~batch.dynamic)
+    return USUAL_SPEED * (of_moving + of_static)
+
+
+def scene_flow_error(predicted: Predicted, batch: Batch) -> Float[Tensor, "B K H W 3"]:
+    """w⊥ e⊥ + w∥ e∥, where e⊥ and e∥ are the parts of F̂3d - F3d across and along the viewing ray."""
+    error = predicted.scene_flow - batch.scene_flow
+    return weigh_by_ray(error, viewing_rays(batch), batch.across_weight, batch.along_weight)
 
 
 def weigh_by_ray(

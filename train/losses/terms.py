@@ -31,8 +31,10 @@ def decoding(config: Decoding, predicted: Predicted, batch: Batch) -> Terms:
             terms["cameras"] = supervised.cameras(predicted, batch, cameras.huber_delta, normalize=cameras.normalize)
         if config.mask:
             terms["mask"] = supervised.mask(predicted, batch)
-        if config.scene_flow:
-            terms["scene_flow"] = supervised.scene_flow(predicted, batch, config.scene_flow.foreground)
+        if (term := config.scene_flow) and term.foreground is not None:
+            terms["scene_flow"] = supervised.scene_flow(predicted, batch, term.foreground)
+        elif term:
+            terms["scene_flow"] = supervised.balanced_scene_flow(predicted, batch)
         if config.sky:
             terms["sky"] = supervised.sky(predicted, batch)
         for name, term in config:
@@ -51,9 +53,7 @@ def regularizing(config: Regularizing, predicted: Predicted, batch: Batch, noise
             max_gap = config.depth_consistency.max_depth_gap
             terms["depth_consistency"] = regularizers.depth_consistency(predicted, batch, pairs, max_gap, reduce)
         if config.smooth_flow:
-            terms["smooth_flow"] = regularizers.smooth_flow(
-                predicted, batch.dynamic & (batch.across_weight > 0), reduce
-            )
+            terms["smooth_flow"] = regularizers.smooth_flow(predicted, batch.moving, reduce)
     return terms
 
 

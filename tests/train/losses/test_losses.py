@@ -38,7 +38,7 @@ def _by_hand() -> tuple[Predicted, Batch]:
         across_weight=key_valid.float(),
         along_weight=key_valid.float(),
         key_depth=torch.ones_like(batch.key_depth),
-        points=torch.zeros_like(batch.points),
+        has_stored_points=torch.tensor([True]),
         scene_flow=torch.zeros_like(batch.scene_flow),
     )
     return examples.truth(batch), batch
@@ -67,6 +67,23 @@ def test_moving_pixels_weigh_ten_times():
     moved = _put(predicted.scene_flow, (0.3, 0, 0), (0, 0.06, 0), (0, 0, 0))
     predicted = examples.changed(predicted, scene_flow=moved)
     assert supervised.scene_flow(predicted, batch).tolist() == pytest.approx([(10 * 0.3 + 0.06) / 12])
+
+
+@pytest.mark.parametrize("speed", [0.02, 0.5])
+def test_a_missed_object_costs_the_same_at_any_size_and_speed(speed):
+    for kind in ("lateral", "many_moving"):
+        batch = examples.batch(kind)
+        batch = replace(batch, scene_flow=batch.dynamic[..., None] * torch.tensor([speed, 0, 0]))
+        still = examples.changed(examples.truth(batch), scene_flow=torch.zeros_like(batch.scene_flow))
+        assert float(supervised.balanced_scene_flow(still, batch)) == pytest.approx(supervised.USUAL_SPEED, rel=1e-4)
+
+
+def test_static_pixels_cost_the_square_of_a_small_motion():
+    predicted, batch = _by_hand()
+    batch = replace(batch, scene_flow=_put(batch.scene_flow, (0.2, 0, 0)))
+    predicted = examples.changed(predicted, scene_flow=_put(predicted.scene_flow, (0.2, 0, 0), (0, 0.02, 0)))
+    expected = supervised.USUAL_SPEED * (0.1**2 / 2 + 0) / 2
+    assert float(supervised.balanced_scene_flow(predicted, batch)) == pytest.approx(expected, rel=1e-4)
 
 
 def test_the_camera_loss_is_quadratic_then_linear():
