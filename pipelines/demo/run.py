@@ -60,6 +60,8 @@ def _run_steps(root: Path) -> None:
     with _step("3/4 train: a tiny decoder learns the geometry and motion of these clips", log):
         if not (root / "run" / "model").exists():  # a finished run would refuse a selection that has changed since
             training.train(data, str(root / "run"), train_recipe)
+    for line in page.describe_outputs(root):
+        print(f"    {line}")
 
     with _step("4/4 generate: a synthetic room, by the model that ships with worldreel", log):
         room = rooms.clip(HELD_OUT[0], **generate.size_of(None).model_dump())

@@ -66,6 +66,7 @@ def facts(run: AnyPath) -> dict[str, Any]:
         "checkpoints": checkpoints,
         "kept": kept(run / "checkpoints"),
         "record": done.describe() if done else [],
+        "outputs": done.outputs if done else [],
         "events": {kind: times for kind, times in events.items() if kind not in _ORDINARY},
         "samples": sorted(map(str, (run / "samples").glob("*.mp4"))),
     }
@@ -97,7 +98,7 @@ def lines(run: AnyPath, found: dict[str, Any]) -> list[str]:
         progress += f", {found['phase']} loss {found['loss']:.4g}"
     if (run / "loss.png").exists():
         progress += f"; curves: {run}/loss.png"
-    shown = [progress, state, *found["record"]]
+    shown = [progress, state, *found["record"], *found["outputs"]]
     if found["checkpoints"]:
         steps = ", ".join(map(str, found["checkpoints"]))
         shown.append(f"checkpoints of steps {steps}: worldreel generate {run} NEW --step N makes a video with one")

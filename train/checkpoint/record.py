@@ -98,6 +98,8 @@ class Record(BaseModel):
     """The licences of the data, for each selection that the run has had."""
     targets: int = 1
     """The version of the targets of the last step; see `train.data.targets.VERSION`."""
+    outputs: list[str] = []
+    """How the decoder of a finished run compares with trivial predictions, in words."""
     back_to: int | None = None
     """The step that a run of release 2dfab80 last went back to. Later releases record the whole request."""
 

@@ -129,8 +129,12 @@ class Log:
     def tell(self, kind: str, sentence: str, **facts: Any) -> None:
         """Writes an event, and logs its sentence."""
         self.event(kind, **facts, message=sentence)
-        if self.writes:
-            logger.warning(sentence)
+        self.say([sentence])
+
+    def say(self, sentences: Sequence[str]) -> None:
+        """Logs sentences without an event."""
+        if self.writes and sentences:
+            logger.warning("\n".join(sentences))
 
     def event(self, kind: str, **facts: Any) -> None:
         """Writes an event that a person may look for later: a corrupt sample, a checkpoint, a skipped step."""

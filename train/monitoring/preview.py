@@ -108,7 +108,7 @@ def write(
             if show is not None:
                 show(clip, str(path))
     if world.is_first:
-        files.write_whole(folder / "index.html", _page(folder, [example.prompt for example in of]).encode())
+        write_page(folder, of)
     return made
 
 
@@ -132,8 +132,8 @@ def exported(trained: Mapping[str, nn.Module], averages: Mapping[str, Tensor]) -
         swap()
 
 
-def _page(folder: AnyPath, prompts: Sequence[str]) -> str:
-    """All clips so far: a row for each step, the newest first, and a column for each prompt."""
+def write_page(folder: AnyPath, of: Sequence[Example], notes: Sequence[str] = ()) -> None:
+    """Writes the page of all clips so far, below the notes: a row for each step, and a column for each prompt."""
     rows = dict[str, list[str]]()
     for path in sorted(folder.glob("*.mp4"), key=str, reverse=True):
         if match := re.match(r"(\d+)", path.name):
@@ -141,13 +141,15 @@ def _page(folder: AnyPath, prompts: Sequence[str]) -> str:
             page = f"{path.name.removesuffix('.mp4')}/index.html"
             linked = f"<a href='{page}'>in 3-D</a>" if (folder / page).exists() else ""
             rows.setdefault(match[1], []).insert(0, f"<td>{video}<br>{linked}</td>")
-    head = "".join(f"<th>{html.escape(prompt)}</th>" for prompt in prompts)
+    head = "".join(f"<th>{html.escape(example.prompt)}</th>" for example in of)
     body = "".join(f"<tr><th>{int(step)}</th>{''.join(cells)}</tr>" for step, cells in rows.items())
     style = "body { font-family: sans-serif } th { text-align: left; font-weight: normal } video { max-width: 40vw }"
-    return (
+    paragraphs = "".join(f"<p>{html.escape(note)}</p>" for note in notes)
+    page = (
         f"<!doctype html><meta charset='utf-8'><title>Clips of {html.escape(folder.parent.name)}</title><style>{style}</style>"
-        f"<table><tr><th>step</th>{head}</tr>{body}</table>"
+        f"{paragraphs}<table><tr><th>step</th>{head}</tr>{body}</table>"
     )
+    files.write_whole(folder / "index.html", page.encode())
 
 
 def abandon_after(folder: AnyPath, step: int) -> None:
