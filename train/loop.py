@@ -262,12 +262,22 @@ class _Trainer:
             self.log.event("stopped", step=self.step)
             message = f"stopped at step {self.step} of {last_step} and saved; run the same command again to resume"
             return Outcome(step=self.step, finished=False, message=message)
+        self._judge_outputs()
         shown = self._show_predictions()
         path = export.save(self.trained, self.ema, self.folder, self.record, self.world, self.target)
         self.log.event("finished", step=self.step, model=str(path))
         skipped = sum(span.skipped for span in self.record.spans)
         steps = f"{self.step} steps" + (f", of which {skipped} were skipped" if skipped else "")
         return Outcome(step=self.step, finished=True, message=f"trained {steps}; the model is {path}{shown}")
+
+    def _judge_outputs(self) -> None:
+        """Says how the decoder compares with trivial predictions: in the terminal, the record and the page of clips."""
+        with preview.exported(self.trained, self.ema):
+            self.record.outputs = self.validation.describe_outputs(self.stream)
+        self.log.say(self.record.outputs)
+        with self.world.together():
+            if self.world.is_first and self.examples:
+                preview.write_page(self.folder / "samples", self.examples, self.record.outputs)
 
     def _show_predictions(self) -> str:
         """Draws what a run that trains only the decoder has learned. Returns a clause that names the image, if there is one."""

@@ -1,5 +1,6 @@
 """The recipe `decoder` learns on a CPU, and shows what it has learned."""
 
+import re
 from pathlib import Path
 from unittest.mock import patch
 
@@ -7,9 +8,11 @@ import cv2
 import pytest
 from pyarrow import parquet
 
+from tests.support.command import worldreel
 from worldreel.pipelines import recipes
 from worldreel.pipelines.train import rooms
 from worldreel.train import loop
+from worldreel.train.checkpoint import record
 from worldreel.train.config import Size
 from worldreel.train.monitoring import log, sheet
 
@@ -27,10 +30,12 @@ def out(tmp_path_factory: pytest.TempPathFactory) -> str:
 
 
 @pytest.mark.slow
-def test_the_loss_falls_to_less_than_half(out: str, tmp_path: Path) -> None:
+def test_the_loss_falls_to_less_than_half_and_motion_is_learned(out: str, tmp_path: Path) -> None:
     loop.train(recipes.train_recipe("decoder", [*SMALL, "phases.0.steps=80"]), out, str(tmp_path))
     first, *_, last = log.read(tmp_path / "metrics.jsonl")
     assert last["loss.total"] < first["loss.total"] / 2
+    errors = record.of_model(tmp_path / "model").outputs[0]
+    assert float(re.search(r"scene flow ([\d.]+)", errors)[1]) < 0.3, errors
 
 
 @pytest.mark.parametrize(("splits", "origin"), [("train", "held out"), ("train,validation", "from the training data")])
@@ -42,3 +47,14 @@ def test_the_image_says_which_clips_were_held_out(out: str, splits: str, origin:
     assert sorted(titles) == ["clip room-0, from the training data", f"clip room-1, {origin}"]
     assert str(tmp_path / "predictions.png") in outcome.message
     assert cv2.imread(str(tmp_path / "predictions.png")).std() > 20
+
+
+@pytest.mark.slow
+def test_a_training_that_learned_no_motion_says_so(out: str, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    logging = ["logging.validate_every=1", "logging.num_validation=1", "logging.sample_every=1"]
+    options = [*SMALL, *logging, "phases.0.steps=1", "phases.0.learning_rate=1.0e-6", "model.sampling_steps=1"]
+    loop.train(recipes.train_recipe("decoder", options), out, str(tmp_path))
+    for said in caplog.text, worldreel("status", tmp_path), (tmp_path / "samples" / "index.html").read_text():
+        assert re.search(r"no better than a trivial prediction on held-out clips: .*scene flow \(no motion\)", said)
+    (line,) = log.read(tmp_path / "metrics.jsonl")
+    assert line["validation.error.scene_flow"] == pytest.approx(line["validation.trivial.scene_flow"], rel=0.05)
