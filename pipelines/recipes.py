@@ -274,24 +274,27 @@ TRAIN = {
     "rooms-arms": ROOMS_ARMS,
 }
 TRAIN |= {old: TRAIN[new] for old, new in upgrade.TRAIN_RECIPES.items()}
+FINETUNE = "finetune"
+"""The name of the training recipe that is derived from its base."""
 
 
 def train_recipe(name_or_file: str, overrides: Sequence[str]) -> TrainRecipe:
     """A built-in recipe or a YAML file, with `--set` overrides."""
-    recipe = load(TrainRecipe, _base(name_or_file, TRAIN), overrides, advise=True)
+    recipe = load(TrainRecipe, _train_base(name_or_file, overrides), overrides, advise=True)
     path_options.check(recipe)
     return recipe
 
 
 def recipe_of_run(run: str, name_or_file: str, overrides: Sequence[str]) -> TrainRecipe:
     """The recipe for training in the folder `run`. If it was begun, it keeps its options; `--set` or a YAML file changes them."""
-    base = _base(name_or_file, TRAIN)
     saved = paths.of(run) / "recipe.yaml"
     is_begun = saved.exists() and output.kind_of(run) is kinds.TRAINING
-    if isinstance(base, TrainRecipe) and is_begun:
+    if is_begun and name_or_file in (*TRAIN, FINETUNE):
         base = saved
         if os.environ.get("RANK", "0") == "0":
             log.info(f"{run} resumes with the options that it began with ({saved}), and those of --set")
+    else:
+        base = _train_base(name_or_file, overrides)
     recipe = load(TrainRecipe, base, overrides)
     before = None
     if is_begun:
@@ -313,9 +316,17 @@ def dump_recipe(command: str, name_or_file: str | None, overrides: Sequence[str]
     return f"# Save this as my.yaml, change it, and use it: worldreel {command} {arguments} --recipe my.yaml\n\n{text}"
 
 
-def _base(name_or_file: str, built_in: dict[str, R]) -> R | paths.AnyPath:
+def _train_base(name_or_file: str, overrides: Sequence[str]) -> TrainRecipe | paths.AnyPath:
+    if name_or_file != FINETUNE:
+        return _base(name_or_file, TRAIN, FINETUNE)
+    from ..train import finetuning  # imported late: it loads torch
+
+    return finetuning.derive_recipe(overrides)
+
+
+def _base(name_or_file: str, built_in: dict[str, R], *derived: str) -> R | paths.AnyPath:
     if name_or_file in built_in:
         return built_in[name_or_file]
     if name_or_file.endswith((".yaml", ".yml")):
         return paths.of(name_or_file)
-    raise InputError(f"recipe {name_or_file!r}: expected one of {', '.join(built_in)}, or a .yaml file")
+    raise InputError(f"recipe {name_or_file!r}: expected one of {', '.join((*built_in, *derived))}, or a .yaml file")

@@ -152,7 +152,7 @@ class Request:
         goes_back = self._goes_back()
         path = self._find_checkpoint(goes_back, world)
         if path is None:
-            new = Record(recipe=self._inherited, selection=self.selection, pins=pins.read(self.run))
+            new = Record(recipe=self._inherit(), selection=self.selection, pins=pins.read(self.run))
             return Start(checkpoint=None, record=new, goes_back=goes_back)
         done = record.of_checkpoint(path)
         self._check(done)
@@ -225,11 +225,14 @@ class Request:
         return "--set", f"seed={self.recipe.seed}"
 
     @cached_property
-    def _inherited(self) -> TrainRecipe:
-        return origin.inherit(self.recipe, pins.locate(self.recipe, self.run, pins.read(self.run)).model.base)
+    def _base(self) -> str:
+        return pins.locate(self.recipe, self.run, pins.read(self.run)).model.base
+
+    def _inherit(self, begun: ModelConfig | None = None) -> TrainRecipe:
+        return origin.inherit(self.recipe, self._base, self.command.options, begun)
 
     def _recipe_for(self, done: Record) -> TrainRecipe:
-        return self.recipe if self.recipe.model == done.recipe.model else self._inherited
+        return self.recipe if self.recipe.model == done.recipe.model else self._inherit(done.recipe.model)
 
     def _changes_data(self, done: Record) -> bool:
         return any(_declared(option) is Change.DATA for option in self._changes(done))

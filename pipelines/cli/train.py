@@ -19,7 +19,7 @@ def train(
     recipe: Annotated[
         str,
         typer.Option(
-            help="tiny, decoder, small, medium, paper, shipped (that of the model that ships), or a .yaml file."
+            help="tiny, decoder, small, medium, paper, finetune, shipped (the shipped model's own), or a .yaml file."
         ),
     ] = "tiny",
     set_: SetTrain = [],  # noqa: B006

@@ -9,6 +9,7 @@ import json
 import shutil
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wait
+from dataclasses import replace
 from functools import partial
 from multiprocessing import get_context
 from pathlib import Path
@@ -163,6 +164,7 @@ def _train_and_measure(
     if not outcome.finished:
         raise SystemExit(STOPPED_STATUS)
     models = parts.load(folder / "model")
+    models = replace(models, config=models.config.changed(warp=False, upscale=1))  # a trained base passes them on
     has_decoder = arms.has_decoder(recipe)
     for module in models.modules:
         module.to(device.default())
