@@ -22,7 +22,18 @@ from .truth import GroundTruth
 log = logging.getLogger(__name__)
 
 
-_PLAIN_ARRAYS = ("frames", "world_from_cam", "K", "depth", "dynamic", "track", "track_px", "static")
+_PLAIN_ARRAYS = (
+    "frames",
+    "world_from_cam",
+    "K",
+    "depth",
+    "dynamic",
+    "track",
+    "track_px",
+    "tracks",
+    "tracks_px",
+    "static",
+)
 
 
 def read_plain(folder: Path) -> GroundTruth:
@@ -43,8 +54,10 @@ def read_plain(folder: Path) -> GroundTruth:
         if unread := [name for name in stored if name.removesuffix("_frames") not in _PLAIN_ARRAYS]:
             known = ", ".join(_PLAIN_ARRAYS)
             log.warning(f"{path}: these arrays are not read: {', '.join(unread)}; expected {known}")
-        if ("track" in stored) != ("track_px" in stored):
-            raise InputError(f"{path}: holds only one of track and track_px, expected both or neither")
+        for name in ("track", "tracks"):
+            if (name in stored) != (f"{name}_px" in stored):
+                raise InputError(f"{path}: holds only one of {name} and {name}_px, expected both or neither")
+        points = stored["tracks"].shape[1:2] if "tracks" in stored else ()
         frames = range(probed.num_frames)
         return GroundTruth(
             frames=frames,
@@ -55,6 +68,8 @@ def read_plain(folder: Path) -> GroundTruth:
             dynamic=by_frame("dynamic"),
             track=by_frame("track", (3,)),
             track_px={number: uv + camera.CENTER for number, uv in by_frame("track_px", (2,)).items()},
+            tracks=by_frame("tracks", (*points, 3)),
+            tracks_px={number: uv + camera.CENTER for number, uv in by_frame("tracks_px", (*points, 2)).items()},
             static=bool(stored.get("static", False)),
         )
 

@@ -63,6 +63,10 @@ class GroundTruth:
     """The position of one moving point in the camera's frame. Without poses, the camera is taken to be fixed."""
     track_px: PerFrame = field(default_factory=dict)
     """The pixel coordinates at which the point of `track` is seen."""
+    tracks: PerFrame = field(default_factory=dict)
+    """The positions of several moving points in the world frame; NaN where they are unknown."""
+    tracks_px: PerFrame = field(default_factory=dict)
+    """The pixel coordinates of the points of `tracks`; NaN where they are hidden."""
     static: bool = False
     """Whether it is known that nothing in the scene moves."""
 
@@ -122,6 +126,8 @@ class GroundTruth:
             scene_flow_valid=select("scene_flow_valid", take_nearest),
             track=select("track", np.asarray),
             track_px=select("track_px", lambda uv: mapping.from_source(uv * zoom, size)),
+            tracks=select("tracks", lambda points: points @ rotation.T + first_from_world[:3, 3]),
+            tracks_px=select("tracks_px", lambda uv: mapping.from_source(uv * zoom, size)),
             static=self.static,
         )
 
