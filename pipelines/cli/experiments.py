@@ -14,7 +14,7 @@ def ablate(
     folder: Annotated[str, LOCAL, typer.Argument(help="The folder to write the runs, the table and the plot to.")],
     recipe: Annotated[str, typer.Option(help="tiny, small, medium, paper, or a .yaml file.")] = "small",
     arms: Annotated[str, typer.Option(help="Names of the variants to train, separated by commas.")] = (
-        "base_finetuned,without_geometry_latent,without_joint,frozen_backbone,full"
+        "base_finetuned,without_geometry_latent,without_joint,without_joint_equal_steps,frozen_backbone,full"
     ),
     seeds: Annotated[str, typer.Option(help="Seeds, separated by commas; each trains every variant.")] = "0",
     clips: Annotated[int, typer.Option(min=1, help="Measure on this many clips of the test split.")] = 16,

@@ -4,14 +4,19 @@ strictness: [null, 1, 1.5]
 seeds: [0, 1, 2]
 held_out_sequences:
   - 7scenes_kitchen_*
-  - caliscope_board_desk
+  - caliscope_board_*
   - davis_bmx-trees
   - davis_car-shadow
   - davis_goat
   - davis_tennis
   - kitti_cyclist_van_*
+  - kitti_far_oncoming
   - kitti_odo_1
+  - kitti_queue
+  - kitti_raw_traffic  # the footage of kitti_queue
   - ntu_sign_000
+  - pets_walkers_*
+  - pose2sim_*
   - re10k_living
   - sbi_board
   - xiph_ice
@@ -26,7 +31,11 @@ train:
     decoder: tiny
     text: {kind: t5, length: 16, width: 160, dtype: float32}
   phases:
-    - {stage: {kind: decoder}, steps: 800, learning_rate: 0.004, cooldown: 0.5, optimizer: muon}
+    - stage: {kind: decoder, decoding: {mask: {weight: 10}, scene_flow: {weight: 15}}}
+      steps: 800
+      learning_rate: 0.004
+      cooldown: 0.5
+      optimizer: muon
   adam: {warmup_steps: 20}
   reading: {workers: 0, memory_gb: 4}
   parallel: {micro_batch: 2, activation_checkpointing: none}

@@ -149,6 +149,8 @@ class Arm(Config):
 
     geometry_latent: bool = True
     stages: tuple[Stage, ...] = (Generator(), Decoder(), Joint())
+    split_joint: bool = False
+    """Train the transformer and the decoder apart, each for the steps of the joint stage."""
 
 
 ARMS = {
@@ -156,6 +158,7 @@ ARMS = {
     "base_finetuned": Arm(geometry_latent=False, stages=(Generator(),)),
     "without_geometry_latent": Arm(geometry_latent=False),
     "without_joint": Arm(stages=(Generator(), Decoder())),
+    "without_joint_equal_steps": Arm(split_joint=True),
     "frozen_backbone": Arm(stages=(Generator(), Decoder(), Joint(freeze_backbone=True))),
     "self_supervised": Arm(stages=(Generator(), SelfSupervised())),
     **{
@@ -163,4 +166,4 @@ ARMS = {
         for weight in (0.0, 0.05, 0.5, 5.0)
     },
 }
-"""The paper's arms, a sweep of the weight of its regularizers, and training without labels."""
+"""The paper's arms, a control, a sweep of the weight of its regularizers, and training without labels."""

@@ -12,7 +12,7 @@ from ....shared.clip import KEY_STRIDE, AnnotatedClip, Flow
 from ....shared.errors import InputError
 from ....shared.geometry import metrics, warp
 from ....shared.labels import visualize
-from ....train.config import ARMS, Generator, Phase, Stage, TrainRecipe
+from ....train.config import ARMS, Decoder, Generator, Joint, Phase, Stage, TrainRecipe
 from ....train.data.noise import Noise
 from ....train.data.sample import Batch, Predicted, unit
 from ....train.encoding import latents
@@ -39,6 +39,8 @@ def recipe_of(base: TrainRecipe, name: str, seed: int) -> TrainRecipe:
         raise InputError(f"arm {name!r}: expected one of {', '.join(ARMS)}")
     arm = ARMS[name]
     phases = tuple(phase for stage in arm.stages for phase in _phases(base, stage, name))
+    if arm.split_joint:
+        phases = tuple(part for phase in phases for part in _split_joint(phase))
     renders = base.model.renderer and any(stage.kind != "generator" for stage in arm.stages)  # it needs a trained DPT
     phases += tuple(phase for phase in base.phases if renders and phase.stage.kind == "renderer")
     model = base.model.changed(geometry_latent=arm.geometry_latent, renderer=renders, warp=False, upscale=1, seed=seed)
@@ -190,6 +192,14 @@ def _predict(models: Models, latent: Tensor) -> Predicted:
     predicted = models.dpt(latent).cpu()
     is_kept = (predicted.dynamic_logit > 0) | (not models.config.gate_scene_flow)
     return replace(predicted, scene_flow=predicted.scene_flow * is_kept[..., None])
+
+
+def _split_joint(phase: Phase) -> list[Phase]:
+    """In place of a joint phase, one for each of its networks, with the same steps, learning rate and options."""
+    if not isinstance(phase.stage, Joint):
+        return [phase]
+    generator = Generator(**phase.stage.model_dump(include=Generator.model_fields.keys() - {"kind"}))
+    return [phase.changed(stage=generator), phase.changed(stage=Decoder(decoding=phase.stage.decoding))]
 
 
 def _phases(base: TrainRecipe, stage: Stage, name: str) -> list[Phase]:

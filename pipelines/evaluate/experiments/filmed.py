@@ -3,6 +3,7 @@
 from collections import defaultdict
 from collections.abc import Sequence
 from pathlib import Path
+from typing import NamedTuple
 
 from ....shared.errors import InputError
 from ....shared.files import paths
@@ -13,9 +14,19 @@ from ....train.data.targets import from_clip
 from ..ground_truth import filmed, layouts
 from ..model.decoder import Predict, measure_prediction
 from .seeds import Measures
+from .tracks import TrueSteps
 
+TRACK_ERROR = "scene flow of tracks"
+"""The error of scene flow at tracked points, relative to their motion. Predicting none gives 1."""
+_SCORED = "true depth, poses, masks or tracks"
 _WITHOUT_UNIT = ("depth log-RMSE scaled", "d1.25 scaled", "camera angle", "mask IoU")
 """The measures that need no unit of length. Sparse ground truth would give a sample another unit than its labels do."""
+
+
+class _Window(NamedTuple):
+    labels: Batch
+    true: Batch
+    steps: TrueSteps | None
 
 
 class FilmedWindows:
@@ -29,27 +40,40 @@ class FilmedWindows:
         self.notes = [note for note in omitted if note.startswith("Not annotated")]
         """A sentence for each clip or sequence that is held out, but cannot be scored."""
         self.sources = {row["source"] for _, row in rows}
-        self.by_clip = defaultdict[str, list[tuple[Batch, Batch]]](list)
+        self.by_clip = defaultdict[str, list[_Window]](list)
         with_truth = [(name, row) for name, row in rows if sequences[name].ground_truth]
         for name, clip, truth in filmed.read_clips(Path(out), with_truth, sequences):
             assert truth is not None
             true = truth.label(clip)
-            if len(clip.rgb) < size.frames or not (true.depth or true.cameras or true.motion):
-                self.notes.append(f"Not scored: {name} has no {size.frames} frames with true depth, poses or masks")
-                continue
+            of_clip = truth.for_clip(clip)
             for start in range(0, len(clip.rgb) - size.frames + 1, size.frames - 1):
                 labels, target = (collate([from_clip(one, **size.model_dump(), start=start)]) for one in (clip, true))
-                self.by_clip[clip.id].append((labels, target))
+                steps = TrueSteps.of_window(of_clip, start, size)
+                if true.depth or true.cameras or true.motion or steps:
+                    self.by_clip[clip.id].append(_Window(labels, target, steps))
+            if clip.id not in self.by_clip:
+                self.notes.append(f"Not scored: {name} has no {size.frames} frames with {_SCORED}")
         if not self.by_clip:
             raise InputError(
-                f"{folder}: no held-out sequence has {size.frames} annotated frames with true depth, poses or masks; "
+                f"{folder}: no held-out sequence has {size.frames} annotated frames with {_SCORED}; "
                 "name others in held_out_sequences"
             )
 
     def measure(self, predict: Predict) -> Measures:
         """The mean errors over the clips, each of which counts alike."""
-        of_clips = [
-            metrics.average([measure_prediction(predict(labels), true) for labels, true in windows])
-            for windows in self.by_clip.values()
-        ]
-        return {name: error for name, error in metrics.average(of_clips).items() if name in _WITHOUT_UNIT}
+        return metrics.average([_measure_clip(windows, predict) for windows in self.by_clip.values()])
+
+
+def _measure_clip(windows: Sequence[_Window], predict: Predict) -> Measures:
+    of_windows = []
+    of_tracks = []
+    for window in windows:
+        predicted = predict(window.labels)
+        of_windows.append(measure_prediction(predicted, window.true))
+        if window.steps is not None:
+            of_tracks.append(window.steps.sum_errors(predicted))
+    measures = {name: error for name, error in metrics.average(of_windows).items() if name in _WITHOUT_UNIT}
+    if of_tracks:
+        errors, lengths = zip(*of_tracks)
+        measures[TRACK_ERROR] = sum(errors) / sum(lengths)
+    return measures

@@ -36,7 +36,7 @@ from ...train import rooms
 from ...train.run import train
 from .. import tables
 from ..model import decoder
-from .filmed import FilmedWindows
+from .filmed import TRACK_ERROR, FilmedWindows
 from .seeds import Measures, format_mean, plot
 from .sweep_points import NO_CHECKS, Point, SweepRecipe, curate_recipe, points
 
@@ -48,6 +48,7 @@ MEASURES = {
     "mask IoU": "↑",
     "scene flow moving": "↓",
     "scene flow static": "↓",
+    TRACK_ERROR: "↓",
 }
 """The errors of the decoder that are reported, with the direction in which each is better."""
 TRIVIAL = "trivial prediction"

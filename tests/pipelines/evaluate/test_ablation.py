@@ -169,3 +169,11 @@ def test_without_held_out_clips_there_is_nothing_to_measure(tmp_path):
     root = corpus.write(tmp_path, height=32, width=48)
     with pytest.raises(InputError, match="the test split has no clip to evaluate"):
         _ablate(str(root), tmp_path / "to")
+
+
+def test_the_control_trains_each_network_as_long_as_the_full_arm():
+    full, control = (arms.recipe_of(ROOMS_ARMS, arm, 0) for arm in ("full", "without_joint_equal_steps"))
+    for kind in ("generator", "decoder"):
+        apart = [(phase.steps, phase.learning_rate) for phase in control.phases if phase.stage.kind == kind]
+        assert apart == [(one.steps, one.learning_rate) for one in full.phases if one.stage.kind in (kind, "joint")]
+    assert control.phases[2].stage.image_dropout == full.phases[2].stage.image_dropout

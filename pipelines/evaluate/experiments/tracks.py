@@ -1,0 +1,53 @@
+"""Scores a decoder's scene flow against the true tracks of moving points."""
+
+from dataclasses import dataclass
+
+import numpy as np
+from jaxtyping import Float64, Int64
+
+from ....shared import camera
+from ....shared.clip import KEY_STRIDE
+from ....shared.geometry.resize import Resize
+from ....train.config import Size
+from ....train.data.sample import Predicted
+from ..ground_truth.truth import GroundTruth
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class TrueSteps:
+    """The motion of the tracked points that a window shows, from each latent frame to the next."""
+
+    pixels: Int64[np.ndarray, "N 3"]
+    """The latent frame, row and column at which each step begins."""
+    z: Float64[np.ndarray, " N"]
+    steps: Float64[np.ndarray, "N 3"]
+    """In the coordinates of the window's first camera."""
+
+    @classmethod
+    def of_window(cls, truth: GroundTruth, start: int, size: Size) -> "TrueSteps | None":
+        """None if the window shows no tracked motion. `truth` is a clip's; without poses, its camera is fixed."""
+        assert truth.size is not None
+        poses = truth.world_from_cam or dict.fromkeys(truth.frames, np.eye(4))
+        points = truth.tracks or {t: camera.transform(poses[t], p[None]) for t, p in truth.track.items() if t in poses}
+        coordinates = truth.tracks_px or {t: uv[None] for t, uv in truth.track_px.items()}
+        crop = Resize.covering(truth.size, (size.height, size.width))
+        found = []
+        for key, t in enumerate(range(start, start + size.frames - 1, KEY_STRIDE)):
+            if not (poses.keys() >= {start, t} and points.keys() >= {t, t + KEY_STRIDE} and t in coordinates):
+                continue
+            steps = (points[t + KEY_STRIDE] - points[t]) @ poses[start][:3, :3]
+            depths = camera.transform(camera.invert(poses[t]), points[t])[:, 2]
+            for (u, v), z, step in zip(crop.pixels(coordinates[t]), depths, steps):
+                if 0 <= u < size.width and 0 <= v < size.height and np.isfinite(step).all() and step.any():
+                    found.append(((key, int(v), int(u)), z, step))
+        if not found:
+            return None
+        pixels, z, steps = map(np.array, zip(*found))
+        return cls(pixels=pixels, z=z, steps=steps)
+
+    def sum_errors(self, predicted: Predicted) -> tuple[float, float]:
+        """The summed end-point errors of a batch of one, and those of no motion. Its depth gives the scale."""
+        index = (0, *self.pixels.T)
+        scale = np.median(self.z / predicted.depth.numpy()[index])
+        errors = scale * predicted.scene_flow.numpy()[index] - self.steps
+        return float(np.linalg.norm(errors, axis=-1).sum()), float(np.linalg.norm(self.steps, axis=-1).sum())

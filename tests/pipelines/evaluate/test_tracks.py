@@ -1,0 +1,37 @@
+"""A decoder's scene flow is scored against true tracks, in any world frame and in every window."""
+
+from dataclasses import replace
+
+import numpy as np
+import pytest
+
+from tests.support import scene
+from tests.support.training import examples
+from worldreel.annotate.datasets.synthetic import raycast
+from worldreel.pipelines.evaluate.experiments.filmed import TRACK_ERROR, FilmedWindows
+from worldreel.shared import shards
+from worldreel.shared.shards import codecs
+from worldreel.train.config import Size
+
+
+@pytest.mark.parametrize("layout", ["track", "tracks"])
+def test_true_scene_flow_has_no_error_and_no_motion_has_one(layout, tmp_path):
+    clip = scene.tiny("orbit", frames=17).with_(source="box")
+    shards.write_shard(tmp_path / "out", "a", [(clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip))])
+    world = scene.build("orbit", frames=17, height=48, width=64, focal=60.0, seed=0)
+    row, column = np.argwhere(clip.motion.dynamic[8]).mean(0)
+    on_box = raycast.cast(world, 8, np.array([[column], [row]])).local[:, 0]
+    p_world = world.bodies[-1].stage_from_body @ (*on_box, 1)
+    p_cam = np.linalg.solve(world.stage_from_cam, p_world[..., None])[:, :3, 0]
+    uv = 60 * p_cam[:, :2] / p_cam[:, 2:] + (31.5, 23.5)
+    arrays = {"track": p_cam, "track_px": uv}
+    if layout == "tracks":  # the second point is hidden
+        arrays = {"tracks": np.stack((p_world, -p_world), 1)[..., :3], "tracks_px": np.stack((uv, uv * np.nan), 1)}
+    folder = tmp_path / "filmed" / "box"
+    folder.mkdir(parents=True)
+    (folder / "video.mp4").write_bytes(codecs.encode_rgb(clip.rgb, clip.fps))
+    np.savez(folder / "truth.npz", frames=np.arange(17), world_from_cam=world.stage_from_cam, **arrays)
+    windows = FilmedWindows(str(tmp_path / "out"), str(folder.parent), [], Size(frames=9, height=32, width=48))
+    assert windows.measure(examples.truth)[TRACK_ERROR] < 0.04
+    still = windows.measure(lambda batch: replace(examples.truth(batch), scene_flow=0 * batch.scene_flow))
+    assert still[TRACK_ERROR] == pytest.approx(1)
