@@ -67,7 +67,7 @@ head_setup_commands: []
 
 head_start_ray_commands:
   - ~/worldreel/.venv/bin/ray stop
-  - ulimit -n 65536; ~/worldreel/.venv/bin/ray start --head --port=6379 --autoscaling-config=~/ray_bootstrap_config.yaml
+  - ulimit -n 65536; ~/worldreel/.venv/bin/ray start --head --disable-usage-stats --port=6379 --autoscaling-config=~/ray_bootstrap_config.yaml
 
 worker_start_ray_commands:
   - ~/worldreel/.venv/bin/ray stop

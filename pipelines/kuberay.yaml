@@ -33,6 +33,7 @@ spec:
         containers:
           - name: ray-head
             image: &image registry.example.com/worldreel:latest
+            env: [{name: RAY_USAGE_STATS_ENABLED, value: "0"}]
             envFrom: &keys [{secretRef: {name: buckets}}]
             resources:
               requests: {cpu: 4, memory: 16Gi}

@@ -11,6 +11,7 @@
 #SBATCH --requeue
 
 set -euo pipefail
+export RAY_USAGE_STATS_ENABLED=0
 export RAY_AUTH_MODE=token  # otherwise any user of the cluster could run code in this job
 ray get-auth-token --generate >/dev/null  # in the home folder, where every machine finds it
 head=$(scontrol show hostnames "$SLURM_JOB_NODELIST" | head -n 1)

@@ -30,6 +30,7 @@ os.environ["RAY_worker_niceness"] = "0"  # noqa: SIM112
 # a developer's own cache must not decide which recipe a test takes, nor a test wait for the hub
 os.environ |= {"HF_HUB_OFFLINE": "1", "HF_HUB_CACHE": "/nowhere", "WORLDREEL_WEIGHTS": "/nowhere"}
 os.environ["HF_ENDPOINT"] = "http://127.0.0.1:9"  # nobody there: whatever a test does, the real hub is never asked
+os.environ["AWS_EC2_METADATA_DISABLED"] = "true"  # without a key, the clients of S3 would ask a metadata address
 os.environ["WORLDREEL_SKIP_PROOFS"] = "1"  # the networks of tests have random weights
 STARTUP = str(Path(__file__).parent / "support" / "processes" / "startup")
 os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, (os.environ.get("PYTHONPATH"), STARTUP)))
@@ -90,7 +91,7 @@ def pytest_runtest_call() -> None:
 @pytest.fixture(scope="session", autouse=True)
 def shown_notes() -> None:
     """Tests that call a command's function read its notes where the command line shows them."""
-    from worldreel.pipelines.cli import notes
+    from worldreel.shared.process import notes
 
     notes.show()
 

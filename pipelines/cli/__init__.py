@@ -7,8 +7,7 @@ from contextlib import suppress
 from importlib import import_module
 
 from ...shared.errors import StorageError, is_refusal
-from ...shared.process import signals, terminal
-from . import notes
+from ...shared.process import notes, signals, terminal
 from .common import UsageError
 from .common import app as app
 

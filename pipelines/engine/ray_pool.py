@@ -3,6 +3,7 @@
 import atexit
 import contextlib
 import functools
+import hashlib
 import importlib.util
 import logging
 import os
@@ -10,7 +11,7 @@ import shutil
 import socket
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -27,6 +28,7 @@ log = logging.getLogger(__name__)
 
 
 _CLIENT = "ray://"
+_CODE_HASH = "WORLDREEL_CODE_HASH"
 _HEAD_FAILED = "Initialization failure from server"
 """Ray's message when a busy head fails to start the process for a remote client."""
 _PATIENCE_S = 600.0
@@ -196,6 +198,10 @@ class _Group:
         self._pool = LocalPool(workers)
 
     def start(self, number: int) -> Outcome:
+        try:
+            check_code()
+        except InputError as error:
+            return Failure(kind="refused", message=str(error), starting=True)
         return self._pool.start(number).result()
 
     def run(self, number: int, task: Task) -> Outcome:
@@ -209,8 +215,11 @@ def forget_missing_folders() -> None:
             del os.environ[name]
 
 
-def connect(address: str | None) -> tuple[Any, bool]:
-    """Connects to the cluster at `address`, or starts Ray on this machine. Also returns whether the caller must shut it down."""
+def connect(address: str | None, *, shows_output: bool = False) -> tuple[Any, bool]:
+    """Connects to the cluster at `address`, or starts Ray here. Also returns whether the caller must shut it down.
+
+    With `shows_output`, this process prints what its actors print.
+    """
     os.environ.setdefault("RAY_USAGE_STATS_ENABLED", "0")
     os.environ.setdefault("RAY_ENABLE_AUTO_CONNECT", "0")  # otherwise Ray starts on this machine when a cluster is gone
     if address is None:  # then Ray listens to this machine only, on Linux too
@@ -221,9 +230,9 @@ def connect(address: str | None) -> tuple[Any, bool]:
 
     if ray.is_initialized():
         return ray, False
-    quiet = {"log_to_driver": False, "logging_level": logging.ERROR}
+    quiet = {"log_to_driver": shows_output, "logging_level": logging.ERROR}
     if address is None:
-        with contextlib.chdir(_ROOT):
+        with contextlib.chdir(_ROOT), _in_home(_home_of_head()):
             ray.init(
                 address="local",
                 include_dashboard=False,
@@ -235,7 +244,8 @@ def connect(address: str | None) -> tuple[Any, bool]:
     _check_address(address)
     for attempts_left in (2, 1, 0):
         try:
-            with contextlib.chdir(_ROOT):
+            # workers import from this folder first, so a checkout at its path would hide the code that is sent
+            with tempfile.TemporaryDirectory() as empty, contextlib.chdir(empty):
                 ray.init(address=address, runtime_env=runtime_env(), **quiet)
             break
         except (ConnectionError, RuntimeError, ValueError) as error:
@@ -244,11 +254,53 @@ def connect(address: str | None) -> tuple[Any, bool]:
     return ray, True
 
 
+@functools.cache
+def _home_of_head() -> str:
+    """A home folder with links to all that the user's holds, and an empty configuration of a cluster.
+
+    Without that file, a head asks the metadata addresses of three clouds, even if usage reports are off.
+    """
+    home = Path(tempfile.mkdtemp())
+    atexit.register(shutil.rmtree, home, ignore_errors=True)
+    (home / "ray_bootstrap_config.yaml").write_text("{}\n")
+    for path in Path.home().glob("*"):
+        with contextlib.suppress(FileExistsError):
+            (home / path.name).symlink_to(path)
+    return str(home)
+
+
+@contextlib.contextmanager
+def _in_home(folder: str) -> Iterator[None]:
+    before = str(Path.home())
+    os.environ["HOME"] = folder
+    try:
+        yield
+    finally:
+        os.environ["HOME"] = before
+
+
+def check_code() -> None:
+    """On a machine of a cluster: raises InputError if it has imported other code than the command has sent."""
+    sent = os.environ.get(_CODE_HASH)
+    if sent and sent != _hash_code(_ROOT):
+        raise InputError(
+            f"{_ROOT} on {socket.gethostname()}: differs from the code of this command, and is imported in its "
+            "place; update or remove it"
+        )
+
+
+@functools.cache
+def _hash_code(root: Path) -> str:
+    paths = sorted(path for name in worldreel_old_imports.PACKAGES for path in (root / name).rglob("*.py"))
+    return hashlib.sha256(b"".join(path.read_bytes() for path in paths)).hexdigest()
+
+
 def runtime_env() -> dict[str, Any]:
     """Ships our source to the machines of a cluster, which have the dependencies already, and the scheduler's keys."""
+    variables = {name: os.environ[name] for name in _SENT_VARIABLES if os.environ.get(name)}
     return {
         "py_modules": [_package_folder(), worldreel_old_imports.__file__],
-        "env_vars": {name: os.environ[name] for name in _SENT_VARIABLES if os.environ.get(name)},
+        "env_vars": variables | {_CODE_HASH: _hash_code(Path(_package_folder()))},
     }
 
 

@@ -19,7 +19,7 @@ from ...train.encoding import text_encoders
 from ...train.models import origin, parts, text_cache
 from ...train.preflight import dry_run
 from ...train.request import Command
-from ..engine.cluster import ranks as ray_ranks
+from ..engine.cluster.ranks import run_here, run_on_cluster
 from ..export import viewer
 from . import rooms
 
@@ -48,8 +48,10 @@ def train(
     output.check(run, kinds.TRAINING)  # before rooms are rendered into it
     outs = [rooms.prepare_data(one, paths.of(run), recipe.sizes[0]) for one in ([out] if isinstance(out, str) else out)]
     train_rank = partial(loop.train, recipe, outs, run, show=viewer.show, back_to=back_to, typed=typed)
-    is_here = address is None and ranks is None
-    outcome = train_rank() if is_here else ray_ranks.run(train_rank, address=address, ranks=ranks)
+    if address is not None:
+        outcome = run_on_cluster(train_rank, address, ranks)
+    else:
+        outcome = train_rank() if ranks is None else run_here(train_rank, ranks)
     print(outcome.message)
     if not outcome.finished:
         raise SystemExit(STOPPED_STATUS)

@@ -42,9 +42,9 @@ def asked_to_end(action: Callable[[], Any]) -> Iterator[None]:
 
 
 @contextmanager
-def children_survive_hangup() -> Iterator[None]:
-    """Processes that start in this block never get SIGHUP. If it arrives meanwhile, this process still handles it."""
-    before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGHUP})
+def hidden_from_children(number: signal.Signals) -> Iterator[None]:
+    """Processes that start in this block never get this signal. This process still handles it, after the block."""
+    before = signal.pthread_sigmask(signal.SIG_BLOCK, {number})
     try:
         yield
     finally:

@@ -1,24 +1,32 @@
-"""Trains on a Ray cluster with one actor for each rank. Ray only starts them: the trainer does its own resuming.
+"""Starts the ranks of a training: with torch's launcher on this machine, or as actors of a Ray cluster.
 
-This uses Ray Core, not Ray Train, which needs pandas, tensorboardX and more for nothing that is used here. Each actor gets the
-environment variables that torchrun would set.
+Each rank gets the environment variables that torchrun would set, and the trainer does its own resuming. Ray Train is
+not used, because it needs pandas, tensorboardX and more.
 """
 
 import contextlib
 import os
 import signal
 import socket
+import sys
 import threading
 from collections.abc import Callable
+from functools import partial
 from typing import Any, TypeVar
 
 import psutil
 
 from ....shared.errors import InputError, StorageError, is_refusal
-from ....shared.process import signals
+from ....shared.process import notes, signals, system
+from ....shared.process.terminal import number
 from .. import ray_pool
 
 Outcome = TypeVar("Outcome")
+
+_LOOPBACK = "127.0.0.1"
+_GRACE_S = 30.0
+"""How long the other ranks of this machine may take to end after one has failed."""
+_DIED = "a rank died ({}): run the same command again to resume"
 
 
 class _Rank:
@@ -40,17 +48,7 @@ class _Rank:
         with contextlib.suppress(OSError):  # another machine may not have it
             os.chdir(folder)
         ray_pool.forget_missing_folders()
-        os.environ.update(environment)
-        if interface := _interface(_own_address()):
-            os.environ.setdefault("GLOO_SOCKET_IFNAME", interface)
-        try:
-            return train(stop=self._stop)
-        except StorageError as error:
-            return error
-        except ValueError as error:
-            if not is_refusal(error):
-                raise
-            return InputError(str(error))
+        return _train_rank(partial(train, stop=self._stop), environment, _own_address())
 
     def stop(self) -> None:
         """Makes `train` write a checkpoint after the current step, and end."""
@@ -72,14 +70,91 @@ def _interface(address: str) -> str | None:
     return None
 
 
-def run(train: Callable[..., Outcome], *, address: str | None, ranks: int | None) -> Outcome:
-    """Calls `train(stop=event)` in every rank on the cluster at `address`. `ranks` None: one for each GPU, or one without GPUs.
+def _train_rank(
+    train: Callable[[], Outcome], environment: dict[str, str], address: str
+) -> Outcome | InputError | StorageError:
+    """Trains as the rank that the environment describes. The other ranks reach it at `address`."""
+    os.environ.update(environment)
+    if interface := _interface(address):
+        os.environ.setdefault("GLOO_SOCKET_IFNAME", interface)
+    if environment.get("RANK") == "0":
+        notes.show()
+        notes.LOGGER.propagate = False
+    try:
+        ray_pool.check_code()
+        return train()
+    except StorageError as error:
+        return error
+    except ValueError as error:
+        if not is_refusal(error):
+            raise
+        return InputError(str(error))
 
-    After SIGTERM, SIGHUP or Ctrl-C it writes a checkpoint and ends. Raises InputError if the cluster has no room, if the recipe or
-    data are refused, and if a rank died.
+
+def run_here(train: Callable[[], Outcome], ranks: int) -> Outcome:
+    """Calls `train` in this many processes of this machine. Signals and errors are treated as in `run_on_cluster`."""
+    from torch import cuda, distributed, multiprocessing
+
+    if 0 < (gpus := cuda.device_count()) < ranks:
+        raise InputError(f"--ranks {ranks}: this machine has {number(gpus, 'GPU')}, expected one for each rank")
+    listener = socket.create_server((_LOOPBACK, 0))  # torch itself would listen on every address
+    port = listener.getsockname()[1]
+    store = distributed.TCPStore(_LOOPBACK, port, is_master=True, master_listen_fd=listener.detach())
+    common = {"MASTER_ADDR": _LOOPBACK, "MASTER_PORT": str(store.port), "TORCHELASTIC_USE_AGENT_STORE": "True"}
+    common |= {"WORLD_SIZE": str(ranks), "LOCAL_WORLD_SIZE": str(ranks)}
+    outcomes = multiprocessing.get_context("spawn").SimpleQueue()
+    with signals.hidden_from_children(signal.SIGINT):
+        started = multiprocessing.start_processes(_local_rank, (train, common, outcomes), ranks, join=False)
+    try:
+        _join(started)
+    except multiprocessing.ProcessExitedException as error:
+        if outcomes.empty():
+            raise InputError(_DIED.format(error)) from None
+    outcome = outcomes.get()
+    if isinstance(outcome, InputError | StorageError):
+        raise outcome
+    return outcome
+
+
+def _local_rank(rank: int, train: Callable[[], Any], common: dict[str, str], outcomes: Any) -> None:
+    """The process of one rank. It reports a refusal, or the outcome of the first rank."""
+    import torch
+
+    system.die_with(os.getppid())
+    if "OMP_NUM_THREADS" not in os.environ:
+        torch.set_num_threads(1)
+    outcome = _train_rank(train, common | {"RANK": str(rank), "LOCAL_RANK": str(rank)}, _LOOPBACK)
+    is_refused = isinstance(outcome, InputError | StorageError)
+    if is_refused or rank == 0:
+        outcomes.put(outcome)
+    sys.stdout.flush()
+    os._exit(is_refused)  # native threads of libraries sometimes abort a regular exit
+
+
+def _join(started: Any) -> None:
+    """Waits for the processes of all ranks. A signal makes them save and end; Ctrl-C after that kills them."""
+
+    def stop() -> None:
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        for process in started.processes:
+            process.terminate()
+
+    try:
+        with signals.asked_to_end(stop), signals.handled(signal.SIGINT, stop):
+            while not started.join(grace_period=_GRACE_S):
+                pass
+    finally:
+        for process in started.processes:
+            process.kill()
+
+
+def run_on_cluster(train: Callable[..., Outcome], address: str, ranks: int | None) -> Outcome:
+    """Calls `train(stop=event)` in every rank on a cluster. `ranks` None: one for each GPU, or one without GPUs.
+
+    After SIGTERM, SIGHUP or Ctrl-C it writes a checkpoint and ends. Raises InputError if the cluster has no room, if
+    the recipe or data are refused, and if a rank died.
     """
-    with signals.children_survive_hangup():  # the ranks need Ray until they have saved
-        ray, must_shut_down = ray_pool.connect(address)
+    ray, must_shut_down = ray_pool.connect(address, shows_output=True)
     try:
         return _train_on(ray, train, ranks)
     finally:
@@ -110,7 +185,7 @@ def _train_on(ray: Any, train: Callable[..., Outcome], ranks: int | None) -> Out
         ]
         return _wait_for(ray, calls, actors)
     except ray.exceptions.RayActorError as error:
-        raise InputError(f"a rank died ({ray_pool.one_line(error)}): run the same command again to resume") from None
+        raise InputError(_DIED.format(ray_pool.one_line(error))) from None
     finally:
         ray.util.remove_placement_group(group)  # and its actors
 

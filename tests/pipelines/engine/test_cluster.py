@@ -48,7 +48,7 @@ def cluster() -> Iterator[tuple[str, str]]:
 
 
 @pytest.mark.slow
-def test_keys_and_folders_of_the_driver_reach_every_worker(
+def test_code_keys_and_folders_of_the_driver_reach_every_worker(
     cluster: tuple[str, str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sent = {
@@ -63,13 +63,15 @@ def test_keys_and_folders_of_the_driver_reach_every_worker(
 
     def look() -> dict[str, str]:
         ray_pool.forget_missing_folders()  # as every worker does
-        return dict(os.environ)
+        ray_pool.check_code()
+        return dict(os.environ, code=ray_pool.__file__)
 
     try:
         found: Any = ray.get(ray.remote(look).remote())
     finally:
         ray.shutdown()
     assert {name: found.get(name) for name in sent} == sent
+    assert "_ray_pkg_" in found["code"]  # not the checkout, which this machine has too
     assert not {"HF_HOME", "MY_SECRET"} & set(found)
 
 
@@ -144,3 +146,10 @@ def test_a_machine_that_does_not_share_the_disk_is_refused(tmp_path: Path) -> No
     missing = str(tmp_path / "out" / "recipe.yaml")
     with pytest.raises(InputError, match=r"out/recipe\.yaml: is not on .*; the machines of a cluster need a disk"):
         worker.TaskRunner(recipe={}, annotates=False, threads=1, shared=(missing,))
+
+
+def test_a_machine_with_other_code_starts_no_worker(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(os, "environ", os.environ | {"WORLDREEL_CODE_HASH": "another"})
+    outcome = ray_pool._Group([]).start(0)
+    assert isinstance(outcome, Failure)
+    assert "differs from the code of this command" in outcome.message

@@ -1,8 +1,9 @@
-"""What runs on Ray, against the same alone: training whose ranks are actors, and an audit."""
+"""Training on several ranks, here and on Ray, and an audit on Ray, against the same in one process."""
 
 import os
 import shutil
 import socket
+import sys
 import time
 from contextlib import ExitStack
 from dataclasses import replace
@@ -16,10 +17,11 @@ import pytest
 from tests.support.processes import forked
 from tests.support.training import corpus, runs
 from tests.support.wrong_labels import ERRORS, true_clip
+from worldreel.pipelines.engine import ray_pool
 from worldreel.pipelines.engine.cluster import ranks
 from worldreel.pipelines.evaluate.audit.run import audit
 from worldreel.pipelines.train import run as training
-from worldreel.shared import shards
+from worldreel.shared import files, shards
 from worldreel.shared.errors import InputError
 from worldreel.train import loop
 from worldreel.train.config import Adam, Generator, Logging, Parallel, Phase, Reading, Saving, Size, TrainRecipe
@@ -66,24 +68,28 @@ def with_steps(steps: int) -> TrainRecipe:
     return RECIPE.changed(phases=(RECIPE.phases[0].changed(steps=steps),))
 
 
-def drive(address: str, root: str, run: Path) -> None:
-    import ray
-
-    ray.init(address=address, _node_ip_address="127.0.0.1", log_to_driver=False)
+def drive(address: str | None, root: str, run: Path) -> None:
+    with open(run.with_suffix(".log"), "w") as log:
+        os.dup2(log.fileno(), 2)
+    ray = ray_pool.connect(address, shows_output=True)[0] if address else None
     try:
-        training.train(root, str(run), with_steps(10_000), ranks=2)
+        training.train(root, str(run), with_steps(10_000), address=address, ranks=2)
     finally:
-        assert _freed(ray)  # before the driver ends, which would free the actors anyway
+        # before the driver ends, which would free the actors anyway
+        assert _freed(ray) if address else "ray" not in sys.modules
 
 
-@pytest.fixture(scope="module")
-def stopped(root: str, cluster: Any, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A run of two actors, whose driver got SIGTERM after at least three steps."""
-    run = tmp_path_factory.mktemp("actors")
+@pytest.fixture(scope="module", params=["here", "cluster"])
+def stopped(root: str, request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A run of two ranks, whose command got SIGTERM after at least three steps."""
+    run = tmp_path_factory.mktemp("ranks")
     metrics = run / "metrics.jsonl"
-    with forked.started(drive, cluster.get_runtime_context().gcs_address, root, run) as driver:
+    address = None
+    if request.param == "cluster":
+        address = request.getfixturevalue("cluster").get_runtime_context().gcs_address
+    with forked.started(drive, address, root, run) as driver:
         while not metrics.exists() or metrics.read_text().count("\n") < 3:
-            assert driver.is_alive()
+            assert driver.is_alive(), run.with_suffix(".log").read_text()
             time.sleep(0.1)
         driver.terminate()
         driver.join()
@@ -92,7 +98,7 @@ def stopped(root: str, cluster: Any, tmp_path_factory: pytest.TempPathFactory) -
 
 
 @pytest.mark.slow
-def test_two_actors_train_what_one_process_trains(root: str, stopped: Path, tmp_path: Path) -> None:
+def test_two_ranks_train_what_one_process_trains(root: str, stopped: Path, tmp_path: Path) -> None:
     runs.train(RECIPE, root, tmp_path)
     assert [event["ranks"] for event in runs.events(stopped, "start")] == [2]
     assert dict(runs.losses(stopped)[:3]) == pytest.approx(dict(runs.losses(tmp_path)), rel=2e-5)
@@ -106,11 +112,27 @@ def test_a_signal_saves_the_last_step_on_every_rank(stopped: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_run_that_began_on_ray_resumes_without_it(root: str, stopped: Path, tmp_path: Path) -> None:
+def test_a_run_that_began_on_two_ranks_resumes_on_one(root: str, stopped: Path, tmp_path: Path) -> None:
     run = shutil.copytree(stopped, tmp_path / "run")
     (saved,) = runs.saved_steps(run)
     assert runs.train(with_steps(saved + 1), root, run).finished
     assert [step for step, _ in runs.losses(run)] == list(range(1, saved + 2))
+
+
+@pytest.mark.slow
+def test_notes_and_warnings_of_the_first_rank_are_shown_once(stopped: Path) -> None:
+    shown = stopped.with_suffix(".log").read_text()
+    assert (shown.count("Device: CPU"), shown.count("data: root")) == (1, 1), shown
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("train", "sentence"),
+    [(partial(files.size, "/not/there"), "^/not/there: no such file$"), (partial(os._exit, 3), "a rank died .*code 3")],
+)
+def test_a_local_rank_that_is_refused_or_dies_gives_one_sentence(train: Any, sentence: str) -> None:
+    with pytest.raises(InputError, match=sentence):
+        ranks.run_here(train, 1)
 
 
 def _freed(cluster: Any) -> bool:
@@ -141,7 +163,7 @@ def test_the_port_of_the_first_rank_is_free_on_every_address(monkeypatch: pytest
 @pytest.mark.slow
 def test_more_ranks_than_there_is_room_for_are_refused(cluster: Any, tmp_path: Path) -> None:
     with pytest.raises(InputError, match="the cluster has 2 CPUs and 0 GPUs, too few for 3 ranks"):
-        ranks.run(partial(loop.train, RECIPE, str(tmp_path), str(tmp_path / "run")), address=None, ranks=3)
+        ranks.run_on_cluster(partial(loop.train, RECIPE, str(tmp_path), str(tmp_path / "run")), "auto", 3)
 
 
 @pytest.mark.slow

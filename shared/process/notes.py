@@ -9,7 +9,7 @@ class _ToStandardError(logging.Handler):
 
     def emit(self, record: logging.LogRecord) -> None:
         try:
-            print(self.format(record), file=sys.stderr, flush=True)
+            print(self.format(record), file=sys.stderr, flush=True)  # noqa: T201
         except OSError:  # a lost terminal must not end the work
             self.handleError(record)
 
