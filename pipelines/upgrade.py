@@ -10,7 +10,7 @@ from typing import Any
 
 from ..shared import files, shards
 from ..shared.old_names import OldOptions
-from .engine import journal
+from .engine import journal, sums
 from .engine.progress import Progress
 
 ANNOTATE_OPTIONS: OldOptions = {
@@ -62,7 +62,7 @@ def count_progress(out: str) -> Progress | None:
     if not blocks:
         return None
     progress = Progress(shards_committed=len(finished_batches(files.sizes(files.join(out, "shards")))))
-    progress.add_rows(row for table in shards.iter_index(out) for row in table.to_pylist())
+    sums.add_batch(progress, (sums.of_rows(table.to_pylist()) for table in shards.iter_index(out)))
     progress.videos = len(blocks)
     progress.shards = len(set(blocks))
     progress.complete = progress.shards_committed == progress.shards

@@ -34,6 +34,7 @@ class OpenBatches:
         self._manifest = Manifest(
             stored.out, self.run, self._list_videos, videos_per_shard=size, limit=limit, is_finished=stored.is_finished
         )
+        self._manifest.is_listed = self._manifest.num_videos > 0 and not changed.num_new
         self._manifest.report(self.progress)
 
     def is_open(self, name: str) -> bool:
@@ -41,18 +42,15 @@ class OpenBatches:
         return name.startswith(self.run.name) and not self.stored.is_finished(name)
 
     def find(self, retry_storage: Callable[[Callable[[], Any]], Any]) -> Iterator[Shard]:
-        """Yields each batch with the videos to label. A batch without such videos is committed instead."""
+        """Yields each batch with the videos to label. It runs beside the scheduler, and sets only the totals."""
         for batch in self._manifest.shards(retry_storage):
             self._manifest.report(self.progress)
             entries = tuple(self._changed.replacing.get(entry.key, entry) for entry in batch.entries)
             batch = replace(batch, entries=entries)
             if self.stored.state(batch.name) is not None:
                 batch = retry_storage(partial(self._without_finished_videos, batch))
-            if batch.entries:
-                yield batch
-            else:
-                retry_storage(partial(self.stored.finish, batch.name))
-                self.progress.shards_committed += 1
+            yield batch
+        self._manifest.report(self.progress)
 
     def _list_videos(self) -> Iterator[Entry]:
         """The videos of the source. The source may be gone if all that was found in it is committed."""
@@ -65,7 +63,7 @@ class OpenBatches:
             return iter(())
 
     def _without_finished_videos(self, batch: Shard) -> Shard:
-        """A reopened batch with only the videos that have rows to replace. The rows of the others are counted."""
+        """A reopened batch with only the videos that have rows to replace, and the rows of the others."""
         to_label = []
         finished_rows = []
         for entry in batch.entries:
@@ -74,5 +72,4 @@ class OpenBatches:
                 to_label.append(entry)
             else:
                 finished_rows += rows
-        self.progress.add_rows(finished_rows)
-        return replace(batch, entries=tuple(to_label))
+        return replace(batch, entries=tuple(to_label), finished_rows=tuple(finished_rows))

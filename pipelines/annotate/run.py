@@ -20,7 +20,7 @@ from ..engine import manifest
 from ..engine.journal import Journal
 from ..engine.manifest import Run
 from ..engine.progress import Display, Progress
-from ..engine.scheduler import Scheduler
+from ..engine.scheduling.scheduler import Scheduler
 from ..engine.shard import Folders, artifacts_folder, artifacts_folders, remove_leftovers
 from ..engine.tars import Tars
 from ..engine.workers.pool import WorkerPool
@@ -117,7 +117,7 @@ def annotate(
         start_pool = start_pool or pools.starter(recipe, source, folders, earlier, inline=inline, address=address)
         stored = Stored(target)
         batches = OpenBatches(stored, listing, changed, size=recipe.fleet.videos_per_shard, limit=limit)
-        progress = _label_batches(batches, recipe, folders, start_pool, Display(out, console))
+        progress = _label_batches(batches, recipe, folders, start_pool, Display(out, console), address is not None)
         _write_left_out(listing, target)
 
         troubles: list[str] = []
@@ -183,6 +183,7 @@ def _label_batches(
     folders: Folders,
     start_pool: Callable[[], WorkerPool],
     display: Display,
+    on_cluster: bool,
 ) -> Progress:
     """Runs the scheduler until all batches are committed, and removes the artifacts that they needed."""
     progress = batches.progress
@@ -207,10 +208,11 @@ def _label_batches(
         journal=journal,
         tars=batches.stored,
         find_rows=batches.stored.find_rows,
+        on_cluster=on_cluster,
     )
     journal.write("run", run=batches.run.name, source=batches.listing.source, recipe=recipe.model_dump(mode="json"))
     try:
-        scheduler.run(batches.find(scheduler.retry_storage))
+        scheduler.run(batches.find(scheduler.background.retry))
         progress.complete = True
         journal.write("ended", annotated=progress.annotated)
     except BaseException as error:

@@ -3,15 +3,14 @@
 import json
 from collections.abc import Sequence
 
-from ...shared import files, output
+from ...shared import files, output, shards
 from ...shared.errors import InputError
 from ...shared.output import kinds
 from ...shared.process import terminal
 from .. import upgrade
-from ..engine import manifest
-from ..engine.progress import Progress
+from ..engine import manifest, source_time, sums, tars
+from ..engine.progress import Progress, describe_left_out
 from ..sources import left_out
-from . import source_time
 
 _DETAILS = (
     "All reasons are in shards/*.parquet, in the rows with the status failed, and the last output of their workers is in "
@@ -34,7 +33,7 @@ def show(out: str, *, as_json: bool = False) -> None:
         out = files.absolute(out)
         progress = upgrade.count_progress(out) or Progress.read(out)
         is_running = output.is_busy(out, kinds.ANNOTATION)
-        time = source_time.count(out)
+        time = _count_source_time(out)
         on_left_out = list(left_out.describe_saved(out))
     if as_json:
         facts = {"complete": progress.complete, "at_work": is_running, **vars(progress), "source_time": vars(time)}
@@ -42,6 +41,19 @@ def show(out: str, *, as_json: bool = False) -> None:
     else:
         said = [*lines(progress, is_running, time.lines()), *on_left_out]
         print("\n".join(map(terminal.plain, said)))
+
+
+def _count_source_time(out: str) -> source_time.SourceTime:
+    """Sums the sources' time over the current tars."""
+    record = output.read(out)
+    if record is None or tars.RUN not in record.results:  # of an earlier release
+        tables = shards.iter_index(out, source_time.COLUMNS) if files.exists(files.join(out, "shards")) else ()
+        return source_time.of_rows(row for table in tables for row in table.to_pylist())
+    current = [result for key, result in record.results.items() if key.startswith("shards/") and result.is_current]
+    time = source_time.SourceTime()
+    for of_tar in sums.of_tars(out, current):
+        time.add(of_tar["time"])
+    return time
 
 
 def lines(progress: Progress, is_running: bool, on_time: Sequence[str] = ()) -> list[str]:
@@ -61,6 +73,7 @@ def lines(progress: Progress, is_running: bool, on_time: Sequence[str] = ()) -> 
     return [
         *progress.lines(),
         state,
+        *(describe_left_out(machine, why) for machine, why in progress.machines_left_out.items()),
         *on_time,
         *filter(None, [progress.bottleneck()]),
         *failures,

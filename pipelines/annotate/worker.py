@@ -195,7 +195,7 @@ class TaskRunner:
             write_source_hash(to.rpartition("/")[0], listed, sha256)
         is_wanted = self._read_removed(out).clip_filter(listed.uri, sha256)
         unused = self._clip_source(listed.dataset).cut(listed, to, is_wanted)
-        return {"unused": unused} if unused else {}
+        return {"clips": cut_list.read(to)} | ({"unused": unused} if unused else {})
 
     def _annotate(
         self, *, entry: dict[str, Any], cut_uri: str, number: int, to: str, earlier_tar: str = ""

@@ -15,12 +15,12 @@ from ...shared import files
 from ...shared.files import mounts
 
 _BUCKET_FLUSH_S = 10.0
-_MAX_LINES = 10_000
+_MAX_LINES = 100_000
 """This many lines are buffered while storage is unavailable; later ones are dropped."""
 
 
 class Journal:
-    """Appends events to the journal. Trouble with storage delays its lines, but never the work."""
+    """Collects events, and appends them to the journal. Trouble with storage delays its lines, but never the work."""
 
     def __init__(self, out: str) -> None:
         self._out = out
@@ -32,6 +32,8 @@ class Journal:
         line = {"time": round(time.time(), 3), "event": event, **facts}
         if len(self._lines) < _MAX_LINES:
             self._lines.append(json.dumps(line).encode() + b"\n")
+
+    def flush_if_due(self) -> None:
         if not self._bucket or time.monotonic() - self._sent > _BUCKET_FLUSH_S:
             self.flush()
 
@@ -39,7 +41,8 @@ class Journal:
         """Writes all lines that are not written yet, if storage is available."""
         if not self._lines:
             return
-        text = b"".join(self._lines)
+        count = len(self._lines)  # another thread may add lines meanwhile
+        text = b"".join(self._lines[:count])
         written = len(text)
         self._sent = time.monotonic()
         try:
@@ -50,7 +53,7 @@ class Journal:
                     written = file.write(text) or 0  # a full disk may take half a line: the rest follows later
         except (files.StorageError, OSError):
             return
-        self._lines = [text[written:]] if written < len(text) else []
+        self._lines[:count] = [text[written:]] if written < len(text) else []
 
 
 def record(out: str, event: str, **facts: Any) -> None:

@@ -40,6 +40,8 @@ class Shard:
     name: str
     """The name of the setup and the number of the batch, as HASH-NUMBER."""
     entries: tuple[Entry, ...]
+    finished_rows: tuple[dict[str, Any], ...] = ()
+    """The rows of the videos of a reopened batch that need no work. Those videos are not among the entries."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -89,6 +91,8 @@ class Manifest:
         """The sorted hashes of the keys of all recorded videos."""
         self._entries: Iterator[Entry] | None = None
         """The rest of the source, which is not recorded yet."""
+        self.is_listed = False
+        """Whether all videos of the source are known to be recorded."""
         self.num_shards = 0
         self._next_shard = 0
         """The number of the next new batch. It is above `num_shards` if all videos of a batch were removed."""
@@ -105,6 +109,7 @@ class Manifest:
     def report(self, progress: Progress) -> None:
         """Copies the counts of recorded videos, batches and bytes to `progress`."""
         progress.videos = self.num_videos
+        progress.is_listed = self.is_listed
         progress.shards = self.num_shards
         progress.open_bytes = self.open_bytes
 
@@ -126,6 +131,7 @@ class Manifest:
         try:
             new = enumerate(with_stamps(self._next_videos(count).values()))
             videos = [(self._next_shard + number // self._videos_per_shard, entry) for number, entry in new]
+            self.is_listed = len(videos) < FILE_VIDEOS
             if not videos:
                 return False
             files.write_whole(uri, encode(read_header(first) if self._files else self.run, videos))

@@ -8,23 +8,27 @@ from ...shared.errors import InputError
 from ...shared.process import heartbeat
 from ...shared.shards.members import restate
 from ..sources import Entry
+from . import sums
 from .shard import Row, clip_uri, read_source_hash
 
 Item = tuple[str, Mapping[str, bytes], Row]
 """ID, members and row of a clip, as `write_shard` takes them."""
 
 
-def pack(*, name: str, folder: str, shards_uri: str, videos: list[dict[str, Any]]) -> dict[str, Any]:
+def pack(*, name: str, folder: str, shards_uri: str, videos: list[dict[str, Any]], spent: list[str]) -> dict[str, Any]:
     """Writes one tar from the `rows` of these videos, unless an earlier attempt has written it. The scheduler commits it.
 
     If an artifact has vanished or is damaged, it is removed, its clip is returned as `missing`, and no tar is written.
+    `spent` names the clips of the tar before, which is committed. Their artifacts are deleted.
     """
+    files.for_each(files.remove, [clip_uri(folder, clip_id) for clip_id in spent])
     if not files.exists(files.join(shards_uri, f"{name}.parquet")):
         try:
             shards.write_shard(shards_uri, name, (clip for video in videos for clip in _read_video(folder, video)))
         except _Damaged as damaged:
             return {"missing": list(damaged.args)}
-    return {"missing": [], "sha256": shards.tar_sha256(shards_uri, name)}
+    of_index = sums.read(files.join(shards_uri, f"{name}.tar"))
+    return {"missing": [], "sha256": shards.tar_sha256(shards_uri, name), "sums": of_index}
 
 
 class _Damaged(Exception):

@@ -4,19 +4,18 @@ import json
 import re
 import time
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
-from ...annotate.ingest.given import tag_of
 from ...shared import files
 from ...shared.errors import InputError
 from ...shared.process import terminal
 from ...shared.process.terminal import number
 from .tasks import Done
 
-_MAX_EXAMPLES = 3
+MAX_EXAMPLES = 3
 _MAX_UNUSED = 100
 _BEYOND_THRESHOLD = re.compile(r"(?P<score>\w+) \S+ is (?P<side>below|above) (?P<threshold>[^\s;]+)")
 """Matches a reason of `annotate.ingest.screen` without its measured value, so that clips can be counted by reason."""
@@ -24,8 +23,8 @@ _SATURATED_SHARE = 0.8
 """Shared networks that are busy for this share of the time are the bottleneck."""
 _MAX_NAMED = 4
 """If more workers are busy, their number is shown instead of their files."""
-_LIVE_S, _LINE_S, _FILE_S = 0.5, 15.0, 15.0
-"""The intervals between updates of a terminal, of a log, and of the files in OUT."""
+_LIVE_S, _LINE_S = 0.5, 15.0
+"""The intervals between updates of a terminal and of a log."""
 
 
 @dataclass(kw_only=True)
@@ -34,6 +33,8 @@ class Progress:
 
     videos: int = 0
     """The videos in the manifest so far."""
+    is_listed: bool = True
+    """Whether the source has no further videos, so that the totals are true."""
     videos_cut: int = 0
     videos_failed: int = 0
     clips_found: int = 0
@@ -73,24 +74,10 @@ class Progress:
     """The size in bytes of the clips whose time is in `stage_seconds`."""
     clips_per_second: float = 0.0
     """The throughput since `annotate` last started."""
+    machines_left_out: dict[str, str] = field(default_factory=dict)
+    """Why workers of a machine are left out, by its name."""
     complete: bool = False
     """Whether all batches are committed."""
-
-    def add_rows(self, rows: Iterable[Mapping[str, Any]]) -> None:
-        """Counts rows of the index: clips, and videos that could not be cut."""
-        is_cut: dict[tuple[str, str], bool] = {}
-        unused: dict[tuple[str, str], str] = {}
-        for row in rows:
-            entry = row["source"], tag_of(row.get("clip_id", ""))
-            is_cut[entry] = is_cut.get(entry, True) and row.get("num_frames") is not None
-            if row["unused"]:
-                unused[entry] = row["unused"]
-            self.add_row(row)
-        self.videos_cut += sum(is_cut.values())
-        self.videos_failed += len(is_cut) - sum(is_cut.values())
-        for entry, what in unused.items():
-            if is_cut[entry]:
-                self.add_unused(entry[0], what)
 
     def add_row(self, row: Mapping[str, Any]) -> None:
         """Counts one row of the index, but not its video."""
@@ -107,7 +94,7 @@ class Progress:
         kind, message = split_reason(reason)
         (self.screened if status == "screened" else self.failed)[kind] += 1
         examples = self.examples.setdefault(kind, [])
-        if len(examples) < _MAX_EXAMPLES:
+        if len(examples) < MAX_EXAMPLES:
             examples.append(message if source in message else f"{source}: {message}")
 
     def add_unused(self, source: str, what: str) -> None:
@@ -164,11 +151,14 @@ class Progress:
         uncut = round((self.open_bytes - self.cut_bytes) * self.cut_clips / max(self.cut_bytes, 1))
         return self.clips_found + max(self.cut_clips - self.listed_clips, 0) + uncut
 
+    def describe_videos(self) -> str:
+        return ("" if self.is_listed else "at least ") + number(self.videos, "video")
+
     def lines(self) -> Iterator[str]:
         """The counts as sentences for people."""
         failed_videos = f", {self.videos_failed} failed" if self.videos_failed else ""
         in_part = f", {self.videos_partly_used} used only in part" if self.videos_partly_used else ""
-        yield f"{number(self.videos, 'video')}, {self.videos_cut} cut{failed_videos}{in_part}"
+        yield f"{self.describe_videos()}, {self.videos_cut} cut{failed_videos}{in_part}"
         reasons = ", ".join(f"{times} {reason}" for reason, times in self.screened.most_common(4))
         screened = f"{self.screened.total()} screened out" + (f" ({reasons})" if reasons else "")
         yield f"{number(self.clips_found, 'clip')}, {screened}"
@@ -176,17 +166,19 @@ class Progress:
         yield f"{self.annotated} annotated" + (f", {self.failed.total()} failed ({failed})" if failed else "")
         if self.outdated:
             yield f"{number(self.outdated, 'clip')} kept with earlier labels"
-        yield f"{self.shards_committed} of {self.shards} batch{'' if self.shards == 1 else 'es'} committed"
+        total = self.shards if self.is_listed else f"at least {self.shards}"
+        yield f"{self.shards_committed} of {total} batch{'' if self.shards == 1 else 'es'} committed"
 
     def time_left(self) -> str:
         """The remaining time as a phrase, estimated from the throughput and the share of clips that passed screening."""
         clips_left = self.clips_expected - self.clips_settled
-        if clips_left <= 0 and self.videos_cut + self.videos_failed >= self.videos:
+        if self.is_listed and clips_left <= 0 and self.videos_cut + self.videos_failed >= self.videos:
             return "no clip left"
         if self.clips_per_second <= 0 or self.cut_clips == 0:
             return "time left unknown"
         share_kept = 1 - self.screened.total() / max(self.clips_found, 1)
-        return left(clips_left * share_kept / self.clips_per_second)
+        seconds = clips_left * share_kept / self.clips_per_second
+        return left(seconds) if self.is_listed else f"at least {duration(seconds)} left"
 
     def write(self, out: str) -> None:
         """Writes `progress.json` for `worldreel status`, and `metrics.prom` for the textfile collector of a node exporter."""
@@ -209,7 +201,7 @@ class Progress:
     def _prometheus(self) -> str:
         lines: list[str] = []
         for name, value in vars(self).items():
-            if name in ("examples", "unused"):
+            if name in ("examples", "unused", "machines_left_out"):
                 continue
             metric = f"worldreel_{name}"
             lines.append(f"# TYPE {metric} gauge")
@@ -234,7 +226,7 @@ class Display:
         self._began = time.monotonic()
         self._annotated_before: int | None = None
         """The number of clips that were annotated before this command."""
-        self._shown = self._written = float("-inf")
+        self._shown = float("-inf")
         self._logged: list[str] = []
         """The last lines in a log."""
         self.trouble = ""
@@ -247,8 +239,8 @@ class Display:
             self._said.add(sentence)
             self._console.print(terminal.plain(sentence), highlight=False, markup=False, soft_wrap=True)
 
-    def update(self, progress: Progress, doing: Sequence[str], workers: int, *, last: bool = False) -> None:
-        """Shows and writes the progress every few seconds, and at the `last` call. `doing` has a phrase for each busy worker."""
+    def update(self, progress: Progress, doing: Collection[str], workers: int, *, last: bool = False) -> None:
+        """Shows the progress now and then; the `last` call writes it too. `doing` has a phrase for each busy worker."""
         now = time.monotonic()
         if self._annotated_before is None:
             self._annotated_before = progress.annotated
@@ -266,15 +258,14 @@ class Display:
             if annotated and annotated >= 2 * workers:  # the first clip of each worker includes its start
                 activity += [f"{progress.clips_per_second * 60:.1f} clips/min", progress.time_left()]
             self._show(progress, ", ".join(activity))
-        if last or now - self._written >= _FILE_S:
-            self._written = now
+        if last:
             progress.write(self._out)
         if last and self._live is not None:
             self._live.stop()
 
     def _show(self, progress: Progress, activity: str) -> None:
         has_begun = progress.clips_found + progress.videos_failed > 0
-        counts = progress.lines() if has_begun else [number(progress.videos, "video")]
+        counts = progress.lines() if has_begun else [progress.describe_videos()]
         lines = [*counts, *filter(None, [activity, self.trouble])]
         if not self._console.is_terminal:
             if lines != self._logged:  # a log gets a line only if something has changed
@@ -293,6 +284,10 @@ class Display:
             self._live = Live(console=self._console, refresh_per_second=4)
             self._live.start()
         self._live.update(Group(Padding(bar, 0), *map(Text, lines)))  # a bare bar would not end its line
+
+
+def describe_left_out(machine: str, why: str) -> str:
+    return f"the machine {machine} is left out, because {why}"
 
 
 def split_reason(reason: str) -> tuple[str, str]:

@@ -201,11 +201,15 @@ class _Group:
         try:
             check_code()
         except InputError as error:
-            return Failure(kind="refused", message=str(error), starting=True)
-        return self._pool.start(number).result()
+            return Failure(kind="refused", message=str(error), starting=True, node=socket.gethostname())
+        return _with_node(self._pool.start(number).result())
 
     def run(self, number: int, task: Task) -> Outcome:
-        return self._pool.submit(number, task).result()
+        return _with_node(self._pool.submit(number, task).result())
+
+
+def _with_node(outcome: Outcome) -> Outcome:
+    return replace(outcome, node=socket.gethostname()) if isinstance(outcome, Failure) else outcome
 
 
 def forget_missing_folders() -> None:

@@ -14,7 +14,7 @@ import os
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from dataclasses import asdict, dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 from ...annotate.ingest import cut_list
 from ...shared import files
@@ -22,6 +22,7 @@ from ...shared.config import digest
 from ...shared.files import local_copy
 from ...shared.shards.index import SCORE
 from ..sources import Entry
+from . import sums
 from .config import Fleet
 from .manifest import Shard, estimate_bytes, saved_recipe
 from .progress import Progress
@@ -75,8 +76,35 @@ def find_waiting(out: str, clip_id: str | None) -> str | None:
     return next((uri for uri in waiting if clip_id is None or _name(uri) == f"{clip_id}.clip"), None)
 
 
+@dataclass(frozen=True, kw_only=True)
+class Leftovers:
+    """What earlier commands left of a batch."""
+
+    sizes: dict[str, int]
+    """Bytes of the artifacts, by file name."""
+    failures: dict[str, list[Failure]]
+    rows: dict[str, list[Row]]
+    """The rows that tars have of each video."""
+    lists: dict[str, list[cut_list.Listed]]
+    cut: set[str]
+    """The keys of the videos whose lists are complete."""
+
+
+class Begun(NamedTuple):
+    """Clips of a video that is still being cut."""
+
+    key: str
+    clips: list[cut_list.Listed]
+    share: float
+    """The share of the video's duration that is cut."""
+
+
 class OpenShard:
-    """One batch from its first task to its last commit."""
+    """One batch from its first task to its last commit.
+
+    Only `read_leftovers`, `find_first_clips` and `record_failures` use storage. They change no state, so other threads
+    may call and repeat them.
+    """
 
     def __init__(self, shard: Shard, folders: Folders, fleet: Fleet, clip_bytes: int, progress: Progress) -> None:
         """`clip_bytes` is the estimated memory for annotating one clip. Everything found or done is counted in `progress`."""
@@ -111,6 +139,8 @@ class OpenShard:
         self._next_number: Counter[str] = Counter()
         """For each series, a number below which all tars are committed."""
         self._packing: Task | None = None
+        self._spent: list[str] = []
+        """The clips of the last committed tar. The worker that packs the next one deletes their artifacts."""
         self._earlier: dict[str, dict[str, Row]] = {}
         """The rows of the clips that wait for a replacement, by video and clip."""
         self._sizes: dict[str, int] = {}
@@ -118,27 +148,35 @@ class OpenShard:
         self._failures: dict[str, list[Failure]] = {}
         """The failures from before `annotate` resumed, by key."""
 
-    def open(self, find_rows: FindRows) -> list[Pending]:
-        """Reads what earlier commands left, and returns the tasks that remain."""
+    def read_leftovers(self, find_rows: FindRows) -> Leftovers:
+        """Reads what earlier commands left."""
         files.sweep(self.folder)
-        self._sizes, self._failures = files.sizes(self.folder), self._read_failures()
+        sizes = files.sizes(self.folder)
+        failures = self._read_failures()
         uris = {key: cut_uri(self.folder, key) for key in self.entries}
-        given_up = {key for key in uris if is_given_up(self._failures.get(key, []), self._fleet)}
-        # everything is read before anything is counted, because the scheduler calls again if storage is unavailable
-        found = {key: find_rows(self._shard, entry) for key, entry in self.entries.items()}
-        lists = {key: cut_list.read(uri) for key, uri in uris.items() if _name(uri) in self._sizes}
+        complete = {key: uri for key, uri in uris.items() if _name(uri) in sizes}
+        lists = dict(zip(complete, files.for_each(cut_list.read, complete.values())))
+        given_up = {key for key in uris if is_given_up(failures.get(key, []), self._fleet)}
         lists |= {key: list(cut_list.read_begun(uris[key])) for key in given_up}
-        for name in self._sizes:  # lists that were begun: the videos may have been replaced since
+        for name in sizes:  # lists that were begun: the videos may have been replaced since
             if (key := name.partition(".cut.json.")[0]) != name and key not in lists:
                 files.remove(files.join(self.folder, name))
+        rows = {key: find_rows(self._shard, entry) for key, entry in self.entries.items()}
+        return Leftovers(sizes=sizes, failures=failures, rows=rows, lists=lists, cut=complete.keys() - given_up)
+
+    def open(self, leftovers: Leftovers) -> list[Pending]:
+        """Counts what earlier commands left, and returns the tasks that remain."""
+        self._sizes = leftovers.sizes
+        self._failures = leftovers.failures
+        sums.add_batch(self._progress, [sums.of_rows(self._shard.finished_rows)])
         tasks: list[Pending] = []
         for key in self.entries:
-            self._add_found(key, found[key])
-            tasks += self._add_clips(key, lists.get(key, []))
-            if key in self._packed or (key in lists and key not in given_up):
+            self._add_found(key, leftovers.rows[key])
+            tasks += self._add_clips(key, leftovers.lists.get(key, []))
+            if key in self._packed or key in leftovers.cut:
                 self._finish_cut(key, has_failed=key in self._packed)
             else:
-                tasks += self._add_task("cut", key, key, {"to": uris[key], "out": self._folders.out})
+                tasks += self._add_task("cut", key, key, {"to": cut_uri(self.folder, key), "out": self._folders.out})
         return tasks
 
     def _add_found(self, key: str, rows: list[Row]) -> None:
@@ -150,24 +188,35 @@ class OpenShard:
             row["clip_id"]: row for row in rows if row["is_replaced"] and row["status"] == "annotated"
         }
 
-    def add_first_clips(self, keys: list[str]) -> list[Pending]:
-        """Tasks for the clips that are listed so far of videos that are still being cut."""
+    def find_first_clips(self, keys: list[str]) -> list[Begun]:
+        """Reads the new clips of videos that are still being cut. After an error, the next search finds them."""
+        try:
+            return self._read_begun(keys)
+        except (files.StorageError, files.NotFound):  # the batch may have been finished meanwhile
+            return []
+
+    def _read_begun(self, keys: list[str]) -> list[Begun]:
         names = set(files.sizes(self.folder))
-        begun = []
-        for key in keys:  # everything is read before anything is counted, as in `open`
+        found = []
+        for key in keys:
             uri = cut_uri(self.folder, key)
             since = self._num_clips[key]
             if cut_list.has_begun(uri, since, names) and (clips := list(cut_list.read_begun(uri, since))):
-                begun.append((key, clips, _share_cut(self.entries[key], clips[-1])))
+                found.append(Begun(key, clips, _share_cut(self.entries[key], clips[-1])))
+        return found
+
+    def add_first_clips(self, found: list[Begun]) -> list[Pending]:
+        """Tasks for the clips of those of these videos that are still being cut."""
         tasks: list[Pending] = []
-        for key, clips, share in begun:
-            tasks += self._add_clips(key, clips)
-            self._expect(key, round(self._num_clips[key] / share))
+        for key, clips, share in found:
+            if key in self.missing:
+                tasks += self._add_clips(key, clips)
+                self._expect(key, round(self._num_clips[key] / share))
         return tasks
 
-    def add_clips(self, key: str) -> list[Pending]:
+    def add_clips(self, key: str, clips: list[cut_list.Listed]) -> list[Pending]:
         """Tasks for the clips of a video that has just been cut."""
-        tasks = self._add_clips(key, cut_list.read(cut_uri(self.folder, key), self._num_clips[key]))
+        tasks = self._add_clips(key, clips)
         self._finish_cut(key)
         return tasks
 
@@ -185,6 +234,7 @@ class OpenShard:
         self._num_expected[key] = num_clips
 
     def _add_clips(self, key: str, clips: list[cut_list.Listed]) -> list[Pending]:
+        clips = [clip for clip in clips if clip.number >= self._num_clips[key]]
         self._num_clips[key] += len(clips)
         self._progress.listed_clips += len(clips)
         tasks: list[Pending] = []
@@ -218,7 +268,7 @@ class OpenShard:
         """The task, unless earlier commands used up its attempts."""
         task = self._task(kind, key, arguments | {"entry": self._arguments[video]})
         pending = Pending(task=task, uri=self.entries[video].uri, failures=self._failures.get(key, []))
-        if self._give_up(pending):
+        if self.give_up(pending):
             return []
         self.missing.add(key)
         return [pending]
@@ -258,7 +308,7 @@ class OpenShard:
             for key, group in itertools.groupby(rows, key=lambda pair: pair[0])
         ]
         arguments = {"name": name, "folder": self.folder, "shards_uri": self._folders.shards, "videos": videos}
-        self._packing = self._task("pack", name, arguments)
+        self._packing = self._task("pack", name, arguments | {"spent": self._spent})
         return [Pending(task=self._packing, uri=name)]
 
     def finish_pack(self, damaged: list[str]) -> list[Pending]:
@@ -270,11 +320,14 @@ class OpenShard:
         if damaged:
             self._progress.annotated -= len(damaged)
             return [pending for clip_id in damaged for pending in self._add_clip(clip_id)]
+        self._spent = []
         for video in task.arguments["videos"]:
             for row in video["rows"]:
                 del self._rows[video["key"]][row["clip_id"]]
                 self._packed.add(row["clip_id"])
-                self.waiting_bytes -= self._sizes.pop(f"{row['clip_id']}.clip", 0)
+                if size := self._sizes.pop(f"{row['clip_id']}.clip", 0):
+                    self.waiting_bytes -= size
+                    self._spent.append(row["clip_id"])
         return []
 
     def _next_tars(self, is_taken: Callable[[str], bool]) -> Iterator[tuple[str, list[str], int]]:
@@ -317,17 +370,15 @@ class OpenShard:
 
     # Failures
 
-    def record_failure(self, pending: Pending, failure: Failure) -> bool:
-        """Records a failed attempt. True if it was the last one: the video or clip is given up."""
-        failures = [*pending.failures, failure]
+    def record_failures(self, pending: Pending) -> list[Begun]:
+        """Writes the failed attempts of a task. For a video, it returns the clips that were listed before it failed."""
         uri = files.join(self._folders.failures, self.name, f"{pending.task.key}.json")
-        attempts = [{"kind": each.kind, "message": each.message, "log": each.log} for each in failures]
+        attempts = [{"kind": each.kind, "message": each.message, "log": each.log} for each in pending.failures]
         content = {"video": files.printable(pending.uri), "attempts": attempts}
         files.write_whole(uri, json.dumps(content, indent=1).encode())
-        pending.failures = failures
-        return self._give_up(pending)
+        return self._read_begun([pending.task.key]) if pending.task.kind == "cut" else []
 
-    def _give_up(self, pending: Pending) -> bool:
+    def give_up(self, pending: Pending) -> bool:
         """Gives up a video or clip that has no attempt left. False if it may be tried again."""
         failures = pending.failures
         key = pending.task.key

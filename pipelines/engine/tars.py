@@ -9,7 +9,6 @@ from collections import defaultdict
 from dataclasses import asdict
 
 from ...shared.output import Output, Result
-from ...shared.shards import current
 from . import manifest
 from .manifest import Run
 
@@ -56,18 +55,6 @@ class Tars:
     def has(self, tar: str) -> bool:
         """Whether this name of a tar is taken."""
         return tar_key(tar) in self.target.results
-
-    def reserve(self, tar: str) -> None:
-        """Reserves the file names of a tar in the record, before a worker writes it."""
-        self.target.reserve(current.files_of(tar))
-
-    def commit(self, tar: str, sha256: str) -> None:
-        is_current = not self.is_replacing(shard_number(tar))
-        self.target.commit({tar_key(tar): current.result_of(tar, sha256[:16], is_current=is_current)})
-
-    def finish(self, name: str) -> None:
-        """Records that all tars of a batch are committed."""
-        self.target.commit({shard_key(name): Result()})
 
 
 def run_result(run: Run) -> Result:

@@ -46,7 +46,7 @@ class Rule:
     alone: bool = False
     """Whether the next attempt gets a machine to itself."""
     starts: int = 10
-    """The command stops if a worker fails to start this many times in a row. No video or clip is blamed."""
+    """A worker that fails to start this often in a row is left out of a cluster, or stops a local command."""
 
 
 RULES: dict[FailureKind, Rule] = {
@@ -104,6 +104,8 @@ class Failure:
     """The worker's last output, or the traceback."""
     starting: bool = False
     """Whether the worker failed while it loaded its models, so that the task was not tried."""
+    node: str = ""
+    """The name of the machine, if a cluster reports the failure."""
 
 
 Outcome = Done | Failure
@@ -120,6 +122,10 @@ class Pending:
     """The failures that count against the task, including those from before `annotate` resumed."""
     blameless_failures: Counter[FailureKind] = field(default_factory=Counter)
     """How often the task failed in this command through no fault of its own."""
+    failed_on: dict[str, tuple[float, Failure]] = field(default_factory=dict)
+    """The machines that may be at fault, each with the time and the failure of the task there. See `health`."""
+    is_decisive: bool = True
+    """Whether a failure of the last attempt counts against the task."""
     waits_since: float | None = None
     """The time at which storage became unavailable for the task."""
     alone: bool = False

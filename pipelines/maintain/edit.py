@@ -14,7 +14,7 @@ from ...shared import files, shards
 from ...shared.errors import InputError
 from ...shared.output import Result
 from ...shared.shards import current
-from ..engine import manifest, tars
+from ..engine import manifest, sums, tars
 from ..engine.manifest import Run
 from ..engine.shard import Row, failure_files, video_key
 from ..sources import Entry
@@ -148,6 +148,7 @@ class Edit:
         kept = [row for row in rows if row["clip_id"] not in dropped]
         if not kept:
             return None
+        result = replace(result, facts={name: fact for name, fact in result.facts.items() if name != sums.FACT})
         result = current.corrected(with_replaced(result, set(result.facts.get("replaced", ())) - dropped), columns)
         if not any(row["parts"] for row in rows if row["clip_id"] in dropped):
             self._contents[result.files[0]] = self._target.stage(shards.edit_index(folder, name, columns, dropped))

@@ -6,8 +6,7 @@ import itertools
 import json
 from collections import defaultdict
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from ...annotate.ingest.given import tag_of
@@ -16,7 +15,7 @@ from ...shared import files, shards
 from ...shared.errors import InputError
 from ...shared.files import addresses
 from ...shared.output import Output, Result
-from ..engine import manifest
+from ..engine import manifest, sums
 from ..engine.progress import Progress
 from ..engine.shard import Row, artifacts_folders, read_source_hash, video_key
 from ..engine.tars import Tars, shard_key, shard_number
@@ -50,7 +49,7 @@ class Stored(Tars):
         for folder in filter(files.exists, artifacts_folders(self.out)):
             for name in files.list_folder(folder):
                 self._open[name.rstrip("/")].append(files.join(folder, name.rstrip("/")))
-        self._rows = functools.lru_cache(maxsize=32)(self._read_rows)
+        self._rows = functools.lru_cache(maxsize=64)(self._read_rows)
 
     @functools.cached_property
     def recipes(self) -> list[dict[str, Any]]:
@@ -80,19 +79,19 @@ class Stored(Tars):
     def artifact_folders(self, shard: int) -> list[str]:
         return [folder for name in self.names(shard) for folder in self._open.get(name, ())]
 
-    def rows(self, video: Recorded) -> list[Row]:
+    def rows(self, video: Recorded, *, with_waiting: bool = True) -> list[Row]:
         """The rows of a video's clips, or of its failure, the current ones first.
 
         A waiting clip has `artifact`, its URI. A row of a tar has `tar`, that tar's key, and `is_current`. It `is_replaced` if it
         waits for a replacement, and `is_valid` if its labels may stay, because it is only cut again.
         """
-        rows = self._find_rows(video)
+        rows = self._find_rows(video, with_waiting)
         if video_key(video.entry) in self.changed:
             return [row | {"is_valid": False} for row in rows]
         return rows
 
-    def _find_rows(self, video: Recorded) -> list[Row]:
-        by_source = self._rows(video.shard)
+    def _find_rows(self, video: Recorded, with_waiting: bool) -> list[Row]:
+        by_source = self._rows(video.shard, with_waiting)
         entry = video.entry
         if rows := by_source.get((files.printable(entry.uri), entry.tag)):
             return rows
@@ -108,8 +107,9 @@ class Stored(Tars):
 
     def find_rows(self, shard: manifest.Shard, entry: Entry) -> list[Row]:
         """The rows in tars, for the engine. The old clips of a changed video are left out, so that no label of them is reused."""
-        rows = self.rows(Recorded(shard_number(shard.name), entry, frozenset(each.uri for each in shard.entries)))
-        return [row for row in rows if "tar" in row and not (row["is_replaced"] and video_key(entry) in self.changed)]
+        video = Recorded(shard_number(shard.name), entry, frozenset(each.uri for each in shard.entries))
+        rows = self.rows(video, with_waiting=False)
+        return [row for row in rows if not (row["is_replaced"] and video_key(entry) in self.changed)]
 
     def clips(self, video: Recorded) -> list[Row]:
         """The rows of a video's annotated clips."""
@@ -144,13 +144,25 @@ class Stored(Tars):
             for key, result in self.target.results.items()
             if key.startswith(prefix) and not result.facts
         ]
-        with ThreadPoolExecutor(16) as readers:
-            for rows in readers.map(self._read_tars, sorted(finished)):
-                progress.add_rows(row for row in rows if not row["is_replaced"])
-                progress.shards_committed += 1
+        self._add_missing_sums()
+        for shard in sorted(finished):
+            results = [self.target.results[key] for key in self.by_shard.get(shard, ())]
+            if any(result.facts.get("replaced") for result in results):
+                tars = [sums.of_rows([row for row in self._read_tars(shard) if not row["is_replaced"]])]
+            else:
+                tars = [result.facts[sums.FACT] for result in results if not (self.is_redo and result.is_current)]
+            sums.add_batch(progress, tars)
+        progress.shards_committed = len(finished)
         if progress.shards_committed:
             progress.keep_timing(self.out)
         return progress
+
+    def _add_missing_sums(self) -> None:
+        keys = [key for of_batch in self.by_shard.values() for key in of_batch]
+        lacking = {key: result for key in keys if sums.FACT not in (result := self.target.results[key]).facts}
+        for (key, result), found in zip(lacking.items(), sums.of_tars(self.out, list(lacking.values()))):
+            lacking[key] = replace(result, facts={**result.facts, sums.FACT: found})
+        self.target.commit(lacking)
 
     def count_again(self) -> Progress:
         """Corrects the counts that `status` shows of a complete OUT."""
@@ -179,10 +191,10 @@ class Stored(Tars):
                 )
         return sorted(rows, key=lambda row: not row["is_current"])
 
-    def _read_rows(self, shard: int) -> dict[tuple[str, str], list[Row]]:
+    def _read_rows(self, shard: int, with_waiting: bool) -> dict[tuple[str, str], list[Row]]:
         """The rows of a batch by their source and the tag of their time range."""
         rows = self._read_tars(shard)
-        for folder in self.artifact_folders(shard):
+        for folder in self.artifact_folders(shard) if with_waiting else ():
             for uri in (files.join(folder, name) for name in sorted(files.sizes(folder)) if name.endswith(".clip")):
                 with contextlib.suppress(InputError):  # packing removes a damaged artifact
                     row = shards.read_artifact_row(uri)

@@ -22,7 +22,7 @@ from typing import Any
 from .. import files
 from ..errors import InputError
 from ..process import system
-from . import memo, mounts
+from . import memo, mounts, stamps
 
 HEARTBEAT_SECONDS = 10.0
 LATE_SECONDS = 30.0
@@ -62,7 +62,7 @@ class Lock:
 
 
 def is_locked(place: files.Uri) -> bool:
-    """Whether a process holds the lock. A heartbeat of another machine counts until its file is removed."""
+    """Whether a process holds the lock. A heartbeat of another machine counts while it is recent."""
     if not files.is_remote(place):
         try:
             with open(files.join(place, "lock")) as file:
@@ -70,7 +70,15 @@ def is_locked(place: files.Uri) -> bool:
         except OSError as error:
             if isinstance(error, BlockingIOError):
                 return True
-    return any(_is_running(holder) is not False for holder in filter(None, map(_read, _list_locks(place))))
+    return any(map(_is_alive, _list_locks(place)))
+
+
+def _is_alive(uri: str) -> bool:
+    """Whether the writer of a heartbeat seems alive. It compares two clocks, so no lock is ever taken on its word."""
+    if (holder := _read(uri)) is None:
+        return False
+    runs = _is_running(holder)
+    return not stamps.is_older(stamps.read(uri), time.time() - 2 * STALE_SECONDS) if runs is None else runs
 
 
 def _refusal(folder: str, holder: dict[str, Any]) -> InputError:

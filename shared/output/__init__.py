@@ -30,6 +30,9 @@ Content = bytes | Callable[[BinaryIO], None] | str
 
 _NOTHING: Mapping[str, Any] = MappingProxyType({})
 _STAGED = "staged"
+_MIN_COMMITS = 4
+_RESULTS_PER_COMMIT = 400
+"""A snapshot is due after one commit for this many results. So its cost for each commit stays the same as it grows."""
 _OWN_SUBFOLDERS = (
     "shards",
     "manifest",
@@ -177,8 +180,9 @@ class Output:
 
     def check_names(self, names: Iterable[str]) -> None:
         """Raises InputError if one of these files exists, and worldreel did not write it or somebody has changed it since."""
-        for name in names:
-            if not self._is_ours(name) and files.exists(self.uri(name)):
+        foreign = [name for name in names if not self._is_ours(name)]
+        for name, exists in zip(foreign, files.for_each(files.exists, list(map(self.uri, foreign)))):
+            if exists:
                 how = "was changed after worldreel wrote it" if name in self._record.uses else "is not worldreel's"
                 raise InputError(
                     f"{self.uri(name)}: {how}, and would be replaced; move it away, or choose another folder"
@@ -229,6 +233,14 @@ class Output:
         self._append(Commit(results=results, moves=moves, checksums=sums))
         self._move()
         self._delete(superseded)
+
+    def snapshot_if_due(self) -> None:
+        """Lets a long command fold its commits into the snapshot, so that readers need few requests."""
+        num_commits = self._record.version - self._record.snapshot_version
+        if num_commits >= max(_MIN_COMMITS, len(self.results) / _RESULTS_PER_COMMIT):
+            self.lock.check()
+            self._move()
+            self._record.save()
 
     def close(self, *, is_refused: bool = False) -> None:
         """Deletes what no result has, and writes the snapshot. A refused command that has written nothing gives the folder back."""

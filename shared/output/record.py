@@ -1,7 +1,7 @@
 """The record of an output folder, in `FOLDER/.worldreel/KIND/`: a snapshot, and one small file for each commit since.
 
-A commit is the atomic creation of its file, so its cost does not depend on the size of the record. A command that ends folds the
-commits into the snapshot. Readers need no lock.
+A commit is the atomic creation of its file, so its cost does not depend on the size of the record. A command folds the
+commits into the snapshot when it ends, and `annotate` regularly. Readers need no lock.
 """
 
 import json
@@ -173,6 +173,8 @@ def _read(uri: str) -> tuple[int, Commit]:
     except InputError:
         raise
     except (ValueError, TypeError, KeyError, AttributeError):
+        if files.read_bytes(uri) != data:  # an object that was rewritten while it was read
+            return _read(uri)
         advice = f"restore it, or delete {FOLDER} to use the files of its folder as they are"
         raise InputError(f"{uri}: is damaged, expected the record of a folder; {advice}") from None
     return version, commit

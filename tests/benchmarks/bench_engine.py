@@ -50,7 +50,7 @@ class FreeWorker:
         for first in range(0, count - FRAMES + 1, FRAMES):
             clips.add([Span(id=digest([uri, first]), video=video, frames=first + np.arange(FRAMES), fps=FPS)])
         clips.close(video)
-        return {}
+        return {"clips": cut_list.read(to)}
 
 
 def measure(root: Path, seconds: list[float]) -> None:

@@ -34,7 +34,8 @@ from worldreel.curate import select
 from worldreel.curate.config import CurateRecipe
 from worldreel.pipelines import cli
 from worldreel.pipelines.annotate import pools, status
-from worldreel.pipelines.engine import manifest, scheduler, tasks
+from worldreel.pipelines.engine import manifest, tasks
+from worldreel.pipelines.engine.scheduling import scheduler
 from worldreel.pipelines.engine.tasks import Failure, FailureKind, Outcome, Task
 from worldreel.pipelines.engine.workers.pool import InlinePool
 from worldreel.pipelines.export import viewer

@@ -14,6 +14,7 @@ from tests.support.command import worldreel
 from tests.support.workers import quick
 from worldreel.pipelines.annotate import run as annotation
 from worldreel.pipelines.annotate import status
+from worldreel.pipelines.engine import sums
 from worldreel.pipelines.engine.progress import Display, Progress
 from worldreel.pipelines.engine.tasks import Done
 from worldreel.pipelines.engine.workers.pool import InlinePool
@@ -78,7 +79,7 @@ def test_progress_agrees_with_the_index(out: Path) -> None:
     assert (found.shards, found.shards_committed, found.complete) == (3, 3, True)
     assert found.video_seconds == pytest.approx(6 * 5 / 8)
     again = Progress()
-    again.add_rows(rows)  # as the next run begins
+    sums.add_batch(again, [sums.of_rows([row]) for row in rows])  # as the next run begins
     assert (again.videos_cut, again.videos_failed, again.clips_found) == (5, 1, found.clips_found)
     assert (again.screened, again.failed, again.annotated) == (found.screened, found.failed, found.annotated)
 

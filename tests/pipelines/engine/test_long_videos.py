@@ -10,9 +10,9 @@ from tests.support import living
 from tests.support.workers import quick
 from tests.support.workers.threads import run_annotate
 from worldreel.annotate.ingest import cut_list
-from worldreel.pipelines.engine.backlog import Backlog
 from worldreel.pipelines.engine.manifest import Shard
 from worldreel.pipelines.engine.progress import Display, Progress
+from worldreel.pipelines.engine.scheduling.backlog import Backlog
 from worldreel.pipelines.engine.shard import Folders, OpenShard
 from worldreel.pipelines.engine.workers.pool import InlinePool
 from worldreel.pipelines.sources import Entry
@@ -33,7 +33,7 @@ def videos(tmp_path: Path) -> Path:
 def test_short_videos_do_not_wait_and_clips_are_committed_as_they_come(
     videos: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("worldreel.pipelines.engine.backlog._NUM_CANDIDATES", 1)
+    monkeypatch.setattr("worldreel.pipelines.engine.scheduling.backlog._NUM_CANDIDATES", 1)
     count_time = Backlog.count_time
     monkeypatch.setattr(
         Backlog, "count_time", lambda self, kind, _: count_time(self, kind, 100.0 if kind == "cut" else 1.0)
@@ -92,7 +92,7 @@ def begun(tmp_path: Path) -> tuple[OpenShard, Progress]:
     shard = OpenShard(Shard(name="run-000000", entries=entries), folders, RECIPE.fleet, 0, progress)
     pool = InlinePool(quick.quick_worker(RECIPE))
     pool.start(0)
-    for pending in shard.open(lambda *_: []):
+    for pending in shard.open(shard.read_leftovers(lambda *_: [])):
         pool.submit(0, pending.task)
     for path in Path(shard.folder).glob("*.cut.json*"):
         if path.suffix != ".000000":
@@ -102,7 +102,7 @@ def begun(tmp_path: Path) -> tuple[OpenShard, Progress]:
 
 def test_the_estimate_follows_the_duration_of_a_video_that_is_being_cut(begun: tuple[OpenShard, Progress]) -> None:
     shard, progress = begun
-    shard.add_first_clips(list(shard.entries))
+    shard.add_first_clips(shard.find_first_clips(list(shard.entries)))
     assert (progress.clips_found, progress.clips_expected) == (2, 12)
 
 
@@ -120,6 +120,7 @@ def test_trouble_with_storage_loses_no_first_clip(
 
     with monkeypatch.context() as patch:
         patch.setattr(cut_list, "read_begun", read_only_first)
-        with pytest.raises(files.StorageError):
-            shard.add_first_clips([first, second])
-    assert len(shard.add_first_clips([first, second])) == 2
+        assert not shard.find_first_clips([first, second])
+    found = shard.find_first_clips([first, second])
+    assert len(shard.add_first_clips(found)) == 2
+    assert not shard.add_first_clips(found)  # two searches may find the same

@@ -1,10 +1,11 @@
 """The tasks that wait for a worker, and which of them is next."""
 
 import random
-from collections import deque
+from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Collection
+from itertools import islice
 
-from .tasks import Pending, Task, TaskKind
+from ..tasks import Pending, Task, TaskKind
 
 _NUM_CANDIDATES = 4
 """The next task is drawn from this many at the head of its queue, so that one which kills every scheduler blocks no others."""
@@ -20,40 +21,52 @@ class Backlog:
         self._max_short = max_short
         self._packs: deque[Pending] = deque()
         self._cuts: deque[Pending] = deque()
-        self._clips: dict[str, deque[Pending]] = {}
-        """The waiting clips, by the URI of their video."""
+        self._short = OrderedDict[str, deque[Pending]]()
+        self._long = OrderedDict[str, deque[Pending]]()
+        """The waiting clips of short and of long videos, by the URI of their video."""
+        self._counts = Counter[TaskKind]()
         self._cut_lead_s = 0.0
         """How much longer workers have cut than annotated. Long videos may catch up, or all would be cut before any is labeled."""
 
     def add(self, pending: Pending) -> None:
         """Queues a task. A retry goes to the front, because later clips cannot be packed before it."""
         kind = pending.task.kind
+        self._counts[kind] += 1
         queue = self._packs if kind == "pack" else self._cuts
         if kind == "annotate":
-            queue = self._clips.setdefault(pending.uri, deque())
+            queue = self._long.get(pending.uri) or self._short.setdefault(pending.uri, deque())
         queue.insert(0 if pending.began else len(queue), pending)
+        if kind == "annotate" and pending.uri in self._short:
+            if len(queue) > self._max_short:
+                self._long[pending.uri] = self._short.pop(pending.uri)
+            elif pending.began:
+                self._short.move_to_end(pending.uri, last=False)
 
     def count_time(self, kind: TaskKind, seconds: float) -> None:
         self._cut_lead_s = max(self._cut_lead_s + (seconds if kind == "cut" else -seconds), 0.0)
 
     def count_urgent(self) -> int:
         """The number of waiting tasks without the clips of long videos, which must not keep later batches from being opened."""
-        return len(self._packs) + len(self._cuts) + sum(map(len, self._short()))
+        return self._counts.total() - sum(map(len, self._long.values()))
+
+    def has(self, kind: TaskKind) -> bool:
+        """Whether a task of this kind may be taken now."""
+        return self._counts[kind] > 0 and (kind != "cut" or self._counts["annotate"] < _MAX_CLIPS)
 
     def take(self, kinds: Collection[TaskKind], fits: Callable[[Task], bool]) -> Pending | None:
         """The most urgent task of these kinds that fits."""
-        short = self._short()
-        clips = random.choice(short) if short else min(self._clips.values(), key=len, default=deque())
-        cuts = self._cuts if sum(map(len, self._clips.values())) < _MAX_CLIPS else deque()
-        catches_up = self._cut_lead_s > 0 and len(self._clips) > 1  # one long video must not keep short ones waiting
+        short = list(islice(self._short.values(), _NUM_CANDIDATES))
+        clips = random.choice(short) if short else min(self._long.values(), key=len, default=deque())
+        cuts = self._cuts if self.has("cut") else deque()
+        catches_up = self._cut_lead_s > 0 and len(self._long) > 1  # one long video must not keep short ones waiting
         for queue in (self._packs, clips, cuts) if short or catches_up else (self._packs, cuts, clips):
             if queue and queue[0].task.kind in kinds and fits(queue[0].task):
                 pending = queue[random.randrange(min(len(queue), _NUM_CANDIDATES))]
                 queue.remove(pending)
-                if queue is clips and not queue:
-                    del self._clips[pending.uri]
+                self._counts[pending.task.kind] -= 1
+                if queue is clips and len(queue) == self._max_short:
+                    self._short[pending.uri] = self._long.pop(pending.uri)
+                elif queue is clips and not queue:
+                    del self._short[pending.uri]
                 return pending
         return None
-
-    def _short(self) -> list[deque[Pending]]:
-        return [queue for queue in self._clips.values() if len(queue) <= self._max_short]

@@ -1,14 +1,16 @@
-"""Which share of the sources' time became clips, and where the rest went. It is summed from the indexes of OUT."""
+"""Which share of the sources' time became clips, and where the rest went."""
 
 from collections import Counter
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
+from typing import Any
 
 from ...annotate.ingest.sampling import GAP, LEFTOVER, SKIPPED, SOURCE, TIME_SCORES, UNEVEN, UNREAD
-from ...shared import files, shards
 from ...shared.process.terminal import number
 from ...shared.shards.index import SCORE
-from ..engine.progress import duration, split_reason
+from .progress import duration, split_reason
 
+COLUMNS = ("status", "reason", *(SCORE + name for name in (*TIME_SCORES, UNEVEN)))
 _CAUSES = {
     LEFTOVER: "left over at the ends of shots",
     GAP: "gaps without frames",
@@ -28,6 +30,11 @@ class SourceTime:
     """Videos that could not be cut, and clips that an earlier release cut."""
     uneven_clips: int = 0
 
+    def add(self, fields: Mapping[str, Any]) -> None:
+        """Adds the fields of another `SourceTime`."""
+        for name, value in fields.items():
+            setattr(self, name, getattr(self, name) + (Counter(value) if isinstance(value, dict) else value))
+
     def lines(self) -> list[str]:
         """Sentences that say which share of the time became clips, and why the rest did not."""
         lines = []
@@ -46,22 +53,19 @@ class SourceTime:
         return lines
 
 
-def count(out: str) -> SourceTime:
-    """Sums the sources' time from a few columns of every index of OUT."""
+def of_rows(rows: Iterable[Mapping[str, Any]]) -> SourceTime:
+    """Sums the `COLUMNS` of rows of the index."""
     time = SourceTime()
-    folder = files.join(out, "shards")
-    columns = ["status", "reason", *(SCORE + name for name in (*TIME_SCORES, UNEVEN))]
-    for table in shards.iter_index(out, columns) if files.exists(folder) else ():
-        for row in table.to_pylist():
-            time.lost.update({cause: row[SCORE + name] for name, cause in _CAUSES.items() if row.get(SCORE + name)})
-            if (seconds := row.get(SCORE + SOURCE)) is None:
-                time.rows_without_times += 1
-            elif row["status"] == "annotated":
-                time.in_clips += seconds
-                time.uneven_clips += row.get(SCORE + UNEVEN) is not None
-            else:
-                verdict = "screened out" if row["status"] == "screened" else row["status"]
-                time.lost.update({f"{verdict} ({split_reason(row['reason'])[0]})": seconds})
+    for row in rows:
+        time.lost.update({cause: row[SCORE + name] for name, cause in _CAUSES.items() if row.get(SCORE + name)})
+        if (seconds := row.get(SCORE + SOURCE)) is None:
+            time.rows_without_times += 1
+        elif row["status"] == "annotated":
+            time.in_clips += seconds
+            time.uneven_clips += row.get(SCORE + UNEVEN) is not None
+        else:
+            verdict = "screened out" if row["status"] == "screened" else row["status"]
+            time.lost.update({f"{verdict} ({split_reason(row['reason'])[0]})": seconds})
     return time
 
 

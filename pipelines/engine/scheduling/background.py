@@ -1,0 +1,96 @@
+"""Keeps requests to storage off the thread that schedules, and passes their results and the workers' back to it."""
+
+import contextlib
+import queue
+import threading
+import time
+from collections import deque
+from collections.abc import Callable
+from concurrent.futures import Future
+from functools import partial
+from typing import TypeVar
+
+from ....shared.errors import StorageError
+from ..tasks import MAX_WAIT_S
+
+T = TypeVar("T")
+
+RESUME = "{}; nothing is lost or marked failed: run the same command again to resume"
+_MAX_THREADS = 32
+
+
+class Background:
+    """Runs jobs in threads. All callbacks are called by `poll`, so the scheduler's state needs no lock.
+
+    The threads are daemons, unlike those of an executor: Ctrl-C must not wait minutes for a silent bucket.
+    """
+
+    def __init__(self, patience_s: float, on_trouble: Callable[[str], None]) -> None:
+        """`on_trouble` gets the message of each StorageError that is retried."""
+        self._patience_s = patience_s
+        self._on_trouble = on_trouble
+        self._callbacks = queue.SimpleQueue[Callable[[], object]]()
+        self._waiting = deque[threading.Thread]()
+        self._running = set[threading.Thread]()
+        self._is_closed = threading.Event()
+
+    @property
+    def is_busy(self) -> bool:
+        return bool(self._running)
+
+    def run(self, job: Callable[[], T], then: Callable[[T], object] = lambda _: None, *, retries: bool = True) -> None:
+        """Starts a job, which is repeated while storage is unavailable. `poll` calls `then`, or raises its error."""
+        result = Future[T]()
+
+        def work() -> None:
+            try:
+                result.set_result(self.retry(job) if retries else job())
+            except BaseException as error:
+                result.set_exception(error)
+            self._callbacks.put(finish)
+
+        def finish() -> None:
+            self._running.remove(thread)
+            then(result.result())
+            self._start_waiting()
+
+        thread = threading.Thread(target=work, name="storage", daemon=True)
+        self._waiting.append(thread)
+        self._start_waiting()
+
+    def watch(self, future: Future[T], then: Callable[[T], object]) -> None:
+        """Lets `poll` call `then` with the result of a future."""
+        future.add_done_callback(lambda done: self._callbacks.put(lambda: then(done.result())))
+
+    def poll(self, timeout_s: float) -> None:
+        """Calls the callbacks that are due. It waits this long for the first."""
+        with contextlib.suppress(queue.Empty):
+            self._callbacks.get(timeout=timeout_s)()
+        for _ in range(self._callbacks.qsize()):
+            self._callbacks.get()()
+
+    def retry(self, action: Callable[[], T]) -> T:
+        """Within a job: calls a function again and again while storage is unavailable."""
+        began = time.monotonic()
+        pause = 1.0
+        while True:
+            try:
+                return action()
+            except StorageError as error:
+                self._callbacks.put(partial(self._on_trouble, str(error)))
+                if time.monotonic() - began > self._patience_s or self._is_closed.wait(pause):
+                    raise StorageError(RESUME.format(error)) from None
+            pause = min(2 * pause, MAX_WAIT_S)
+
+    def close(self, timeout_s: float | None) -> None:
+        """Waits for the jobs that have begun, so that none writes after the folder is unlocked."""
+        self._is_closed.set()
+        began = time.monotonic()
+        for thread in self._running:
+            thread.join(None if timeout_s is None else began + timeout_s - time.monotonic())
+
+    def _start_waiting(self) -> None:
+        while self._waiting and len(self._running) < _MAX_THREADS:
+            thread = self._waiting.popleft()
+            thread.start()
+            self._running.add(thread)

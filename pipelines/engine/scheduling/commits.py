@@ -1,0 +1,67 @@
+"""Writes the scheduler's changes to the record. All that arrive during one write go into the next together."""
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+from ....shared.output import Result
+from ....shared.shards import current
+from ..sums import FACT, Sums
+from ..tars import Tars, shard_key, shard_number, tar_key
+from .background import Background
+
+
+@dataclass
+class _Group:
+    reserved: list[str] = field(default_factory=list)
+    results: dict[str, Result] = field(default_factory=dict)
+    callbacks: list[Callable[[], None]] = field(default_factory=list)
+
+
+class Commits:
+    """Each method returns at once. Its `then` is called when the change is in the record."""
+
+    def __init__(self, tars: Tars, background: Background) -> None:
+        self._tars = tars
+        self._background = background
+        self._next = _Group()
+        self._is_writing = False
+
+    def reserve(self, tar: str, then: Callable[[], None]) -> None:
+        """Reserves the file names of a tar, before a worker writes it."""
+        self._next.reserved += current.files_of(tar)
+        self._enqueue(then)
+
+    def add_tar(self, tar: str, sha256: str, sums: Sums, then: Callable[[], None]) -> None:
+        is_current = not self._tars.is_replacing(shard_number(tar))
+        result = current.result_of(tar, sha256[:16], is_current=is_current, facts={FACT: sums})
+        self._next.results[tar_key(tar)] = result
+        self._enqueue(then)
+
+    def finish(self, batch: str, then: Callable[[], None]) -> None:
+        """Records that all tars of a batch are committed."""
+        self._next.results[shard_key(batch)] = Result()
+        self._enqueue(then)
+
+    def _enqueue(self, then: Callable[[], None]) -> None:
+        self._next.callbacks.append(then)
+        if not self._is_writing:
+            self._write_next()
+
+    def _write_next(self) -> None:
+        group = self._next
+        self._next = _Group()
+        self._is_writing = bool(group.callbacks)
+        if self._is_writing:
+            self._background.run(lambda: self._write(group), lambda _: self._confirm(group))
+
+    def _write(self, group: _Group) -> None:
+        target = self._tars.target
+        target.commit(group.results)
+        if group.reserved:
+            target.reserve(group.reserved)
+        target.snapshot_if_due()
+
+    def _confirm(self, group: _Group) -> None:
+        for callback in group.callbacks:
+            callback()
+        self._write_next()

@@ -1,0 +1,182 @@
+"""Which worker gets which task. The cost of a task does not grow with the number of workers."""
+
+import heapq
+import time
+from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import islice
+
+from ..config import Fleet
+from ..tasks import TIME_LIMITS, Pending, Task, TaskKind, Worker
+from .backlog import Backlog
+from .health import Health
+
+_RETRIES_OFFERED = 8
+"""A worker is offered this many of the tasks of a kind that wait for another machine."""
+
+
+@dataclass(eq=False)
+class Machine:
+    """A machine, and the sums of the tasks that run on it."""
+
+    name: str
+    memory_gib: float
+    tasks: Counter[TaskKind] = field(default_factory=Counter)
+    num_bytes: int = 0
+    num_alone: int = 0
+    idle: set[int] = field(default_factory=set)
+    """The workers that have started and have no task."""
+    blocked: set[int] = field(default_factory=set)
+    """The idle workers that must wait until a task of this machine ends."""
+
+    def count(self, pending: Pending, change: int) -> None:
+        self.tasks[pending.task.kind] += change
+        self.num_bytes += change * pending.task.num_bytes
+        self.num_alone += change * pending.alone
+
+
+class Placement:
+    """The waiting tasks, and the workers by their numbers."""
+
+    def __init__(self, fleet: Fleet, *, on_cluster: bool) -> None:
+        self._fleet = fleet
+        self._on_cluster = on_cluster
+        self.workers: Sequence[Worker] = ()
+        self.machines: dict[str, Machine] = {}
+        self.machine_of: dict[int, Machine] = {}
+        """The machine of each worker that has started."""
+        self.health = {kind: Health(partial(self.expects_workers, kind)) for kind in TIME_LIMITS}
+        self.backlog = Backlog(fleet.clips_per_shard)
+        self._alone = deque[Pending]()
+        """Tasks that need a machine to themselves."""
+        self._largest: dict[TaskKind, Machine] = {}
+        """The machine for such tasks, by their kind."""
+        self._retries = defaultdict[TaskKind, deque[Pending]](deque)
+        """Tasks that may have failed by the fault of a machine."""
+        self._starting = defaultdict[TaskKind, OrderedDict[int, float]](OrderedDict)
+        """For each kind of task, the workers that are starting, and since when."""
+        self._to_ask = set[int]()
+        """The idle workers for which something has changed."""
+        self._resting = defaultdict[frozenset[TaskKind], list[int]](list)
+        """Heaps of the idle workers that wait for the backlog, by the kinds that they accept."""
+
+    def add(self, pending: Pending) -> None:
+        if pending.alone:
+            self._alone.append(pending)
+        elif pending.failed_on:
+            self._retries[pending.task.kind].append(pending)
+        else:
+            self.backlog.add(pending)
+
+    def count_waiting(self) -> int:
+        """The number of waiting tasks, without the clips of long videos."""
+        return self.backlog.count_urgent() + len(self._alone) + sum(map(len, self._retries.values()))
+
+    @property
+    def is_starting(self) -> bool:
+        return any(self._starting.values())
+
+    def expects_workers(self, kind: TaskKind) -> bool:
+        """Whether a cluster is starting workers for this kind of task. One that is full may never start them."""
+        newest = next(reversed(self._starting[kind].values()), None)
+        return self._on_cluster and newest is not None and time.monotonic() - newest < self._fleet.start_timeout_s
+
+    def expect(self, worker: int) -> None:
+        """Notes that a worker is being started."""
+        self.leave(worker)
+        for kind in self.workers[worker].kinds:
+            self._starting[kind][worker] = time.monotonic()
+
+    def join(self, worker: int, name: str, memory_gib: float) -> None:
+        """Notes that a worker has started on the machine of this name."""
+        self.leave(worker)
+        machine = self.machine_of[worker] = self.machines.setdefault(name, Machine(name, memory_gib))
+        for kind in self.workers[worker].kinds:
+            self.health[kind].join(worker, name)
+        machine.idle.add(worker)
+        self._to_ask.add(worker)
+
+    def leave(self, worker: int) -> None:
+        """Forgets a worker that has no task."""
+        machine = self.machine_of.pop(worker, None)
+        for kind in self.workers[worker].kinds:
+            self._starting[kind].pop(worker, None)
+            if machine is not None:
+                self.health[kind].leave(worker, machine.name)
+                machine.idle.discard(worker)
+
+    def release(self, worker: int, pending: Pending) -> None:
+        """Notes that a worker's attempt has ended."""
+        machine = self.machine_of[worker]
+        machine.count(pending, -1)
+        self.health[pending.task.kind].end(pending)
+        machine.idle.add(worker)
+        self._to_ask |= {worker, *machine.blocked}
+        machine.blocked.clear()
+
+    def reconsider(self) -> None:
+        """Lets `assign` ask all idle workers again. Call it now and then: it takes time for each of them."""
+        self._largest.clear()
+        self._resting.clear()
+        for machine in self.machines.values():
+            self._to_ask |= machine.idle
+            machine.blocked.clear()
+
+    def assign(self) -> Iterator[tuple[int, Pending]]:
+        """Yields idle workers, each with a task that it accepts and for which its machine has the memory."""
+        for worker in self._candidates():
+            machine = self.machine_of.get(worker)
+            if machine is None or worker not in machine.idle:
+                continue
+            kinds = self.workers[worker].kinds
+            if (pending := self._next_task(worker, machine)) is not None:
+                machine.idle.remove(worker)
+                machine.count(pending, 1)
+                self.health[pending.task.kind].begin(machine.name, pending)
+                yield worker, pending
+            elif any(map(self.backlog.has, kinds)):
+                machine.blocked.add(worker)
+            else:
+                heapq.heappush(self._resting[kinds], worker)
+
+    def _candidates(self) -> Iterator[int]:
+        yield from sorted(self._to_ask)
+        self._to_ask.clear()
+        for kinds, resting in self._resting.items():
+            while resting and any(map(self.backlog.has, kinds)):
+                yield heapq.heappop(resting)
+
+    def _next_task(self, worker: int, machine: Machine) -> Pending | None:
+        """The most urgent task. One that needs a machine to itself gets the largest, once that labels no clip."""
+        kinds = self.workers[worker].kinds
+        if self.workers[worker].at_first and self.is_starting:
+            kinds -= {"annotate"}  # for those that are loading their models
+        if machine.num_alone:
+            kinds -= {"annotate"}
+        elif self._alone and self._is_on_largest(worker, self._alone[0].task.kind):
+            if not machine.tasks["annotate"]:
+                return self._alone.popleft()
+            kinds -= {"annotate"}
+        for kind in kinds & self._retries.keys():
+            for pending in islice(self._retries[kind], _RETRIES_OFFERED):
+                if self.health[kind].may_retry(worker, machine.name, pending) and self._fits(machine, pending.task):
+                    self._retries[kind].remove(pending)
+                    return pending
+        return self.backlog.take(kinds, partial(self._fits, machine))
+
+    def _is_on_largest(self, worker: int, kind: TaskKind) -> bool:
+        """Whether the worker accepts this kind of task, and its machine has the most memory among the sound ones."""
+        if kind not in self.workers[worker].kinds:
+            return False
+        if kind not in self._largest:
+            health = self.health[kind]
+            name = max(health.workers, key=lambda name: (health.is_sound(name), self.machines[name].memory_gib, name))
+            self._largest[kind] = self.machines[name]
+        return self.machine_of[worker] is self._largest[kind]
+
+    def _fits(self, machine: Machine, task: Task) -> bool:
+        """Whether the tasks of a machine stay within its memory. One task always runs."""
+        limit = (self._fleet.in_flight_gib or machine.memory_gib / 2) * 2**30
+        return machine.num_bytes == 0 or machine.num_bytes + task.num_bytes <= limit

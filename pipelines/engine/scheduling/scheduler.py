@@ -1,0 +1,486 @@
+"""The scheduler: gives tasks to workers, commits shards, and tries again what failed, as `tasks.RULES` says. Nothing else does.
+
+    while a batch is open:
+        open batches while few tasks wait
+        give each idle worker one task
+        for each outcome:
+            done     the task's file exists; a tar of which nothing is missing is packed
+            failure  retry the task, quarantine its clip, or set it aside until the command is repeated
+
+An attempt is recorded only after it has failed, so losing the scheduler or a machine costs no attempt.
+"""
+
+import copy
+import random
+import sched
+import time
+from collections import Counter, deque
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+from ....shared import files
+from ....shared.errors import InputError
+from ..config import Fleet
+from ..journal import Journal
+from ..manifest import Shard
+from ..progress import Display, Progress, describe_left_out
+from ..shard import Begun, FindRows, Folders, Leftovers, OpenShard
+from ..tars import Tars
+from ..tasks import RULES, Done, Failure, FailureKind, Outcome, Pending, TaskKind, wait_before
+from ..workers.pool import WorkerPool
+from .background import RESUME, Background
+from .commits import Commits
+from .placement import Machine, Placement
+
+_POLL_S = 0.25
+"""The interval of the work that takes time for each worker or batch."""
+_CLIP_SEARCH_S = 2.0
+"""The interval between searches for the first clips of videos that are still being cut, while no worker is idle."""
+_MAX_SEARCHES = 8
+"""The number of batches in which first clips are searched at once."""
+_REPORT_S = 15.0
+"""The interval between updates of the progress in OUT."""
+_LEFT_OUT_S = 600.0
+"""The workers of a machine that is left out are started again after this long, because it may have been repaired."""
+_INTERRUPTED_S = 5.0
+"""How long an interrupted command waits for its requests to storage."""
+_MAX_OPEN_SHARDS = 64
+_OPEN_VIDEOS_PER_WORKER = 4
+"""A large fleet may have more open batches: as many as give each worker this many videos."""
+_RECENT_TASKS = 50
+"""The number of recent tasks to which `fleet.max_failure_share` applies."""
+_MAX_REFUSED_VIDEOS = 1000
+"""`annotate` stops after this many refusals in a row. It is large, because a folder may hold many files that are not videos."""
+_ACTIVITY: dict[TaskKind, str] = {"cut": "cutting", "annotate": "annotating", "pack": "packing"}
+
+
+class Scheduler:
+    """Runs every task of one `annotate` command, in one thread that never waits for storage."""
+
+    def __init__(
+        self,
+        start_pool: Callable[[], WorkerPool],
+        folders: Folders,
+        fleet: Fleet,
+        *,
+        clip_bytes: int,
+        progress: Progress,
+        display: Display,
+        journal: Journal,
+        tars: Tars,
+        find_rows: FindRows,
+        on_cluster: bool,
+    ) -> None:
+        """`clip_bytes` is the estimated memory for annotating one clip."""
+        self._start_pool = start_pool
+        self._folders = folders
+        self._fleet = fleet
+        self._clip_bytes = clip_bytes
+        self._progress = progress
+        self._display = display
+        self._journal = journal
+        self._tars = tars
+        self._find_rows = find_rows
+        self.background = Background(fleet.storage_patience_s, self._report_storage_trouble)
+        self._commits = Commits(tars, self.background)
+        self._placement = Placement(fleet, on_cluster=on_cluster)
+        self._pool: WorkerPool | None = None
+        self._shards: Iterator[Shard] | None = None
+        """The batches that are not opened yet. It is None while the next one is fetched, and after the last."""
+        self._open: dict[str, OpenShard] = {}
+        self._opening_videos = 0
+        """The number of videos in the open batches whose leftovers are still being read."""
+        self._scratch_bytes = 0
+        self._timers = sched.scheduler(delayfunc=lambda _: None)
+        self._num_paused = 0
+        """The number of tasks and starts that wait for their delayed retry."""
+        self._set_aside: list[str] = []
+        """Why each task waits until the command is repeated: storage denies it, or it lost its machine every time."""
+        self._doing: dict[int, str] = {}
+        """A phrase for each busy worker."""
+        self._cutting = set[Pending]()
+        self._searched = set[str]()
+        """The batches in which first clips are being searched."""
+        self._left_out: dict[TaskKind, str] = {}
+        """For each kind of task, the machine that was last left out of it, and why."""
+        self._storage_down_since: float | None = None
+        self._failed_starts: Counter[tuple[FailureKind, int | None]] = Counter()
+        """The failed starts in a row, by kind, and by worker if a machine of a cluster may be their cause."""
+        self._recent_failures: deque[str] = deque(maxlen=_RECENT_TASKS)
+        """For each of the last tasks, the kind of its failure, or "" if it did not fail."""
+        self._refused_videos = 0
+        self._looked = 0.0
+        """The time of the last search for clips of videos that are still being cut."""
+        self._report_due = 0.0
+
+    def run(self, shards: Iterator[Shard]) -> None:
+        """Works until every batch is committed. Without a task, no worker is started.
+
+        Raises InputError if too many tasks fail, and StorageError if storage stays unavailable.
+        """
+        self._shards = shards
+        patience_s = None
+        try:
+            self._report()
+            self._look_around()
+            while self._open or self._shards is not None or self.background.is_busy:
+                self._step()
+        except KeyboardInterrupt:
+            patience_s = _INTERRUPTED_S
+            raise
+        finally:
+            if self._pool is not None:
+                self._pool.close()
+            self.background.close(patience_s)
+
+    def _step(self) -> None:
+        self._timers.run(blocking=False)
+        for action in (self._fetch_shard, self._give_tasks):
+            # a single worker waits for storage, so that it does its tasks in the order of their priority
+            if len(self._placement.workers) > 1 or not self.background.is_busy:
+                action()
+        if self._is_still():
+            self._placement.reconsider()
+            self._give_tasks()
+        if self._is_still():  # only tasks that were set aside are left
+            self._check_workers()
+            raise files.StorageError(RESUME.format(self._set_aside[0]) + f" (waiting tasks: {len(self._set_aside)})")
+        self.background.poll(_POLL_S)
+        self._display.update(self._progress, self._doing.values(), len(self._placement.workers))
+
+    def _is_still(self) -> bool:
+        return not (self._doing or self._num_paused or self._placement.is_starting or self.background.is_busy)
+
+    def _look_around(self) -> None:
+        """Does the periodic work."""
+        self._scratch_bytes = sum(shard.waiting_bytes for shard in self._open.values())
+        self._placement.reconsider()
+        self._search_first_clips()
+        self._check_workers()
+        self._timers.enter(_POLL_S, 0, self._look_around)
+
+    # Batches and their tasks
+
+    def _fetch_shard(self) -> None:
+        """Asks for the next batch, unless two tasks wait for each worker, or finished clips take too much disk."""
+        num_workers = len(self._placement.workers)
+        num_waiting = self._placement.count_waiting() + self._num_paused + self._opening_videos
+        max_open = max(_MAX_OPEN_SHARDS, _OPEN_VIDEOS_PER_WORKER * num_workers / self._fleet.videos_per_shard)
+        has_room = len(self._open) < max_open and self._scratch_bytes < self._fleet.scratch_gib * 2**30
+        if self._shards is not None and (not self._open or (has_room and num_waiting < 2 * num_workers)):
+            shards = self._shards
+            self._shards = None
+            self.background.run(lambda: next(shards, None), partial(self._open_shard, shards), retries=False)
+
+    def _open_shard(self, rest: Iterator[Shard], shard: Shard | None) -> None:
+        if shard is None:
+            return
+        self._shards = rest
+        opened = self._open[shard.name] = OpenShard(shard, self._folders, self._fleet, self._clip_bytes, self._progress)
+        self._opening_videos += len(shard.entries)
+
+        def read() -> Leftovers:
+            self._tars.target.lock.check()
+            return opened.read_leftovers(self._find_rows)
+
+        def begin(leftovers: Leftovers) -> None:
+            self._opening_videos -= len(shard.entries)
+            tasks = opened.open(leftovers)
+            self._journal.write("opened", shard=shard.name, videos=len(shard.entries), tasks=len(tasks))
+            if self._pool is None and not opened.is_finished:
+                self._start_workers()
+            self._add_tasks(opened, tasks)
+
+        self.background.run(read, begin)
+
+    def _add_tasks(self, shard: OpenShard, tasks: list[Pending]) -> None:
+        """Queues tasks of a batch, and the packing of its next tar once that tar's clips are finished."""
+        for pending in tasks:
+            self._placement.add(pending)
+        for pending in shard.pack_tasks(self._tars.has):
+            self._commits.reserve(pending.task.key, partial(self._placement.add, pending))
+        if shard.is_finished:
+            self._commits.finish(shard.name, partial(self._close_shard, shard))
+
+    def _close_shard(self, shard: OpenShard) -> None:
+        del self._open[shard.name]
+        self._progress.shards_committed += 1
+        self._journal.write("committed", shard=shard.name)
+        self.background.run(lambda: files.remove_folder(shard.folder))
+
+    def _give_tasks(self) -> None:
+        for worker, pending in self._placement.assign():
+            assert self._pool is not None
+            task = pending.task
+            pending.began = time.monotonic()
+            self._doing[worker] = f"{_ACTIVITY[task.kind]} {pending.uri.rpartition('/')[2] or task.shard}"
+            if task.kind == "cut":
+                self._cutting.add(pending)
+            self.background.watch(self._pool.submit(worker, task), partial(self._handle, worker, pending))
+
+    def _search_first_clips(self) -> None:
+        """Looks from time to time for clips of videos that are still being cut, and often if a worker is idle."""
+        now = time.monotonic()
+        pause = _POLL_S if len(self._doing) < len(self._placement.machine_of) else _CLIP_SEARCH_S
+        if now - self._looked < pause:
+            return
+        self._looked = now
+        keys: dict[str, list[str]] = {}
+        for pending in self._cutting:
+            if now - pending.began > pause and pending.task.shard not in self._searched:
+                keys.setdefault(pending.task.shard, []).append(pending.task.key)
+        for name in random.sample(list(keys), min(len(keys), _MAX_SEARCHES - len(self._searched))):
+            self._searched.add(name)
+            shard = self._open[name]
+            self.background.run(partial(shard.find_first_clips, keys[name]), partial(self._add_first_clips, shard))
+
+    def _add_first_clips(self, shard: OpenShard, found: list[Begun]) -> None:
+        self._searched.remove(shard.name)
+        for pending in shard.add_first_clips(found):
+            self._placement.add(pending)
+
+    # Outcomes
+
+    def _handle(self, worker: int, pending: Pending, outcome: Outcome) -> None:
+        del self._doing[worker]
+        self._cutting.discard(pending)
+        self._placement.release(worker, pending)
+        if isinstance(outcome, Done):
+            self._storage_down_since = None
+            self._display.trouble = ""
+            self._judge_machines(worker, pending)
+            self._finish(pending, outcome)
+        elif outcome.starting:
+            self._placement.add(pending)
+            self._handle_start(worker, outcome)
+        else:
+            self._handle_failure(worker, pending, outcome)
+
+    def _handle_failure(self, worker: int, pending: Pending, failure: Failure) -> None:
+        """Does what the rule for this kind of failure says, unless another machine must try the task first."""
+        rule = RULES[failure.kind]
+        task = pending.task
+        machine = self._placement.machine_of[worker]
+        if not pending.is_decisive and failure.kind != "vanished":
+            pending.failed_on[machine.name] = time.monotonic(), failure
+            if self._placement.health[task.kind].is_faulty(machine.name):
+                self._leave_out(machine, failure)
+        pending.alone = rule.alone and (pending.is_decisive or not rule.blames)
+        if failure.kind == "storage":
+            self._wait_for_storage(pending, failure.message)
+        elif not rule.blames:
+            if worker in machine.idle:
+                self._start_worker(worker)
+            self._retry_lost(pending, failure)
+        elif pending.is_decisive:
+            self._use_up_attempt(pending, failure)
+        else:
+            facts = {"node": machine.name, "kind": failure.kind, "message": failure.message}
+            self._journal.write("tried elsewhere", task=task.kind, key=task.key, **facts)
+            self._placement.add(pending)
+
+    def _finish(self, pending: Pending, outcome: Done) -> None:
+        task = pending.task
+        value = outcome.value
+        shard = self._open[task.shard]
+        facts: dict[str, Any] = {name: fact for name, fact in value.items() if name not in ("clips", "sums")}
+        self._journal.write("done", task=task.kind, key=task.key, seconds=round(outcome.seconds, 3), **facts)
+        self._count_failure("")
+        self._progress.add_time(task.kind, outcome)
+        self._placement.backlog.count_time(task.kind, outcome.seconds)
+        self._display.say_once(value.get("notes", ()))
+        if task.kind == "cut":
+            self._refused_videos = 0
+            self._add_tasks(shard, shard.add_clips(task.key, value["clips"]))
+            if unused := value.get("unused"):
+                self._progress.add_unused(pending.uri, unused)
+        elif task.kind == "annotate":
+            shard.finish_clip(task.key, value["bytes"], value["video_seconds"])
+            self._add_tasks(shard, [])
+        elif value["missing"]:
+            self._finish_pack(shard, value["missing"])
+        else:
+            self._commits.add_tar(task.key, value["sha256"], value["sums"], partial(self._finish_pack, shard, []))
+
+    def _finish_pack(self, shard: OpenShard, damaged: list[str]) -> None:
+        self._add_tasks(shard, shard.finish_pack(damaged))
+
+    def _use_up_attempt(self, pending: Pending, failure: Failure) -> None:
+        """Records the failure of a video or clip."""
+        self._storage_down_since = pending.waits_since = None
+        if pending.task.kind == "pack":
+            raise InputError(f"shard {pending.task.key} cannot be packed: {failure.message}")
+        shard = self._open[pending.task.shard]
+        pending.failures = [*pending.failures, failure]
+        self.background.run(partial(shard.record_failures, pending), partial(self._retry_or_give_up, shard, pending))
+
+    def _retry_or_give_up(self, shard: OpenShard, pending: Pending, found: list[Begun]) -> None:
+        """`found` has the clips that a long video gave before it failed, which are kept."""
+        task = pending.task
+        failure = pending.failures[-1]
+        tasks = shard.add_first_clips(found)
+        is_given_up = shard.give_up(pending)
+        event = "failed" if failure.kind == "refused" else "quarantined" if is_given_up else "attempt failed"
+        facts = {"kind": failure.kind, "message": failure.message, "video": files.printable(pending.uri)}
+        self._journal.write(event, task=task.kind, key=task.key, **facts)
+        self._add_tasks(shard, tasks if is_given_up else [*tasks, pending])
+        self._count_failure("" if failure.kind == "refused" else failure.kind)
+        self._refused_videos += task.kind == "cut" and failure.kind == "refused"
+        if self._refused_videos >= _MAX_REFUSED_VIDEOS:
+            raise InputError(f"the last {self._refused_videos} videos were refused; `worldreel status` says why")
+
+    def _retry_lost(self, pending: Pending, failure: Failure) -> None:
+        """Tries a task again that is not to blame, unless that happens every time."""
+        rule = RULES[failure.kind]
+        task = pending.task
+        pending.blameless_failures[failure.kind] += 1
+        times = pending.blameless_failures[failure.kind]
+        self._journal.write("lost", task=task.kind, key=task.key, kind=failure.kind, message=failure.message)
+        if rule.attempts is None or times < rule.attempts:
+            self._later(wait_before(failure.kind, times), lambda: self._placement.add(pending))
+        elif rule.then:
+            message = f"{failure.message}, {times} times"
+            self._use_up_attempt(pending, replace(failure, kind=rule.then, message=message))
+        else:
+            self._set_aside.append(f"{failure.message}, {times} times")
+
+    def _wait_for_storage(self, pending: Pending, message: str) -> None:
+        """Pauses a task for which storage is unavailable.
+
+        After `storage_patience_s` it stops `annotate`, or sets the task aside if storage works for others.
+        """
+        self._check_patience(message)
+        now = time.monotonic()
+        pending.waits_since = pending.waits_since or now
+        if now - pending.waits_since > self._fleet.storage_patience_s:
+            self._set_aside.append(message)
+            return
+        pending.blameless_failures["storage"] += 1
+        self._later(wait_before("storage", pending.blameless_failures["storage"]), lambda: self._placement.add(pending))
+
+    def _check_patience(self, message: str) -> None:
+        """Reports that storage is unavailable. Raises StorageError if nothing has succeeded for `storage_patience_s`."""
+        now = time.monotonic()
+        self._storage_down_since = self._storage_down_since or now
+        self._report_storage_trouble(message)
+        if now - self._storage_down_since > self._fleet.storage_patience_s:
+            raise files.StorageError(RESUME.format(message))
+
+    def _later(self, seconds: float, action: Callable[[], None]) -> None:
+        """Calls the action after about this many seconds, with jitter, so that waiting tasks do not all retry at once."""
+
+        def resume() -> None:
+            self._num_paused -= 1
+            action()
+
+        self._num_paused += 1
+        self._timers.enter(seconds * random.uniform(0.5, 1.0), 0, resume)
+
+    def _count_failure(self, kind: str) -> None:
+        """Adds the kind of a task's failure ("": none). Stops `annotate` if one kind has too large a share of the last tasks."""
+        self._recent_failures.append(kind)
+        if len(self._recent_failures) < _RECENT_TASKS:
+            return
+        for worst, times in Counter(filter(None, self._recent_failures)).most_common(1):
+            if times > self._fleet.max_failure_share * _RECENT_TASKS:
+                raise InputError(
+                    f"annotate aborted: {times} of the last {_RECENT_TASKS} tasks failed in the same way ({worst}); see "
+                    "`worldreel status`, fix the cause, and resume with --retry quarantined"
+                )
+
+    # Workers and machines
+
+    def _start_workers(self) -> None:
+        self._pool = self._start_pool()
+        self._placement.workers = self._pool.workers
+        for worker in range(len(self._pool.workers)):
+            self._start_worker(worker)
+
+    def _start_worker(self, worker: int) -> None:
+        assert self._pool is not None
+        self._placement.expect(worker)
+        self.background.watch(self._pool.start(worker), partial(self._handle_start, worker))
+
+    def _handle_start(self, worker: int, outcome: Outcome) -> None:
+        """Marks a started worker as idle. After a failed start it starts it again, unless that keeps failing."""
+        if isinstance(outcome, Done):
+            for kind in RULES:
+                del self._failed_starts[kind, worker], self._failed_starts[kind, None]
+            self._placement.join(worker, outcome.value["node"], outcome.value["memory_gib"])
+            self._journal.write("worker started", worker=worker, **outcome.value)
+            return
+        rule = RULES[outcome.kind]
+        facts = {"node": outcome.node, "kind": outcome.kind, "message": outcome.message}
+        self._journal.write("worker not started", worker=worker, **facts)
+        cause = outcome.kind, None if rule.blames and not outcome.node else worker
+        self._failed_starts[cause] += 1
+        times = self._failed_starts[cause]
+        if outcome.node and times >= rule.starts:
+            self._leave_out_worker(worker, outcome.node, f"a worker cannot start: {outcome.message}")
+            return
+        if outcome.kind == "storage":
+            self._check_patience(outcome.message)
+        elif times >= rule.starts:
+            why = f"a worker cannot start: {outcome.message} {outcome.log}".rstrip()
+            raise InputError(outcome.message if outcome.kind == "refused" else why)
+        self._placement.expect(worker)
+        self._later(wait_before(outcome.kind, times), lambda: self._start_worker(worker))
+
+    def _judge_machines(self, worker: int, pending: Pending) -> None:
+        """After the success of a task, leaves out the faulty machines that have failed it.
+
+        The cause may have been common to all machines, and have passed. So a machine that is at work again, or that
+        lacked storage, is left out only at its next failure.
+        """
+        kind = pending.task.kind
+        name = self._placement.machine_of[worker].name
+        if kind == "annotate":
+            self._progress.machines_left_out.pop(name, None)
+        for other, failure in self._placement.health[kind].count_success(worker, name, pending).items():
+            machine = self._placement.machines[other]
+            if RULES[failure.kind].blames and not machine.tasks[kind]:
+                self._leave_out(machine, failure)
+
+    def _leave_out(self, machine: Machine, failure: Failure) -> None:
+        """Leaves out the idle workers of a machine. The busy ones follow when they fail."""
+        for worker in list(machine.idle):
+            self._leave_out_worker(worker, machine.name, f"it fails tasks that others finish: {failure.message}")
+
+    def _leave_out_worker(self, worker: int, machine: str, why: str) -> None:
+        """The worker keeps its place in the cluster, so that Ray puts no other there."""
+        self._placement.leave(worker)
+        self._timers.enter(_LEFT_OUT_S, 0, self._start_worker, (worker,))
+        sentence = describe_left_out(machine, why)
+        self._left_out |= dict.fromkeys(self._placement.workers[worker].kinds, sentence)
+        if machine not in self._progress.machines_left_out:
+            self._progress.machines_left_out[machine] = why
+            self._journal.write("machine left out", node=machine, why=why)
+            self._display.say_once([sentence])
+
+    def _check_workers(self) -> None:
+        """Raises InputError if all workers for a kind of task are left out."""
+        for kind, sentence in self._left_out.items():
+            if not (self._placement.health[kind].workers or self._placement.expects_workers(kind)):
+                raise InputError(RESUME.format(f"no machine can {kind} any more: {sentence}"))
+
+    # Reports
+
+    def _report_storage_trouble(self, message: str) -> None:
+        self._journal.write("storage unavailable", message=message)
+        self._display.trouble = f"storage is unavailable, retrying: {message}"
+
+    def _report(self) -> None:
+        """Writes the journal, and the progress if it is due. It then calls itself again."""
+        progress = None
+        if self._pool is not None and time.monotonic() > self._report_due:
+            self._report_due = time.monotonic() + _REPORT_S
+            progress = copy.deepcopy(self._progress)
+
+        def write() -> None:
+            self._journal.flush_if_due()
+            if progress is not None:
+                progress.write(self._folders.out)
+
+        self.background.run(write, lambda _: self._timers.enter(_POLL_S, 0, self._report))

@@ -1,0 +1,78 @@
+"""The sums of a tar's index. The record holds them, so that `status` and a resumed `annotate` read no index.
+
+A tar of an earlier release has none, and an edit of its rows drops them. They are then read from the index.
+"""
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
+
+from ...annotate.ingest.given import tag_of
+from ...shared import files, shards
+from ...shared.config import digest
+from ...shared.output import Result
+from . import source_time
+from .progress import MAX_EXAMPLES, Progress
+
+Sums = dict[str, Any]
+"""Fields of `Progress`, those of `SourceTime` under `time`, and the hashes of the videos. Empty values are left out."""
+
+FACT = "sums"
+"""The name of the sums among the facts of a tar's result."""
+_NUMBERS = ("clips_found", "annotated", "outdated", "video_seconds")
+_COLUMNS = ("clip_id", "source", "num_frames", "fps", "unused", *source_time.COLUMNS)
+
+
+def of_rows(rows: Sequence[Mapping[str, Any]]) -> Sums:
+    """Sums rows of the index: clips, and videos that could not be cut."""
+    clips = Progress()
+    videos = set[str]()
+    uncut = set[str]()
+    unused = {}
+    for row in rows:
+        clips.add_row(row)
+        video = digest([row["source"], tag_of(row.get("clip_id", ""))], size=6)
+        videos.add(video)
+        if row.get("num_frames") is None:
+            uncut.add(video)
+        if row["unused"]:
+            unused[video] = [row["source"], row["unused"]]
+    sums = {name: getattr(clips, name) for name in (*_NUMBERS, "screened", "failed")}
+    sums["examples"] = {kind: found if kind in clips.failed else found[:1] for kind, found in clips.examples.items()}
+    sums |= {"videos": " ".join(sorted(videos)), "uncut": " ".join(sorted(uncut)), "unused": unused}
+    sums["time"] = vars(source_time.of_rows(rows))
+    return {name: value for name, value in sums.items() if value}
+
+
+def read(tar: str) -> Sums:
+    """Sums the index of the tar at this URI."""
+    (table,) = shards.iter_index(tar, _COLUMNS)
+    return of_rows(table.to_pylist())
+
+
+def of_tars(out: str, results: Sequence[Result]) -> list[Sums]:
+    """The sums of these tars of OUT."""
+    uris = [files.join(out, result.files[1]) for result in results if FACT not in result.facts]
+    missing = iter(files.for_each(read, uris))
+    return [result.facts.get(FACT) or next(missing) for result in results]
+
+
+def add_batch(progress: Progress, tars: Iterable[Sums]) -> None:
+    """Counts the tars of one batch. A video may have rows in several of them."""
+    videos = set[str]()
+    uncut = set[str]()
+    unused = {}
+    for sums in tars:
+        for name in _NUMBERS:
+            setattr(progress, name, getattr(progress, name) + sums.get(name, 0))
+        progress.screened.update(sums.get("screened", {}))
+        progress.failed.update(sums.get("failed", {}))
+        for kind, found in sums.get("examples", {}).items():
+            progress.examples[kind] = [*progress.examples.get(kind, ()), *found][:MAX_EXAMPLES]
+        videos.update(sums.get("videos", "").split())
+        uncut.update(sums.get("uncut", "").split())
+        unused |= sums.get("unused", {})
+    progress.videos_cut += len(videos - uncut)
+    progress.videos_failed += len(uncut)
+    for video, (source, what) in unused.items():
+        if video not in uncut:
+            progress.add_unused(source, what)
