@@ -18,12 +18,12 @@ from torch import nn
 
 from ..shared import files, output
 from ..shared.errors import InputError
-from ..shared.files import local_copy, paths
+from ..shared.files import buckets, local_copy, paths
 from ..shared.output import kinds
 from ..shared.process import signals
 from ..shared.shards.index import WORDS
 from .checkpoint import export, lineage, pins
-from .checkpoint.checkpoints import Checkpoints, upgrade_all
+from .checkpoint.checkpoints import Checkpoints, send_unsent, upgrade_all
 from .config import Autoencoder, Decoder, Phase, Reading, Rendering, TrainRecipe
 from .config.recipes import PAPER
 from .costs.flops import Meter
@@ -104,11 +104,12 @@ def train(
             if world.is_first:
                 target = stack.enter_context(output.write(folder, kinds.TRAINING, working=WORKING))
                 upgrade_all(folder / "checkpoints")
+        send_unsent(folder / "checkpoints", world)
         trainer = _Trainer(request, selection, stream, world, stop, show, target)
         stack.callback(trainer.close)
         try:
             # not before: until the first step there is nothing to save
-            with signals.handled(signal.SIGINT, lambda: _save_or_end(stop)):
+            with signals.handled(signal.SIGINT, lambda: _save_or_end(stop)), buckets.waiting_for_access():
                 return trainer.run_phases()
         except Exception as error:
             trainer.rescue(error)
@@ -306,6 +307,8 @@ class _Trainer:
                     self._save(stepper)
                 self._validate_and_sample(phase)
                 self.checkpoints.poll()
+                if self.checkpoints.is_cut_off:
+                    self.stop.set()
 
     def _measure(self, phase: Phase) -> Iterator[float]:
         """Yields the phase's losses for the batches of the next steps, with the weights as they are now."""
@@ -323,10 +326,15 @@ class _Trainer:
         is_sound = stepper is not None and not stepper.is_torn and not has_diverged
         try:
             if self.world.all_failed_at(self.step if is_sound else -1):
+                is_sent = self.checkpoints.finish_or_keep()
                 if stepper is not None and is_sound and self.step > self.saved_step:
                     parallel.recover(self.trained.values())
+                    self.stopping = False  # so that `_save` does not wait for the upload
                     self._save(stepper)
-                self.checkpoints.finish()
+                    is_sent = self.checkpoints.finish_or_keep()
+                if not is_sent:
+                    where = f"step {self.saved_step} is saved in {self.checkpoints.unsent}"
+                    self.log.tell("saved_locally", f"{where}; the same command on the same machines resumes from it")
         except Exception as second:  # the first error is the one to report
             self.log.tell("not_saved", f"step {self.step} could not be saved: {second}")
 

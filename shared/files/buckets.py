@@ -19,7 +19,7 @@ import random
 import re
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 from urllib.parse import unquote, urlsplit
@@ -67,6 +67,12 @@ _DENIED_WORDS = re.compile(
     r"ACCESS_DENIED|HTTP status 40[13]|INVALID_ACCESS_KEY|SIGNATURE_DOES_NOT_MATCH|PERMISSION_DENIED|UNAUTHENTICATED",
     re.I,
 )
+_EXPIRED_WORDS = re.compile(r"ExpiredToken|TokenRefreshRequired")
+_UNKNOWN_KEY_WORDS = re.compile(r"INVALID_ACCESS_KEY_ID|InvalidToken")
+_REFUSED_HEAD = re.compile(r"(ACCESS_DENIED|HTTP status 40[03]\)?) during HeadObject")
+"""Matches the refusal of a HEAD request, which has no body that could say why."""
+_WAITS_FOR_ACCESS = "WORLDREEL_WAITS_FOR_ACCESS"
+"""It is a variable of the environment, so that the processes of a data loader inherit it."""
 _REDIRECT_WORDS = re.compile(r"HTTP status 30[17]|PermanentRedirect|AuthorizationHeaderMalformed|bucket is located in")
 _MISSING_WORDS = re.compile(r"NO_SUCH_BUCKET|NO_SUCH_KEY|RESOURCE_NOT_FOUND|HTTP status 404|does not exist", re.I)
 
@@ -181,11 +187,39 @@ class _S3:
         self._regions = defaultdict[str, str | None](lambda: options["region"])
 
     def __getattr__(self, method: str) -> Callable[..., Any]:
-        def call(target: Any, *arguments: Any, **named: Any) -> Any:
-            bucket = getattr(target, "base_dir", target).partition("/")[0]  # a selector, or a path
-            return getattr(self._in_region(self._regions[bucket]), method)(target, *arguments, **named)
+        return functools.partial(self._call, method)
 
-        return call
+    def _call(self, method: str, target: Any, *arguments: Any, **named: Any) -> Any:
+        bucket = getattr(target, "base_dir", target).partition("/")[0]  # a selector, or a path
+        return getattr(self._in_region(self._regions[bucket]), method)(target, *arguments, **named)
+
+    def get_file_info(self, target: Any) -> Any:
+        """As in pyarrow. A key that is limited to `folder/*` may not ask for the folder itself, so that is listed."""
+        from pyarrow import fs
+
+        try:
+            return self._call("get_file_info", target)
+        except OSError as error:
+            if not (isinstance(target, str) and _REFUSED_HEAD.search(str(error))):
+                raise
+            if self.list(target):
+                return fs.FileInfo(target, fs.FileType.Directory)
+            if self._may_be_denied_file(target):
+                raise
+        return fs.FileInfo(target, fs.FileType.NotFound)
+
+    def list(self, path: str) -> "Sequence[FileInfo]":
+        from pyarrow import fs
+
+        return self._call("get_file_info", fs.FileSelector(path, allow_not_found=True))
+
+    def _may_be_denied_file(self, path: str) -> bool:
+        """False only if the key's rights begin below this path. A file that is denied must never look absent."""
+        self._call("get_file_info", f"{path}/any")  # raises if the key may read nothing there
+        try:
+            return any(info.path == path and info.is_file for info in self.list(path.rpartition("/")[0]))
+        except OSError as error:
+            return "ACCESS_DENIED" not in str(error)
 
     def find_region(self, bucket: str) -> None:
         """Looks up a bucket's region by asking for the bucket itself: only that error is sure to name it."""
@@ -223,11 +257,24 @@ def retry(uri: Uri, verb: str, action: Callable[[], T]) -> T:
             wait = min(2 * wait, MAX_WAIT_SECONDS)
 
 
+@contextlib.contextmanager
+def waiting_for_access() -> Iterator[None]:
+    """Within it, a bucket that denies access is retried like a busy one. Use it once the key is known to work."""
+    os.environ[_WAITS_FOR_ACCESS] = "1"
+    try:
+        yield
+    finally:
+        os.environ.pop(_WAITS_FOR_ACCESS, None)
+
+
 def _patience(server: Settings, error: OSError) -> float:
     """Returns for how many seconds an operation that fails with this error is retried."""
     if isinstance(error, FileNotFoundError | PermissionError):
         return 0.0
     if server and _BUSY_WORDS.search(str(error)):
+        return patience_seconds
+    refusals = (_DENIED_WORDS, _EXPIRED_WORDS, _REFUSED_HEAD)
+    if server and _WAITS_FOR_ACCESS in os.environ and any(words.search(str(error)) for words in refusals):
         return patience_seconds
     if error.errno in _TRANSIENT_ERRNOS or _TRANSIENT_WORDS.search(str(error)) or _REDIRECT_WORDS.search(str(error)):
         return patience_seconds if server in _answered and server else min(BRIEF_SECONDS, patience_seconds)
@@ -251,7 +298,13 @@ def explain(uri: Uri, verb: str, error: OSError) -> NotFound | StorageError:
     """The error to raise instead of an OSError."""
     name = addresses.public(os.fspath(uri))
     text = " ".join(addresses.redact(str(error)).split())
-    if split(uri)[0] in ("s3", "gs") and (isinstance(error, FileNotFoundError) or _MISSING_WORDS.search(text)):
+    if split(uri)[0] == "s3" and (fault := _find_fault_of_key(name, text)):
+        key = "the key in AWS_ACCESS_KEY_ID" if os.environ.get("AWS_ACCESS_KEY_ID") else "this machine's AWS key"
+        return StorageError(f"{name}: cannot {verb} it, because {key} {fault}; get a new key")
+    is_missing = isinstance(error, FileNotFoundError) or (
+        _MISSING_WORDS.search(text) and not _DENIED_WORDS.search(text)
+    )
+    if split(uri)[0] in ("s3", "gs") and is_missing:
         if _has_no_bucket(name):  # unlike a missing file, a missing bucket says nothing about the data
             return StorageError(f"{name}: there is no such bucket")
         return NotFound(f"{name}: no such file or folder")
@@ -261,6 +314,19 @@ def explain(uri: Uri, verb: str, error: OSError) -> NotFound | StorageError:
         return StorageError(f"{name}: no permission to {verb} it (check permissions or credentials)")
     reason = error.strerror if error.errno and error.strerror and len(error.strerror) < 80 else text
     return StorageError(f"{name}: cannot {verb} it: {reason}")
+
+
+def _find_fault_of_key(uri: str, answer: str) -> str | None:
+    """What an answer of S3 says against the key itself. After a refused HEAD request, a listing gives the reason."""
+    if _REFUSED_HEAD.search(answer):
+        filesystem, path = resolve(uri)
+        try:
+            cast(_S3, filesystem).list(path)
+        except OSError as error:
+            answer = str(error)
+    if _EXPIRED_WORDS.search(answer):
+        return "has expired"
+    return "has expired or is unknown to the store" if _UNKNOWN_KEY_WORDS.search(answer) else None
 
 
 def _has_no_bucket(uri: str) -> bool:

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from tests.support import living
-from tests.support.command import worldreel
+from tests.support.command import KNOWN_FOCAL, ONE_STEP_EACH, SMALL, worldreel
 from tests.support.servers import bucket_server, minio
 from tests.support.workers.threads import run_annotate
 from worldreel.shared import files, shards
@@ -63,3 +63,17 @@ def test_a_tar_of_2_gb_is_published(bucket, tmp_path):
     assert len(rows) == count
     for row in rows:
         assert shards.read_members(f"{bucket}/to/shards", row)["rgb.mp4"] == members["rgb.mp4"]
+
+
+@pytest.mark.skipif(minio.VARIABLE not in os.environ, reason="it needs a real server: make test-buckets")
+def test_the_policy_of_the_manual_suffices(bucket, s3_server, annotated, monkeypatch):
+    files.upload(annotated / "videos" / "good.mp4", f"{bucket}/videos/good.mp4")
+    for name, value in minio.limited_key(s3_server, bucket).items():
+        monkeypatch.setenv(name, value)
+    with pytest.raises(files.StorageError, match="no permission"):
+        files.write_whole(f"{bucket}/videos/other.mp4", b"")
+    worldreel("annotate", f"{bucket}/videos", f"{bucket}/out", "--inline", *SMALL, KNOWN_FOCAL)
+    worldreel("curate", f"{bucket}/out", "--set=keep=flag")
+    worldreel("train", f"{bucket}/out", f"{bucket}/run", *ONE_STEP_EACH)
+    for folder in ("out", "run"):
+        assert "complete" in worldreel("status", f"{bucket}/{folder}")

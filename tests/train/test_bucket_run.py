@@ -5,6 +5,7 @@ import os
 import shutil
 import signal
 import threading
+import uuid
 from contextlib import ExitStack
 from multiprocessing.connection import wait
 from pathlib import Path
@@ -15,11 +16,12 @@ import torch.distributed as dist
 
 from tests.support.command import refusal, worldreel
 from tests.support.processes import forked
+from tests.support.servers import bucket_server
 from tests.support.training import ranks
 from tests.support.training.runs import losses, saved_steps, train
 from worldreel.shared import files
 from worldreel.shared.errors import InputError, StorageError
-from worldreel.shared.files import lock, paths
+from worldreel.shared.files import buckets, lock, paths
 from worldreel.train import loop
 from worldreel.train.config import Saving
 from worldreel.train.models.origin import SHIPPED
@@ -109,7 +111,7 @@ def test_a_failed_upload_leaves_the_checkpoint_before(small, run, monkeypatch):
     upload = files.upload
 
     def fail(path, to):
-        if "/00000002/" in str(to):
+        if "/00000002/" in str(to) or "/00000003/" in str(to):
             raise StorageError("the bucket is full")
         upload(path, to)
 
@@ -117,6 +119,53 @@ def test_a_failed_upload_leaves_the_checkpoint_before(small, run, monkeypatch):
     with pytest.raises(StorageError, match="is full"):
         train(recipe(3), small, run)
     assert saved_steps(run) == [1]
+
+
+@pytest.fixture
+def server(monkeypatch, tmp_path):
+    monkeypatch.setattr(buckets, "FIRST_WAIT_SECONDS", 0.01)
+    with bucket_server.serve() as server:
+        for name, value in (server.environment | {"XDG_CACHE_HOME": str(tmp_path)}).items():
+            monkeypatch.setenv(name, value)
+        yield server
+
+
+def test_a_passing_denial_is_waited_for(small, server, calm, before_step):
+    run = paths.of(f"{server.create(uuid.uuid4().hex)}/run")
+    denials = iter(["denied"] * 8)
+    before_step[1] = lambda *_: setattr(server, "trouble", lambda: next(denials, ""))
+    train(recipe(2), small, run)
+    assert not list(denials)
+    assert weights(run) == weights(calm)
+
+
+@pytest.fixture
+def cut_off(small, server, before_step, monkeypatch, capsys):
+    """A run of two steps whose key was denied from its first step on. The key works again."""
+    run = paths.of(f"{server.create(uuid.uuid4().hex)}/run")
+    before_step[0] = lambda *_: setattr(server, "trouble", lambda: "denied")
+    with monkeypatch.context() as impatient:
+        impatient.setattr(buckets, "patience_seconds", 0.0)
+        with pytest.raises(StorageError, match="no permission"):
+            train(recipe(2), small, run)
+    assert "step 2 is saved in" in capsys.readouterr().err
+    server.trouble = lambda: ""
+    files.remove(next((run / ".worldreel/training").glob("lock.*")))  # its process, this one, is still alive
+    return run
+
+
+def test_a_lasting_denial_loses_no_step(small, calm, cut_off, before_step, tmp_path):
+    before_step[1] = lambda *_: pytest.fail("a step is repeated")
+    train(recipe(2), small, cut_off)
+    assert weights(cut_off) == weights(calm)
+    assert losses(cut_off) == losses(calm)
+    assert not list(tmp_path.rglob("rank-*"))
+
+
+def test_unsent_steps_never_enter_a_run_that_another_machine_has_continued(small, cut_off, tmp_path):
+    with patch.dict(os.environ, XDG_CACHE_HOME=str(tmp_path / "other")):
+        train(recipe(1, seed=4), small, cut_off)
+    assert train(recipe(2, seed=4), small, cut_off).finished
 
 
 def test_going_back_deletes_the_model_and_sets_a_damaged_checkpoint_aside(small, run, before_step):

@@ -5,6 +5,7 @@ run's `Record`. Beside each file lies its checksum, as `sha256sum -c` reads it; 
 checkpoint whole. A checkpoint with a file named `keep` is deleted only by going back. Nothing is ever unpickled.
 
 On a disk, a checkpoint is written as STEP.partial and then renamed. A bucket cannot rename, so there it is written in place.
+Each part stays on the disk of its machine until it is uploaded, and `send_unsent` completes what an outage has left.
 """
 
 import hashlib
@@ -12,6 +13,7 @@ import json
 import logging
 import re
 import shutil
+import uuid
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -24,7 +26,7 @@ from torch import Tensor, nn
 from torch.distributed.tensor import DTensor
 
 from ...shared import files
-from ...shared.errors import InputError
+from ...shared.errors import InputError, StorageError
 from ...shared.files import local_copy
 from ...shared.files.paths import AnyPath, BucketPath
 from ...shared.process import terminal
@@ -36,6 +38,8 @@ from . import tensor_files
 log = logging.getLogger(__name__)
 
 STATE = "state.json"
+_START = ".start"
+"""This file in a bucket has a random name for the run's last start. Unsent checkpoints of other starts are outdated."""
 
 Pieces = dict[str, list[tuple[int, Any, str]]]
 """For each tensor: the first row of each of its pieces, the open file that holds the piece, and its name there."""
@@ -64,7 +68,16 @@ class Checkpoints:
         self._has_surplus = world.is_first
         if world.is_first:
             _prepare(folder)
+        if isinstance(folder, BucketPath):
+            shutil.rmtree(local_copy.place(folder / "unsent"), ignore_errors=True)
         world.wait()
+        self.unsent = _unsent_folder(folder)
+        """The folder of this machine in which checkpoints wait for their upload; None for a run on a disk."""
+        self.is_cut_off = False
+        """Whether this rank has waited for the bucket in vain."""
+        self._is_kept = False
+        """Whether this rank's part of the pending checkpoint has been written to `unsent`."""
+        self._last_step: int | None = None
 
     def abandon_after(self, step: int) -> None:
         """Deletes the checkpoints after this step, the newest first. Damaged ones are renamed."""
@@ -113,7 +126,7 @@ class Checkpoints:
         partial = self.folder / f"{state['step']:08d}"
         if isinstance(partial, Path):
             partial = partial.with_suffix(".partial")
-        elif _checksum_file(partial / STATE).exists():  # writing it again would endanger it
+        elif state["step"] == self._last_step:  # writing it again would endanger it
             return
         rows = dict[str, int]()
         tensors = dict[str, Tensor]()
@@ -124,29 +137,67 @@ class Checkpoints:
                     tensors[f"{name}/scale"] = local.scale.to("cpu", copy=True)  # pyright: ignore
                     local = local.dequantize()
                 tensors[name] = local.detach().to("cpu", copy=True).contiguous()
-        future = self._writer.submit(_write, partial / f"rank-{self.world.rank:05d}.safetensors", tensors, rows)
-        self._pending = (partial, {**state, "ranks": self.world.size}, future)
+        state = {**state, "ranks": self.world.size}
+        self._pending = (partial, state, self._writer.submit(self._write_part, partial, tensors, rows, state))
         self._is_committed = False
         if wait:
             self.finish()
 
     def poll(self) -> None:
-        """Commits the pending checkpoint if it is written by now, without waiting."""
-        if self._pending is not None and self._pending[2].done():
+        """Commits the pending checkpoint if it is written by now, without waiting.
+
+        The failure of a bucket only sets `is_cut_off`, because the ranks must stop at the same step to save it.
+        """
+        if self._pending is None or not self._pending[2].done() or self.is_cut_off:
+            return
+        try:
             self._pending[2].result()
             self._commit()
+        except StorageError as error:
+            if self.unsent is None:
+                raise
+            log.warning(f"{error}; training saves its next step and stops")
+            self.is_cut_off = True
 
     def finish(self) -> None:
         """Waits until every rank has written the pending checkpoint. Raises StorageError if one could not."""
-        if self._pending is not None:
-            with self.world.together():
-                self._pending[2].result()
-            with self.world.together():
-                self._commit()
-                if self.world.is_first and not self._is_committed:
-                    advice = "RUN must be in a bucket, or in a folder that all ranks share"
-                    raise InputError(f"{self._pending[0]}: lacks files of other ranks; {advice}")
+        if self._pending is None:
+            return
+        partial, state, written = self._pending
+        with self.world.together():
+            written.result()
+        with self.world.together():
+            self._commit()
+            if self.world.is_first and not self._is_committed:
+                advice = "RUN must be in a bucket, or in a folder that all ranks share"
+                raise InputError(f"{partial}: lacks files of other ranks; {advice}")
+        self._last_step = state["step"]
+        self._pending = None
+
+    def finish_or_keep(self) -> bool:
+        """Like `finish`, but returns False if the checkpoint is whole on the machines, and only its upload has failed."""
+        try:
+            self.finish()
+        except StorageError:
+            if not all(self.world.gather(self._is_kept)):
+                raise
             self._pending = None
+            return False
+        return True
+
+    def _write_part(self, to: AnyPath, tensors: dict[str, Tensor], rows: dict[str, int], state: dict[str, Any]) -> None:
+        name = f"rank-{self.world.rank:05d}.safetensors"
+        self._is_kept = False
+        if isinstance(to, Path):
+            _write(to / name, tensors, rows)
+            return
+        assert self.unsent is not None
+        local = self.unsent / to.name
+        _write(local / name, tensors, rows)
+        if self.world.is_first:
+            _write_state(local, state)
+        self._is_kept = True
+        _send(local / name, to)
 
     @staticmethod
     def restore(
@@ -184,8 +235,9 @@ class Checkpoints:
         if len(list(partial.glob("rank-*.sha256"))) < state["ranks"]:
             return
         self._before_commit()
-        files.write_whole(partial / STATE, json.dumps(state, indent=1).encode())
-        _seal(partial / STATE)
+        _write_state(partial, state)
+        if self.unsent is not None:
+            shutil.rmtree(self.unsent / partial.name, ignore_errors=True)
         if isinstance(partial, Path):
             path = partial.with_suffix("")
             if path.exists():  # the same step, saved again because the run was asked to stop
@@ -265,6 +317,25 @@ def _list(folder: AnyPath) -> list[AnyPath]:
     return sorted(folder.glob("[0-9]" * 8), key=str)
 
 
+def send_unsent(folder: AnyPath, world: World) -> None:
+    """Completes the checkpoints that the last start left on the disks of these ranks. Every rank must call it."""
+    unsent = _unsent_folder(folder)
+    if unsent is None:
+        return
+    found = world.gather({path.relative_to(unsent).with_suffix("") for path in unsent.glob("*/*.sha256")})
+    own = sorted(found[world.rank].difference(*found[: world.rank]))  # the ranks of a machine share its disk
+    with world.together():
+        for name in (name for name in own if name.name != STATE):
+            _send(unsent / name, folder / name.parent.name)
+    with world.together():
+        for step in (name.parent.name for name in own if name.name == STATE):
+            if len(list((folder / step).glob("rank-*.sha256"))) < read_state(unsent / step)["ranks"]:
+                log.warning(f"{unsent / step}: is given up, because these machines lack its other parts")
+                continue
+            local_copy.send(folder.parent, ("metrics.jsonl", "events.jsonl"))
+            _send(unsent / step / STATE, folder / step)
+
+
 def upgrade_all(folder: AnyPath) -> None:
     """Writes the checkpoints of an earlier release anew, each in its own folder, and removes their old files."""
     for path in _list(folder):
@@ -278,8 +349,7 @@ def upgrade_all(folder: AnyPath) -> None:
             continue
         tensors, state = old
         _write(path / "rank-00000.safetensors", tensors, dict.fromkeys(tensors, 0))
-        files.write_whole(path / STATE, json.dumps(state | {"ranks": 1}, indent=1).encode())
-        _seal(path / STATE)
+        _write_state(path, state | {"ranks": 1})
         for file in (path / ".metadata", *path.glob("*.distcp")):
             file.unlink()
 
@@ -359,20 +429,29 @@ def _is_quantized(tensor: Tensor) -> bool:
     return hasattr(tensor, "codes")
 
 
-def _write(path: AnyPath, tensors: dict[str, Tensor], rows: dict[str, int]) -> None:
-    metadata = {"rows": json.dumps(rows)}
-    if isinstance(path, Path):
-        tensor_files.write(path, tensors, metadata)
-        _seal(path)
-        return
-    # one folder for each rank and all steps, so that killed uploads cannot fill the disk
-    local = local_copy.place(path.parent.parent) / Path(path.name).stem / path.name
-    try:
-        tensor_files.write(local, tensors, metadata)
-        files.upload(local, path)
-        files.write_whole(_checksum_file(path), _checksum_line(local))
-    finally:
-        shutil.rmtree(local.parent, ignore_errors=True)
+def _write(path: Path, tensors: dict[str, Tensor], rows: dict[str, int]) -> None:
+    tensor_files.write(path, tensors, {"rows": json.dumps(rows)})
+    _seal(path)
+
+
+def _write_state(path: AnyPath, state: dict[str, Any]) -> None:
+    files.write_whole(path / STATE, json.dumps(state, indent=1).encode())
+    _seal(path / STATE)
+
+
+def _send(local: Path, to: AnyPath) -> None:
+    """Moves a file and its checksum into a checkpoint in a bucket."""
+    files.upload(local, to / local.name)
+    files.write_whole(_checksum_file(to / local.name), _checksum_file(local).read_bytes())
+    files.remove(_checksum_file(local))
+    files.remove(local)
+
+
+def _unsent_folder(folder: AnyPath) -> Path | None:
+    """Where this machine keeps the unsent checkpoints of the last start of a run in a bucket."""
+    if isinstance(folder, Path) or not (folder / _START).exists():
+        return None
+    return local_copy.place(folder / "unsent" / (folder / _START).read_text())
 
 
 def _seal(path: AnyPath) -> None:
@@ -417,6 +496,7 @@ def _prepare(folder: AnyPath) -> None:
         folder.mkdir(parents=True, exist_ok=True)
         unfinished = set(folder.glob("*.partial"))
     else:
+        files.write_whole(folder / _START, uuid.uuid4().hex.encode())
         unfinished = set(_list(folder)) - set(committed(folder))
     for path in unfinished:
         files.remove_folder(path)

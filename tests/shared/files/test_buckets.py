@@ -77,6 +77,32 @@ def test_a_store_that_needs_the_bucket_in_the_host_name(monkeypatch):
         assert files.read_bytes("s3://hosted/a") == b"1"
 
 
+@pytest.mark.parametrize(
+    ("status", "code"), [("400 Bad Request", "ExpiredToken"), ("403 Forbidden", "InvalidAccessKeyId")]
+)
+def test_an_expired_key_is_called_that(monkeypatch, status, code):
+    with store(monkeypatch, lambda environ: (status, code, [])):
+        for request in (files.exists, files.read_bytes, files.sizes, lambda uri: files.write_whole(uri, b"")):
+            with pytest.raises(StorageError, match="because the key in AWS_ACCESS_KEY_ID has expired"):
+                request("s3://bucket/a")
+
+
+def test_a_key_for_one_folder_finds_it_and_takes_no_denied_file_for_absent(monkeypatch):
+    def limit(environ):
+        is_inside = "/out/" in environ["PATH_INFO"] or "prefix=out%2F" in environ["QUERY_STRING"]
+        is_secret = environ["PATH_INFO"].endswith("secret") and environ["REQUEST_METHOD"] != "PUT"
+        return (is_secret or not is_inside) and ("403 Forbidden", "AccessDenied", [])
+
+    with store(monkeypatch, limit) as create:
+        create("limited")
+        assert not files.exists("s3://limited/out")
+        files.write_whole("s3://limited/out/secret", b"1")
+        assert files.is_folder("s3://limited/out")
+        for name in ("out/secret", "other"):
+            with pytest.raises(StorageError, match="no permission"):
+                files.exists(f"s3://limited/{name}")
+
+
 @pytest.mark.slow
 def test_a_private_certificate_is_trusted_by_its_variable(monkeypatch, tmp_path):
     certificate = make_ssl_devcert(str(tmp_path / "store"), host="localhost")

@@ -1,6 +1,7 @@
 """MinIO, a real S3 server. `make test-buckets` installs it, and names its program in `VARIABLE`."""
 
 import os
+import re
 import socket
 import subprocess
 import tempfile
@@ -9,6 +10,7 @@ import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 
 VARIABLE = "WORLDREEL_TEST_MINIO"
 CREDENTIALS = {
@@ -19,10 +21,10 @@ CREDENTIALS = {
 
 
 @contextmanager
-def serve() -> Iterator[str]:
+def serve(host: str = "127.0.0.1") -> Iterator[str]:
     """The endpoint of an empty server on a free port of this machine."""
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        address = f"127.0.0.1:{free.getsockname()[1]}"
+    with socket.create_server((host, 0)) as free:
+        address = f"{host}:{free.getsockname()[1]}"
     settings = {
         "MINIO_ROOT_USER": CREDENTIALS["AWS_ACCESS_KEY_ID"],
         "MINIO_ROOT_PASSWORD": CREDENTIALS["AWS_SECRET_ACCESS_KEY"],
@@ -64,3 +66,30 @@ def create_bucket(endpoint: str, name: str) -> str:
         allow_bucket_creation=True,
     ).create_dir(name)
     return f"s3://{name}"
+
+
+def limited_key(endpoint: str, bucket: str, seconds: int = 3600) -> dict[str, str]:
+    """The variables of a temporary key with the policy of the manual. It lives for at least 900 seconds."""
+    import boto3
+
+    manual = (Path(__file__).parents[3] / "docs" / "buckets.md").read_text()
+    (policy,) = re.findall(r"```json\n(.*?)```", manual, re.DOTALL)
+    service = boto3.client(
+        "sts",
+        endpoint_url=endpoint,
+        region_name="us-east-1",
+        aws_access_key_id=CREDENTIALS["AWS_ACCESS_KEY_ID"],
+        aws_secret_access_key=CREDENTIALS["AWS_SECRET_ACCESS_KEY"],
+    )
+    key = service.assume_role(
+        RoleArn="arn:minio:iam:::role/unused",
+        RoleSessionName="limited",
+        Policy=policy.replace(":::bucket", f":::{bucket.removeprefix('s3://')}"),
+        DurationSeconds=seconds,
+    )["Credentials"]
+    service.close()
+    return {
+        "AWS_ACCESS_KEY_ID": key["AccessKeyId"],
+        "AWS_SECRET_ACCESS_KEY": key["SecretAccessKey"],
+        "AWS_SESSION_TOKEN": key["SessionToken"],
+    }
