@@ -17,6 +17,7 @@ PCI_DEVICES = Path("/sys/bus/pci/devices")
 # What torch's default build, with CUDA 13, needs.
 MIN_DRIVER = 580
 MIN_COMPUTE_CAPABILITY = 7.5
+MAX_CU126_CAPABILITY = 9.0
 
 
 def create_venv(folder: str) -> None:
@@ -59,14 +60,13 @@ def install_torch(index: str) -> None:
 
 
 def choose_build() -> str:
-    """`cpu`, `cu126` for an older NVIDIA card or driver, or `default`."""
+    """`cpu`, `cu126` for an older NVIDIA card or driver, `cu129` for a new card with an older driver, or `default`."""
     if sys.platform != "linux":
         return "default"  # it has no CUDA there
     report = subprocess.getoutput("nvidia-smi --query-gpu=driver_version,compute_cap --format=csv,noheader")
     cards = re.findall(r"^(\d+)\.[\d.]+, (\d+\.\d+)$", report, re.M)
-    for driver, capability in cards:
-        if int(driver) < MIN_DRIVER or float(capability) < MIN_COMPUTE_CAPABILITY:
-            return "cu126"
+    if any(int(driver) < MIN_DRIVER or float(capability) < MIN_COMPUTE_CAPABILITY for driver, capability in cards):
+        return "cu129" if any(float(capability) > MAX_CU126_CAPABILITY for _, capability in cards) else "cu126"
     return "default" if cards or has_nvidia_device() else "cpu"
 
 

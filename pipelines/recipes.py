@@ -32,7 +32,7 @@ from ..curate.config import CurateRecipe
 from ..shared import config, output
 from ..shared.config import Config, load
 from ..shared.config.store import Store
-from ..shared.errors import InputError
+from ..shared.errors import InputError, NotFound
 from ..shared.files import paths
 from ..shared.old_names import OldOptions
 from ..shared.output import kinds
@@ -201,8 +201,10 @@ def _fetch_weights(network: weights.Network, *, dry_run: bool) -> str | None:
     """
     if weights.find(network) is not None:
         return None
-    if not weights.is_offered(network):
-        return "its weights are not here and huggingface.co does not offer them"
+    try:
+        weights.ask_hub(network)
+    except NotFound as error:
+        return f"its weights are not here and {error}"
     if dry_run:
         return None
     log.info(f"Fetching weights, once: {_size(network)}.")

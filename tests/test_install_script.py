@@ -64,7 +64,14 @@ def test_the_cpu_build_comes_from_the_first_source_that_has_it(script, tmp_path,
 
 @pytest.mark.parametrize(
     ("report", "build"),
-    [("580.65.06, 8.9", "default"), ("550.54.15, 8.9", "cu126"), ("580.65.06, 7.0", "cu126"), ("has failed", "cpu")],
+    [
+        ("580.65.06, 8.9", "default"),
+        ("550.54.15, 8.9", "cu126"),
+        ("580.65.06, 7.0", "cu126"),
+        ("570.86.10, 10.0", "cu129"),
+        ("580.65.06, 12.0", "default"),
+        ("has failed", "cpu"),
+    ],
 )
 def test_a_card_gets_a_build_that_can_use_it(script, tmp_path, report, build):
     program = tmp_path / "nvidia-smi"

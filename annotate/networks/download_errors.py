@@ -1,12 +1,13 @@
 """Tells a passing fault of a download from a lasting one, and retries it."""
 
 import errno
+import ssl
 import time
 import urllib.error
 from collections.abc import Callable, Iterator
 from typing import TypeVar
 
-from ...shared.errors import StorageError
+from ...shared.errors import InputError, NotFound, StorageError
 
 PAUSES_S = (1.0, 4.0, 15.0)
 """The pause before each further attempt."""
@@ -42,6 +43,22 @@ def is_denied(error: BaseException) -> bool:
         if isinstance(cause, OSError) and cause.errno in (errno.EACCES, errno.EROFS):
             return True
     return False
+
+
+def explain(what: str, error: BaseException) -> InputError:
+    """Why the hub did not describe some weights: NotFound if a lesser network may take their place."""
+    from huggingface_hub.errors import RevisionNotFoundError
+
+    offline = "or set HF_HUB_OFFLINE=1 to use only the weights that this machine has"
+    for cause in _causes(error):
+        if isinstance(cause, RevisionNotFoundError):
+            return InputError(f"{what}: the hub has no such revision; update worldreel or your mirror, {offline}")
+        if isinstance(cause, ssl.SSLCertVerificationError):
+            fault = f"the hub's certificate is not trusted ({cause.verify_message})"
+            return InputError(f"{what}: {fault}; name the file that certifies it in SSL_CERT_FILE, {offline}")
+        if status := _status(cause):
+            return NotFound(f"the hub does not offer them (HTTP status {status})")
+    return NotFound(f"the hub cannot be reached ({' '.join(str(error).split())[:160]})")
 
 
 def _passing_fault(error: BaseException) -> str | None:

@@ -8,14 +8,14 @@ import sys
 import threading
 import urllib.request
 import zipfile
-from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, BinaryIO, Protocol, runtime_checkable
 
 from ...shared import files
 from ...shared.config import Config
-from ...shared.errors import InputError, StorageError
+from ...shared.errors import InputError, NotFound, StorageError
 from ...shared.process import device, heartbeat
 from . import download_errors
 
@@ -51,6 +51,7 @@ _NOT_SETTINGS = [
 """The files of a repository that are neither configuration nor tokenizer."""
 _PROGRESS_EVERY_S = 1.0
 _ANSWER_TIMEOUT_S = 10.0
+_pinned: dict[str, str] = {}
 
 
 @runtime_checkable
@@ -101,6 +102,11 @@ class Network:
     def is_file(self) -> bool:
         """Whether the source is a path on this machine."""
         return not self.is_url and Path(self.source).suffix in (".safetensors", ".pth", ".pt", ".bin")
+
+    @property
+    def is_unpinned(self) -> bool:
+        """Whether worldreel would take the weights from the hub's main branch, which may move."""
+        return not (self.revision or self.is_url or self.is_file or self.cache)
 
     @property
     def place(self) -> Path:
@@ -155,6 +161,7 @@ def hub_weights(model: str, revision: str | None, licence: str) -> tuple[Network
 
 def find(network: Network) -> Path | None:
     """Returns the weights file if this machine has it. Needs no internet connection."""
+    network = _with_pin(network)
     if network.is_pretrained:
         return _find_pretrained(network)
     for name in filter(None, (network.place.name, network.other_file)):
@@ -230,7 +237,7 @@ def get(network: Network) -> Path:
     download = _from_url if network.is_url else _from_hub
     try:
         with _reporting_progress():
-            return download_errors.retry(network.name, lambda: download(network))
+            return download_errors.retry(network.name, lambda: download(_with_pin(network)))
     except StorageError:
         raise
     except Exception as error:  # offline, gated, moved: the clients raise a dozen kinds
@@ -303,20 +310,42 @@ def _from_url(network: Network) -> Path:
     return network.place
 
 
-def is_offered(network: Network) -> bool:
-    """Whether the hub offers the file; False on a machine that is offline. Raises StorageError if the hub stays busy or silent."""
+def ask_hub(network: Network) -> Any:
+    """The hub's metadata of the file. Raises NotFound with the cause if it is not offered, or this machine is offline.
+
+    Raises InputError for a fault that should be repaired, and StorageError if the hub stays busy or silent.
+    """
     from huggingface_hub import constants, get_hf_file_metadata, hf_hub_url
 
-    if network.is_file or constants.HF_HUB_OFFLINE:
-        return False
+    if constants.HF_HUB_OFFLINE:
+        raise NotFound("HF_HUB_OFFLINE forbids downloads")
     url = hf_hub_url(network.source, network.file, revision=network.revision)
     try:
-        download_errors.retry(network.name, lambda: get_hf_file_metadata(url, timeout=_ANSWER_TIMEOUT_S))
+        return download_errors.retry(network.name, lambda: get_hf_file_metadata(url, timeout=_ANSWER_TIMEOUT_S))
     except StorageError:
         raise
-    except Exception:  # offline, gated, moved: the client raises a dozen kinds
-        return False
-    return True
+    except Exception as error:  # offline, gated, moved: the client raises a dozen kinds
+        raise download_errors.explain(f"{network.source} at {network.revision or 'main'}", error) from None
+
+
+def find_revision(network: Network) -> str | None:
+    """The commit of the hub from which this machine has the weights, or would get them; None if it is not known."""
+    if (path := find(network)) is not None:
+        return next((each.name for each in (path, *path.parents) if each.parent.name == "snapshots"), None)
+    try:
+        return ask_hub(network).commit_hash
+    except NotFound:
+        return None
+
+
+def pin(revisions: Mapping[str, str]) -> None:
+    """Sets the revisions that this process uses for networks which name none, by their hub IDs."""
+    _pinned.clear()
+    _pinned.update(revisions)
+
+
+def _with_pin(network: Network) -> Network:
+    return replace(network, revision=_pinned.get(network.source)) if network.is_unpinned else network
 
 
 def check(network: Network, path: Path) -> None:

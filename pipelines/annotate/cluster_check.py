@@ -9,6 +9,7 @@ from typing import Any
 from ...shared import files
 from ...shared.errors import InputError
 from ...shared.process import device
+from ..engine import ray_pool
 from ..engine.cluster import machines
 from ..recipes import AnnotateRecipe
 from . import preflight, weights
@@ -33,12 +34,24 @@ def check(address: str, name: str, recipe: AnnotateRecipe, *, source: str | None
     finally:
         if mark is not None:
             files.remove(mark)
-    for machine, problems in found.items():
-        print(f"{machine}: {'ready' if not problems else ''}".rstrip())
-        for problem in problems:
-            print(f"  {problem}")
-    if bad := sum(map(bool, found.values())):
+    if unchecked := [option for option, uri in (("--source", source), ("--out", out)) if uri is None]:
+        print(f"Access to storage is not checked without {' and '.join(unchecked)}.")
+    report(found, needs_gpus=any(stage.gpus for stage in recipe.plan.stages))
+
+
+def report(found: dict[str, machines.Answer], *, needs_gpus: bool) -> None:
+    """Prints the machines' answers. Raises InputError if one has a problem, or if none can label clips."""
+    labeling = {name for name, answer in found.items() if answer.cpus and (answer.gpus or not needs_gpus)}
+    for name, answer in found.items():
+        verdict = "ready" if name in labeling else "no problem found, but it cannot label clips"
+        print("\n  ".join([f"{name}:", *answer.lines]) if answer.lines else f"{name}: {verdict}")
+    if bad := sum(bool(answer.lines) for answer in found.values()):
         raise InputError(f"{bad} of {len(found)} machines are not ready")
+    if not labeling:
+        raise InputError(
+            f"no worker was checked, because the cluster has no machine with {'a GPU' if needs_gpus else 'CPUs'} now; "
+            "start one, for example by a trial of `worldreel annotate` with --address and --limit, and check again"
+        )
 
 
 def find_problems(
@@ -52,13 +65,14 @@ def find_problems(
     mark: str | None,
 ) -> list[str]:
     """The problems of this machine. If it offers Ray no CPUs, it only hosts the scheduler and needs no weights."""
+    ray_pool.forget_missing_folders()
     problems = []
     for package, version in _versions().items():
         if version != versions[package]:
             problems.append(
                 f"{package} is {version or 'missing'} here, but {versions[package]} on the starting machine; install that version"
             )
-    checks = [preflight.check_codecs]
+    checks = [ray_pool.check_code, preflight.check_codecs]
     if cpus:
         config = AnnotateRecipe.model_validate(recipe)
         checks += [*(annotator.check for annotator in config.annotators), lambda: weights.check(config, name) and None]

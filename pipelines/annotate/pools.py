@@ -1,5 +1,6 @@
 """The workers that a recipe needs, and the pool that runs them: in this process, on this machine or on a cluster."""
 
+import logging
 from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
@@ -11,11 +12,12 @@ from ..engine.manifest import Run
 from ..engine.shard import Folders
 from ..engine.tasks import Worker
 from ..engine.workers.pool import InlinePool, LocalPool, WorkerPool, this_machine
-from ..engine.workers.sizing import Machine, fit_workers
+from ..engine.workers.sizing import Machine, count_gpus, fit_workers
 
 if TYPE_CHECKING:
     from ..recipes import AnnotateRecipe
 
+log = logging.getLogger(__name__)
 
 _BYTES_PER_PIXEL = 150
 """Memory per pixel of every frame while a clip is annotated: frames, labels and intermediate results."""
@@ -26,7 +28,14 @@ _NETWORKS = "worldreel.pipelines.annotate.worker:load_networks"
 
 
 def starter(
-    recipe: "AnnotateRecipe", source: str, folders: Folders, earlier: Run | None, *, inline: bool, address: str | None
+    recipe: "AnnotateRecipe",
+    source: str,
+    folders: Folders,
+    earlier: Run | None,
+    revisions: dict[str, str],
+    *,
+    inline: bool,
+    address: str | None,
 ) -> Callable[[], WorkerPool]:
     """A function that starts workers in this process, on this machine or on a cluster."""
     reused = {earlier.name: earlier.keys} if earlier else {}
@@ -34,6 +43,7 @@ def starter(
     local = (uri for uri in (place, files.join(folders.out, "recipe.yaml")) if uri and files.has_path(uri))
     shared = () if address is None else tuple(filter(files.exists, local))
     arguments: dict[str, Any] = {"source": addresses.signed(place), "earlier": reused, "shared": shared}
+    arguments["revisions"] = revisions
 
     def start() -> WorkerPool:
         if inline:
@@ -54,7 +64,12 @@ def workers(recipe: "AnnotateRecipe", cluster: list[Machine] | None, **arguments
     annotator, assistant = (worker(recipe, annotates=annotates, **arguments) for annotates in (True, False))
     machines = [this_machine(with_gpus=annotator.gpus > 0)] if cluster is None else cluster
     annotator = _with_network_process(annotator, recipe)
-    return fit_workers(annotator, assistant, recipe.fleet, machines, grows=cluster is not None)
+    fitted = fit_workers(annotator, assistant, recipe.fleet, machines, grows=cluster is not None)
+    used = count_gpus(fitted)
+    available = int(sum(machine.get("GPU", 0) for machine in machines))
+    if recipe.fleet.workers and 0 < used < available:
+        log.warning(f"Only {used} of {available} GPUs get workers; add `--set fleet.workers=null` to use all.")
+    return fitted
 
 
 def worker(recipe: "AnnotateRecipe", *, annotates: bool, **arguments: Any) -> Worker:
@@ -85,7 +100,9 @@ def _with_network_process(annotator: Worker, recipe: "AnnotateRecipe") -> Worker
     shared = [stage for stage in stages if stage.is_shareable and (stage.gpus if choice is None else choice)]
     if not shared:
         return annotator
-    arguments = {name: annotator.arguments[name] for name in ("recipe", "threads")}
+    arguments = {
+        name: value for name, value in annotator.arguments.items() if name in ("recipe", "threads", "revisions")
+    }
     networks = replace(annotator, factory=_NETWORKS, arguments=arguments | {"stages": [stage.name for stage in shared]})
     return replace(annotator, networks=networks, gpus=max(stage.gpus for stage in stages if stage not in shared))
 

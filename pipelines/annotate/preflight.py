@@ -3,13 +3,17 @@
 import logging
 import os
 import shutil
+from typing import TYPE_CHECKING
 
 import numpy as np
 
-from ...annotate.plan import Plan
+from ...annotate.networks import weights
 from ...shared import files
 from ...shared.errors import InputError
 from ...shared.process import device
+
+if TYPE_CHECKING:
+    from ..recipes import AnnotateRecipe
 
 log = logging.getLogger(__name__)
 
@@ -18,16 +22,25 @@ _DECODERS = ("h264", "hevc", "vp9", "mpeg4", "mpeg2video")
 _MIN_FREE_GIB = 1.0
 
 
-def check_device(plan: Plan, *, on_cluster: bool = False) -> None:
-    """Names the device of the plan's networks, and a GPU that stays idle. Raises InputError if they need one that is unusable."""
-    uses_gpus = any(stage.gpus for stage in plan.stages)
-    if on_cluster:
-        log.info(f"Device: the cluster's {'GPUs' if uses_gpus else 'CPUs'}.")
-    elif uses_gpus and (device.cards() or device.default().type == "cuda"):
-        device.announce(is_large=True)
-    elif not uses_gpus:
-        idle = "".join(f" This machine's {card.name} stays idle; --recipe open uses it." for card in device.cards()[:1])
-        log.info(f"Device: CPU.{idle}")
+def check_device(recipe: "AnnotateRecipe", *, on_cluster: bool = False) -> None:
+    """Names the device of the networks, and GPUs that stay idle. Raises InputError if a needed one is unusable."""
+    if any(stage.gpus for stage in recipe.plan.stages):
+        if on_cluster:
+            log.info("Device: the cluster's GPUs.")
+        elif device.cards() or device.default().type == "cuda":
+            device.announce(is_large=True)
+    elif on_cluster:  # one that grows on demand shows no GPU yet
+        log.warning(f"Device: the cluster's CPUs. Any GPU stays idle; {_advise_gpu(recipe)}.")
+    elif cards := device.cards():
+        log.warning(f"Device: CPU. This machine's {cards[0].name} stays idle; {_advise_gpu(recipe)}.")
+    else:
+        log.info("Device: CPU.")
+
+
+def _advise_gpu(recipe: "AnnotateRecipe") -> str:
+    advice = "--recipe open uses it for a new OUT"
+    options = " ".join(dict.fromkeys(f"--set {option}.gpus=1" for option, _, _ in weights.needed(recipe)))
+    return f"{advice}, and the same command with `--redo {options}` for this one" if options else advice
 
 
 def check_room(folder: str, clip_bytes: int, workers: int) -> None:

@@ -9,10 +9,11 @@ from contextlib import nullcontext
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from ...annotate.networks import weights
 from ...shared import config, files, output
 from ...shared.errors import InputError
 from ...shared.files import memo
-from ...shared.output import Output, kinds
+from ...shared.output import Output, Result, kinds
 from ...shared.process import terminal
 from ...shared.process.terminal import number
 from .. import sources
@@ -40,6 +41,7 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 
+_REVISIONS = "revisions"
 _RETRY_ADVICE = "after fixing the cause or updating worldreel, add --retry failed"
 
 
@@ -114,7 +116,10 @@ def annotate(
 
         artifacts = artifacts_folder(out, recipe.fleet.scratch, on_cluster=address is not None)
         folders = Folders(out=out, artifacts=artifacts)
-        start_pool = start_pool or pools.starter(recipe, source, folders, earlier, inline=inline, address=address)
+        revisions = _pin_revisions(target, recipe, on_cluster=address is not None)
+        start_pool = start_pool or pools.starter(
+            recipe, source, folders, earlier, revisions, inline=inline, address=address
+        )
         stored = Stored(target)
         batches = OpenBatches(stored, listing, changed, size=recipe.fleet.videos_per_shard, limit=limit)
         progress = _label_batches(batches, recipe, folders, start_pool, Display(out, console), address is not None)
@@ -144,7 +149,7 @@ def _check_before_writing(listing: sources.Listing, out: str, recipe: "AnnotateR
     for annotator in recipe.annotators:
         annotator.check()
     output.check(out, kinds.ANNOTATION)
-    preflight.check_device(recipe.plan, on_cluster=on_cluster)
+    preflight.check_device(recipe, on_cluster=on_cluster)
     preflight.check_codecs()
 
 
@@ -175,6 +180,20 @@ def _choose_run(target: Output, source: str, recipe: "AnnotateRecipe", *, redo: 
         advice = "Finished clips keep their labels; --redo labels them again."
         log.warning(f"{target.folder} was started with other versions of these stages: {changed}. {advice}")
     return run, None if current.name == run.name else current
+
+
+def _pin_revisions(target: Output, recipe: "AnnotateRecipe", *, on_cluster: bool) -> dict[str, str]:
+    """The revisions of the networks that name none, by their hub IDs. Each is looked up once, and stays in the record."""
+    revisions = dict(target.results.get(_REVISIONS, Result()).facts)
+    for _, _, network in weights.needed(recipe):
+        if not network.is_unpinned or network.source in revisions:
+            continue
+        if revision := weights.find_revision(network):
+            revisions[network.source] = revision
+            target.commit({_REVISIONS: Result(facts=dict(revisions))})
+        elif on_cluster:
+            log.warning(f"{network.name}: its revision is not known here, so each machine uses the weights that it has")
+    return revisions
 
 
 def _label_batches(

@@ -15,7 +15,7 @@ from ...annotate.datasets.dataset import Dataset, Footage
 from ...annotate.ingest import cut as cutting
 from ...annotate.ingest import cut_list
 from ...annotate.ingest.given import KnownCamera
-from ...annotate.networks import sharing
+from ...annotate.networks import sharing, weights
 from ...shared import files, shards, video
 from ...shared.clip import AnnotatedClip
 from ...shared.errors import InputError, UnreadInput
@@ -139,6 +139,7 @@ class TaskRunner:
         source: str = "",
         earlier: dict[str, Any] | None = None,
         shared: tuple[str, ...] = (),
+        revisions: dict[str, str] | None = None,
     ) -> None:
         """`source` is the folder or bucket of the videos; `earlier` has the cache keys of the setups that are replaced, by name.
 
@@ -150,6 +151,7 @@ class TaskRunner:
             raise InputError(
                 f"{missing}: is not on {socket.gethostname()}; the machines of a cluster need a disk that all share, or a bucket"
             )
+        weights.pin(revisions or {})
         cv2.setNumThreads(threads)
         self._recipe = AnnotateRecipe.model_validate(recipe)
         self._source = addresses.remember(source)
@@ -226,7 +228,9 @@ class TaskRunner:
         return clock.seconds() | sizes
 
 
-def load_networks(*, recipe: dict[str, Any], stages: list[str], threads: int) -> sharing.Host:
+def load_networks(
+    *, recipe: dict[str, Any], stages: list[str], threads: int, revisions: dict[str, str] | None = None
+) -> sharing.Host:
     """The network process: it loads the networks of these stages, and runs them for the workers of its group."""
     import torch
 
@@ -234,6 +238,7 @@ def load_networks(*, recipe: dict[str, Any], stages: list[str], threads: int) ->
 
     cv2.setNumThreads(threads)
     torch.set_num_threads(threads)
+    weights.pin(revisions or {})
     host = sharing.Host()
     with sharing.loading_through(host):
         for stage in AnnotateRecipe.model_validate(recipe).plan.stages:

@@ -20,8 +20,9 @@ log = logging.getLogger(__name__)
 PCI_DEVICES = system.SYS / "bus/pci/devices"
 _MIN_DRIVER = {12: 525, 13: 580}
 """The oldest NVIDIA driver for each major version of CUDA."""
-_INSTALL = "pip install --force-reinstall torch"
-_INSTALL_CUDA_12 = f"{_INSTALL} --index-url https://download.pytorch.org/whl/cu126"
+_MIN_DEFAULT_CAPABILITY = 7.5
+_MAX_CU126_CAPABILITY = 9.0
+"""Limits of compute capability of torch's builds. `constraints/install.py` has them too: it runs before any import."""
 
 
 class Card(NamedTuple):
@@ -30,6 +31,15 @@ class Card(NamedTuple):
     name: str
     driver: int | None = None
     """The major version of the NVIDIA driver; None if no driver answers."""
+    capability: float = _MIN_DEFAULT_CAPABILITY
+
+    def install_command(self) -> str:
+        """The command that installs a build of torch for this card and its driver."""
+        command = "pip install --force-reinstall torch"
+        if (self.driver or 0) >= _MIN_DRIVER[13] and self.capability >= _MIN_DEFAULT_CAPABILITY:
+            return command
+        build = "cu129" if self.capability > _MAX_CU126_CAPABILITY else "cu126"
+        return f"{command} --index-url https://download.pytorch.org/whl/{build}"
 
 
 def default() -> "torch.device":
@@ -66,16 +76,17 @@ def why_unusable() -> str | None:
 
     if _is_usable() or not cards():
         return None
-    name, driver = cards()[0]
+    name, driver, _ = cards()[0]
+    install = cards()[0].install_command()
     cuda = torch.version.cuda
     if driver is None:
         reason = "no driver answers (install NVIDIA's driver; start a container with --gpus all)"
     elif cuda is None:
-        reason = f"it is a build without CUDA (run `{_INSTALL if driver >= _MIN_DRIVER[13] else _INSTALL_CUDA_12}`)"
+        reason = f"it is a build without CUDA (run `{install}`)"
     elif driver < (needed := _MIN_DRIVER.get(int(cuda.partition(".")[0]), 0)):
-        reason = f"CUDA {cuda} needs driver {needed}, found {driver} (update the driver, or run `{_INSTALL_CUDA_12}`)"
+        reason = f"CUDA {cuda} needs driver {needed}, found {driver} (update the driver, or run `{install}`)"
     elif torch.cuda.is_available():
-        reason = f"this build has no kernels for so old a GPU (run `{_INSTALL_CUDA_12}`)"
+        reason = f"this build has no kernels for it (run `{install}`)"
     else:
         reason = "CUDA does not start (`python -c 'import torch; torch.cuda.init()'` prints the cause)"
     return f"torch {torch.__version__} cannot use this machine's {name}: {reason}"
@@ -88,12 +99,13 @@ def cards() -> tuple[Card, ...]:
 
 @cache
 def _installed_cards() -> tuple[Card, ...]:
-    query = ["nvidia-smi", "--query-gpu=name,driver_version", "--format=csv,noheader"]
+    query = ["nvidia-smi", "--query-gpu=name,driver_version,compute_cap", "--format=csv,noheader"]
     try:
         listed = subprocess.run(query, capture_output=True, text=True, timeout=30).stdout
     except (OSError, subprocess.TimeoutExpired):
         listed = ""
-    found = tuple(Card(name, int(driver)) for name, driver in re.findall(r"^(.+), (\d+)\.[\d.]+$", listed, re.M))
+    rows = re.findall(r"^([^,\n]+), (\d+)\.[\d.]+(?:, (\d+\.\d+))?", listed, re.M)
+    found = tuple(Card(name, int(driver), float(level or _MIN_DEFAULT_CAPABILITY)) for name, driver, level in rows)
     if found or "No devices were found" in listed:  # as in a Slurm job that was given no GPU
         return found
     ids = (
@@ -103,11 +115,16 @@ def _installed_cards() -> tuple[Card, ...]:
 
 
 def _is_usable() -> bool:
-    """Whether torch can use the GPU. `torch.cuda.is_available` is true even for one that is too old for this build's kernels."""
+    """Whether torch can use the GPU. `torch.cuda.is_available` is true even for one that this build has no kernels for."""
     import torch
 
     with warnings.catch_warnings(action="ignore"):  # `why_unusable` says the same, with the remedy
         if not torch.cuda.is_available():
             return False
-        built = [int(number) for number in re.findall(r"sm_(\d+)", " ".join(torch.cuda.get_arch_list()))]
-        return not built or torch.cuda.get_device_capability(0) >= divmod(min(built), 10)
+        targets = " ".join(torch.cuda.get_arch_list())
+        built = [divmod(int(number), 10) for number in re.findall(r"sm_(\d+)", targets)]
+        if not built:
+            return True
+        capability = torch.cuda.get_device_capability(0)
+        has_ptx = "compute_" in targets  # which the driver compiles for newer cards
+        return capability >= min(built) and (has_ptx or capability[0] <= max(built)[0])

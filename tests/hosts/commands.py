@@ -27,16 +27,16 @@ def run(store: BucketServer) -> None:
     for worker in (first, second):
         worker.join(head)
 
-    def worldreel(host: Host, *arguments: str) -> str:
+    def worldreel(host: Host, *arguments: str, may_fail: bool = False) -> str:
         done = host.start("worldreel", *arguments, stdout=subprocess.PIPE, **store.environment)
         said = done.communicate(timeout=hosts.PATIENCE_S)[0].decode()
         print(f"$ worldreel {' '.join(arguments)}\n{said}", flush=True)
-        assert done.returncode == 0, arguments
+        assert may_fail or done.returncode == 0, arguments
         return said
 
     elsewhere = Host("elsewhere", 21)
     check = ("check-cluster", "--address", f"ray://{head.address}:10001", "--out", "s3://store/out")
-    wait_until(lambda: worldreel(elsewhere, *check).count("ready") == 3)
+    wait_until(lambda: worldreel(elsewhere, *check, may_fail=True).count(": ready") == 2)
     worldreel(elsewhere, "annotate", "s3://store/in", "s3://store/out", "--recipe", "embedded", *SMALL, *check[1:3])
     assert len(shards.read_index("s3://store/out")) == 4
     worldreel(first, "audit", "s3://store/out", "s3://store/report", "--address", address)

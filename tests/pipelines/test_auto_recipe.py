@@ -1,8 +1,10 @@
 """Which recipe is taken where none is named: what a run began with, else what the machine can have."""
 
 import socket
+import threading
 
 import pytest
+from werkzeug.serving import make_server
 
 from tests.support.servers import hub_server
 from worldreel.annotate.depth.transformers import ZOE_DEPTH
@@ -29,8 +31,8 @@ def test_without_weights_and_hub_it_is_embedded(network, tmp_path):
     assert "141 MB, licence MIT" in why
 
 
-def use_hub(port, monkeypatch):
-    template = f"http://127.0.0.1:{port}" + "/{repo_id}/resolve/{revision}/{filename}"
+def use_hub(port, monkeypatch, scheme="http"):
+    template = f"{scheme}://127.0.0.1:{port}" + "/{repo_id}/resolve/{revision}/{filename}"
     monkeypatch.setattr("huggingface_hub.constants.HUGGINGFACE_CO_URL_TEMPLATE", template)
     monkeypatch.setattr("huggingface_hub.constants.HF_HUB_OFFLINE", False)
     monkeypatch.setattr(download_errors, "PAUSES_S", (0.0, 0.0))
@@ -63,8 +65,24 @@ def test_a_hub_that_stays_busy_stops_the_command(hub, status, tmp_path):
 @pytest.mark.parametrize("status", [403, 404])
 def test_weights_that_are_not_offered_are_left_out(hub, status, tmp_path):
     hub.faults = [status]
-    recipe, _ = recipes.choose_and_fetch(str(tmp_path / "out"))
+    recipe, why = recipes.choose_and_fetch(str(tmp_path / "out"))
     assert recipe == ANNOTATE["embedded"]
+    assert f"does not offer them (HTTP status {status})" in why
+
+
+def test_a_missing_revision_stops_the_command(hub, network, tmp_path):
+    hub.lacks_revisions = True
+    with pytest.raises(InputError, match=f"at {network.revision}: the hub has no such revision"):
+        recipes.choose_and_fetch(str(tmp_path / "out"))
+
+
+@pytest.mark.slow
+def test_a_certificate_that_is_not_trusted_stops_the_command(network, monkeypatch, tmp_path):
+    server = make_server("127.0.0.1", 0, lambda *_: [], ssl_context="adhoc")
+    threading.Thread(target=server.handle_request, daemon=True).start()
+    use_hub(server.port, monkeypatch, "https")
+    with server, pytest.raises(InputError, match=r"certificate is not trusted \(self.signed"):
+        recipes.choose_and_fetch(str(tmp_path / "out"))
 
 
 def test_a_download_that_breaks_off_stops_the_command(hub, monkeypatch, tmp_path):

@@ -1,7 +1,7 @@
 """Calls a function on every machine of a Ray cluster."""
 
 from collections.abc import Callable
-from typing import Any
+from typing import Any, NamedTuple
 
 from .. import ray_pool
 
@@ -10,13 +10,20 @@ _SHOW_GPUS = {"RAY_ACCEL_ENV_VAR_OVERRIDE_ON_ZERO": "0"}
 """The environment that shows a machine's GPUs to a task that reserves none. Older versions of Ray hide them otherwise."""
 
 
-def ask(address: str, question: Callable[..., list[str]], *arguments: Any) -> dict[str, list[str]]:
+class Answer(NamedTuple):
+    cpus: float
+    gpus: float
+    lines: list[str]
+
+
+def ask(address: str, question: Callable[..., list[str]], *arguments: Any) -> dict[str, Answer]:
     """Calls `question(CPUs, GPUs, *arguments)` on each machine. Returns each one's answer by its name, or why it gave none."""
     ray, must_shut_down = ray_pool.connect(address)
     from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
     try:
         calls = {}
+        sizes = {}
         for node in filter(lambda node: node["Alive"], ray.nodes()):
             resources = node["Resources"]
             task = ray.remote(num_cpus=0, max_retries=0)(question).options(
@@ -24,9 +31,10 @@ def ask(address: str, question: Callable[..., list[str]], *arguments: Any) -> di
                 runtime_env={"env_vars": _SHOW_GPUS},
             )
             name = f"{node['NodeManagerHostname']} ({node['NodeManagerAddress']})"
-            calls[name] = task.remote(resources.get("CPU", 0), resources.get("GPU", 0), *arguments)
+            sizes[name] = resources.get("CPU", 0), resources.get("GPU", 0)
+            calls[name] = task.remote(*sizes[name], *arguments)
         ray.wait(list(calls.values()), num_returns=len(calls), timeout=_PATIENCE_S)
-        return {name: _answer(ray, call) for name, call in calls.items()}
+        return {name: Answer(*sizes[name], lines=_answer(ray, call)) for name, call in calls.items()}
     finally:
         if must_shut_down:
             ray.shutdown()

@@ -47,13 +47,18 @@ def fit_workers(
     return workers + [assistant] * num_assistants
 
 
+def count_gpus(workers: list[Worker]) -> int:
+    """The number of GPUs that these workers and their network processes use."""
+    networks = {worker.group: worker.networks for worker in workers if worker.networks}
+    return math.ceil(sum(worker.gpus for worker in networks.values() or workers) - 1e-6)
+
+
 def _count_assistants(workers: list[Worker], cpus: float, machines: list[Machine]) -> int:
     """The number of processes that cut and pack beside these workers, which reserve `cpus` cores."""
-    networks = {worker.group: worker.networks for worker in workers if worker.networks}
-    gpus = math.ceil(sum(worker.gpus for worker in networks.values() or workers) - 1e-6)
+    networks = {worker.group for worker in workers if worker.networks}
     cpus_left = sum(machine.get("CPU", 0) for machine in machines) - cpus
     processes_left = sum(machine.get("processes", math.inf) for machine in machines) - len(workers) - len(networks)
-    return max(int(min(cpus_left, processes_left, _MAX_ASSISTANTS_PER_GPU * gpus)), 0)
+    return max(int(min(cpus_left, processes_left, _MAX_ASSISTANTS_PER_GPU * count_gpus(workers))), 0)
 
 
 def _fit_copies(worker: Worker, fleet: Fleet, machines: list[Machine], grows: bool) -> tuple[list[Worker], float, bool]:

@@ -20,4 +20,4 @@ def test_a_question_sees_the_gpus_of_its_machine_with_an_older_ray_too(monkeypat
     finally:
         if must_shut_down:
             ray.shutdown()
-    assert list(answers.values()) == [["all"]]
+    assert [answer.lines for answer in answers.values()] == [["all"]]

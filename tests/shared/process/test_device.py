@@ -39,7 +39,7 @@ def machine(tmp_path, monkeypatch):
         ("NVIDIA L4, 580.65.06", None, False, r"NVIDIA L4: it is a build without CUDA .*reinstall torch`"),
         ("NVIDIA L4, 550.54.15", None, False, r"without CUDA .*cu126"),
         ("NVIDIA L4, 550.54.15", "13.0", False, r"needs driver 580, found 550"),
-        ("Tesla V100-SXM2-16GB, 580.65.06", "13.0", True, r"V100-SXM2-16GB: this build has no kernels"),
+        ("Tesla V100-SXM2-16GB, 580.65.06, 7.0", "13.0", True, r"V100-SXM2-16GB: this build has no kernels .*cu126"),
         ("NVIDIA L4, 580.65.06", "13.0", False, r"CUDA does not start"),
         ("NVIDIA-SMI has failed", "13.0", False, r"no driver answers"),
     ],
@@ -49,7 +49,7 @@ def test_an_unusable_gpu_is_explained_and_only_small_jobs_take_the_cpu(machine, 
     with pytest.raises(InputError, match=said):
         device.announce(is_large=True)
     with pytest.raises(InputError, match=said):
-        preflight.check_device(recipes.annotate_recipe("open", recipes.without_gpu("open")).plan)
+        preflight.check_device(recipes.annotate_recipe("open", recipes.without_gpu("open")))
     assert device.announce(is_large=False).type == "cpu"
     assert capsys.readouterr().err.startswith("Device: CPU, because torch")
 
@@ -64,5 +64,13 @@ def test_a_gpu_that_was_hidden_on_purpose_is_no_problem(machine, monkeypatch, ca
 
 def test_a_recipe_for_the_cpu_mentions_an_idle_gpu(machine, capsys):
     machine("NVIDIA L4, 580.65.06")
-    preflight.check_device(recipes.ANNOTATE["light"].plan)
+    preflight.check_device(recipes.ANNOTATE["light"])
     assert "NVIDIA L4 stays idle; --recipe open" in capsys.readouterr().err
+
+
+def test_a_card_that_is_newer_than_the_build_is_unusable(machine, monkeypatch):
+    machine("NVIDIA B200, 570.86.10, 10.0", "12.6", starts=True)
+    monkeypatch.setattr(torch.cuda, "get_arch_list", lambda: ["sm_50", "sm_90"])
+    monkeypatch.setattr(torch.cuda, "get_device_capability", lambda _: (10, 0))
+    with pytest.raises(InputError, match=r"B200: this build has no kernels .*cu129"):
+        device.announce(is_large=True)

@@ -30,6 +30,7 @@ class Hub(ThreadingHTTPServer):
         """So many more large files, until it answers that it is out of space."""
         self.private = set[str]()
         """Names of the private repositories."""
+        self.lacks_revisions = False
         self.faults: list[int] = []
         """The HTTP statuses with which it answers the next requests to read."""
         (folder / "objects").mkdir(parents=True)
@@ -59,6 +60,8 @@ class _Request(Handler):
         path = unquote(urlsplit(self.path).path)
         if self.server.faults:
             self.answer(self.server.faults.pop(0), {"error": "a fault"})
+        elif self.server.lacks_revisions:
+            self.send(404, b"", {"X-Error-Code": "RevisionNotFound"})
         elif found := re.fullmatch(r"/api/(\w+)/([^/]+/[^/]+)(/revision/[^/]+)?", path):
             if (repository := self.repository(*found.groups()[:2])) is not None:
                 siblings = [{"rfilename": file["path"]} for file in self.tree(repository) if file["type"] == "file"]

@@ -1,0 +1,58 @@
+"""A cluster runs what the user meant: on its GPUs, with one revision of each network, after an honest check."""
+
+import re
+
+import pytest
+
+from tests.support.workers import quick
+from tests.support.workers.threads import run_annotate
+from worldreel.annotate.flow.sea_raft import SeaRaft
+from worldreel.annotate.networks import weights
+from worldreel.pipelines import recipes
+from worldreel.pipelines.annotate import cluster_check, pools, preflight
+from worldreel.pipelines.engine.cluster.machines import Answer
+from worldreel.shared import config, files
+from worldreel.shared.errors import InputError
+
+OPEN = recipes.ANNOTATE["open"]
+
+
+def test_the_advice_moves_a_trial_from_the_cpu_to_the_gpus(tmp_path, monkeypatch, capsys):
+    monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "-1")
+    trial = recipes.annotate_recipe("open", recipes.without_gpu("open"))
+    (tmp_path / "recipe.yaml").write_text(config.dump(trial))
+    kept = recipes.without_gpu("open", str(tmp_path), on_cluster=True)
+    preflight.check_device(recipes.annotate_recipe("open", kept), on_cluster=True)
+    (advice,) = re.findall(r"GPU stays idle; .*`--redo --set (.*)`", capsys.readouterr().err)
+    assert recipes.annotate_recipe("open", [*kept, *advice.split(" --set ")]) == OPEN
+
+
+def test_too_few_workers_for_the_gpus_are_reported(capsys):
+    machines = [{"CPU": 64.0, "GPU": 8.0}]
+    pools.workers(recipes.annotate_recipe("open", ["fleet.workers=3"]), machines)
+    (option,) = re.findall(r"Only 3 of 8 GPUs get workers; add `--set (.*)`", capsys.readouterr().err)
+    workers = pools.workers(recipes.annotate_recipe("open", ["fleet.workers=3", option]), machines)
+    assert len({worker.group for worker in workers if worker.networks}) == 8
+
+
+@pytest.mark.parametrize(("cpus", "needs_gpus"), [(0.0, False), (4.0, True)])
+def test_a_cluster_without_workers_is_not_ready(cpus, needs_gpus, capsys):
+    with pytest.raises(InputError, match="no worker was checked"):
+        cluster_check.report({"head": Answer(cpus, 0.0, [])}, needs_gpus=needs_gpus)
+    assert "ready" not in capsys.readouterr().out
+
+
+@pytest.mark.slow
+def test_workers_keep_the_revision_that_an_out_began_with(tmp_path, monkeypatch):
+    monkeypatch.setattr(pools, "_WORKER", "tests.support.workers.quick:QuickWorker")
+    monkeypatch.setattr("huggingface_hub.constants.HF_HUB_CACHE", str(tmp_path))
+    recipe = quick.recipe().changed(flow=SeaRaft(gpus=0))
+    (network,) = recipe.flow.networks()
+    cache = tmp_path / f"models--{network.source.replace('/', '--')}"
+    for seed, revision in enumerate(("a" * 40, "b" * 40)):
+        monkeypatch.setattr(weights, "_pinned", {})  # as in a new process
+        files.write_whole(cache / "snapshots" / revision / network.file, b"")
+        files.write_whole(cache / "refs" / "main", revision.encode())
+        video = quick.video(tmp_path / "in" / f"{seed}.mp4", seed)
+        run_annotate(video.parent, tmp_path / "out", recipe, inline=True, start_pool=None)
+        assert weights.get(network).parent.name == "a" * 40
