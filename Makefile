@@ -10,7 +10,7 @@ FOOTAGE := scikit-video==1.1.11 sports2d==0.8.34
 export OMP_NUM_THREADS := 1
 export PYTHONDONTWRITEBYTECODE :=  # always cache bytecode: the tests start a hundred processes that import the same modules
 
-.PHONY: demo test test-slow test-buckets test-one test-all test-lowest test-newest lock lint types tests docs docs-check bench bench-labels bench-filmed chaos gpu clean release
+.PHONY: demo test test-slow test-buckets test-one test-all test-lowest test-newest lock lint types tests docs docs-check bench bench-labels bench-filmed bench-fleet chaos walk-through gpu clean release
 
 demo: $(VENV)/demo.stamp  ## annotate, curate, train and generate on three filmed clips; ends with demo/index.html
 	$(BIN)/worldreel demo demo
@@ -21,7 +21,7 @@ test: $(VENV)/dev.stamp  ## lint, type checks and the quick tests, in parallel
 test-slow: $(VENV)/dev.stamp  ## the slow tests; they and `make test` must pass before a change is merged
 	$(BIN)/pytest -n 3 --dist loadfile --no-loadscope-reorder --durations=10 -m "slow and not release"
 
-test-buckets: export WORLDREEL_TEST_MINIO := $(abspath $(MINIO))
+test-buckets bench-fleet walk-through: export WORLDREEL_TEST_MINIO := $(abspath $(MINIO))
 test-buckets: $(VENV)/dev.stamp $(MINIO)  ## the tests of buckets against a real S3 server, with kills and a 2 GB tar; ARGS: for pytest
 	$(BIN)/pytest --durations=10 -m bucket $(ARGS)
 
@@ -78,7 +78,7 @@ docs-check: $(VENV)/dev.stamp  ## run the commands that README and docs show; PA
 	$(BIN)/python tests/benchmarks/docs_check.py $(PAGES)
 
 # These benchmarks need arguments or a GPU.
-OWN_COMMAND := filmed joint networks start storage verdicts
+OWN_COMMAND := filmed fleet joint networks start storage verdicts
 
 bench: $(VENV)/dev.stamp  ## every benchmark that needs no GPU and no data of yours, one after the other; none fails by a clock
 	for file in $(filter-out $(OWN_COMMAND:%=tests/benchmarks/bench_%.py),$(sort $(wildcard tests/benchmarks/bench_*.py))); do \
@@ -93,8 +93,15 @@ bench-filmed: $(VENV)/dev.stamp  ## labels of filmed footage against ground trut
 	$(BIN)/python tests/benchmarks/bench_filmed.py "$$DATA" $(if $(RECIPE),--recipe "$$RECIPE") $(if $(SET),--set "$$SET") \
 		$(if $(ONLY),--only "$$ONLY") $(if $(STATIC),--static "$$STATIC") $(if $(RUN),--run "$$RUN") $(if $(OUT),--out "$$OUT")
 
-chaos: $(VENV)/dev.stamp  ## kill processes and hosts and interrupt storage, many times; no work may be lost
+bench-fleet: $(VENV)/dev.stamp $(MINIO)  ## one scheduler with 8,000 simulated workers, and MinIO behind 25 ms of latency
+	$(BIN)/python tests/benchmarks/bench_fleet.py
+
+walk-through: $(VENV)/dev.stamp $(MINIO)  ## docs/bucket-to-model.md on Ray and MinIO, with a bad machine and a key that expires
+	$(BIN)/python tests/hosts/walk_through.py
+
+chaos: $(VENV)/dev.stamp  ## kill processes and hosts, break machines and interrupt storage, many times; no work may be lost
 	$(BIN)/python tests/benchmarks/chaos.py
+	$(BIN)/pytest tests/pipelines/engine/test_bad_machines.py
 	$(BIN)/python tests/hosts/commands.py
 	$(BIN)/python tests/benchmarks/chaos_training.py
 	$(BIN)/python tests/hosts/cluster.py

@@ -10,6 +10,7 @@
 #     ray attach pipelines/cluster.yaml
 #     cd worldreel && source .venv/bin/activate
 #     export AWS_ACCESS_KEY_ID=... AWS_SECRET_ACCESS_KEY=...       # for the buckets; every worker gets them from this shell
+#     worldreel annotate s3://videos s3://clips --recipe open --address auto --limit 20
 #     worldreel tools check-cluster --recipe open --out s3://clips
 #     worldreel annotate s3://videos s3://clips --recipe open --address auto --set fleet.workers=64 --set fleet.workers_per_gpu=8
 #

@@ -11,6 +11,7 @@
 #     kubectl create secret generic buckets --from-literal=AWS_ACCESS_KEY_ID=... --from-literal=AWS_SECRET_ACCESS_KEY=...
 #     kubectl apply -f pipelines/kuberay.yaml
 #     kubectl exec -it $(kubectl get pod -l ray.io/node-type=head -o name) -- bash
+#     worldreel annotate s3://videos s3://clips --recipe open --address auto --limit 20
 #     worldreel tools check-cluster --recipe open --out s3://clips
 #     worldreel annotate s3://videos s3://clips --recipe open --address auto --set fleet.workers=64 --set fleet.workers_per_gpu=8
 

@@ -27,6 +27,7 @@ os.fsync = lambda fd: None
 os.environ |= {"RAY_AUTH_TOKEN": "0" * 64, "RAY_USAGE_STATS_ENABLED": "0"}
 # Ray's workers would run at a low priority, and starve beside other tests while its daemons keep polling
 os.environ["RAY_worker_niceness"] = "0"  # noqa: SIM112
+os.environ["RAY_raylet_start_wait_time_s"] = "300"  # noqa: SIM112
 # a developer's own cache must not decide which recipe a test takes, nor a test wait for the hub
 os.environ |= {"HF_HUB_OFFLINE": "1", "HF_HUB_CACHE": "/nowhere", "WORLDREEL_WEIGHTS": "/nowhere"}
 os.environ["HF_ENDPOINT"] = "http://127.0.0.1:9"  # nobody there: whatever a test does, the real hub is never asked

@@ -21,6 +21,7 @@ ROOT = Path(__file__).resolve().parents[2]
 
 PATIENCE_S = 300.0
 _NETWORK = "10.77.0"
+BRIDGE = f"{_NETWORK}.1"
 _NAMESPACES = ("unshare", "-rnmpf", "--mount-proc", "--kill-child")
 _TRIAL = "mount -t tmpfs tmpfs /mnt && ip link add name a type bridge && ip link add name b type veth"
 DISK = "/mnt"
@@ -45,7 +46,7 @@ def main(run: Callable[[BucketServer], None]) -> None:
     """Runs a program again where hosts can be made, with a store that has the bucket `store`."""
     if os.environ.get("IN_NAMESPACE"):
         _make_network()
-        with bucket_server.serve(f"{_NETWORK}.1") as store:
+        with bucket_server.serve(BRIDGE) as store:
             os.environ |= store.environment
             store.create("store")
             run(store)
@@ -62,7 +63,7 @@ def _make_network() -> None:
         f"mount -t tmpfs tmpfs {DISK}",
         "ip link set lo up",
         "ip link add bridge type bridge",
-        f"ip addr add {_NETWORK}.1/24 dev bridge",
+        f"ip addr add {BRIDGE}/24 dev bridge",
         "ip link set bridge up",
     ):
         _do(command)
@@ -96,7 +97,7 @@ class Host:
         share_of_cpu = {"start_new_session": True}  # Linux shares it between sessions
         return subprocess.Popen([*inside, *command], env=own, stdout=stdout, cwd="/", **share_of_cpu)
 
-    def start_ray(self, *options: str) -> None:
+    def start_ray(self, *options: str, **environment: str) -> None:
         """As a service: it is started again whenever it ends."""
         ray = (
             "ray",
@@ -107,11 +108,11 @@ class Host:
             "--block",
             *options,
         )
-        self.start("sh", "-c", 'while "$@" || true; do sleep 1; done', "sh", *ray)
+        self.start("sh", "-c", 'while "$@" || true; do sleep 1; done', "sh", *ray, **environment)
 
-    def join(self, head: "Host") -> None:
+    def join(self, head: "Host", **environment: str) -> None:
         """Becomes a worker of the cluster, with one CPU."""
-        self.start_ray(f"--address={head.address}:6379", "--num-cpus=1")
+        self.start_ray(f"--address={head.address}:6379", "--num-cpus=1", **environment)
 
     def cut_off(self, seconds: float) -> None:
         """Pulls its network cable, and plugs it in again."""

@@ -148,7 +148,8 @@ class Scheduler:
             self._check_workers()
             raise files.StorageError(RESUME.format(self._set_aside[0]) + f" (waiting tasks: {len(self._set_aside)})")
         self.background.poll(_POLL_S)
-        self._display.update(self._progress, self._doing.values(), len(self._placement.workers))
+        if self._pool is not None or self._display.trouble:
+            self._display.update(self._progress, self._doing.values(), len(self._placement.workers))
 
     def _is_still(self) -> bool:
         return not (self._doing or self._num_paused or self._placement.is_starting or self.background.is_busy)
@@ -266,7 +267,7 @@ class Scheduler:
         if not pending.is_decisive and failure.kind != "vanished":
             pending.failed_on[machine.name] = time.monotonic(), failure
             if self._placement.health[task.kind].is_faulty(machine.name):
-                self._leave_out(machine, failure)
+                self._leave_out(machine, task.kind, failure)
         pending.alone = rule.alone and (pending.is_decisive or not rule.blames)
         if failure.kind == "storage":
             self._wait_for_storage(pending, failure.message)
@@ -436,28 +437,30 @@ class Scheduler:
         """
         kind = pending.task.kind
         name = self._placement.machine_of[worker].name
-        if kind == "annotate":
-            self._progress.machines_left_out.pop(name, None)
         for other, failure in self._placement.health[kind].count_success(worker, name, pending).items():
             machine = self._placement.machines[other]
             if RULES[failure.kind].blames and not machine.tasks[kind]:
-                self._leave_out(machine, failure)
+                self._leave_out(machine, kind, failure)
 
-    def _leave_out(self, machine: Machine, failure: Failure) -> None:
-        """Leaves out the idle workers of a machine. The busy ones follow when they fail."""
-        for worker in list(machine.idle):
+    def _leave_out(self, machine: Machine, kind: TaskKind, failure: Failure) -> None:
+        """Leaves out the idle workers of a machine that accept this kind of task. The busy ones follow when they fail."""
+        for worker in machine.idle & self._placement.health[kind].workers.get(machine.name, set()):
             self._leave_out_worker(worker, machine.name, f"it fails tasks that others finish: {failure.message}")
 
     def _leave_out_worker(self, worker: int, machine: str, why: str) -> None:
         """The worker keeps its place in the cluster, so that Ray puts no other there."""
         self._placement.leave(worker)
-        self._timers.enter(_LEFT_OUT_S, 0, self._start_worker, (worker,))
+        self._timers.enter(_LEFT_OUT_S, 0, self._readmit, (worker, machine))
         sentence = describe_left_out(machine, why)
         self._left_out |= dict.fromkeys(self._placement.workers[worker].kinds, sentence)
         if machine not in self._progress.machines_left_out:
             self._progress.machines_left_out[machine] = why
             self._journal.write("machine left out", node=machine, why=why)
             self._display.say_once([sentence])
+
+    def _readmit(self, worker: int, machine: str) -> None:
+        self._progress.machines_left_out.pop(machine, None)
+        self._start_worker(worker)
 
     def _check_workers(self) -> None:
         """Raises InputError if all workers for a kind of task are left out."""

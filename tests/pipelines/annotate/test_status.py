@@ -12,9 +12,10 @@ from rich.console import Console
 
 from tests.support.command import worldreel
 from tests.support.workers import quick
+from worldreel.pipelines import sources
 from worldreel.pipelines.annotate import run as annotation
 from worldreel.pipelines.annotate import status
-from worldreel.pipelines.engine import sums
+from worldreel.pipelines.engine import manifest, sums
 from worldreel.pipelines.engine.progress import Display, Progress
 from worldreel.pipelines.engine.tasks import Done
 from worldreel.pipelines.engine.workers.pool import InlinePool
@@ -185,3 +186,28 @@ def test_a_terminal_gets_a_live_block_and_a_log_plain_lines(tmp_path: Path, term
     assert "2 videos, 1 cut" in shown
     assert ("\x1b[" in shown) == terminal
     assert not re.search("━.*videos", shown)  # the bar has a line of its own
+
+
+def test_totals_are_lower_bounds_until_the_source_is_listed(
+    out: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(manifest, "FILE_VIDEOS", 4)
+    run = manifest.Run(name="run", source="", recipe={})
+    listed = manifest.Manifest(str(tmp_path), run, lambda: sources.entries(str(out.parent / "in")), videos_per_shard=4)
+    progress = Progress()
+    totals = []
+    for _ in listed.shards():
+        listed.report(progress)
+        totals.append(next(progress.lines()))
+    assert totals == ["at least 4 videos, 0 cut", "6 videos, 0 cut"]
+
+
+@pytest.mark.parametrize(("age_s", "said"), [(0, "is in progress"), (3600, "stopped before its end")])
+def test_a_driver_elsewhere_is_judged_by_its_heartbeat(
+    tmp_path: Path, age_s: int, said: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    Progress(videos=4).write(str(tmp_path))
+    files.write_whole(tmp_path / ".worldreel/annotation/lock.head-1", b'{"machine": "another"}')
+    written = (tmp_path / "progress.json").stat().st_mtime
+    monkeypatch.setattr("time.time", lambda: written + age_s)
+    assert said in worldreel("status", tmp_path)

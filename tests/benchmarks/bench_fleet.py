@@ -1,0 +1,185 @@
+"""What one scheduler can drive, and what `status` and a restart cost: `make bench-fleet`.
+
+The command, the record and MinIO are real, and each request is delayed by 25 ms. Workers are simulated: they answer at
+once and write nothing, so Ray's time for a call is not included. The videos are on a disk, and give four clips each.
+"""
+
+import argparse
+import contextlib
+import io
+import multiprocessing
+import os
+import resource
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from tests.support.servers import latency, minio
+from worldreel.annotate.ingest.cut_list import Listed
+from worldreel.pipelines import sources
+from worldreel.pipelines.annotate import run, status
+from worldreel.pipelines.engine import sums, tars
+from worldreel.pipelines.engine.manifest import Manifest
+from worldreel.pipelines.engine.tasks import Done, Outcome, Task, Worker
+from worldreel.pipelines.engine.workers.pool import completed_future
+from worldreel.pipelines.maintain import folder
+from worldreel.pipelines.recipes import AnnotateRecipe
+from worldreel.shared import files, output
+from worldreel.shared.shards import current
+
+CLIPS_PER_VIDEO = 4
+VIDEOS_PER_TAR = 16
+WORKERS = 8000
+WORKERS_PER_MACHINE = 64
+RECIPE = AnnotateRecipe.model_validate({"cut": {"frames": 5, "height": 32, "width": 32}})
+"""Larger clips would need more free disk for so many workers."""
+
+
+class Killed(BaseException):
+    """Ends a command without letting it fold its commits."""
+
+
+class SimulatedPool:
+    """It kills the command at its last clip. If it `holds` the clips, none is ever finished."""
+
+    def __init__(self, num_clips: int, *, holds: bool = False) -> None:
+        self.workers = [Worker(factory="")] * WORKERS
+        self._clips_left = num_clips
+        self._holds = holds
+
+    def start(self, number: int) -> Future[Outcome]:
+        return completed_future(Done(value={"node": f"gpu-{number // WORKERS_PER_MACHINE}", "memory_gib": 1024.0}))
+
+    def submit(self, number: int, task: Task) -> Future[Outcome]:
+        self._clips_left -= task.kind == "annotate"
+        if not self._clips_left:
+            raise Killed
+        return Future() if self._holds and task.kind == "annotate" else completed_future(Done(value=answer(task)))
+
+    def close(self) -> None:
+        pass
+
+
+def answer(task: Task) -> dict[str, Any]:
+    if task.kind == "annotate":
+        return {"bytes": 1, "video_seconds": 6.0}
+    if task.kind == "pack":
+        rows = [row for video in task.arguments["videos"] for row in video["rows"]]
+        return {"missing": [], "sha256": "0" * 64, "sums": sums.of_rows(rows)}
+    rows = enumerate(rows_of(task.key, task.arguments["entry"]["uri"]))
+    return {"clips": [Listed(clip_id=row["clip_id"], reason="", row=row, uri="", number=n) for n, row in rows]}
+
+
+def rows_of(key: str, uri: str) -> list[dict[str, Any]]:
+    row = {"source": uri, "num_frames": 49, "fps": 8.0, "status": "annotated", "reason": "", "unused": ""}
+    return [row | {"clip_id": f"{key}{number}"} for number in range(CLIPS_PER_VIDEO)]
+
+
+def make_videos(root: Path, num_clips: int) -> str:
+    for number in range(num_clips // CLIPS_PER_VIDEO):
+        if number % 1000 == 0:
+            os.makedirs(f"{root}/videos/{number // 1000:04d}")
+        Path(f"{root}/videos/{number // 1000:04d}/{number:07d}.mp4").write_bytes(b"video")
+    return f"{root}/videos"
+
+
+def annotate(source: str, out: str, start_pool: Callable[[], Any]) -> None:
+    with contextlib.suppress(Killed), contextlib.redirect_stderr(io.StringIO()):
+        run.annotate(source, out, RECIPE, start_pool=start_pool)
+
+
+def kill() -> None:
+    raise Killed
+
+
+def commands(source: str, out: str) -> dict[str, Callable[[], None]]:
+    return {"status": partial(status.show, out), "restart, until workers start": partial(annotate, source, out, kill)}
+
+
+@contextlib.contextmanager
+def timed(what: str, num_clips: int = 0) -> Iterator[None]:
+    began = time.perf_counter()
+    cpu_before = time.process_time()
+    with contextlib.redirect_stdout(io.StringIO()):
+        yield
+    wall = time.perf_counter() - began
+    cpu = time.process_time() - cpu_before
+    peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024
+    rate = f"; {num_clips / wall:.0f} clips a second" if num_clips else ""
+    print(f"{what}: {wall:.1f} s, {cpu:.1f} CPU s, {peak:.0f} MiB{rate}", flush=True)
+
+
+def measure_dispatch(root: Path) -> None:
+    source = make_videos(root, WORKERS)
+    with timed(f"starting {WORKERS} workers, cutting, and giving each a clip"):
+        annotate(source, f"{root}/out", partial(SimulatedPool, WORKERS, holds=True))
+
+
+def measure_bucket(root: Path, num_clips: int = 66_000) -> None:
+    source = make_videos(root, num_clips)
+    with minio.serve() as endpoint, latency.delayed(endpoint, 0.025) as (slow, num_requests):
+        os.environ |= minio.CREDENTIALS | {"AWS_ENDPOINT_URL": slow}
+        out = f"{minio.create_bucket(endpoint, 'bench')}/out"
+        with timed(f"{num_clips} clips into a bucket", num_clips), contextlib.redirect_stderr(io.StringIO()):
+            annotate_without_snapshot(source, out, num_clips)
+        record = output.read(out)
+        assert record is not None
+        uris = [files.join(out, name) for result in record.results.values() for name in result.files]
+        files.for_each(partial(files.write_whole, content=b""), uris)
+        (root / "videos" / "new.mp4").write_bytes(b"a new video")
+        for what, command in commands(source, out).items():
+            before = num_requests()
+            with timed(what):
+                command()
+            print(f"  {num_requests() - before} requests for {len(uris) // 2} shards", flush=True)
+
+
+def annotate_without_snapshot(source: str, out: str, num_clips: int) -> None:
+    """Annotates with the artifacts in the bucket, as on a cluster, and is killed when its last tar is committed."""
+    pool = SimulatedPool(num_clips + 1)
+    pool.close = kill
+    with contextlib.suppress(Killed):
+        run.annotate(source, out, RECIPE, address="simulated", start_pool=lambda: pool)
+
+
+def measure_million(root: Path) -> None:
+    source = make_videos(root, 1_000_000)
+    out = f"{root}/out"
+    writer = multiprocessing.get_context("spawn").Process(target=finish_at_once, args=(source, out))
+    writer.start()
+    writer.join()
+    assert writer.exitcode == 0
+    for what, command in commands(source, out).items():
+        with timed(f"a million clips on a disk, {what}"):
+            command()
+
+
+def finish_at_once(source: str, out: str) -> None:
+    """Writes the manifest, the record and the empty tars of a run that lacks only its last batch."""
+    annotate(source, out, kill)
+    with folder.write(out) as target:
+        setup = tars.Tars(target).run
+        assert setup is not None
+        *batches, _ = Manifest(out, setup, partial(sources.entries, source), videos_per_shard=64).shards()
+        of_tar = sums.of_rows([row for entry in batches[0].entries[:VIDEOS_PER_TAR] for row in rows_of("", entry.uri)])
+        results = {tars.shard_key(batch.name): output.Result() for batch in batches}
+        Path(out, "shards").mkdir()
+        for name in (f"{batch.name}-{number:02d}" for batch in batches for number in range(64 // VIDEOS_PER_TAR)):
+            results[tars.tar_key(name)] = current.result_of(name, "0" * 16, facts={sums.FACT: of_tar})
+            for file in current.files_of(name):
+                Path(out, file).touch()
+        target.commit(results)
+
+
+if __name__ == "__main__":
+    parts = {"dispatch": measure_dispatch, "bucket": measure_bucket, "million": measure_million}
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--only", nargs="+", choices=parts, default=parts)
+    for part in parser.parse_args().only:
+        with tempfile.TemporaryDirectory() as place:
+            os.environ["XDG_CACHE_HOME"] = place
+            parts[part](Path(place))

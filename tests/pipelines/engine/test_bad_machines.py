@@ -1,0 +1,149 @@
+"""A law: whatever bad machines do, the tars are those of one good machine, and only bad machines are left out."""
+
+import random
+import threading
+from collections import Counter
+from concurrent.futures import Future
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.benchmarks.bench_engine import BYTES_PER_FRAME, FRAMES, FreeWorker
+from tests.support import living
+from tests.support.command import worldreel
+from tests.support.tiers import slow_except
+from tests.support.workers import quick
+from tests.support.workers.threads import run_annotate
+from worldreel.pipelines.engine import tasks
+from worldreel.pipelines.engine.progress import Progress
+from worldreel.pipelines.engine.scheduling.scheduler import Scheduler
+from worldreel.pipelines.engine.tasks import Done, Failure, Outcome, Task, Worker
+from worldreel.pipelines.engine.workers.pool import completed_future
+from worldreel.shared import files, shards
+from worldreel.shared.errors import InputError
+
+RECIPE = quick.recipe(clips_per_shard=8)
+NUM_VIDEOS = 12
+CLIPS_PER_VIDEO = 4
+KINDS = ("refused", "exception", "crash", "timeout", "out of memory", "storage", "killed")
+
+Fault = tuple[str, Any, int]
+"""What a machine fails (`start`, `all` tasks or one kind), in which way, and after how many good tasks."""
+
+
+class Cluster:
+    """Machines with two workers each. Bad ones start first and fail at once. One clip and one video fail everywhere."""
+
+    def __init__(self, num_machines: int, faults: dict[str, Fault]) -> None:
+        self.workers = [Worker(factory="")] * 2 * num_machines
+        self._faults = faults
+        self._num_tasks = Counter[str]()
+
+    def start(self, number: int) -> Future[Outcome]:
+        name = f"gpu-{number // 2}"
+        started = Done(value={"node": name, "memory_gib": 64.0})
+        if name not in self._faults:
+            return _later(lambda: started)
+        what, kind, _ = self._faults[name]
+        refused = Failure(kind=kind, message="no weights", starting=True, node=name)
+        return completed_future(refused if what == "start" else started)
+
+    def submit(self, number: int, task: Task) -> Future[Outcome]:
+        name = f"gpu-{number // 2}"
+        what, kind, after = self._faults.get(name, ("", "", 0))
+        self._num_tasks[name] += 1
+        if what in ("all", task.kind) and self._num_tasks[name] > after:
+            return completed_future(Failure(kind=kind, message="ECC error", node=name))
+        return _later(lambda: _work(task))
+
+    def close(self) -> None:
+        pass
+
+
+def _work(task: Task) -> Outcome:
+    video = Path(task.arguments.get("entry", {}).get("uri", "")).stem
+    if video == "3":
+        return Failure(kind="refused", message="no video")
+    if video == "5" and task.arguments.get("number") == 1:
+        return Failure(kind="crash", message="a bad clip")
+    return Done(value=FreeWorker()(task))
+
+
+def _later(make: Any) -> Future[Outcome]:
+    future = Future[Outcome]()
+    threading.Timer(0.003, lambda: future.set_result(make())).start()
+    return future
+
+
+def annotate(calm: Path, out: Path, cluster: Cluster) -> None:
+    summary = run_annotate(calm.parent / "in", out, RECIPE, address="simulated", start_pool=lambda: cluster)
+    assert (summary.annotated, summary.failed) == ((NUM_VIDEOS - 1) * CLIPS_PER_VIDEO - 1, 2)
+
+
+@pytest.fixture(scope="module")
+def calm(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    out = tmp_path_factory.mktemp("machines") / "calm"
+    for number in range(NUM_VIDEOS):
+        files.write_whole(out.parent / "in" / f"{number}.mp4", bytes(CLIPS_PER_VIDEO * FRAMES * BYTES_PER_FRAME))
+    annotate(out, out, Cluster(1, {}))
+    return out
+
+
+@pytest.mark.parametrize("seed", slow_except(list(range(28)), 0))
+def test_a_machines_fault_is_never_a_clips(calm: Path, tmp_path: Path, seed: int, monkeypatch: Any) -> None:
+    monkeypatch.setattr(tasks, "MAX_WAIT_S", 0.01)
+    draw = random.Random(seed)
+    num_machines = draw.choice((2, 3, 8))
+    faults = {}
+    for index, number in enumerate(draw.sample(range(num_machines), draw.randint(1, min(num_machines - 1, 3)))):
+        what = draw.choice(("all", "annotate", "annotate", "cut", "pack", "start"))
+        faults[f"gpu-{number}"] = what, KINDS[(seed + index) % len(KINDS)], 0 if index else draw.choice((0, 5))
+    annotate(calm, tmp_path, Cluster(num_machines, faults))
+    assert living.stored_bytes(tmp_path) == living.stored_bytes(calm), faults
+    assert len(list(tmp_path.glob("failures/*/*.json"))) == 2, faults
+    assert Progress.read(str(tmp_path)).machines_left_out.keys() <= faults.keys()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("what", "why"), [("start", "cannot start: no weights"), ("all", "finish: ECC error")])
+def test_a_bad_machine_is_named(calm: Path, tmp_path: Path, what: str, why: str, capsys: Any) -> None:
+    annotate(calm, tmp_path, Cluster(2, {"gpu-0": (what, "refused", 0)}))
+    for said in (capsys.readouterr().err, worldreel("status", tmp_path)):
+        (line,) = (line for line in said.splitlines() if "the machine gpu-0 is left out" in line)
+        assert line.endswith(why)
+
+
+def test_a_cluster_of_bad_machines_stops_and_blames_no_clip(calm: Path, tmp_path: Path) -> None:
+    with pytest.raises(InputError, match=r"the machine gpu-\d is left out, because a worker cannot start: no weights"):
+        annotate(calm, tmp_path, Cluster(2, dict.fromkeys(("gpu-0", "gpu-1"), ("start", "refused", 0))))
+    assert not (tmp_path / "failures").exists()
+
+
+@pytest.mark.slow
+def test_the_thread_that_schedules_uses_no_storage(calm: Path, tmp_path: Path, monkeypatch: Any) -> None:
+    threads = set()
+    run = Scheduler.run
+    split = files.split
+
+    def watch(uri: str) -> tuple[str, str]:
+        if uri != str(tmp_path / "artifacts"):  # its free space is checked once
+            threads.add(threading.current_thread())
+        return split(uri)
+
+    def watched(*arguments: Any) -> None:
+        with monkeypatch.context() as patch:
+            patch.setattr(files, "split", watch)
+            patch.setattr(files.buckets, "split", watch)
+            run(*arguments)
+
+    monkeypatch.setattr(Scheduler, "run", watched)
+    annotate(calm, tmp_path, Cluster(2, {}))
+    assert threads
+    assert threading.current_thread() not in threads
+
+
+def test_status_and_a_restart_read_no_index(calm: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(shards, "iter_index")
+    annotate(calm, calm, Cluster(0, {}))
+    assert "12 videos, 11 cut, 1 failed" in worldreel("status", calm)
