@@ -183,7 +183,7 @@ def _choose_run(target: Output, source: str, recipe: "AnnotateRecipe", *, redo: 
 
 
 def _pin_revisions(target: Output, recipe: "AnnotateRecipe", *, on_cluster: bool) -> dict[str, str]:
-    """The revisions of the networks that name none, by their hub IDs. Each is looked up once, and stays in the record."""
+    """The revisions of the networks that name none, by their hub IDs. The record keeps the first one found."""
     revisions = dict(target.results.get(_REVISIONS, Result()).facts)
     for _, _, network in weights.needed(recipe):
         if not network.is_unpinned or network.source in revisions:

@@ -115,7 +115,7 @@ def _installed_cards() -> tuple[Card, ...]:
 
 
 def _is_usable() -> bool:
-    """Whether torch can use the GPU. `torch.cuda.is_available` is true even for one that this build has no kernels for."""
+    """Whether torch can use the GPU. `torch.cuda.is_available` is true even if this build has no kernels for it."""
     import torch
 
     with warnings.catch_warnings(action="ignore"):  # `why_unusable` says the same, with the remedy

@@ -175,7 +175,7 @@ class Checkpoints:
         self._pending = None
 
     def finish_or_keep(self) -> bool:
-        """Like `finish`, but returns False if the checkpoint is whole on the machines, and only its upload has failed."""
+        """Like `finish`, but returns False if only the upload has failed, and the machines keep all parts."""
         try:
             self.finish()
         except StorageError:

@@ -117,11 +117,13 @@ class Placement:
         machine.blocked.clear()
 
     def reconsider(self) -> None:
-        """Lets `assign` ask all idle workers again. Call it now and then: it takes time for each of them."""
+        """Lets `assign` ask the idle workers again whose answer may have changed. It takes time for each machine."""
         self._largest.clear()
-        self._resting.clear()
+        asks_all = bool(self._alone) or any(self._retries.values())
+        if asks_all:
+            self._resting.clear()
         for machine in self.machines.values():
-            self._to_ask |= machine.idle
+            self._to_ask |= machine.idle if asks_all else machine.blocked
             machine.blocked.clear()
 
     def assign(self) -> Iterator[tuple[int, Pending]]:

@@ -443,7 +443,7 @@ class Scheduler:
                 self._leave_out(machine, kind, failure)
 
     def _leave_out(self, machine: Machine, kind: TaskKind, failure: Failure) -> None:
-        """Leaves out the idle workers of a machine that accept this kind of task. The busy ones follow when they fail."""
+        """Leaves out a machine's idle workers for this kind of task. The busy ones follow when they fail."""
         for worker in machine.idle & self._placement.health[kind].workers.get(machine.name, set()):
             self._leave_out_worker(worker, machine.name, f"it fails tasks that others finish: {failure.message}")
 

@@ -147,3 +147,11 @@ def test_status_and_a_restart_read_no_index(calm: Path, monkeypatch: pytest.Monk
     monkeypatch.delattr(shards, "iter_index")
     annotate(calm, calm, Cluster(0, {}))
     assert "12 videos, 11 cut, 1 failed" in worldreel("status", calm)
+
+
+@pytest.mark.slow
+def test_a_running_command_keeps_few_commits_beside_its_snapshot(calm: Path, tmp_path: Path) -> None:
+    counts = []
+    with living.before_each_change(lambda _: counts.append(len(list(tmp_path.glob(".worldreel/*/0*.json"))))):
+        annotate(calm, tmp_path, Cluster(1, {}))
+    assert 0 < max(counts) <= 5
