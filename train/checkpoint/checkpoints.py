@@ -17,7 +17,7 @@ import uuid
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -93,8 +93,9 @@ class Checkpoints:
         """Records that the weights after this step were healthy, and prunes a checkpoint that was kept only as the last
         healthy one."""
         self.healthy_step = step
-        if self._has_surplus:
-            self._prune()
+        if self._has_surplus and not self.is_cut_off:
+            with self._noting_outage():
+                self._prune()
 
     def keep_healthy(self) -> int:
         """Keeps the newest healthy checkpoint until it is released, and returns its step; 0 if there is none."""
@@ -144,15 +145,17 @@ class Checkpoints:
             self.finish()
 
     def poll(self) -> None:
-        """Commits the pending checkpoint if it is written by now, without waiting.
+        """Commits the pending checkpoint if it is written by now, without waiting."""
+        if self._pending is not None and self._pending[2].done() and not self.is_cut_off:
+            with self._noting_outage():
+                self._pending[2].result()
+                self._commit()
 
-        The failure of a bucket only sets `is_cut_off`, because the ranks must stop at the same step to save it.
-        """
-        if self._pending is None or not self._pending[2].done() or self.is_cut_off:
-            return
+    @contextmanager
+    def _noting_outage(self) -> Iterator[None]:
+        """The failure of a bucket only sets `is_cut_off`, because the ranks must stop at the same step to save it."""
         try:
-            self._pending[2].result()
-            self._commit()
+            yield
         except StorageError as error:
             if self.unsent is None:
                 raise
