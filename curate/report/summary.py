@@ -55,7 +55,7 @@ class Summary:
     complaints: dict[str, list[str]] = field(default_factory=dict)
     """`outcome gate` -> the words for its reasons."""
     outdated: int = 0
-    """Rejected clips that lack a score of a newer release."""
+    """Clips that lack a score of a newer release."""
     kept_frames: Counter[float] = field(default_factory=Counter)
     """Frame rate -> kept frames."""
     kept_captions: int = 0
@@ -171,7 +171,7 @@ class Summary:
     def _advice_lines(self, out: str) -> list[str]:
         lines = list(dict.fromkeys(filter(None, map(advice, sorted(self.failed_by | self.flagged_by)))))
         if self.outdated:
-            lack = f"{terminal.number(self.outdated, 'clip')} of an earlier release failed without today's scores"
+            lack = f"{terminal.number(self.outdated, 'clip')} of an earlier release had to be judged without today's scores"
             lines += [f"{lack}; `{terminal.command('worldreel', 'tools', 'score', out)}` adds them"]
         if self.kept_captions < self.kept:
             lack = f"{self.kept - self.kept_captions} of the kept clips lack a caption"

@@ -17,14 +17,17 @@ from .rules import JudgedTable
 
 _NEWER = {"depth_held_out": "depth_error", "num_dynamic_instances": "mask_detected"}
 """A score -> a newer one that every clip with the first has today."""
-COLUMNS = tuple(SCORE + score for pair in _NEWER.items() for score in pair)
+_SCORES = (*_NEWER, *_NEWER.values(), "luminance", "transition_share")
+COLUMNS = tuple(SCORE + score for score in _SCORES)
 
 
 def count_outdated(judged: JudgedTable) -> int:
-    """The number of rejected clips that lack a newer score, which may save some of their labels."""
-    has = {name: ~np.isnan(rules.column(judged.table, name)) for pair in _NEWER.items() for name in pair}
+    """The number of clips that lack a newer score, which may save some of their labels or show a transition."""
+    has = {name: ~np.isnan(rules.column(judged.table, name)) for name in _SCORES}
     is_old = np.any([has[old] & ~has[new] for old, new in _NEWER.items()], axis=0)
-    return int((is_old & judged.is_chosen & (judged.levels() == rules.FAIL)).sum())
+    may_be_saved = is_old & (judged.levels() == rules.FAIL)
+    may_hold_transition = has["luminance"] & ~has["transition_share"]  # only clips of videos have a luminance
+    return int((judged.is_chosen & (may_be_saved | may_hold_transition)).sum())
 
 
 def count(judged: JudgedTable, recipe: CurateRecipe) -> Counter[str]:

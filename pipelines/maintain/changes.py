@@ -92,7 +92,7 @@ class Changes:
             same = f"has videos with the same names as those in {self.unproven.before}"
             yield f"{self.unproven.now}: {same}; no clip proves a match, so they count as new"
         if self.corrected:
-            yield f"{source}: updated the captions, licences, datasets or scores of {number(len(self.corrected), 'video')}"
+            yield f"{source}: updated the captions, licences, datasets, splits or scores of {number(len(self.corrected), 'video')}"
         if self.other_cameras:
             changed = f"gives other intrinsics or another fps for {number(len(self.other_cameras), 'video')}"
             advice = "this folder keeps the old values; annotate into a new folder to use the new ones"

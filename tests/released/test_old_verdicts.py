@@ -70,8 +70,13 @@ def test_a_stored_recipe_gives_its_verdicts(release: str, weights: tuple, tmp_pa
 
 def test_curate_says_how_old_clips_get_newer_scores(tmp_path: Path) -> None:
     out = write(tmp_path, [row("old", **CLIPS["old"]), row("new", score_depth_error=9.0, **CLIPS["old"])])
-    said = "1 clip of an earlier release failed without today's scores; `worldreel tools score OUT` adds them"
+    said = "1 clip of an earlier release had to be judged without today's scores; `worldreel tools score OUT` adds them"
     assert said in select.curate(out, curate_recipe({})).lines()
+
+
+def test_curate_counts_the_clips_that_were_never_checked_for_transitions(tmp_path: Path) -> None:
+    rows = [row("old", score_luminance=90.0), row("new", score_luminance=90.0, score_transition_share=0.0)]
+    assert select.curate(write(tmp_path, rows), curate_recipe({})).outdated == 1
 
 
 def test_a_selection_of_30c196c_keeps_its_stretches_and_its_hash() -> None:

@@ -32,7 +32,7 @@ from ...shared import shards
 from ...shared.clip import KEY_STRIDE, AnnotatedClip
 from ...shared.errors import InputError
 from ...shared.files import StorageError
-from ...shared.shards.kept import doubts_in, instance_parts
+from ...shared.shards.kept import doubts_in, instance_parts, kept_doubts
 from ...shared.shards.selection import Frames
 from ..config import Reading, Size, Stage
 from . import unlabeled
@@ -165,7 +165,7 @@ class Fetcher:
             return Fetched(error=error)
 
     def _read(self, row: Mapping[str, Any], wanted: frozenset[str]) -> Members:
-        wanted |= {"overlay", *instance_parts(row.get("doubted_instances"), wanted)}
+        wanted |= {"overlay", *instance_parts(kept_doubts(row).instances, wanted)}
         parts = None if row["work_key"] == unlabeled.WORK_KEY else tuple(sorted(wanted))
         if self.cache is None:
             return shards.read_members(self.root, row, parts)
