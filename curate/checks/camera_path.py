@@ -39,7 +39,9 @@ class CameraPath(Check):
         "pose_jerk": ("the camera is too steady", "the camera shakes"),
         "rot_angle_rad": ("the camera rotates too little", "the camera rotates too much"),
         "traj_turns": ("the trajectory has too few turns", "the trajectory has too many turns"),
-        **dict.fromkeys(("dolly", "truck", "pedestal"), ("the camera moves in another direction",) * 2),
+        "dolly": ("the camera moves too little forward", "the camera moves too much forward"),
+        "truck": ("the camera moves too little to the right", "the camera moves too much to the right"),
+        "pedestal": ("the camera moves too little upward", "the camera moves too much upward"),
     }
     doubts: ClassVar = GEOMETRY
     pose_anomaly: Thresholds | None = None

@@ -16,9 +16,8 @@ from ..config import CurateRecipe
 log = logging.getLogger(__name__)
 
 OPTIONS = ("keep_list", "drop_list")
-_BOOLEANS = dict.fromkeys(("true", "t", "yes", "1", "1.0"), True) | dict.fromkeys(
-    ("false", "f", "no", "0", "0.0"), False
-)
+_TRUE = ("true", "t", "yes", "1", "1.0")
+_FALSE = ("false", "f", "no", "0", "0.0")
 
 
 class ClipList(NamedTuple):
@@ -73,7 +72,7 @@ def _read_ids(uri: str, *, only_kept: bool) -> Iterator[str]:
             raise InputError(f"{row.where}: names no clip, expected its ID in a column clip_id")
         has_keep = only_kept and "keep" in map(tables.column_name, table.columns)
         keep = cells.get("keep", "") if has_keep else "true"
-        if keep.lower() not in _BOOLEANS:
+        if keep.lower() not in (*_TRUE, *_FALSE):
             raise InputError(f"{row.where}: column keep holds {keep[:40]!r}, expected true or false")
-        if _BOOLEANS[keep.lower()]:
+        if keep.lower() in _TRUE:
             yield cells["clipid"]
