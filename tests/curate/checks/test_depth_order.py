@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 from functools import cache
+from unittest.mock import patch
 
 import numpy as np
 import pytest
@@ -9,6 +10,7 @@ import pytest
 from tests.support import scene
 from tests.support.curation import judge
 from tests.support.labeling import bare, label
+from worldreel.annotate.cameras import estimate
 from worldreel.curate import measure
 from worldreel.shared.clip import AnnotatedClip, Motion, RawDepth
 
@@ -25,7 +27,9 @@ def of_network(z: np.ndarray, inverse: bool = False) -> RawDepth:
 def solved(start: str) -> AnnotatedClip:
     masks = Motion.of_masks(TRUTH.motion.dynamic, "truth")
     clip = bare(TRUTH, flow=TRUTH.flow, key_flow=TRUTH.key_flow, motion=masks, raw_depth=of_network(DEPTHS[start]))
-    return label(clip, "depth.kind=moge2", depth=None, until="cameras")
+    # the other starts would find the right solution
+    with patch.object(estimate, "_solve_with_prior", estimate._solve_from_prior):
+        return label(clip, "depth.kind=moge2", depth=None, until="cameras")
 
 
 def scores_with(clip: AnnotatedClip, depth: RawDepth | None) -> dict[str, float]:
