@@ -61,11 +61,13 @@ def estimate(views: Views, focal: Focal, *, has_attached: bool = False) -> Estim
 
 
 def _solve_with_prior(views: Views, focal: Focal) -> Solution:
-    """The better of the solutions from the network's depth and from flow alone. Without parallax, flow alone only fits noise."""
+    """The solution from the network's depth, unless there is parallax and flow alone finds a clearly better one."""
     of_prior = _solve_from_prior(views, focal)
     if degenerate.parallax_spread(views.far, of_prior.state) < degenerate.LOW_PARALLAX_PX:
         return of_prior
-    return search.best_of(views.coarse, (of_prior, search.search(views, focal)))
+    of_flow = search.search(views, focal)
+    with_prior, without = (search.explained(views.coarse, one.state) for one in (of_prior, of_flow))
+    return of_flow if with_prior < search.TIE_RATIO * without else of_prior
 
 
 def _solve_from_prior(views: Views, focal: Focal) -> Solution:
