@@ -109,6 +109,11 @@ DOCUMENTED = {
         shared.errors: InputError
         worldreel: ClipDataset generate label read_clips stream_clips
     """,
+    "0aa322a": """
+        curate.check: Check Thresholds
+        shared.source_map: load_frames
+        worldreel: ClipDataset generate label read_clips stream_clips
+    """,
 }
 PATHS = """
     annotate/drivers/protocol.py pipelines/cluster.yaml pipelines/kuberay.yaml pipelines/slurm.sh shared/read_member.py
