@@ -12,6 +12,7 @@ from jaxtyping import Float32
 
 from ....shared.geometry.solver import cauchy_weight, weighted_median
 from ...cameras.triangulate import ERROR_SHARE, Triangulation
+from ...flow import warping
 from ..views import Map, PosedFrames
 from . import static
 
@@ -21,6 +22,8 @@ SCALE_SIGMA, ANCHOR_SIGMA, LINK_SIGMA = 0.15, 0.06, 0.04
 """Standard deviations of a frame's scale: around the clip's, by triangulation at best, and relative to another frame."""
 FLOW_BIAS = 2.0
 """The factor from the flow's residual to its true error. Neighbors share the errors of flow and poses, which do not average out."""
+MIN_TEXTURE = 2.0
+"""The least Shi-Tomasi corner response of a triangulated point. On a plain road, flow is consistent but invented."""
 RADII = (0.2, 0.04, 0.012)
 """The radii over which the correction is smoothed, from coarse to fine, as shares of the long side."""
 LOG_Z_BIN = 0.4
@@ -45,7 +48,10 @@ class Corrected:
 
 def correct(log_z: static.Maps, frames: Sequence[int], found: Triangulation, views: PosedFrames) -> Corrected:
     """Corrects the scale and the shape of each frame's ln z. `views` need twice the grid's resolution."""
-    precision = found.precision * (np.isfinite(log_z) & ~found.is_outlier) / np.float32(FLOW_BIAS**2)
+    grays = (cv2.cvtColor(views.rgb[t], cv2.COLOR_RGB2GRAY).astype(np.float32) for t in frames)
+    texture = warping.resized(np.stack([cv2.cornerMinEigenVal(gray, 3) for gray in grays]), log_z.shape[1:])
+    is_usable = np.isfinite(log_z) & ~found.is_outlier & (texture > MIN_TEXTURE)
+    precision = found.precision * is_usable / np.float32(FLOW_BIAS**2)
     anchors, certainty = _triangulate_scales(log_z, found.inverse_depth, precision)
     scales = _solve_scales(log_z, frames, anchors, certainty, views.resize(log_z.shape[1:]))
     corrected = log_z + scales[:, None, None]

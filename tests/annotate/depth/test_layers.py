@@ -9,8 +9,9 @@ import pytest
 from tests.support import scene
 from tests.support.labeling import bare, label
 from worldreel.annotate.cameras.rough_depth import to_log
+from worldreel.annotate.cameras.triangulate import Triangulation
 from worldreel.annotate.depth import sky
-from worldreel.annotate.depth.layers import distance
+from worldreel.annotate.depth.layers import correction, distance
 from worldreel.annotate.depth.layers.trust import MAX_FLICKER
 from worldreel.annotate.depth.views import PosedFrames
 from worldreel.shared.clip import AnnotatedClip, Cameras, Flow, Instances, Motion, RawDepth
@@ -134,6 +135,24 @@ def test_a_network_need_not_see_the_first_and_the_last_frame() -> None:
     depth = aligned(true, true.depth.z, [3, 12]).depth
     assert depth.valid.all()
     assert np.median(np.abs(depth.z / true.depth.z - 1), (1, 2)).max() < 0.02
+
+
+def test_parallax_corrects_a_poor_network_on_texture_but_not_on_a_plain_road() -> None:
+    clip, _ = walker(np.full(FRAMES, np.inf))
+    clip.rgb[:, HEIGHT // 2 :] = 90
+    shape = (1, HEIGHT // 2, WIDTH // 2)
+    waves = np.full(shape, 0.6 * np.sin(np.arange(WIDTH // 2) / 2), np.float32)
+    found = Triangulation(
+        frames=[0],
+        inverse_depth=np.exp(-waves),
+        precision=np.full(shape, 1e4, np.float32),
+        is_outlier=np.zeros(shape, bool),
+        median_depth=1.0,
+        residual_px=0.1,
+    )
+    (log_z,) = correction.correct(np.zeros_like(waves), [0], found, PosedFrames.of(clip)).log_z
+    assert np.abs(log_z - waves[0])[:12].mean() < 0.05
+    assert log_z[-8:].std() < 0.1
 
 
 def test_a_warped_depth_map_is_that_of_the_other_camera() -> None:
