@@ -161,7 +161,7 @@ def test_arrays_that_are_not_read_are_named(command, clip):
 def test_flow_is_that_of_the_pairs_asked_for(command, clip):
     filled = flow_slots.compute_flow(clip, ExternalFlow(command=command()).load())
     assert filled.flow.forward[2, 0, 0].tolist() == [2, 3]
-    assert filled.key_flow.backward[0, 0, 0].tolist() == [4, 0]
+    assert filled.flow.backward[3, 0, 0].tolist() == [4, 3]
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ from worldreel.shared.clip import AnnotatedClip
 
 
 class Numbered:
-    """Answers each pair with its frame numbers, and remembers how it was asked."""
+    """Answers each pair with the sum of its frame numbers, negative if it leads backward, and remembers how it was asked."""
 
     source = "numbered"
 
@@ -20,8 +20,9 @@ class Numbered:
 
     def __call__(self, rgb, pairs):
         self.calls += 1
-        flow = np.broadcast_to(pairs[:, None, None].astype(np.float32), (len(pairs), *rgb.shape[1:3], 2))
-        return PairFlow(flow=np.ascontiguousarray(flow), uncertainty=flow[..., 0] * 1)
+        steps = np.diff(pairs) * pairs.sum(1, keepdims=True)
+        flow = np.full((len(pairs), *rgb.shape[1:3], 2), steps[:, None, None], np.float32)
+        return PairFlow(flow=flow, uncertainty=np.abs(flow[..., 0]) // 2)
 
 
 def clip_of(frames: int) -> AnnotatedClip:
@@ -33,10 +34,10 @@ def test_every_slot_has_its_pairs_from_one_call():
     model = Numbered()
     clip = compute_flow(clip_of(10), model)
     assert model.calls == 1
-    assert clip.flow.forward[:, 0, 0].tolist() == [[t, t + 1] for t in range(9)]
-    assert clip.flow.backward[:, 0, 0].tolist() == [[t + 1, t] for t in range(9)]
-    assert clip.key_flow.forward[:, 0, 0].tolist() == [[0 + 1 + 2 + 3, 10], [4 + 5 + 6 + 7, 26]]
-    assert clip.key_flow.backward[:, 0, 0].tolist() == [[10, 6], [26, 22]]
+    assert clip.flow.forward[:, 0, 0].tolist() == [[2 * t + 1] * 2 for t in range(9)]
+    assert clip.flow.backward[:, 0, 0].tolist() == [[-2 * t - 1] * 2 for t in range(9)]
+    assert clip.key_flow.forward[:, 0, 0].tolist() == [[1 + 3 + 5 + 7] * 2, [9 + 11 + 13 + 15] * 2]
+    assert clip.key_flow.backward[:, 0, 0].tolist() == [[-16, -16], [-48, -48]]
     assert clip.flow.uncertainty[:, 0, 0].tolist() == list(range(9))
     assert clip.key_flow.uncertainty[:, 0, 0].tolist() == [3, 7]
 
@@ -46,7 +47,7 @@ def test_filled_slots_are_kept():
     half = clip_of(9).with_(flow=compute_flow(clip_of(9), model).flow)
     again = compute_flow(half, model)
     assert again.flow is None
-    assert again.key_flow.forward[:, 0, 0].tolist() == [[0 + 1 + 2 + 3, 10], [4 + 5 + 6 + 7, 26]]
+    assert again.key_flow.forward[:, 0, 0].tolist() == [[1 + 3 + 5 + 7] * 2, [9 + 11 + 13 + 15] * 2]
     assert not compute_flow(half.with_(key_flow=again.key_flow), model).by_name()
     assert model.calls == 2
 
@@ -80,5 +81,5 @@ def test_the_labels_are_the_models_own_array_and_are_not_computed_again() -> Non
     pairs = PairFlows(clip.rgb, model)
     labeled = compute_flow(clip, pairs)
     labeled.flow.forward[3] += 100
-    assert pairs.get(np.array([(3, 4)]))[0, 0, 0].tolist() == [103, 104]
+    assert pairs.get(np.array([(3, 4)]))[0, 0, 0].tolist() == [107, 107]
     assert model.calls == 1

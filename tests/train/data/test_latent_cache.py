@@ -63,12 +63,13 @@ def train(root, run, cache="", **changes):
 
 
 @pytest.mark.slow
-def test_all_stages_train_the_same_bits_from_kept_latents(root, tmp_path, decoded):
+def test_all_stages_train_the_same_bits_from_kept_latents(root, tmp_path, decoded, monkeypatch):
     """Live, while the cache is filled, and from the cache: losses of every term and lengths of gradients."""
     live = train(root, tmp_path / "live")
     assert train(root, tmp_path / "filling", tmp_path / "cache") == live
     assert {"rgb", "flow.forward"} < set(decoded)
     decoded.clear()
+    monkeypatch.setattr(loop._Trainer, "_judge_outputs", lambda _: None)  # it decodes a few clips after the last step
     assert train(root, tmp_path / "kept", tmp_path / "cache") == live
     assert len(live) == 3
     assert not {"rgb", "flow.forward"} & set(decoded)
