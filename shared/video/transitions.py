@@ -7,6 +7,7 @@ the misses and the false cuts.
 import functools
 import math
 from collections.abc import Iterator, Sequence
+from itertools import pairwise
 
 import numpy as np
 from jaxtyping import Bool, Float32, UInt8
@@ -151,8 +152,18 @@ def _find_wipes(frames: Frames, differ: Bool[np.ndarray, "T T"], window: int) ->
             passing = median_filter(times[scores.argmax()], 5, mode="mirror")
             before = int(passing.min())
             after = int(passing.max()) + 1
-            inside[_frames_between(before, after)] |= differ[before, after]
+            inside[_frames_between(before, after)] |= differ[before, after] and not _is_pan(frames[before : after + 1])
     return inside
+
+
+def _is_pan(frames: Frames) -> bool:
+    """Whether the image travels by half of its size. An edge in it then passes the strips in order, as a wipe does."""
+    import cv2
+
+    window = cv2.createHanningWindow((_WIDTH, _HEIGHT), cv2.CV_32F)
+    shifts = [cv2.phaseCorrelate(first * window, second * window)[0] for first, second in pairwise(frames)]
+    travel = len(shifts) * np.median(shifts, axis=0) / (_WIDTH, _HEIGHT)
+    return bool(np.abs(travel).max() > 0.5)
 
 
 @functools.cache

@@ -55,6 +55,8 @@ OPTIONS = {
     "base": "train out new --set=model.base=",
     "vae": "train out new --recipe=rooms --set=model.vae=",
     "reviews": "curate out --set=reviews=",
+    "keep_list": "curate out --set=keep_list=",
+    "drop_list": "curate out --set=drop_list=",
     "scratch": "annotate videos new --recipe=embedded --inline --set=fleet.scratch=",
     "exclude_list": "annotate rooms:1 new --recipe=embedded --inline --set=source.exclude_list=",
 }
