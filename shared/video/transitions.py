@@ -61,6 +61,9 @@ def find(small: Sequence[Frame], fps: float) -> Bool[np.ndarray, " T"]:
     inside |= _find_wipes(frames, differ, window)
     for _, first, last in sorted(_find_blends(frames, details, distances, differ, window)):
         if not inside[first:last].any():  # only the best blend of a transition locates it
+            _, similarity = _align(details[first], details[last])
+            if similarity > _SAME_SCENE:  # a shift of fine texture resembles a blend too
+                continue
             inside[_locate_dissolve(distances, first, last)] = True
     return inside
 
@@ -156,14 +159,19 @@ def _find_wipes(frames: Frames, differ: Bool[np.ndarray, "T T"], window: int) ->
     return inside
 
 
-def _is_pan(frames: Frames) -> bool:
-    """Whether the image travels by half of its size. An edge in it then passes the strips in order, as a wipe does."""
+def _align(first: Frame, second: Frame) -> tuple[Sequence[float], float]:
+    """The shift between two frames by phase correlation, and their similarity after it."""
     import cv2
 
     window = cv2.createHanningWindow((_WIDTH, _HEIGHT), cv2.CV_32F)
-    shifts = [cv2.phaseCorrelate(first * window, second * window)[0] for first, second in pairwise(frames)]
+    return cv2.phaseCorrelate(first * window, second * window)
+
+
+def _is_pan(frames: Frames) -> bool:
+    """Whether the image travels by a third of its size. An edge in it then passes the strips in order, as a wipe does."""
+    shifts = [_align(first, second)[0] for first, second in pairwise(frames)]
     travel = len(shifts) * np.median(shifts, axis=0) / (_WIDTH, _HEIGHT)
-    return bool(np.abs(travel).max() > 0.5)
+    return bool(np.abs(travel).max() > 1 / 3)
 
 
 @functools.cache
