@@ -104,19 +104,26 @@ class PairFlows:
         """Adds the flow between two frames to the cache, in both directions."""
         both = (first, last), (last, first)
         if self._larger is not None and last in self._larger._direct[first]:
-            fields = [reduced_field(self._larger._field(pair), self.size) for pair in both]
-            if (uncertainty := self._larger._uncertainty.get((first, last))) is not None:
-                self._uncertainty[first, last] = np.asarray(cv2.resize(uncertainty, self.size[::-1]), np.float32)
-            if self.source == DisFlow.source:  # the same search would find nothing new
-                self._known.update(zip(both, fields))
-                return
+            self._known.update((pair, self._reduce(self._larger, pair)) for pair in both)
+            if self.source != DisFlow.source:  # the same search would find nothing new
+                self._refine(first, last)
         elif last - first > 1:
-            fields = [self._chain_fields(pair) for pair in both]
+            self._known.update({pair: self._chain_fields(pair) for pair in both})
+            self._refine(first, last)
         else:
             adjacent = (pair for t in range(len(self.rgb) - 1) for pair in ((t, t + 1), (t + 1, t)))
             self._ask_model([pair for pair in adjacent if pair not in self._known])
-            return
-        self._known.update(zip(both, refine(self.rgb[[first, last]], fields[0], fields[1], self._search)))
+
+    def _reduce(self, larger: "PairFlows", pair: Pair) -> Field:
+        """The flow of `larger` at this size. A forward pair gets its uncertainty too."""
+        field = reduced_field(larger._field(pair), self.size)
+        if pair[0] < pair[1] and pair in larger._uncertainty:
+            self._uncertainty[pair] = np.asarray(cv2.resize(larger._uncertainty[pair], self.size[::-1]), np.float32)
+        return field
+
+    def _refine(self, first: int, last: int) -> None:
+        refined = refine(self.rgb[[first, last]], self._known[first, last], self._known[last, first], self._search)
+        self._known[first, last], self._known[last, first] = refined
 
     def _ask_model(self, pairs: list[Pair]) -> Float32[np.ndarray, "N H W 2"]:
         made = self.flow(self.rgb, np.array(pairs, np.int64))

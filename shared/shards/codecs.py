@@ -492,9 +492,8 @@ def _difference(codes: UInt16[np.ndarray, "*batch H W"]) -> UInt16[np.ndarray, "
 
 def _undo_difference(differences: UInt16[np.ndarray, "H W"]) -> None:
     """Undoes `_difference` in place."""
-    rows = np.flatnonzero(
-        differences.max(axis=1, initial=0)
-    )  # the others repeat the row above, as most of scene flow's
+    # the other rows repeat the one above, as most of scene flow's do
+    rows = np.flatnonzero(differences.max(axis=1, initial=0))
     sums = np.zeros((len(rows) + 1, differences.shape[1]), np.uint16)
     np.add.accumulate(differences[rows], axis=-1, dtype=np.uint16, out=sums[1:])
     for above, row in pairwise(sums):  # four times as fast as accumulating over this axis

@@ -60,10 +60,10 @@ def find(small: Sequence[Frame], fps: float) -> Bool[np.ndarray, " T"]:
     inside = _find_fades_in(contrasts, window) | _find_fades_in(contrasts[::-1], window)[::-1]
     inside |= _find_wipes(frames, differ, window)
     for _, first, last in sorted(_find_blends(frames, details, distances, differ, window)):
-        if not inside[first:last].any():  # only the best blend of a transition locates it
-            _, similarity = _align(details[first], details[last])
-            if similarity > _SAME_SCENE:  # a shift of fine texture resembles a blend too
-                continue
+        if inside[first:last].any():  # only the best blend of a transition locates it
+            continue
+        _, similarity = _align(details[first], details[last])
+        if similarity <= _SAME_SCENE:  # a shift of fine texture resembles a blend too
             inside[_locate_dissolve(distances, first, last)] = True
     return inside
 

@@ -72,8 +72,8 @@ def _triangulate_scales(
     """The offset of each frame's ln z that aligns it with triangulation, and its confidence from 0 to 1."""
     z = np.exp(np.nan_to_num(log_z))
     ratios = inverse_depth * z
-    is_measured = 1 - cauchy_weight(precision * inverse_depth**2, 1 / NETWORK_SIGMA)
-    overall = weighted_median(ratios[:, ::2, ::2], is_measured[:, ::2, ::2])
+    certainty = 1 - cauchy_weight(precision * inverse_depth**2, 1 / NETWORK_SIGMA)
+    overall = weighted_median(ratios[:, ::2, ::2], certainty[:, ::2, ::2])
     if not overall > 0:
         return np.zeros(len(z), np.float32), np.zeros(len(z), np.float32)
     weights = 1 - cauchy_weight(precision * (overall / z) ** 2, 1 / NETWORK_SIGMA)
