@@ -17,6 +17,7 @@ from .dis import Dis, DisFlow
 from .fields import Field, length, read, read_along, reduced_field
 from .photometric import Map
 from .refine import refine
+from .retrying import RetryingFlow
 
 Pair = tuple[int, int]
 """The indices of the first and the second frame."""
@@ -52,7 +53,8 @@ class PairFlows:
         self._direct = {t: {t - 1, t + 1} for t in range(len(rgb))}
         """For each frame, the frames to which its flow is computed directly."""
         self.compare((t, t + step) for t in range(0, len(rgb), KEY_STRIDE) for step in (-KEY_STRIDE, KEY_STRIDE))
-        self._search = DisFlow(Dis())
+        model = flow.model if isinstance(flow, RetryingFlow) else flow
+        self._search = model if isinstance(model, DisFlow) else DisFlow(Dis())
         self._known: dict[Pair, Field] = {}
         self._uncertainty: dict[Pair, Map] = {}
         self._trusted: dict[Pair, Map] = {}

@@ -4,9 +4,11 @@ import cv2
 import numpy as np
 import pytest
 
+from tests.support import scene
 from worldreel.annotate.annotator import FlowModel
 from worldreel.annotate.flow.dis import Dis, Search
 from worldreel.annotate.flow.pairs import PairFlows
+from worldreel.annotate.flow.retrying import RetryingFlow
 from worldreel.shared.errors import InputError
 
 
@@ -93,3 +95,13 @@ def test_a_start_is_forgotten(shifted: np.ndarray) -> None:
     fresh = Dis().load()
     used(shifted, pairs, [np.full((*shifted.shape[1:3], 2), 9, np.float32)] * 2)
     np.testing.assert_array_equal(used(shifted, pairs).flow, fresh(shifted, pairs).flow)
+
+
+def test_the_options_also_apply_to_far_pairs() -> None:
+    clip = scene.tiny(frames=5)
+    found = []
+    for options in (Dis(), Dis(finest_scale=1, refinements=0)):
+        pairs = PairFlows(clip.rgb, RetryingFlow(options.load()))
+        pairs.remember(clip.flow)
+        found.append(pairs.get(np.array([[0, 4]])))
+    assert not np.array_equal(*found)
