@@ -24,7 +24,7 @@ class SeaRaft(Annotator):
     """Optical flow by SEA-RAFT (arXiv 2405.14793), with the official weights."""
 
     licence: ClassVar[str] = "BSD-3-Clause"
-    version: ClassVar[int] = 2
+    version: ClassVar[int] = 3
     accept_licence: ClassVar[bool] = True
     saves_memory: ClassVar[str] = "lower flow.max_volume_mib"
 

@@ -10,6 +10,7 @@ import torch
 from tests.support import jointed
 from worldreel.annotate.annotator import PairFlow
 from worldreel.annotate.flow.pairs import PairFlows
+from worldreel.shared.geometry import warp
 
 STEP_PX = 2
 POINTS = torch.cartesian_prod(torch.arange(20.5, 70, 4), torch.arange(12.5, 52, 4))
@@ -55,6 +56,15 @@ def test_exact_flow_stays_exact_in_noisy_frames(gap: int) -> None:
     (found,) = PairFlows(rgb, Model(scene.flow)).at_most(384).get(np.array([(0, gap)]))
     errors = np.linalg.norm(found - scene.flow(0, gap), axis=-1)[scene.visible(0, gap)]
     assert np.quantile(errors, 0.85) < 0.005 * gap  # a chain mixes two surfaces at their boundary
+
+
+def test_refinement_does_not_cost_a_changing_surface_its_consistent_flow() -> None:
+    """Limbs that bend look different four frames later, so a search finds wrong matches for them."""
+    rgb = sliding()
+    rgb[4] = rgb[4, ::-1]
+    model = Model(lambda i, j: exact(i, j) + np.array((0.03, 0)))
+    forward, backward = torch.from_numpy(PairFlows(rgb, model).get(np.array([(0, 4), (4, 0)])))
+    assert warp.cycle_ok(forward[None], backward[None])[0, :, :80].float().mean() > 0.9
 
 
 def test_imprecise_flow_is_refined_for_geometry_and_stored_as_it_came() -> None:
