@@ -376,7 +376,8 @@ const switched = new Map(CLIPS.flatMap(({ scene }) => (scene ? scene.layers.filt
 for (const [instance, color] of CLIPS.length > 1 ? [] : switched) {
   const group = $("instances").appendChild(document.createElement("span"));
   group.style.setProperty("--dot", color);
-  group.append(document.createElement("i"), `Instance ${instance}`);
+  const label = CLIPS[0].scene.names[instance];
+  group.append(document.createElement("i"), label);
   const actions = {
     hide: () => instances.hidden.delete(instance) || !instances.hidden.add(instance),
     isolate: () => (instances.isolated = instances.isolated === instance ? 0 : instance),
@@ -386,7 +387,7 @@ for (const [instance, color] of CLIPS.length > 1 ? [] : switched) {
     const button = group.appendChild(document.createElement("button"));
     Object.assign(button, { textContent: name, ariaPressed: "false" });
     button.dataset.action = name;
-    button.ariaLabel = `${name}: instance ${instance}`;
+    button.ariaLabel = `${name}: ${label}`;
     button.onclick = () => {
       const pressed = button.ariaPressed === "false";
       if (name === "isolate") for (const other of document.querySelectorAll("#instances [data-action=isolate]")) other.ariaPressed = "false";

@@ -1,7 +1,6 @@
 """One clip as a page that opens from disk: its world in 3-D, its labels as videos, the verdict and the reasons."""
 
 import base64
-import json
 import zlib
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -10,6 +9,7 @@ import cv2
 import jinja2
 import numpy as np
 from jaxtyping import UInt8
+from jinja2.utils import htmlsafe_json_dumps
 from markupsafe import Markup
 
 from ...shared.clip import AnnotatedClip
@@ -95,7 +95,7 @@ def page(
 
 
 def labels(clip: AnnotatedClip) -> str:
-    """What the page draws of a clip, as a line of JavaScript. It holds no text from outside, such as captions."""
+    """What the page draws of a clip, as a line of JavaScript that is safe inside a script element."""
     video, names = mosaic(clip, LARGEST_PANEL)
     scene = build_scene(clip)
     data = {
@@ -108,7 +108,7 @@ def labels(clip: AnnotatedClip) -> str:
         "video": base64.b64encode(codecs.encode_rgb(video, clip.fps, crf=24)).decode(),
         "scene": _scene_data(clip, scene) if scene else None,
     }
-    return f"CLIPS.push({json.dumps(data)});"
+    return f"CLIPS.push({htmlsafe_json_dumps(data)});"
 
 
 def _scene_data(clip: AnnotatedClip, scene: Scene) -> dict[str, Any]:
@@ -120,6 +120,7 @@ def _scene_data(clip: AnnotatedClip, scene: Scene) -> dict[str, Any]:
         "vertices": _pack(scene.vertices),
         "triangles": _pack(scene.triangles),
         "layers": [vars(layer) for layer in scene.layers],
+        "names": {layer.instance: _name_instance(clip, layer.instance) for layer in scene.layers if layer.instance},
         "low": scene.low.tolist(),
         "step": scene.step,
         "distance": scene.distance,
@@ -129,6 +130,13 @@ def _scene_data(clip: AnnotatedClip, scene: Scene) -> dict[str, Any]:
         "poses": np.concatenate((poses[:, None, :3, 3], poses[:, :3, :3].transpose(0, 2, 1)), axis=1).round(6).tolist(),
         "focal": [2 * fx / width, 2 * fy / height],
     }
+
+
+def _name_instance(clip: AnnotatedClip, instance_id: int) -> str:
+    """The class and the ID, such as "person 1". An instance without a class is an "object"."""
+    assert clip.motion is not None
+    classes = dict(enumerate(clip.motion.classes, 1))
+    return f"{_visible(classes.get(instance_id) or 'object')} {instance_id}"
 
 
 def _pack(rows: np.ndarray) -> str:

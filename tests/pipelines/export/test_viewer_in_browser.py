@@ -89,6 +89,15 @@ def test_the_camera_sees_its_own_frame(truth: AnnotatedClip, browser: Browser, t
     assert browser.errors == []
 
 
+@pytest.mark.parametrize(("known", "shown"), [("person", "person 1"), ("", "object 1"), ("</script>", "</script> 1")])
+def test_an_instance_is_named_by_its_class(
+    truth: AnnotatedClip, browser: Browser, tmp_path: Path, known: str, shown: str
+) -> None:
+    clip = truth.with_(motion=replace(truth.motion, classes=[known]))
+    browser.open(viewer.show(clip, str(tmp_path)).as_uri())
+    assert shown in browser.run("[...$('instances').children].map((group) => group.childNodes[1].textContent)")
+
+
 def test_an_instance_can_be_hidden_isolated_and_frozen(
     run: str, truth: AnnotatedClip, browser: Browser, tmp_path: Path
 ) -> None:
