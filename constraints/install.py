@@ -76,8 +76,9 @@ def has_nvidia_device() -> bool:
 
 
 def try_install(*arguments: str) -> bool:
+    """Shows pip's progress but not its errors, because a source that lacks the build is no fault."""
     command = [sys.executable, "-m", "pip", "install", "--no-deps", "--retries=2", *arguments]
-    return subprocess.run(command, capture_output=True).returncode == 0
+    return subprocess.run(command, stderr=subprocess.DEVNULL).returncode == 0
 
 
 if __name__ == "__main__":
