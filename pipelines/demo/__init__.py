@@ -1,1 +1,1 @@
-"""`worldreel demo`: `run` takes the `footage` through every command, and `page` shows the results."""
+"""`worldreel demo`: `run` takes the `footage` through every command, generates a `room`, and fills the `page` as it goes."""

@@ -1,42 +1,52 @@
-"""The page that leads through the results of the demo."""
+"""The page that leads through the results of the demo. It exists from the first labeled clip on, and fills while it is open."""
 
+import json
 from collections.abc import Sequence
+from dataclasses import dataclass
 from pathlib import Path
 
 import jinja2
 
-from ...annotate.depth.multiview import Multiview
 from ...curate.report.clip_page import pages
 from ...curate.report.gallery import Card
 from ...shared import files
-from ...train.checkpoint import record
-from ...train.config import TrainRecipe
-from ...train.monitoring import predictions
-from ..recipes import AnnotateRecipe
+from . import room
+
+INDEX = "index.html"
+UPDATE = "update.js"
+"""The page's newest content as a script. A page that was opened from disk may load a script, but may fetch nothing else."""
 
 _LOADERS = [jinja2.PackageLoader("pipelines", "demo"), jinja2.PackageLoader("curate", "report")]  # for the theme
 _pages = pages.overlay(loader=jinja2.ChoiceLoader(_LOADERS))
 
 
-def describe_outputs(root: Path) -> list[str]:
-    """How the demo's decoder compares with trivial predictions."""
-    done = record.of_model(root / "run" / "model")
-    return done.outputs if done else []
+@dataclass(frozen=True, kw_only=True)
+class Training:
+    """What the page says of a finished training."""
+
+    num_steps: int
+    outputs: Sequence[str]
+    """How the decoder compares with trivial predictions."""
+    has_predictions: bool
 
 
-def write(
-    root: Path, annotate_recipe: AnnotateRecipe, cards: Sequence[Card], train_recipe: TrainRecipe, prompt: str
-) -> Path:
-    """Writes `root`/index.html, which shows and links the other results below `root`, and returns its path."""
-    html = _pages.get_template("index.html").render(
-        has_depth_network=not isinstance(annotate_recipe.depth, Multiview),
-        cards=cards,
-        num_kept=sum(card.keep for card in cards),
-        num_steps=sum(phase.steps for phase in train_recipe.phases),
-        has_predictions=(root / "run" / predictions.FILE_NAME).exists(),
-        outputs=describe_outputs(root),
-        prompt=prompt,
-    )
-    path = root / "index.html"
-    files.write_whole(str(path), html.encode())
-    return path
+@dataclass(kw_only=True)
+class Page:
+    """The results that the demo has so far."""
+
+    root: Path
+    has_depth_network: bool
+    cards: Sequence[Card] = ()
+    training: Training | None = None
+    is_finished: bool = False
+
+    @property
+    def path(self) -> Path:
+        return self.root / INDEX
+
+    def write(self) -> None:
+        """Writes the page, which shows and links the other results below `root`."""
+        has_room = (self.root / room.FOLDER / INDEX).exists()
+        html = _pages.get_template(INDEX).render(vars(self), has_room=has_room, update=UPDATE)
+        files.write_whole(str(self.path), html.encode())
+        files.write_whole(str(self.root / UPDATE), f"update({json.dumps(html)});\n".encode())

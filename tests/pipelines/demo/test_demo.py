@@ -1,16 +1,23 @@
-"""The demo finds its footage, and its page says what happened. `make demo` runs the whole of it."""
+"""The demo finds its footage, and its page says what has happened so far. `make demo` runs the whole of it."""
 
+import contextlib
+import io
+import threading
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from tests.support import living, scene, shot
+from tests.support.browser import CHROMIUM, Browser
+from tests.support.command import KNOWN_FOCAL, SMALL
 from worldreel.curate import measure
 from worldreel.curate.config import CurateRecipe
 from worldreel.curate.select import curate
 from worldreel.pipelines import recipes
-from worldreel.pipelines.demo import footage, page
+from worldreel.pipelines.annotate.run import annotate
+from worldreel.pipelines.demo import footage, room, run
+from worldreel.pipelines.demo.page import Page, Training
 from worldreel.shared.errors import InputError
 
 
@@ -24,20 +31,75 @@ def test_the_makefile_installs_the_packages_of_all_shots() -> None:
     assert all(one.video.requirement in makefile for one in footage.SHOTS)
 
 
+def read(page: Page) -> str:
+    page.write()
+    return page.path.read_text()
+
+
+def test_the_page_says_when_there_was_no_depth_network(tmp_path: Path) -> None:
+    assert "No depth network" in read(Page(root=tmp_path, has_depth_network=False))
+    assert "No depth network" not in read(Page(root=tmp_path, has_depth_network=True))
+
+
 @pytest.mark.slow
-def test_the_page_links_each_clip_and_says_when_there_was_no_depth_network(tmp_path: Path) -> None:
+def test_the_page_links_each_clip(tmp_path: Path) -> None:
     clip = replace(scene.tiny(), caption="a <b>box</b>")
     data = str(shot.store([clip.with_(scores=measure.scores(clip))], tmp_path / "data"))
     curate(data, CurateRecipe())
     (card,) = cards = living.cards(data, CurateRecipe())
-    html = {
-        name: page.write(tmp_path, recipes.ANNOTATE[name], cards, recipes.TRAIN["tiny"], "a room").read_text()
-        for name in ("light", "embedded")
-    }
+    html = read(Page(root=tmp_path, has_depth_network=True, cards=cards))
     link = f"data/report/clips/{card.preview}.html"
-    assert link in html["light"]
+    assert link in html
     assert (tmp_path / link).is_file()
-    assert "kept 1 of 1 clips" in html["light"]
-    assert "a &lt;b&gt;box" in html["light"]
-    assert "No depth network" in html["embedded"]
-    assert "No depth network" not in html["light"]
+    assert "kept 1 of 1 clips" in html
+    assert "a &lt;b&gt;box" in html
+
+
+@pytest.mark.slow
+def test_the_page_is_named_while_annotate_still_works(
+    annotated: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    is_named = threading.Event()
+
+    class Terminal(io.StringIO):
+        def write(self, text: str) -> int:
+            if str(tmp_path / "index.html") in text:
+                is_named.set()
+            return super().write(text)
+
+    def annotate_and_wait(*arguments: object, **options: object) -> None:
+        annotate(*arguments, **options, inline=True)
+        assert is_named.wait(120)
+
+    recipe = recipes.annotate_recipe("embedded", [option.removeprefix("--set=") for option in (*SMALL, KNOWN_FOCAL)])
+    monkeypatch.setattr(recipes, "choose_and_fetch", lambda out: (recipe, ""))
+    monkeypatch.setattr(footage, "write_list", lambda path: path.write_text(f"video\n{annotated}/videos/good.mp4\n"))
+    monkeypatch.setattr(run, "annotate", annotate_and_wait)
+    with contextlib.redirect_stdout(Terminal()):
+        run._annotate(tmp_path, tmp_path / "log.txt")
+    assert "look/index.html" in (tmp_path / "index.html").read_text()
+    assert (tmp_path / "look" / "index.html").is_file()
+
+
+@pytest.mark.slow
+def test_a_room_that_cannot_be_generated_ends_the_demo_and_names_the_log(tmp_path: Path) -> None:
+    (tmp_path / room.FOLDER).write_text("a file of the user's")
+    log = tmp_path / "log.txt"
+    with room.generating(tmp_path, log) as wait, pytest.raises(InputError, match=r"log\.txt says why"):
+        wait()
+    assert room.FOLDER in log.read_text()
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(CHROMIUM is None, reason="no Chromium on PATH")
+def test_an_open_page_fills_and_keeps_its_view(tmp_path: Path) -> None:
+    page = Page(root=tmp_path, has_depth_network=True)
+    page.write()
+    with Browser(tmp_path / "profile") as browser:
+        browser.open(page.path.as_uri(), ready="document.querySelector('#training .waiting')")
+        browser.run("window.view = document.querySelector('#labels iframe'); 0")
+        page.training = Training(num_steps=123, outputs=(), has_predictions=True)
+        page.write()
+        browser.wait("document.querySelector('#training').textContent.includes('123 steps')")
+        assert browser.run("view.isConnected")
+        assert browser.errors == []
