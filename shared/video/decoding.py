@@ -22,7 +22,8 @@ from .. import files
 from ..errors import InputError
 from ..files import buckets
 from ..process import heartbeat
-from . import Decoder, Video, colors, even_times
+from . import colors
+from .metadata import Decoder, Video, even_times
 
 MAX_SIDE_PX = 8192
 MAX_PIXELS = 8192 * 4320

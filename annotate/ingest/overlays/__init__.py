@@ -1,40 +1,5 @@
-"""Finds the pixels of a clip that do not show the scene: what stays fixed to the frame while the scene around it moves.
+"""Logos, subtitles and padding: the pixels of a clip that do not show the scene."""
 
-If the camera stands still, the background is fixed too, and a logo does no harm. Then only padding and changing text are masked.
-"""
+from .finder import find
 
-import numpy as np
-from jaxtyping import Bool, UInt8
-
-_PIXELS = 368 * 240
-"""Larger frames are shrunk to this area, so that sizes in pixels mean the same for every clip."""
-_MIN_FRAMES = 5
-_MIN_SIDE_PX = 48
-_MARGIN_PX = 2
-"""The margin that is added around an overlay, in pixels, because encoding and resizing mix it with the scene there."""
-
-
-def find(rgb: UInt8[np.ndarray, "T H W 3"], fps: float) -> Bool[np.ndarray, "T H W"] | None:
-    """The overlay of each frame; None if the clip has none."""
-    import cv2
-
-    from .. import layout
-    from . import fixed, text
-
-    num_frames, height, width, _ = rgb.shape
-    if num_frames < _MIN_FRAMES or min(height, width) < _MIN_SIDE_PX:
-        return None
-    gray = np.stack([cv2.cvtColor(frame, cv2.COLOR_RGB2GRAY) for frame in rgb])
-    if (scale := (_PIXELS / (height * width)) ** 0.5) < 0.9:
-        gray = np.stack([cv2.resize(frame, None, fx=scale, fy=scale, interpolation=cv2.INTER_AREA) for frame in gray])
-    # Bars that only some shots of a video have were not cropped.
-    left, top, right, bottom = layout.scene_box(gray[:: max((num_frames - 1) // 3, 1)].astype(np.int16))
-    scene = np.ascontiguousarray(gray[:, top:bottom, left:right])
-    always = fixed.find(scene)
-    masks = np.ones(gray.shape, bool)
-    masks[:, top:bottom, left:right] = text.find(scene, fps, always) | always
-    if not masks.any():
-        return None
-    margin = np.ones((2 * _MARGIN_PX + 1,) * 2, np.uint8)
-    widened = (cv2.dilate(mask.view(np.uint8), margin) for mask in masks)
-    return np.stack([cv2.resize(mask, (width, height), interpolation=cv2.INTER_NEAREST_EXACT) for mask in widened]) > 0
+__all__ = ["find"]

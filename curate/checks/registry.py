@@ -1,0 +1,58 @@
+"""Collects the checks of this folder and of installed packages as the options `checks` of a recipe."""
+
+import re
+from importlib import import_module
+from pathlib import Path
+from pkgutil import iter_modules
+from typing import Any
+
+from pydantic import model_validator
+
+from ...shared.config import Config
+from ...shared.plugins import with_installed
+from ..upgrade import Sampson, rename_checks, without_unnamed_exceptions
+
+_FIRST = (
+    "one_shot",
+    "image",
+    "degenerate",
+    "network_depth",
+    "ground",
+    "coverage",
+    "held_out",
+    "flow_cycle",
+    "rigid_flow",
+    "depth_reprojection",
+    "depth_edges",
+    "scale_drift",
+    "sampson",
+    "focal",
+    "camera_path",
+    "motion",
+    "mask",
+    "scene_flow",
+    "unseen_motion",
+    "body_size",
+)
+"""The order of recipes and reasons: causes before their effects. Other checks follow."""
+
+
+def _found() -> dict[str, type[Config]]:
+    """The classes with a `measure` in the files of this folder, by name: `FlowCycle` is the check `flow_cycle`."""
+    classes: dict[str, type[Config]] = {"sampson": Sampson}
+    for file in iter_modules([str(Path(__file__).parent)], f"{__package__}."):
+        for value in vars(import_module(file.name)).values():
+            if isinstance(value, type) and value.__module__ == file.name and hasattr(value, "measure"):
+                classes[re.sub(r"(?<=[a-z])(?=[A-Z])", "_", value.__name__).lower()] = value
+    ranks = {name: rank for rank, name in enumerate(_FIRST)}
+    return dict(sorted(classes.items(), key=lambda item: ranks.get(item[0], len(ranks))))
+
+
+@with_installed("checks", switched_on=True, ours=_found())
+class Checks(Config):
+    """The checks and their thresholds; None switches a check off."""
+
+    @model_validator(mode="before")
+    @classmethod
+    def _with_former_names(cls, options: Any) -> Any:
+        return without_unnamed_exceptions(rename_checks(options))

@@ -1,0 +1,81 @@
+"""What is known of a video without its pixels."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from fractions import Fraction
+from typing import Literal
+
+import numpy as np
+from jaxtyping import Float64, Int64
+
+Decoder = Literal["pyav", "decord"]
+"""The library that decodes. pyav verifies frames by their presentation time; decord is refused where it is not exact."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Video:
+    """A video without its pixels. Height and width are those after the rotation that the file states."""
+
+    uri: str
+    fps: float
+    """The mean frame rate; for the time of each frame see `seconds`."""
+    height: int
+    width: int
+    num_frames: int
+    identity: str
+    """Hash of the URI and of the packets' times and sizes. It changes if the file is replaced by another video."""
+    licence: str = ""
+    caption: str = ""
+    sequential: bool = False
+    """Whether frames must be counted from the start of the file, because windows cannot be verified."""
+    unused: str = ""
+    """How much of the file gives no frames and why, such as "10.25 of 13.00 s: damaged at frame 33"; "" if all was read."""
+    stated_seconds: float = 0.0
+    """The duration that the file states, or that of its packets if it is longer."""
+    decoder: Decoder = "pyav"
+    pixel_aspect: float = 1.0
+    """Width of a pixel over its height: not 1 only for anamorphic files."""
+    bits_per_second: float = 0.0
+    """The bit rate of the video stream."""
+    rotation: int = 0
+    """The counter-clockwise rotation in degrees that makes the coded frames upright: 0, 90, 180 or 270."""
+    is_mirrored: bool = False
+    """Whether the coded frames are mirrored horizontally before they are rotated."""
+    plain_seeks: bool = True
+    """Whether decoders that do not verify their seeks also find the right frame."""
+    is_folder: bool = False
+    """Whether the video is a folder of numbered images."""
+    num_leading: int = 0
+    """The number of frames before the first key frame. No decoder shows them, so `scan` takes them out."""
+    lost: Sequence[int] = ()
+    """The frames that `scan` found lost to damage, in order. They keep their numbers and times, but cannot be read."""
+    time_base: Fraction = Fraction(1, 1_000_000)
+    pts: Int64[np.ndarray, " N"]
+    """Presentation time of every frame, in `time_base`."""
+
+    @property
+    def seconds(self) -> Float64[np.ndarray, " N"]:
+        """When each frame is shown; the first at 0."""
+        return (self.pts - self.pts[:1]) * float(self.time_base)
+
+    @property
+    def duration(self) -> float:
+        """Seconds from the first frame to the end of the last."""
+        return float(self.seconds[-1]) + 1 / self.fps
+
+    @property
+    def rounding_seconds(self) -> float:
+        """By how much a stated duration may differ from that of the frames without any of them being lost."""
+        return max(2 / self.fps, 0.1)
+
+    def without_lost(self) -> "Video":
+        """The video with only the frames that can be read, numbered anew, as the releases up to 30c196c counted them."""
+        count = self.num_frames - len(self.lost)
+        pts = self.pts[:count] if self.sequential else np.delete(self.pts, list(self.lost))
+        return replace(self, num_frames=count, pts=pts, lost=())
+
+
+def even_times(fps: float, count: int) -> tuple[Int64[np.ndarray, " N"], Fraction]:
+    """`pts` and `time_base` of frames at a constant rate."""
+    time_base = 1 / Fraction(fps).limit_denominator(1_000_000)
+    return np.arange(count, dtype=np.int64), time_base

@@ -1,0 +1,86 @@
+"""Identifies a video, which is a file or a folder of numbered images, and reads its metadata."""
+
+import hashlib
+from dataclasses import replace
+
+import numpy as np
+
+from .. import files
+from ..files import addresses
+from ..process import heartbeat
+from . import frame_folder
+from .metadata import Decoder, Video, even_times
+
+SUFFIXES = (
+    *(".mp4", ".m4v", ".mov", ".mkv", ".webm", ".avi", ".mpg", ".mpeg", ".ts", ".mts", ".m2ts"),
+    *(".3gp", ".flv", ".wmv", ".ogv", ".mxf"),
+)
+FOLDER_FPS = 24.0
+"""The default frame rate of a folder of frames."""
+_TICKS_PER_FRAME, _MAX_GAP_FRAMES = 1000, 1_000_000
+"""The resolution of `pts` in a folder with uneven frame numbers; and the longest gap, which keeps `pts` within 64 bits."""
+
+
+def is_frame_folder(uri: str) -> bool:
+    """Whether `probe` treats the URI as a folder of frames."""
+    return not uri.lower().endswith(SUFFIXES) and files.is_folder(uri)
+
+
+def probe(
+    uri: str,
+    *,
+    licence: str = "",
+    caption: str = "",
+    decoder: Decoder = "pyav",
+    known_as: str | None = None,
+    folder_fps: float = FOLDER_FPS,
+) -> Video:
+    """Reads every packet of a file and decodes its first frame.
+
+    `known_as` is the URI that a video had before it was moved; it keeps its identity.
+    Raises InputError, one sentence, if the file is missing, is not a video, or has no frame.
+    """
+    from . import decoding
+
+    uri = addresses.remember(uri)
+    if is_frame_folder(uri):
+        video = _probe_folder(uri, known_as or uri, folder_fps)
+    else:
+        video = decoding.inspect(uri, known_as or uri, decoder)
+    return replace(video, licence=licence, caption=caption)
+
+
+def hash_content(uri: str) -> str:
+    """The SHA-256 of a video's file, or of the frames of a folder one after the other. A copy has the same hash."""
+    is_folder = is_frame_folder(uri)
+    digest = hashlib.sha256()
+    for part in [files.join(uri, name) for name in frame_folder.list_frames(uri)] if is_folder else [uri]:
+        with files.explain_errors(part, "read"), files.open_input(part) as file:
+            while block := file.read(files.READ_AHEAD_BYTES):
+                digest.update(block)
+                heartbeat.move_on()
+    return digest.hexdigest()
+
+
+def _probe_folder(uri: str, known_as: str, fps: float) -> Video:
+    sizes = frame_folder.list_frames(uri)
+    identity = hashlib.blake2b(f"{known_as} {sizes}".encode(), digest_size=16).hexdigest()
+    height, width, _ = frame_folder.read(uri, identity, 0).shape
+    pts, time_base = even_times(fps, len(sizes))
+    if ((steps := frame_folder.steps_between(sizes)) != 1).any():
+        ticks = np.rint(steps * _TICKS_PER_FRAME).clip(1, _MAX_GAP_FRAMES * _TICKS_PER_FRAME).astype(np.int64)
+        pts = np.append(0, np.cumsum(ticks))
+        time_base = time_base / _TICKS_PER_FRAME
+    return Video(
+        uri=uri,
+        fps=fps,
+        height=height,
+        width=width,
+        num_frames=len(sizes),
+        identity=identity,
+        stated_seconds=float(int(pts[-1]) * time_base) + 1 / fps,
+        bits_per_second=8 * sum(sizes.values()) * fps / len(sizes),
+        is_folder=True,
+        time_base=time_base,
+        pts=pts,
+    )

@@ -1,0 +1,122 @@
+"""Reads frames of a video by number: exactly those frames, or an InputError."""
+
+import itertools
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+from jaxtyping import Int64, UInt8
+
+from ..errors import InputError
+from . import frame_folder
+from .metadata import Video
+
+if TYPE_CHECKING:
+    import av
+
+Fit = Callable[[np.ndarray], np.ndarray]
+"""Resizes each frame as soon as it is decoded, so that memory never holds a whole window at full resolution."""
+
+
+def frames(video: Video) -> Iterator[tuple[int, UInt8[np.ndarray, "H W 3"]]]:
+    """Number and RGB of every frame that can be decoded exactly, one at a time. The size may change in the middle."""
+    from . import colors
+
+    for number, frame in zip(_readable(video), _decode_all(video)) if video.lost else number_frames(video):
+        yield number, colors.upright(frame, video.rotation, video.is_mirrored)
+
+
+def read(video: Video, wanted: Int64[np.ndarray, " N"], fit: Fit | None = None) -> UInt8[np.ndarray, "N H W 3"]:
+    """RGB of these frames, with the same pixels as if the whole file were decoded; `fit` resizes each one.
+
+    Raises InputError if a frame does not exist or cannot be read exactly.
+    """
+    if len(wanted) == 0 or wanted.min() < 0 or wanted.max() >= video.num_frames:
+        asked = f"{wanted.min()} to {wanted.max()}" if len(wanted) else "none"
+        raise InputError(f"{video.uri}: asked for frames {asked}, expected some of 0 to {video.num_frames - 1}")
+    if len(lost := np.intersect1d(wanted, video.lost)):
+        raise InputError(f"{video.uri}: frame {lost[0]} is damaged")
+    from . import colors, decoding
+
+    if video.decoder == "decord":
+        from . import decord_reader
+
+        if video.sequential or not video.plain_seeks:
+            why = "not seekable" if video.sequential else "a container without an index or open GOPs"
+            raise InputError(f"{video.uri}: {why}, where decord gives wrong frames: use decoder: pyav")
+        return decord_reader.read(video.uri, video.seconds, wanted, fit)
+    images: dict[int, np.ndarray] = {}
+    needed = set(wanted.tolist())
+
+    def take(number: int, frame: "av.VideoFrame") -> None:
+        if number in needed:
+            rgb = colors.upright(frame, video.rotation, video.is_mirrored)
+            if rgb.shape[:2] != (video.height, video.width):
+                size = f"{rgb.shape[1]} x {rgb.shape[0]}"
+                raise InputError(f"{video.uri}: frame {number} is {size}, expected {video.width} x {video.height}")
+            images[number] = fit(rgb) if fit else rgb
+
+    first, last = min(needed), max(needed)
+    if video.is_folder:
+        for number in sorted(needed):
+            take(number, read_folder_frame(video, number))
+    elif video.sequential or not decoding.decode_window(video.uri, video.pts, first, last, take):
+        _decode_up_to(video, first, last, take)
+    return np.stack([images[number] for number in wanted.tolist()])
+
+
+def number_frames(
+    video: Video, *, rough: bool = False, on_damage: Callable[[], Any] = lambda: None
+) -> "Iterator[tuple[int, av.VideoFrame]]":
+    """Decodes all frames, each with its number in the video. Frames that are lost to damage count, if the packets have times."""
+    follows_damage = False
+
+    def note_damage() -> None:
+        nonlocal follows_damage
+        follows_damage = True
+        on_damage()
+
+    number = 0
+    expected = video.num_leading
+    for frame in _decode_all(video, rough=rough, on_damage=note_damage):
+        position = expected if video.sequential or frame.pts is None else int(np.searchsorted(video.pts, frame.pts))
+        if follows_damage:
+            number += max(position - expected, 0)
+        yield number, frame
+        number += 1
+        expected = position + 1
+        follows_damage = False
+
+
+def read_folder_frame(video: Video, number: int) -> "av.VideoFrame":
+    """One image of a folder, as a decoder would return it."""
+    import av
+
+    frame = av.VideoFrame.from_ndarray(frame_folder.read(video.uri, video.identity, number), format="rgb24")
+    frame.pts = int(video.pts[number])
+    return frame
+
+
+def _decode_all(video: Video, **options: Any) -> "Iterator[av.VideoFrame]":
+    from . import decoding
+
+    if video.is_folder:
+        return (read_folder_frame(video, number) for number in range(video.num_frames))
+    return decoding.decode_all(video.uri, **options)
+
+
+def _readable(video: Video) -> Iterator[int]:
+    """The numbers of the frames that the decoder returns of a scanned video."""
+    return itertools.filterfalse(set(video.lost).__contains__, itertools.count())
+
+
+def _decode_up_to(video: Video, first: int, last: int, take: Callable[[int, Any], None]) -> None:
+    from . import decoding
+
+    for number, frame in zip(_readable(video), decoding.decode_all(video.uri)):
+        if not video.sequential and number >= first and frame.pts != video.pts[number]:
+            raise InputError(f"{video.uri}: frame {number} is decoded out of order, expected the order of its packets")
+        take(number, frame)
+        if number == last:
+            return
+    raise InputError(f"{video.uri}: ends before frame {last}")

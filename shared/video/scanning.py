@@ -1,0 +1,167 @@
+"""Decodes a video to thumbnails for screening, and finds out which of its frames can be read exactly."""
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+from jaxtyping import UInt8
+
+from ..errors import InputError
+from .metadata import Video, even_times
+from .reading import number_frames, read_folder_frame
+
+if TYPE_CHECKING:
+    import av
+
+SCAN_PIXELS = 640 * 360
+"""The maximum size of the thumbnails from `scan`."""
+
+
+@dataclass(frozen=True, eq=False)
+class Thumbnail:
+    """An upright thumbnail of one frame."""
+
+    number: int
+    seconds: float
+    size: tuple[int, int]
+    """Height and width of the frame."""
+    is_first: bool
+    """Whether continuity with the previous frame is broken, because the size changes here or frames are lost to damage."""
+    luma: UInt8[np.ndarray, "h w"]
+    """Luma with at most as many pixels as 640 x 360, never enlarged; 16 is black, 235 white."""
+    bgr: UInt8[np.ndarray, "h2 w2 3"]
+    """Colors at half the size of `luma`, in OpenCV's order of channels."""
+    luminance: float
+    """Mean of 0.2126 R + 0.7152 G + 0.0722 B, 0 to 255."""
+    as_announced: bool = True
+    """Whether the decoder has so far returned exactly the frames that the file's packets announce."""
+
+
+def scan(video: Video, show: Callable[[Thumbnail], Any]) -> Video:
+    """Calls `show` with a thumbnail of every frame, and returns the video with its metadata corrected by the scan.
+
+    If the decoder returns exactly the frames that the packets announce, any window can be read. Otherwise the video becomes
+    `sequential`. Damaged frames are `lost`, and `unused` says how much that is. Raises InputError if no frame can be decoded.
+    """
+    from . import colors
+
+    shrink = colors.Shrink(SCAN_PIXELS, video.rotation, video.is_mirrored)
+    shown: list[int | None] = []
+    lost: list[int] = []
+    damaged: set[int] = set()
+    size = None
+    plain = True
+    as_announced = True
+    numbered = number_frames(video, rough=True, on_damage=lambda: damaged.add(len(shown) - len(lost)))
+    for number, frame in numbered:
+        size_before = size
+        size = _upright_size(video, frame)
+        is_first = size != size_before or len(shown) - len(lost) in damaged
+        if skipped := range(len(shown), number):
+            lost += skipped
+            shown += video.pts[video.pts < frame.pts][-len(skipped) :].tolist()
+        shown.append(frame.pts)
+        expected = None if video.sequential else video.pts[number] if number < video.num_frames else -1
+        as_announced = as_announced and not lost and expected in (None, frame.pts)
+        seconds = _seconds(video, number, frame.pts)
+        show(Thumbnail(number, seconds, size, is_first, *shrink(frame), as_announced))
+        plain = plain and colors.is_plain(frame)
+    if not shown:
+        raise InputError(f"{video.uri}: not one frame can be decoded, expected a video")
+    seen = replace(_with_times(video, shown), lost=tuple(lost), num_leading=0)
+    begins_late = not video.sequential and bool(shown[0] != video.pts[0])
+    unused = _describe_loss(seen, begins_late, damaged)
+    return replace(seen, unused=unused, decoder=video.decoder if plain else "pyav")
+
+
+def scan_range(video: Video, wanted: range, show: Callable[[Thumbnail], Any]) -> Video:
+    """Like `scan`, for some consecutive frames. If the file is seekable, nothing else is decoded.
+
+    Frames keep the numbers that `probe` gave them, even if some are lost to damage.
+    """
+    from . import colors, decoding
+
+    shrink = colors.Shrink(SCAN_PIXELS, video.rotation, video.is_mirrored)
+    seconds = video.seconds
+    last = wanted.start - 1
+    size = None
+    num_shown = 0
+    plain = True
+
+    def take(number: int, frame: "av.VideoFrame") -> None:
+        nonlocal last, size, num_shown, plain
+        if last < number < wanted.stop:  # an attempt that failed is repeated
+            size_before = size
+            size = _upright_size(video, frame)
+            is_first = size != size_before or number != last + 1
+            show(Thumbnail(number, float(seconds[number]), size, is_first, *shrink(frame)))
+            last = number
+            num_shown = num_shown + 1
+            plain = plain and colors.is_plain(frame)
+
+    if video.is_folder:
+        for number in wanted:
+            take(number, read_folder_frame(video, number))
+    elif video.sequential or not decoding.decode_window(video.uri, video.pts, wanted[0], wanted[-1], take):
+        for count, frame in enumerate(decoding.decode_all(video.uri)):
+            number = count if video.sequential else int(np.searchsorted(video.pts, frame.pts or 0))
+            if number >= wanted.stop:
+                break
+            take(number, frame)
+    if not num_shown:
+        raise InputError(f"{video.uri}: none of frames {wanted[0]} to {wanted[-1]} can be decoded")
+    lost = f"{(len(wanted) - num_shown) / video.fps:.2f} s: damaged between frames {wanted[0]} and {wanted[-1]}"
+    return replace(video, unused=lost if num_shown < len(wanted) else "", decoder=video.decoder if plain else "pyav")
+
+
+def glimpses(video: Video, within: range, count: int) -> Iterator[UInt8[np.ndarray, "h w"]]:
+    """Yields luma thumbnails, as from `scan`, of up to `count` frames spread over a range: those that are cheapest to
+    decode."""
+    from . import colors, decoding
+
+    numbers = np.linspace(within.start, within.stop - 1, count + 1).astype(int)[1:]
+    if video.is_folder:
+        found = (read_folder_frame(video, number) for number in numbers.tolist())
+    elif count and not video.sequential:
+        found = decoding.decode_keyframes(video.uri, int(video.pts[within.start]), video.pts[numbers].tolist())
+    else:
+        return
+    shrink = colors.Shrink(SCAN_PIXELS, video.rotation, video.is_mirrored)
+    yield from (shrink(frame)[0] for frame in found)
+
+
+def _upright_size(video: Video, frame: "av.VideoFrame") -> tuple[int, int]:
+    return (frame.width, frame.height) if video.rotation % 180 else (frame.height, frame.width)
+
+
+def _with_times(video: Video, shown: list[int | None]) -> Video:
+    """Sets the video's frames to those with these presentation times; it becomes `sequential` if they cannot verify a seek."""
+    pts = np.array([-1 if p is None else p for p in shown], np.int64)
+    if video.sequential or None in shown or (np.diff(pts) <= 0).any():
+        pts, time_base = even_times(video.fps, len(shown))
+        return replace(video, num_frames=len(shown), pts=pts, time_base=time_base, sequential=True)
+    return replace(video, num_frames=len(shown), pts=pts, sequential=not np.isin(pts, video.pts).all())
+
+
+def _seconds(video: Video, number: int, pts: int | None) -> float:
+    if video.sequential or pts is None:
+        return number / video.fps
+    return (pts - int(video.pts[0])) * float(video.time_base)
+
+
+def _describe_loss(video: Video, begins_late: bool, damaged: set[int]) -> str:
+    """Describes how much of the video is lost. `damaged` holds the numbers of frames that were decoded before each damage."""
+    first = video.lost[0] if video.lost else min(damaged - {0}, default=None)
+    video = video.without_lost()
+    seconds = video.seconds
+    step = 1 / video.fps
+    gaps = [float(seconds[number] - seconds[number - 1]) - step for number in damaged if 0 < number < video.num_frames]
+    lost = video.stated_seconds - video.duration + sum(max(gap, 0) for gap in gaps)
+    if lost <= video.rounding_seconds:
+        return ""
+    if first is not None:
+        reason = f"damaged at frame {first}"
+    else:
+        reason = "begins between two key frames" if begins_late else f"breaks off after frame {video.num_frames - 1}"
+    return f"{lost:.2f} of {video.stated_seconds:.2f} s: {reason}"
