@@ -15,8 +15,10 @@ from ...shared.video import frame_folder
 
 _SAMPLES = 5
 _THUMBNAIL = (16, 12)
-_MAX_MISMATCH = 0.65
-"""Between neighboring frames of a video. Filmed ones have less than 0.25, and unrelated photographs about 1."""
+_FILMED_MISMATCH = 0.25
+"""Neighboring frames of a filmed video have a lower mismatch than this."""
+_UNRELATED_MISMATCH = 0.65
+"""Above this mismatch, neighboring images show other scenes. Unrelated photographs have about 1."""
 _NOISE = 200.0
 """The variance, in squared gray levels, below which thumbnails are too plain to be called unrelated."""
 _ADVICE = "if they are the frames of one video, name their folder in a list"
@@ -45,12 +47,14 @@ class Stills:
         if self._belong_to_videos(folder, images):
             return f"stills, each named like a video; {_ADVICE}"
         try:
-            if _have_caption_files(folder, images, names):
-                return f"stills with a caption each, which cannot be labeled; {_ADVICE}"
             previews = {name: _read_preview(folder, name) for name in _sample(images)}
+            mismatches = _compare_neighbors(folder, images, previews)
+            look_filmed = bool(mismatches) and np.median(mismatches) < _FILMED_MISMATCH
+            if not look_filmed and _have_caption_files(folder, images, names):
+                return f"stills with a caption each, which cannot be labeled; {_ADVICE}"
             if _differ_in_size(list(previews.values())):
                 return f"stills of different sizes, which cannot be labeled; {_ADVICE}"
-            if _are_unrelated(folder, images, previews):
+            if len(mismatches) == _SAMPLES and np.median(mismatches) > _UNRELATED_MISMATCH:
                 return f"stills of unrelated scenes, which cannot be labeled; {_ADVICE}"
         except InputError:  # cutting the folder says which image cannot be read
             pass
@@ -75,7 +79,7 @@ def _list_video_stems(folder: str) -> set[str]:
 
 
 def _have_caption_files(folder: str, images: list[str], names: list[str]) -> bool:
-    """Whether most images have a text of words. Those beside real frames hold numbers, such as poses or boxes."""
+    """Whether most images have a text of words. Poses and boxes are mostly numbers."""
     owners = {*images, *map(_stem, images)}
     texts = [name for name in names if name.lower().endswith((".txt", ".caption")) and _stem(name) in owners]
     if 2 * len(texts) <= len(images):
@@ -84,14 +88,13 @@ def _have_caption_files(folder: str, images: list[str], names: list[str]) -> boo
     return len(re.findall(r"[^\W\d_]", text)) > 2 * len(re.findall(r"\d", text))
 
 
-def _are_unrelated(folder: str, images: list[str], previews: dict[str, _Preview]) -> bool:
-    """Whether most sampled images show another scene than the next one of their sequence."""
-    mismatches = [
+def _compare_neighbors(folder: str, images: list[str], previews: dict[str, _Preview]) -> list[float]:
+    """The mismatch between each sampled image and the next one of its sequence."""
+    return [
         _mismatch(previews[name], _read_preview(folder, following))
         for name, following in itertools.pairwise(images)
         if name in previews and frame_folder.pattern(name) == frame_folder.pattern(following)
     ]
-    return len(mismatches) == _SAMPLES and bool(np.median(mismatches) > _MAX_MISMATCH)
 
 
 def _read_preview(folder: str, name: str) -> _Preview:

@@ -35,13 +35,22 @@ def listed(root: Path, texts: dict[str, str]) -> dict[str, str]:
     [
         ({"videos.txt": "walk.mp4", "prompts.txt": "A walk"}, "not named in videos.txt"),
         ({f"videos/{number}.mp4": "" for number in NUMBERS}, "stills, each named like a video"),
-        ({f"images/{number}.txt": f"photo {number}" for number in NUMBERS}, "stills with a caption each"),
         ({"metadata.csv": "file_name,text\nimages/0.png,A cat\n"}, "stills, which the folder's list names"),
     ],
 )
 def test_stills_are_left_out_with_their_reason(texts: dict[str, str], reason: str, root: Path, caplog) -> None:
     assert not {"images", "0.png"} & set(listed(root, texts))
     assert f"({root}/images): {reason}" in caplog.text
+
+
+def test_captioned_images_that_only_resemble_each_other_are_stills(root: Path, caplog) -> None:
+    studio = np.random.default_rng(9).integers(0, 128, (6, 8, 3), np.uint8)
+    for number in NUMBERS:
+        subject = np.random.default_rng(number).integers(0, 128, (6, 8, 3), np.uint8)
+        drawing.image(root / "images" / f"{number}.png", cv2.resize(studio + subject, (64, 48)))
+    assert "images" in listed(root, {})
+    assert "images" not in listed(root, {f"images/{number}.txt": f"photo {number}" for number in NUMBERS})
+    assert f"({root}/images): stills with a caption each" in caplog.text
 
 
 def test_images_of_many_sizes_are_stills(root: Path) -> None:
@@ -67,6 +76,7 @@ def test_unrelated_images_of_one_size_are_stills(scenes, contrast: int, is_video
     "texts",
     [
         {f"images/{number}.txt": "Car 0.00 0 1.85 387.63 181.54" for number in NUMBERS},
+        {f"images/{number}.txt": "cyclist" for number in NUMBERS},
         {"images.txt": "0.0 images/0.png\n0.1 images/1.png\n"},
         {"videos/1.mp4": ""},
     ],
