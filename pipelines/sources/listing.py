@@ -52,7 +52,7 @@ def entries(source: str, config: Dataset | Footage | None = None, left_out: Left
     left_out = left_out or LeftOut()
     if (named := parse_dataset(source)) is not None:
         dataset = config or datasets.DATASETS[named[0]]
-        listing = _scenes(dataset, _absolute_root(*named), left_out)
+        listing = _with_splits(_scenes(dataset, _absolute_root(*named), left_out), source)
         asked = f" that `only` names ({', '.join(only)})" if (only := getattr(dataset, "only", ())) else ""
         nothing = f"scene of {dataset.about.title}{asked}, expected {dataset.about.layout}"
     else:
@@ -66,7 +66,7 @@ def entries(source: str, config: Dataset | Footage | None = None, left_out: Left
 
 
 def _with_splits(listing: Iterator[Entry], source: str) -> Iterator[Entry]:
-    """Gives the videos without a split that of their folder below SOURCE, or below the folder of their list."""
+    """Gives the videos and scenes without a split that of their folder below SOURCE, or below the folder of their list."""
     root = place(source)
     if root.lower().endswith(lists.SUFFIXES):
         root = root.rpartition("/")[0]

@@ -7,11 +7,12 @@ import pytest
 
 from tests.support.command import KNOWN_FOCAL, worldreel
 from tests.support.curation import ALL, selected
+from tests.support.miniatures import point_odyssey
 from worldreel.curate import select
 from worldreel.pipelines.sources import listing
 
 
-def splits(source: Path) -> dict[str, str]:
+def splits(source: Path | str) -> dict[str, str]:
     return {Path(entry.uri).stem: entry.split for entry in listing.entries(str(source))}
 
 
@@ -24,6 +25,12 @@ def test_the_column_goes_before_the_folders_below_the_source(tmp_path: Path, cap
     (root / "list.csv").write_text("video,Split\nVal/train/a.mp4,\ntrain/b.mp4,TEST\nvalley/c.mp4,spare\n")
     assert splits(root / "list.csv") == {"a": "validation", "b": "test", "c": ""}
     assert "the column split holds spare" in caplog.text
+
+
+def test_the_scenes_of_a_dataset_have_the_split_of_their_folder(tmp_path: Path) -> None:
+    for name, folder in (("a", "train"), ("b", "val"), ("test", "sample")):
+        point_odyssey.write(tmp_path, name, split=folder)
+    assert splits(f"pointodyssey:{tmp_path}") == {"a": "train", "b": "validation", "test": ""}
 
 
 @pytest.mark.slow
