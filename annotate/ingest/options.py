@@ -16,6 +16,9 @@ class Cut(Config):
     """Length of a clip. The video encoder of the model needs 4k + 1."""
     min_frames: Annotated[int, Field(ge=1)] = 17
     """A shot with fewer frames than `frames`, even at its own rate, gives a clip of 4k + 1 frames, down to this many."""
+    keep_rest: bool = False
+    """Also make a shorter clip of the frames after a shot's last full clip, if they are at least `min_frames`. It is off because
+    a training on samples of `frames` frames cannot use such clips."""
     fps: Annotated[float, Field(gt=0)] = 8.0
     """The lowest rate. Clips take every n-th frame, so that their steps are even: a source of 30 frames/s gives 10. A shot that is
     short or moves fast is sampled faster; each clip has its rate. A slower source keeps its own, because no frame is used twice."""

@@ -68,7 +68,8 @@ def windows(seconds: Seconds, first: int, end: int, cut: Cut, least_fps: float =
     relative = stretches.split(seconds[first:end], needed, (1 + _SAME_RATE) / cut.fps)
     pieces = [replace(stretch, first=first + stretch.first, end=first + stretch.end) for stretch in relative]
     is_broken = sum(piece.end - piece.first >= needed for piece in pieces) > 1
-    found = [window for piece in pieces for window in _sample(seconds, piece, cut, least_fps, with_rest=is_broken)]
+    with_rest = cut.keep_rest or is_broken
+    found = [window for piece in pieces for window in _sample(seconds, piece, cut, least_fps, with_rest=with_rest)]
     parts: list[Window] = []
     for reason, group in groupby(found, key=lambda window: window.reason):
         alike = list(group)

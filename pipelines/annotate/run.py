@@ -17,12 +17,13 @@ from ...shared.output import Output, Result, kinds
 from ...shared.process import terminal
 from ...shared.process.terminal import number
 from .. import sources, upgrade
-from ..engine import manifest
+from ..engine import manifest, sums
 from ..engine.journal import Journal
 from ..engine.manifest import Run
 from ..engine.progress import Display, Progress
 from ..engine.scheduling.scheduler import Scheduler
 from ..engine.shard import Folders, artifacts_folder, artifacts_folders, remove_leftovers
+from ..engine.source_time import SourceTime
 from ..engine.tars import Tars
 from ..engine.workers.pool import WorkerPool
 from ..maintain import changes, folder, replacement
@@ -43,6 +44,10 @@ log = logging.getLogger(__name__)
 
 _REVISIONS = "revisions"
 _RETRY_ADVICE = "after fixing the cause or updating worldreel, add --retry failed"
+_REST = "left over at the ends of shots"
+"""The cause under which the record sums the frames that are too few for another clip."""
+_NOTABLE_REST = 0.15
+"""The share of the source's time above which the summary names that loss."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -56,6 +61,8 @@ class Summary:
     """The clips and videos that failed; each has a row in the index with the reason."""
     videos_partly_used: int
     out: str
+    on_rest: str = ""
+    """A sentence on the footage that is left over at the ends of shots, if that is much."""
 
     def __str__(self) -> str:
         text = (
@@ -69,6 +76,8 @@ class Summary:
             text += (
                 f"\n{number(self.videos_partly_used, 'video')} {verb} used only in part: `{status.command(self.out)}`"
             )
+        if self.on_rest:
+            text += f"\n{self.on_rest}"
         return text
 
 
@@ -132,10 +141,11 @@ def annotate(
         if stored.is_redo or any(map(stored.is_replacing, stored.by_shard)):
             troubles = replacement.commit(target, changed.replacing)
             progress = Stored(target).count_again()
+        on_rest = _describe_rest(target, recipe)
         for place in (out, folders.shards, target.uri("manifest")):
             files.sweep(place)  # partial files of killed workers and schedulers
     _refuse_no_clips(progress, source)
-    return _summary(progress, troubles, out)
+    return _summary(progress, troubles, out, on_rest)
 
 
 def _check_before_writing(listing: sources.Listing, out: str, recipe: "AnnotateRecipe", *, on_cluster: bool) -> None:
@@ -268,7 +278,26 @@ def _refuse_no_clips(progress: Progress, source: str) -> None:
         )
 
 
-def _summary(progress: Progress, troubles: list[str], out: str) -> Summary:
+def _describe_rest(target: Output, recipe: "AnnotateRecipe") -> str:
+    """Says how much footage is too short for another clip, and how to use it; empty if that is little."""
+    current = [result for key, result in target.results.items() if key.startswith("shards/") and result.is_current]
+    time = SourceTime()
+    for of_tar in sums.of_tars(target.folder, current):
+        time.add(of_tar["time"])
+    rest = time.lost[_REST]
+    total = time.in_clips + time.lost.total()
+    if rest <= _NOTABLE_REST * total:
+        return ""
+    cut = recipe.cut
+    found = f"{100 * rest / total:.0f} % of the source's time is {_REST}"
+    if cut.keep_rest or cut.min_frames >= cut.frames:
+        return f"{found}; shorter clips (cut.frames, cut.min_frames) leave less"
+    return (
+        f"{found}; --redo --set cut.keep_rest=true makes clips of the rests that have {cut.min_frames} frames or more"
+    )
+
+
+def _summary(progress: Progress, troubles: list[str], out: str, on_rest: str) -> Summary:
     """Raises InputError if finished clips could not be replaced."""
     if progress.outdated:
         failed = f"{number(progress.outdated, 'finished clip')} could not be labeled again"
@@ -285,4 +314,5 @@ def _summary(progress: Progress, troubles: list[str], out: str) -> Summary:
         failed=progress.failed.total(),
         videos_partly_used=progress.videos_partly_used,
         out=out,
+        on_rest=on_rest,
     )
