@@ -68,6 +68,28 @@ def test_a_stored_recipe_gives_its_verdicts(release: str, weights: tuple, tmp_pa
     assert found == {name: (weight, name in ("mild", "steady", "guess")) for name, weight in zip(CLIPS, weights)}
 
 
+@pytest.mark.parametrize(
+    ("options", "with_cameras", "with_depth"),
+    [
+        ([], {"weak", "fair", "good"}, {"good"}),
+        (["checks.network_depth.network_agreement.fail_below=0.4"], {"fair", "good"}, {"fair", "good"}),
+        (None, {"good"}, {"good"}),
+    ],
+    ids=["default", "option", "stored recipe"],
+)
+def test_weak_agreement_costs_cameras_only_by_a_released_bound(
+    options: list[str] | None, with_cameras: set[str], with_depth: set[str], tmp_path: Path
+) -> None:
+    recipe = curate_recipe(stored_recipe("0aa322a")) if options is None else recipes.curate_recipe("default", options)
+    annotators = dict.fromkeys(("flow", "cameras", "depth", "motion"), "x")
+    agreements = {"reversed": -0.6, "weak": 0.32, "fair": 0.45, "good": 0.9}
+    clips = [row(name, annotators=annotators, score_network_agreement=value) for name, value in agreements.items()]
+    select.curate(write(tmp_path, clips), recipe)
+    rows = parquet.read_table(tmp_path / "selection.parquet").to_pylist()
+    assert {row["clip_id"] for row in rows if "cameras" in row["trusted"]} == with_cameras
+    assert {row["clip_id"] for row in rows if "depth" in row["trusted"]} == with_depth
+
+
 def test_curate_says_how_old_clips_get_newer_scores(tmp_path: Path) -> None:
     out = write(tmp_path, [row("old", **CLIPS["old"]), row("new", score_depth_error=9.0, **CLIPS["old"])])
     said = "1 clip of an earlier release had to be judged without today's scores; `worldreel tools score OUT` adds them"
