@@ -29,7 +29,7 @@ class PerSource(Config):
 
 class Duplicates(Config):
     """Copies: clips of which better ones show more than half. Better is, in this order: with trusted labels, with a caption, of a
-    source with larger frames, without flags, of a longer source, of a higher bit rate."""
+    source with larger frames unless they have less detail, without flags, of a longer source, of a higher bit rate."""
 
     max_distance_bits: Annotated[int, Field(ge=0, le=3)] = 3
     """The largest Hamming distance between the 64-bit perceptual hashes of two clips that look alike. Sketches of all

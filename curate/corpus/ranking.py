@@ -3,6 +3,7 @@
 import logging
 from collections import Counter
 from collections.abc import Iterator
+from functools import partial
 
 import numpy as np
 import pyarrow as pa
@@ -158,9 +159,7 @@ class Corpus:
         if len(np.unique(source[takes_part])) < 2:
             return
         self._stored.finish(takes_part)
-        finder = Finder(
-            self._stored, _rank_copies(columns, takes_part, self._stored.source_pixels), source, columns["fps"]
-        )
+        finder = Finder(self._stored, partial(_rank_copies, columns, takes_part), source, columns["fps"])
         rows = finder.remaining(columns["has_phash"])
         group = duplicates.group_alike(columns["phash"][rows], config.max_distance_bits)
         finder.examine(rows[proposals.with_leaders(group, 1)])

@@ -1,34 +1,40 @@
 """Decides which clips are copies: those of which better clips show more than half."""
 
 import itertools
+from collections.abc import Callable
 
 import numpy as np
 from jaxtyping import Float64, Int64
 
 from . import proposals
 from .proposals import Pairs
-from .stored import StoredClips
+from .stored import COMPARISON, StoredClips
 
 Indices = Int64[np.ndarray, " _"]
 
 _MAX_ROUNDS = 8
+_ENLARGED_DETAIL = 0.95
+"""A copy was enlarged if its source is larger, but it has less than this share of the detail. Filmed copies of twice the size
+have 0.89 to 0.95, and about 0.5 if they were shrunk to a third first."""
 
 
 class Finder:
     """Collects the copies and the shared footage among clips. Clips of one `source` are not compared."""
 
-    def __init__(self, stored: StoredClips, ranked: Indices, source: np.ndarray, fps: np.ndarray) -> None:
-        """`ranked` has the clips that take part, the best first."""
+    def __init__(
+        self, stored: StoredClips, order_by: Callable[[np.ndarray], Indices], source: np.ndarray, fps: np.ndarray
+    ) -> None:
+        """`order_by` takes the pixels of each clip's source, and returns the clips that take part, the best first."""
         self._stored = stored
-        self._ranked = ranked
+        self._order_by = order_by
         self._source = source
         self._fps = fps
         self._rank = np.zeros(len(source), np.int32)
-        self._rank[ranked] = np.arange(len(ranked))
-        self._stretches = np.zeros((0, 2))
-        """For each of `overlaps`, the stretch of the worse clip; see `StoredClips.compare`."""
+        self._set_ranks(stored.source_pixels)
+        self._comparisons = np.zeros(0, COMPARISON)
+        """One for each of `overlaps`."""
         self.overlaps = np.zeros((0, 2), np.int64)
-        """The pairs of clips that share footage, the worse one first."""
+        """The pairs of clips that share footage."""
         self.original = np.full(len(source), -1, np.int32)
         """For each copy the clip that shows most of it, which is never a copy itself; -1 for other clips."""
 
@@ -56,10 +62,25 @@ class Finder:
         pairs = pairs[self._source[pairs[:, 0]] != self._source[pairs[:, 1]]]
         ranks = np.unique(np.sort(self._rank[pairs]), axis=0)  # pairs with a common clip follow each other
         pairs = self._ranked[ranks[:, ::-1]]
-        is_shared, stretches = self._stored.compare(pairs, may_be_cropped=may_be_cropped)
-        self.overlaps = np.concatenate([self.overlaps, pairs[is_shared]])
-        self._stretches = np.concatenate([self._stretches, stretches[is_shared]])
+        found = self._stored.compare(pairs, may_be_cropped=may_be_cropped)
+        self.overlaps = np.concatenate([self.overlaps, pairs[found["is_shared"]]])
+        self._comparisons = np.concatenate([self._comparisons, found[found["is_shared"]]])
+        self._demote_enlarged()
         self._decide()
+
+    def _set_ranks(self, source_pixels: np.ndarray) -> None:
+        self._ranked = self._order_by(source_pixels)
+        self._rank[self._ranked] = np.arange(len(self._ranked))
+
+    def _demote_enlarged(self) -> None:
+        """Ranks each enlarged copy as if its source were just smaller than that of its original."""
+        pixels = self._stored.source_pixels[self.overlaps]
+        details = self._comparisons["details"]
+        is_enlarged = (pixels > pixels[:, ::-1]) & (details < _ENLARGED_DETAIL * details[:, ::-1])
+        if is_enlarged.any():
+            counted = self._stored.source_pixels.copy()
+            np.minimum.at(counted, self.overlaps[is_enlarged], pixels[:, ::-1][is_enlarged] - 1)
+            self._set_ranks(counted)
 
     def _propose(self, clips: Indices) -> Pairs:
         def sketch_of(index: int) -> np.ndarray:
@@ -69,11 +90,14 @@ class Finder:
 
     def _decide(self) -> None:
         self.original[:] = -1
-        worse, better = self.overlaps.T
+        is_worse = self._rank[self.overlaps] > self._rank[self.overlaps[:, ::-1]]
+        worse = self.overlaps[is_worse]
+        better = self.overlaps[~is_worse]
+        of_worse = self._comparisons["stretches"][is_worse]
         order = np.lexsort((self._rank[better], self._rank[worse]))
         for clip, indices in itertools.groupby(order, key=lambda index: worse[index]):
             staying = [index for index in indices if self.original[better[index]] < 0]
-            stretches = self._stretches[staying]
+            stretches = of_worse[staying]
             if _covered_share(stretches) > 0.5:
                 self.original[clip] = better[staying[np.diff(stretches).argmax()]]
 

@@ -22,6 +22,10 @@ _MAX_MISMATCH = 0.2
 _UNSTEADY_SHARE = 0.02
 """The share of the moving pixels that may differ where the motion as a whole is the same: between two frames, fine texture and
 limbs can go there and back."""
+_STEADIED_FRAMES = 8
+"""The number of frames that are also compared without the camera's motion."""
+_CAMERA_WINDOW_PX = 25
+"""Flow that is averaged over a window of this side follows the camera, but no small object."""
 _OTHER_MOMENTS = 0.1
 """Clips were sampled at other moments if their moving pixels differ by more than this share of the change from frame to frame."""
 _MIN_DETAIL_CORRELATION = 0.7
@@ -29,6 +33,9 @@ _MIN_DETAIL_CORRELATION = 0.7
 if a machine repeats its motion."""
 _DETAIL_NOISE = 0.05
 """The variance of details, in squared gray levels, that is no evidence of motion."""
+_ENCODING_LAPLACIAN = 12.0
+"""The standard deviation of the Laplacian, in gray levels, that the blocks of a strong compression give to soft frames.
+Less is no evidence of detail."""
 _BLUR_SIGMA = 0.8
 _FEATURE_SCALE = 4
 _MIN_INLIERS = 12
@@ -37,6 +44,7 @@ _NEARBY = (5, 5)
 
 Frames = Float32[np.ndarray, "T h w 3"]
 OtherFrames = Float32[np.ndarray, "S h w 3"]
+Map = Float32[np.ndarray, "h w"]
 Mask = Bool[np.ndarray, "h w"]
 Overlap = list[tuple[float, float]]
 """For each of two clips, the start and the end of what they share, as shares of its length."""
@@ -51,14 +59,28 @@ class Footage:
     fps: float
     middle: UInt8[np.ndarray, "H W"]
     """The middle frame, gray and larger, by which cropped and mirrored copies are aligned."""
+    detail: Float64[np.ndarray, " T"]
+    """How much fine detail each frame has at its stored size."""
 
     @classmethod
     def of(cls, rgb: UInt8[np.ndarray, "T H W 3"], fps: float) -> "Footage":
         small = (cv2.resize(frame, SIZE, interpolation=cv2.INTER_AREA) for frame in rgb)
         frames = np.stack([cv2.cvtColor(frame, cv2.COLOR_RGB2YCrCb) for frame in small])
-        gray = cv2.cvtColor(rgb[len(rgb) // 2], cv2.COLOR_RGB2GRAY)
+        gray = [cv2.cvtColor(frame, cv2.COLOR_RGB2GRAY) for frame in rgb]
         size = SIZE[0] * _FEATURE_SCALE, SIZE[1] * _FEATURE_SCALE
-        return cls(frames, fps, cv2.resize(gray, size, interpolation=cv2.INTER_AREA))
+        middle = cv2.resize(gray[len(gray) // 2], size, interpolation=cv2.INTER_AREA)
+        return cls(frames, fps, middle, np.array([_measure_detail(frame) for frame in gray]))
+
+    def detail_in(self, stretch: tuple[float, float]) -> float:
+        """The mean detail of the frames in a stretch of an `Overlap`."""
+        first, end = (round(share * len(self.detail)) for share in stretch)
+        return float(self.detail[first:end].mean())
+
+
+def _measure_detail(gray: UInt8[np.ndarray, "H W"]) -> float:
+    """The Laplacian in units of the frame's size and contrast, so that other sizes and brightened copies are comparable."""
+    laplacian = max(float(cv2.Laplacian(gray, cv2.CV_32F).std()), _ENCODING_LAPLACIAN)
+    return laplacian * gray.size / (float(gray.std()) + 1)
 
 
 def find_overlap(one: Footage, other: Footage, *, may_be_cropped: bool = False) -> Overlap | None:
@@ -139,16 +161,56 @@ def _agree(frames: Frames, other: Frames, inside: Mask, unsteady_share: float = 
     # Clips that were sampled at other moments differ where both of them change from frame to frame.
     changes = [_change_nearby(clip) for clip in (frames, other)]
     motion = np.minimum(*changes)
-    allowed = NOISE_LEVELS + 2 * min(float(np.median(difference[:, inside])), NOISE_LEVELS / 2) + motion
+    noise = _noise(difference[:, inside])
     judged = np.repeat(inside[None], len(frames), axis=0)
     if len(frames) > 2:
         judged[[0, -1]] = False  # at the ends, motion is known on one side only
-    differs = judged & (difference > allowed)
+    differs = judged & (difference > noise + motion)
     moves = judged & (motion > NOISE_LEVELS)
     if (differs & (np.maximum(*changes) <= NOISE_LEVELS)).any():
         return False
     is_at_other_moments = difference[moves].sum() > _OTHER_MOMENTS * motion[moves].sum()
-    return bool(differs.sum() <= (unsteady_share * moves.sum() if is_at_other_moments else 0))
+    if differs.sum() > (unsteady_share * moves.sum() if is_at_other_moments else 0):
+        return False
+    is_excused_by_motion = (judged & (difference > noise)).any()
+    return not (is_excused_by_motion and _differ_in_objects(frames, other, inside))
+
+
+def _differ_in_objects(frames: Frames, other: Frames, inside: Mask) -> bool:
+    """Whether a quarter of the frames differ in some region after the camera's motion is taken out.
+
+    A moving camera changes every pixel, which would excuse an object that takes another path in each take.
+    """
+    inner = range(1, len(frames) - 1)
+    judged = cv2.erode(inside.astype(np.uint8), np.ones((7, 7), np.uint8), borderValue=(0,)) > 0
+    verdicts = []
+    for t in inner[:: len(inner) // _STEADIED_FRAMES + 1]:
+        difference = _steadied_difference(frames[t], other[t])
+        motion = np.minimum(_steadied_change(frames, t), _steadied_change(other, t))
+        verdicts.append((difference > _noise(difference[judged]) + 2 * motion)[judged].any())
+    return bool(sum(verdicts) >= max(len(verdicts) / 4, 2))
+
+
+def _steadied_change(frames: Frames, t: int) -> Map:
+    """Like `_change_nearby` for one frame, without the camera's motion."""
+    before = _steadied_difference(frames[t - 1], frames[t])
+    after = _steadied_difference(frames[t + 1], frames[t])
+    return cv2.dilate(np.maximum(before, after), np.ones(_NEARBY, np.uint8)).astype(np.float32)
+
+
+def _steadied_difference(frame: Float32[np.ndarray, "h w 3"], target: Float32[np.ndarray, "h w 3"]) -> Map:
+    """The `_regional` difference that remains when a frame is moved onto the target as the camera would move it."""
+    flow = np.zeros((*frame.shape[:2], 2), np.float32)
+    options = {"pyr_scale": 0.5, "levels": 2, "iterations": 2, "poly_n": 5, "poly_sigma": 1.1, "flags": 0}
+    cv2.calcOpticalFlowFarneback(target[..., 0], frame[..., 0], flow, winsize=_CAMERA_WINDOW_PX, **options)
+    y, x = np.indices(frame.shape[:2], np.float32)
+    moved = cv2.remap(frame, x + flow[..., 0], y + flow[..., 1], cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE)
+    return _regional((moved - target)[None])[0]
+
+
+def _noise(differences: Float32[np.ndarray, "..."]) -> float:
+    """The difference that encoding explains: more if most of these differences are large, as after a strong compression."""
+    return NOISE_LEVELS + 2 * min(float(np.median(differences)), NOISE_LEVELS / 2)
 
 
 def _align_in_time(frames: Frames, other: OtherFrames, step: float, inside: Mask) -> tuple[np.ndarray, np.ndarray]:

@@ -8,7 +8,6 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
-from jaxtyping import Bool, Float64
 
 from ....shared import shards
 from ....shared.clip import AnnotatedClip
@@ -29,6 +28,9 @@ _ANNOUNCED_FROM = 100
 """The number of clips or pairs from which the user is told what takes the time."""
 _FACTS = np.dtype([("row", np.int32), ("frames", np.int32), ("pixels", np.int32), ("sketch", np.int64)])
 """Of a clip: its row among those with frames, their number, the source's pixels, and its sketch's offset. -1 stands for none."""
+COMPARISON = np.dtype([("is_shared", bool), ("stretches", np.float64, (2, 2)), ("details", np.float64, 2)])
+"""Of a pair of clips: whether they share footage, and for each the stretch that the other shows unedited, and its detail there.
+A stretch is its start and end as shares of the clip. Stretches and details are 0 if there are none."""
 
 
 class StoredClips:
@@ -38,7 +40,7 @@ class StoredClips:
         self._folder = shards.folder_of(out_uri)
         self._sketches = tempfile.TemporaryFile(prefix="worldreel-curate-")  # noqa: SIM115
         self._known_sketches = Memo(out_uri, "sketches-1", may_write=may_write)
-        self._known_overlaps = Memo(out_uri, "overlaps-2", may_write=may_write)
+        self._known_overlaps = Memo(out_uri, "overlaps-3", may_write=may_write)
         self._added_rows: list[pa.Table] = []
         self._added_facts: list[np.ndarray] = []
         self._footage = lru_cache(_CACHED_CLIPS + 2 * limits.num_cores())(self._read_footage)
@@ -92,18 +94,15 @@ class StoredClips:
         cells = system.read_at(self._sketches.fileno(), int(facts["frames"]) * sketch.CELLS, int(facts["sketch"]))
         return np.frombuffer(cells, np.uint8).reshape(-1, sketch.CELLS)
 
-    def compare(
-        self, pairs: Pairs, *, may_be_cropped: bool
-    ) -> tuple[Bool[np.ndarray, " P"], Float64[np.ndarray, "P 2"]]:
-        """Whether each pair shares footage, and the stretch of its first clip that the second shows unedited.
+    def compare(self, pairs: Pairs, *, may_be_cropped: bool) -> np.ndarray:
+        """The `COMPARISON` of each pair.
 
-        A stretch is its start and end as shares of the clip, or 0 and 0.
         A clip that cannot be read shares nothing. If one was stored without frames, the proposal of the pair decides.
         """
         is_comparable = self.has_frames[pairs[:, 0]] & self.has_frames[pairs[:, 1]]
-        stretches = np.zeros((len(pairs), 2))
-        is_shared = ~is_comparable
-        stretches[is_shared, 1] = 1
+        found = np.zeros(len(pairs), COMPARISON)
+        found["is_shared"] = ~is_comparable
+        found["stretches"][~is_comparable] = 0, 1
         # The order within a pair follows the thresholds, and must not change the question.
         ordered = {
             index: sorted(pairs[index].tolist(), key=self._key) for index in np.flatnonzero(is_comparable).tolist()
@@ -117,13 +116,18 @@ class StoredClips:
             if one is None or other is None:
                 return None
             overlap = find_overlap(one, other, may_be_cropped=may_be_cropped)
-            return {"stretches": overlap, "is_shared": overlap is not None or have_same_motion(one, other)}
+            if overlap is None:
+                return {"is_shared": have_same_motion(one, other), "stretches": None, "details": None}
+            details = [one.detail_in(overlap[0]), other.detail_in(overlap[1])]
+            return {"is_shared": True, "stretches": overlap, "details": details}
 
         for index, answer in self._known_overlaps.answer(questions, compare_pair):
-            is_shared[index] = answer["is_shared"]
+            found["is_shared"][index] = answer["is_shared"]
             if answer["stretches"]:
-                stretches[index] = answer["stretches"][ordered[index].index(pairs[index, 0])]
-        return is_shared, stretches
+                step = 1 if ordered[index][0] == pairs[index, 0] else -1
+                found["stretches"][index] = answer["stretches"][::step]
+                found["details"][index] = answer["details"][::step]
+        return found
 
     def _keep_sketch(self, text: str | None, num_frames: int) -> int:
         """Writes a sketch into the temporary file, and returns its offset; -1 if the text is none."""

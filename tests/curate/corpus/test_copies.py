@@ -152,6 +152,23 @@ def test_the_larger_source_stays_though_both_are_stored_at_one_size(large: str, 
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(("original", "enlarged"), ["ab", "ba"])
+def test_an_enlarged_copy_does_not_displace_its_original(original: str, enlarged: str, tmp_path: Path) -> None:
+    grain = np.random.default_rng(0).integers(0, 30, (HEIGHT, WIDTH, 1), np.uint8)
+    frames = take(0, 12) // 2 + grain
+    write_video(tmp_path, original, frames)
+    write_video(tmp_path, enlarged, resized(resized(frames, 64, 96)), scale=2)
+    assert dropped(str(tmp_path)) == {f"{enlarged}-0": [f"duplicates: looks like {original}-0"]}
+
+
+@pytest.mark.slow
+def test_the_blocks_of_a_smaller_compressed_copy_are_no_detail(tmp_path: Path) -> None:
+    write_video(tmp_path, "original", flight(0, 12), scale=2)
+    write_video(tmp_path, "compressed", reencoded(flight(0, 12)))
+    assert set(dropped(str(tmp_path))) == {"compressed-0"}
+
+
+@pytest.mark.slow
 def test_one_of_many_copies_stays(tmp_path: Path) -> None:
     for number in range(16):
         write_video(tmp_path, f"upload{number}", flight(0, 12 + number % 3)[number % 3 :])
@@ -200,6 +217,24 @@ def test_takes_along_one_camera_path_differ_by_a_small_object() -> None:
     with_box = flight(0, 12)
     with_box[:, 40:50, 60:70] = 255
     assert not find_overlap(Footage.of(flight(0, 12), 8), Footage.of(with_box, 8))
+
+
+def slider_take(row: int, start: int) -> Footage:
+    """Every second frame of a pan, in which a pale box crosses the frame, partly before a pale wall."""
+    noise = np.random.default_rng(0).integers(30, 220, (12, 30, 3), np.uint8)
+    room = cv2.resize(noise, (240, HEIGHT), interpolation=cv2.INTER_CUBIC)
+    room[:, 90:130] = 200
+    frames = np.stack([room[:, 2 * number : 2 * number + WIDTH] for number in range(24)])
+    for number, frame in enumerate(frames):
+        frame[row : row + 12, 20 + 3 * number : 32 + 3 * number] = 210
+    return Footage.of(reencoded(frames[start::2]), 8)
+
+
+@pytest.mark.slow
+def test_takes_from_a_slider_differ_by_the_path_of_a_pale_box() -> None:
+    first = slider_take(row=20, start=0)
+    assert find_overlap(first, slider_take(row=20, start=1))
+    assert not find_overlap(first, slider_take(row=60, start=1))
 
 
 def test_embeddings_propose_mirrored_and_cropped_copies_but_do_not_decide(tmp_path: Path) -> None:
