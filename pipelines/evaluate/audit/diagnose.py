@@ -13,12 +13,10 @@ from typing import Literal
 
 import cv2
 import numpy as np
-import torch
 from jaxtyping import Bool, Float64
 
 from ....annotate.datasets.importing import conventions
 from ....annotate.datasets.importing.conventions import Correction, Geometry
-from ....shared import camera
 from ....shared.clip import AnnotatedClip
 from ....shared.errors import InputError
 from ..thresholds import edits
@@ -39,6 +37,9 @@ NUM_TRIAL_PAIRS = 3
 """Corrections are tried on this many pairs of frames, those that disagree most. The best is then checked on all."""
 MIN_DEPTH_JUMP, MIN_JUMP_RATIO = 0.03, 8.0
 """The scale of depth jumps where its logarithm changes by this much, and by this multiple of its median change."""
+MAX_JUMP_SPREAD = 0.5
+"""The largest interquartile range of the pixels' changes, as a share of the jump. With a sensor's depth, jumps have up to 0.3,
+and depth of the wrong frame has 0.8 or more."""
 CLEAR_EDGE_GAIN = 0.1
 """A frame clearly belongs to a depth map if it matches this much more of its edges than another frame does."""
 CLEAR_COLOR_GAIN = 0.1
@@ -256,17 +257,22 @@ def _lowest(factors: Float64[np.ndarray, " F"], misfits: Float64[np.ndarray, " F
 
 
 def _find_depth_jumps(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Finding | None:
-    """Finds jumps in the scale of depth: points that two adjacent frames show are suddenly nearer or farther."""
+    """Finds jumps in the scale of depth: all points that two adjacent frames show are suddenly nearer or farther.
+
+    The labels' own cameras carry the points. Measured flow would make a jump of labels that belong to other frames.
+    """
     geometry = edits.geometry_of(clip)
     changes = np.zeros(len(clip.rgb))
+    spreads = np.zeros(len(clip.rgb))
     for pair in _adjacent(pairs):
-        followed = pair.is_consistent & _static(clip, pair)
-        ends = (camera.pixel_centers(*followed.shape).numpy() + pair.flow)[followed]
-        _, z = geometry.reproject(pair.first, pair.second, followed)
-        if len(ratios := geometry.depth_ratios(pair.second, torch.from_numpy(ends), z)) >= MIN_PIXELS:
-            changes[pair.second] = float(ratios.median().log())
+        ends, z = geometry.reproject(pair.first, pair.second, pair.is_consistent & _static(clip, pair))
+        if len(ratios := geometry.depth_ratios(pair.second, ends, z)) >= MIN_PIXELS:
+            low, changes[pair.second], high = np.percentile(ratios.log().numpy(), (25, 50, 75))
+            spreads[pair.second] = high - low
     usual = float(np.quantile(np.abs(changes[1:]), 0.5, method="lower"))
-    jumps = np.where(np.abs(changes) >= max(MIN_DEPTH_JUMP, MIN_JUMP_RATIO * usual), changes, 0)
+    is_large = np.abs(changes) >= max(MIN_DEPTH_JUMP, MIN_JUMP_RATIO * usual)
+    is_uniform = spreads <= MAX_JUMP_SPREAD * np.abs(changes)
+    jumps = np.where(is_large & is_uniform, changes, 0)
     if not jumps.any():
         return None
     at = int(np.abs(jumps).argmax())

@@ -88,12 +88,13 @@ def _examine_all(part: Part, audited: list[_Item]) -> Iterator[_Examined]:
 
 
 def _repair_all(examined: Iterable[_Examined]) -> Iterator[_Item]:
-    """Yields the clips in which no error was found, and those in which a second audit finds none after their repair."""
+    """Yields the clips in which no error was found, and those that a second audit calls sound after their repair."""
     for clip, columns, result in examined:
+        is_kept = Verdict.of(result).is_kept
         if result.findings and all(one.repair for one in result.findings):
             clip = diagnose.apply_repairs(clip, result.findings)
-            result = examine(clip)
-        if Verdict.of(result).is_kept:
+            is_kept = examine(clip).verdict == "sound"
+        if is_kept:
             yield clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip) | columns
 
 

@@ -150,6 +150,25 @@ def test_depth_that_doubles_late_in_a_long_clip_is_repaired() -> None:
     np.testing.assert_allclose(diagnose.apply_repairs(wrong, findings).depth.z, clip.depth.z, rtol=0.01)
 
 
+@pytest.mark.slow
+def test_depth_that_changes_by_many_factors_is_no_jump_of_scale() -> None:
+    """As where a frame has the depth of another one. One factor would repair no pixel, and spoil those that are right."""
+    clip = scene.clip("static", frames=5, height=64, width=96, focal=90.0)
+    factors = np.ones(clip.shape)
+    factors[3:] = np.linspace(1, 1.2, 96)
+    assert worker.examine(edits.scale_depth(clip, factors)).findings == ()
+
+
+@pytest.mark.slow
+def test_a_repair_that_the_frames_cannot_confirm_is_not_kept(tmp_path: Path) -> None:
+    clip = scene.tiny("lateral", frames=5)
+    wrong = _with_depth_doubled(clip.with_(rgb=np.full_like(clip.rgb, 128)), 3)
+    out = write_run(tmp_path / "out", wrong, replace(_with_depth_doubled(true_clip().cut(0, 4), 3), id="textured"))
+    summary = run.audit(out, str(tmp_path / "report"), repair=str(tmp_path / "repaired"), workers=1)
+    assert dict(summary.failed_by) == {"depth scale": 2}
+    assert [each.id for each in shards.read_clips(tmp_path / "repaired")] == ["textured"]
+
+
 def test_a_clip_without_texture_is_not_determined_and_is_kept(tmp_path: Path) -> None:
     clip = scene.tiny("lateral", frames=5)
     out = write_run(tmp_path / "out", clip.with_(rgb=np.full_like(clip.rgb, 128)))
