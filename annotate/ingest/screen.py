@@ -114,20 +114,19 @@ class Meter:
     def scores(self, first: int, last: int, video: Video) -> dict[str, float]:
         """Scores of the frames `first` to `last`, both included. A score that cannot be measured is left out."""
         steps = np.array(self._change[first + 1 : last + 1])
-        samples = self._samples_in(first, last + 1)
+        samples = self._samples_in(first, last + 1) or [self._sample_near(first, last)]
         scores = {
             "luminance": float(np.mean(self._luminance[first : last + 1])),
             "bitrate": video.bits_per_second / (video.fps * video.height * video.width),
         }
         if len(steps):
             scores |= {"motion2": motion2(steps), "frozen": float((steps < _NO_CHANGE).mean()), "cut": jump(steps)}
-        if samples:
-            top, bottom, left, right = np.min([sample.borders for sample in samples], axis=0).tolist()
-            scores |= {
-                "contrast": float(np.median([sample.contrast for sample in samples])),
-                "blur": float(np.median([sample.blur for sample in samples])),
-                "letterbox": 1 - max(1 - top - bottom, 0.0) * max(1 - left - right, 0.0),
-            }
+        top, bottom, left, right = np.min([sample.borders for sample in samples], axis=0).tolist()
+        scores |= {
+            "contrast": float(np.median([sample.contrast for sample in samples])),
+            "blur": float(np.median([sample.blur for sample in samples])),
+            "letterbox": 1 - max(1 - top - bottom, 0.0) * max(1 - left - right, 0.0),
+        }
         if motion := [sample.motion for sample in samples[1:] if sample.motion is not None]:
             scores["motion"] = float(np.mean(motion))
         return scores
@@ -139,9 +138,13 @@ class Meter:
 
     def phash(self, first: int, last: int) -> int:
         """The hash of the sampled frame nearest to the middle of the span."""
+        return self._sample_near(first, last).phash
+
+    def _sample_near(self, first: int, last: int) -> _Sample:
+        """The sample nearest to the middle of a span. A short span at a high rate may lie between two samples."""
         middle = (first + last) / 2
         after = bisect_left(self._samples, middle, key=_number)
-        return min(self._samples[max(after - 1, 0) : after + 1], key=lambda sample: abs(sample.number - middle)).phash
+        return min(self._samples[max(after - 1, 0) : after + 1], key=lambda sample: abs(sample.number - middle))
 
     def _samples_in(self, first: int, end: int) -> list[_Sample]:
         return self._samples[

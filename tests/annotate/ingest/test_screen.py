@@ -65,6 +65,11 @@ def test_motion_is_pixels_in_half_a_second(some_video: Video) -> None:
     assert metered(drift, fps=2).scores(0, 8, some_video)["motion"] == pytest.approx(4, rel=0.1)
 
 
+def test_a_clip_between_two_samples_is_not_refused(some_video: Video) -> None:
+    drift = [np.roll(texture(48, 64), t, axis=1) for t in range(12)]
+    assert Screen().reason(metered(drift, fps=30).scores(2, 10, some_video)) == ""
+
+
 def test_scores_of_a_span_know_nothing_of_the_frames_around_it(some_video: Video) -> None:
     inside = [np.roll(texture(), 2 * t, axis=1) for t in range(6)]
     around = [texture(seed=5), *inside, texture(seed=6)]
