@@ -13,7 +13,7 @@ from .stored import COMPARISON, StoredClips
 Indices = Int64[np.ndarray, " _"]
 
 _MAX_ROUNDS = 8
-_ENLARGED_DETAIL = 0.95
+_ENLARGED_DETAIL = 0.98
 """A copy was enlarged if its source is larger, but it has less than this share of the detail. Filmed copies of twice the size
 have 0.89 to 0.95, and about 0.5 if they were shrunk to a third first."""
 
