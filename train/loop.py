@@ -22,7 +22,7 @@ from ..shared.files import buckets, local_copy, paths
 from ..shared.output import kinds
 from ..shared.process import signals
 from ..shared.shards.index import WORDS
-from .checkpoint import export, lineage, pins
+from .checkpoint import export, lineage, pins, trained_on
 from .checkpoint.checkpoints import Checkpoints, send_unsent, upgrade_all
 from .config import Autoencoder, Decoder, Phase, Reading, Rendering, TrainRecipe
 from .config.recipes import PAPER
@@ -47,7 +47,7 @@ __all__ = ["PAPER", "Outcome", "TrainRecipe", "train"]
 TOLERATED_DAMAGED_CLIPS = 8
 """This many damaged clips never end a run, unless they are most of its clips."""
 WORKING = (
-    *("recipe.yaml", "metrics.jsonl", "events.jsonl", "wandb-run", WENT_BACK),
+    *("recipe.yaml", "metrics.jsonl", "events.jsonl", "wandb-run", WENT_BACK, trained_on.FILE_NAME),
     *("loss.png", first_samples.FILE_NAME, predictions.FILE_NAME),
     *("checkpoints", "preflight", "samples", "model", "model.partial", "model.abandoned", pins.FOLDER),
 )
@@ -157,7 +157,7 @@ class _Trainer:
         with world.together():
             if world.is_first:
                 self.record.pins = pins.secure(recipe.model, self.folder, self.record.pins)
-                lineage.remember(self.record, request.outs)
+                self.record.ancestry = lineage.ancestry_of(self.record)
         self.record.pins = world.gather(self.record.pins)[0]
         checks.check_sizes(pins.locate(recipe, self.folder, self.record.pins))
         self.record.fps = recipe.model.fps or stream.fps
@@ -178,6 +178,9 @@ class _Trainer:
         self.progress = Progress(request, self.start, world, target)
         self.checkpoints = self.progress.checkpoints
         self.log = self.progress.log
+        with world.together():
+            if world.is_first:
+                lineage.remember(self.record, self.folder, request.outs)
         self._record_start(selection)
 
     @property

@@ -59,6 +59,7 @@ def stages(root, tmp_path_factory):
 def test_a_run_leaves_what_it_promises(stages):
     assert {path.name for path in stages.iterdir()} == {
         "recipe.yaml", "events.jsonl", "metrics.jsonl", "checkpoints", "model", "targets.png", ".worldreel",
+        "trained-on.parquet",
     }  # fmt: skip
     assert [record["phase"] for record in read(stages / "metrics.jsonl")] == ["generator", "decoder", "joint"]
     for record in read(stages / "metrics.jsonl"):

@@ -20,7 +20,8 @@ from ....shared.files import paths
 from ....shared.output import kinds
 from ....train import bases
 from ....train.checkpoint import export, lineage, record
-from ....train.checkpoint.record import Ancestry, EarlierRun, LicensedClips, Record
+from ....train.checkpoint.lineage import Licensed
+from ....train.checkpoint.record import Ancestry, EarlierRun, Record
 from ....train.config import ModelConfig, TrainRecipe
 from ....train.data import sample
 from ....train.models import parts, upgrade
@@ -51,9 +52,9 @@ def publish(run: str, dest: str, step: int | None = None, *, private: bool = Fal
     if repository and not dry_run:
         hub.create(repository, "model", private=private)
     with _in_todays_layout(folder) as model:
-        ancestry = lineage.ancestry_of(done)
+        ancestry, clips = lineage.find_licences(done, paths.of(run))
         licence = model_licence.of_base(model, ancestry)
-        card = _card(paths.of(run), model, done, ancestry, licence, Path(dest).name, repository)
+        card = _card(model, done, clips, ancestry, licence, Path(dest).name, repository)
         if licence.is_missing:
             log.warning(f"{ancestry.first_base}: has no licence file; add its licence to {dest} yourself")
         pipeline = Path(bases.__file__).with_name("pipeline.py")  # an earlier release exported an older one
@@ -82,9 +83,9 @@ def _copy(path: Path, to: BinaryIO) -> None:
 
 
 def _card(
-    run: paths.AnyPath,
     model: Path,
     done: Record,
+    clips: Licensed,
     ancestry: Ancestry,
     licence: Licence,
     folder: str,
@@ -93,7 +94,6 @@ def _card(
     recipe = done.recipe
     base = recipe.model.base
     index = model / "model_index.json"
-    clips = lineage.clips_of(done, run)
     restricted = _describe_restrictions([*clips, *(each for earlier in ancestry.runs for each in earlier.clips)])
     about: dict[str, Any] = {
         **licence.fields(has_restricted_data=bool(restricted)),
@@ -177,7 +177,7 @@ made = pipeline(
 """
 
 
-def _describe_run(steps: list[str], clips: list[LicensedClips | None]) -> str:
+def _describe_run(steps: list[str], clips: Licensed) -> str:
     """The steps of one run, and the licences of its videos."""
     licences = Counter[str]()
     for each in filter(None, clips):
@@ -194,7 +194,7 @@ def _describe_earlier_run(run: EarlierRun) -> str:
     return f"\n### Before that: {as_markdown(run.model)}\n\n{_describe_run(run.steps, run.clips)}\n"
 
 
-def _describe_restrictions(clips: list[LicensedClips | None]) -> str:
+def _describe_restrictions(clips: Licensed) -> str:
     """Why some of these clips are not for commercial use; empty if all are."""
     reasons = Counter[str]()
     for each in filter(None, clips):
