@@ -43,13 +43,18 @@ class Progress:
         self.first_step = start.record.step
         run = request.run
         self.checkpoints = checkpoints.Checkpoints(
-            run / "checkpoints", world, keep=self.recipe.checkpoints.keep, before_commit=lambda: self.log.upload()
+            run / "checkpoints",
+            world,
+            keep=self.recipe.checkpoints.keep,
+            target=target,
+            before_commit=lambda: self.log.upload(),
         )
         self.checkpoints.healthy_step = self.record.healthy_step
         if world.is_first:
             preview.abandon_after(run / "samples", self.step)
             if start.goes_back:  # a model is deleted only if the user asked for it
                 export.abandon_after(run, self.step, target)
+            export.delete_abandoned(run, target)
         self.checkpoints.abandon_after(self.step)
         if world.is_first:
             pins.commit(run, self.record.pins)

@@ -341,6 +341,14 @@ def remove_folder(uri: Uri) -> None:
     _forget(uri)
 
 
+def remove_folder_if_empty(uri: Uri) -> None:
+    """Removes a folder that holds no file, not even a hidden one."""
+    if not is_remote(uri):
+        remove_empty(uri, up_to=os.path.dirname(split(uri)[1]))
+    elif is_folder(uri) and not any(stamp for _, stamp in _list_remote(os.fspath(uri), recursive=True)):
+        remove_folder(uri)
+
+
 def check_writable(folder: Uri) -> None:
     """Writes, reads and removes a small file. Raises InputError or StorageError with the reason if that fails."""
     probe = join(folder, f"worldreel-write-check-{socket.gethostname()}-{os.getpid()}")

@@ -60,12 +60,16 @@ def calm(small, tmp_path_factory):
 def test_a_run_is_lengthened_from_an_empty_disk(small, run, calm):
     train(recipe(1, preflight=True), small, run)
     files.write_whole(run / "model/transformer/notes.txt", b"mine")
+    files.write_whole(run / "model/pipeline.py", b"edited")
+    files.write_whole(run / "checkpoints/00000001/.notes", b"mine")
     lose_the_disk()
     assert train(recipe(2), small, run).message.endswith(f"the model is {run}/model")
     assert weights(run) == weights(calm)
     assert losses(run) == losses(calm)
     assert saved_steps(run) == [2]
     assert (run / "model/transformer/notes.txt").read_bytes() == b"mine"
+    assert [files.read_bytes(uri) for uri in files.list_files(run / "from-model-1")] == [b"edited"]
+    assert (run / "checkpoints/00000001/.notes").read_bytes() == b"mine"
 
 
 def test_status_generate_and_publish_read_it(small, run, bucket):

@@ -2,14 +2,16 @@
 
 import json
 import os
+import shutil
 from pathlib import Path
 
 import pytest
 
 from tests.support.training import ranks
-from tests.support.training.runs import events, train
+from tests.support.training.runs import events, saved_steps, train
 from worldreel.pipelines import path_options
 from worldreel.train import loop
+from worldreel.train.checkpoint import export
 from worldreel.train.request import WENT_BACK, Command
 
 ONE = ranks.quick(("generator", 1))
@@ -31,6 +33,7 @@ def test_a_file_deep_in_a_model_is_rescued(small, tmp_path, is_of_earlier_releas
     record = tmp_path / "model" / "training.json"
     if is_of_earlier_release:
         forget(record, "files")
+        forget(record, "checksums")
     added = tmp_path / "model" / "transformer" / "fp16.safetensors"
     added.write_bytes(b"mine")
     os.utime(added, (0, record.stat().st_mtime + 1))
@@ -48,6 +51,37 @@ def test_another_spelling_of_out_does_not_go_back_again(small, tmp_path, monkeyp
     monkeypatch.chdir(tmp_path)
     loop.train(ONE, f"{small}/", ".", back_to=0)
     assert len(events(tmp_path, "went_back")) == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_of_earlier_release", [False, True])
+def test_an_edited_file_of_a_model_is_rescued(small, tmp_path, is_of_earlier_release):
+    train(ONE, small, tmp_path)
+    record = tmp_path / "model" / "training.json"
+    edited = tmp_path / "model" / "pipeline.py"
+    edited.write_bytes(b"mine")
+    if is_of_earlier_release:
+        forget(record, "checksums")
+    os.utime(edited, (0, record.stat().st_mtime + (1 if is_of_earlier_release else -1)))
+    train(ranks.quick(("generator", 2)), small, tmp_path)
+    assert [path.read_bytes() for path in (tmp_path / "from-model-1").rglob("*.*")] == [b"mine"]
+
+
+@pytest.mark.slow
+def test_a_mirror_resumes_from_the_current_checkpoint(small, tmp_path, before_step):
+    run, mirror = tmp_path / "run", tmp_path / "mirror"
+    recipe = ranks.quick(("generator", 4), checkpoints={"every": 1})
+    train(recipe, small, run)
+    shutil.copytree(run, mirror)
+    before_step[2] = lambda _, stop: stop.set()
+    loop.train(recipe, str(small), str(run), back_to=2)
+    shutil.copytree(run, mirror, dirs_exist_ok=True)
+    assert export.folder(mirror).name == "model-3"
+    before_step.clear()
+    assert "trained 4 steps" in train(recipe, small, mirror).message
+    assert events(mirror, "start")[-1]["step"] == 3
+    assert saved_steps(mirror) == [2, 3, 4]
+    assert export.folder(mirror).name == "model"
 
 
 def test_paths_in_options_count_by_their_place():

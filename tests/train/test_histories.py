@@ -22,10 +22,12 @@ from tests.support.training.histories import Command, Model, Step, is_broken
 from tests.support.training.ranks import quick
 from worldreel.pipelines import recipes
 from worldreel.pipelines.train import rooms
-from worldreel.shared import config
+from worldreel.shared import config, output
 from worldreel.shared.errors import InputError
+from worldreel.shared.output import kinds
 from worldreel.train import loop, request
 from worldreel.train.checkpoint import checkpoints, export, pins
+from worldreel.train.checkpoint.record import of_model
 from worldreel.train.config import ModelConfig
 from worldreel.train.models import parts
 from worldreel.train.monitoring.log import read
@@ -63,7 +65,7 @@ class Scripted:
     def recipe(self, options: histories.Options):
         return recipe_of(options, self.base)
 
-    def train(self, recipe, typed, event, event_step) -> str:
+    def train(self, recipe, typed, event, event_step, target=None) -> str:
         asked = request.Request(
             recipe=recipe,
             outs=("out",),
@@ -80,7 +82,7 @@ class Scripted:
         record.pins = pins.secure(recipe.model, self.run, record.pins)
         base = int(Path(pins.locate(recipe, self.run, record.pins).model.base, "transformer", "weights").read_text())
         self.weights = self._parse(checkpoints.read_state(start.checkpoint)["weights"]) if start.checkpoint else ()
-        progress = Progress(asked, start, self.world)
+        progress = Progress(asked, start, self.world, target)
         with closing(progress.log):
             if progress.is_at_end_of_phase:
                 progress.judge_last_weights(partial(self._losses, self.weights[-1].kind))
@@ -101,7 +103,7 @@ class Scripted:
                         progress.checkpoints.save({}, None, {}, state, wait=True)
                     if is_stopped and record.step < recipe.num_steps:
                         return "stopped"
-        export._write(Mock(parts.Models, save=self._save), self.run / "model", record)
+        export._write(Mock(parts.Models, save=self._save), self.run / "model", record, target=target)
         return "trained"
 
     def check(self, model: Model, is_last: bool) -> None:
@@ -128,6 +130,38 @@ class Scripted:
     @staticmethod
     def _parse(steps) -> histories.Weights:
         return tuple(Step(*step) for step in steps)
+
+
+class Mirrored(Scripted):
+    """After every command, its owner adds and edits files, and copies RUN to a mirror that deletes nothing."""
+
+    def __init__(self, *given, **named) -> None:
+        super().__init__(*given, **named)
+        self.mirror = self.run.with_name("mirror")
+        self.notes = set()
+
+    def train(self, recipe, typed, event, event_step) -> str:
+        with output.write(self.run, kinds.TRAINING, working=loop.WORKING) as target:
+            return super().train(recipe, typed, event, event_step, target)
+
+    def check(self, model: Model, is_last: bool) -> None:
+        super().check(model, is_last)
+        assert self.notes <= {path.read_text() for path in self.run.rglob("*.txt")}
+        for path in (*self.run.glob("checkpoints/*/"), *self.run.glob("model")):
+            self.notes.add(note := str(len(self.notes)))
+            unedited = (file for file in path.glob("readme.txt") if file.read_text() == "new")
+            next(unedited, path / f"{note}.txt").write_text(note)
+        shutil.copytree(self.run, self.mirror, dirs_exist_ok=True)
+        current = {int(path.name): path for path in checkpoints.committed(self.mirror / "checkpoints")}
+        assert max(current, default=0) == max(model.saved, default=0)
+        newest = model.saved.get(max(current, default=0), ())
+        for step, path in current.items():
+            assert self._parse(checkpoints.read_state(path)["weights"]) == newest[:step]
+        assert (of_model(self.mirror / "model") is None) == (model.exported is None)
+
+    def _save(self, folder: Path) -> None:
+        super()._save(folder)
+        (folder / "readme.txt").write_text("new")
 
 
 class Real:
@@ -285,7 +319,7 @@ def scripted(tmp_path_factory):
     with parallel.join() as world, pytest.MonkeyPatch.context() as patch:
         # JSON is YAML, and is written many times faster
         patch.setattr(config, "save", lambda recipe: recipe.model_dump_json().encode())
-        yield partial(Scripted, base=base, world=world)
+        yield lambda folder, trainer=Scripted: trainer(folder, base=base, world=world)
 
 
 @pytest.mark.timeout(3600)
@@ -309,6 +343,14 @@ def test_any_history_ends_as_the_model_predicts(seeds, scripted, tmp_path, monke
         "advised",
     )
     assert min(seen[case] for case in cases) >= 3, seen
+
+
+@pytest.mark.slow
+def test_no_history_loses_a_users_file_or_misleads_a_mirror(scripted, tmp_path, monkeypatch):
+    seen = Counter()
+    for seed in range(12):
+        seen += live(seed, scripted(tmp_path / str(seed), Mirrored), 8, monkeypatch)
+    assert seen["went back"] >= 3, seen
 
 
 @pytest.mark.slow

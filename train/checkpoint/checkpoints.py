@@ -3,6 +3,7 @@
 RUN/checkpoints/{step:08d}/ holds one safetensors file for each rank, with that rank's rows of each tensor, and `state.json`: the
 run's `Record`. Beside each file lies its checksum, as `sha256sum -c` reads it; that of `state.json` is written last and makes the
 checkpoint whole. A checkpoint with a file named `keep` is deleted only by going back. Nothing is ever unpickled.
+Other files in a checkpoint's folder are the user's, and stay there when the checkpoint is deleted.
 
 On a disk, a checkpoint is written as STEP.partial and then renamed. A bucket cannot rename, so there it is written in place.
 Each part stays on the disk of its machine until it is uploaded, and `send_unsent` completes what an outage has left.
@@ -29,15 +30,17 @@ from ...shared import files
 from ...shared.errors import InputError, StorageError
 from ...shared.files import local_copy
 from ...shared.files.paths import AnyPath, BucketPath
+from ...shared.output import Output
 from ...shared.process import terminal
 from .. import upgrade
 from ..step.optimizer import create_state, restore_quantized
 from ..step.parallel import World
-from . import tensor_files
+from . import history, tensor_files
 
 log = logging.getLogger(__name__)
 
 STATE = "state.json"
+_OWN_FILE = re.compile(r"(rank-\d{5}\.safetensors|state\.json)(\.sha256)?|keep")
 _START = ".start"
 """This file in a bucket has a random name for the run's last start. Unsent checkpoints of other starts are outdated."""
 
@@ -53,9 +56,19 @@ class Checkpoints:
     """The checkpoints of one run, in a bucket or in a folder that all ranks share. Every rank must make every call."""
 
     def __init__(
-        self, folder: AnyPath, world: World, *, keep: int = 3, before_commit: Callable[[], None] = lambda: None
+        self,
+        folder: AnyPath,
+        world: World,
+        *,
+        keep: int = 3,
+        target: Output | None = None,
+        before_commit: Callable[[], None] = lambda: None,
     ) -> None:
-        """`before_commit` is called on the first rank. If it raises an error, the checkpoint does not count."""
+        """`target` is the locked RUN, which the first rank has, and in whose record it enters the checkpoints.
+
+        `before_commit` is called on the first rank. If it raises an error, the checkpoint does not count.
+        """
+        self._target = target
         self._before_commit = before_commit
         self._is_committed = False
         self.folder = folder
@@ -80,8 +93,13 @@ class Checkpoints:
         self._last_step: int | None = None
 
     def abandon_after(self, step: int) -> None:
-        """Deletes the checkpoints after this step, the newest first. Damaged ones are renamed."""
+        """Deletes the checkpoints after this step, the newest first, and those that a mirror has kept. Damaged ones are renamed."""
         if self.world.is_first:
+            for path in history.find_abandoned(self.folder.parent, STATE, _list(self.folder)):
+                log.warning(f"{path}: is a checkpoint that the run has given up, and is deleted")
+                _remove(path)
+            if self._target is not None:
+                history.abandon_after(self._target, STATE, step, _list_sealed(self.folder))
             for path in reversed([path for path in _list(self.folder) if int(path.name) > step]):
                 if not _find_damage(path):
                     _remove(path)
@@ -189,7 +207,7 @@ class Checkpoints:
         return True
 
     def _write_part(self, to: AnyPath, tensors: dict[str, Tensor], rows: dict[str, int], state: dict[str, Any]) -> None:
-        name = f"rank-{self.world.rank:05d}.safetensors"
+        name = _part_name(self.world.rank)
         self._is_kept = False
         if isinstance(to, Path):
             _write(to / name, tensors, rows)
@@ -216,8 +234,8 @@ class Checkpoints:
         """
         with ExitStack() as open_files, torch.no_grad():
             pieces: Pieces = defaultdict(list)
-            for file_path in sorted(path.glob("rank-*.safetensors"), key=str):
-                file: Any = open_files.enter_context(tensor_files.open_file(file_path))
+            for rank in range(read_state(path)["ranks"]):  # a mirror may have kept the parts of more ranks
+                file: Any = open_files.enter_context(tensor_files.open_file(path / _part_name(rank)))
                 for name, row in json.loads(file.metadata()["rows"]).items():
                     pieces[upgrade.rename_checkpoint_tensor(name)].append((row, file, name))
             if optimizer is not None:
@@ -238,28 +256,32 @@ class Checkpoints:
         if len(list(partial.glob("rank-*.sha256"))) < state["ranks"]:
             return
         self._before_commit()
+        if self._target is not None:
+            history.enter(self._target, STATE, _to_json(state))
         _write_state(partial, state)
         if self.unsent is not None:
             shutil.rmtree(self.unsent / partial.name, ignore_errors=True)
         if isinstance(partial, Path):
             path = partial.with_suffix("")
-            if path.exists():  # the same step, saved again because the run was asked to stop
-                _remove(path)
-            partial.rename(path)
+            _remove(path)  # the same step is saved again if the run is asked to stop
+            if path.exists():
+                _move(partial, path)
+            else:
+                partial.rename(path)
         self._is_committed = True
         self._prune()
         log.debug("checkpoint step=%d folder=%s", state["step"], self.folder)
 
     def _newest_healthy(self) -> AnyPath | None:
-        paths = reversed(committed(self.folder))
+        paths = reversed(_list_sealed(self.folder))
         return next((path for path in paths if self.healthy_step is None or int(path.name) <= self.healthy_step), None)
 
     def _prune(self) -> None:
-        old = committed(self.folder)[: -self.keep]
+        old = _list_sealed(self.folder)[: -self.keep]
         healthy = self._newest_healthy()
         self._has_surplus = healthy in old
         for path in old:
-            if path != healthy and int(path.name) not in kept(self.folder):
+            if path != healthy and not keep_file(self.folder, int(path.name)).exists():
                 _remove(path)
 
 
@@ -297,8 +319,10 @@ def checksum(path: AnyPath) -> str:
 
 
 def committed(folder: AnyPath) -> list[AnyPath]:
-    """Checkpoints that were written completely, oldest first."""
-    return [path for path in _list(folder) if _checksum_file(path / STATE).exists()]
+    """Checkpoints that were written completely and not given up, oldest first."""
+    sealed = _list_sealed(folder)
+    abandoned = history.find_abandoned(folder.parent, STATE, sealed)
+    return [path for path in sealed if path not in abandoned]
 
 
 def kept(folder: AnyPath) -> list[int]:
@@ -318,6 +342,20 @@ def release_command(folder: AnyPath, step: int) -> str:
 
 def _list(folder: AnyPath) -> list[AnyPath]:
     return sorted(folder.glob("[0-9]" * 8), key=str)
+
+
+def _list_sealed(folder: AnyPath) -> list[AnyPath]:
+    return [path for path in _list(folder) if _checksum_file(path / STATE).exists()]
+
+
+def _list_own(path: AnyPath) -> list[AnyPath]:
+    """The files of a checkpoint that training wrote. The last one is that which makes it whole."""
+    own = (file for file in path.glob("*") if _OWN_FILE.fullmatch(file.name))
+    return sorted(own, key=lambda file: (file == _checksum_file(path / STATE), file.name))
+
+
+def _part_name(rank: int) -> str:
+    return f"rank-{rank:05d}.safetensors"
 
 
 def send_unsent(folder: AnyPath, world: World) -> None:
@@ -351,7 +389,7 @@ def upgrade_all(folder: AnyPath) -> None:
         if (old := upgrade.read_checkpoint(path)) is None:
             continue
         tensors, state = old
-        _write(path / "rank-00000.safetensors", tensors, dict.fromkeys(tensors, 0))
+        _write(path / _part_name(0), tensors, dict.fromkeys(tensors, 0))
         _write_state(path, state | {"ranks": 1})
         for file in (path / ".metadata", *path.glob("*.distcp")):
             file.unlink()
@@ -438,8 +476,12 @@ def _write(path: Path, tensors: dict[str, Tensor], rows: dict[str, int]) -> None
 
 
 def _write_state(path: AnyPath, state: dict[str, Any]) -> None:
-    files.write_whole(path / STATE, json.dumps(state, indent=1).encode())
+    files.write_whole(path / STATE, _to_json(state))
     _seal(path / STATE)
+
+
+def _to_json(state: dict[str, Any]) -> bytes:
+    return json.dumps(state, indent=1).encode()
 
 
 def _send(local: Path, to: AnyPath) -> None:
@@ -477,7 +519,7 @@ def _find_damage(path: AnyPath, rank: int = 0, num_ranks: int = 1) -> str:
     if not _is_whole(path / STATE):
         return f"{path / STATE} is damaged"
     ranks = json.loads((path / STATE).read_text())["ranks"]
-    share = (path / f"rank-{part:05d}.safetensors" for part in range(rank, ranks, num_ranks))
+    share = (path / _part_name(part) for part in range(rank, ranks, num_ranks))
     return next((f"{file} is damaged" for file in share if not _is_whole(file)), "")
 
 
@@ -489,29 +531,34 @@ def _is_whole(path: AnyPath) -> bool:
 
 
 def _remove(path: AnyPath) -> None:
-    files.remove(_checksum_file(path / STATE))  # first, so that a half-removed folder never counts as a checkpoint
-    files.remove_folder(path)
+    for file in reversed(_list_own(path)):  # in this order, a half-removed folder never counts as a checkpoint
+        files.remove(file)
+    files.sweep(path)
+    files.remove_folder_if_empty(path)
+
+
+def _move(path: AnyPath, to: AnyPath) -> None:
+    """Moves a checkpoint to a folder that may hold files of the user's."""
+    for file in _list_own(path):
+        files.move(file, to / file.name)
+    _remove(path)
 
 
 def _prepare(folder: AnyPath) -> None:
     """Makes the folder, and deletes the checkpoints whose writers were killed."""
     if isinstance(folder, Path):
         folder.mkdir(parents=True, exist_ok=True)
-        unfinished = set(folder.glob("*.partial"))
+        for path in folder.glob(f"{'[0-9]' * 8}.partial"):
+            files.remove_folder(path)
     else:
         files.write_whole(folder / _START, uuid.uuid4().hex.encode())
-        unfinished = set(_list(folder)) - set(committed(folder))
-    for path in unfinished:
-        files.remove_folder(path)
+        for path in set(_list(folder)) - set(_list_sealed(folder)):
+            _remove(path)
 
 
 def _set_aside(path: AnyPath) -> None:
-    """Renames a damaged checkpoint to STEP.damaged."""
+    """Moves a damaged checkpoint to STEP.damaged."""
     damaged = path.parent / f"{path.name}.damaged"
-    files.remove_folder(damaged)
-    if isinstance(path, Path):
-        path.rename(damaged)
-        return
-    for file in sorted(path.glob("*")):
-        files.move(file, damaged / file.name)
-    files.remove_folder(path)
+    if _list_own(path):
+        _remove(damaged)
+        _move(path, damaged)

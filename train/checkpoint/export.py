@@ -1,6 +1,7 @@
 """Writes the trained model as RUN/model, and those of checkpoints as RUN/model-STEP, in the folder layout of diffusers.
 
 In a bucket, RUN/model is a result of the folder's record, and the models of checkpoints stay on the machine that asks for them.
+Before a model is replaced or deleted, the files that the user has added or edited move to RUN/from-model-STEP.
 """
 
 import functools
@@ -8,7 +9,7 @@ import json
 import os
 import re
 import shutil
-from collections.abc import Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 from itertools import count
 from pathlib import Path
@@ -21,13 +22,13 @@ from ...shared import files, output
 from ...shared.errors import InputError
 from ...shared.files import local_copy
 from ...shared.files.paths import AnyPath, BucketPath
-from ...shared.output import Output, kinds
+from ...shared.output import Output, checksums, kinds
 from ..bases import snapshot
 from ..models import parts
 from ..models.parts import Models
 from ..step import parallel, stages
 from ..step.parallel import World
-from . import checkpoints, pins, record
+from . import checkpoints, history, pins, record
 from .record import TRAINING, Record
 
 
@@ -37,10 +38,11 @@ def folder(run: AnyPath, step: int | None = None) -> Path:
     Without a step it is the newest checkpoint, if the run is not finished. Raises InputError if that one has diverged.
     """
     finished = run / "model"
-    if step is None and isinstance(finished, Path) and finished.exists():
-        return finished
-    if step is None and (finished / TRAINING).exists():
-        return snapshot.fetch(str(finished), ["*"])
+    if step is None and not record.is_abandoned(finished):
+        if isinstance(finished, Path) and finished.exists():
+            return finished
+        if (finished / TRAINING).exists():
+            return snapshot.fetch(str(finished), ["*"])
     with local_copy.alone(run):
         return _of_checkpoint(run, step)
 
@@ -75,19 +77,31 @@ def build(run: AnyPath, done: Record) -> Models:
     return replace(models, config=done.recipe.model.changed(fps=done.fps))
 
 
-def abandon_after(run: AnyPath, step: int, target: Output | None = None) -> None:
-    """Deletes the models of later steps. `target` is the locked RUN, which only a bucket needs."""
-    if isinstance(run, BucketPath):
-        assert target is not None
-        done = record.of_model(run / "model")
-        if done is None or done.step > step:
-            files.remove(run / "model" / TRAINING)  # first, so that a half-deleted model is never taken for whole
-            target.commit({"model": None})
+def abandon_after(run: AnyPath, step: int, target: Output | None) -> None:
+    """Gives up the models of later steps, and deletes those of checkpoints. `target` is the locked RUN."""
+    if target is not None:
+        history.abandon_after(target, TRAINING, step, [run / "model"])
+    if isinstance(run, Path):
+        for model in list(run.glob("model*")):
+            is_ours = re.fullmatch(r"model(-\d+)?", model.name)  # people keep copies under other names
+            if is_ours and _read_about(model).get("step", 0) > step:
+                _delete(_set_aside(model))
+    elif target is not None and not (run / "model" / TRAINING).exists():  # its deletion was interrupted
+        target.commit({"model": None})
+
+
+def delete_abandoned(run: AnyPath, target: Output | None) -> None:
+    """Deletes RUN/model if the run has given it up."""
+    model = run / "model"
+    if not record.is_abandoned(model):
         return
-    for marker in [*run.glob(f"model/{TRAINING}"), *run.glob(f"model-*/{TRAINING}")]:
-        is_ours = re.fullmatch(r"model(-\d+)?", marker.parent.name)  # people keep copies under other names
-        if is_ours and json.loads(marker.read_text())["step"] > step:
-            _delete(_set_aside(marker.parent))
+    if isinstance(model, Path):
+        _delete(_set_aside(model))
+        return
+    assert target is not None
+    _rescue_in_bucket(model, ())
+    files.remove(model / TRAINING)  # first, so that a half-deleted model is never taken for whole
+    target.commit({"model": None})
 
 
 def settle(run: AnyPath) -> None:
@@ -123,7 +137,7 @@ def save(
     with world.together():
         if exported is not None and target is not None:
             if isinstance(path, Path):
-                _write(exported, path, done)
+                _write(exported, path, done, target=target)
             else:
                 _upload(exported, local_copy.place(run) / "model.partial", done, target)
     return path
@@ -136,31 +150,43 @@ def _upload(models: Models, local: Path, done: Record, target: Output) -> None:
         with (local / name).open("rb") as file:
             shutil.copyfileobj(file, to)
 
-    _fill(models, local, done)
+    about = _fill(models, local, done)
+    _rescue_in_bucket(BucketPath(target.uri("model")), _list(local))
+    history.enter(target, TRAINING, about)
     contents: dict[str, output.Content] = {f"model/{name}": functools.partial(copy, name) for name in _list(local)}
-    contents[f"model/{TRAINING}"] = (local / TRAINING).read_bytes()  # bytes appear only after the commit
+    contents[f"model/{TRAINING}"] = about  # bytes appear only after the commit
     target.put("model", str(done.step), contents)
     shutil.rmtree(local)
 
 
-def _write(models: Models, path: Path, done: Record, checkpoint: str = "") -> None:
-    """Writes the whole model or nothing. `checkpoint` is the checksum of the checkpoint that it comes from."""
+def _write(models: Models, path: Path, done: Record, checkpoint: str = "", target: Output | None = None) -> None:
+    """Writes the whole model or nothing. It comes from a checkpoint with this checksum, or is the finished one of `target`."""
     if path.exists() and not (path / TRAINING).exists():
         raise InputError(f"{path}: is not a model that worldreel wrote, and would be replaced; move it away")
     partial = path.with_name(f"{path.name}.partial")
-    _fill(models, partial, done, checkpoint)
+    about = _fill(models, partial, done, checkpoint)
+    if target is not None:
+        history.enter(target, TRAINING, about)
     old = _set_aside(path)
     partial.rename(path)
     _delete(old)
 
 
-def _fill(models: Models, path: Path, done: Record, checkpoint: str = "") -> None:
-    """Writes a model and its record into an emptied folder."""
+def _fill(models: Models, path: Path, done: Record, checkpoint: str = "") -> bytes:
+    """Writes a model and its record into an emptied folder, and returns the record."""
     shutil.rmtree(path, ignore_errors=True)
     models.save(path)
-    about = {"averaged": done.recipe.adam.ema_decay is not None, "checkpoint": checkpoint}
+    about: dict[str, Any] = {"averaged": done.recipe.adam.ema_decay is not None, "checkpoint": checkpoint}
     about["files"] = sorted([TRAINING, *_list(path)])
-    (path / TRAINING).write_text(json.dumps(done.model_dump(mode="json", exclude={"health"}) | about, indent=1))
+    about["checksums"] = {name: checksums.of_file(str(path / name)) for name in _list(path)}
+    content = json.dumps(done.model_dump(mode="json", exclude={"health"}) | about, indent=1).encode()
+    (path / TRAINING).write_bytes(content)
+    return content
+
+
+def _read_about(model: AnyPath) -> dict[str, Any]:
+    """The record of a model as it is stored. A half-deleted model has none."""
+    return json.loads((model / TRAINING).read_text()) if (model / TRAINING).exists() else {}
 
 
 def _list(model: Path) -> list[str]:
@@ -177,25 +203,48 @@ def _set_aside(path: Path) -> Path:
 
 
 def _delete(old: Path) -> None:
-    """Deletes a model that was set aside. What the user has added to its folder moves to RUN/from-model-STEP."""
-    about = json.loads((old / TRAINING).read_text()) if (old / TRAINING).exists() else {}
-    for name in _find_added(old, about):
-        folders = (old.with_name(f"from-model-{about['step']}{'+' * number}") for number in count())
-        os.renames(old / name, next(folder for folder in folders if not (folder / name).exists()) / name)
+    """Deletes a model that was set aside, except for the user's files."""
+    about = _read_about(old)
+    for name in _find_users_files(old, about) if about else ():
+        os.renames(old / name, _rescue_place(old, about, name))
     shutil.rmtree(old, ignore_errors=True)
 
 
-def _find_added(model: Path, about: dict[str, Any]) -> list[str]:
-    """The files of a model that worldreel did not write. `about` is its record, which a half-deleted model lacks."""
-    if not about:
-        return []
-    if "files" in about:
-        return [name for name in _list(model) if name not in about["files"]]
-    # Earlier releases listed at most the top level, but they wrote the record last.
+def _find_users_files(model: Path, about: dict[str, Any]) -> list[str]:
+    """The files of a model that somebody has added or edited."""
+    if "checksums" in about:
+        return _find_changed(model, about, _list(model))
+    # The releases up to 0aa322a have no checksums, and the first ones no names, but they wrote the record last.
     written_ns = (model / TRAINING).stat().st_mtime_ns
     entries = about.get("entries") or os.listdir(model)
-    return [
-        name
-        for name in _list(model)
-        if name.partition("/")[0] not in entries or (model / name).lstat().st_mtime_ns > written_ns
-    ]
+
+    def is_listed(name: str) -> bool:
+        return name in about["files"] if "files" in about else name.partition("/")[0] in entries
+
+    return [name for name in _list(model) if not is_listed(name) or (model / name).lstat().st_mtime_ns > written_ns]
+
+
+def _find_changed(model: AnyPath, about: dict[str, Any], names: Iterable[str]) -> list[str]:
+    """Those of these files that are not as worldreel wrote them. A link without a target is one of them."""
+
+    def is_intact(name: str) -> bool:
+        expected = about["checksums"].get(name)
+        return bool(expected) and (model / name).exists() and checksums.of_file(str(model / name)) == expected
+
+    return [name for name in names if name != TRAINING and not is_intact(name)]
+
+
+def _rescue_in_bucket(model: BucketPath, new_names: Collection[str]) -> None:
+    """Copies the user's files that would be lost with a model, or replaced by a new one. Other added files stay where they are."""
+    about = _read_about(model)
+    if "checksums" not in about:
+        return
+    endangered = [name for name in sorted({*about["files"], *new_names}) if (model / name).exists()]
+    for name in _find_changed(model, about, endangered):
+        with files.open_input(model / name) as file:
+            files.write_whole(_rescue_place(model, about, name), functools.partial(shutil.copyfileobj, file))
+
+
+def _rescue_place(model: AnyPath, about: dict[str, Any], name: str) -> AnyPath:
+    places = (model.parent / f"from-model-{about['step']}{'+' * number}" / name for number in count())
+    return next(place for place in places if not place.exists())

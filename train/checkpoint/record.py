@@ -12,6 +12,7 @@ from ...shared.files.paths import AnyPath
 from .. import upgrade
 from ..config import Phase, TrainRecipe
 from ..step.health import Health
+from . import history
 from .checkpoints import read_state
 
 TRAINING = "training.json"
@@ -120,8 +121,8 @@ def of_checkpoint(path: AnyPath) -> Record:
 
 
 def of_model(folder: AnyPath) -> Record | None:
-    """The record of RUN/model or RUN/model-STEP; None if there is no such model."""
-    if not (folder / TRAINING).exists():
+    """The record of RUN/model or RUN/model-STEP; None if there is no such model, or if the run has given it up."""
+    if not (folder / TRAINING).exists() or is_abandoned(folder):
         return None
     state = json.loads((folder / TRAINING).read_text())
     run = folder.parent
@@ -130,6 +131,11 @@ def of_model(folder: AnyPath) -> Record | None:
             return of_checkpoint(run / "checkpoints" / f"{state['step']:08d}")
         state["recipe"] = run / "recipe.yaml"
     return _parse(state, run)
+
+
+def is_abandoned(model: AnyPath) -> bool:
+    """Whether this is a RUN/model that only a mirror still has. Copies under other names are the user's."""
+    return model.name == "model" and bool(history.find_abandoned(model.parent, TRAINING, [model]))
 
 
 def _parse(state: dict[str, Any], run: AnyPath) -> Record:
