@@ -20,7 +20,7 @@ from ..shared import files, output
 from ..shared.errors import InputError
 from ..shared.files import buckets, local_copy, paths
 from ..shared.output import kinds
-from ..shared.process import signals
+from ..shared.process import signals, spawning
 from ..shared.shards.index import WORDS
 from .checkpoint import export, lineage, pins, trained_on
 from .checkpoint.checkpoints import Checkpoints, send_unsent, upgrade_all
@@ -80,6 +80,7 @@ def train(
     `back_to` gives up all steps after that one first, unless the same request has done that before; `typed` is its command line.
     Raises InputError with one sentence if the run cannot work.
     """
+    spawning.check_main_guard()
     folder = paths.of(run)
     stop = stop or threading.Event()
     outs = (root,) if isinstance(root, str) else tuple(root)

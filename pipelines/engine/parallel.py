@@ -5,13 +5,12 @@
 
 from collections import Counter, deque
 from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wait
+from concurrent.futures import FIRST_COMPLETED, Future, wait
 from itertools import islice
-from multiprocessing import get_context
 from typing import Any
 
 from ...shared.errors import InputError, StorageError
-from ...shared.process import limits
+from ...shared.process import limits, spawning
 from . import ray_pool
 from .tasks import RULES, Done, Failure, Outcome, Task
 from .workers.pool import WorkerPool
@@ -105,6 +104,5 @@ def for_each(items: Sequence[Any], work: Callable[[Any], None], *, address: str 
         for item in items:
             work(item)
     else:
-        # A forked child could wait forever for a lock that one of pyarrow's threads held.
-        with ProcessPoolExecutor(count, mp_context=get_context("spawn")) as pool:
+        with spawning.pool(count) as pool:
             list(pool.map(work, items))

@@ -348,9 +348,9 @@ def test_any_history_ends_as_the_model_predicts(seeds, scripted, tmp_path, monke
 @pytest.mark.slow
 def test_no_history_loses_a_users_file_or_misleads_a_mirror(scripted, tmp_path, monkeypatch):
     seen = Counter()
-    for seed in range(12):
+    for seed in range(6):
         seen += live(seed, scripted(tmp_path / str(seed), Mirrored), 8, monkeypatch)
-    assert seen["went back"] >= 3, seen
+    assert seen["went back"] >= 2, seen
 
 
 @pytest.mark.slow

@@ -1,7 +1,7 @@
 """Finds what a model is made of: the licences of its clips, and the earlier runs that made the weights it started from.
 
 Licences are recorded at every start, because data and earlier runs may be deleted before the model is published. They are counted
-again for the card, because they may have been corrected since. A licence that a clip has had at one of these times is never dropped.
+again for the card, because they may have been corrected since. A licence that was counted once is never dropped.
 """
 
 import re

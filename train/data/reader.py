@@ -32,6 +32,7 @@ from ...shared import shards
 from ...shared.clip import KEY_STRIDE, AnnotatedClip
 from ...shared.errors import InputError
 from ...shared.files import StorageError
+from ...shared.process import spawning
 from ...shared.shards.kept import doubts_in, instance_parts, kept_doubts
 from ...shared.shards.selection import Frames
 from ..config import Reading, Size, Stage
@@ -47,6 +48,8 @@ KeptSamples = dict[tuple[int, int, str], Sample]
 SHARED_MEMORY = Path("/dev/shm")
 _MAX_TMPDIR_BYTES = 64
 """A worker sends batches through a socket below TMPDIR. Its path may have 103 bytes, of which Python's names take up to 36."""
+_STARTED = b"started"
+"""The first report of each decoding worker."""
 DATA_ERRORS = (InputError, OSError)
 """The exceptions that bad data raises. Any other is a bug, and stops training."""
 
@@ -393,36 +396,44 @@ def _decode_clip(stream: Stream, draw: Draw, fetched: Fetched, frames: range | N
 
 def batches(samples: Samples, *, pin: bool = False) -> Generator[Loaded, None, None]:
     """The micro-batches in order, decoded ahead by `workers` processes, or in this one if there are none."""
-    workers = samples.config.workers
-    options: dict[str, Any] = {}
-    if workers:
-        # Forking a process that has threads and open connections can hang for ever, so workers start afresh.
-        options = {"multiprocessing_context": "spawn", "prefetch_factor": samples.config.prefetch}
-    causes, report = multiprocessing.Pipe(duplex=False)
-    loader = DataLoader(
-        samples,
-        batch_size=None,
-        sampler=range(len(samples)),
-        num_workers=workers,
-        pin_memory=pin,
-        worker_init_fn=partial(_start_worker, report),
-        generator=torch.Generator(),  # the loader draws a seed, which must not come from the global generator
-        **options,
-    )
-    try:
-        yield from loader
-    except StorageError as error:  # torch puts a worker's traceback before the message
-        raise StorageError(str(error).strip().rpartition("StorageError: ")[2]) from None
-    except RuntimeError as error:
-        if "DataLoader worker (pid" not in str(error):
-            raise
-        cause = causes.recv_bytes().decode() if causes.poll() else _describe_death(error)
-        raise InputError(
-            f"a decoding worker {cause}: run the same command again to resume, with fewer reading.workers or with 0"
-        ) from error
-    finally:
-        causes.close()
-        report.close()
+    if not samples.config.workers:
+        yield from _loader(samples, len(samples), pin)
+        return
+    reports, report = multiprocessing.Pipe(duplex=False)
+    with reports, report, spawning.parcel(samples) as parcel:
+        try:
+            yield from _loader(
+                parcel,
+                len(samples),
+                pin,
+                num_workers=samples.config.workers,
+                multiprocessing_context="spawn",
+                prefetch_factor=samples.config.prefetch,
+                worker_init_fn=partial(_start_worker, report),
+            )
+        except StorageError as error:  # torch puts a worker's traceback before the message
+            raise StorageError(str(error).strip().rpartition("StorageError: ")[2]) from None
+        except RuntimeError as error:
+            if "DataLoader worker (pid" not in str(error):
+                raise
+            raise InputError(f"a decoding worker {_explain_death(error, reports, samples.config.workers)}") from error
+
+
+def _loader(samples: Samples, length: int, pin: bool, **options: Any) -> DataLoader:
+    generator = torch.Generator()  # the loader draws a seed, which must not come from the global generator
+    return DataLoader(samples, batch_size=None, sampler=range(length), pin_memory=pin, generator=generator, **options)
+
+
+def _explain_death(error: RuntimeError, reports: Connection, num_workers: int) -> str:
+    """Why a worker has ended, by what the workers have reported, and what to do."""
+    received = []
+    while reports.poll():
+        received.append(reports.recv_bytes())
+    causes = [each.decode() for each in received if each != _STARTED]
+    cause = causes[0] if causes else _describe_death(error)
+    if not causes and len(received) < num_workers and "signal: " not in f"{error} {error.__cause__}":
+        return f"{cause} while it started: {spawning.GUARD_ADVICE}; else see its error above, or set reading.workers=0"
+    return f"{cause}: run the same command again to resume, with fewer reading.workers or with 0"
 
 
 def _describe_death(error: RuntimeError) -> str:
@@ -473,3 +484,4 @@ def _start_worker(report: Connection, _worker: int) -> None:
             os._exit(1)
 
     Queue._on_queue_feeder_error = staticmethod(end)  # pyright: ignore[reportAttributeAccessIssue]
+    report.send_bytes(_STARTED)

@@ -17,7 +17,7 @@ from typing import Any, TypeVar
 import psutil
 
 from ....shared.errors import InputError, StorageError, is_refusal
-from ....shared.process import notes, signals, system
+from ....shared.process import notes, signals, spawning, system
 from ....shared.process.terminal import number
 from .. import ray_pool
 
@@ -95,6 +95,7 @@ def run_here(train: Callable[[], Outcome], ranks: int) -> Outcome:
     """Calls `train` in this many processes of this machine. Signals and errors are treated as in `run_on_cluster`."""
     from torch import cuda, distributed, multiprocessing
 
+    spawning.check_main_guard()
     if 0 < (gpus := cuda.device_count()) < ranks:
         raise InputError(f"--ranks {ranks}: this machine has {number(gpus, 'GPU')}, expected one for each rank")
     listener = socket.create_server((_LOOPBACK, 0))  # torch itself would listen on every address
@@ -103,13 +104,15 @@ def run_here(train: Callable[[], Outcome], ranks: int) -> Outcome:
     common = {"MASTER_ADDR": _LOOPBACK, "MASTER_PORT": str(store.port), "TORCHELASTIC_USE_AGENT_STORE": "True"}
     common |= {"WORLD_SIZE": str(ranks), "LOCAL_WORLD_SIZE": str(ranks)}
     outcomes = multiprocessing.get_context("spawn").SimpleQueue()
-    with signals.hidden_from_children(signal.SIGINT):
-        started = multiprocessing.start_processes(_local_rank, (train, common, outcomes), ranks, join=False)
+    with signals.hidden_from_children(signal.SIGINT), spawning.parcel(train) as parcel:
+        started = multiprocessing.start_processes(_local_rank, (parcel, common, outcomes), ranks, join=False)
     try:
         _join(started)
     except multiprocessing.ProcessExitedException as error:
         if outcomes.empty():
             raise InputError(_DIED.format(error)) from None
+    if outcomes.empty():
+        raise InputError(_DIED.format("it ended without a result"))
     outcome = outcomes.get()
     if isinstance(outcome, InputError | StorageError):
         raise outcome

@@ -8,10 +8,9 @@ paper. Finished arms are not trained again, and measured again only by other ann
 import json
 import shutil
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wait
+from concurrent.futures import FIRST_COMPLETED, Future, wait
 from dataclasses import replace
 from functools import partial
-from multiprocessing import get_context
 from pathlib import Path
 from typing import Any
 
@@ -25,7 +24,7 @@ from ....shared.config import dump, load
 from ....shared.errors import InputError
 from ....shared.geometry import metrics
 from ....shared.output import kinds
-from ....shared.process import device
+from ....shared.process import device, spawning
 from ....shared.shards.selection import check_current
 from ....train import loop
 from ....train.config import TrainRecipe
@@ -123,7 +122,7 @@ def ablate(
                 target.put(key, judged_by, {f"{key}/{RESULT}": json.dumps(result | setup, indent=1).encode()})
             rows.append({"arm": arm, "seed": seed, "measures": result["measures"]})
             _write_results(folder, rows, (BASELINE, *names), clips)
-    print((folder / "ablation.md").read_text())
+    print((folder / "ablation.md").read_text("utf-8"))
     return {"rows": rows}
 
 
@@ -136,7 +135,7 @@ def _run_tasks(
         return
     waiting = list(tasks)
     active = dict[Future[dict[str, Any]], Run]()
-    with ProcessPoolExecutor(at_once, mp_context=get_context("spawn")) as pool:
+    with spawning.pool(at_once) as pool:
         while waiting or active:
             unfinished = {*waiting, *active.values()}
             for run in list(waiting):

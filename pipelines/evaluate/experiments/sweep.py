@@ -88,7 +88,7 @@ def sweep(out: str, folder: str, recipe: SweepRecipe) -> list[dict[str, Any]]:
                 files.write_whole(str(place / "result.json"), (json.dumps(result, indent=1) + "\n").encode())
             results.append(json.loads((place / "result.json").read_text()))
             _write_results(root, results, trivial)
-    print((root / "table.md").read_text(), end="")
+    print((root / "table.md").read_text("utf-8"), end="")
     print(f"{root / 'table.md'}  {root / 'sweep.png'}")
     return results
 

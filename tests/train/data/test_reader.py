@@ -4,8 +4,10 @@ import multiprocessing
 import os
 import shutil
 import signal
+import sys
 import threading
 from dataclasses import fields, replace
+from types import SimpleNamespace
 from typing import ClassVar
 
 import numpy as np
@@ -362,6 +364,17 @@ def test_too_little_shared_memory_is_refused_before_the_first_step(monkeypatch):
     reader.check_shared_memory(Reading(workers=0), [Size()], 1)
     with pytest.raises(InputError, match=r"has 64 MB free, 2 reading.workers take \d{4}: .*--shm-size=8g"):
         reader.check_shared_memory(Reading(workers=2), [SHORT, Size()], 1)
+
+
+@pytest.mark.slow
+def test_a_worker_that_dies_while_it_starts_is_a_sentence(root, tmp_path, monkeypatch):
+    script = tmp_path / "script.py"
+    script.write_text("raise SystemExit(3)")
+    monkeypatch.setitem(sys.modules, "__main__", SimpleNamespace(__spec__=None, __file__=str(script)))
+    large = one_batch(reader.Samples, root)
+    large.ballast = bytes(2 << 20)  # more than a pipe holds
+    with pytest.raises(InputError, match=r"a decoding worker died.* while it started: .*__main__"):
+        next(reader.batches(large))
 
 
 @pytest.mark.slow

@@ -1,0 +1,64 @@
+"""Starts Python processes afresh, so that one which dies while it starts ends the command with a sentence.
+
+Forking is no alternative: a forked child could wait forever for a lock that another thread held.
+"""
+
+import multiprocessing
+import pickle
+import tempfile
+from collections.abc import Iterator
+from concurrent.futures.process import BrokenProcessPool, ProcessPoolExecutor
+from contextlib import ExitStack, contextmanager
+from multiprocessing import reduction
+from typing import Any
+
+from ..errors import InputError
+
+GUARD_ADVICE = 'a script must call worldreel under `if __name__ == "__main__":`, because each new process imports it'
+
+
+class _Parcel:
+    def __init__(self, value: Any, open_files: ExitStack) -> None:
+        self._value = value
+        self._open_files = open_files
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        file = self._open_files.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
+        reduction.dump(self._value, file)
+        file.seek(0)
+        return _unpack, (reduction.DupFd(file.fileno()),)
+
+
+def _unpack(descriptor: Any) -> Any:
+    with open(descriptor.detach(), "rb") as file:
+        return pickle.load(file)  # only the parent had this file, which has no name
+
+
+@contextmanager
+def parcel(value: Any) -> Iterator[Any]:
+    """A stand-in for a large argument of the processes that start in this block. They get the value itself.
+
+    Python writes arguments into a pipe whose other end it holds too. If they do not fit and the process ends before it has read
+    them, that write never returns. A parcel travels in a temporary file instead.
+    """
+    with ExitStack() as open_files:
+        yield _Parcel(value, open_files)
+
+
+def check_main_guard() -> None:
+    """Raises InputError if this process is new, and runs the script of its parent because that has no main guard."""
+    if getattr(multiprocessing.current_process(), "_inheriting", False):
+        raise InputError(GUARD_ADVICE)
+
+
+@contextmanager
+def pool(count: int) -> Iterator[ProcessPoolExecutor]:
+    """A pool of new processes. Raises InputError if one of them dies."""
+    try:
+        with ProcessPoolExecutor(count, mp_context=multiprocessing.get_context("spawn")) as processes:
+            yield processes
+    except BrokenProcessPool:
+        raise InputError(
+            "a worker process died of the error above, or else was killed, as when memory is full: "
+            "run the same command again to resume, with fewer workers"
+        ) from None
