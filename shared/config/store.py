@@ -4,7 +4,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from . import Config
+from .base import Config
 
 
 class Store(Config):

@@ -145,7 +145,7 @@ def before_each_change(action: Callable[[str], object]) -> Iterator[None]:
         return call
 
     functions = {name: watched(getattr(files, name)) for name in ("write_whole", "move", "remove", "remove_folder")}
-    with patch.multiple(files, **functions):
+    with patch.multiple(files, **functions), patch.multiple(files.writing, **functions):
         yield
 
 

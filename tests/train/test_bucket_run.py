@@ -213,7 +213,11 @@ def train_as_rank(rank, disk, root, run, function, name):
             signal.raise_signal(signal.SIGKILL)
         return plain(*arguments)
 
-    with patch.object(files, function, call), patch("worldreel.train.monitoring.log.Log.draw"):
+    with (
+        patch.object(files, function, call),
+        patch.object(files.writing, function, call),
+        patch("worldreel.train.monitoring.log.Log.draw"),
+    ):
         train(recipe(4, batch=2), root, run)
     os._exit(0)  # as the command does, without waiting for the threads of libraries
 
@@ -238,7 +242,7 @@ def test_two_ranks_that_are_killed_end_with_the_weights_of_an_uninterrupted_run(
     kills = (
         ("upload", "00000002/rank-00001.safetensors", [1]),
         ("write_whole", "00000003/state.json.sha256", [2]),
-        ("remove_folder", "checkpoints/00000003", [2]),  # while it clears the unfinished checkpoint
+        ("remove", "checkpoints/00000003", [2]),  # while it clears the unfinished checkpoint
         ("upload", "model/transformer/diffusion", [4]),
         ("move", "model/training.json", [4]),
     )

@@ -56,8 +56,9 @@ def test_progress_in_a_bucket_may_be_rewritten_while_it_is_read(bucket: str, mon
             progress.write(bucket)
         return file
 
-    monkeypatch.setattr(files, "open_input", open_input)
+    monkeypatch.setattr(files.reading, "open_input", open_input)
     assert Progress.read(bucket).videos == 10**9
+    assert not list(later)
 
 
 def test_status_says_where_the_time_of_the_source_went(out: Path) -> None:

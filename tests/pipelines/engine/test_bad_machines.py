@@ -133,8 +133,16 @@ def test_the_thread_that_schedules_uses_no_storage(calm: Path, tmp_path: Path, m
 
     def watched(*arguments: Any) -> None:
         with monkeypatch.context() as patch:
-            patch.setattr(files, "split", watch)
-            patch.setattr(files.buckets, "split", watch)
+            for module in (
+                files,
+                files.buckets,
+                files.listing,
+                files.reading,
+                files.temporary,
+                files.uris,
+                files.writing,
+            ):
+                patch.setattr(module, "split", watch)
             run(*arguments)
 
     monkeypatch.setattr(Scheduler, "run", watched)

@@ -98,7 +98,8 @@ def test_no_video_is_read_unless_it_differs(source: Path, out: Path, monkeypatch
     resume_without_labels(source, out)
     opened = []
     open_input = files.open_input
-    monkeypatch.setattr(files, "open_input", lambda uri: opened.append(str(uri)) or open_input(uri))
+    for module in (files, files.reading):
+        monkeypatch.setattr(module, "open_input", lambda uri: opened.append(str(uri)) or open_input(uri))
     resume_without_labels(source, out)
     (source / "copy.mp4").unlink()
     resume_without_labels(source.rename(source.with_name("renamed")), out)
@@ -244,9 +245,9 @@ def test_a_bucket_without_changes_is_only_listed(bucket: str, tmp_path: Path, mo
     living.put(f"{bucket}/in", a=0, b=1)
     run_annotate(f"{bucket}/in", tmp_path / "out")
     listed = []
-    list_remote = files._list_remote
-    monkeypatch.setattr(files, "_list_remote", lambda uri, **how: listed.append(uri) or list_remote(uri, **how))
-    monkeypatch.setattr(files, "_open_remote", lambda uri: pytest.fail(f"{uri} is read"))
+    list_remote = files.listing._list_remote
+    monkeypatch.setattr(files.listing, "_list_remote", lambda uri, **how: listed.append(uri) or list_remote(uri, **how))
+    monkeypatch.setattr(files.reading, "_open_remote", lambda uri: pytest.fail(f"{uri} is read"))
     monkeypatch.setattr(stamps, "read", lambda uri: pytest.fail(f"{uri} costs a request"))
     resume_without_labels(f"{bucket}/in", tmp_path / "out")
     assert listed == [f"{bucket}/in"]

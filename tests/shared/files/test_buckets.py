@@ -114,8 +114,8 @@ def test_a_private_certificate_is_trusted_by_its_variable(monkeypatch, tmp_path)
 
 @pytest.mark.slow
 def test_a_large_file_is_moved_without_a_copy_on_the_server(monkeypatch):
-    monkeypatch.setattr(files, "_MAX_COPY_BYTES", 100)
-    monkeypatch.setattr(files, "_SEND_BYTES", 100)
+    monkeypatch.setattr(files.writing, "_MAX_COPY_BYTES", 100)
+    monkeypatch.setattr(files.writing, "_SEND_BYTES", 100)
     denied = ("403 Forbidden", "AccessDenied", [])
     with store(monkeypatch, lambda environ: "HTTP_X_AMZ_COPY_SOURCE" in environ and denied) as create:
         create("large")
@@ -126,7 +126,7 @@ def test_a_large_file_is_moved_without_a_copy_on_the_server(monkeypatch):
 
 @pytest.mark.slow
 def test_an_upload_that_fails_in_a_later_part_leaves_no_file(monkeypatch):
-    monkeypatch.setattr(files, "_SEND_BYTES", 10 << 20)
+    monkeypatch.setattr(files.writing, "_SEND_BYTES", 10 << 20)
     denied = ("403 Forbidden", "AccessDenied", [])
     with store(monkeypatch, lambda environ: "partNumber=2" in environ["QUERY_STRING"] and denied) as create:
         create("parts")

@@ -131,8 +131,8 @@ def test_links_are_followed_but_not_for_ever(tmp_path: Path) -> None:
 def test_a_listing_holds_one_folder_at_a_time(root: str, monkeypatch: pytest.MonkeyPatch) -> None:
     plant(root)
     opened: list[str] = []
-    names = files._list_names
-    monkeypatch.setattr(files, "_list_names", lambda folder: opened.append(folder) or names(folder))
+    names = files.listing._list_names
+    monkeypatch.setattr(files.listing, "_list_names", lambda folder: opened.append(folder) or names(folder))
     listing = files.list_files(root, (".mp4",))
     assert opened == []
     assert next(listing).endswith("a.mp4")
@@ -198,7 +198,7 @@ def test_the_sweep_takes_only_dead_writers_files(tmp_path: Path) -> None:
     names = {
         ".x.tar.tmp-elsewhere-1-1": files.STALE_SECONDS + 60,  # another machine's, long ago
         ".y.tar.tmp-elsewhere-1-1": 0.0,  # another machine's, just now
-        f".z.tar.tmp-{files._host()}-{os.getpid()}-1": 0.0,  # ours
+        f".z.tar.tmp-{files.temporary._host()}-{os.getpid()}-1": 0.0,  # ours
         ".bashrc": 1e6,
         "x.tar": 1e6,
     }

@@ -1,0 +1,59 @@
+"""The base class of all options, and how two sets of options are compared."""
+
+import hashlib
+import json
+from enum import Enum
+from typing import Any, ClassVar, TypeVar
+
+from pydantic import BaseModel, ConfigDict
+
+from ..old_names import OldOptions
+
+R = TypeVar("R", bound="Config")
+
+
+class Tuning(Enum):
+    """Marks an option of an annotator that trades speed against memory, as in `Annotated[int, FREE]`. It may change on resume."""
+
+    FREE = "It changes labels by rounding at most, so no cache key depends on it."
+    RECORDED = "It changes labels slightly, so each clip records its value, and `--redo` applies it to finished clips."
+
+
+FREE, RECORDED = Tuning
+
+
+class Config(BaseModel):
+    """Base class of all options. It is frozen, and refuses unknown options."""
+
+    model_config = ConfigDict(frozen=True, extra="forbid")
+    old_options: ClassVar[OldOptions] = {}
+    """The options of earlier releases that `load` replaces. Only whole recipes set this."""
+
+    def changed(self: R, **updates: Any) -> R:
+        """A validated copy (pydantic's own `model_copy` does not validate)."""
+        return type(self).model_validate(self.model_dump() | updates)
+
+    def defaults_of(self, mark: Tuning) -> dict[str, Any]:
+        """The options that have this mark, with their default values."""
+        return {name: field.default for name, field in type(self).model_fields.items() if mark in field.metadata}
+
+
+def differences(before: Any, now: Any, path: str = "") -> dict[str, tuple[Any, Any]]:
+    """Every option that differs between two recipes, as plain mappings and lists: its path, the value before and the value now."""
+    if isinstance(before, dict) and isinstance(now, dict):
+        pairs = {name: (before.get(name), now.get(name)) for name in before | now}
+    elif isinstance(before, list) and isinstance(now, list) and len(before) == len(now):
+        pairs = {str(index): pair for index, pair in enumerate(zip(before, now))}
+    else:
+        return {} if before == now else {path: (before, now)}
+    return {
+        option: pair
+        for name, (old, new) in pairs.items()
+        for option, pair in differences(old, new, f"{path}.{name}".lstrip(".")).items()
+    }
+
+
+def digest(value: Any, size: int = 16) -> str:
+    """A hexadecimal hash of a value that JSON can express."""
+    text = json.dumps(value, sort_keys=True)
+    return hashlib.blake2b(text.encode(), digest_size=size).hexdigest()

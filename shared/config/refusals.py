@@ -1,0 +1,80 @@
+"""Says in one sentence why a recipe is invalid, and which option was probably meant."""
+
+import difflib
+from typing import Any
+
+from pydantic import BaseModel, ValidationError
+
+from .base import Config
+
+
+def explain(model: type[Config], tree: dict[str, Any], error: ValidationError) -> str:
+    first = error.errors()[0]
+    path = _option_path(tree, first["loc"]) or "the recipe"
+    if first["type"] == "extra_forbidden":
+        near = _find_similar(path, [option for option in _list_options(model.model_json_schema()) if option != path])
+        return f"unknown option {path}" + (f", did you mean {near}?" if near else "")
+    if first["type"] == "union_tag_not_found":
+        return f"{path}: expected a `kind` that selects the method"
+    found = first.get("input")
+    shown = f", found {repr(found)[:100]}" if not isinstance(found, dict | BaseModel) else ""
+    more = f" (and {error.error_count() - 1} more)" if error.error_count() > 1 else ""
+    if first["type"] == "value_error":  # the message of a model's own validator
+        sentence = str(first.get("ctx", {}).get("error"))
+        return f"{sentence if path == 'the recipe' else f'{path}: {sentence}'}{shown}{more}"
+    return f"{path}: {first['msg'][0].lower()}{first['msg'][1:]}{shown}{more}"
+
+
+def _option_path(tree: Any, loc: tuple[int | str, ...]) -> str:
+    """The path as people write it, without the `kind` that pydantic adds to it for a union."""
+    names: list[str] = []
+    node = tree
+    for part in loc:
+        if isinstance(node, dict) and part not in node and part == node.get("kind"):
+            continue
+        names.append(str(part))
+        node = node.get(part) if isinstance(node, dict) else None
+    return ".".join(names)
+
+
+def _find_similar(path: str, options: list[str]) -> str | None:
+    """Returns the option whose name is most similar to the last part of `path`. The whole path breaks ties.
+
+    The name must look like a typo, or differ by whole words. The threshold of 0.75 misses one typo in fifty; a lower one
+    would suggest `decoder` for `device`.
+    """
+    name = path.rpartition(".")[2]
+    similar = {}
+    for option in options:
+        other = option.rpartition(".")[2]
+        words = set(name.split("_"))
+        other_words = set(other.split("_"))
+        similarity = _similarity(name, other)
+        if similarity >= 0.75 or words <= other_words or other_words <= words:
+            similar[option] = similarity, _similarity(path, option)
+    return max(similar, key=lambda option: similar[option], default=None)
+
+
+def _similarity(name: str, other: str) -> float:
+    return difflib.SequenceMatcher(None, name, other).ratio()
+
+
+def _list_options(schema: dict[str, Any]) -> list[str]:
+    """The paths of all options, such as `checks.image.luminance`. Options in lists are named without an index."""
+    groups = schema.get("$defs", {})
+    found = dict[str, None]()
+
+    def walk(node: Any, path: str, above: tuple[str, ...]) -> None:
+        if not isinstance(node, dict):
+            return
+        name = node.get("$ref", "").rpartition("/")[2]
+        if name and name not in above:
+            walk(groups[name], path, (*above, name))
+        for other in (*node.get("anyOf", ()), *node.get("oneOf", ()), node.get("items"), *node.get("prefixItems", ())):
+            walk(other, path, above)
+        for option, below in node.get("properties", {}).items():
+            found[f"{path}{option}"] = None
+            walk(below, f"{path}{option}.", above)
+
+    walk(schema, "", ())
+    return list(found)

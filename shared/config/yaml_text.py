@@ -1,0 +1,82 @@
+"""Reads and writes the YAML of recipes."""
+
+from typing import Any
+
+import yaml
+from pydantic_core import to_jsonable_python
+
+from ..errors import InputError
+from ..version import version
+from .base import Config
+
+MAX_BYTES = 256 << 10
+"""Maximum size of a recipe file. The largest built-in recipe has 20 kB."""
+MAX_DEPTH = 20
+"""Maximum nesting depth of options."""
+MAX_VALUES = 20_000
+"""Maximum number of values in a recipe, with its aliases expanded."""
+_LOADER, _DUMPER = getattr(yaml, "CSafeLoader", yaml.SafeLoader), getattr(yaml, "CSafeDumper", yaml.SafeDumper)
+"""PyYAML's safe classes, in C where it has them: those are about ten times as fast."""
+
+
+def read_yaml(uri: str) -> Any:
+    """The content of a YAML file. Raises InputError, with the file and the line, if it cannot be parsed."""
+    from .. import tables  # not at the top: it imports numpy, which a recipe in Python does not need
+
+    return parse_yaml(tables.read_text(uri, max_bytes=MAX_BYTES), uri)
+
+
+def parse_yaml(text: str, where: str) -> Any:
+    """Raises InputError, one sentence, if the text is not YAML, nested too deeply, or too large once its aliases are filled in."""
+    too_deep = f"{where}: is nested deeper than {MAX_DEPTH} levels, the most that a recipe may have"
+    try:
+        tree = yaml.load(text, Loader=_LOADER)
+    except RecursionError:
+        raise InputError(too_deep) from None
+    except yaml.YAMLError as error:
+        mark = getattr(error, "problem_mark", None)
+        problem = str(getattr(error, "problem", "it cannot be read"))
+        if "nesting" in problem:
+            raise InputError(too_deep) from None
+        location = f" in line {mark.line + 1}" if mark is not None else ""
+        raise InputError(f"{where}: not YAML ({problem}{location})") from None
+    nodes = [(tree, 0)]
+    count = 0
+    while nodes:
+        node, depth = nodes.pop()
+        count += 1
+        if depth > MAX_DEPTH:
+            raise InputError(too_deep)
+        if count > MAX_VALUES:
+            raise InputError(f"{where}: holds more than {MAX_VALUES:,} values, the most that a recipe may have")
+        children = node.values() if isinstance(node, dict) else node if isinstance(node, list) else ()
+        nodes += [(child, depth + 1) for child in children]
+    return tree
+
+
+def copy(tree: dict[str, Any]) -> dict[str, Any]:
+    """A deep copy with only the types that YAML has."""
+    return yaml.load(yaml.dump(tree, Dumper=_DUMPER), Loader=_LOADER)
+
+
+def dump(recipe: Config) -> str:
+    """YAML that `load` turns back into an equal recipe."""
+    return yaml.safe_dump(recipe.model_dump(mode="json"), sort_keys=False, allow_unicode=True)
+
+
+def save(recipe: Config) -> bytes:
+    """Returns the content of a recipe file: the YAML, and the version that wrote it."""
+    return f"# worldreel {version()}\n{dump(recipe)}".encode()
+
+
+def to_inline_yaml(value: Any) -> str:
+    """Formats a value as one line of YAML, omitting fields that are unset."""
+
+    def plain(value: Any) -> Any:
+        if isinstance(value, Config):
+            fields = type(value).model_fields
+            return {name: plain(v) for name, v in value if v is not None or fields[name].default is not None}
+        return [plain(entry) for entry in value] if isinstance(value, tuple) else to_jsonable_python(value)
+
+    text = yaml.safe_dump(plain(value), default_flow_style=True, sort_keys=False, allow_unicode=True, width=10**6)
+    return text.removesuffix("...\n").strip()

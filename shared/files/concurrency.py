@@ -1,0 +1,18 @@
+"""Sends many requests to a bucket at once."""
+
+from collections.abc import Callable, Collection
+from concurrent.futures import ThreadPoolExecutor
+from typing import TypeVar
+
+from .uris import is_remote
+
+_REQUESTS = 16
+T = TypeVar("T")
+
+
+def for_each(action: Callable[[str], T], uris: Collection[str]) -> list[T]:
+    """Calls a function for many files. In a bucket it sends several requests at once, because each costs a round trip."""
+    if len(uris) < 2 or not is_remote(next(iter(uris))):
+        return [action(uri) for uri in uris]
+    with ThreadPoolExecutor(_REQUESTS) as requests:
+        return list(requests.map(action, uris))

@@ -1,0 +1,197 @@
+"""Lists folders and patterns, in the same order on disks and in buckets."""
+
+import os
+import re
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterator
+from urllib.parse import urlsplit
+
+from ..errors import NotFound
+from . import memo
+from .buckets import Uri, explain_errors, is_web, resolve, retry, split, stamp_of_object
+from .reading import exists, has_no_target, refuse_broken_link, stat
+from .uris import is_remote
+
+Choose = Callable[[str, Collection[str]], Collection[str]]
+"""A filter for listings. Given a folder and the names in it (those of folders end in a slash), it returns the names to keep."""
+OnSkip = Callable[[str, str], None]
+"""A callback that gets the URI of each file or folder that a listing skips, and the reason."""
+NO_TARGET = "absent"
+"""The stamp of a symbolic link whose target does not exist. It is listed like a file, and refused when it is opened."""
+_SPECIAL = "special"
+"""The stamp of a pipe, socket or device. These are never listed, because opening one may block forever."""
+_HIDDEN = re.compile(r"(^|/)\.")
+_WILDCARDS = re.compile(r"[*?\[]")
+_WILDCARD_OR_LETTER = re.compile(r"\*\*/|\*\*|\[!?[^\]/]+\]|.", re.DOTALL)
+
+
+def list_files(uri: Uri, suffixes: Collection[str] = ()) -> Iterator[str]:
+    """URIs of the files below a folder, sorted; of a file itself; or of all files that match a pattern with * ? [ ] **.
+
+    Suffixes (`.mp4`) match in upper and lower case. Names that begin with a dot are skipped. Local files are returned as paths.
+    Folders are listed when they are reached, so memory holds the names of one folder at each depth and never the whole tree. (On s3
+    a name takes 0.7 kB, because pyarrow lists a folder at once. On gs pyarrow lists the whole tree at once.)
+    """
+    return (found for found, _ in list_stamped(uri, suffixes))
+
+
+def list_stamped(
+    uri: Uri, suffixes: Collection[str] = (), choose: Choose | None = None, on_skip: OnSkip = lambda uri, reason: None
+) -> Iterator[tuple[str, str]]:
+    """Like `list_files`, with the stamp of each file if the listing gives it for free, and otherwise ""; see `stamps`."""
+    if is_web(uri):  # a server cannot be listed, and a question mark is no wildcard
+        if _has_suffix(urlsplit(os.fspath(uri)).path, suffixes):
+            yield os.fspath(uri), ""
+        return
+    path = split(uri)[1]
+    text = path if os.fspath(uri).startswith("file://") else os.fspath(uri).rstrip("/") or "/"
+    if _WILDCARDS.search(text) and not exists(text):
+        yield from _match(text, suffixes, choose, on_skip)
+        return
+    info = stat(text)
+    if info.type.name == "NotFound":
+        refuse_broken_link(text)
+        raise NotFound(f"{text}: no such file or folder")
+    if info.type.name == "File":
+        if _has_suffix(info.base_name, suffixes):
+            yield text, ""
+        return
+    yield from _walk(text, suffixes, choose, on_skip)
+
+
+def list_folder(uri: Uri) -> list[str]:
+    """Sorted names in one folder. Names of folders end in a slash, hidden ones are skipped."""
+    return list(list_stamps(uri))
+
+
+def list_stamps(uri: Uri) -> dict[str, str]:
+    """The names of `list_folder`. Each file in a bucket has its stamp, and everything else ""."""
+    stamps = _list_names(os.fspath(uri).rstrip("/") or "/")
+    return {name: stamp for name, stamp in stamps.items() if stamp != _SPECIAL and not _HIDDEN.search(name)}
+
+
+def sizes(folder: Uri) -> dict[str, int]:
+    """Bytes of each file in one folder, by name; empty if there is no such folder. Hidden files are skipped."""
+    from pyarrow import fs
+
+    filesystem, path = resolve(folder)
+    selector = fs.FileSelector(path, allow_not_found=True)
+    infos = retry(folder, "list", lambda: filesystem.get_file_info(selector))
+    return {i.base_name: i.size for i in infos if i.type == fs.FileType.File and not _HIDDEN.search(i.base_name)}
+
+
+def list_tree(folder: str) -> dict[str, str]:
+    """The stamps of all files below a folder, by path. On gs, pyarrow misses folders that are not objects themselves."""
+    found = _list_remote(folder, recursive=True)
+    return {name: stamp for name, stamp in found if stamp and name and not name.endswith("/")}
+
+
+def _walk(folder: str, suffixes: Collection[str], choose: Choose | None, on_skip: OnSkip) -> Iterator[tuple[str, str]]:
+    """The files below a folder with their stamps, in the order of their paths."""
+    list_names = _list_google_tree(folder).__getitem__ if split(folder)[0] == "gs" else _list_names
+
+    def walk(folder: str, ancestors: tuple[str, ...]) -> Iterator[tuple[str, str]]:
+        real = folder if is_remote(folder) else os.path.realpath(split(folder)[1])
+        if real in ancestors:
+            on_skip(folder, "a link back to a folder above it")
+            return
+        stamps = list_names(folder)
+        for name in sorted(choose(folder, stamps) if choose else stamps):
+            uri = f"{folder.rstrip('/')}/{name}"
+            if _HIDDEN.search(name):
+                on_skip(uri.rstrip("/"), "hidden, because the name begins with a dot")
+            elif stamps[name] == _SPECIAL:
+                on_skip(uri, "a pipe, socket or device, expected a file")
+            elif name.endswith("/"):
+                yield from walk(uri[:-1], (*ancestors, real))
+            elif _has_suffix(name, suffixes):
+                yield uri, stamps[name]
+
+    return walk(folder, ())
+
+
+def _list_names(folder: str) -> dict[str, str]:
+    """Stamps by name, sorted. Names of folders end in a slash, so that files are listed in the order of their whole paths."""
+    if split(folder)[0] == "gs":
+        stamps = _list_google_tree(folder)[folder]
+    elif is_remote(folder):
+        stamps = _list_s3(folder)
+    else:
+        with explain_errors(folder, "list"), os.scandir(split(folder)[1]) as entries:
+            stamps = dict(map(_name_and_stamp, entries))
+    return {name: stamps[name] for name in sorted(stamps) if name}
+
+
+def _name_and_stamp(entry: "os.DirEntry[str]") -> tuple[str, str]:
+    if entry.is_symlink() and has_no_target(entry.path):
+        return entry.name, NO_TARGET
+    return (f"{entry.name}/", "") if entry.is_dir() else (entry.name, "" if entry.is_file() else _SPECIAL)
+
+
+def _list_s3(folder: str) -> dict[str, str]:
+    """Stamps by name. Keys with an empty name between two slashes are among them as "/file", to be refused by name when they are
+    opened: pyarrow lists them only with the whole tree, and otherwise the folder itself in their place."""
+    stamps = {name if stamp else f"{name}/": stamp for name, stamp in _list_remote(folder, recursive=False)}
+    if stamps.pop("/", None) is not None:
+        stamps |= {name: stamp for name, stamp in _list_remote(folder, recursive=True) if stamp and name[:1] == "/"}
+    return stamps
+
+
+def _list_google_tree(root: str) -> dict[str, dict[str, str]]:
+    """What `_list_names` gives for a folder and for each one below it, from one listing."""
+    tree: dict[str, dict[str, str]] = defaultdict(dict)
+    for path, stamp in list_tree(root).items():
+        *parents, name = re.split(r"(?<=[^/])/", path)
+        folder = root
+        for parent in parents:
+            tree[folder][f"{parent}/"] = ""
+            folder = f"{folder}/{parent}"
+        tree[folder][name] = stamp
+    return tree
+
+
+def _list_remote(folder: str, *, recursive: bool) -> Iterator[tuple[str, str]]:
+    """Paths relative to a folder of a bucket ("" for the folder itself), and their stamps ("" for folders)."""
+    from pyarrow import fs
+
+    filesystem, path = resolve(folder)
+    selector = fs.FileSelector(path, recursive=recursive)
+    remembered = None if recursive else memo.listing(folder)
+    for info in remembered or retry(folder, "list", lambda: filesystem.get_file_info(selector)):
+        yield info.path[len(path) + 1 :], "" if info.type == fs.FileType.Directory else stamp_of_object(info)
+
+
+def _match(
+    pattern: str, suffixes: Collection[str], choose: Choose | None, on_skip: OnSkip
+) -> Iterator[tuple[str, str]]:
+    parts = pattern.split("/")
+    fixed = next(i for i, part in enumerate(parts) if _WILDCARDS.search(part))
+    base = "/".join(parts[:fixed]) or ("/" if fixed else ".")
+    if not exists(base):
+        raise NotFound(f"{pattern}: no such folder as {base}")
+    prefix = len(base.rstrip("/")) + 1
+    regex = re.compile(_WILDCARD_OR_LETTER.sub(_to_regex, "/".join(parts[fixed:])), re.DOTALL)
+    enters_folders = fixed < len(parts) - 1
+
+    def skip_if_matching(uri: str, reason: str) -> None:
+        if regex.fullmatch(uri[prefix:]):
+            on_skip(uri, reason)
+
+    for uri, stamp in _walk(base, (), choose, skip_if_matching):
+        if regex.fullmatch(uri[prefix:]) and _has_suffix(uri, suffixes):
+            yield uri if fixed else uri.removeprefix("./"), stamp
+        elif stamp == NO_TARGET and enters_folders:
+            on_skip(uri, "a link without a target, which may be a folder on a disk that is not mounted")
+
+
+def _to_regex(match: re.Match[str]) -> str:
+    """`**` matches any number of folders; other wildcards match within one name."""
+    part = match[0]
+    if part[0] == "[" and part[1:]:
+        letters = part[1:-1].replace("\\", r"\\").replace("^", r"\^")
+        return f"[^/{letters[1:]}]" if letters[0] == "!" else f"[{letters}]"
+    return {"**/": "(?:.*/)?", "**": ".*", "*": "[^/]*", "?": "[^/]"}.get(part) or re.escape(part)
+
+
+def _has_suffix(name: str, suffixes: Collection[str]) -> bool:
+    return not suffixes or name.lower().endswith(tuple(suffix.lower() for suffix in suffixes))

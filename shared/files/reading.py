@@ -1,0 +1,228 @@
+"""Reads files, their sizes and ranges of them: on disks, in buckets, on servers and within tars."""
+
+import contextlib
+import errno
+import functools
+import io
+import os
+import weakref
+from typing import TYPE_CHECKING, Any
+
+from ..errors import InputError, NotFound
+from ..process import system
+from . import addresses, memo
+from .buckets import Settings, Uri, connect, explain_errors, is_web, resolve, retry, settings, split
+from .uris import MEMBER, has_path, is_remote
+
+if TYPE_CHECKING:
+    from pyarrow.fs import FileInfo
+
+READ_AHEAD_BYTES = 1 << 20
+"""`open_input` reads this much at once from a bucket, and doubles the amount as long as reads are sequential."""
+MAX_READ_AHEAD_BYTES = 16 << 20
+OPEN_HANDLES = 128
+"""The number of handles that each process keeps open for range reads."""
+
+
+def exists(uri: Uri) -> bool:
+    """Whether there is a file or folder."""
+    if is_web(uri):
+        with contextlib.suppress(NotFound):
+            return size(uri) >= 0
+        return False
+    return stat(uri).type.name != "NotFound"
+
+
+def is_folder(uri: Uri) -> bool:
+    return not is_web(uri) and stat(uri).type.name == "Directory"
+
+
+def size(uri: Uri) -> int:
+    """Returns the size in bytes. Raises NotFound if there is no such file."""
+    if is_web(uri):
+        return _Ranges(uri).seek(0, os.SEEK_END)
+    info = stat(uri)
+    if info.type.name != "File":
+        raise NotFound(f"{os.fspath(uri)}: no such file" + (", but a folder" if info.type.name == "Directory" else ""))
+    return info.size
+
+
+def identity(uri: Uri) -> str:
+    """Returns a fingerprint of the content: the size, plus the ETag in a bucket. A copy to another folder or machine keeps it."""
+    if not is_remote(uri) or is_web(uri):
+        return str(size(uri))
+    handle = _open_remote(uri)
+    etag = {name.lower(): value for name, value in handle.metadata().items()}.get("etag", b"")
+    return f"{handle.size()}-{etag.decode().strip(chr(34))}"
+
+
+def open_input(uri: Uri) -> io.BufferedReader:
+    """Opens a file for reading and seeking. From buckets and tars it is read in ranges of READ_AHEAD_BYTES."""
+    if has_path(uri):
+        refuse_broken_link(split(uri)[1])
+        with explain_errors(uri, "read"):
+            return open(split(uri)[1], "rb")
+    content = memo.content(uri, lambda: _Ranges(uri).readall())
+    if content is not None:
+        return io.BufferedReader(io.BytesIO(content))
+    return io.BufferedReader(_Ranges(uri), READ_AHEAD_BYTES)
+
+
+def read_bytes(uri: Uri) -> bytes:
+    """The whole file."""
+    with explain_errors(uri, "read"), open_input(uri) as file:
+        return file.read()
+
+
+def read_range(uri: Uri, offset: int, length: int) -> bytes:
+    """Bytes [offset, offset + length), through a handle that stays open. Safe to call from several threads.
+
+    Use it for files that are written once: if another process replaces an object in a bucket, the handle keeps the old size. Raises
+    InputError if the file is shorter: it is truncated, or the offsets are those of another file.
+    """
+    data = read_up_to(uri, offset, length)
+    if len(data) != length:
+        raise InputError(f"{os.fspath(uri)}: ends after {len(data)} of {length} bytes at {offset}")
+    return data
+
+
+def read_up_to(uri: Uri, offset: int, length: int) -> bytes:
+    """Like `read_range`, but returns fewer bytes if the file is shorter."""
+    return retry(uri, "read", lambda: _read_at(uri, offset, length))
+
+
+def stat(uri: Uri) -> "FileInfo":
+    """Returns file information. For a file within a tar, it is that of the tar."""
+    within = MEMBER.fullmatch(os.fspath(uri))
+    filesystem, path = resolve(within["tar"] if within else uri)
+    return memo.stat(uri) or retry(uri, "read", lambda: filesystem.get_file_info(path))
+
+
+def refuse_broken_link(path: str) -> None:
+    if os.path.islink(path) and has_no_target(path):
+        advice = "mount its disk, finish its download or remove the link"
+        raise NotFound(f"{path}: is a link to {os.readlink(path)}, which does not exist; {advice}")
+
+
+def has_no_target(link: str) -> bool:
+    """True also for links that form a loop. A target that may not be read is trouble with storage instead."""
+    try:
+        os.stat(link)
+    except OSError as error:
+        return error.errno in (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
+    return False
+
+
+def forget(uri: Uri) -> None:
+    """Drops what this process knows of a file or folder that it has changed."""
+    _remote_handle.cache_clear()
+    memo.forget(uri)
+
+
+class _Member:
+    """A file within a tar, with the methods of an open file of pyarrow."""
+
+    def __init__(self, tar: str, offset: int, size: int) -> None:
+        self._tar = tar
+        self._offset = offset
+        self._size = size
+
+    def size(self) -> int:
+        return self._size
+
+    def read_at(self, length: int, offset: int) -> bytes:
+        return read_range(self._tar, self._offset + offset, length)
+
+
+class _Ranges(io.RawIOBase):
+    """A file in a bucket or in a tar as a seekable stream."""
+
+    def __init__(self, uri: Uri) -> None:
+        within = MEMBER.fullmatch(os.fspath(uri))
+        handle = _Member(within["tar"], int(within["offset"]), int(within["size"])) if within else _open_remote(uri)
+        self._uri = uri
+        self._handle = handle
+        self._position = 0
+        self._size = self._handle.size()
+        self._ahead, self._ahead_from = b"", 0
+        """The read-ahead buffer, and its offset in the file."""
+
+    def readable(self) -> bool:
+        return True
+
+    def seekable(self) -> bool:
+        return True
+
+    def seek(self, offset: int, whence: int = os.SEEK_SET) -> int:
+        base = {os.SEEK_SET: 0, os.SEEK_CUR: self._position, os.SEEK_END: self._size}[whence]
+        self._position = max(0, base + offset)
+        return self._position
+
+    def readall(self) -> bytes:
+        length = max(0, self._size - self._position)
+        data = retry(self._uri, "read", lambda: _read_part(self._handle, self._position, length))
+        self._position += len(data)
+        return data
+
+    def readinto(self, buffer: Any) -> int:
+        start = self._position - self._ahead_from
+        if not 0 <= start < len(self._ahead):
+            ahead = min(2 * len(self._ahead), MAX_READ_AHEAD_BYTES) if start == len(self._ahead) else 0
+            length = max(len(buffer), ahead)
+            self._ahead = retry(self._uri, "read", lambda: _read_part(self._handle, self._position, length))
+            self._ahead_from = self._position
+            start = 0
+        data = self._ahead[start : start + len(buffer)]
+        buffer[: len(data)] = data
+        self._position += len(data)
+        return len(data)
+
+
+def _read_at(uri: Uri, offset: int, length: int) -> bytes:
+    scheme, path = split(uri)
+    if is_web(uri):
+        return _read_part(_open_remote(uri), offset, length)
+    if scheme != "file":
+        return _read_part(_remote_handle(scheme, path, os.getpid(), settings(scheme)), offset, length)
+    facts = os.stat(path)
+    return _local_handle(path, facts.st_ino, facts.st_mtime_ns, facts.st_size).read_at(length, offset)
+
+
+def _read_part(handle: Any, offset: int, length: int) -> bytes:
+    length = min(length, handle.size() - offset)
+    return handle.read_at(length, offset) if length > 0 else b""  # some servers refuse an empty range
+
+
+def _open_remote(uri: Uri) -> Any:
+    if is_web(uri):
+        from . import web  # imported late: few commands need an HTTP client
+
+        return retry(uri, "read", lambda: web.open_file(addresses.signed(os.fspath(uri))))
+    filesystem, path = resolve(uri)
+    return retry(uri, "read", lambda: filesystem.open_input_file(path))
+
+
+@functools.lru_cache(maxsize=OPEN_HANDLES)
+def _remote_handle(scheme: str, path: str, pid: int, settings: Settings) -> Any:
+    return connect(scheme, pid, settings).open_input_file(path)
+
+
+@functools.lru_cache(maxsize=OPEN_HANDLES)
+def _local_handle(path: str, inode: int, mtime_ns: int, length: int) -> "_LocalFile":
+    return _LocalFile(path)
+
+
+class _LocalFile:
+    """An open file. It is closed when nobody uses it any more, so dropping it from the cache does not interrupt a read."""
+
+    def __init__(self, path: str) -> None:
+        self._descriptor = system.open_to_read(path)
+        weakref.finalize(self, os.close, self._descriptor).atexit = False  # threads may read until Python ends
+
+    def read_at(self, length: int, offset: int) -> bytes:
+        # a read allocates `length` bytes, however short the file is
+        length = min(length, max(0, os.fstat(self._descriptor).st_size - offset))
+        data = system.read_at(self._descriptor, length, offset)
+        while len(data) < length and (more := system.read_at(self._descriptor, length - len(data), offset + len(data))):
+            data += more
+        return data

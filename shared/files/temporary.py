@@ -1,0 +1,71 @@
+"""Names temporary files after their process, so that those of a killed one can be removed."""
+
+import contextlib
+import os
+import re
+import shutil
+import socket
+import tempfile
+import threading
+import time
+from pathlib import Path
+
+import psutil
+
+from .buckets import Uri, split
+
+STALE_SECONDS = 3600.0
+"""The age, in seconds since its last change, at which a temporary file of another machine counts as abandoned."""
+_TEMPORARY = re.compile(r"^\..+\.tmp-(?P<host>[^-]+)-(?P<pid>\d+)-\d+$")
+
+
+def name_for(name: str) -> str:
+    """The name under which this thread writes a file until it is whole."""
+    return f".{name}.tmp-{_host()}-{os.getpid()}-{threading.get_ident()}"
+
+
+def sweep(folder: Uri) -> int:
+    """Removes temporary files that killed writers left in a local folder, and returns how many."""
+    scheme, path = split(folder)
+    if scheme != "file" or not os.path.isdir(path):
+        return 0
+    abandoned = [entry.path for entry in os.scandir(path) if _is_abandoned(entry)]
+    for temporary in abandoned:
+        with contextlib.suppress(FileNotFoundError):
+            os.unlink(temporary)
+    return len(abandoned)
+
+
+def scratch_folder() -> "tempfile.TemporaryDirectory[str]":
+    """A temporary folder on this machine. If its process is killed while it uses it, `sweep_scratch` removes it."""
+    return tempfile.TemporaryDirectory(prefix=scratch_prefix(os.getpid()))
+
+
+def sweep_scratch(pid: int) -> None:
+    """Removes the temporary files and folders that a killed process of this machine left."""
+    for entry in os.scandir(tempfile.gettempdir()):
+        if entry.name.startswith(scratch_prefix(pid)):
+            if entry.is_dir():
+                shutil.rmtree(entry.path, ignore_errors=True)
+            else:
+                Path(entry.path).unlink(missing_ok=True)
+
+
+def scratch_prefix(pid: int) -> str:
+    return f"worldreel-{pid}-"
+
+
+def _is_abandoned(entry: "os.DirEntry[str]") -> bool:
+    match = _TEMPORARY.match(entry.name)
+    if match is None:
+        return False
+    try:
+        if match["host"] == _host() and not psutil.pid_exists(int(match["pid"])):
+            return True
+        return time.time() - entry.stat().st_mtime > STALE_SECONDS
+    except FileNotFoundError:
+        return False
+
+
+def _host() -> str:
+    return re.sub(r"[^A-Za-z0-9]", "", socket.gethostname()) or "host"

@@ -1,0 +1,50 @@
+"""What can be said of a URI without asking storage: where it leads, and how it is spelled."""
+
+import os
+import re
+from urllib.parse import unquote, urlsplit
+
+from . import addresses
+from .buckets import Uri, split
+
+MEMBER = re.compile(r"(?P<tar>.+\.tar)/[^#]*#(?P<offset>\d+)\+(?P<size>\d+)")
+
+
+def is_remote(uri: Uri) -> bool:
+    """True for buckets and URLs, where each read costs a round trip."""
+    return split(uri)[0] != "file"
+
+
+def member(tar: str, name: str, offset: int, size: int) -> str:
+    """The URI of a file within a tar, which `open_input` opens: `a.tar/clip.mp4#512+20480`."""
+    return f"{tar}/{name}#{offset}+{size}"
+
+
+def split_member(uri: str) -> tuple[str, int] | None:
+    """The tar and the size of a file within a tar; None for other files."""
+    within = MEMBER.fullmatch(uri) if "#" in uri else None
+    return None if within is None else (within["tar"], int(within["size"]))
+
+
+def has_path(uri: Uri) -> bool:
+    """Whether other libraries can open the file by its path: it is on a disk, and not within a tar."""
+    return not is_remote(uri) and MEMBER.fullmatch(os.fspath(uri)) is None
+
+
+def join(folder: Uri, *names: str) -> str:
+    """Returns the URI of a name below a folder. If the first name is absolute (a path or a URI), the folder is ignored."""
+    if names and (os.path.isabs(names[0]) or "://" in names[0]):
+        return "/".join(names)
+    return "/".join([os.fspath(folder).rstrip("/"), *names])
+
+
+def absolute(uri: str) -> str:
+    """Returns an absolute local path without `file://`. An address loses its secrets, and can still be read: see `addresses`."""
+    if uri.startswith("file://"):
+        uri = unquote(urlsplit(uri).path)
+    return addresses.remember(uri) if "://" in uri else split(os.path.expanduser(uri))[1]
+
+
+def printable(uri: Uri) -> str:
+    """The URI as valid text: bytes of a file name that are not UTF-8 become `\\xff`."""
+    return os.fsencode(uri).decode(errors="backslashreplace")

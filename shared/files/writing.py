@@ -1,0 +1,203 @@
+"""Writes, moves and removes files, so that a killed process leaves none half-written."""
+
+import contextlib
+import functools
+import itertools
+import os
+import shutil
+import socket
+import tempfile
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any, BinaryIO
+
+from ..errors import InputError, StorageError
+from ..process import heartbeat
+from . import temporary
+from .buckets import Uri, explain_errors, resolve, retry, split
+from .listing import list_tree
+from .reading import exists, forget, is_folder, open_input, read_bytes, size
+from .uris import is_remote, join
+
+_MAX_COPY_BYTES = 64 << 20
+"""The largest object that a server is asked to copy. It is silent meanwhile, so a larger one could outlast any timeout."""
+_SEND_BYTES = 80 << 20
+"""The bytes of an upload that are under way at once. They are held in memory, and a lock's heartbeat waits behind them."""
+
+
+def write_whole(uri: Uri, content: bytes | Callable[[BinaryIO], None]) -> None:
+    """Writes a file atomically: it is complete or absent, even if the writer is killed. Creates folders as needed.
+
+    Locally it writes a temporary file beside it, syncs and renames it. In a bucket, the object appears when its upload
+    is complete; if `content` is a function, it writes to a local temporary file first.
+    """
+    if is_remote(uri):
+        _write_remote(uri, content)
+    else:
+        with explain_errors(uri, "write"):
+            _write_local(split(uri)[1], content)
+
+
+def upload(path: Uri, to: Uri) -> None:
+    """Copies a local file to a bucket, where it appears when it is complete."""
+    import pyarrow as pa
+
+    with pa.memory_map(os.fspath(path)) as file:
+        buffer = file.read_buffer()
+        retry(to, "write", lambda: _send(to, buffer))
+
+
+def open_to_readers(folder: Path) -> None:
+    """Gives weight files the permissions of their folder, because safetensors writes files that only their owner can read."""
+    for path in folder.rglob("*.safetensors"):
+        path.chmod(path.parent.stat().st_mode & 0o666)
+
+
+def move(uri: Uri, to: Uri) -> None:
+    """Moves a file within a disk or a bucket, and replaces `to` atomically. After a kill it may be in both places."""
+    if not is_remote(uri):
+        with explain_errors(to, "write"):
+            os.makedirs(folder := os.path.dirname(split(to)[1]), exist_ok=True)
+            os.replace(split(uri)[1], split(to)[1])
+            _sync(folder)
+        return
+    if size(uri) < _MAX_COPY_BYTES:
+        filesystem, path = resolve(uri)
+        retry(to, "write", lambda: filesystem.copy_file(path, resolve(to)[1]))
+        forget(to)
+    else:
+        with open_input(uri) as file:
+            write_whole(to, functools.partial(shutil.copyfileobj, file))
+    remove(uri)
+
+
+def sync(uri: Uri) -> None:
+    """Waits until a local file that a library has written is on the disk, and its name too."""
+    if not is_remote(uri):
+        with explain_errors(uri, "write"):
+            _sync(split(uri)[1])
+            _sync(os.path.dirname(split(uri)[1]))
+
+
+def remove_empty(folder: Uri, *, up_to: Uri) -> None:
+    """Removes a local folder if it is empty, and then those above it that are below `up_to`."""
+    if not is_remote(folder):
+        path = Path(split(folder)[1])
+        with contextlib.suppress(OSError):
+            for each in itertools.takewhile(Path(up_to).__ne__, (path, *path.parents)):
+                each.rmdir()
+
+
+def remove(uri: Uri) -> None:
+    """Removes a file if it exists."""
+    filesystem, path = resolve(uri)
+
+    def delete() -> None:
+        with contextlib.suppress(FileNotFoundError):
+            filesystem.delete_file(path)
+
+    if split(uri)[0] == "s3" or exists(uri):  # on S3, pyarrow asks by itself
+        retry(uri, "remove", delete)
+        forget(uri)
+
+
+def remove_folder(uri: Uri) -> None:
+    """Removes a folder and its contents if it exists."""
+    filesystem, path = resolve(uri)
+
+    def delete() -> None:
+        with contextlib.suppress(FileNotFoundError):
+            if filesystem.type_name == "gcs":  # pyarrow misses folders that are not objects themselves
+                for name in list_tree(os.fspath(uri)):
+                    filesystem.delete_file(f"{path}/{name}")
+            else:
+                filesystem.delete_dir(path)
+
+    if exists(uri):
+        retry(uri, "remove", delete)
+    forget(uri)
+
+
+def remove_folder_if_empty(uri: Uri) -> None:
+    """Removes a folder that holds no file, not even a hidden one."""
+    if not is_remote(uri):
+        remove_empty(uri, up_to=os.path.dirname(split(uri)[1]))
+    elif is_folder(uri) and not list_tree(os.fspath(uri)):
+        remove_folder(uri)
+
+
+def check_writable(folder: Uri) -> None:
+    """Writes, reads and removes a small file. Raises InputError or StorageError with the reason if that fails."""
+    probe = join(folder, f"worldreel-write-check-{socket.gethostname()}-{os.getpid()}")
+    content = os.urandom(64)
+    try:
+        write_whole(probe, content)
+        content_read = read_bytes(probe)
+        remove(probe)
+    except (InputError, StorageError) as error:  # name the folder instead of the small file
+        raise type(error)(str(error).replace(os.fspath(probe), os.fspath(folder), 1)) from None
+    if content_read != content:
+        raise InputError(
+            f"{os.fspath(folder)}: returned other bytes than were written; "
+            "some servers need AWS_REQUEST_CHECKSUM_CALCULATION=when_required"
+        )
+
+
+def _write_local(path: str, content: bytes | Callable[[BinaryIO], None]) -> None:
+    folder, name = os.path.split(path)
+    os.makedirs(folder, exist_ok=True)
+    partial = os.path.join(folder, temporary.name_for(name))
+    try:
+        with open(partial, "wb") as file:
+            if callable(content):
+                content(file)
+            else:
+                file.write(content)
+            file.flush()
+            os.fsync(file.fileno())
+        os.replace(partial, path)
+    except BaseException:
+        with contextlib.suppress(OSError):
+            os.unlink(partial)
+        raise
+    _sync(folder)
+
+
+def _sync(path: str) -> None:
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def _write_remote(uri: Uri, content: bytes | Callable[[BinaryIO], None]) -> None:
+    if callable(content):
+        with tempfile.NamedTemporaryFile(prefix=temporary.scratch_prefix(os.getpid())) as file:
+            with explain_errors(file.name, "write"):
+                content(file)  # pyright: ignore[reportArgumentType]
+                file.flush()
+            upload(file.name, uri)
+    else:
+        retry(uri, "write", lambda: _send(uri, content))
+
+
+def _send(uri: Uri, content: Any) -> None:
+    filesystem, path = resolve(uri)
+
+    def write() -> None:
+        with filesystem.open_output_stream(path, compression=None) as stream:
+            stream.write(content[:_SEND_BYTES])
+            for start in range(_SEND_BYTES, len(content), _SEND_BYTES):
+                stream.flush()
+                heartbeat.move_on()
+                stream.write(content[start : start + _SEND_BYTES])
+
+    if len(content) <= _SEND_BYTES:
+        write()
+    else:
+        # Signals reach only the main thread. Between two writes, one would close the stream and publish half of the object.
+        with ThreadPoolExecutor(1) as thread:
+            thread.submit(write).result()
+    forget(uri)
