@@ -337,6 +337,6 @@ def _train_base(name_or_file: str, overrides: Sequence[str]) -> TrainRecipe | pa
 def _base(name_or_file: str, built_in: dict[str, R], *derived: str) -> R | paths.AnyPath:
     if name_or_file in built_in:
         return built_in[name_or_file]
-    if name_or_file.endswith((".yaml", ".yml")):
+    if config.is_file_name(name_or_file):
         return paths.of(name_or_file)
     raise InputError(f"recipe {name_or_file!r}: expected one of {', '.join((*built_in, *derived))}, or a .yaml file")

@@ -56,7 +56,7 @@ class Command(BaseModel):
         launch: Sequence[str] = (),
     ) -> "Command":
         """The command with these arguments. A recipe file counts by its content, except RUN's own, which training rewrites."""
-        if recipe.endswith((".yaml", ".yml")) and not paths.is_same(recipe, files.join(run, "recipe.yaml")):
+        if config.is_file_name(recipe) and not paths.is_same(recipe, files.join(run, "recipe.yaml")):
             recipe = config.digest(yaml.safe_dump(yaml.safe_load(tables.read_text(recipe))))
         return cls(
             outs=_names(outs),
@@ -71,7 +71,7 @@ class Command(BaseModel):
         """Whether this is the earlier request, however its paths are spelled."""
         if self.back_to != earlier.back_to or len(self.options) != len(earlier.options):
             return False
-        both_name_the_runs_recipe = self.recipe.endswith(".yaml") and earlier.recipe.endswith(".yaml")
+        both_name_the_runs_recipe = config.is_file_name(self.recipe) and config.is_file_name(earlier.recipe)
         return (
             (self.recipe == earlier.recipe or both_name_the_runs_recipe)
             and all(map(_is_same_option, self.options, earlier.options))

@@ -37,6 +37,7 @@ def main() -> None:
 
     atexit.register(exit_at_once)  # registered before any library is loaded, so it is called last
     notes.LOGGER.propagate = False  # some libraries give the root logger a handler, which would repeat each note
+    terminal.escape_unprintable()
     status = run()
     sys.exit(status)
 

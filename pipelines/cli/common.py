@@ -38,7 +38,7 @@ def _with_checks(function: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _check(value: Any, parameter: inspect.Parameter) -> Any:
-    """Returns the value with `file://` and `~/` expanded. Raises InputError if it is empty, or an address that must be local."""
+    """Returns the value with `file://` and `~` expanded. Raises InputError if it is empty, or an address that must be local."""
     from ...shared.files import paths
 
     if isinstance(value, list):

@@ -1,10 +1,8 @@
 """The options and marks that `worldreel curate` works with: what was decided for OUT holds until it is revoked."""
 
 import json
-import os
 from collections.abc import Sequence
 from dataclasses import dataclass
-from pathlib import Path
 
 import yaml
 
@@ -52,30 +50,52 @@ def resolve(
             )
         notes.append(f"{uri} was edited by another program, and is now replaced")
     if saved is not None and recipe_name is None:
-        recipe = load(CurateRecipe, saved, upgrade.complete_overrides(overrides))
+        recipe = _with_absolute_files(load(CurateRecipe, saved, upgrade.complete_overrides(overrides)))
         options = _name_changes(CurateRecipe(), recipe) or "the defaults"
         origin = "its options and those of --set" if overrides else "its options"
         notes.append(f"{out} continues with {origin} ({options}); --fresh starts afresh")
     else:
-        recipe = recipes.curate_recipe(recipe_name or "default", overrides)
+        recipe = _with_absolute_files(recipes.curate_recipe(recipe_name or "default", overrides))
         if saved is not None and (dropped := _name_changes(recipe, saved)):
             notes.append(f"--recipe replaces the options that {out} had ({dropped})")
 
+    _check_addresses(recipe)
     revokes_all = recipe.reviews is None and any(override.startswith("reviews=") for override in overrides)
     earlier = {} if fresh or revokes_all else _read_marks(out, saved, notes)
-    file = reviews_file or recipe.reviews
-    is_gone = not reviews_file and saved is not None and file and file == saved.reviews and not files.exists(file)
+    file = files.absolute(reviews_file) if reviews_file else recipe.reviews
+    is_gone = not reviews_file and saved is not None and file and file == saved.reviews and _is_gone(file)
     marks = reviews.update(earlier, None if is_gone else file)
     if held := sum(marks.get(clip) == mark for clip, mark in earlier.items()):
         clips = "1 clip" if held == 1 else f"{held} clips"
         notes.append(f"{out} continues with its reviews of {clips}; --set reviews=null revokes them")
-    lists = {option: _absolute(getattr(recipe, option)) for option in clip_lists.OPTIONS}
-    return Decisions(recipe=recipe.changed(reviews=_absolute(file), **lists), marks=marks, notes=notes)
+    return Decisions(recipe=recipe.changed(reviews=file), marks=marks, notes=notes)
 
 
-def _absolute(file: str | None) -> str | None:
-    """The next command may run in another folder."""
-    return os.path.abspath(Path(file).expanduser()) if file and "://" not in file else file
+def _check_addresses(recipe: CurateRecipe) -> None:
+    """Raises InputError for a list on a server that does not give it out."""
+    for option in clip_lists.OPTIONS:
+        uri = getattr(recipe, option)
+        if uri and files.is_web(uri) and _is_gone(uri):
+            advice = (
+                f"a signature is never stored, so give it again with --set {option}=ADDRESS, or --set {option}=null"
+            )
+            raise InputError(f"{uri}: cannot be read, expected a list of clips; {advice}")
+
+
+def _is_gone(file: str) -> bool:
+    """Also true for an address that cannot be read without the signature that it came with."""
+    try:
+        return not files.exists(file)
+    except (InputError, files.StorageError):
+        if not files.is_web(file):
+            raise
+        return True
+
+
+def _with_absolute_files(recipe: CurateRecipe) -> CurateRecipe:
+    """The next command may run in another folder, and the stored options may be shared, so an address loses its secrets."""
+    named = {option: getattr(recipe, option) for option in ("reviews", *clip_lists.OPTIONS)}
+    return recipe.changed(**{option: files.absolute(file) for option, file in named.items() if file})
 
 
 def read_options(out: str) -> CurateRecipe | None:
@@ -88,7 +108,7 @@ def read_options(out: str) -> CurateRecipe | None:
         options = yaml.safe_load(text)
         if not isinstance(options, dict):
             raise InputError("it is no mapping of options")
-        return load(CurateRecipe, options)
+        return _with_absolute_files(load(CurateRecipe, options))
     except (InputError, yaml.YAMLError) as error:
         cause = " ".join(str(error).removeprefix("recipe: ").split())
         raise InputError(f"{uri}: cannot be continued ({cause}); repair it, or start afresh with --fresh") from None

@@ -3,7 +3,7 @@
 from .base import FREE, RECORDED, Config, Tuning, differences, digest
 from .help_text import dump_with_help, meanings, summarize
 from .loading import load
-from .yaml_text import MAX_BYTES, MAX_DEPTH, MAX_VALUES, dump, read_yaml, save, to_inline_yaml
+from .yaml_text import MAX_BYTES, MAX_DEPTH, MAX_VALUES, dump, is_file_name, read_yaml, save, to_inline_yaml
 
 __all__ = [
     "FREE",
@@ -17,6 +17,7 @@ __all__ = [
     "digest",
     "dump",
     "dump_with_help",
+    "is_file_name",
     "load",
     "meanings",
     "read_yaml",

@@ -3,10 +3,12 @@
 import hashlib
 import json
 from enum import Enum
+from pathlib import Path
 from typing import Any, ClassVar, TypeVar
 
-from pydantic import BaseModel, ConfigDict
+from pydantic import BaseModel, ConfigDict, field_validator
 
+from ..files import paths
 from ..old_names import OldOptions
 
 R = TypeVar("R", bound="Config")
@@ -23,11 +25,20 @@ FREE, RECORDED = Tuning
 
 
 class Config(BaseModel):
-    """Base class of all options. It is frozen, and refuses unknown options."""
+    """Base class of all options. It is frozen, refuses unknown options, and reads a leading `~` as the home folder."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
     old_options: ClassVar[OldOptions] = {}
     """The options of earlier releases that `load` replaces. Only whole recipes set this."""
+
+    @field_validator("*")
+    @classmethod
+    def _expand_home(cls, value: Any) -> Any:
+        if type(value) is tuple:
+            return tuple(map(cls._expand_home, value))
+        if isinstance(value, str | Path) and paths.reads_as_home(str(value)):
+            return type(value)(paths.expand(str(value)))
+        return value
 
     def changed(self: R, **updates: Any) -> R:
         """A validated copy (pydantic's own `model_copy` does not validate)."""

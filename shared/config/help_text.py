@@ -8,6 +8,7 @@ from functools import cache, reduce
 from itertools import pairwise
 from typing import Any
 
+from ..process import terminal
 from .base import Config
 from .yaml_text import to_inline_yaml
 
@@ -73,7 +74,7 @@ def _help_lines(recipe: Config, schema: dict[str, Any], indent: str, kinds: str 
             meaning = f"{meaning} [{allowed}{shown_default}]".strip()
         yield from (f"{indent}# {line}" for line in textwrap.wrap(meaning.replace("None", "null"), 120 - len(indent)))
         if not _is_group(below[0]):
-            yield f"{indent}{name}: {to_inline_yaml(value)}"
+            yield f"{indent}{name}: {to_inline_yaml(value, allow_unicode=terminal.can_print(to_inline_yaml(value)))}"
             continue
         yield f"{indent}{name}:"
         for entry in below:

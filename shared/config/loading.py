@@ -12,7 +12,7 @@ from ..old_names import replace_old
 from . import yaml_text
 from .base import Config, R
 from .refusals import explain
-from .yaml_text import parse_yaml, read_yaml
+from .yaml_text import parse_yaml
 
 log = logging.getLogger(__name__)
 
@@ -28,7 +28,7 @@ def load(
 
     Raises InputError, one sentence that names the option, what was found and what was expected.
     """
-    name, tree = _read_tree(base)
+    name, text, tree = _read_tree(base)
     if overrides:
         tree = _fill_defaults(model, name, tree, advise)
     for number, override in enumerate(overrides):
@@ -41,7 +41,8 @@ def load(
     try:
         return _validate(model, name, tree, advise)
     except ValidationError as error:
-        raise InputError(f"{name}: {explain(model, tree, error)}") from None
+        hint = next(filter(None, map(yaml_text.describe_odd_space, (text, *overrides))), "")
+        raise InputError(f"{name}: {explain(model, tree, error)}{hint}") from None
 
 
 def _validate(model: type[R], name: str, tree: dict[str, Any], advise: bool) -> R:
@@ -65,16 +66,18 @@ def _fill_defaults(model: type[Config], name: str, tree: dict[str, Any], advise:
         return tree  # an override may add what is missing
 
 
-def _read_tree(base: Config | PathLike[str] | dict[str, Any]) -> tuple[str, dict[str, Any]]:
-    """A name for messages, and the options as plain mappings and lists."""
+def _read_tree(base: Config | PathLike[str] | dict[str, Any]) -> tuple[str, str, dict[str, Any]]:
+    """A name for messages, the text of a file, and the options as plain mappings and lists."""
     if isinstance(base, Config):
-        return "recipe", base.model_dump(mode="json")
+        return "recipe", "", base.model_dump(mode="json")
     if isinstance(base, dict):
-        return "recipe", yaml_text.copy(base)
-    tree = read_yaml(str(base))
+        return "recipe", "", yaml_text.copy(base)
+    text = yaml_text.read_text(str(base))
+    tree = parse_yaml(text, str(base))
     if not isinstance(tree, dict):
-        raise InputError(f"{base}: holds {type(tree).__name__}, expected a mapping of options")
-    return str(base), tree
+        hint = yaml_text.describe_odd_space(text)
+        raise InputError(f"{base}: holds {type(tree).__name__}, expected a mapping of options{hint}")
+    return str(base), text, tree
 
 
 def _set_option(tree: dict[str, Any], override: str) -> None:

@@ -1,5 +1,7 @@
 """Reads and writes the YAML of recipes."""
 
+import re
+import unicodedata
 from typing import Any
 
 import yaml
@@ -15,15 +17,27 @@ MAX_DEPTH = 20
 """Maximum nesting depth of options."""
 MAX_VALUES = 20_000
 """Maximum number of values in a recipe, with its aliases expanded."""
+_SPACES = "([\u00a0\u1680\u2000-\u200b\u202f\u205f\u2060\u3000])"
+_ODD_SPACE = re.compile(rf"(?:^|[-:,=\[{{ ]){_SPACES}|{_SPACES}(?:$|[:,#\]}}])")
+"""Matches a space that web pages and word processors write, before or after a name or a value."""
 _LOADER, _DUMPER = getattr(yaml, "CSafeLoader", yaml.SafeLoader), getattr(yaml, "CSafeDumper", yaml.SafeDumper)
 """PyYAML's safe classes, in C where it has them: those are about ten times as fast."""
 
 
+def is_file_name(name: str) -> bool:
+    """Whether the name of a recipe is that of a YAML file."""
+    return name.lower().endswith((".yaml", ".yml"))
+
+
 def read_yaml(uri: str) -> Any:
     """The content of a YAML file. Raises InputError, with the file and the line, if it cannot be parsed."""
+    return parse_yaml(read_text(uri), uri)
+
+
+def read_text(uri: str) -> str:
     from .. import tables  # not at the top: it imports numpy, which a recipe in Python does not need
 
-    return parse_yaml(tables.read_text(uri, max_bytes=MAX_BYTES), uri)
+    return tables.read_text(uri, max_bytes=MAX_BYTES)
 
 
 def parse_yaml(text: str, where: str) -> Any:
@@ -39,7 +53,8 @@ def parse_yaml(text: str, where: str) -> Any:
         if "nesting" in problem:
             raise InputError(too_deep) from None
         location = f" in line {mark.line + 1}" if mark is not None else ""
-        raise InputError(f"{where}: not YAML ({problem}{location})") from None
+        hint = _describe_tab(text, mark.line if mark is not None else 0) or describe_odd_space(text)
+        raise InputError(f"{where}: not YAML ({problem}{location}){hint}") from None
     nodes = [(tree, 0)]
     count = 0
     while nodes:
@@ -52,6 +67,23 @@ def parse_yaml(text: str, where: str) -> Any:
         children = node.values() if isinstance(node, dict) else node if isinstance(node, list) else ()
         nodes += [(child, depth + 1) for child in children]
     return tree
+
+
+def _describe_tab(text: str, index: int) -> str:
+    """A clause for a refusal that names a tab in the line of this index; empty if it has none."""
+    lines = text.splitlines()[index : index + 1]
+    return f"; line {index + 1} has a tab, expected spaces" if any("\t" in line for line in lines) else ""
+
+
+def describe_odd_space(text: str) -> str:
+    """A clause for a refusal that names the first invisible character where YAML expects a space; empty if there is none."""
+    for number, line in enumerate(text.splitlines(), 1):
+        if found := _ODD_SPACE.search(re.split(r"(?:^| )#", line)[0].rstrip(" ")):
+            character = found[1] or found[2]
+            name = f"{unicodedata.name(character).lower()} (U+{ord(character):04X})"
+            place = f"line {number}" if "\n" in text else "what was given"
+            return f"; {place} has an invisible character, the {name}: replace it by a plain space"
+    return ""
 
 
 def copy(tree: dict[str, Any]) -> dict[str, Any]:
@@ -69,7 +101,7 @@ def save(recipe: Config) -> bytes:
     return f"# worldreel {version()}\n{dump(recipe)}".encode()
 
 
-def to_inline_yaml(value: Any) -> str:
+def to_inline_yaml(value: Any, *, allow_unicode: bool = True) -> str:
     """Formats a value as one line of YAML, omitting fields that are unset."""
 
     def plain(value: Any) -> Any:
@@ -78,5 +110,7 @@ def to_inline_yaml(value: Any) -> str:
             return {name: plain(v) for name, v in value if v is not None or fields[name].default is not None}
         return [plain(entry) for entry in value] if isinstance(value, tuple) else to_jsonable_python(value)
 
-    text = yaml.safe_dump(plain(value), default_flow_style=True, sort_keys=False, allow_unicode=True, width=10**6)
+    text = yaml.safe_dump(
+        plain(value), default_flow_style=True, sort_keys=False, allow_unicode=allow_unicode, width=10**6
+    )
     return text.removesuffix("...\n").strip()

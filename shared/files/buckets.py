@@ -95,11 +95,11 @@ def is_web(uri: Uri) -> bool:
 
 
 def split(uri: Uri) -> tuple[str, str]:
-    """Returns the scheme (file, s3, gs, http, https) and the path. Local paths are made absolute."""
+    """Returns the scheme (file, s3, gs, http, https) and the path. Local paths are made absolute; `~` is the home folder."""
     text = os.fspath(uri)
     scheme, colon, rest = text.partition("://")
     if not colon:
-        return "file", os.path.abspath(text).replace(os.sep, "/")  # as in URIs, also on Windows
+        return "file", os.path.abspath(os.path.expanduser(text)).replace(os.sep, "/")  # as in URIs, also on Windows
     if scheme == "file":
         return "file", unquote(urlsplit(text).path)
     if is_web(text):

@@ -44,7 +44,7 @@ def list_stamped(
             yield os.fspath(uri), ""
         return
     path = split(uri)[1]
-    text = path if os.fspath(uri).startswith("file://") else os.fspath(uri).rstrip("/") or "/"
+    text = path if os.fspath(uri).startswith(("file://", "~")) else os.fspath(uri).rstrip("/") or "/"
     if _WILDCARDS.search(text) and not exists(text):
         yield from _match(text, suffixes, choose, on_skip)
         return
@@ -179,7 +179,7 @@ def _match(
 
     for uri, stamp in _walk(base, (), choose, skip_if_matching):
         if regex.fullmatch(uri[prefix:]) and _has_suffix(uri, suffixes):
-            yield uri if fixed else uri.removeprefix("./"), stamp
+            yield uri if fixed or uri.startswith("./~") else uri.removeprefix("./"), stamp
         elif stamp == NO_TARGET and enters_folders:
             on_skip(uri, "a link without a target, which may be a folder on a disk that is not mounted")
 

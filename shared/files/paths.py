@@ -77,8 +77,17 @@ def of(uri: files.Uri) -> AnyPath:
 
 
 def expand(text: str) -> str:
-    """Turns `file://` and `~/` into a plain path. A shell leaves the tilde in `--to=~/folder`."""
-    return files.absolute(text) if text.startswith(("file://", "~/")) else text
+    """Turns `file://` and `~` into a plain path, and leaves other texts as they are. A shell leaves the tilde in `--to=~/folder`.
+
+    `./~` is a folder of that name. It is made absolute, because `pathlib` would shorten it to `~`.
+    """
+    return files.absolute(text) if text.startswith("file://") or reads_as_home(text) else text
+
+
+def reads_as_home(text: str) -> bool:
+    """Whether the shortest spelling of a path begins with `~` or `~USER`."""
+    shortest = os.path.normpath(text)
+    return os.path.expanduser(shortest) != shortest
 
 
 def canonical(uri: files.Uri) -> str:

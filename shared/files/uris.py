@@ -42,7 +42,7 @@ def absolute(uri: str) -> str:
     """Returns an absolute local path without `file://`. An address loses its secrets, and can still be read: see `addresses`."""
     if uri.startswith("file://"):
         uri = unquote(urlsplit(uri).path)
-    return addresses.remember(uri) if "://" in uri else split(os.path.expanduser(uri))[1]
+    return addresses.remember(uri) if "://" in uri else split(uri)[1]
 
 
 def printable(uri: Uri) -> str:

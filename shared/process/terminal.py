@@ -1,8 +1,11 @@
 """Text from outside (names of files, captions, licences) for a terminal, and commands that people can copy from it."""
 
+import codecs
+import io
 import os
 import re
 import shlex
+import sys
 
 _CONTROL = re.compile("[\x00-\x1f\x7f-\x9f\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ud800-\udfff\ufeff]")
 """Characters that color a terminal, begin a line, or reverse or hide what follows; and file name bytes that are not text."""
@@ -11,6 +14,26 @@ _CONTROL = re.compile("[\x00-\x1f\x7f-\x9f\u061c\u200b\u200e\u200f\u2028-\u202e\
 def plain(text: str) -> str:
     r"""The text with its control characters as escapes, such as `\x1b` and `\n`."""
     return _CONTROL.sub(lambda found: found[0].encode("unicode_escape").decode(), text)
+
+
+def can_print(text: str) -> bool:
+    """Whether the encoding of standard output has all characters of the text."""
+    encoding = getattr(sys.stdout, "encoding", None) or "utf-8"
+    return text.encode(encoding, "replace").decode(encoding) == text
+
+
+def escape_unprintable() -> None:
+    r"""Lets standard output write an escape, such as `\xb0`, for a character that its encoding lacks."""
+    codecs.register_error("worldreel.escape", _escape)
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(errors="worldreel.escape")
+
+
+def _escape(error: UnicodeError) -> tuple[str | bytes, int]:
+    try:
+        return codecs.lookup_error("surrogateescape")(error)  # a file name keeps its bytes
+    except UnicodeError:
+        return codecs.backslashreplace_errors(error)
 
 
 def command(*words: str) -> str:

@@ -246,3 +246,29 @@ def test_options_are_frozen_and_changes_are_validated() -> None:
 
 def test_docstrings_become_help() -> None:
     assert config.meanings(Fast)["window"] == "Frames."
+
+
+def test_a_tilde_in_any_option_is_the_home_folder(tmp_path, monkeypatch):
+    monkeypatch.setenv("HOME", str(tmp_path))
+    recipe = config.load(Recipe, Recipe(), ["name=~/a", "depth.kind=fine", "depth.weights=~/b"])
+    assert (recipe.name, recipe.depth.weights) == (f"{tmp_path}/a", tmp_path / "b")
+    assert Recipe(name="~ 5 dogs").name == "~ 5 dogs"
+
+
+@pytest.mark.parametrize(
+    ("text", "named"),
+    [
+        ("checks:\n\tflow: null\n", "line 2 has a tab"),
+        ("checks:\n\u00a0\u00a0flow: null\n", "line 2 has an invisible character, the no-break space"),
+        ("name: a\nfps:\u00a04\n", "line 2 has an invisible character, the no-break space"),
+        ("fps:\u202f4\n", "line 1 has an invisible character, the narrow no-break space"),
+    ],
+)
+def test_an_invisible_character_that_breaks_a_recipe_is_named(tmp_path, text, named):
+    (tmp_path / "a.yaml").write_text(text, "utf-8")
+    assert named in refused(tmp_path / "a.yaml")
+
+
+def test_a_no_break_space_within_a_text_or_comment_is_not_blamed(tmp_path):
+    (tmp_path / "a.yaml").write_text("name: 5\u00a0kg #\u00a0heavy\nfps: fast\n", "utf-8")
+    assert "invisible" not in refused(tmp_path / "a.yaml")

@@ -10,6 +10,9 @@ import pytest
 from tests.support.training import ranks
 from tests.support.training.runs import events, saved_steps, train
 from worldreel.pipelines import path_options
+from worldreel.pipelines.api.clips import read_clips
+from worldreel.shared import files
+from worldreel.shared.files import paths
 from worldreel.train import loop
 from worldreel.train.checkpoint import export
 from worldreel.train.request import WENT_BACK, Command
@@ -82,6 +85,28 @@ def test_a_mirror_resumes_from_the_current_checkpoint(small, tmp_path, before_st
     assert events(mirror, "start")[-1]["step"] == 3
     assert saved_steps(mirror) == [2, 3, 4]
     assert export.folder(mirror).name == "model"
+
+
+@pytest.mark.slow
+def test_a_tilde_is_the_home_folder_in_every_argument_and_option(small, tmp_path, monkeypatch):
+    home = tmp_path / "home"
+    shutil.copytree(small, home / "out")
+    monkeypatch.setenv("HOME", str(home))
+    monkeypatch.chdir(tmp_path)
+    loop.train(ONE.changed(latent_cache="~/latents", reading={"workers": 0, "cache": "~/fetched"}), "~/out", "~/run")
+    loop.train(ONE.changed(model={"base": "~/run/model"}), "~/out", "~/second")
+    assert {"run", "second", "latents", "fetched"} <= set(os.listdir(home))
+    assert not list(tmp_path.rglob("~"))
+    for kept in (False, True):
+        assert list(read_clips("~/out", kept=kept, labels=[]))
+
+
+def test_a_folder_that_is_named_with_a_tilde_is_not_the_home_folder(tmp_path, monkeypatch):
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))
+    monkeypatch.chdir(tmp_path)
+    files.write_whole(paths.of("./~") / "a.txt", b"here")
+    assert os.listdir(tmp_path) == ["~"]
+    assert [files.read_bytes(uri) for uri in files.list_files("*/a.txt")] == [b"here"]
 
 
 def test_paths_in_options_count_by_their_place():

@@ -419,7 +419,7 @@ def batches(samples: Samples, *, pin: bool = False) -> Generator[Loaded, None, N
             raise InputError(f"a decoding worker {_explain_death(error, reports, samples.config.workers)}") from error
 
 
-def _loader(samples: Samples, length: int, pin: bool, **options: Any) -> DataLoader:
+def _loader(samples: Any, length: int, pin: bool, **options: Any) -> DataLoader:
     generator = torch.Generator()  # the loader draws a seed, which must not come from the global generator
     return DataLoader(samples, batch_size=None, sampler=range(length), pin_memory=pin, generator=generator, **options)
 

@@ -1,6 +1,11 @@
 """`worldreel config` without a command: the short form."""
 
+import os
 import re
+import subprocess
+import sys
+
+import pytest
 
 from tests.support.command import refusal, worldreel
 from worldreel.pipelines import recipes
@@ -24,3 +29,11 @@ def test_each_line_of_the_short_form_is_a_setting_of_its_recipe_with_a_meaning()
 def test_the_full_listing_needs_a_command():
     assert "recycle_after" in worldreel("config", "annotate")
     assert "need a command" in refusal("config", "--recipe=open")
+
+
+@pytest.mark.slow
+def test_a_terminal_that_knows_only_ascii_gets_the_same_recipe(tmp_path):
+    command = [sys.executable, "-m", "worldreel.pipelines.cli", "config", "curate", "--set=keep_list=é.txt"]
+    done = subprocess.run(command, env=os.environ | {"PYTHONIOENCODING": "ascii"}, capture_output=True, check=True)
+    (tmp_path / "MY.YAML").write_text(done.stdout.decode("ascii"))
+    assert recipes.curate_recipe(str(tmp_path / "MY.YAML"), []).keep_list == "é.txt"

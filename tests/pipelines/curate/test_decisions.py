@@ -1,14 +1,18 @@
 """What was decided for a run holds until it is revoked."""
 
 import json
+import threading
+from http.server import ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
 
 from tests.support.command import refusal, worldreel
 from tests.support.curation import row, selected, write
+from tests.support.servers.http_handler import Handler
 from worldreel.curate.verdicts import reviews
 from worldreel.pipelines.curate import decisions
+from worldreel.shared.files import addresses, web
 
 
 @pytest.fixture
@@ -77,3 +81,29 @@ def test_damaged_options_are_not_dropped_in_silence(out: str, text: str) -> None
     Path(out, "selection.yaml").write_text(text)
     assert "--fresh" in refusal("curate", out)
     assert kept(out, "--fresh") == kept(out, "--recipe=default") == {"a", "b", "private"}
+
+
+class Signed(Handler):
+    """Serves a list that keeps the clip a, and a review that drops b, only to those who have the signature."""
+
+    def do_GET(self) -> None:
+        data = b'{"b": "drop"}' if ".json" in self.path else b"a\n"
+        if "SECRET" in self.path:
+            self.send(206, data, {"Content-Range": f"bytes 0-{len(data) - 1}/{len(data)}"})
+        else:
+            self.send(403, b"", {})
+
+
+@pytest.mark.slow
+def test_the_signature_of_an_address_is_not_stored(out: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    with ThreadingHTTPServer(("127.0.0.1", 0), Signed) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        address = f"http://127.0.0.1:{server.server_port}/%s?signature=SECRET"
+        assert kept(out, f"--set=keep_list={address % 'list.txt'}", f"--reviews={address % 'marks.json'}") == {"a"}
+        assert not [path for path in Path(out).rglob("*") if path.is_file() and b"SECRET" in path.read_bytes()]
+        monkeypatch.setattr(addresses, "_signed", {})  # as in a new process
+        web.open_file.cache_clear()
+        assert "--set keep_list=" in refusal("curate", out)
+        assert kept(out, "--set=keep_list=null") == {"a", "private"}
+        server.shutdown()
+    web.open_file.cache_clear()
