@@ -5,7 +5,7 @@ is no part of a model.
 """
 
 import io
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -68,7 +68,8 @@ def list_drawn(number: int, selection: str, outs: Sequence[str], partial_clips: 
 
 def find_places(run: AnyPath) -> dict[str | None, list[str]]:
     """The OUTs in which each selection of a run was last. The first releases named only one OUT."""
-    starts: Iterator[Any] = (event for event in log.read(run / "events.jsonl") if event["event"] == "start")
+    events: list[Any] = log.read(run / "events.jsonl")
+    starts = (event for event in events if event["event"] == "start")
     return {event["selection"]: event.get("outs") or [event.get("data") or ""] for event in starts}
 
 
