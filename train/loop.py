@@ -20,9 +20,9 @@ from ..shared import files, output
 from ..shared.errors import InputError
 from ..shared.files import buckets, local_copy, paths
 from ..shared.output import kinds
-from ..shared.process import signals
+from ..shared.process import signals, spawning
 from ..shared.shards.index import WORDS
-from .checkpoint import export, lineage, pins
+from .checkpoint import export, lineage, pins, trained_on
 from .checkpoint.checkpoints import Checkpoints, send_unsent, upgrade_all
 from .config import Autoencoder, Decoder, Phase, Reading, Rendering, TrainRecipe
 from .config.recipes import PAPER
@@ -47,7 +47,7 @@ __all__ = ["PAPER", "Outcome", "TrainRecipe", "train"]
 TOLERATED_DAMAGED_CLIPS = 8
 """This many damaged clips never end a run, unless they are most of its clips."""
 WORKING = (
-    *("recipe.yaml", "metrics.jsonl", "events.jsonl", "wandb-run", WENT_BACK),
+    *("recipe.yaml", "metrics.jsonl", "events.jsonl", "wandb-run", WENT_BACK, trained_on.FILE_NAME),
     *("loss.png", first_samples.FILE_NAME, predictions.FILE_NAME),
     *("checkpoints", "preflight", "samples", "model", "model.partial", "model.abandoned", pins.FOLDER),
 )
@@ -80,6 +80,7 @@ def train(
     `back_to` gives up all steps after that one first, unless the same request has done that before; `typed` is its command line.
     Raises InputError with one sentence if the run cannot work.
     """
+    spawning.check_main_guard()
     folder = paths.of(run)
     stop = stop or threading.Event()
     outs = (root,) if isinstance(root, str) else tuple(root)
@@ -157,7 +158,7 @@ class _Trainer:
         with world.together():
             if world.is_first:
                 self.record.pins = pins.secure(recipe.model, self.folder, self.record.pins)
-                lineage.remember(self.record, request.outs)
+                self.record.ancestry = lineage.ancestry_of(self.record)
         self.record.pins = world.gather(self.record.pins)[0]
         checks.check_sizes(pins.locate(recipe, self.folder, self.record.pins))
         self.record.fps = recipe.model.fps or stream.fps
@@ -178,6 +179,9 @@ class _Trainer:
         self.progress = Progress(request, self.start, world, target)
         self.checkpoints = self.progress.checkpoints
         self.log = self.progress.log
+        with world.together():
+            if world.is_first:
+                lineage.remember(self.record, self.folder, request.outs)
         self._record_start(selection)
 
     @property

@@ -60,12 +60,16 @@ def calm(small, tmp_path_factory):
 def test_a_run_is_lengthened_from_an_empty_disk(small, run, calm):
     train(recipe(1, preflight=True), small, run)
     files.write_whole(run / "model/transformer/notes.txt", b"mine")
+    files.write_whole(run / "model/pipeline.py", b"edited")
+    files.write_whole(run / "checkpoints/00000001/.notes", b"mine")
     lose_the_disk()
     assert train(recipe(2), small, run).message.endswith(f"the model is {run}/model")
     assert weights(run) == weights(calm)
     assert losses(run) == losses(calm)
     assert saved_steps(run) == [2]
     assert (run / "model/transformer/notes.txt").read_bytes() == b"mine"
+    assert [files.read_bytes(uri) for uri in files.list_files(run / "from-model-1")] == [b"edited"]
+    assert (run / "checkpoints/00000001/.notes").read_bytes() == b"mine"
 
 
 def test_status_generate_and_publish_read_it(small, run, bucket):
@@ -209,7 +213,11 @@ def train_as_rank(rank, disk, root, run, function, name):
             signal.raise_signal(signal.SIGKILL)
         return plain(*arguments)
 
-    with patch.object(files, function, call), patch("worldreel.train.monitoring.log.Log.draw"):
+    with (
+        patch.object(files, function, call),
+        patch.object(files.writing, function, call),
+        patch("worldreel.train.monitoring.log.Log.draw"),
+    ):
         train(recipe(4, batch=2), root, run)
     os._exit(0)  # as the command does, without waiting for the threads of libraries
 
@@ -234,7 +242,7 @@ def test_two_ranks_that_are_killed_end_with_the_weights_of_an_uninterrupted_run(
     kills = (
         ("upload", "00000002/rank-00001.safetensors", [1]),
         ("write_whole", "00000003/state.json.sha256", [2]),
-        ("remove_folder", "checkpoints/00000003", [2]),  # while it clears the unfinished checkpoint
+        ("remove", "checkpoints/00000003", [2]),  # while it clears the unfinished checkpoint
         ("upload", "model/transformer/diffusion", [4]),
         ("move", "model/training.json", [4]),
     )
