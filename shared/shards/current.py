@@ -5,13 +5,14 @@ release, or somebody has copied it there. The record also knows the shards that 
 """
 
 import hashlib
+import os
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, NamedTuple
 
 from .. import files, output
 from ..errors import InputError
-from ..output import Result
+from ..output import Result, kinds
 
 CORRECTED = "+"
 """The separator in a shard's version before the hash of its index's corrections."""
@@ -52,6 +53,31 @@ def is_unchanged(tar: str, judged: str | None, shards: Mapping[str, Current]) ->
     """Whether a tar is current in the version that was judged. Without that version, it is enough that it was never corrected."""
     shard = shards.get(_stem(tar))
     return shard is not None and (CORRECTED not in shard.version if judged is None else judged == shard.version)
+
+
+def folder_of(shards_uri: files.Uri) -> str:
+    """The folder of shards, given that folder itself, an annotated folder, or one tar. `read_clip` needs it for index rows."""
+    return split_uri(shards_uri)[0]
+
+
+def split_uri(shards_uri: files.Uri) -> tuple[str, str | None]:
+    """The folder of shards, and the name of the shard if the uri is that of a tar."""
+    uri = os.fspath(shards_uri).rstrip("/")
+    uri = files.split(uri)[1] if uri.startswith("file://") else uri
+    if uri.endswith(".tar"):
+        folder, _, base = uri.rpartition("/")
+        return folder or ".", base.removesuffix(".tar")
+    inner = files.join(uri, "shards")
+    if files.exists(inner) or output.kind_of(uri) not in (None, kinds.CLIPS):
+        return inner, None
+    if not files.exists(uri) and output.kind_of(locate(uri)[0]) is None:
+        raise files.NotFound(f"{uri}: no such folder of shards")
+    return uri, None
+
+
+def uris_of(folder: files.Uri, name: str) -> tuple[str, str]:
+    """The tar and the index of a shard."""
+    return files.join(folder, f"{name}.tar"), files.join(folder, f"{name}.parquet")
 
 
 def locate(folder: str) -> tuple[str, str]:

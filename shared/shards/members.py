@@ -20,6 +20,8 @@ from ..source_map import SourceMap
 from . import codecs
 from .index import FORMAT
 
+Members = Mapping[str, bytes]
+
 _SLOTS = {
     "cameras": Cameras,
     "flow": Flow,

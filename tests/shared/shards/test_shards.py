@@ -111,7 +111,7 @@ def test_only_what_is_asked_for_is_read(make_clip: MakeClip, tmp_path: Path, mon
     reads: list[tuple[int, int]] = []
     read = files.read_up_to
     monkeypatch.setattr(files, "read_up_to", lambda uri, at, n: reads.append((at, n)) or read(uri, at, n))
-    monkeypatch.setattr(shards, "LOCAL_GAP_BYTES", 0)
+    monkeypatch.setattr(shards.reading, "LOCAL_GAP_BYTES", 0)
     found = shards.read_clip(tmp_path, row, ["motion.dynamic", "depth"])
     sizes = {part["name"]: part["size"] for part in row["parts"]}
     padded = sum(-(-sizes[name] // 512) * 512 + 512 for name in ("json", "depth.npy", "motion.dynamic.npy"))
@@ -131,7 +131,7 @@ def test_what_a_stage_needs_is_one_range(make_clip: MakeClip, tmp_path: Path, mo
     reads: list[int] = []
     read = files.read_up_to
     monkeypatch.setattr(files, "read_up_to", lambda uri, at, n: reads.append(n) or read(uri, at, n))
-    monkeypatch.setattr(shards, "LOCAL_GAP_BYTES", 512 + 511)  # a header and the padding before it
+    monkeypatch.setattr(shards.reading, "LOCAL_GAP_BYTES", 512 + 511)  # a header and the padding before it
     for parts in (
         ("rgb", "flow.forward", "depth", "cameras"),
         ("rgb", "flow.forward", "depth", "cameras", "motion.dynamic", "motion.key_scene_flow"),

@@ -1,0 +1,124 @@
+"""Reads the indexes and the clips of shards."""
+
+import hashlib
+import os
+from collections.abc import Collection, Iterator
+
+import numpy as np
+import pyarrow as pa
+
+from .. import files
+from ..clip import AnnotatedClip
+from ..errors import InputError
+from . import current
+from .current import folder_of, split_uri, uris_of
+from .index import INDEX, VERSION, Row
+from .index_file import SHA256_KEY, read_facts, read_table
+from .members import decode, is_part
+
+LOCAL_GAP_BYTES = 0
+REMOTE_GAP_BYTES = 4 << 20
+"""The largest gap between members that are read in one request. In a bucket, reading the gap costs less than another request; on a
+disk it does not pay, because the bytes would have to be copied."""
+
+_STATED = ("source", "caption", "caption_source", "licence")
+
+
+def read_index(shards_uri: files.Uri) -> pa.Table:
+    """The rows of all shards, sorted by the names of the shards. Scores that a shard does not have are null."""
+    tables = list(iter_index(shards_uri))
+    return pa.concat_tables(tables, promote_options="default") if tables else INDEX.empty_table()
+
+
+def iter_index(shards_uri: files.Uri, columns: Collection[str] | None = None) -> Iterator[pa.Table]:
+    """Yields the index of one shard after the other, so that the whole index need not fit into memory.
+
+    `columns`: read only these, which is much faster; scores that a shard does not have are left out. None: all.
+
+    `shards_uri` is a folder of shards, an annotated folder, or one tar. Raises InputError for an index of a newer format, and for a
+    single tar without an index. In a folder, tars without an index are skipped.
+    """
+    folder, name = split_uri(shards_uri)
+    if name is None:
+        for shard in current.list_current(folder).values():
+            table = read_table(shard.index, columns)
+            yield (
+                table.append_column(VERSION, pa.repeat(shard.version, len(table)))
+                if VERSION in (columns or ())
+                else table
+            )
+    elif files.exists(index_uri := uris_of(folder, name)[1]):
+        yield read_table(index_uri, columns)
+    else:
+        raise InputError(f"{os.fspath(shards_uri)}: not committed: it has no index {name}.parquet")
+
+
+def read_clips(shards_uri: files.Uri, parts: Collection[str] | None = None) -> Iterator[AnnotatedClip]:
+    """Every annotated clip of a folder of shards, of an annotated folder or of one tar; see `iter_index` and `read_clip`."""
+    folder = folder_of(shards_uri)
+    for table in iter_index(shards_uri):
+        for row in table.select(["clip_id", "status", "shard", "parts", "embedding", *_STATED]).to_pylist():
+            if row["status"] == "annotated":
+                yield read_clip(folder, row, parts)
+
+
+def read_clip(root_uri: files.Uri, row: Row, parts: Collection[str] | None = None) -> AnnotatedClip:
+    """Reads the clip of an index row (root: the folder of shards) or of a selection row (root: the annotated folder).
+
+    `parts` names slots (`rgb`, `motion`) or single members (`flow.forward`, `motion.dynamic`); None: all. Other members are not
+    read; `decode` says what the clip holds in their place. Source, caption, licence and embedding are those of the row, where
+    they may have been added or corrected. Raises InputError that names shard, clip and member.
+    """
+    stated = {name: row[name] for name in _STATED if row.get(name) is not None}
+    if row.get("embedding"):
+        stated["embedding"] = np.array(row["embedding"], np.float32)
+    try:
+        return decode(row["clip_id"], read_members(root_uri, row, parts)).with_(**stated)
+    except InputError as error:
+        shard = files.join(root_uri, row["shard"])
+        raise error if str(error).startswith(shard) else InputError(f"{shard}: {error}") from None
+
+
+def read_members(root_uri: files.Uri, row: Row, parts: Collection[str] | None = None) -> dict[str, bytes]:
+    """The bytes of the members that `parts` names, and of `json`, by suffix. Neighbors are read at once."""
+    uri = files.join(root_uri, row["shard"])
+    wanted = sorted((p for p in row["parts"] or () if is_part(p["name"], parts)), key=lambda part: part["offset"])
+    if not wanted:
+        raise InputError(f"{uri}: clip {row['clip_id']}: has no members, its status is {row.get('status')}")
+    members: dict[str, bytes] = {}
+    for group in _group_neighbors(wanted, REMOTE_GAP_BYTES if files.is_remote(uri) else LOCAL_GAP_BYTES):
+        first = group[0]["offset"]
+        data = files.read_up_to(uri, first, group[-1]["offset"] + group[-1]["size"] - first)
+        for part in group:
+            begin = part["offset"] - first
+            member = data[begin : begin + part["size"]]  # for a single member this is `data` itself, not a copy
+            if len(member) < part["size"]:
+                raise InputError(
+                    f"{uri}: clip {row['clip_id']}: {part['name']} is torn: {len(member)} of {part['size']} bytes"
+                )
+            members[part["name"]] = member
+    return members
+
+
+def verify(folder: files.Uri, name: str) -> None:
+    """Reads all of a shard's tar. Raises InputError if it is not the one that its index was written for."""
+    with files.open_input(tar_uri := uris_of(folder, name)[0]) as file:
+        digest = hashlib.file_digest(file, "sha256").hexdigest()
+    if digest != tar_sha256(folder, name):
+        raise InputError(f"{tar_uri}: its sha256 is not the one in its index")
+
+
+def tar_sha256(folder: files.Uri, name: str) -> str:
+    """The hash that a shard's index states of its tar."""
+    return read_facts(uris_of(folder, name)[1])[SHA256_KEY].decode()
+
+
+def _group_neighbors(parts: list[Row], gap: int) -> list[list[Row]]:
+    """Splits sorted parts where more than `gap` bytes lie between two."""
+    groups: list[list[Row]] = []
+    for part in parts:
+        if groups and part["offset"] - (groups[-1][-1]["offset"] + groups[-1][-1]["size"]) <= gap:
+            groups[-1].append(part)
+        else:
+            groups.append([part])
+    return groups

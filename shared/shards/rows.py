@@ -1,0 +1,53 @@
+"""Makes the index row of a clip."""
+
+from collections.abc import Collection
+from typing import Any
+
+from ..clip import AnnotatedClip
+from ..labels.instances import dynamic_instances
+from ..labels.motion_words import camera_motion, object_motion
+from .index import SCORE
+
+
+def index_row(
+    clip: AnnotatedClip, *, dataset: str = "video", work_key: str = "", annotator_licences: Collection[str] = ()
+) -> dict[str, Any]:
+    """The index row of an annotated clip, with its scores. `write_shard` adds the shard and the parts."""
+    num_frames, height, width = clip.shape
+    slots = ("depth", "points", "cameras", "flow", "key_flow", "motion", "tracks")
+    filled = {slot: part for slot in slots if (part := getattr(clip, slot)) is not None}
+    return {
+        "clip_id": clip.id,
+        "status": "annotated",
+        "reason": "",
+        "source": clip.source,
+        "dataset": dataset,
+        "first_frame": int(clip.frames[0]),
+        "last_frame": int(clip.frames[-1]),
+        "num_frames": num_frames,
+        "height": height,
+        "width": width,
+        "fps": float(clip.fps),
+        "caption": clip.caption,
+        "caption_source": clip.caption_source,
+        "licence": clip.licence,
+        "annotators": {slot: part.source for slot, part in filled.items()},
+        "annotator_licences": sorted(set(annotator_licences)),
+        "degenerate": clip.cameras.degenerate if clip.cameras else None,
+        "metric": part.metric if (part := clip.depth or clip.cameras) else None,
+        **motion_columns(clip),
+        "embedding": clip.embedding.tolist() if clip.embedding is not None and len(clip.embedding) else None,
+        "work_key": work_key,
+        **{SCORE + name: float(score) for name, score in clip.scores.items()},
+    }
+
+
+def motion_columns(clip: AnnotatedClip) -> dict[str, Any]:
+    """The columns of the index that describe how the camera and the instances move."""
+    has_instances = clip.motion is not None and clip.motion.instances is not None
+    instances = dynamic_instances(clip)
+    return {
+        "camera_motion": camera_motion(clip),
+        "object_motion": list(object_motion(clip, instances)) if has_instances else None,
+        "instances": [instance.row() for instance in instances] if has_instances else None,
+    }

@@ -1,0 +1,60 @@
+"""The tar format: members without date and owner, so that the same clips give the same bytes, and a reader that notices damage."""
+
+import io
+import os
+import tarfile
+from collections.abc import Iterator
+from typing import Any
+
+from .. import files
+from ..errors import InputError
+
+
+def open_tar(file: Any) -> tarfile.TarFile:
+    return tarfile.open(fileobj=file, mode="w", format=tarfile.USTAR_FORMAT)
+
+
+def add_member(tar: tarfile.TarFile, name: str, data: bytes) -> int:
+    """Adds a member without date and owner, and returns the offset of its first byte."""
+    info = tarfile.TarInfo(name)  # by default mtime, uid and gid are 0 and the mode is 0644; a test checks it
+    info.size = len(data)
+    offset = tar.offset + tarfile.BLOCKSIZE
+    tar.addfile(info, io.BytesIO(data))
+    return offset
+
+
+def iter_tar(uri: str, file: Any) -> Iterator[tarfile.TarInfo]:
+    """Every regular file of a tar. Raises InputError where tarfile ends silently: at a damaged header and at a torn last member."""
+    length = file.seek(0, os.SEEK_END)
+    file.seek(0)
+    try:
+        with tarfile.open(fileobj=file, mode="r:") as tar:
+            for info in tar:
+                if info.offset_data + info.size > length:
+                    raise InputError(f"{uri}: {info.name} is torn: the tar ends within it")
+                if info.isfile():
+                    yield info
+            file.seek(tar.offset)
+            if any(file.read(tarfile.BLOCKSIZE)):
+                raise InputError(f"{uri}: corrupt: no tar header at byte {tar.offset}")
+    except tarfile.TarError as error:
+        raise InputError(f"{uri}: no whole tar: {error}") from None
+
+
+def index_plain_tar(tar_uri: files.Uri) -> list[dict[str, Any]]:
+    """Index rows of any WebDataset tar, from its headers: with id, status, shard and parts only.
+
+    Raises InputError if it is no tar, or torn.
+    """
+    uri = os.fspath(tar_uri)
+    rows: list[dict[str, Any]] = []
+    with files.open_input(uri) as file:
+        for info in iter_tar(uri, file):
+            folder, _, base = info.name.rpartition("/")
+            key, _, suffix = base.partition(".")
+            clip_id = f"{folder}/{key}" if folder else key
+            if not rows or rows[-1]["clip_id"] != clip_id:
+                shard = uri.rpartition("/")[2]
+                rows.append({"clip_id": clip_id, "status": "annotated", "reason": "", "shard": shard, "parts": []})
+            rows[-1]["parts"].append({"name": suffix, "offset": info.offset_data, "size": info.size})
+    return rows

@@ -1,0 +1,142 @@
+"""Writes shards, and corrects their indexes."""
+
+import hashlib
+import tarfile
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import AbstractContextManager
+from types import MappingProxyType
+from typing import Any, BinaryIO
+
+import pyarrow as pa
+
+from .. import files, output
+from ..errors import InputError
+from ..old_names import with_both_names
+from ..output import Output, Result, kinds
+from . import current
+from .current import folder_of, uris_of
+from .index import FORMAT, INDEX, SCORE, Row
+from .index_file import BYTES_KEY, FORMAT_KEY, SHA256_KEY, make_table, read_facts, read_table, to_parquet
+from .members import Members, ordered
+from .tars import add_member, open_tar
+
+
+def write_shard(
+    folder: files.Uri,
+    name: str,
+    items: Iterable[tuple[str, Members, Row]],
+    *,
+    names: Mapping[str, str] = MappingProxyType({}),
+) -> None:
+    """Writes `name`.tar, then `name`.parquet, which commits it.
+
+    Items are (clip id, members, index row); a clip that was screened out or failed has no members. `names` gives members another
+    suffix in the tar, but not in the index. Raises InputError for a repeated clip and for an unknown column.
+    """
+    tar_uri, index_uri = uris_of(folder, name)
+    files.remove(index_uri)  # otherwise the old index would commit the new tar
+    rows: list[Row] = []
+    facts: dict[bytes, str] = {}
+
+    def fill(file: BinaryIO) -> None:
+        hashing = _HashingFile(file)
+        with open_tar(hashing) as tar:
+            rows.extend(_add_clips(tar, name, items, names))
+        facts.update({FORMAT_KEY: str(FORMAT), SHA256_KEY: hashing.digest.hexdigest(), BYTES_KEY: str(hashing.tell())})
+
+    files.write_whole(tar_uri, fill)
+    files.write_whole(index_uri, to_parquet(make_table(name, rows), facts))
+
+
+def add_shard(target: Output, name: str, items: Iterable[tuple[str, Members, Row]], fingerprint: str) -> Result:
+    """Writes a shard into an output folder, and returns the result that commits it.
+
+    A current tar is never rewritten, so the name must change with the content: put the start of the fingerprint into it.
+    """
+    target.reserve(current.files_of(name))
+    write_shard(target.uri("shards"), name, items)
+    return current.result_of(name, fingerprint)
+
+
+def amend(uri: files.Uri) -> AbstractContextManager[Output]:
+    """Opens a folder of clips for `update_index`. Raises InputError if it holds something else, or no shard."""
+    root = current.locate(folder := folder_of(uri))[0]
+    output.check(root, kinds.CURATION)
+    if not current.list_current(folder):
+        raise InputError(f"{root}: has no shards, expected a folder with clips")
+    return output.write(root, output.kind_of(root) or kinds.CLIPS)
+
+
+def update_index(target: Output, name: str, changes: Mapping[str, Mapping[str, Any]]) -> None:
+    """Commits new values in the index of a shard; see `edit_index`. The tar is not changed."""
+    folder = folder_of(target.folder)
+    key = f"shards/{name.partition('.')[0]}"
+    names = current.files_of(name, current.locate(folder)[1])
+    if target.results.get(key, Result()).files != names:
+        key = next((key for key, result in target.results.items() if current.name_of(result) == name), f"shards/{name}")
+        target.commit({key: target.results.get(key, Result(files=names))})
+    target.commit({key: current.corrected(target.results[key], changes)}, {names[0]: edit_index(folder, name, changes)})
+
+
+def edit_index(
+    folder: files.Uri, name: str, changes: Mapping[str, Mapping[str, Any]], dropped: Collection[str] = ()
+) -> bytes:
+    """The index of a shard without the rows `dropped`, and with other values (clip ID -> column -> value) or further scores.
+
+    A `caption` without a `caption_source` is the user's: it wins over that of a model, unless it is empty.
+    """
+    index_uri = uris_of(folder, name)[1]
+    table = read_table(index_uri)
+    facts = read_facts(index_uri)
+    table = table.filter(pa.array([clip_id not in dropped for clip_id in table["clip_id"].to_pylist()], pa.bool_()))
+    ids = table["clip_id"].to_pylist()
+    by_model = {clip_id for clip_id, model in zip(ids, table["caption_source"].to_pylist()) if model}
+    changes = {clip: _over_model_caption(new) if clip in by_model else new for clip, new in changes.items()}
+    for column in sorted({column for of_clip in changes.values() for column in of_clip}):
+        before = table[column].to_pylist() if column in table.column_names else [None] * len(ids)
+        values = [changes.get(clip_id, {}).get(column, old) for clip_id, old in zip(ids, before)]
+        table = table.drop_columns([column]) if column in table.column_names else table
+        kind = pa.float32() if column.startswith(SCORE) else INDEX.field(column).type
+        table = table.append_column(column, pa.array(values, kind))
+    table = with_both_names(table, INDEX)
+    table = table.select([*INDEX.names, *sorted(set(table.column_names) - set(INDEX.names))])
+    return to_parquet(table, {key: facts[key].decode() for key in (FORMAT_KEY, SHA256_KEY, BYTES_KEY)})
+
+
+def _over_model_caption(changes: Row) -> Row:
+    if changes.get("caption"):
+        return {"caption_source": "", **changes}
+    return {column: value for column, value in changes.items() if column != "caption"}
+
+
+class _HashingFile:
+    """Computes the sha256 of everything that is written to a file."""
+
+    def __init__(self, file: BinaryIO) -> None:
+        self._file = file
+        self._position = 0
+        self.digest = hashlib.sha256()
+
+    def write(self, data: bytes) -> int:
+        self.digest.update(data)
+        self._position += len(data)
+        return self._file.write(data)
+
+    def tell(self) -> int:
+        return self._position
+
+
+def _add_clips(
+    tar: tarfile.TarFile, shard: str, items: Iterable[tuple[str, Members, Row]], names: Mapping[str, str]
+) -> Iterator[Row]:
+    """Adds the items to the tar and yields their complete rows."""
+    clip_ids: set[str] = set()
+    for clip_id, members, row in items:
+        if clip_id in clip_ids or "." in clip_id:
+            raise InputError(f"{shard}: clip id {clip_id!r} is there twice or holds a dot")
+        clip_ids.add(clip_id)
+        parts = []
+        for suffix in ordered(members):
+            offset = add_member(tar, f"{clip_id}.{names.get(suffix, suffix)}", members[suffix])
+            parts.append({"name": suffix, "offset": offset, "size": len(members[suffix])})
+        yield {**row, "clip_id": clip_id, "format": FORMAT, "shard": f"{shard}.tar", "parts": parts}
