@@ -1,24 +1,34 @@
 """`worldreel.stream_clips`: the kept clips of an OUT as a `webdataset` pipeline, whose memory does not grow with their number."""
 
+import logging
+import math
 import os
 import random
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass
 from itertools import chain, islice
 from typing import Any
 
 import numpy as np
 import torch
+from jaxtyping import Int64
+from torch.utils.data import get_worker_info
 from webdataset import filters
 from webdataset.compat import FluidWrapper
 from webdataset.utils import pytorch_worker_info
 
 from ...shared.errors import InputError
 from .items import Items, Split
+from .ranks import Role, find_role
+
+log = logging.getLogger(__name__)
 
 SHUFFLED_ROWS = 10_000
 """The size of the shuffle buffer. It holds rows of the selection, not clips, so it can be large."""
 MAX_WORKERS = 1024
 """The largest number of workers of one loader."""
+MAX_LOCAL_RANKS = 64
+"""The largest number of ranks that one process starts, and that therefore share its memory."""
 
 
 def stream_clips(
@@ -34,66 +44,140 @@ def stream_clips(
 ) -> Any:  # webdataset has no type annotations
     """A `webdataset.DataPipeline` of the items of `ClipDataset`, which explains the arguments.
 
-    In one pass, each item goes to one worker of one rank. `shuffle` gives another order in each pass. The orders follow from
-    `seed`, by default that of `torch.manual_seed`.
+    In one pass, each item goes to one worker of one rank. If the items do not divide among the ranks of a process group, those
+    with one less repeat an item. A loader that accelerate has prepared gets all items, because it divides them itself.
+
+    `shuffle` gives another order in each pass. The orders follow from `seed`, which must be the same on all ranks. Its default is
+    that of `torch.manual_seed`, and 0 in a prepared loader.
     """
     items = Items(os.fspath(out), split, frames, size, labels, weights)
-    seed = torch.initial_seed() if seed is None else seed
-    return _Pipeline(_Share(items, seed if shuffle else None)).map(items.read)
+    return _Pipeline(_Share(items, shuffle, seed)).map(items.read)
 
 
 class _Pipeline(FluidWrapper):
-    """Tells its source whether `with_epoch` has set the length of an epoch."""
+    """Tells its source whether `with_epoch` has set the length of an epoch, and explains what accelerate would fail on."""
 
     def invoke(self, f: Any, *args: Any, **kwargs: Any) -> Any:
         return f(self.nsamples > 0) if isinstance(f, _Share) else super().invoke(f, *args, **kwargs)
 
+    def iterator1(self) -> Iterator[Any]:
+        prepared = self.pipeline[0].role().prepared
+        items = super().iterator1()
+        return map(_refuse_text, items) if prepared and prepared.needs_tensors else items
+
+
+def _refuse_text(item: Any) -> Any:
+    if isinstance(item, Mapping) and (texts := [name for name, value in item.items() if isinstance(value, str)]):
+        raise InputError(
+            f"an item has text ({', '.join(texts)}), which accelerate cannot send to other ranks; give the Accelerator "
+            "`dataloader_config=DataLoaderConfiguration(dispatch_batches=False)`, or the loader a `collate_fn` that returns tensors"
+        )
+    return item
+
+
+@dataclass(frozen=True, kw_only=True)
+class _Reader:
+    """One of the processes that take turns. In each turn, it gets `block` consecutive items."""
+
+    number: int
+    num_readers: int
+    block: int = 1
+
+    def positions(self, first: int, count: int) -> Int64[np.ndarray, " N"]:
+        """The positions of its own items among `count` items that begin with the item `first`."""
+        return np.flatnonzero(np.arange(first, first + count) // self.block % self.num_readers == self.number)
+
+    def count(self, num_items: int) -> int:
+        """How many of the first `num_items` are its own."""
+        rounds, rest = divmod(num_items, self.num_readers * self.block)
+        return rounds * self.block + min(max(rest - self.number * self.block, 0), self.block)
+
 
 class _Share:
-    """Yields the rows of the calling rank and worker. Clips are dealt out, not shards, so ranks differ by at most one item."""
+    """Yields the rows of the calling rank and worker. Clips are dealt out, not shards, so that all ranks get equally many."""
 
-    def __init__(self, items: Items, seed: int | None) -> None:
+    def __init__(self, items: Items, shuffle: bool, seed: int | None) -> None:
         self._items = items
+        self._first_items = np.cumsum([0, *items.counts])
+        self._num_items = sum(items.counts)
+        self._shuffle = shuffle
         self._seed = seed
-        self._rank, self._num_ranks, _, _ = pytorch_worker_info()
-        self._num_read = torch.zeros(MAX_WORKERS, dtype=torch.int64).share_memory_()
+        self._torch_seed = torch.initial_seed()
+        self._num_read = torch.zeros(MAX_LOCAL_RANKS, MAX_WORKERS, dtype=torch.int64).share_memory_()
         """The rows that each worker has read in all epochs. The memory is shared, because a loader ends its workers after each."""
+        self._senders: dict[int, Role] = {}
+        """The role of the process that pickled this object, by the ID of the process that unpickled it."""
+
+    def __getstate__(self) -> tuple[dict[str, Any], Role]:
+        return vars(self), find_role()
+
+    def __setstate__(self, state: tuple[dict[str, Any], Role]) -> None:
+        attributes, role = state
+        vars(self).update(attributes, _senders={os.getpid(): role})
+
+    def role(self) -> Role:
+        """The role of the calling process. A spawned worker has that of the rank which started it."""
+        is_spawned_worker = get_worker_info() is not None and os.getpid() in self._senders
+        return self._senders[os.getpid()] if is_spawned_worker else find_role()
 
     def __call__(self, has_epochs: bool) -> Iterator[dict[str, Any]]:
         """Yields as many rows as one pass has. With epochs it continues where it stopped; without, it begins a new pass."""
-        rank, num_ranks, worker, num_workers = pytorch_worker_info()
-        if num_ranks == 1:  # a spawned worker is not in the process group of its rank
-            rank = self._rank
-            num_ranks = self._num_ranks
-        reader = worker * num_ranks + rank
-        num_readers = num_workers * num_ranks
-        num_items = sum(self._items.counts)
-        if has_epochs:  # a reader without a clip repeats that of another, or the other ranks would wait for its steps
-            reader %= num_items
-        elif num_ranks > num_items:
-            raise InputError(
-                f"there are more readers than clips, {num_ranks} ranks for {num_items}, so some would take no step; "
-                "use `.with_epoch(n)`, which repeats clips, or fewer ranks"
-            )
-        if not (length := len(range(reader, num_items, num_readers))):
+        role = self.role()
+        _, _, worker, num_workers = pytorch_worker_info()
+        reader = self._reader(role, worker, num_workers, has_epochs)
+        num_repeated = 0 if has_epochs or role.prepared else self._count_repeated(role)
+        if not (length := reader.count(self._num_items + num_repeated)):
             return
+        num_read = self._num_read[role.rank % MAX_LOCAL_RANKS, worker]
+        if num_repeated and reader.number == 0 and not num_read:
+            log.warning(
+                f"{self._num_items} clips do not divide among {role.num_ranks} ranks, so each pass repeats {num_repeated}: "
+                "otherwise the ranks with more steps would wait forever"
+            )
         if not has_epochs:
-            self._num_read[worker] += -self._num_read[worker] % length
-        number, skipped = divmod(int(self._num_read[worker]), length)
-        rows = chain.from_iterable(self._pass(reader, num_readers, number + later) for later in (0, 1))
+            num_read += -num_read % length
+        number, skipped = divmod(int(num_read), length)
+        rows = chain.from_iterable(self._pass(role, reader, number + later, length) for later in (0, 1))
         for row in islice(rows, skipped, skipped + length):
-            self._num_read[worker] += 1
+            num_read += 1
             yield row | {"__key__": row["clip_id"]}  # webdataset copies it into the item
 
-    def _pass(self, reader: int, num_readers: int, number: int) -> Iterator[dict[str, Any]]:
-        """The rows of a reader, in the order of the pass with this number."""
-        first_item = np.cumsum([0, *self._items.counts])
+    def _reader(self, role: Role, worker: int, num_workers: int, has_epochs: bool) -> _Reader:
+        rank, num_ranks = (0, 1) if role.prepared else (role.rank, role.num_ranks)
+        block = role.prepared.items_per_step if role.prepared else 1
+        number = worker * num_ranks + rank
+        if has_epochs:  # a reader without a clip repeats that of another, or the other ranks would wait for its steps
+            number %= math.ceil(self._num_items / block)
+        return _Reader(number=number, num_readers=num_workers * num_ranks, block=block)
+
+    def _count_repeated(self, role: Role) -> int:
+        """How many items a pass repeats, so that all ranks take the same number of steps."""
+        if role.is_in_group:
+            return -self._num_items % role.num_ranks
+        if role.num_ranks > self._num_items:
+            raise InputError(
+                f"there are more readers than clips, {role.num_ranks} ranks for {self._num_items}, so some would take no step; "
+                "use `.with_epoch(n)`, which repeats clips, or fewer ranks"
+            )
+        return 0
+
+    def _pass(self, role: Role, reader: _Reader, number: int, length: int) -> Iterator[dict[str, Any]]:
+        """The `length` rows of a reader, in the order of the pass with this number."""
+        # accelerate needs the same order on all ranks, and the seeds of torch often differ between them
+        default_seed = 0 if role.prepared else self._torch_seed
+        rng = random.Random(f"{default_seed if self._seed is None else self._seed} {reader.number} {number}")
         groups = np.flatnonzero(self._items.counts).tolist()
-        rng = random.Random(f"{self._seed} {reader} {number}")
-        if self._seed is not None:
+        if self._shuffle:
             rng.shuffle(groups)
         own = chain.from_iterable(
-            rows.take(np.arange((reader - first_item[group]) % num_readers, len(rows), num_readers)).to_pylist()
+            rows.take(reader.positions(int(self._first_items[group]), len(rows))).to_pylist()
             for group, rows in zip(groups, self._items.rows(groups))
         )
-        return own if self._seed is None else filters.shuffle(SHUFFLED_ROWS, SHUFFLED_ROWS, rng=rng)(own)
+        yield from filters.shuffle(SHUFFLED_ROWS, SHUFFLED_ROWS, rng=rng)(own) if self._shuffle else own
+        if length > reader.count(self._num_items):
+            yield self._row((number + role.rank) % self._num_items)  # another clip in each pass
+
+    def _row(self, item: int) -> dict[str, Any]:
+        group = int(np.searchsorted(self._first_items, item, "right")) - 1
+        (rows,) = self._items.rows([group])
+        return rows.slice(item - self._first_items[group], 1).to_pylist()[0]

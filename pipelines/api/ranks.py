@@ -1,0 +1,67 @@
+"""Finds out which part a process has in somebody else's training loop: its rank, and whether accelerate divides the data."""
+
+import inspect
+from dataclasses import dataclass
+from typing import Any
+
+import torch
+from torch.utils.data import default_collate
+from webdataset.pipeline import DataPipeline
+from webdataset.utils import pytorch_worker_info
+
+
+@dataclass(frozen=True, kw_only=True)
+class Prepared:
+    """A loader that `Accelerator.prepare` has made. It expects all items from its dataset, and divides them among the ranks."""
+
+    items_per_step: int
+    """How many consecutive items it takes from one worker. It repeats or drops items if it gets fewer before the end."""
+    needs_tensors: bool
+    """Whether the items of a pipeline are sent to other ranks as they are, which fails for text."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Role:
+    """What a process does in a training loop."""
+
+    rank: int
+    num_ranks: int
+    is_in_group: bool
+    """Whether the ranks have a process group, so that one which takes more steps would wait for the others forever."""
+    prepared: Prepared | None
+
+
+def find_role() -> Role:
+    """The role of this process. A forked worker has that of its rank; a spawned one cannot find it out."""
+    rank, num_ranks, _, _ = pytorch_worker_info()
+    is_in_group = torch.distributed.is_available() and torch.distributed.is_initialized()
+    loader = _find_prepared_loader()
+    prepared = None if loader is None else _describe(loader)
+    return Role(rank=rank, num_ranks=num_ranks, is_in_group=is_in_group, prepared=prepared)
+
+
+def _find_prepared_loader() -> Any:
+    """The loader of accelerate among the callers, or None.
+
+    Only the callers tell: accelerate does not mark a dataset, and a program with an `Accelerator` may leave a loader unprepared.
+    """
+    frame = inspect.currentframe()
+    while frame is not None:
+        if frame.f_globals.get("__name__") == "accelerate.data_loader":
+            caller = frame.f_locals.get("self")
+            if hasattr(caller, "base_dataloader"):
+                return caller
+        frame = frame.f_back
+    return None
+
+
+def _describe(loader: Any) -> Prepared:
+    from accelerate.data_loader import DataLoaderDispatcher, IterableDatasetShard
+
+    dataset = loader.dataset
+    items_per_step = loader.batch_size or 1
+    if isinstance(dataset, IterableDatasetShard):
+        items_per_step = (dataset.batch_size or 1) * (1 if dataset.split_batches else dataset.num_processes)
+    is_unchanged = isinstance(dataset, DataPipeline) and loader.collate_fn is default_collate
+    needs_tensors = is_unchanged and isinstance(loader, DataLoaderDispatcher)
+    return Prepared(items_per_step=items_per_step, needs_tensors=needs_tensors)

@@ -1,0 +1,72 @@
+"""The readers in other people's training loops: two real ranks under torchrun, accelerate and Lightning."""
+
+import json
+import os
+import pickle
+import subprocess
+import sys
+from pathlib import Path
+
+import pyarrow as pa
+import pytest
+
+import worldreel
+from tests.support import scene
+from worldreel.pipelines.api import ranks, stream
+from worldreel.shared import shards
+from worldreel.shared.shards.selection import SELECTION, write_selection
+
+CLIPS = {"train": range(8), "validation": range(8, 13)}
+"""Two ranks with batches of two divide the first split, but not the second."""
+
+
+@pytest.fixture(scope="module")
+def out(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    folder = tmp_path_factory.mktemp("loops")
+    clip = scene.tiny("orbit").with_(depth=None, flow=None, key_flow=None, motion=None, tracks=None)
+    clips = [clip.with_(id=str(number)) for number in range(13)]
+    items = [(one.id, shards.encode(one, shards.Store()), shards.index_row(one)) for one in clips]
+    shards.write_shard(folder / "shards", "a", items)
+    rows = shards.read_index(folder).to_pylist()
+    for split, numbers in CLIPS.items():
+        for number in numbers:
+            rows[number] |= {"keep": True, "weight": 1.0, "split": split, "shard": "shards/a.tar"}
+    write_selection(folder, [pa.Table.from_pylist(rows, SELECTION)], row_group=3)
+    return folder
+
+
+@pytest.mark.slow
+def test_each_clip_comes_once_an_epoch_and_all_ranks_take_equal_steps(out: Path, tmp_path: Path) -> None:
+    torchrun = [sys.executable, "-m", "torch.distributed.run", "--nproc-per-node=2", "--rdzv-backend=c10d"]
+    torchrun += ["--rdzv-endpoint=127.0.0.1:0", "--local-addr=127.0.0.1"]
+    program = [Path(__file__).with_name("two_ranks.py"), out, tmp_path]
+    done = subprocess.run(
+        [*torchrun, *program], env=os.environ | {"GLOO_SOCKET_IFNAME": "lo"}, capture_output=True, text=True
+    )
+    assert done.returncode == 0, done.stderr[-3000:]
+    first, second = (json.loads((tmp_path / f"{rank}.json").read_text()) for rank in (0, 1))
+    assert len(first["cases"]) == 33
+    for case, epochs in first["cases"].items():
+        clips = CLIPS[case.split()[0]]
+        step = 4 if "accelerate" in case else 2  # accelerate fills the last batch of every rank
+        for own, other in zip(epochs, second["cases"][case], strict=True):
+            assert set(own + other) == set(clips), case
+            assert len(own) == len(other), case
+            assert len(own + other) <= len(clips) + -len(clips) % step, case
+    assert "5 clips do not divide among 2 ranks, so each pass repeats 1" in done.stderr
+    assert "dispatch_batches=False" in first["text"]
+
+
+@pytest.mark.slow
+def test_a_spawned_worker_has_the_rank_of_the_process_that_starts_it(
+    out: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Lightning starts its ranks after the stream was made, and does not tell workers their rank."""
+    clips = worldreel.stream_clips(out, split="train", labels=["cameras"])
+    with monkeypatch.context() as in_rank:
+        in_rank.setenv("RANK", "1")
+        in_rank.setenv("WORLD_SIZE", "2")
+        sent = pickle.dumps(clips)
+    assert ranks.find_role().num_ranks == 1
+    monkeypatch.setattr(stream, "get_worker_info", object)
+    assert [item["id"] for item in pickle.loads(sent)] == ["1", "3", "5", "7"]
