@@ -1,5 +1,6 @@
 """worldreel lives beside a project with its own `train.py`, `shared/` and `pipelines/`, from a wheel and from a checkout."""
 
+import json
 import os
 import subprocess
 import sys
@@ -43,6 +44,16 @@ if __name__ == "__main__":
     assert {batch["id"][0] for batch in loader} == {item["id"] for item in worldreel.stream_clips(out)} != set()
     (generated,) = worldreel.generate([(clip.rgb[0], "a room")], "generated", run=run, steps=1)
     assert generated.depth is not None
+"""
+
+TYPED = """
+import worldreel
+from worldreel.shared import shards
+from worldreel.shared.clip import AnnotatedClip
+
+clip: AnnotatedClip = next(worldreel.read_clips("out"))
+same: worldreel.AnnotatedClip = next(shards.read_clips("out"))
+wrong: str = clip.fps
 """
 
 pytestmark = pytest.mark.skipif(not (ROOT / "worldreel.py").exists(), reason="building a wheel needs the checkout")
@@ -103,6 +114,17 @@ def test_old_names_work_in_a_checkout_that_is_not_installed() -> None:
 
 def test_the_old_module_of_the_command_line_runs(python: Path, tmp_path: Path) -> None:
     assert run(tmp_path, python, "-m", "pipelines.cli", "--version").stdout.startswith("worldreel 0.")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("python", ["editable"], indirect=True)
+def test_an_editor_knows_the_types_of_all_modules(python: Path, project: Path) -> None:
+    (project / "main.py").write_text(TYPED)
+    environment = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
+    command = [sys.executable, "-m", "pyright", "--outputjson", "--pythonpath", python, "main.py"]
+    done = subprocess.run(command, cwd=project, env=environment, capture_output=True, text=True)
+    (found,) = json.loads(done.stdout)["generalDiagnostics"]
+    assert '"float" is not assignable to declared type "str"' in found["message"]
 
 
 @pytest.mark.slow
