@@ -39,7 +39,7 @@ def index_rows(out_uri: str, wanted: Iterable[Mapping[str, Any]]) -> dict[str, d
     rows = {}
     folder = shards.folder_of(out_uri)
     for shard, clip_ids in by_shard.items():
-        if files.exists(files.join(folder, shard.removesuffix(".tar") + ".parquet")):
+        if files.exists(files.join(folder, shard)):
             (index,) = shards.iter_index(files.join(folder, shard))
             rows |= {clip_id: found[0] for clip_id in clip_ids if (found := _with_id(index, clip_id).to_pylist())}
     return rows

@@ -70,6 +70,7 @@ def _select(out_uri: str, recipe: CurateRecipe, marks: Mapping[str, str], target
     summary = Summary()
     sample = Sample(recipe.report.sample)
     splitter = Splitter(out_uri, recipe.splits)
+    prefix = "shards/" if files.is_folder(files.join(out_uri, "shards")) else ""  # tars may be copied to the top
     with SortedRows() as rows, closing(Corpus(out_uri, recipe, may_write=target == out_uri and not dry_run)) as corpus:
         for judged in _judged_tables(out_uri, recipe, marks):
             clip = hash_texts(judged.table["clip_id"])
@@ -81,7 +82,7 @@ def _select(out_uri: str, recipe: CurateRecipe, marks: Mapping[str, str], target
             sample.add(clip, judged)
             graded = quality.quality(judged, recipe)
             corpus.add(judged, clip, source, graded)
-            rows.add(clip, _with_columns(_selection_rows(judged, source, recipe), quality=graded))
+            rows.add(clip, _with_columns(_selection_rows(judged, source, recipe, prefix), quality=graded))
         if not summary.status["annotated"]:
             if not summary.found:
                 raise InputError(f"{out_uri}: holds no clips: run `worldreel annotate` first")
@@ -149,7 +150,9 @@ def _concatenate(tables: list[pa.Table]) -> pa.Table:
     return pa.concat_tables(tables, promote_options="default").combine_chunks()
 
 
-def _selection_rows(judged: JudgedTable, source: UInt64[np.ndarray, " N"], recipe: CurateRecipe) -> pa.Table:
+def _selection_rows(
+    judged: JudgedTable, source: UInt64[np.ndarray, " N"], recipe: CurateRecipe, prefix: str
+) -> pa.Table:
     """The columns of the selection that need no other clip, and those that `_decide` needs for the rest."""
     table = judged.table.select([name for name in _COPIED if name in judged.table.column_names])
     num_frames = judged.table["num_frames"].fill_null(0).to_numpy()
@@ -160,7 +163,7 @@ def _selection_rows(judged: JudgedTable, source: UInt64[np.ndarray, " N"], recip
 
     return _with_columns(
         table,
-        shard=pc.binary_join_element_wise("shards", judged.table["shard"], "/"),  # pyright: ignore[reportAttributeAccessIssue]
+        shard=pc.binary_join_element_wise(prefix, judged.table["shard"], ""),  # pyright: ignore[reportAttributeAccessIssue]
         level=judged.levels(),
         weight=judged.draw_weights(recipe.flagged_weight),
         reasons=judged.reasons(),

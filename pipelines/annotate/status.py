@@ -7,6 +7,7 @@ from ...shared import files, output, shards
 from ...shared.errors import InputError
 from ...shared.output import kinds
 from ...shared.process import terminal
+from ...shared.shards import absent, current
 from .. import upgrade
 from ..engine import manifest, source_time, sums, tars
 from ..engine.progress import Progress, describe_left_out
@@ -35,11 +36,13 @@ def show(out: str, *, as_json: bool = False) -> None:
         is_running = output.is_busy(out, kinds.ANNOTATION)
         time = _count_source_time(out)
         on_left_out = list(left_out.describe_saved(out))
+        listing = current.list_shards(files.join(out, "shards"))
+        on_absent = absent.describe(listing)
     if as_json:
         facts = {"complete": progress.complete, "at_work": is_running, **vars(progress), "source_time": vars(time)}
-        print(json.dumps(facts, indent=1))
+        print(json.dumps(facts | {"absent_shards": len(listing.absent)}, indent=1))
     else:
-        said = [*lines(progress, is_running, time.lines()), *on_left_out]
+        said = [*lines(progress, is_running, time.lines()), *on_left_out, *filter(None, [on_absent])]
         print("\n".join(map(terminal.plain, said)))
 
 
@@ -49,9 +52,9 @@ def _count_source_time(out: str) -> source_time.SourceTime:
     if record is None or tars.RUN not in record.results:  # of an earlier release
         tables = shards.iter_index(out, source_time.COLUMNS) if files.exists(files.join(out, "shards")) else ()
         return source_time.of_rows(row for table in tables for row in table.to_pylist())
-    current = [result for key, result in record.results.items() if key.startswith("shards/") and result.is_current]
+    results = [result for key, result in record.results.items() if key.startswith("shards/") and result.is_current]
     time = source_time.SourceTime()
-    for of_tar in sums.of_tars(out, current):
+    for of_tar in sums.of_tars(out, results):
         time.add(of_tar["time"])
     return time
 

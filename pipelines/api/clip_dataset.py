@@ -29,8 +29,8 @@ class ClipDataset(Dataset[Item]):
         default the most frequent size. `labels` names what they hold, such as `["rgb", "cameras"]`; the default is everything.
         `weights` adds the trainer's weight of each label. Doubted values then stay in the item, with a lower weight.
 
-        Warns if clips are left out, or shortened by default. Raises InputError if the selection is missing or out of date, or if no
-        clip is left.
+        Warns if clips are left out, enlarged, or shortened by default. Raises InputError if the selection is missing or out of
+        date, or if no clip is left.
         """
         self._items = Items(os.fspath(out), split, frames, size, labels, weights)
         batches = list(self._items.rows())

@@ -2,6 +2,7 @@
 
 import functools
 import hashlib
+import itertools
 import logging
 import os
 import warnings
@@ -17,7 +18,7 @@ from ...shared.errors import InputError
 from ...shared.process import system
 from ...shared.process.clock import Clock
 from ...shared.shards.kept import read_kept
-from ..curate.kept import ClipFilter
+from ..curate.kept import ClipFilter, why_none
 
 if TYPE_CHECKING:
     from ..annotate.labeler import Labeler
@@ -37,15 +38,18 @@ def read_clips(
     """The annotated clips of an OUT, of a published dataset or of one shard, one at a time.
 
     `kept` reads only what `worldreel curate` kept: of a clip that is usable in part, its longest kept stretch. `labels` names
-    what to read, such as `["rgb", "cameras"]`; the default is everything. Raises InputError if there are no clips in `out`,
-    or with `kept` if it was not curated.
+    what to read, such as `["rgb", "cameras"]`; the default is everything. Of a partial copy it reads what is there, after a
+    warning. Raises InputError if there are no clips in `out`, or with `kept` if it was not curated.
     """
     out = os.fspath(out)
     if unknown := [name for name in labels or () if name.partition(".")[0] not in LABELS]:
         raise InputError(f"labels has {unknown[0]!r}, expected a list with some of {', '.join(LABELS)}")
     folder = shards.folder_of(out)
-    rows = ClipFilter(kept=kept).rows(out, Counter())
-    return (read_kept(folder, row, labels) for row in rows)
+    left_out = Counter[str]()
+    rows = ClipFilter(kept=kept).rows(out, left_out)
+    if (first := next(rows, None)) is None:
+        raise InputError(f"{out}: no clip can be read ({why_none(left_out)})")
+    return (read_kept(folder, row, labels) for row in itertools.chain([first], rows))
 
 
 def label(

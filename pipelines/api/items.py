@@ -16,6 +16,7 @@ from ...shared.errors import InputError
 from ...shared.geometry.resize import Resize
 from ...shared.labels.pixel_filter import PixelFilter
 from ...shared.labels.weights import Weights
+from ...shared.shards.enlarged import Enlarged
 from ...shared.shards.kept import (
     DOUBTING,
     NAMED_CLIPS,
@@ -25,7 +26,7 @@ from ...shared.shards.kept import (
     read_weighted,
     sampling_weights,
 )
-from ...shared.shards.selection import check_current, iter_row_groups, read_schema, selection_uri
+from ...shared.shards.selection import check_current, in_shards, iter_row_groups, read_schema, selection_uri
 
 Split = Literal["train", "validation", "test"]
 Item = dict[str, Any]
@@ -47,8 +48,8 @@ _COLUMNS = ("clip_id", "split", "height", "width", "caption", "shard", "parts", 
 class Items:
     """The kept clips of an OUT that can be items of one shape. It holds no rows, so it is cheap to send to a loader's workers.
 
-    A clip that is not kept as a whole is an item if it has enough consecutive kept frames. Warns if clips are left out, or
-    shortened by default. Raises InputError if the selection is missing or out of date, or if no clip is left.
+    A clip that is not kept as a whole is an item if it has enough consecutive kept frames. Warns if clips are left out,
+    enlarged, or shortened by default. Raises InputError if the selection is missing or out of date, or if no clip is left.
     """
 
     def __init__(
@@ -64,7 +65,7 @@ class Items:
             raise InputError(f"frames is {frames} and size is {size}, expected at least 2 frames and a size above 0")
         self._labels = _chosen_labels(labels)
         out = out if files.is_remote(out) else files.absolute(out)  # the caller may change its working directory
-        check_current(out)
+        self._absent = check_current(out)
         self._out = out
         self._split = split
         self._has_weights = weights
@@ -76,6 +77,11 @@ class Items:
         """The number of items in each row group of the selection."""
         longest, sizes = self._survey()
         self.size: tuple[int, int] = (size[0], size[1]) if size else sizes.most_common(1)[0][0]
+        enlarged = Enlarged()
+        for stored, count in sizes.items():
+            enlarged.add(stored, self.size, count)
+        if sentence := enlarged.describe("size"):
+            warnings.warn(f"{out}: {sentence}", stacklevel=3)
         if frames is None and longest > self.frames:
             cut = f"clips of up to {longest} frames are shortened to {self.frames}, the length of the shortest"
             warnings.warn(f"{out}: {cut}; pass `frames` to choose the length", stacklevel=3)
@@ -142,9 +148,9 @@ class Items:
         return longest, sizes
 
     def _kept_rows(self, groups: Sequence[int] | None = None) -> Iterator[pa.RecordBatch]:
-        """Yields the rows of the split's clips that have kept frames."""
+        """Yields the rows of the split's clips that have kept frames, and whose tars are there."""
         for rows in iter_row_groups(self._out, _COLUMNS, groups):
-            rows = rows.filter(sampling_weights(rows) > 0)
+            rows = rows.filter((sampling_weights(rows) > 0) & ~in_shards(rows, self._absent))
             yield rows if self._split is None else rows.filter(pc.field("split") == self._split)
 
     def _is_labeled(self, rows: pa.RecordBatch) -> np.ndarray:

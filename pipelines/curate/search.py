@@ -87,8 +87,6 @@ def _how_to_embed(out: str) -> str:
 
 def list_clips(out: str, *, kept: bool = False, reason: str | None = None) -> Iterator[dict[str, Any]]:
     """The clips of the selection or, if none is up to date, of the indexes. One batch at a time is in memory."""
-    if kept:
-        check_current(out)
     for clip in _read_selection(out) if kept or is_current(out) else _read_indexes(out):
         if (not kept or clip["verdict"] == "kept" or clip.get("kept_frames")) and (
             reason is None or _has_reason(clip["reasons"], reason)
@@ -102,9 +100,11 @@ def _has_reason(reasons: list[str], text: str) -> bool:
 
 
 def _read_selection(out: str) -> Iterator[dict[str, Any]]:
-    for rows in iter_selection(out, ["clip_id", "source", "keep", "reasons", *TRUST.names]):
+    absent = check_current(out)
+    for rows in iter_selection(out, ["clip_id", "source", "keep", "reasons", "shard", *TRUST.names]):
         for row in rows:
-            yield {"verdict": "kept" if row.pop("keep") else "dropped", **row}
+            if row.pop("shard") not in absent:
+                yield {"verdict": "kept" if row.pop("keep") else "dropped", **row}
 
 
 def _read_indexes(out: str) -> Iterator[dict[str, Any]]:

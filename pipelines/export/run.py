@@ -25,6 +25,7 @@ from ...shared.errors import InputError
 from ...shared.output import Output, Result, kinds
 from ...shared.process import heartbeat, terminal
 from ...shared.process.terminal import number
+from ...shared.shards import absent
 from ...shared.shards.index import SCORE
 from ...shared.shards.kept import read_kept
 from ..curate.kept import ClipFilter, Row, why_none
@@ -94,7 +95,8 @@ def export_all(
 ) -> None:
     """Writes the chosen clips in one format to a folder or a bucket, and prints the counts. `shot` joins consecutive clips.
 
-    Clips that the same choice exported before and no longer takes are deleted. Those of another OUT or choice remain.
+    Clips that the same choice exported before and no longer takes are deleted, unless OUT is a partial copy. Those of
+    another OUT or choice remain.
     Raises InputError if no clip is chosen or `to` holds something else, and at the end if some clips could not be exported.
     """
     out = files.absolute(out)
@@ -131,6 +133,8 @@ def export_all(
             else:
                 report.fail(task, outcome.message)
         dropped = {key for key in others if target.results[key].facts.get("choice") == choice}
+        if dropped and absent.is_partial(out):
+            dropped.clear()  # their clips may only be absent
         _commit_lists(target, format_, report.captions, dropped)
     report.finish(to, left_out, deleted=len(dropped), remaining=len(others - dropped))
 

@@ -24,7 +24,7 @@ from ...shared.files import paths
 from ...shared.output import kinds
 from ...shared.process import terminal
 from ...shared.shards.members import decode
-from ...shared.shards.selection import find_selected, is_current, read_selection
+from ...shared.shards.selection import check_current, find_selected, in_shards, is_current, read_selection
 from ..annotate import status
 from ..curate.kept import ALL_CLIPS
 from ..engine.shard import find_waiting
@@ -137,10 +137,13 @@ def _as_clip(shot: shots.Shot) -> AnnotatedClip:
 
 def _default_id(out: str) -> str:
     """The ID of the kept clip with the fewest warnings; if none is kept, that of the first annotated one."""
-    selection = read_selection(out, ["clip_id", "keep", "reasons"])
-    if selection is not None and len(kept := selection.filter(selection["keep"])):
-        warnings = pc.list_value_length(kept["reasons"])  # pyright: ignore[reportAttributeAccessIssue]
-        return kept["clip_id"][int(np.argmin(warnings.to_numpy()))].as_py()
+    if (selection := read_selection(out, ["clip_id", "keep", "reasons", "shard"])) is not None:
+        kept = selection.filter(selection["keep"])
+        if is_current(out, warn=False):
+            kept = kept.filter(~in_shards(kept, check_current(out)))
+        if len(kept):
+            warnings = pc.list_value_length(kept["reasons"])  # pyright: ignore[reportAttributeAccessIssue]
+            return kept["clip_id"][int(np.argmin(warnings.to_numpy()))].as_py()
     for table in shards.iter_index(out, ["clip_id", "status"]):
         if len(annotated := table.filter(pc.equal(table["status"], "annotated"))):  # pyright: ignore[reportAttributeAccessIssue]
             return annotated["clip_id"][0].as_py()

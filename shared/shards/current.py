@@ -2,20 +2,27 @@
 
 The folder's record decides (`shared.output`). A shard that no record knows is current if it has an index: it is of an earlier
 release, or somebody has copied it there. The record also knows the shards that were deleted, which a mirror may still have.
+
+A folder may be a partial copy. A current shard is absent if its tar is; a tar without its index can still be read.
 """
 
 import hashlib
 import os
-from collections.abc import Mapping
-from dataclasses import replace
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, replace
+from itertools import compress
 from typing import Any, NamedTuple
 
 from .. import files, output
 from ..errors import InputError
 from ..output import Result, kinds
+from ..output.record import Record
+from . import lone_tars
 
 CORRECTED = "+"
 """The separator in a shard's version before the hash of its index's corrections."""
+SELECTION_FILE = "selection.parquet"
+"""The name of the selection. It lies among the indexes if a folder has its tars at the top."""
 EDIT_PLAN = ".edit/plan.json"
 """The file that earlier releases kept in a folder of shards while they rewrote its tars."""
 _NOT_JUDGED = {"source", "source_sha256", "unused", "reason"}
@@ -24,35 +31,87 @@ _NOT_JUDGED = {"source", "source_sha256", "unused", "reason"}
 
 class Current(NamedTuple):
     index: str
-    """The URI of the shard's index."""
+    """The URI of the file that gives the shard's rows: its index, or else its tar."""
     version: str
-    """The shard's version, which changes whenever anything that `curate` judges does."""
+    """The shard's version, which changes whenever anything that `curate` judges does. It is empty if no record knows the shard."""
+
+    @property
+    def has_index(self) -> bool:
+        return self.index.endswith(".parquet")
+
+
+@dataclass(frozen=True, kw_only=True)
+class Listing:
+    """The current shards of a folder of shards, sorted by name."""
+
+    folder: str
+    present: dict[str, Current]
+    absent: dict[str, str]
+    """The shards without a tar, each with the URI of its index, or "" if that is absent too."""
+    has_record: bool
+
+    def is_absent(self, tar: str) -> bool:
+        """Whether a tar of a selection was left out of a copy. Only a record can tell that it was superseded instead."""
+        return _stem(tar) in self.absent if self.has_record else _stem(tar) not in self.present
+
+    def is_unchanged(self, tar: str, judged: str | None) -> bool:
+        """Whether a tar is there in the version that was judged. Without that version, it is enough that it was never corrected."""
+        if (shard := self.present.get(_stem(tar))) is None:
+            return False
+        if not self.has_record:  # a copy without hidden files; the name of a tar changes with its content
+            return True
+        return CORRECTED not in shard.version if judged is None else judged == shard.version
 
 
 def list_current(folder: str) -> dict[str, Current]:
-    """The current shards in a folder of shards, sorted by name. Raises InputError if one of them has been deleted."""
+    """The current shards that are present in a folder of shards, sorted by name."""
+    return list_shards(folder).present
+
+
+def list_shards(folder: str) -> Listing:
+    """Lists a folder of shards. Raises InputError while an earlier release rewrites its tars."""
     if files.exists(files.join(folder, EDIT_PLAN)):
         advice = "wait for `worldreel annotate` or `worldreel remove` to end, or repeat it if it was interrupted"
         raise InputError(f"{folder}: its tars are being rewritten; {advice}")
     root, prefix = locate(folder)
-    listed = {prefix + name for name in files.sizes(folder) if name.endswith(".parquet")}  # before the record is read
-    if (record := output.read(root)) is None:
-        return {_stem(name): Current(files.join(root, name), "") for name in sorted(listed)}
-    unknown = (name for name in listed if record.checksum(name) is None)
-    found = {name: "" for name in unknown if files.exists(files.join(root, name))}
+    listed = files.sizes(folder).keys() - {SELECTION_FILE}  # before the record is read
+    record = output.read(root)
+    versions = _unrecorded(folder, listed) if record is None else _recorded(record, prefix, listed)
+    if any(file not in listed for name in versions for file in files_of(name, "")):
+        listed |= files.sizes(folder).keys()  # a writer may have added them in the meantime
+
+    def find(file: str) -> str:
+        uri = files.join(root, prefix + file)
+        committed = uri if record is None else record.uri(prefix + file)
+        return committed if file in listed or committed != uri else ""
+
+    present = {}
+    absent = {}
+    for name in sorted(versions, key=files_of):
+        index, tar = map(find, files_of(name, ""))
+        if tar:
+            present[name] = Current(index or tar, versions[name])
+        else:
+            absent[name] = index
+    return Listing(folder=files.absolute(folder), present=present, absent=absent, has_record=record is not None)
+
+
+def _unrecorded(folder: str, listed: Collection[str]) -> dict[str, str]:
+    """The shards of a folder without a record, each with an empty version."""
+    indexed = {_stem(file) for file in listed if file.endswith(".parquet")}
+    tars = [files.join(folder, file) for file in listed if file.endswith(".tar") and _stem(file) not in indexed]
+    lone = compress(tars, files.for_each(lone_tars.is_shard, tars))
+    return dict.fromkeys([*indexed, *map(_stem, lone)], "")
+
+
+def _recorded(record: Record, prefix: str, listed: Collection[str]) -> dict[str, str]:
+    """The version of each current shard of a folder with a record."""
+    unknown = (prefix + file for file in listed if file.endswith(".parquet") and record.checksum(prefix + file) is None)
+    versions = {_stem(index): "" for index in unknown if files.exists(record.uri(index))}
     for result in record.results.values():
         if result.is_current and (name := name_of(result)):
-            found[index := f"{prefix}{name}.parquet"] = version(result)
-            if index not in listed and not files.exists(record.uri(index)):
-                advice = "restore it, or repeat the command that wrote the folder"
-                raise InputError(f"{files.join(root, index)}: is a current shard, but has been deleted; {advice}")
-    return {_stem(index): Current(record.uri(index), found[index]) for index in sorted(found)}
-
-
-def is_unchanged(tar: str, judged: str | None, shards: Mapping[str, Current]) -> bool:
-    """Whether a tar is current in the version that was judged. Without that version, it is enough that it was never corrected."""
-    shard = shards.get(_stem(tar))
-    return shard is not None and (CORRECTED not in shard.version if judged is None else judged == shard.version)
+            versions[name] = version(result)
+    return versions
 
 
 def folder_of(shards_uri: files.Uri) -> str:

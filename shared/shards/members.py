@@ -22,6 +22,11 @@ from .index import FORMAT
 
 Members = Mapping[str, bytes]
 
+PUBLISHED_NAMES = {"json": "worldreel.txt"}
+"""Renames the JSON member of a published clip to a text file: its fields differ between clips, which loaders of tables reject."""
+PUBLISHED_FACTS = "facts.json"
+"""The member of a published clip with the fields that all clips have."""
+
 _SLOTS = {
     "cameras": Cameras,
     "flow": Flow,

@@ -7,12 +7,12 @@ from collections.abc import Collection, Iterator
 import numpy as np
 import pyarrow as pa
 
-from .. import files
+from .. import files, output
 from ..clip import AnnotatedClip
 from ..errors import InputError
-from . import current
-from .current import folder_of, split_uri, uris_of
-from .index import INDEX, VERSION, Row
+from . import absent, current, lone_tars
+from .current import Current, folder_of, split_uri, uris_of
+from .index import INDEX, VERSION, Row, without_secrets
 from .index_file import SHA256_KEY, read_facts, read_table
 from .members import decode, is_part
 
@@ -35,22 +35,31 @@ def iter_index(shards_uri: files.Uri, columns: Collection[str] | None = None) ->
 
     `columns`: read only these, which is much faster; scores that a shard does not have are left out. None: all.
 
-    `shards_uri` is a folder of shards, an annotated folder, or one tar. Raises InputError for an index of a newer format, and for a
-    single tar without an index. In a folder, tars without an index are skipped.
+    `shards_uri` is a folder of shards, an annotated folder, or one tar. Of a partial copy it yields the shards whose tars are
+    there, after a warning. Raises InputError if all tars are absent, for a folder that has no shard and that worldreel did not
+    write, and for an index of a newer format.
     """
     folder, name = split_uri(shards_uri)
-    if name is None:
-        for shard in current.list_current(folder).values():
-            table = read_table(shard.index, columns)
-            yield (
-                table.append_column(VERSION, pa.repeat(shard.version, len(table)))
-                if VERSION in (columns or ())
-                else table
-            )
-    elif files.exists(index_uri := uris_of(folder, name)[1]):
-        yield read_table(index_uri, columns)
-    else:
-        raise InputError(f"{os.fspath(shards_uri)}: not committed: it has no index {name}.parquet")
+    if name is not None:
+        tar, index = uris_of(folder, name)
+        yield _read_rows(Current(index if files.exists(index) else tar, ""), columns)
+        return
+    absent.announce(listing := current.list_shards(folder))
+    if not listing.present and output.kind_of(current.locate(folder)[0]) is None:
+        raise InputError(
+            f"{os.fspath(shards_uri)}: holds no clips: run `worldreel annotate` first, or fetch a tar of the dataset"
+        )
+    for shard in listing.present.values():
+        table = _read_rows(shard, columns)
+        has_version = VERSION in (columns or ())
+        yield table.append_column(VERSION, pa.repeat(shard.version, len(table))) if has_version else table
+
+
+def _read_rows(shard: Current, columns: Collection[str] | None) -> pa.Table:
+    if shard.has_index:
+        return read_table(shard.index, columns)
+    table = without_secrets(lone_tars.rebuild_index(shard.index))
+    return table if columns is None else table.select([name for name in table.column_names if name in columns])
 
 
 def read_clips(shards_uri: files.Uri, parts: Collection[str] | None = None) -> Iterator[AnnotatedClip]:
@@ -102,15 +111,23 @@ def read_members(root_uri: files.Uri, row: Row, parts: Collection[str] | None = 
 
 def verify(folder: files.Uri, name: str) -> None:
     """Reads all of a shard's tar. Raises InputError if it is not the one that its index was written for."""
-    with files.open_input(tar_uri := uris_of(folder, name)[0]) as file:
-        digest = hashlib.file_digest(file, "sha256").hexdigest()
-    if digest != tar_sha256(folder, name):
+    tar_uri, index_uri = uris_of(folder, name)
+    if _hash(tar_uri) != read_facts(index_uri)[SHA256_KEY].decode():
         raise InputError(f"{tar_uri}: its sha256 is not the one in its index")
 
 
 def tar_sha256(folder: files.Uri, name: str) -> str:
-    """The hash that a shard's index states of its tar."""
-    return read_facts(uris_of(folder, name)[1])[SHA256_KEY].decode()
+    """The hash that a shard's index states of its tar. Without an index, the tar is read."""
+    tar_uri, index_uri = uris_of(folder, name)
+    try:
+        return read_facts(index_uri)[SHA256_KEY].decode()
+    except files.NotFound:
+        return _hash(tar_uri)
+
+
+def _hash(uri: str) -> str:
+    with files.open_input(uri) as file:
+        return hashlib.file_digest(file, "sha256").hexdigest()
 
 
 def _group_neighbors(parts: list[Row], gap: int) -> list[list[Row]]:

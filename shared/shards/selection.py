@@ -5,13 +5,19 @@ commands and workers that need no selection start faster.
 """
 
 import functools
+import io
 import logging
+import posixpath
+import zlib
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING, Any, BinaryIO, Literal
 
+import numpy as np
 import pyarrow as pa
+from jaxtyping import Bool
 
 from .. import files, output, shards
 from ..config import read_yaml
@@ -21,8 +27,8 @@ from ..labels.exclusions import Frames as Frames
 from ..labels.pixel_filter import PixelFilter
 from ..output import Output, kinds
 from ..process import terminal
-from . import current, memo, trust_columns
-from .index import PARTS, VERSION, WORDS, without_secrets
+from . import absent, current, memo, trust_columns
+from .index import PARTS, VERSION, WORDS, distinct_texts, without_secrets
 
 if TYPE_CHECKING:
     from pyarrow.parquet import ParquetFile
@@ -30,11 +36,17 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 
-FILE_NAME = "selection.parquet"
+FILE_NAME = current.SELECTION_FILE
 OPTIONS = "selection.yaml"
 """The name of the file in OUT that holds the recipe of the present selection."""
 _WRITER = b"worldreel.writer"
 """A key of the metadata. The footer says `worldreel`, but the schema, which other programs copy, says `other`."""
+_CHECKSUM = b"worldreel.crc32"
+"""A key of the footer, with the number of the bytes before the footer and their checksum. An edit may keep all metadata."""
+_OPTION_OF_MARKED = "keep_list"
+"""An option that came with the key `_WRITER`. If `OPTIONS` has it, `curate` has marked the selection."""
+MAX_VERIFIED_BYTES = 256 << 20
+"""Of a larger selection, consumers check only the footer, because each rank would read all of it."""
 
 SELECTION = pa.schema(
     [
@@ -86,24 +98,67 @@ def has_selection(out: str | Path) -> bool:
     return files.exists(selection_uri(out))
 
 
-def is_edited(out: str | Path) -> bool:
-    """Whether another program, such as pandas or DuckDB, has written the selection since `curate` did."""
-    if not files.exists(files.join(str(out), OPTIONS)) or not has_selection(out):
+def is_edited(out: str | Path, *, is_quick: bool = False) -> bool:
+    """Whether another program, such as pandas, pyarrow or DuckDB, has written the selection since `curate` did.
+
+    With `is_quick`, the rows of a large selection are not verified.
+    """
+    if not files.exists(options := files.join(str(out), OPTIONS)) or not has_selection(out):
         return False
     with _open(out) as selection:
         footer = selection.metadata
     keys = footer.metadata or {}
     # Earlier releases left no mark, but all wrote with Arrow and zstd.
     is_zstd = not footer.num_row_groups or footer.row_group(0).column(0).compression == "ZSTD"
-    is_like_ours = is_zstd and footer.created_by.startswith("parquet-cpp") and b"pandas" not in keys
-    return not is_like_ours or keys.get(_WRITER) == b"other"
+    if not is_zstd or not footer.created_by.startswith("parquet-cpp") or b"pandas" in keys:
+        return True
+    if _WRITER not in keys:
+        is_marked = f"\n{_OPTION_OF_MARKED}:".encode() in files.read_bytes(options)
+        return is_marked or _lacks_pixel_filter(str(out))
+    if keys[_WRITER] != b"worldreel":
+        return True
+    if _CHECKSUM not in keys:
+        return False
+    length, checksum = map(int, keys[_CHECKSUM].split())
+    return not (is_quick and length > MAX_VERIFIED_BYTES) and _checksum(selection_uri(out), length) != checksum
+
+
+def _lacks_pixel_filter(out: str) -> bool:
+    """Whether the selection has lost the pixel filter that it was curated with."""
+    options = read_yaml(files.join(out, OPTIONS))
+    return PixelFilter.of(read_schema(out).metadata) != PixelFilter.model_validate(options.get("pixels", {}))
+
+
+def _checksum(uri: str, length: int) -> int:
+    """The CRC-32 of the first bytes of a file."""
+    checksum = 0
+    with files.open_input(uri) as file:
+        while block := file.read(min(length - file.tell(), 1 << 20)):
+            checksum = zlib.crc32(block, checksum)
+    return checksum
+
+
+class _ChecksummedFile(io.RawIOBase):
+    """Counts the bytes that are written to a file, and computes their CRC-32."""
+
+    def __init__(self, file: BinaryIO) -> None:
+        self._file = file
+        self.length = 0
+        self.checksum = 0
+
+    def writable(self) -> bool:
+        return True
+
+    def write(self, data: Any) -> int:
+        self.length += len(data)
+        self.checksum = zlib.crc32(data, self.checksum)
+        return self._file.write(data)
 
 
 @functools.lru_cache(maxsize=16)
 def _warn_of_edit(out: str) -> None:
     """Warns once, though a command may check its selection several times."""
-    options = read_yaml(files.join(out, OPTIONS))
-    is_lost = PixelFilter.of(read_schema(out).metadata) != PixelFilter.model_validate(options.get("pixels", {}))
+    is_lost = _lacks_pixel_filter(out)
     message = (
         f"{selection_uri(out)}: was edited by another program{', which dropped its pixel filter' if is_lost else ''}; "
         "a clip is still used if it has `keep` and a `weight`, or else a `partial_weight`; to choose clips, copy it to "
@@ -112,27 +167,40 @@ def _warn_of_edit(out: str) -> None:
     log.warning(terminal.plain(message))
 
 
-def check_current(out: str | Path) -> None:
+def check_current(out: str | Path) -> frozenset[str]:
     """Raises InputError if the selection has judged labels that the folder no longer has. Clips that were added do not count.
 
-    Every consumer of a selection calls it first, or `is_current` if it can do without one.
+    Every consumer of a selection calls it first, or `is_current` if it can do without one. It warns of what a partial copy lacks,
+    and returns the values of the column `shard` whose tars are absent; see `in_shards`.
     """
     read_schema(str(out))
-    if is_edited(out):
+    if is_edited(out, is_quick=True):
         _warn_of_edit(str(out))
-    now = current.list_current(files.join(str(out), "shards"))
-    stale = [
-        row["clip_id_count"]
-        for rows in iter_row_groups(str(out), ["clip_id", "work_key", "shard", VERSION])
-        for row in _count_by_shard(rows)
-        if row["shard"].startswith("shards/") and not current.is_unchanged(row["shard"], row.get(VERSION), now)
-    ]
+    listing = current.list_shards(current.folder_of(out))
+    stale = []
+    missing = Counter[str]()
+    for rows in iter_row_groups(str(out), ["clip_id", "work_key", "shard", VERSION]):
+        for row in _count_by_shard(rows):
+            if posixpath.dirname(row["shard"]) not in ("shards", ""):  # a whole URI
+                continue
+            if listing.is_absent(row["shard"]):
+                missing[row["shard"]] += row["clip_id_count"]
+            elif not listing.is_unchanged(row["shard"], row.get(VERSION)):
+                stale.append(row["clip_id_count"])
     if stale:
         clips = "1 clip" if sum(stale) == 1 else f"{sum(stale):,} clips"
         raise InputError(
             f"{selection_uri(out)}: is out of date, because the shards of {clips} have changed since they were judged; "
             f"run `{terminal.command('worldreel', 'curate', str(out))}`"
         )
+    absent.announce(listing, {PurePosixPath(tar).stem: count for tar, count in missing.items()})
+    return frozenset(missing)
+
+
+def in_shards(rows: pa.RecordBatch | pa.Table, shards: Collection[str]) -> Bool[np.ndarray, " N"]:
+    """True for the rows whose column `shard` has one of these values."""
+    names, of_row = distinct_texts(rows["shard"])
+    return np.array([name in shards for name in names], bool)[of_row]
 
 
 def is_current(out: str | Path, *, warn: bool = True) -> bool:
@@ -235,12 +303,14 @@ def write_selection(
     from pyarrow import parquet
 
     def write(file: BinaryIO) -> None:
-        marked = schema.with_metadata({**(schema.metadata or {}), _WRITER: b"other"})
-        with parquet.ParquetWriter(file, marked, compression=compression) as writer:
+        metadata = {key: value for key, value in (schema.metadata or {}).items() if key != _CHECKSUM}
+        marked = schema.with_metadata(metadata | {_WRITER: b"other"})
+        sink = _ChecksummedFile(file)
+        with parquet.ParquetWriter(sink, marked, compression=compression) as writer:
             for table in tables:
                 writer.write_table(table.select(schema.names).cast(schema), row_group_size=row_group)
             if not as_edited:
-                writer.add_key_value_metadata({_WRITER: b"worldreel"})
+                writer.add_key_value_metadata({_WRITER: b"worldreel", _CHECKSUM: f"{sink.length} {sink.checksum}"})
 
     files.write_whole(selection_uri(out), write)
 
@@ -256,7 +326,8 @@ def drop_clips(out: str, clip_ids: Collection[str]) -> None:
 
 def follow_clips(out: str) -> None:
     """Gives the selection the names and offsets of the tars that were written again without some other clips."""
-    now = current.list_current(folder := files.join(out, "shards"))
+    listing = current.list_shards(folder := files.join(out, "shards"))
+    now = listing.present
     by_stem = {name.partition(".")[0]: name for name in now}
 
     @functools.cache
@@ -266,7 +337,7 @@ def follow_clips(out: str) -> None:
 
     def follow(row: dict[str, Any]) -> dict[str, Any]:
         name = by_stem.get(row["shard"].removeprefix("shards/").partition(".")[0], "")
-        if row["shard"] == f"shards/{name}.tar" or not current.is_unchanged(f"{name}.tar", row.get(VERSION), now):
+        if row["shard"] == f"shards/{name}.tar" or not listing.is_unchanged(f"{name}.tar", row.get(VERSION)):
             return row
         parts = read_parts(name).get(row["clip_id"])
         return row if parts is None else row | {"shard": f"shards/{name}.tar", "parts": parts}

@@ -13,7 +13,7 @@ from .. import files, output
 from ..errors import InputError
 from ..old_names import with_both_names
 from ..output import Output, Result, kinds
-from . import current
+from . import absent, current
 from .current import folder_of, uris_of
 from .index import FORMAT, INDEX, SCORE, Row
 from .index_file import BYTES_KEY, FORMAT_KEY, SHA256_KEY, make_table, read_facts, read_table, to_parquet
@@ -59,10 +59,11 @@ def add_shard(target: Output, name: str, items: Iterable[tuple[str, Members, Row
 
 
 def amend(uri: files.Uri) -> AbstractContextManager[Output]:
-    """Opens a folder of clips for `update_index`. Raises InputError if it holds something else, or no shard."""
+    """Opens a folder of clips for `update_index`. Raises InputError if it holds something else, or not all its shards."""
     root = current.locate(folder := folder_of(uri))[0]
     output.check(root, kinds.CURATION)
-    if not current.list_current(folder):
+    absent.check_whole(listing := current.list_shards(folder))
+    if not listing.present:
         raise InputError(f"{root}: has no shards, expected a folder with clips")
     return output.write(root, output.kind_of(root) or kinds.CLIPS)
 

@@ -52,6 +52,7 @@ def write(folder: Path, count: int) -> None:
         }
         table = pa.table({f.name: columns.get(f.name, pa.nulls(rows)).cast(f.type) for f in INDEX}, metadata=facts)
         parquet.write_table(table, folder / f"x-{first:09d}.parquet", compression="zstd", use_dictionary=False)
+        (folder / f"x-{first:09d}.tar").touch()  # without it the shard counts as absent
 
 
 def measured(name: str, work: Callable[[], Any]) -> Any:

@@ -1,7 +1,7 @@
 """The clips of a selection: a few numbers of each stay in memory, the rest is read when a clip is drawn."""
 
 import hashlib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -10,7 +10,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
-from jaxtyping import Float32, Int32, Int64
+from jaxtyping import Bool, Float32, Int32, Int64
 
 from ...shared import files
 from ...shared.errors import InputError
@@ -46,19 +46,25 @@ def find(folder: str) -> str:
     return uri
 
 
-def check_current(out: str) -> None:
-    """Raises InputError if the selection of an OUT is outdated. A Parquet file that is named directly is not checked."""
-    if find(out) != out:
-        selections.check_current(out)
+def check_current(out: str) -> frozenset[str]:
+    """Raises InputError if the selection of an OUT is outdated, and returns its absent shards.
+
+    A Parquet file that is named directly is not checked.
+    """
+    return frozenset() if find(out) == out else selections.check_current(out)
 
 
 class Selection:
     """The rows of a selection (a table, or the one that `curate` wrote) by number. It can be sent to other processes.
 
-    Raises InputError for shards outside its folder, unless `shards_elsewhere` allows them.
+    Raises InputError for shards outside its folder, unless `shards_elsewhere` allows them. The clips of the shards `absent`
+    keep their numbers, but are never drawn.
     """
 
-    def __init__(self, selection: str | Path | pa.Table, *, shards_elsewhere: bool = False) -> None:
+    def __init__(
+        self, selection: str | Path | pa.Table, *, shards_elsewhere: bool = False, absent: Collection[str] = ()
+    ) -> None:
+        self._absent = absent
         self.uri = ""
         self._file = None
         self._elsewhere = shards_elsewhere
@@ -85,7 +91,8 @@ class Selection:
 
     def batches(self, columns: Sequence[str] = SUMMARY) -> Iterator[pa.RecordBatch]:
         """All rows, with those of these columns and of `WEIGHTING` that the selection has."""
-        columns = [name for name in dict.fromkeys((*columns, *WEIGHTING)) if name in self._schema.names]
+        needed = (*WEIGHTING, "shard") if self._absent else WEIGHTING
+        columns = [name for name in dict.fromkeys((*columns, *needed)) if name in self._schema.names]
         if self._table is not None:
             batches = iter(self._table.select(columns).to_batches())
         else:
@@ -93,7 +100,7 @@ class Selection:
         for batch in batches:
             if self.uri and not self._elsewhere:
                 check_paths(pa.Table.from_batches([batch]), self.uri)
-            yield batch
+            yield _without_weight(batch, selections.in_shards(batch, self._absent)) if self._absent else batch
 
     def has(self, column: str, partial_clips: bool = False) -> bool:
         """Whether any clip that can be drawn has a value in this column that is not empty."""
@@ -128,6 +135,14 @@ class Selection:
                 files.split(self.uri)[1] if files.has_path(self.uri) else files.open_input(self.uri)
             )
         return self._file
+
+
+def _without_weight(batch: pa.RecordBatch, rows: Bool[np.ndarray, " n"]) -> pa.RecordBatch:
+    """The batch with the sampling weight 0 in these rows."""
+    for name in {"weight", "partial_weight"} & set(batch.schema.names):
+        weights = np.where(rows, np.float32(0), batch[name].to_numpy(zero_copy_only=False))
+        batch = batch.set_column(batch.schema.get_field_index(name), name, pa.array(np.nan_to_num(weights)))
+    return batch
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

@@ -23,6 +23,7 @@ from torch import Tensor
 
 from ...shared.errors import InputError
 from ...shared.labels.pixel_filter import PixelFilter
+from ...shared.shards.enlarged import Enlarged
 from ...shared.shards.kept import GEOMETRY_IF_POSSIBLE, NAMED_CLIPS, Needs, doubts_in, usable_stretches, windows
 from ...shared.shards.selection import Frames
 from ..config import Phase, Size, TrainRecipe
@@ -100,6 +101,7 @@ class Stream:
         self._schedule(clips, sources, mixture)
         self.num_too_short = len(clips.row) - self.num_clips
         self._too_short = np.delete(clips.row, np.concatenate(list(sources.values())))[:NAMED_CLIPS].tolist()
+        self.enlarged = _count_enlarged(clips, {source: sources[source] for source in self._rows}, self._sizes)
         self.fps = _most_drawn_fps(clips, mixture, sources)
         """The frame rate that is drawn most often."""
         filtered = repr(self.pixel_filter).encode() if self.pixel_filter != PixelFilter() else b""
@@ -288,6 +290,17 @@ def _clips_by_source(clips: Clips, sizes: Sequence[Size]) -> dict[tuple[str, str
             f"no clip has {fewest} frames, which the shortest entry of `sizes` needs: annotate longer clips, or set sizes"
         )
     return sources
+
+
+def _count_enlarged(
+    clips: Clips, sources: Mapping[tuple[str, str], Int64[np.ndarray, " _"]], sizes: Mapping[str, Size]
+) -> Enlarged:
+    enlarged = Enlarged()
+    for (_, name), indices in sources.items():
+        for shape, count in zip(*np.unique(clips.shape[indices], return_counts=True)):
+            _, height, width = clips.shapes[shape]
+            enlarged.add((height, width), (sizes[name].height, sizes[name].width), int(count))
+    return enlarged
 
 
 def _most_drawn_fps(

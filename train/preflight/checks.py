@@ -27,7 +27,7 @@ from ..checkpoint.checkpoints import Checkpoints, find
 from ..config import TrainRecipe
 from ..costs import memory
 from ..data import prompts, unlabeled
-from ..data.clips import Selection
+from ..data.clips import Selection, check_current
 from ..data.combined import CombinedSelection
 from ..data.noise import Noise
 from ..data.reader import check_shared_memory, read
@@ -72,7 +72,9 @@ def open_selection(
 ) -> Selection:
     """The clips of all OUTs. Plain tars are listed into `run` by the first rank for all, because that opens every video."""
     if not recipe.unlabeled:
-        selections = [Selection(out, shards_elsewhere=recipe.shards_elsewhere) for out in outs]
+        selections = [
+            Selection(out, shards_elsewhere=recipe.shards_elsewhere, absent=check_current(out)) for out in outs
+        ]
         return selections[0] if len(outs) == 1 else CombinedSelection(dict(zip(outs, selections)), recipe.mixture or {})
     if len(outs) > 1:
         raise InputError(f"unlabeled=true: expected one folder of tars, found {len(outs)}; name a folder above them")
@@ -110,8 +112,9 @@ def check_sizes(recipe: TrainRecipe) -> None:
 
 
 def describe_left_out(recipe: TrainRecipe, selection: Selection, stream: Stream, models: Models) -> dict[str, str]:
-    """Sentences about the clips that are unused or masked and the prompts that are cut, by the name of their event."""
+    """Sentences about the clips that are unused, masked or enlarged and the prompts that are cut, by the name of their event."""
     sentences = {"unused_clips": stream.describe_unused(), "partial_clips": stream.describe_partial()}
+    sentences["enlarged_clips"] = stream.enlarged.describe("sizes", is_annotated=not recipe.unlabeled)
     reads_prompts = "dit" in stages.networks(recipe.phases, models)
     if reads_prompts and isinstance(models.text, text_encoders.T5):  # `cache-text` counts the long prompts of a cache
         first = list(itertools.islice(prompts.of_selection(selection, recipe), COUNTED_PROMPTS))

@@ -18,10 +18,10 @@ from ....shared.errors import InputError
 from ....shared.labels import visualize
 from ....shared.labels.weights import NO_DOUBTS
 from ....shared.output import Output, Result, kinds
-from ....shared.shards import current
+from ....shared.shards import absent, current
 from ....shared.shards.index import INDEX, SCORE
 from ....shared.shards.kept import kept_doubts, longest_stretch, read_kept
-from ....shared.shards.members import seal, unseal
+from ....shared.shards.members import PUBLISHED_FACTS, PUBLISHED_NAMES, seal, unseal
 from ...curate.kept import ALL_CLIPS, ClipFilter, Row, why_none
 from ...engine import journal
 from .. import upgrade
@@ -30,8 +30,6 @@ from . import hub
 from .data_card import PREVIEWS, READER, Codec, Published
 
 CLIPS_PER_SHARD = 256
-_NAMES = {"json": "worldreel.txt"}
-"""Renames the JSON member to a text file, because its fields differ between clips, which loaders of tables reject."""
 _VERBATIM = ("clip_id", "caption", "licence", "embedding", "shard", "parts")
 """The fields of a clip that are published unchanged, even if they look like paths."""
 _FOLDERS = re.compile(r"""(?:file://|(?<![^\s(='":]))/(?=[^\s/])(?:[^(),]*/)?""")
@@ -112,14 +110,14 @@ def _write_shard(target: Output, origin: Origin, stem: str, rows: list[Row], cod
     if current.version(before) != fingerprint or not target.is_whole(before):
         target.reserve(current.files_of(name))
         items = (_item(origin.shards, row, codec) for row in rows)
-        shards.write_shard(target.uri("shards"), name, items, names=_NAMES)
+        shards.write_shard(target.uri("shards"), name, items, names=PUBLISHED_NAMES)
         result = current.result_of(name, fingerprint, is_current=before.is_current)
         target.commit({key: result})
     return key
 
 
 def _check_same_clips(target: Output, out: str) -> None:
-    """Raises InputError if a publication has clips and `out` has none of their videos, because an update would delete them all.
+    """Raises InputError if an update would delete clips by mistake: `out` has none of their videos, or is a part that lacks some.
 
     A video is known by its clips, its content or its path, since `--redo`, a change and a move each alter some of them.
     """
@@ -132,6 +130,11 @@ def _check_same_clips(target: Output, out: str) -> None:
     there = {each for name in names if name for each in marks(target.uri("shards", f"{name}.tar"))}
     if there and there.isdisjoint(marks(out)):
         raise InputError(f"{target.folder}: holds other clips, and none of {out}; choose another folder")
+    if absent.is_partial(out) and not there.issubset(marks(out)):
+        advice = "fetch its absent shards, or choose another folder"
+        raise InputError(
+            f"{target.folder}: holds clips that the partial copy {out} lacks, and would lose them; {advice}"
+        )
 
 
 def _item(folder: str, row: Row, codec: Codec) -> tuple[str, dict[str, bytes], Row]:
@@ -148,7 +151,7 @@ def _item(folder: str, row: Row, codec: Codec) -> tuple[str, dict[str, bytes], R
     members["json"] = seal(_without_paths(unseal(members["json"]) | stated))  # the index has the corrections
     facts = {name: row[name] for name in ("clip_id", "dataset", "fps", "num_frames", "height", "width")}
     facts |= {"annotator_licences": list(row["annotator_licences"] or ()), "split": row["split"] or "train"}
-    members["facts.json"] = json.dumps(facts | stated).encode()
+    members[PUBLISHED_FACTS] = json.dumps(facts | stated).encode()
     columns = {name: value for name, value in row.items() if name in INDEX.names or name.startswith(SCORE)}
     return row["clip_id"], members, {name: value for name, value in columns.items() if value is not None}
 
@@ -206,4 +209,7 @@ def _local_folder(out: str, dest: str) -> str:
         return dest
     if files.is_remote(out):
         raise InputError(f"{out}: publish clips in a bucket to a local folder first, and that folder to {repository}")
+    if absent.is_partial(out):
+        advice = "fetch its absent files, or publish it to a local folder first"
+        raise InputError(f"{out}: is a partial copy, which would replace all clips of {repository}; {advice}")
     return files.join(out, "published", repository.replace("/", "--"))

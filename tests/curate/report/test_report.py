@@ -103,7 +103,7 @@ def test_without_previews_no_shard_is_opened(out: str, monkeypatch: pytest.Monke
 
 @pytest.mark.slow
 def test_damaged_clips_cost_their_previews(out: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """One flipped byte of one clip, and a tar that is gone with the clips in it."""
+    """One flipped byte of one clip, and a tar that has lost all its clips."""
     shutil.copytree(Path(out, "shards"), tmp_path / "shards")
     whole, *_ = shards.read_index(f"{tmp_path}/shards/a-000000.tar").to_pylist()
     (flow,) = (part for part in whole["parts"] if part["name"].startswith("flow.forward"))
@@ -112,7 +112,7 @@ def test_damaged_clips_cost_their_previews(out: str, tmp_path: Path, capsys: pyt
         byte = tar.read(1)[0]
         tar.seek(-1, os.SEEK_CUR)
         tar.write(bytes([byte ^ 255]))
-    (tmp_path / "shards" / "a-000001.tar").unlink()
+    (tmp_path / "shards" / "a-000001.tar").write_bytes(b"")
     assert curation.curate(str(tmp_path), ALL).kept == 3
     assert "lacks previews of 3 of its clips: " in capsys.readouterr().err
     page = Path(tmp_path, "report", "index.html").read_text()

@@ -88,7 +88,10 @@ def test_ranks_share_the_kept_clips_in_batches(out: Path) -> None:
 
 
 def test_resized_labels_agree_with_each_other(out: Path) -> None:
-    with pytest.warns(UserWarning, match="of 4 kept clips, 3 have fewer than 13 frames"):
+    with (
+        pytest.warns(match="enlarged"),
+        pytest.warns(UserWarning, match="of 4 kept clips, 3 have fewer than 13 frames"),
+    ):
         (item,) = worldreel.ClipDataset(out, frames=13, size=(60, 128))
     poses = item["world_from_cam"]
     intrinsics = item["intrinsics"]
@@ -215,3 +218,11 @@ def test_a_selection_that_is_out_of_date_is_named(annotated: Path, tmp_path: Pat
     for use in (lambda: dataset[0], lambda: list(stream), lambda: worldreel.ClipDataset(folder)):
         with pytest.raises(InputError, match=r"is out of date.*worldreel curate"):
             use()
+
+
+def test_enlarged_clips_are_counted(out: Path) -> None:
+    said = r"3 of 4 clips are enlarged \(from 48x64 to 64x64\).*cut.height=64 --set cut.width=64"
+    for make in (worldreel.ClipDataset, worldreel.stream_clips):
+        with pytest.warns(UserWarning, match=said):
+            make(out, frames=9, size=(64, 64))
+        make(out, frames=9, size=(48, 48))  # a warning would be an error

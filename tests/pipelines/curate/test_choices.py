@@ -1,9 +1,11 @@
 """The user's own decisions: filters on content, lists of clips, and edits of the selection."""
 
 import shutil
+from collections.abc import Callable
 from pathlib import Path
 
 import pandas as pd
+import pyarrow as pa
 import pytest
 from pyarrow import parquet
 
@@ -106,3 +108,30 @@ def test_an_edit_is_named_and_never_undone(
     curate(out, f"keep_list={shutil.copy(file, tmp_path)}")
     assert used(out) == {"a"}
     assert not selection.is_edited(out)
+
+
+def _without_metadata(table: pa.Table, footer: dict[bytes, bytes]) -> pa.Table:
+    return table.replace_schema_metadata()
+
+
+def _with_the_whole_footer(table: pa.Table, footer: dict[bytes, bytes]) -> pa.Table:
+    return table.replace_schema_metadata({key: value for key, value in footer.items() if key != b"ARROW:schema"})
+
+
+@pytest.mark.parametrize("restore", [_without_metadata, _with_the_whole_footer])
+@pytest.mark.parametrize(("column", "value"), [("keep", False), ("split", "test"), ("shard_version", "x")])
+def test_an_edit_is_noticed_whatever_it_does_to_the_metadata(
+    out: str, restore: Callable[..., pa.Table], column: str, value: object, caplog: pytest.LogCaptureFixture
+) -> None:
+    curate(out)
+    file = f"{out}/selection.parquet"
+    table = parquet.read_table(file)
+    values = pa.array([value] * len(table), table[column].type)
+    table = table.set_column(table.column_names.index(column), column, values)
+    parquet.write_table(restore(table, parquet.read_metadata(file).metadata), file, compression="zstd")
+    for _ in range(2):
+        with pytest.raises(InputError, match="would undo that"):
+            curate(out)
+        selection.drop_clips(out, ["other"])
+    selection.check_current(out)
+    assert "was edited" in caplog.text

@@ -21,6 +21,7 @@ from worldreel.annotate.datasets.synthetic import rooms
 from worldreel.shared import files, shards
 from worldreel.shared.clip import AnnotatedClip, Points
 from worldreel.shared.errors import InputError
+from worldreel.shared.shards import lone_tars
 from worldreel.shared.shards.index import INDEX
 
 GOLDEN = Path(__file__).parents[2] / "golden"
@@ -225,14 +226,18 @@ def test_a_selection_row_is_read_from_the_run(make_clip: MakeClip, tmp_path: Pat
     assert shards.read_clip(tmp_path, selected).id == "a1b2c3d4"
 
 
-def test_a_tar_without_index_does_not_exist(make_clip: MakeClip, tmp_path: Path) -> None:
+def test_a_tar_without_index_gives_the_same_rows(make_clip: MakeClip, tmp_path: Path) -> None:
     shards.write_shard(tmp_path, "s-000000", [item(make_clip())])
     shards.write_shard(tmp_path, "s-000001", [item(make_clip("b0"))])
-    assert len(list(shards.read_clips(tmp_path))) == 2
+    (tmp_path / "of-the-user.tar").write_bytes(b"no shard")
+    before = shards.read_index(tmp_path).to_pylist()[0]
     (tmp_path / "s-000000.parquet").unlink()
-    assert [clip.id for clip in shards.read_clips(tmp_path)] == ["b0"]
-    with pytest.raises(InputError, match=r"s-000000.tar: not committed: it has no index s-000000.parquet"):
-        list(shards.read_clips(tmp_path / "s-000000.tar"))
+    assert [clip.id for clip in shards.read_clips(tmp_path)] == ["a1b2c3d4", "b0"]
+    (row,) = shards.read_index(tmp_path / "s-000000.tar").to_pylist()
+    assert dict(row.pop("annotators")) == dict(before.pop("annotators"))
+    only_in_index = {"camera_motion", "object_motion", "instances", "things", "work_key", "annotator_licences"}
+    assert {name for name in before if row[name] != before[name]} <= only_in_index
+    assert row["annotator_licences"] == [lone_tars.UNKNOWN_LICENCE]
 
 
 def test_a_failing_write_leaves_nothing(make_clip: MakeClip, tmp_path: Path) -> None:
@@ -355,8 +360,8 @@ def test_only_the_folder_itself_is_looked_at(make_clip: MakeClip, tmp_path: Path
 
 
 def test_no_folder_and_no_shards(tmp_path: Path) -> None:
-    assert shards.read_index(tmp_path).schema == INDEX
-    assert list(shards.read_clips(tmp_path)) == []
+    with pytest.raises(InputError, match="holds no clips"):
+        list(shards.read_clips(tmp_path))
     with pytest.raises(InputError, match="nowhere: no such folder of shards"):
         shards.read_index(tmp_path / "nowhere")
     shards.write_shard(tmp_path, "s-000000", [])

@@ -28,6 +28,13 @@ def test_it_names_data_model_memory_and_time(root):
     assert torch.get_default_device().type == "cpu"
 
 
+@pytest.mark.slow
+def test_enlarged_clips_are_counted(root):
+    recipe = ranks.recipe(sizes=(Size(frames=9, height=160, width=480),), phases=ranks.BASE.phases[:1])
+    said = dry_run.report(recipe, str(root), "run", 1)
+    assert re.search(r"(\d+) of \1 clips are enlarged .*to 160x480.*cut.height=160 --set cut.width=480", said)
+
+
 def test_a_missing_selection_is_one_sentence(tmp_path):
     with pytest.raises(InputError, match="worldreel curate"):
         dry_run.report(ranks.BASE.changed(model=PAPER_MODEL, sizes=(Size(),)), str(tmp_path), "run", 1)

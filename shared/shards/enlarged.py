@@ -1,0 +1,33 @@
+"""Counts the clips that a consumer enlarges. They are blurred, though their videos may have the detail."""
+
+from collections import Counter
+from dataclasses import dataclass, field
+
+from ..geometry.resize import Size
+
+
+@dataclass
+class Enlarged:
+    """Counts clips by their stored size and the size that they are resized to."""
+
+    num_clips: int = 0
+    by_sizes: Counter[tuple[Size, Size]] = field(default_factory=Counter)
+    """Only the clips that are enlarged."""
+
+    def add(self, stored: Size, size: Size, count: int) -> None:
+        self.num_clips += count
+        if size[0] > stored[0] or size[1] > stored[1]:
+            self.by_sizes[stored, size] += count
+
+    def describe(self, option: str, *, is_annotated: bool = True) -> str:
+        """A sentence with the most frequent case; empty if no clip is enlarged. `option` sets the consumer's size."""
+        if not self.by_sizes:
+            return ""
+        ((stored, size), _), *others = self.by_sizes.most_common()
+        case = f"{'for example ' if others else ''}from {stored[0]}x{stored[1]} to {size[0]}x{size[1]}"
+        advice = f"choose a smaller `{option}`"
+        if is_annotated:
+            advice += (
+                f", or annotate their videos into a new OUT with --set cut.height={size[0]} --set cut.width={size[1]}"
+            )
+        return f"{self.by_sizes.total()} of {self.num_clips} clips are enlarged ({case}), which blurs them: {advice}"

@@ -1,0 +1,89 @@
+"""Reads a tar that was copied without its index: the members `json` and `facts.json` of its clips give most of their rows.
+
+These rows lack what only an index has: later corrections and scores, embeddings, motion words, and the sketches that find copies.
+"""
+
+import functools
+import json
+from collections.abc import Mapping
+from typing import Any
+
+import pyarrow as pa
+
+from .. import files
+from ..errors import InputError
+from ..files import stamps
+from .index import FORMAT, SCORE, Row, check_paths
+from .index_file import make_table
+from .members import PUBLISHED_FACTS, PUBLISHED_NAMES, unseal
+from .tars import index_plain_tar, iter_tar
+
+UNKNOWN_LICENCE = "unknown (the shard's index is absent)"
+"""Stands for the licences of the annotators, so that the clip does not pass as free for commercial use."""
+_SUFFIXES = {published: suffix for suffix, published in PUBLISHED_NAMES.items()}
+_STATED = ("source", "caption", "caption_source", "licence", "fps")
+_PUBLISHED = ("dataset", "annotator_licences", "split")
+
+
+def is_shard(tar: str) -> bool:
+    """Whether worldreel wrote this tar. Only its first member is read."""
+    with files.open_input(tar) as file:
+        try:
+            first = next(iter_tar(tar, file), None)
+            if first is None or first.name.partition(".")[2] not in ("json", PUBLISHED_NAMES["json"]):
+                return False
+            file.seek(first.offset_data)
+            return "slots" in unseal(file.read(first.size))
+        except InputError:
+            return False
+
+
+def rebuild_index(tar: str) -> pa.Table:
+    """The index rows of the clips in a tar. Raises InputError if it is torn, or not written by worldreel."""
+    return _rebuild_index(tar, stamps.read(tar))
+
+
+@functools.lru_cache(maxsize=256)  # a command asks several times, and each time every header would be read
+def _rebuild_index(tar: str, stamp: str) -> pa.Table:
+    rows = []
+    for plain in index_plain_tar(tar):
+        parts = [part | {"name": _SUFFIXES.get(part["name"], part["name"])} for part in plain["parts"]]
+        rows.append(plain | {"parts": parts} | _read_columns(tar, {part["name"]: part for part in parts}))
+    return check_paths(make_table(tar, rows), tar)
+
+
+def _read_columns(tar: str, parts: Mapping[str, Row]) -> dict[str, Any]:
+    """The columns that the members of one clip state."""
+
+    def read(name: str) -> bytes:
+        return files.read_range(tar, parts[name]["offset"], parts[name]["size"])
+
+    try:
+        columns = _columns_of(unseal(read("json")))
+        if PUBLISHED_FACTS in parts:
+            published = json.loads(read(PUBLISHED_FACTS))
+            columns |= {name: published[name] for name in _PUBLISHED if name in published}
+    except (KeyError, ValueError):
+        raise InputError(f"{tar}: is damaged or not written by worldreel, expected a shard; copy it again") from None
+    return columns
+
+
+def _columns_of(facts: Row) -> dict[str, Any]:
+    slots = facts["slots"]
+    num_frames, height, width, _ = facts["shapes"]["rgb"]
+    return {
+        **{name: facts.get(name, "") for name in _STATED},
+        "dataset": "video",
+        "first_frame": facts["frames"][0],
+        "last_frame": facts["frames"][-1],
+        "num_frames": num_frames,
+        "height": height,
+        "width": width,
+        "annotators": {slot: fields["source"] for slot, fields in slots.items()},
+        "annotator_licences": [UNKNOWN_LICENCE],
+        "degenerate": slots.get("cameras", {}).get("degenerate"),
+        "metric": slots.get("depth", slots.get("cameras", {})).get("metric"),
+        "work_key": "".join(facts["crc32"].values()),
+        "format": FORMAT,
+        **{SCORE + name: score for name, score in facts["scores"].items()},
+    }

@@ -1,0 +1,146 @@
+"""A part of a dataset is a dataset: every consumer uses the tars that are there, and counts the absent ones at its start."""
+
+import json
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import worldreel as api
+from tests.support import scene
+from tests.support.command import refusal, worldreel
+from worldreel.curate import measure
+from worldreel.shared import output, shards
+from worldreel.shared.errors import InputError
+from worldreel.shared.output import kinds
+from worldreel.shared.shards import absent
+from worldreel.train.config import Size
+from worldreel.train.config.recipes import PAPER
+from worldreel.train.preflight import checks
+
+pytestmark = pytest.mark.slow
+
+HERE = {"a0", "a1"}
+RECIPE = PAPER.changed(sizes=(Size(frames=9, height=32, width=48),), splits=("train", "validation", "test"))
+CURATE = ("--set=report.previews=0", "--set=duplicates=null")
+LEFT_OUT = {
+    "a tar": ["shards/b.tar"],
+    "a shard": ["shards/b.*"],
+    "a tar and the record": ["shards/b.tar", ".worldreel"],
+    "a shard and the record": ["shards/b.*", ".worldreel"],
+    "all but one tar and the record": ["shards/b.*", "shards/a.parquet"],
+    "all but one tar and the selection": ["shards/b.*", "shards/a.parquet", ".worldreel"],
+}
+
+
+@pytest.fixture(scope="module")
+def whole(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A curated folder with a record, and two shards of two and of three clips."""
+    folder = tmp_path_factory.mktemp("partial") / "whole"
+    clip = scene.tiny("orbit")
+    clip = clip.with_(scores=measure.scores(clip), licence="mit")
+    with output.write(folder, kinds.CLIPS) as target:
+        for name, count in (("a", 2), ("b", 3)):
+            clips = [clip.with_(id=f"{name}{number}", source=f"{name}{number}.mp4") for number in range(count)]
+            items = [(one.id, shards.encode(one, shards.Store()), shards.index_row(one)) for one in clips]
+            target.commit({f"shards/{name}": shards.add_shard(target, name, items, name)})
+    worldreel("curate", folder, *CURATE)
+    return folder
+
+
+def copy(whole: Path, to: Path, left_out: list[str]) -> Path:
+    shutil.copytree(whole, to)
+    delete(to, left_out)
+    return to
+
+
+def delete(folder: Path, patterns: list[str]) -> None:
+    for path in [path for pattern in patterns for path in folder.glob(pattern)]:
+        shutil.rmtree(path) if path.is_dir() else path.unlink()
+
+
+def drawn(out: Path) -> set[str]:
+    stream = checks.open_stream(RECIPE, checks.open_selection(RECIPE, [str(out)]))
+    return {stream[position].clip_id for position in range(10)}
+
+
+def consumers(out: Path) -> Iterator[set[str]]:
+    """Yields the IDs that each consumer of the selection gets."""
+    yield {clip.id for clip in api.read_clips(out, kept=True, labels=[])}
+    yield {item["id"] for item in api.ClipDataset(out, labels=["cameras"])}
+    yield {item["id"] for item in api.stream_clips(out, labels=["cameras"])}
+    yield {json.loads(line)["clip_id"] for line in worldreel("clips", out, "--json").splitlines()}
+    yield drawn(out)
+    worldreel("export", out, "--kept", "--format=realestate10k", "--size=stored", "--workers=1", "--to", out / "e")
+    yield {path.stem for path in (out / "e" / "exported").iterdir()}
+    worldreel("publish", out, out / "p", "--kept")
+    yield {clip.id for clip in shards.read_clips(out / "p", ())}
+
+
+@pytest.mark.parametrize("case", LEFT_OUT)
+def test_every_consumer_uses_what_is_there_and_counts_the_rest(
+    whole: Path, case: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    out = copy(whole, tmp_path / "part", LEFT_OUT[case])
+    for ids in consumers(out):
+        assert ids == HERE
+        assert "lacks 1 of 2 shards with 3 clips, such as b.tar" in caplog.text
+        caplog.clear()
+        absent._warn_once.cache_clear()
+    assert {clip.id for clip in api.read_clips(out, labels=[])} == HERE
+    assert "2 kept of 2" in worldreel("curate", out)
+    assert drawn(out) == HERE
+
+
+@pytest.mark.parametrize("place", ["shards", "."])
+def test_one_published_tar_is_a_dataset(whole: Path, place: str, tmp_path: Path) -> None:
+    worldreel("publish", whole, tmp_path / "published")
+    tar = next((tmp_path / "published" / "shards").glob("*.tar"))
+    expected = shards.read_index(tar)
+    ids = set(expected["clip_id"].to_pylist())
+    out = tmp_path / "download"
+    (out / place).mkdir(parents=True)
+    assert {clip.id for clip in api.read_clips(shutil.copy(tar, out / place))} == ids
+    columns = ["split", "licence", "annotator_licences", "parts"]
+    assert shards.read_index(out).select(columns) == expected.select(columns)
+    worldreel("curate", out, *CURATE)
+    assert all(found == ids for found in consumers(out))
+
+
+def test_no_tar_is_no_success(whole: Path, tmp_path: Path) -> None:
+    out = copy(whole, tmp_path / "part", ["shards/*.tar"])
+    said = "lacks 2 of 2 shards with 5 clips"
+    for read in (api.read_clips, api.ClipDataset, api.stream_clips, drawn):
+        with pytest.raises(InputError, match=said):
+            read(out)
+    for command in (["curate"], ["clips"], ["look", "--to", out / "l"], ["publish", out / "p"]):
+        assert said in refusal(command[0], out, *command[1:])
+    (tmp_path / "empty").mkdir()
+    assert "holds no clips" in refusal("clips", tmp_path / "empty")
+
+
+def test_the_default_clip_of_look_is_there(whole: Path, tmp_path: Path) -> None:
+    from worldreel.pipelines.export.viewer import find_clip
+
+    for gone in "ab":
+        out = copy(whole, tmp_path / gone, [f"shards/{gone}.tar"])
+        assert not find_clip(str(out), None)[1].id.startswith(gone)
+
+
+def test_an_absent_clip_is_not_taken_for_a_removed_one(whole: Path, tmp_path: Path) -> None:
+    out = copy(whole, tmp_path / "part", [])
+    export = ("export", out, "--format=realestate10k", "--size=stored", "--workers=1", "--to", tmp_path / "e")
+    worldreel(*export)
+    worldreel("publish", out, tmp_path / "p")
+    delete(out, ["shards/b.*"])
+    worldreel(*export)
+    assert len(list((tmp_path / "e" / "exported").iterdir())) == 5
+    assert "would lose them" in refusal("publish", out, tmp_path / "p")
+    assert "would replace all clips" in refusal("publish", out, "hf://datasets/a/b")
+    assert "such as b.tar" in refusal("tools", "score", out)
+
+
+def test_status_counts_the_absent_clips(annotated: Path, tmp_path: Path) -> None:
+    out = copy(annotated / "data", tmp_path / "part", ["shards/*.tar"])
+    assert "with 2 clips" in worldreel("status", out)
