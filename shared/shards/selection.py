@@ -82,7 +82,8 @@ TRUST = pa.schema(
 """What can be used of each clip, and its quality."""
 
 CURATED = pa.schema([*SELECTION, *WORDS, *TRUST, ("split_key", pa.uint64()), (VERSION, pa.string())])
-"""The columns that `curate` writes. Selections of audits, of synthetic rooms and of earlier releases have only `SELECTION`."""
+"""The columns that `curate` writes. Selections of audits, of synthetic rooms and of earlier releases have only `SELECTION`.
+`split_key` lets a video keep its split."""
 
 
 def selection_uri(out: str | Path) -> str:
