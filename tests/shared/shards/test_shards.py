@@ -21,6 +21,7 @@ from worldreel.annotate.datasets.synthetic import rooms
 from worldreel.shared import files, shards
 from worldreel.shared.clip import AnnotatedClip, Points
 from worldreel.shared.errors import InputError
+from worldreel.shared.shards import lone_tars
 from worldreel.shared.shards.index import INDEX
 
 GOLDEN = Path(__file__).parents[2] / "golden"
@@ -111,7 +112,7 @@ def test_only_what_is_asked_for_is_read(make_clip: MakeClip, tmp_path: Path, mon
     reads: list[tuple[int, int]] = []
     read = files.read_up_to
     monkeypatch.setattr(files, "read_up_to", lambda uri, at, n: reads.append((at, n)) or read(uri, at, n))
-    monkeypatch.setattr(shards, "LOCAL_GAP_BYTES", 0)
+    monkeypatch.setattr(shards.reading, "LOCAL_GAP_BYTES", 0)
     found = shards.read_clip(tmp_path, row, ["motion.dynamic", "depth"])
     sizes = {part["name"]: part["size"] for part in row["parts"]}
     padded = sum(-(-sizes[name] // 512) * 512 + 512 for name in ("json", "depth.npy", "motion.dynamic.npy"))
@@ -131,7 +132,7 @@ def test_what_a_stage_needs_is_one_range(make_clip: MakeClip, tmp_path: Path, mo
     reads: list[int] = []
     read = files.read_up_to
     monkeypatch.setattr(files, "read_up_to", lambda uri, at, n: reads.append(n) or read(uri, at, n))
-    monkeypatch.setattr(shards, "LOCAL_GAP_BYTES", 512 + 511)  # a header and the padding before it
+    monkeypatch.setattr(shards.reading, "LOCAL_GAP_BYTES", 512 + 511)  # a header and the padding before it
     for parts in (
         ("rgb", "flow.forward", "depth", "cameras"),
         ("rgb", "flow.forward", "depth", "cameras", "motion.dynamic", "motion.key_scene_flow"),
@@ -225,14 +226,18 @@ def test_a_selection_row_is_read_from_the_run(make_clip: MakeClip, tmp_path: Pat
     assert shards.read_clip(tmp_path, selected).id == "a1b2c3d4"
 
 
-def test_a_tar_without_index_does_not_exist(make_clip: MakeClip, tmp_path: Path) -> None:
+def test_a_tar_without_index_gives_the_same_rows(make_clip: MakeClip, tmp_path: Path) -> None:
     shards.write_shard(tmp_path, "s-000000", [item(make_clip())])
     shards.write_shard(tmp_path, "s-000001", [item(make_clip("b0"))])
-    assert len(list(shards.read_clips(tmp_path))) == 2
+    (tmp_path / "of-the-user.tar").write_bytes(b"no shard")
+    before = shards.read_index(tmp_path).to_pylist()[0]
     (tmp_path / "s-000000.parquet").unlink()
-    assert [clip.id for clip in shards.read_clips(tmp_path)] == ["b0"]
-    with pytest.raises(InputError, match=r"s-000000.tar: not committed: it has no index s-000000.parquet"):
-        list(shards.read_clips(tmp_path / "s-000000.tar"))
+    assert [clip.id for clip in shards.read_clips(tmp_path)] == ["a1b2c3d4", "b0"]
+    (row,) = shards.read_index(tmp_path / "s-000000.tar").to_pylist()
+    assert dict(row.pop("annotators")) == dict(before.pop("annotators"))
+    only_in_index = {"camera_motion", "object_motion", "instances", "things", "work_key", "annotator_licences"}
+    assert {name for name in before if row[name] != before[name]} <= only_in_index
+    assert row["annotator_licences"] == [lone_tars.UNKNOWN_LICENCE]
 
 
 def test_a_failing_write_leaves_nothing(make_clip: MakeClip, tmp_path: Path) -> None:
@@ -355,8 +360,8 @@ def test_only_the_folder_itself_is_looked_at(make_clip: MakeClip, tmp_path: Path
 
 
 def test_no_folder_and_no_shards(tmp_path: Path) -> None:
-    assert shards.read_index(tmp_path).schema == INDEX
-    assert list(shards.read_clips(tmp_path)) == []
+    with pytest.raises(InputError, match="holds no clips"):
+        list(shards.read_clips(tmp_path))
     with pytest.raises(InputError, match="nowhere: no such folder of shards"):
         shards.read_index(tmp_path / "nowhere")
     shards.write_shard(tmp_path, "s-000000", [])
