@@ -24,8 +24,7 @@ def describe(target: Output, *, reads_shards: bool) -> tuple[str, list[str]]:
     except InputError:
         return "", []
     counts = _count_pixels(target, selection) if reads_shards else {}
-    limit = taught.describe_limit(_RECIPE, selection, stream, counts)
-    return limit, taught.describe(_RECIPE, selection, stream, counts)
+    return taught.describe_with_limit(_RECIPE, selection, stream, counts)
 
 
 def _count_pixels(target: Output, selection: Selection) -> dict[str, ClipCounts]:

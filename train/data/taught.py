@@ -43,6 +43,13 @@ def count_pixels(
 
 def describe(recipe: TrainRecipe, selection: Selection, stream: Stream, counts: Mapping[str, ClipCounts]) -> list[str]:
     """A table with a line for each loss, in the first stage that has it. `counts` are those of `count_pixels`, or none."""
+    return describe_with_limit(recipe, selection, stream, counts)[1]
+
+
+def describe_with_limit(
+    recipe: TrainRecipe, selection: Selection, stream: Stream, counts: Mapping[str, ClipCounts]
+) -> tuple[str, list[str]]:
+    """What limits training most, and the table of `describe`."""
     stages = _first_stages(recipe)
     pixels = _fates_of_pixels(recipe, selection, stream, stages, counts)
     streams = {stage.kind: stream.with_labels(stage.needs(recipe.model)) for stage in stages.values()}
@@ -56,12 +63,11 @@ def describe(recipe: TrainRecipe, selection: Selection, stream: Stream, counts: 
             lines.append(f"{name:26}{stage.kind:17}{_share(of_draws):>6}{_share(pixels[name]):>15}  {cause}".rstrip())
     if len(counts) == NUM_CLIPS:
         lines.append(f"moving pixels were counted in {NUM_CLIPS} clips")
-    return [*lines, *_describe_captions(selection, recipe)]
+    return _describe_limit(pixels), [*lines, *_describe_captions(selection, recipe)]
 
 
-def describe_limit(recipe: TrainRecipe, selection: Selection, stream: Stream, counts: Mapping[str, ClipCounts]) -> str:
+def _describe_limit(pixels: Mapping[str, Counter[str]]) -> str:
     """Names the loss that the fewest moving pixels reach, and the largest cause; empty if none are lost."""
-    pixels = _fates_of_pixels(recipe, selection, stream, _first_stages(recipe), counts)
     losses = [name for name, fates in pixels.items() if name != ALONG and _largest_cause(fates)]
     if not losses:
         return ""
