@@ -12,7 +12,7 @@ from ...shared.files import addresses, stamps
 from ...shared.output import kinds
 from ...shared.process import terminal
 from ...shared.process.terminal import number
-from ...shared.shards import selection
+from ...shared.shards import absent, current, selection
 from ..engine import journal
 from ..engine.progress import Progress
 from ..engine.shard import Row
@@ -47,6 +47,8 @@ def remove(out: str, names: Collection[str] = (), *, listed: str | None = None, 
         raise InputError(f"{listed or out}: nothing to remove is named, expected videos or the IDs of clips")
     if output.kind_of(out) is not kinds.ANNOTATION:
         raise InputError(f"{out}: was not written by worldreel annotate")
+    # Opening a partial copy would give up its incomplete shards, and only `annotate` can replace them.
+    absent.check_whole(current.list_shards(files.join(out, "shards")))
     with folder.write(out) as target:
         stored = Stored(target)
         found = _find(stored, names)

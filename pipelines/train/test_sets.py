@@ -66,7 +66,7 @@ def rows(out: str, test_set: str) -> list[dict[str, Any]]:
     curate = terminal.command("worldreel", "curate", out)
     if not has_selection(out) or not files.exists(summary):
         raise InputError(f"{out}: has no test sets, because it was not curated; run `{curate}`")
-    check_current(out)
+    absent = check_current(out)
     sets = tables.read_json(summary)["evaluation"]
     if test_set not in sets:
         raise InputError(f"{out}: has no test set {test_set!r}, expected {' or '.join(sets)}")
@@ -77,7 +77,9 @@ def rows(out: str, test_set: str) -> list[dict[str, Any]]:
         raise InputError(
             f"{out}: {len(ids) - len(found)} clips of the test set {test_set} are gone; run `{curate}` again"
         )
-    return found
+    if not (present := [row for row in found if row["shard"] not in absent]):
+        raise InputError(f"{out}: lacks all shards of the test set {test_set}; fetch them")
+    return present
 
 
 def _first_frame(out: str, row: dict[str, Any]) -> UInt8[np.ndarray, "H W 3"]:

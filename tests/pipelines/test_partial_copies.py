@@ -144,3 +144,11 @@ def test_an_absent_clip_is_not_taken_for_a_removed_one(whole: Path, tmp_path: Pa
 def test_status_counts_the_absent_clips(annotated: Path, tmp_path: Path) -> None:
     out = copy(annotated / "data", tmp_path / "part", ["shards/*.tar"])
     assert "with 2 clips" in worldreel("status", out)
+
+
+def test_remove_keeps_a_tar_whose_index_is_absent(annotated: Path, tmp_path: Path) -> None:
+    out = copy(annotated / "data", tmp_path / "part", ["shards/*.parquet"])
+    tars = set(out.glob("shards/*.tar"))
+    said = refusal("remove", out, annotated / "videos" / "good.mp4", "--dry-run")
+    assert set(out.glob("shards/*.tar")) == tars
+    assert "fetch or restore" in said
