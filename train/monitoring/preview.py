@@ -19,6 +19,7 @@ from ...shared.clip import AnnotatedClip
 from ...shared.errors import InputError
 from ...shared.files.paths import AnyPath
 from ...shared.labels import visualize
+from ...shared.output import record
 from ...shared.shards import codecs
 from ...shared.video import photo
 from ..config import TrainRecipe
@@ -158,7 +159,14 @@ def abandon_after(folder: AnyPath, step: int) -> None:
         is_ours = re.fullmatch(r"\d{8}(-\d+)?(\.mp4|\.png)?", path.name)  # people keep copies under other names
         if is_ours and int(path.name[:8]) > step:
             files.remove(folder / "index.html")
-            (files.remove_folder if path.is_dir() else files.remove)(path)
+            (_remove_page if path.is_dir() else files.remove)(path)
+
+
+def _remove_page(folder: AnyPath) -> None:
+    """Deletes the page of a clip and its record. Other files in its folder are the user's."""
+    files.remove(folder / "index.html")
+    files.remove_folder(folder / record.FOLDER)
+    files.remove_folder_if_empty(folder)
 
 
 def _draw(clip: AnnotatedClip, path: AnyPath) -> None:
