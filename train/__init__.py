@@ -1,4 +1,16 @@
-"""The trainer: it trains the video generator and the geometry decoder on a selection, and generates clips with them."""
+"""The trainer: it trains the video generator and the geometry decoder on a selection, and generates clips with them.
+
+Start with `loop`. The other entries are listed here in the order in which a run meets them.
+
+    what is asked       config, finetuning, request, preflight, costs
+    what is read        data, encoding
+    what is trained     bases, models, diffusion
+    one step            loss, losses, step
+    between steps       progress, checkpoint, monitoring
+    afterwards          generate; weights has the model that ships
+    beside the paper    experiments, which fill the slots of extensions
+    earlier releases    upgrade
+"""
 
 if __name__ == "train":  # the name of earlier releases, in a checkout that is not installed
     import worldreel_old_imports
