@@ -8,8 +8,14 @@ from . import photometric
 from .dis import DisFlow
 from .fields import Field, read_along
 
+MAX_CHANGE = 20
+"""The largest change of a vector, in multiples of its forward-backward error. On a repeated pattern, a jump to the next
+repetition raises no error, so only this bound keeps precise flow in place."""
 MAX_ERROR_RATIO = 1.5
-"""The rise of an error that refutes a change. A smaller rise says little: errors also depend on the blur of interpolation."""
+"""The rise of the photometric error that refutes a change. A smaller rise says little: the error also depends on how much
+interpolation blurs a window."""
+CONSISTENT_PX = 0.5
+"""The forward-backward error up to which a change may raise it. A chain that drifts is often more consistent than the truth."""
 
 
 def refine(rgb: UInt8[np.ndarray, "2 H W 3"], forward: Field, backward: Field, search: DisFlow) -> list[Field]:
@@ -25,11 +31,13 @@ def _choose(
 ) -> Field:
     """The flow from `first` to `second`. `given` and `found` each hold that direction and then the reverse one.
 
-    The search also fits the noise of the frames, and loses limbs that bend. Both raise the forward-backward error.
+    The search loses limbs that bend, which raises the forward-backward error.
     """
     before, after = (photometric.error(first, second, flow) for flow, _ in (given, found))
     cycle_before, cycle_after = (_cycle_error(*flows) for flows in (given, found))
-    is_taken = (after < MAX_ERROR_RATIO * before) & (cycle_after < MAX_ERROR_RATIO * cycle_before)
+    is_near = cv2.magnitude(*cv2.split(found[0] - given[0])) < MAX_CHANGE * cycle_before
+    is_consistent = cycle_after < np.maximum(cycle_before, CONSISTENT_PX)
+    is_taken = is_near & is_consistent & (after < MAX_ERROR_RATIO * before)
     return np.asarray(cv2.copyTo(found[0], is_taken.view(np.uint8), given[0].copy()), np.float32)
 
 
