@@ -378,7 +378,9 @@ class _Trainer:
         stepper = Stepper(
             recipe=self.recipe.of_phase(phase),
             phase=phase,
-            models=replace(self.models, cache=self.latents),
+            models=replace(
+                self.models, cache=self.latents, clean_latents={} if self.recipe.reading.memory_gb else None
+            ),
             trained=self.trained,
             ema=self.ema,
             world=self.world,

@@ -14,6 +14,8 @@ from worldreel.pipelines.train import rooms
 from worldreel.train import loop
 from worldreel.train.checkpoint import record
 from worldreel.train.config import Size
+from worldreel.train.encoding import latents
+from worldreel.train.models import parts
 from worldreel.train.monitoring import log, sheet
 
 SMALL = ["sizes=[{frames: 9, height: 32, width: 48}]", "preflight=false"]
@@ -36,6 +38,20 @@ def test_the_loss_falls_to_less_than_half_and_motion_is_learned(out: str, tmp_pa
     assert last["loss.total"] < first["loss.total"] / 2
     errors = record.of_model(tmp_path / "model").outputs[0]
     assert float(re.search(r"scene flow ([\d.]+)", errors)[1]) < 0.3, errors
+
+
+@pytest.mark.slow
+def test_samples_in_memory_are_encoded_once_and_train_the_same_weights(out: str, tmp_path: Path) -> None:
+    options = [*SMALL, "phases.0.steps=6", "splits=[train,validation]"]
+    num_encoded, weights = [], []
+    for memory_gb in "1.0e-9", "1":
+        recipe = recipes.train_recipe("decoder", [*options, f"reading.memory_gb={memory_gb}"])
+        with patch.object(latents, "encode", wraps=latents.encode) as encode:
+            loop.train(recipe, out, str(tmp_path / memory_gb))
+        num_encoded.append(sum(len(call.args[1]) for call in encode.call_args_list))
+        weights.append((tmp_path / memory_gb / "model" / "decoder" / parts.WEIGHTS).read_bytes())
+    assert num_encoded[0] - num_encoded[1] == 6 * 2 - 2
+    assert weights[0] == weights[1]
 
 
 @pytest.mark.parametrize(("splits", "origin"), [("train", "held out"), ("train,validation", "from the training data")])

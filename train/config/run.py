@@ -73,7 +73,8 @@ class Reading(Config):
     """The size limit of `cache`. The least recently used files are deleted first."""
     memory_gb: Annotated[float, Field(ge=0)] = 0.0
     """The memory in which each decoding process caches resized samples, so that a clip is decoded once in a phase. It changes no
-    sample. It is not used with a latent cache, or once the selection turns out to be larger."""
+    sample. The decoder's stages also encode these samples only once. It is not used with a latent cache, or once the
+    selection turns out to be larger."""
     max_corrupt: Share = 0.01
     """Training stops if more than this fraction of the clips that it drew is damaged. Up to 8 damaged clips do not stop it,
     unless they are most of the selection."""

@@ -195,7 +195,14 @@ class _Resized:
     def has_room(self) -> bool:
         return self._free_bytes > 0
 
-    def sample(self, draw: Draw) -> tuple[Sample, Failure | None]:
+    def batch(self, draws: list[Draw]) -> Loaded:
+        loaded = _collate(draws, [self._sample(draw) for draw in draws])
+        if any(draw.row not in self._windows for draw in draws):
+            return loaded
+        names = tuple(f"{draw.row}/{draw.start}" for draw in draws)
+        return replace(loaded, batch=replace(loaded.batch, memory_names=names))
+
+    def _sample(self, draw: Draw) -> tuple[Sample, Failure | None]:
         if draw.row not in self._windows:
             row = self._stream.row(draw)
             fetched = self._fetcher(draw, row)
@@ -254,7 +261,7 @@ class Samples(Dataset):
         if self.config.keep:
             loaded = _collate(draws, [self._kept_sample(self.stream.at_first_window(draw)) for draw in draws])
         elif self._resized.has_room:
-            loaded = _collate(draws, [self._resized.sample(draw) for draw in draws])
+            loaded = self._resized.batch(draws)
         else:
             self._fetch_ahead(item)
             loaded = _load(self.stream, draws, [future.result() for future in self._pending.pop(item)], self._fetcher)

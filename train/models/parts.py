@@ -58,6 +58,8 @@ class Models:
     """The names of the parts that start from random weights, because the base lacks them."""
     cache: LatentWriter | None = None
     """Stores latents that had to be encoded; None: they are not stored."""
+    clean_latents: dict[str, Tensor] | None = None
+    """The decoder's input for the samples that the reader keeps in memory, by `Batch.memory_names`; None: it keeps none."""
     swaps_on: torch.device | None = None
     """The GPU on which the transformer and the text encoder take turns because its memory is short; None if they need not."""
 

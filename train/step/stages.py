@@ -176,9 +176,23 @@ def clean(models: Models, batch: Batch) -> Float[Tensor, "B F C h w"]:
     reads_rgb = models.dpt.config.reads == "rgb"
     if batch.encoded is None and (models.cache is None or models.cache.is_full):
         video = unit(batch.rgb) if reads_rgb else geometry_video(batch, models.config.latent)[0]
-        return latents.encode(models.vae, video).mean
+        return _encode_once(models, video, batch.memory_names)
     encoded = models.latents(batch)
     return encoded.rgb.mean if reads_rgb else encoded.geometry.mean
+
+
+def _encode_once(
+    models: Models, videos: Float[Tensor, "B T H W 3"], names: tuple[str, ...]
+) -> Float[Tensor, "B F C h w"]:
+    """The mean latents. Those that may be remembered are encoded alone, so that their bits do not depend on their batch."""
+    if models.clean_latents is None:
+        return latents.encode(models.vae, videos).mean
+    known = models.clean_latents if names else {}
+    names = names or tuple(map(str, range(len(videos))))
+    for name, video in zip(names, videos.split(1)):
+        if name not in known:
+            known[name] = latents.encode(models.vae, video).mean.cpu()
+    return sent(torch.cat([known[name] for name in names]), videos.device)
 
 
 def _sum(losses: Losses) -> Float[Tensor, " B"]:

@@ -33,7 +33,8 @@ Readers = dict[str, list[Callable[[], GroundTruth]]]
 def find_files_or_run(uri: str) -> Readers:
     """The packed .npz files below `uri`, or else the clips of its shards. Raises InputError if there are none."""
     readers = _by_name((path, partial(npz.read_packed, path)) for path in files.list_files(uri, (".npz",)))
-    readers = readers or _by_name((row["source"], partial(_read_clip, uri, row)) for row in annotated_rows(uri))
+    if not readers and any(files.list_files(uri, (".tar", ".parquet"))):
+        readers = _by_name((row["source"], partial(_read_clip, uri, row)) for row in annotated_rows(uri))
     if not readers:
         raise InputError(f"{uri}: holds no ground truth, expected annotated shards or .npz files")
     return readers

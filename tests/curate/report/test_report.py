@@ -118,7 +118,7 @@ def test_damaged_clips_cost_their_previews(out: str, tmp_path: Path, capsys: pyt
     page = Path(tmp_path, "report", "index.html").read_text()
     assert page.count("<video") == 1
     assert re.search(rf"cannot be read: [^<]*a-000000.tar: clip {whole['clip_id']}: flow.forward.\w+ is corrupt", page)
-    assert page.count("a-000001.tar: no such file") == 2
+    assert len(re.findall(r"a-000001.tar: clip [^<]* is torn: 0 of", page)) == 2
 
 
 @pytest.mark.slow

@@ -16,6 +16,7 @@ from tests.support import scene
 from tests.support.networks import filling
 from worldreel.pipelines import recipes
 from worldreel.shared.errors import InputError
+from worldreel.train.checkpoint import checkpoints
 from worldreel.train.checkpoint.checkpoints import Checkpoints
 from worldreel.train.config import Rendering
 from worldreel.train.experiments.renderer.network import Renderer
@@ -69,6 +70,7 @@ def test_a_checkpoint_is_restored(model, tmp_path):
     released = load_file(model / "painter" / parts.WEIGHTS)
     tensors = {f"model/painter.{name}": value for name, value in released.items()}
     save_file(tensors, tmp_path / "rank-00000.safetensors", metadata={"rows": json.dumps(dict.fromkeys(tensors, 0))})
+    checkpoints._write_state(tmp_path, {"ranks": 1})
     renderer = Renderer(32, 16, 8)
     Checkpoints.restore(tmp_path, {"renderer": renderer}, None, {})
     assert torch.equal(renderer.geometry_head.pose_out.weight, released["surveyor.path.weight"])
