@@ -16,7 +16,13 @@ from ..shared.errors import InputError
 from ..shared.files.paths import AnyPath
 from .config import DecoderConfig, TrainRecipe
 from .models import pose
-from .models.upgrade import CAMERA_OUTPUT_LAYER, SKY_HEAD, rename_renderer_weight, upgrade_decoder
+from .models.upgrade import (
+    CAMERA_OUTPUT_LAYER,
+    PLAIN_SCENE_FLOW_HEAD,
+    SKY_HEAD,
+    rename_renderer_weight,
+    upgrade_decoder,
+)
 from .monitoring import log
 
 _METADATA = "torch.distributed.checkpoint.metadata"
@@ -46,8 +52,15 @@ def rename_checkpoint_tensor(stored: str) -> str:
 
 
 def may_be_missing(name: str) -> bool:
-    """True for tensors that checkpoints of earlier releases lack: the running statistics of the VAE, and the head of the sky."""
+    """True for tensors that checkpoints of earlier releases lack: the buffers of layers, and the head of the sky."""
     return name.startswith("statistics/") or SKY_HEAD in name
+
+
+def fill_missing(name: str, tensor: Tensor) -> None:
+    """Gives a tensor that a checkpoint lacks the value that its release implied. Any other tensor stays as it is."""
+    value = PLAIN_SCENE_FLOW_HEAD.get(name.removeprefix("statistics/dpt."))
+    if value is not None:
+        tensor.fill_(value)
 
 
 def add_record(state: dict[str, Any], run: AnyPath) -> dict[str, Any]:

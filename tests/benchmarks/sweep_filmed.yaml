@@ -28,10 +28,11 @@ train:
   model:
     base: rooms2
     vae: train/weights/rooms/model
-    decoder: tiny
+    decoder:
+      {width: 64, depth: 4, num_heads: 2, taps: [0, 1, 2, 3], features: 32, levels: [32, 32, 32, 32], temporal_heads: 2, head_features: 16}
     text: {kind: t5, length: 16, width: 160, dtype: float32}
   phases:
-    - stage: {kind: decoder, decoding: {mask: {weight: 10}, scene_flow: {weight: 15}}}
+    - stage: {kind: decoder, decoding: {mask: {weight: 10}, scene_flow: {weight: 30}}}
       steps: 800
       learning_rate: 0.004
       cooldown: 0.5

@@ -33,6 +33,7 @@ from ...shared.files.paths import AnyPath, BucketPath
 from ...shared.output import Output
 from ...shared.process import terminal
 from .. import upgrade
+from ..models.dpt import SceneFlowTask
 from ..step.optimizer import create_state, restore_quantized
 from ..step.parallel import World
 from . import history, tensor_files
@@ -246,6 +247,8 @@ class Checkpoints:
                 stored = name if name in pieces else re.sub("^ema/", "model/", name)
                 if stored in pieces or (_network(name) in networks and not upgrade.may_be_missing(name)):
                     _read_rows(tensor, stored, pieces, path)
+                elif _network(name) in networks:
+                    upgrade.fill_missing(name, tensor)
 
     def _commit(self) -> None:
         """On the first rank, once all ranks' files are there: writes the state, names the checkpoint, removes old ones."""
@@ -405,7 +408,7 @@ def _named_tensors(
             for part, value in optimizer.state.get(parameter, {}).items():
                 yield f"optimizer/{name}/{part}", value
     for prefix, layer in nn.ModuleDict(dict(trained)).named_modules(prefix="statistics"):
-        if getattr(layer, "track_running_stats", False):
+        if getattr(layer, "track_running_stats", False) or isinstance(layer, SceneFlowTask):
             yield from ((name.replace(".", "/", 1), value) for name, value in layer.named_buffers(prefix))
     for name, average in ema.items():
         yield f"ema/{name}", average

@@ -46,20 +46,25 @@ TINY = TrainRecipe(
 )
 """A few steps of every stage on a CPU, from random weights. It shows that all parts work, and learns nothing."""
 
-_SMALL_OBJECTS = Decoding(mask=MaskTerm(weight=10.0), scene_flow=SceneFlowTerm(weight=15.0))
-"""With the paper's weights, depth and points take all of a short training, because few pixels move."""
+_SMALL_MOTION = Decoding(
+    cameras=CamerasTerm(weight=300.0, huber_delta=0.02),
+    mask=MaskTerm(weight=10.0),
+    scene_flow=SceneFlowTerm(weight=30.0),
+)
+"""With the paper's weights, depth and points take all of a short training, because few pixels move and cameras move little."""
 
 DECODER = TINY.changed(
     splits=("train",),
     partial_clips=True,
+    model=ModelConfig(decoder=SIZES["tiny"].changed(width=64, features=32, levels=(32, 32, 32, 32), head_features=16)),
     phases=(
-        Phase(stage=Decoder(decoding=_SMALL_OBJECTS), steps=400, learning_rate=4e-3, cooldown=0.5, optimizer="muon"),
+        Phase(stage=Decoder(decoding=_SMALL_MOTION), steps=400, learning_rate=4e-3, cooldown=0.5, optimizer="muon"),
     ),
     parallel=Parallel(micro_batch=2, activation_checkpointing="none"),
     checkpoints=Saving(every=200, keep=1),
     logging=Logging(every=10, validate_every=0, tensorboard=False),
 )
-"""Only the tiny decoder, which visibly fits a few clips on a CPU. Its model generates nothing."""
+"""Only a tiny decoder, which visibly fits a few clips on a CPU. Its model generates nothing."""
 
 SMALL = TrainRecipe(
     batch=2,

@@ -19,6 +19,8 @@ USUAL_SPEED = 0.1
 """The speed to which `balanced_scene_flow` scales a sample's objects, in units of the scene per latent frame."""
 MIN_SPEED = 0.01
 """Slower objects are scaled as if they had this speed, so that the noise of their labels is not amplified."""
+NEARLY_STILL = 0.25
+"""The threshold of the Huber loss of static pixels, as a share of the objects' speed."""
 
 
 def diffusion(
@@ -103,7 +105,7 @@ def balanced_scene_flow(predicted: Predicted, batch: Batch) -> Float[Tensor, " B
     trusted_speeds = weigh(batch.scene_flow).norm(dim=-1) / batch.across_weight
     speed = torch.where(moving.flatten(1).any(1), masked_mean(trusted_speeds, moving), USUAL_SPEED)
     error = (predicted.scene_flow - batch.scene_flow) / speed.clamp_min(MIN_SPEED)[:, None, None, None, None]
-    huber = F.smooth_l1_loss(error, torch.zeros_like(error), reduction="none")
+    huber = F.smooth_l1_loss(error, torch.zeros_like(error), reduction="none", beta=NEARLY_STILL)
     of_moving = masked_mean(weigh(error).abs().sum(-1), moving)
     of_static = weighted_mean(huber.sum(-1), batch.across_weight * ~batch.dynamic)
     return USUAL_SPEED * (of_moving + of_static)

@@ -234,14 +234,19 @@ class OverTime(nn.Module):
 class Heads(nn.Module):
     """Outputs of the paper's five tasks and of the sky, always in float32. Depth is e^x; points are sign(x) (e^|x| - 1)."""
 
-    CHANNELS = ("depth", 1), ("points", 3), ("scene_flow", 3), ("dynamic", 1)
-
     def __init__(self, config: DecoderConfig) -> None:
         super().__init__()
         half = config.features // 2
         last = config.head_features
         self.shared = nn.Conv2d(config.features, half, 3, padding=1)
-        self.tasks = nn.ModuleDict({name: Task(half, last, channels) for name, channels in self.CHANNELS})
+        self.tasks = nn.ModuleDict(
+            {
+                "depth": Task(half, last, 1),
+                "points": Task(half, last, 3),
+                "scene_flow": SceneFlowTask(half, last),
+                "dynamic": Task(half, last, 1),
+            }
+        )
         self.camera = nn.Sequential(nn.Linear(config.width, config.width), nn.GELU(), nn.Linear(config.width, 9))
         self.camera_linear = nn.Linear(config.width, 9)
         for last in (self.camera[-1], self.camera_linear):
@@ -288,9 +293,35 @@ class Task(nn.Sequential):
 
     def forward(self, input: Float[Tensor, "N C H W"]) -> Float[Tensor, "N H W D"]:
         """Runs the head. Its last convolution is computed as a linear layer, so that no tensor has to change its memory layout."""
-        first, activation, last = self
-        hidden = activation(first(input).permute(0, 2, 3, 1))
+        first, _, last = self
+        hidden = self._activate(first(input).permute(0, 2, 3, 1))
         return F.linear(hidden, last.get_parameter("weight").flatten(1), last.get_parameter("bias"))
+
+    def _activate(self, hidden: Float[Tensor, "N H W C"]) -> Float[Tensor, "N H W C"]:
+        return self[1](hidden)
+
+
+class SceneFlowTask(Task):
+    """The head of the scene flow, which is 0 at most pixels and short at the others.
+
+    With a plain ReLU the head reaches that 0 by switching off all its units, and never learns motion. So the ReLU leaks. The
+    output is scaled down, because otherwise the optimizer's steps are longer than the targets. Both numbers are stored with the
+    weights, since earlier decoders have others.
+    """
+
+    leak: Tensor
+    unit: Tensor
+
+    def __init__(self, features: int, hidden: int) -> None:
+        super().__init__(features, hidden, 3)
+        self.register_buffer("leak", torch.tensor([0.25]))
+        self.register_buffer("unit", torch.tensor([0.125]))
+
+    def forward(self, input: Float[Tensor, "N C H W"]) -> Float[Tensor, "N H W D"]:
+        return self.unit * super().forward(input)
+
+    def _activate(self, hidden: Float[Tensor, "N H W C"]) -> Float[Tensor, "N H W C"]:
+        return torch.maximum(hidden, self.leak * hidden)
 
 
 def sky_head(config: DecoderConfig) -> Task:

@@ -1,4 +1,4 @@
-"""Reads models of earlier releases in today's form: the decoders of b531e8c, and the renderers of 4adf171."""
+"""Reads models of earlier releases in today's form: their decoders, and the renderers of 4adf171."""
 
 from collections.abc import Mapping
 from pathlib import Path
@@ -12,6 +12,8 @@ from .dpt import TemporalDPT, sky_head
 
 CAMERA_OUTPUT_LAYER = "heads.camera.2."
 SKY_HEAD = "heads.tasks.sky."
+PLAIN_SCENE_FLOW_HEAD = {"heads.tasks.scene_flow.leak": 0.0, "heads.tasks.scene_flow.unit": 1.0}
+"""The numbers with which `SceneFlowTask` is the head of the releases up to 0aa322a."""
 _RENDERER_NAMES = {
     "join.": "blend.",
     "surveyor.picture.": "geometry_head.image_encoder.",
@@ -45,7 +47,8 @@ def upgrade_decoder(weights: Mapping[str, Tensor], config: DecoderConfig) -> dic
     `pose.SPREAD`, and two linear layers add to it, which are 0 here. Decoders up to 30c196c lack the head of the sky.
     """
     with torch.device("cpu"):
-        weights = {**sky_head(config).state_dict(prefix=SKY_HEAD), **weights}
+        plain = {name: torch.tensor([value]) for name, value in PLAIN_SCENE_FLOW_HEAD.items()}
+        weights = {**sky_head(config).state_dict(prefix=SKY_HEAD), **plain, **weights}
     if "heads.camera_linear.weight" in weights:
         return dict(weights)
     with torch.device("meta"):

@@ -82,7 +82,7 @@ def test_static_pixels_cost_the_square_of_a_small_motion():
     predicted, batch = _by_hand()
     batch = replace(batch, scene_flow=_put(batch.scene_flow, (0.2, 0, 0)))
     predicted = examples.changed(predicted, scene_flow=_put(predicted.scene_flow, (0.2, 0, 0), (0, 0.02, 0)))
-    expected = supervised.USUAL_SPEED * (0.1**2 / 2 + 0) / 2
+    expected = supervised.USUAL_SPEED * (0.1**2 / (2 * 0.25) + 0) / 2
     assert float(supervised.balanced_scene_flow(predicted, batch)) == pytest.approx(expected, rel=1e-4)
 
 

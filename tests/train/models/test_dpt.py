@@ -3,8 +3,10 @@
 import pytest
 import torch
 
+from worldreel.train.checkpoint import checkpoints
 from worldreel.train.config import SIZES, DecoderConfig
 from worldreel.train.models.dpt import OverTime, TemporalDPT, positions
+from worldreel.train.models.upgrade import upgrade_decoder
 
 
 def _latent(*shape: int) -> torch.Tensor:
@@ -104,3 +106,32 @@ def test_sizes_that_do_not_fit_together_are_refused():
         DecoderConfig(width=100)
     with pytest.raises(ValueError, match="need 12 blocks"):
         DecoderConfig(depth=6)
+
+
+def test_scene_flow_learns_although_all_its_units_are_off():
+    head = TemporalDPT("tiny").heads.tasks["scene_flow"]
+    torch.nn.init.constant_(head[0].bias, -100.0)
+    head(_latent(1, 8, 4, 4)).sum().backward()
+    assert head[0].weight.grad.all()
+
+
+@pytest.mark.parametrize("is_old", [True, False])
+@pytest.mark.parametrize("source", ["model", "checkpoint"])
+def test_a_stored_head_of_scene_flow_predicts_what_it_did(source, is_old, tmp_path):
+    """The releases up to 0aa322a stored only the two convolutions, with a ReLU between them."""
+    stored, loaded = TemporalDPT("tiny"), TemporalDPT("tiny")
+    head = stored.heads.tasks["scene_flow"]
+    features = _latent(1, 8, 4, 4)
+    expected = head[2](head[0](features).relu()).permute(0, 2, 3, 1) if is_old else head(features)
+
+    def as_stored(tensors):
+        return {name: value for name, value in tensors if not (is_old and name.endswith((".leak", ".unit")))}
+
+    if source == "model":
+        loaded.load_state_dict(upgrade_decoder(as_stored(stored.state_dict().items()), stored.config))
+    else:
+        tensors = as_stored(checkpoints._named_tensors({"dpt": stored}, None, {}))
+        checkpoints._write(tmp_path / "rank-00000.safetensors", tensors, dict.fromkeys(tensors, 0))
+        checkpoints._write_state(tmp_path, {"ranks": 1})
+        checkpoints.Checkpoints.restore(tmp_path, {"dpt": loaded}, None, {})
+    torch.testing.assert_close(loaded.heads.tasks["scene_flow"](features), expected, atol=1e-7, rtol=1e-4)
