@@ -20,7 +20,9 @@ TRIVIAL = {
 }
 """The trivial prediction of each output, by the name of its loss."""
 MIN_TRIVIAL_ERROR = 1e-4
-"""Below this error the trivial prediction is right, as for a fixed camera, and no decoder could beat it."""
+"""Below this error the trivial prediction is right, as an empty mask is for a static scene, and no decoder could beat it."""
+MIN_CAMERA_MOTION = 0.01
+"""The same for cameras. It is a shift by a hundredth of the scene, or a turn by 0.3°: the labels themselves are no more exact."""
 NO_BETTER = 0.95
 """The share of the trivial prediction's error from which an output counts as not learned."""
 
@@ -34,7 +36,8 @@ def measure(predicted: Predicted, batch: Batch, outputs: Collection[str]) -> dic
 
 def relative_errors(means: Mapping[str, float]) -> dict[str, float]:
     """Each output's error over that of its trivial prediction, from the means of `measure`."""
-    names = (name for name in TRIVIAL if means.get(f"trivial.{name}", 0) > MIN_TRIVIAL_ERROR)
+    floors = dict.fromkeys(TRIVIAL, MIN_TRIVIAL_ERROR) | {"cameras": MIN_CAMERA_MOTION}
+    names = (name for name, floor in floors.items() if means.get(f"trivial.{name}", 0) > floor)
     return {name: means[f"error.{name}"] / means[f"trivial.{name}"] for name in names}
 
 

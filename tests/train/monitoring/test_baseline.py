@@ -40,3 +40,8 @@ def test_scene_flow_counts_only_where_it_moves():
 def test_a_trivial_prediction_that_is_right_need_not_be_beaten():
     batch = examples.batch("static")
     assert set(relative_errors(examples.truth(batch), batch)) == {"depth", "points", "mask", "scene_flow"}
+
+
+@pytest.mark.parametrize(("motion", "is_judged"), [(0.004, False), (0.04, True)])
+def test_a_camera_that_only_trembles_counts_as_fixed(motion, is_judged):
+    assert ("cameras" in baseline.relative_errors({"error.cameras": 0.01, "trivial.cameras": motion})) == is_judged
