@@ -55,7 +55,7 @@ def test_all_arms_one_table_nothing_twice(root, tmp_path, draw_plot):
     assert not any("depth" in name for name in rows["base_finetuned"])
     assert "made dynamic" in rows["base_finetuned"]
     before, after = (parts.load(tmp_path / f"{arm}-0" / "model").dpt for arm in ("without_joint", "frozen_backbone"))
-    kept = {name for name, value in before.state_dict().items() if torch.equal(value, after.state_dict()[name])}
+    kept = {name for name, value in before.named_parameters() if torch.equal(value, after.get_parameter(name))}
     assert kept == {name for name in before.state_dict() if name.startswith("backbone.")}  # the heads learned
     events = [json.loads(line) for line in (tmp_path / "frozen_backbone-0" / "events.jsonl").read_text().splitlines()]
     assert [event["step"] for event in events if event["event"] == "start"] == [2]  # after the stages it shares
