@@ -14,8 +14,9 @@ repetition raises no error, so only this bound keeps precise flow in place."""
 MAX_ERROR_RATIO = 1.5
 """The rise of the photometric error that refutes a change. A smaller rise says little: the error also depends on how much
 interpolation blurs a window."""
-CONSISTENT_PX = 0.5
-"""The forward-backward error up to which a change may raise it. A chain that drifts is often more consistent than the truth."""
+CONSISTENT_PX = 0.7
+"""The forward-backward error up to which a change may raise it, because a chain that drifts is often more consistent than the
+truth. It is what `shared.geometry.warp.cycle` allows any flow."""
 
 
 def refine(rgb: UInt8[np.ndarray, "2 H W 3"], forward: Field, backward: Field, search: DisFlow) -> list[Field]:
