@@ -4,7 +4,7 @@ Nothing is calibrated: weights have a scale for each output channel, and inputs 
 image. So the result for a frame does not depend on the other frames of its batch. Inputs and outputs stay float32.
 """
 
-from functools import cache
+from functools import cache, lru_cache
 
 import torch
 import torch.nn.functional as F
@@ -17,6 +17,8 @@ MAX_WEIGHT, MAX_INPUT = 64, 255
 """The largest quantized weight and input. A CPU without VNNI adds two products in 16 bits, which these cannot overflow."""
 MIN_CHANNELS = 64
 """A layer with fewer inputs or outputs stays float32: converting them would take longer than multiplying them."""
+PACKED_SHAPES = 4
+"""The number of recent input shapes for which a convolution keeps its packed weights."""
 
 
 def is_fast() -> bool:
@@ -94,8 +96,12 @@ class Conv2d(_Layer):
         rows, columns = map(int, layer.padding)
         self._padding = (columns, columns, rows, rows)
         self._geometry = (list(layer.stride), [0, 0], list(layer.dilation), 1)
-        weights = self._quantize_weights(layer)
-        self._packed = torch.ops.onednn.qconv_prepack(weights, self._scales, 1.0, 0, *self._geometry, None)
+        self._weights = self._quantize_weights(layer)
+        self._packed_for = lru_cache(PACKED_SHAPES)(self._pack)
+
+    def _pack(self, input_shape: torch.Size) -> Tensor:
+        """Weights that were packed for another shape are repacked in every call, which can take ten times as long."""
+        return torch.ops.onednn.qconv_prepack(self._weights, self._scales, 1.0, 0, *self._geometry, input_shape)
 
     def forward(self, x: Float32[Tensor, "B I H W"]) -> Float32[Tensor, "B O h w"]:
         outputs = [self._convolve(image) for image in x.contiguous(memory_format=torch.channels_last).split(1)]
@@ -108,7 +114,7 @@ class Conv2d(_Layer):
         levels = _levels(image, -zero * step, step)
         if any(self._padding):  # oneDNN's own padding with a zero point is a fifth slower
             levels = F.pad(levels, self._padding, value=int(zero))
-        weights = (self._packed, self._scales * step, self._zero_points)
+        weights = (self._packed_for(levels.shape), self._scales * step, self._zero_points)
         bias = self._bias - zero * step * self._sums
         return torch.ops.onednn.qconv_pointwise(levels, 1.0, 0, *weights, bias, *self._geometry, *_AS_FLOAT)
 

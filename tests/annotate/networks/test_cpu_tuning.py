@@ -67,6 +67,22 @@ def test_the_largest_products_do_not_overflow(name: str) -> None:
     assert relative_error(quantized(x), layer(x)) < 1e-4
 
 
+@needs_int8
+@torch.no_grad()
+def test_a_convolution_does_not_repack_its_weights_for_each_frame(capfd: pytest.CaptureFixture[str]) -> None:
+    _, quantized = with_quantized(nn.Conv2d(512, 2048, 1))
+    landscape = torch.ones(1, 512, 13, 20)
+    frames = landscape, landscape.transpose(2, 3)
+    for frame in frames:
+        quantized(frame)
+    with torch.backends.mkldnn.verbose(torch.backends.mkldnn.VERBOSE_ON):
+        for frame in frames:
+            quantized(frame)
+    operations = capfd.readouterr().out
+    assert operations.count(",convolution,") == 2
+    assert ",reorder," not in operations
+
+
 @torch.no_grad()
 @pytest.mark.slow
 def test_the_tuned_detector_computes_the_same_features() -> None:
