@@ -4,6 +4,7 @@ import cv2
 import numpy as np
 from jaxtyping import UInt8
 
+from ...shared.geometry.warp import CYCLE_TOLERANCE_PX
 from . import photometric
 from .dis import DisFlow
 from .fields import Field, read_along
@@ -14,9 +15,6 @@ repetition raises no error, so only this bound keeps precise flow in place."""
 MAX_ERROR_RATIO = 1.5
 """The rise of the photometric error that refutes a change. A smaller rise says little: the error also depends on how much
 interpolation blurs a window."""
-CONSISTENT_PX = 0.7
-"""The forward-backward error up to which a change may raise it, because a chain that drifts is often more consistent than the
-truth. It is what `shared.geometry.warp.cycle` allows any flow."""
 
 
 def refine(rgb: UInt8[np.ndarray, "2 H W 3"], forward: Field, backward: Field, search: DisFlow) -> list[Field]:
@@ -37,7 +35,8 @@ def _choose(
     before, after = (photometric.error(first, second, flow) for flow, _ in (given, found))
     cycle_before, cycle_after = (_cycle_error(*flows) for flows in (given, found))
     is_near = cv2.magnitude(*cv2.split(found[0] - given[0])) < MAX_CHANGE * cycle_before
-    is_consistent = cycle_after < np.maximum(cycle_before, CONSISTENT_PX)
+    # within the tolerance the error may rise, because a chain that drifts is often more consistent than the true flow
+    is_consistent = cycle_after < np.maximum(cycle_before, CYCLE_TOLERANCE_PX)
     is_taken = is_near & is_consistent & (after < MAX_ERROR_RATIO * before)
     return np.asarray(cv2.copyTo(found[0], is_taken.view(np.uint8), given[0].copy()), np.float32)
 

@@ -13,6 +13,9 @@ from torch import Tensor
 
 from .. import camera
 
+CYCLE_TOLERANCE_PX = math.sqrt(0.5)
+"""The forward-backward error that interpolation alone may cause, so that any flow is allowed it."""
+
 
 def sample(
     image: Float[Tensor, "*batch H W C"],
@@ -72,7 +75,7 @@ def cycle(
     ends = uv + forward
     back = sample(backward, ends)
     squared = torch.where(in_bounds(ends, *backward.shape[1:3]), _squared(forward + back), torch.inf)
-    return squared.sqrt(), squared < 0.01 * (_squared(forward) + _squared(back)) + 0.5
+    return squared.sqrt(), squared < 0.01 * (_squared(forward) + _squared(back)) + CYCLE_TOLERANCE_PX**2
 
 
 def _squared(vectors: Float[Tensor, "*points 2"]) -> Float[Tensor, "*points"]:
