@@ -173,26 +173,30 @@ def _sample_latents(models: Models, encoded: latents.Latents, noise: Noise) -> F
 
 def clean(models: Models, batch: Batch) -> Float[Tensor, "B F C h w"]:
     """The mean of the latent that the decoder reads. The other latent is encoded only if the cache will keep it."""
-    reads_rgb = models.dpt.config.reads == "rgb"
     if batch.encoded is None and (models.cache is None or models.cache.is_full):
-        video = unit(batch.rgb) if reads_rgb else geometry_video(batch, models.config.latent)[0]
-        return _encode_once(models, video, batch.memory_names)
+        return _encode_once(models, batch)
     encoded = models.latents(batch)
-    return encoded.rgb.mean if reads_rgb else encoded.geometry.mean
+    return encoded.rgb.mean if models.dpt.config.reads == "rgb" else encoded.geometry.mean
 
 
-def _encode_once(
-    models: Models, videos: Float[Tensor, "B T H W 3"], names: tuple[str, ...]
-) -> Float[Tensor, "B F C h w"]:
+def _encode_once(models: Models, batch: Batch) -> Float[Tensor, "B F C h w"]:
     """The mean latents. Those that may be remembered are encoded alone, so that their bits do not depend on their batch."""
-    if models.clean_latents is None:
-        return latents.encode(models.vae, videos).mean
-    known = models.clean_latents if names else {}
-    names = names or tuple(map(str, range(len(videos))))
-    for name, video in zip(names, videos.split(1)):
-        if name not in known:
-            known[name] = latents.encode(models.vae, video).mean.cpu()
-    return sent(torch.cat([known[name] for name in names]), videos.device)
+    known = models.clean_latents
+    names = batch.memory_names
+    if known is None:
+        return latents.encode(models.vae, _decoder_video(models, batch)).mean
+    if not names:
+        return torch.cat([latents.encode(models.vae, video).mean for video in _decoder_video(models, batch).split(1)])
+    if not known.keys() >= set(names):
+        for name, video in zip(names, _decoder_video(models, batch).split(1)):
+            if name not in known:
+                known[name] = latents.encode(models.vae, video).mean.cpu()
+    return sent(torch.cat([known[name] for name in names]), batch.weight.device)
+
+
+def _decoder_video(models: Models, batch: Batch) -> Float[Tensor, "B T H W 3"]:
+    """The video whose latent the decoder reads."""
+    return unit(batch.rgb) if models.dpt.config.reads == "rgb" else geometry_video(batch, models.config.latent)[0]
 
 
 def _sum(losses: Losses) -> Float[Tensor, " B"]:
