@@ -24,12 +24,11 @@ def curate(
     marks: Mapping[str, str] | None = None,
     dry_run: bool = False,
     explain: str | None = None,
-    partial_clips: bool = False,
     verbose: bool = False,
 ) -> Summary | None:
     """Select clips, write the report and print the counts. With `explain`, only print the verdicts of the clip with this id.
 
-    Raises InputError, after the report is written, if no frame is kept; with `partial_clips`, only if no label is usable either.
+    Raises InputError, after the report is written, if no frame is kept.
     """
     if explain is not None:
         print(explain_clip(out, explain, recipe))
@@ -38,6 +37,14 @@ def curate(
     print("\n".join(map(terminal.plain, summary.lines(out, verbose=verbose))))
     if dry_run:
         return summary
+    page = report(out, summary, recipe, verbose=verbose)
+    if not (summary.kept or summary.with_kept_frames):
+        raise InputError(f"{out}: none of {summary.status['annotated']} annotated clips is kept; {page} says why")
+    return summary
+
+
+def report(out: str, summary: Summary, recipe: CurateRecipe, *, verbose: bool = False) -> str:
+    """Prints what limits training, writes the report of OUT's selection, and returns the path of its page."""
     from . import taught  # it imports torch, which a dry run does not need
 
     with selection.write(out) as target:
@@ -49,9 +56,7 @@ def curate(
         _write_report(target, out, summary, recipe, losses)
     page = files.join(out, "report", "index.html")
     print(terminal.plain(page))
-    if not (summary.kept or summary.with_kept_frames or (partial_clips and summary.partial)):
-        raise InputError(f"{out}: none of {summary.status['annotated']} annotated clips is kept; {page} says why")
-    return summary
+    return page
 
 
 def _write_report(target: Output, out: str, summary: Summary, recipe: CurateRecipe, losses: list[str]) -> None:

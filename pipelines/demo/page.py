@@ -10,9 +10,9 @@ import jinja2
 from ...curate.report.clip_page import pages
 from ...curate.report.gallery import Card
 from ...shared import files
-from . import room
 
 INDEX = "index.html"
+ROOM = "generated"
 UPDATE = "update.js"
 """The page's newest content as a script. A page that was opened from disk may load a script, but may fetch nothing else."""
 
@@ -46,7 +46,7 @@ class Page:
 
     def write(self) -> None:
         """Writes the page, which shows and links the other results below `root`."""
-        has_room = (self.root / room.FOLDER / INDEX).exists()
+        has_room = (self.root / ROOM / INDEX).exists()
         html = _pages.get_template(INDEX).render(vars(self), has_room=has_room, update=UPDATE)
         files.write_whole(str(self.path), html.encode())
         files.write_whole(str(self.root / UPDATE), f"update({json.dumps(html)});\n".encode())

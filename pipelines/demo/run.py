@@ -11,6 +11,7 @@ from pathlib import Path
 from rich.console import Console
 
 from ...annotate.depth.multiview import Multiview
+from ...curate import select
 from ...curate.report import gallery
 from ...shared import output
 from ...shared.errors import InputError
@@ -19,13 +20,11 @@ from ...shared.process import terminal
 from ...shared.shards import selection
 from .. import recipes
 from ..annotate.run import annotate
-from ..curate.run import curate
+from ..curate.run import report
 from ..export import viewer
-from . import footage, room
-from .page import INDEX, UPDATE, Page, Training
+from . import footage, training
+from .page import INDEX, ROOM, UPDATE, Page, Training
 
-TRAIN_OPTIONS = ("splits=[train,validation,test]", "model.text.length=96", "logging.bar=false")
-"""Trains on all three clips, whichever split their paths fall into. The longer text spares a warning about their captions."""
 POLL_S = 1.0
 """How often the demo looks for its first labeled clip."""
 
@@ -34,18 +33,21 @@ def run_demo(folder: str) -> None:
     """Runs every step into `folder`, and writes its index.html. If it is run again, each step resumes where it stopped."""
     started = time.monotonic()
     root = Path(folder)
+    run = root / training.FOLDER
     log = root / "log.txt"
     with (
         output.write(folder, kinds.DEMO, working=("videos.csv", log.name, INDEX, UPDATE)),
-        room.generating(root, log) as wait_for_room,
+        training.prepared(root / "data", run, log) as trainer,
     ):
         page = _annotate(root, log)
-        page.cards = _curate(root, log)
+        page.cards = _curate(root, log, when_selected=trainer.begin)
         page.write()
-        page.training = _train(root, log)
+        print("3/4 train: a tiny decoder learns the geometry and motion of these clips, in the background")
+        _generate_room(root, log)
         page.write()
-        with _step("4/4 generate: a synthetic room, by the model that ships with worldreel", log):
-            wait_for_room()
+        print("Waiting for the training to end.", flush=True)
+        trainer.wait()
+        page.training = _describe_training(run)
         page.is_finished = True
         page.write()
     print(terminal.plain(f"Done in {time.monotonic() - started:.0f} s. Open {page.path}"))
@@ -96,11 +98,13 @@ def _as_soon_as_possible(action: Callable[[], None]) -> Iterator[None]:
         action()
 
 
-def _curate(root: Path, log: Path) -> list[gallery.Card]:
+def _curate(root: Path, log: Path, when_selected: Callable[[], None]) -> list[gallery.Card]:
     data = str(root / "data")
     recipe = recipes.curate_recipe("default", [])
     with _step("2/4 curate: which labels can be trusted", log):
-        curate(data, recipe, partial_clips=True)  # without networks, none may be kept whole
+        summary = select.curate(data, recipe)
+        when_selected()
+        report(data, summary, recipe)
         with selection.write(data) as target:
             cards = sorted(gallery.cards(target, recipe), key=_showing_order)
         viewer.look(data, cards[0].clip_id, str(root / "look"))
@@ -114,23 +118,28 @@ def _showing_order(card: gallery.Card) -> tuple[bool, bool, bool]:
     return not card.keep, not card.labels, card.caption != footage.SHOTS[0].caption
 
 
-def _train(root: Path, log: Path) -> Training:
-    run = root / "run"
-    recipe = recipes.train_recipe("decoder", TRAIN_OPTIONS)
-    with _step("3/4 train: a tiny decoder learns the geometry and motion of these clips", log):
+def _generate_room(root: Path, log: Path) -> None:
+    with _step("4/4 generate: a synthetic room, by the model that ships with worldreel", log):
         # These imports take seconds, for which the first clip must not wait.
-        from ...train.checkpoint import record
-        from ...train.monitoring import predictions
-        from ..train.run import train
+        from ...annotate.datasets.synthetic import rooms
+        from ..train import generate
+        from ..train.rooms import HELD_OUT
 
-        if not (run / "model").exists():  # a finished run would refuse a selection that has changed since
-            train(str(root / "data"), str(run), recipe)
+        room = rooms.clip(HELD_OUT[0], **generate.size_of(None).model_dump())
+        viewer.show(generate.generator(None)(room.rgb[0], room.caption), str(root / ROOM), truth=room)
+
+
+def _describe_training(run: Path) -> Training:
+    # These imports take seconds, for which the first clip must not wait.
+    from ...train.checkpoint import record
+    from ...train.monitoring import predictions
+
     done = record.of_model(run / "model")
     outputs = done.outputs if done else []
     for line in outputs:
         print(f"    {line}")
     return Training(
-        num_steps=sum(phase.steps for phase in recipe.phases),
+        num_steps=sum(phase.steps for phase in training.recipe().phases),
         outputs=outputs,
         has_predictions=(run / predictions.FILE_NAME).exists(),
     )

@@ -159,13 +159,6 @@ def test_explain_names_every_verdict(out: str, capsys: pytest.CaptureFixture[str
 
 
 @pytest.mark.slow
-def test_clips_that_are_usable_in_part_can_be_enough(out: str) -> None:
-    strict = curate_recipe(ALL, ["checks.scale_drift.scale_drift.fail_above=-1", "report.previews=0"])
-    summary = curation.curate(out, strict, partial_clips=True)
-    assert (summary.kept, summary.partial > 0) == (0, True)
-
-
-@pytest.mark.slow
 def test_a_run_of_which_nothing_is_kept_fails_and_has_its_page(out: str) -> None:
     with pytest.raises(InputError, match=r"none of \d+ annotated clips is kept; .*index\.html says why"):
         curation.curate(out, curate_recipe(ALL, ["min_frames=1000", "report.previews=0"]))

@@ -16,7 +16,7 @@ from worldreel.curate.config import CurateRecipe
 from worldreel.curate.select import curate
 from worldreel.pipelines import recipes
 from worldreel.pipelines.annotate.run import annotate
-from worldreel.pipelines.demo import footage, room, run
+from worldreel.pipelines.demo import footage, run, training
 from worldreel.pipelines.demo.page import Page, Training
 from worldreel.shared.errors import InputError
 
@@ -82,12 +82,21 @@ def test_the_page_is_named_while_annotate_still_works(
 
 
 @pytest.mark.slow
-def test_a_room_that_cannot_be_generated_ends_the_demo_and_names_the_log(tmp_path: Path) -> None:
-    (tmp_path / room.FOLDER).write_text("a file of the user's")
+def test_a_training_that_fails_ends_the_demo_and_names_the_log(tmp_path: Path) -> None:
     log = tmp_path / "log.txt"
-    with room.generating(tmp_path, log) as wait, pytest.raises(InputError, match=r"log\.txt says why"):
-        wait()
-    assert room.FOLDER in log.read_text()
+    with training.prepared(tmp_path / "no-clips", tmp_path / "run", log) as trainer:
+        trainer.begin()
+        with pytest.raises(InputError, match=r"log\.txt says why"):
+            trainer.wait()
+    assert "no-clips" in log.read_text()
+
+
+def test_a_demo_that_was_killed_before_its_selection_trains_nothing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("sys.stdin", io.StringIO(""))
+    training._train_when_told(str(tmp_path / "no-clips"), str(tmp_path / "run"))
+    assert not (tmp_path / "run").exists()
 
 
 @pytest.mark.slow

@@ -1,0 +1,69 @@
+"""The demo's training. It keeps only one core busy, so it has a process of its own, beside the report and the generated room."""
+
+import contextlib
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+from ...shared.errors import InputError
+from ...shared.process import notes
+from ...train.config import TrainRecipe
+from .. import recipes
+
+FOLDER = "run"
+OPTIONS = ("splits=[train,validation,test]", "model.text.length=96", "logging.bar=false")
+"""Trains on all three clips, whichever split their paths fall into. The longer text spares a warning about their captions."""
+NICENESS = 10
+"""The process imports the trainer while clips are labeled, and must not delay the first of them."""
+
+
+def recipe() -> TrainRecipe:
+    return recipes.train_recipe("decoder", OPTIONS)
+
+
+class Trainer:
+    """A process that trains when it is told to."""
+
+    def __init__(self, process: "subprocess.Popen[bytes]", log: Path) -> None:
+        self._process = process
+        self._log = log
+
+    def begin(self) -> None:
+        """Lets the training begin, and returns at once. The clips must have their selection."""
+        assert self._process.stdin is not None
+        with contextlib.suppress(BrokenPipeError):  # `wait` reports a process that has ended
+            self._process.stdin.write(b"\n")
+
+    def wait(self) -> None:
+        """Raises InputError if the training has failed."""
+        if status := self._process.wait():
+            raise InputError(f"the training ended with the status {status}; {self._log} says why")
+
+
+@contextlib.contextmanager
+def prepared(data: Path, run: Path, log: Path) -> Iterator[Trainer]:
+    """Starts the process. If the block ends early, the training saves a checkpoint and stops."""
+    command = [sys.executable, "-m", __name__, str(data), str(run)]
+    with log.open("ab") as file:
+        process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=file, stderr=file, bufsize=0)
+    with process:
+        try:
+            yield Trainer(process, log)
+        finally:
+            process.terminate()
+
+
+def _train_when_told(data: str, run: str) -> None:
+    from ..train.run import train  # it takes seconds, which the process that starts this one must not spend
+
+    is_told = bool(sys.stdin.readline())
+    if is_told and not Path(run, "model").exists():  # a finished run would refuse a selection that has changed since
+        train(data, run, recipe())
+
+
+if __name__ == "__main__":
+    os.nice(NICENESS)
+    notes.show()
+    _train_when_told(*sys.argv[1:])
