@@ -52,6 +52,6 @@ nav:
       - How the labels are estimated: methods.md
       - External models: drivers.md
       - ViPE: vipe.md
-      - Benchmarks: benchmark.md
+      - Benchmark: benchmark.md
   - Results: results.md
   - Limits: limits.md

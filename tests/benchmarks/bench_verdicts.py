@@ -2,6 +2,9 @@
 
 `--rendered N` adds errors of random kinds and sizes to the depth, masks and scene flow of N scenes with a jointed body. It prints
 the thresholds that tell right from wrong best, and how well the quality estimates the probability that a clip is right.
+Two defaults differ from those thresholds on purpose. `depth_held_out` is stricter (0.16, not 0.19), because a real network repeats
+its errors in all frames, so wrong filmed depth scores less. `size_error` is looser (0.7, not 0.43), because more filmed clips would
+lose their motion, for which there is no ground truth.
 
 DATA is as for `bench_filmed`. `--variant` annotates its sequences again: reversed and from another start, at a lower rate, or with
 weaker settings.

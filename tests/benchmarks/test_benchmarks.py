@@ -44,6 +44,5 @@ def test_the_selection_benchmark_runs(capsys: pytest.CaptureFixture[str], monkey
     assert re.match(r"200 clips: .* to start\n.* own memory.*\n.* a draw", capsys.readouterr().out)
 
 
-def test_the_docs_cite_every_benchmark() -> None:
-    cited = {name for page in (ROOT / "docs").glob("*.md") for name in re.findall(r"bench_\w+", page.read_text())}
-    assert set(NAMES) <= cited
+def test_the_list_names_every_benchmark_and_no_other() -> None:
+    assert set(re.findall(r"bench_\w+", (FOLDER / "README.md").read_text())) == set(NAMES)
