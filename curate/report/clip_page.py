@@ -20,6 +20,7 @@ from ..config import CurateRecipe
 from ..verdicts.explain import (
     ExplainedScore,
     explained_checks,
+    name_instance,
     object_words,
     plain_reasons,
     plain_verdict,
@@ -133,10 +134,8 @@ def _scene_data(clip: AnnotatedClip, scene: Scene) -> dict[str, Any]:
 
 
 def _name_instance(clip: AnnotatedClip, instance_id: int) -> str:
-    """The class and the ID, such as "person 1". An instance without a class is an "object"."""
     assert clip.motion is not None
-    classes = dict(enumerate(clip.motion.classes, 1))
-    return f"{_visible(classes.get(instance_id) or 'object')} {instance_id}"
+    return _visible(name_instance(instance_id, dict(enumerate(clip.motion.classes, 1))))
 
 
 def _pack(rows: np.ndarray) -> str:

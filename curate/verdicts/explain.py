@@ -149,15 +149,21 @@ def trust_words(selected: Mapping[str, Any]) -> str:
             frames = " and ".join(f"{first} to {last}" for first, last in trusted[label])
             labels_by_frames.setdefault(frames, []).append(label)
     in_part = [f"{label_words(labels)} in frames {frames}" for frames, labels in labels_by_frames.items()]
-    instances = [str(one.region) for one in exclusions if isinstance(one.region, int)]
-    if instances and trusted["scene_flow"]:
-        noun = "instance" if len(instances) == 1 else "instances"
-        in_part.append(f"scene flow of {noun} {', '.join(instances)} only across the viewing ray")
+    classes = {one["instance"]: one["class"] for one in selected.get("object_motion") or ()}
+    doubted = [one.region for one in exclusions if isinstance(one.region, int)]
+    if doubted and trusted["scene_flow"]:
+        names = ", ".join(name_instance(instance_id, classes) for instance_id in doubted)
+        in_part.append(f"scene flow of {names} only across the viewing ray")
     if trusted[ACROSS] and not trusted["scene_flow"]:
         in_part.append("scene flow only across the viewing ray")
     if UNSURE_DEPTH in exclusions and trusted["depth"]:
         in_part.append("not the depth of a low confidence")
     return "; ".join([label_words(label for label in LABELS if label not in untrusted), *in_part])
+
+
+def name_instance(instance_id: int, classes: Mapping[int, str]) -> str:
+    """`person 2`, or `object 2` if `classes` has no class for this ID."""
+    return f"{classes.get(instance_id) or 'object'} {instance_id}"
 
 
 def label_words(labels: Iterable[str]) -> str:

@@ -283,7 +283,8 @@ def read_schema(out: str) -> pa.Schema:
 
 def find_selected(out: str, clip_id: str) -> dict[str, Any] | None:
     """Reads the verdict of one clip. Returns None without a selection, or if the clip is newer than it."""
-    columns = ["clip_id", "keep", "outcome", "reasons", "weight", "split", "shard", "num_frames", *TRUST.names]
+    columns = ["clip_id", "keep", "outcome", "reasons", "weight", "split", "shard", "num_frames"]
+    columns += ["object_motion", *TRUST.names]
     for group, ids in enumerate(iter_row_groups(out, ["clip_id"]) if has_selection(out) else ()):
         if (row := ids["clip_id"].index(clip_id).as_py()) >= 0:
             (rows,) = iter_row_groups(out, columns, [group])

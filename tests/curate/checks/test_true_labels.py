@@ -56,9 +56,10 @@ def test_true_labels_pass_every_check(seed: int, tmp_path: Path) -> None:
 def test_a_small_wrong_instance_costs_only_its_own_scene_flow(tmp_path: Path) -> None:
     truth = estimated(jointed.scene(0, far_walkers=2).clip)
     assert 10 < (truth.motion.instances == 2).sum((1, 2)).max() < 0.01 * truth.rgb[0, ..., 0].size
+    truth = truth.with_(motion=replace(truth.motion, classes=("", "person")))
     row = curated(tmp_path, receding(truth, 2))
     assert (row["keep"], row["doubted_instances"]) == (True, [2])
-    assert "scene flow of instance 2 only across the viewing ray" in explain(str(tmp_path), truth.id, ALL)
+    assert "scene flow of person 2 only across the viewing ray" in explain(str(tmp_path), truth.id, ALL)
 
     expected = truth.motion.instances != 2
     (clip,) = worldreel.read_clips(tmp_path, kept=True)
