@@ -203,7 +203,7 @@ def plot(metrics: Path, png: Path) -> None:
     width = max(5.0, 4.5 * len(phases))
     figure = Figure(figsize=(width, 5))
     # fixed margins: to find the best ones takes longer than to draw, and this is done at every checkpoint
-    margins = {"left": 0.7 / width, "right": 1 - 0.2 / width, "bottom": 0.1, "top": 0.93}
+    margins = {"left": 0.9 / width, "right": 1 - 0.2 / width, "bottom": 0.1, "top": 0.93}
     panels = figure.subplots(1, len(phases), squeeze=False, gridspec_kw={"wspace": 0.2, **margins})[0]
     for panel, (phase, curves) in zip(panels, phases.items()):
         for number, (name, points) in enumerate(sorted(curves.items())):
