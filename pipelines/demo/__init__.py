@@ -1,1 +1,1 @@
-"""`worldreel demo`: `run` takes the `footage` through every command, generates a `room`, and fills the `page` as it goes."""
+"""`worldreel demo`: `run` takes the `footage` through every command, waits for the `training`, and fills the `page`."""

@@ -46,8 +46,9 @@ class Trainer:
 def prepared(data: Path, run: Path, log: Path) -> Iterator[Trainer]:
     """Starts the process. If the block ends early, the training saves a checkpoint and stops."""
     command = [sys.executable, "-m", __name__, str(data), str(run)]
+    environment = os.environ | {"OMP_NUM_THREADS": "1"}  # waking a second thread takes longer than these small layers
     with log.open("ab") as file:
-        process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=file, stderr=file, bufsize=0)
+        process = subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=file, stderr=file, bufsize=0)
     with process:
         try:
             yield Trainer(process, log)
