@@ -1,80 +1,12 @@
 """The command line: a file for each command or group. Nothing heavy is imported here, so that `--help` answers at once."""
 
-import atexit
-import os
-import sys
-from contextlib import suppress
 from importlib import import_module
 
-from ...shared.errors import StorageError, is_refusal
-from ...shared.process import notes, signals, terminal
-from .common import UsageError
-from .common import app as app
+from .common import app
+from .entry_point import main, run
+
+__all__ = ["app", "main", "run"]
 
 _FILES = ("annotate", "curate", "clips", "remove", "train", "generate", "config", "evaluate", "experiments", "tools")
 for _name in (*_FILES, "old_commands"):
     import_module(f"{__name__}.{_name}")  # registers its commands, in the order of `--help`
-
-_INTERRUPTED = 130
-"""The exit status that Typer gives for KeyboardInterrupt."""
-
-
-def main() -> None:
-    """Calls `run`, flushes the output, and ends the process at once.
-
-    Without this, native threads of libraries that are still starting sometimes abort the process at exit.
-    """
-    status = 1
-    os.environ["PYTHONSAFEPATH"] = "1"  # no process that we start imports a `random.py` from the working directory
-    # torch's threads spin while they wait. If another program takes one core, that slows small networks tenfold.
-    os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")
-
-    def exit_at_once() -> None:
-        with suppress(OSError):
-            sys.stdout.flush()
-            sys.stderr.flush()
-        os._exit(status)
-
-    atexit.register(exit_at_once)  # registered before any library is loaded, so it is called last
-    notes.LOGGER.propagate = False  # some libraries give the root logger a handler, which would repeat each note
-    terminal.escape_unprintable()
-    status = run()
-    sys.exit(status)
-
-
-def run() -> int:
-    """Run the command and return its exit status. Every refusal is one sentence on stderr, and a status other than 0."""
-    notes.show()
-    try:
-        if {"--help", "--version"}.isdisjoint(sys.argv):
-            from ...shared.process import system  # psutil would slow down `--help`
-
-            system.check_supported()
-        with signals.asked_to_end(_interrupt):
-            status = app(prog_name="worldreel", standalone_mode=False)
-    except SystemExit as ended:
-        return ended.code if isinstance(ended.code, int) else 1
-    except UsageError as error:
-        message = error.format_message().rstrip(".")
-        if message:  # empty if a command without arguments has printed its help
-            command = error.ctx.command_path if error.ctx else "worldreel"
-            sentence = f"{message[0].lower()}{message[1:]}; see `{command} --help`"
-            print(f"{command.replace(' ', ': ')}: {sentence}", file=sys.stderr)
-        return error.exit_code
-    except (ValueError, StorageError) as error:
-        if isinstance(error, ValueError) and not is_refusal(error):
-            raise
-        print(f"worldreel: {terminal.plain(str(error))}", file=sys.stderr)
-        return 1
-    except OSError as error:
-        print(f"worldreel: {error.filename or 'input or output'}: {error.strerror or error}", file=sys.stderr)
-        return 1
-    if status == _INTERRUPTED:
-        print("worldreel: interrupted; run the same command again to resume", file=sys.stderr)
-    return status or 0
-
-
-def _interrupt() -> None:
-    """Lets SIGTERM and SIGHUP end every command as Ctrl-C does. Spot machines get SIGTERM before they are taken away, and
-    containers when they are stopped, where it would otherwise be ignored. `train` saves a checkpoint first."""
-    raise KeyboardInterrupt

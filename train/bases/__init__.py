@@ -1,71 +1,21 @@
 """The published models that a WorldReel model can start from, one file each. Nothing else in `train` names them."""
 
-from pathlib import Path
-from typing import Any
-
-from torch import nn
-
-from ...shared.errors import InputError
-from ..config.model import NEW_BASES
-from ..extensions import Slot
-from . import snapshot
-from .base import Base, network_config
+from .base import Base
 from .cogvideox import CogVideoX
+from .registry import BASES, UNTRAINED, VARIANTS, find, is_published, is_transformer, of
 from .wan import Wan
 from .wan22 import Wan22
 
-BASES: tuple[Base, ...] = (CogVideoX(), Wan22(), Wan())
-"""The published bases."""
-UNTRAINED = Slot[dict[str, Base]]("the bases that start from random weights, by the value of `model.base`")
-VARIANTS = Slot[tuple[Base, ...]]("the bases with a transformer class of their own")
-
-
-def _known() -> tuple[Base, ...]:
-    """The bases that are loaded. A transformer belongs to the first that fits it."""
-    return *(VARIANTS.value or ()), *BASES
-
-
-def of(transformer: nn.Module) -> Base:
-    """The base that a transformer comes from."""
-    config: Any = transformer.config
-    return next(base for base in _known() if isinstance(transformer, base.transformer) and base.fits(config))
-
-
-def is_transformer(module: nn.Module) -> bool:
-    """Whether a module is the transformer of some base, and not another part of a model."""
-    return any(isinstance(module, base.transformer) for base in _known())
-
-
-def is_published(name: str) -> bool:
-    """Whether a value of `model.base` names files, and not random weights."""
-    return name not in NEW_BASES
-
-
-def find(name: str | Path) -> Base:
-    """The base of a model: by the name of one that needs no file, or by the transformer class in a folder or on the hub.
-
-    Raises InputError if the model has another transformer or a part that we would leave out, or does not have the
-    diffusers layout.
-    """
-    if name in NEW_BASES:
-        return UNTRAINED.get()[str(name)]
-    config = network_config(BASES[0].transformer, name, "transformer")
-    index = snapshot.read_json(name, snapshot.INDEX)
-    for part, kind in index.items():
-        if isinstance(kind, list) and any(kind) and part not in (*snapshot.PARTS, "scheduler", "_class_name"):
-            raise InputError(
-                f"{name}: has a part `{part}`, which worldreel cannot load, so the model would not be whole; "
-                "use a base with one transformer, such as Wan-AI/Wan2.2-TI2V-5B-Diffusers"
-            )
-    if all(base.transformer.__name__ != config["_class_name"] for base in _known()):
-        VARIANTS.get()
-    for base in _known():
-        if base.transformer.__name__ == config["_class_name"] and base.fits(config):
-            pipeline = index.get("_class_name")  # a list in the models that worldreel exports
-            if isinstance(pipeline, str) and pipeline not in (base.pipeline, *base.other_pipelines):
-                raise InputError(
-                    f"{name}: is a model for {pipeline}, which has other inputs; use one for {base.pipeline}"
-                )
-            return base
-    known = dict.fromkeys(base.transformer.__name__ for base in _known())
-    raise InputError(f"{name}: holds a {config['_class_name']}, expected {' or '.join(known)}")
+__all__ = [
+    "BASES",
+    "UNTRAINED",
+    "VARIANTS",
+    "Base",
+    "CogVideoX",
+    "Wan",
+    "Wan22",
+    "find",
+    "is_published",
+    "is_transformer",
+    "of",
+]
