@@ -46,7 +46,6 @@ nav:
       - Python API: python.md
       - Data format: data-format.md
       - Configuration: configuration.md
-      - A map of the code: code.md
       - The engine: engine.md
       - Extend: extend.md
       - How the labels are estimated: methods.md

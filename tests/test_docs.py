@@ -15,7 +15,7 @@ from worldreel.pipelines import cli, recipes
 from worldreel.shared import read_member, shards
 
 ROOT = Path(__file__).resolve().parents[1]
-PAGES = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs").glob("*.md"))]
+PAGES = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", ROOT / "ARCHITECTURE.md", *sorted((ROOT / "docs").glob("*.md"))]
 RECIPES = {"annotate": recipes.annotate_recipe, "curate": recipes.curate_recipe, "train": recipes.train_recipe}
 
 
@@ -109,7 +109,7 @@ def test_the_reader_of_the_data_format_reads(run: Path, monkeypatch: pytest.Monk
 
 def test_the_map_of_the_code_names_every_folder_and_only_what_exists() -> None:
     packages = ("annotate", "curate", "pipelines", "shared", "train")
-    named = set(re.findall(rf"`((?:{'|'.join(packages)})/[\w/.]*)`", (ROOT / "docs" / "code.md").read_text()))
+    named = set(re.findall(rf"`((?:{'|'.join(packages)})/[\w/.]*)`", (ROOT / "ARCHITECTURE.md").read_text()))
     folders = {f"{name}/{path.parent.name}/" for name in packages for path in (ROOT / name).glob("*/__init__.py")}
     assert folders - named == set()
     assert [path for path in named if not (ROOT / path).exists()] == []

@@ -1,7 +1,8 @@
 """Instances through a clip, from masks in some of its frames.
 
 SAM segments the keyframes. Flow carries a mask to the next keyframe, where it is matched with a mask that was found there, or else
-prompts SAM with its box. The frames between take their masks from the keyframes on both sides.
+prompts SAM with its box. The frames between take their masks from the keyframes on both sides. The video memory of SAM 2.1
+is not used, because it costs a pass for each instance.
 """
 
 from collections import Counter
