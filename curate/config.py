@@ -109,7 +109,10 @@ class Report(Config):
 class CurateRecipe(Config):
     """The options of `curate`, which selects the clips to train on from all annotated ones."""
 
-    old_options: ClassVar[OldOptions] = {"report.pictures": "report.previews"}
+    old_options: ClassVar[OldOptions] = {
+        "report.pictures": "report.previews",
+        "checks.network_depth.depth_agreement": "",
+    }
 
     checks: Checks = Checks()
     per_source: tuple[PerSource, ...] = ()

@@ -8,12 +8,8 @@ from ..shared.shards.selection import has_selection, iter_selection
 from .check import GEOMETRY, Check, Thresholds, error_above
 
 FORMER_CHECKS = {"picture": "image", "things": "instances"}
-_EXCEPTIONS = {
-    "body_size.size_error": ("fail_above", "large_size_error"),
-    "held_out.depth_held_out": ("fail_above", "depth_held_out_alone"),
-    "network_depth.network_agreement": ("fail_below", "depth_agreement"),
-}
-"""A released score -> its bound, and the score that rejects some clips in its place unless a recipe sets that bound."""
+_EXCEPTIONS = {"body_size.size_error": "large_size_error", "held_out.depth_held_out": "depth_held_out_alone"}
+"""A released score -> the score that rejects some clips in its place, unless a recipe says where the first fails."""
 _FLAGS_OF_0AA322A = {
     ("degenerate", "is_focal_weak"): ("note_above",),
     ("coverage", "doubted_cover"): ("exclude_above",),
@@ -107,7 +103,7 @@ def _convert_source(entry: Any, gate: str, names: tuple[str, ...]) -> Any:
 
 def without_unnamed_exceptions(checks: Any) -> Any:
     """Switches off the `_EXCEPTIONS` of the scores that a file names without them, so that its bounds decide alone."""
-    for gate, (_, exception) in _EXCEPTIONS.items():
+    for gate, exception in _EXCEPTIONS.items():
         check, score = gate.split(".")
         scores = _find(checks, check)
         if isinstance(scores, dict) and score in scores:
@@ -117,13 +113,9 @@ def without_unnamed_exceptions(checks: Any) -> Any:
 
 def complete_overrides(overrides: Sequence[str], prefix: str = "checks.") -> list[str]:
     """The arguments of `--set`, after those that switch off the `_EXCEPTIONS` which they replace."""
-    paths = {override.partition("=")[0].removeprefix(prefix) for override in overrides if override.startswith(prefix)}
-    switched_off = [
-        f"{prefix}{gate.split('.')[0]}.{exception}=null"
-        for gate, (bound, exception) in _EXCEPTIONS.items()
-        if paths & {gate, f"{gate}.{bound}"}
-    ]
-    return [*switched_off, *overrides]
+    paths = {override.partition("=")[0].removesuffix(".fail_above") for override in overrides}
+    replaced = (f"{gate.split('.')[0]}.{name}" for gate, name in _EXCEPTIONS.items() if prefix + gate in paths)
+    return [*(f"{prefix}{gate}=null" for gate in replaced), *overrides]
 
 
 def rename_checks(options: Any) -> Any:

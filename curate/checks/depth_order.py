@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
-from ..check import DEPTH, GEOMETRY, Check, Thresholds
+from ..check import GEOMETRY, Check, Thresholds
 
 if TYPE_CHECKING:
     from ..label_grid import View
@@ -17,14 +17,11 @@ class NetworkDepth(Check):
 
     complaint: ClassVar[str] = "the depth network and the parallax disagree"
     doubts: ClassVar = GEOMETRY
-    doubts_by_score: ClassVar = {"depth_agreement": DEPTH}
     is_confidence: ClassVar[bool] = True
     network_agreement: Thresholds | None = Thresholds(fail_below=0.0)
     """The rank correlation of the network's depth and triangulated depth. It is negative if either is inside out, and the
-    cameras may then move the wrong way."""
-    depth_agreement: Thresholds | None = Thresholds(fail_below=0.5)
-    """The same correlation, as a verdict on depth alone. It is low if the network errs, or if blur or a rolling shutter
-    outweighs the parallax. Setting `network_agreement.fail_below` switches it off."""
+    cameras may then move the wrong way. A low positive value is no evidence: with little parallax, triangulation is
+    mostly noise."""
 
 
 class Meters(Check):

@@ -51,7 +51,6 @@ _SLOTS = {
 _DERIVED = {
     "large_size_error": ("size_error", "dyn_ratio", lambda share: ~(share < MIN_MASK)),
     "depth_held_out_alone": ("depth_held_out", "depth_error", np.isnan),
-    "depth_agreement": ("network_agreement", "network_agreement", np.isfinite),
 }
 """The scores that are not stored. Each equals the first stored score in the clips whose second one passes the test."""
 

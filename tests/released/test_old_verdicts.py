@@ -69,16 +69,17 @@ def test_a_stored_recipe_gives_its_verdicts(release: str, weights: tuple, tmp_pa
 
 
 @pytest.mark.parametrize(
-    ("options", "with_cameras", "with_depth"),
+    ("options", "trusted"),
     [
-        ([], {"weak", "fair", "good"}, {"good"}),
-        (["checks.network_depth.network_agreement.fail_below=0.4"], {"fair", "good"}, {"fair", "good"}),
-        (None, {"good"}, {"good"}),
+        ([], {"weak", "fair", "good"}),
+        (["checks.network_depth.network_agreement.fail_below=0.4"], {"fair", "good"}),
+        (["checks.network_depth.depth_agreement={fail_below: 0.5}"], {"weak", "fair", "good"}),
+        (None, {"good"}),
     ],
-    ids=["default", "option", "stored recipe"],
+    ids=["default", "option", "former option", "stored recipe"],
 )
-def test_weak_agreement_costs_cameras_only_by_a_released_bound(
-    options: list[str] | None, with_cameras: set[str], with_depth: set[str], tmp_path: Path
+def test_weak_agreement_costs_geometry_only_by_a_released_bound(
+    options: list[str] | None, trusted: set[str], tmp_path: Path
 ) -> None:
     recipe = curate_recipe(stored_recipe("0aa322a")) if options is None else recipes.curate_recipe("default", options)
     annotators = dict.fromkeys(("flow", "cameras", "depth", "motion"), "x")
@@ -86,8 +87,8 @@ def test_weak_agreement_costs_cameras_only_by_a_released_bound(
     clips = [row(name, annotators=annotators, score_network_agreement=value) for name, value in agreements.items()]
     select.curate(write(tmp_path, clips), recipe)
     rows = parquet.read_table(tmp_path / "selection.parquet").to_pylist()
-    assert {row["clip_id"] for row in rows if "cameras" in row["trusted"]} == with_cameras
-    assert {row["clip_id"] for row in rows if "depth" in row["trusted"]} == with_depth
+    assert {row["clip_id"] for row in rows if "cameras" in row["trusted"]} == trusted
+    assert {row["clip_id"] for row in rows if "depth" in row["trusted"]} == trusted
 
 
 def test_curate_says_how_old_clips_get_newer_scores(tmp_path: Path) -> None:
