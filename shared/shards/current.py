@@ -34,10 +34,8 @@ class Current(NamedTuple):
     """The URI of the file that gives the shard's rows: its index, or else its tar."""
     version: str
     """The shard's version, which changes whenever anything that `curate` judges does. It is empty if no record knows the shard."""
-
-    @property
-    def has_index(self) -> bool:
-        return self.index.endswith(".parquet")
+    has_index: bool
+    """Whether `index` is an index. Its URI does not tell: a committed file has no suffix until it is moved into place."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -90,7 +88,7 @@ def list_shards(folder: str) -> Listing:
     for name in sorted(versions, key=files_of):
         index, tar = map(find, files_of(name, ""))
         if tar:
-            present[name] = Current(index or tar, versions[name])
+            present[name] = Current(index or tar, versions[name], has_index=bool(index))
         else:
             absent[name] = index
     return Listing(folder=files.absolute(folder), present=present, absent=absent, has_record=record is not None)

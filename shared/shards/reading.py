@@ -42,7 +42,8 @@ def iter_index(shards_uri: files.Uri, columns: Collection[str] | None = None) ->
     folder, name = split_uri(shards_uri)
     if name is not None:
         tar, index = uris_of(folder, name)
-        yield _read_rows(Current(index if files.exists(index) else tar, ""), columns)
+        has_index = files.exists(index)
+        yield _read_rows(Current(index if has_index else tar, "", has_index), columns)
         return
     absent.announce(listing := current.list_shards(folder))
     if not listing.present and output.kind_of(current.locate(folder)[0]) is None:

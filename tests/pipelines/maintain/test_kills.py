@@ -110,10 +110,11 @@ def read_plainly(out: Path) -> list[str]:
 
 
 def decisive_points(changed: list[str]) -> Iterable[int]:
-    """Halfway to the last commit, just before and after it, and after the first change of a tar."""
+    """Halfway to the last commit, just before and after it, after the first change of a tar, and before the first move."""
     commit = max(changed.index(uri) for uri in changed if re.search(r"/annotation/\d+\.json$", uri))
     after_tars = [number + 1 for number, uri in enumerate(changed) if uri.endswith(".tar")]
-    return sorted({commit // 2, commit, commit + 1, *after_tars[:1]})
+    moves = [number for number, uri in enumerate(changed) if "/staged/" in uri and uri in changed[:number]]
+    return sorted({commit // 2, commit, commit + 1, *after_tars[:1], *moves[:1]})
 
 
 def all_points(changed: list[str]) -> Iterable[int]:
