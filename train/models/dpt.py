@@ -321,7 +321,7 @@ class SceneFlowTask(Task):
         return self.unit * super().forward(input)
 
     def _activate(self, hidden: Float[Tensor, "N H W C"]) -> Float[Tensor, "N H W C"]:
-        return torch.maximum(hidden, self.leak * hidden)
+        return F.prelu(hidden, self.leak.to(hidden.dtype))
 
 
 def sky_head(config: DecoderConfig) -> Task:
