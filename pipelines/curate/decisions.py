@@ -50,7 +50,7 @@ def resolve(
             )
         notes.append(f"{uri} was edited by another program, and is now replaced")
     if saved is not None and recipe_name is None:
-        recipe = _with_absolute_files(load(CurateRecipe, saved, upgrade.complete_overrides(overrides)))
+        recipe = _with_absolute_files(load(CurateRecipe, saved, upgrade.complete_overrides(overrides), advise=True))
         options = _name_changes(CurateRecipe(), recipe) or "the defaults"
         origin = "its options and those of --set" if overrides else "its options"
         notes.append(f"{out} continues with {origin} ({options}); --fresh starts afresh")
@@ -108,7 +108,7 @@ def read_options(out: str) -> CurateRecipe | None:
         options = yaml.safe_load(text)
         if not isinstance(options, dict):
             raise InputError("it is no mapping of options")
-        return _with_absolute_files(load(CurateRecipe, options))
+        return _with_absolute_files(load(CurateRecipe, options, advise=True))
     except (InputError, yaml.YAMLError) as error:
         cause = " ".join(str(error).removeprefix("recipe: ").split())
         raise InputError(f"{uri}: cannot be continued ({cause}); repair it, or start afresh with --fresh") from None

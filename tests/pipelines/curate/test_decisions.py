@@ -107,3 +107,19 @@ def test_the_signature_of_an_address_is_not_stored(out: str, monkeypatch: pytest
         assert kept(out, "--set=keep_list=null") == {"a", "private"}
         server.shutdown()
     web.open_file.cache_clear()
+
+
+@pytest.mark.parametrize(
+    ("stored", "overrides"),
+    [
+        ("{}", ["checks.network_depth.depth_agreement.fail_below=0.6"]),
+        ("checks: {network_depth: {depth_agreement: {fail_below: 0.6}}}", []),
+    ],
+    ids=["option", "stored"],
+)
+def test_a_bound_that_has_lost_its_effect_is_named(
+    stored: str, overrides: list[str], out: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    Path(out, "selection.yaml").write_text(stored)
+    decisions.resolve(out, None, overrides, None)
+    assert "without effect since: checks.network_depth.depth_agreement" in caplog.text
