@@ -329,7 +329,7 @@ def dump_recipe(command: str, name_or_file: str | None, overrides: Sequence[str]
 def _train_base(name_or_file: str, overrides: Sequence[str]) -> TrainRecipe | paths.AnyPath:
     if name_or_file != FINETUNE:
         return _base(name_or_file, TRAIN, FINETUNE)
-    from ..train import finetuning  # imported late: it loads torch
+    from ..train.run import finetuning  # imported late: it loads torch
 
     return finetuning.derive_recipe(overrides)
 

@@ -111,7 +111,7 @@ def kept_memory() -> Iterator[None]:
 @pytest.fixture
 def without_plots(monkeypatch: pytest.MonkeyPatch) -> None:
     """To draw the losses at each checkpoint takes longer than to train such small models. `test_log` looks at the plot."""
-    monkeypatch.setattr("worldreel.train.monitoring.log.Log.draw", lambda _: None)
+    monkeypatch.setattr("worldreel.train.run.monitoring.log.Log.draw", lambda _: None)
 
 
 Once = Callable[[str, Callable[[Path], object]], Path]

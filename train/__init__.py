@@ -2,14 +2,13 @@
 
 Start with `loop`. The other entries are listed here in the order in which a run meets them.
 
-    what is asked       config, finetuning, request, preflight, costs
+    what is asked       config
     what is read        data, encoding
-    what is trained     bases, models, diffusion
+    what is trained     bases, models
     one step            loss, losses, step
-    between steps       progress, checkpoint, monitoring
+    around the steps    run
     afterwards          generate; weights has the model that ships
     beside the paper    experiments, which fill the slots of extensions
-    earlier releases    upgrade
 """
 
 if __name__ == "train":  # the name of earlier releases, in a checkout that is not installed
@@ -34,4 +33,4 @@ OLD_RECIPE_OPTIONS = {
     "phases.*.stage.ways_weight": "phases.*.stage.track_weight",
     "phases.*.stage.outline_weight": "phases.*.stage.mask_weight",
 }
-"""Other options of a recipe in earlier releases. What those releases stored is read by `train.upgrade`."""
+"""Other options of a recipe in earlier releases. What those releases stored is read by `train.run.upgrade`."""

@@ -22,23 +22,23 @@ from ..shared.files import buckets, local_copy, paths
 from ..shared.output import kinds
 from ..shared.process import signals, spawning
 from ..shared.shards.index import WORDS
-from .checkpoint import export, lineage, pins, trained_on
-from .checkpoint.checkpoints import Checkpoints, send_unsent, upgrade_all
 from .config import Autoencoder, Decoder, Phase, Reading, Rendering, TrainRecipe
 from .config.recipes import PAPER
-from .costs.flops import Meter
 from .data import clips, latent_cache, reader
 from .data.clips import Selection
 from .data.latent_cache import LatentWriter
 from .data.stream import Stream
 from .encoding import text_encoders
 from .models.parts import Models
-from .monitoring import first_samples, predictions, preview
-from .monitoring.validation import Validation
-from .preflight import checks
-from .progress import Diverged, Progress
-from .request import WENT_BACK, Command, Request
+from .run.checkpoint import export, lineage, pins, trained_on
+from .run.checkpoint.checkpoints import Checkpoints, send_unsent, upgrade_all
+from .run.monitoring import first_samples, predictions, preview
+from .run.monitoring.validation import Validation
+from .run.preflight import checks
+from .run.progress import Diverged, Progress
+from .run.request import WENT_BACK, Command, Request
 from .step import health, parallel, stages
+from .step.costs.flops import Meter
 from .step.parallel import World
 from .step.update import NotFinite, Stepper, StepResult, mean_losses
 

@@ -48,7 +48,7 @@ def train(
         if not (out.startswith("rooms:") or config.unlabeled):
             clips.find(out)
     # imported late: it takes seconds to load, and an OUT without a selection is refused at once
-    from ...train.request import Command
+    from ...train.run.request import Command
     from ..train import run as training
 
     launch = [f"--{name}={value}" for name, value in (("ranks", ranks), ("address", address)) if value]

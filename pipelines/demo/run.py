@@ -131,8 +131,8 @@ def _generate_room(root: Path, log: Path) -> None:
 
 def _describe_training(run: Path) -> Training:
     # These imports take seconds, for which the first clip must not wait.
-    from ...train.checkpoint import record
-    from ...train.monitoring import predictions
+    from ...train.run.checkpoint import record
+    from ...train.run.monitoring import predictions
 
     done = record.of_model(run / "model")
     outputs = done.outputs if done else []

@@ -17,7 +17,6 @@ from ...shared.errors import InputError
 from ...shared.files.paths import AnyPath
 from ...shared.process import device
 from ...train.bases import snapshot
-from ...train.checkpoint import export, record
 from ...train.config import Generator, Joint, TrainRecipe
 from ...train.data import stream
 from ...train.encoding import text_encoders
@@ -26,6 +25,7 @@ from ...train.generate import placement, sampling
 from ...train.generate.sampling import Sampler
 from ...train.models import parts
 from ...train.models.origin import SHIPPED
+from ...train.run.checkpoint import export, record
 from ...train.step import parallel
 from ..export.publish import hub
 

@@ -17,8 +17,8 @@ from ...train.config import TrainRecipe
 from ...train.data import clips, prompts
 from ...train.encoding import text_encoders
 from ...train.models import origin, parts, text_cache
-from ...train.preflight import dry_run
-from ...train.request import Command
+from ...train.run.preflight import dry_run
+from ...train.run.request import Command
 from ..engine.cluster.ranks import run_here, run_on_cluster
 from ..export import viewer
 from . import rooms

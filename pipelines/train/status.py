@@ -11,10 +11,10 @@ from ...shared.errors import InputError
 from ...shared.files import paths
 from ...shared.files.paths import AnyPath
 from ...shared.output import is_busy, kinds
-from ...train.checkpoint import record
-from ...train.checkpoint.checkpoints import committed, kept, release_command
 from ...train.config import TrainRecipe
-from ...train.monitoring import log
+from ...train.run.checkpoint import record
+from ...train.run.checkpoint.checkpoints import committed, kept, release_command
+from ...train.run.monitoring import log
 from ..engine.progress import left
 
 _ORDINARY = ("start", "stopped", "finished")

@@ -25,7 +25,7 @@ from worldreel.train.config import (
     Size,
     TrainRecipe,
 )
-from worldreel.train.monitoring.log import read
+from worldreel.train.run.monitoring.log import read
 from worldreel.train.step.stages import Generator
 
 

@@ -30,7 +30,7 @@ from pathlib import Path
 from worldreel.pipelines.train import rooms
 from worldreel.pipelines.train import status as training_status
 from worldreel.shared.output import kind_of, kinds
-from worldreel.train.monitoring import log
+from worldreel.train.run.monitoring import log
 
 EVERY = 10
 """Steps between checkpoints: the most that a killed training repeats."""

@@ -17,7 +17,7 @@ from worldreel.shared.output import kinds
 from worldreel.shared.shards import absent
 from worldreel.train.config import Size
 from worldreel.train.config.recipes import PAPER
-from worldreel.train.preflight import checks
+from worldreel.train.run.preflight import checks
 
 pytestmark = pytest.mark.slow
 

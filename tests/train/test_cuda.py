@@ -6,11 +6,11 @@ import torch
 from tests.support.gpu import card
 from tests.support.training import examples, ranks, runs
 from worldreel.train.config import Decoder, Generator, Joint, ModelConfig, Parallel
-from worldreel.train.costs import memory
 from worldreel.train.data.noise import Noise
 from worldreel.train.encoding import latents
 from worldreel.train.models import parts
 from worldreel.train.step import parallel, stages
+from worldreel.train.step.costs import memory
 
 pytestmark = [
     pytest.mark.gpu,

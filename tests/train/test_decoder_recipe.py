@@ -12,11 +12,11 @@ from tests.support.command import worldreel
 from worldreel.pipelines import recipes
 from worldreel.pipelines.train import rooms
 from worldreel.train import loop
-from worldreel.train.checkpoint import record
 from worldreel.train.config import Size
 from worldreel.train.encoding import latents
 from worldreel.train.models import parts
-from worldreel.train.monitoring import log, sheet
+from worldreel.train.run.checkpoint import record
+from worldreel.train.run.monitoring import log, sheet
 
 SMALL = ["sizes=[{frames: 9, height: 32, width: 48}]", "preflight=false"]
 

@@ -26,15 +26,15 @@ from worldreel.shared.files import buckets
 from worldreel.shared.output import kinds, write
 from worldreel.shared.shards import codecs
 from worldreel.train import loop
-from worldreel.train.checkpoint.checkpoints import committed
 from worldreel.train.config import Adam, Parallel, Size
-from worldreel.train.costs import memory
 from worldreel.train.generate.sampling import generate
 from worldreel.train.models import parts
-from worldreel.train.monitoring import preview
-from worldreel.train.monitoring.log import read
-from worldreel.train.preflight import dry_run
+from worldreel.train.run.checkpoint.checkpoints import committed
+from worldreel.train.run.monitoring import preview
+from worldreel.train.run.monitoring.log import read
+from worldreel.train.run.preflight import dry_run
 from worldreel.train.step import update
+from worldreel.train.step.costs import memory
 from worldreel.train.step.parallel import World
 
 

@@ -33,7 +33,7 @@ Guide = Callable[[Tensor], Tensor]
 class Base(ABC):
     """An image-to-video model as the trainer sees it.
 
-    Its latents have a standard deviation near 1. It predicts the velocity of `train.diffusion` at 1000 times; a subclass
+    Its latents have a standard deviation near 1. It predicts the velocity of `train.bases.diffusion` at 1000 times; a subclass
     converts whatever the published model predicts.
     """
 
@@ -100,7 +100,7 @@ class Base(ABC):
         return ""
 
     def sampling_method(self, transformer: Any) -> str:
-        """How the base's own scheduler denoises: by "ddim" or "dpm" of `train.diffusion`, or else by `sample`."""
+        """How the base's own scheduler denoises: by "ddim" or "dpm" of `train.bases.diffusion`, or else by `sample`."""
         return "ddim"
 
     def sample(

@@ -14,10 +14,9 @@ from jaxtyping import Float, Float64
 from torch import Tensor, nn
 
 from ...shared.errors import InputError
-from .. import diffusion
 from ..config import TextConfig
 from ..encoding import text_encoders
-from . import sequence
+from . import diffusion, sequence
 from .base import Base, ImageChannels, Noisy, Text, Times, check_schedule, pretrained, schedule_of
 
 _SCHEDULE: dict[str, Any] = {

@@ -1,7 +1,7 @@
 """Wan 2.1 image-to-video: flow matching, whitened latents, a mask that marks the first frame, and CLIP features of that frame.
 
 Wan has x = (1 - s) x_0 + s eps and v = eps - x_0. Divided by c = sqrt((1 - s)^2 + s^2), x is the noisy latent of
-`train.diffusion` with alpha_bar = ((1 - s) / c)^2, and its velocity is (1 - 2 s) x / c + c v. So the rest of the trainer is
+`train.bases.diffusion` with alpha_bar = ((1 - s) / c)^2, and its velocity is (1 - 2 s) x / c + c v. So the rest of the trainer is
 the same for both kinds of diffusion. The loss is that of flow matching times c^2, which lies between 1/2 and 1.
 """
 
@@ -24,7 +24,6 @@ from ...shared.errors import InputError
 from ..config import TextConfig
 from ..data.noise import Noise
 from ..data.sample import sent
-from ..diffusion import NUM_TIMESTEPS
 from ..encoding import latents, text_encoders
 from .base import (
     Base,
@@ -39,6 +38,7 @@ from .base import (
     pretrained,
     schedule_of,
 )
+from .diffusion import NUM_TIMESTEPS
 
 TEXT_TOKENS = 512
 """The number of text tokens at the end of the context. The transformer takes those before them as image tokens."""

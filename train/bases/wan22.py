@@ -11,10 +11,10 @@ import torch
 from jaxtyping import Float
 from torch import Tensor
 
-from .. import diffusion
 from ..data.noise import Noise
 from ..data.sample import sent
 from ..encoding import latents
+from . import diffusion
 from .base import ImageChannels, Noisy, Text, Times
 from .wan import Wan
 

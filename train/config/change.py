@@ -4,7 +4,7 @@ from enum import Enum
 
 
 class Change(Enum):
-    """What another value of an option means for a run that has begun. `train.request` decides by it."""
+    """What another value of an option means for a run that has begun. `train.run.request` decides by it."""
 
     FREE = "It says how the run is carried out, and may change at any time."
     LATER = "It applies to the steps that remain, and the run's record says so."

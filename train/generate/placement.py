@@ -14,11 +14,11 @@ from torch._subclasses.fake_tensor import FakeTensorMode
 
 from ...shared.errors import InputError
 from ..config import Parallel, Size
-from ..costs import flops, memory
 from ..encoding import latents
 from ..models import dpt
 from ..models.parts import Models
 from ..step import parallel
+from ..step.costs import flops, memory
 
 USABLE_SHARE = 0.85
 """The share of free memory that tensors may take. The rest is for cuDNN's workspaces and for fragmentation."""

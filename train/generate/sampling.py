@@ -14,7 +14,7 @@ from torch.nn import functional as F
 from ...shared.clip import AnnotatedClip, Clip, num_keys
 from ...shared.config import digest
 from ...shared.errors import InputError
-from .. import diffusion
+from ..bases import diffusion
 from ..data import sample
 from ..data.noise import Noise
 from ..extensions import Slot

@@ -13,7 +13,7 @@ from jaxtyping import Float
 from torch import Tensor, nn
 
 from ...shared.errors import InputError
-from .. import diffusion
+from ..bases import diffusion
 from ..config import Autoencoder, Decoder, Generator, Joint, Phase, Rendering, SelfSupervised, Stage
 from ..data.noise import Noise
 from ..data.sample import Batch, sent, unit

@@ -19,13 +19,13 @@ from ....shared.config import digest, load, save
 from ....shared.files import paths
 from ....shared.output import kinds
 from ....train import bases
-from ....train.checkpoint import export, lineage, record
-from ....train.checkpoint.lineage import Licensed
-from ....train.checkpoint.record import Ancestry, EarlierRun, Record
 from ....train.config import ModelConfig, TrainRecipe
 from ....train.data import sample
 from ....train.models import parts, upgrade
 from ....train.models.origin import SHIPPED
+from ....train.run.checkpoint import export, lineage, record
+from ....train.run.checkpoint.lineage import Licensed
+from ....train.run.checkpoint.record import Ancestry, EarlierRun, Record
 from . import hub, model_licence
 from .data_card import as_markdown, table
 from .model_licence import Licence

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from ....train import bases
 from ....train.bases import snapshot
-from ....train.checkpoint.record import Ancestry
+from ....train.run.checkpoint.record import Ancestry
 
 
 @dataclass(frozen=True, kw_only=True)

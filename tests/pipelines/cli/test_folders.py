@@ -153,7 +153,7 @@ def world(annotated: Path, trained: Path, tmp_path_factory: pytest.TempPathFacto
     with tarfile.open(ROOT / "tests" / "released" / "2dfab80.tar.xz") as tar:
         tar.extractall(root, filter="data")
     save_embedder(root / "siglip")
-    with chat_server() as server, patch("worldreel.train.monitoring.log.Log.draw"):
+    with chat_server() as server, patch("worldreel.train.run.monitoring.log.Log.draw"):
         world = World(root, shlex.join(f"--set={option}" for option in server.options))
         inputs = {name: state(root / name) for name in ("out", "run", "videos")}
         for name, writer in WRITERS.items():

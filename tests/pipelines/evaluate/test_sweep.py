@@ -31,7 +31,7 @@ from worldreel.shared.output import kinds
 from worldreel.shared.shards import codecs, current
 from worldreel.shared.shards.selection import read_schema, read_selection
 from worldreel.train.config import Size, TrainRecipe
-from worldreel.train.monitoring.log import Log
+from worldreel.train.run.monitoring.log import Log
 
 pytestmark = pytest.mark.usefixtures("draw_plot")
 

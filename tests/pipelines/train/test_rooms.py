@@ -14,11 +14,11 @@ from worldreel.pipelines.train.generator import ClipGenerator
 from worldreel.shared import shards
 from worldreel.shared.config import load
 from worldreel.shared.errors import InputError
-from worldreel.train.checkpoint import record
 from worldreel.train.config import TrainRecipe
 from worldreel.train.data.stream import Stream
 from worldreel.train.experiments.recipes import ROOMS, SHIPPED
 from worldreel.train.generate.sampling import Sampler
+from worldreel.train.run.checkpoint import record
 
 
 @pytest.mark.slow

@@ -13,7 +13,7 @@ with heap.lasting():
     import torch
 
     from worldreel.pipelines.train import run  # noqa: F401
-    from worldreel.train.monitoring import log
+    from worldreel.train.run.monitoring import log
 
 torch.set_num_threads(1)
 log.Log.draw = lambda _: None  # as the fixture `without_plots` does

@@ -6,8 +6,8 @@ import torch
 from safetensors.torch import load_file
 
 from worldreel.train import loop
-from worldreel.train.checkpoint import checkpoints
-from worldreel.train.monitoring.log import read
+from worldreel.train.run.checkpoint import checkpoints
+from worldreel.train.run.monitoring.log import read
 
 
 def train(recipe, root, run):

@@ -65,7 +65,7 @@ def main(root: str, damaged: str, folder: str) -> None:
         from tests.support.training import runs
         from worldreel.train import loop
         from worldreel.train.data import reader
-        from worldreel.train.monitoring import log, preview
+        from worldreel.train.run.monitoring import log, preview
         from worldreel.train.step import parallel
 
     def fail(recipe, name):

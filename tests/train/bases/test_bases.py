@@ -34,7 +34,7 @@ from worldreel.train.data.noise import Noise
 from worldreel.train.encoding import latents
 from worldreel.train.generate.sampling import Sampler, denoise
 from worldreel.train.models import dit, lora, parts
-from worldreel.train.preflight import checks as preflight
+from worldreel.train.run.preflight import checks as preflight
 from worldreel.train.step import parallel
 
 SENTENCES = ("a room with a red ball", "the camera pans right", "a blue box slides left", "two dogs play in the grass")

@@ -21,7 +21,7 @@ from worldreel.train.data.noise import Noise
 from worldreel.train.data.sample import Encoded
 from worldreel.train.data.stream import Stream
 from worldreel.train.encoding.latents import encode_batch
-from worldreel.train.monitoring.log import read
+from worldreel.train.run.monitoring.log import read
 from worldreel.train.step import stages
 
 SIZE = Size(frames=9, height=32, width=48)
@@ -30,7 +30,7 @@ SIZE = Size(frames=9, height=32, width=48)
 @pytest.fixture
 def decoded(monkeypatch):
     """Names of what the steps decode. The image of the first samples needs their pixels, cached or not."""
-    monkeypatch.setattr("worldreel.train.monitoring.first_samples.write", lambda *_: None)
+    monkeypatch.setattr("worldreel.train.run.monitoring.first_samples.write", lambda *_: None)
     found = []
     plain = codecs.decode_rgb
     monkeypatch.setattr(codecs, "decode_rgb", lambda *a: found.append("rgb") or plain(*a))

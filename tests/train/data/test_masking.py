@@ -36,7 +36,7 @@ from worldreel.train.data.noise import Noise
 from worldreel.train.data.stream import Stream
 from worldreel.train.losses import supervised
 from worldreel.train.models import parts
-from worldreel.train.monitoring.log import read
+from worldreel.train.run.monitoring.log import read
 from worldreel.train.step import stages
 
 STAGES = (Autoencoder(geometry_share=1), Decoder(), Joint(), SelfSupervised(), Rendering(latent_weight=1.0))

@@ -14,7 +14,7 @@ from worldreel.train import loop
 from worldreel.train.config import Generator
 from worldreel.train.data import reader, unlabeled
 from worldreel.train.data.stream import Stream
-from worldreel.train.monitoring.log import read
+from worldreel.train.run.monitoring.log import read
 
 
 @pytest.fixture(scope="module")

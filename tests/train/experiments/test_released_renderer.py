@@ -16,12 +16,12 @@ from tests.support import scene
 from tests.support.networks import filling
 from worldreel.pipelines import recipes
 from worldreel.shared.errors import InputError
-from worldreel.train.checkpoint import checkpoints
-from worldreel.train.checkpoint.checkpoints import Checkpoints
 from worldreel.train.config import Rendering
 from worldreel.train.experiments.renderer.network import Renderer
 from worldreel.train.generate.sampling import generate
 from worldreel.train.models import parts, upgrade
+from worldreel.train.run.checkpoint import checkpoints
+from worldreel.train.run.checkpoint.checkpoints import Checkpoints
 
 RELEASE = Path(__file__).parents[2] / "released" / "4adf171.tar.xz"
 

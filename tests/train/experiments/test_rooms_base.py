@@ -3,7 +3,8 @@
 import pytest
 import torch
 
-from worldreel.train import bases, diffusion
+from worldreel.train import bases
+from worldreel.train.bases import diffusion
 from worldreel.train.config import ModelConfig
 from worldreel.train.experiments.recipes import ROOMS_TEXT
 from worldreel.train.models import dit, parts

@@ -11,13 +11,13 @@ from tests.support.gpu.card import memory, needs_gpu
 from worldreel.shared.errors import InputError
 from worldreel.train.bases.cogvideox import CogVideoX
 from worldreel.train.config import PAPER_MODEL, ModelConfig, Parallel, Size, TextConfig
-from worldreel.train.costs.memory import Peak
 from worldreel.train.encoding import text_encoders
 from worldreel.train.generate import placement
 from worldreel.train.generate.sampling import generate
 from worldreel.train.models import dit, parts
 from worldreel.train.models.dpt import TemporalDPT
 from worldreel.train.step import parallel
+from worldreel.train.step.costs.memory import Peak
 
 SIZE = Size(frames=9, height=16, width=32)
 

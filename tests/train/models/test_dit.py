@@ -6,8 +6,8 @@ from diffusers.models.transformers.cogvideox_transformer_3d import CogVideoXTran
 from diffusers.pipelines.cogvideo.pipeline_cogvideox_image2video import CogVideoXImageToVideoPipeline
 
 from worldreel.shared.errors import InputError
-from worldreel.train import bases, diffusion
-from worldreel.train.bases import cogvideox
+from worldreel.train import bases
+from worldreel.train.bases import cogvideox, diffusion
 from worldreel.train.models import dit, lora
 
 

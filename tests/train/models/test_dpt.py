@@ -3,10 +3,10 @@
 import pytest
 import torch
 
-from worldreel.train.checkpoint import checkpoints
 from worldreel.train.config import SIZES, DecoderConfig
 from worldreel.train.models.dpt import OverTime, TemporalDPT, positions
 from worldreel.train.models.upgrade import upgrade_decoder
+from worldreel.train.run.checkpoint import checkpoints
 
 
 def _latent(*shape: int) -> torch.Tensor:

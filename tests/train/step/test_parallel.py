@@ -18,12 +18,12 @@ from tests.support.training import two_ranks as launched
 from worldreel.shared.errors import InputError
 from worldreel.train import loop
 from worldreel.train.bases import sequence
-from worldreel.train.checkpoint import record
-from worldreel.train.checkpoint.checkpoints import committed
 from worldreel.train.config import Autoencoder, Generator, Joint, ModelConfig, Parallel, Phase, Rendering, Size
 from worldreel.train.data.noise import Noise
 from worldreel.train.models import parts
-from worldreel.train.monitoring.log import read
+from worldreel.train.run.checkpoint import record
+from worldreel.train.run.checkpoint.checkpoints import committed
+from worldreel.train.run.monitoring.log import read
 from worldreel.train.step import parallel, stages, update
 
 pytestmark = pytest.mark.timeout(1800)  # the first test waits for all trainings on two ranks

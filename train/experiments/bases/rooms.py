@@ -13,7 +13,7 @@ from diffusers.models.transformers.cogvideox_transformer_3d import CogVideoXTran
 from jaxtyping import Float
 from torch import Tensor
 
-from ... import diffusion
+from ...bases import diffusion
 from ...bases.base import ImageChannels, Noisy, Text, Times, pretrained
 from ...bases.cogvideox import CogVideoX
 from ...config import ModelConfig, TextConfig

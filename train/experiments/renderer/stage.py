@@ -5,7 +5,7 @@ from jaxtyping import Float
 from torch import Tensor
 
 from ....shared.clip import num_keys
-from ... import diffusion
+from ...bases import diffusion
 from ...config import Rendering
 from ...data.noise import Noise
 from ...data.sample import Batch, sent, unit

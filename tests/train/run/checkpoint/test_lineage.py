@@ -1,0 +1,132 @@
+"""A model remembers the data and the restrictions of every run that made its weights."""
+
+import hashlib
+import json
+import shutil
+from pathlib import Path
+
+import pytest
+
+from tests.support import living, scene, shot
+from tests.support.training.ranks import quick
+from tests.support.training.runs import train
+from worldreel.curate.config import Licences, Splits
+from worldreel.pipelines.export.publish.model import publish
+from worldreel.train.config import ModelConfig
+from worldreel.train.models import parts
+from worldreel.train.run.checkpoint import trained_on
+
+pytestmark = pytest.mark.slow
+
+NC = "CC-BY-NC-4.0"
+WARNS = "videos or labels are non-commercial"
+DOUBTS = "may be non-commercial"
+
+
+def store(out: Path, *licences: str, commercial_ok: bool = False) -> None:
+    """Makes `out` anew, with a clip for each licence."""
+    shutil.rmtree(out, ignore_errors=True)
+    clip = scene.tiny("orbit", frames=9)
+    shot.store([clip.with_(id=f"clip{number}", licence=each) for number, each in enumerate(licences)], out)
+    living.curate(
+        out, min_frames=5, duplicates=None, splits=Splits(validation=0), licences=Licences(commercial_ok=commercial_ok)
+    )
+
+
+def as_released(model: Path, *unknown: str) -> None:
+    """Makes a run look like one of an earlier release, whose record lacks these entries."""
+    (model.parent / trained_on.FILE_NAME).unlink()
+    record = json.loads((model / "training.json").read_text())
+    (model / "training.json").write_text(json.dumps({key: record[key] for key in record.keys() - set(unknown)}))
+
+
+def trained(folder: Path, licence: str, base: Path | str = "tiny", **model) -> Path:
+    """Trains `folder`/run on a clip with this licence in `folder`/out, and returns the model's folder."""
+    store(folder / "out", licence)
+    train(quick(("generator", 1), model={"base": str(base), **model}), folder / "out", folder / "run")
+    return folder / "run" / "model"
+
+
+def card_of(model: Path) -> str:
+    return publish(str(model.parent), str(model.parents[1] / "published"), dry_run=True)
+
+
+def test_a_card_covers_all_earlier_runs_after_they_and_their_data_are_deleted(tmp_path):
+    first = trained(tmp_path / "first", "CC-BY-NC-4.0")
+    shutil.rmtree(tmp_path / "first" / "out")
+    second = trained(tmp_path / "second", "MIT", first)
+    shutil.rmtree(tmp_path / "first")
+    third = trained(tmp_path / "third", "CC0-1.0", second)
+    shutil.rmtree(tmp_path / "second")
+    card = card_of(third)
+    assert card.index("CC0-1.0") < card.index("MIT") < card.index("CC-BY-NC-4.0")
+    assert "videos or labels are non-commercial" in card
+
+
+def test_free_data_in_all_runs_restricts_nothing(tmp_path):
+    assert "commercial" not in card_of(trained(tmp_path / "second", "MIT", trained(tmp_path / "first", "CC0-1.0")))
+
+
+def test_the_run_of_an_earlier_release_is_asked_for_its_data(tmp_path):
+    first = trained(tmp_path / "first", "CC-BY-NC-4.0")
+    as_released(first, "ancestry", "licences")
+    assert "CC-BY-NC-4.0" in card_of(trained(tmp_path / "second", "MIT", first))
+
+
+@pytest.fixture(scope="module")
+def free_run(tmp_path_factory):
+    """A run on two free clips, in an OUT whose third clip is non-commercial and not selected."""
+    folder = tmp_path_factory.mktemp("free")
+    store(folder / "out", "MIT", "MIT", NC, commercial_ok=True)
+    train(quick(("generator", 1)), folder / "out", folder / "run")
+    return folder
+
+
+@pytest.mark.parametrize(
+    ("release", "licences", "commercial_ok", "expected"),
+    [
+        ("today", ("MIT", "MIT", NC), False, ""),
+        ("today", (NC, "MIT", NC), True, WARNS),
+        ("0aa322a", ("MIT", "MIT", NC), True, ""),
+        ("0aa322a", (NC, "MIT"), False, WARNS),
+        ("0aa322a", (NC, "MIT"), True, DOUBTS),
+        ("30c196c", ("MIT", "MIT", NC), True, ""),
+        ("30c196c", (NC, "MIT"), True, DOUBTS),
+    ],
+)
+def test_a_card_follows_later_licences_and_selections(free_run, tmp_path, release, licences, commercial_ok, expected):
+    model = shutil.copytree(free_run / "run", tmp_path / "run") / "model"
+    if release != "today":
+        as_released(model, *(("ancestry", "licences") if release == "30c196c" else ()))
+    store(free_run / "out", *licences, commercial_ok=commercial_ok)
+    card = card_of(model)
+    assert expected in card if expected else "commercial" not in card
+
+
+def test_a_correction_is_remembered_by_further_training_and_never_undone(tmp_path):
+    model = trained(tmp_path, "MIT")
+    store(tmp_path / "out", NC)
+    train(quick(("generator", 2)), tmp_path / "out", model.parent)
+    store(tmp_path / "out", "MIT")
+    assert WARNS in card_of(model)
+
+
+def test_a_correction_reaches_the_models_that_started_from_a_deleted_run(tmp_path):
+    second = trained(tmp_path / "second", "CC0-1.0", trained(tmp_path / "first", "MIT"))
+    shutil.rmtree(tmp_path / "first" / "run")
+    store(tmp_path / "first" / "out", NC)
+    card = card_of(second)
+    assert WARNS in card
+    assert card.index("Before that") < card.index(NC)
+
+
+def test_a_base_with_unknown_data_is_not_called_free(tmp_path):
+    parts.build(ModelConfig()).save(tmp_path / "base")
+    assert "may be non-commercial" in card_of(trained(tmp_path, "MIT", tmp_path / "base"))
+
+
+def test_adapters_name_the_weights_that_they_fit(tmp_path):
+    first = trained(tmp_path / "first", "MIT", lora_rank=2)
+    note = (trained(tmp_path / "second", "MIT", first, lora_rank=2) / "adapters" / "README.md").read_text()
+    assert f"`{first}`" in note
+    assert hashlib.sha256((first / "transformer" / parts.WEIGHTS).read_bytes()).hexdigest() in note

@@ -1,0 +1,47 @@
+"""An output that is no better than a trivial prediction is named, and no other."""
+
+from dataclasses import replace
+
+import pytest
+import torch
+
+from tests.support.training import doubtful, examples
+from worldreel.train.run.monitoring import baseline
+
+FIELDS = {"cameras": "camera", "mask": "dynamic_logit", "sky": "sky_logit"}
+
+
+def relative_errors(predicted, batch):
+    errors = baseline.measure(predicted, batch, baseline.TRIVIAL)
+    return baseline.relative_errors({name: float(error) for name, error in errors.items()})
+
+
+@pytest.mark.parametrize("name", baseline.TRIVIAL)
+def test_a_constant_output_is_named(name):
+    batch = doubtful.batch(doubtful.make().clip)
+    true = examples.truth(batch)
+    field = FIELDS.get(name, name)
+    values = getattr(true, field)
+    constant = {"cameras": values[:, :1], "mask": values.min()}.get(name)
+    if constant is None:
+        constant = values.flatten(0, 3).median(0).values
+    errors = relative_errors(replace(true, **{field: constant.expand_as(values)}), batch)
+    _, warning = baseline.describe(errors, "training")
+    assert warning.endswith(f"training clips: {name.replace('_', ' ')} ({baseline.TRIVIAL[name]})")
+
+
+def test_scene_flow_counts_only_where_it_moves():
+    batch = examples.batch("lateral")
+    true = examples.truth(batch)
+    predicted = replace(true, scene_flow=torch.where(batch.dynamic[..., None], 0.75 * true.scene_flow, 1.0))
+    assert relative_errors(predicted, batch)["scene_flow"] == pytest.approx(0.25)
+
+
+def test_a_trivial_prediction_that_is_right_need_not_be_beaten():
+    batch = examples.batch("static")
+    assert set(relative_errors(examples.truth(batch), batch)) == {"depth", "points", "mask", "scene_flow"}
+
+
+@pytest.mark.parametrize(("motion", "is_judged"), [(0.004, False), (0.04, True)])
+def test_a_camera_that_only_trembles_counts_as_fixed(motion, is_judged):
+    assert ("cameras" in baseline.relative_errors({"error.cameras": 0.01, "trivial.cameras": motion})) == is_judged

@@ -1,0 +1,360 @@
+"""The law of a RUN: any history of commands, kills and changes around it ends as an independent model predicts.
+
+Most histories run the trainer's decisions and bookkeeping on real folders, with scripted losses in place of weights. A few train.
+"""
+
+import json
+import random
+import re
+import shutil
+import threading
+from collections import Counter
+from contextlib import closing
+from functools import partial
+from itertools import count
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from tests.support.training import histories, runs
+from tests.support.training.histories import Command, Model, Step, is_broken
+from tests.support.training.ranks import quick
+from worldreel.pipelines import recipes
+from worldreel.pipelines.train import rooms
+from worldreel.shared import config, output
+from worldreel.shared.errors import InputError
+from worldreel.shared.output import kinds
+from worldreel.train import loop
+from worldreel.train.config import ModelConfig
+from worldreel.train.models import parts
+from worldreel.train.run import request
+from worldreel.train.run.checkpoint import checkpoints, export, pins
+from worldreel.train.run.checkpoint.record import of_model
+from worldreel.train.run.monitoring.log import read
+from worldreel.train.run.progress import Diverged, Progress
+from worldreel.train.step import parallel, update
+
+SAVING = {"every": histories.EVERY, "keep": histories.KEEP}
+
+
+class Killed(BaseException):
+    """Ends a training as SIGKILL does: it gets no chance to save."""
+
+
+def kill(*_):
+    raise Killed
+
+
+class Scripted:
+    """The trainer without tensors. Its weights are the list of their steps, stored in the state of a checkpoint."""
+
+    diverges = True
+    scale = 1.0
+
+    def __init__(self, folder: Path, base: Path, world) -> None:
+        self.run = folder / "run"
+        self.base = folder / "base"
+        self.world = world
+        self.data = 0
+        shutil.copytree(base, self.base)
+        self.change_base(0)
+
+    def change_base(self, version: int) -> None:
+        (self.base / "transformer" / "weights").write_text(str(version))
+
+    def recipe(self, options: histories.Options):
+        return recipe_of(options, self.base)
+
+    def train(self, recipe, typed, event, event_step, target=None) -> str:
+        asked = request.Request(
+            recipe=recipe,
+            outs=("out",),
+            selection=f"data {self.data}",
+            run=self.run,
+            back_to=typed.back_to,
+            typed=typed,
+        )
+        if asked.is_done():
+            return "is finished"
+        start = asked.start(self.world)
+        record = start.record
+        recipe = start.record.recipe
+        record.pins = pins.secure(recipe.model, self.run, record.pins)
+        base = int(Path(pins.locate(recipe, self.run, record.pins).model.base, "transformer", "weights").read_text())
+        self.weights = self._parse(checkpoints.read_state(start.checkpoint)["weights"]) if start.checkpoint else ()
+        progress = Progress(asked, start, self.world, target)
+        with closing(progress.log):
+            if progress.is_at_end_of_phase:
+                progress.judge_last_weights(partial(self._losses, self.weights[-1].kind))
+            while record.step < recipe.num_steps:
+                index, first, last = recipe.phase_at(record.step)
+                phase = recipe.phases[index]
+                losses = partial(self._losses, phase.stage.kind)
+                progress.begin_phase(phase, first, "", losses)
+                for step in range(record.step, last):
+                    if (event, event_step) == ("kill", step):
+                        kill()
+                    progress.count(next(losses()), 1.0, False)
+                    self.weights += (Step(index, phase.stage.kind, phase.learning_rate, self.data, recipe.seed, base),)
+                    progress.judge(losses)
+                    is_stopped = (event, event_step) == ("stop", step)
+                    if record.step % recipe.checkpoints.every == 0 or record.step == last or is_stopped:
+                        state = record.model_dump(mode="json") | {"weights": self.weights}
+                        progress.checkpoints.save({}, None, {}, state, wait=True)
+                    if is_stopped and record.step < recipe.num_steps:
+                        return "stopped"
+        export._write(Mock(parts.Models, save=self._save), self.run / "model", record, target=target)
+        return "trained"
+
+    def check(self, model: Model, is_last: bool) -> None:
+        for path in checkpoints.committed(self.run / "checkpoints"):
+            assert self._parse(checkpoints.read_state(path)["weights"]) == model.saved[int(path.name)]
+        if model.exported:
+            assert self._parse(json.loads((self.run / "model" / "weights").read_text())) == model.exported
+
+    def _losses(self, kind: str):
+        """Broken weights give an explosion, and then four times the usual loss, with a lucky step now and then."""
+        num_broken = sum(is_broken(self.weights[: number + 1]) for number in range(len(self.weights)))
+        hovers = num_broken > 8 and len({step.data for step in self.weights}) == 1
+        scale = self.scale if kind == "generator" else 1.0
+        for step in count(len(self.weights)):
+            if not is_broken(self.weights):
+                yield scale * (0.9 + step % 3 / 20)
+            else:
+                yield scale * ((4.0 if step % 4 else 0.8) if hovers else 1e4)
+
+    def _save(self, folder: Path) -> None:
+        folder.mkdir()
+        (folder / "weights").write_text(json.dumps(self.weights))
+
+    @staticmethod
+    def _parse(steps) -> histories.Weights:
+        return tuple(Step(*step) for step in steps)
+
+
+class Mirrored(Scripted):
+    """After every command, its owner adds and edits files, and copies RUN to a mirror that deletes nothing."""
+
+    def __init__(self, *given, **named) -> None:
+        super().__init__(*given, **named)
+        self.mirror = self.run.with_name("mirror")
+        self.notes = set()
+
+    def train(self, recipe, typed, event, event_step) -> str:
+        with output.write(self.run, kinds.TRAINING, working=loop.WORKING) as target:
+            return super().train(recipe, typed, event, event_step, target)
+
+    def check(self, model: Model, is_last: bool) -> None:
+        super().check(model, is_last)
+        assert self.notes <= {path.read_text() for path in self.run.rglob("*.txt")}
+        for path in (*self.run.glob("checkpoints/*/"), *self.run.glob("model")):
+            self.notes.add(note := str(len(self.notes)))
+            unedited = (file for file in path.glob("readme.txt") if file.read_text() == "new")
+            next(unedited, path / f"{note}.txt").write_text(note)
+        shutil.copytree(self.run, self.mirror, dirs_exist_ok=True)
+        current = {int(path.name): path for path in checkpoints.committed(self.mirror / "checkpoints")}
+        assert max(current, default=0) == max(model.saved, default=0)
+        newest = model.saved.get(max(current, default=0), ())
+        for step, path in current.items():
+            assert self._parse(checkpoints.read_state(path)["weights"]) == newest[:step]
+        assert (of_model(self.mirror / "model") is None) == (model.exported is None)
+
+    def _save(self, folder: Path) -> None:
+        super()._save(folder)
+        (folder / "readme.txt").write_text("new")
+
+
+class Real:
+    """The trainer itself, started from a model that worldreel saved. It mixes rooms with an OUT that is named like their folder."""
+
+    diverges = False
+
+    def __init__(self, folder: Path, out: Path, hooks, monkeypatch) -> None:
+        self.run = folder / "run"
+        self.base = folder / "base"
+        self.hooks = hooks
+        self.monkeypatch = monkeypatch
+        self.outs = [str(shutil.copytree(out, folder / "data"))]
+        self.outs.append(rooms.prepare_data("rooms:2", self.run, quick(("generator", 1)).sizes[0]))
+        self.change_base(0)
+        save = checkpoints.Checkpoints.save  # a thread must not outlive the process that is killed
+        monkeypatch.setattr(checkpoints.Checkpoints, "save", lambda *given, wait: save(*given, wait=True))
+
+    def change_base(self, version: int) -> None:
+        parts.build(ModelConfig(seed=version)).save(self.base)
+
+    def recipe(self, options: histories.Options):
+        return recipe_of(options, self.base).changed(mixture={"data": 1, "rooms": 1})
+
+    def train(self, recipe, typed, event, event_step) -> str:
+        self.hooks.clear()
+        if event in ("kill", "stop"):
+            self.hooks[event_step] = kill if event == "kill" else lambda _, stop: stop.set()
+        return loop.train(recipe, self.outs, str(self.run), threading.Event(), None, typed.back_to, typed).message
+
+    def check(self, model: Model, is_last: bool) -> None:
+        """In the end, the weights are bit for bit those of an uninterrupted run of the predicted steps."""
+        if not is_last:
+            return
+        self.change_base(0)
+        self.hooks.clear()
+        rates = iter([step.rate for step in model.exported])
+        self.monkeypatch.setattr(update.Stepper, "_learning_rate", lambda *_: next(rates))
+        calm = self.recipe(model.options).changed(checkpoints={"every": 100})
+        loop.train(calm, self.outs, str(self.run.with_name("calm")))
+        for part in ("transformer", "decoder", "vae"):
+            runs.assert_equal(runs.weights(self.run, part), runs.weights(self.run.with_name("calm"), part))
+
+
+def recipe_of(options: histories.Options, base: Path):
+    adam = {"warmup_steps": 0, "ema_decay": 0.9}
+    changes = {"seed": options.seed, "allow_other_selection": options.allows_other_data, "model": {"base": str(base)}}
+    return quick(*options.phases, checkpoints=SAVING, adam=adam, **changes)
+
+
+def live(seed: int, trainer, num_commands: int, monkeypatch) -> Counter:
+    """Runs one history, and compares RUN with the model after every command. Returns how often each case occurred."""
+    rng = random.Random(seed)
+    run = trainer.run
+    seen = Counter()
+    is_warm = trainer.diverges and seed % 5 == 0
+    model = Model(histories.first_options(rng, trainer.diverges, is_warm))
+    trainer.scale = 1e-4 if is_warm else 1.0
+    monkeypatch.setitem(recipes.TRAIN, "tiny", trainer.recipe(model.options))
+
+    def issue(command: Command, event: str = "", is_advised: bool = False) -> tuple[str, str]:
+        goes_back = model.goes_back(command)
+        before = runs.snapshot(run)
+        event_step = (command.back_to if goes_back else max(model.saved, default=0)) + rng.randrange(6)
+        num_events = len(read(run / "events.jsonl"))
+        print(seed, command, event, event_step)
+        expected = model.run(command, event, event_step)
+        launch = [f"--ranks={event_step + 1}"]  # a requeued job may get other machines
+        typed = request.Command.typed(["out"], str(run), "tiny", command.options, command.back_to, launch)
+        with monkeypatch.context() as patch:
+            if event == "kill at the start":
+                patch.setattr(request.Request, "remember", kill)
+            try:
+                said = trainer.train(recipes.recipe_of_run(str(run), "tiny", command.options), typed, event, event_step)
+                found = "finished before" if "is finished" in said else "stopped" if "stopped" in said else "finished"
+            except InputError as error:
+                said = str(error)
+                found = "diverged" if isinstance(error, Diverged) else "refused"
+            except Killed:
+                said = ""
+                found = "killed"
+        assert found == expected, said
+        assert all(text.endswith(launch[0]) for text in re.findall(r"`(worldreel train [^`]+)`", said))
+        if is_advised:
+            assert found != "refused", said
+            assert goes_back == (command.back_to is not None)
+        if found in ("refused", "finished before"):
+            assert runs.snapshot(run) == before
+        if model.advised_step is not None:
+            warnings = [
+                event["message"] for event in read(run / "events.jsonl")[num_events:] if event["event"] == "diverged"
+            ]
+            assert f"--back-to {model.advised_step} " in (said if found == "diverged" else warnings[-1])
+        steps = set(runs.saved_steps(run))
+        assert model.needed | model.kept <= steps <= model.saved.keys()
+        assert set(checkpoints.kept(run / "checkpoints")) == model.kept
+        assert (run / "model").exists() == (model.exported is not None)
+        model.forget(lambda step: step not in steps)
+        trainer.check(model, is_last=False)
+        seen.update([found, *(["went back"] * goes_back), *(["advised"] * is_advised)])
+        seen["requeued"] += command.back_to is not None and not goes_back
+        return found, said
+
+    command = Command()
+    issue(command, rng.choice(["", "", "kill", "stop"]))
+    for _ in range(num_commands):
+        disturb(rng, trainer, model, issue)
+        again = [command, command, *filter(None, [model.went_back])]
+        command = rng.choice(again) if rng.random() < 0.3 else histories.random_command(rng, model, trainer.diverges)
+        found, said = issue(command, rng.choice(["", "", "", "", "kill", "kill", "stop", "kill at the start"]))
+        if (
+            found in ("refused", "diverged")
+            and (advised := histories.advised_commands(command, said))
+            and rng.random() < 0.7
+        ):
+            issue(command := rng.choice(advised), rng.choice(["", "", "kill"]), is_advised=True)
+    if not trainer.diverges:
+        assert issue(Command())[0].startswith("finished")
+        trainer.check(model, is_last=True)
+    return seen
+
+
+def disturb(rng: random.Random, trainer, model: Model, issue) -> None:
+    """What happens between two commands: the base changes or disappears, the data changes, a checkpoint is released or damaged."""
+    chance = rng.random()
+    folder = trainer.run / "checkpoints"
+    if chance < 0.2 and model.base is not None:
+        model.base += 1
+        trainer.change_base(model.base)
+    elif chance < 0.25:
+        model.base = None
+        shutil.rmtree(trainer.base, ignore_errors=True)
+    elif chance < 0.4 and trainer.diverges:
+        model.data = trainer.data = 1 - model.data if model.went_back else rng.randrange(2)
+        if model.went_back:
+            issue(model.went_back)
+    elif chance < 0.5 and model.kept:
+        model.kept.remove(step := rng.choice(sorted(model.kept)))
+        checkpoints.keep_file(folder, step).unlink()
+    elif (
+        chance < 0.6
+        and len(model.saved) > 1
+        and (newest := max(model.saved)) > max([len(model.exported or ()), *model.kept])
+    ) and model.options.can_follow(model.saved[sorted(model.saved)[-2]], model.data):
+        (folder / f"{newest:08d}" / "rank-00000.safetensors").write_text("damaged")
+        model.forget(lambda step: step == newest)
+        issue(Command())
+
+
+@pytest.fixture(scope="module")
+def scripted(tmp_path_factory):
+    """Makes a scripted trainer in a folder. Its base has only the configuration of a transformer."""
+    base = tmp_path_factory.mktemp("base")
+    parts.build(ModelConfig()).dit.save_config(base / "transformer")
+    with parallel.join() as world, pytest.MonkeyPatch.context() as patch:
+        # JSON is YAML, and is written many times faster
+        patch.setattr(config, "save", lambda recipe: recipe.model_dump_json().encode())
+        yield lambda folder, trainer=Scripted: trainer(folder, base=base, world=world)
+
+
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize(
+    "seeds", [range(25), pytest.param(range(25, 1000), marks=pytest.mark.release)], ids=["few", "many"]
+)
+def test_any_history_ends_as_the_model_predicts(seeds, scripted, tmp_path, monkeypatch):
+    seen = Counter()
+    for seed in seeds:
+        seen += live(seed, scripted(tmp_path / str(seed)), 8, monkeypatch)
+        shutil.rmtree(tmp_path / str(seed))
+    cases = (
+        "finished",
+        "finished before",
+        "refused",
+        "diverged",
+        "killed",
+        "stopped",
+        "went back",
+        "requeued",
+        "advised",
+    )
+    assert min(seen[case] for case in cases) >= 3, seen
+
+
+@pytest.mark.slow
+def test_no_history_loses_a_users_file_or_misleads_a_mirror(scripted, tmp_path, monkeypatch):
+    seen = Counter()
+    for seed in range(6):
+        seen += live(seed, scripted(tmp_path / str(seed), Mirrored), 8, monkeypatch)
+    assert seen["went back"] >= 2, seen
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.release) for seed in (1, 2, 3))])
+def test_any_history_gives_the_weights_of_an_uninterrupted_run(seed, small, tmp_path, before_step, monkeypatch):
+    live(seed, Real(tmp_path, small, before_step, monkeypatch), 5, monkeypatch)

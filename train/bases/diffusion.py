@@ -1,0 +1,138 @@
+"""The equations of diffusion with v-prediction, one function each, in float32 or better.
+
+With a = alpha_bar[t], the share of signal at time t:
+
+    x_t = sqrt(a) x_0 + sqrt(1 - a) eps          v = sqrt(a) eps - sqrt(1 - a) x_0
+
+In half precision the first time steps would add no noise at all, so half-precision input raises ValueError.
+"""
+
+import torch
+from jaxtyping import Float, Float64, Int64
+from torch import Tensor
+
+from ...shared.errors import InputError
+
+NUM_TIMESTEPS = 1000
+BETA_START = 0.00085
+BETA_END = 0.012
+
+
+def alpha_bar(snr_shift_scale: float = 1.0) -> Float64[Tensor, " steps"]:
+    """Share of signal at each time: scaled-linear betas, a shift of the signal-to-noise ratio, and no signal at the last time.
+
+    `snr_shift_scale` is 1 for the 5B models and 3 for the 2B one.
+    """
+    betas = torch.linspace(BETA_START**0.5, BETA_END**0.5, NUM_TIMESTEPS, dtype=torch.float64) ** 2
+    signal = torch.cumprod(1 - betas, dim=0)
+    signal = signal / (snr_shift_scale + (1 - snr_shift_scale) * signal)
+    root = signal.sqrt()
+    return ((root - root[-1]) * root[0] / (root[0] - root[-1])) ** 2
+
+
+def add_noise(
+    x0: Float[Tensor, "B ..."], eps: Float[Tensor, "B ..."], a: Float[Tensor, " B"]
+) -> Float[Tensor, "B ..."]:
+    """The noisy latent x_t = sqrt(a) x_0 + sqrt(1 - a) eps."""
+    signal, noise = _roots(a, x0)
+    return signal * x0 + noise * eps
+
+
+def velocity(x0: Float[Tensor, "B ..."], eps: Float[Tensor, "B ..."], a: Float[Tensor, " B"]) -> Float[Tensor, "B ..."]:
+    """v = sqrt(a) eps - sqrt(1 - a) x_0, what the transformer predicts."""
+    signal, noise = _roots(a, x0)
+    return signal * eps - noise * x0
+
+
+def x0_of(xt: Float[Tensor, "B ..."], v: Float[Tensor, "B ..."], a: Float[Tensor, " B"]) -> Float[Tensor, "B ..."]:
+    """The clean latent that a predicted velocity implies: x_0 = sqrt(a) x_t - sqrt(1 - a) v."""
+    signal, noise = _roots(a, xt)
+    return signal * xt - noise * v
+
+
+def velocity_of(
+    xt: Float[Tensor, "B ..."], x0: Float[Tensor, "B ..."], a: Float[Tensor, " B"]
+) -> Float[Tensor, "B ..."]:
+    """The velocity that a predicted clean latent implies: v = (sqrt(a) x_t - x_0) / sqrt(1 - a)."""
+    signal, noise = _roots(a, xt)
+    return (signal * xt - x0) / noise
+
+
+def eps_of(xt: Float[Tensor, "B ..."], v: Float[Tensor, "B ..."], a: Float[Tensor, " B"]) -> Float[Tensor, "B ..."]:
+    """The noise that a predicted velocity implies: eps = sqrt(a) v + sqrt(1 - a) x_t."""
+    signal, noise = _roots(a, xt)
+    return signal * v + noise * xt
+
+
+def trailing(num_steps: int, num_timesteps: int = NUM_TIMESTEPS) -> Int64[Tensor, " steps"]:
+    """Sampling times in descending order, from pure noise: 999, 979, ..., 19 for 50 steps."""
+    if not 1 <= num_steps <= num_timesteps:
+        raise InputError(f"{num_steps} sampling steps, expected 1 to {num_timesteps}")
+    times = torch.arange(num_timesteps, 0, -num_timesteps / num_steps, dtype=torch.float64)
+    return times.round().long()[:num_steps] - 1
+
+
+def ddim(
+    xt: Float[Tensor, "B ..."],
+    v: Float[Tensor, "B ..."],
+    a: Float[Tensor, " B"],
+    a_next: Float[Tensor, " B"],
+) -> Float[Tensor, "B ..."]:
+    """One DDIM step: the predicted x_0, noised to the next time with the predicted eps. The last step has `a_next` = 1."""
+    return add_noise(x0_of(xt, v, a), eps_of(xt, v, a), a_next)
+
+
+def dpm(
+    xt: Float[Tensor, "B ..."],
+    x0: Float[Tensor, "B ..."],
+    a: Float[Tensor, " B"],
+    a_next: Float[Tensor, " B"],
+    fresh: Float[Tensor, "B ..."],
+    before: tuple[Float[Tensor, "B ..."], Float[Tensor, " B"]] | None = None,
+) -> Float[Tensor, "B ..."]:
+    """x at the next, less noisy time by SDE-DPM-Solver++ (2M), arXiv 2211.01095. Every step needs `fresh` noise.
+
+    With l = ln sqrt(a / (1 - a)), the step h of l to the next time, the previous step r h, and x_0' and a of the time `before`:
+
+        x' = (s' / s) exp(-h) x + sqrt(a') (1 - exp(-2h)) D + s' sqrt(1 - exp(-2h)) eps      D = x_0 + (x_0 - x_0') / (2 r)
+
+    with s = sqrt(1 - a). The first step, from pure noise, and the last, to `a_next` = 1, are of first order: D = x_0.
+    """
+    if bool((a_next == 1).all()):
+        return x0
+    signal, _ = _roots(a, xt)
+    signal_next, noise_next = _roots(a_next, xt)
+    step = _log_ratio(a_next, xt) - _log_ratio(a, xt)  # infinite from pure noise
+    direction = x0
+    if before is not None:
+        x0_before, a_before = before
+        step_before = _log_ratio(a, xt) - _log_ratio(a_before, xt)
+        direction = x0 + (x0 - x0_before) * (step / (2 * step_before)).to(x0.dtype)
+    decay = torch.exp(-2 * step)
+    # (s' / s) exp(-h) = sqrt(a) s'^2 / (sqrt(a') s^2), which is 0 and not 0/0 from pure noise
+    kept = signal * noise_next.square() / (signal_next * (1 - signal.square()))
+    return (
+        kept * xt
+        + signal_next * (1 - decay).to(x0.dtype) * direction
+        + noise_next * (1 - decay).sqrt().to(x0.dtype) * fresh
+    )
+
+
+def apply_guidance(
+    conditional: Float[Tensor, "B ..."], unconditional: Float[Tensor, "B ..."], guidance: float
+) -> Float[Tensor, "B ..."]:
+    """Classifier-free guidance, away from the prediction without the prompt; 1 is the plain conditional prediction."""
+    return unconditional + guidance * (conditional - unconditional)
+
+
+def _log_ratio(a: Float[Tensor, " B"], like: Tensor) -> Tensor:
+    """Half the logarithm of the signal-to-noise ratio, in float64; -inf for pure noise."""
+    a = a.double().reshape(-1, *[1] * (like.ndim - 1))
+    return (a.log() - (1 - a).log()) / 2
+
+
+def _roots(a: Float[Tensor, " B"], like: Tensor) -> tuple[Tensor, Tensor]:
+    if like.dtype in (torch.bfloat16, torch.float16) or a.dtype in (torch.bfloat16, torch.float16):
+        raise ValueError(f"diffusion in {like.dtype}: noise, targets and loss belong in float32")
+    a = a.double().reshape(-1, *[1] * (like.ndim - 1))
+    return a.sqrt().to(like.dtype), (1 - a).sqrt().to(like.dtype)

@@ -1,0 +1,1 @@
+"""Manages a RUN: what a request means for it, the checks before its first step, its checkpoints and its logs."""

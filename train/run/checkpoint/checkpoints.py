@@ -1,0 +1,567 @@
+"""Checkpoints: every rank writes its part while training continues, and any number of ranks can load them.
+
+RUN/checkpoints/{step:08d}/ holds one safetensors file for each rank, with that rank's rows of each tensor, and `state.json`: the
+run's `Record`. Beside each file lies its checksum, as `sha256sum -c` reads it; that of `state.json` is written last and makes the
+checkpoint whole. A checkpoint with a file named `keep` is deleted only by going back. Nothing is ever unpickled.
+Other files in a checkpoint's folder are the user's, and stay there when the checkpoint is deleted.
+
+On a disk, a checkpoint is written as STEP.partial and then renamed. A bucket cannot rename, so there it is written in place.
+Each part stays on the disk of its machine until it is uploaded, and `send_unsent` completes what an outage has left.
+"""
+
+import hashlib
+import json
+import logging
+import re
+import shutil
+import uuid
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+from torch.distributed.tensor import DTensor
+
+from ....shared import files
+from ....shared.errors import InputError, StorageError
+from ....shared.files import local_copy
+from ....shared.files.paths import AnyPath, BucketPath
+from ....shared.output import Output
+from ....shared.process import terminal
+from ...models.dpt import SceneFlowTask
+from ...step.optimizer import create_state, restore_quantized
+from ...step.parallel import World
+from .. import upgrade
+from . import history, tensor_files
+
+log = logging.getLogger(__name__)
+
+STATE = "state.json"
+_OWN_FILE = re.compile(r"(rank-\d{5}\.safetensors|state\.json)(\.sha256)?|keep")
+_START = ".start"
+"""This file in a bucket has a random name for the run's last start. Unsent checkpoints of other starts are outdated."""
+
+Pieces = dict[str, list[tuple[int, Any, str]]]
+"""For each tensor: the first row of each of its pieces, the open file that holds the piece, and its name there."""
+
+
+class AllDamaged(InputError):
+    """A run has checkpoints, and none of them is intact."""
+
+
+class Checkpoints:
+    """The checkpoints of one run, in a bucket or in a folder that all ranks share. Every rank must make every call."""
+
+    def __init__(
+        self,
+        folder: AnyPath,
+        world: World,
+        *,
+        keep: int = 3,
+        target: Output | None = None,
+        before_commit: Callable[[], None] = lambda: None,
+    ) -> None:
+        """`target` is the locked RUN, which the first rank has, and in whose record it enters the checkpoints.
+
+        `before_commit` is called on the first rank. If it raises an error, the checkpoint does not count.
+        """
+        self._target = target
+        self._before_commit = before_commit
+        self._is_committed = False
+        self.folder = folder
+        self.world = world
+        self.keep = keep
+        self.healthy_step: int | None = None
+        """The newest checkpoint up to this step is never deleted."""
+        self._writer = ThreadPoolExecutor(1, thread_name_prefix="checkpoint")
+        self._pending: tuple[AnyPath, dict[str, Any], Future[None]] | None = None
+        self._has_surplus = world.is_first
+        if world.is_first:
+            _prepare(folder)
+        if isinstance(folder, BucketPath):
+            shutil.rmtree(local_copy.place(folder / "unsent"), ignore_errors=True)
+        world.wait()
+        self.unsent = _unsent_folder(folder)
+        """The folder of this machine in which checkpoints wait for their upload; None for a run on a disk."""
+        self.is_cut_off = False
+        """Whether this rank has waited for the bucket in vain."""
+        self._is_kept = False
+        """Whether this rank's part of the pending checkpoint has been written to `unsent`."""
+        self._last_step: int | None = None
+
+    def abandon_after(self, step: int) -> None:
+        """Deletes the checkpoints after this step, the newest first, and those that a mirror has kept. Damaged ones are renamed."""
+        if self.world.is_first:
+            for path in history.find_abandoned(self.folder.parent, STATE, _list(self.folder)):
+                log.warning(f"{path}: is a checkpoint that the run has given up, and is deleted")
+                _remove(path)
+            if self._target is not None:
+                history.abandon_after(self._target, STATE, step, _list_sealed(self.folder))
+            for path in reversed([path for path in _list(self.folder) if int(path.name) > step]):
+                if not _find_damage(path):
+                    _remove(path)
+                else:
+                    _set_aside(path)
+        self.world.wait()
+
+    def confirm(self, step: int) -> None:
+        """Records that the weights after this step were healthy, and prunes a checkpoint that was kept only as the last
+        healthy one."""
+        self.healthy_step = step
+        if self._has_surplus and not self.is_cut_off:
+            with self._noting_outage():
+                self._prune()
+
+    def keep_healthy(self) -> int:
+        """Keeps the newest healthy checkpoint until it is released, and returns its step; 0 if there is none."""
+        self.finish()
+        step = 0
+        if self.world.is_first and (healthy := self._newest_healthy()):
+            step = int(healthy.name)
+            files.write_whole(keep_file(self.folder, step), b"The run diverged after this checkpoint.\n")
+        return self.world.gather(step)[0]
+
+    def release(self, step: int) -> None:
+        """Removes the `keep` file of a checkpoint, so that it can be pruned. Only the first rank calls it."""
+        files.remove(keep_file(self.folder, step))
+
+    def save(
+        self,
+        trained: Mapping[str, nn.Module],
+        optimizer: torch.optim.Optimizer | None,
+        ema: Mapping[str, Tensor],
+        state: Mapping[str, Any],
+        *,
+        wait: bool = False,
+    ) -> None:
+        """Copies weights and optimizer to the host, and writes them while training continues.
+
+        `state["step"]` names the checkpoint. `wait` returns only when all is written.
+        """
+        self.finish()
+        partial = self.folder / f"{state['step']:08d}"
+        if isinstance(partial, Path):
+            partial = partial.with_suffix(".partial")
+        elif state["step"] == self._last_step:  # writing it again would endanger it
+            return
+        rows = dict[str, int]()
+        tensors = dict[str, Tensor]()
+        for name, tensor in _named_tensors(trained, optimizer, ema):
+            if _is_writer(tensor, self.world):
+                rows[name], local = _local_rows(tensor)
+                if _is_quantized(local):
+                    tensors[f"{name}/scale"] = local.scale.to("cpu", copy=True)  # pyright: ignore
+                    local = local.dequantize()
+                tensors[name] = local.detach().to("cpu", copy=True).contiguous()
+        state = {**state, "ranks": self.world.size}
+        self._pending = (partial, state, self._writer.submit(self._write_part, partial, tensors, rows, state))
+        self._is_committed = False
+        if wait:
+            self.finish()
+
+    def poll(self) -> None:
+        """Commits the pending checkpoint if it is written by now, without waiting."""
+        if self._pending is not None and self._pending[2].done() and not self.is_cut_off:
+            with self._noting_outage():
+                self._pending[2].result()
+                self._commit()
+
+    @contextmanager
+    def _noting_outage(self) -> Iterator[None]:
+        """The failure of a bucket only sets `is_cut_off`, because the ranks must stop at the same step to save it."""
+        try:
+            yield
+        except StorageError as error:
+            if self.unsent is None:
+                raise
+            log.warning(f"{error}; training saves its next step and stops")
+            self.is_cut_off = True
+
+    def finish(self) -> None:
+        """Waits until every rank has written the pending checkpoint. Raises StorageError if one could not."""
+        if self._pending is None:
+            return
+        partial, state, written = self._pending
+        with self.world.together():
+            written.result()
+        with self.world.together():
+            self._commit()
+            if self.world.is_first and not self._is_committed:
+                advice = "RUN must be in a bucket, or in a folder that all ranks share"
+                raise InputError(f"{partial}: lacks files of other ranks; {advice}")
+        self._last_step = state["step"]
+        self._pending = None
+
+    def finish_or_keep(self) -> bool:
+        """Like `finish`, but returns False if only the upload has failed, and the machines keep all parts."""
+        try:
+            self.finish()
+        except StorageError:
+            if not all(self.world.gather(self._is_kept)):
+                raise
+            self._pending = None
+            return False
+        return True
+
+    def _write_part(self, to: AnyPath, tensors: dict[str, Tensor], rows: dict[str, int], state: dict[str, Any]) -> None:
+        name = _part_name(self.world.rank)
+        self._is_kept = False
+        if isinstance(to, Path):
+            _write(to / name, tensors, rows)
+            return
+        assert self.unsent is not None
+        local = self.unsent / to.name
+        _write(local / name, tensors, rows)
+        if self.world.is_first:
+            _write_state(local, state)
+        self._is_kept = True
+        _send(local / name, to)
+
+    @staticmethod
+    def restore(
+        path: AnyPath,
+        trained: Mapping[str, nn.Module],
+        optimizer: torch.optim.Optimizer | None,
+        ema: Mapping[str, Tensor],
+    ) -> None:
+        """Loads weights, averages and the state of the optimizer, if one is given, in place.
+
+        A network that the checkpoint lacks stays as it is, and a missing average starts from the weights. Raises
+        InputError if the checkpoint lacks anything else.
+        """
+        with ExitStack() as open_files, torch.no_grad():
+            pieces: Pieces = defaultdict(list)
+            for rank in range(read_state(path)["ranks"]):  # a mirror may have kept the parts of more ranks
+                file: Any = open_files.enter_context(tensor_files.open_file(path / _part_name(rank)))
+                for name, row in json.loads(file.metadata()["rows"]).items():
+                    pieces[upgrade.rename_checkpoint_tensor(name)].append((row, file, name))
+            if optimizer is not None:
+                named = nn.ModuleDict(dict(trained)).named_parameters()
+                create_state(optimizer, [value for name, value in named if f"optimizer/{name}/step" in pieces])
+            networks = {_network(name) for name in pieces}
+            for name, tensor in _named_tensors(trained, optimizer, ema):
+                stored = name if name in pieces else re.sub("^ema/", "model/", name)
+                if stored in pieces or (_network(name) in networks and not upgrade.may_be_missing(name)):
+                    _read_rows(tensor, stored, pieces, path)
+                elif _network(name) in networks:
+                    upgrade.fill_missing(name, tensor)
+
+    def _commit(self) -> None:
+        """On the first rank, once all ranks' files are there: writes the state, names the checkpoint, removes old ones."""
+        assert self._pending is not None
+        partial, state, _ = self._pending
+        if not self.world.is_first or self._is_committed:
+            return
+        if len(list(partial.glob("rank-*.sha256"))) < state["ranks"]:
+            return
+        self._before_commit()
+        if self._target is not None:
+            history.enter(self._target, STATE, _to_json(state))
+        _write_state(partial, state)
+        if self.unsent is not None:
+            shutil.rmtree(self.unsent / partial.name, ignore_errors=True)
+        if isinstance(partial, Path):
+            path = partial.with_suffix("")
+            _remove(path)  # the same step is saved again if the run is asked to stop
+            if path.exists():
+                _move(partial, path)
+            else:
+                partial.rename(path)
+        self._is_committed = True
+        self._prune()
+        log.debug("checkpoint step=%d folder=%s", state["step"], self.folder)
+
+    def _newest_healthy(self) -> AnyPath | None:
+        paths = reversed(_list_sealed(self.folder))
+        return next((path for path in paths if self.healthy_step is None or int(path.name) <= self.healthy_step), None)
+
+    def _prune(self) -> None:
+        old = _list_sealed(self.folder)[: -self.keep]
+        healthy = self._newest_healthy()
+        self._has_surplus = healthy in old
+        for path in old:
+            if path != healthy and not keep_file(self.folder, int(path.name)).exists():
+                _remove(path)
+
+
+def find(folder: AnyPath, step: int | None, world: World | None = None) -> AnyPath:
+    """The undamaged checkpoint of this step, or the newest one. With a `world`, all ranks share the work, and must call it.
+
+    Raises InputError, listing the available steps, if there is none.
+    """
+    paths = committed(folder)
+    damage = list[str]()
+    for path in (path for path in reversed(paths) if step in (None, int(path.name))):
+        found = world.gather(_find_damage(path, world.rank, world.size)) if world else [_find_damage(path)]
+        if not any(found):
+            if damage and (world is None or world.is_first):
+                log.warning("event=checkpoint_damaged %s; using %s", "; ".join(damage), path.name)
+            return path
+        damage.append(next(filter(None, found)))
+    if damage and step is None:
+        raise AllDamaged(f"{damage[0]}, and no older checkpoint is intact")
+    steps = ", ".join(str(int(path.name)) for path in paths) or "none"
+    asked = "a complete checkpoint" if step is None else f"a checkpoint of step {step}"
+    raise InputError(f"{folder}: expected {asked}, found {f'that {damage[0]}' if damage else f'those of {steps}'}")
+
+
+def read_state(path: AnyPath) -> dict[str, Any]:
+    """The state of a checkpoint. Raises InputError if it is damaged."""
+    if not _is_whole(path / STATE):
+        raise InputError(f"{path / STATE} is damaged")
+    return json.loads((path / STATE).read_text())
+
+
+def checksum(path: AnyPath) -> str:
+    """A hash of all that a checkpoint holds."""
+    return hashlib.sha256(b"".join(file.read_bytes() for file in sorted(path.glob("*.sha256"), key=str))).hexdigest()
+
+
+def committed(folder: AnyPath) -> list[AnyPath]:
+    """Checkpoints that were written completely and not given up, oldest first."""
+    sealed = _list_sealed(folder)
+    abandoned = history.find_abandoned(folder.parent, STATE, sealed)
+    return [path for path in sealed if path not in abandoned]
+
+
+def kept(folder: AnyPath) -> list[int]:
+    """The steps of the checkpoints that stay until the user releases them, by deleting their `keep_file`."""
+    return [int(path.name) for path in committed(folder) if keep_file(folder, int(path.name)).exists()]
+
+
+def keep_file(folder: AnyPath, step: int) -> AnyPath:
+    return folder / f"{step:08d}" / "keep"
+
+
+def release_command(folder: AnyPath, step: int) -> str:
+    """The shell command that deletes a checkpoint's `keep_file`."""
+    program = {"file": (), "s3": ("aws", "s3"), "gs": ("gcloud", "storage")}[files.split(folder)[0]]
+    return terminal.command(*program, "rm", str(keep_file(folder, step)))
+
+
+def _list(folder: AnyPath) -> list[AnyPath]:
+    return sorted(folder.glob("[0-9]" * 8), key=str)
+
+
+def _list_sealed(folder: AnyPath) -> list[AnyPath]:
+    return [path for path in _list(folder) if _checksum_file(path / STATE).exists()]
+
+
+def _list_own(path: AnyPath) -> list[AnyPath]:
+    """The files of a checkpoint that training wrote. The last one is that which makes it whole."""
+    own = (file for file in path.glob("*") if _OWN_FILE.fullmatch(file.name))
+    return sorted(own, key=lambda file: (file == _checksum_file(path / STATE), file.name))
+
+
+def _part_name(rank: int) -> str:
+    return f"rank-{rank:05d}.safetensors"
+
+
+def send_unsent(folder: AnyPath, world: World) -> None:
+    """Completes the checkpoints that the last start left on the disks of these ranks. Every rank must call it."""
+    unsent = _unsent_folder(folder)
+    if unsent is None:
+        return
+    found = world.gather({path.relative_to(unsent).with_suffix("") for path in unsent.glob("*/*.sha256")})
+    own = sorted(found[world.rank].difference(*found[: world.rank]))  # the ranks of a machine share its disk
+    with world.together():
+        for name in (name for name in own if name.name != STATE):
+            _send(unsent / name, folder / name.parent.name)
+    with world.together():
+        for step in (name.parent.name for name in own if name.name == STATE):
+            if len(list((folder / step).glob("rank-*.sha256"))) < read_state(unsent / step)["ranks"]:
+                log.warning(f"{unsent / step}: is given up, because these machines lack its other parts")
+                continue
+            local_copy.send(folder.parent, ("metrics.jsonl", "events.jsonl"))
+            _send(unsent / step / STATE, folder / step)
+
+
+def upgrade_all(folder: AnyPath) -> None:
+    """Writes the checkpoints of an earlier release anew, each in its own folder, and removes their old files."""
+    for path in _list(folder):
+        if _checksum_file(path / STATE).exists():
+            continue
+        if isinstance(path, BucketPath):
+            if (path / ".metadata").exists():
+                raise InputError(f"{path}: is a checkpoint of an early release; resume its run once on a disk")
+            continue
+        if (old := upgrade.read_checkpoint(path)) is None:
+            continue
+        tensors, state = old
+        _write(path / _part_name(0), tensors, dict.fromkeys(tensors, 0))
+        _write_state(path, state | {"ranks": 1})
+        for file in (path / ".metadata", *path.glob("*.distcp")):
+            file.unlink()
+
+
+def _named_tensors(
+    trained: Mapping[str, nn.Module], optimizer: torch.optim.Optimizer | None, ema: Mapping[str, Tensor]
+) -> Iterator[tuple[str, Tensor]]:
+    """Every tensor of a checkpoint under its name there."""
+    for name, parameter in nn.ModuleDict(dict(trained)).named_parameters():
+        yield f"model/{name}", parameter
+        if optimizer is not None:
+            for part, value in optimizer.state.get(parameter, {}).items():
+                yield f"optimizer/{name}/{part}", value
+    for prefix, layer in nn.ModuleDict(dict(trained)).named_modules(prefix="statistics"):
+        if getattr(layer, "track_running_stats", False) or isinstance(layer, SceneFlowTask):
+            yield from ((name.replace(".", "/", 1), value) for name, value in layer.named_buffers(prefix))
+    for name, average in ema.items():
+        yield f"ema/{name}", average
+
+
+def _network(name: str) -> str:
+    """The network that a tensor belongs to, such as `dpt` for `model/dpt.embed.weight`."""
+    return name.partition("/")[2].partition(".")[0]
+
+
+def _local_rows(tensor: Tensor) -> tuple[int, Tensor]:
+    """The index of this rank's first row in the full tensor, and its rows. A scalar counts as one row."""
+    if not isinstance(tensor, DTensor):
+        return 0, tensor if tensor.ndim else tensor.view(1)
+    first = 0
+    for axis, placement in enumerate(tensor.placements):
+        if placement.is_shard():  # FSDP cuts the first axis into equal parts, the last of which may be short
+            num_rows = -(-len(tensor) // tensor.device_mesh.size(axis))
+            first = min(num_rows * tensor.device_mesh.get_local_rank(axis), len(tensor))
+    return first, tensor.to_local()
+
+
+def _is_writer(tensor: Tensor, world: World) -> bool:
+    """Whether this rank writes its rows of a tensor: of the ranks with the same rows, the first does."""
+    if not isinstance(tensor, DTensor):
+        return world.is_first
+    mesh = tensor.device_mesh
+    return all(
+        placement.is_shard() or mesh.get_local_rank(axis) == 0 for axis, placement in enumerate(tensor.placements)
+    )
+
+
+def _read_rows(tensor: Tensor, name: str, pieces: Pieces, path: AnyPath) -> None:
+    """Reads this rank's rows of a tensor from the pieces, which another number of ranks may have written."""
+    first, local = _local_rows(tensor)
+    rows = torch.empty(local.shape) if _is_quantized(local) else local
+    missing = len(rows)
+    scale = None
+    for piece_first, file, stored in pieces.get(name, ()):
+        piece = file.get_slice(stored)
+        start, stop = max(first, piece_first), min(first + len(rows), piece_first + piece.get_shape()[0])
+        if start < stop:
+            rows[start - first : stop - first].copy_(piece[start - piece_first : stop - piece_first])
+            missing -= stop - start
+            same_rows = (piece_first, piece.get_shape()[0]) == (first, len(rows))
+            if rows is not local and same_rows and f"{stored}/scale" in file.keys():  # noqa: SIM118
+                scale = file.get_tensor(f"{stored}/scale")
+    if missing:
+        raise InputError(f"{path}: lacks {missing} of {len(rows)} rows of {name}; was it saved with a different model?")
+    if scale is not None:
+        restore_quantized(local, rows, scale)
+    elif rows is not local:
+        local.copy_(rows)
+
+
+def _is_quantized(tensor: Tensor) -> bool:
+    """Whether a tensor is an optimizer moment in 8 bits.
+
+    Files hold its dequantized values, which any number of ranks can load, and the scales of its blocks, with which the same
+    number of ranks restores it exactly.
+    """
+    return hasattr(tensor, "codes")
+
+
+def _write(path: Path, tensors: dict[str, Tensor], rows: dict[str, int]) -> None:
+    tensor_files.write(path, tensors, {"rows": json.dumps(rows)})
+    _seal(path)
+
+
+def _write_state(path: AnyPath, state: dict[str, Any]) -> None:
+    files.write_whole(path / STATE, _to_json(state))
+    _seal(path / STATE)
+
+
+def _to_json(state: dict[str, Any]) -> bytes:
+    return json.dumps(state, indent=1).encode()
+
+
+def _send(local: Path, to: AnyPath) -> None:
+    """Moves a file and its checksum into a checkpoint in a bucket."""
+    files.upload(local, to / local.name)
+    files.write_whole(_checksum_file(to / local.name), _checksum_file(local).read_bytes())
+    files.remove(_checksum_file(local))
+    files.remove(local)
+
+
+def _unsent_folder(folder: AnyPath) -> Path | None:
+    """Where this machine keeps the unsent checkpoints of the last start of a run in a bucket."""
+    if isinstance(folder, Path) or not (folder / _START).exists():
+        return None
+    return local_copy.place(folder / "unsent" / (folder / _START).read_text())
+
+
+def _seal(path: AnyPath) -> None:
+    """Flushes a file to the disk, then writes its checksum beside it."""
+    files.sync(path)
+    files.write_whole(_checksum_file(path), _checksum_line(path))
+
+
+def _checksum_line(path: AnyPath) -> bytes:
+    with files.open_input(path) as file:
+        return f"{hashlib.file_digest(file, 'sha256').hexdigest()}  {path.name}\n".encode()
+
+
+def _checksum_file(path: AnyPath) -> AnyPath:
+    return path.parent / f"{path.name}.sha256"
+
+
+def _find_damage(path: AnyPath, rank: int = 0, num_ranks: int = 1) -> str:
+    """Names the first file that differs from its checksum; empty if none does. Each rank checks its share of the files."""
+    if not _is_whole(path / STATE):
+        return f"{path / STATE} is damaged"
+    ranks = json.loads((path / STATE).read_text())["ranks"]
+    share = (path / _part_name(part) for part in range(rank, ranks, num_ranks))
+    return next((f"{file} is damaged" for file in share if not _is_whole(file)), "")
+
+
+def _is_whole(path: AnyPath) -> bool:
+    try:
+        return files.read_bytes(_checksum_file(path)).startswith(_checksum_line(path).split()[0])
+    except files.NotFound:
+        return False
+
+
+def _remove(path: AnyPath) -> None:
+    for file in reversed(_list_own(path)):  # in this order, a half-removed folder never counts as a checkpoint
+        files.remove(file)
+    files.sweep(path)
+    files.remove_folder_if_empty(path)
+
+
+def _move(path: AnyPath, to: AnyPath) -> None:
+    """Moves a checkpoint to a folder that may hold files of the user's."""
+    for file in _list_own(path):
+        files.move(file, to / file.name)
+    _remove(path)
+
+
+def _prepare(folder: AnyPath) -> None:
+    """Makes the folder, and deletes the checkpoints whose writers were killed."""
+    if isinstance(folder, Path):
+        folder.mkdir(parents=True, exist_ok=True)
+        for path in folder.glob(f"{'[0-9]' * 8}.partial"):
+            files.remove_folder(path)
+    else:
+        files.write_whole(folder / _START, uuid.uuid4().hex.encode())
+        for path in set(_list(folder)) - set(_list_sealed(folder)):
+            _remove(path)
+
+
+def _set_aside(path: AnyPath) -> None:
+    """Moves a damaged checkpoint to STEP.damaged."""
+    damaged = path.parent / f"{path.name}.damaged"
+    if _list_own(path):
+        _remove(damaged)
+        _move(path, damaged)

@@ -1,0 +1,250 @@
+"""Writes the trained model as RUN/model, and those of checkpoints as RUN/model-STEP, in the folder layout of diffusers.
+
+In a bucket, RUN/model is a result of the folder's record, and the models of checkpoints stay on the machine that asks for them.
+Before a model is replaced or deleted, the files that the user has added or edited move to RUN/from-model-STEP.
+"""
+
+import functools
+import json
+import os
+import re
+import shutil
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import replace
+from itertools import count
+from pathlib import Path
+from typing import Any, BinaryIO
+
+from torch import Tensor, nn
+from torch.distributed.checkpoint.state_dict import StateDictOptions, get_model_state_dict
+
+from ....shared import files, output
+from ....shared.errors import InputError
+from ....shared.files import local_copy
+from ....shared.files.paths import AnyPath, BucketPath
+from ....shared.output import Output, checksums, kinds
+from ...bases import snapshot
+from ...models import parts
+from ...models.parts import Models
+from ...step import parallel, stages
+from ...step.parallel import World
+from . import checkpoints, history, pins, record
+from .record import TRAINING, Record
+
+
+def folder(run: AnyPath, step: int | None = None) -> Path:
+    """The local folder of the run's model: the finished one, or that of a checkpoint, which is written when it is first asked for.
+
+    Without a step it is the newest checkpoint, if the run is not finished. Raises InputError if that one has diverged.
+    """
+    finished = run / "model"
+    if step is None and not record.is_abandoned(finished):
+        if isinstance(finished, Path) and finished.exists():
+            return finished
+        if (finished / TRAINING).exists():
+            return snapshot.fetch(str(finished), ["*"])
+    with local_copy.alone(run):
+        return _of_checkpoint(run, step)
+
+
+def _of_checkpoint(run: AnyPath, step: int | None) -> Path:
+    checkpoints.upgrade_all(run / "checkpoints")
+    checkpoint = checkpoints.find(run / "checkpoints", step)
+    path = local_copy.place(run) / f"model-{int(checkpoint.name)}"
+    checksum = checkpoints.checksum(checkpoint)
+    done = record.of_checkpoint(checkpoint)
+    if step is None and done.health.num_diverged:
+        advice = "".join(
+            f", such as the last healthy one: --step {n}" for n in checkpoints.kept(checkpoint.parent)[-1:]
+        )
+        raise InputError(f"{run}: had diverged at its newest checkpoint, that of step {done.step}; name a step{advice}")
+    if not (path / TRAINING).exists() or json.loads((path / TRAINING).read_text()).get("checkpoint") != checksum:
+        recipe = done.recipe
+        if known := pins.read(run) | done.pins:
+            done.pins = pins.secure(recipe.model, run, known)
+        models = build(run, done)
+        trained = {name: getattr(models, name) for name in stages.networks(recipe.phases, models)}
+        # passing the weights as the averages loads the averaged values into them
+        averages = dict(nn.ModuleDict(trained).named_parameters()) if recipe.adam.ema_decay is not None else {}
+        checkpoints.Checkpoints.restore(checkpoint, trained, None, averages)
+        _write(models, path, done, checkpoint=checksum)
+    return path
+
+
+def build(run: AnyPath, done: Record) -> Models:
+    """Builds the model with which the run started, from the base that it pinned."""
+    models = parts.build(pins.locate(done.recipe, run, done.pins).model.changed(fps=done.fps))
+    return replace(models, config=done.recipe.model.changed(fps=done.fps))
+
+
+def abandon_after(run: AnyPath, step: int, target: Output | None) -> None:
+    """Gives up the models of later steps, and deletes those of checkpoints. `target` is the locked RUN."""
+    if target is not None:
+        history.abandon_after(target, TRAINING, step, [run / "model"])
+    if isinstance(run, Path):
+        for model in list(run.glob("model*")):
+            is_ours = re.fullmatch(r"model(-\d+)?", model.name)  # people keep copies under other names
+            if is_ours and _read_about(model).get("step", 0) > step:
+                _delete(_set_aside(model))
+    elif target is not None and not (run / "model" / TRAINING).exists():  # its deletion was interrupted
+        target.commit({"model": None})
+
+
+def delete_abandoned(run: AnyPath, target: Output | None) -> None:
+    """Deletes RUN/model if the run has given it up."""
+    model = run / "model"
+    if not record.is_abandoned(model):
+        return
+    if isinstance(model, Path):
+        _delete(_set_aside(model))
+        return
+    assert target is not None
+    _rescue_in_bucket(model, ())
+    files.remove(model / TRAINING)  # first, so that a half-deleted model is never taken for whole
+    target.commit({"model": None})
+
+
+def settle(run: AnyPath) -> None:
+    """Completes or undoes the upload of a model whose trainer was killed."""
+    if not output.is_settled(run):
+        with output.write(run, kinds.TRAINING):
+            pass
+
+
+def save(
+    learned: Mapping[str, nn.Module],
+    ema: Mapping[str, Tensor],
+    run: AnyPath,
+    done: Record,
+    world: World,
+    target: Output | None,
+) -> AnyPath:
+    """Writes the whole model or nothing, with averaged weights if there are any. Every rank must call it.
+
+    The first rank gathers sharded weights in its CPU memory, one module after the other, never on a device. It alone has
+    `target`, the locked RUN.
+    """
+    path = run / "model"
+    exported = build(run, done) if world.is_first else None
+    for name, module in learned.items():
+        weights = get_model_state_dict(module, options=StateDictOptions(full_state_dict=True, cpu_offload=True))
+        for key, average in ema.items():
+            part, _, inner = key.partition(".")
+            if part == name:
+                weights[inner] = parallel.whole(average).cpu()
+        if exported is not None:
+            getattr(exported, name).load_state_dict(weights)
+    with world.together():
+        if exported is not None and target is not None:
+            if isinstance(path, Path):
+                _write(exported, path, done, target=target)
+            else:
+                _upload(exported, local_copy.place(run) / "model.partial", done, target)
+    return path
+
+
+def _upload(models: Models, local: Path, done: Record, target: Output) -> None:
+    """Commits the model to a bucket through a local folder. Files that the user has added there stay."""
+
+    def copy(name: str, to: BinaryIO) -> None:
+        with (local / name).open("rb") as file:
+            shutil.copyfileobj(file, to)
+
+    about = _fill(models, local, done)
+    _rescue_in_bucket(BucketPath(target.uri("model")), _list(local))
+    history.enter(target, TRAINING, about)
+    contents: dict[str, output.Content] = {f"model/{name}": functools.partial(copy, name) for name in _list(local)}
+    contents[f"model/{TRAINING}"] = about  # bytes appear only after the commit
+    target.put("model", str(done.step), contents)
+    shutil.rmtree(local)
+
+
+def _write(models: Models, path: Path, done: Record, checkpoint: str = "", target: Output | None = None) -> None:
+    """Writes the whole model or nothing. It comes from a checkpoint with this checksum, or is the finished one of `target`."""
+    if path.exists() and not (path / TRAINING).exists():
+        raise InputError(f"{path}: is not a model that worldreel wrote, and would be replaced; move it away")
+    partial = path.with_name(f"{path.name}.partial")
+    about = _fill(models, partial, done, checkpoint)
+    if target is not None:
+        history.enter(target, TRAINING, about)
+    old = _set_aside(path)
+    partial.rename(path)
+    _delete(old)
+
+
+def _fill(models: Models, path: Path, done: Record, checkpoint: str = "") -> bytes:
+    """Writes a model and its record into an emptied folder, and returns the record."""
+    shutil.rmtree(path, ignore_errors=True)
+    models.save(path)
+    about: dict[str, Any] = {"averaged": done.recipe.adam.ema_decay is not None, "checkpoint": checkpoint}
+    about["files"] = sorted([TRAINING, *_list(path)])
+    about["checksums"] = {name: checksums.of_file(str(path / name)) for name in _list(path)}
+    content = json.dumps(done.model_dump(mode="json", exclude={"health"}) | about, indent=1).encode()
+    (path / TRAINING).write_bytes(content)
+    return content
+
+
+def _read_about(model: AnyPath) -> dict[str, Any]:
+    """The record of a model as it is stored. A half-deleted model has none."""
+    return json.loads((model / TRAINING).read_text()) if (model / TRAINING).exists() else {}
+
+
+def _list(model: Path) -> list[str]:
+    """The names of all files and links below a folder."""
+    found = (path for path in model.rglob("*") if path.is_symlink() or not path.is_dir())
+    return sorted(path.relative_to(model).as_posix() for path in found)
+
+
+def _set_aside(path: Path) -> Path:
+    """Renames a model that is to be deleted, so that a half-deleted one is never taken for whole."""
+    old = path.with_name(f"{path.name}.abandoned")
+    _delete(old)
+    return path.rename(old) if path.exists() else old
+
+
+def _delete(old: Path) -> None:
+    """Deletes a model that was set aside, except for the user's files."""
+    about = _read_about(old)
+    for name in _find_users_files(old, about) if about else ():
+        os.renames(old / name, _rescue_place(old, about, name))
+    shutil.rmtree(old, ignore_errors=True)
+
+
+def _find_users_files(model: Path, about: dict[str, Any]) -> list[str]:
+    """The files of a model that somebody has added or edited."""
+    if "checksums" in about:
+        return _find_changed(model, about, _list(model))
+    # The releases up to 0aa322a have no checksums, and the first ones no names, but they wrote the record last.
+    written_ns = (model / TRAINING).stat().st_mtime_ns
+    entries = about.get("entries") or os.listdir(model)
+
+    def is_listed(name: str) -> bool:
+        return name in about["files"] if "files" in about else name.partition("/")[0] in entries
+
+    return [name for name in _list(model) if not is_listed(name) or (model / name).lstat().st_mtime_ns > written_ns]
+
+
+def _find_changed(model: AnyPath, about: dict[str, Any], names: Iterable[str]) -> list[str]:
+    """Those of these files that are not as worldreel wrote them. A link without a target is one of them."""
+
+    def is_intact(name: str) -> bool:
+        expected = about["checksums"].get(name)
+        return bool(expected) and (model / name).exists() and checksums.of_file(str(model / name)) == expected
+
+    return [name for name in names if name != TRAINING and not is_intact(name)]
+
+
+def _rescue_in_bucket(model: BucketPath, new_names: Collection[str]) -> None:
+    """Copies the user's files that would be lost with a model, or replaced by a new one. Other added files stay where they are."""
+    about = _read_about(model)
+    if "checksums" not in about:
+        return
+    endangered = [name for name in sorted({*about["files"], *new_names}) if (model / name).exists()]
+    for name in _find_changed(model, about, endangered):
+        with files.open_input(model / name) as file:
+            files.write_whole(_rescue_place(model, about, name), functools.partial(shutil.copyfileobj, file))
+
+
+def _rescue_place(model: AnyPath, about: dict[str, Any], name: str) -> AnyPath:
+    places = (model.parent / f"from-model-{about['step']}{'+' * number}" / name for number in count())
+    return next(place for place in places if not place.exists())

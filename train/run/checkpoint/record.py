@@ -1,0 +1,143 @@
+"""What a run really did, up to some step. A checkpoint holds it as `state.json`, and an exported model as `training.json`."""
+
+import json
+from contextlib import suppress
+from typing import Any
+
+from pydantic import BaseModel
+
+from ....shared import config
+from ....shared.errors import InputError
+from ....shared.files.paths import AnyPath
+from ...config import Phase, TrainRecipe
+from ...step.health import Health
+from .. import upgrade
+from . import history
+from .checkpoints import read_state
+
+TRAINING = "training.json"
+
+
+class Span(BaseModel):
+    """Consecutive steps of one phase, with the same options and data."""
+
+    first: int
+    """The number of steps before the span."""
+    steps: int = 0
+    skipped: int = 0
+    """The number of steps that changed no weight: spikes, and steps without a readable sample."""
+    stage: str
+    learning_rate: float
+    data: str
+    """The span's datasets and their shares, in words."""
+    selection: str | None = None
+    changes: str = ""
+    """The options that were changed at the start of the span, in words."""
+
+    def __str__(self) -> str:
+        skipped = f" ({self.skipped} skipped)" if self.skipped else ""
+        return (
+            f"steps {self.first + 1} to {self.first + self.steps}{skipped}: {self.stage} at learning rate "
+            f"{self.learning_rate:g} on {self.data}" + (f"; {self.changes}" if self.changes else "")
+        )
+
+
+class LicensedClips(BaseModel):
+    """The clips of one OUT that have the same licences."""
+
+    out: str
+    """A hash of the OUT's path, which is private."""
+    licence: str
+    """The licence of the pixels; empty if none is stated."""
+    annotators: tuple[str, ...]
+    """The licences of the annotators."""
+    count: int
+
+
+class EarlierRun(BaseModel):
+    """A run whose model another one started from."""
+
+    model: str
+    steps: list[str]
+    """The lines of `Record.describe`."""
+    clips: list[LicensedClips | None]
+    """The run's data. None stands for data whose licences are not known."""
+
+
+class Ancestry(BaseModel):
+    """Where the weights come from that a run starts with."""
+
+    first_base: str
+    """The base that worldreel did not train."""
+    licence: str | None
+    """The hub's identifier of that base's licence, such as apache-2.0 or other; None for random weights."""
+    runs: list[EarlierRun] = []
+    """The runs since then, the earliest first."""
+
+
+class Record(BaseModel):
+    """The state of a run beside its tensors."""
+
+    step: int = 0
+    """The number of optimizer steps done."""
+    recipe: TrainRecipe
+    """The options of the last step."""
+    selection: str | None = None
+    """The hash of the data of the last step; None if it is not known."""
+    fps: float | None = None
+    spans: list[Span] = []
+    damaged: dict[str, int] = {}
+    """The clips that are left out, each with the step at which it could not be read."""
+    health: Health = Health()
+    healthy_step: int = 0
+    """The last step whose weights are known to be healthy."""
+    pins: dict[str, str] = {}
+    """The fingerprint or the revision of the base, see `train.run.checkpoint.pins`."""
+    ancestry: Ancestry | None = None
+    """See `train.run.checkpoint.lineage`. Records of the releases up to 30c196c have neither this nor `licences`."""
+    licences: dict[str, list[LicensedClips]] = {}
+    """The licences of the data, for each selection that the run has had."""
+    targets: int = 1
+    """The version of the targets of the last step; see `train.data.targets.VERSION`."""
+    outputs: list[str] = []
+    """How the decoder of a finished run compares with trivial predictions, in words."""
+    back_to: int | None = None
+    """The step that a run of release 2dfab80 last went back to. Later releases record the whole request."""
+
+    def begin_span(self, phase: Phase, data: str, changes: str) -> None:
+        """Begins a span at this step. `data` and `changes` are those of `Span`."""
+        facts = {"stage": phase.stage.kind, "learning_rate": phase.learning_rate, "selection": self.selection}
+        self.spans.append(Span(first=self.step, data=data, changes=changes, **facts))
+
+    def describe(self) -> list[str]:
+        """A line for each span, and one for the damaged clips."""
+        damaged = ", ".join(f"{clip} from step {step}" for clip, step in self.damaged.items())
+        return [*map(str, self.spans), *([f"left out as damaged: {damaged}"] if damaged else [])]
+
+
+def of_checkpoint(path: AnyPath) -> Record:
+    """The record of one of RUN/checkpoints. Raises InputError if it is damaged."""
+    return _parse(read_state(path), path.parent.parent)
+
+
+def of_model(folder: AnyPath) -> Record | None:
+    """The record of RUN/model or RUN/model-STEP; None if there is no such model, or if the run has given it up."""
+    if not (folder / TRAINING).exists() or is_abandoned(folder):
+        return None
+    state = json.loads((folder / TRAINING).read_text())
+    run = folder.parent
+    if "recipe" not in state:  # up to 53f2311, a model had only its step
+        with suppress(InputError):
+            return of_checkpoint(run / "checkpoints" / f"{state['step']:08d}")
+        state["recipe"] = run / "recipe.yaml"
+    return _parse(state, run)
+
+
+def is_abandoned(model: AnyPath) -> bool:
+    """Whether this is a RUN/model that only a mirror still has. Copies under other names are the user's."""
+    return model.name == "model" and bool(history.find_abandoned(model.parent, TRAINING, [model]))
+
+
+def _parse(state: dict[str, Any], run: AnyPath) -> Record:
+    state["recipe"] = config.load(TrainRecipe, state["recipe"])
+    return Record.model_validate(state if "spans" in state else upgrade.add_record(state, run))

@@ -1,0 +1,79 @@
+"""The safetensors files of a checkpoint, on a disk or in a bucket. Of a bucket's file, a rank reads only its own rows."""
+
+import json
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+from safetensors import SafetensorError, safe_open
+from safetensors.torch import load, save_file
+from torch import Tensor
+
+from ....shared import files
+from ....shared.files.paths import AnyPath, BucketPath
+
+_LENGTH_BYTES = 8
+"""A file begins with the length of its JSON header, in this many bytes."""
+
+
+def write(path: Path, tensors: dict[str, Tensor], metadata: dict[str, str]) -> None:
+    with files.explain_errors(path, "write"):
+        path.parent.mkdir(parents=True, exist_ok=True)
+        try:
+            save_file(tensors, path, metadata=metadata)
+        except SafetensorError as error:
+            raise files.StorageError(f"{path}: cannot write it: {error}") from None
+        files.open_to_readers(path.parent)
+
+
+@contextmanager
+def open_file(path: AnyPath) -> Iterator[Any]:
+    """A reader with the methods of `safetensors.safe_open`."""
+    if isinstance(path, BucketPath):
+        yield _BucketFile(path)
+    else:
+        with safe_open(path, "pt") as file:
+            yield file
+
+
+class _BucketFile:
+    def __init__(self, path: BucketPath) -> None:
+        length = int.from_bytes(files.read_range(path, 0, _LENGTH_BYTES), "little")
+        self._path = path
+        self._header = json.loads(files.read_range(path, _LENGTH_BYTES, length))
+        self._metadata = self._header.pop("__metadata__")
+        self._data_offset = _LENGTH_BYTES + length
+
+    def metadata(self) -> dict[str, str]:
+        return self._metadata
+
+    def keys(self) -> list[str]:
+        return list(self._header)
+
+    def get_slice(self, name: str) -> "_BucketTensor":
+        return _BucketTensor(self._path, self._data_offset, self._header[name])
+
+    def get_tensor(self, name: str) -> Tensor:
+        return self.get_slice(name)[:]
+
+
+class _BucketTensor:
+    def __init__(self, path: BucketPath, data_offset: int, entry: dict[str, Any]) -> None:
+        self._path = path
+        self._data_offset = data_offset
+        self._entry = entry
+
+    def get_shape(self) -> list[int]:
+        return self._entry["shape"]
+
+    def __getitem__(self, rows: slice) -> Tensor:
+        """Downloads these rows, and lets safetensors decode them as a file of their own."""
+        num_rows, *row_shape = self.get_shape()
+        start, stop, _ = rows.indices(num_rows)
+        begin, end = self._entry["data_offsets"]
+        row_bytes = (end - begin) // num_rows
+        data = files.read_range(self._path, self._data_offset + begin + start * row_bytes, (stop - start) * row_bytes)
+        entry = self._entry | {"shape": [stop - start, *row_shape], "data_offsets": [0, len(data)]}
+        header = json.dumps({"rows": entry}).encode()
+        return load(len(header).to_bytes(_LENGTH_BYTES, "little") + header + data)["rows"]

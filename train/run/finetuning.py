@@ -1,0 +1,63 @@
+"""The recipe `finetune`, which continues a trained model on other clips. It is derived from that model's own recipe."""
+
+import math
+from collections.abc import Sequence
+
+from ...shared import config
+from ...shared.errors import InputError
+from ..bases import snapshot
+from ..config import Autoencoder, Decoder, Joint, ModelConfig, Phase, Reading, Saving, TrainRecipe
+from ..models import origin
+from .checkpoint import record
+
+MAX_STEPS = 200
+MAX_BATCH = 8
+MAX_LEARNING_RATE = 5e-4
+"""The rates at which small models learn from random weights would erase what they have learned."""
+
+
+def derive_recipe(overrides: Sequence[str]) -> TrainRecipe:
+    """The recipe for the `model.base` among these `--set` options, by default for the shipped model.
+
+    It has the options and sizes of that model, and a short phase of each of its stages. The VAE stays as it is.
+    Raises InputError if worldreel has not trained the base.
+    """
+    chosen = [option.removeprefix("model.") for option in overrides if option.startswith("model.base=")]
+    base = config.load(ModelConfig, ModelConfig(base=str(origin.SHIPPED / "model")), chosen).base
+    trained = origin.find(base)
+    path = trained and snapshot.find_file(base, record.TRAINING)
+    done = path and record.of_model(path.parent)
+    if not trained or not done:
+        raise InputError(
+            f"{base}: is not a model that worldreel trained, which the recipe finetune needs; "
+            "set model.base=RUN/model, or start from a published video model with --recipe paper"
+        )
+    before = done.recipe
+    phases = {phase.stage.kind: phase for phase in before.phases if not isinstance(phase.stage, Autoencoder)}
+    if not phases:
+        raise InputError(f"{base}: has only a trained VAE, so there is nothing to fine-tune; use it as model.vae")
+    batch = min(before.batch, MAX_BATCH)
+    micro_batch = math.gcd(before.parallel.micro_batch, batch)
+    return TrainRecipe(
+        batch=batch,
+        sizes=before.sizes,
+        partial_clips=True,
+        motion_words=before.motion_words,
+        model=trained[1].changed(base=base),
+        phases=tuple(map(_shorten, phases.values())),
+        adam=before.adam,
+        reading=Reading(workers=before.reading.workers),
+        # these suited the machine on which the base was trained
+        parallel=before.parallel.changed(precision="auto", compile=False, sequence_parallel=1, micro_batch=micro_batch),
+        checkpoints=Saving(every=MAX_STEPS // 2, keep=2),
+        latent_cache="latents",
+    )
+
+
+def _shorten(phase: Phase) -> Phase:
+    stage = phase.stage
+    if isinstance(stage, Decoder | Joint) and (term := stage.decoding.scene_flow):
+        # a fixed weight of dynamic pixels may have suited the base's objects, but fails on smaller ones
+        stage = stage.changed(decoding=stage.decoding.changed(scene_flow=term.changed(foreground=None)))
+    learning_rate = min(phase.learning_rate, MAX_LEARNING_RATE)
+    return phase.changed(stage=stage, steps=min(phase.steps, MAX_STEPS), learning_rate=learning_rate, batch=None)

@@ -1,0 +1,84 @@
+"""Compares each output of the decoder with a trivial prediction. A dead output can have a small and falling loss."""
+
+from collections.abc import Collection, Mapping
+
+import torch
+from torch import Tensor
+
+from ...data.sample import Batch, Predicted
+from ...losses import supervised
+from ...losses.reduce import masked_mean, weighted_mean
+from ...models import pose
+
+TRIVIAL = {
+    "depth": "a constant depth",
+    "points": "a constant point",
+    "cameras": "a fixed camera",
+    "mask": "an empty mask",
+    "scene_flow": "no motion",
+    "sky": "no sky",
+}
+"""The trivial prediction of each output, by the name of its loss."""
+MIN_TRIVIAL_ERROR = 1e-4
+"""Below this error the trivial prediction is right, as an empty mask is for a static scene, and no decoder could beat it."""
+MIN_CAMERA_MOTION = 0.01
+"""The same for cameras. It is a shift by a hundredth of the scene, or a turn by 0.3°: the labels themselves are no more exact."""
+NO_BETTER = 0.95
+"""The share of the trivial prediction's error from which an output counts as not learned."""
+
+
+def measure(predicted: Predicted, batch: Batch, outputs: Collection[str]) -> dict[str, Tensor]:
+    """Each sample's `error.NAME` and `trivial.NAME` for these outputs."""
+    with torch.autocast(predicted.depth.device.type, enabled=False):
+        errors = {"error": _errors(predicted, batch), "trivial": _errors(_trivial(predicted, batch), batch)}
+    return {f"{kind}.{name}": errors[kind][name] for kind in errors for name in TRIVIAL if name in outputs}
+
+
+def relative_errors(means: Mapping[str, float]) -> dict[str, float]:
+    """Each output's error over that of its trivial prediction, from the means of `measure`."""
+    floors = dict.fromkeys(TRIVIAL, MIN_TRIVIAL_ERROR) | {"cameras": MIN_CAMERA_MOTION}
+    names = (name for name, floor in floors.items() if means.get(f"trivial.{name}", 0) > floor)
+    return {name: means[f"error.{name}"] / means[f"trivial.{name}"] for name in names}
+
+
+def describe(errors: Mapping[str, float], clips: str) -> list[str]:
+    """A line with the `relative_errors` on some clips, and another if an output is not learned."""
+    if not errors:
+        return []
+    listed = ", ".join(f"{name} {error:.2f}" for name, error in errors.items())
+    lines = [f"errors on {clips} clips (1: a trivial prediction): {listed}"]
+    if dead := [f"{name} ({TRIVIAL[name]})" for name, error in errors.items() if error >= NO_BETTER]:
+        lines.append(f"no better than a trivial prediction on {clips} clips: {', '.join(dead)}")
+    return [line.replace("_", " ") for line in lines]
+
+
+def _trivial(like: Predicted, batch: Batch) -> Predicted:
+    """Depth and points are each clip's median, which no output that ignores its input can beat."""
+
+    def median(values: Tensor, weight: Tensor) -> Tensor:
+        known = values.masked_fill(weight[..., None] == 0, torch.nan).flatten(1, 3)
+        return known.nanmedian(dim=1).values.nan_to_num()[:, None, None, None].expand_as(values)
+
+    return Predicted(
+        depth=median(batch.key_depth[..., None], batch.depth_weight)[..., 0],
+        points=median(batch.points, batch.points_weight),
+        camera=pose.row(like.camera, *pose.REST).expand_as(like.camera),
+        dynamic_logit=torch.zeros_like(like.dynamic_logit),
+        sky_logit=torch.zeros_like(like.sky_logit),
+        scene_flow=torch.zeros_like(like.scene_flow),
+    )
+
+
+def _errors(predicted: Predicted, batch: Batch) -> dict[str, Tensor]:
+    """Mean absolute errors. Cameras count by their poses, masks by their wrong pixels, scene flow where it moves."""
+    world_from_cam, _ = pose.decode(predicted.camera, *batch.key_depth.shape[2:])
+    pose_errors = (world_from_cam - batch.world_from_cam)[:, 1:].abs().sum((2, 3))
+    scene_flow_errors = supervised.scene_flow_error(predicted, batch).norm(dim=-1)
+    return {
+        "depth": supervised.depth(predicted, batch),
+        "points": supervised.points(predicted, batch),
+        "cameras": pose_errors.mean(1) * batch.camera_weight[:, 0],
+        "mask": weighted_mean(((predicted.dynamic_logit > 0) != batch.dynamic).float(), batch.dynamic_weight),
+        "scene_flow": masked_mean(scene_flow_errors, batch.moving),
+        "sky": weighted_mean(((predicted.sky_logit > 0) != batch.sky).float(), batch.sky_weight),
+    }

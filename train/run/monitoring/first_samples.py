@@ -1,0 +1,69 @@
+"""One image of a run's first samples: the two videos, and each target above its weight."""
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+import numpy as np
+from torch import Tensor
+
+from ....shared.clip import KEY_STRIDE
+from ....shared.files.paths import AnyPath
+from ....shared.labels import visualize
+from ...config import LABELS, LatentConfig, TrainRecipe
+from ...data import reader
+from ...data.sample import Batch
+from ...data.stream import Stream
+from ...encoding.geometry import geometry_video
+from ...generate.sampling import pixels
+from ...losses.supervised import viewing_rays
+from . import sheet
+
+FILE_NAME = "targets.png"
+NUM_SAMPLES = 4
+
+
+class _Target(NamedTuple):
+    """One frame of a target in colors, and its weight."""
+
+    name: str
+    image: np.ndarray
+    weight: Tensor
+
+
+def write(recipe: TrainRecipe, root: str, stream: Stream, run: AnyPath) -> None:
+    """Draws a middle frame of each of the first samples."""
+    phase = recipe.phases[0]
+    stream = stream.of_phase(recipe, phase)
+    rows = []
+    for position in range(min(NUM_SAMPLES, stream.num_clips, phase.steps * stream.batch)):
+        batch = reader.read(stream, root, LABELS, recipe.reading, [position]).batch
+        columns = [_draw(target) for target in _targets(batch, recipe.model.latent)]
+        translation, rotation, field_of_view = batch.camera_weight[0, [0, 3, 7]].tolist()
+        cameras = f"translation {translation:.2g}, rotation {rotation:.2g}, field of view {field_of_view:.2g}"
+        title = f"clip {batch.ids[0]}: targets above their weights (white is 1). Weights of the camera: {cameras}"
+        rows.append(sheet.row(title, columns))
+    sheet.write(run / FILE_NAME, rows)
+
+
+def _targets(batch: Batch, config: LatentConfig) -> Iterator[_Target]:
+    key = batch.key_depth.shape[1] // 2
+    rgb = batch.rgb[:, key * KEY_STRIDE].numpy()
+    depth = batch.key_depth[:, key].numpy()
+    geometry = geometry_video(batch, config)[0][0, key * KEY_STRIDE]
+    scene_flow = batch.scene_flow[0, key]
+    rays = viewing_rays(batch)[0, key]
+    along = (scene_flow * rays).sum(-1, keepdim=True) * rays
+    fastest = scene_flow.abs().max().clamp_min(1e-6)
+    yield _Target("video", rgb[0], (~batch.overlay[0, key]).float())
+    yield _Target("geometry video", pixels(geometry), batch.geometry_weight[0, key])
+    yield _Target("depth", visualize.depth(depth, depth > 0)[0], batch.depth_weight[0, key])
+    yield _Target("points", visualize.points(batch.points[:, key].numpy(), depth > 0)[0], batch.points_weight[0, key])
+    yield _Target("sky", visualize.marked(rgb, batch.sky[:, key].numpy())[0], batch.sky_weight[0, key])
+    yield _Target("dynamic", visualize.marked(rgb, batch.dynamic[:, key].numpy())[0], batch.dynamic_weight[0, key])
+    yield _Target("scene flow across the ray", pixels((scene_flow - along) / fastest), batch.across_weight[0, key])
+    yield _Target("scene flow along the ray", pixels(along / fastest), batch.along_weight[0, key])
+
+
+def _draw(target: _Target) -> np.ndarray:
+    weight = pixels(2 * target.weight[..., None].expand(-1, -1, 3) - 1)
+    return sheet.column(target.name, target.image, weight)

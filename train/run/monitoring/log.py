@@ -1,0 +1,330 @@
+"""The log of a run: metrics.jsonl, events.jsonl, loss.png and a progress bar; TensorBoard and W&B where installed."""
+
+import io
+import json
+import logging
+import os
+import time
+import uuid
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Any
+
+from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn, TimeRemainingColumn
+
+from ....shared import files, video
+from ....shared.errors import InputError
+from ....shared.files import local_copy
+from ....shared.files.paths import AnyPath
+from ....shared.shards import codecs
+from ...config import Logging
+
+logger = logging.getLogger(__name__)
+
+
+Record = dict[str, float | int | str]
+UPLOAD_SECONDS = 30.0
+"""How often the logs of a run in a bucket are uploaded between checkpoints."""
+LINE_SECONDS = 60.0
+"""How often progress is printed where no bar can be redrawn, as in the log of a Slurm job."""
+_FILES = ("metrics.jsonl", "events.jsonl", "loss.png", "wandb-run", "tensorboard/*")
+SMOOTHING = 0.9
+GIF_PX = 640
+"""The largest side of a video in TensorBoard, in pixels. Its videos are GIFs, which grow large."""
+
+
+def check(config: Logging) -> None:
+    """Raises InputError if W&B was asked for, and is not installed or does not know its user."""
+    if not config.wandb:
+        return
+    if find_spec("wandb") is None:
+        raise InputError("logging.wandb names a project, but W&B is not installed: pip install 'worldreel[wandb]'")
+    import wandb  # pyright: ignore[reportMissingImports]
+
+    if os.environ.get("WANDB_MODE", "online") == "online" and not wandb.login(prompt=False):
+        raise InputError(
+            "logging.wandb names a project, but you are not logged in to W&B: run `wandb login`, or set WANDB_MODE=offline"
+        )
+
+
+class Log:
+    """Writes the run's log files. Only the first rank writes (`writes`); on the others every call does nothing.
+
+    A bucket cannot append, so its logs are written to their local copy and uploaded. `check_lock` is called before each upload.
+    """
+
+    def __init__(
+        self,
+        run: AnyPath,
+        config: Logging,
+        *,
+        first_step: int,
+        last_step: int,
+        writes: bool,
+        check_lock: Callable[[], None] = lambda: None,
+    ) -> None:
+        self.run = run
+        self._check_lock = check_lock
+        self._uploader = ThreadPoolExecutor(1, thread_name_prefix="log")
+        self._upload: Future[None] | None = None
+        self._upload_due = 0.0
+        self.writes = writes
+        self._drawn_bytes = -1
+        self._trackers: list[_TensorBoard | _WandB] = []
+        self._bar: Progress | None = None
+        self._line_due = time.monotonic() + LINE_SECONDS
+        if not writes:
+            return
+        self._local = local_copy.fetch(run, _FILES)
+        self._local.mkdir(parents=True, exist_ok=True)
+        drop_after(self._local / "metrics.jsonl", first_step)
+        self._metrics = (self._local / "metrics.jsonl").open("a")
+        self._events = (self._local / "events.jsonl").open("a")
+        if config.tensorboard:
+            if find_spec("tensorboard") is None:
+                self.tell(
+                    "no_tensorboard", f"TensorBoard is not installed: {run}/loss.png has the curves, at each checkpoint"
+                )
+            else:
+                self._trackers.append(_TensorBoard(self._local, first_step))
+        if config.wandb:
+            self._trackers.append(_WandB(self._local, config.wandb))
+        if config.bar:
+            self._bar = Progress(
+                TextColumn("{task.description}"),
+                BarColumn(),
+                MofNCompleteColumn(),
+                TimeElapsedColumn(),
+                TextColumn("ETA"),
+                TimeRemainingColumn(),
+            )
+            self._bar.start()
+            self._task = self._bar.add_task("training", total=last_step, completed=first_step)
+
+    def metrics(self, step: int, record: Record) -> None:
+        """Writes one line of metrics; `step` is the number of optimizer steps done."""
+        if not self.writes:
+            return
+        self._metrics.write(json.dumps({"step": step, **record}) + "\n")
+        self._metrics.flush()
+        for tracker in self._trackers:
+            tracker.metrics(step, record)
+        is_idle = self._upload is None or self._upload.done()
+        if files.is_remote(self.run) and is_idle and time.monotonic() > self._upload_due:
+            self._upload_due = time.monotonic() + UPLOAD_SECONDS
+            self._upload = self._uploader.submit(self.upload)  # a lasting error is raised by the next checkpoint
+
+    def upload(self) -> None:
+        """Brings the logs in a bucket up to date. Raises InputError if another trainer has taken over."""
+        self._check_lock()
+        local_copy.send(self.run, _FILES)
+
+    def videos(self, step: int, clips: Sequence[tuple[str, AnyPath]]) -> None:
+        """Shows clips that the model generated after `step` steps: their prompts and MP4 files, always in the same order."""
+        for tracker in self._trackers:
+            tracker.videos(step, clips)
+
+    def tell(self, kind: str, sentence: str, **facts: Any) -> None:
+        """Writes an event, and logs its sentence."""
+        self.event(kind, **facts, message=sentence)
+        self.say([sentence])
+
+    def say(self, sentences: Sequence[str]) -> None:
+        """Logs sentences without an event."""
+        if self.writes and sentences:
+            logger.warning("\n".join(sentences))
+
+    def event(self, kind: str, **facts: Any) -> None:
+        """Writes an event that a person may look for later: a corrupt sample, a checkpoint, a skipped step."""
+        if not self.writes:
+            return
+        self._events.write(json.dumps({"time": round(time.time(), 3), "event": kind, **facts}) + "\n")
+        self._events.flush()
+
+    def step(self, step: int, text: str) -> None:
+        if self._bar is None:
+            return
+        self._bar.update(self._task, completed=step, description=text)
+        if not self._bar.console.is_interactive and time.monotonic() >= self._line_due:
+            self._line_due = time.monotonic() + LINE_SECONDS
+            self._bar.console.print(self._bar)
+
+    def draw(self) -> None:
+        """Draws the losses so far, if there are new ones."""
+        if not self.writes:
+            return
+        size = (self._local / "metrics.jsonl").stat().st_size
+        if size != self._drawn_bytes:
+            plot(self._local / "metrics.jsonl", self._local / "loss.png")
+            self._drawn_bytes = size
+
+    def close(self) -> None:
+        """Draws the losses and closes the files."""
+        if not self.writes:
+            return
+        if self._bar is not None:
+            self._bar.stop()
+        for tracker in self._trackers:
+            tracker.close()
+        self._metrics.close()
+        self._events.close()
+        self.draw()
+        self._uploader.shutdown()
+        self.upload()
+
+
+def drop_after(path: Path, step: int) -> None:
+    """Removes the lines of steps after the checkpoint that is resumed, because those steps are done again."""
+    if path.exists():
+        kept = (f"{json.dumps(record)}\n" for record in read(path) if int(record["step"]) <= step)
+        files.write_whole(path, "".join(kept).encode())
+
+
+def read(path: AnyPath) -> list[Record]:
+    """The records of a log file, without a last line that was cut short when the process was killed."""
+    lines = path.read_text().splitlines() if path.exists() else []
+    return [record for line in lines if (record := _record(line)) is not None]
+
+
+def plot(metrics: Path, png: Path) -> None:
+    """Draws a panel for each phase: its losses over steps, thin lines as logged and thick ones smoothed, on a logarithmic axis.
+
+    A phase gets its panel once it has two logged steps, because a single value makes no line.
+    """
+    phases = {phase: curves for phase, curves in _curves(read(metrics)).items() if max(map(len, curves.values())) > 1}
+    if not phases:
+        return
+    from matplotlib.backends.backend_agg import FigureCanvasAgg
+    from matplotlib.figure import Figure  # not pyplot: it keeps global state and looks for a display
+    from matplotlib.ticker import LogLocator
+
+    width = max(5.0, 4.5 * len(phases))
+    figure = Figure(figsize=(width, 5))
+    # fixed margins: to find the best ones takes longer than to draw, and this is done at every checkpoint
+    margins = {"left": 0.9 / width, "right": 1 - 0.2 / width, "bottom": 0.1, "top": 0.93}
+    panels = figure.subplots(1, len(phases), squeeze=False, gridspec_kw={"wspace": 0.2, **margins})[0]
+    for panel, (phase, curves) in zip(panels, phases.items()):
+        for number, (name, points) in enumerate(sorted(curves.items())):
+            steps, values = zip(*points)
+            color = "black" if name == "total" else f"C{number % 10}"
+            panel.plot(steps, values, linewidth=0.6, alpha=0.4, color=color)
+            panel.plot(steps, _smooth(values), linewidth=1.8, color=color, label=name)
+        panel.set(xlabel="step", ylabel="loss", yscale="log")
+        panel.minorticks_off()
+        panel.yaxis.set_major_locator(LogLocator(subs=(1, 3)))
+        panel.yaxis.set_major_formatter("{x:g}")  # typesetting powers of ten takes longer than all else
+        panel.set_title(phase, y=1.0)  # a fixed height, which is slow to find
+        panel.legend(fontsize="small")
+    files.write_whole(png, FigureCanvasAgg(figure).print_png)
+
+
+def _curves(records: list[Record]) -> dict[str, dict[str, list[tuple[int, float]]]]:
+    """Phase -> loss -> (step, value). Losses by noise level are left out: there are too many of them for one plot."""
+    phases: dict[str, dict[str, list[tuple[int, float]]]] = {}
+    for record in records:
+        for name, value in record.items():
+            kind, _, term = name.partition(".")
+            if kind == "loss" and "." not in term and isinstance(value, float) and value > 0:
+                curves = phases.setdefault(str(record.get("phase", "")), {})
+                curves.setdefault(term, []).append((int(record["step"]), value))
+    return phases
+
+
+def _smooth(values: tuple[float, ...]) -> list[float]:
+    """An exponential mean over at most a tenth of the curve, so that a short one does not stay near its large first value."""
+    decay = min(SMOOTHING, 1 - min(1.0, 10 / len(values)))
+    smooth = list[float]()
+    weight = 0.0
+    total = 0.0
+    for value in values:
+        total = decay * total + value
+        weight = decay * weight + 1
+        smooth.append(total / weight)
+    return smooth
+
+
+def _record(line: str) -> Record | None:
+    try:
+        return json.loads(line)
+    except ValueError:
+        return None
+
+
+class _TensorBoard:
+    """Writes to RUN/tensorboard. What an earlier process logged there after `first_step` is hidden, because it is done again."""
+
+    def __init__(self, run: Path, first_step: int) -> None:
+        from torch.utils.tensorboard import SummaryWriter
+
+        self._writer: Any = SummaryWriter(str(run / "tensorboard"), purge_step=first_step + 1)
+
+    def metrics(self, step: int, record: Record) -> None:
+        for name, value in record.items():
+            if isinstance(value, int | float):
+                self._writer.add_scalar(name.replace(".", "/"), value, step)
+        self._writer.flush()
+
+    def videos(self, step: int, clips: Sequence[tuple[str, AnyPath]]) -> None:
+        """Logs videos as GIFs, without torch's own `add_video`, which needs one more package to write a GIF."""
+        from tensorboard.compat.proto.summary_pb2 import Summary, SummaryMetadata  # pyright: ignore
+
+        for number, (prompt, path) in enumerate(clips):
+            gif, width, height = _gif(path)
+            image = Summary.Image(height=height, width=width, colorspace=3, encoded_image_string=gif)
+            about = SummaryMetadata(summary_description=prompt)
+            self._writer.file_writer.add_summary(
+                Summary(value=[Summary.Value(tag=f"clips/{number}", image=image, metadata=about)]), step
+            )
+        self._writer.flush()
+
+    def close(self) -> None:
+        self._writer.close()
+
+
+def _gif(mp4: AnyPath) -> tuple[bytes, int, int]:
+    """A GIF, its width and its height."""
+    from PIL import Image
+
+    frames = [Image.fromarray(frame) for frame in codecs.decode_rgb(mp4.read_bytes())]
+    for frame in frames:
+        frame.thumbnail((GIF_PX, GIF_PX))
+    file = io.BytesIO()
+    frames[0].save(
+        file, "GIF", save_all=True, append_images=frames[1:], duration=1000 / video.probe(str(mp4)).fps, loop=0
+    )
+    return file.getvalue(), *frames[0].size
+
+
+class _WandB:
+    """Writes to W&B. The ID of the W&B run is kept in RUN, so that a resumed training continues there.
+
+    The step is logged as a metric and used as the x axis. W&B's own step cannot go back to a checkpoint: it would drop everything
+    up to the step of the crash.
+    """
+
+    def __init__(self, run: Path, project: str) -> None:
+        import wandb  # pyright: ignore[reportMissingImports]
+
+        name = run / "wandb-run"
+        if not name.exists():
+            name.write_text(uuid.uuid4().hex)
+        self._wandb = wandb
+        self._session = wandb.init(project=project, name=run.name, dir=str(run), id=name.read_text(), resume="allow")
+        self._session.define_metric("*", step_metric="step")
+
+    def metrics(self, step: int, record: Record) -> None:
+        self._session.log({**record, "step": step})
+
+    def videos(self, step: int, clips: Sequence[tuple[str, AnyPath]]) -> None:
+        videos = {
+            f"clips/{number}": self._wandb.Video(
+                str(local_copy.fetch(path.parent, [path.name]) / path.name), caption=prompt, format="mp4"
+            )
+            for number, (prompt, path) in enumerate(clips)
+        }
+        self._session.log({**videos, "step": step})
+
+    def close(self) -> None:
+        self._session.finish()
