@@ -39,13 +39,14 @@ def train(
     """
     from ...train.data import clips
     from .. import recipes
+    from ..train import rooms
 
     *outs, run = outs_and_run
     if not outs:
         raise UsageError("Missing argument 'run'.")
     config = recipes.recipe_of_run(run, recipe, set_)
     for out in outs:
-        if not (out.startswith("rooms:") or config.unlabeled):
+        if not (rooms.source_of(out) or config.unlabeled):
             clips.find(out)
     # imported late: it takes seconds to load, and an OUT without a selection is refused at once
     from ...train.run.request import Command

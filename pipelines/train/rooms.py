@@ -1,12 +1,16 @@
-"""Synthetic rooms as training data: `worldreel train rooms:4000 RUN` first renders 4000 rooms into RUN/data, at its size."""
+"""Rendered training data: `worldreel train rooms:4000 RUN` first renders 4000 rooms into RUN/data, at its size."""
 
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from functools import partial
 
 import pyarrow as pa
 
+from ...annotate.datasets.dataset import scene_numbers
 from ...annotate.datasets.synthetic import rooms
 from ...shared import output, shards
+from ...shared.clip import AnnotatedClip
 from ...shared.errors import InputError
 from ...shared.files import paths
 from ...shared.files.paths import AnyPath
@@ -17,40 +21,76 @@ from ...train.config import Size
 PER_SHARD = 100
 SMALL = Size(frames=9, height=64, width=96)
 HELD_OUT = range(90_000_000, 100_000_000)
-"""Numbers of rooms that are never trained on."""
+"""Numbers of clips that are never trained on."""
 _STORE = shards.Store(rgb_crf=0)
 """Stores colors exactly: at this size, chroma subsampling alone loses as much as the VAE does (35 dB)."""
 _POLL_SECONDS = 0.2
 _KEPT = {"keep": True, "weight": 1.0, "outcome": "pass", "reasons": []}
 
 
+@dataclass(frozen=True, kw_only=True)
+class Source:
+    """Clips that are rendered from their numbers."""
+
+    noun: str
+    """What one clip is called. Its ID is this word and its number."""
+    folder: str
+    """The folder of RUN that the clips are rendered into."""
+    clip: Callable[..., AnnotatedClip]
+    """Takes a number, and `frames`, `height` and `width`."""
+
+    @property
+    def name(self) -> str:
+        return f"{self.noun}s"
+
+    def numbers(self, count_or_range: str) -> range:
+        return scene_numbers(self.name, count_or_range)
+
+    def clip_id(self, number: int) -> str:
+        return f"{self.noun}-{number}"
+
+
+ROOMS = Source(noun="room", folder="data", clip=rooms.clip)
+SOURCES = (
+    ROOMS,
+    Source(noun="tour", folder="tours", clip=partial(rooms.clip, path=0)),
+)
+
+
+def source_of(out: str) -> Source | None:
+    """The source that an argument such as `rooms:4000` names; None for a folder."""
+    return next((source for source in SOURCES if out.startswith(f"{source.name}:")), None)
+
+
 def prepare_data(out: str, folder: AnyPath, size: Size, *, held_out: int = 0) -> str:
     """The annotated folder to train on: `out` itself or, for `rooms:4000`, `folder`/data with 4000 rooms rendered there."""
-    if not out.startswith("rooms:"):
+    source = source_of(out)
+    if source is None:
         return out
-    return render(out.removeprefix("rooms:"), folder / "data", size, held_out=held_out)
+    return render(out.partition(":")[2], folder / source.folder, size, held_out=held_out, source=source)
 
 
 def planned(out: str, folder: AnyPath, size: Size) -> pa.Table | None:
-    """The selection that `prepare_data` would render, or None if there is nothing to render. The first room stands for all."""
-    if not out.startswith("rooms:") or has_selection(str(folder / "data")):
+    """The selection that `prepare_data` would render, or None if there is nothing to render. The first clip stands for all."""
+    source = source_of(out)
+    if source is None or has_selection(str(folder / source.folder)):
         return None
-    numbers = _numbers(out.removeprefix("rooms:"))
-    row = {**_item(size, numbers[0])[2], **_KEPT, "split": "train"}
-    return pa.Table.from_pylist([{**row, "clip_id": f"room-{number}"} for number in numbers], schema=SELECTION)
+    numbers = source.numbers(out.partition(":")[2])
+    row = {**_item(source, size, numbers[0])[2], **_KEPT, "split": "train"}
+    return pa.Table.from_pylist([{**row, "clip_id": source.clip_id(number)} for number in numbers], schema=SELECTION)
 
 
-def render(numbers: str, out: AnyPath, size: Size = SMALL, *, held_out: int = 0) -> str:
-    """Writes rooms (COUNT or FIRST-LAST) as an annotated folder with all clips selected. Finished shards are kept.
+def render(numbers: str, out: AnyPath, size: Size = SMALL, *, held_out: int = 0, source: Source = ROOMS) -> str:
+    """Writes clips (COUNT or FIRST-LAST) as an annotated folder with all of them selected. Finished shards are kept.
 
-    The first `held_out` rooms of `HELD_OUT` are added as the test split. Of several ranks, one renders and the others wait.
+    The first `held_out` clips of `HELD_OUT` are added as the test split. Of several ranks, one renders and the others wait.
     """
-    for_training = _numbers(numbers)
+    for_training = source.numbers(numbers)
     while not has_selection(str(out)):
         try:
             with output.write(str(out), kinds.ROOMS, working=[FILE_NAME]) as target:
                 if not has_selection(str(out)):
-                    _render(for_training, target, size, held_out)
+                    _render(source, for_training, target, size, held_out)
         except InputError:
             if not output.is_busy(str(out), kinds.ROOMS) and not has_selection(str(out)):
                 raise
@@ -58,30 +98,28 @@ def render(numbers: str, out: AnyPath, size: Size = SMALL, *, held_out: int = 0)
     columns = ["clip_id", "num_frames", "height", "width"]
     rows = (row for batch in iter_selection(str(out), [*columns, "split"]) for row in batch)
     rendered = {tuple(row[name] for name in columns) for row in rows if row["split"] == "train"}
-    if rendered != {(f"room-{number}", size.frames, size.height, size.width) for number in for_training}:
+    if rendered != {(source.clip_id(number), size.frames, size.height, size.width) for number in for_training}:
         advice = "use a new folder, or annotate these into an OUT"
-        raise InputError(f"{out}: holds {len(rendered)} other rooms than rooms:{numbers} at {size}; {advice}")
+        raise InputError(
+            f"{out}: holds {len(rendered)} other {source.name} than {source.name}:{numbers} at {size}; {advice}"
+        )
     return str(out)
 
 
-def _numbers(count_or_range: str) -> list[int]:
-    return [int(uri.rpartition("/")[2]) for uri in rooms.Rooms().scenes(count_or_range)]
-
-
-def _render(for_training: Sequence[int], target: Output, size: Size, held_out: int) -> None:
+def _render(source: Source, for_training: Sequence[int], target: Output, size: Size, held_out: int) -> None:
     out = paths.of(target.folder)
     for_test = HELD_OUT[:held_out]
     keys = []
     for part in (*_parts(for_training), *_parts(for_test)):
-        name = f"rooms-{part[0]:08d}"
-        fingerprint = f"{size}, {len(part)} rooms to {part[-1]}"
+        name = f"{source.name}-{part[0]:08d}"
+        fingerprint = f"{size}, {len(part)} {source.name} to {part[-1]}"
         keys.append(key := f"shards/{name}")
         if not target.is_up_to_date(key, fingerprint):
             staging = target.staging()
-            shards.write_shard(f"{staging}/shards", name, (_item(size, number) for number in part))
+            shards.write_shard(f"{staging}/shards", name, (_item(source, size, number) for number in part))
             target.put(key, fingerprint, output.staged_files(staging))
     target.keep_only(keys)
-    test_ids = {f"room-{number}" for number in for_test}
+    test_ids = set(map(source.clip_id, for_test))
     selection = []
     for row in shards.read_index(str(out / "shards")).to_pylist():
         split = "test" if row["clip_id"] in test_ids else "train"
@@ -94,6 +132,6 @@ def _parts(numbers: Sequence[int]) -> Iterator[Sequence[int]]:
     return (numbers[first : first + PER_SHARD] for first in range(0, len(numbers), PER_SHARD))
 
 
-def _item(size: Size, number: int) -> tuple[str, dict[str, bytes], shards.Row]:
-    clip = rooms.clip(number, **size.model_dump())
-    return clip.id, shards.encode(clip, _STORE), shards.index_row(clip, dataset="rooms", work_key=clip.id)
+def _item(source: Source, size: Size, number: int) -> tuple[str, dict[str, bytes], shards.Row]:
+    clip = source.clip(number, **size.model_dump())
+    return clip.id, shards.encode(clip, _STORE), shards.index_row(clip, dataset=source.name, work_key=clip.id)

@@ -59,7 +59,7 @@ def train(
 
 def plan(outs: Sequence[str], run: str, recipe: TrainRecipe, ranks: int, typed: Command | None = None) -> str:
     """Describes what `train` would read and take. Rooms are rendered only if they are mixed with another OUT."""
-    loop.check_folders(recipe, [out for out in outs if not out.startswith("rooms:")], run)
+    loop.check_folders(recipe, [out for out in outs if rooms.source_of(out) is None], run)
     table = rooms.planned(outs[0], paths.of(run), recipe.sizes[0]) if len(outs) == 1 else None
     if table is None:
         outs = [rooms.prepare_data(out, paths.of(run), recipe.sizes[0]) for out in outs]

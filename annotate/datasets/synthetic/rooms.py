@@ -2,6 +2,7 @@
 
 `rooms:1000` is a thousand rooms, each generated from its number alone. The first frame and the caption determine all
 motion: the camera height and the distances traveled are fixed, and whatever the caption does not mention is static.
+A tour is such a room with a camera on a free path, which no words describe.
 """
 
 from collections.abc import Iterator
@@ -50,6 +51,10 @@ OPPOSITE = {
 }
 EYE_M, TRAVEL_M = 1.5, 1.2
 """The camera's height above the floor, and the distance that an object travels."""
+ORBIT_M = 3.5
+"""The distance of the point that a camera orbits."""
+FREE_MOTIONS = {"pan": 20.0, "tilt": 10.0, "roll": 12.0, "orbit": 22.0, "truck": 0.8, "pedestal": 0.4, "dolly": 1.0}
+"""The most that a camera on a free path moves in each way during a clip, in degrees or meters."""
 IN_VIEW = 0.47
 """How far to the side an object may end up, as a fraction of its distance."""
 FLOOR = 3
@@ -164,20 +169,42 @@ class _Object:
         return f"{name} stands still" if self.still else f"{name} {verb} {self.direction}"
 
 
-def clip(number: int, *, frames: int = 9, height: int = 64, width: int = 96, reverse: Reverse = None) -> AnnotatedClip:
+def clip(
+    number: int,
+    *,
+    frames: int = 9,
+    height: int = 64,
+    width: int = 96,
+    reverse: Reverse = None,
+    path: int | None = None,
+    speed: float = 1.0,
+) -> AnnotatedClip:
     """Renders room `number` (see `build`) with exact metric labels of every kind."""
-    world, paint, caption = build(number, frames=frames, height=height, width=width, reverse=reverse)
+    world, paint, caption = build(
+        number, frames=frames, height=height, width=width, reverse=reverse, path=path, speed=speed
+    )
     hits = [cast(world, t, centers(height, width)) for t in range(frames)]
-    return annotated(world, hits, _render(world, paint, hits), f"room-{number}", f"{_PREFIX}{number:08d}", caption)
+    name = "room" if path is None else "tour"
+    return annotated(world, hits, _render(world, paint, hits), f"{name}-{number}", f"{name}s://{number:08d}", caption)
 
 
-def build(number: int, *, frames: int, height: int, width: int, reverse: Reverse = None) -> tuple[World, Paint, str]:
+def build(
+    number: int,
+    *,
+    frames: int,
+    height: int,
+    width: int,
+    reverse: Reverse = None,
+    path: int | None = None,
+    speed: float = 1.0,
+) -> tuple[World, Paint, str]:
     """Builds the room, its paint and its caption. Motion spans the whole clip, whatever its number of frames.
 
-    `reverse` gives the same room with the motion of the camera ("camera") or of instance 1 ("object") reversed.
+    `reverse` gives the same room with the motion of the camera ("camera") or of instance 1 ("object") reversed. With `path`, the
+    camera takes the room's free path of that number, which the caption does not describe. `speed` multiplies all speeds.
     """
     rng = np.random.default_rng(number)
-    s = np.linspace(0, 1, frames)
+    s = np.linspace(0, speed, frames)
     focal = width / 2 / np.tan(np.radians(rng.uniform(52, 66)) / 2)
     yaw = rng.uniform(-25, 25)
     low = np.array([-rng.uniform(3.2, 4.5), -rng.uniform(1.2, 1.7), -2.5])
@@ -187,17 +214,24 @@ def build(number: int, *, frames: int, height: int, width: int, reverse: Reverse
     camera = _opposite(camera) if reverse == "camera" else camera
     objects[0] = objects[0].reverse() if reverse == "object" else objects[0]
     named = [_body(rng, obj, instance, s, yaw) for instance, obj in enumerate(objects, 1)]
+    furniture = _furniture(rng, frames, yaw)
+    pitch = -rng.uniform(9, 15)
     world = World(
         low=low,
         high=high,
         intrinsics=(focal, focal, width / 2, height / 2),
-        bodies=(*named, *_furniture(rng, frames, yaw)),
-        stage_from_cam=_camera_path(camera, s, yaw, pitch=-rng.uniform(9, 15)),
+        bodies=(*named, *furniture),
+        stage_from_cam=_camera_path(camera, s, yaw, pitch),
     )
     clauses = [*(objects[n].caption() for n in rng.permutation(len(objects))), f"the camera {camera}"]
     paint = _paint(rng, world, objects, yaw)
     clauses = clauses if rng.random() < 0.85 else clauses[::-1]
-    return world, paint, ", ".join(one for one in clauses if not one.endswith("still") or rng.random() < 0.5)
+    clauses = [one for one in clauses if not one.endswith("still") or rng.random() < 0.5]
+    if path is not None:
+        free = _free_path(np.random.default_rng([number, 1 + path]), s, yaw, pitch)
+        world = replace(world, stage_from_cam=free)
+        clauses = [one for one in clauses if "camera" not in one]
+    return world, paint, ", ".join(clauses)
 
 
 def _opposite(motion: str) -> str:
@@ -298,12 +332,25 @@ def _camera_path(motion: str, s: np.ndarray, yaw: float, pitch: float) -> np.nda
     zero = np.zeros_like(s)
     if motion.startswith("pans"):
         return poses(zero, zero, zero, yaw_deg=yaw + sign * 16 * s, pitch_deg=pitch)
-    if motion.startswith("orbits"):  # about a point 3.5 m ahead
+    if motion.startswith("orbits"):
         heading = yaw - sign * 22 * s
-        x, z = (3.5 * (a - b) for a, b in zip(_stage_xz(zero, zero + 1, yaw), _stage_xz(zero, zero + 1, heading)))
+        x, z = (ORBIT_M * (a - b) for a, b in zip(_stage_xz(zero, zero + 1, yaw), _stage_xz(zero, zero + 1, heading)))
         return poses(x, zero, z, yaw_deg=heading, pitch_deg=pitch)
     x, z = _stage_xz(zero, sign * 1.0 * s, yaw)
     return poses(x, zero, z, yaw_deg=yaw, pitch_deg=pitch)
+
+
+def _free_path(rng: np.random.Generator, s: np.ndarray, yaw: float, pitch: float) -> np.ndarray:
+    """stage_from_cam of a path that mixes some of `FREE_MOTIONS`. Each has a speed of its own, which changes on the way."""
+    count = len(FREE_MOTIONS)
+    is_used = rng.random(count) < 0.45
+    amounts = np.array(list(FREE_MOTIONS.values())) * rng.uniform(-1, 1, count) * is_used
+    progress = s + rng.uniform(-0.6, 0.6, (count, 1)) * s * (1 - s)
+    pan, tilt, roll, orbit, truck, pedestal, dolly = amounts[:, None] * progress
+    right = truck + ORBIT_M * np.sin(np.radians(orbit))
+    ahead = dolly + ORBIT_M * (1 - np.cos(np.radians(orbit)))
+    x, z = _stage_xz(right, ahead, yaw)
+    return poses(x, pedestal, z, yaw_deg=yaw + pan - orbit, pitch_deg=pitch + tilt, roll_deg=roll)
 
 
 def _stage_xz(right: np.ndarray, ahead: np.ndarray, yaw: np.ndarray | float) -> tuple[np.ndarray, np.ndarray]:
