@@ -124,8 +124,7 @@ class Stepper:
         """The loss of the next step's batch. It changes no weight and no statistics. Every rank must call it."""
         weight = 0.0
         measured = []
-        buffers = self.models.vae.buffers() if isinstance(self.phase.stage, Autoencoder) else ()
-        statistics = [(buffer, buffer.clone()) for buffer in buffers]
+        statistics = [(buffer, buffer.clone()) for buffer in nn.ModuleDict(self.trained).buffers()]
         with torch.no_grad(), parallel.attention(self.recipe.parallel, self.world.device):
             try:
                 for _ in range(self.recipe.num_micro_batches(self.world.size)):

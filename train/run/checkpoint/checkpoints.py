@@ -32,7 +32,6 @@ from ....shared.files import local_copy
 from ....shared.files.paths import AnyPath, BucketPath
 from ....shared.output import Output
 from ....shared.process import terminal
-from ...models.dpt import SceneFlowTask
 from ...step.optimizer import create_state, restore_quantized
 from ...step.parallel import World
 from .. import upgrade
@@ -407,9 +406,8 @@ def _named_tensors(
         if optimizer is not None:
             for part, value in optimizer.state.get(parameter, {}).items():
                 yield f"optimizer/{name}/{part}", value
-    for prefix, layer in nn.ModuleDict(dict(trained)).named_modules(prefix="statistics"):
-        if getattr(layer, "track_running_stats", False) or isinstance(layer, SceneFlowTask):
-            yield from ((name.replace(".", "/", 1), value) for name, value in layer.named_buffers(prefix))
+    for name, buffer in nn.ModuleDict(dict(trained)).named_buffers():
+        yield f"statistics/{name}", buffer
     for name, average in ema.items():
         yield f"ema/{name}", average
 
