@@ -13,21 +13,6 @@ SCENE = frozenset({"depth.z", "depth.confidence", "motion.sky", "motion.unknown"
 MOTION = frozenset({"motion.dynamic", "motion.key_scene_flow", "motion.key_scene_flow_valid"})
 GEOMETRY = ("depth", "flow")
 """The labels of the geometry latent, by their names in the selection's column `trusted`."""
-LABELS_OF_LOSS = {
-    "diffusion_geometry": GEOMETRY,
-    "depth": ("depth",),
-    "sky": ("depth",),
-    "points": ("depth", "cameras"),
-    "cameras": ("cameras",),
-    "mask": ("dynamic",),
-    "scene_flow": ("dynamic",),
-    "depth_consistency": ("depth", "cameras", "dynamic"),
-    "smooth_flow": ("dynamic",),
-    "reprojection": ("flow", "dynamic"),
-    "static_depth": ("flow", "dynamic"),
-    "agreement": ("flow",),
-}
-"""The labels without which a sample does not have a loss. Every sample has the losses that are not named."""
 
 
 class Term(Config):
@@ -41,3 +26,5 @@ class Term(Config):
 
     parts: ClassVar[frozenset[str]] = SCENE | MOTION
     """The parts of a clip, by their names in a shard, that are read for this loss."""
+    labels: ClassVar[tuple[str, ...]] = ()
+    """The labels without which a sample does not have this loss, among `depth`, `flow`, `cameras` and `dynamic`."""

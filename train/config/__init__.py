@@ -8,6 +8,7 @@ from .losses import (
     Decoding,
     DepthConsistencyTerm,
     MaskTerm,
+    PointsTerm,
     Regularizing,
     SceneFlowTerm,
     SceneTerm,

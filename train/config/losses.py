@@ -10,9 +10,16 @@ from ..loss import SCENE, Term, Weight
 
 
 class SceneTerm(Term):
-    """A loss of depth, points or the sky."""
+    """A loss of depth or the sky."""
 
     parts: ClassVar[frozenset[str]] = SCENE
+    labels: ClassVar[tuple[str, ...]] = ("depth",)
+
+
+class PointsTerm(SceneTerm):
+    """A loss of the pointmap."""
+
+    labels: ClassVar[tuple[str, ...]] = ("depth", "cameras")
 
 
 class CamerasTerm(SceneTerm):
@@ -22,11 +29,14 @@ class CamerasTerm(SceneTerm):
     huber_delta: Annotated[float, Field(gt=0)] = 1.0
     """The threshold of the Huber loss on the error of each camera parameter."""
 
+    labels: ClassVar[tuple[str, ...]] = ("cameras",)
+
 
 class MaskTerm(Term):
     """A loss of the motion mask."""
 
     parts: ClassVar[frozenset[str]] = frozenset({"motion.dynamic"})
+    labels: ClassVar[tuple[str, ...]] = ("dynamic",)
 
 
 class SceneFlowTerm(Term):
@@ -35,6 +45,8 @@ class SceneFlowTerm(Term):
     foreground: Weight | None = None
     """The extra weight of dynamic pixels in one mean over all pixels; static ones have the weight 1. With null, both
     kinds have a mean of their own, relative to the speed of the sample's objects, so that small and slow ones count."""
+
+    labels: ClassVar[tuple[str, ...]] = ("dynamic",)
 
 
 L2_OVER_L1 = (480 * 720) ** -0.5
@@ -54,21 +66,36 @@ class DepthConsistencyTerm(Term):
     points count too."""
 
     parts: ClassVar[frozenset[str]] = SCENE | {"motion.dynamic"}
+    labels: ClassVar[tuple[str, ...]] = ("depth", "cameras", "dynamic")
 
 
 class SmoothFlowTerm(Term):
     """A loss of differences in the scene flow of dynamic pixels."""
 
     parts: ClassVar[frozenset[str]] = SCENE | {"motion.dynamic", "motion.key_scene_flow_valid"}
+    labels: ClassVar[tuple[str, ...]] = ("dynamic",)
 
 
 class FlowTerm(Term):
     """A loss that needs optical flow and the motion mask only."""
 
     parts: ClassVar[frozenset[str]] = frozenset({"cameras", "key_flow", "motion.dynamic"})
+    labels: ClassVar[tuple[str, ...]] = ("dynamic",)
 
 
-class ReprojectionTerm(FlowTerm):
+class CorrespondenceTerm(FlowTerm):
+    """A loss between the pixels that optical flow matches."""
+
+    labels: ClassVar[tuple[str, ...]] = ("flow", "dynamic")
+
+
+class AgreementTerm(FlowTerm):
+    """A loss between the decoder's own outputs."""
+
+    labels: ClassVar[tuple[str, ...]] = ("flow",)
+
+
+class ReprojectionTerm(CorrespondenceTerm):
     huber_delta_diagonals: Annotated[float, Field(gt=0)] = 0.005
     """The threshold of the Huber loss on the flow error, as a fraction of the image diagonal."""
 
@@ -78,7 +105,7 @@ class Decoding(Config):
     """L_dpt = L_depth + L_pc + L_cam + L_mask + 5 L_flow (equation 2). A loss that is set to null is left out."""
 
     depth: SceneTerm | None = SceneTerm()
-    points: SceneTerm | None = SceneTerm()
+    points: PointsTerm | None = PointsTerm()
     cameras: CamerasTerm | None = CamerasTerm()
     mask: MaskTerm | None = MaskTerm()
     scene_flow: SceneFlowTerm | None = SceneFlowTerm()
@@ -100,9 +127,9 @@ class SelfSupervision(Config):
 
     reprojection: ReprojectionTerm | None = ReprojectionTerm()
     """Optical flow must equal the motion of the projected points, which includes scene flow at dynamic pixels."""
-    static_depth: FlowTerm | None = FlowTerm()
+    static_depth: CorrespondenceTerm | None = CorrespondenceTerm()
     """Static pixels that optical flow matches must have the same position in the world."""
-    agreement: FlowTerm | None = FlowTerm()
+    agreement: AgreementTerm | None = AgreementTerm()
     """Points must equal the unprojected depth, static pixels must have no scene flow, and the mean distance must be 1."""
     mask: MaskTerm | None = MaskTerm()
     smooth_flow: FlowTerm | None = FlowTerm()

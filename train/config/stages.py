@@ -1,11 +1,11 @@
 """The stages of training, and the arms of the ablation that are made of them."""
 
-from typing import Annotated, Literal
+from typing import Annotated, ClassVar, Literal
 
 from pydantic import Field
 
 from ...shared.config import Config
-from ..loss import GEOMETRY, LABELS_OF_LOSS, MOTION, SCENE, Term, Weight
+from ..loss import GEOMETRY, MOTION, SCENE, Term, Weight
 from .losses import Decoding, Regularizing, SelfSupervision
 from .model import ModelConfig, Share
 
@@ -16,6 +16,9 @@ LABELS = LATENT | MOTION
 
 
 class _Stage(Config):
+    own_losses: ClassVar[dict[str, tuple[str, ...]]] = {"diffusion_geometry": GEOMETRY}
+    """The labels that the stage's losses need, apart from its `terms`. Every sample has the losses that are not named."""
+
     @property
     def terms(self) -> dict[str, Term]:
         """The losses on the decoder's output that are switched on, by name."""
@@ -24,10 +27,10 @@ class _Stage(Config):
 
     def labels_of(self, loss: str, model: ModelConfig) -> tuple[str, ...]:
         """The labels without which a sample does not have this loss. A decoder also needs those of the latent that it reads."""
-        labels = set(LABELS_OF_LOSS.get(loss, ()))
-        if loss in self.terms and model.decoder_config.reads == "geometry":
-            labels.update(self.decoder_input)
-        return tuple(sorted(labels))
+        if loss not in self.terms:
+            return self.own_losses.get(loss, ())
+        read = self.decoder_input if model.decoder_config.reads == "geometry" else ()
+        return tuple(sorted({*self.terms[loss].labels, *read}))
 
     @property
     def decoder_input(self) -> tuple[str, ...]:
@@ -134,6 +137,8 @@ class Rendering(_Stage):
     """The weight of the error of the dynamic mask."""
     latent_weight: Weight = 0.0
     """The weight of the mean squared error of the latents. Above 0, the transformer is fine-tuned as well."""
+
+    own_losses: ClassVar[dict[str, tuple[str, ...]]] = {"depth": ("depth",), "mask": ("dynamic",)}
 
     @property
     def parts(self) -> frozenset[str]:

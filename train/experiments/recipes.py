@@ -18,12 +18,12 @@ from ..config import (
     ModelConfig,
     Parallel,
     Phase,
+    PointsTerm,
     Reading,
     Regularizing,
     Rendering,
     Saving,
     SceneFlowTerm,
-    SceneTerm,
     Size,
     TextConfig,
     TrainRecipe,
@@ -103,7 +103,7 @@ MEDIUM = TrainRecipe(
 ROOMS_TEXT = TextConfig(length=16, width=160, skipped=("a", "an", "the", "to", "and"), dtype="float32")
 
 _LABELS = Decoding(
-    points=SceneTerm(weight=0.3),
+    points=PointsTerm(weight=0.3),
     cameras=CamerasTerm(weight=10.0, huber_delta=0.05),
     mask=MaskTerm(weight=3.0),
     scene_flow=SceneFlowTerm(foreground=9.0),
