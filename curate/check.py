@@ -3,12 +3,13 @@
 `measure` runs when a clip is annotated, and its scores are stored. `curate.verdicts.rules` compares them with the thresholds.
 """
 
+from collections import defaultdict
 from collections.abc import Iterator, Mapping
-from typing import TYPE_CHECKING, ClassVar, Literal, NamedTuple
+from typing import TYPE_CHECKING, Any, ClassVar, Literal, NamedTuple
 
 import numpy as np
 from jaxtyping import Bool, Float
-from pydantic import ConfigDict
+from pydantic import ConfigDict, model_validator
 
 from ..shared.config import Config
 from ..shared.labels.exclusions import ACROSS, with_dependents
@@ -63,6 +64,13 @@ class Thresholds(Config):
     flag_above: float | None = None
     fail_above: float | None = None
 
+    follower: ClassVar[str] = ""
+    """The bound that is loosened along with `flag_above`, which had its effect in an earlier release."""
+
+    def follow(self, flag: float | None) -> float | None:
+        """The value of the `follower` of these default thresholds, if a user sets only `flag_above`."""
+        return None if flag is None else max(flag, getattr(self, self.follower))
+
     def bounds(self) -> list[Bound]:
         """The bounds that are set, the strongest first."""
         return [
@@ -82,12 +90,18 @@ class RegionThresholds(Thresholds):
     model_config = ConfigDict(from_attributes=True)  # accepts plain `Thresholds`
     exclude_above: float | None = None
 
+    follower: ClassVar[str] = "exclude_above"
+    always_shown: ClassVar = (follower,)
+
 
 class NoteThresholds(Thresholds):
     """The thresholds of a score whose doubt the weights express already. `note_above` only adds a reason."""
 
     model_config = ConfigDict(from_attributes=True)
     note_above: float | None = None
+
+    follower: ClassVar[str] = "note_above"
+    always_shown: ClassVar = (follower,)
 
 
 def error_above(bound: float) -> Thresholds:
@@ -115,6 +129,41 @@ class Check(Config):
     calibrate` measures how many of them the threshold rejects."""
     is_confidence: ClassVar[bool] = False
     """Whether the scores measure errors of labels. They then grade the quality, and `evaluate sweep` scales their thresholds."""
+    exceptions: ClassVar[Mapping[str, str]] = {}
+    """Score -> the score that rejects some clips in its place, unless a recipe says where the first fails."""
+
+    @model_validator(mode="before")
+    @classmethod
+    def _complete_scores(cls, options: Any) -> Any:
+        """Completes the scores whose bounds are given together, as in a file, as `implied_by` does for `--set`."""
+        if not isinstance(options, dict):
+            return options
+        completed = {exception: None for score, exception in cls.exceptions.items() if score in options} | options
+        for score, given in options.items():
+            default = cls._with_follower(score)
+            bounds = given.model_dump(exclude_defaults=True) if type(given) is Thresholds else given
+            if default and isinstance(bounds, dict) and _sets_flag_alone(bounds):
+                completed[score] = {default.follower: default.follow(bounds["flag_above"])} | bounds
+        return completed
+
+    def implied_by(self, path: str, value: Any) -> dict[str, Any]:
+        score, _, bound = path.partition(".")
+        if score in self.exceptions and bound in ("", "fail_above"):
+            return {self.exceptions[score]: None}
+        default = self._with_follower(score)
+        before = dict(self).get(score)
+        if bound != "flag_above" or not default or not before or not isinstance(value, int | float | None):
+            return {}
+        follower = getattr(before, default.follower)
+        was_chosen = follower not in (getattr(default, default.follower), default.follow(before.flag_above))
+        is_repeated = value is not None and value == before.flag_above
+        return {f"{score}.{default.follower}": follower if was_chosen or is_repeated else default.follow(value)}
+
+    @classmethod
+    def _with_follower(cls, score: str) -> Thresholds | None:
+        """The default thresholds of a score, if they have a `follower`."""
+        default = getattr(cls.model_fields.get(score), "default", None)
+        return default if isinstance(default, Thresholds) and vars(default).get(default.follower) is not None else None
 
     @staticmethod
     def measure(view: "View") -> Mapping[str, float | None]:
@@ -123,6 +172,11 @@ class Check(Config):
         A check whose scores come with the clip measures none.
         """
         return {}
+
+
+def _sets_flag_alone(bounds: dict[str, Any]) -> bool:
+    """Whether the bounds have a number for `flag_above`. Stored recipes name every bound, and mean just what they say."""
+    return isinstance(bounds.get("flag_above"), int | float) and not bounds.keys() >= Thresholds.model_fields.keys()
 
 
 def is_beyond(scores: Float[np.ndarray, " N"], side: Side, bound: float) -> Bool[np.ndarray, " N"]:
@@ -153,6 +207,35 @@ def meaning(check: Config, score: str, side: Side) -> tuple[tuple[str, ...], str
     elif "scene_flow" in labels:
         labels = (*labels, ACROSS)
     return labels, check.complaints_by_score.get(score) or getattr(check, "complaint", "")
+
+
+def describe_bounds(check: Config, score: str, *, all_fail: bool) -> list[str]:
+    """A line for each effect that the bounds of a score have, set or not. `all_fail` stands for `keep=pass`."""
+    thresholds = dict(check).get(score)
+    if not isinstance(thresholds, Thresholds):
+        return []
+    bounds_by_effect = defaultdict[str, list[str]](list)
+    for name in type(thresholds).model_fields:
+        effect, _, side = name.partition("_")
+        labels, _ = meaning(check, score, "above" if side == "above" else "below")
+        bounds_by_effect[_describe_effect("fail" if all_fail else effect, labels)].append(name)
+    lines = [f"{', '.join(names)}: {effect}" for effect, names in bounds_by_effect.items()]
+    if thresholds.follower:
+        lines.append(f"{thresholds.follower} rises with flag_above, unless you set it too")
+    return lines
+
+
+def _describe_effect(effect: str, labels: tuple[str, ...]) -> str:
+    if effect == "note":
+        return "only adds a reason"
+    if effect == "flag":
+        return "lowers the clip's weight to flagged_weight"
+    if "video" in labels:
+        return "drops the clip"
+    if effect == "exclude":
+        region = "depth of low confidence" if "depth" in labels else "the motion of the objects beyond it"
+        return f"keeps the clip, and excludes {region}"
+    return f"excludes {', '.join(label for label in labels if label != ACROSS)}; the clip is usable in part"
 
 
 def rejecting_bounds(checks: Config) -> Iterator[tuple[str, str, Side, float]]:

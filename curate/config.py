@@ -10,6 +10,7 @@ from ..shared.errors import InputError
 from ..shared.labels.pixel_filter import PixelFilter
 from ..shared.old_names import OldOptions
 from . import upgrade
+from .check import describe_bounds
 from .checks import Checks
 
 Facet = Literal["camera_motion", "object_motion", "class", "source"]
@@ -81,8 +82,9 @@ class Splits(Config):
     """The seed of the split. Another one holds out other videos."""
     group: str | None = None
     """A regular expression. Videos share a split if it finds the same text in their paths: `([^/]*)_part` or `.*/`."""
-    given: bool = True
-    """Whether a video has the split that its folder, its list or its publication gives it."""
+    given: bool | Literal["auto"] = "auto"
+    """Whether a video has the split that its folder, its list or its publication gives it. With `auto`, a held-out split that no
+    video is given is drawn from `train` too, and what was drawn stays held out."""
 
     @model_validator(mode="after")
     def _is_possible(self) -> "Splits":
@@ -129,9 +131,9 @@ class CurateRecipe(Config):
     """Keep only clips of this rate, give or take 5 %: steps of 1/8 s and of 1/24 s are not the same motion. None: any rate."""
     licences: Licences = Licences()
     keep_list: str | None = None
-    """A file of clip IDs, one a line or in a column `clip_id`. All other clips are dropped."""
+    """A file of clip IDs or videos, one a line or in a column `clip_id` or `video`. All other clips are dropped."""
     drop_list: str | None = None
-    """A file like `keep_list`, whose clips are dropped."""
+    """A file like `keep_list`. Its clips are dropped, and all that share footage with them."""
     reviews: str | None = None
     """A file saved by the report's gallery. What a person said of a clip overrules the thresholds. OUT keeps the marks."""
     duplicates: Duplicates | None = Duplicates()
@@ -159,8 +161,14 @@ class CurateRecipe(Config):
                 raise InputError(f"per_source.{index}.set: {str(error).removeprefix('recipe: ')}") from None
         return self
 
+    def describe_effects(self, path: str) -> list[str]:
+        match path.split("."):
+            case ["checks", check, score]:
+                return describe_bounds(getattr(self.checks, check), score, all_fail=self.keep == "pass")
+        return []
+
 
 def checks_for(checks: Checks, entry: PerSource) -> Checks:
     """The checks with the entry's thresholds. Raises InputError for one that does not exist."""
     overrides = [f"{path}={'null' if bound is None else bound}" for path, bound in entry.set.items()]
-    return load(Checks, checks, upgrade.complete_overrides(overrides, prefix=""))
+    return load(Checks, checks, overrides)

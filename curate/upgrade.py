@@ -1,6 +1,6 @@
 """Reads what earlier releases stored differently: names of checks and scores, scores that are no longer measured, and reviews."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import Any, ClassVar
 
 from ..shared.old_names import FORMER_SCORES
@@ -8,8 +8,6 @@ from ..shared.shards.selection import has_selection, iter_selection
 from .check import GEOMETRY, Check, Thresholds, error_above
 
 FORMER_CHECKS = {"picture": "image", "things": "instances"}
-_EXCEPTIONS = {"body_size.size_error": "large_size_error", "held_out.depth_held_out": "depth_held_out_alone"}
-"""A released score -> the score that rejects some clips in its place, unless a recipe says where the first fails."""
 _FLAGS_OF_0AA322A = {
     ("degenerate", "is_focal_weak"): ("note_above",),
     ("coverage", "doubted_cover"): ("exclude_above",),
@@ -55,6 +53,7 @@ class FormerMask(Check):
 class FormerBodySize(Check):
     """A score that took bowing for shrinking. Only the recipes that were stored with its threshold still judge by it."""
 
+    exceptions: ClassVar = {"size_error": "large_size_error"}
     body_size_error: Thresholds | None = None
     """Only in clips of earlier releases: `size_error` between the top and the bottom of the largest body."""
 
@@ -62,6 +61,7 @@ class FormerBodySize(Check):
 class FormerHeldOut(Check):
     """Judges the clips that lack `depth_error` as their release did."""
 
+    exceptions: ClassVar = {"depth_held_out": "depth_held_out_alone"}
     depth_held_out_alone: Thresholds | None = Thresholds(fail_above=0.105)
     """Only in clips of earlier releases: `depth_held_out` without a `depth_error`. Setting `depth_held_out.fail_above`
     switches it off."""
@@ -99,23 +99,6 @@ def _convert_source(entry: Any, gate: str, names: tuple[str, ...]) -> Any:
     if not isinstance(bounds, dict) or flag not in bounds:
         return entry
     return _merge(entry, {"set": {flag: None} | {f"{gate}.{name}": bounds[flag] for name in names}})
-
-
-def without_unnamed_exceptions(checks: Any) -> Any:
-    """Switches off the `_EXCEPTIONS` of the scores that a file names without them, so that its bounds decide alone."""
-    for gate, exception in _EXCEPTIONS.items():
-        check, score = gate.split(".")
-        scores = _find(checks, check)
-        if isinstance(scores, dict) and score in scores:
-            checks = checks | {check: {exception: None} | scores}
-    return checks
-
-
-def complete_overrides(overrides: Sequence[str], prefix: str = "checks.") -> list[str]:
-    """The arguments of `--set`, after those that switch off the `_EXCEPTIONS` which they replace."""
-    paths = {override.partition("=")[0].removesuffix(".fail_above") for override in overrides}
-    replaced = (f"{gate.split('.')[0]}.{name}" for gate, name in _EXCEPTIONS.items() if prefix + gate in paths)
-    return [*(f"{prefix}{gate}=null" for gate in replaced), *overrides]
 
 
 def rename_checks(options: Any) -> Any:

@@ -1,9 +1,8 @@
 """The built-in recipes of `annotate`, `curate` and `train`, and how names, files and `--set` options become a recipe."""
 
 import logging
-import os
 from collections.abc import Sequence
-from contextlib import suppress
+from pathlib import Path
 from typing import Annotated, Any, ClassVar, TypeVar
 
 from pydantic import model_validator
@@ -29,16 +28,15 @@ from ..annotate.text.embedding import Embedding
 from ..annotate.text.server import ServerCaptioner
 from ..annotate.text.transformers import TransformersCaptioner
 from ..curate.config import CurateRecipe
-from ..curate.upgrade import complete_overrides
-from ..shared import config, output
-from ..shared.config import Config, load
+from ..shared import config
+from ..shared.config import Config, load, order
 from ..shared.config.store import Store
 from ..shared.errors import InputError, NotFound
 from ..shared.files import paths
 from ..shared.old_names import OldOptions
-from ..shared.output import kinds
 from ..shared.plugins import Kinds, defined_in, with_installed
 from ..train.config import TrainRecipe
+from ..train.config.model import NEW_BASES
 from ..train.config.recipes import PAPER
 from ..train.experiments.recipes import (
     DECODER,
@@ -52,7 +50,9 @@ from ..train.experiments.recipes import (
     SMALL,
     TINY,
 )
+from ..train.run import begun
 from . import path_options, sources, upgrade
+from .engine import manifest
 from .engine.config import Fleet
 from .engine.manifest import saved_recipe
 from .engine.workers.pool import this_machine
@@ -110,6 +110,8 @@ _FULL = Cut(frames=49, fps=8, height=480, width=720)
 """The size and length of clips that CogVideoX-5B-I2V was trained on."""
 _INSTANCES = Motion(objects="sam2")
 _ZOE_DEPTH = Transformers(model=ZOE_DEPTH.source, weights_licence=ZOE_DEPTH.licence)
+_METHODS = ("flow", "cameras", "depth", "caption", "motion", "motion.objects")
+"""What a user chooses by naming a built-in recipe: the methods, without their options."""
 _NETWORKS = ("flow", "depth", "motion", "caption")
 
 ANNOTATE = {
@@ -231,16 +233,31 @@ def annotate_recipe(
         raise InputError(f"--set {wrong}: SOURCE names no dataset, so it has no such option")
     kind = [f"source.kind={named[0]}"] if named else []
     base = _base(name_or_file, ANNOTATE) if isinstance(name_or_file, str) else name_or_file
+    if isinstance(name_or_file, str) and isinstance(base, AnnotateRecipe):
+        base = order.with_chosen(base, _METHODS)
     recipe = load(AnnotateRecipe, base, [*kind, *overrides], advise=isinstance(name_or_file, str))
     path_options.check(recipe)
     return recipe
 
 
+def as_begun(recipe: AnnotateRecipe, out: str) -> AnnotateRecipe:
+    """The recipe with OUT's own values for the options that it does not set, except `fleet`, which describes this start."""
+    if not (manifest.list_files(out) and (saved := saved_recipe(out))):
+        return recipe
+    values = dict(load(AnnotateRecipe, saved))
+    del values["fleet"]
+    filled = order.fill(recipe, values)
+    if kept := order.describe_kept(out, for_out(recipe, out), for_out(filled, out)):
+        log.info(kept)
+    return filled
+
+
 def for_out(recipe: AnnotateRecipe, out: str) -> AnnotateRecipe:
-    """The recipe with the `cut.transitions` of OUT unless it sets its own, so that OUT keeps its clips and their IDs."""
-    if recipe.cut.transitions is None and (began := saved_recipe(out)):
-        return recipe.changed(cut=recipe.cut.changed(transitions=upgrade.cuts_transitions(began)))
-    return recipe
+    """The recipe with OUT's `upgrade.cut_options` unless it sets its own, so that OUT keeps its clips and their IDs."""
+    if not (began := saved_recipe(out)):
+        return recipe
+    kept = {name: value for name, value in upgrade.cut_options(began).items() if getattr(recipe.cut, name) is None}
+    return recipe.changed(cut=recipe.cut.changed(**kept))
 
 
 def for_source(recipe: AnnotateRecipe, source: str) -> AnnotateRecipe:
@@ -267,7 +284,7 @@ CURATE = {"default": CurateRecipe()}
 
 def curate_recipe(name_or_file: str, overrides: Sequence[str]) -> CurateRecipe:
     """The built-in recipe or a YAML file, with `--set` overrides."""
-    return load(CurateRecipe, _base(name_or_file, CURATE), complete_overrides(overrides), advise=True)
+    return load(CurateRecipe, _base(name_or_file, CURATE), overrides, advise=True)
 
 
 TRAIN = {
@@ -297,19 +314,13 @@ def train_recipe(name_or_file: str, overrides: Sequence[str]) -> TrainRecipe:
 
 def recipe_of_run(run: str, name_or_file: str, overrides: Sequence[str]) -> TrainRecipe:
     """The recipe for training in the folder `run`. If it was begun, it keeps its options; `--set` or a YAML file changes them."""
-    saved = paths.of(run) / "recipe.yaml"
-    is_begun = saved.exists() and output.kind_of(run) is kinds.TRAINING
-    if is_begun and name_or_file in (*TRAIN, FINETUNE):
-        base = saved
-        if os.environ.get("RANK", "0") == "0":
-            log.info(f"{run} resumes with the options that it began with ({saved}), and those of --set")
+    if name_or_file in (*TRAIN, FINETUNE) and (saved := begun.find_recipe(run)):
+        base = order.as_defaults(load(TrainRecipe, saved))
+        begun.say(f"{run} resumes with the options that it began with ({saved}), and those of --set")
     else:
         base = _train_base(name_or_file, overrides)
-    recipe = load(TrainRecipe, base, overrides)
-    before = None
-    if is_begun:
-        with suppress(InputError):  # a recipe file may stand in for a damaged one
-            before = load(TrainRecipe, saved)
+    recipe = begun.fill(load(TrainRecipe, base, overrides), run)
+    before = begun.read_recipe(run)
     path_options.check(recipe, before)
     return recipe if before is None else path_options.spelled_as(before, recipe)
 
@@ -322,7 +333,12 @@ def dump_recipe(command: str, name_or_file: str | None, overrides: Sequence[str]
         "train": (train_recipe, "tiny", "OUT RUN"),
     }
     recipe, default, arguments = recipes[command]
-    text = config.dump_with_help(recipe(name_or_file or default, overrides))
+    options = recipe(name_or_file or default, overrides)
+    if isinstance(options, TrainRecipe) and options.model.base not in NEW_BASES and Path(options.model.base).is_dir():
+        from ..train.models import origin  # imported late: it loads torch
+
+        options = origin.inherit(options)
+    text = config.dump_with_help(options)
     return f"# Save this as my.yaml, change it, and use it: worldreel {command} {arguments} --recipe my.yaml\n\n{text}"
 
 
@@ -331,12 +347,12 @@ def _train_base(name_or_file: str, overrides: Sequence[str]) -> TrainRecipe | pa
         return _base(name_or_file, TRAIN, FINETUNE)
     from ..train.run import finetuning  # imported late: it loads torch
 
-    return finetuning.derive_recipe(overrides)
+    return order.as_defaults(finetuning.derive_recipe(overrides))
 
 
 def _base(name_or_file: str, built_in: dict[str, R], *derived: str) -> R | paths.AnyPath:
     if name_or_file in built_in:
-        return built_in[name_or_file]
+        return order.as_defaults(built_in[name_or_file])
     if config.is_file_name(name_or_file):
         return paths.of(name_or_file)
     raise InputError(f"recipe {name_or_file!r}: expected one of {', '.join((*built_in, *derived))}, or a .yaml file")

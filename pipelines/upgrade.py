@@ -39,16 +39,16 @@ def finished_batches(names: Collection[str]) -> set[str]:
 
 
 def upgrade_options(options: Mapping[str, Any]) -> dict[str, Any]:
-    """The stored options of an OUT with `cut.transitions`, and without `after`: stages now declare their order."""
+    """The stored options of an OUT with its `cut_options`, and without `after`: stages now declare their order."""
     slots = {
         slot: {name: value for name, value in options[slot].items() if name != "after"} for slot in ("cameras", "depth")
     }
-    return {**options, **slots, "cut": {**options["cut"], "transitions": cuts_transitions(options)}}
+    return {**options, **slots, "cut": options["cut"] | cut_options(options)}
 
 
-def cuts_transitions(options: Mapping[str, Any]) -> bool | None:
-    """`cut.transitions` of an OUT's stored options. The releases without this option found only hard cuts."""
-    return options.get("cut", {}).get("transitions", False)
+def cut_options(options: Mapping[str, Any]) -> dict[str, bool | None]:
+    """The options of `cut` that an OUT keeps. A release without one of them did not look for what it finds."""
+    return {name: options.get("cut", {}).get(name, False) for name in ("transitions", "edits")}
 
 
 def start_time(out: str) -> float:

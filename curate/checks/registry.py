@@ -10,7 +10,7 @@ from pydantic import model_validator
 
 from ...shared.config import Config
 from ...shared.plugins import with_installed
-from ..upgrade import Sampson, rename_checks, without_unnamed_exceptions
+from ..upgrade import Sampson, rename_checks
 
 _FIRST = (
     "one_shot",
@@ -55,4 +55,4 @@ class Checks(Config):
     @model_validator(mode="before")
     @classmethod
     def _with_former_names(cls, options: Any) -> Any:
-        return without_unnamed_exceptions(rename_checks(options))
+        return rename_checks(options)

@@ -169,7 +169,7 @@ def _refuse_other_recipe(out: str, recipe: "AnnotateRecipe") -> None:
     if not (manifest.list_files(out) and (saved := manifest.saved_recipe(out))):
         return
     options = config.load(type(recipe), saved).model_dump(mode="json")
-    options["cut"]["transitions"] = upgrade.cuts_transitions(saved)
+    options["cut"] |= upgrade.cut_options(saved)
     for path, (old, new) in conflicts(options, recipe).items():
         advice = "choose another folder, or add --redo to relabel it"
         raise InputError(f"{out}: was annotated with another recipe ({path}: {old}, now {new}); {advice}")
@@ -242,7 +242,8 @@ def _label_batches(
         find_rows=batches.stored.find_rows,
         on_cluster=on_cluster,
     )
-    journal.write("run", run=batches.run.name, source=batches.listing.source, recipe=recipe.model_dump(mode="json"))
+    options = config.without_secrets(recipe.model_dump(mode="json"))
+    journal.write("run", run=batches.run.name, source=batches.listing.source, recipe=options)
     try:
         scheduler.run(batches.find(scheduler.background.retry))
         progress.complete = True

@@ -50,7 +50,7 @@ def resolve(
             )
         notes.append(f"{uri} was edited by another program, and is now replaced")
     if saved is not None and recipe_name is None:
-        recipe = _with_absolute_files(load(CurateRecipe, saved, upgrade.complete_overrides(overrides), advise=True))
+        recipe = _with_absolute_files(load(CurateRecipe, saved, overrides, advise=True))
         options = _name_changes(CurateRecipe(), recipe) or "the defaults"
         origin = "its options and those of --set" if overrides else "its options"
         notes.append(f"{out} continues with {origin} ({options}); --fresh starts afresh")

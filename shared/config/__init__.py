@@ -1,6 +1,6 @@
 """Options of recipes. A recipe is a pydantic model, written in Python or YAML, and changed with `--set a.b=value`."""
 
-from .base import FREE, RECORDED, Config, Tuning, differences, digest
+from .base import FREE, RECORDED, Config, Tuning, differences, digest, without_secrets
 from .help_text import dump_with_help, meanings, summarize
 from .loading import load
 from .yaml_text import MAX_BYTES, MAX_DEPTH, MAX_VALUES, dump, is_file_name, read_yaml, save, to_inline_yaml
@@ -24,4 +24,5 @@ __all__ = [
     "save",
     "summarize",
     "to_inline_yaml",
+    "without_secrets",
 ]

@@ -8,7 +8,7 @@ from typing import Any, ClassVar, TypeVar
 
 from pydantic import BaseModel, ConfigDict, field_validator
 
-from ..files import paths
+from ..files import addresses, paths
 from ..old_names import OldOptions
 
 R = TypeVar("R", bound="Config")
@@ -30,6 +30,8 @@ class Config(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid")
     old_options: ClassVar[OldOptions] = {}
     """The options of earlier releases that `load` replaces. Only whole recipes set this."""
+    always_shown: ClassVar[tuple[str, ...]] = ()
+    """The options that are printed even if they are None, because leaving them out would mean something else."""
 
     @field_validator("*")
     @classmethod
@@ -41,8 +43,18 @@ class Config(BaseModel):
         return value
 
     def changed(self: R, **updates: Any) -> R:
-        """A validated copy (pydantic's own `model_copy` does not validate)."""
-        return type(self).model_validate(self.model_dump() | updates)
+        """A validated copy, in which the updates count as set too (pydantic's own `model_copy` does not validate)."""
+        copy = type(self).model_validate(dict(self) | updates)
+        copy.model_fields_set.difference_update(dict(self).keys() - self.model_fields_set - updates.keys())
+        return copy
+
+    def implied_by(self, path: str, value: Any) -> dict[str, Any]:
+        """The options of this group that change along with one that `--set` names, unless it names them too."""
+        return {}
+
+    def describe_effects(self, path: str) -> list[str]:
+        """Further lines of help for the option of this recipe that has the path."""
+        return []
 
     def defaults_of(self, mark: Tuning) -> dict[str, Any]:
         """The options that have this mark, with their default values."""
@@ -62,6 +74,15 @@ def differences(before: Any, now: Any, path: str = "") -> dict[str, tuple[Any, A
         for name, (old, new) in pairs.items()
         for option, pair in differences(old, new, f"{path}.{name}".lstrip(".")).items()
     }
+
+
+def without_secrets(options: Any) -> Any:
+    """Plain mappings and lists of options as they may be stored: every address in them is public."""
+    if isinstance(options, dict):
+        return {name: without_secrets(value) for name, value in options.items()}
+    if isinstance(options, list):
+        return list(map(without_secrets, options))
+    return addresses.redact(options) if isinstance(options, str) else options
 
 
 def digest(value: Any, size: int = 16) -> str:

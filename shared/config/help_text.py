@@ -23,7 +23,7 @@ _TYPE_NAMES = {
 
 def dump_with_help(recipe: Config) -> str:
     """The recipe as YAML, with a comment above each option: its meaning, allowed values and default."""
-    return "\n".join(_help_lines(recipe, type(recipe).model_json_schema(), "")) + "\n"
+    return "\n".join(_help_lines(recipe, type(recipe).model_json_schema(), "", recipe, "")) + "\n"
 
 
 def summarize(recipe: Any, path: str) -> str:
@@ -57,8 +57,13 @@ def meanings(model: type[Config]) -> dict[str, str]:
     return {name: found[name] for name in model.model_fields if name in found}
 
 
-def _help_lines(recipe: Config, schema: dict[str, Any], indent: str, kinds: str = "") -> Iterator[str]:
-    """Yields the commented YAML lines of a group of options. `kinds` names the alternatives to its own `kind`."""
+def _help_lines(
+    recipe: Config, schema: dict[str, Any], indent: str, whole: Config, prefix: str, kinds: str = ""
+) -> Iterator[str]:
+    """Yields the commented YAML lines of the group that has the path `prefix` in the `whole` recipe.
+
+    `kinds` names the alternatives to the group's own `kind`.
+    """
     groups = schema.get("$defs", {})
     descriptions = meanings(type(recipe))
     for name, field in type(recipe).model_fields.items():
@@ -73,6 +78,7 @@ def _help_lines(recipe: Config, schema: dict[str, Any], indent: str, kinds: str 
             shown_default = "" if field.is_required() or name == "kind" else f"; default {to_inline_yaml(default)}"
             meaning = f"{meaning} [{allowed}{shown_default}]".strip()
         yield from (f"{indent}# {line}" for line in textwrap.wrap(meaning.replace("None", "null"), 120 - len(indent)))
+        yield from (f"{indent}#   {line}" for line in whole.describe_effects(prefix + name))
         if not _is_group(below[0]):
             yield f"{indent}{name}: {to_inline_yaml(value, allow_unicode=terminal.can_print(to_inline_yaml(value)))}"
             continue
@@ -81,7 +87,10 @@ def _help_lines(recipe: Config, schema: dict[str, Any], indent: str, kinds: str 
             deeper = indent + "  " * (1 + listed)
             yield from [f"{indent}  -"] if listed else []
             others = " or ".join(option.get("discriminator", {}).get("mapping", {}))
-            yield from _help_lines(entry, type(entry).model_json_schema(), deeper, others)
+            yield from _help_lines(entry, type(entry).model_json_schema(), deeper, whole, f"{prefix}{name}.", others)
+    for name, value in (recipe.model_extra or {}).items():
+        yield from (f"{indent}#   {line}" for line in whole.describe_effects(prefix + name))
+        yield f"{indent}{name}: {to_inline_yaml(value)}"
 
 
 def _is_group(value: Any) -> bool:

@@ -1,7 +1,9 @@
 """Makes a validated recipe from a file, a mapping or a model, and from the overrides of `--set`."""
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from copy import deepcopy
 from os import PathLike
 from typing import Any
 
@@ -9,8 +11,8 @@ from pydantic import ValidationError
 
 from ..errors import InputError
 from ..old_names import replace_old
-from . import yaml_text
-from .base import Config, R
+from . import order, yaml_text
+from .base import Config, R, differences
 from .refusals import explain
 from .yaml_text import parse_yaml
 
@@ -25,45 +27,69 @@ def load(
     A part of the path may be an index into a list: `phases.1.steps=500`. The index after the last appends an entry. If an
     override changes a `kind`, the other options take the defaults of the new kind.
     Options of earlier releases are replaced by today's; `advise` logs what to write instead.
+    The recipe knows which options the base and the overrides have set; see `order`.
 
     Raises InputError, one sentence that names the option, what was found and what was expected.
     """
     name, text, tree = _read_tree(base)
+    chosen = order.chosen(base if isinstance(base, Config) else tree)
     if overrides:
-        tree = _fill_defaults(model, name, tree, advise)
+        with suppress(ValidationError):  # an override may add what is missing
+            before = _validate(model, name, tree, chosen, advise)
+            tree = before.model_dump(mode="json")  # so that `depth.window=8` finds the default kind of `depth`
+            for override in overrides:
+                for implied in _find_implied(before, override):
+                    _set_option(tree, implied)
     for number, override in enumerate(overrides):
         _set_option(tree, override)
-        path, _, _ = override.partition("=")
+        path, value = _parse_override(override)
+        chosen = _also_chosen(chosen, path, value)
         if path.endswith(".kind"):  # that removed the options of the old kind: set again those that came before
             for earlier in overrides[:number]:
                 if earlier.startswith(path.removesuffix("kind")) and not earlier.startswith(path):
                     _set_option(tree, earlier)
     try:
-        return _validate(model, name, tree, advise)
+        return order.with_chosen(_validate(model, name, tree, chosen, advise), chosen)
     except ValidationError as error:
         hint = next(filter(None, map(yaml_text.describe_odd_space, (text, *overrides))), "")
         raise InputError(f"{name}: {explain(model, tree, error)}{hint}") from None
 
 
-def _validate(model: type[R], name: str, tree: dict[str, Any], advise: bool) -> R:
-    """Validates the options. Those of earlier releases are replaced in `tree` only if it is invalid as it is."""
+def _validate(model: type[R], name: str, tree: dict[str, Any], chosen: set[str], advise: bool) -> R:
+    """Validates the options. If they are invalid as they are, those of earlier releases are replaced in `tree` and `chosen`."""
     try:
         return model.model_validate(tree)
     except ValidationError:
+        given = deepcopy(tree)
         advice = replace_old(tree, model.old_options)
         if not advice:
             raise
+    for path, (_, value) in differences(given, tree).items():
+        chosen.update(_also_chosen(set(), path, value))
     if advise:
         log.warning("%s: has options of an earlier release: %s", name, advice)
     return model.model_validate(tree)
 
 
-def _fill_defaults(model: type[Config], name: str, tree: dict[str, Any], advise: bool) -> dict[str, Any]:
-    """Adds the defaults that a file leaves out, so that `depth.window=8` finds the default kind of `depth`."""
-    try:
-        return _validate(model, name, tree, advise).model_dump(mode="json")
-    except ValidationError:
-        return tree  # an override may add what is missing
+def _also_chosen(chosen: set[str], path: str, value: Any) -> set[str]:
+    """The paths that count as set once this option has been given this value."""
+    parts = path.split(".")
+    above = {".".join(parts[:end]) for end in range(1, len(parts) + 1)}
+    beside = {other for other in chosen if not other.startswith(f"{path}.")}
+    return beside | above | order.chosen(value, f"{path}.")
+
+
+def _find_implied(recipe: Config, override: str) -> Iterator[str]:
+    """The overrides that the groups along an override's path derive from it."""
+    path, value = _parse_override(override)
+    parts = path.split(".")
+    group: Any = recipe
+    for depth, name in enumerate(parts):
+        if not isinstance(group, Config):
+            return
+        for option, implied in group.implied_by(".".join(parts[depth:]), value).items():
+            yield f"{'.'.join([*parts[:depth], option])}={yaml_text.to_inline_yaml(implied)}"
+        group = dict(group).get(name)
 
 
 def _read_tree(base: Config | PathLike[str] | dict[str, Any]) -> tuple[str, str, dict[str, Any]]:
@@ -80,10 +106,15 @@ def _read_tree(base: Config | PathLike[str] | dict[str, Any]) -> tuple[str, str,
     return str(base), text, tree
 
 
-def _set_option(tree: dict[str, Any], override: str) -> None:
+def _parse_override(override: str) -> tuple[str, Any]:
     path, equals, text = override.partition("=")
     if not equals or not path:
         raise InputError(f"--set {override}: expected path.to.option=value")
+    return path, parse_yaml(text, f"--set {override[:100]}")
+
+
+def _set_option(tree: dict[str, Any], override: str) -> None:
+    path, value = _parse_override(override)
     *parents, last = path.split(".")
     node: dict[str, Any] | list[Any] = tree
     for depth, name in enumerate(parents, 1):
@@ -94,7 +125,6 @@ def _set_option(tree: dict[str, Any], override: str) -> None:
         if not isinstance(child, dict | list):
             raise InputError(f"--set {override}: {'.'.join(parents[:depth])} is a value, not a group of options")
         node = child
-    value = parse_yaml(text, f"--set {override[:100]}")
     if last == "kind" and isinstance(node, dict) and node.get("kind") != value:
         node.clear()
     if isinstance(node, list) and last == str(len(node)):

@@ -9,7 +9,7 @@ from pydantic_core import to_jsonable_python
 
 from ..errors import InputError
 from ..version import version
-from .base import Config
+from .base import Config, without_secrets
 
 MAX_BYTES = 256 << 10
 """Maximum size of a recipe file. The largest built-in recipe has 20 kB."""
@@ -92,8 +92,8 @@ def copy(tree: dict[str, Any]) -> dict[str, Any]:
 
 
 def dump(recipe: Config) -> str:
-    """YAML that `load` turns back into an equal recipe."""
-    return yaml.safe_dump(recipe.model_dump(mode="json"), sort_keys=False, allow_unicode=True)
+    """YAML that `load` turns back into an equal recipe, except that its addresses have lost their secrets."""
+    return yaml.safe_dump(without_secrets(recipe.model_dump(mode="json")), sort_keys=False, allow_unicode=True)
 
 
 def save(recipe: Config) -> bytes:
@@ -107,7 +107,8 @@ def to_inline_yaml(value: Any, *, allow_unicode: bool = True) -> str:
     def plain(value: Any) -> Any:
         if isinstance(value, Config):
             fields = type(value).model_fields
-            return {name: plain(v) for name, v in value if v is not None or fields[name].default is not None}
+            shown = {*value.always_shown, *(name for name in fields if fields[name].default is not None)}
+            return {name: plain(v) for name, v in value if v is not None or name in shown}
         return [plain(entry) for entry in value] if isinstance(value, tuple) else to_jsonable_python(value)
 
     text = yaml.safe_dump(

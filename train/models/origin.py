@@ -1,9 +1,10 @@
 """Starts a run from a model that worldreel trained: it inherits the parts, and the options that their weights need."""
 
-from collections.abc import Sequence
+from collections.abc import Collection
 from pathlib import Path
 
 from ...shared import config
+from ...shared.config import order
 from ...shared.errors import InputError
 from .. import bases
 from ..bases import snapshot
@@ -14,6 +15,8 @@ INHERITED = ("text", "latent", "decoder", "renderer", "detail")
 SAMPLING = ("sampling_steps", "guidance", "gate_scene_flow")
 WARPING = ("warp", "upscale", "object_paths")
 """Without these and `SAMPLING`, the same weights would generate other clips."""
+_ONLY_PRINTED_TOGETHER = ("text", "latent", "decoder", "geometry_rows", "dtype", "seed")
+"""A file with all of these was printed or stored. Its defaults do not ask to discard the weights of a base."""
 TRAINED_PATTERNS = ("model.yaml", "text_encoder/*", "decoder/*", "renderer/*", "painter/*")
 """The files that are read only from a base that worldreel trained."""
 SHIPPED = Path(__file__).parents[1] / "weights" / "rooms"
@@ -28,43 +31,46 @@ def find(base: str) -> tuple[Path, ModelConfig] | None:
     return folder, config.load(ModelConfig, folder / "model.yaml")
 
 
-def inherit(
-    recipe: TrainRecipe, place: str = "", typed: Sequence[str] = (), begun: ModelConfig | None = None
-) -> TrainRecipe:
-    """The recipe with its base's values in place of the defaults of `INHERITED`, `SAMPLING` and `WARPING`.
+def inherit(recipe: TrainRecipe, place: str = "", begun: ModelConfig | None = None) -> TrainRecipe:
+    """The recipe with its base's values for the options of `INHERITED`, `SAMPLING` and `WARPING` that it does not set.
 
-    `place` is a copy of the base to read. `typed` are the options of `--set`, which hold even if they name a default.
-    `begun` is the model of a run that has begun, which keeps its own way to generate.
+    `place` is a copy of the base to read. `begun` is the model of a run that has begun, whose values come before the base's.
     Raises InputError if it asks for another decoder than the base has.
     """
     if (found := find(place or recipe.model.base)) is None:
         return recipe
     folder, base = found
-    can_warp = recipe.model.geometry_latent and not recipe.model.renderer
-    generation = {*SAMPLING, *(WARPING if can_warp else ())}
-    generation -= {option.partition("=")[0].removeprefix("model.") for option in typed}
-    inherited = base.model_dump(mode="json", include=set(INHERITED))
-    inherited |= (begun or base).model_dump(mode="json", include=generation)
-    default, options = (
-        model.model_dump(mode="json", include=set(inherited)) for model in (ModelConfig(), recipe.model)
-    )
-    chosen = [
-        f"model.{name}={config.to_inline_yaml(new)}" for name, (_, new) in config.differences(default, options).items()
-    ]
-    tree = recipe.model_dump(mode="json")
-    tree["model"] |= inherited
-    recipe = config.load(TrainRecipe, tree, chosen)
+    if recipe.model.model_fields_set.issuperset(_ONLY_PRINTED_TOGETHER):
+        recipe = unset_defaults(recipe, INHERITED)
     model = recipe.model
-    if (
-        (folder / "decoder").is_dir()
-        and base.geometry_latent == model.geometry_latent
-        and not loads_decoder(model, found)
-    ):
+    has_decoder = (folder / "decoder").is_dir() and base.geometry_latent == model.geometry_latent
+    can_warp = model.geometry_latent and not model.renderer
+    # A built-in recipe keeps what it exists for, such as a renderer. Only the shapes of trained weights come first.
+    names = {"text", "latent", "decoder"} if has_decoder else {"text", "latent"}
+    for name in (*INHERITED, *SAMPLING, *(WARPING if can_warp else ())):
+        if getattr(model, name) == getattr(ModelConfig(), name):
+            names.add(name)
+    recipe = order.fill(recipe, {"model": {name: getattr(begun or base, name) for name in names}})
+    model = recipe.model
+    if has_decoder and not loads_decoder(model, found):
         raise InputError(
             f"{model.base}: its decoder is not that of model.decoder; add --set 'model.decoder="
             f"{config.to_inline_yaml(base.decoder)}', or remove the folder `decoder` from a copy of it to train a new one"
         )
     return recipe
+
+
+def unset_defaults(recipe: TrainRecipe, names: Collection[str]) -> TrainRecipe:
+    """An equal recipe in which these options of the model count as set only where they differ from the default."""
+    default = ModelConfig().model_dump(mode="json")
+    changed = [f"{path}." for path in config.differences(default, recipe.model.model_dump(mode="json"))]
+
+    def is_choice(path: str) -> bool:
+        is_changed = any(other.startswith(f"{path}.") or path.startswith(other) for other in changed)
+        return is_changed or path.partition(".")[0] not in names
+
+    chosen = set(filter(is_choice, order.chosen(recipe.model)))
+    return recipe.changed(model=order.with_chosen(recipe.model, chosen))
 
 
 def loads_decoder(model: ModelConfig, base: tuple[Path, ModelConfig]) -> bool:

@@ -43,7 +43,7 @@ def derive_recipe(overrides: Sequence[str]) -> TrainRecipe:
         sizes=before.sizes,
         partial_clips=True,
         motion_words=before.motion_words,
-        model=trained[1].changed(base=base),
+        model=trained[1].changed(base=base, fps=None),  # the frame rate is that of the new clips
         phases=tuple(map(_shorten, phases.values())),
         adam=before.adam,
         reading=Reading(workers=before.reading.workers),

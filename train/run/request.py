@@ -24,6 +24,7 @@ from ...shared.process import terminal
 from ..config import Change, ModelConfig, Phase, TrainRecipe
 from ..models import origin
 from ..step.parallel import World
+from . import begun
 from .checkpoint import checkpoints, pins, record
 from .checkpoint.record import Record
 
@@ -152,7 +153,12 @@ class Request:
         goes_back = self._goes_back()
         path = self._find_checkpoint(goes_back, world)
         if path is None:
-            new = Record(recipe=self._inherit(), selection=self.selection, pins=pins.read(self.run))
+            new = Record(
+                recipe=self._first_recipe(),
+                selection=self.selection,
+                pins=pins.read(self.run),
+                base_replaces_defaults=False,
+            )
             return Start(checkpoint=None, record=new, goes_back=goes_back)
         done = record.of_checkpoint(path)
         self._check(done)
@@ -228,11 +234,21 @@ class Request:
     def _base(self) -> str:
         return pins.locate(self.recipe, self.run, pins.read(self.run)).model.base
 
-    def _inherit(self, begun: ModelConfig | None = None) -> TrainRecipe:
-        return origin.inherit(self.recipe, self._base, self.command.options, begun)
+    def _first_recipe(self) -> TrainRecipe:
+        """The recipe of step 0. An earlier start from the same base has decided what is inherited."""
+        saved = begun.read_recipe(self.run)
+        has_same_base = saved is not None and saved.model.base == self.recipe.model.base
+        return origin.inherit(self.recipe, self._base, saved.model if saved and has_same_base else None)
 
     def _recipe_for(self, done: Record) -> TrainRecipe:
-        return self.recipe if self.recipe.model == done.recipe.model else self._inherit(done.recipe.model)
+        recipe = self.recipe
+        if recipe.model == done.recipe.model:
+            return recipe
+        if done.base_replaces_defaults:
+            typed = {option.partition("=")[0].removeprefix("model.") for option in self.command.options}
+            recipe = origin.unset_defaults(recipe, {*origin.SAMPLING, *origin.WARPING}.difference(typed))
+            recipe = origin.unset_defaults(recipe, origin.INHERITED)
+        return origin.inherit(recipe, self._base, done.recipe.model)
 
     def _changes_data(self, done: Record) -> bool:
         return any(_declared(option) is Change.DATA for option in self._changes(done))

@@ -20,17 +20,18 @@ import yaml
 
 from ....shared import files, output
 from ....shared.clip import AnnotatedClip
-from ....shared.config import dump, load
+from ....shared.config import differences, dump, load, order, to_inline_yaml
 from ....shared.errors import InputError
 from ....shared.geometry import metrics
 from ....shared.output import kinds
 from ....shared.process import device, spawning
 from ....shared.shards.selection import check_current
 from ....train import loop
-from ....train.config import TrainRecipe
+from ....train.config import ARMS, TrainRecipe
 from ....train.data.sample import Batch
 from ....train.data.stream import Stream
-from ....train.models import parts
+from ....train.models import origin, parts
+from ....train.run import begun
 from ...recipes import AnnotateRecipe
 from ...train import generate, rooms
 from ...train.run import STOPPED_STATUS
@@ -97,6 +98,7 @@ def ablate(
     """
     folder = Path(to)
     options = (options or Networks()).with_fetched()
+    recipe = _as_begun(folder, recipe)
     runs = {(arm, seed): arms.recipe_of(recipe, arm, seed) for seed in seeds for arm in names}
     keys = {(arm, seed): f"{arm}-{seed}" for arm, seed in runs}
     working = [*_PAGES, *(f"{key}/{name}" for key in keys.values() for name in (RESULT, "maps.png"))]
@@ -124,6 +126,43 @@ def ablate(
             _write_results(folder, rows, (BASELINE, *names), clips)
     print((folder / "ablation.md").read_text("utf-8"))
     return {"rows": rows}
+
+
+def _as_begun(folder: Path, recipe: TrainRecipe) -> TrainRecipe:
+    """The recipe with the values of the folder's begun runs for the options that it does not set, so that all arms compare."""
+    asked = recipe
+    for path in sorted(folder.glob("*-*/recipe.yaml")):
+        arm, _, seed = path.parent.name.rpartition("-")
+        saved = begun.read_recipe(path.parent)
+        if saved is None or arm not in ARMS or not seed.isdecimal():
+            continue
+        try:
+            now = arms.recipe_of(recipe, arm, int(seed))
+        except InputError:  # this recipe lacks a stage of that arm
+            continue
+        if (result := path.with_name(RESULT)).exists():
+            saved = _recipe_of_result(result)
+        else:
+            now = origin.inherit(now)  # as the run's own recipe has
+        recipe = load(TrainRecipe, recipe, list(_find_kept_options(recipe, now, saved)))
+    if kept := order.describe_kept(str(folder), asked, recipe):
+        print(kept)
+    return recipe
+
+
+def _find_kept_options(recipe: TrainRecipe, of_arm: TrainRecipe, saved: TrainRecipe) -> Iterator[str]:
+    """The overrides of `recipe` for the options that one of its arms takes from what was saved for that arm."""
+    filled = order.fill(of_arm, saved)
+    for path, (_, value) in differences(of_arm.model_dump(mode="json"), filled.model_dump(mode="json")).items():
+        match path.split(".", 2):
+            case ["phases", index, option]:
+                kind = of_arm.phases[int(index)].stage.kind
+                rank = sum(phase.stage.kind == kind for phase in of_arm.phases[: int(index)])
+                alike = [number for number, phase in enumerate(recipe.phases) if phase.stage.kind == kind]
+                if rank < len(alike):  # an arm may have phases of its own
+                    yield f"phases.{alike[rank]}.{option}={to_inline_yaml(value)}"
+            case _:
+                yield f"{path}={to_inline_yaml(value)}"
 
 
 def _run_tasks(

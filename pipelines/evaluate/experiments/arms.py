@@ -44,7 +44,7 @@ def recipe_of(base: TrainRecipe, name: str, seed: int) -> TrainRecipe:
     renders = base.model.renderer and any(stage.kind != "generator" for stage in arm.stages)  # it needs a trained DPT
     phases += tuple(phase for phase in base.phases if renders and phase.stage.kind == "renderer")
     model = base.model.changed(geometry_latent=arm.geometry_latent, renderer=renders, warp=False, upscale=1, seed=seed)
-    return TrainRecipe.model_validate(base.model_dump() | {"model": model, "phases": phases, "seed": seed})
+    return base.changed(model=model, phases=phases, seed=seed)
 
 
 def begins_with(recipe: TrainRecipe, other: TrainRecipe) -> bool:

@@ -21,7 +21,7 @@ from ....curate import select
 from ....curate.config import CurateRecipe
 from ....curate.verdicts import reviews
 from ....shared import files, output, shards
-from ....shared.config import dump, load
+from ....shared.config import dump, load, order
 from ....shared.errors import InputError
 from ....shared.geometry import metrics
 from ....shared.output import kinds
@@ -75,6 +75,7 @@ def sweep(out: str, folder: str, recipe: SweepRecipe) -> list[dict[str, Any]]:
     working = ["points", "held_out", "sweep.json", "sweep.yaml", "table.md", "sweep.png"]
     with output.write(folder, kinds.SWEEP, working=working, inputs=[out, recipe.held_out or out]):
         device.announce(is_large=True)
+        recipe = _as_begun(root, recipe)
         definition = _check_definition(root, out, recipe)
         held_out = _hold_out_filmed(out, recipe) if recipe.filmed else _hold_out_annotated(out, root, recipe)
         trivial = held_out.measure(decoder.predict_constant)
@@ -91,6 +92,17 @@ def sweep(out: str, folder: str, recipe: SweepRecipe) -> list[dict[str, Any]]:
     print((root / "table.md").read_text("utf-8"), end="")
     print(f"{root / 'table.md'}  {root / 'sweep.png'}")
     return results
+
+
+def _as_begun(root: Path, recipe: SweepRecipe) -> SweepRecipe:
+    """The recipe with the sweep's own values for the options that it does not set, if the sweep has begun."""
+    path = root / "sweep.json"
+    if not path.exists():
+        return recipe
+    filled = order.fill(recipe, load(SweepRecipe, yaml.safe_load(json.loads(path.read_text())["recipe"])))
+    if kept := order.describe_kept(str(root), recipe, filled):
+        print(kept)
+    return filled
 
 
 def _check_definition(root: Path, out: str, recipe: SweepRecipe) -> dict[str, str]:

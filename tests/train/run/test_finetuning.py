@@ -1,11 +1,14 @@
 """A law: a training that changes no weight generates what its base does, whichever recipe it has."""
 
+import json
+import shutil
+
 import numpy as np
 import pytest
 
 from tests.support.command import refusal, worldreel
 from worldreel.pipelines import recipes
-from worldreel.shared import shards
+from worldreel.shared import config, shards
 from worldreel.train.config import ModelConfig
 from worldreel.train.models import origin
 
@@ -47,9 +50,28 @@ def test_a_base_with_random_weights_is_refused(root, tmp_path):
         ([], None, (1, True, 2)),
         (["model.warp=false", "model.sampling_steps=50"], None, (50, False, 2)),
         (["model.renderer=true"], None, (1, False, 1)),
-        ([], ModelConfig(), (50, False, 1)),  # a run of a release that inherited none of them
+        (
+            [],
+            {"sampling_steps": 50, "warp": False, "upscale": 1},
+            (50, False, 1),
+        ),  # a run of a release that inherited none of them
     ],
 )
 def test_the_sampler_is_inherited_unless_another_was_chosen(options, begun, expected):
-    model = origin.inherit(recipes.train_recipe("tiny", [BASE, *options]), typed=options, begun=begun).model
+    begun = begun and config.load(ModelConfig, origin.SHIPPED / "model" / "model.yaml").changed(**begun)
+    model = origin.inherit(recipes.train_recipe("tiny", [BASE, *options]), begun=begun).model
     assert (model.sampling_steps, model.warp, model.upscale) == expected
+
+
+def test_the_learning_rate_is_capped(tmp_path):
+    base = shutil.copytree(origin.SHIPPED / "model", tmp_path / "model")
+    rates = {"decoder": 4e-3, "generator": 1e-4}
+    phases = [{"stage": {"kind": kind}, "steps": 1, "learning_rate": rate} for kind, rate in rates.items()]
+    (base / "training.json").write_text(json.dumps({"step": 2, "spans": [], "recipe": {"phases": phases}}))
+    recipe = recipes.train_recipe("finetune", [f"model.base={base}"])
+    assert [phase.learning_rate for phase in recipe.phases] == [5e-4, 1e-4]
+
+
+@pytest.mark.parametrize(("options", "fps"), [([], None), (["model.fps=12"], 12)])
+def test_the_frame_rate_is_left_to_the_clips_unless_it_is_set(options, fps):
+    assert origin.inherit(recipes.train_recipe("finetune", options)).model.fps == fps

@@ -103,6 +103,8 @@ class Record(BaseModel):
     """How the decoder of a finished run compares with trivial predictions, in words."""
     back_to: int | None = None
     """The step that a run of release 2dfab80 last went back to. Later releases record the whole request."""
+    base_replaces_defaults: bool = True
+    """True for the runs that the releases up to 27e8fa2 began: their base replaced options that were set to the default."""
 
     def begin_span(self, phase: Phase, data: str, changes: str) -> None:
         """Begins a span at this step. `data` and `changes` are those of `Span`."""

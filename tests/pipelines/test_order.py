@@ -1,0 +1,170 @@
+"""One order decides every option: what the user set, then the folder's value, then the base's, then the default."""
+
+import json
+import shutil
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+from pyarrow import parquet
+
+from tests.support.command import refusal, worldreel
+from tests.support.curation import row, selected, write
+from worldreel.curate.check import Thresholds
+from worldreel.curate.config import CurateRecipe
+from worldreel.pipelines import recipes
+from worldreel.pipelines.evaluate.experiments.sweep_points import sweep_recipe
+from worldreel.shared import config
+from worldreel.shared.errors import InputError
+from worldreel.train.config import Decoder, ModelConfig, Phase, TrainRecipe
+from worldreel.train.models import origin
+
+SHIPPED = str(origin.SHIPPED / "model")
+PHASES = [{"stage": {"kind": "decoder"}, "steps": 1}]
+FOREGROUND = "phases.0.stage.decoding.scene_flow.foreground"
+WAYS = ("--set", "file", "python")
+
+
+def save(path: Path, options: Any) -> str:
+    path.write_text(yaml.safe_dump(options))
+    return str(path)
+
+
+def with_model(way: str, folder: Path, **model: Any) -> TrainRecipe:
+    if way == "--set":
+        return recipes.train_recipe("tiny", [f"model.{name}={json.dumps(value)}" for name, value in model.items()])
+    if way == "file":
+        return recipes.train_recipe(save(folder / "my.yaml", {"phases": PHASES, "model": model}), [])
+    return TrainRecipe(phases=(Phase(stage=Decoder(), steps=1),), model=ModelConfig().changed(**model)).changed(batch=1)
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_a_default_that_is_set_holds_against_the_base(way: str, tmp_path: Path) -> None:
+    base = config.load(ModelConfig, Path(SHIPPED, "model.yaml"))
+    model = origin.inherit(with_model(way, tmp_path, base=SHIPPED, sampling_steps=50, warp=False, upscale=1)).model
+    assert (model.sampling_steps, model.warp, model.upscale) == (50, False, 1)
+    assert (model.guidance, model.decoder, model.text) == (base.guidance, base.decoder, base.text)
+    with pytest.raises(InputError, match="its decoder is not that of"):
+        origin.inherit(with_model(way, tmp_path, base=SHIPPED, decoder="tiny"))
+
+
+@pytest.mark.parametrize("name", ["decoder", "small"])
+def test_a_built_in_recipe_takes_the_decoder_of_its_base(name: str) -> None:
+    recipe = origin.inherit(recipes.train_recipe(name, [f"model.base={SHIPPED}"]))
+    assert recipe.model.decoder == config.load(ModelConfig, Path(SHIPPED, "model.yaml")).decoder
+
+
+def test_a_built_in_recipe_keeps_what_it_exists_for() -> None:
+    model = origin.inherit(recipes.train_recipe("rooms-renderer", [f"model.base={SHIPPED}"])).model
+    assert (model.renderer, model.detail, model.warp) == (True, 2, False)
+
+
+def test_a_printed_recipe_is_the_one_that_trains_and_takes_another_base(tmp_path: Path) -> None:
+    path = tmp_path / "my.yaml"
+    expected = origin.inherit(recipes.train_recipe("tiny", [f"model.base={SHIPPED}"]))
+    path.write_text(worldreel("config", "train", f"--set=model.base={SHIPPED}"))
+    assert origin.inherit(recipes.train_recipe(str(path), [])) == expected
+    path.write_text(worldreel("config", "train"))
+    model = origin.inherit(recipes.train_recipe(str(path), [f"model.base={SHIPPED}"])).model
+    assert (model.decoder, model.text, model.sampling_steps) == (expected.model.decoder, expected.model.text, 50)
+
+
+@pytest.fixture
+def run(tmp_path: Path) -> str:
+    """A RUN that began with other values than today's defaults."""
+    folder = tmp_path / "run"
+    (folder / "checkpoints").mkdir(parents=True)
+    options = [f"{FOREGROUND}=9", "phases.0.cooldown=0.5", "logging.every=3", "allow_other_selection=true"]
+    (folder / "recipe.yaml").write_bytes(config.save(config.load(TrainRecipe, {"phases": PHASES}, options)))
+    return str(folder)
+
+
+def test_a_run_keeps_what_a_file_or_a_list_of_phases_leaves_out(run: str, tmp_path: Path) -> None:
+    file = save(tmp_path / "my.yaml", {"phases": PHASES})
+    for recipe in recipes.recipe_of_run(run, file, []), recipes.recipe_of_run(run, "tiny", [f"phases={PHASES}"]):
+        assert (recipe.phases[0].stage.decoding.scene_flow.foreground, recipe.logging.every) == (9, 3)
+    assert not recipes.recipe_of_run(run, file, []).allow_other_selection
+
+
+def test_a_default_that_is_set_holds_against_the_run(run: str, tmp_path: Path) -> None:
+    file = save(tmp_path / "my.yaml", {"phases": [*PHASES, *PHASES], "logging": {"every": 10}})
+    recipe = recipes.recipe_of_run(run, file, [f"{FOREGROUND}=null"])
+    assert (recipe.phases[0].stage.decoding.scene_flow.foreground, recipe.logging.every) == (None, 10)
+    assert [phase.cooldown for phase in recipe.phases] == [0.5, 0]
+    other = recipes.recipe_of_run(run, file, ["phases.0.stage.kind=joint"])
+    assert other.phases[0].cooldown == 0
+
+
+@pytest.mark.slow
+def test_annotate_keeps_the_options_of_out_but_not_other_methods(annotated: Path, tmp_path: Path) -> None:
+    out = shutil.copytree(annotated / "data", tmp_path / "out")
+    command = "annotate", annotated / "videos", out, "--inline", "--recipe"
+    assert "2 clips annotated" in worldreel(*command, save(tmp_path / "my.yaml", {"cut": {"frames": 9}}))
+    assert "2 clips annotated" in worldreel(*command, "embedded")
+    default = recipes.AnnotateRecipe().cut.frames
+    assert "cut.frames: 9" in refusal(*command, save(tmp_path / "my.yaml", {"cut": {"frames": default}}))
+    assert "another recipe (depth" in refusal(*command, "light")
+
+
+FOLLOWERS = {
+    "unseen_motion.unseen_share": "exclude_above",
+    "body_size.size_error": "exclude_above",
+    "coverage.doubted_cover": "exclude_above",
+    "held_out.depth_held_out": "exclude_above",
+    "degenerate.is_focal_weak": "note_above",
+}
+
+
+@pytest.mark.parametrize("gate", FOLLOWERS)
+@pytest.mark.parametrize("flag", [0.9, 0.01, None])
+def test_a_flag_loosens_the_bound_that_took_its_effect_however_it_is_set(gate: str, flag: float | None) -> None:
+    check, score = gate.split(".")
+    option = f"checks.{gate}.flag_above={json.dumps(flag)}"
+    ways = [
+        recipes.curate_recipe("default", [option]),
+        sweep_recipe("default", [f"curate.{option}"]).curate,
+        config.load(CurateRecipe, {"checks": {check: {score: {"flag_above": flag}}}}),
+        CurateRecipe(checks={check: {score: Thresholds(flag_above=flag)}}),
+    ]
+    default, *found = (
+        recipe.model_dump()["checks"][check][score][FOLLOWERS[gate]] for recipe in (CurateRecipe(), *ways)
+    )
+    assert found == [None if flag is None else max(flag, default)] * len(ways)
+
+
+@pytest.mark.slow
+def test_curate_loosens_a_flag_and_keeps_an_exclusion_that_was_set(tmp_path: Path) -> None:
+    annotators = dict.fromkeys(("flow", "cameras", "depth", "motion"), "x")
+    out = write(tmp_path, [row("a", annotators=annotators, score_unseen_share=0.7, score_is_focal_weak=1.0)])
+
+    def has_scene_flow(*bounds: str) -> bool:
+        options = [f"--set=checks.unseen_motion.unseen_share.{bound}" for bound in bounds]
+        worldreel("curate", out, "--set=report.previews=0", *options)
+        return "scene_flow" in parquet.read_table(tmp_path / "selection.parquet")["trusted"][0].as_py()
+
+    assert not has_scene_flow()
+    assert has_scene_flow("flag_above=0.9")
+    assert not has_scene_flow("flag_above=0.6")
+    assert not has_scene_flow("exclude_above=0.3", "flag_above=0.9")
+    assert not has_scene_flow("flag_above=0.95")
+    loosened = "unseen_motion=null", "degenerate.is_focal_weak.flag_above=null"
+    worldreel("curate", out, "--set=keep=pass", *(f"--set=checks.{option}" for option in loosened))
+    assert selected(out)["a"]["keep"]
+
+
+def test_config_prints_the_effect_of_each_bound(tmp_path: Path) -> None:
+    options = ["checks.body_size.size_error.exclude_above=null", "checks.image.nsfw.fail_above=0.5"]
+    text = worldreel("config", "curate", *(f"--set={option}" for option in options))
+
+    def above(score: str) -> str:
+        return text.partition(f"\n    {score}: ")[0].rpartition("]\n")[2]
+
+    assert "fail_above: excludes cameras, depth" in above("rigid_flow_px")
+    assert "fail_below: drops the clip" in above("rigid_flow_px")
+    assert "fail_below, fail_above: drops the clip" in above("dyn_ratio")
+    assert "exclude_above: keeps the clip, and excludes depth of low confidence" in above("doubted_cover")
+    assert "note_above: only adds a reason" in above("is_focal_weak")
+    assert "lowers the clip's weight" not in worldreel("config", "curate", "--set=keep=pass")
+    (tmp_path / "my.yaml").write_text(text)
+    assert recipes.curate_recipe(str(tmp_path / "my.yaml"), []) == recipes.curate_recipe("default", options)
