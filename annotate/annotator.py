@@ -13,12 +13,15 @@ import numpy as np
 from jaxtyping import Float32, Int64, UInt8
 
 from ..shared.clip import RawDepth as RawDepth  # plug-ins import it from here
-from ..shared.config import FREE, RECORDED, Config
+from ..shared.config import FREE, RECORDED, Config, without_secrets
 from ..shared.errors import InputError
 from . import upgrade
 from .labels import Inputs, Labels
 from .networks.weights import HasNetworks
 from .stage import Stage
+
+CHAINING_VERSION = 1
+"""The version of the code in `annotate.flow` that makes labels of any model's flow. It is added to that of every flow stage."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -107,7 +110,7 @@ class Annotator(Config):
     def label_options(self) -> dict[str, Any]:
         """The options that its labels depend on. Those marked FREE are given at their defaults, as in the keys of earlier
         releases."""
-        return self.model_dump(mode="json") | self.defaults_of(FREE)
+        return without_secrets(self.model_dump(mode="json")) | self.defaults_of(FREE)
 
     def working_bytes(self, frames: int, height: int, width: int) -> int:
         """The GPU memory that a clip needs besides the weights, with the smallest batches; 0 if it is small or unknown."""
@@ -115,17 +118,18 @@ class Annotator(Config):
 
     def stages(self, key: str) -> tuple[Stage, ...]:
         """The stages that the annotator adds to the plan, when a recipe has it under this key."""
+        provides = self.provides or (key,)
         stage = Stage(
             name=key,
             kind=getattr(self, "kind", key),
             load=self.load,
-            provides=self.provides or (key,),
+            provides=provides,
             offers=self.offers,
             requires=self.requires,
             uses=self.uses,
             scores=self.scores,
             is_fallback=self.is_fallback,
-            version=self.version,
+            version=self.version + (CHAINING_VERSION if "flow" in provides else 0),
             options=self.label_options(),
             recorded=self.defaults_of(RECORDED),
             saves_memory=self.saves_memory,

@@ -1,5 +1,6 @@
 """The options of recipes that name files: which must be on a disk, and when two spellings mean the same."""
 
+import re
 from functools import reduce
 
 from ..annotate.cameras.vipe import Vipe
@@ -12,7 +13,8 @@ from ..annotate.text.embedding import Embedding
 from ..annotate.text.transformers import TransformersCaptioner
 from ..shared import config, files
 from ..shared.config import Config
-from ..shared.files import paths
+from ..shared.errors import InputError
+from ..shared.files import addresses, paths
 from ..train.config.model import TextConfig
 from ..train.config.run import Reading, TrainRecipe, Validating
 
@@ -44,6 +46,18 @@ def check(options: Config, saved: Config | None = None, prefix: str = "") -> Non
             is_local = name in _LOCAL.get(type(options), ())
             if is_local or (name == _LOCAL_OR_WEB.get(type(options)) and not files.is_web(value)):
                 paths.require_local(value, prefix + name)
+        if name != _LOCAL_OR_WEB.get(type(options)):  # weights are found on the disk by their public address
+            _refuse_stored_address(value, prefix + name)
+
+
+def _refuse_stored_address(value: object, option: str) -> None:
+    """Raises InputError for an address that was stored without its parameters, and so no longer leads where it did."""
+    for text in value if isinstance(value, tuple) else (value,):
+        if isinstance(text, str) and re.search(rf"://\S*[?&]{addresses.DIGEST}=", text):
+            raise InputError(
+                f"{option}: has an address whose parameters were not stored, because they may be secret ({text}); "
+                f"give it again with --set {option}=VALUE"
+            )
 
 
 def spelled_as(saved: TrainRecipe, recipe: TrainRecipe) -> TrainRecipe:

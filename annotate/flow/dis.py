@@ -16,7 +16,7 @@ class Dis(Annotator):
     """Optical flow by dense inverse search (DIS), on the CPU."""
 
     kind: Literal["dis"] = "dis"
-    version: ClassVar[int] = 3
+    version: ClassVar[int] = 2
     skip_smoke_test: ClassVar[bool] = True
     finest_scale: Annotated[int, Field(ge=0, le=5)] = 0
     """The finest pyramid level searched; flow is upsampled from 1/2^this of the size. 1 takes half the time, with a third

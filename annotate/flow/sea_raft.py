@@ -24,7 +24,7 @@ class SeaRaft(Annotator):
     """Optical flow by SEA-RAFT (arXiv 2405.14793), with the official weights."""
 
     licence: ClassVar[str] = "BSD-3-Clause"
-    version: ClassVar[int] = 3
+    version: ClassVar[int] = 2
     accept_licence: ClassVar[bool] = True
     saves_memory: ClassVar[str] = "lower flow.max_volume_mib"
 
@@ -58,7 +58,7 @@ class SeaRaft(Annotator):
             Network(
                 name=f"SEA-RAFT {self.variant}",
                 source=self.weights or f"MemorySlices/{name}",
-                other_file=f"{(self.weights or name).split('/')[-1]}.pth",
+                other_file=f"{(self.weights or name).partition('?')[0].split('/')[-1]}.pth",
                 revision=None if self.weights else REVISIONS.get(self.variant),
                 num_bytes=NUM_BYTES[self.variant],
                 licence=self.terms(),

@@ -6,16 +6,18 @@ import os
 import re
 import sys
 import threading
+import urllib.error
 import urllib.request
 import zipfile
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, BinaryIO, Protocol, runtime_checkable
 
 from ...shared import files
 from ...shared.config import Config
 from ...shared.errors import InputError, NotFound, StorageError
+from ...shared.files import addresses
 from ...shared.process import device, heartbeat
 from . import download_errors
 
@@ -93,6 +95,13 @@ class Network:
     """Builds the network without weights; None if transformers or an external model loads them."""
     is_pretrained: bool = False
     """Whether transformers loads the whole repository. The path is then a folder, as `save_pretrained` writes one."""
+    signed: str = field(default="", repr=False, compare=False)
+    """The URL as a user gave it, which only the download sees. `source` then has lost its secrets."""
+
+    def __post_init__(self) -> None:
+        if self.cache is None and (public := addresses.public(self.source)) != self.source:
+            object.__setattr__(self, "signed", self.source)
+            object.__setattr__(self, "source", public)
 
     @property
     def is_url(self) -> bool:
@@ -242,6 +251,8 @@ def get(network: Network) -> Path:
         raise
     except Exception as error:  # offline, gated, moved: the clients raise a dozen kinds
         reason = " ".join(str(error).split()).split(". ")[0][:160]
+        if network.signed and not isinstance(error, OSError | InputError):  # it may quote the address
+            reason = "the address is invalid, or has a login, which is not supported"
         of_hub = f"{'the files' if network.is_pretrained else network.file} of {network.source}"
         server, what = ("its server", network.source) if network.is_url else ("the hub", of_hub)
         raise InputError(
@@ -298,7 +309,14 @@ def _from_url(network: Network) -> Path:
         raise ConnectionError("HF_HUB_OFFLINE forbids downloads")
 
     def download(file: BinaryIO) -> None:
-        with urllib.request.urlopen(network.source, timeout=60) as response:
+        try:
+            response = urllib.request.urlopen(network.signed or network.source, timeout=60)
+        except urllib.error.HTTPError as error:
+            if network.cache is not None or error.code not in (401, 403):
+                raise
+            error.close()
+            raise InputError("it denies access; a signature is never stored, so give a valid one with --set") from None
+        with response:
             if response.headers.get_content_type() == "text/html":  # as Google Drive does when its quota is used up
                 raise InputError("it answered with a web page")
             while chunk := response.read(1 << 20):

@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING, Any
 
 from ...annotate.annotator import Annotator
-from ...shared.config import load
+from ...shared.config import load, without_secrets
 from .. import upgrade
 
 if TYPE_CHECKING:
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 def label_options(recipe: "AnnotateRecipe") -> dict[str, Any]:
     """The options of a recipe that affect labels."""
-    options = recipe.model_dump(mode="json") | {
+    options = without_secrets(recipe.model_dump(mode="json")) | {
         name: one.label_options() for name, one in recipe if isinstance(one, Annotator)
     }
     return {name: config for name, config in options.items() if name != "fleet" and config is not None}

@@ -13,6 +13,7 @@ import pytest
 
 from tests.support import labeling, scene
 from worldreel.annotate import drivers
+from worldreel.annotate.annotator import CHAINING_VERSION
 from worldreel.annotate.external.annotators import External, ExternalFlow
 from worldreel.annotate.flow import slots as flow_slots
 from worldreel.annotate.flow.dis import Dis
@@ -294,3 +295,11 @@ def test_the_crop_of_map_anything_is_undone(package):
     z = labeled.raw_depth.z[0, :, 300]
     np.testing.assert_allclose(np.flatnonzero(z > 100)[[0, -1]], (20, 459), atol=1)
     assert np.flatnonzero(z > 0)[[0, -1]].tolist() == [6, 472]  # the model has not seen the rows beyond
+
+
+@pytest.mark.parametrize("option", ["flow.kind=dis", "flow.kind=sea_raft", "flow={kind: external, command: [driver]}"])
+def test_new_code_for_chaining_flow_renews_the_flow_of_every_model(option, monkeypatch):
+    recipe = annotate_recipe("light", [option])
+    before = recipe.plan.keys()
+    monkeypatch.setattr("worldreel.annotate.annotator.CHAINING_VERSION", CHAINING_VERSION + 1)
+    assert recipe.plan.keys()["flow"] != before["flow"]

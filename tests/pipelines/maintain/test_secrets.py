@@ -10,13 +10,18 @@ from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
+from huggingface_hub import constants
 
 from tests.support import living
 from tests.support.command import refusal, worldreel
+from tests.support.workers import quick
 from tests.support.workers.threads import run_annotate
+from worldreel.annotate.networks import weights
+from worldreel.pipelines import recipes
 from worldreel.pipelines.export.publish.clips import publish
 from worldreel.pipelines.export.run import export_all
 from worldreel.shared import shards
+from worldreel.shared.errors import InputError
 from worldreel.shared.files import addresses, web
 
 
@@ -168,3 +173,47 @@ def test_a_source_that_is_signed_is_named_without_its_secrets(site: ThreadingHTT
     assert {Path(name).parent.name for name in living.files_with("SECRET", tmp_path / "out")} == {"manifest"}
     said = refusal("annotate", f"{site.address}/gone.mp4?X-Amz-Signature=SECRET", tmp_path / "new", "--recipe=embedded")
     assert said.startswith(f"worldreel: {site.address}/gone.mp4: the server answers 404")
+
+
+ADDRESS_OPTIONS = {
+    "sea_raft": "flow={kind: sea_raft, weights: '%s'}",
+    "moge2": "depth={kind: moge2, weights: '%s'}",
+    "geometry_crafter": "depth={kind: geometry_crafter, gpus: 0, accept_licence: true, moge_weights: '%s'}",
+    "external": "depth={kind: external, command: [driver, '--weights=%s']}",
+}
+
+
+@pytest.mark.parametrize("kind", ADDRESS_OPTIONS)
+def test_the_signature_in_an_option_is_not_stored_and_may_be_renewed(tmp_path: Path, kind: str) -> None:
+    living.put(tmp_path / "videos", a=0)
+    for signature in ("SECRET1", "SECRET2"):
+        option = ADDRESS_OPTIONS[kind] % f"http://127.0.0.1:9/model.pt?X-Amz-Signature={signature}"
+        recipe = recipes.annotate_recipe(quick.recipe(), [option])
+        assert run_annotate(tmp_path / "videos", tmp_path / "out", recipe).annotated == 2
+        assert not living.files_with("SECRET", tmp_path / "out")
+
+
+def test_signed_weights_are_fetched_once_and_named_without_their_secret(
+    site: ThreadingHTTPServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("WORLDREEL_WEIGHTS", str(tmp_path / "weights"))
+    monkeypatch.setattr(constants, "HF_HUB_OFFLINE", False)
+    site.signature = "SECRET1"
+
+    def get(query: str) -> Path:
+        recipe = recipes.annotate_recipe("embedded", [ADDRESS_OPTIONS["sea_raft"] % f"{site.address}/a.mp4{query}"])
+        ((_, _, network),) = weights.needed(recipe)
+        return weights.get(network)
+
+    with pytest.raises(InputError, match="a signature is never stored") as refused:
+        get("?signature=SECRET0")
+    assert "SECRET" not in str(refused.value)
+    path = get("?signature=SECRET1")
+    assert path.read_bytes() == (tmp_path / "site" / "a.mp4").read_bytes()
+    assert get("?signature=SECRET2") == get("") == path
+
+
+def test_a_driver_is_not_given_an_address_that_lost_its_parameters() -> None:
+    option = ADDRESS_OPTIONS["external"] % addresses.public("http://127.0.0.1:9/get?item=model")
+    with pytest.raises(InputError, match=r"give it again with --set depth\.command="):
+        recipes.annotate_recipe("embedded", [option])
