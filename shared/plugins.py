@@ -1,7 +1,7 @@
-"""Finds the annotators, checks, losses and datasets that other installed packages add to worldreel.
+"""Finds the classes that other installed packages add to worldreel.
 
-A package registers a class under the group `worldreel.depth`, `.flow`, `.cameras`, `.stages`, `.datasets`, `.checks` or
-`.losses`; see `docs/extend.md`.
+A package registers a class under the group `worldreel.depth`, `.flow`, `.cameras`, `.stages`, `.datasets`, `.checks`,
+`.losses`, `.conditions` or `.augmentations`; see `docs/extend.md`.
 """
 
 from collections.abc import Callable, Mapping

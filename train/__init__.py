@@ -2,7 +2,7 @@
 
 Start with `loop`. The other entries are listed here in the order in which a run meets them.
 
-    what is asked       config
+    what is asked       config, inputs
     what is read        data, encoding
     what is trained     bases, models
     one step            loss, losses, step

@@ -93,7 +93,7 @@ def test_training_draws_windows_of_the_kept_frames(out: str) -> None:
     assert {(draw.start, draw.size.frames, draw.untrusted) for draw in draws} == {
         (n, 9, frozenset()) for n in (8, 12, 16)
     }
-    assert stream.at_first_window(draws[0]).start == 8
+    assert stream.at_each_window(draws[0])[0].start == 8
     with pytest.raises(InputError, match="set partial_clips=true to use 1"):
         Stream(out, sizes=[whole])
     assert Stream(out, sizes=[whole], partial_clips=True)[0].untrusted == {

@@ -22,7 +22,7 @@ Noisy = Float[Tensor, "B F Z h w"]
 Sample = Float[Tensor, "1 F Z h w"]
 """The latents of one clip that is being generated."""
 ImageChannels = Float[Tensor, "B F C h w"]
-"""Input channels that show the first frame."""
+"""Input channels that show the first frame, followed by those of the model's conditions."""
 Text = Float[Tensor, "B L D"]
 """Text embeddings, perhaps with image embeddings before them."""
 Times = Int64[Tensor, " B"]
@@ -183,7 +183,7 @@ class Base(ABC):
         return text
 
     def transformer_input(self, noisy: Noisy, image: ImageChannels) -> Float[Tensor, "B F Y h w"]:
-        """The channels in the transformer's order: noisy video, first frame, noisy geometry."""
+        """The channels in the transformer's order: noisy video, first frame and conditions, noisy geometry."""
         return torch.cat((noisy[:, :, : self.channels], image, noisy[:, :, self.channels :]), dim=2)
 
     def layer_weights(self, transformer: Any) -> float:

@@ -38,17 +38,20 @@ class Wan22(Wan):
     def predict(self, transformer: Any, noisy: Noisy, image: ImageChannels, text: Text, t: Times) -> Noisy:
         v = super().predict(transformer, noisy, image, text, t)
         signal = sent(self.alpha_bar(transformer), noisy.device)[t]
-        return torch.where(_known(v, image), diffusion.velocity_of(noisy, self.with_image(noisy, image), signal), v)
+        return torch.where(
+            self._known(v, image), diffusion.velocity_of(noisy, self.with_image(noisy, image), signal), v
+        )
 
     def _flow(
         self, transformer: Any, x: Noisy, image: ImageChannels, text: Text, times: Float[Tensor, " B *tokens"]
     ) -> Noisy:
         unknown = 1 - image[:, :, 0, ::2, ::2].flatten(1)
-        return super()._flow(transformer, self.with_image(x, image), image[:, :, :0], text, times[:, None] * unknown)
+        conditions = image[:, :, 1 + self.channels :]
+        return super()._flow(transformer, self.with_image(x, image), conditions, text, times[:, None] * unknown)
 
     def with_image(self, x0: Noisy, image: ImageChannels) -> Noisy:
-        latent = torch.cat((image[:, :, 1:], x0[:, :, self.channels :]), dim=2)
-        return torch.where(_known(x0, image), latent, x0)
+        latent = torch.cat((image[:, :, 1 : 1 + self.channels], x0[:, :, self.channels :]), dim=2)
+        return torch.where(self._known(x0, image), latent, x0)
 
     def image_latent(self, vae: Any, image: Float[Tensor, "B H W 3"], frames: int) -> Float[Tensor, "B F C h w"]:
         """The latent of the image alone: one latent frame."""
@@ -58,11 +61,7 @@ class Wan22(Wan):
         first = torch.cat((torch.ones_like(latent[:, :, :1]), latent), dim=2)
         return torch.cat((first, first.new_zeros(len(first), frames - 1, *first.shape[2:])), dim=1)
 
-
-def _known(of: Noisy, image: ImageChannels) -> Tensor:
-    """A mask of the given latents: True in the RGB channels of the first latent frame, False elsewhere."""
-    channels = image.shape[2] - 1
-    known = image[:, :, :1] > 0
-    return torch.cat(
-        (known.expand(-1, -1, channels, -1, -1), torch.zeros_like(of[:, :, channels:], dtype=torch.bool)), 2
-    )
+    def _known(self, of: Noisy, image: ImageChannels) -> Tensor:
+        """A mask of the given latents: True in the RGB channels of the first latent frame, False elsewhere."""
+        known = (image[:, :, :1] > 0).expand(-1, -1, self.channels, -1, -1)
+        return torch.cat((known, torch.zeros_like(of[:, :, self.channels :], dtype=torch.bool)), 2)

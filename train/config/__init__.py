@@ -2,6 +2,7 @@
 
 # ruff: noqa: F401
 
+from .inputs import Augmentations, Conditions
 from .losses import (
     L2_OVER_L1,
     CamerasTerm,

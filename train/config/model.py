@@ -9,6 +9,7 @@ from ...shared.errors import InputError
 from ...shared.old_names import OldOptions
 from .. import OLD_MODEL_OPTIONS
 from .change import FREE
+from .inputs import Conditions
 
 Count = Annotated[int, Field(ge=1)]
 Share = Annotated[float, Field(ge=0, le=1)]
@@ -165,6 +166,7 @@ class ModelConfig(Config):
     """Denoise a latent of depth and flow together with the RGB latent."""
     geometry_rows: Literal["zero", "copy"] = "zero"
     """The initial weights of the output layer for the geometry latent: zeros, or a copy of the weights for RGB."""
+    conditions: Conditions = Conditions()
     lora_rank: Annotated[int, Field(ge=0)] = 0
     """The rank of LoRA adapters on the transformer's attention. Only they and the widened layers are trained. With 0, all weights
     are trained."""

@@ -10,6 +10,7 @@ from ...shared.old_names import OldOptions, below
 from .. import OLD_RECIPE_OPTIONS
 from .change import DATA, FIXED, FREE, LATER
 from .change import Change as Change
+from .inputs import Augmentations
 from .model import Count, ModelConfig, Share, Size
 from .stages import Rendering, Stage
 
@@ -191,6 +192,7 @@ class TrainRecipe(Config):
     motion_words: Annotated[Share, LATER] = 0.0
     """The probability that a sample's caption is followed by its camera motion and object motion in words, such as "Camera: truck
     left, slow, steady. Objects: dog moves left." A prompt can then ask for them."""
+    augmentations: Annotated[Augmentations, LATER] = Augmentations()
     model: Annotated[ModelConfig, FIXED] = ModelConfig()
     phases: Annotated[tuple[Phase, ...], LATER]
     adam: Annotated[Adam, LATER] = Adam()

@@ -2,14 +2,14 @@
 
 FOLDER/{identity}/{name}.clip holds one window: the posteriors of both videos, and the first frame. Some bases encode that again
 under fresh noise at every step; for the others its latent is there too. `identity` is a hash of the VAE's weights and precision,
-the geometry video's encoding and the pixel filter. `name` is a hash of the window, its size, and the clip's record, which has
-the checksum of every member (the overlay too), and the labels that are not trusted. So a changed clip, verdict, VAE or option leads
-to another file, and nothing stale can be read. Files are written atomically and have checksums. Processes may share the folder.
+the geometry video's encoding and the pixel filter. `name` is a hash of the `Window` and of the clip's record, which has the
+checksum of every member (the overlay too). So a changed clip, verdict, augmentation, VAE or option leads to another file, and
+nothing stale can be read. Files are written atomically and have checksums. Processes may share the folder.
 """
 
 import hashlib
 import logging
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
@@ -24,9 +24,9 @@ from torch.distributed.tensor import DTensor
 from ...shared import shards
 from ...shared.errors import InputError
 from ...shared.files import StorageError
-from ..config import Size
 from . import targets
 from .sample import Batch, Encoded
+from .window import Window
 
 log = logging.getLogger(__name__)
 
@@ -53,13 +53,14 @@ class LatentCache:
     folder: Path
     identity: str
 
-    def name(self, record: Mapping[str, bytes], start: int, size: Size, untrusted: Collection[str] = ()) -> str:
-        """The name of the window of `size` from frame `start` on. `record` is the members that identify the whole clip."""
-        digest = hashlib.blake2b(f"{self.identity}/{start}/{size}".encode(), digest_size=16)
+    def name(self, record: Mapping[str, bytes], window: Window) -> str:
+        """The name of a window. `record` is the members that identify its clip, whose row differs between selections."""
+        digest = hashlib.blake2b(f"{self.identity}/{window.start}/{window.size}".encode(), digest_size=16)
         for suffix, data in sorted(record.items()):
             digest.update(f"/{suffix}/{len(data)}/".encode())
             digest.update(data)
-        digest.update(",".join(sorted(untrusted)).encode())
+        digest.update(",".join(sorted(window.untrusted)).encode())
+        digest.update("".join(f"/{variant}" for variant in window.variants).encode())
         return digest.hexdigest()
 
     def read(self, name: str) -> CachedWindow | None:

@@ -47,11 +47,17 @@ def _object_phrase(instance: Mapping[str, Any]) -> str:
 def of_selection(selection: Selection, recipe: TrainRecipe) -> Iterator[str]:
     """Yields every prompt that training or validation can draw with this recipe, once for each clip that has it."""
     columns = ("caption", "fps", "camera_motion", "object_motion")
+    augmentations = recipe.augmentations.active.values()
     for batch in selection.batches(columns):
         for row in batch.filter(sampling_weights(batch, recipe.partial_clips) > 0).to_pylist():
-            yield prompt(row["caption"] or "", row["fps"])
+            texts = [prompt(row["caption"] or "", row["fps"])]
             if recipe.motion_words and (longer := with_motion(row)):
-                yield longer
+                texts.append(longer)
+            for augmentation in augmentations:
+                texts += [
+                    augmentation.reword(text, number) for text in texts for number in range(augmentation.variants)
+                ]
+            yield from dict.fromkeys(texts)
 
 
 def shorten(text: str, fits: Fits) -> str:

@@ -8,6 +8,7 @@ starts, and a run can start in the middle at no cost.
 """
 
 import hashlib
+import math
 import multiprocessing
 import os
 import re
@@ -36,15 +37,16 @@ from ...shared.process import spawning
 from ...shared.shards.kept import doubts_in, instance_parts, kept_doubts
 from ...shared.shards.selection import Frames
 from ..config import Reading, Size, Stage
+from ..inputs import augmentation
 from . import unlabeled
 from .latent_cache import CachedWindow, LatentCache
 from .sample import Batch, Encoded, Sample, collate
 from .stream import Draw, Stream
 from .targets import from_clip, placeholder
+from .window import Window
 
 Members = dict[str, bytes]
-KeptSamples = dict[tuple[int, int, str], Sample]
-"""Decoded samples by the row of their clip, their first frame and their size."""
+KeptSamples = dict[Window, Sample]
 SHARED_MEMORY = Path("/dev/shm")
 _MAX_TMPDIR_BYTES = 64
 """A worker sends batches through a socket below TMPDIR. Its path may have 103 bytes, of which Python's names take up to 36."""
@@ -158,7 +160,7 @@ class Fetcher:
                 return Fetched(members=self._read(row, self.parts))
             # From a shard this reads the overlay and `json`, which has the checksums of all members; from other tars, everything.
             members = self._read(row, frozenset())
-            name = self.latents.name(members, draw.start, draw.size, draw.untrusted)
+            name = self.latents.name(members, draw.window)
             cached = self.latents.read(name) if use_latents else None
             parts = self.parts if cached is None else self.parts_beside_latents
             if parts and not draw.unlabeled:
@@ -179,42 +181,6 @@ class Fetcher:
             members = shards.read_members(self.root, row, parts)
             self.cache.put(name, row["clip_id"], members)
         return members
-
-
-class _Resized:
-    """Samples in host memory. All windows of a clip are cut when it is first decoded, because decoding costs most."""
-
-    def __init__(self, stream: Stream, fetcher: Fetcher, gigabytes: float) -> None:
-        self._stream = stream
-        self._fetcher = fetcher
-        self._free_bytes = gigabytes * 2**30
-        self._windows: dict[int, dict[int, Sample]] = {}
-        """The samples by the row of their clip and their first frame."""
-
-    @property
-    def has_room(self) -> bool:
-        return self._free_bytes > 0
-
-    def batch(self, draws: list[Draw]) -> Loaded:
-        loaded = _collate(draws, [self._sample(draw) for draw in draws])
-        if any(draw.row not in self._windows for draw in draws):
-            return loaded
-        names = tuple(f"{draw.row}/{draw.start}" for draw in draws)
-        return replace(loaded, batch=replace(loaded.batch, memory_names=names))
-
-    def _sample(self, draw: Draw) -> tuple[Sample, Failure | None]:
-        if draw.row not in self._windows:
-            row = self._stream.row(draw)
-            fetched = self._fetcher(draw, row)
-            try:
-                clip = _decode_clip(self._stream, draw, fetched)
-                starts = [window.first for window in self._stream.windows_of(row)]
-                windows = {start: _cut(self._stream, replace(draw, start=start), clip) for start in starts}
-            except DATA_ERRORS:
-                return _decode(self._stream, draw, fetched)
-            self._windows[draw.row] = windows
-            self._free_bytes -= sum(sample.num_bytes for sample in windows.values())
-        return self._windows[draw.row][draw.start], None
 
 
 class Samples(Dataset):
@@ -239,8 +205,8 @@ class Samples(Dataset):
         """Reads what the stages need. With `config.keep`, decoded samples stay on `device`, in `kept`."""
         self.stream = stream
         self.config = config
-        self.device = device
-        self._kept: KeptSamples = {} if kept is None else kept
+        self.device = device if config.keep else "cpu"
+        self._memory: KeptSamples = kept if config.keep and kept is not None else {}
         self.first_step = first_step
         self.micro_batch = micro_batch
         self.rank = rank
@@ -249,7 +215,8 @@ class Samples(Dataset):
         self.length = (last_step - first_step) * self.per_step
         self._fetcher = Fetcher(root, config, *_parts_of(stream, stages), None if config.keep else latents)
         repeats_clips = self.length * micro_batch > stream.num_clips
-        self._resized = _Resized(stream, self._fetcher, config.memory_gb if repeats_clips and latents is None else 0)
+        memory_gb = config.memory_gb if repeats_clips and latents is None else 0
+        self._free_bytes = math.inf if config.keep else memory_gb * 2**30
         self._pool: ThreadPoolExecutor | None = None
         self._pending: dict[int, list[Future[Fetched]]] = {}
 
@@ -259,25 +226,32 @@ class Samples(Dataset):
     def __getitem__(self, item: int) -> Loaded:
         draws = self._draws(item)
         if self.config.keep:
-            loaded = _collate(draws, [self._kept_sample(self.stream.at_first_window(draw)) for draw in draws])
-        elif self._resized.has_room:
-            loaded = self._resized.batch(draws)
+            draws = [self.stream.at_each_window(draw)[0] for draw in draws]
+        if self._free_bytes > 0:
+            loaded = _collate(draws, [self._remembered(draw) for draw in draws])
+            windows = () if loaded.failures else tuple(draw.window for draw in draws)
         else:
             self._fetch_ahead(item)
             loaded = _load(self.stream, draws, [future.result() for future in self._pending.pop(item)], self._fetcher)
+            windows = ()
         untrusted = self.stream.untrusted_in_step(draws[0].step)
-        return replace(loaded, batch=replace(loaded.batch, untrusted_in_step=untrusted))
+        return replace(loaded, batch=replace(loaded.batch, untrusted_in_step=untrusted, windows=windows))
 
-    def _kept_sample(self, draw: Draw) -> tuple[Sample, Failure | None]:
-        """The sample from memory, if its clip was read before. Failures are not kept, so the clip is tried again."""
-        key = draw.row, draw.start, str(draw.size)
-        if key not in self._kept:
-            sample, failure = _decode(self.stream, draw, self._fetcher(draw, self.stream.row(draw)))
-            sample = sample.to(self.device)
-            if failure is not None:
-                return sample, failure
-            self._kept[key] = sample
-        return self._kept[key], None
+    def _remembered(self, draw: Draw) -> tuple[Sample, Failure | None]:
+        """The sample from memory. Decoding costs most, so all windows of a clip are cut at once. Failures are not kept."""
+        if draw.window not in self._memory:
+            fetched = self._fetcher(draw, self.stream.row(draw))
+            draws = [draw] if self.config.keep else self.stream.at_each_window(draw)
+            frames = range(draws[0].start, draws[-1].start + draw.size.frames)
+            try:
+                clip = _decode_clip(self.stream, draw, fetched, frames)
+                samples = {one.window: _cut(self.stream, one, clip).to(self.device) for one in draws}
+            except DATA_ERRORS:
+                sample, failure = _decode(self.stream, draw, fetched)
+                return sample.to(self.device), failure
+            self._memory.update(samples)
+            self._free_bytes -= sum(sample.num_bytes for sample in samples.values())
+        return self._memory[draw.window], None
 
     def _draws(self, item: int) -> list[Draw]:
         step, micro = divmod(item, self.per_step)
@@ -298,7 +272,7 @@ class Samples(Dataset):
 
 def read(stream: Stream, root: str, parts: Collection[str], config: Reading, positions: Collection[int]) -> Loaded:
     """The samples at these positions, read now and without cached latents."""
-    fetcher = Fetcher(root, config, stream.pixel_filter.parts.union(parts))
+    fetcher = Fetcher(root, config, stream.pixel_filter.parts.union(stream.condition_parts, parts))
     draws = [stream[position] for position in positions]
     return _load(stream, draws, [fetcher(draw, stream.row(draw)) for draw in draws], fetcher)
 
@@ -322,10 +296,12 @@ def time_sample(stream: Stream, root: str, stage: Stage, position: int, *, is_ca
 
 
 def _parts_of(stream: Stream, stages: Sequence[Stage]) -> tuple[frozenset[str], frozenset[str]]:
-    """The parts of a clip that the stages and the pixel filter need: without cached latents, and beside them."""
+    """The parts of a clip that stages, conditions and the pixel filter need: without cached latents, and beside them."""
     filtered = stream.pixel_filter.parts
-    beside_latents = frozenset[str]().union(*(stage.parts_beside_latents for stage in stages))
-    return filtered.union(*(stage.parts for stage in stages)), beside_latents and beside_latents | filtered
+    beside_latents = stream.condition_parts.union(*(stage.parts_beside_latents for stage in stages))
+    return filtered.union(
+        beside_latents, *(stage.parts for stage in stages)
+    ), beside_latents and beside_latents | filtered
 
 
 def _load(stream: Stream, draws: list[Draw], fetched: list[Fetched], fetcher: Fetcher) -> Loaded:
@@ -351,7 +327,8 @@ def _load(stream: Stream, draws: list[Draw], fetched: list[Fetched], fetcher: Fe
 def _collate(draws: list[Draw], samples: list[tuple[Sample, Failure | None]]) -> Loaded:
     """Stacks samples into a batch. Motion words are added only here, because a sample in memory gets them only in some draws."""
     prompted = [
-        replace(sample, caption=draw.motion_prompt or sample.caption) for draw, (sample, _) in zip(draws, samples)
+        replace(sample, caption=augmentation.reword(draw.motion_prompt or sample.caption, draw.variants))
+        for draw, (sample, _) in zip(draws, samples)
     ]
     return Loaded(
         batch=collate(prompted),
@@ -386,7 +363,14 @@ def _cut(stream: Stream, draw: Draw, clip: AnnotatedClip, first_frame: Tensor | 
     size = draw.size
     doubts = doubts_in(stream.row(draw), Frames(draw.start, draw.start + size.frames - 1), stream.pixel_filter)
     return from_clip(
-        clip, size.frames, size.height, size.width, start=draw.start, doubts=doubts, first_frame=first_frame
+        clip,
+        size.frames,
+        size.height,
+        size.width,
+        start=draw.start,
+        doubts=doubts,
+        variants=draw.variants,
+        first_frame=first_frame,
     )
 
 

@@ -19,6 +19,7 @@ from ...shared import camera
 from ...shared.errors import InputError
 from ...shared.geometry.resize import Resize
 from ..config import nearest_size
+from .window import Window
 
 S = TypeVar("S", bound="_Tensors")
 FPS = 8.0
@@ -212,8 +213,8 @@ class Batch(_Tensors):
     """The latents, if they come from the cache."""
     cache_names: tuple[str, ...] = ()
     """For each sample the name under which the cache should store its latents; an empty name: do not store them."""
-    memory_names: tuple[str, ...] = ()
-    """A name for each sample if the reader keeps them all in memory, and so returns them again unchanged; otherwise empty."""
+    windows: tuple[Window, ...] = ()
+    """The key of each sample if the reader keeps them all in memory, and so returns them again unchanged; otherwise empty."""
     untrusted_in_step: tuple[frozenset[str], ...] = ()
     """The labels that each sample of the whole step lacks, on all ranks; empty if this batch stands alone."""
 

@@ -10,8 +10,8 @@ import copy
 import hashlib
 import math
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, fields, replace
 from pathlib import Path
 from typing import Any, Literal
 
@@ -26,19 +26,21 @@ from ...shared.labels.pixel_filter import PixelFilter
 from ...shared.shards.enlarged import Enlarged
 from ...shared.shards.kept import GEOMETRY_IF_POSSIBLE, NAMED_CLIPS, Needs, doubts_in, usable_stretches, windows
 from ...shared.shards.selection import Frames
-from ..config import Phase, Size, TrainRecipe
+from ..config import Augmentations, Conditions, Phase, Size, TrainRecipe
+from ..inputs.augmentation import Variant
 from . import prompts
 from .clips import Clips, Selection, load_clips
 from .mixture import Schedule, derive_seed, permute
 from .noise import generator
 from .sample import FPS
 from .unlabeled import WORK_KEY
+from .window import Window
 
 Split = Literal["train", "validation", "test"]
 
 
 @dataclass(frozen=True, kw_only=True)
-class Draw:
+class Draw(Window):
     """The clip at a position of the stream, and the window that is cut out of it."""
 
     position: int
@@ -47,17 +49,15 @@ class Draw:
     dataset: str
     epoch: int
     """How many times all clips of the dataset were drawn at this size before."""
-    size: Size
-    start: int
-    """The first frame of the window: a latent frame, chosen among those of `shared.shards.kept.windows`."""
-    row: int
-    """Row number in the selection."""
     unlabeled: bool
     """Whether the clip is in a tar that worldreel did not write."""
-    untrusted: frozenset[str] = frozenset()
-    """The labels that must not be trained on."""
     motion_prompt: str | None = None
     """The prompt with motion words, if this sample gets it instead of the plain caption."""
+
+    @property
+    def window(self) -> Window:
+        """The draw without its place in the stream."""
+        return Window(**{field.name: getattr(self, field.name) for field in fields(Window)})
 
 
 class Stream:
@@ -79,6 +79,8 @@ class Stream:
         splits: Sequence[Split] = ("train",),
         partial_clips: bool = False,
         motion_words: float = 0.0,
+        augmentations: Augmentations | None = None,
+        conditions: Conditions | None = None,
     ) -> None:
         self._selection = selection if isinstance(selection, Selection) else Selection(selection)
         self._splits = splits
@@ -92,6 +94,9 @@ class Stream:
         self.seed = seed
         self.batch = batch
         self._motion_words = motion_words
+        self._augmentations = augmentations.active if augmentations else {}
+        self.condition_parts = conditions.parts if conditions else frozenset[str]()
+        """The parts of a clip that are read for the model's conditions."""
         self._partial_clips = partial_clips
         self.num_partial = clips.num_partial
         self._partial_ids = clips.partial_ids
@@ -178,7 +183,7 @@ class Stream:
         row = self._selection.row(row_number)
         candidates = self._windows(row, self._sizes[size])
         window = candidates[int(torch.randint(len(candidates), (), generator=generator(self.seed, position, "window")))]
-        chance = float(torch.rand((), generator=generator(self.seed, position, "motion_words")))
+        has_motion_words = self._uniform(position, "motion_words") < self._motion_words
         return Draw(
             position=position,
             step=step,
@@ -190,14 +195,25 @@ class Stream:
             row=row_number,
             unlabeled=row["work_key"] == WORK_KEY,
             untrusted=self._untrusted(row, window),
-            motion_prompt=prompts.with_motion(row) if chance < self._motion_words else None,
+            motion_prompt=prompts.with_motion(row) if has_motion_words else None,
+            variants=tuple(self._variants(position)),
         )
 
-    def at_first_window(self, draw: Draw) -> Draw:
-        """The draw with the first window that its clip can have."""
+    def _uniform(self, position: int, purpose: str) -> float:
+        return float(torch.rand((), generator=generator(self.seed, position, purpose)))
+
+    def _variants(self, position: int) -> Iterator[Variant]:
+        for name, augmentation in self._augmentations.items():
+            chance = self._uniform(position, f"augmentation {name}")
+            if chance < augmentation.probability:
+                number = int(chance / augmentation.probability * augmentation.variants)
+                yield Variant(name=name, augmentation=augmentation, number=number)
+
+    def at_each_window(self, draw: Draw) -> list[Draw]:
+        """The draw with each window that its clip can have, in their order."""
         row = self.row(draw)
-        window = self._windows(row, draw.size)[0]
-        return replace(draw, start=window.first, untrusted=self._untrusted(row, window))
+        windows = self._windows(row, draw.size)
+        return [replace(draw, start=window.first, untrusted=self._untrusted(row, window)) for window in windows]
 
     def _untrusted(self, row: Mapping[str, Any], window: Frames) -> frozenset[str]:
         doubts = doubts_in(row, window)

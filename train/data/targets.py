@@ -17,6 +17,7 @@ from ...shared.clip import KEY_STRIDE, AnnotatedClip, Flow, num_keys
 from ...shared.errors import InputError
 from ...shared.geometry.resize import Resize
 from ...shared.labels.weights import NO_DOUBTS, Doubts, Weights
+from ..inputs.augmentation import Variant
 from . import holes
 from .sample import FPS, Sample, check_size, prompt, resize_rgb
 
@@ -35,9 +36,10 @@ def from_clip(
     *,
     start: int = 0,
     doubts: Doubts = NO_DOUBTS,
+    variants: Iterable[Variant] = (),
     first_frame: UInt8[Tensor, "H W 3"] | None = None,
 ) -> Sample:
-    """The window of `frames` from frame `start` on, resized, center-cropped and scale-normalized.
+    """The window of `frames` from frame `start` on, augmented, resized, center-cropped and scale-normalized.
 
     `first_frame` is the window's first frame at training size, if its latents come from the cache; the clip's own pixels are not
     used then.
@@ -50,7 +52,10 @@ def from_clip(
             f"{clip.id}: a window of {frames} frames from frame {start} was asked for, of {len(clip.rgb)} frames;"
             f" windows start at multiples of {KEY_STRIDE}"
         )
-    weights = Weights(clip.cut(start, start + frames - 1), doubts)
+    clip = clip.cut(start, start + frames - 1)
+    for variant in variants:
+        clip = variant.augmentation(clip, variant.number)
+    weights = Weights(clip, doubts)
     clip = weights.clip
     crop = Resize.covering(clip.shape[1:], (height, width), exact_ties=False)
     is_cached = first_frame is not None

@@ -21,7 +21,7 @@ from ...shared.geometry import metrics, warp
 from ..data import sample
 from ..encoding import latents
 from ..generate import sampling
-from ..generate.sampling import Sampler, denoise
+from ..generate.sampling import NOTHING, Requested, Sampler, denoise
 from ..models import dit
 from ..models.parts import Models
 from . import splatting
@@ -56,10 +56,11 @@ def generate_long(
     height: int,
     width: int,
     sampler: Sampler,
+    conditions: Requested = NOTHING,
 ) -> tuple[AnnotatedClip, list[Drift]]:
     """A clip of `num_windows` windows of `frames`, neighbors sharing `overlap` frames (4N + 1), and the drift at each seam.
 
-    Each window has its own prompt; the last one holds for all that follow.
+    Each window has its own prompt; the last one holds for all that follow. So does the last value of a condition.
 
     Raises InputError for sizes that are not the model's, and for overlaps that do not end at a latent frame.
     """
@@ -75,7 +76,9 @@ def generate_long(
     for number in range(num_windows):
         prompt = prompts[min(number, len(prompts) - 1)]
         window_sampler = replace(sampler, seed=sampler.seed + number)
-        z0 = denoise(models, first, prompt, frames, window_sampler, fixed)
+        numbers = number * (frames - overlap) + np.arange(frames)
+        of_window = {name: values.take(numbers, axis=0, mode="clip") for name, values in conditions.items()}
+        z0 = denoise(models, first, prompt, frames, window_sampler, fixed, of_window)
         window = sampling.decode(models, z0, first, prompt, window_sampler)
         if clip is None:
             clip = window

@@ -1,8 +1,9 @@
 """From an image and a prompt to a clip with all labels of the paper: depth, points, cameras, flow, scene flow and a motion mask."""
 
 import hashlib
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
+from types import MappingProxyType
 from typing import Any
 
 import numpy as np
@@ -11,15 +12,19 @@ from jaxtyping import Float, UInt8
 from torch import Tensor
 from torch.nn import functional as F
 
-from ...shared.clip import AnnotatedClip, Clip, num_keys
+from ...shared.clip import KEY_STRIDE, AnnotatedClip, Clip, num_keys
 from ...shared.config import digest
 from ...shared.errors import InputError
 from ..bases import diffusion
 from ..data import sample
 from ..data.noise import Noise
 from ..extensions import Slot
-from ..models import dit, outputs
+from ..models import conditioning, dit, outputs
 from ..models.parts import Models
+
+Requested = Mapping[str, np.ndarray]
+"""The values that the user gave to conditions, by their names: one for each frame of the clip, see `Condition.read`."""
+NOTHING: Requested = MappingProxyType({})
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -76,6 +81,7 @@ def generate(
     frames: int,
     height: int,
     width: int,
+    conditions: Requested = NOTHING,
     **options: Any,
 ) -> AnnotatedClip:
     """A clip that begins with `image` (resized and center-cropped). The same arguments give the same clip.
@@ -87,8 +93,8 @@ def generate(
     models.check_size(frames, height, width)
     sampler = Sampler(**options)
     first = sample.image(image, height, width).to(models.device)
-    z0 = denoise(models, first, prompt, frames, sampler)
-    clip_id = clip_id_of(image, prompt, (frames, height, width), vars(sampler))
+    z0 = denoise(models, first, prompt, frames, sampler, conditions=conditions)
+    clip_id = clip_id_of(image, prompt, (frames, height, width), vars(sampler), conditions=conditions)
     return replace(decode(models, z0, first, prompt, sampler), id=clip_id)
 
 
@@ -135,6 +141,7 @@ def denoise(
     frames: int,
     sampler: Sampler,
     fixed: Float[Tensor, "1 M Z h w"] | None = None,
+    conditions: Requested = NOTHING,
 ) -> Float[Tensor, "1 F Z h w"]:
     """Clean latents of a clip that begins with the image `first`. `fixed` are clean latents that its first frames must keep."""
     sampler = sampler.resolve(models)
@@ -144,11 +151,12 @@ def denoise(
     num_latent = num_keys(1 + (frames - 1) // models.config.output_factor)
     cells = (side // models.base.cell for side in first.shape[:2])
     xt = start = noise.normal("start", (num_latent, models.dit.config.out_channels, *cells), first)
-    condition = models.base.image_condition(models.vae, first[None], num_latent, noise, blur=False)
     prompts = texts(models, prompt, sampler)
     guidance = sampler.guidance
-    text = models.context(prompts, first.expand(len(prompts), -1, -1, -1))
-    condition = condition.expand(len(prompts), -1, -1, -1, -1)
+    stride = KEY_STRIDE * models.config.output_factor
+    values = {name: torch.tensor(value[None, ::stride]).to(first) for name, value in conditions.items()}
+    inputs = conditioning.Inputs(first=first[None], prompts=prompts, values=values)
+    condition, text = conditioning.assemble(models, inputs, num_latent, noise, blur=False)
     models.activate(models.dit)
 
     def guide(predictions: Tensor) -> Tensor:
@@ -194,6 +202,11 @@ def _keep_fixed(
     return torch.cat((diffusion.add_noise(fixed, start[:, :num], a), xt[:, num:]), dim=1)
 
 
-def clip_id_of(image: np.ndarray, *others: Any) -> str:
+def clip_id_of(image: np.ndarray, *others: Any, conditions: Requested = NOTHING) -> str:
     """A hash of the input image and of the other values that decide a clip."""
-    return digest([hashlib.sha256(image.tobytes()).hexdigest(), image.shape, others], 12)
+    requested = [(name, _hash(values)) for name, values in sorted(conditions.items())]
+    return digest([_hash(image), image.shape, others, *requested], 12)
+
+
+def _hash(array: np.ndarray) -> str:
+    return hashlib.sha256(array.tobytes()).hexdigest()

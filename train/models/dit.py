@@ -1,19 +1,22 @@
 """The denoiser: a published video transformer, widened to denoise a geometry-motion latent together with the RGB latent.
 
-Its input channels are [ noisy rgb | first frame | noisy geometry ], 16 each for most bases; its output channels are
-[ rgb | geometry ]. Only the first convolution and the last linear layer change. Their new weights start at zero, so at
-step 0 the RGB half equals the base model bit for bit, and all new weights still receive gradients.
+Its input channels are [ noisy rgb | first frame | conditions | noisy geometry ]; the paper has no conditions, and most bases have
+16 channels of each of the others. Its output channels are [ rgb | geometry ]. Only the first convolution and the last linear layer
+change. Their new weights start at zero, so at step 0 the RGB half equals the base model bit for bit, and all new weights still
+receive gradients.
 """
 
 import copy
+from collections.abc import Mapping
 from typing import Any, Literal
 
 import torch
-from torch import nn
+from torch import Tensor, nn
 
 from ...shared.errors import InputError
 from .. import bases
 from ..bases.base import ImageChannels, Noisy, Text, Times
+from ..config import Conditions
 
 Transformer = Any
 """A transformer of diffusers: the class that `Base.transformer` names."""
@@ -33,17 +36,46 @@ def widen(
     that is widened already, and for unsupported versions of a base.
     """
     base = bases.of(transformer)
-    config = transformer.config
     base.check(transformer)
     if has_geometry(transformer):
         raise InputError(
-            f"the transformer has {config.out_channels} output channels, expected {base.channels}: is it widened?"
+            f"the transformer has {transformer.config.out_channels} output channels, expected {base.channels}: is it widened?"
         )
-    first = _widen_input(transformer.get_submodule(base.input_layer), extra_in)
+    weight = _input_weight(transformer)
+    wide = _with_input_weights(transformer, weight, _zeros_like(weight, extra_in))
     last = _widen_output(transformer.proj_out, base.channels, extra_out, rows, by_channel=base.rows_by_channel)
-    wide = _replace_part(_replace_part(transformer, base.input_layer, first), "proj_out", last)
-    wide.register_to_config(in_channels=config.in_channels + extra_in, out_channels=base.channels + extra_out)
+    wide = _replace_part(wide, "proj_out", last)
+    wide.register_to_config(out_channels=base.channels + extra_out)
     return wide
+
+
+def remove_conditions(transformer: Transformer, conditions: Conditions) -> tuple[Transformer, dict[str, Tensor]]:
+    """The transformer without the input channels of the conditions that it has, and their weights by name."""
+    if not (sizes := {name: condition.channels for name, condition in conditions.active.items()}):
+        return transformer, {}
+    weight = _input_weight(transformer)
+    base = bases.of(transformer)
+    start = base.channels + base.image_channels
+    end = start + sum(sizes.values())
+    expected = end + transformer.config.out_channels - base.channels
+    if weight.shape[1] != expected:
+        raise InputError(
+            f"the transformer has {weight.shape[1]} input channels, expected {expected} with the conditions "
+            f"{', '.join(sizes)}: install the version of their package that it was trained with"
+        )
+    removed = dict(zip(sizes, weight[:, start:end].split(list(sizes.values()), dim=1)))
+    return _with_input_weights(transformer, weight[:, :start], weight[:, end:]), removed
+
+
+def add_conditions(transformer: Transformer, conditions: Conditions, known: Mapping[str, Tensor]) -> Transformer:
+    """The transformer with input channels for the conditions. Their weights are zero, unless they are `known`."""
+    if not conditions.active:
+        return transformer
+    weight = _input_weight(transformer)
+    base = bases.of(transformer)
+    start = base.channels + base.image_channels
+    added = [known.get(name, _zeros_like(weight, one.channels)) for name, one in conditions.active.items()]
+    return _with_input_weights(transformer, weight[:, :start], *added, weight[:, start:])
 
 
 def has_geometry(transformer: Transformer) -> bool:
@@ -66,12 +98,23 @@ def _replace_part(module: nn.Module, path: str, part: nn.Module) -> Any:
     return replaced
 
 
-def _widen_input(conv: nn.Module, extra: int) -> nn.Module:
-    wide: Any = copy.deepcopy(conv)
-    wide.in_channels += extra
-    zeros = wide.weight.new_zeros(wide.out_channels, extra, *wide.kernel_size)
-    wide.weight = nn.Parameter(torch.cat((wide.weight.detach(), zeros), dim=1))
-    return wide
+def _input_weight(transformer: Transformer) -> Tensor:
+    return transformer.get_submodule(bases.of(transformer).input_layer).weight.detach()
+
+
+def _zeros_like(weight: Tensor, channels: int) -> Tensor:
+    return weight.new_zeros(len(weight), channels, *weight.shape[2:])
+
+
+def _with_input_weights(transformer: Transformer, *weights: Tensor) -> Transformer:
+    """A copy of the transformer whose first convolution has these groups of input channels."""
+    path = bases.of(transformer).input_layer
+    conv = copy.deepcopy(transformer.get_submodule(path))
+    conv.weight = nn.Parameter(torch.cat(weights, dim=1))
+    conv.in_channels = conv.weight.shape[1]
+    changed = _replace_part(transformer, path, conv)
+    changed.register_to_config(in_channels=conv.in_channels)
+    return changed
 
 
 def _widen_output(

@@ -10,7 +10,7 @@ from .. import bases
 from ..bases import snapshot
 from ..config import ModelConfig, TrainRecipe
 
-INHERITED = ("text", "latent", "decoder", "renderer", "detail")
+INHERITED = ("text", "latent", "conditions", "decoder", "renderer", "detail")
 """The options of a model without which its weights would be lost, or would read other inputs than they were trained on."""
 SAMPLING = ("sampling_steps", "guidance", "gate_scene_flow")
 WARPING = ("warp", "upscale", "object_paths")

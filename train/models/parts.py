@@ -22,9 +22,10 @@ from ...shared.errors import InputError
 from .. import bases
 from ..bases import snapshot
 from ..bases.base import Base, pretrained
-from ..config import DecoderConfig, ModelConfig
+from ..config import Conditions, DecoderConfig, ModelConfig
 from ..data.latent_cache import LatentWriter
 from ..data.sample import FPS, Batch, Predicted, check_size, sent
+from ..data.window import Window
 from ..encoding import latents, text_encoders
 from ..extensions import Slot
 from . import dit, lora, origin, text_cache, upgrade
@@ -58,8 +59,8 @@ class Models:
     """The names of the parts that start from random weights, because the base lacks them."""
     cache: LatentWriter | None = None
     """Stores latents that had to be encoded; None: they are not stored."""
-    clean_latents: dict[str, Tensor] | None = None
-    """The decoder's input for the samples that the reader keeps in memory, by `Batch.memory_names`; None: it keeps none."""
+    clean_latents: dict[Window, Tensor] | None = None
+    """The decoder's input for the samples that the reader keeps in memory, by `Batch.windows`; None: it keeps none."""
     swaps_on: torch.device | None = None
     """The GPU on which the transformer and the text encoder take turns because its memory is short; None if they need not."""
 
@@ -241,11 +242,14 @@ def _build(config: ModelConfig, source: str | Path, trained: tuple[Path, ModelCo
         if config.text.kind == "cached" and has_new_text:
             _text(uncached, base, folder)  # the random weights that follow must be those of a run without the cache
         text = _text(config, base, folder)
+        transformer, learned = dit.remove_conditions(transformer, trained[1].conditions if trained else Conditions())
         # text-to-video models lack the input channels for the first frame
         missing = base.channels + base.image_channels - transformer.config.in_channels
         geometry = base.channels if config.geometry_latent else 0
         if missing + geometry:
             transformer = dit.widen(transformer, missing + geometry, geometry, rows=config.geometry_rows)
+        base.check(transformer, vae)
+        transformer = dit.add_conditions(transformer, config.conditions, learned)
         if config.lora_rank:
             transformer = lora.add(transformer, config.lora_rank)
         dpt = TemporalDPT(config.decoder_config, in_channels=base.channels, cell=base.cell)
@@ -255,7 +259,6 @@ def _build(config: ModelConfig, source: str | Path, trained: tuple[Path, ModelCo
             renderer = RENDERER.get()(config, transformer.config.out_channels, base.cell, known)
         if has_decoder := trained is not None and origin.loads_decoder(config, trained):
             dpt = _load_decoder(folder, base)
-    base.check(transformer, vae)
     if text.width != (expected := base.text_width(transformer)):
         raise InputError(f"text embeddings are {text.width} wide, the transformer expects {expected}")
     with torch.device("cpu"):  # the networks can be on `meta`
@@ -266,6 +269,7 @@ def _build(config: ModelConfig, source: str | Path, trained: tuple[Path, ModelCo
         "text_encoder": has_new_text,
         "transformer": is_random,
         "the transformer's added channels": not is_random and missing + geometry,
+        **{f"the condition {name}": name not in learned for name in config.conditions.active},
         "adapters": config.lora_rank,
         "decoder": not has_decoder,
         "renderer": not known.exists(),

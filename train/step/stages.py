@@ -6,7 +6,7 @@ over the samples that have its labels.
 """
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import torch
 from jaxtyping import Float
@@ -22,7 +22,7 @@ from ..encoding.geometry import geometry_video
 from ..extensions import Slot
 from ..loss import GEOMETRY
 from ..losses import autoencoder, supervised, terms
-from ..models import dit, lora
+from ..models import conditioning, dit, lora
 from ..models.parts import Models
 
 Losses = dict[str, Tensor]
@@ -129,10 +129,11 @@ class Denoised:
 def denoise(stage: Generator | Joint, models: Models, batch: Batch, noise: Noise) -> Denoised:
     """Adds independent noise to both latents, at one random time for each sample, and predicts the clean ones."""
     encoded = models.latents(batch)
-    first = unit(batch.rgb[:, 0])
-    frames = encoded.rgb.mean.shape[1]
-    image = models.base.image_condition(models.vae, first, frames, noise, blur=True, latent=encoded.image)
-    image = image * (noise.uniform("image_dropout", image) >= stage.image_dropout)[:, None, None, None, None]
+    inputs = conditioning.from_batch(
+        models, batch, noise, caption_dropout=stage.caption_dropout, image_dropout=stage.image_dropout
+    )
+    inputs = replace(inputs, first_latent=encoded.image)
+    image, context = conditioning.assemble(models, inputs, encoded.rgb.mean.shape[1], noise, blur=True)
     x0 = models.base.with_image(_sample_latents(models, encoded, noise), image)
     t = noise.times(len(models.alpha_bar), x0, stage.least_time)
     signal = sent(models.alpha_bar, x0.device)[t]
@@ -146,9 +147,7 @@ def denoise(stage: Generator | Joint, models: Models, batch: Batch, noise: Noise
         shown = has_geometry[:, None, None, None, None]
         geometry = torch.where(shown, xt[:, :, channels:], eps[:, :, channels:])
         xt = torch.cat((xt[:, :, :channels], geometry), dim=2)
-    draws = noise.uniform("caption_dropout", torch.empty(0)).tolist()  # on the host, so as not to wait for a device
-    captions = ["" if draw < stage.caption_dropout else caption for draw, caption in zip(draws, batch.captions)]
-    v = dit.predict(models.dit, xt, image, models.context(captions, first), t)
+    v = dit.predict(models.dit, xt, image, context, t)
     losses = {"diffusion_rgb": supervised.diffusion(v[:, :, :channels], target[:, :, :channels], batch.overlay)}
     if dit.has_geometry(models.dit):
         weight = encoded.geometry_weight
@@ -182,16 +181,16 @@ def clean(models: Models, batch: Batch) -> Float[Tensor, "B F C h w"]:
 def _encode_once(models: Models, batch: Batch) -> Float[Tensor, "B F C h w"]:
     """The mean latents. Those that may be remembered are encoded alone, so that their bits do not depend on their batch."""
     known = models.clean_latents
-    names = batch.memory_names
+    windows = batch.windows
     if known is None:
         return latents.encode(models.vae, _decoder_video(models, batch)).mean
-    if not names:
+    if not windows:
         return torch.cat([latents.encode(models.vae, video).mean for video in _decoder_video(models, batch).split(1)])
-    if not known.keys() >= set(names):
-        for name, video in zip(names, _decoder_video(models, batch).split(1)):
-            if name not in known:
-                known[name] = latents.encode(models.vae, video).mean.cpu()
-    return sent(torch.cat([known[name] for name in names]), batch.weight.device)
+    if not known.keys() >= set(windows):
+        for window, video in zip(windows, _decoder_video(models, batch).split(1)):
+            if window not in known:
+                known[window] = latents.encode(models.vae, video).mean.cpu()
+    return sent(torch.cat([known[window] for window in windows]), batch.weight.device)
 
 
 def _decoder_video(models: Models, batch: Batch) -> Float[Tensor, "B T H W 3"]:

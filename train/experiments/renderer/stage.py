@@ -1,5 +1,7 @@
 """The stage `renderer`, which trains on latents that the transformer generates."""
 
+from dataclasses import replace
+
 import torch
 from jaxtyping import Float
 from torch import Tensor
@@ -12,7 +14,7 @@ from ...data.sample import Batch, sent, unit
 from ...encoding import latents
 from ...encoding.geometry import cell_weights, geometry_video
 from ...losses import supervised
-from ...models import dit
+from ...models import conditioning, dit
 from ...models.parts import Models
 from .. import detail
 from .losses import Losses, weighted_losses
@@ -23,8 +25,9 @@ def losses(stage: Rendering, models: Models, batch: Batch, noise: Noise) -> Loss
     """The renderer's losses on latents that the transformer generates, plus their error if the transformer is trained too."""
     assert isinstance(models.renderer, Renderer)
     coarse = detail.downscale_video(unit(batch.rgb), models.config.detail)
+    inputs = replace(conditioning.from_batch(models, batch, noise), first=coarse[:, 0])
     with torch.set_grad_enabled(stage.latent_weight > 0):
-        z = _generate(models, coarse[:, 0], batch.captions, coarse.shape[1], noise)
+        z = _generate(models, inputs, coarse.shape[1], noise)
         decoded, predicted = detail.decode(models, z)
     terms = weighted_losses(stage, models.renderer, z, decoded, predicted, batch)
     if stage.latent_weight:
@@ -32,16 +35,15 @@ def losses(stage: Rendering, models: Models, batch: Batch, noise: Noise) -> Loss
     return terms
 
 
-def _generate(
-    models: Models, first: Float[Tensor, "B H W 3"], captions: tuple[str, ...], frames: int, noise: Noise
-) -> Float[Tensor, "B F Z h w"]:
+def _generate(models: Models, inputs: conditioning.Inputs, frames: int, noise: Noise) -> Float[Tensor, "B F Z h w"]:
     """Clean latents in one step from pure noise. More steps give nearly the same if image and caption determine the clip."""
+    first = inputs.first
     num_latent = num_keys(frames)
     cells = first.shape[1] // models.base.cell, first.shape[2] // models.base.cell
     start = noise.normal("start", (num_latent, models.dit.config.out_channels, *cells), first)
-    image = models.base.image_condition(models.vae, first, num_latent, noise, blur=False)
+    image, context = conditioning.assemble(models, inputs, num_latent, noise, blur=False)
     t = torch.full((len(first),), len(models.alpha_bar) - 1, device=first.device)
-    v = dit.predict(models.dit, start, image, models.context(captions, first), t)
+    v = dit.predict(models.dit, start, image, context, t)
     return diffusion.x0_of(start, v, sent(models.alpha_bar, first.device)[t])
 
 

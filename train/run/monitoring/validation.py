@@ -30,7 +30,14 @@ class Validation:
         self.models = models
         self.world = world
         try:
-            self.stream = Stream(selection, seed=0, batch=1, sizes=recipe.sizes, splits=("validation",))
+            self.stream = Stream(
+                selection,
+                seed=0,
+                batch=1,
+                sizes=recipe.sizes,
+                splits=("validation",),
+                conditions=recipe.model.conditions,
+            )
         except InputError:
             self.stream = None
 

@@ -101,6 +101,8 @@ def open_stream(recipe: TrainRecipe, selection: Selection) -> Stream:
         splits=recipe.splits,
         partial_clips=recipe.partial_clips,
         motion_words=recipe.motion_words,
+        augmentations=recipe.augmentations,
+        conditions=recipe.model.conditions,
     )
 
 

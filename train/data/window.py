@@ -1,0 +1,21 @@
+"""The one key under which every cache knows a sample."""
+
+from dataclasses import dataclass
+
+from ..config import Size
+from ..inputs.augmentation import Variant
+
+
+@dataclass(frozen=True, kw_only=True)
+class Window:
+    """All that decides the tensors of a sample."""
+
+    row: int
+    """The clip's row number in the selection."""
+    start: int
+    """The first frame: a latent frame, chosen among those of `shared.shards.kept.windows`."""
+    size: Size
+    untrusted: frozenset[str] = frozenset()
+    """The labels that must not be trained on."""
+    variants: tuple[Variant, ...] = ()
+    """How the clip is augmented."""
