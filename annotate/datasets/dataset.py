@@ -18,8 +18,8 @@ from ...shared import tables
 from ...shared.clip import AnnotatedClip
 from ...shared.config import Config
 from ...shared.errors import InputError
+from ...shared.geometry import poses
 from ...shared.video import Video
-from . import poses
 
 
 @dataclass(frozen=True, kw_only=True)

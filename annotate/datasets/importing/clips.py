@@ -10,10 +10,10 @@ from jaxtyping import Bool, Float32, Float64, Int32, Int64
 
 from ....shared.clip import KEY_STRIDE, AnnotatedClip, Cameras, Depth, Motion, Tracks
 from ....shared.errors import InputError, report_unread
+from ....shared.geometry import poses
 from ....shared.video import Video
 from ...ingest import sampling
 from ...ingest.cut import Cut, Span, clip_size, spans_of
-from .. import poses
 from ..dataset import Facts, Field, Frame, Scene
 from . import dynamics
 from .fitting import Fit

@@ -13,8 +13,7 @@ from jaxtyping import Bool, Float, Float64
 from torch import Tensor
 
 from ....shared import camera
-from ....shared.geometry import warp
-from .. import poses
+from ....shared.geometry import poses, warp
 from .dynamics import project_in_front
 
 

@@ -14,7 +14,8 @@ from pydantic import Field
 
 from ....shared import files, tables
 from ....shared.errors import InputError
-from .. import poses, reading
+from ....shared.geometry import poses
+from .. import reading
 from ..dataset import About, Choice, Exclusion, Frame, Scene
 
 EDGE_RATIO = 1.1

@@ -13,9 +13,10 @@ from jaxtyping import Float32
 
 from ....shared import files, tables
 from ....shared.errors import InputError
+from ....shared.geometry import poses
 from ....shared.geometry.distortion import COEFFICIENTS
 from ....shared.video import frame_folder
-from .. import poses, reading
+from .. import reading
 from .capture_views import Camera, View, file_in, with_downscaled
 
 _MODELS = {

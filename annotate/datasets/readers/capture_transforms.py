@@ -9,9 +9,10 @@ import numpy as np
 
 from ....shared import files, tables
 from ....shared.errors import InputError
+from ....shared.geometry import poses
 from ....shared.geometry.distortion import COEFFICIENTS, Model
 from ....shared.video import frame_folder
-from .. import poses, reading
+from .. import reading
 from .capture_views import Camera, View, file_in, with_downscaled
 
 NAME = "transforms.json"

@@ -17,7 +17,8 @@ from pydantic import Field as Option
 
 from ....shared import files
 from ....shared.errors import InputError
-from .. import poses, reading
+from ....shared.geometry import poses
+from .. import reading
 from ..dataset import About, Choice, Facts, Field, Frame, Scene, Tracks
 
 NEAREST_M = 1e-5

@@ -17,7 +17,8 @@ from pydantic import Field as Option
 
 from ....shared import files, tables
 from ....shared.errors import InputError
-from .. import poses, reading, tfrecord
+from ....shared.geometry import poses
+from .. import reading, tfrecord
 from ..dataset import About, Choice, Facts, Field, Frame, Scene
 from . import kubric_records
 

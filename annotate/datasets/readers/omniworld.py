@@ -15,7 +15,8 @@ from pydantic import Field
 
 from ....shared import files, tables
 from ....shared.errors import InputError, report_unread
-from .. import poses, reading
+from ....shared.geometry import poses
+from .. import reading
 from ..dataset import About, Choice, Exclusion, Frame, Scene
 
 NEAR = 0.0015

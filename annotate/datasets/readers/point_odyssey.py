@@ -13,7 +13,8 @@ from pydantic import Field
 
 from ....shared import files
 from ....shared.errors import InputError
-from .. import poses, reading
+from ....shared.geometry import poses
+from .. import reading
 from ..dataset import About, Choice, Exclusion, Frame, Scene, Tracks
 
 STEP_M = 1000 / 65535

@@ -13,7 +13,8 @@ import numpy as np
 
 from ....shared import files, tables
 from ....shared.errors import InputError
-from .. import poses, reading
+from ....shared.geometry import poses
+from .. import reading
 from ..dataset import About, Choice, Frame, Scene
 
 _DOCUMENTS = re.compile(r"^(readme|licen[cs]e|notice|checksum|md5|sha\d)", re.IGNORECASE)

@@ -11,7 +11,8 @@ from pydantic import Field as Option
 
 from ....shared import files
 from ....shared.errors import InputError, report_unread
-from .. import poses, reading
+from ....shared.geometry import poses
+from .. import reading
 from ..dataset import About, Choice, Field, Frame, Scene
 
 log = logging.getLogger(__name__)

@@ -16,8 +16,9 @@ from jaxtyping import Bool, Float32, Float64, Int64
 from ....shared import files, tables
 from ....shared.clip import AnnotatedClip, Cameras, Depth, Motion
 from ....shared.errors import InputError, report_unread
+from ....shared.geometry import poses
 from ....shared.video import Video, exr
-from .. import poses, reading
+from .. import reading
 from ..dataset import About, Choice, Note
 from ..importing.fitting import Fit
 
@@ -161,26 +162,13 @@ def _without(labels: str, which: str, clip: AnnotatedClip) -> AnnotatedClip:
 
 def _with_cameras(clip: AnnotatedClip, cameras: _AnnotatedFrames, fit: Fit, video: Video, source: str) -> AnnotatedClip:
     """Adds cameras that are interpolated between the annotated frames."""
-    world_from_cam = poses.relative_to_first(interpolate(cameras.frames, cameras.world_from_cam, clip.frames))
+    world_from_cam = poses.relative_to_first(poses.interpolate(cameras.frames, cameras.world_from_cam, clip.frames))
     fractions = np.stack([np.interp(clip.frames, cameras.frames, column) for column in cameras.intrinsics.T], axis=1)
     size = np.array([video.width, video.height, video.width, video.height])
     intrinsics = np.stack([fit.intrinsics(row * size) for row in fractions])
     return clip.with_(
         cameras=Cameras(world_from_cam=world_from_cam, intrinsics=intrinsics, metric=False, source=source)
     )
-
-
-def interpolate(
-    known: Int64[np.ndarray, " N"], world_from_cam: Float64[np.ndarray, "N 4 4"], wanted: Int64[np.ndarray, " T"]
-) -> Float64[np.ndarray, "T 4 4"]:
-    """Interpolates poses between the nearest known frames: positions linearly, rotations by slerp."""
-    from scipy.spatial.transform import Rotation, Slerp
-
-    out = np.repeat(world_from_cam[:1], len(wanted), axis=0)
-    if len(known) > 1:
-        out[:, :3, :3] = Slerp(known, Rotation.from_matrix(world_from_cam[:, :3, :3]))(wanted).as_matrix()
-        out[:, :3, 3] = np.stack([np.interp(wanted, known, axis) for axis in world_from_cam[:, :3, 3].T], axis=1)
-    return out
 
 
 def _with_depth(

@@ -15,7 +15,8 @@ from pydantic import Field as Option
 
 from ....shared import files, tables
 from ....shared.errors import InputError
-from .. import poses, reading
+from ....shared.geometry import poses
+from .. import reading
 from ..dataset import About, Choice, Field, Frame, Scene
 
 BASELINE_M = 0.065

@@ -12,7 +12,8 @@ from pydantic import Field as Option
 
 from ....shared import files, tables
 from ....shared.errors import InputError
-from .. import poses, reading
+from ....shared.geometry import poses
+from .. import reading
 from ..dataset import About, Choice, Field, Frame, Scene
 
 SKY_CM = 65500

@@ -17,7 +17,7 @@ from jaxtyping import Bool, Float32, Float64, Int32, Int64
 from pydantic import Field as Option
 
 from ....shared.errors import InputError
-from .. import poses
+from ....shared.geometry import poses
 from ..dataset import About, Choice, Facts, Field, Frame, Scene, scene_numbers
 
 STEPS_PER_FRAME = (12, 48)

@@ -8,9 +8,10 @@ from pathlib import Path
 
 import numpy as np
 
-from ....annotate.datasets import poses, reading
+from ....annotate.datasets import reading
 from ....shared import tables
 from ....shared.errors import InputError
+from ....shared.geometry import poses
 from ...sources import VIDEO_SUFFIXES
 from . import npz, trajectories
 from .filmed import Filmed

@@ -5,9 +5,9 @@ import re
 import numpy as np
 from jaxtyping import Float64
 
-from ....annotate.datasets import poses
 from ....shared import tables
 from ....shared.errors import InputError
+from ....shared.geometry import poses
 
 _COLMAP_IMAGE = re.compile(r"\s*\d+((?:\s+[-+.\deE]+){7})\s+\d+\s+(.*[^-+.\deE\s].*)")
 """Matches an image line of COLMAP: IMAGE_ID, QW, QX, QY, QZ, TX, TY, TZ, CAMERA_ID, NAME. The next line has only numbers."""

@@ -9,7 +9,6 @@ import pytest
 
 from tests.support.miniatures import drawing
 from tests.support.miniatures import spatialvid as miniature
-from worldreel.annotate.datasets.readers import spatialvid
 from worldreel.annotate.datasets.readers.panda70m import Panda70M
 from worldreel.annotate.datasets.readers.spatialvid import SpatialVID
 from worldreel.annotate.ingest import cut as cutting
@@ -18,6 +17,7 @@ from worldreel.annotate.ingest.screen import Screen
 from worldreel.shared import video
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.errors import InputError, UnreadInput
+from worldreel.shared.geometry import poses
 
 
 def _clip(uri: str, fps: float, frames: int, height: int = 96, width: int = 128) -> AnnotatedClip:
@@ -134,7 +134,7 @@ def test_rotations_are_interpolated_along_the_shortest_arc() -> None:
     angle = np.radians(80)
     turned[:2, :2] = [[np.cos(angle), -np.sin(angle)], [np.sin(angle), np.cos(angle)]]
     turned[:3, 3] = (4, 0, 2)
-    found = spatialvid.interpolate(np.array([10, 14]), np.stack([np.eye(4), turned]), np.array([10, 11, 14]))
+    found = poses.interpolate(np.array([10, 14]), np.stack([np.eye(4), turned]), np.array([10, 11, 14]))
     assert np.degrees(np.arctan2(found[1, 1, 0], found[1, 0, 0])) == pytest.approx(20)
     np.testing.assert_allclose(found[1, :3, 3], (1, 0, 0.5))
     np.testing.assert_allclose(found[[0, 2]], [np.eye(4), turned], atol=1e-12)

@@ -10,13 +10,13 @@ import numpy as np
 import pytest
 
 from tests.support.miniatures import imported
-from worldreel.annotate.datasets import poses
 from worldreel.annotate.datasets.importing import clips as importing
 from worldreel.annotate.datasets.importing import selfcheck
 from worldreel.annotate.datasets.importing.flows import limit_length
 from worldreel.annotate.datasets.synthetic.simulated import Mujoco, MujocoRgb, intersect
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.errors import InputError
+from worldreel.shared.geometry import poses
 
 SMALL = Mujoco(height=96, width=128, frames=12)
 

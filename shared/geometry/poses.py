@@ -1,12 +1,12 @@
-"""Rotations, poses and points in float64, for converting the conventions of datasets.
+"""Rotations, poses and points in float64, for converting the conventions of other people's files.
 
-Recipes import the readers and must load without torch, so this module cannot use `shared.camera`.
+Recipes import the readers of datasets and must load without torch, so this module cannot use `shared.camera`.
 """
 
 import numpy as np
-from jaxtyping import Float32, Float64
+from jaxtyping import Float32, Float64, Real
 
-from ...shared.errors import InputError
+from ..errors import InputError
 
 BLENDER_FROM_OPENCV = np.diag([1.0, -1.0, -1.0, 1.0])
 """Converts camera axes from OpenCV's to those of OpenGL and Blender, which look along -z with y up."""
@@ -88,3 +88,16 @@ def transform(
     target_from_source: Float64[np.ndarray, "4 4"], p_source: Float64[np.ndarray, "*batch 3"]
 ) -> Float64[np.ndarray, "*batch 3"]:
     return p_source @ target_from_source[:3, :3].T + target_from_source[:3, 3]
+
+
+def interpolate(
+    known: Real[np.ndarray, " N"], world_from_cam: Float64[np.ndarray, "N 4 4"], wanted: Real[np.ndarray, " T"]
+) -> Float64[np.ndarray, "T 4 4"]:
+    """Interpolates poses between the nearest known frames: positions linearly, rotations by slerp."""
+    from scipy.spatial.transform import Rotation, Slerp
+
+    out = np.repeat(world_from_cam[:1], len(wanted), axis=0)
+    if len(known) > 1:
+        out[:, :3, :3] = Slerp(known, Rotation.from_matrix(world_from_cam[:, :3, :3]))(wanted).as_matrix()
+        out[:, :3, 3] = np.stack([np.interp(wanted, known, axis) for axis in world_from_cam[:, :3, 3].T], axis=1)
+    return out
