@@ -1,12 +1,15 @@
 """The options that switch conditions and augmentations on."""
 
 from collections.abc import Callable
-from typing import Any
+from typing import Any, get_args
 
 from pydantic import model_serializer
 
 from ...shared.config import Config
 from ...shared.plugins import load_installed, with_installed
+from ..inputs.camera.condition import Camera
+from ..inputs.condition import Condition
+from ..inputs.mirror import Mirror
 
 
 class _Switches(Config):
@@ -26,6 +29,8 @@ class _Switches(Config):
 class Conditions(_Switches):
     """What the transformer is shown beside the first frame and the prompt. The paper has no such condition."""
 
+    camera: Camera | None = None
+
     @property
     def parts(self) -> frozenset[str]:
         """The parts of a clip that the conditions need."""
@@ -35,3 +40,10 @@ class Conditions(_Switches):
 @with_installed("augmentations", switched_on=False)
 class Augmentations(_Switches):
     """How clips are changed before they become training samples. The paper names no augmentation."""
+
+    mirror: Mirror | None = None
+
+
+def registered_conditions() -> dict[str, type[Condition]]:
+    """Our conditions and those of installed packages, by name."""
+    return {name: get_args(field.annotation)[0] for name, field in Conditions.model_fields.items()}

@@ -161,8 +161,8 @@ class Validating(Config):
     """Videos that are generated during training, with the weights that would be exported."""
 
     prompts: str = ""
-    """A table with the columns `image` and `prompt`. A video is generated from each row at every checkpoint, or every
-    `logging.sample_every` steps, and RUN/samples/index.html shows them."""
+    """A table with the columns `image` and `prompt`, and those of conditions. A video is generated from each row at every
+    checkpoint, or every `logging.sample_every` steps, and RUN/samples/index.html shows them."""
 
 
 class TrainRecipe(Config):

@@ -183,7 +183,7 @@ class Stream:
         row = self._selection.row(row_number)
         candidates = self._windows(row, self._sizes[size])
         window = candidates[int(torch.randint(len(candidates), (), generator=generator(self.seed, position, "window")))]
-        has_motion_words = self._uniform(position, "motion_words") < self._motion_words
+        chance = float(torch.rand((), generator=generator(self.seed, position, "motion_words")))
         return Draw(
             position=position,
             step=step,
@@ -195,19 +195,19 @@ class Stream:
             row=row_number,
             unlabeled=row["work_key"] == WORK_KEY,
             untrusted=self._untrusted(row, window),
-            motion_prompt=prompts.with_motion(row) if has_motion_words else None,
-            variants=tuple(self._variants(position)),
+            motion_prompt=prompts.with_motion(row) if chance < self._motion_words else None,
+            variants=tuple(self._variants(row["clip_id"], epoch)),
         )
 
-    def _uniform(self, position: int, purpose: str) -> float:
-        return float(torch.rand((), generator=generator(self.seed, position, purpose)))
-
-    def _variants(self, position: int) -> Iterator[Variant]:
+    def _variants(self, clip_id: str, epoch: int) -> Iterator[Variant]:
+        """The variants of a clip take turns, from a random start. By chance, a cache would lack some for many epochs."""
         for name, augmentation in self._augmentations.items():
-            chance = self._uniform(position, f"augmentation {name}")
-            if chance < augmentation.probability:
-                number = int(chance / augmentation.probability * augmentation.variants)
-                yield Variant(name=name, augmentation=augmentation, number=number)
+            start = (
+                float(torch.rand((), generator=generator(self.seed, 0, f"{name} of {clip_id}"))) * augmentation.variants
+            )
+            count, next_count = (int(start + one * augmentation.probability) for one in (epoch, epoch + 1))
+            if next_count > count:
+                yield Variant(name=name, augmentation=augmentation, number=count % augmentation.variants)
 
     def at_each_window(self, draw: Draw) -> list[Draw]:
         """The draw with each window that its clip can have, in their order."""

@@ -7,6 +7,7 @@ import shutil
 import sys
 import threading
 from contextlib import nullcontext
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -28,12 +29,13 @@ from worldreel.shared.errors import InputError
 from worldreel.train import bases, loop
 from worldreel.train.bases import base as base_of
 from worldreel.train.bases import snapshot
-from worldreel.train.config import ModelConfig, Parallel, Size, TextConfig
-from worldreel.train.data import sample
+from worldreel.train.config import Conditions, ModelConfig, Parallel, Size, TextConfig
+from worldreel.train.data import sample, targets
 from worldreel.train.data.noise import Noise
 from worldreel.train.encoding import latents
 from worldreel.train.generate.sampling import Sampler, denoise
-from worldreel.train.models import dit, lora, parts
+from worldreel.train.inputs.camera.condition import Camera
+from worldreel.train.models import conditioning, dit, lora, parts
 from worldreel.train.run.preflight import checks as preflight
 from worldreel.train.step import parallel
 
@@ -226,6 +228,40 @@ def test_at_step_0_rgb_is_the_base_bit_for_bit_and_all_that_is_new_learns(folder
         fresh = new[name] == 0
         assert fresh.sum() == new[name].numel() - old[name].numel()
         assert new[name].grad[fresh].abs().max() > 0
+
+
+@pytest.mark.parametrize("lora_rank", [0, 2])
+def test_a_condition_changes_nothing_at_first_and_is_learned_saved_and_removed(folder, tmp_path, lora_rank):
+    conditions = Conditions(camera=Camera())
+    plain = parts.build(_config(folder))
+    steered = parts.build(_config(folder, conditions=conditions, lora_rank=lora_rank))
+    batch = sample.collate([targets.from_clip(scene.tiny("orbit"), 9, *SIZE)])
+    noise = Noise(seed=0, positions=(0,))
+    inputs = conditioning.Inputs(first=sample.unit(batch.rgb[:, 0]), prompts=["a red ball"])
+    with_path = replace(inputs, values={"camera": Camera().from_batch(batch)})
+
+    def predict(models, given):
+        channels, text = conditioning.assemble(models, given, 3, noise, blur=False)
+        return dit.predict(models.dit, _noisy(models, 1), channels, text, torch.tensor([500]))
+
+    lora.trainable(steered.dit).requires_grad_(True)
+    before = predict(plain, inputs).detach()
+    found = predict(steered, with_path)
+    assert torch.allclose(found, before, atol=1e-5)
+    weight = steered.dit.get_submodule(steered.base.input_layer).weight
+    assert any(weight is trained for trained in lora.trainable(steered.dit).parameters())
+    start = steered.base.channels + steered.base.image_channels
+    of_rays = slice(start, start + Camera.channels)
+    (gradient,) = torch.autograd.grad(found.square().mean(), weight)
+    assert gradient[:, of_rays].abs().max() > 0
+    torch.nn.init.normal_(weight.data[:, of_rays], std=0.1)
+    steered.save(tmp_path)
+    with torch.no_grad():
+        loaded = parts.load(tmp_path)
+        assert (predict(loaded, with_path) - before).abs().max() > 0.01
+        assert torch.allclose(predict(loaded, with_path), predict(steered, with_path), atol=1e-4)
+        assert torch.allclose(predict(loaded, inputs), before, atol=1e-4)
+        assert torch.allclose(predict(parts.build(_config(tmp_path)), inputs), before, atol=1e-4)
 
 
 def test_adapters_alone_are_read_by_diffusers(folder, tmp_path):

@@ -20,6 +20,7 @@ from worldreel.train.data.latent_cache import CachedWindow, LatentCache, LatentW
 from worldreel.train.data.noise import Noise
 from worldreel.train.data.sample import Encoded
 from worldreel.train.data.stream import Stream
+from worldreel.train.data.window import Window
 from worldreel.train.encoding.latents import encode_batch
 from worldreel.train.run.monitoring.log import read
 from worldreel.train.step import stages
@@ -154,11 +155,12 @@ def test_the_first_frame_and_the_flags_come_from_the_cache(root, tmp_path):
 def test_every_change_has_another_name(root, tmp_path):
     models = examples.built()
     cache = LatentCache(folder=tmp_path, identity=latent_cache.identity(models.vae, "options", "gates"))
-    name = cache.name({"json": b"abc"}, 4, SIZE)
-    assert name == cache.name({"json": b"abc"}, 4, SIZE)
-    assert name != cache.name({"json": b"abd"}, 4, SIZE)
-    assert name != cache.name({"json": b"abc"}, 8, SIZE)
-    assert name != cache.name({"json": b"abc"}, 4, Size(frames=9, height=48, width=32))
+    window = Window(row=0, start=4, size=SIZE)
+    name = cache.name({"json": b"abc"}, window)
+    assert name == cache.name({"json": b"abc"}, replace(window, row=1))
+    assert name != cache.name({"json": b"abd"}, window)
+    assert name != cache.name({"json": b"abc"}, replace(window, start=8))
+    assert name != cache.name({"json": b"abc"}, replace(window, size=Size(frames=9, height=48, width=32)))
     identities = {
         latent_cache.identity(vae, config, repr(gates))
         for vae in (models.vae, _changed(models.vae), _half(models.vae))

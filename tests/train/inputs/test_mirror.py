@@ -1,0 +1,87 @@
+"""The mirror against the ray caster, which renders the mirrored world."""
+
+from dataclasses import replace
+
+import numpy as np
+import pyarrow.parquet as pq
+import pytest
+
+from worldreel.annotate.datasets.synthetic import raycast, rooms
+from worldreel.shared.clip import Points, Tracks
+from worldreel.train.config import Augmentations
+from worldreel.train.config.recipes import PAPER
+from worldreel.train.data import prompts
+from worldreel.train.data.clips import Selection
+from worldreel.train.inputs.mirror import Mirror
+
+HEIGHT, WIDTH = 24, 36
+FLIP = np.diag([-1.0, 1, 1, 1])
+
+
+def labeled(world):
+    """With every kind of label. Colors, overlay and confidence follow the depth, so that they are not symmetric."""
+    hits = [raycast.cast(world, t, raycast.centers(HEIGHT, WIDTH)) for t in range(5)]
+    z = np.stack([hit.z for hit in hits]).astype(np.float32)
+    rgb = np.stack([hit.body * 20 for hit in hits]).astype(np.uint8)[..., None].repeat(3, -1)
+    clip = raycast.annotated(world, hits, rgb, "room", "rooms://0", "")
+    fx, fy, cx, cy = world.intrinsics
+    u, v = raycast.centers(HEIGHT, WIDTH)
+    p_cam = (np.stack(((u - cx) / fx, (v - cy) / fy, np.ones_like(u)), -1) * z[..., None]).astype(np.float32)
+    centers = (np.linalg.inv(world.stage_from_cam[0]) @ world.stage_from_body)[..., :3, 3].swapaxes(0, 1)
+    known = np.ones(centers.shape[:2], bool)
+    return clip.with_(
+        overlay=z > 6,
+        known_intrinsics=np.array(world.intrinsics),
+        depth=replace(clip.depth, confidence=1 / z, valid=z < 7),
+        flow=replace(clip.flow, uncertainty=z[:-1]),
+        motion=replace(clip.motion, sky=z > 6.5, unknown=z < 3),
+        points=Points(p_cam=p_cam, valid=z < 7, metric=True, source="rooms"),
+        tracks=Tracks(p_world=centers.astype(np.float32), visible=known, valid=known, source="rooms"),
+    )
+
+
+def arrays(value, path=""):
+    if isinstance(value, np.ndarray):
+        return {path: value}
+    parts = vars(value).items() if hasattr(value, "__dataclass_fields__") else ()
+    return {key: array for name, part in parts for key, array in arrays(part, f"{path}.{name}").items()}
+
+
+@pytest.mark.parametrize("number", [0, 2])
+def test_every_label_is_that_of_the_mirrored_world(number):
+    world = rooms.build(number, frames=5, height=HEIGHT, width=WIDTH, path=0)[0]
+    world = replace(world, intrinsics=(30.0, 31.0, 16.25, 13.0))
+    mirrored = replace(
+        world,
+        low=np.array([-world.high[0], *world.low[1:]]),
+        high=np.array([-world.low[0], *world.high[1:]]),
+        bodies=tuple(replace(body, stage_from_body=FLIP @ body.stage_from_body @ FLIP) for body in world.bodies),
+        stage_from_cam=FLIP @ world.stage_from_cam @ FLIP,
+        intrinsics=(30.0, 31.0, WIDTH - 16.25, 13.0),
+    )
+    found = arrays(Mirror()(labeled(world), 0))
+    expected = arrays(labeled(mirrored))
+    assert found.keys() == expected.keys()
+    for name, array in expected.items():
+        np.testing.assert_allclose(found[name], array, atol=1e-4, err_msg=name)
+
+
+@pytest.mark.parametrize(
+    ("prompt", "expected"),
+    [
+        ("a ball rolls to the left, the camera pans right", "a ball rolls to the right, the camera pans left"),
+        ("Left to RIGHT. Camera: truck left, roll ccw.", "Right to LEFT. Camera: truck right, roll cw."),
+        ("it turns counter-clockwise, then leftwards", "it turns clockwise, then rightwards"),
+        ("a bright, upright cleft; leftovers", "a bright, upright cleft; leftovers"),
+    ],
+)
+def test_words_for_directions_are_swapped(prompt, expected):
+    assert Mirror().reword(prompt, 0) == expected
+
+
+def test_mirrored_prompts_are_among_those_that_are_cached(root):
+    table = pq.read_table(root / "selection.parquet").slice(0, 1).drop_columns(["caption", "fps"])
+    table = table.append_column("caption", [["to the left"]]).append_column("fps", [[8.0]])
+    mirrored = PAPER.changed(augmentations=Augmentations(mirror=Mirror()))
+    assert list(prompts.of_selection(Selection(table), mirrored)) == ["to the left", "to the right"]
+    assert list(prompts.of_selection(Selection(table), PAPER)) == ["to the left"]

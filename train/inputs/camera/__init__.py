@@ -1,0 +1,1 @@
+"""The condition that makes a generated camera follow a path."""

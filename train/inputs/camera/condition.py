@@ -1,0 +1,50 @@
+"""The options of the camera condition, and what it does in training and in generation.
+
+Its value at a frame is 20 numbers: `world_from_cam` row by row, then the intrinsics as shares of the image's width and height.
+Translations are in the unit of a training sample: the mean distance of the scene from the first camera.
+"""
+
+from typing import Annotated, Any, ClassVar
+
+import numpy as np
+from pydantic import Field
+
+from ....shared.clip import AnnotatedClip
+from ...loss import SCENE
+from ..condition import Condition, Maps, Values
+
+
+class Camera(Condition):
+    """Shows the transformer the rays of each latent frame's camera, so that `generate --camera` can steer it."""
+
+    dropout_with_words: Annotated[float, Field(ge=0, le=1)] = 0.5
+    """Replaces `dropout` for prompts with the word "camera". A model that always gets the rays learns to ignore such words."""
+
+    channels: ClassVar[int] = 15
+    parts: ClassVar[frozenset[str]] = SCENE
+    labels: ClassVar[tuple[str, ...]] = ("cameras", "depth")
+    names_file: ClassVar[bool] = True
+
+    def dropout_of(self, prompt: str) -> float:
+        return self.dropout_with_words if "camera" in prompt.lower() else self.dropout
+
+    def from_batch(self, batch: Any) -> Values:
+        from . import rays
+
+        return rays.pack(batch.world_from_cam, batch.intrinsics, *batch.rgb.shape[2:4])
+
+    def read(self, text: str, frames: int, height: int, width: int) -> np.ndarray:
+        from . import paths
+
+        return paths.fit(paths.read(text), frames, height, width)
+
+    def maps(self, values: Values, rows: int, columns: int) -> Maps:
+        from . import rays
+
+        return rays.channels(values, rows, columns)
+
+    def describe(self, values: np.ndarray, clip: AnnotatedClip) -> str:
+        from . import paths
+
+        assert clip.cameras is not None  # a generated clip has every label
+        return paths.describe_distance(values, clip.cameras.world_from_cam)
