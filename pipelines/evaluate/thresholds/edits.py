@@ -6,10 +6,10 @@ from functools import partial
 import numpy as np
 from jaxtyping import Float64
 
-from ....annotate.datasets import poses
 from ....annotate.datasets.importing import conventions
 from ....annotate.datasets.importing.conventions import Correction, Geometry
 from ....shared.clip import AnnotatedClip, Flow
+from ....shared.geometry import poses
 from ....shared.shards.kept import start_at_origin
 
 

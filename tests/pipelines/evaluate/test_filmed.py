@@ -12,7 +12,6 @@ from scipy.ndimage import distance_transform_edt
 
 from tests.benchmarks import bench_filmed, filmed_report, filmed_sheet
 from tests.support import command, scene
-from worldreel.annotate.datasets import poses
 from worldreel.pipelines.evaluate.ground_truth import layouts, npz
 from worldreel.pipelines.evaluate.ground_truth.truth import GroundTruth
 from worldreel.pipelines.evaluate.labels.compare import compare
@@ -20,6 +19,7 @@ from worldreel.pipelines.evaluate.labels.right import FILMED
 from worldreel.shared import shards
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.errors import InputError
+from worldreel.shared.geometry import poses
 from worldreel.shared.shards import codecs
 from worldreel.shared.source_map import SourceMap
 

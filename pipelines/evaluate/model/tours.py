@@ -1,0 +1,109 @@
+"""Scores how well a model follows requested camera paths, on held-out rooms whose captions do not name the camera.
+
+The generated cameras are found from the frames, because the DPT's could merely copy the request.
+"""
+
+# pyright: reportOptionalMemberAccess=false
+# true and generated rooms have all labels
+
+import cv2
+import numpy as np
+import torch
+from jaxtyping import Float32, Float64, UInt8
+
+from ....annotate.datasets.synthetic import rooms
+from ....shared import camera
+from ....shared.clip import AnnotatedClip
+from ....shared.geometry import metrics, poses
+from ....train.config import Size
+from ....train.inputs.camera import paths
+from ...train.generator import ClipGenerator
+from ...train.rooms import HELD_OUT
+
+BLURS_PX = (3.0, 3.0, 1.5, 1.5, 1.5)
+"""The blur of the frames in each Gauss-Newton step. The first steps reach further."""
+OUTLIER_LEVELS = 10.0
+"""The color difference at which a pixel has half its weight. Objects and their shadows pass over the static scene."""
+
+
+def evaluate(generate: ClipGenerator, size: Size, count: int) -> dict[str, float]:
+    """Mean scores. Rotation errors are those of the last frame; the other path is that of the room before."""
+    scores = []
+    other = _request(rooms.clip(HELD_OUT[count], **size.model_dump(), path=0))
+    for number in HELD_OUT[:count]:
+        true = rooms.clip(number, **size.model_dump(), path=0)
+        request = _request(true)
+        generated = generate(true.rgb[0], true.caption, request)
+        wrong = generate(true.rgb[0], true.caption, other)
+        last = true.cameras.world_from_cam[-1]
+        scores.append(
+            {
+                "path_psnr": _psnr(generated, true),
+                "other_path_psnr": _psnr(wrong, true),
+                "path_rotation_deg": _angle(np.eye(4), last),
+                "path_error_deg": _angle(locate_last_camera(generated.rgb, true), last),
+                "path_decoder_error_deg": _angle(generated.cameras.world_from_cam[-1], last),
+            }
+        )
+        other = request
+    return {name: float(np.mean([score[name] for score in scores])) for name in scores[0]}
+
+
+def _request(true: AnnotatedClip) -> dict[str, np.ndarray]:
+    path = paths.CameraPath(
+        name=true.id,
+        world_from_cam=true.cameras.world_from_cam,
+        intrinsics=true.cameras.intrinsics,
+        size=true.shape[1:],
+        depth=true.depth.z,
+    )
+    return {"camera": paths.fit(path, *true.shape)}
+
+
+def _psnr(generated: AnnotatedClip, true: AnnotatedClip) -> float:
+    return metrics.psnr(torch.tensor(generated.rgb[1:]), torch.tensor(true.rgb[1:]))
+
+
+def _angle(one: Float64[np.ndarray, "4 4"], other: Float64[np.ndarray, "4 4"]) -> float:
+    return float(metrics.angle_deg(torch.tensor(one[:3, :3].T @ other[:3, :3])))
+
+
+def locate_last_camera(video: UInt8[np.ndarray, "T H W 3"], true: AnnotatedClip) -> Float64[np.ndarray, "4 4"]:
+    """`world_from_cam` of a video's last frame. The room's static first frame is aligned with one frame after the other."""
+    sparse = np.s_[1::3, 1::3]
+    is_static = ~true.motion.dynamic[0][sparse]
+    p_world = true.cut(0, 0).pointmap()[0][sparse][is_static].astype(np.float64)
+    colors = {blur: _blur(video[0], blur)[sparse][is_static] for blur in set(BLURS_PX)}
+    cam_from_world = np.eye(4)
+    for frame in video[1:]:
+        for blur in BLURS_PX:
+            p_cam = camera.transform(cam_from_world, p_world)
+            step = _alignment_step(_blur(frame, blur), p_cam, colors[blur], true.cameras.intrinsics[0])
+            cam_from_world = step @ cam_from_world
+    return camera.invert(cam_from_world)
+
+
+def _blur(frame: UInt8[np.ndarray, "H W 3"], sigma_px: float) -> Float32[np.ndarray, "H W 3"]:
+    return np.asarray(cv2.GaussianBlur(frame.astype(np.float32), (0, 0), sigma_px))
+
+
+def _alignment_step(
+    frame: Float32[np.ndarray, "H W 3"],
+    p_cam: Float64[np.ndarray, "N 3"],
+    colors: Float32[np.ndarray, "N 3"],
+    intrinsics: Float64[np.ndarray, " 4"],
+) -> Float64[np.ndarray, "4 4"]:
+    """The rigid motion of the points that brings the frame's colors at them nearer to their own."""
+    uv = camera.project(p_cam, intrinsics, near=0.1)
+    is_inside = ((uv > 2) & (uv < np.array(frame.shape[1::-1]) - 2)).all(-1)
+    where = (uv - camera.CENTER).astype(np.float32)[None]
+    down, across = np.gradient(frame, axis=(0, 1))
+    found, *gradients = (cv2.remap(image, where, None, cv2.INTER_LINEAR)[0] for image in (frame, across, down))  # pyright: ignore
+    axes = np.eye(3)[:, None]
+    motions = np.concatenate((np.cross(axes, p_cam), np.broadcast_to(axes, (3, *p_cam.shape))))
+    jacobian = np.einsum("unc,mnu->ncm", gradients, camera.projected_motion(p_cam, motions, intrinsics, 0.1))
+    errors = found - colors
+    weights = is_inside / (1 + np.square(errors).mean(-1) / OUTLIER_LEVELS**2)
+    weighted = (jacobian * weights[:, None, None]).reshape(-1, 6)
+    step = np.linalg.lstsq(weighted.T @ jacobian.reshape(-1, 6), -weighted.T @ errors.ravel())[0]
+    return poses.pose(np.asarray(cv2.Rodrigues(step[:3])[0]), step[3:])
