@@ -101,3 +101,41 @@ def test_the_page_is_true(place):
     (row,) = read_index(f"{place}/out/shards").to_pylist()
     assert row["score.overexposed"] == pytest.approx(12 / 96, abs=0.02)
     assert '"loss.far_depth"' in (place / "run" / "metrics.jsonl").read_text()
+
+
+STOP_ONCE = """
+import threading
+from worldreel.pipelines import cli, recipes
+from worldreel.pipelines.train import rooms
+from worldreel.train import loop
+
+stop = threading.Event()
+stop.set()
+recipe = recipes.train_recipe("tiny", options)
+assert loop.train(recipe, rooms.prepare_data("rooms:2", Path("resumed"), recipe.sizes[0]), "resumed", stop).step == 1
+for run in ("resumed", "whole"):
+    cli.app(["train", "rooms:2", run, *(f"--set={option}" for option in options)], standalone_mode=False)
+cli.app(["generate", "whole", "new", "--list", "list.csv"], standalone_mode=False)
+"""
+
+
+@pytest.mark.slow
+def test_a_condition_and_an_augmentation_train_resume_and_generate(place):
+    options = [
+        "phases=[{stage: {kind: generator}, steps: 3, learning_rate: 0.01}]",
+        "sizes=[{frames: 9, height: 32, width: 48}]",
+        "preflight=false",
+        "model.sampling_steps=1",
+        "model.conditions.activity={}",
+        "augmentations.gamma.probability=0.6",
+    ]
+    image = PAGE.parents[1] / "train" / "weights" / "rooms" / "room.png"
+    (place / "list.csv").write_text(f"image,activity,name\n{image},0,calm\n{image},1,busy\n")
+    code = f"from pathlib import Path\noptions = {options}\n{STOP_ONCE}"
+    env = os.environ | {"PYTHONPATH": os.pathsep.join(map(str, (place / "site", PLUGINS, PAGE.parents[1])))}
+    done = subprocess.run([sys.executable, "-c", code], cwd=place, env=env, capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout + done.stderr
+    weights = "model/transformer/diffusion_pytorch_model.safetensors"
+    assert (place / "resumed" / weights).read_bytes() == (place / "whole" / weights).read_bytes()
+    first, second = read_clips(place / "new")
+    assert not np.array_equal(first.depth.z, second.depth.z)
