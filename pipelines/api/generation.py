@@ -10,6 +10,7 @@ import numpy as np
 from ...shared.clip import AnnotatedClip
 from ...shared.errors import InputError
 from ...shared.video import photo
+from ...train.config.inputs import registered_conditions
 from ...train.generate.sampling import Sampler
 from ..export import viewer
 from ..train import generate as command
@@ -33,12 +34,16 @@ def generate(
 
     `inputs` is what `--list` takes, or pairs of an image (a file, or uint8 RGB) and a prompt. Without `run` the shipped model is
     used. `pages` also writes the 3-D page of each clip to `out`/0, `out`/1, ... The `options` are `seed`, `steps`, `guidance`,
-    `negative_prompt`, `fps`, `method`, `gate_scene_flow`, `match_objects` and `render`.
+    `negative_prompt`, `fps`, `method`, `gate_scene_flow`, `match_objects` and `render`. An option with the name of a condition,
+    such as `camera`, holds for all inputs that do not give it themselves.
     """
     if isinstance(inputs, str | os.PathLike):
         items = test_sets.read(os.fspath(inputs), test_set)
     else:
         items = [test_sets.Item(read_image=partial(_read, image), prompt=prompt) for image, prompt in inputs]
+    given = {name: options.pop(name, None) for name in registered_conditions()}
+    texts = {name: str(value) for name, value in given.items() if value is not None}
+    items = [item.with_defaults(texts) for item in items]
     out = os.fspath(out)
     run = None if run is None else os.fspath(run)
     ids = command.generate(run, out, items, Sampler(**options), step=step, frames=frames)

@@ -20,10 +20,18 @@ def generate(
     ],
     image: Annotated[str | None, LOCAL, typer.Option(help="The image that the video starts with.")] = None,
     prompt: Annotated[str, typer.Option(help="What happens in the video.")] = "",
+    camera: Annotated[
+        str | None,
+        typer.Option(
+            metavar="PATH",
+            help="The path that the camera follows: a RealEstate10K pose file, or an npz that `worldreel export` wrote.",
+        ),
+    ] = None,
     table: Annotated[
         str | None,
         typer.Option(
-            "--list", help="Instead of one image: a table with the columns image and prompt, or a curated OUT."
+            "--list",
+            help="Instead of one image: a table with the columns image, prompt and perhaps camera, or a curated OUT.",
         ),
     ] = None,
     test_set: Annotated[
@@ -92,6 +100,8 @@ def generate(
         items = [test_sets.Item(read_image=lambda: first_frame, prompt=prompt)]
     else:
         raise typer.BadParameter("expected either --image with its --prompt, or --list")
+    if camera is not None:
+        items = [item.with_defaults({"camera": camera}) for item in items]
     model = str(hub.model_folder(run[0])) if run else None
     # imported late: they take seconds to load, and a bad image or folder is refused at once
     from ...train.generate.sampling import Sampler

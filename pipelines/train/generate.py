@@ -15,6 +15,7 @@ from ...shared.clip import AnnotatedClip
 from ...shared.config import digest, load
 from ...shared.errors import InputError
 from ...shared.output import Output, kinds
+from ...shared.process import terminal
 from ...shared.process.terminal import number
 from ...train.config import Size, TrainRecipe
 from ...train.generate.sampling import Sampler
@@ -51,7 +52,7 @@ def generate(
         with world.together():
             make = ClipGenerator(run, sampler, step=step, **windows)
             if world.is_first:
-                ids = [make.clip_id(item.read_image(), item.prompt, **_record(item)) for item in items]
+                ids = [_clip_id(make, item) for item in items]
                 make.warn([(item.name, item.prompt) for item in items])
                 facts = {**make.settings, "test_set": items[0].test_set if items else None}
                 target = stack.enter_context(output.write(out, kinds.GENERATION))
@@ -63,7 +64,7 @@ def generate(
             made = None
             with world.together():
                 for item in batch[world.rank : world.rank + 1]:
-                    made = _encode(make(item.read_image(), item.prompt, **_record(item)))
+                    made = _encode(_make(make, item))
             clips = world.gather(made)
             with world.together():
                 for item, clip in zip(batch, clips):
@@ -87,6 +88,21 @@ def is_first_rank() -> bool:
     return os.environ.get("RANK", "0") == "0"
 
 
+def _clip_id(make: ClipGenerator, item: Item) -> str:
+    image = item.read_image()
+    return make.clip_id(image, item.prompt, make.request(image, item.conditions), **_record(item))
+
+
+def _make(make: ClipGenerator, item: Item) -> AnnotatedClip:
+    """Generates a clip, and says how well it follows its conditions."""
+    image = item.read_image()
+    conditions = make.request(image, item.conditions)
+    clip = make(image, item.prompt, conditions, **_record(item))
+    for sentence in make.describe(clip, conditions):
+        print(terminal.plain(f"{item.name}: {sentence}" if item.name else sentence))
+    return clip
+
+
 def _record(item: Item) -> dict[str, Any]:
     return {} if item.name is None else {"name": item.name, "test_set": item.test_set}
 
@@ -108,7 +124,7 @@ def _find_missing(target: Output, items: Sequence[Item], ids: Sequence[str], set
                 )
     for count, note in (
         (len(items) - len(missing), "already generated"),
-        (len(changed), f"to be replaced, for a new image or prompt: {', '.join(changed)}"),
+        (len(changed), f"to be replaced, for a new image, prompt or condition: {', '.join(changed)}"),
         (len(target.results.keys() - {f"videos/{name}" for name in names}), "of earlier commands, kept"),
     ):
         if count:

@@ -3,8 +3,9 @@
 import hashlib
 import json
 import logging
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import Any
 
@@ -17,12 +18,12 @@ from ...shared.errors import InputError
 from ...shared.files.paths import AnyPath
 from ...shared.process import device
 from ...train.bases import snapshot
-from ...train.config import Generator, Joint, TrainRecipe
+from ...train.config import Generator, Joint, Size, TrainRecipe
 from ...train.data import stream
 from ...train.encoding import text_encoders
 from ...train.experiments import windows
-from ...train.generate import placement, sampling
-from ...train.generate.sampling import Sampler
+from ...train.generate import placement, requests, sampling
+from ...train.generate.sampling import NOTHING, Requested, Sampler
 from ...train.models import parts
 from ...train.models.origin import SHIPPED
 from ...train.run.checkpoint import export, record
@@ -71,6 +72,8 @@ class ClipGenerator:
         self._then = list(then)
         self._frames = frames
         self._overlap = overlap
+        # rows of a list often share a file, which is then read and commented on once
+        self._read = lru_cache(maxsize=1024)(partial(requests.read, models.config.conditions))
         trained = folder / record.TRAINING
         self.settings: dict[str, Any] = {
             "model": digest({path.relative_to(folder).as_posix(): _hash_file(path) for path in paths}, 12),
@@ -83,22 +86,40 @@ class ClipGenerator:
         }
         """All that decides a clip except its image and prompt. `model` is a hash of the model's files."""
 
-    def clip_id(self, image: Image, prompt: str, **more: Any) -> str:
+    def request(self, image: Image, texts: Mapping[str, str]) -> Requested:
+        """The values of the conditions that these texts ask for. Raises InputError for one that the model cannot follow."""
+        size = stream.size_for(image.shape, self._recipe.clip_sizes)
+        overlap, count = self._windows(size)
+        frames = self._frames or overlap + count * (size.frames - overlap)
+        return {name: self._read(name, text, frames, size.height, size.width) for name, text in texts.items()}
+
+    def describe(self, clip: AnnotatedClip, conditions: Requested) -> list[str]:
+        """Sentences that say how well a clip follows its conditions."""
+        active = self._models.config.conditions.active
+        return list(filter(None, (active[name].describe(values, clip) for name, values in conditions.items())))
+
+    def clip_id(self, image: Image, prompt: str, conditions: Requested = NOTHING, **more: Any) -> str:
         """A hash of all that decides the bytes of a clip. `more` holds further entries of its provenance."""
         size = stream.size_for(image.shape, self._recipe.clip_sizes)
-        return sampling.clip_id_of(image, prompt, str(size), self.settings, more)
+        return sampling.clip_id_of(image, prompt, str(size), self.settings, more, conditions=conditions)
 
-    def __call__(self, image: Image, prompt: str, **more: Any) -> AnnotatedClip:
-        size = stream.size_for(image.shape, self._recipe.clip_sizes)
-        prompts = [prompt, *self._then]
+    def _windows(self, size: Size) -> tuple[int, int]:
+        """The number of frames that consecutive windows share, and the number of windows."""
+        num_prompts = 1 + len(self._then)
         overlap = self._overlap
         if overlap is None:  # a single step starts from noise alone: it sees one frame, not how objects moved before
             overlap = 1 if self._sampler.steps == 1 else min(9, size.frames - 4)
-        count = len(prompts) if self._frames is None else windows.count(self._frames, size.frames, overlap)
-        if count < len(prompts):
+        count = num_prompts if self._frames is None else windows.count(self._frames, size.frames, overlap)
+        if count < num_prompts:
             raise InputError(
-                f"{self._frames} frames are {count} windows, too few for {len(prompts)} prompts: leave out --frames"
+                f"{self._frames} frames are {count} windows, too few for {num_prompts} prompts: leave out --frames"
             )
+        return overlap, count
+
+    def __call__(self, image: Image, prompt: str, conditions: Requested = NOTHING, **more: Any) -> AnnotatedClip:
+        size = stream.size_for(image.shape, self._recipe.clip_sizes)
+        prompts = [prompt, *self._then]
+        overlap, count = self._windows(size)
         with parallel.precision(self._parallel, self._device):
             clip, drifts = windows.generate_long(
                 self._models,
@@ -108,6 +129,7 @@ class ClipGenerator:
                 overlap=overlap,
                 **size.model_dump(),
                 sampler=self._sampler,
+                conditions=conditions,
             )
         for seam, drift in enumerate(drifts, 1):
             print(
@@ -116,8 +138,10 @@ class ClipGenerator:
         if self._frames is not None and self._frames < len(clip.rgb):
             clip = windows.shorten(clip, self._frames)
         made = clip.provenance["generate"] | self.settings | more
+        if conditions:
+            made["conditions"] = sorted(conditions)
         made["vae_tiles"] = getattr(self._models.vae, "use_tiling", False)
-        return replace(clip, id=self.clip_id(image, prompt, **more), provenance={"generate": made})
+        return replace(clip, id=self.clip_id(image, prompt, conditions, **more), provenance={"generate": made})
 
     def warn(self, prompts: Sequence[tuple[str | None, str]]) -> None:
         """Says which options the model was not trained for, and what its text encoder does not get of these named prompts."""

@@ -3,8 +3,8 @@
 import logging
 import os
 from collections import Counter
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any
 
@@ -20,6 +20,8 @@ from ...shared.process.terminal import number
 from ...shared.shards.kept import read_kept
 from ...shared.shards.selection import CURATED, check_current, has_selection, iter_selection
 from ...shared.video import photo
+from ...train.config.inputs import registered_conditions
+from ...train.generate import requests
 
 log = logging.getLogger(__name__)
 
@@ -37,6 +39,12 @@ class Item:
     name: str | None = None
     """The name of its video; None: the clip's ID."""
     test_set: str | None = None
+    conditions: Mapping[str, str] = field(default_factory=dict)
+    """The user's text for each condition that is asked for, such as the path of `camera`."""
+
+    def with_defaults(self, conditions: Mapping[str, str]) -> "Item":
+        """The item with these texts for the conditions that it does not give itself."""
+        return replace(self, conditions={**conditions, **self.conditions})
 
 
 def read(source: str, test_set: str | None = None) -> list[Item]:
@@ -88,22 +96,25 @@ def _first_frame(out: str, row: dict[str, Any]) -> UInt8[np.ndarray, "H W 3"]:
 
 def _read_table(uri: str) -> list[Item]:
     """A row is named by its column `name` or else by its image, and with a hash if several rows would have that name."""
-    entries = dict[tuple[str, str, str], str]()
+    columns = (*_COLUMNS, *registered_conditions())
+    entries = dict[tuple[str, ...], tuple[str, dict[str, str]]]()
     unused = set[str]()
     count = 0
-    for count, row in enumerate(tables.rows(uri, _COLUMNS), 1):  # noqa: B007
+    for count, row in enumerate(tables.rows(uri, columns), 1):  # noqa: B007
         image, prompt, name = (str(row.cells.get(column, "")).strip() for column in _COLUMNS)
         if not image:
             raise InputError(f"{row.where}: has no column `image`, expected the image that the video starts with")
         name = name or os.path.splitext(os.path.basename(image))[0]
         if not name.isprintable() or {"/", "\\"} & set(name) or not 0 < len(name.encode()) <= _MAX_NAME_BYTES:
             raise InputError(f"{row.where}: {name!r} cannot be the name of a file; give another in the column `name`")
-        entries.setdefault((name, image, prompt), row.where)
-        unused |= row.cells.keys() - _COLUMNS
+        conditions = requests.texts_of_row(row.cells, uri)
+        written = [f"{condition}={row.cells[condition]}" for condition in conditions]
+        entries.setdefault((name, image, prompt, *written), (row.where, conditions))
+        unused |= row.cells.keys() - columns
     if not entries:
         raise InputError(f"{uri}: has no rows, expected an image and a prompt in each")
     repeated = count - len(entries)
-    empty = sum(not prompt for *_, prompt in entries)
+    empty = sum(not prompt for _, _, prompt, *_ in entries)
     for applies, note in (
         (unused, f"these columns are not read: {', '.join(sorted(unused))}"),
         (repeated, f"{number(repeated, 'row')} repeating an earlier one, left out"),
@@ -113,11 +124,13 @@ def _read_table(uri: str) -> list[Item]:
             log.warning(f"{uri}: {note}")
     uses = Counter(name.casefold() for name, *_ in entries)
     items = []
-    for (name, image, prompt), where in entries.items():
+    for (name, image, prompt, *written), (where, conditions) in entries.items():
         if uses[name.casefold()] > 1:
-            name += "-" + digest([name, image, prompt], 4)
+            name += "-" + digest([name, image, prompt, *written], 4)
         path = os.path.join(os.path.dirname(uri), os.path.expanduser(image))
-        items.append(Item(read_image=partial(_read_image, path, where), prompt=prompt, name=name))
+        items.append(
+            Item(read_image=partial(_read_image, path, where), prompt=prompt, name=name, conditions=conditions)
+        )
     return items
 
 

@@ -13,9 +13,9 @@ from jaxtyping import Float32, Float64, UInt8
 from numpy.random import Generator
 from scipy.spatial.transform import Rotation
 
-from worldreel.annotate.datasets import poses
 from worldreel.annotate.datasets.synthetic import simulated
 from worldreel.shared.clip import Cameras
+from worldreel.shared.geometry import poses
 
 FRAMES, HEIGHT, WIDTH = 13, 192, 256
 SUPERSAMPLING = 2

@@ -6,7 +6,7 @@ import re
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 import cv2
 import numpy as np
@@ -23,9 +23,11 @@ from ....shared.output import record
 from ....shared.shards import codecs
 from ....shared.video import photo
 from ...config import TrainRecipe
+from ...config.inputs import registered_conditions
 from ...data import reader
 from ...data.stream import Stream, size_for
-from ...generate.sampling import generate
+from ...generate import requests
+from ...generate.sampling import Requested, generate
 from ...models.parts import Models
 from ...step import parallel
 from ...step.parallel import World
@@ -46,6 +48,7 @@ class Example:
     prompt: str
     fps: float | None = None
     """The frame rate; None for the model's own."""
+    conditions: Requested = field(default_factory=dict)
 
 
 def examples(recipe: TrainRecipe, root: str, stream: Stream) -> list[Example]:
@@ -55,11 +58,16 @@ def examples(recipe: TrainRecipe, root: str, stream: Stream) -> list[Example]:
         batch = reader.read(stream, root, {"rgb"}, recipe.reading, [0]).batch
         return [Example(image=batch.rgb[0, 0].numpy(), prompt=batch.captions[0], fps=stream.row(stream[0])["fps"])]
     found = []
-    for row in tables.rows(table, ("image", "prompt")):
+    for row in tables.rows(table, ("image", "prompt", *registered_conditions())):
         if "image" not in row.cells:
             raise InputError(f"{row.where}: names no image, expected the image that the video starts with")
         image = photo.read(os.path.join(os.path.dirname(table), str(row.cells["image"])))
-        found.append(Example(image=image, prompt=str(row.cells.get("prompt", ""))))
+        size = size_for(image.shape, recipe.clip_sizes)
+        conditions = {
+            name: requests.read(recipe.model.conditions, name, text, size.frames, size.height, size.width)
+            for name, text in requests.texts_of_row(row.cells, table).items()
+        }
+        found.append(Example(image=image, prompt=str(row.cells.get("prompt", "")), conditions=conditions))
     return found
 
 
@@ -92,6 +100,7 @@ def write(
                     example.image,
                     example.prompt,
                     **size.model_dump(),
+                    conditions=example.conditions,
                     steps=min(NUM_STEPS, recipe.model.sampling_steps),
                     guidance=recipe.model.guidance,
                     seed=recipe.seed,
