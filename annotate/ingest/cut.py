@@ -19,12 +19,13 @@ from ...shared.video import Video
 from ...shared.video.frame_folder import JITTER
 from . import given, overlays, sampling, wide_lens
 from .given import KnownCamera
-from .layout import Layout
+from .layout import SPLIT_SCREEN, Layout
 from .options import Cut
 from .sampling import Windows
 from .scene_frames import SceneFrames
 from .screen import Meter, Screen
 from .shots import Shots
+from .split_screens import SplitScreens
 
 _MIN_SIDE_PX = 32
 _LONG_SHOT_S = 30.0
@@ -109,7 +110,7 @@ def find_clips(
             report(spans)
 
     wanted = given.frames_between(video, start, end)
-    frames = SceneFrames(video, wanted, cut.layout, measure)
+    frames = SceneFrames(video, wanted, cut, measure)
     seen = videos.scan_range(video, wanted, frames.add) if tag else videos.scan(video, frames.add)
     frames.flush()
     seconds = seen.seconds
@@ -174,6 +175,7 @@ class _Part:
         self._cut = cut
         self._screen = screen
         self._shots = Shots(cut, fps)
+        self._split_screens = SplitScreens()
         self._numbers: list[int] = []
         self._shifts: list[float] = []
         """When each frame was filmed, minus when the file shows it. They differ where repeats were dropped."""
@@ -192,8 +194,21 @@ class _Part:
         self._shifts.append(shift)
         if self._reason:
             return
-        self._cuts += self._shots.add(thumbnail)
+        if self._cut.finds_edits and self._cut.layout.screen_unsupported:
+            self._split_screens.add(index, thumbnail.luma)
+        self._end_shots(self._shots.add(thumbnail))
+        self._split_screens.continue_shot(self._num_known)
         self._meter.add(replace(thumbnail, number=index))
+
+    @property
+    def _num_known(self) -> int:
+        """The number of frames among which no further shot can begin."""
+        return self._shots.num_decided - 1 - self._cut.min_shot_frames - _LATE_CUT_FRAMES
+
+    def _end_shots(self, cuts: list[int]) -> None:
+        self._cuts += cuts
+        for end in cuts:
+            self._split_screens.end_shot(end)
 
     def settled(self, video: Video, seconds: Float64[np.ndarray, " N"]) -> list[Span]:
         """The clips that no later frame can change, each once.
@@ -205,7 +220,7 @@ class _Part:
         if self._seconds < self._look_at or self._cut.max_clips_per_shot or self._reason:
             return []
         self._look_at = self._seconds + _LONG_SHOT_S / 2
-        known = range(self._start, self._shots.num_decided - 1 - self._cut.min_shot_frames - _LATE_CUT_FRAMES)
+        known = range(self._start, self._num_known)
         spans = self._cut_shot(video, seconds, known, is_cut=False) if known else []
         if len(spans) < 2:
             return []
@@ -218,7 +233,7 @@ class _Part:
         if self._reason:
             numbers = np.array(self._numbers)
             return spans_of(video, sampling.refuse(seconds[numbers], self._cut, self._reason), numbers, self._cut)
-        self._cuts += self._shots.finish()
+        self._end_shots(self._shots.finish())
         spans = []
         while self._cuts:
             spans += self._next_shot(video, seconds, self._cuts.pop(0), is_cut=True)
@@ -239,6 +254,8 @@ class _Part:
         if self._shots.is_transition(shot.start):
             reason = f"transition: a dissolve, fade or wipe of {len(shot)} frames (cut.transitions)"
             return spans_of(video, sampling.refuse(times, self._cut, reason), numbers, self._cut)
+        if self._split_screens.is_split(shot.stop):
+            return spans_of(video, sampling.refuse(times, self._cut, SPLIT_SCREEN), numbers, self._cut)
         least_fps = self._meter.least_fps(shot.start, shot.stop)
         first = self._cut.trim_frames if shot.start > 0 and not self._is_begun else 0
         end = len(shot) - (self._cut.trim_frames if is_cut else 0)
@@ -289,7 +306,7 @@ def _read_clip(span: Span, cut: Cut, mapping: SourceMap) -> Clip:
         frames=span.frames,
         caption=video.caption,
         licence=video.licence,
-        overlay=overlays.find(rgb, span.fps) if cut.layout.mask_overlays else None,
+        overlay=overlays.find(rgb, span.fps, webcams=cut.finds_edits) if cut.layout.mask_overlays else None,
         known_intrinsics=None if known is None else mapping.clip_intrinsics(known, size),
         source_map=replace(mapping, first_pts=int(video.pts[span.frames[0]]), seconds=seconds),
     )

@@ -1,4 +1,7 @@
-"""The layout of a video: which part of its frames shows the scene. It is found once, from a few frames, before the video is cut."""
+"""The layout of a video: which part of its frames shows the scene. It is found from a few frames, before the video is cut.
+
+A split screen is an edit of some shots, so `is_split_screen` judges the frames of one shot.
+"""
 
 import math
 from collections.abc import Sequence
@@ -11,6 +14,8 @@ from ...shared.config import Config
 from ...shared.source_map import Box, Size
 from ..flow.dis import Search
 
+Frames = Sequence[UInt8[np.ndarray, "h w"]]
+"""The luma of some frames, which may have been shrunk."""
 Lumas = Int16[np.ndarray, "N h w"]
 
 _BLACK, _FLAT = 32, 4
@@ -25,6 +30,8 @@ _SPLITS = (1 / 2, 1 / 3, 2 / 3)
 _STEREO_WIDTH = 128
 _WIDEST_FRAME = 1.9
 """A stereo frame that is no wider than this, relative to its height, has eyes that are squeezed to half their size."""
+_EXPECTED = "expected one ordinary view (cut.layout.screen_unsupported)"
+SPLIT_SCREEN = f"split screen: several videos in one frame, {_EXPECTED}"
 
 
 class LayoutOptions(Config):
@@ -54,9 +61,9 @@ class Layout:
     """Why the video cannot be used; empty if it can."""
 
 
-def find(frames: Sequence[UInt8[np.ndarray, "h w"]], size: Size, pixel_aspect: float, options: LayoutOptions) -> Layout:
-    """The layout of a video of this size, from the luma of some of its frames, which may have been shrunk."""
-    shown = [luma for luma in frames if np.ptp(luma[::4, ::4]) > 4 * _FLAT]  # fades and blank frames say nothing
+def find(frames: Frames, size: Size, pixel_aspect: float, options: LayoutOptions, *, splits: bool = False) -> Layout:
+    """The layout of a video of this size. With `splits`, a split screen in these frames refuses the whole video."""
+    shown = _without_blank(frames)
     if not shown or not (options.crop or options.screen_unsupported):
         return Layout()
     lumas = np.stack(shown).astype(np.int16)
@@ -70,21 +77,36 @@ def find(frames: Sequence[UInt8[np.ndarray, "h w"]], size: Size, pixel_aspect: f
         right = (left + right) // 2
         stretch = 2.0 if aspect < _WIDEST_FRAME else 1.0
         if math.isclose(aspect, 2, rel_tol=0.01):
-            reason = "180° video: two square eyes side by side"
+            reason = f"180° video: two square eyes side by side, {_EXPECTED}"
     elif _is_stereo(scene, side_by_side=False):
         bottom = (top + bottom) // 2
         stretch = 0.5 if aspect > 1.2 else 1.0
-    elif _is_split(scene) or _is_split(scene.swapaxes(1, 2)):
-        reason = "split screen: several videos in one frame"
+    elif splits and is_split_screen(shown):
+        reason = SPLIT_SCREEN
     if _is_equirectangular(lumas[:, top:bottom, left:right]):
-        reason = "360° video: its left and right borders meet"
+        reason = f"360° video: its left and right borders meet, {_EXPECTED}"
     if reason and options.screen_unsupported:
-        return Layout(reason=f"{reason}, expected one ordinary view (cut.layout.screen_unsupported)")
+        return Layout(reason=reason)
     if not options.crop or (left, top, right, bottom) == (0, 0, width, height):
         return Layout()
     x, y = size[1] / width, size[0] / height
     crop = math.ceil(left * x), math.ceil(top * y), math.floor(right * x + 1e-6), math.floor(bottom * y + 1e-6)
     return Layout(crop=crop, stretch=stretch)
+
+
+def is_split_screen(frames: Frames) -> bool:
+    """Whether several videos lie side by side, or above each other, in these frames."""
+    if not (shown := _without_blank(frames)):
+        return False
+    lumas = np.stack(shown).astype(np.int16)
+    left, top, right, bottom = scene_box(lumas)
+    scene = lumas[:, top:bottom, left:right]
+    return _is_split(scene) or _is_split(scene.swapaxes(1, 2))
+
+
+def _without_blank(frames: Frames) -> Frames:
+    """Fades and blank frames say nothing about a layout."""
+    return [luma for luma in frames if np.ptp(luma[::4, ::4]) > 4 * _FLAT]
 
 
 def scene_box(lumas: Lumas) -> Box:

@@ -51,3 +51,7 @@ class Cut(Config):
     folder_fps: Annotated[float, Field(gt=0)] = FOLDER_FPS
     """The rate of a folder of numbered frames, unless a list gives it in a column `fps`."""
     layout: LayoutOptions = LayoutOptions()
+
+    @property
+    def finds_edits(self) -> bool:
+        return self.edits is not False

@@ -12,6 +12,8 @@ _MIN_MOTION = 0.25
 """The mean change of luma above which a frame shows motion, not encoding noise."""
 _REPEAT, _NOISE = 0.25, 2.0
 """A repeat changes less than this share of the motion before and after it, and less than this much luma."""
+_MAX_OFFSET = 2.0
+"""The steps by which frames of one rate may be off even times: one for the cadence, and one for a repeat that was missed."""
 
 
 def find(lumas: Sequence[UInt8[np.ndarray, "h w"]]) -> Bool[np.ndarray, " N"]:
@@ -30,6 +32,17 @@ def find(lumas: Sequence[UInt8[np.ndarray, "h w"]]) -> Bool[np.ndarray, " N"]:
         motion = min(float(np.sort(side)[-2]) for side in sides)  # the largest change may be a cut
         is_repeat[step + 1] = motion > _MIN_MOTION and change < min(_REPEAT * motion, _NOISE)
     return is_repeat if _is_cadence(is_repeat) else np.zeros_like(is_repeat)
+
+
+def find_rate_changes(seconds: Float64[np.ndarray, " N"]) -> list[int]:
+    """The distinct frames at which the rate changes, as where slow motion begins, from the times at which all are first shown."""
+    even, step = np.linspace(seconds[0], seconds[-1], len(seconds), retstep=True)
+    offsets = np.abs(seconds - even)
+    at = int(offsets.argmax())
+    if len(seconds) < 3 or not offsets[at] > _MAX_OFFSET * abs(step):
+        return []
+    later = [at + index for index in find_rate_changes(seconds[at:])]
+    return [*find_rate_changes(seconds[: at + 1]), at, *later]
 
 
 def step_seconds(seconds: Float64[np.ndarray, " N"], before: float | None) -> float:

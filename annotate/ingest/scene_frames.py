@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from dataclasses import replace
+from itertools import pairwise
 from typing import Any
 
 import numpy as np
@@ -10,7 +11,8 @@ from ...shared import video as videos
 from ...shared.video import Thumbnail, Video
 from . import layout as layouts
 from . import repeats
-from .layout import Layout, LayoutOptions
+from .layout import Layout
+from .options import Cut
 
 _BLOCK_FRAMES = 80
 """The number of frames that are analyzed together: enough for three repeats of 24 frames a second stored as 25."""
@@ -22,20 +24,18 @@ _FRAMES_PER_GLIMPSE, _MAX_GLIMPSES = 100, 16
 class SceneFrames:
     """Takes the thumbnails of `shared.video.scan`, and passes them on a block later."""
 
-    def __init__(
-        self, video: Video, wanted: range, options: LayoutOptions, show: Callable[[Thumbnail, Layout, float], Any]
-    ) -> None:
+    def __init__(self, video: Video, wanted: range, cut: Cut, show: Callable[[Thumbnail, Layout, float], Any]) -> None:
         """`show` gets each distinct frame, cropped and with the time at which it was filmed; the layout; and that time minus the
         one in the file."""
         self._video = video
         self._wanted = wanted
-        self._options = options
+        self._cut = cut
         self._show = show
         self._waiting: list[Thumbnail] = []
         self._layouts: dict[tuple[int, int], Layout] = {}
         """The layout for each frame size, which may change within a file."""
         self._step: float | None = None
-        """Seconds between the distinct frames of the last block; None if it had no repeats."""
+        """Seconds between the distinct frames of the last stretch; None if it had no repeats."""
         self._shift = self._last_seconds = 0.0
         self._last: Thumbnail | None = None
 
@@ -60,19 +60,25 @@ class SceneFrames:
         block = [_cropped(thumbnail, layout) for thumbnail in self._waiting[:count]]
         self._waiting = self._waiting[count:]
         distinct = self._distinct(block)
-        if len(distinct) < len(block):
-            self._step = repeats.step_seconds(np.array([thumbnail.seconds for thumbnail in distinct]), self._step)
-        else:
-            self._step = None
+        seconds = np.array([thumbnail.seconds for thumbnail in distinct])
+        has_repeats = len(distinct) < len(block)
+        changes = repeats.find_rate_changes(seconds) if has_repeats and self._cut.finds_edits else []
+        for first, last in pairwise([0, *changes, len(distinct) - 1]):
+            if changes:
+                has_repeats = distinct[last].number - distinct[first].number > last - first
+            self._step = repeats.step_seconds(seconds[first : last + 1], self._step) if has_repeats else None
+            self._show_stretch(distinct[first + 1 if first else 0 : last + 1], layout)
+        self._last = block[-1]
+
+    def _show_stretch(self, distinct: list[Thumbnail], layout: Layout) -> None:
         for thumbnail in distinct:
             if self._step is not None and not thumbnail.is_first:
                 self._shift = self._last_seconds + self._step - thumbnail.seconds
             self._last_seconds = thumbnail.seconds + self._shift
             self._show(replace(thumbnail, seconds=self._last_seconds), layout, self._shift)
-        self._last = block[-1]
 
     def _distinct(self, block: list[Thumbnail]) -> list[Thumbnail]:
-        if not self._options.drop_repeats:
+        if not self._cut.layout.drop_repeats:
             return block
         before = [] if self._last is None else [self._last]
         is_repeat = repeats.find([thumbnail.luma for thumbnail in before + block])[len(before) :]
@@ -87,7 +93,8 @@ class SceneFrames:
             later = [luma for luma in glimpses if luma.shape == first.luma.shape]
         count = min(max(_LAYOUT_FRAMES - len(later), 2), len(self._waiting))
         early = [self._waiting[index].luma for index in np.linspace(0, len(self._waiting) - 1, count).astype(int)]
-        return layouts.find(early + later, first.size, self._video.pixel_aspect, self._options)
+        aspect = self._video.pixel_aspect
+        return layouts.find(early + later, first.size, aspect, self._cut.layout, splits=not self._cut.finds_edits)
 
 
 def _cropped(thumbnail: Thumbnail, layout: Layout) -> Thumbnail:

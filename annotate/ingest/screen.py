@@ -12,7 +12,7 @@ from operator import attrgetter
 from typing import Annotated
 
 import numpy as np
-from jaxtyping import Float32, UInt8
+from jaxtyping import Bool, Float32, UInt8
 from pydantic import Field
 
 from ...shared.config import Config
@@ -121,6 +121,7 @@ class Meter:
         }
         if len(steps):
             scores |= {"motion2": motion2(steps), "frozen": float((steps < _NO_CHANGE).mean()), "cut": jump(steps)}
+            scores["freeze"] = float(find_freezes(steps).mean())
         top, bottom, left, right = np.min([sample.borders for sample in samples], axis=0).tolist()
         scores |= {
             "contrast": float(np.median([sample.contrast for sample in samples])),
@@ -206,6 +207,12 @@ _CONSISTENT = 0.75
 """Flow is trusted if forward and backward flow agree at this share of the pixels; `curate` flags clips below it."""
 _NO_CHANGE = 0.02
 """Mean change of luma between two frames: encoding noise of a still frame is below it, any motion above."""
+_HELD_CHANGE = 0.2
+"""The largest mean change of luma in a frame that is held. It is above `_NO_CHANGE`, because an encoder refines such a frame."""
+_CLEAR_CHANGE = 1.0
+"""The least mean change of luma of a motion that cannot come to rest within one frame."""
+_FREEZE_STEPS = 3
+"""The least number of held steps in a freeze frame, and of the moving steps beside it. Fewer are a stutter, or a cut."""
 _BLACK = 24
 """The largest luma of a black border: video's black level of 16, plus a margin for encoding noise."""
 
@@ -227,6 +234,17 @@ def jump(steps: np.ndarray) -> float:
     padded = np.pad(steps, 2, constant_values=np.nan)
     around = np.stack([padded[:-4], padded[1:-3], padded[3:-1], padded[4:]])
     return float((steps / np.maximum(np.nanmean(around, axis=0), 1)).max())
+
+
+def find_freezes(steps: np.ndarray) -> Bool[np.ndarray, " S"]:
+    """True for the steps in which a frame is held right before or after clear motion. What comes to rest slows down first."""
+    is_frozen = np.zeros(len(steps), bool)
+    edges = np.flatnonzero(np.diff(steps < _HELD_CHANGE, prepend=False, append=False))
+    for first, end in edges.reshape(-1, 2):
+        sides = steps[:first][-_FREEZE_STEPS:], steps[end:][:_FREEZE_STEPS]
+        is_sudden = any(np.count_nonzero(side > _CLEAR_CHANGE) == _FREEZE_STEPS for side in sides)
+        is_frozen[first:end] = is_sudden and end - first >= _FREEZE_STEPS
+    return is_frozen
 
 
 def borders(luma: UInt8[np.ndarray, "h w"]) -> tuple[float, float, float, float]:

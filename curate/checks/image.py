@@ -30,6 +30,8 @@ class Image(Check):
     """libvmaf's motion2 at 640 x 360. SpatialVID keeps 2 to 14, which refuses five of eight real clips that clearly move."""
     frozen: Thresholds | None = Thresholds(flag_above=0.5)
     """Share of steps that change nothing."""
+    freeze: Thresholds | None = Thresholds(flag_above=0.0)
+    """Share of steps in which a frame is held right before or after clear motion."""
     letterbox: Thresholds | None = Thresholds(flag_above=0.1)
     """Share of the frame under black borders."""
     cut: Thresholds | None = Thresholds(flag_above=5.0)
@@ -49,6 +51,7 @@ class Image(Check):
         "blur": ("the frames are blurred", "the frames are too sharp"),
         **dict.fromkeys(("motion", "motion2"), ("the image moves too slowly", "the image moves too fast")),
         "frozen": ("too few frames repeat", "many frames repeat"),
+        "freeze": ("it has no freeze frame", "it has a freeze frame"),
         "letterbox": ("the black borders are too small", "the frames have black borders"),
         "cut": ("it has no cut", "it may contain a cut"),
         "text_area": ("it shows too little text", "it shows too much text"),

@@ -14,8 +14,8 @@ _MARGIN_PX = 2
 """The margin that is added around an overlay, in pixels, because encoding and resizing mix it with the scene there."""
 
 
-def find(rgb: UInt8[np.ndarray, "T H W 3"], fps: float) -> Bool[np.ndarray, "T H W"] | None:
-    """The overlay of each frame; None if the clip has none."""
+def find(rgb: UInt8[np.ndarray, "T H W 3"], fps: float, *, webcams: bool = True) -> Bool[np.ndarray, "T H W"] | None:
+    """The overlay of each frame; None if the clip has none. `webcams` also looks for inset pictures that hardly change."""
     import cv2
 
     from .. import layout
@@ -30,7 +30,7 @@ def find(rgb: UInt8[np.ndarray, "T H W 3"], fps: float) -> Bool[np.ndarray, "T H
     # Bars that only some shots of a video have were not cropped.
     left, top, right, bottom = layout.scene_box(gray[:: max((num_frames - 1) // 3, 1)].astype(np.int16))
     scene = np.ascontiguousarray(gray[:, top:bottom, left:right])
-    always = fixed.find(scene)
+    always = fixed.find(scene, webcams=webcams)
     masks = np.ones(gray.shape, bool)
     masks[:, top:bottom, left:right] = text.find(scene, fps, always) | always
     if not masks.any():

@@ -16,11 +16,16 @@ _FRAMES = 12
 _EDGE, _SHARP = 10.0, 24.0
 """The least luma step of an edge, and of a logo's edge."""
 _CELL_PX = 8
+_MIN_BOX_PX = 24
 _MAX_AREA = 0.4
 """The largest share of the frame that an overlay may cover. If more stands still, it is the background."""
+_ACTIVITY_GAIN = 40.0
+"""The factor on the logarithm of a pixel's change that makes its steps comparable with steps of luma."""
+_WEBCAM_EDGES = 0.2
+"""The least share of fixed edges in a webcam's picture. A plain sky or wall does not change either, but has none."""
 
 
-def find(gray: UInt8[np.ndarray, "T H W"]) -> Mask:
+def find(gray: UInt8[np.ndarray, "T H W"], *, webcams: bool) -> Mask:
     """The pixels that are an overlay in every frame."""
     evidence = _Evidence(gray[np.unique(np.linspace(0, len(gray) - 1, _FRAMES).astype(int))])
     mask = np.zeros(gray.shape[1:], bool)
@@ -28,6 +33,8 @@ def find(gray: UInt8[np.ndarray, "T H W"]) -> Mask:
     for box in _rectangles(evidence):
         mask[box] |= evidence.moves_around(box)
         tickers[box] |= box[1] == slice(0, evidence.width) and _scrolls(evidence.frames[(slice(None), *box)])
+    for box in _webcams(evidence) if webcams else ():
+        mask[box] |= evidence.moves_around(box)
     if not evidence.scene_moves(mask, at_least=0.45):
         return tickers
     mask |= _hood(evidence, mask)
@@ -152,29 +159,44 @@ def _hood(evidence: _Evidence, known: Mask) -> Mask:
 
 def _rectangles(evidence: _Evidence) -> Iterator[Slices]:
     """Boxes whose sides are seams or the frame's border. What is in them may move, as a ticker or a second video does."""
-    height, width = evidence.height, evidence.width
-    ys, along_rows = _seams(evidence.steps_y)
-    xs, along_columns = _seams(np.ascontiguousarray(evidence.steps_x.T))
-    frames = evidence.frames
-    transposed = evidence.frames.swapaxes(1, 2)
+    for box in _boxes(evidence.steps_x, evidence.steps_y, evidence.frames):
+        if box[1] != slice(0, evidence.width) or _is_strip(evidence, box):
+            yield box
+
+
+def _webcams(evidence: _Evidence) -> Iterator[Slices]:
+    """Boxes with fixed edges in them, at whose sides the frames stop changing. Those edges can hide a seam from `_rectangles`."""
+    activity = _ACTIVITY_GAIN * np.log1p(evidence.frames.std(0, dtype=np.float32))
+    steps_x, steps_y = (np.abs(cv2.Sobel(activity, cv2.CV_32F, dx, 1 - dx, scale=0.25)) for dx in (1, 0))
+    for rows, columns in _boxes(steps_x, steps_y, None):
+        edges = evidence.fixed[rows, columns]
+        if len(edges) >= _MIN_BOX_PX and columns != slice(0, evidence.width) and edges.mean() >= _WEBCAM_EDGES:
+            yield rows, columns
+
+
+def _boxes(steps_x: Image, steps_y: Image, frames: UInt8[np.ndarray, "N H W"] | None) -> Iterator[Slices]:
+    """Boxes whose sides are the frame's border or seams in these steps. A seam must be exact in `frames`, if they are given."""
+    height, width = steps_x.shape
+    ys, along_rows = _seams(steps_y)
+    xs, along_columns = _seams(np.ascontiguousarray(steps_x.T))
+    transposed = None if frames is None else frames.swapaxes(1, 2)
     for left, right in itertools.combinations(xs, 2):
-        rows = [y for y in ys if right - left >= 24 and _is_side(frames, along_rows, y, slice(left, right))]
+        rows = [y for y in ys if right - left >= _MIN_BOX_PX and _is_side(frames, along_rows, y, slice(left, right))]
         for top, bottom in itertools.combinations(rows, 2):
             box = slice(top, bottom), slice(left, right)
             if (
                 8 <= bottom - top < height
                 and (bottom - top) * (right - left) <= 0.3 * height * width
                 and all(_is_side(transposed, along_columns, x, box[0]) for x in (left, right))
-                and (right - left < width or _is_strip(evidence, box))
             ):
                 yield box
 
 
-def _is_side(frames: UInt8[np.ndarray, "N h w"], seams: Mask, row: int, columns: slice) -> bool:
+def _is_side(frames: UInt8[np.ndarray, "N h w"] | None, seams: Mask, row: int, columns: slice) -> bool:
     if row in (0, len(seams)):
         return True
     is_covered = np.count_nonzero(seams[row, columns]) >= 0.65 * (columns.stop - columns.start)
-    return bool(is_covered and _is_exact(frames[:, :, columns], row))
+    return bool(is_covered and (frames is None or _is_exact(frames[:, :, columns], row)))
 
 
 def _is_exact(frames: UInt8[np.ndarray, "N h w"], row: int) -> bool:
