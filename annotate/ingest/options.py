@@ -41,7 +41,7 @@ class Cut(Config):
     transitions: bool | None = None
     """End shots at dissolves, fades and wipes too, and leave their frames out. None: yes, unless OUT was begun without."""
     edits: bool | None = None
-    """Find split screens shot by shot, frame rates stretch by stretch, and webcam insets. None: yes, unless OUT was begun without."""
+    """Find split screens, changes of rate and webcam insets within a video. None: yes, unless OUT was begun without."""
     trim_frames: Annotated[int, Field(ge=0)] = 1
     """Source frames left out on both sides of a cut, except where a shot would be too short without them."""
     max_clips_per_shot: Annotated[int, Field(ge=1)] | None = None
