@@ -8,8 +8,9 @@ from typing import Any, BinaryIO
 
 from .. import files
 from ..errors import InputError, NotFound
+from ..files import paths
 from ..files.lock import Lock
-from . import checksums, kinds, record
+from . import aside, checksums, kinds, record
 from .record import Commit, Record, Result
 
 Content = bytes | Callable[[BinaryIO], None] | str
@@ -55,12 +56,19 @@ class Output:
 
     def is_whole(self, result: Result) -> bool:
         """Whether all files of a result exist. Each folder is listed once, so this is cheap for many results."""
-        for parent in {os.path.dirname(name) for name in result.files} - self._listings.keys():
-            self._listings[parent] = files.sizes(self.uri(parent))
-        unlisted = (
-            name for name in result.files if os.path.basename(name) not in self._listings[os.path.dirname(name)]
-        )
+        unlisted = (name for name in result.files if os.path.basename(name) not in self._list(os.path.dirname(name)))
         return all(files.exists(self.uri(name)) for name in unlisted)
+
+    def set_aside_superseded(self, parent: str) -> list[str]:
+        """Renames the files in a subfolder that were deleted here and have come back, and returns their new URIs."""
+        moved = []
+        for entry in sorted(self._list(parent)):
+            name = f"{parent}/{entry}"
+            if name not in self._record.uses and self._record.checksum(name) is not None:
+                moved.append(str(aside.free_name(paths.of(self.uri(name)))))
+                files.move(self.uri(name), moved[-1])
+                del self._listings[parent][entry]
+        return moved
 
     def check_names(self, names: Iterable[str]) -> None:
         """Raises InputError if one of these files exists, and worldreel did not write it or somebody has changed it since."""
@@ -133,6 +141,11 @@ class Output:
         self._tidy()
         if is_refused and self._is_claimed_now and self._record.version == 0 and is_untouched:
             files.remove(files.join(self._record.place, record.SNAPSHOT))
+
+    def _list(self, parent: str) -> dict[str, int]:
+        if parent not in self._listings:
+            self._listings[parent] = files.sizes(self.uri(parent))
+        return self._listings[parent]
 
     def _write_in_place(self, results: Mapping[str, Result | None], contents: Mapping[str, Content]) -> dict[str, str]:
         """Writes the streamed files that replace nothing under their own names, because a move in a bucket is a copy.

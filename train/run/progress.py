@@ -14,7 +14,7 @@ from ..config import Phase
 from ..data import targets
 from ..step import health
 from ..step.parallel import World
-from .checkpoint import checkpoints, export, pins
+from .checkpoint import checkpoints, export, history, pins
 from .monitoring import preview
 from .monitoring.log import Log
 from .request import Request, Start
@@ -31,7 +31,7 @@ class Progress:
     """Follows one call of `train` from its start to its last step."""
 
     def __init__(self, request: Request, start: Start, world: World, target: Output | None = None) -> None:
-        """Makes the first changes to RUN: deletes what came after the start, and writes the options and the request.
+        """Makes the first changes to RUN: goes back if that is asked for, and writes the options and the request.
 
         `target` is the locked RUN, which the first rank has.
         """
@@ -51,13 +51,18 @@ class Progress:
         )
         self.checkpoints.healthy_step = self.record.healthy_step
         if world.is_first:
-            preview.abandon_after(run / "samples", self.step)
-            if start.goes_back:  # a model is deleted only if the user asked for it
+            if start.goes_back:
+                preview.abandon_after(run / "samples", self.step)
                 export.abandon_after(run, self.step, target)
-            export.delete_abandoned(run, target)
-        self.checkpoints.abandon_after(self.step)
+            export.set_aside_abandoned(run, target)
+        self.checkpoints.start_at(self.step, goes_back=start.goes_back)
+        newest_step = max(history.list_steps(target, checkpoints.STATE), default=0)
+        if newest_step > self.step:
+            self._keep_metrics(newest_step)
         if world.is_first:
             pins.commit(run, self.record.pins)
+            if start.goes_back or not newest_step:  # otherwise, a checkpoint that is missing may need another copy
+                pins.delete_others(run, self.record.pins)
             files.write_whole(run / "recipe.yaml", config.save(self.recipe))
             if start.goes_back:
                 self.checkpoints.release(self.step)
@@ -70,9 +75,25 @@ class Progress:
             writes=world.is_first,
             check_lock=target.lock.check if target else lambda: None,
         )
+        if newest_step > self.step:
+            self._warn_missing(newest_step)
         if self.step and self.record.targets < targets.VERSION:
             self._begin_corrected_targets()
         self.record.targets = targets.VERSION
+
+    def _keep_metrics(self, step: int) -> None:
+        """Copies the metrics up to a checkpoint that is missing, because the log drops those after the start."""
+        metrics = self.request.run / "metrics.jsonl"
+        copy = self.request.run / f"metrics-to-{step}.jsonl"
+        if metrics.exists() and not copy.exists():
+            files.write_whole(copy, metrics.read_bytes())
+
+    def _warn_missing(self, step: int) -> None:
+        sentence = (
+            f"{self.checkpoints.folder}: lacks an intact checkpoint of step {step}, so training starts at step {self.step}; "
+            f"to resume from step {step}, stop the run before it gets there, and put that checkpoint back"
+        )
+        self.log.tell("checkpoint_missing", sentence, step=self.step)
 
     def _begin_corrected_targets(self) -> None:
         """Says that a run of an earlier release resumes with today's targets, and measures its loss level anew."""

@@ -181,6 +181,19 @@ def test_going_back_deletes_the_model_and_sets_a_damaged_checkpoint_aside(small,
     assert not (run / "model" / WEIGHTS).exists()
 
 
+def test_a_restored_model_and_a_checkpoint_without_its_checksum_are_set_aside(small, run, before_step):
+    train(recipe(2), small, run)
+    model = {uri: files.read_bytes(uri) for uri in files.list_files(run / "model")}
+    before_step[0] = lambda _, stop: stop.set()
+    loop.train(recipe(2), str(small), str(run), back_to=0)
+    for uri, content in model.items():
+        files.write_whole(uri, content)
+    files.remove(run / "checkpoints/00000001/state.json.sha256")
+    train(recipe(2), small, run)
+    assert [files.read_bytes(uri) for uri in files.list_files(run / "model.aside")] == list(model.values())
+    assert (run / "checkpoints/00000001.damaged/rank-00000.safetensors").exists()
+
+
 def test_a_trainer_that_has_lost_the_lock_commits_nothing(small, run, before_step, monkeypatch):
     monkeypatch.setattr(lock, "LATE_SECONDS", 0.0)
     monkeypatch.setattr(lock, "HEARTBEAT_SECONDS", 1e6)
@@ -254,4 +267,4 @@ def test_two_ranks_that_are_killed_end_with_the_weights_of_an_uninterrupted_run(
     assert two_ranks(tmp_path / "other", small, tmp_path / "calm") == {0}
     assert weights(run) == weights(tmp_path / "calm")
     assert losses(run) == losses(tmp_path / "calm")
-    assert files.list_folder(run / "checkpoints") == ["00000004/"]
+    assert [name for name in files.list_folder(run / "checkpoints") if ".damaged" not in name] == ["00000004/"]

@@ -4,12 +4,13 @@ Most histories run the trainer's decisions and bookkeeping on real folders, with
 """
 
 import json
+import os
 import random
 import re
 import shutil
 import threading
 from collections import Counter
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -352,6 +353,94 @@ def test_no_history_loses_a_users_file_or_misleads_a_mirror(scripted, tmp_path, 
     for seed in range(6):
         seen += live(seed, scripted(tmp_path / str(seed), Mirrored), 8, monkeypatch)
     assert seen["went back"] >= 2, seen
+
+
+NEWEST = "checkpoints/00000006"
+AWAY = {
+    "all checkpoints": (["checkpoints", "model"], 6),
+    "all checkpoints and the pins": (["checkpoints", "model", "pinned/pins.json"], 6),
+    "the newest checkpoint": ([NEWEST], 6),
+    "its weights": ([f"{NEWEST}/rank-00000.safetensors"], 5),
+    "its state": ([f"{NEWEST}/state.json"], 5),
+    "its checksums": ([f"{NEWEST}/*.sha256"], 5),
+    "an older checkpoint": (["checkpoints/00000004"], 7),
+    "the model": (["model"], 7),
+    "the base": (["pinned"], 7),
+    "the samples and the logs": (["samples", "*.jsonl"], 7),
+    "the recipe": (["recipe.yaml"], 7),
+    "the record": ([".worldreel"], 7),
+}
+"""What goes away from a RUN at step 6, and where the run resumes if it is back after one more step."""
+
+
+class Interrupted:
+    """A RUN with a model of step 4 and a checkpoint of step 6. It keeps all checkpoints, so none is ever replaced."""
+
+    def __init__(self, trainer: Mirrored) -> None:
+        self.trainer = trainer
+        self.run = trainer.run
+        self.train(num_steps=4)
+        self.train(stop_at=6)
+        (self.run / "samples").mkdir()
+        (self.run / "samples" / "00000006.mp4").write_text("a video")
+        (self.run / "metrics.jsonl").write_text('{"step": 6}\n')
+        self.contents = self.count_contents()
+
+    def train(self, num_steps=12, rate=1e-3, stop_at=0, back_to=None) -> None:
+        recipe = self.trainer.recipe(histories.Options((("generator", num_steps, rate),)))
+        recipe = recipe.changed(checkpoints=SAVING | {"keep": 100})
+        typed = request.Command.typed(["out"], str(self.run), "tiny", [], back_to)
+        self.trainer.train(recipe, typed, "stop", stop_at - 1)
+
+    def start(self, monkeypatch) -> int:
+        """Starts the run, and returns the step at which it resumes."""
+        monkeypatch.setattr(Progress, "begin_phase", kill)
+        with pytest.raises(Killed):
+            self.train()
+        return len(self.trainer.weights)
+
+    def count_contents(self) -> Counter:
+        """The contents of the files that cannot be made again."""
+        rewritten = ("recipe.yaml", "events.jsonl", "pins.json", ".stamp")
+        return Counter(content for path, content in runs.snapshot(self.run).items() if path.name not in rewritten)
+
+
+@pytest.mark.parametrize("trains_past", [False, True])
+@pytest.mark.parametrize("case", AWAY)
+def test_what_goes_away_and_comes_back_is_used_or_set_aside(case, trains_past, scripted, tmp_path, monkeypatch):
+    patterns, expected_step = AWAY[case]
+    interrupted = Interrupted(scripted(tmp_path, Mirrored))
+    run = interrupted.run
+    for path in [path for pattern in patterns for path in run.glob(pattern)]:
+        os.renames(path, tmp_path / "away" / path.relative_to(run))
+    if "pinned/pins.json" in patterns:
+        interrupted.trainer.change_base(1)
+
+    if trains_past:
+        interrupted.train(rate=2e-3, stop_at=9)
+    else:
+        interrupted.train(stop_at=1 if "checkpoints" in patterns else 5 if NEWEST in patterns[0] else 7)
+    shutil.copytree(tmp_path / "away", run, dirs_exist_ok=True)
+
+    assert interrupted.start(monkeypatch) == (9 if trains_past else expected_step)
+    assert interrupted.count_contents() >= interrupted.contents
+    for path in checkpoints.committed(run / "checkpoints"):
+        with suppress(InputError):  # a file of it was replaced by one that came back
+            rates = [step[2] for step in checkpoints.read_state(path)["weights"]]
+            assert rates == [step.rate for step in interrupted.trainer.weights[: len(rates)]]
+
+
+def test_what_is_restored_after_going_back_is_set_aside(scripted, tmp_path, monkeypatch):
+    interrupted = Interrupted(scripted(tmp_path, Mirrored))
+    run = interrupted.run
+    backup = shutil.copytree(run, tmp_path / "backup")
+    interrupted.train(rate=2e-3, stop_at=3, back_to=2)
+    assert sorted(os.listdir(run / "checkpoints")) == ["00000002", "00000003"]
+    for name in ("checkpoints", "model", "samples"):
+        shutil.copytree(backup / name, run / name, dirs_exist_ok=True)
+    assert interrupted.start(monkeypatch) == 3
+    assert list(interrupted.contents - interrupted.count_contents()) == [(backup / "metrics.jsonl").read_bytes()]
+    assert not (run / "model").exists()
 
 
 @pytest.mark.slow

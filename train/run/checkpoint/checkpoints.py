@@ -5,6 +5,8 @@ run's `Record`. Beside each file lies its checksum, as `sha256sum -c` reads it; 
 checkpoint whole. A checkpoint with a file named `keep` is deleted only by going back. Nothing is ever unpickled.
 Other files in a checkpoint's folder are the user's, and stay there when the checkpoint is deleted.
 
+A checkpoint is deleted only if newer ones replace it, or if the user goes back. Any other that is in the way is renamed.
+
 On a disk, a checkpoint is written as STEP.partial and then renamed. A bucket cannot rename, so there it is written in place.
 Each part stays on the disk of its machine until it is uploaded, and `send_unsent` completes what an outage has left.
 """
@@ -30,7 +32,7 @@ from ....shared import files
 from ....shared.errors import InputError, StorageError
 from ....shared.files import local_copy
 from ....shared.files.paths import AnyPath, BucketPath
-from ....shared.output import Output
+from ....shared.output import Output, aside
 from ....shared.process import terminal
 from ...step.optimizer import create_state, restore_quantized
 from ...step.parallel import World
@@ -80,7 +82,7 @@ class Checkpoints:
         self._pending: tuple[AnyPath, dict[str, Any], Future[None]] | None = None
         self._has_surplus = world.is_first
         if world.is_first:
-            _prepare(folder)
+            _prepare(folder, history.list_steps(target, STATE, with_abandoned=True))
         if isinstance(folder, BucketPath):
             shutil.rmtree(local_copy.place(folder / "unsent"), ignore_errors=True)
         world.wait()
@@ -91,20 +93,28 @@ class Checkpoints:
         self._is_kept = False
         """Whether this rank's part of the pending checkpoint has been written to `unsent`."""
         self._last_step: int | None = None
+        self._newest_step = 0
+        """The step of the checkpoint that the run last started from or committed."""
 
-    def abandon_after(self, step: int) -> None:
-        """Deletes the checkpoints after this step, the newest first, and those that a mirror has kept. Damaged ones are renamed."""
+    def start_at(self, step: int, *, goes_back: bool = False) -> None:
+        """Clears the way for the steps after this one. Going back deletes their checkpoints, the newest first.
+
+        Checkpoints that the run has left behind are renamed, and so are damaged ones after this step.
+        """
+        self._newest_step = step
         if self.world.is_first:
-            for path in history.find_abandoned(self.folder.parent, STATE, _list(self.folder)):
-                log.warning(f"{path}: is a checkpoint that the run has given up, and is deleted")
-                _remove(path)
-            if self._target is not None:
+            if goes_back and self._target is not None:
                 history.abandon_after(self._target, STATE, step, _list_sealed(self.folder))
-            for path in reversed([path for path in _list(self.folder) if int(path.name) > step]):
-                if not _find_damage(path):
+            abandoned = history.find_abandoned(self.folder.parent, STATE, _list(self.folder))
+            for path in reversed(_list(self.folder)):
+                is_later = int(path.name) > step
+                if is_later and _find_damage(path):
+                    _set_aside(path, "damaged")
+                elif is_later and goes_back:
                     _remove(path)
-                else:
-                    _set_aside(path)
+                elif path in abandoned:
+                    place = _set_aside(path, "aside")
+                    log.warning(f"{path}: is a checkpoint that the run has left behind; it is moved to {place}")
         self.world.wait()
 
     def confirm(self, step: int) -> None:
@@ -119,7 +129,7 @@ class Checkpoints:
         """Keeps the newest healthy checkpoint until it is released, and returns its step; 0 if there is none."""
         self.finish()
         step = 0
-        if self.world.is_first and (healthy := self._newest_healthy()):
+        if self.world.is_first and (healthy := self._newest_healthy(self._list_reached())):
             step = int(healthy.name)
             files.write_whole(keep_file(self.folder, step), b"The run diverged after this checkpoint.\n")
         return self.world.gather(step)[0]
@@ -259,7 +269,7 @@ class Checkpoints:
             return
         self._before_commit()
         if self._target is not None:
-            history.enter(self._target, STATE, _to_json(state))
+            history.enter(self._target, STATE, _to_json(state), range(self._newest_step + 1, state["step"] + 1))
         _write_state(partial, state)
         if self.unsent is not None:
             shutil.rmtree(self.unsent / partial.name, ignore_errors=True)
@@ -271,16 +281,22 @@ class Checkpoints:
             else:
                 partial.rename(path)
         self._is_committed = True
+        self._newest_step = state["step"]
         self._prune()
         log.debug("checkpoint step=%d folder=%s", state["step"], self.folder)
 
-    def _newest_healthy(self) -> AnyPath | None:
-        paths = reversed(_list_sealed(self.folder))
-        return next((path for path in paths if self.healthy_step is None or int(path.name) <= self.healthy_step), None)
+    def _list_reached(self) -> list[AnyPath]:
+        """The checkpoints that lead to the present weights. Others may have come back while the run trains."""
+        return [path for path in committed(self.folder) if int(path.name) <= self._newest_step]
+
+    def _newest_healthy(self, paths: list[AnyPath]) -> AnyPath | None:
+        healthy = [path for path in paths if self.healthy_step is None or int(path.name) <= self.healthy_step]
+        return healthy[-1] if healthy else None
 
     def _prune(self) -> None:
-        old = _list_sealed(self.folder)[: -self.keep]
-        healthy = self._newest_healthy()
+        reached = self._list_reached()
+        old = reached[: -self.keep]
+        healthy = self._newest_healthy(reached)
         self._has_surplus = healthy in old
         for path in old:
             if path != healthy and not keep_file(self.folder, int(path.name)).exists():
@@ -321,7 +337,7 @@ def checksum(path: AnyPath) -> str:
 
 
 def committed(folder: AnyPath) -> list[AnyPath]:
-    """Checkpoints that were written completely and not given up, oldest first."""
+    """Checkpoints that were written completely and not left behind, oldest first."""
     sealed = _list_sealed(folder)
     abandoned = history.find_abandoned(folder.parent, STATE, sealed)
     return [path for path in sealed if path not in abandoned]
@@ -545,8 +561,8 @@ def _move(path: AnyPath, to: AnyPath) -> None:
     _remove(path)
 
 
-def _prepare(folder: AnyPath) -> None:
-    """Makes the folder, and deletes the checkpoints whose writers were killed."""
+def _prepare(folder: AnyPath, entered: set[int]) -> None:
+    """Makes the folder, and deletes the checkpoints whose writers were killed. Those of the `entered` steps may have been whole."""
     if isinstance(folder, Path):
         folder.mkdir(parents=True, exist_ok=True)
         for path in folder.glob(f"{'[0-9]' * 8}.partial"):
@@ -554,12 +570,12 @@ def _prepare(folder: AnyPath) -> None:
     else:
         files.write_whole(folder / _START, uuid.uuid4().hex.encode())
         for path in set(_list(folder)) - set(_list_sealed(folder)):
-            _remove(path)
+            if int(path.name) not in entered:
+                _remove(path)
 
 
-def _set_aside(path: AnyPath) -> None:
-    """Moves a damaged checkpoint to STEP.damaged."""
-    damaged = path.parent / f"{path.name}.damaged"
-    if _list_own(path):
-        _remove(damaged)
-        _move(path, damaged)
+def _set_aside(path: AnyPath, suffix: str) -> AnyPath:
+    """Moves a checkpoint to STEP.SUFFIX, or to the next free name, which it returns."""
+    place = aside.free_name(path, suffix)
+    _move(path, place)
+    return place

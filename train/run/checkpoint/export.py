@@ -6,6 +6,7 @@ Before a model is replaced or deleted, the files that the user has added or edit
 
 import functools
 import json
+import logging
 import os
 import re
 import shutil
@@ -22,7 +23,7 @@ from ....shared import files, output
 from ....shared.errors import InputError
 from ....shared.files import local_copy
 from ....shared.files.paths import AnyPath, BucketPath
-from ....shared.output import Output, checksums, kinds
+from ....shared.output import Output, Result, aside, checksums, kinds
 from ...bases import snapshot
 from ...models import parts
 from ...models.parts import Models
@@ -30,6 +31,8 @@ from ...step import parallel, stages
 from ...step.parallel import World
 from . import checkpoints, history, pins, record
 from .record import TRAINING, Record
+
+log = logging.getLogger(__name__)
 
 
 def folder(run: AnyPath, step: int | None = None) -> Path:
@@ -78,30 +81,35 @@ def build(run: AnyPath, done: Record) -> Models:
 
 
 def abandon_after(run: AnyPath, step: int, target: Output | None) -> None:
-    """Gives up the models of later steps, and deletes those of checkpoints. `target` is the locked RUN."""
+    """For going back: deletes the models of later steps. `target` is the locked RUN."""
     if target is not None:
         history.abandon_after(target, TRAINING, step, [run / "model"])
     if isinstance(run, Path):
         for model in list(run.glob("model*")):
             is_ours = re.fullmatch(r"model(-\d+)?", model.name)  # people keep copies under other names
             if is_ours and _read_about(model).get("step", 0) > step:
-                _delete(_set_aside(model))
-    elif target is not None and not (run / "model" / TRAINING).exists():  # its deletion was interrupted
+                _delete(_discard(model))
+    elif target is not None and int(target.results.get("model", Result()).fingerprint or 0) > step:
+        _rescue_in_bucket(run / "model", ())
+        files.remove(run / "model" / TRAINING)  # first, so that a half-deleted model is never taken for whole
         target.commit({"model": None})
 
 
-def delete_abandoned(run: AnyPath, target: Output | None) -> None:
-    """Deletes RUN/model if the run has given it up."""
+def set_aside_abandoned(run: AnyPath, target: Output | None) -> None:
+    """Renames a RUN/model that the run has left behind, and that a mirror has kept or the user has put back."""
     model = run / "model"
     if not record.is_abandoned(model):
         return
+    place = aside.free_name(model)
     if isinstance(model, Path):
-        _delete(_set_aside(model))
-        return
-    assert target is not None
-    _rescue_in_bucket(model, ())
-    files.remove(model / TRAINING)  # first, so that a half-deleted model is never taken for whole
-    target.commit({"model": None})
+        model.rename(place)
+    else:
+        assert target is not None
+        names = [uri.removeprefix(f"{model}/") for uri in files.list_files(model)]
+        for name in sorted(names, key=lambda name: name == TRAINING):  # after a kill, the next start moves the rest
+            files.move(model / name, place / name)
+        target.commit({"model": None})
+    log.warning(f"{model}: is a model that the run has left behind; it is moved to {place}")
 
 
 def settle(run: AnyPath) -> None:
@@ -167,7 +175,7 @@ def _write(models: Models, path: Path, done: Record, checkpoint: str = "", targe
     about = _fill(models, partial, done, checkpoint)
     if target is not None:
         history.enter(target, TRAINING, about)
-    old = _set_aside(path)
+    old = _discard(path)
     partial.rename(path)
     _delete(old)
 
@@ -195,7 +203,7 @@ def _list(model: Path) -> list[str]:
     return sorted(path.relative_to(model).as_posix() for path in found)
 
 
-def _set_aside(path: Path) -> Path:
+def _discard(path: Path) -> Path:
     """Renames a model that is to be deleted, so that a half-deleted one is never taken for whole."""
     old = path.with_name(f"{path.name}.abandoned")
     _delete(old)
@@ -203,7 +211,7 @@ def _set_aside(path: Path) -> Path:
 
 
 def _delete(old: Path) -> None:
-    """Deletes a model that was set aside, except for the user's files."""
+    """Deletes a discarded model, except for the user's files."""
     about = _read_about(old)
     for name in _find_users_files(old, about) if about else ():
         os.renames(old / name, _rescue_place(old, about, name))

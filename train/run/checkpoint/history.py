@@ -1,8 +1,9 @@
-"""Enters a run's checkpoints and models into the record of its folder, and tells which of them were given up.
+"""Enters a run's checkpoints and models into the record of its folder, and tells which of them the run has left behind.
 
-Going back deletes what came after a step, but a mirror that deletes nothing keeps it. So the record keeps every entry, and marks
-those that are no longer current. An entry is known by the checksum of its JSON file. What the record does not know counts as
-current: earlier releases entered nothing, and a mirror may have copied the record before the newest checkpoint.
+A run leaves a checkpoint behind by going back, or by training past its step while it is missing. A mirror that deletes nothing
+still has it, and the user may put it back. So the record keeps every entry, and marks those that are no longer current.
+An entry is known by the checksum of its JSON file. What the record does not know counts as current: earlier releases entered
+nothing, and a mirror may have copied the record before the newest checkpoint.
 """
 
 import json
@@ -16,15 +17,20 @@ from ....shared.files.paths import AnyPath
 from ....shared.output import Output, Result, checksums
 
 
-def enter(target: Output, name: str, content: bytes) -> None:
-    """Makes a checkpoint or a model current. Its JSON file has this name and this content, and is written afterwards."""
-    target.commit({_key(name, content): _entry(content)})
+def enter(target: Output, name: str, content: bytes, passed: range = range(0)) -> None:
+    """Makes a checkpoint or a model current. Its JSON file has this name and this content, and is written afterwards.
+
+    `passed` are the steps that were trained since the last one. Their entries belong to an earlier attempt, and are left behind.
+    """
+    entries = _read_entries(target, name)
+    left = {key: replace(each, is_current=False) for key, each in entries.items() if each.facts["step"] in passed}
+    target.commit(left | {_key(name, content): _entry(content)})
     target.snapshot_if_due()
 
 
 def abandon_after(target: Output, name: str, step: int, folders: Iterable[AnyPath]) -> None:
     """Gives up all entries after a step whose JSON file has this name, and those of these folders that come after it."""
-    entries = {key: result for key, result in target.results.items() if key.startswith(f"{name}/")}
+    entries = _read_entries(target, name)
     for folder in folders:
         with suppress(NotFound, FileNotFoundError, ValueError, KeyError):  # a damaged one is never used
             content = (folder / name).read_bytes()
@@ -34,8 +40,14 @@ def abandon_after(target: Output, name: str, step: int, folders: Iterable[AnyPat
     )
 
 
+def list_steps(target: Output | None, name: str, *, with_abandoned: bool = False) -> set[int]:
+    """The steps of the entries whose JSON file has this name, whether or not their files exist."""
+    entries = _read_entries(target, name) if target else {}
+    return {each.facts["step"] for each in entries.values() if each.is_current or with_abandoned}
+
+
 def find_abandoned(run: AnyPath, name: str, folders: Iterable[AnyPath]) -> list[AnyPath]:
-    """Those of these checkpoints or models that the run has given up. `name` is that of their JSON file."""
+    """Those of these checkpoints or models that the run has left behind. `name` is that of their JSON file."""
     state = output.read(run)
     keys = {key for key, result in state.results.items() if not result.is_current} if state else set()
     found = []
@@ -44,6 +56,10 @@ def find_abandoned(run: AnyPath, name: str, folders: Iterable[AnyPath]) -> list[
             if _key(name, (folder / name).read_bytes()) in keys:
                 found.append(folder)
     return found
+
+
+def _read_entries(target: Output, name: str) -> dict[str, Result]:
+    return {key: result for key, result in target.results.items() if key.startswith(f"{name}/")}
 
 
 def _key(name: str, content: bytes) -> str:

@@ -103,9 +103,13 @@ def _check_cache(model: ModelConfig, located: ModelConfig) -> None:
 
 
 def commit(run: AnyPath, pins: Pins) -> None:
-    """Records the pins of a start, and deletes the copies that they do not name."""
+    """Records the pins of a start."""
     if pins != read(run):
         files.write_whole(run / _PINS, json.dumps(pins, indent=1).encode())
+
+
+def delete_others(run: AnyPath, pins: Pins) -> None:
+    """Deletes the copies that these pins do not name."""
     for copy in (run / FOLDER).glob("[0-9a-f]" * 32):
         if copy.name not in pins.values():
             files.remove_folder(copy)

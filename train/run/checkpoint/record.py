@@ -123,7 +123,7 @@ def of_checkpoint(path: AnyPath) -> Record:
 
 
 def of_model(folder: AnyPath) -> Record | None:
-    """The record of RUN/model or RUN/model-STEP; None if there is no such model, or if the run has given it up."""
+    """The record of RUN/model or RUN/model-STEP; None if there is no such model, or if the run has left it behind."""
     if not (folder / TRAINING).exists() or is_abandoned(folder):
         return None
     state = json.loads((folder / TRAINING).read_text())
@@ -136,7 +136,7 @@ def of_model(folder: AnyPath) -> Record | None:
 
 
 def is_abandoned(model: AnyPath) -> bool:
-    """Whether this is a RUN/model that only a mirror still has. Copies under other names are the user's."""
+    """Whether this is a RUN/model that the run has left behind. Copies under other names are the user's."""
     return model.name == "model" and bool(history.find_abandoned(model.parent, TRAINING, [model]))
 
 

@@ -150,7 +150,7 @@ def test_a_damaged_checkpoint_is_set_aside_for_the_one_before(saved, tmp_path, c
     harm(tmp_path / "00000002")
     path = find(tmp_path, None, checkpoints.world)
     assert read_state(path)["step"] == 1
-    checkpoints.abandon_after(1)
+    checkpoints.start_at(1)
     assert "00000002" in caplog.text
     other, fresh = model(seed=7)
     checkpoints.restore(path, other, fresh, {})
