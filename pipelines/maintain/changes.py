@@ -22,7 +22,7 @@ from .. import upgrade
 from ..engine.shard import video_key
 from ..sources import Entry, Listing
 from ..sources.lists import with_stamps
-from . import moves
+from . import incomplete, moves
 from .edit import Edit
 from .hashes import READERS, Hashes
 from .removed import Removed
@@ -110,7 +110,7 @@ def follow(listing: Listing, target: Output) -> Changes:
     try:
         entries = iter(listing)
     except files.NotFound:  # `annotate` refuses it later, if anything is left to do
-        return _Comparison(stored).commit()
+        return _Comparison(stored).apply_without_source()
     changes = _Comparison(stored).apply(with_stamps(entries))
     if changes.missing:
         names = "".join(f"{uri}\n" for uri in dict.fromkeys(changes.to_remove))
@@ -147,19 +147,20 @@ class _Comparison:
         present = [video for video in differing if not self._is_gone(video)]
         with ThreadPoolExecutor(READERS) as readers:
             verdicts = list(readers.map(self._has_same_bytes, present))
-        replaced: list[Recorded] = []
-        for video, is_same in zip(present, verdicts):
-            now = self._listed[video.entry.key]
-            if is_same:
-                self._keep(video, now)
-            elif is_same is None:
-                self._changes.unreachable.append(now.uri)
-                self._keep(video, replace(now, stamp=video.entry.stamp))
-            else:
-                replaced.append(video)
+        same = [video for video, is_same in zip(present, verdicts) if is_same]
+        unreachable = [video for video, is_same in zip(present, verdicts) if is_same is None]
+        replaced = [video for video, is_same in zip(present, verdicts) if is_same is False]
         moved = self._match([*self._unknown, *(self._listed[video.entry.key] for video in replaced)], gone + replaced)
         has_clips = {video.entry.key for video in replaced if self._stored.clips(video)}
         moved = {video: now for video, now in moved.items() if now.key not in has_clips or self._stored.clips(video)}
+        waiting = incomplete.label_again(self._stored, self._edit, {video.entry.key for video in (*same, *moved)})
+        for video in same:
+            if video.shard not in waiting:
+                self._keep(video, self._listed[video.entry.key])
+        for video in unreachable:
+            now = self._listed[video.entry.key]
+            self._changes.unreachable.append(now.uri)
+            self._keep(video, replace(now, stamp=video.entry.stamp))
         for video, entry in moved.items():
             self._keep(video, entry)
         taken = {entry.key for entry in moved.values()}
@@ -171,18 +172,22 @@ class _Comparison:
         for video in gone:
             if video not in moved:
                 self._keep_missing(video)
-        self.commit()
+        self._commit()
         self._count_new(replaced, moved, taken)
         return self._changes
 
-    def commit(self) -> Changes:
+    def apply_without_source(self) -> Changes:
+        incomplete.label_again(self._stored, self._edit, located=())
+        self._commit()
+        return self._changes
+
+    def _commit(self) -> None:
         """Makes the changes. A replacement that an earlier command began is given up if the source no longer asks for it."""
         for video in self._stored.videos() if self._stored.changed else ():
             if video_key(video.entry) in self._stored.changed and video.entry.key not in self._changes.replacing:
                 self._edit.cancel_change(video)
                 self._edit.reopen(video.shard)
         self._edit.apply()
-        return self._changes
 
     def _find_differences(self, entries: Iterator[Entry]) -> list[Recorded]:
         """The recorded videos whose entry in the source has changed or is gone."""
@@ -248,6 +253,8 @@ class _Comparison:
             return False  # an earlier release stored no hash, and its IDs depend on little of a scene
         if clip := self._stored.find_clip(video):
             return moves.is_from(clip, before, now.uri, self._stored.recipes)
+        if self._stored.find_incomplete(video.shard):
+            return True  # its hash is missing, and it will be labeled from the bytes that it has then
         return not before.stamp or self._stored.is_untouched(video)  # no clip depends on it
 
     @functools.cached_property
@@ -257,7 +264,7 @@ class _Comparison:
     def _match(self, arrivals: list[Entry], vacated: list[Recorded]) -> dict[Recorded, Entry]:
         """Pairs videos that left their place with the files that have their bytes. The cheapest proof comes first."""
         moved: dict[Recorded, Entry] = {}
-        for pair in (_pair_by_stamp, self._pair_by_hash, self._pair_by_clips):
+        for pair in (_pair_by_stamp, self._pair_by_hash, self._pair_by_clips, self._pair_by_name):
             taken = {entry.key for entry in moved.values()}
             files_left = [entry for entry in arrivals if entry.key not in taken and stamps.size(entry.stamp)]
             moved |= pair(files_left, [video for video in vacated if video not in moved])
@@ -294,6 +301,17 @@ class _Comparison:
                     taken.add(entry.key)
                     break
         return moved
+
+    def _pair_by_name(self, arrivals: list[Entry], vacated: list[Recorded]) -> dict[Recorded, Entry]:
+        """Pairs by name and size the videos whose hashes are lost with a tar or an index. They are labeled again anyway."""
+
+        def identify(entry: Entry) -> tuple[str, tuple[int | None, str]]:
+            return entry.uri.rpartition("/")[2], _size(entry)
+
+        stored = self._stored
+        unknown = (video for video in vacated if stored.find_incomplete(video.shard) and not stored.rows(video))
+        by_name = {identify(video.entry): video for video in unknown}
+        return {by_name.pop(identify(entry)): entry for entry in arrivals if identify(entry) in by_name}
 
     def _find_removed(self, replaced: list[Recorded], taken: set[str]) -> list[Entry]:
         """The removed videos among the new and changed files that no recorded video has moved to."""

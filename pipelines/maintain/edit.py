@@ -18,7 +18,7 @@ from ..engine import manifest, sums, tars
 from ..engine.manifest import Run
 from ..engine.shard import Row, failure_files, video_key
 from ..sources import Entry
-from .stored import CHANGED, Recorded, Stored
+from .stored import CHANGED, EVERY_ROW, Recorded, Stored
 
 
 class Edit:
@@ -131,12 +131,21 @@ class Edit:
                 self.results[key] = self._edit_tar(result, self._dropped.pop(key, set()), self._columns.pop(key, {}))
 
     def apply(self) -> None:
+        """Raises InputError, and changes nothing, if the rows of a changed video may be in a tar that is incomplete."""
+        self._check_complete()
         self._edit_artifacts()
         self.prepare()
         if self.entries or self.shards or self.run:
             self._edit_manifest()
         self.results[CHANGED] = Result(facts=self._changed) if self._changed else None
         self._target.commit(self.results, self._contents)
+
+    def _check_complete(self) -> None:
+        shards = {shard for shard, _ in self.entries} | self._unwanted.keys()
+        for shard in sorted(shards):
+            for result in map(self.result, self._stored.find_incomplete(shard)):
+                if result is not None and EVERY_ROW not in result.facts.get("replaced", ()):
+                    raise InputError(self._stored.describe_incomplete(shard))
 
     def _cut_again(self, video: Recorded) -> None:
         self._unwanted[video.shard] |= {video_key(video.entry), files.printable(video.entry.uri)}

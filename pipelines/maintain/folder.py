@@ -5,10 +5,12 @@ import logging
 from collections.abc import Iterator
 
 from ...shared import output
+from ...shared.errors import InputError
 from ...shared.output import Output, kinds
 from ...shared.process import terminal
 from ...shared.process.terminal import number
-from ..engine.tars import Tars, shard_key
+from ..engine import manifest
+from ..engine.tars import Tars
 from ..sources import left_out
 from . import upgrade
 from .changes import MISSING
@@ -24,20 +26,21 @@ _WORKING = (
 
 @contextlib.contextmanager
 def write(out: str) -> Iterator[Output]:
-    """Locks OUT and upgrades its layout. A batch is reopened if one of its tars or indexes was deleted."""
+    """Locks OUT and upgrades its layout. Tars and indexes that were replaced, and have come back, are set aside."""
     with output.write(out, kinds.ANNOTATION, working=_WORKING) as target:
         upgrade.upgrade_run(target)
-        tars = Tars(target)
-        lost = {
-            key: shard
-            for shard, keys in tars.by_shard.items()
-            for key in keys
-            if not target.is_whole(target.results[key])
-        }
-        if lost:
-            said = f"{out}: {number(len(lost), 'tar')} or indexes were deleted; `worldreel annotate` labels their clips again"
-            log.warning(terminal.plain(said))
-            target.commit(
-                dict.fromkeys([*lost, *(shard_key(name) for shard in lost.values() for name in tars.names(shard))])
-            )
+        _check_manifest(target)
+        if moved := target.set_aside_superseded("shards"):
+            found = f"has {number(len(moved), 'file')} whose clips were replaced or removed since"
+            log.warning(terminal.plain(f"{out}: {found}; they are set aside, as in {moved[0]}, and may be deleted"))
         yield target
+
+
+def _check_manifest(target: Output) -> None:
+    """Raises InputError if files of the manifest are missing. New videos would get the batches of finished ones."""
+    uris = manifest.list_files(target.folder)
+    is_whole = bool(uris) and uris[-1].endswith(f"-{len(uris) - 1:06d}.jsonl")
+    if Tars(target).by_shard and not is_whole:
+        raise InputError(
+            f"{target.uri('manifest')}: lacks files that say which videos are labeled; restore them, or choose another folder"
+        )

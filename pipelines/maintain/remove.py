@@ -18,7 +18,7 @@ from ..engine.progress import Progress
 from ..engine.shard import Row
 from ..sources import Entry
 from ..sources.lists import with_stamps
-from . import folder, removed
+from . import folder, incomplete, removed
 from .edit import Edit
 from .hashes import Hashes
 from .removed import Removal, Removed
@@ -47,17 +47,19 @@ def remove(out: str, names: Collection[str] = (), *, listed: str | None = None, 
         raise InputError(f"{listed or out}: nothing to remove is named, expected videos or the IDs of clips")
     if output.kind_of(out) is not kinds.ANNOTATION:
         raise InputError(f"{out}: was not written by worldreel annotate")
-    # Opening a partial copy would give up its incomplete shards, and only `annotate` can replace them.
-    absent.check_whole(current.list_shards(files.join(out, "shards")))
     with folder.write(out) as target:
         stored = Stored(target)
         found = _find(stored, names)
+        edit = Edit(stored)
+        gives_up_tars = incomplete.give_up(stored, edit, found.videos)
+        if not gives_up_tars:
+            absent.check_whole(current.list_shards(stored.folder))
         earlier = _removed_earlier(out, [name for name in names if name not in found.names])
         rows = [*(row for video in found.videos for row in stored.rows(video)), *(row for _, row in found.clips)]
         num_clips = len({row["clip_id"] for row in rows if row["status"] == "annotated"})
         videos = list(dict.fromkeys(video.entry.uri for video in found.videos))
         if not dry_run:
-            edit = _plan(stored, found)
+            _plan(edit, stored, found)
             with _leaving_selection(out, {row["clip_id"] for row in rows}):
                 _remove_staged(out, {row["clip_id"] for row in rows})
                 edit.apply()
@@ -66,6 +68,8 @@ def remove(out: str, names: Collection[str] = (), *, listed: str | None = None, 
             journal.record(out, "removed", videos=len(videos), clips=num_clips)
     counts = f"{number(len(videos), 'video')} and {number(num_clips, 'clip')}"
     lines = [f"{out}: {counts} {'would be removed' if dry_run else 'removed'}", *(f"  {uri}" for uri in videos[:20])]
+    if gives_up_tars:
+        lines.append("Incomplete tars of these videos go too; `worldreel annotate` labels their other videos again.")
     if earlier:
         lines.append(f"{number(earlier, 'name')} had been removed before.")
     if selection.has_selection(out) and not dry_run:
@@ -118,9 +122,8 @@ def _removed_earlier(out: str, names: list[str]) -> int:
     return len(names)
 
 
-def _plan(stored: Stored, found: _Found) -> Edit:
-    """The edit that drops the videos and clips. The removals are written down at once, so that no clip is labeled again."""
-    plan = Edit(stored)
+def _plan(plan: Edit, stored: Stored, found: _Found) -> None:
+    """Lets an edit drop the videos and clips. The removals are written down at once, so that no clip is labeled again."""
     hashes = Hashes(stored.out)
     removals = list[Removal]()
     for video in (*found.videos, *(video for video, _ in found.clips)):
@@ -149,7 +152,6 @@ def _plan(stored: Stored, found: _Found) -> Edit:
         }
         removals.append(replace(removal, spared=tuple(sorted(overlapping - {row["clip_id"]}))))
     removed.add(stored.out, removals)
-    return plan
 
 
 @contextlib.contextmanager
@@ -195,7 +197,7 @@ def _out_of_reach(out: str) -> Iterator[str]:
         yield from (f"  {how} to {to}" for to, how in copies.items())
     yield (
         "Not known to this folder, and not changed: pages of `look`, models that were trained on the clips, "
-        "and exports and publications of earlier releases."
+        "tars that were set aside, and exports and publications of earlier releases."
     )
 
 

@@ -18,6 +18,7 @@ from ..engine import tars
 from ..engine.manifest import Run, shard_name
 from ..engine.shard import Row, failure_files, read_failures, remove_leftovers, video_key
 from ..sources import Entry
+from . import incomplete
 from .edit import Edit, with_replaced
 from .stored import Recorded, Stored
 
@@ -70,6 +71,9 @@ def begin_run(target: Output, run: Run) -> None:
 def refuse_losing_clips(target: Output, run: Run) -> None:
     """Raises InputError if a video with clips is unreadable, because `--redo` cuts every video again and would lose them."""
     stored = Stored(target)
+    for shard, unreadable in incomplete.find_unreadable(stored).items():
+        if unreadable:
+            raise InputError(stored.describe_incomplete(shard))
     to_cut = (each for each in stored.videos() if not stored.is_finished(shard_name(run.name, each.shard)))
     if gone := _find_irreplaceable(stored, to_cut):
         raise InputError(
@@ -89,9 +93,11 @@ def commit(target: Output, changed: Mapping[str, Entry]) -> list[str]:
     for shard, videos in itertools.groupby(stored.videos(), key=lambda video: video.shard):
         if not stored.is_replacing(shard):
             continue
+        staged: list[Row] = []
         for video in videos:
             rows = [row for row in stored.rows(video) if "tar" in row]
             old, new = ([row for row in rows if row["is_replaced"] == side] for side in (True, False))
+            staged += (row for row in new if not row["is_current"])
             if video_key(video.entry) in stored.changed and (why := _why_unsound(old, new)):
                 edit.cancel_change(video)  # it may be a copy in progress, so the next command looks at it again
                 edit.correct(_annotated(old) if stored.is_redo else (), {"reason": f"refused: {why}"})
@@ -103,6 +109,7 @@ def commit(target: Output, changed: Mapping[str, Entry]) -> list[str]:
             _replace_rows(edit, old, new)
         for key in stored.by_shard.get(shard, ()):
             edit.results[key] = replace(with_replaced(target.results[key], ()), is_current=True)
+        incomplete.drop_replaced(stored, edit, shard, staged)
         if stored.is_redo:
             edit.results[tars.shard_key(stored.names(shard)[-1])] = None
         edit.prepare()

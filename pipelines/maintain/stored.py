@@ -24,6 +24,8 @@ from .options import stored_options
 
 CHANGED = "changed"
 """The key of a result that has, for each video whose clips are being replaced, the stamp of its new file."""
+EVERY_ROW = "*"
+"""Stands for all rows of a tar among those that wait for a replacement. The rows of an incomplete tar are not known."""
 _OF_CLIP = ("clip_id", "status", "reason", "first_frame", "last_frame", "num_frames", "fps")
 _COLUMNS = (*_OF_CLIP, "source", "source_sha256", "unused", "shard")
 
@@ -75,6 +77,25 @@ class Stored(Tars):
     def is_untouched(self, video: Recorded) -> bool:
         """Whether OUT holds no row of a video yet, and its batch was never finished."""
         return not self.is_committed(video.shard) and not self.rows(video)
+
+    def find_incomplete(self, shard: int) -> list[str]:
+        """The keys of a batch's tars that lack the tar itself or its index. They give no rows."""
+        return [key for key in self.by_shard.get(shard, ()) if not self.target.is_whole(self.target.results[key])]
+
+    def is_replaced_whole(self, key: str) -> bool:
+        return EVERY_ROW in self.target.results[key].facts.get("replaced", ())
+
+    def find_missing_file(self, shard: int) -> str:
+        """The URI of a file that an incomplete tar of this batch lacks."""
+        index, tar = map(self.target.uri, self.target.results[self.find_incomplete(shard)[0]].files)
+        return index if files.exists(tar) else tar
+
+    def describe_incomplete(self, shard: int) -> str:
+        """The sentence that refuses work on a batch whose incomplete tar cannot be labeled again."""
+        return (
+            f"{self.find_missing_file(shard)}: is missing, and so are videos that it was made of; restore that file or those "
+            "videos, or take them out with `worldreel remove`"
+        )
 
     def artifact_folders(self, shard: int) -> list[str]:
         return [folder for name in self.names(shard) for folder in self._open.get(name, ())]
@@ -159,7 +180,8 @@ class Stored(Tars):
 
     def _add_missing_sums(self) -> None:
         keys = [key for of_batch in self.by_shard.values() for key in of_batch]
-        lacking = {key: result for key in keys if sums.FACT not in (result := self.target.results[key]).facts}
+        results = {key: self.target.results[key] for key in keys if not self.is_replaced_whole(key)}
+        lacking = {key: result for key, result in results.items() if sums.FACT not in result.facts}
         for (key, result), found in zip(lacking.items(), sums.of_tars(self.out, list(lacking.values()))):
             lacking[key] = replace(result, facts={**result.facts, sums.FACT: found})
         self.target.commit(lacking)
@@ -179,8 +201,10 @@ class Stored(Tars):
         rows: list[Row] = []
         for key in self.by_shard.get(shard, ()):
             result = self.target.results[key]
+            if not self.target.is_whole(result):
+                continue
             marked = set(result.facts.get("replaced", ()))
-            is_outdated = self.is_redo and result.is_current
+            is_outdated = EVERY_ROW in marked or (self.is_redo and result.is_current)
             (table,) = shards.iter_index(self.target.uri(result.files[1]), _COLUMNS)
             for row in table.to_pylist():
                 is_replaced = is_outdated or row["clip_id"] in marked

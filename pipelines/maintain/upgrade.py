@@ -47,6 +47,10 @@ def _record_tars(target: Output) -> None:
     first, last = started[0], next((name for name in runs if name not in started), started[-1])
     names = [name for name in files.sizes(folder) if tars.NAME.fullmatch(name.rpartition(".")[0])]
     stems = [name.removesuffix(".parquet") for name in names if name.endswith(".parquet")]
+    indexed = set(map(tars.tar_key, stems))
+    stems += [
+        name.removesuffix(".tar") for name in names if name.endswith(".tar") and tars.tar_key(name) not in indexed
+    ]
     unused = [
         f"shards/{name}" for name in set(names) - {f"{stem}.{end}" for stem in stems for end in ("tar", "parquet")}
     ]

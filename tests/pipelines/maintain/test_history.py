@@ -75,6 +75,16 @@ class History:
         self.marks[self.seeds[name], first] = self._random.choice(sorted(MARKS))
         self.curate(self.out)
 
+    def misplace(self) -> None:
+        """A tar or an index goes away while the source changes, and comes back."""
+        self.annotate()
+        uri = self._random.choice(list(files.list_files(f"{self.out}/shards", (".tar", ".parquet"))))
+        content = files.read_bytes(uri)
+        files.remove(uri)
+        self._random.choice([self.add, self.replace])()
+        self._random.choice([self.annotate, self.kill])()
+        files.write_whole(uri, content)
+
     def kill(self) -> None:
         with living.killed_after(self._random.randrange(3, 25)):
             self.annotate()
@@ -113,7 +123,8 @@ class History:
 
 def check_history(root: str, tmp_path: Path, seed: int, rounds: int) -> None:
     history = History(root, tmp_path / "reviews.json", seed)
-    changes = ["add", "replace", "move", "swap", "remove_video", "remove_clip", "review", "kill", "kill"] * rounds
+    changes = ["add", "replace", "move", "swap", "remove_video", "remove_clip", "review", "misplace", "kill", "kill"]
+    changes *= rounds
     random.Random(seed).shuffle(changes)
     history.annotate()
     for change in changes:

@@ -1,0 +1,121 @@
+"""A law: no label of an OUT is lost because a file goes away for a while. What comes back is used or set aside."""
+
+import contextlib
+import os
+import shutil
+from pathlib import Path
+
+import pytest
+
+from tests.support import living
+from tests.support.tiers import slow_except
+from tests.support.workers import quick
+from tests.support.workers.threads import failing, run_annotate
+from worldreel.pipelines.maintain.remove import remove
+from worldreel.shared.errors import InputError
+
+AWAY = {
+    "the index": ["shards/*.parquet"],
+    "the tar": ["shards/*.tar"],
+    "all shards": ["shards"],
+    "the record": [".worldreel"],
+    "the index and the record": ["shards/*.parquet", ".worldreel"],
+    "the manifest": ["manifest"],
+    "the recipe and the logs": ["recipe.yaml", "journal*", "progress.json"],
+    "the selection": ["selection.*"],
+}
+
+
+def read_pixels(out: Path) -> dict:
+    """The sum of each clip's pixels, by its video and its first frame. IDs depend on the path of the source."""
+    return {place: pixels for place, (_, pixels) in living.clips(out).items()}
+
+
+@pytest.fixture(scope="module")
+def fresh(tmp_path_factory: pytest.TempPathFactory) -> dict:
+    """The clips of the videos a, b and c."""
+    folder = tmp_path_factory.mktemp("fresh")
+    living.put(folder / "in", a=0, b=1, c=2)
+    run_annotate(folder / "in", folder / "out")
+    return read_pixels(folder / "out")
+
+
+@pytest.fixture
+def out(source: Path, tmp_path: Path) -> Path:
+    run_annotate(source, tmp_path / "out")
+    return tmp_path / "out"
+
+
+def take_away(folder: Path, patterns: list[str]) -> Path:
+    away = folder.with_name(f"away from {folder.name}")
+    away.mkdir()
+    for path in [path for pattern in patterns for path in folder.glob(pattern)]:
+        (away / path.relative_to(folder)).parent.mkdir(exist_ok=True)
+        path.rename(away / path.relative_to(folder))
+    return away
+
+
+def of_videos(clips: dict, names: str) -> dict:
+    return {place: clip for place, clip in clips.items() if place[0] in names}
+
+
+@pytest.mark.parametrize("videos", slow_except(["a.mp4", "none"], "a.mp4"))
+@pytest.mark.parametrize("case", slow_except(AWAY, "the index", "all shards"))
+def test_what_goes_away_and_comes_back_loses_no_label(
+    case: str, videos: str, source: Path, out: Path, fresh: dict
+) -> None:
+    living.curate(out)
+    away = take_away(out, AWAY[case])
+    videos_away = take_away(source, [videos])
+    had_tar = any(out.glob("shards/*.tar"))
+    # Without the record, a tar that lacks its index may be of a batch that was never finished.
+    is_refused = case == "the manifest" or (case == "the index and the record" and videos != "none")
+
+    living.put(source, c=2)
+    with pytest.raises(InputError, match="restore") if is_refused else contextlib.nullcontext():
+        run_annotate(source, out)
+    expected = ("ab" if had_tar or videos == "none" else "") + ("" if is_refused else "c")
+    assert read_pixels(out) == of_videos(fresh, expected)
+
+    shutil.copytree(videos_away, source, dirs_exist_ok=True)
+    new_record = shutil.ignore_patterns(".worldreel")  # it has taken the place of the one that was away
+    shutil.copytree(away, out, dirs_exist_ok=True, ignore=new_record)
+    run_annotate(source, out)
+    assert read_pixels(out) == fresh
+    assert living.ids_in_tars(out) == {clip_id for clip_id, _ in living.clips(out).values()}
+    assert len(list(out.glob("shards/*.tar"))) == 2
+    if videos != "none":
+        assert {path.read_bytes() for path in away.glob("shards/*")} <= set(living.stored_bytes(out).values())
+
+
+def test_a_tar_without_its_index_stays_until_its_clips_are_labeled_again(source: Path, out: Path, fresh: dict) -> None:
+    take_away(out, ["shards/*.parquet"])
+    with pytest.raises(InputError, match=r"bad luck.*its tar is kept"):
+        run_annotate(source, out, start_pool=failing(quick.recipe(), "annotate", 1))
+    assert read_pixels(out) == of_videos(fresh, "ab")
+    run_annotate(source, out, retry="failed")
+    assert read_pixels(out) == of_videos(fresh, "ab")
+    assert all(tar.with_suffix(".parquet").exists() for tar in out.glob("shards/*.tar"))
+
+
+@pytest.mark.slow
+def test_a_lost_shard_is_labeled_again_from_moved_videos(source: Path, out: Path, fresh: dict) -> None:
+    take_away(out, ["shards"])
+    os.rename(source, moved := source.with_name("moved"))
+    for video in moved.iterdir():
+        video.touch()
+    run_annotate(moved, out)
+    assert read_pixels(out) == of_videos(fresh, "ab")
+
+
+@pytest.mark.slow
+def test_a_video_that_is_lost_with_its_tar_can_be_removed(source: Path, out: Path, fresh: dict) -> None:
+    take_away(out, ["shards/*.tar"])
+    take_away(source, ["a.mp4"])
+    with pytest.raises(InputError, match="worldreel remove"):
+        run_annotate(source, out, quick.recipe().changed(cut={"frames": 9, "fps": 8.0}), redo=True)
+    with pytest.raises(InputError, match="fetch or restore"):
+        remove(str(out), [str(source / "b.mp4")])
+    remove(str(out), [str(source / "a.mp4")])
+    run_annotate(source, out)
+    assert read_pixels(out) == of_videos(fresh, "b")
