@@ -19,7 +19,8 @@ def load():
 def annotate(model, request):
     images = sorted(map(str, pathlib.Path(request["image_dir"]).glob("*.png")))
     prediction = model.inference(images)
-    labels = {"z": prediction.depth}
+    # 1 for the nested models; others give 0, or an empty dictionary
+    labels = {"z": prediction.depth, "metric": bool(getattr(prediction, "is_metric", False))}
     if prediction.extrinsics is not None:  # cam_from_world, 3x4; models for single images have none
         cam_from_world = np.tile(np.eye(4), (len(images), 1, 1))
         cam_from_world[:, :3] = prediction.extrinsics

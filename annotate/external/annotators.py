@@ -43,6 +43,8 @@ _READ_WITH = {
     "classes": ("instances",),
 }
 """The optional arrays. Each is read only if the driver also wrote one of the arrays that are listed for it."""
+_DRIVER_REVISIONS = {"depth_anything_3": 1}
+"""How often the labels of a driver that comes with worldreel have changed. It raises the version of only that driver's stage."""
 
 
 class _ExternalModel(Annotator):
@@ -88,7 +90,9 @@ class External(_ExternalModel):
         chosen = "raw_depth" if key == "depth" else key
         offers = tuple(label for label in self.provides if label != chosen)
         load = partial(self.load, _MAIN_ARRAYS[chosen])
-        return tuple(replace(stage, load=load, provides=(chosen,), offers=offers) for stage in super().stages(key))
+        version = self.version + _DRIVER_REVISIONS.get(self.name().removeprefix("run_"), 0)
+        stages = super().stages(key)
+        return tuple(replace(stage, load=load, provides=(chosen,), offers=offers, version=version) for stage in stages)
 
     def load(self, needed: str | None = None) -> Annotate:
         """Starts the driver, whose answers must all have the array `needed`. Raises InputError if it cannot load its model."""
