@@ -1,5 +1,6 @@
 """Sorts the files below a folder into videos, captions, folders of frames and captures. All others are left out with a reason."""
 
+import contextlib
 import functools
 import itertools
 import os
@@ -13,7 +14,7 @@ from ...shared.video import frame_folder
 from . import captures
 from .left_out import LeftOut
 from .lists import Entry
-from .stills import Stills
+from .stills import Stills, have_caption_files
 
 Captioned = tuple[Entry, str | None]
 """An entry, and the URI of the text file with its caption."""
@@ -60,7 +61,9 @@ def find_footage(found: Iterable[tuple[str, str]], root: str, left_out: LeftOut)
     yield from _pair_with_texts(videos_and_texts(), left_out)
     may_be_video = [has_frames[folder] and folder not in with_videos for folder in has_frames]
     by_uri: dict[str, Captioned] = {}
-    examine = functools.partial(_examine_images, root=root, stills=Stills(with_videos))
+    examine = functools.partial(
+        _examine_images, root=root, stills=Stills(with_videos), captioned=left_out.captioned_frames
+    )
     with ThreadPoolExecutor(_EXAMINED_AT_ONCE) as readers:
         for entry, unused in readers.map(examine, has_frames, may_be_video):
             for uri, reason in unused:
@@ -89,9 +92,12 @@ def add_lost_scenes(root: str, scenes: Iterable[str], left_out: LeftOut) -> None
 
 
 def _examine_images(
-    folder: str, may_be_video: bool, root: str, stills: Stills
+    folder: str, may_be_video: bool, root: str, stills: Stills, captioned: set[str]
 ) -> tuple[Captioned | None, list[tuple[str, str]]]:
-    """The capture or video that the images of a folder belong to, and the paths that are left out with their reasons."""
+    """The capture or video that the images of a folder belong to, and the paths that are left out with their reasons.
+
+    The folder is added to `captioned` if it is read as a video, but may be captioned photos of one place.
+    """
     if may_be_video and (capture := captures.find_capture(folder, root)):
         return (capture, None), []
     names = list(files.list_folder(folder))
@@ -108,6 +114,9 @@ def _examine_images(
         return None, [(folder, _LABELS)]
     if reason := stills.reason(folder, frames, names):
         return None, [(folder, reason)]
+    with contextlib.suppress(InputError):  # a text that cannot be read is no caption
+        if have_caption_files(folder, frames, names):
+            captioned.add(folder)
     return video, [(files.join(folder, name), _IMAGE) for name in sorted(set(images) - set(frames))]
 
 

@@ -23,6 +23,8 @@ class LeftOut:
     def __init__(self) -> None:
         self.used: set[str] = set()
         """Files and folders that proved to be read after all. Nothing in them counts as left out."""
+        self.captioned_frames: set[str] = set()
+        """Folders that are read as a video although their images have a caption each, which is left out."""
         self._rows = tempfile.TemporaryFile("w+", encoding="utf-8", errors="surrogateescape", newline="")  # noqa: SIM115
         weakref.finalize(self, self._rows.close)
 

@@ -40,6 +40,7 @@ _NO_CAPTION = (
 _STILL = "a still image, which cannot be labeled; a list names videos or folders of frames"
 _LISTED_STILLS = "stills, which the folder's list names one by one"
 _NOT_LISTED = "not named in videos.txt; add it there, and its caption to the prompts"
+_IF_STILLS = "to leave out stills, move their folder out of SOURCE, or name only the videos in a list"
 _PREFIX = re.compile(r"^([A-Za-z][A-Za-z0-9_-]+):(?!//)(.*)$")
 
 
@@ -113,7 +114,7 @@ def _videos_or_tars(source: str, left_out: LeftOut) -> Iterator[Entry]:
         if entry.dataset == "video" and not files.is_web(entry.uri) and is_frame_folder(entry.uri):
             frame_folders.append(entry.uri)
         yield entry
-    _announce_frame_folders(frame_folders)
+    _announce_frame_folders(frame_folders, left_out.captioned_frames)
     left_out.used |= named | set(lists.files_of(described) if described else ())
     if not has_videos:
         tars = [uri for uri, stamp in files.list_stamped(source, (".tar",)) if stamp != files.NO_TARGET]
@@ -121,11 +122,18 @@ def _videos_or_tars(source: str, left_out: LeftOut) -> Iterator[Entry]:
         yield from lists.read_tars(tars, left_out)
 
 
-def _announce_frame_folders(uris: list[str]) -> None:
+def _announce_frame_folders(uris: list[str], captioned: set[str]) -> None:
     """Says which folders of images are taken for videos, because numbers in names do not prove a sequence in time."""
-    if uris:
-        names = ", ".join(map(files.printable, uris[:3])) + (", ..." if len(uris) > 3 else "")
-        log.info(terminal.plain(f"{number(len(uris), 'folder')} of numbered images, each read as one video: {names}"))
+
+    def announce(level: int, named: list[str], remark: str = "") -> None:
+        if named:
+            names = ", ".join(map(files.printable, named[:3])) + (", ..." if len(named) > 3 else "")
+            read = f"{number(len(named), 'folder')} of numbered images, each read as one video: {names}"
+            log.log(level, terminal.plain(f"{read}{remark}; {_IF_STILLS}"))
+
+    announce(logging.INFO, [uri for uri in uris if uri not in captioned])
+    remark = "; their images have a caption each, as photos do, and those captions are not read"
+    announce(logging.WARNING, [uri for uri in uris if uri in captioned], remark)
 
 
 class Listing:

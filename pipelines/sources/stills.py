@@ -50,7 +50,7 @@ class Stills:
             previews = {name: _read_preview(folder, name) for name in _sample(images)}
             mismatches = _compare_neighbors(folder, images, previews)
             look_filmed = bool(mismatches) and np.median(mismatches) < _FILMED_MISMATCH
-            if not look_filmed and _have_caption_files(folder, images, names):
+            if not look_filmed and have_caption_files(folder, images, names):
                 return f"stills with a caption each, which cannot be labeled; {_ADVICE}"
             if _differ_in_size(list(previews.values())):
                 return f"stills of different sizes, which cannot be labeled; {_ADVICE}"
@@ -78,7 +78,7 @@ def _list_video_stems(folder: str) -> set[str]:
     return {_stem(name) for name in files.list_folder(folder) if name.lower().endswith(VIDEO_SUFFIXES)}
 
 
-def _have_caption_files(folder: str, images: list[str], names: list[str]) -> bool:
+def have_caption_files(folder: str, images: list[str], names: list[str]) -> bool:
     """Whether most images have a text of words. Poses and boxes are mostly numbers."""
     owners = {*images, *map(_stem, images)}
     texts = [name for name in names if name.lower().endswith((".txt", ".caption")) and _stem(name) in owners]

@@ -100,3 +100,13 @@ def test_the_frames_of_two_cameras_in_one_folder_are_not_called_stills(root: Pat
         drawing.image(root / "rig" / f"{number}_front.png", colors)
         drawing.image(root / "rig" / f"{number}_rear.png", 255 - colors)
     assert "rig" in listed(root, {})
+
+
+@pytest.mark.parametrize(("text", "is_warned"), [("The hall, seen from door {}", True), ("0.5 {} 2", False)])
+def test_captioned_photos_of_one_place_are_a_video_with_a_warning(
+    text: str, is_warned: bool, root: Path, caplog
+) -> None:
+    assert "images" in listed(root, {f"images/{number}.txt": text.format(number) for number in NUMBERS})
+    (said,) = (record for record in caplog.records if "read as one video" in record.message)
+    assert "move their folder out of SOURCE" in said.message
+    assert ("captions are not read" in said.message) == (said.levelname == "WARNING") == is_warned
