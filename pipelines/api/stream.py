@@ -48,7 +48,7 @@ def stream_clips(
     with one less repeat an item. A loader that accelerate has prepared gets all items, because it divides them itself.
 
     `shuffle` gives another order in each pass. The orders follow from `seed`, which must be the same on all ranks. Its default is
-    that of `torch.manual_seed`, and 0 in a prepared loader.
+    that of `torch.manual_seed`, and 0 in a prepared loader. To resume, call `set_epoch` of the pipeline, or of a prepared loader.
     """
     items = Items(os.fspath(out), split, frames, size, labels, weights)
     return _Pipeline(_Share(items, shuffle, seed)).map(items.read)
@@ -57,13 +57,45 @@ def stream_clips(
 class _Pipeline(FluidWrapper):
     """Tells its source whether `with_epoch` has set the length of an epoch, and explains what accelerate would fail on."""
 
+    def set_epoch(self, epoch: int) -> None:
+        """Makes the next iteration that of this epoch, also in a new process. accelerate calls it before each."""
+        self.pipeline[0].set_epoch(epoch, has_epochs=self.nsamples > 0)
+
     def invoke(self, f: Any, *args: Any, **kwargs: Any) -> Any:
-        return f(self.nsamples > 0) if isinstance(f, _Share) else super().invoke(f, *args, **kwargs)
+        if isinstance(f, _Share):
+            return f(self._count_epoch_rows())
+        if _is_filter(f, filters.shuffle) and f.kw.get("rng") is None and f.kw.get("seed") is None:
+            return self._shuffle(f, *args)
+        return super().invoke(f, *args, **kwargs)
+
+    def _count_epoch_rows(self) -> int | None:
+        """How many rows a worker reads in an epoch of `with_epoch`, if no stage drops any. None without epochs."""
+        if self.nsamples <= 0:
+            return None
+        sizes = []
+        for stage in self.pipeline:
+            if _is_filter(stage, filters.batched):
+                sizes.append(stage.args[0] if stage.args else stage.kw.get("batchsize", 1))
+            elif _is_filter(stage, filters.unbatched) or _is_filter(stage, filters.unlisted):
+                sizes = sizes[:-1]
+        return self.nsamples * math.prod(sizes)
+
+    def _shuffle(self, stage: Any, items: Iterator[Any]) -> Iterator[Any]:
+        """Seeds a stage that webdataset would seed by the clock. Each rank of accelerate takes its part of one common order."""
+        items = iter(items)
+        first = list(islice(items, 1))  # the source now knows where it begins
+        rng = random.Random(self.pipeline[0].start)
+        yield from stage.f(chain(first, items), *stage.args, **stage.kw | {"rng": rng})
 
     def iterator1(self) -> Iterator[Any]:
         prepared = self.pipeline[0].role().prepared
         items = super().iterator1()
         return map(_refuse_text, items) if prepared and prepared.needs_tensors else items
+
+
+def _is_filter(stage: Any, kind: Any) -> bool:
+    """Whether a stage of a pipeline was made by this filter of webdataset."""
+    return isinstance(stage, filters.FilterFunction) and stage.f is kind().f
 
 
 def _refuse_text(item: Any) -> Any:
@@ -105,6 +137,12 @@ class _Share:
         self._torch_seed = torch.initial_seed()
         self._num_read = torch.zeros(MAX_LOCAL_RANKS, MAX_WORKERS, dtype=torch.int64).share_memory_()
         """The rows that each worker has read in all epochs. The memory is shared, because a loader ends its workers after each."""
+        self._sought = torch.full((MAX_LOCAL_RANKS, MAX_WORKERS), -1).share_memory_()
+        """The epoch that each worker goes to when it next begins; -1 if it continues."""
+        self._epoch: int | None = None
+        """The epoch that was last set."""
+        self.start = ""
+        """Identifies the seed, the reader and the position at which the last iteration of this process began."""
         self._senders: dict[int, Role] = {}
         """The role of the process that pickled this object, by the ID of the process that unpickled it."""
 
@@ -120,8 +158,19 @@ class _Share:
         is_spawned_worker = get_worker_info() is not None and os.getpid() in self._senders
         return self._senders[os.getpid()] if is_spawned_worker else find_role()
 
-    def __call__(self, has_epochs: bool) -> Iterator[dict[str, Any]]:
+    def set_epoch(self, epoch: int, *, has_epochs: bool) -> None:
+        """Sends the workers to the start of an epoch. They continue instead where that gives new clips more surely."""
+        role = find_role()
+        is_next = has_epochs and self._epoch == epoch - 1  # a filter may have read further than the epoch's length
+        is_after_break = role.prepared is not None and self._epoch == epoch  # accelerate counts only whole epochs
+        is_pending = bool(self._sought[role.rank % MAX_LOCAL_RANKS, 0] >= 0)
+        if is_pending or not (is_next or is_after_break):
+            self._sought[role.rank % MAX_LOCAL_RANKS] = epoch
+        self._epoch = epoch
+
+    def __call__(self, epoch_rows: int | None) -> Iterator[dict[str, Any]]:
         """Yields as many rows as one pass has. With epochs it continues where it stopped; without, it begins a new pass."""
+        has_epochs = epoch_rows is not None
         role = self.role()
         _, _, worker, num_workers = pytorch_worker_info()
         reader = self._reader(role, worker, num_workers, has_epochs)
@@ -134,8 +183,12 @@ class _Share:
                 f"{self._num_items} clips do not divide among {role.num_ranks} ranks, so each pass repeats {num_repeated}: "
                 "otherwise the ranks with more steps would wait forever"
             )
+        if (sought := self._sought[role.rank % MAX_LOCAL_RANKS, worker]) >= 0:
+            num_read.fill_(int(sought) * (epoch_rows or length))
+            sought.fill_(-1)
         if not has_epochs:
             num_read += -num_read % length
+        self.start = f"{self._seed_of(role)} {reader.number} from {int(num_read)}"
         number, skipped = divmod(int(num_read), length)
         rows = chain.from_iterable(self._pass(role, reader, number + later, length) for later in (0, 1))
         for row in islice(rows, skipped, skipped + length):
@@ -161,11 +214,15 @@ class _Share:
             )
         return 0
 
+    def _seed_of(self, role: Role) -> int:
+        if self._seed is not None:
+            return self._seed
+        # accelerate needs the same order on all ranks, and the seeds of torch often differ between them
+        return 0 if role.prepared else self._torch_seed
+
     def _pass(self, role: Role, reader: _Reader, number: int, length: int) -> Iterator[dict[str, Any]]:
         """The `length` rows of a reader, in the order of the pass with this number."""
-        # accelerate needs the same order on all ranks, and the seeds of torch often differ between them
-        default_seed = 0 if role.prepared else self._torch_seed
-        rng = random.Random(f"{default_seed if self._seed is None else self._seed} {reader.number} {number}")
+        rng = random.Random(f"{self._seed_of(role)} {reader.number} {number}")
         groups = np.flatnonzero(self._items.counts).tolist()
         if self._shuffle:
             rng.shuffle(groups)

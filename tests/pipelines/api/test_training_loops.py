@@ -5,10 +5,13 @@ import os
 import pickle
 import subprocess
 import sys
+from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 import pyarrow as pa
 import pytest
+from torch.utils.data import DataLoader
 
 import worldreel
 from tests.support import scene
@@ -70,3 +73,67 @@ def test_a_spawned_worker_has_the_rank_of_the_process_that_starts_it(
     assert ranks.find_role().num_ranks == 1
     monkeypatch.setattr(stream, "get_worker_info", object)
     assert [item["id"] for item in pickle.loads(sent)] == ["1", "3", "5", "7"]
+
+
+def ids(items: list[dict]) -> list[str]:
+    return [item["id"] for item in items]
+
+
+def prepared(clips: Any, rank: int = 0, num_ranks: int = 1) -> Any:
+    """The loader that accelerate makes on one of several ranks, each of which reads the stream."""
+    from accelerate.data_loader import prepare_data_loader
+
+    loader = DataLoader(clips, batch_size=2, collate_fn=ids)
+    return prepare_data_loader(loader, num_processes=num_ranks, process_index=rank, dispatch_batches=False)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("extend", "workers"),
+    [
+        (lambda clips: clips, 0),
+        (lambda clips: clips.shuffle(4), 0),
+        (lambda clips: clips.with_epoch(3), 2),
+    ],
+    ids=["passes", "shuffled", "epochs"],
+)
+def test_a_resumed_stream_gives_the_epochs_of_an_uninterrupted_one(out: Path, extend: Callable, workers: int) -> None:
+    def read(epochs: range, *, sets_epoch: bool) -> list[list[Any]]:
+        clips = worldreel.stream_clips(out, labels=["cameras"], shuffle=True, seed=3)
+        clips = extend(clips.map(lambda item: item["id"]))
+        loader = DataLoader(clips, None, num_workers=workers, multiprocessing_context="fork" if workers else None)
+        found = []
+        for epoch in epochs:
+            if sets_epoch:
+                clips.set_epoch(epoch)
+            found.append(list(loader))
+        return found
+
+    whole = read(range(4), sets_epoch=False)
+    assert whole[2] != whole[0]
+    assert read(range(2, 4), sets_epoch=True) == whole[2:]
+
+
+@pytest.mark.slow
+def test_a_prepared_loader_resumes_and_goes_on_after_a_break(out: Path) -> None:
+    def make() -> Any:
+        return prepared(worldreel.stream_clips(out, labels=["cameras"]).with_epoch(4))
+
+    resumed = make()
+    resumed.set_epoch(2)
+    assert list(resumed) == [["8", "9"], ["10", "11"]]
+    assert list(resumed) == [["12", "0"], ["1", "2"]]
+    batches = worldreel.stream_clips(out, labels=["cameras"]).listed(2).with_epoch(2)
+    batches.set_epoch(2)
+    assert list(map(ids, batches)) == [["8", "9"], ["10", "11"]]
+    interrupted = make()
+    assert next(iter(interrupted)) != next(iter(interrupted))
+
+
+@pytest.mark.slow
+def test_ranks_that_shuffle_a_stream_again_give_each_clip_once(out: Path) -> None:
+    streams = (worldreel.stream_clips(out, split="train", labels=["cameras"]).shuffle(8) for _ in range(2))
+    loaders = [prepared(clips, rank, 2) for rank, clips in enumerate(streams)]
+    epochs = [[clip for loader in loaders for batch in loader for clip in batch] for _ in range(3)]
+    assert all(sorted(map(int, epoch)) == list(CLIPS["train"]) for epoch in epochs)
+    assert epochs[0] != epochs[1]
