@@ -171,6 +171,20 @@ def hub_weights(model: str, revision: str | None, licence: str) -> tuple[Network
 def find(network: Network) -> Path | None:
     """Returns the weights file if this machine has it. Needs no internet connection."""
     network = _with_pin(network)
+    commits = _cached_commits(network.source) if network.is_unpinned else []
+    candidates = [network, *(replace(network, revision=commit) for commit in commits)]
+    return next(filter(None, map(_find_as_named, candidates)), None)
+
+
+def _cached_commits(source: str) -> list[str]:
+    """The commits of a repository in the hub's cache, the newest first. A download by commit leaves no branch that names it."""
+    from huggingface_hub import constants
+
+    snapshots = Path(constants.HF_HUB_CACHE, f"models--{source.replace('/', '--')}", "snapshots").glob("*")
+    return [path.name for path in sorted(snapshots, key=lambda path: path.stat().st_mtime, reverse=True)]
+
+
+def _find_as_named(network: Network) -> Path | None:
     if network.is_pretrained:
         return _find_pretrained(network)
     for name in filter(None, (network.place.name, network.other_file)):

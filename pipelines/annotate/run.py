@@ -126,7 +126,7 @@ def annotate(
 
         artifacts = artifacts_folder(out, recipe.fleet.scratch, on_cluster=address is not None)
         folders = Folders(out=out, artifacts=artifacts)
-        revisions = _pin_revisions(target, recipe, on_cluster=address is not None)
+        revisions = _pin_revisions(target, recipe, on_cluster=address is not None, redo=redo)
         start_pool = start_pool or pools.starter(
             recipe, source, folders, earlier, revisions, inline=inline, address=address
         )
@@ -195,10 +195,13 @@ def _choose_run(target: Output, source: str, recipe: "AnnotateRecipe", *, redo: 
     return run, None if current.name == run.name else current
 
 
-def _pin_revisions(target: Output, recipe: "AnnotateRecipe", *, on_cluster: bool) -> dict[str, str]:
+def _pin_revisions(target: Output, recipe: "AnnotateRecipe", *, on_cluster: bool, redo: bool) -> dict[str, str]:
     """The revisions of the networks that name none, by their hub IDs. The record keeps the first one found."""
     revisions = dict(target.results.get(_REVISIONS, Result()).facts)
-    for _, _, network in weights.needed(recipe):
+    for option, _, network in weights.needed(recipe):
+        if redo and network.is_unpinned and (kept := revisions.get(network.source)):
+            advice = f"for another, name its revision or its file in the options of `{option}`"
+            log.warning(f"{network.name}: keeps the revision {kept} that {target.folder} first used; {advice}")
         if not network.is_unpinned or network.source in revisions:
             continue
         if revision := weights.find_revision(network):

@@ -5,6 +5,7 @@ import os
 import subprocess
 import sys
 import threading
+from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
@@ -101,6 +102,18 @@ def test_the_hubs_cache_is_found_without_a_network(tmp_path, monkeypatch, offlin
     (snapshot / "model.pt").write_bytes(b"weights")
     monkeypatch.setattr("huggingface_hub.file_download.constants.HF_HUB_CACHE", str(tmp_path / "hub"))
     assert weights.get(network) == snapshot / "model.pt"
+
+
+def test_weights_that_were_fetched_by_their_commit_are_found_offline(tmp_path, offline):
+    network = weights.Network(name="net", source="owner/net", num_bytes=1, licence="MIT", build=None)
+    snapshots = tmp_path / "hub" / "models--owner--net" / "snapshots"
+    for age, letter in enumerate("abc"):
+        (snapshots / (letter * 40)).mkdir(parents=True)
+        (snapshots / (letter * 40) / (network.file if age else "README.md")).touch()
+        os.utime(snapshots / (letter * 40), (100 - age, 100 - age))
+    assert weights.get(network) == snapshots / ("b" * 40) / network.file
+    assert weights.find_revision(network) == "b" * 40
+    assert weights.find(replace(network, revision="d" * 40)) is None
 
 
 def test_missing_weights_are_one_sentence_with_the_command_and_the_path(offline):
