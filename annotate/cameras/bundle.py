@@ -58,6 +58,12 @@ class Problem:
     """Height and width in pixels."""
     prior: Float[Tensor, "K N"] | None = None
     """A network's inverse depth, each keyframe in a unit of its own; 0 where it is not known."""
+    certainty: Float[Tensor, "E N"] | None = None
+    """A further factor of the weights, from the flow model's uncertainty. Only the solver applies it, and no test of a solution."""
+
+    @property
+    def solver_weight(self) -> Float[Tensor, "E N"]:
+        return self.weight if self.certainty is None else self.weight * self.certainty
 
     def intrinsics(self, focal: Float[Tensor, " E"]) -> Float[Tensor, "E 1 4"]:
         """The intrinsics for these focal lengths, with square pixels and the principal point in the middle."""
@@ -65,12 +71,16 @@ class Problem:
 
     def to(self, device: str) -> "Problem":
         """Moves the problem to a device. States that start from it are on that device too."""
-        moved = {name: getattr(self, name).to(device) for name in ("points", "edges", "target", "weight")}
-        return replace(self, prior=None if self.prior is None else self.prior.to(device), **moved)
+        return replace(
+            self, **{name: value.to(device) for name, value in vars(self).items() if isinstance(value, Tensor)}
+        )
 
     def only(self, keep: Bool[Tensor, " E"]) -> "Problem":
         """The problem with only these edges."""
-        return replace(self, edges=self.edges[keep], target=self.target[keep], weight=self.weight[keep])
+        certainty = None if self.certainty is None else self.certainty[keep]
+        return replace(
+            self, edges=self.edges[keep], target=self.target[keep], weight=self.weight[keep], certainty=certainty
+        )
 
     def subsample(self) -> "Problem":
         """Keeps every second row and column of the grid."""
@@ -83,6 +93,7 @@ class Problem:
             points=self.points[kept],
             target=self.target[:, kept],
             weight=self.weight[:, kept],
+            certainty=None if self.certainty is None else self.certainty[:, kept],
             prior=None,
         )
 
@@ -303,7 +314,8 @@ def noise_px(squared: Tensor, weight: Tensor, least: float) -> float:
 def cost(problem: Problem, predicted: Predicted, sigma_px: float) -> float:
     """The weighted mean of the Cauchy cost ln(1 + |r|²/σ²)."""
     each = torch.where(in_front(predicted), torch.log1p(predicted.squared_error() / sigma_px**2), BEHIND_COST)
-    return float((problem.weight * each).sum() / problem.weight.sum().clamp(min=1e-9))
+    weight = problem.solver_weight
+    return float((weight * each).sum() / weight.sum().clamp(min=1e-9))
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -356,7 +368,9 @@ def normal_equations(
 ) -> Normal:
     """Builds the reweighted normal equations: M = 7 K + 1 columns, ln f last. Without `sparsity` the depths are held fixed."""
     predicted = predicted or predict(problem, state)
-    weight = problem.weight * in_front(predicted) * cauchy_weight(predicted.squared_error(), sigma_px) / sigma_px**2
+    weight = (
+        problem.solver_weight * in_front(predicted) * cauchy_weight(predicted.squared_error(), sigma_px) / sigma_px**2
+    )
     linear = linearize(problem, state, predicted, weight)
     i, j = problem.edges.T
     size = PARAMS_PER_KEYFRAME * len(state.rotation) + 1

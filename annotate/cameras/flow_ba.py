@@ -21,7 +21,7 @@ class FlowBA(Annotator):
     uses: ClassVar = ("raw_depth", "instances", "dynamic")
     scores: ClassVar = ()
     is_fallback: ClassVar[bool] = True
-    version: ClassVar[int] = 9
+    version: ClassVar[int] = 10
     skip_smoke_test: ClassVar[bool] = True
 
     kind: Literal["flow_ba"] = "flow_ba"

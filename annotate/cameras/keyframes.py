@@ -13,7 +13,7 @@ from torch import Tensor
 from ...shared import camera
 from ...shared.geometry import warp
 from ..annotator import FlowModel
-from ..flow.pairs import PairFlows
+from ..flow.pairs import PairFlows, certainty
 from .bundle import Problem
 
 MIN_KEYFRAMES, MAX_KEYFRAMES = 8, 36
@@ -107,30 +107,39 @@ def make_problem(
     if intrinsics is None:
         flow, confidence, _ = pairs.at_points(frames, points)
         target = points + flow
+        uncertainty = pairs.uncertainty_at(frames, points)
     else:
-        target, confidence = _seen_by_centered_camera(pairs, frames, points, intrinsics)
+        target, confidence, uncertainty = _seen_by_centered_camera(pairs, frames, points, intrinsics)
     return Problem(
-        points=points, grid=grid, edges=torch.from_numpy(edges), target=target, weight=confidence, size=pairs.size
+        points=points,
+        grid=grid,
+        edges=torch.from_numpy(edges),
+        target=target,
+        weight=confidence,
+        certainty=certainty(uncertainty),
+        size=pairs.size,
     )
 
 
 def _seen_by_centered_camera(
     pairs: PairFlows, frames: Int64[np.ndarray, "E 2"], points: Float[Tensor, "N 2"], intrinsics: np.ndarray
-) -> tuple[Float[Tensor, "E N 2"], Float[Tensor, "E N"]]:
-    """The flow targets and their confidence at the grid points of a centered camera with the median focal length."""
+) -> tuple[Float[Tensor, "E N 2"], Float[Tensor, "E N"], Float[Tensor, "E N"]]:
+    """The flow targets, their confidence and uncertainty at the grid points of a centered camera with the median focal length."""
     real = points.new_tensor(np.broadcast_to(intrinsics, (len(pairs.rgb), 4)).copy())
     focal_px = float(np.median(intrinsics[..., 0]))
     height, width = pairs.size
     centered = points.new_tensor((focal_px, focal_px, width / 2, height / 2))
     target = points.new_empty(len(frames), *points.shape)
     confidence = points.new_empty(len(frames), len(points))
+    uncertainty = torch.empty_like(confidence)
     for first in np.unique(frames[:, 0]):
         own = frames[:, 0] == first
         uv = camera.project(camera.rays(points, centered), real[first])
         flow, sure, _ = pairs.at_points(frames[own], uv)
         target[own] = camera.project(camera.rays(uv + flow, real[frames[own, 1], None]), centered)
         confidence[own] = sure * warp.in_bounds(uv, height, width)
-    return target, confidence
+        uncertainty[own] = pairs.uncertainty_at(frames[own], uv)
+    return target, confidence, uncertainty
 
 
 def _choose_edges(pairs: PairFlows, keys: list[int]) -> Int64[np.ndarray, "E 2"]:

@@ -15,7 +15,7 @@ from ...shared.clip import Cameras
 from ...shared.geometry.solver import cauchy_weight
 from ..flow import warping
 from ..flow.fields import length
-from ..flow.pairs import PairFlows
+from ..flow.pairs import PairFlows, certainty
 from . import keyframes
 from .bundle import CONFIDENT, MAX_INVERSE_DEPTH, NEAR_Z, dot, noise_px
 
@@ -49,7 +49,9 @@ class _Observations:
     translation: Float[Tensor, "J 3 1"]
     intrinsics: Float[Tensor, "J 1 4"]
     target: Float[Tensor, "J 2 N"]
+    confidence: Float[Tensor, "J N"]
     weight: Float[Tensor, "J N"]
+    """The confidence, lowered where the flow model is less certain than usual."""
     flow_px: Float[Tensor, "J N"]
 
     def linear(self) -> Float[Tensor, " N"]:
@@ -122,7 +124,7 @@ def median_depth(
     medians = []
     for t in keyframes.pick_evenly(list(range(len(pairs.rgb))), 8):
         seen = _observe(pairs, world_from_cam, intrinsics, t, points)
-        d = seen.linear()[seen.weight.sum(0) > 0.5]
+        d = seen.linear()[seen.confidence.sum(0) > 0.5]
         if (positive := d[d > 0]).numel():
             medians.append(float(positive.median()))
     return 1 / float(np.median(medians)) if medians else 1.0
@@ -142,14 +144,17 @@ def _observe(
     if with_keyframes:
         keys = pairs.keyframes
         others = list(dict.fromkeys([*others, *(keys[k] for k in keyframes.around(keys, t))]))
-    flow, confidence, _ = pairs.at_points(np.array([(t, j) for j in others], np.int64), points)
+    frames = np.array([(t, j) for j in others], np.int64)
+    flow, confidence, _ = pairs.at_points(frames, points)
+    factor = certainty(pairs.uncertainty_at(frames, points))
     other_from_t = points.new_tensor(camera.invert(world_from_cam[others]) @ world_from_cam[t])
     return _Observations(
         rotated=other_from_t[:, :3, :3] @ camera.rays(points, points.new_tensor(intrinsics[t])).T,
         translation=other_from_t[:, :3, 3:],
         intrinsics=points.new_tensor(intrinsics[others, None]),
         target=(points + flow).mT.contiguous(),
-        weight=confidence,
+        confidence=confidence,
+        weight=confidence if factor is None else confidence * factor,
         flow_px=length(flow),
     )
 
@@ -172,7 +177,7 @@ def _evaluate(seen: _Observations, d: Float[Tensor, " N"], grid: tuple[int, int]
     residual, jacobian = seen.linearized(d)
     squared = dot(residual, residual)
     noise = _noise(seen, squared)
-    is_seen = (seen.weight > CONFIDENT).sum(0) >= min_views
+    is_seen = (seen.confidence > CONFIDENT).sum(0) >= min_views
     misfit = ((seen.weight * squared.clamp(max=100)).sum(0) / seen.weight.sum(0).clamp(min=1e-6)).view(grid).numpy()
     # A point's own residuals show where flow fails, as on a wet road. They are too few to do without the frame's noise.
     own = torch.from_numpy(cv2.blur(misfit, (3, 3))).flatten()
@@ -189,4 +194,4 @@ def _evaluate(seen: _Observations, d: Float[Tensor, " N"], grid: tuple[int, int]
 
 
 def _noise(seen: _Observations, squared: Float[Tensor, "J N"]) -> float:
-    return noise_px(squared[:, ::5], seen.weight[:, ::5], MIN_NOISE_PX)
+    return noise_px(squared[:, ::5], seen.confidence[:, ::5], MIN_NOISE_PX)

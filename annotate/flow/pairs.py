@@ -21,6 +21,8 @@ from .retrying import RetryingFlow
 
 Pair = tuple[int, int]
 """The indices of the first and the second frame."""
+MAX_UNCERTAINTY = 4.0
+"""From this uncertainty on, a vector is no measurement. Datasets mark their missing flow so."""
 
 
 class _ChainEnd(NamedTuple):
@@ -182,8 +184,8 @@ class PairFlows:
     ) -> tuple[Float[Tensor, "E N 2"], Float[Tensor, "E N"], Float[Tensor, "E N"]]:
         """Returns the flow at these (u, v), its confidence in 0..1, and the forward-backward error in pixels.
 
-        Confidence is exp(-(e / (0.5 + 0.02 |F|))²) times the trust that the frames and the model have in the flow. It is 0
-        where the target lies within a pixel of the border.
+        Confidence is exp(-(e / (0.5 + 0.02 |F|))²) times the trust that the frames have in the flow. It is 0 where the
+        target lies within a pixel of the border. The model's uncertainty is no part of it, because its scale is the model's own.
         """
         if not len(pairs):
             none = points.new_zeros(0, len(points))
@@ -203,6 +205,18 @@ class PairFlows:
         inside = (u > 1) & (u < width - 1) & (v > 1) & (v < height - 1)
         return flow, confidence * inside, error
 
+    def uncertainty_at(self, pairs: Int64[np.ndarray, "E 2"], points: Float[Tensor, "N 2"]) -> Float[Tensor, "E N"]:
+        """The model's uncertainty of what `at_points` has returned: that of the worst step, or 0 if the model gives none."""
+        worst = np.zeros((len(pairs), len(points)), np.float32)
+        for of_pair, (first, last) in zip(worst, pairs.tolist() if self._uncertainty else ()):
+            uv = points.float().cpu().numpy()
+            for i, j in self._chain(first, last):
+                end = uv + _sample(self._field((i, j)), uv)
+                if (uncertainty := self._uncertainty.get((min(i, j), max(i, j)))) is not None:
+                    np.maximum(of_pair, _sample(uncertainty, uv if i < j else end), out=of_pair)
+                uv = end
+        return torch.from_numpy(worst).to(points)
+
     def _chain_end(self, chain: tuple[Pair, ...], known: dict[tuple[Pair, ...], _ChainEnd]) -> _ChainEnd:
         """Follows points along a chain. Chains with a common prefix share the work through `known`."""
         if chain not in known:
@@ -216,16 +230,24 @@ class PairFlows:
         return known[chain]
 
     def _trust(self, first: int, last: int) -> Map:
-        """How far the frames, and the model if it has an uncertainty, confirm each vector of a forward pair; from 0 to 1."""
+        """How far the frames confirm each vector of a forward pair; from 0 to 1."""
         pair = first, last
         if pair not in self._trusted:
             agreement = photometric.agreement(self._gray[first], self._gray[last], self._field(pair))
-            self._trusted[pair] = agreement * np.exp(-self._uncertainty.get(pair, np.float32(0)))
+            self._trusted[pair] = agreement * (self._uncertainty.get(pair, np.float32(0)) < MAX_UNCERTAINTY)
         return self._trusted[pair]
 
     @cached_property
     def _gray(self) -> list[np.ndarray]:
         return [cv2.cvtColor(frame, cv2.COLOR_RGB2GRAY) for frame in self.rgb]
+
+
+def certainty(uncertainty: Float[Tensor, "E N"]) -> Float[Tensor, "E N"] | None:
+    """The factor of each vector's weight in a solver: 1 up to the median uncertainty, and less above it. None if all are 1."""
+    measured = uncertainty[uncertainty < MAX_UNCERTAINTY]
+    if not measured.any():
+        return None
+    return torch.exp(measured.median() - uncertainty).clamp(max=1)
 
 
 def _sample(image: np.ndarray, uv: Float32[np.ndarray, "N 2"]) -> np.ndarray:

@@ -100,7 +100,7 @@ class Motion(Annotator):
             uses=("instances", "raw_depth"),
             scores=("motion_mask_stability",),
             is_fallback=True,
-            version=13,
+            version=14,
             options=options(*of_sam, "long_side_px", "still_instance_px"),
             gpus=self.gpus,
             is_shareable=True,

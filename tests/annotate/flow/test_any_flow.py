@@ -42,13 +42,21 @@ class Counting:
         return self._model(rgb, pairs)
 
 
-def labeled(model: FlowModel) -> AnnotatedClip:
+class Uncertain(Counting):
+    """A model that gives all its flow the same uncertainty."""
+
+    def __call__(self, rgb: np.ndarray, pairs: np.ndarray) -> PairFlow:
+        flow = self._model(rgb, pairs).flow
+        return PairFlow(flow=flow, uncertainty=np.full(flow.shape[:3], 0.8, np.float32))
+
+
+def labeled(model: FlowModel, until: str = "") -> AnnotatedClip:
     ground_truth = scene.clip("orbit", frames=9, height=128, width=160, focal=150.0)
     frames = ground_truth.frames[::2]  # few, for the network's sake, and yet far apart
     clip = AnnotatedClip(
         id="any", rgb=ground_truth.rgb[frames], fps=ground_truth.fps / 2, source=ground_truth.source, frames=frames
     )
-    return label(clip, flow=model)
+    return label(clip, flow=model, until=until)
 
 
 @pytest.fixture(scope="module")
@@ -92,3 +100,9 @@ def test_a_network_is_asked_once_for_each_pair_of_adjacent_frames() -> None:
     network.source = "network"
     labeled(network)
     assert sorted(network.asked) == [(i, j) for i in range(5) for j in range(5) if abs(i - j) == 1]
+
+
+def test_the_scale_of_an_uncertainty_does_not_change_the_cameras() -> None:
+    plain, uncertain = (labeled(kind(Dis().load()), until="camera_flags").cameras for kind in (Counting, Uncertain))
+    assert uncertain.flags == plain.flags
+    assert np.allclose(uncertain.world_from_cam, plain.world_from_cam, atol=1e-3)

@@ -9,6 +9,9 @@ import torch
 
 from tests.support import jointed
 from worldreel.annotate.annotator import PairFlow
+from worldreel.annotate.cameras import keyframes
+from worldreel.annotate.cameras.bundle import Problem
+from worldreel.annotate.datasets.importing.flows import UNKNOWN_FLOW_PX
 from worldreel.annotate.flow.pairs import PairFlows
 from worldreel.shared.geometry import warp
 
@@ -83,5 +86,23 @@ def test_flow_that_is_consistent_but_wrong_is_not_trusted(pair: tuple[int, int])
 
 @pytest.mark.parametrize(("pair", "is_trusted"), [((0, 2), True), ((1, 4), False), ((3, 2), False), ((4, 0), False)])
 def test_a_chain_is_as_uncertain_as_its_worst_step(pair: tuple[int, int], is_trusted: bool) -> None:
-    _, confidence = measure(Model(exact, uncertainty=lambda t: 3 * (t == 2)), *pair)
-    assert ((confidence > 0.5) == is_trusted).all()
+    pairs = PairFlows(sliding(), Model(exact, uncertainty=lambda t: 3 * (t == 2))).at_most(384)
+    assert pairs.at_points(np.array([pair]), POINTS)[1].median() > 0.9
+    assert np.allclose(pairs.uncertainty_at(np.array([pair]), POINTS), 0 if is_trusted else 3)
+
+
+def test_flow_that_is_marked_as_missing_has_no_confidence() -> None:
+    assert not measure(Model(exact, uncertainty=lambda t: UNKNOWN_FLOW_PX), 0, 1)[1].any()
+
+
+@pytest.mark.parametrize("intrinsics", [None, np.array((80.0, 80.0, 48.0, 32.0))])
+def test_the_solver_weighs_by_uncertainty_above_the_usual(intrinsics: np.ndarray | None) -> None:
+    def make(uncertainty: Callable[[int], object] | None) -> Problem:
+        pairs = PairFlows(sliding(), Model(exact, uncertainty)).at_most(384)
+        return keyframes.make_problem(pairs, [0, 1, 2, 3], np.array([(0, 1), (1, 2), (2, 3)]), 12, intrinsics)
+
+    plain = make(None)
+    uncertain = make(lambda t: 0.8 + (t == 2))
+    assert torch.equal(uncertain.weight, plain.weight)
+    expected = plain.weight * plain.weight.new_tensor([[1], [1], [np.exp(-1)]])
+    assert torch.allclose(uncertain.solver_weight, expected, atol=1e-5)
