@@ -46,7 +46,7 @@ class Fleet(Config):
     """The folder in which finished clips wait until their shard is packed. None: OUT/artifacts, or `~/.cache/worldreel` if OUT is
     a bucket and there is no cluster."""
     scratch_gib: Annotated[float, Field(gt=0)] = 200.0
-    """No further videos are started while the finished clips in the scratch folder take more space than this."""
+    """No further videos are started while finished clips take more than this in the scratch folder, unless that is a bucket."""
 
     attempts: Annotated[int, Field(ge=1)] = 3
     """A clip is quarantined after this many crashes, timeouts or errors. Invalid input, such as a corrupt file, is not retried."""

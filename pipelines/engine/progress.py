@@ -286,8 +286,10 @@ class Display:
         self._live.update(Group(Padding(bar, 0), *map(Text, lines)))  # a bare bar would not end its line
 
 
-def describe_left_out(machine: str, why: str) -> str:
-    return f"the machine {machine} is left out, because {why}"
+def describe_left_out(device: str, why: str) -> str:
+    """`device` is the text of a `tasks.Device`."""
+    name = device if device.startswith("GPU ") else f"the machine {device}"
+    return f"{name} is left out, because {why}"
 
 
 def split_reason(reason: str) -> tuple[str, str]:

@@ -2,7 +2,7 @@
 
 from collections import Counter
 from dataclasses import dataclass, field
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 
 from .config import Fleet
 
@@ -106,9 +106,21 @@ class Failure:
     """Whether the worker failed while it loaded its models, so that the task was not tried."""
     node: str = ""
     """The name of the machine, if a cluster reports the failure."""
+    gpu: str = ""
+    """The worker's GPU, as CUDA_VISIBLE_DEVICES names it on its machine; empty if it has none."""
 
 
 Outcome = Done | Failure
+
+
+class Device(NamedTuple):
+    """What may be at fault when a task fails: one GPU of a machine, or the whole machine if the task uses no GPU."""
+
+    node: str
+    gpu: str = ""
+
+    def __str__(self) -> str:
+        return f"GPU {self.gpu} of {self.node}" if self.gpu else self.node
 
 
 @dataclass(kw_only=True, eq=False)
@@ -122,8 +134,8 @@ class Pending:
     """The failures that count against the task, including those from before `annotate` resumed."""
     blameless_failures: Counter[FailureKind] = field(default_factory=Counter)
     """How often the task failed in this command through no fault of its own."""
-    failed_on: dict[str, tuple[float, Failure]] = field(default_factory=dict)
-    """The machines that may be at fault, each with the time and the failure of the task there. See `health`."""
+    failed_on: dict[Device, tuple[float, Failure]] = field(default_factory=dict)
+    """The devices that may be at fault, each with the time and the failure of the task there. See `health`."""
     is_decisive: bool = True
     """Whether a failure of the last attempt counts against the task."""
     waits_since: float | None = None

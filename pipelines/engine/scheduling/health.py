@@ -1,91 +1,112 @@
-"""Tells the fault of a machine from the fault of a task.
+"""Tells the fault of a device from the fault of a task. A device is a GPU, or a machine if the task uses no GPU.
 
-A task that fails is tried on other machines, and uses up no attempt there. If it succeeds, each machine that failed it
-gets a strike, and a machine with several strikes in a row is faulty. If it has failed on two machines, its next attempt
-is decisive, and goes to a worker that is known to be sound. With only one machine, every attempt is decisive.
+A task that fails is tried elsewhere, and uses up no attempt there. If it succeeds, each device that failed it gets a strike,
+and a device with several strikes in a row is faulty. If it has failed in two places, its next attempt is decisive, and goes to a
+worker that is known to be sound. With only one device, every attempt is decisive.
 
-A machine may cut videos well and have a broken GPU, so each kind of task has its own `Health`.
+The places are the machines, because all GPUs of one may fail together. Once all machines have failed a task, they are the GPUs.
+A machine may cut videos well and fail at labeling, so each kind of task has its own `Health`.
 """
 
 import time
 from collections import Counter, OrderedDict
 from collections.abc import Callable
 
-from ..tasks import RULES, Failure, Pending
+from ..tasks import RULES, Device, Failure, Pending
 
 _MAX_STRIKES = 3
 _TRIALS = 2
-"""The number of machines on which a task fails before its decisive attempt."""
+"""The number of places in which a task fails before its decisive attempt."""
 _FIRST_TRIALS = 8
-"""The number of such machines while none has finished a task, so that none is known to be sound."""
+"""The number of such places while no device has finished a task, so that none is known to be sound."""
 
 
 class Health:
-    """What the machines have done with the tasks of one kind. Machines are known by their names."""
+    """What the devices have done with the tasks of one kind."""
 
     def __init__(self, expects_workers: Callable[[], bool]) -> None:
-        """`expects_workers` says whether workers are starting that may be on further machines."""
+        """`expects_workers` says whether workers are starting that may be on further devices."""
         self._expects_workers = expects_workers
-        self.workers = OrderedDict[str, set[int]]()
-        """The started workers of each machine. The machine with the latest success is the last."""
-        self._succeeded: dict[str | int, float] = {}
-        """The time of the last success of each machine and of each worker."""
-        self._strikes = Counter[str]()
+        self.workers = OrderedDict[Device, set[int]]()
+        """The started workers of each device. The device with the latest success is the last."""
+        self.running = Counter[Device]()
+        """The number of running attempts on each device."""
+        self._nodes = Counter[str]()
+        """The number of started workers of each machine that has any."""
+        self._succeeded: dict[Device | int, float] = {}
+        """The time of the last success of each device and of each worker."""
+        self._strikes = Counter[Device]()
         self._num_trials = 0
         """The number of running attempts that are not decisive."""
 
-    def join(self, worker: int, machine: str) -> None:
-        if machine not in self.workers:
-            self.workers[machine] = set()
-            self.workers.move_to_end(machine, last=False)
-        self.workers[machine].add(worker)
+    def join(self, worker: int, device: Device) -> None:
+        if device not in self.workers:
+            self.workers[device] = set()
+            self.workers.move_to_end(device, last=False)
+        self.workers[device].add(worker)
+        self._nodes[device.node] += 1
 
-    def leave(self, worker: int, machine: str) -> None:
+    def leave(self, worker: int, device: Device) -> None:
         self._succeeded.pop(worker, None)
-        self.workers[machine].remove(worker)
-        if not self.workers[machine]:
-            del self.workers[machine]
+        self.workers[device].remove(worker)
+        if not self.workers[device]:
+            del self.workers[device]
+        self._nodes[device.node] -= 1
+        if not self._nodes[device.node]:
+            del self._nodes[device.node]
 
-    def is_faulty(self, machine: str) -> bool:
-        return self._strikes[machine] >= _MAX_STRIKES
+    def is_faulty(self, device: Device) -> bool:
+        return self._strikes[device] >= _MAX_STRIKES
 
-    def is_sound(self, machine: str) -> bool:
-        return machine in self._succeeded and not self._strikes[machine]
+    def is_sound(self, device: Device) -> bool:
+        return device in self._succeeded and not self._strikes[device]
 
-    def may_retry(self, worker: int, machine: str, pending: Pending) -> bool:
+    def may_retry(self, worker: int, device: Device, pending: Pending) -> bool:
         """Whether this worker may get a task that has failed."""
         if not self._is_suspect(pending):
-            return machine not in pending.failed_on or self.workers.keys() <= pending.failed_on.keys()
+            if self._has_failed_everywhere(pending):
+                return True
+            nodes = {failed.node for failed in pending.failed_on}
+            return device not in pending.failed_on and (device.node not in nodes or self._nodes.keys() <= nodes)
         if self._succeeded.get(worker, 0.0) > max(when for when, _ in pending.failed_on.values()):
             return True
-        is_latest = machine == next(reversed(self.workers))
-        return is_latest and not self._num_trials and not self._awaits_others(machine)
+        is_latest = device == next(reversed(self.workers))
+        return is_latest and not self._num_trials and not self._awaits_others(device)
 
-    def begin(self, machine: str, pending: Pending) -> None:
+    def begin(self, device: Device, pending: Pending) -> None:
         """Notes that an attempt begins, and sets whether it is decisive."""
-        is_only = len(self.workers) == 1 and not self._awaits_others(machine)
-        pending.is_decisive = (is_only or self._is_suspect(pending)) and not self.is_faulty(machine)
+        is_only = len(self.workers) == 1 and not self._awaits_others(device)
+        pending.is_decisive = (is_only or self._is_suspect(pending)) and not self.is_faulty(device)
         self._num_trials += not pending.is_decisive
+        self.running[device] += 1
 
-    def end(self, pending: Pending) -> None:
+    def end(self, device: Device, pending: Pending) -> None:
         self._num_trials -= not pending.is_decisive
+        self.running[device] -= 1
 
-    def count_success(self, worker: int, machine: str, pending: Pending) -> dict[str, Failure]:
-        """Returns the faulty machines among those that have failed this task, each with its failure."""
-        self._succeeded[worker] = self._succeeded[machine] = time.monotonic()
-        self._strikes[machine] = 0
-        self.workers.move_to_end(machine)
+    def count_success(self, worker: int, device: Device, pending: Pending) -> dict[Device, Failure]:
+        """Returns the faulty devices among those that have failed this task, each with its failure."""
+        self._succeeded[worker] = self._succeeded[device] = time.monotonic()
+        self._strikes[device] = 0
+        self.workers.move_to_end(device)
         for other, (when, _) in pending.failed_on.items():
             self._strikes[other] += self._succeeded.get(other, 0.0) < when
         return {other: failure for other, (_, failure) in pending.failed_on.items() if self.is_faulty(other)}
 
     def _is_suspect(self, pending: Pending) -> bool:
-        """Whether a task has failed on enough machines, or on all, in a way that may be its own fault."""
-        trials = sum(RULES[failure.kind].blames for _, failure in pending.failed_on.values())
+        """Whether a task has failed in enough places, or on all devices, in a way that may be its own fault."""
+        blaming = [device for device, (_, failure) in pending.failed_on.items() if RULES[failure.kind].blames]
+        nodes = {device.node for device in blaming}
+        trials = len(nodes)
+        if self._succeeded and self._nodes.keys() <= nodes:
+            trials = len(blaming)
         if trials >= (_TRIALS if self._succeeded else _FIRST_TRIALS):
             return True
-        return trials > 0 and self.workers.keys() <= pending.failed_on.keys()
+        return trials > 0 and self._has_failed_everywhere(pending)
 
-    def _awaits_others(self, machine: str) -> bool:
-        """A faulty machine may be the first to start. So one that is not known to be sound decides nothing yet."""
-        return not self.is_sound(machine) and self._expects_workers()
+    def _has_failed_everywhere(self, pending: Pending) -> bool:
+        return self.workers.keys() <= pending.failed_on.keys()
+
+    def _awaits_others(self, device: Device) -> bool:
+        """A faulty device may be the first to start. So one that is not known to be sound decides nothing yet."""
+        return not self.is_sound(device) and self._expects_workers()

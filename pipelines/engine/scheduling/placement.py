@@ -9,7 +9,8 @@ from functools import partial
 from itertools import islice
 
 from ..config import Fleet
-from ..tasks import TIME_LIMITS, Pending, Task, TaskKind, Worker
+from ..tasks import TIME_LIMITS, Device, Pending, Task, TaskKind, Worker
+from ..workers.sizing import count_gpus
 from .backlog import Backlog
 from .health import Health
 
@@ -44,6 +45,8 @@ class Placement:
         self._fleet = fleet
         self._on_cluster = on_cluster
         self.workers: Sequence[Worker] = ()
+        self.has_several_gpus = False
+        self._gpu_of: dict[int, str] = {}
         self.machines: dict[str, Machine] = {}
         self.machine_of: dict[int, Machine] = {}
         """The machine of each worker that has started."""
@@ -51,16 +54,24 @@ class Placement:
         self.backlog = Backlog(fleet.clips_per_shard)
         self._alone = deque[Pending]()
         """Tasks that need a machine to themselves."""
-        self._largest: dict[TaskKind, Machine] = {}
-        """The machine for such tasks, by their kind."""
+        self._largest: dict[TaskKind, Device] = {}
+        """The device for such tasks, by their kind."""
         self._retries = defaultdict[TaskKind, deque[Pending]](deque)
-        """Tasks that may have failed by the fault of a machine."""
+        """Tasks that may have failed by the fault of a device."""
         self._starting = defaultdict[TaskKind, OrderedDict[int, float]](OrderedDict)
         """For each kind of task, the workers that are starting, and since when."""
         self._to_ask = set[int]()
         """The idle workers for which something has changed."""
         self._resting = defaultdict[frozenset[TaskKind], list[int]](list)
         """Heaps of the idle workers that wait for the backlog, by the kinds that they accept."""
+
+    def set_workers(self, workers: Sequence[Worker]) -> None:
+        self.workers = workers
+        self.has_several_gpus = count_gpus(list(workers)) > 1
+
+    def device_of(self, worker: int, kind: TaskKind) -> Device:
+        """The device that a started worker uses for this kind of task."""
+        return Device(self.machine_of[worker].name, self._gpu_of[worker] if kind == "annotate" else "")
 
     def add(self, pending: Pending) -> None:
         if pending.alone:
@@ -79,9 +90,10 @@ class Placement:
         return any(self._starting.values())
 
     def expects_workers(self, kind: TaskKind) -> bool:
-        """Whether a cluster is starting workers for this kind of task. One that is full may never start them."""
+        """Whether workers for this kind of task are starting on one of several devices. A full cluster may never start them."""
         newest = next(reversed(self._starting[kind].values()), None)
-        return self._on_cluster and newest is not None and time.monotonic() - newest < self._fleet.start_timeout_s
+        has_devices = self._on_cluster or (self.has_several_gpus and kind == "annotate")
+        return has_devices and newest is not None and time.monotonic() - newest < self._fleet.start_timeout_s
 
     def expect(self, worker: int) -> None:
         """Notes that a worker is being started."""
@@ -89,29 +101,31 @@ class Placement:
         for kind in self.workers[worker].kinds:
             self._starting[kind][worker] = time.monotonic()
 
-    def join(self, worker: int, name: str, memory_gib: float) -> None:
+    def join(self, worker: int, name: str, memory_gib: float, gpu: str) -> None:
         """Notes that a worker has started on the machine of this name."""
         self.leave(worker)
         machine = self.machine_of[worker] = self.machines.setdefault(name, Machine(name, memory_gib))
+        self._gpu_of[worker] = gpu
         for kind in self.workers[worker].kinds:
-            self.health[kind].join(worker, name)
+            self.health[kind].join(worker, self.device_of(worker, kind))
         machine.idle.add(worker)
         self._to_ask.add(worker)
 
     def leave(self, worker: int) -> None:
         """Forgets a worker that has no task."""
-        machine = self.machine_of.pop(worker, None)
+        machine = self.machine_of.get(worker)
         for kind in self.workers[worker].kinds:
             self._starting[kind].pop(worker, None)
             if machine is not None:
-                self.health[kind].leave(worker, machine.name)
+                self.health[kind].leave(worker, self.device_of(worker, kind))
                 machine.idle.discard(worker)
+        self.machine_of.pop(worker, None)
 
     def release(self, worker: int, pending: Pending) -> None:
         """Notes that a worker's attempt has ended."""
         machine = self.machine_of[worker]
         machine.count(pending, -1)
-        self.health[pending.task.kind].end(pending)
+        self.health[pending.task.kind].end(self.device_of(worker, pending.task.kind), pending)
         machine.idle.add(worker)
         self._to_ask |= {worker, *machine.blocked}
         machine.blocked.clear()
@@ -136,7 +150,7 @@ class Placement:
             if (pending := self._next_task(worker, machine)) is not None:
                 machine.idle.remove(worker)
                 machine.count(pending, 1)
-                self.health[pending.task.kind].begin(machine.name, pending)
+                self.health[pending.task.kind].begin(self.device_of(worker, pending.task.kind), pending)
                 yield worker, pending
             elif any(map(self.backlog.has, kinds)):
                 machine.blocked.add(worker)
@@ -162,21 +176,24 @@ class Placement:
                 return self._alone.popleft()
             kinds -= {"annotate"}
         for kind in kinds & self._retries.keys():
+            device = self.device_of(worker, kind)
             for pending in islice(self._retries[kind], _RETRIES_OFFERED):
-                if self.health[kind].may_retry(worker, machine.name, pending) and self._fits(machine, pending.task):
+                if self.health[kind].may_retry(worker, device, pending) and self._fits(machine, pending.task):
                     self._retries[kind].remove(pending)
                     return pending
         return self.backlog.take(kinds, partial(self._fits, machine))
 
     def _is_on_largest(self, worker: int, kind: TaskKind) -> bool:
-        """Whether the worker accepts this kind of task, and its machine has the most memory among the sound ones."""
+        """Whether the worker accepts this kind of task, and its device is the sound one whose machine has most memory."""
         if kind not in self.workers[worker].kinds:
             return False
         if kind not in self._largest:
             health = self.health[kind]
-            name = max(health.workers, key=lambda name: (health.is_sound(name), self.machines[name].memory_gib, name))
-            self._largest[kind] = self.machines[name]
-        return self.machine_of[worker] is self._largest[kind]
+            self._largest[kind] = max(
+                health.workers,
+                key=lambda device: (health.is_sound(device), self.machines[device.node].memory_gib, device),
+            )
+        return self.device_of(worker, kind) == self._largest[kind]
 
     def _fits(self, machine: Machine, task: Task) -> bool:
         """Whether the tasks of a machine stay within its memory. One task always runs."""

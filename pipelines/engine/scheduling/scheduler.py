@@ -11,8 +11,10 @@ An attempt is recorded only after it has failed, so losing the scheduler or a ma
 """
 
 import copy
+import math
 import random
 import sched
+import socket
 import time
 from collections import Counter, deque
 from collections.abc import Callable, Iterator
@@ -28,11 +30,11 @@ from ..manifest import Shard
 from ..progress import Display, Progress, describe_left_out
 from ..shard import Begun, FindRows, Folders, Leftovers, OpenShard
 from ..tars import Tars
-from ..tasks import RULES, Done, Failure, FailureKind, Outcome, Pending, TaskKind, wait_before
+from ..tasks import RULES, Device, Done, Failure, FailureKind, Outcome, Pending, TaskKind, wait_before
 from ..workers.pool import WorkerPool
 from .background import RESUME, Background
 from .commits import Commits
-from .placement import Machine, Placement
+from .placement import Placement
 
 _POLL_S = 0.25
 """The interval of the work that takes time for each worker or batch."""
@@ -43,7 +45,7 @@ _MAX_SEARCHES = 8
 _REPORT_S = 15.0
 """The interval between updates of the progress in OUT."""
 _LEFT_OUT_S = 600.0
-"""The workers of a machine that is left out are started again after this long, because it may have been repaired."""
+"""The workers of a device that is left out are started again after this long, because it may have been repaired."""
 _INTERRUPTED_S = 5.0
 """How long an interrupted command waits for its requests to storage."""
 _MAX_OPEN_SHARDS = 64
@@ -93,6 +95,7 @@ class Scheduler:
         self._opening_videos = 0
         """The number of videos in the open batches whose leftovers are still being read."""
         self._scratch_bytes = 0
+        self._max_scratch_bytes = math.inf if files.is_remote(folders.artifacts) else fleet.scratch_gib * 2**30
         self._timers = sched.scheduler(delayfunc=lambda _: None)
         self._num_paused = 0
         """The number of tasks and starts that wait for their delayed retry."""
@@ -104,10 +107,12 @@ class Scheduler:
         self._searched = set[str]()
         """The batches in which first clips are being searched."""
         self._left_out: dict[TaskKind, str] = {}
-        """For each kind of task, the machine that was last left out of it, and why."""
+        """For each kind of task, the device that was last left out of it, and why."""
         self._storage_down_since: float | None = None
         self._failed_starts: Counter[tuple[FailureKind, int | None]] = Counter()
-        """The failed starts in a row, by kind, and by worker if a machine of a cluster may be their cause."""
+        """The failed starts in a row, by kind, and by worker if its device may be their cause."""
+        self._failed_loads = Counter[int]()
+        """For each worker, the tasks in a row for which it could not load its models, though it had started."""
         self._recent_failures: deque[str] = deque(maxlen=_RECENT_TASKS)
         """For each of the last tasks, the kind of its failure, or "" if it did not fail."""
         self._refused_videos = 0
@@ -169,11 +174,19 @@ class Scheduler:
         num_workers = len(self._placement.workers)
         num_waiting = self._placement.count_waiting() + self._num_paused + self._opening_videos
         max_open = max(_MAX_OPEN_SHARDS, _OPEN_VIDEOS_PER_WORKER * num_workers / self._fleet.videos_per_shard)
-        has_room = len(self._open) < max_open and self._scratch_bytes < self._fleet.scratch_gib * 2**30
-        if self._shards is not None and (not self._open or (has_room and num_waiting < 2 * num_workers)):
-            shards = self._shards
-            self._shards = None
-            self.background.run(lambda: next(shards, None), partial(self._open_shard, shards), retries=False)
+        is_needed = not self._open or (len(self._open) < max_open and num_waiting < 2 * num_workers)
+        if self._shards is None or not is_needed:
+            return
+        if self._open and self._scratch_bytes >= self._max_scratch_bytes:
+            if not num_waiting and len(self._doing) < len(self._placement.machine_of):
+                full = f"finished clips take {self._fleet.scratch_gib:g} GiB in {self._folders.artifacts}"
+                self._display.say_once(
+                    [f"workers are idle, because {full}; raise fleet.scratch_gib if the disk has room"]
+                )
+            return
+        shards = self._shards
+        self._shards = None
+        self.background.run(lambda: next(shards, None), partial(self._open_shard, shards), retries=False)
 
     def _open_shard(self, rest: Iterator[Shard], shard: Shard | None) -> None:
         if shard is None:
@@ -251,23 +264,27 @@ class Scheduler:
         if isinstance(outcome, Done):
             self._storage_down_since = None
             self._display.trouble = ""
-            self._judge_machines(worker, pending)
+            if pending.task.kind == "annotate":
+                del self._failed_loads[worker]
+            self._judge_devices(worker, pending)
             self._finish(pending, outcome)
         elif outcome.starting:
+            self._failed_loads[worker] += RULES[outcome.kind].blames
             self._placement.add(pending)
             self._handle_start(worker, outcome)
         else:
             self._handle_failure(worker, pending, outcome)
 
     def _handle_failure(self, worker: int, pending: Pending, failure: Failure) -> None:
-        """Does what the rule for this kind of failure says, unless another machine must try the task first."""
+        """Does what the rule for this kind of failure says, unless another device must try the task first."""
         rule = RULES[failure.kind]
         task = pending.task
         machine = self._placement.machine_of[worker]
+        device = self._placement.device_of(worker, task.kind)
         if not pending.is_decisive and failure.kind != "vanished":
-            pending.failed_on[machine.name] = time.monotonic(), failure
-            if self._placement.health[task.kind].is_faulty(machine.name):
-                self._leave_out(machine, task.kind, failure)
+            pending.failed_on[device] = time.monotonic(), failure
+            if self._placement.health[task.kind].is_faulty(device):
+                self._leave_out(device, task.kind, failure)
         pending.alone = rule.alone and (pending.is_decisive or not rule.blames)
         if failure.kind == "storage":
             self._wait_for_storage(pending, failure.message)
@@ -278,7 +295,7 @@ class Scheduler:
         elif pending.is_decisive:
             self._use_up_attempt(pending, failure)
         else:
-            facts = {"node": machine.name, "kind": failure.kind, "message": failure.message}
+            facts = {**device._asdict(), "kind": failure.kind, "message": failure.message}
             self._journal.write("tried elsewhere", task=task.kind, key=task.key, **facts)
             self._placement.add(pending)
 
@@ -391,11 +408,11 @@ class Scheduler:
                     "`worldreel status`, fix the cause, and resume with --retry quarantined"
                 )
 
-    # Workers and machines
+    # Workers and devices
 
     def _start_workers(self) -> None:
         self._pool = self._start_pool()
-        self._placement.workers = self._pool.workers
+        self._placement.set_workers(self._pool.workers)
         for worker in range(len(self._pool.workers)):
             self._start_worker(worker)
 
@@ -409,17 +426,22 @@ class Scheduler:
         if isinstance(outcome, Done):
             for kind in RULES:
                 del self._failed_starts[kind, worker], self._failed_starts[kind, None]
-            self._placement.join(worker, outcome.value["node"], outcome.value["memory_gib"])
+            self._placement.join(
+                worker, outcome.value["node"], outcome.value["memory_gib"], outcome.value.get("gpu", "")
+            )
             self._journal.write("worker started", worker=worker, **outcome.value)
             return
         rule = RULES[outcome.kind]
-        facts = {"node": outcome.node, "kind": outcome.kind, "message": outcome.message}
+        facts = {"node": outcome.node, "gpu": outcome.gpu, "kind": outcome.kind, "message": outcome.message}
         self._journal.write("worker not started", worker=worker, **facts)
-        cause = outcome.kind, None if rule.blames and not outcome.node else worker
+        is_one_gpu = bool(outcome.gpu) and self._placement.has_several_gpus and outcome.kind != "storage"
+        may_be_device = bool(outcome.node) or is_one_gpu
+        cause = outcome.kind, None if rule.blames and not may_be_device else worker
         self._failed_starts[cause] += 1
-        times = self._failed_starts[cause]
-        if outcome.node and times >= rule.starts:
-            self._leave_out_worker(worker, outcome.node, f"a worker cannot start: {outcome.message}")
+        times = max(self._failed_starts[cause], self._failed_loads[worker] * rule.blames)
+        if may_be_device and times >= rule.starts:
+            device = Device(outcome.node or socket.gethostname(), outcome.gpu)
+            self._leave_out_worker(worker, device, f"a worker cannot start: {outcome.message}")
             return
         if outcome.kind == "storage":
             self._check_patience(outcome.message)
@@ -429,37 +451,37 @@ class Scheduler:
         self._placement.expect(worker)
         self._later(wait_before(outcome.kind, times), lambda: self._start_worker(worker))
 
-    def _judge_machines(self, worker: int, pending: Pending) -> None:
-        """After the success of a task, leaves out the faulty machines that have failed it.
+    def _judge_devices(self, worker: int, pending: Pending) -> None:
+        """After the success of a task, leaves out the faulty devices that have failed it.
 
-        The cause may have been common to all machines, and have passed. So a machine that is at work again, or that
+        The cause may have been common to all devices, and have passed. So a device that is at work again, or that
         lacked storage, is left out only at its next failure.
         """
         kind = pending.task.kind
-        name = self._placement.machine_of[worker].name
-        for other, failure in self._placement.health[kind].count_success(worker, name, pending).items():
-            machine = self._placement.machines[other]
-            if RULES[failure.kind].blames and not machine.tasks[kind]:
-                self._leave_out(machine, kind, failure)
+        health = self._placement.health[kind]
+        for other, failure in health.count_success(worker, self._placement.device_of(worker, kind), pending).items():
+            if RULES[failure.kind].blames and not health.running[other]:
+                self._leave_out(other, kind, failure)
 
-    def _leave_out(self, machine: Machine, kind: TaskKind, failure: Failure) -> None:
-        """Leaves out a machine's idle workers for this kind of task. The busy ones follow when they fail."""
-        for worker in machine.idle & self._placement.health[kind].workers.get(machine.name, set()):
-            self._leave_out_worker(worker, machine.name, f"it fails tasks that others finish: {failure.message}")
+    def _leave_out(self, device: Device, kind: TaskKind, failure: Failure) -> None:
+        """Leaves out a device's idle workers for this kind of task. The busy ones follow when they fail."""
+        idle = self._placement.machines[device.node].idle
+        for worker in idle & self._placement.health[kind].workers.get(device, set()):
+            self._leave_out_worker(worker, device, f"it fails tasks that others finish: {failure.message}")
 
-    def _leave_out_worker(self, worker: int, machine: str, why: str) -> None:
+    def _leave_out_worker(self, worker: int, device: Device, why: str) -> None:
         """The worker keeps its place in the cluster, so that Ray puts no other there."""
         self._placement.leave(worker)
-        self._timers.enter(_LEFT_OUT_S, 0, self._readmit, (worker, machine))
-        sentence = describe_left_out(machine, why)
+        self._timers.enter(_LEFT_OUT_S, 0, self._readmit, (worker, device))
+        sentence = describe_left_out(str(device), why)
         self._left_out |= dict.fromkeys(self._placement.workers[worker].kinds, sentence)
-        if machine not in self._progress.machines_left_out:
-            self._progress.machines_left_out[machine] = why
-            self._journal.write("machine left out", node=machine, why=why)
+        if str(device) not in self._progress.machines_left_out:
+            self._progress.machines_left_out[str(device)] = why
+            self._journal.write("machine left out", **device._asdict(), why=why)
             self._display.say_once([sentence])
 
-    def _readmit(self, worker: int, machine: str) -> None:
-        self._progress.machines_left_out.pop(machine, None)
+    def _readmit(self, worker: int, device: Device) -> None:
+        self._progress.machines_left_out.pop(str(device), None)
         self._start_worker(worker)
 
     def _check_workers(self) -> None:

@@ -30,7 +30,7 @@ class WorkerPool(Protocol):
     def workers(self) -> Sequence[Worker]: ...
 
     def start(self, number: int) -> Future[Outcome]:
-        """Starts or replaces a worker and loads its models: `Done` with `node` and `memory_gib` of its machine."""
+        """Starts or replaces a worker and loads its models: `Done` with `node` and `memory_gib` of its machine, and any `gpu`."""
         ...
 
     def submit(self, number: int, task: Task) -> Future[Outcome]:
@@ -70,6 +70,7 @@ class LocalPool:
         gpus = _visible_gpus() if any((worker.networks or worker).gpus for worker in workers) else []
         self._guards: dict[int, Guard] = {}
         self._network_guards: list[Guard] = []
+        self._gpus: dict[int, str] = {}
         gpus_taken = 0.0
         for numbers in groups(workers):
             networks = workers[numbers[0]].networks
@@ -78,15 +79,23 @@ class LocalPool:
             visible = gpus[first : first + max(1, round(share))] if share else []
             gpus_taken += share
             environment = {"CUDA_VISIBLE_DEVICES": ",".join(visible)} if gpus else None
+            self._gpus |= dict.fromkeys(numbers, ",".join(visible))
             network_guard = Guard(networks, environment) if networks else None
             self._network_guards += filter(None, [network_guard])
             self._guards |= {number: Guard(workers[number], environment, network_guard) for number in numbers}
 
     def start(self, number: int) -> Future[Outcome]:
-        return self._guards[number].thread.submit(self._guards[number].start)
+        guard = self._guards[number]
+        return guard.thread.submit(lambda: _with_gpu(guard.start(), self._gpus[number]))
 
     def submit(self, number: int, task: Task) -> Future[Outcome]:
-        return self._guards[number].thread.submit(self._guards[number].run, task)
+        guard = self._guards[number]
+
+        def run() -> Outcome:
+            outcome = guard.run(task)
+            return outcome if isinstance(outcome, Done) else _with_gpu(outcome, self._gpus[number])
+
+        return guard.thread.submit(run)
 
     def close(self) -> None:
         for guard in (*self._guards.values(), *self._network_guards):
@@ -96,6 +105,12 @@ class LocalPool:
                 guard.thread.submit(guard.close)
             for guard in guards:
                 guard.thread.shutdown()
+
+
+def _with_gpu(outcome: Outcome, gpu: str) -> Outcome:
+    if isinstance(outcome, Done):
+        return replace(outcome, value=outcome.value | {"gpu": gpu}) if gpu else outcome
+    return replace(outcome, gpu=gpu)
 
 
 def groups(workers: Sequence[Worker]) -> list[list[int]]:

@@ -1,6 +1,7 @@
-"""A law: whatever bad machines do, the tars are those of one good machine, and only bad machines are left out."""
+"""A law: whatever bad machines and GPUs do, the tars are those of one good machine, and only bad ones are left out."""
 
 import random
+import socket
 import threading
 from collections import Counter
 from concurrent.futures import Future
@@ -17,6 +18,7 @@ from tests.support.workers import quick
 from tests.support.workers.threads import run_annotate
 from worldreel.pipelines.engine import tasks
 from worldreel.pipelines.engine.progress import Progress
+from worldreel.pipelines.engine.scheduling import scheduler
 from worldreel.pipelines.engine.scheduling.scheduler import Scheduler
 from worldreel.pipelines.engine.tasks import Done, Failure, Outcome, Task, Worker
 from worldreel.pipelines.engine.workers.pool import completed_future
@@ -61,6 +63,47 @@ class Cluster:
         pass
 
 
+class Gpus:
+    """Machines with several GPUs, each with two workers. Bad GPUs start first and fail at once."""
+
+    def __init__(self, num_machines: int, num_gpus: int, faults: dict[str, Fault]) -> None:
+        nodes = [socket.gethostname()] if num_machines == 1 else [f"node-{number}" for number in range(num_machines)]
+        self._places = [(node, str(gpu)) for node in nodes for gpu in range(num_gpus) for _ in range(2)]
+        self.workers = [Worker(factory="", gpus=0.5)] * len(self._places)
+        self.is_cluster = num_machines > 1
+        self._faults = faults
+        self.num_clips = Counter[str]()
+
+    def _name(self, number: int) -> str:
+        node, gpu = self._places[number]
+        return f"GPU {gpu} of {node}"
+
+    def _fail(self, number: int, kind: Any, *, starting: bool) -> Future[Outcome]:
+        node, gpu = self._places[number]
+        return completed_future(
+            Failure(kind=kind, message="Xid 79", starting=starting, node=node * self.is_cluster, gpu=gpu)
+        )
+
+    def start(self, number: int) -> Future[Outcome]:
+        node, gpu = self._places[number]
+        started = Done(value={"node": node, "memory_gib": 512.0, "gpu": gpu})
+        what, kind, _ = self._faults.get(self._name(number), ("", "", 0))
+        if what == "start":
+            return self._fail(number, kind, starting=True)
+        return completed_future(started) if what else _later(lambda: started)
+
+    def submit(self, number: int, task: Task) -> Future[Outcome]:
+        name = self._name(number)
+        what, kind, after = self._faults.get(name, ("", "", 0))
+        self.num_clips[name] += task.kind == "annotate"
+        if what and task.kind == "annotate" and self.num_clips[name] > after:
+            return self._fail(number, kind, starting=what == "restart")
+        return _later(lambda: _work(task))
+
+    def close(self) -> None:
+        pass
+
+
 def _work(task: Task) -> Outcome:
     video = Path(task.arguments.get("entry", {}).get("uri", "")).stem
     if video == "3":
@@ -76,8 +119,8 @@ def _later(make: Any) -> Future[Outcome]:
     return future
 
 
-def annotate(calm: Path, out: Path, cluster: Cluster) -> None:
-    summary = run_annotate(calm.parent / "in", out, RECIPE, address="simulated", start_pool=lambda: cluster)
+def annotate(calm: Path, out: Path, cluster: Cluster | Gpus, address: str | None = "simulated") -> None:
+    summary = run_annotate(calm.parent / "in", out, RECIPE, address=address, start_pool=lambda: cluster)
     assert (summary.annotated, summary.failed) == ((NUM_VIDEOS - 1) * CLIPS_PER_VIDEO - 1, 2)
 
 
@@ -103,6 +146,58 @@ def test_a_machines_fault_is_never_a_clips(calm: Path, tmp_path: Path, seed: int
     assert living.stored_bytes(tmp_path) == living.stored_bytes(calm), faults
     assert len(list(tmp_path.glob("failures/*/*.json"))) == 2, faults
     assert Progress.read(str(tmp_path)).machines_left_out.keys() <= faults.keys()
+
+
+@pytest.mark.parametrize("seed", slow_except(list(range(20)), 0))
+def test_the_fault_of_a_gpu_is_never_a_clips(calm: Path, tmp_path: Path, seed: int, monkeypatch: Any) -> None:
+    monkeypatch.setattr(tasks, "MAX_WAIT_S", 0.01)
+    draw = random.Random(seed)
+    num_machines, num_gpus = ((1, 8), (1, 2), (2, 8), (3, 2))[seed % 4]
+    node = socket.gethostname() if num_machines == 1 else "node-0"
+    most = num_gpus - (num_machines == 1)  # on a cluster, a whole machine may be bad
+    faults = {}
+    for gpu in draw.sample(range(num_gpus), draw.choice((1, most))):
+        what = draw.choice(("annotate", "annotate", "start", "restart"))
+        faults[f"GPU {gpu} of {node}"] = what, draw.choice(KINDS[:5]), 0
+    gpus = Gpus(num_machines, num_gpus, faults)
+    annotate(calm, tmp_path, gpus, "simulated" if gpus.is_cluster else None)
+    assert living.stored_bytes(tmp_path) == living.stored_bytes(calm), faults
+    assert len(list(tmp_path.glob("failures/*/*.json"))) == 2, faults
+    assert Progress.read(str(tmp_path)).machines_left_out.keys() <= faults.keys()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("num_machines", [1, 2])
+@pytest.mark.parametrize("what", ["annotate", "start", "restart"])
+def test_a_bad_gpu_is_named(calm: Path, tmp_path: Path, num_machines: int, what: str, capsys: Any) -> None:
+    name = f"GPU 1 of {socket.gethostname() if num_machines == 1 else 'node-1'}"
+    gpus = Gpus(num_machines, 2, {name: (what, "exception", 2)})
+    annotate(calm, tmp_path, gpus, "simulated" if gpus.is_cluster else None)
+    for said in (capsys.readouterr().err, worldreel("status", tmp_path)):
+        (line,) = (line for line in said.splitlines() if "is left out" in line)
+        assert line.strip().startswith(name)
+        assert line.endswith("Xid 79")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("scratch", ["disk", "bucket"])
+def test_only_a_disk_limits_the_waiting_clips_and_says_so(
+    calm: Path, tmp_path: Path, scratch: str, monkeypatch: Any, capsys: Any
+) -> None:
+    """Each batch has one video, so the fleet is idle unless further batches are opened."""
+    monkeypatch.setattr(scheduler, "_POLL_S", 0.001)
+    begin = Scheduler.__init__
+
+    def in_bucket(*arguments: Any, **options: Any) -> None:
+        with monkeypatch.context() as patch:
+            patch.setattr(files, "is_remote", lambda uri: True)
+            begin(*arguments, **options)
+
+    if scratch == "bucket":
+        monkeypatch.setattr(Scheduler, "__init__", in_bucket)
+    recipe = quick.recipe(videos_per_shard=1, scratch_gib=1e-10)
+    run_annotate(calm.parent / "in", tmp_path, recipe, address="simulated", start_pool=lambda: Cluster(1, {}))
+    assert ("raise fleet.scratch_gib" in capsys.readouterr().err) == (scratch == "disk")
 
 
 @pytest.mark.slow

@@ -14,7 +14,7 @@ from worldreel import pipelines
 from worldreel.pipelines.annotate import pools
 from worldreel.pipelines.engine import ray_pool
 from worldreel.pipelines.engine.ray_pool import RayPool
-from worldreel.pipelines.engine.tasks import RULES, Failure, Worker
+from worldreel.pipelines.engine.tasks import RULES, Failure, Task, Worker
 from worldreel.pipelines.engine.workers import pool, sizing
 from worldreel.pipelines.engine.workers.sizing import Machine
 from worldreel.pipelines.recipes import AnnotateRecipe, annotate_recipe
@@ -143,6 +143,15 @@ def test_each_group_of_this_machine_gets_its_own_gpu(monkeypatch: pytest.MonkeyP
     with closing(pool.LocalPool(pools.workers(annotate_recipe("open", ["fleet.workers=4"]), None))) as local:
         guards = [*local._network_guards, *(local._guards[number] for number in range(5))]
     assert [guard._environment["CUDA_VISIBLE_DEVICES"] for guard in guards] == ["3", "7", "3", "7", "3", "7", ""]
+
+
+@pytest.mark.slow
+def test_a_failure_names_the_gpu_of_its_worker(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "3,7")
+    workers = [Worker(factory="builtins:dict", gpus=1.0)] * 2
+    with closing(pool.LocalPool(workers)) as local:
+        assert local.start(1).result().value["gpu"] == "7"
+        assert local.submit(1, Task(kind="annotate", key="a", shard="s", timeout_s=600)).result().gpu == "7"
 
 
 @pytest.mark.parametrize(
