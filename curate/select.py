@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import closing, nullcontext
 from itertools import compress
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 import pyarrow as pa
@@ -23,17 +23,17 @@ from ..shared.errors import InputError
 from ..shared.labels.exclusions import Exclusion, other_frames
 from ..shared.shards import selection, trust_columns
 from ..shared.shards.index import INDEX, SCORE, VERSION
-from ..shared.shards.selection import CURATED, OPTIONS, read_selection, write_selection
+from ..shared.shards.selection import CURATED, OPTIONS, write_selection
 from . import stretches
 from .check import OUTCOMES
 from .config import Best, CurateRecipe
 from .corpus import facets
 from .corpus.copies import stored
 from .corpus.ranking import Corpus
-from .corpus.sorted_rows import SortedRows, hash_texts
+from .corpus.sorted_rows import Hashes, SortedRows, hash_texts
 from .corpus.splits import Splitter
 from .report.summary import Evaluation, Sample, Summary
-from .verdicts import clip_lists, quality, reviews, rules, unjudged
+from .verdicts import clip_lists, quality, removed_copies, reviews, rules, unjudged
 from .verdicts.rules import FAIL, JUDGED, JudgedTable
 
 BATCH = 50_000
@@ -45,6 +45,13 @@ ROW_GROUP = 5_000
 _COPIED = [name for name in CURATED.names if name in (*INDEX.names, VERSION) and name != "shard"]
 _COMPLEXITY = {"parallax": 1.0, "rot_angle_rad": 1.0, "motion_strength": 30.0}
 """The weights of a clip's motion score: camera path in median depths, rotation in radians, and 30 frames of object motion."""
+
+
+class _Used(NamedTuple):
+    """The sorted hashes of the clips that a selection keeps, and of those that are usable in part."""
+
+    kept: UInt64[np.ndarray, " K"]
+    partial: UInt64[np.ndarray, " P"]
 
 
 def curate(
@@ -63,6 +70,7 @@ def curate(
     with nullcontext() if dry_run else selection.write(to or out_uri):
         if marks is None:
             marks = reviews.update(reviews.read_stored(out_uri) or {}, recipe.reviews)
+        reviews.check_new(out_uri, marks, recipe.reviews)
         return _select(out_uri, recipe, marks, to or out_uri, dry_run=dry_run)
 
 
@@ -75,14 +83,15 @@ def _select(out_uri: str, recipe: CurateRecipe, marks: Mapping[str, str], target
         for judged in _judged_tables(out_uri, recipe, marks):
             clip = hash_texts(judged.table["clip_id"])
             source = splitter.hash_sources(judged.table)
-            splitter.add(judged.table, clip, source)
+            given = splitter.given(judged.table, clip)
+            splitter.add(judged.table, clip, source, given)
             summary.count(judged)
             summary.not_judged_by.update(unjudged.count(judged, recipe))
             summary.outdated += unjudged.count_outdated(judged)
             sample.add(clip, judged)
             graded = quality.quality(judged, recipe)
-            corpus.add(judged, clip, source, graded)
-            rows.add(clip, _with_columns(_selection_rows(judged, source, recipe, prefix), quality=graded))
+            corpus.add(judged, clip, source, given, graded)
+            rows.add(clip, _with_columns(_selection_rows(judged, source, recipe, prefix), quality=graded, given=given))
         if not summary.status["annotated"]:
             if not summary.found:
                 raise InputError(f"{out_uri}: holds no clips: run `worldreel annotate` first")
@@ -94,7 +103,7 @@ def _select(out_uri: str, recipe: CurateRecipe, marks: Mapping[str, str], target
         corpus.decide()
         splitter.decide(corpus.copies)
         summary.failed_by.update(corpus.rejected_by)
-        decided = _decided_tables(rows, corpus, splitter, recipe, summary, _kept_before(target))
+        decided = _decided_tables(rows, corpus, splitter, recipe, summary, _used_before(target))
         if dry_run:
             deque(decided, maxlen=0)  # only counts
         else:
@@ -123,8 +132,9 @@ def _judged_tables(out_uri: str, recipe: CurateRecipe, marks: Mapping[str, str])
         *(SCORE + score for score in _COMPLEXITY),
     }
     lists = clip_lists.read(out_uri, recipe)
+    removed_originals = removed_copies.read(out_uri)
     for index in _batches(shards.iter_index(out_uri, columns)):
-        yield rules.judge(index, recipe, marks, lists)
+        yield rules.judge(index, recipe, marks, lists, removed_originals)
 
 
 def _batches(tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
@@ -213,7 +223,7 @@ def _decided_tables(
     splitter: Splitter,
     recipe: CurateRecipe,
     summary: Summary,
-    kept_before: np.ndarray | None,
+    before: _Used | None,
 ) -> Iterator[pa.Table]:
     """All rows in the order of their clips' hashes, decided and counted."""
     evaluation = Evaluation(recipe.evaluation_clips)
@@ -222,12 +232,12 @@ def _decided_tables(
         for begin in range(0, len(part), BATCH):
             clip = hashes[begin : begin + BATCH]
             table = _decide(clip, part.slice(begin, BATCH), corpus, recipe)
-            keys = splitter.keys(table["source_hash"].to_numpy())
-            table = _with_columns(table, split_key=keys, split=splitter.assign(keys, table))
-            was_kept = None
-            if kept_before is not None:
-                was_kept = np.searchsorted(kept_before, clip, "right") > np.searchsorted(kept_before, clip, "left")
-            summary.count_decided(table, was_kept)
+            source = table["source_hash"].to_numpy()
+            splits = splitter.assign(source, table["given"].to_numpy())
+            table = _with_columns(table, split_key=splitter.keys(source), split=splits)
+            summary.count_decided(table)
+            if before is not None:
+                summary.compare(table, _is_among(clip, before.kept), _is_among(clip, before.partial))
             evaluation.add(table)
             composition.add(table)
             yield table
@@ -276,7 +286,18 @@ def _with_columns(table: pa.Table, **columns: Any) -> pa.Table:
     return pa.table({**dict(zip(table.column_names, table.columns)), **columns})
 
 
-def _kept_before(out_uri: str) -> UInt64[np.ndarray, " M"] | None:
-    """Sorted hashes of the clips that the present selection keeps; None if there is none."""
-    before = read_selection(out_uri, ["clip_id", "keep"])
-    return None if before is None else np.sort(hash_texts(before.filter(before["keep"])["clip_id"]))
+def _used_before(out_uri: str) -> _Used | None:
+    """What the present selection uses; None if there is none."""
+    if not selection.has_selection(out_uri):
+        return None
+    kept = [np.zeros(0, np.uint64)]
+    partial = [np.zeros(0, np.uint64)]
+    for rows in selection.iter_row_groups(out_uri, ["clip_id", "keep", "partial_weight"]):
+        kept.append(hash_texts(rows["clip_id"].filter(rows["keep"])))
+        if "partial_weight" in rows.schema.names:
+            partial.append(hash_texts(rows.filter(pc.field("partial_weight") > 0)["clip_id"]))
+    return _Used(np.sort(np.concatenate(kept)), np.sort(np.concatenate(partial)))
+
+
+def _is_among(clip: Hashes, sorted_hashes: UInt64[np.ndarray, " M"]) -> Bool[np.ndarray, " N"]:
+    return np.searchsorted(sorted_hashes, clip, "right") > np.searchsorted(sorted_hashes, clip, "left")

@@ -12,6 +12,7 @@ import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
+from urllib.parse import unquote
 
 import numpy as np
 from jaxtyping import Float64
@@ -69,7 +70,7 @@ class Row:
 
 
 class Table:
-    """Iterates over the rows of a file. Only one is in memory, except where a whole file is a single JSON list."""
+    """Iterates over the rows of a file, or of a folder of Parquet parts. Only one is in memory, except of a single JSON list."""
 
     def __init__(self, uri: str, is_known: Callable[[str], bool], expected: str, holding: str = "") -> None:
         """`is_known` tells whether a name is one of the columns that the caller reads, by which the header is found.
@@ -89,22 +90,38 @@ class Table:
         return [name for name, known in self.columns.items() if name and not known]
 
     def __iter__(self) -> Iterator[Row]:
+        if files.is_folder(self.uri):
+            return self._rows_of_parts()
         if self.uri.lower().endswith(".parquet"):
-            return self._parquet_rows()
+            return self._parquet_rows(self.uri, {})
         rest = lines(self.uri)
         head = list(itertools.islice(rest, _TITLE_LINES))
         start = next((line.strip() for line in head if line.strip()), "")
-        if start.startswith("[") or self.uri.lower().endswith(".json"):
+        if start.startswith("[") or (self.uri.lower().endswith(".json") and not self._is_json_row(start)):
             return self._json_rows(_json_list(self.uri))
         if start.startswith("{") or self.uri.lower().endswith((".jsonl", ".ndjson")):
             return self._json_rows(_json_lines(self.uri, itertools.chain(head, rest)))
         return self._text_rows(head, rest)
+
+    def is_plain_text(self) -> bool:
+        """Whether the file is neither Parquet nor JSON by its name."""
+        return not self.uri.lower().endswith((".parquet", ".json", ".jsonl", ".ndjson")) and not files.is_folder(
+            self.uri
+        )
 
     def has_header(self) -> bool:
         """Whether one of the first lines names known columns, and is no path: a list of names has no header."""
         head = list(itertools.islice(lines(self.uri), _TITLE_LINES))
         known, _, above = self._find_header(head)
         return known > 0 and "/" not in head[above]
+
+    def _is_json_row(self, line: str) -> bool:
+        """Whether a line is a whole row. An object of whole columns, which pandas writes by default, is none."""
+        try:
+            item = parse_json(line, self.uri)
+        except InputError:
+            return False
+        return isinstance(item, dict) and not all(isinstance(value, dict | list) for value in item.values())
 
     def _text_rows(self, head: list[str], rest: Iterator[str]) -> Iterator[Row]:
         num_known, separator, above = self._find_header(head)
@@ -165,24 +182,33 @@ class Table:
             if values := {name: value for name, value in item.items() if value is not None and value != ""}:
                 yield Row(where=where, cells=_check_cells(where, values))
 
-    def _parquet_rows(self) -> Iterator[Row]:
+    def _rows_of_parts(self) -> Iterator[Row]:
+        """Reads a folder as pandas, Spark and DuckDB write it. Subfolders such as `split=train` hold the value of a column."""
+        folder = files.absolute(self.uri)
+        parts = list(files.list_files(folder, (".parquet",)))
+        if not parts:
+            raise InputError(f"{self.uri}: is a folder without Parquet files, expected a table with {self._expected}")
+        for part in parts:
+            pairs = re.findall(r"([^/=]+)=([^/]*)/", part.removeprefix(folder))
+            yield from self._parquet_rows(part, {unquote(name): unquote(value) for name, value in pairs})
+
+    def _parquet_rows(self, uri: str, partition: Mapping[str, str]) -> Iterator[Row]:
         import pyarrow as pa
         import pyarrow.parquet as pq
 
-        with files.open_input(self.uri) as stream:
+        with files.open_input(uri) as stream:
             try:
                 table = pq.ParquetFile(stream)
             except pa.ArrowInvalid as error:
-                raise InputError(f"{self.uri}: not a Parquet file ({_shorten(str(error))})") from None
-            self._add_columns(self.uri, table.schema_arrow.names)
-            known = [name for name, is_known in self.columns.items() if is_known]
-            numbers = itertools.count(1)
-            for batch in table.iter_batches(batch_size=4096, columns=known):
-                for number, row in zip(numbers, batch.to_pylist()):
-                    where = f"{self.uri}, row {number}"
-                    yield Row(
-                        where=where, cells=_check_cells(where, {k: v for k, v in row.items() if v not in (None, "")})
-                    )
+                raise InputError(f"{uri}: not a Parquet file ({_shorten(str(error))})") from None
+            self._add_columns(uri, list(partition))
+            self._add_columns(uri, table.schema_arrow.names)
+            known = [name for name in table.schema_arrow.names if self.columns[name]]
+            batches = table.iter_batches(batch_size=4096, columns=known)
+            for number, row in enumerate((row for batch in batches for row in batch.to_pylist()), 1):
+                where = f"{uri}, row {number}"
+                values = {name: value for name, value in {**partition, **row}.items() if value not in (None, "")}
+                yield Row(where=where, cells=_check_cells(where, values))
 
 
 def rows(uri: str, columns: Sequence[str], holding: str = "") -> Iterator[Row]:

@@ -11,11 +11,14 @@ import pyarrow.compute as pc
 from jaxtyping import Bool, Float32, Int8, Int64, UInt64
 
 from ...shared.errors import InputError
+from ...shared.process.terminal import number
 from ...shared.shards.index import distinct_texts
+from ...shared.shards.kept import NAMED_CLIPS
+from ...shared.shards.selection import COPY_OF
 from ..check import OUTCOMES
 from ..config import Best, CurateRecipe, Duplicates
 from ..verdicts.rules import JudgedTable, column
-from . import balance, duplicates, facets, search
+from . import balance, duplicates, facets, search, withheld
 from .copies import proposals, stored
 from .copies.finder import Finder
 from .similar import Embeddings
@@ -52,17 +55,20 @@ class Corpus:
         self._embeddings.close()
         self._stored.close()
 
-    def add(self, judged: JudgedTable, clip: Hashes, source: Hashes, quality: Float32[np.ndarray, " N"]) -> None:
-        """Remember the clips that may be used, as a whole or in part."""
+    def add(
+        self, judged: JudgedTable, clip: Hashes, source: Hashes, given: Hashes, quality: Float32[np.ndarray, " N"]
+    ) -> None:
+        """Remember the clips that may be used, as a whole or in part, and those whose footage is withheld."""
         table = judged.table
         level = judged.levels()
-        usable = judged.is_chosen
-        alive = np.flatnonzero(usable)
+        why_withheld = withheld.reasons(judged, given)
+        is_needed = judged.is_chosen | (why_withheld > 0)
+        alive = np.flatnonzero(is_needed)
         config = self._recipe.balance
         position = np.full(len(table), -1)
         if "embedding" in table.column_names:
             rows, vectors = search.embeddings(table)
-            is_alive = usable[rows]
+            is_alive = is_needed[rows]
             position[rows[is_alive]] = self._embeddings.add(vectors[is_alive])
         groups = {
             facets.column(facet): hash_texts(facets.groups(table, facet))[alive]
@@ -78,6 +84,9 @@ class Corpus:
         columns = {
             "clip": clip[alive],
             "source": source[alive],
+            "is_chosen": judged.is_chosen[alive],
+            "withheld": why_withheld[alive],
+            "barred_by": withheld.barred_by(judged, given)[alive],
             "phash": phash.fill_null(0).to_numpy().astype(np.uint64),
             "has_phash": phash.is_valid().to_numpy(zero_copy_only=False),
             "embedding": position[alive].astype(np.int32),
@@ -105,6 +114,7 @@ class Corpus:
         level = columns["level"]
         is_whole = level <= OUTCOMES.index(recipe.keep)
         used = is_whole | ~np.isin(columns["clip"], columns["clip"][is_whole])  # a clip may be in two shards
+        used &= columns["is_chosen"]
         if recipe.duplicates is not None:
             self._reject_duplicates(columns, used, recipe.duplicates)
         self._ids.clear()
@@ -155,29 +165,62 @@ class Corpus:
     def _reject_duplicates(self, columns: Columns, kept: np.ndarray, config: Duplicates) -> None:
         """Perceptual hashes propose copies, then the sketches and embeddings of the clips that are left. The frames decide."""
         source = columns["clip" if config.within_source else "source"]
-        takes_part = kept & (columns["has_phash"] | (columns["embedding"] >= 0))
+        takes_part = (kept | ~columns["is_chosen"]) & (columns["has_phash"] | (columns["embedding"] >= 0))
         if len(np.unique(source[takes_part])) < 2:
             return
         self._stored.finish(takes_part)
-        finder = Finder(self._stored, partial(_rank_copies, columns, takes_part), source, columns["fps"])
+        order_by = partial(_rank_copies, columns, takes_part)
+        finder = Finder(self._stored, order_by, source, columns["fps"], columns["withheld"], columns["barred_by"])
         rows = finder.remaining(columns["has_phash"])
         group = duplicates.group_alike(columns["phash"][rows], config.max_distance_bits)
-        finder.examine(rows[proposals.with_leaders(group, 1)])
+        finder.examine_withheld(rows, group)
+        is_free = finder.barred[rows] == 0
+        finder.examine(rows[is_free][proposals.with_leaders(group[is_free], 1)])
         finder.search_sketches()
         if config.min_similarity is not None:
             rows = finder.remaining(columns["embedding"] >= 0)
             positions = columns["embedding"][rows].astype(np.int64)
             alike = self._embeddings.originals(positions, source[rows], config.min_similarity)
             parent = np.where(alike >= 0, alike, np.arange(len(rows)))
-            leaders = proposals.with_leaders(duplicates.follow_to_roots(parent), _EMBEDDING_CANDIDATES)
+            group = duplicates.follow_to_roots(parent)
+            finder.examine_withheld(rows, group, may_be_cropped=True)
+            leaders = proposals.with_leaders(group, _EMBEDDING_CANDIDATES)
             finder.examine(np.r_[rows[leaders], np.c_[rows, rows[parent]]], may_be_cropped=True)
         if errors := self._stored.errors:
             log.warning(
                 "%d clips may be copies, but stay because they cannot be read: %s", len(errors), errors[min(errors)]
             )
-        self.copies = columns["source"][finder.overlaps]
-        rows = np.flatnonzero(finder.original >= 0)
-        self._reject(columns, kept, rows, "duplicates: looks like ", finder.original[rows])
+        # Two dropped clips relate no videos: they may be a title that a whole channel shares.
+        self.copies = columns["source"][finder.overlaps[kept[finder.overlaps].any(axis=1)]]
+        self._reject_found(columns, kept, finder)
+
+    def _reject_found(self, columns: Columns, kept: np.ndarray, finder: Finder) -> None:
+        """Rejects barred clips and copies, and names the clips that show dropped footage."""
+        shows_dropped = np.flatnonzero(finder.barred & withheld.DROPPED)
+        for is_found, reason in (
+            (finder.barred & withheld.DROPPED, "dropped: shows footage of "),
+            (finder.barred, "splits: shows held-out footage of "),
+            (finder.original >= 0, COPY_OF),
+        ):
+            rows = np.flatnonzero(kept & (is_found > 0))
+            self._reject(columns, kept, rows, reason, finder.original[rows])
+        pairs = np.c_[shows_dropped, finder.original[shows_dropped]]
+        self._warn(
+            pairs, "dropped too, for sharing footage with clips that you dropped", "the review keep restores one"
+        )
+        pairs = np.concatenate([finder.overlaps, finder.overlaps[:, ::-1]])
+        is_withheld = columns["withheld"][pairs[:, 1]] & (withheld.DROPPED | withheld.UNLICENSED) > 0
+        pairs = pairs[kept[pairs[:, 0]] & is_withheld]
+        self._warn(pairs, "used, but sharing footage with clips that a licence or you dropped", "drop_list drops them")
+
+    def _warn(self, pairs: proposals.Pairs, finding: str, advice: str) -> None:
+        """Counts the first clips of these pairs, and names some pairs."""
+        if not len(pairs):
+            return
+        ids = pa.chunked_array(self._ids, pa.string())
+        named = sorted(set(zip(ids.take(pairs[:, 0]).to_pylist(), ids.take(pairs[:, 1]).to_pylist())))[:NAMED_CLIPS]
+        examples = ", ".join(f"{clip} with {other}" for clip, other in named)
+        log.warning(f"{number(len(np.unique(pairs[:, 0])), 'clip')} {finding}, such as {examples}; {advice}")
 
     def _reject(
         self, columns: Columns, kept: np.ndarray, rows: np.ndarray, reason: str, originals: np.ndarray | None = None
@@ -208,12 +251,15 @@ def _find(hashes: UInt64[np.ndarray, " K"], clip: Hashes) -> tuple[Int64[np.ndar
 
 
 def _rank_copies(
-    columns: Columns, is_chosen: Bool[np.ndarray, " N"], source_pixels: np.ndarray
+    columns: Columns, takes_part: Bool[np.ndarray, " N"], source_pixels: np.ndarray
 ) -> Int64[np.ndarray, " M"]:
-    """The chosen rows in the order in which copies are preferred; see `Duplicates`."""
+    """These rows in the order in which copies are preferred; see `Duplicates`. A dropped clip displaces no other."""
+    is_chosen = takes_part & columns["is_chosen"]
     source = np.unique(columns["source"], return_inverse=True)[1]
     source_seconds = np.bincount(source, columns["seconds"] * is_chosen).astype(np.float32)[source]
     keys = (
+        ~is_chosen,
+        columns["withheld"] & withheld.HELD_OUT == 0,
         columns["faults"],
         -source_pixels,
         columns["level"],
@@ -221,7 +267,7 @@ def _rank_copies(
         -source_seconds,
         -columns["bitrate"],
     )
-    return _rank_rows(is_chosen, columns["clip"], columns["source"], *reversed(keys))
+    return _rank_rows(takes_part, columns["clip"], columns["source"], *reversed(keys))
 
 
 def _faults(table: pa.Table, is_partial: np.ndarray) -> Int8[np.ndarray, " N"]:

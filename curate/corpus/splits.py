@@ -3,7 +3,8 @@
 A video keeps the key that it has in the present selection, also if its file changes: held-out footage that was encoded again must
 not enter training. A new one takes that of its copies and its group, or else a hash of its content, so its path does not matter.
 The scenes of datasets have no such hash, and use the path at which they were first seen.
-A split that a folder, a list or a publication gives goes before the key.
+A split that a folder, a list or a publication gives goes before the key. With `given=auto`, a given `train` does not
+prevent a held-out split that no video is given, nor one that the video already has by its key.
 """
 
 import logging
@@ -12,11 +13,15 @@ import re
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
-from jaxtyping import UInt64
+from jaxtyping import Bool, UInt64
 
+from ...shared import shards
 from ...shared.errors import InputError
-from ...shared.process.terminal import number
+from ...shared.process.terminal import number, plain
+from ...shared.shards import current
 from ...shared.shards.index import distinct_texts
+from ...shared.shards.kept import NAMED_CLIPS
+from ...shared.shards.members import PUBLISHED_FACTS
 from ...shared.shards.selection import read_split_keys
 from ..config import Splits
 from .sorted_rows import Hashes, hash_texts
@@ -28,12 +33,16 @@ _NONE = np.uint64(2**64 - 1)
 """The key of a video that has none. It is above all others, so a minimum ignores it."""
 _SPLITS = ("test", "validation", "train")
 """The order in which splits win if the copies of a video were given several."""
+TEST, VALIDATION, TRAIN = range(len(_SPLITS))
+_TRAIN_UNLESS_DRAWN = TRAIN + 1
+NOT_GIVEN = _NONE
 
 
 class Splitter:
     """Assigns split keys. Call `add` for every table and `decide` once; then `keys` looks up videos by `hash_sources`."""
 
     def __init__(self, out_uri: str, config: Splits) -> None:
+        self._out_uri = out_uri
         self._config = config
         self._parts = list[np.ndarray]()
         self._factor = hash_texts(pa.array([str(config.seed)]))[0] | np.uint64(1)
@@ -43,13 +52,31 @@ class Splitter:
         self._inverse = np.uint64(pow(int(self._factor), -1, 2**64))
         """The modular inverse of `_factor`. It turns a source's hash into the key that reproduces the split of earlier releases."""
         keys = before["split_key"].to_numpy() if "split_key" in before.column_names else source * self._inverse
-        self._by_clip = _Lookup(hash_texts(before["clip_id"]), keys)
+        clip = hash_texts(before["clip_id"])
+        self._by_clip = _Lookup(clip, keys)
         self._by_source = _Lookup(source, keys)
+        splits = _to_indices(before["split"])
+        is_held_out = splits < TRAIN
+        self._held_out = _Lookup(np.r_[clip[is_held_out], source[is_held_out]], np.tile(splits[is_held_out], 2))
+        """The held-out split that a clip or a source has in the present selection."""
+        present = current.list_current(shards.folder_of(out_uri)) if is_held_out.any() else {}
+        self._lone_tars = [f"{name}.tar" for name, shard in present.items() if not shard.has_index]
 
     def hash_sources(self, table: pa.Table) -> Hashes:
         return hash_texts(table["source"], salt=f"{self._config.seed}:")
 
-    def add(self, table: pa.Table, clip: Hashes, source: Hashes) -> None:
+    def given(self, table: pa.Table, clip: Hashes) -> Hashes:
+        """The split that each clip was given, as a number that is lower for the split that wins; or `NOT_GIVEN`."""
+        if not self._config.given:
+            return np.full(len(table), NOT_GIVEN)
+        given = _to_indices(table["split"])
+        if self._config.given == "auto" and (given == TRAIN).any():
+            given = np.where((given == TRAIN) & ~_is_published(table), _TRAIN_UNLESS_DRAWN, given)
+        # A tar does not know a split that was given after it was written.
+        names, index = distinct_texts(table["shard"])
+        return np.where(np.isin(names, self._lone_tars)[index], np.minimum(given, self._held_out(clip)), given)
+
+    def add(self, table: pa.Table, clip: Hashes, source: Hashes, given: Hashes) -> None:
         sha256 = table["source_sha256"]
         content = np.where(sha256.is_valid().to_numpy(), hash_texts(sha256), source * self._inverse)
         group = source
@@ -58,7 +85,8 @@ class Splitter:
             matches = [re.search(self._config.group, uri) for uri in uris]
             names = pa.array([match and repr(match.groups() or match[0]) for match in matches], pa.string()).take(index)
             group = np.where(names.is_valid(), hash_texts(names), source)
-        columns = source, group, content, self._by_clip(clip), self._by_source(source), self._given(table)
+        before = np.minimum(self._held_out(clip), self._held_out(source))
+        columns = source, group, content, self._by_clip(clip), self._by_source(source), given, before
         self._parts.append(np.unique(np.stack(columns, 1), axis=0))
 
     def decide(self, copies: UInt64[np.ndarray, "M 2"]) -> None:
@@ -68,7 +96,7 @@ class Splitter:
         """
         from scipy.sparse import coo_array, csgraph
 
-        source, group, content, by_clip, by_source, given = np.concatenate(self._parts).T
+        source, group, content, by_clip, by_source, given, before = np.concatenate(self._parts).T
         if self._config.group is not None and (group == source).all():
             raise InputError(f"splits.group: {self._config.group} matches no video's path, expected a part of it")
         edges = np.concatenate([np.c_[source, group], np.c_[source, content], copies])
@@ -79,44 +107,87 @@ class Splitter:
         for owner, key in ((group, by_clip), (group, by_source), (related, by_clip), (related, content)):
             keys = np.where(keys == _NONE, _Lookup(owner, key)(owner), keys)
         self.keys = _Lookup(source, keys)
-        of_copies = _Lookup(related, given)(related)
-        self._of_copies = _Lookup(source, of_copies)
-        self._report_given(source, given, of_copies)
-        if moved := len(set(source[(by_clip != _NONE) & (self.splits(by_clip) != self.splits(keys))])):
+        self._of_copies = _Lookup(source, _Lookup(related, given)(related))
+        drawn = self._draw(keys)
+        may_be_drawn = ~np.isin(drawn, given) | (drawn == _Lookup(related, before)(related))
+        self._instead_of_train = _Lookup(source, np.where(may_be_drawn, drawn, TRAIN))
+        splits = self._choose(source, given)
+        self._report_given(source, given, splits)
+        if moved := len(set(source[(by_clip != _NONE) & (self._draw(by_clip) != drawn)])):
             log.warning("%d videos have changed their split, to be with the rest of their group", moved)
-        if apart := len(set(source[self.splits(_Lookup(related, keys)(related)) != self.splits(keys)])):
-            log.warning(
-                "%d videos keep their split, though a copy is in another; delete selection.parquet to split anew", apart
-            )
+        self._report_leaks(source, related, splits, is_given=self._of_copies(source) < TRAIN)
 
-    def assign(self, keys: Hashes, table: pa.Table) -> np.ndarray:
-        """The split of each clip: the one that it was given, else one given to a copy, else that of its key."""
-        given = self._given(table)
-        given = np.where(given == _NONE, self._of_copies(table["source_hash"].to_numpy()), given)
-        return np.where(given == _NONE, self.splits(keys), np.take(_SPLITS, given.astype(np.int64)))
+    def assign(self, source: Hashes, given: Hashes) -> np.ndarray:
+        """The name of each clip's split."""
+        return np.take(_SPLITS, self._choose(source, given).astype(np.int64))
 
-    def _given(self, table: pa.Table) -> Hashes:
-        """The split that each clip was given, as an index into `_SPLITS`, or `_NONE`."""
-        names = pa.array(_SPLITS if self._config.given else (), pa.string())
-        return pc.index_in(table["split"], names).cast(pa.uint64()).fill_null(_NONE).to_numpy()  # pyright: ignore
+    def _choose(self, source: Hashes, given: Hashes) -> Hashes:
+        """The split that each clip was given, else one given to a copy, else that of its key."""
+        given = np.where(given == NOT_GIVEN, self._of_copies(source), given)
+        given = np.where(given == _TRAIN_UNLESS_DRAWN, self._instead_of_train(source), given)
+        return np.where(given == NOT_GIVEN, self._draw(self.keys(source)), given)
 
-    def _report_given(self, source: Hashes, given: Hashes, of_copies: Hashes) -> None:
-        is_given = given != _NONE
-        if is_given.any():
-            videos = number(len(np.unique(source[is_given])), "video")
-            level = logging.INFO if self._config == Splits() else logging.WARNING
-            log.log(
-                level, f"a folder, list or publication decides the split of {videos}; splits.given=false ignores it"
-            )
-        if leaking := len(set(source[is_given & (given != of_copies)])):
-            log.warning(f"held-out footage is also in {number(leaking, 'video')} of another split; give them one split")
-
-    def splits(self, keys: Hashes) -> np.ndarray:
+    def _draw(self, keys: Hashes) -> Hashes:
         """The split of each key. Its permutation is read as a number from 0 to 1: first comes test, then validation, then train."""
-        share = keys * self._factor / 2.0**64
-        config = self._config
-        held_out = np.where(share < config.test, "test", "validation")
-        return np.where(share < config.test + config.validation, held_out, "train")
+        ends = np.cumsum([self._config.test, self._config.validation])
+        return np.searchsorted(ends, keys * self._factor / 2.0**64, "right").astype(np.uint64)
+
+    def _report_given(self, source: Hashes, given: Hashes, splits: Hashes) -> None:
+        is_drawn = (given == _TRAIN_UNLESS_DRAWN) & (splits != TRAIN)
+        if decided := len(np.unique(source[(given != NOT_GIVEN) & ~is_drawn])):
+            is_default = self._config.changed(given=Splits().given) == Splits()
+            advice = "splits.given=false ignores it"
+            if self._config.given is True:
+                advice += ", and splits.given=auto draws the splits that no video is given"
+            message = f"a folder, list or publication decides the split of {number(decided, 'video')}; {advice}"
+            log.log(logging.INFO if is_default else logging.WARNING, message)
+        if drawn := len(np.unique(source[is_drawn])):
+            cause = "for a split that no video is given, or by an earlier selection"
+            log.info(
+                f"{number(drawn, 'video')} of train drawn to be held out, {cause}; splits.given=true prevents that"
+            )
+
+    def _report_leaks(self, source: Hashes, related: Hashes, splits: Hashes, is_given: Bool[np.ndarray, " N"]) -> None:
+        """Names the videos whose copy or group is in a split that wins over theirs."""
+        winning = _Lookup(related, splits)(related)
+        other = _Lookup(related[splits == winning], source[splits == winning])(related)
+        for is_meant, message in (
+            (is_given, "held-out footage is also in {} of another split ({}); give them one split"),
+            (
+                ~is_given,
+                "{} keep their split, though a copy is in another ({}); delete selection.parquet to split anew",
+            ),
+        ):
+            rows = np.flatnonzero(is_meant & (splits != winning))
+            rows = rows[np.unique(source[rows], return_index=True)[1]]
+            if len(rows):
+                named = rows[:NAMED_CLIPS]
+                names = self._find_names(np.r_[source[named], other[named]])
+                examples = (
+                    f"{names[source[row]]} in {_SPLITS[splits[row]]}, like {names[other[row]]} in {_SPLITS[winning[row]]}"
+                    for row in named
+                )
+                log.warning(plain(message.format(number(len(rows), "video"), "; ".join(examples))))
+
+    def _find_names(self, wanted: Hashes) -> dict[int, str]:
+        """The paths of the sources with these hashes."""
+        names = {}
+        for table in shards.iter_index(self._out_uri, ["source"]):
+            source = self.hash_sources(table)
+            rows = np.flatnonzero(np.isin(source, wanted))
+            names.update(zip(source[rows].tolist(), table["source"].take(rows).to_pylist()))
+        return names
+
+
+def _to_indices(splits: pa.ChunkedArray) -> Hashes:
+    """The index of each name in `_SPLITS`, or `_NONE`."""
+    return pc.index_in(splits, pa.array(_SPLITS)).cast(pa.uint64()).fill_null(_NONE).to_numpy()  # pyright: ignore
+
+
+def _is_published(table: pa.Table) -> Bool[np.ndarray, " N"]:
+    parts = table["parts"].combine_chunks()
+    is_mark = pc.equal(parts.flatten().field("name"), PUBLISHED_FACTS)  # pyright: ignore[reportAttributeAccessIssue]
+    return np.isin(np.arange(len(table)), parts.value_parent_indices().filter(is_mark).to_numpy())
 
 
 class _Lookup:

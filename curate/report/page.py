@@ -69,7 +69,7 @@ def page(
         marks=list(zip(MARKS, "kxdcm")),
         statistics=[("From found to kept", "", _steps(summary)), dropped, doubtful],
         tables=[("Datasets", summary.kept_of), ("Splits", summary.split)],
-        change=(summary.newly_kept, summary.newly_dropped) if summary.newly_kept is not None else None,
+        change=summary.change,
         sample=len(summary.sample) if summary.sample is not None else 0,
         histograms=[(histogram, Markup(histogram.svg)) for histogram in histograms],
         taught=taught,

@@ -19,7 +19,7 @@ from ..verdicts.rules import JudgedTable
 
 MOST_REASONS = 4
 """The number of main reasons that the terminal names."""
-_VALUE = r"( is )\S+(, )|looks like .*"
+_VALUE = r"( is )\S+(, )|(?:looks like|footage of) .*"
 """The part of a reason that differs from clip to clip: the value of a score, or the ID of an original."""
 
 
@@ -71,6 +71,9 @@ class Summary:
     newly_kept: int | None = None
     """The number of kept clips that the previous selection did not keep; None if there was none."""
     newly_dropped: int | None = None
+    """The number of clips that are no longer kept, or no longer usable in part."""
+    newly_partial: int = 0
+    """The number of clips that are usable in part, and that the previous selection dropped."""
     sample: pa.Table | None = None
     """Scores, level (0 pass, 1 flag, 2 fail) and reasons of some clips, drawn by hash whatever the order of the index."""
 
@@ -96,8 +99,8 @@ class Summary:
             else:
                 self.flagged_by[finding.gate] += len(rows)
 
-    def count_decided(self, table: pa.Table, was_kept: Bool[np.ndarray, " N"] | None) -> None:
-        """Counts a table of the selection. `was_kept` is the previous selection's `keep`, or None if there was none."""
+    def count_decided(self, table: pa.Table) -> None:
+        """Counts a table of the selection."""
         for level, number in zip(*np.unique(table["level"].to_numpy(), return_counts=True)):
             self.outcome[OUTCOMES[level]] += int(number)
         kept = table.filter(table["keep"])
@@ -117,10 +120,23 @@ class Summary:
         self.kept_captions += len(kept) - kept["caption"].fill_null("").to_pylist().count("")
         _add_counts(self.kept_of, kept["dataset"])
         _add_counts(self.split, kept["split"])
-        if was_kept is not None:
-            keep = table["keep"].to_numpy()
-            self.newly_kept = (self.newly_kept or 0) + int((keep & ~was_kept).sum())
-            self.newly_dropped = (self.newly_dropped or 0) + int((~keep & was_kept).sum())
+
+    def compare(self, table: pa.Table, was_kept: Bool[np.ndarray, " N"], was_partial: Bool[np.ndarray, " N"]) -> None:
+        """Counts how a table of the selection differs from the previous selection."""
+        is_kept = table["keep"].to_numpy()
+        is_partial = table["partial_weight"].to_numpy() > 0
+        is_lost = ~is_kept & (was_kept | (was_partial & ~is_partial))
+        self.newly_kept = (self.newly_kept or 0) + int((is_kept & ~was_kept).sum())
+        self.newly_dropped = (self.newly_dropped or 0) + int(is_lost.sum())
+        self.newly_partial += int((is_partial & ~was_kept & ~was_partial).sum())
+
+    @property
+    def change(self) -> str:
+        """The differences from the previous selection; empty if there was none."""
+        if self.newly_kept is None:
+            return ""
+        in_part = f", {self.newly_partial} newly usable in part" if self.newly_partial else ""
+        return f"{self.newly_kept} newly kept, {self.newly_dropped} newly dropped{in_part}"
 
     @property
     def kept_hours(self) -> float:
@@ -156,10 +172,8 @@ class Summary:
         if verbose:
             lines += self._count_lines()
         lines += self._advice_lines(out)
-        if self.newly_kept is not None:
-            lines += [
-                f"compared with the previous selection: {self.newly_kept} newly kept, {self.newly_dropped} newly dropped"
-            ]
+        if self.change:
+            lines += [f"compared with the previous selection: {self.change}"]
         return lines
 
     def _count_lines(self) -> list[str]:

@@ -1,7 +1,9 @@
-"""The user's lists of clips to keep or to drop: an ID on each line, or a table with a column `clip_id`."""
+"""The user's lists of clips to keep or to drop: a clip's ID or a video's path on each line, or a table with a column of them."""
 
 import logging
-from collections.abc import Iterator
+from collections import defaultdict
+from collections.abc import Collection, Iterator
+from dataclasses import replace
 from typing import NamedTuple
 
 import numpy as np
@@ -9,13 +11,18 @@ from jaxtyping import Bool
 
 from ...shared import files, shards, tables
 from ...shared.errors import InputError
+from ...shared.files import addresses
 from ...shared.process import terminal
+from ...shared.shards import absent
 from ...shared.shards.selection import selection_uri
 from ..config import CurateRecipe
 
 log = logging.getLogger(__name__)
 
 OPTIONS = ("keep_list", "drop_list")
+_NAMING = ("clipid", "video", "source", "path", "file", "filename", "uri", "url")
+"""The columns that name a clip or its video. The first that a table has counts."""
+_DECIDING = ("keep", "drop", "weight", "partialweight")
 _TRUE = ("true", "t", "yes", "1", "1.0")
 _FALSE = ("false", "f", "no", "0", "0.0")
 
@@ -36,7 +43,7 @@ class ClipList(NamedTuple):
 
 
 def read(out_uri: str, recipe: CurateRecipe) -> list[ClipList]:
-    """Reads the recipe's lists, and warns of IDs that OUT lacks. Raises InputError if a list cannot be used."""
+    """Reads the recipe's lists, and warns of names that OUT lacks. Raises InputError if a list cannot be used."""
     return [_read_list(out_uri, option, uri) for option in OPTIONS if (uri := getattr(recipe, option))]
 
 
@@ -45,34 +52,105 @@ def _read_list(out_uri: str, option: str, uri: str) -> ClipList:
         raise InputError(f"{uri}: does not exist, expected a list of clips; restore it, or --set {option}=null")
     if files.absolute(uri) == files.absolute(selection_uri(out_uri)):
         raise InputError(f"{uri}: is about to be replaced; copy it, and give the copy as {option}")
-    ids = frozenset(_read_ids(uri, only_kept=option == "keep_list"))
-    unknown = set(ids)
-    for table in shards.iter_index(out_uri, ["clip_id"]):
-        unknown.difference_update(table["clip_id"].to_pylist())
-    if option == "keep_list" and unknown == ids:
-        raise InputError(f"{uri}: keeps no clip of {out_uri}, expected IDs as `worldreel clips` prints them")
+    names = frozenset(_read_names(uri, option))
+    ids, unknown = _find(out_uri, uri, names)
+    example = f", such as {addresses.redact(min(unknown))[-200:]}" if unknown else ""
+    expected = f"expected IDs or videos as `worldreel clips` prints them; correct it, or --set {option}=null"
+    if not ids and option == "keep_list":
+        raise InputError(f"{uri}: keeps no clip of {out_uri}{example}, {expected}")
+    if not ids and unknown and not absent.is_partial(out_uri):
+        raise InputError(f"{uri}: names only clips or videos that {out_uri} does not have{example}, {expected}")
     if unknown:
-        clips = terminal.number(len(unknown), "clip")
-        log.warning(terminal.plain(f"{uri}: names {clips} that {out_uri} does not have, such as {min(unknown)[:80]}"))
-    return ClipList(option, ids)
+        found = terminal.number(len(unknown), "name")
+        log.warning(terminal.plain(f"{uri}: has {found} of clips or videos that {out_uri} does not have{example}"))
+    return ClipList(option, frozenset(ids))
 
 
-def _read_ids(uri: str, *, only_kept: bool) -> Iterator[str]:
-    """With `only_kept`, rows are left out if a column `keep` says so, as in an edited copy of a selection."""
-    table = tables.Table(uri, lambda name: tables.column_name(name) in ("clipid", "keep"), "a column clip_id")
-    if not uri.lower().endswith((".parquet", ".json", ".jsonl", ".ndjson")) and not table.has_header():
+def _find(out_uri: str, uri: str, names: frozenset[str]) -> tuple[set[str], set[str]]:
+    """The IDs of the clips that the names stand for, and the names that stand for none."""
+    ids = set[str]()
+    for table in shards.iter_index(out_uri, ["clip_id"]):
+        ids.update(names.intersection(table["clip_id"].to_pylist()))
+    if not (others := names - ids):
+        return ids, set()
+    videos = _find_videos(out_uri, uri, others)
+    sources = set(videos.values())
+    for table in shards.iter_index(out_uri, ["clip_id", "source"]) if videos else ():
+        ids.update(row["clip_id"] for row in table.to_pylist() if row["source"] in sources)
+    return ids, set(others - videos.keys())
+
+
+def _find_videos(out_uri: str, uri: str, names: Collection[str]) -> dict[str, str]:
+    """Name -> source. A name is a path from the list's folder, or the end of a path. Raises InputError if it fits several."""
+    folder = files.absolute(uri).rpartition("/")[0]
+    sources = set[str]()
+    for table in shards.iter_index(out_uri, ["source"]):
+        sources.update(table["source"].drop_null().unique().to_pylist())
+    by_file_name = defaultdict[str, list[str]](list)
+    for source in sorted(sources):
+        by_file_name[source.rpartition("/")[2]].append(source)
+    videos = {}
+    for name in names:
+        path = files.absolute(files.join(folder, name))
+        fitting = [source for source in by_file_name.get(path.rpartition("/")[2], ()) if source.endswith(f"/{name}")]
+        if path in sources:
+            videos[name] = path
+        elif len(fitting) > 1:
+            raise InputError(f"{uri}: {name} fits both {fitting[0]} and {fitting[1]}; write more of its path")
+        elif fitting:
+            videos[name] = fitting[0]
+    return videos
+
+
+def _read_names(uri: str, option: str) -> Iterator[str]:
+    """The clips and videos that a list keeps or drops."""
+    table = tables.Table(uri, lambda name: tables.column_name(name) in _NAMING + _DECIDING, "a column clip_id or video")
+    if table.is_plain_text() and not table.has_header():
         for where, name in tables.names(uri):
-            if set(name) & set(",;\t"):
+            if set(name) & set(",;\t") and not name.startswith("/"):
                 raise InputError(f"{where}: has several cells, expected one ID, or a header with a column clip_id")
             yield name
         return
+    num_overruled = 0
     for row in table:
-        cells = {tables.column_name(name): str(value).strip() for name, value in row.cells.items()}
-        if "clipid" not in cells:
-            raise InputError(f"{row.where}: names no clip, expected its ID in a column clip_id")
-        has_keep = only_kept and "keep" in map(tables.column_name, table.columns)
-        keep = cells.get("keep", "") if has_keep else "true"
-        if keep.lower() not in (*_TRUE, *_FALSE):
-            raise InputError(f"{row.where}: column keep holds {keep[:40]!r}, expected true or false")
-        if keep.lower() in _TRUE:
-            yield cells["clipid"]
+        columns = set(map(tables.column_name, table.columns))
+        row = replace(row, cells={tables.column_name(name): value for name, value in row.cells.items()})
+        naming = next((column for column in _NAMING if column in columns), "")
+        if naming not in row.cells:
+            raise InputError(f"{row.where}: names no clip, expected its ID in a column clip_id, or a column video")
+        says_drop = "drop" in row.cells and _is_true(row, "drop")
+        if option == "keep_list":
+            is_listed = not says_drop and ("keep" not in columns or _is_used(row))
+        else:
+            is_listed = says_drop or "drop" not in columns
+            num_overruled += is_listed and str(row.cells.get("keep")).strip().lower() in _TRUE
+        if is_listed:
+            yield str(row.cells[naming]).strip()
+    _report_unread(table, option, num_overruled)
+
+
+def _is_used(row: tables.Row) -> bool:
+    """Whether a row with a column `keep` stays. In a copy of a selection, that is whether consumers would use it."""
+    if _is_true(row, "keep"):
+        return "weight" not in row.cells or row.number("weight") != 0
+    return "partialweight" in row.cells and row.number("partialweight") > 0
+
+
+def _is_true(row: tables.Row, column: str) -> bool:
+    value = str(row.cells.get(column, "")).strip()
+    if value.lower() not in (*_TRUE, *_FALSE):
+        raise InputError(f"{row.where}: column {column} holds {value[:40]!r}, expected true or false")
+    return value.lower() in _TRUE
+
+
+def _report_unread(table: tables.Table, option: str, num_overruled: int) -> None:
+    """Says what of a table has no effect, where its author may expect one."""
+    columns = set(map(tables.column_name, table.columns))
+    if num_overruled:
+        found = f"drops {terminal.number(num_overruled, 'row')} whose column keep is true"
+        log.warning(terminal.plain(f"{table.uri}: {found}; that column counts only in a keep_list"))
+    if option == "keep_list" and "partialweight" in columns:
+        log.info(terminal.plain(f"{table.uri}: a row without keep stays usable in part unless its partial_weight is 0"))
+    if "split" in columns:
+        advice = "to hold a video out, give it a split in the list or folder that `annotate` reads"
+        log.info(terminal.plain(f"{table.uri}: only chooses clips, and its column split is not read; {advice}"))

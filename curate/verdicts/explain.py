@@ -23,6 +23,9 @@ from . import rules
 
 _COMPLAINTS = {
     "duplicates": "looks like another clip",
+    "dropped": "shows footage that you dropped",
+    "removed": "looks like a clip that you removed",
+    "splits": "shows footage that you hold out",
     "balance": "there are enough clips of its kind",
     "best": "other clips have a higher quality",
     "licences": "the licence does not allow it",

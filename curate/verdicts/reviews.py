@@ -1,11 +1,16 @@
 """What a person said of clips in the report's gallery. `curate` obeys it, and OUT keeps it until it is revoked."""
 
 import json
+import logging
 from collections.abc import Mapping
 
-from ...shared import files, tables
+from ...shared import files, shards, tables
 from ...shared.errors import InputError
+from ...shared.process import terminal
+from ...shared.shards import absent
 from ..check import CHOICE, DEPTH, GEOMETRY, MASKS
+
+log = logging.getLogger(__name__)
 
 DOUBTS = {"drop": CHOICE, "wrong depth": DEPTH, "wrong camera": GEOMETRY, "wrong mask": MASKS}
 """The labels that each mark rejects."""
@@ -41,6 +46,22 @@ def read_stored(out_uri: str) -> dict[str, str] | None:
     """The marks that OUT keeps; None if it has no file of them."""
     uri = files.join(out_uri, STORED)
     return read(uri) if files.exists(uri) else None
+
+
+def check_new(out_uri: str, marks: Mapping[str, str], uri: str | None) -> None:
+    """Warns of the marks from the file `uri` that name no clip of OUT. Raises InputError if OUT keeps none, and none fits."""
+    stored = read_stored(out_uri) or {}
+    if not uri or marks.keys() <= stored.keys():
+        return
+    unknown = set(marks) - stored.keys()
+    for table in shards.iter_index(out_uri, ["clip_id"]):
+        unknown.difference_update(table["clip_id"].to_pylist())
+    if not unknown:
+        return
+    found = f"{uri}: reviews {terminal.number(len(unknown), 'clip')} that {out_uri} does not have, such as {min(unknown)[:80]}"
+    if unknown == marks.keys() and not absent.is_partial(out_uri):
+        raise InputError(f"{found}, and no other; give the file that the report of this folder saved")
+    log.warning(terminal.plain(found))
 
 
 def store(out_uri: str, marks: Mapping[str, str]) -> None:

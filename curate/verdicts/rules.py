@@ -17,6 +17,7 @@ from jaxtyping import Bool, Float32, Int8, Int32, Int64
 from ...shared.config import Config
 from ...shared.labels.exclusions import ACROSS, LABELS, UNSURE_DEPTH, Exclusion
 from ...shared.shards.index import SCORE, distinct_texts
+from ...shared.shards.selection import COPY_OF_REMOVED
 from .. import stretches
 from ..check import (
     INSTANCE_SEPARATOR,
@@ -75,6 +76,8 @@ class JudgedTable:
         self.table = table
         self.findings: list[Finding] = []
         self.is_chosen = np.ones(len(table), bool)
+        self.marks = np.full(len(table), "")
+        """What a person said of each clip."""
         self.regions = defaultdict[Exclusion, np.ndarray](lambda: np.zeros(len(table), bool))
         """For each exclusion that leaves a clip kept, True at the rows that have it."""
         self._keep = keep
@@ -163,6 +166,12 @@ class JudgedTable:
             levels[finding.rows] = np.maximum(levels[finding.rows], OUTCOMES.index(finding.outcome))
         return levels
 
+    def is_rejected_by(self, gate: str) -> Bool[np.ndarray, " N"]:
+        is_rejected = np.zeros(len(self.table), bool)
+        for finding in self.findings:
+            is_rejected[finding.rows] |= (finding.gate, finding.outcome) == (gate, "fail")
+        return is_rejected
+
     def failures(self) -> Int64[np.ndarray, " N"]:
         """The number of gates that reject each row."""
         rejected = [finding.rows for finding in self.findings if finding.outcome == "fail"]
@@ -187,20 +196,30 @@ class JudgedTable:
 
 
 def judge(
-    table: pa.Table, recipe: CurateRecipe, reviews: Mapping[str, str] | None = None, lists: Sequence[ClipList] = ()
+    table: pa.Table,
+    recipe: CurateRecipe,
+    reviews: Mapping[str, str] | None = None,
+    lists: Sequence[ClipList] = (),
+    removed_originals: Mapping[str, str] | None = None,
 ) -> JudgedTable:
-    """Judges every clip by its own row. `reviews` maps clip IDs to a person's marks, which overrule the thresholds."""
+    """Judges every clip by its own row. `reviews` maps clip IDs to a person's marks, which overrule the thresholds.
+
+    `removed_originals` maps the IDs of copies to those of their originals.
+    """
     judged = JudgedTable(table, recipe.keep)
-    marks = np.full(len(table), "")
     if reviews:
-        marks = np.array([reviews.get(clip_id, "") for clip_id in table["clip_id"].to_pylist()], str)
+        judged.marks = np.array([reviews.get(clip_id, "") for clip_id in table["clip_id"].to_pylist()], str)
     for mark, labels in DOUBTS.items():
-        rows = np.flatnonzero(marks == mark)
+        rows = np.flatnonzero(judged.marks == mark)
         judged.reject(Finding("review", rows, [f"review: a person said {mark}"] * len(rows), labels=labels))
+    if removed_originals:
+        originals = np.array([removed_originals.get(clip_id, "") for clip_id in table["clip_id"].to_pylist()], str)
+        rows = np.flatnonzero((originals != "") & (judged.marks != "keep"))
+        judged.reject(Finding("removed", rows, [COPY_OF_REMOVED + original for original in originals[rows].tolist()]))
     for finding in _judge_facts(table, recipe, lists):
         judged.reject(finding)
     for checks, rows in checks_of_rows(table, recipe):
-        judged.apply_checks(checks, rows[marks[rows] != "keep"])
+        judged.apply_checks(checks, rows[judged.marks[rows] != "keep"])
     return judged
 
 

@@ -6,6 +6,7 @@ from typing import Any
 from ...shared import files, shards
 from ...shared.errors import InputError
 from ...shared.process import heartbeat
+from ...shared.shards import lone_tars
 from ...shared.shards.members import restate
 from ..sources import Entry
 from . import sums
@@ -54,7 +55,6 @@ def _read_row(folder: str, row: Row) -> Item:
     except InputError:
         files.remove(clip_uri(folder, clip_id))
         raise _Damaged(clip_id) from None
-    members["json"] = restate(members["json"], source=row["source"])  # the video may have been moved since
     return clip_id, members, complete_row | {name: row[name] for name in ("source", "source_sha256", "phash", "unused")}
 
 
@@ -62,6 +62,9 @@ def _restate(clip: Item, new: Row) -> Item:
     clip_id, members, row = clip
     if "caption" in new and row.get("caption_source"):  # the user's caption wins over a model's; an empty one does not
         new = new | ({"caption_source": ""} if new["caption"] else {"caption": row["caption"]})
-    if members and any(row[name] != new.get(name, row[name]) for name in ("caption", "licence")):
-        members = {**members, "json": restate(members["json"], caption=new["caption"], licence=new["licence"])}
-    return clip_id, members, row | new
+    if not members:
+        return clip_id, members, row | new
+    corrected = {name: new[name] for name in ("caption", "licence") if new.get(name, row[name]) != row[name]}
+    row = row | new
+    facts = {name: row.get(name) for name in ("source", *lone_tars.PACKED)}  # the video may have been moved since
+    return clip_id, {**members, "json": restate(members["json"], **corrected, **facts)}, row

@@ -4,22 +4,18 @@ import functools
 import logging
 
 from ...shared.process import terminal
+from ...shared.shards.index import SPLIT_FOLDERS
 
 log = logging.getLogger(__name__)
 
-_FOLDERS = {
-    **dict.fromkeys(("train", "training"), "train"),
-    **dict.fromkeys(("val", "valid", "validation"), "validation"),
-    **dict.fromkeys(("test", "testing"), "test"),
-}
-_CELLS = _FOLDERS | {"dev": "validation", "eval": "validation", "": ""}
+_CELLS = SPLIT_FOLDERS | {"dev": "validation", "eval": "validation", "": ""}
 
 
 def of_folders(root: str, uri: str) -> str:
     """The split that the outermost such folder between `root` and the video is named like; empty if there is none."""
     prefix = root.rstrip("/") + "/"
     folders = uri.removeprefix(prefix).lower().split("/")[:-1] if uri.startswith(prefix) else ()
-    return next((_FOLDERS[name] for name in folders if name in _FOLDERS), "")
+    return next((SPLIT_FOLDERS[name] for name in folders if name in SPLIT_FOLDERS), "")
 
 
 def of_cell(uri: str, cell: str) -> str:

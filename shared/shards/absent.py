@@ -26,7 +26,8 @@ def announce(listing: Listing, selected: Mapping[str, int] | None = None) -> Non
     if lone := [name for name, shard in listing.present.items() if not shard.has_index]:
         _warn_once(
             f"{listing.folder}: lacks the index of {number(len(lone), 'tar')}, such as {lone[0]}.parquet; the clips are "
-            "used without later corrections, embeddings, motion words and the search for copies"
+            "used without embeddings, motion words and later corrections, such as a new split; what was held out or dropped "
+            "stays so only beside the files selection.* of their OUT"
         )
 
 

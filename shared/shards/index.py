@@ -98,6 +98,13 @@ INDEX = pa.schema(
 )
 """Every index has these columns, then its `score.*` columns."""
 
+SPLIT_FOLDERS = {
+    **dict.fromkeys(("train", "training"), "train"),
+    **dict.fromkeys(("val", "valid", "validation"), "validation"),
+    **dict.fromkeys(("test", "testing"), "test"),
+}
+"""The names of folders that give their videos a `split`."""
+
 _OUTSIDE = r"^/|^$|://|(^|/)\.\.(/|$)|\x00"
 """Matches names that lead out of the folder that they are joined to."""
 

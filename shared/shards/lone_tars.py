@@ -1,6 +1,6 @@
 """Reads a tar that was copied without its index: the members `json` and `facts.json` of its clips give most of their rows.
 
-These rows lack what only an index has: later corrections and scores, embeddings, motion words, and the sketches that find copies.
+These rows lack what only an index has: later corrections and scores, embeddings and motion words.
 """
 
 import functools
@@ -13,13 +13,15 @@ import pyarrow as pa
 from .. import files
 from ..errors import InputError
 from ..files import stamps
-from .index import FORMAT, SCORE, Row, check_paths
+from .index import FORMAT, SCORE, SPLIT_FOLDERS, Row, check_paths
 from .index_file import make_table
 from .members import PUBLISHED_FACTS, PUBLISHED_NAMES, unseal
 from .tars import index_plain_tar, iter_tar
 
 UNKNOWN_LICENCE = "unknown (the shard's index is absent)"
 """Stands for the licences of the annotators, so that the clip does not pass as free for commercial use."""
+PACKED = ("split", "source_sha256", "phash")
+"""The columns that `json` gets when a tar is packed, so that a clip has the same split and copies without the index."""
 _SUFFIXES = {published: suffix for suffix, published in PUBLISHED_NAMES.items()}
 _STATED = ("source", "caption", "caption_source", "licence", "fps")
 _PUBLISHED = ("dataset", "annotator_licences", "split")
@@ -73,6 +75,8 @@ def _columns_of(facts: Row) -> dict[str, Any]:
     num_frames, height, width, _ = facts["shapes"]["rgb"]
     return {
         **{name: facts.get(name, "") for name in _STATED},
+        **{name: facts.get(name) for name in PACKED},
+        "split": facts["split"] if "split" in facts else _guess_split(facts["source"]),
         "dataset": "video",
         "first_frame": facts["frames"][0],
         "last_frame": facts["frames"][-1],
@@ -87,3 +91,9 @@ def _columns_of(facts: Row) -> dict[str, Any]:
         "format": FORMAT,
         **{SCORE + name: score for name, score in facts["scores"].items()},
     }
+
+
+def _guess_split(source: str) -> str | None:
+    """The split that a video's folder, or the one above it, is named like. Earlier tars state neither split nor SOURCE."""
+    folders = source.lower().split("/")[-3:-1]
+    return next((SPLIT_FOLDERS[name] for name in reversed(folders) if name in SPLIT_FOLDERS), None)

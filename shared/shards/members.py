@@ -218,8 +218,8 @@ def unseal(data: bytes) -> dict[str, Any]:
     return facts
 
 
-def restate(data: bytes, **stated: str) -> bytes:
-    """Returns a clip's `json` member with another `source`, `caption` or `licence`."""
+def restate(data: bytes, **stated: Any) -> bytes:
+    """Returns a clip's `json` member with other or further facts, such as `source`, `caption` or `licence`."""
     facts = unseal(data)
     if facts.get("caption_source") and stated.get("caption", facts["caption"]) != facts["caption"]:
         stated["caption_source"] = ""

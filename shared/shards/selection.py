@@ -45,6 +45,9 @@ _CHECKSUM = b"worldreel.crc32"
 """A key of the footer, with the number of the bytes before the footer and their checksum. An edit may keep all metadata."""
 _OPTION_OF_MARKED = "keep_list"
 """An option that came with the key `_WRITER`. If `OPTIONS` has it, `curate` has marked the selection."""
+COPY_OF = "duplicates: looks like "
+COPY_OF_REMOVED = "removed: looks like "
+"""The beginnings of the reasons that end with the ID of a clip's original."""
 MAX_VERIFIED_BYTES = 256 << 20
 """Of a larger selection, consumers check only the footer, because each rank would read all of it."""
 
@@ -248,11 +251,11 @@ def read_selection(out: str | Path, columns: list[str] | None = None) -> pa.Tabl
 
 
 def read_split_keys(out: str) -> pa.Table:
-    """The ID, the source as it is stored, and the `split_key` of each clip if the selection has it; no rows without a selection."""
+    """The ID, the stored source, the split and, if the selection has it, the `split_key` of each clip; no rows without one."""
     if not has_selection(out):
         return SELECTION.empty_table()
     with _open(out) as selection:
-        return selection.read(["clip_id", "source", "split_key"])
+        return selection.read(["clip_id", "source", "split", "split_key"])
 
 
 def iter_selection(out: str, columns: Sequence[str]) -> Iterator[list[dict[str, Any]]]:
@@ -318,12 +321,29 @@ def write_selection(
 
 
 def drop_clips(out: str, clip_ids: Collection[str]) -> None:
-    """Takes these clips out of the selection, if the folder has one, and out of what `curate` remembers."""
+    """Takes these clips out of the selection, if the folder has one, and out of what `curate` remembers.
+
+    Their copies get a reason that keeps them out. If they are copies themselves, their originals stay, and are named.
+    """
     import pyarrow.compute as pc
 
     memo.forget(out, clip_ids)
-    dropped = pa.array(list(clip_ids), pa.string())
-    _rewrite(out, lambda table: table.filter(~pc.field("clip_id").isin(dropped)))
+    is_dropped = pc.field("clip_id").isin(pa.array(list(clip_ids), pa.string()))
+    new_reasons = {COPY_OF + clip_id: COPY_OF_REMOVED + clip_id for clip_id in clip_ids}
+    originals = set[str]()
+
+    def drop(table: pa.Table) -> pa.Table:
+        for reasons in table.filter(is_dropped)["reasons"].to_pylist():
+            originals.update(reason.removeprefix(COPY_OF) for reason in reasons or () if reason.startswith(COPY_OF))
+        table = table.filter(~is_dropped)
+        renewed = [[new_reasons.get(one, one) for one in reasons or ()] for reasons in table["reasons"].to_pylist()]
+        field = table.field("reasons")
+        return table.set_column(table.column_names.index("reasons"), field, pa.array(renewed, field.type))
+
+    _rewrite(out, drop)
+    if staying := sorted(originals.difference(clip_ids)):
+        found = f"the removed footage is also in {terminal.number(len(staying), 'clip')} of other videos"
+        log.warning(terminal.plain(f"{out}: {found}, such as {staying[0]}; remove those too if it must go"))
 
 
 def follow_clips(out: str) -> None:

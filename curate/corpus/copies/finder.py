@@ -1,10 +1,10 @@
-"""Decides which clips are copies: those of which better clips show more than half."""
+"""Decides which clips are copies: those of which better clips show more than half, and those that show withheld footage."""
 
 import itertools
 from collections.abc import Callable
 
 import numpy as np
-from jaxtyping import Float64, Int64
+from jaxtyping import Bool, Float64, Int64, UInt8
 
 from . import proposals
 from .proposals import Pairs
@@ -16,15 +16,31 @@ _MAX_ROUNDS = 8
 _ENLARGED_DETAIL = 0.98
 """A copy was enlarged if its source is larger, but it has less than this share of the detail. Filmed copies of twice the size
 have 0.89 to 0.95, and about 0.5 if they were shrunk to a third first."""
+_ENLARGED_EDGE_LOSS = 0.2
+"""Enlarging and encoding leave strong edges as they are, and sharpening does not. So if the larger source loses more than this
+share as much in edges as in detail, the smaller one was sharpened."""
+_BLURRED_DETAIL = 0.55
+"""Sharpening does not explain a smaller share of the detail than this."""
 
 
 class Finder:
     """Collects the copies and the shared footage among clips. Clips of one `source` are not compared."""
 
     def __init__(
-        self, stored: StoredClips, order_by: Callable[[np.ndarray], Indices], source: np.ndarray, fps: np.ndarray
+        self,
+        stored: StoredClips,
+        order_by: Callable[[np.ndarray], Indices],
+        source: np.ndarray,
+        fps: np.ndarray,
+        withheld: UInt8[np.ndarray, " N"],
+        barred_by: UInt8[np.ndarray, " N"],
     ) -> None:
-        """`order_by` takes the pixels of each clip's source, and returns the clips that take part, the best first."""
+        """`order_by` takes the pixels of each clip's source, and returns the clips that take part, the best first.
+
+        A clip is barred if it shares footage with one whose `withheld` has a bit of its `barred_by`.
+        """
+        self._withheld = withheld
+        self._barred_by = barred_by
         self._stored = stored
         self._order_by = order_by
         self._source = source
@@ -36,11 +52,14 @@ class Finder:
         self.overlaps = np.zeros((0, 2), np.int64)
         """The pairs of clips that share footage."""
         self.original = np.full(len(source), -1, np.int32)
-        """For each copy the clip that shows most of it, which is never a copy itself; -1 for other clips."""
+        """For each copy the clip that shows most of it, which is never a copy itself, or the clip that bars it; otherwise -1."""
+        self.barred = np.zeros(len(source), np.uint8)
+        """For each clip, the bits for which its `original` bars it."""
 
     def remaining(self, is_chosen: np.ndarray) -> Indices:
-        """Those of the chosen clips that are not known to be copies, the best first."""
-        return self._ranked[(is_chosen & (self.original < 0))[self._ranked]]
+        """Those of the chosen clips that are not known to be copies, or that may bar others; the best first."""
+        may_bar = self._withheld & np.bitwise_or.reduce(self._barred_by) > 0
+        return self._ranked[(is_chosen & ((self.original < 0) | may_bar))[self._ranked]]
 
     def search_sketches(self) -> None:
         """Examines the clips whose sketches overlap.
@@ -52,10 +71,21 @@ class Finder:
             if len(np.unique(self._source[clips])) < 2:
                 return
             self.examine(self._propose(clips))
-            if (self.original[clips] < 0).all():
+            remaining = self.remaining(self._stored.has_sketch)
+            if np.isin(clips, remaining).all():
                 return
-            clips = self.remaining(self._stored.has_sketch)
-            clips = clips[np.isin(clips, self.overlaps)]
+            clips = remaining[np.isin(remaining, self.overlaps)]
+
+    def examine_withheld(self, clips: Indices, group: np.ndarray, *, may_be_cropped: bool = False) -> None:
+        """Compares clips with the best withheld one of their group, for each reason that bars them."""
+        for bit in 1 << np.arange(8):
+            is_withheld = self._withheld[clips] & bit > 0
+            if not is_withheld.any():
+                continue
+            order = np.argsort(~is_withheld, kind="stable")
+            pairs = clips[order][proposals.with_leaders(group[order], 1)]
+            may_bar = self._barred_by[pairs[:, 0]] & self._withheld[pairs[:, 1]] & bit > 0
+            self.examine(pairs[may_bar], may_be_cropped=may_be_cropped)
 
     def examine(self, pairs: Pairs, *, may_be_cropped: bool = False) -> None:
         """Compares the frames of these pairs, and decides anew which clips are copies."""
@@ -75,8 +105,7 @@ class Finder:
     def _demote_enlarged(self) -> None:
         """Ranks each enlarged copy as if its source were just smaller than that of its original."""
         pixels = self._stored.source_pixels[self.overlaps]
-        details = self._comparisons["details"]
-        is_enlarged = (pixels > pixels[:, ::-1]) & (details < _ENLARGED_DETAIL * details[:, ::-1])
+        is_enlarged = (pixels > pixels[:, ::-1]) & _lacks_detail(self._comparisons["details"])
         if is_enlarged.any():
             counted = self._stored.source_pixels.copy()
             np.minimum.at(counted, self.overlaps[is_enlarged], pixels[:, ::-1][is_enlarged] - 1)
@@ -90,16 +119,35 @@ class Finder:
 
     def _decide(self) -> None:
         self.original[:] = -1
+        self._bar()
         is_worse = self._rank[self.overlaps] > self._rank[self.overlaps[:, ::-1]]
         worse = self.overlaps[is_worse]
         better = self.overlaps[~is_worse]
         of_worse = self._comparisons["stretches"][is_worse]
         order = np.lexsort((self._rank[better], self._rank[worse]))
         for clip, indices in itertools.groupby(order, key=lambda index: worse[index]):
+            if self.barred[clip]:
+                continue
             staying = [index for index in indices if self.original[better[index]] < 0]
             stretches = of_worse[staying]
             if _covered_share(stretches) > 0.5:
                 self.original[clip] = better[staying[np.diff(stretches).argmax()]]
+
+    def _bar(self) -> None:
+        """Marks the clips that show withheld footage. Of several clips that bar one, the best is its `original`."""
+        pairs = np.concatenate([self.overlaps, self.overlaps[:, ::-1]])
+        pairs = pairs[self._barred_by[pairs[:, 0]] & self._withheld[pairs[:, 1]] > 0]
+        pairs = pairs[np.argsort(self._rank[pairs[:, 1]])]
+        clips, first = np.unique(pairs[:, 0], return_index=True)
+        self.original[clips] = pairs[first, 1]
+        self.barred[clips] = self._barred_by[clips] & self._withheld[pairs[first, 1]]
+
+
+def _lacks_detail(details: Float64[np.ndarray, "P 2 3"]) -> Bool[np.ndarray, "P 2"]:
+    """True for the clip of a pair that has lost detail which the other has."""
+    above_noise, fine, edges = np.moveaxis((details + 1e-9) / (details[:, ::-1] + 1e-9), -1, 0)
+    is_other_sharpened = (edges < fine**_ENLARGED_EDGE_LOSS) & (fine > _BLURRED_DETAIL)
+    return (above_noise < _ENLARGED_DETAIL) & ~is_other_sharpened
 
 
 def _covered_share(stretches: Float64[np.ndarray, "P 2"]) -> float:

@@ -36,6 +36,7 @@ _DETAIL_NOISE = 0.05
 _ENCODING_LAPLACIAN = 12.0
 """The standard deviation of the Laplacian, in gray levels, that the blocks of a strong compression give to soft frames.
 Less is no evidence of detail."""
+_EDGE_SIGMA = 1.0
 _BLUR_SIGMA = 0.8
 _FEATURE_SCALE = 4
 _MIN_INLIERS = 12
@@ -59,8 +60,8 @@ class Footage:
     fps: float
     middle: UInt8[np.ndarray, "H W"]
     """The middle frame, gray and larger, by which cropped and mirrored copies are aligned."""
-    detail: Float64[np.ndarray, " T"]
-    """How much fine detail each frame has at its stored size."""
+    detail: Float64[np.ndarray, "T 3"]
+    """Of each frame at its stored size: its fine detail as far as encoding cannot explain it, all of that, and its strong edges."""
 
     @classmethod
     def of(cls, rgb: UInt8[np.ndarray, "T H W 3"], fps: float) -> "Footage":
@@ -71,16 +72,19 @@ class Footage:
         middle = cv2.resize(gray[len(gray) // 2], size, interpolation=cv2.INTER_AREA)
         return cls(frames, fps, middle, np.array([_measure_detail(frame) for frame in gray]))
 
-    def detail_in(self, stretch: tuple[float, float]) -> float:
+    def detail_in(self, stretch: tuple[float, float]) -> list[float]:
         """The mean detail of the frames in a stretch of an `Overlap`."""
         first, end = (round(share * len(self.detail)) for share in stretch)
-        return float(self.detail[first:end].mean())
+        return self.detail[first:end].mean(axis=0).tolist()
 
 
-def _measure_detail(gray: UInt8[np.ndarray, "H W"]) -> float:
-    """The Laplacian in units of the frame's size and contrast, so that other sizes and brightened copies are comparable."""
-    laplacian = max(float(cv2.Laplacian(gray, cv2.CV_32F).std()), _ENCODING_LAPLACIAN)
-    return laplacian * gray.size / (float(gray.std()) + 1)
+def _measure_detail(gray: UInt8[np.ndarray, "H W"]) -> Float64[np.ndarray, " 3"]:
+    """Norms of the Laplacian in units of the frame's size and contrast, so that resized and brightened copies are comparable."""
+    laplacian = cv2.Laplacian(gray, cv2.CV_32F)
+    fine = float(laplacian.std())
+    coarser = cv2.GaussianBlur(laplacian, (0, 0), _EDGE_SIGMA)
+    edges = float(np.square(coarser * coarser).mean()) ** 0.25
+    return np.array([max(fine, _ENCODING_LAPLACIAN), fine, edges]) * gray.size / (float(gray.std()) + 1)
 
 
 def find_overlap(one: Footage, other: Footage, *, may_be_cropped: bool = False) -> Overlap | None:

@@ -28,8 +28,8 @@ _ANNOUNCED_FROM = 100
 """The number of clips or pairs from which the user is told what takes the time."""
 _FACTS = np.dtype([("row", np.int32), ("frames", np.int32), ("pixels", np.int32), ("sketch", np.int64)])
 """Of a clip: its row among those with frames, their number, the source's pixels, and its sketch's offset. -1 stands for none."""
-COMPARISON = np.dtype([("is_shared", bool), ("stretches", np.float64, (2, 2)), ("details", np.float64, 2)])
-"""Of a pair of clips: whether they share footage, and for each the stretch that the other shows unedited, and its detail there.
+COMPARISON = np.dtype([("is_shared", bool), ("stretches", np.float64, (2, 2)), ("details", np.float64, (2, 3))])
+"""Of a pair of clips: whether they share footage, and for each the stretch that the other shows unedited, and its `detail` there.
 A stretch is its start and end as shares of the clip. Stretches and details are 0 if there are none."""
 
 
@@ -40,7 +40,7 @@ class StoredClips:
         self._folder = shards.folder_of(out_uri)
         self._sketches = tempfile.TemporaryFile(prefix="worldreel-curate-")  # noqa: SIM115
         self._known_sketches = Memo(out_uri, "sketches-1", may_write=may_write)
-        self._known_overlaps = Memo(out_uri, "overlaps-3", may_write=may_write)
+        self._known_overlaps = Memo(out_uri, "overlaps-4", may_write=may_write)
         self._added_rows: list[pa.Table] = []
         self._added_facts: list[np.ndarray] = []
         self._footage = lru_cache(_CACHED_CLIPS + 2 * limits.num_cores())(self._read_footage)

@@ -162,6 +162,18 @@ def test_an_enlarged_copy_does_not_displace_its_original(original: str, enlarged
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("amount", [0.3, 1.0])
+def test_a_smaller_sharpened_copy_does_not_displace_its_original(amount: float, tmp_path: Path) -> None:
+    tiles = np.random.default_rng(0).integers(0, 50, (12, 18, 1), np.uint8).repeat(3, axis=2)
+    frames = flight(0, 12) // 4 * 3 + cv2.resize(tiles, (WIDTH, HEIGHT), interpolation=cv2.INTER_NEAREST)
+    blurred = (cv2.GaussianBlur(frame, (0, 0), 0.6) for frame in frames)
+    sharpened = np.stack([cv2.addWeighted(frame, 1 + amount, soft, -amount, 0) for frame, soft in zip(frames, blurred)])
+    write_video(tmp_path, "original", frames, scale=2)
+    write_video(tmp_path, "sharpened", sharpened)
+    assert set(dropped(str(tmp_path))) == {"sharpened-0"}
+
+
+@pytest.mark.slow
 def test_the_blocks_of_a_smaller_compressed_copy_are_no_detail(tmp_path: Path) -> None:
     write_video(tmp_path, "original", flight(0, 12), scale=2)
     write_video(tmp_path, "compressed", reencoded(flight(0, 12)))

@@ -102,5 +102,26 @@ def test_copies_follow_a_given_split_or_are_counted(tmp_path: Path, caplog: pyte
     videos = [video("held", split="test", phash=1), video("copy", phash=1), video("leak", split="train", phash=1)]
     no_shares = ["splits.validation=0", "splits.test=0"]
     assert splits(tmp_path, videos, *no_shares) == {"held": "test", "copy": "test", "leak": "train"}
-    assert "held-out footage is also in 1 video" in caplog.text
+    assert "also in 1 video of another split (/videos/leak.mp4 in train, like /videos/" in caplog.text
     assert set(splits(tmp_path, videos, *no_shares, "splits.given=false").values()) == {"train"}
+
+
+def given(split: str | None, count: int = 40) -> list[list[dict[str, Any]]]:
+    return [video(str(name), split=split) for name in range(count)]
+
+
+def test_a_split_that_no_video_is_given_is_drawn_from_train(tmp_path: Path) -> None:
+    drawn = splits(tmp_path / "plain", given(None))
+    assert splits(tmp_path / "only train", given("train")) == drawn
+    found = splits(tmp_path / "with test", [*given("train"), video("own", split="test")])
+    assert found == {name: split.replace("test", "train") for name, split in drawn.items()} | {"own": "test"}
+    assert set(splits(tmp_path / "strict", given("train"), "splits.given=true").values()) == {"train"}
+
+
+def test_what_was_held_out_stays_so_when_it_or_its_copy_is_given_train(tmp_path: Path) -> None:
+    before = splits(tmp_path, [video(str(name), phash=255 << name) for name in range(0, 56, 4)])
+    assert len(set(before.values())) == 3
+    videos = [video(name, phash=255 << int(name), split="train") for name in before]
+    copies = [video(f"copy of {name}", phash=255 << int(name), split="train") for name in before]
+    found = splits(tmp_path, [*videos, *copies, video("v", split="validation"), video("t", split="test")])
+    assert all(found[name] == found[f"copy of {name}"] == split for name, split in before.items())

@@ -9,7 +9,7 @@ import pyarrow as pa
 import pytest
 from pyarrow import parquet
 
-from tests.support.curation import row, write
+from tests.support.curation import ALL, curate_recipe, row, write
 from worldreel.curate import select
 from worldreel.pipelines.curate import decisions
 from worldreel.shared.errors import InputError
@@ -57,6 +57,11 @@ def test_only_an_error_leaves_a_clip_usable_in_part(out: str, bound: str, words:
         ("keep_list", "Clip ID;keep\na;FALSE\nb;True\n", "b"),
         ("drop_list", ",clip_id,keep\n0,a,True\n1,c,False\n", "b"),
         ("drop_list", "clip_id\n", "abc"),
+        ("drop_list", "clip_id,drop\na,no\nb,yes\nc,\n", "ac"),
+        ("keep_list", "clip_id,drop\na,no\nb,yes\n", "a"),
+        ("keep_list", "clip_id,keep,weight,partial_weight\na,true,0,0\nb,true,1,0\nc,false,0,0\n", "b"),
+        ("drop_list", "s3://b/a.mp4\nc\n", "b"),
+        ("keep_list", "video,note\nb.mp4,good\n", "b"),
     ],
 )
 def test_a_list_holds_until_it_is_revoked(out: str, option: str, text: str, left: str, tmp_path: Path) -> None:
@@ -77,6 +82,59 @@ def test_an_unclear_list_is_refused(out: str, text: str, said: str, tmp_path: Pa
     (tmp_path / "list.csv").write_text(text)
     with pytest.raises(InputError, match=said):
         curate(out, f"keep_list={tmp_path}/list.csv")
+
+
+def test_a_drop_list_that_matches_nothing_is_refused(out: str, tmp_path: Path) -> None:
+    (tmp_path / "list.txt").write_text("/elsewhere/a.mp4\n")
+    with pytest.raises(InputError, match=r"does not have, such as /elsewhere/a\.mp4.*drop_list=null"):
+        curate(out, f"drop_list={tmp_path}/list.txt")
+
+
+def test_reviews_that_match_nothing_are_refused(out: str, tmp_path: Path) -> None:
+    (tmp_path / "reviews.json").write_text('{"typo": "drop"}')
+    with pytest.raises(InputError, match="does not have, such as typo"):
+        select.curate(out, curate_recipe(ALL, [f"reviews={tmp_path}/reviews.json"]))
+
+
+def test_a_name_that_fits_two_videos_is_refused(tmp_path: Path) -> None:
+    out = write(tmp_path, [row(name, source=f"/videos/{name}/take.mp4") for name in "ab"])
+    (tmp_path / "list.txt").write_text("take.mp4\n")
+    with pytest.raises(InputError, match="fits both"):
+        curate(out, f"drop_list={tmp_path}/list.txt")
+    (tmp_path / "list.txt").write_text("a/take.mp4\n")
+    curate(out, f"drop_list={tmp_path}/list.txt")
+    assert used(out) == {"b"}
+
+
+def test_the_column_keep_of_a_drop_list_is_named(out: str, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    (tmp_path / "list.csv").write_text("clip_id,keep\na,true\n")
+    curate(out, f"drop_list={tmp_path}/list.csv")
+    assert "drops 1 row whose column keep is true" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("name", "save"),
+    [
+        ("copy.parquet", pd.DataFrame.to_parquet),
+        ("copy.csv", pd.DataFrame.to_csv),
+        ("copy.json", lambda table, file: table.to_json(file, orient="records", lines=True)),
+        ("parts", lambda table, file: table.to_parquet(file, partition_cols=["split", "keep"])),
+    ],
+)
+def test_an_unchanged_copy_of_the_selection_changes_nothing(
+    out: str, name: str, save: Callable, tmp_path: Path
+) -> None:
+    curate(out)
+    before = pd.read_parquet(f"{out}/selection.parquet")
+    save(before, tmp_path / name)
+    assert curate(out, f"keep_list={tmp_path / name}").endswith("0 newly kept, 0 newly dropped")
+    pd.testing.assert_frame_equal(pd.read_parquet(f"{out}/selection.parquet"), before)
+
+
+def test_the_comparison_counts_clips_in_part(out: str) -> None:
+    curate(out)
+    assert curate(out, "partial_weight=0").endswith("0 newly kept, 1 newly dropped")
+    assert curate(out, "partial_weight=0.5").endswith("0 newly dropped, 1 newly usable in part")
 
 
 def test_unknown_ids_are_named(out: str, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
@@ -106,7 +164,7 @@ def test_an_edit_is_named_and_never_undone(
     with pytest.raises(InputError, match="copy it"):
         curate(out, f"keep_list={file}")
     curate(out, f"keep_list={shutil.copy(file, tmp_path)}")
-    assert used(out) == {"a"}
+    assert used(out) == ({"a", "c"} if program == "pandas" else {"a"})  # the row of c was not touched
     assert not selection.is_edited(out)
 
 

@@ -1,15 +1,19 @@
 """A column or a folder gives a video its split."""
 
 import shutil
+from collections.abc import Sequence
 from pathlib import Path
 
+import numpy as np
 import pytest
 
 from tests.support.command import KNOWN_FOCAL, worldreel
-from tests.support.curation import ALL, selected
+from tests.support.curation import ALL, curate_recipe, selected
 from tests.support.miniatures import point_odyssey
 from worldreel.curate import select
 from worldreel.pipelines.sources import listing
+from worldreel.shared import shards
+from worldreel.shared.clip import AnnotatedClip
 
 
 def splits(source: Path | str) -> dict[str, str]:
@@ -45,3 +49,26 @@ def test_a_labeled_video_follows_its_folder(tmp_path: Path) -> None:
         worldreel("annotate", folder.parent, out, "--recipe", "embedded", "--inline", KNOWN_FOCAL, *size)
         select.curate(out, ALL)
         assert {row["split"] for row in selected(out).values()} == {split}
+        assert curate_tars_alone(out, tmp_path / name, "selection.parquet") == {split}
+    assert curate_tars_alone(out, tmp_path / "as packed") == {"validation"}
+    for seed in range(8):  # a drawn split follows from the video's bytes
+        drawing = ["splits.given=false", "splits.validation=0.5", f"splits.seed={seed}"]
+        select.curate(out, curate_recipe(ALL, drawing))
+        expected = {row["split"] for row in selected(out).values()}
+        assert curate_tars_alone(out, tmp_path / str(seed), options=drawing) == expected
+
+
+def curate_tars_alone(out: str, to: Path, *more: str, options: Sequence[str] = ()) -> set[str]:
+    to.mkdir()
+    for file in (*Path(out).glob("shards/*.tar"), *(Path(out, name) for name in more)):
+        shutil.copy(file, to)
+    select.curate(str(to), curate_recipe(ALL, options))
+    return {row["split"] for row in selected(str(to)).values()}
+
+
+@pytest.mark.parametrize(("source", "split"), [("/data/val/walk/a.mp4", "validation"), ("/test/data/walk/a.mp4", None)])
+def test_a_lone_tar_that_states_no_split_has_that_of_its_folder(source: str, split: str | None, tmp_path: Path) -> None:
+    clip = AnnotatedClip(id="a", rgb=np.zeros((2, 16, 16, 3), np.uint8), fps=8, source=source, frames=np.arange(2))
+    shards.write_shard(tmp_path, "s", [("a", shards.encode(clip, shards.Store()), shards.index_row(clip))])
+    (tmp_path / "s.parquet").unlink()
+    assert shards.read_index(tmp_path)["split"].to_pylist() == [split]

@@ -1,0 +1,109 @@
+"""What a user drops or holds out does not come back through another video that shows it."""
+
+import json
+import random
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from tests.curate.corpus.test_copies import flight, with_logo
+from tests.support.curation import ALL, curate_recipe, row, selected, write
+from worldreel.curate import select
+from worldreel.shared import shards
+from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.shards import sketch
+from worldreel.shared.shards.selection import drop_clips
+
+
+def used(out: Path | str, *options: str, **marks: str) -> set[str]:
+    select.curate(str(out), curate_recipe(ALL, ["splits.validation=0", "splits.test=0", *options]), marks=marks)
+    return {name for name, clip in selected(str(out)).items() if clip["keep"]}
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_withheld_footage_is_never_trained_on_and_other_footage_always(seed: int, tmp_path: Path) -> None:
+    """Clips without frames are copies if their hashes are equal."""
+    rng = random.Random(seed)
+    hashes = [rng.getrandbits(63) for _ in range(30)]
+    footage = {f"clip{number}": rng.choice(hashes) for number in range(90)}
+    given = {name: rng.choice([None, None, "train", "train", "train", "validation", "test"]) for name in footage}
+    listed, reviewed, failing = (set(rng.sample(sorted(footage), 6)) for _ in range(3))
+    rows = [
+        row(name, phash=bits, split=given[name], height=rng.choice([96, 240]), fps=8.0 + 16 * (name in failing))
+        for name, bits in footage.items()
+    ]
+    (tmp_path / "drop.txt").write_text("\n".join(listed))
+    out = write(tmp_path, rows)
+    kept = used(out, f"drop_list={tmp_path}/drop.txt", "fps=8", **dict.fromkeys(reviewed, "drop"))
+    dropped = {footage[name] for name in listed | reviewed}
+    held_out = {footage[name] for name in footage if given[name] in ("validation", "test")}
+    in_test = {footage[name] for name in footage if given[name] == "test" and name not in failing}
+    by_split = {
+        split: sorted(footage[name] for name in kept if selected(out)[name]["split"] == split)
+        for split in ("train", "test")
+    }
+    assert dropped.isdisjoint(footage[name] for name in kept)
+    assert by_split["train"] == sorted({footage[name] for name in footage.keys() - failing} - dropped - held_out)
+    assert in_test - dropped <= {footage[name] for name in kept if given[name] == "test"}
+
+
+def write_video(out: Path, name: str, frames: np.ndarray, split: str | None = None) -> None:
+    """Clips of 12 frames, which only their sketches propose as copies."""
+    hashes = np.random.default_rng(list(name.encode()))
+    items = []
+    for first in range(0, len(frames) - 11, 12):
+        numbers = np.arange(first, first + 12)
+        clip = AnnotatedClip(id=f"{name}-{first}", rgb=frames[numbers], fps=8, source=name, frames=numbers)
+        columns = row(clip.id, source=name, num_frames=12, phash=int(hashes.integers(2**63)), split=split)
+        items.append((clip.id, shards.encode(clip, shards.Store()), columns | sketch.columns(clip)))
+    shards.write_shard(str(out / "shards"), name, items)
+
+
+@pytest.mark.slow
+def test_a_dropped_clip_takes_trimmed_and_marked_copies_along(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    write_video(tmp_path, "original", flight(0)[12:24])
+    write_video(tmp_path, "trimmed", flight(0)[6:30])
+    write_video(tmp_path, "marked", with_logo(flight(0)[12:24]))
+    write_video(tmp_path, "other", flight(1, 12))
+    assert used(tmp_path, **{"original-0": "drop"}) == {"other-0"}
+    assert "3 clips dropped too" in caplog.text
+    assert selected(str(tmp_path))["marked-0"]["reasons"] == ["dropped: shows footage of original-0"]
+    assert used(tmp_path, **{"original-0": "drop", "marked-0": "keep"}) == {"other-0", "marked-0"}
+    assert "1 clip used, but sharing footage" in caplog.text
+
+
+@pytest.mark.slow
+def test_a_training_video_loses_only_the_held_out_footage(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    write_video(tmp_path, "long", flight(0), "train")
+    write_video(tmp_path, "short", flight(0)[:12], "test")
+    assert used(tmp_path) == {"short-0", "long-12", "long-24"}
+    assert "long in train, like short in test" in caplog.text
+
+
+def test_wrong_labels_and_a_keep_list_say_nothing_of_a_copy(tmp_path: Path) -> None:
+    out = write(tmp_path, [row("large", phash=1, height=480), row("small", phash=1)])
+    (tmp_path / "keep.json").write_text(json.dumps({"clip_id": "small"}))
+    assert used(out, large="wrong depth") == used(out, f"keep_list={tmp_path}/keep.json") == {"small"}
+
+
+def test_the_copy_of_a_clip_with_a_refused_licence_is_named(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    out = write(tmp_path, [row("closed", phash=1, licence="CC-BY-NC-4.0"), row("repost", phash=1)])
+    assert used(out, "licences.commercial_ok=true") == {"repost"}
+    assert "such as repost with closed" in caplog.text
+
+
+def test_the_copy_of_a_removed_clip_stays_out_until_that_returns(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    rows = [row("large", phash=1, height=480), row("small", phash=1), row("tiny", phash=1, height=48)]
+    out = write(tmp_path, rows)
+    assert used(out) == {"large"}
+    drop_clips(out, ["tiny"])
+    assert "also in 1 clip of other videos, such as large" in caplog.text
+    drop_clips(out, ["large"])
+    write(tmp_path, rows[1:2])
+    assert used(out) == used(out) == set()
+    assert selected(out)["small"]["reasons"] == ["removed: looks like large"]
+    write(tmp_path, rows[:2])
+    assert used(out, "duplicates=null") == {"large", "small"}
