@@ -1,6 +1,7 @@
 """The user's lists of clips to keep or to drop: a clip's ID or a video's path on each line, or a table with a column of them."""
 
 import logging
+import unicodedata
 from collections import defaultdict
 from collections.abc import Collection, Iterator
 from dataclasses import replace
@@ -60,6 +61,8 @@ def _read_list(out_uri: str, option: str, uri: str) -> ClipList:
         raise InputError(f"{uri}: keeps no clip of {out_uri}{example}, {expected}")
     if not ids and unknown and not absent.is_partial(out_uri):
         raise InputError(f"{uri}: names only clips or videos that {out_uri} does not have{example}, {expected}")
+    if not names:
+        log.warning(terminal.plain(f"{uri}: drops no clip, because it names none"))
     if unknown:
         found = terminal.number(len(unknown), "name")
         log.warning(terminal.plain(f"{uri}: has {found} of clips or videos that {out_uri} does not have{example}"))
@@ -83,23 +86,27 @@ def _find(out_uri: str, uri: str, names: frozenset[str]) -> tuple[set[str], set[
 def _find_videos(out_uri: str, uri: str, names: Collection[str]) -> dict[str, str]:
     """Name -> source. A name is a path from the list's folder, or the end of a path. Raises InputError if it fits several."""
     folder = files.absolute(uri).rpartition("/")[0]
-    sources = set[str]()
+    sources = dict[str, str]()
     for table in shards.iter_index(out_uri, ["source"]):
-        sources.update(table["source"].drop_null().unique().to_pylist())
+        sources.update((_composed(source), source) for source in table["source"].drop_null().unique().to_pylist())
     by_file_name = defaultdict[str, list[str]](list)
-    for source in sorted(sources):
-        by_file_name[source.rpartition("/")[2]].append(source)
+    for path in sorted(sources):
+        by_file_name[path.rpartition("/")[2]].append(path)
     videos = {}
     for name in names:
-        path = files.absolute(files.join(folder, name))
-        fitting = [source for source in by_file_name.get(path.rpartition("/")[2], ()) if source.endswith(f"/{name}")]
-        if path in sources:
-            videos[name] = path
-        elif len(fitting) > 1:
+        whole = _composed(files.absolute(files.join(folder, name)))
+        namesakes = by_file_name.get(whole.rpartition("/")[2], ())
+        fitting = [whole] if whole in sources else [path for path in namesakes if path.endswith(_composed(f"/{name}"))]
+        if len(fitting) > 1:
             raise InputError(f"{uri}: {name} fits both {fitting[0]} and {fitting[1]}; write more of its path")
-        elif fitting:
-            videos[name] = fitting[0]
+        if fitting:
+            videos[name] = sources[fitting[0]]
     return videos
+
+
+def _composed(path: str) -> str:
+    """macOS writes an accent as a character of its own."""
+    return unicodedata.normalize("NFC", path)
 
 
 def _read_names(uri: str, option: str) -> Iterator[str]:

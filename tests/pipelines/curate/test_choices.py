@@ -97,11 +97,11 @@ def test_reviews_that_match_nothing_are_refused(out: str, tmp_path: Path) -> Non
 
 
 def test_a_name_that_fits_two_videos_is_refused(tmp_path: Path) -> None:
-    out = write(tmp_path, [row(name, source=f"/videos/{name}/take.mp4") for name in "ab"])
-    (tmp_path / "list.txt").write_text("take.mp4\n")
+    out = write(tmp_path, [row(name, source=f"/videos/{name}/cafe\u0301.mp4") for name in "ab"])
+    (tmp_path / "list.txt").write_text("café.mp4\n")
     with pytest.raises(InputError, match="fits both"):
         curate(out, f"drop_list={tmp_path}/list.txt")
-    (tmp_path / "list.txt").write_text("a/take.mp4\n")
+    (tmp_path / "list.txt").write_text("a/café.mp4\n")
     curate(out, f"drop_list={tmp_path}/list.txt")
     assert used(out) == {"b"}
 
