@@ -1,6 +1,7 @@
-"""The Python API of worldreel: `read_clips`, `label`, `generate`, `ClipDataset` and `stream_clips`. Each is imported at first use.
+"""The Python API of worldreel: `read_clips`, `label`, `track`, `generate`, `ClipDataset` and `stream_clips`.
 
-This file is the package `worldreel`, and the folders beside it are its subpackages. A wheel holds it as `worldreel/__init__.py`.
+Each is imported at first use. This file is the package `worldreel`, and the folders beside it are its subpackages.
+A wheel holds it as `worldreel/__init__.py`.
 """
 
 from importlib import import_module
@@ -20,8 +21,9 @@ if TYPE_CHECKING:
     from .pipelines.api.generation import generate
     from .pipelines.api.stream import stream_clips
     from .shared.clip import AnnotatedClip
+    from .shared.labels.tracks.tracker import track
 
-__all__ = ["AnnotatedClip", "ClipDataset", "generate", "label", "read_clips", "stream_clips"]
+__all__ = ["AnnotatedClip", "ClipDataset", "generate", "label", "read_clips", "stream_clips", "track"]
 _MODULES = {
     "AnnotatedClip": ".shared.clip",
     "ClipDataset": ".pipelines.api.clip_dataset",
@@ -29,6 +31,7 @@ _MODULES = {
     "label": ".pipelines.api.clips",
     "read_clips": ".pipelines.api.clips",
     "stream_clips": ".pipelines.api.stream",
+    "track": ".shared.labels.tracks.tracker",
 }
 
 

@@ -1,0 +1,1 @@
+"""Derives point tracks from the stored labels of a clip."""

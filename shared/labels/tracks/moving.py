@@ -1,0 +1,92 @@
+"""Follows points on objects from frame to frame: by their own flow where it holds, and otherwise with their neighbors."""
+
+from itertools import pairwise
+
+import numpy as np
+from jaxtyping import Int
+
+from ...clip import Tracks
+from .appearance import Appearance
+from .neighbors import Neighbors
+from .surfaces import STATIC, Mask, Owners, Points, Surfaces
+
+Indices = Int[np.ndarray, " N"]
+
+MAX_CARRIED = 8
+"""The number of steps in a row that a point may be carried. After them it is lost."""
+_DRIFT = 3.0
+"""The error of a step as a multiple of its forward-backward error, which misses what both directions get wrong alike."""
+_REAPPEARS = 0.02
+"""The largest relative difference between a carried point's depth and that of the surface on which it is seen again."""
+
+
+class Follower:
+    """Extends tracks in place. At the start, each is valid only in its `first` frame, or in none."""
+
+    def __init__(self, surfaces: Surfaces, tracks: Tracks, first: Indices, owners: Owners) -> None:
+        self._surfaces = surfaces
+        self._tracks = tracks
+        self._first = first
+        self._owners = owners
+        self._is_wanted = tracks.valid.any(0) & (owners != STATIC)
+        self._variance = np.zeros(len(first), np.float32)
+        """How far each point may have drifted from its query, in square pixels."""
+        self._neighbors = Neighbors(surfaces)
+        self._appearance = Appearance(surfaces, len(first))
+        for t in np.unique(first[self._is_wanted]).tolist():
+            points = np.flatnonzero(self._is_wanted & (first == t))
+            self._appearance.remember(t, points, tracks.p_world[t, points], owners[points])
+
+    def follow(self, direction: int) -> None:
+        """Follows the points on objects to the last frame if `direction` is 1, and to the first if it is -1."""
+        valid = self._tracks.valid
+        num_carried = np.zeros(len(self._first), int)
+        self._variance[:] = 0
+        for t, later in pairwise(range(len(valid))[::direction]):
+            is_alive = self._is_wanted & valid[t] & (direction * (t - self._first) >= 0)
+            if (is_seen := is_alive & self._tracks.visible[t]).any():
+                self._follow_flow(t, later, np.flatnonzero(is_seen))
+            is_left = is_alive & ~valid[later]
+            num_carried = (num_carried + 1) * is_left
+            if (is_carried := is_left & (num_carried <= MAX_CARRIED)).any():
+                self._carry(t, later, np.flatnonzero(is_carried))
+
+    def _follow_flow(self, t: int, later: int, points: Indices) -> None:
+        """Extends the tracks whose flow holds and ends on what they look like."""
+        step = self._surfaces.follow_flow(t, later, self._tracks.p_world[t, points], self._owners[points])
+        if not step.is_followed.any():
+            return
+        points = points[step.is_followed]
+        uv = step.uv[step.is_followed]
+        z = step.z[step.is_followed]
+        variance = self._variance[points] + (_DRIFT * step.error_px[step.is_followed]) ** 2
+        comparison = self._appearance.compare(later, points, uv, z)
+        shift, self._variance[points] = comparison.align(variance)
+        p_world = self._surfaces.unproject(later, uv + shift, z)
+        self._extend(later, points[comparison.is_alike], p_world[comparison.is_alike], True)
+
+    def _carry(self, t: int, later: int, points: Indices) -> None:
+        """Extends tracks with their neighbors. A point is visible if it lands on its object, and that looks like it."""
+        surfaces = self._surfaces
+        owners = self._owners[points]
+        before = self._find_positions(2 * t - later, points)
+        p_world = self._neighbors.carry(t, later, self._tracks.p_world[t, points], before, owners)
+        uv, z = surfaces.project(later, p_world)
+        corners = surfaces.corners_at_depth(later, uv, z, owners)
+        shown_z = corners.mean(surfaces.depth(later, corners.index))
+        is_seen = (corners.share > 0.5) & (np.abs(shown_z - z) < _REAPPEARS * z)
+        if is_seen.any():
+            is_seen[is_seen] = self._appearance.compare(later, points[is_seen], uv[is_seen], z[is_seen]).is_alike
+        p_world[is_seen] = surfaces.unproject(later, uv[is_seen], shown_z[is_seen])
+        self._extend(later, points, p_world, is_seen)
+
+    def _find_positions(self, t: int, points: Indices) -> Points:
+        """The positions of some points in a frame; NaN where they are not known."""
+        if not 0 <= t < len(self._tracks.valid):
+            return np.full((len(points), 3), np.nan, np.float32)
+        return np.where(self._tracks.valid[t, points, None], self._tracks.p_world[t, points], np.float32(np.nan))
+
+    def _extend(self, t: int, points: Indices, p_world: Points, visible: Mask | bool) -> None:
+        self._tracks.p_world[t, points] = p_world
+        self._tracks.valid[t, points] = True
+        self._tracks.visible[t, points] = visible

@@ -1,0 +1,98 @@
+"""Moves a point that is hidden, or whose flow fails, with the nearest points of its object."""
+
+import functools
+from dataclasses import dataclass
+
+import numpy as np
+from scipy.spatial import KDTree
+
+from ... import camera
+from ...geometry.rigid import fit_motions
+from .surfaces import OVERLAY, STATIC, Owners, Points, Surfaces
+
+_SAMPLES = 500
+"""The number of pixels of each object and frame among which neighbors are chosen."""
+_NEIGHBORS = 12
+_STRAIN_PX = 0.05
+"""The change of its distance in one step at which a neighbor counts half, because it may lie beyond a joint."""
+_NOISE_PX = 0.25
+"""The error of a neighbor's step. Neighbors that lie within a few times this distance tell nothing about a rotation."""
+_APART = 1e9
+"""A distance between objects that keeps each one's neighbors to itself."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class _Sample:
+    """Some points of the objects in a frame."""
+
+    p_world: Points
+    owners: Owners
+    in_frame: dict[int, Points]
+    """Their positions in the two adjacent frames; NaN where flow does not lead there."""
+
+
+class Neighbors:
+    """The neighbors are pixels, not other tracks, so that no track depends on which others were asked for."""
+
+    def __init__(self, surfaces: Surfaces) -> None:
+        self._surfaces = surfaces
+        self._sample = functools.cache(functools.partial(_take_sample, surfaces))
+
+    def carry(self, t: int, later: int, p_world: Points, before: Points, owners: Owners) -> Points:
+        """The positions of points of frame `t` in an adjacent frame. A point without neighbors keeps its velocity.
+
+        `before` are their positions in the other adjacent frame, or NaN.
+        """
+        carried = p_world + np.nan_to_num(p_world - before)
+        sample = self._sample(t)
+        usable = np.flatnonzero(np.isfinite(sample.in_frame[later][:, 0]))
+        has_neighbors = np.isin(owners, sample.owners[usable])
+        if not has_neighbors.any():
+            return carried
+        p_world = p_world[has_neighbors]
+        tree = KDTree(_set_apart(sample.p_world[usable], sample.owners[usable]), balanced_tree=False)
+        ranks = range(1, min(_NEIGHBORS, len(usable)) + 1)
+        distances, nearest = tree.query(_set_apart(p_world, owners[has_neighbors]), ranks)
+        nearest = usable[nearest]
+        pixel_size = np.abs(self._surfaces.project(t, p_world)[1][:, None]) / self._surfaces.intrinsics[t, 0] + 1e-12
+        distances_before = _lengths(sample.in_frame[2 * t - later][nearest] - before[has_neighbors, None])
+        strain_px = np.nan_to_num((distances_before - distances) / pixel_size, nan=1.0)
+        weights = _cauchy(strain_px / _STRAIN_PX) / (1 + distances / pixel_size) * (distances < _APART / 2)
+        start = sample.p_world[nearest]
+        end = sample.in_frame[later][nearest]
+        noise = _NOISE_PX * pixel_size
+        stiffness = (4 * noise[:, 0]) ** 2
+        rotation, translation = fit_motions(start, end, weights, stiffness)
+        errors = _lengths(start @ rotation.mT + translation[:, None] - end)
+        rotation, translation = fit_motions(start, end, weights * _cauchy(errors / noise), stiffness)
+        carried[has_neighbors] = (rotation @ p_world[..., None])[..., 0] + translation
+        return carried
+
+
+def _take_sample(surfaces: Surfaces, t: int) -> _Sample:
+    owners = surfaces.owners[t]
+    index = np.flatnonzero((owners != STATIC) & (owners != OVERLAY) & surfaces.has_depth[t])
+    numbers = owners.take(index) - OVERLAY
+    index = index[np.random.default_rng(t).random(len(index), np.float32) * np.bincount(numbers)[numbers] < _SAMPLES]
+    rows, columns = np.divmod(index, surfaces.size[1])
+    uv = np.stack((columns, rows), -1, dtype=np.float32, casting="unsafe") + camera.CENTER
+    p_world = surfaces.unproject(t, uv, surfaces.depth(t, index))
+    in_frame = {}
+    for other in (t - 1, t + 1):
+        in_frame[other] = np.full_like(p_world, np.nan)
+        if 0 <= other < len(surfaces.owners):
+            step = surfaces.follow_flow(t, other, p_world, owners.take(index))
+            in_frame[other][step.is_followed] = surfaces.unproject(other, step.uv, step.z)[step.is_followed]
+    return _Sample(p_world=p_world, owners=owners.take(index), in_frame=in_frame)
+
+
+def _set_apart(p_world: Points, owners: Owners) -> np.ndarray:
+    return np.column_stack((p_world, _APART * owners))
+
+
+def _lengths(vectors: np.ndarray) -> np.ndarray:
+    return np.sqrt(np.einsum("...i,...i", vectors, vectors))
+
+
+def _cauchy(errors: np.ndarray) -> np.ndarray:
+    return 1 / (1 + errors**2)

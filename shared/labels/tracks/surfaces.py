@@ -1,0 +1,179 @@
+"""What the frames of a clip show at a pixel coordinate: which object, at which depth, and where its flow leads."""
+
+from dataclasses import dataclass
+
+import numpy as np
+from jaxtyping import Bool, Float32, Int, Int32
+
+from ... import camera
+from ...clip import AnnotatedClip
+from ...errors import InputError
+
+Points = Float32[np.ndarray, "N 3"]
+Pixels = Float32[np.ndarray, "N 2"]
+Values = Float32[np.ndarray, " N"]
+Mask = Bool[np.ndarray, " N"]
+Owners = Int32[np.ndarray, " N"]
+"""What each point lies on: the ID of an instance, or one of the following."""
+STATIC = 0
+UNNAMED = -1
+"""A dynamic or unknown pixel outside the instances."""
+OVERLAY = -2
+
+SAME_SURFACE = 0.05
+"""The largest relative difference of two depths of one surface."""
+CYCLE_PX = 1.0
+"""The largest forward-backward error of flow that is followed."""
+_MIN_SHARE = 0.25
+"""The least weight of the corners that must confirm a step. A point on a boundary has few."""
+_NEAR = 1e-6
+
+
+@dataclass(frozen=True)
+class Corners:
+    """The four pixels around each of some pixel coordinates, by their flat indices, with bilinear weights."""
+
+    index: Int[np.ndarray, "4 N"]
+    weights: Float32[np.ndarray, "4 N"]
+
+    @classmethod
+    def around(cls, uv: Pixels, height: int, width: int) -> "Corners":
+        u = (uv[:, 0] - camera.CENTER).clip(0, width - 1)
+        v = (uv[:, 1] - camera.CENTER).clip(0, height - 1)
+        left = np.floor(u).clip(max=width - 2)
+        top = np.floor(v).clip(max=height - 2)
+        u -= left
+        v -= top
+        index = top.astype(np.intp) * width + left.astype(np.intp) + np.array([[0], [1], [width], [width + 1]])
+        return cls(index, np.stack(((1 - u) * (1 - v), u * (1 - v), (1 - u) * v, u * v)))
+
+    def read(self, image: np.ndarray) -> np.ndarray:
+        """The values of a map at the corners, with the shape (4, N, ...)."""
+        return image.reshape(-1, *image.shape[2:]).take(self.index, axis=0)
+
+    def only(self, wanted: Bool[np.ndarray, "4 N"]) -> "Corners":
+        return Corners(self.index, self.weights * wanted)
+
+    @property
+    def share(self) -> Values:
+        """The sum of the weights that are left."""
+        return self.weights.sum(0)
+
+    def mean(self, values: np.ndarray) -> np.ndarray:
+        """Interpolates values from `read`; 0 where no corner is left."""
+        return np.einsum("kn,kn...->n...", self.weights / self.share.clip(min=1e-9), values)
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Step:
+    """Where flow ends."""
+
+    uv: Pixels
+    z: Values
+    error_px: Values
+    """The forward-backward error."""
+    is_followed: Mask
+    """True where flow ends on the point's owner, and leads back."""
+
+
+class Surfaces:
+    """The labels of a clip that tracks follow from. Raises InputError if one is missing."""
+
+    def __init__(self, clip: AnnotatedClip) -> None:
+        if missing := find_missing(clip):
+            raise InputError(f"clip {clip.id}: has no {missing}, which tracks are derived from")
+        assert clip.cameras is not None
+        assert clip.motion is not None
+        self.rgb = clip.rgb
+        self.motion = clip.motion
+        self._flow = clip.flow
+        self.size = clip.shape[1:]
+        self.intrinsics = clip.cameras.intrinsics.astype(np.float32)
+        self._world_from_cam = clip.cameras.world_from_cam.astype(np.float32)
+        self._cam_from_world = camera.invert(clip.cameras.world_from_cam).astype(np.float32)
+        self.owners = _find_owners(clip)
+        if clip.depth is not None:
+            self._z = clip.depth.z
+            self.has_depth = clip.depth.valid
+        else:
+            assert clip.points is not None
+            self._z = np.ascontiguousarray(clip.points.p_cam[..., 2])
+            self.has_depth = clip.points.valid & (self._z > 0)
+
+    def project(self, t: int, p_world: Points) -> tuple[Pixels, Values]:
+        """The pixel coordinates and depths of points in a frame."""
+        p_cam = camera.transform(self._cam_from_world[t], p_world)
+        return camera.project(p_cam, self.intrinsics[t], near=_NEAR), p_cam[:, 2]
+
+    def unproject(self, t: int, uv: Pixels, z: Values) -> Points:
+        return camera.transform(self._world_from_cam[t], camera.unproject(uv, z, self.intrinsics[t]))
+
+    def is_inside(self, uv: Pixels) -> Mask:
+        u, v = uv.T
+        return (u >= 0) & (u < self.size[1]) & (v >= 0) & (v < self.size[0])
+
+    def pixel_index(self, uv: Pixels) -> Int[np.ndarray, " N"]:
+        """The flat index of the nearest pixel."""
+        height, width = self.size
+        return uv[:, 1].clip(0, height - 1).astype(np.intp) * width + uv[:, 0].clip(0, width - 1).astype(np.intp)
+
+    def depth(self, t: int, index: np.ndarray) -> np.ndarray:
+        """The depth at flat indices; 0 where there is none."""
+        return self._z[t].take(index) * self.has_depth[t].take(index)
+
+    def corners_on(self, t: int, uv: Pixels, owners: Owners) -> Corners:
+        """The corners around each pixel coordinate that show its owner and have depth."""
+        corners = Corners.around(uv, *self.size)
+        shown = corners.read(self.owners[t])
+        # Without an instance, the mask of an object comes and goes.
+        is_own = (shown == owners) | ((owners == UNNAMED) & (shown == STATIC))
+        return corners.only(is_own & corners.read(self.has_depth[t]) & self.is_inside(uv))
+
+    def corners_at_depth(self, t: int, uv: Pixels, z: Values, owners: Owners) -> Corners:
+        """Those of `corners_on` that have about this depth."""
+        corners = self.corners_on(t, uv, owners)
+        return corners.only(np.abs(self.depth(t, corners.index) - z) < SAME_SURFACE * z)
+
+    def follow_flow(self, t: int, later: int, p_world: Points, owners: Owners) -> Step:
+        """Where the flow of visible points leads in an adjacent frame.
+
+        Only the corners on a point's own surface are interpolated, so that it is not dragged across a boundary.
+        """
+        assert self._flow is not None
+        there, back = self._flow.forward[min(t, later)], self._flow.backward[min(t, later)]
+        if later < t:
+            there, back = back, there
+        uv, z = self.project(t, p_world)
+        start = self.corners_at_depth(t, uv, z, owners)
+        step = start.mean(start.read(there))
+        end = self.corners_on(later, uv + step, owners)
+        errors = end.read(back) + step
+        end = end.only(errors[..., 0] ** 2 + errors[..., 1] ** 2 < CYCLE_PX**2)
+        return Step(
+            uv=uv + step,
+            z=end.mean(self.depth(later, end.index)),
+            error_px=np.hypot(*end.mean(errors).T),
+            is_followed=(start.share > 0) & (end.share > _MIN_SHARE),
+        )
+
+
+def find_missing(clip: AnnotatedClip) -> str:
+    """The name of a label that tracks need and the clip lacks; empty if it has all."""
+    geometry = clip.depth or clip.points
+    if geometry is None or not geometry.valid.any():
+        return "depth"
+    if clip.cameras is None:
+        return "cameras"
+    if clip.motion is None:
+        return "motion masks"
+    return "optical flow" if clip.flow is None and not clip.motion.static().all() else ""
+
+
+def _find_owners(clip: AnnotatedClip) -> Int32[np.ndarray, "T H W"]:
+    motion = clip.motion
+    assert motion is not None
+    owners = np.zeros(clip.shape, np.int32) if motion.instances is None else motion.instances.astype(np.int32)
+    owners[(owners == STATIC) & ~motion.static()] = UNNAMED
+    if clip.overlay is not None:
+        owners[clip.overlay] = OVERLAY
+    return owners
