@@ -8,8 +8,9 @@ import cv2
 import numpy as np
 from jaxtyping import Bool, Float32, Float64, UInt32
 
-from ...shared.clip import AnnotatedClip
+from ...shared.clip import AnnotatedClip, Tracks
 from ...shared.labels.instances import Instance, dynamic_instances
+from ...shared.labels.tracks.tracker import find_trails
 from ...shared.labels.visualize import instance_color
 from . import static_scene
 from .mesh import MAX_DEPTH_IN_MEDIANS, Mesh, View, triangulate
@@ -96,8 +97,9 @@ def build_scene(clip: AnnotatedClip) -> Scene | None:
         *(_path(instance, num_frames, buffers) for instance in instances[:MAX_INSTANCES]),
         *_camera_layers(clip, 0.035 * depth, buffers),
     ]
-    if clip.tracks is not None:
-        layers.append(_tracks(clip, buffers))
+    tracks = clip.tracks or find_trails(clip)
+    if tracks is not None and tracks.valid.any():
+        layers.append(_tracks(tracks, buffers))
     return Scene(
         vertices=np.concatenate(buffers.vertices),
         triangles=np.concatenate(buffers.triangles),
@@ -251,12 +253,11 @@ def _camera_layers(clip: AnnotatedClip, size: float, buffers: _Buffers) -> Itera
     yield Layer(name="camera", mode="image", ranges=images)
 
 
-def _tracks(clip: AnnotatedClip, buffers: _Buffers) -> Layer:
+def _tracks(tracks: Tracks, buffers: _Buffers) -> Layer:
     """The steps of all tracks, ordered by frame, so that those of the last few frames are one range."""
-    assert clip.tracks is not None
-    every = max(1, clip.tracks.valid.shape[1] // TRACKS)
-    p = clip.tracks.p_world[:, ::every]
-    valid = clip.tracks.valid[:, ::every]
+    every = max(1, tracks.valid.shape[1] // TRACKS)
+    p = tracks.p_world[:, ::every]
+    valid = tracks.valid[:, ::every]
     hue = np.linspace(0, 180, valid.shape[1], endpoint=False).astype(np.uint8)
     hsv = np.stack((hue, np.full_like(hue, 110), np.full_like(hue, 255)), axis=-1)
     colors = cv2.cvtColor(hsv[None], cv2.COLOR_HSV2RGB)[0]

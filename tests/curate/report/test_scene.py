@@ -101,3 +101,10 @@ def test_tracks_end_where_their_points_are(truth: AnnotatedClip) -> None:
     tracks = Tracks(p_world=p_world, valid=everywhere, visible=everywhere, source="test")
     made = build_scene(truth.with_(tracks=tracks))
     np.testing.assert_allclose(points(made, "tracks", 5)[1::2][-4:], p_world[5], atol=2 * made.step)
+
+
+def test_a_clip_without_stored_tracks_has_trails_on_its_moving_objects(truth: AnnotatedClip) -> None:
+    trails = points(build_scene(truth), "tracks", 1)
+    distances, _ = KDTree(truth.pointmap()[1][truth.motion.dynamic[1]]).query(trails[1::2])
+    assert np.median(distances) < 0.05
+    assert np.linalg.norm(trails[1::2] - trails[::2], axis=1).min() > 0
