@@ -84,12 +84,12 @@ def export(
     ] = None,
     to: Annotated[str, typer.Option(help="The folder to write. With --format it may be s3:// or gs://.")] = "export",
     format_: Annotated[
-        Literal["realestate10k", "vipe", "npz", "control", "colmap", "nerfstudio"] | None,
+        Literal["realestate10k", "vipe", "npz", "tapvid3d", "control", "colmap", "nerfstudio"] | None,
         typer.Option(
             "--format",
             metavar="NAME",
-            help="realestate10k (for CameraCtrl and VideoX-Fun), vipe (for GEN3C), npz (plain arrays), control (videos for VACE "
-            "and Cosmos-Transfer), colmap, or nerfstudio.",
+            help="realestate10k (for CameraCtrl and VideoX-Fun), vipe (for GEN3C), npz (plain arrays), tapvid3d (point tracks), "
+            "control (videos for VACE and Cosmos-Transfer), colmap, or nerfstudio.",
         ),
     ] = None,
     kept: Kept = False,
@@ -102,6 +102,9 @@ def export(
             "frames in the shards). Default: source with --format, otherwise stored."
         ),
     ] = None,
+    no_motion: Annotated[
+        bool, typer.Option("--no-motion", help="With --format npz, leave out flow, scene flow and tracks.")
+    ] = False,
     workers: Annotated[int | None, typer.Option(min=1, help="The number of processes. Default: one per CPU.")] = None,
 ) -> None:
     """Write clips in the format of another tool. Run it again to resume.
@@ -112,12 +115,14 @@ def export(
         raise InputError(
             "--kept and --commercial choose many clips, which need a --format; see `worldreel export --help`"
         )
+    if no_motion and format_ != "npz":
+        raise InputError("--no-motion leaves arrays out of an npz file, so it needs --format npz")
     from ..export import run
 
     if format_ is None:
         run.export(out, clip, to, size=size or "stored", shot=shot)
     else:
-        choice = {"kept": kept, "commercial": commercial, "shot": shot}
+        choice = {"kept": kept, "commercial": commercial, "shot": shot, "motion": not no_motion}
         run.export_all(out, to, format_, clip_id=clip, size=size or "source", workers=workers, **choice)
 
 

@@ -50,8 +50,6 @@ _LISTS = "lists"
 """The key of the result with the files that list many clips."""
 PROGRESS_EVERY_S = 20.0
 SHOWN_NOTES = 10
-_VERSION = 2
-"""A part of every sequence's fingerprint. Raise it if the same labels and options give other files than before."""
 _IGNORED_COLUMNS = (SCORE, "embedding")
 """Prefixes of the index columns that no format exports, so that their changes outdate no export."""
 _WITHOUT_SOURCE = "its source cannot be read again"
@@ -91,6 +89,7 @@ def export_all(
     commercial: bool = False,
     shot: bool = False,
     size: str = "source",
+    motion: bool = True,
     workers: int | None = None,
 ) -> None:
     """Writes the chosen clips in one format to a folder or a bucket, and prints the counts. `shot` joins consecutive clips.
@@ -101,7 +100,7 @@ def export_all(
     """
     out = files.absolute(out)
     to = files.absolute(to)
-    format_ = _format(format_name)
+    format_ = _format(format_name, motion=motion)
     size_choice = _parse_size(size)
     if format_.has_video and not isinstance(size_choice, str) and (size_choice[0] % 2 or size_choice[1] % 2):
         raise InputError(f"--size {size}: expected an even width and height, which H.264 video needs")
@@ -110,7 +109,7 @@ def export_all(
     groups = _chosen_groups(out, clip_id, ClipFilter(kept=kept, commercial=commercial), left_out, shot=shot)
     origin = Origin(out)
     count = 1 if clip_id is not None else workers or int(this_machine(with_gpus=False)["CPU"])
-    arguments = {"out": out, "format_name": format_name, "size": size}
+    arguments = {"out": out, "format_name": format_name, "size": size, "motion": motion}
     worker = Worker(factory=f"{__name__}:Exporter", arguments=arguments, kinds=frozenset(("export",)))
     with (
         output.write(to, kinds.EXPORT, inputs=[origin.folder]) as target,
@@ -121,7 +120,8 @@ def export_all(
         report = _Report()
         choice = config.digest([out, clip_id, kept, commercial])
         others = target.results.keys() - {SETTINGS, _LISTS}
-        for task, outcome in map_tasks(pool, _tasks(groups, origin, target, settings, report, others)):
+        tasks = _tasks(groups, origin, target, settings, format_.version, report, others)
+        for task, outcome in map_tasks(pool, tasks):
             if isinstance(outcome, Done):
                 key = _key(task.key)
                 record = outcome.value
@@ -197,8 +197,9 @@ def _chosen_groups(
     return iter([group])
 
 
-def _format(name: str) -> Format:
-    return import_module(f"worldreel.pipelines.export.formats.{name}").FORMAT
+def _format(name: str, *, motion: bool) -> Format:
+    module = import_module(f"worldreel.pipelines.export.formats.{name}")
+    return module.FORMAT if motion else module.WITHOUT_MOTION
 
 
 def _parse_size(text: str) -> SizeChoice:
@@ -273,6 +274,7 @@ def _tasks(
     origin: Origin,
     target: Output,
     settings: dict[str, Any],
+    version: int,
     report: _Report,
     others: set[str],
 ) -> Iterator[Task]:
@@ -283,7 +285,7 @@ def _tasks(
         rows = [{name: value for name, value in row.items() if not name.startswith(_IGNORED_COLUMNS)} for row in group]
         clip_id = rows[0]["clip_id"]
         rows = list(map(origin.with_split, rows))
-        fingerprint = origin.fingerprint(rows, settings, _VERSION)
+        fingerprint = origin.fingerprint(rows, settings, version)
         others.discard(key := _key(clip_id))
         if target.is_up_to_date(key, fingerprint):
             record = json.loads(files.read_bytes(target.uri(key)))
@@ -297,9 +299,9 @@ def _tasks(
 class Exporter:
     """The worker. It is called with the index rows of consecutive clips, and returns their record."""
 
-    def __init__(self, *, out: str, format_name: str, size: str) -> None:
+    def __init__(self, *, out: str, format_name: str, size: str, motion: bool) -> None:
         self._read = functools.partial(read_kept, shards.folder_of(out))
-        self._format = _format(format_name)
+        self._format = _format(format_name, motion=motion)
         self._sources = SourceReader(out)
         self._size: SizeChoice = _parse_size(size)
 

@@ -18,7 +18,7 @@ from .shots import Shot
 from .source import SourceReader
 
 SizeChoice = Size | Literal["source", "stored"]
-_PARTS = ("rgb", "overlay", "cameras", "depth", "flow.forward", "motion.dynamic", "motion.sky", "motion.instances")
+PARTS = ("rgb", "overlay", "cameras", "depth", "flow.forward", "motion.dynamic", "motion.sky", "motion.instances")
 
 
 @dataclass(frozen=True, eq=False)
@@ -120,7 +120,7 @@ class Sequence:
         slots = {label, "points"} if label == "depth" else {label}
         return all(slots & set(dict(row["annotators"])) for row in self.shot.rows)
 
-    def clips(self, parts: Collection[str] = _PARTS) -> Iterator[AnnotatedClip]:
+    def clips(self, parts: Collection[str] = PARTS) -> Iterator[AnnotatedClip]:
         """The clips at their stored size. A clip that stores points in place of depth gets its depth from them."""
         has_depth = all("depth" in dict(row["annotators"]) for row in self.shot.rows)
         for clip in self.shot.clips(parts if has_depth else (*parts, "points")):
@@ -129,9 +129,9 @@ class Sequence:
                 clip = clip.with_(depth=Depth(z=z, valid=z > 0, metric=points.metric, source=points.source))
             yield clip
 
-    def frames(self) -> Iterator[Frame]:
+    def frames(self, parts: Collection[str] = PARTS) -> Iterator[Frame]:
         start = 0
-        for clip in self.clips():
+        for clip in self.clips(parts):
             for t, image in enumerate(self._rgb(clip)):
                 heartbeat.move_on()
                 yield Frame(start + t, self.view.rgb(image), clip, t, self.view)
@@ -158,5 +158,7 @@ class Format:
     requires: tuple[str, ...]
     """The labels without which a clip cannot be exported."""
     has_video: bool = True
+    version: int = 2
+    """A part of every sequence's fingerprint. Raise it if the same labels and options give other files than before."""
     lists: Mapping[str, Callable[[str, str], dict[str, Any]]] = field(default_factory=dict)
     """JSON files that list all sequences: by file name, a function that makes an entry from a name and a caption."""

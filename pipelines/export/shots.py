@@ -9,9 +9,10 @@ from typing import Any
 import numpy as np
 import torch
 
-from ...shared.clip import AnnotatedClip, Flow, Motion
+from ...shared.clip import AnnotatedClip, Flow, Motion, Tracks
 from ...shared.errors import InputError
 from ...shared.geometry.align import Similarity
+from ...shared.labels.tracks import tracker
 from ...shared.process import heartbeat
 from ..curate.kept import Row
 from . import joining
@@ -142,6 +143,27 @@ def _transform_clip(clip: AnnotatedClip, world_from_clip: Similarity, metric: bo
     return clip.with_(**slots)
 
 
+def join_tracks(parts: Sequence[tuple[int, Tracks]], num_frames: int, stride: int = 1) -> Tracks:
+    """The tracks of consecutive clips, each with its first frame, as those of every n-th frame of their shot.
+
+    A point is not valid outside its clip.
+    """
+    shape = (math.ceil(num_frames / stride), sum(tracks.valid.shape[1] for _, tracks in parts))
+    p_world = np.zeros((*shape, 3), np.float32)
+    visible, valid = np.zeros((2, *shape), bool)
+    column = 0
+    for start, tracks in parts:
+        taken = slice(-start % stride, None, stride)
+        length, count = tracks.valid[taken].shape
+        row = math.ceil(start / stride)
+        block = np.s_[row : row + length, column : column + count]
+        p_world[block] = tracks.p_world[taken]
+        visible[block] = tracks.visible[taken]
+        valid[block] = tracks.valid[taken]
+        column += count
+    return Tracks(p_world=p_world, visible=visible, valid=valid, source=tracker.SOURCE)
+
+
 def overview(shot: Shot, max_frames: int) -> AnnotatedClip:
     """The shot as one clip to look at, with every n-th frame if it is longer than `max_frames`.
 
@@ -150,7 +172,10 @@ def overview(shot: Shot, max_frames: int) -> AnnotatedClip:
     stride = math.ceil(shot.num_frames / max_frames)
     start = 0
     samples: list[dict[str, np.ndarray]] = []
+    trails: list[tuple[int, Tracks]] = []
     for clip in shot.clips():
+        if (tracks := tracker.find_trails(clip)) is not None:
+            trails.append((start, tracks))
         chosen = np.arange(-start % stride, len(clip.rgb), stride)
         samples.append({name: array[chosen] for name, array in _per_frame(clip).items()})
         start += len(clip.rgb)
@@ -167,6 +192,7 @@ def overview(shot: Shot, max_frames: int) -> AnnotatedClip:
         licence=clip.licence,
         cameras=replace(clip.cameras, world_from_cam=whole["poses"], intrinsics=whole["intrinsics"], degenerate=None),
         depth=replace(clip.depth, z=whole["z"], valid=whole["z"] > 0, confidence=None),
+        tracks=join_tracks(trails, shot.num_frames, stride),
         flow=clip.flow and Flow(forward=whole["flow"][:-1], backward=no_flow, source=clip.flow.source),
         motion=clip.motion
         and Motion(

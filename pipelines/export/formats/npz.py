@@ -1,5 +1,6 @@
 """One file of plain arrays for each sequence, which `numpy.load` reads."""
 
+import functools
 import shutil
 import tempfile
 import zipfile
@@ -7,23 +8,30 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
+from jaxtyping import Float32
 
-from ..sequence import Format, Frame, Sequence
+from ....annotate.flow.dis import Dis
+from ..sequence import PARTS, Format, Frame, Sequence
+from ..tracks import track_sequence
+
+_MOTION_PARTS = (*PARTS, "motion.scene_flow", "motion.scene_flow_valid")
 
 
-def write(sequence: Sequence, root: Path) -> None:
+def write(sequence: Sequence, root: Path, *, with_motion: bool) -> None:
     """Appends each frame to arrays on disk, and zips them at the end."""
     with tempfile.TemporaryDirectory(dir=root) as folder:
         arrays = Path(folder)
-        for frame in sequence.frames():
-            for name, array in _arrays(frame).items():
-                with open(arrays / f"{name}.npy", "ab") as file:
-                    if frame.number == 0:
-                        shape = (sequence.num_frames, *array.shape)
-                        header = {"descr": array.dtype.str, "fortran_order": False, "shape": shape}
-                        np.lib.format.write_array_header_1_0(file, header)
-                    file.write(array.tobytes())
-        for name, value in {"prompt": sequence.caption, "fps": sequence.fps, "metric": sequence.shot.metric}.items():
+        before = None
+        for frame in sequence.frames(_MOTION_PARTS if with_motion else PARTS):
+            _append(arrays, _of_frame(frame), sequence.num_frames)
+            if with_motion and before is not None:
+                _append(arrays, _of_step(sequence, before, frame), sequence.num_frames - 1)
+            before = frame
+        whole: dict[str, Any] = {"prompt": sequence.caption, "fps": sequence.fps, "metric": sequence.shot.metric}
+        if with_motion:
+            _, tracks = track_sequence(sequence)
+            whole |= {"tracks": tracks.p_world, "tracks_visible": tracks.visible, "tracks_valid": tracks.valid}
+        for name, value in whole.items():
             np.save(arrays / name, value)
         with zipfile.ZipFile(root / f"{sequence.name}.npz", "w", zipfile.ZIP_DEFLATED, compresslevel=1) as archive:
             for path in sorted(arrays.iterdir()):
@@ -31,7 +39,17 @@ def write(sequence: Sequence, root: Path) -> None:
                     shutil.copyfileobj(file, member)
 
 
-def _arrays(frame: Frame) -> dict[str, Any]:
+def _append(folder: Path, arrays: dict[str, Any], length: int) -> None:
+    """Appends one entry to each of these arrays, which will have `length` entries."""
+    for name, array in arrays.items():
+        with open(folder / f"{name}.npy", "ab") as file:
+            if file.tell() == 0:
+                header = {"descr": array.dtype.str, "fortran_order": False, "shape": (length, *array.shape)}
+                np.lib.format.write_array_header_1_0(file, header)
+            file.write(array.tobytes())
+
+
+def _of_frame(frame: Frame) -> dict[str, Any]:
     return {
         "video": frame.rgb,
         "poses": frame.world_from_cam,
@@ -45,4 +63,25 @@ def _arrays(frame: Frame) -> dict[str, Any]:
     }
 
 
-FORMAT = Format(write=write, requires=("cameras",), has_video=False)
+def _of_step(sequence: Sequence, frame: Frame, later: Frame) -> dict[str, Any]:
+    """The labels that lead from a frame to the next. Scene flow is not valid across a join."""
+    arrays = {
+        "scene_flow": np.zeros((*frame.view.size, 3), np.float32),
+        "scene_flow_valid": np.zeros(frame.view.size, bool),
+    }
+    if later.t and (motion := frame.clip.motion) is not None:
+        arrays["scene_flow"] = frame.view.nearest(motion.scene_flow[frame.t])
+        arrays["scene_flow_valid"] = frame.view.nearest(motion.scene_flow_valid[frame.t])
+    if sequence.has("flow"):
+        return arrays | {"flow": frame.flow if later.t else _flow_across_join(frame, later)}
+    return arrays
+
+
+def _flow_across_join(last: Frame, first: Frame) -> Float32[np.ndarray, "H W 2"]:
+    """No clip stores the flow to the next clip, so it is estimated from their frames."""
+    found = Dis().load()(np.stack((last.clip.rgb[-1], first.clip.rgb[0])), np.array([(0, 1)]))
+    return last.view.flow(found.flow[0])
+
+
+FORMAT = Format(write=functools.partial(write, with_motion=True), requires=("cameras",), has_video=False, version=3)
+WITHOUT_MOTION = Format(write=functools.partial(write, with_motion=False), requires=("cameras",), has_video=False)

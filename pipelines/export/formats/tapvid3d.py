@@ -1,0 +1,64 @@
+"""One file for each sequence in the layout of TAPVid-3D: frames as JPEG, and tracks in the frame of each camera."""
+
+from pathlib import Path
+
+import cv2
+import numpy as np
+from jaxtyping import Float32
+
+from ....shared import camera
+from ....shared.clip import Tracks
+from ....shared.errors import InputError
+from ..sequence import Format, Sequence
+from ..tracks import track_sequence
+
+_JPEG_QUALITY = 95
+_NOTED_ZOOM = 0.01
+"""The relative change of the focal length from which the user is told that the layout cannot hold it."""
+
+
+def write(sequence: Sequence, root: Path) -> None:
+    queries, tracks = track_sequence(sequence)
+    if not len(queries):
+        raise InputError("has no tracks, which need pixels with depth and valid scene flow")
+    images = []
+    poses = []
+    of_frames = []
+    for frame in sequence.frames():
+        images.append(
+            cv2.imencode(".jpg", frame.rgb[..., ::-1], (cv2.IMWRITE_JPEG_QUALITY, _JPEG_QUALITY))[1].tobytes()
+        )
+        poses.append(frame.world_from_cam)
+        of_frames.append(frame.intrinsics)
+    cam_from_world = camera.invert(np.stack(poses))
+    p_cam = camera.transform(cam_from_world[:, None], _hold_lost(tracks))
+    # The layout has one set of intrinsics. Under it, each point keeps its pixel and its depth.
+    intrinsics = np.stack(of_frames)[:, None]
+    common = np.median(intrinsics[:, 0], axis=0)
+    z = p_cam[..., 2:]
+    p_cam[..., :2] = (p_cam[..., :2] * intrinsics[..., :2] + z * (intrinsics[..., 2:] - common[2:])) / common[:2]
+    if (zoom := np.abs(intrinsics[..., 0] / common[0] - 1).max()) > _NOTED_ZOOM:
+        sequence.notes.append(
+            f"the format has one focal length, so its tracks are stretched sideways by up to {zoom:.0%}"
+        )
+    np.savez_compressed(
+        root / f"{sequence.name}.npz",
+        images_jpeg_bytes=np.array(images, np.bytes_),  # strings of one length need no pickle
+        queries_xyt=queries[:, (1, 2, 0)],
+        tracks_XYZ=p_cam.astype(np.float32),
+        visibility=tracks.visible,
+        fx_fy_cx_cy=common,
+        extrinsics_w2c=cam_from_world,
+        valid=tracks.valid,
+    )
+
+
+def _hold_lost(tracks: Tracks) -> Float32[np.ndarray, "T N 3"]:
+    """World positions in which a lost point stays where it was last known, because readers project every point."""
+    num_frames, num_points = tracks.valid.shape
+    first = tracks.valid.argmax(0)
+    last = num_frames - 1 - tracks.valid[::-1].argmax(0)
+    return tracks.p_world[np.arange(num_frames)[:, None].clip(first, last), np.arange(num_points)]
+
+
+FORMAT = Format(write=write, requires=("cameras", "depth", "motion"), has_video=False)

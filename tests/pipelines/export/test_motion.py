@@ -1,0 +1,98 @@
+"""Flow, scene flow and tracks of a joined shot must agree with the frames, depth and cameras of the same file, at any size."""
+
+import io
+from dataclasses import replace
+from pathlib import Path
+
+import numpy as np
+import pytest
+from PIL import Image
+
+from tests.pipelines.export.test_formats import NAME, Export, export  # noqa: F401
+from tests.support import scene, shot
+from tests.support.command import worldreel
+from worldreel.pipelines.export import shots
+from worldreel.shared.clip import Tracks
+
+MOTION = {"flow", "scene_flow", "scene_flow_valid", "tracks", "tracks_visible", "tracks_valid"}
+JOINS = [4, 9]
+
+
+def load(path: Path) -> dict[str, np.ndarray]:
+    with np.load(path, allow_pickle=False) as file:
+        return dict(file)
+
+
+def project(p_cam: np.ndarray, intrinsics: np.ndarray) -> np.ndarray:
+    return p_cam[..., :2] / p_cam[..., 2:] * intrinsics[:2] + intrinsics[2:]
+
+
+@pytest.mark.slow
+def test_npz_has_motion_that_fits_its_other_arrays(export: Export) -> None:  # noqa: F811
+    arrays = load(export("npz", "--size", "160x80") / f"{NAME}.npz")
+    assert arrays["flow"].shape == (shot.FRAMES - 1, 80, 160, 2)
+    assert np.flatnonzero(~arrays["scene_flow_valid"].any((1, 2))).tolist() == JOINS
+    uv = np.stack(np.meshgrid(np.arange(160), np.arange(80)), -1) + 0.5
+    for t, (pose, later) in enumerate(zip(arrays["poses"], arrays["poses"][1:])):
+        intrinsics = arrays["intrinsics"][t]
+        p_cam = np.dstack(((uv - intrinsics[2:]) / intrinsics[:2], np.ones((80, 160)))) * arrays["depth"][t, ..., None]
+        moved = p_cam @ pose[:3, :3].T + pose[:3, 3] + arrays["scene_flow"][t]
+        flow = project((moved - later[:3, 3]) @ later[:3, :3], arrays["intrinsics"][t + 1]) - uv
+        off = np.linalg.norm(flow - arrays["flow"][t], axis=-1)
+        assert np.median(off[~arrays["masks"][t]]) < 0.3
+        assert t in JOINS or np.median(off[arrays["masks"][t]]) < 0.1
+        points = (arrays["tracks"][t, arrays["tracks_visible"][t]] - pose[:3, 3]) @ pose[:3, :3]
+        pixels = project(points, intrinsics)
+        assert len(pixels) > 100
+        assert ((pixels > -0.01) & (pixels < (160.01, 80.01))).all()
+        x, y = pixels.clip(0, (159, 79)).astype(int).T
+        assert np.quantile(np.abs(points[:, 2] / arrays["depth"][t, y, x] - 1), 0.9) < 0.03
+        assert arrays["masks"][t, y, x].any()
+
+
+@pytest.mark.slow
+def test_no_motion_leaves_out_only_motion_and_an_export_follows_the_option(tmp_path: Path) -> None:
+    clip = scene.tiny("lateral")
+    out = shot.store([clip], tmp_path / "out")
+    command = ("export", out, "--format=npz", "--size=stored", "--workers=1", "--to", tmp_path / "to")
+    worldreel(*command, "--no-motion")
+    without = load(tmp_path / "to" / f"{clip.id}.npz")
+    worldreel(*command)
+    whole = load(tmp_path / "to" / f"{clip.id}.npz")
+    assert whole.keys() - without.keys() == MOTION
+    assert all(np.array_equal(whole[name], array) for name, array in without.items())
+
+
+@pytest.mark.slow
+def test_tapvid3d_as_its_reader_takes_it_even_of_a_zoom(tmp_path: Path) -> None:
+    clip = scene.clip("lateral", frames=9, height=96, width=128, focal=120.0)
+    zooming = replace(clip.cameras, intrinsics=clip.cameras.intrinsics * np.linspace(1, (1.1, 1.1, 1, 1), 9))
+    out = shot.store([clip, clip.with_(id="zoom", cameras=zooming)], tmp_path / "out")
+    worldreel("export", out, "--format=tapvid3d", "--size=192x96", "--workers=1", "--to", tmp_path / "to")
+    assert "one focal length" in (tmp_path / "to" / "exported" / "zoom.json").read_text()
+    for name in ("zoom", clip.id):
+        arrays = load(tmp_path / "to" / f"{name}.npz")
+        pixels = project(arrays["tracks_XYZ"], arrays["fx_fy_cx_cy"])
+        at_query = arrays["queries_xyt"][:, 2].astype(int), np.arange(pixels.shape[1])
+        assert arrays["visibility"][at_query].all()
+        np.testing.assert_allclose(pixels[at_query], arrays["queries_xyt"][:, :2], atol=0.01)
+    video = np.stack([Image.open(io.BytesIO(frame)) for frame in arrays["images_jpeg_bytes"]]).astype(int)
+    assert video.shape == (9, 96, 192, 3)
+    assert np.abs(video.mean((0, 1, 2)) - clip.rgb[:, 16:80].mean((0, 1, 2))).max() < 2
+    both = arrays["visibility"][[0, -1]].all(0)
+    first, last = (video[t, *pixels[t, both].astype(int).T[::-1]] for t in (0, -1))
+    assert np.median(np.abs(first - last)) < 8
+    poses = np.linalg.inv(arrays["extrinsics_w2c"])
+    p_world = arrays["tracks_XYZ"] @ poses[:, :3, :3].mT + poses[:, None, :3, 3]
+    assert np.median(np.ptp(p_world, axis=0)) < 1e-4, "most points are static"
+
+
+def test_tracks_keep_their_frames_in_an_overview_of_every_third() -> None:
+    parts = []
+    for start in (0, 5, 10):
+        known = np.ones((5, 1), bool)
+        p_world = np.arange(start, start + 5, dtype=np.float32)[:, None, None].repeat(3, 2)
+        parts.append((start, Tracks(p_world=p_world, valid=known, visible=known, source="test")))
+    joined = shots.join_tracks(parts, 15, 3)
+    assert joined.p_world[joined.valid][:, 0].tolist() == [0, 3, 6, 9, 12]
+    assert joined.valid.argmax(1).tolist() == [0, 0, 1, 1, 2]
