@@ -17,6 +17,7 @@ from worldreel.pipelines.evaluate.ground_truth.filmed import Filmed
 from worldreel.pipelines.evaluate.ground_truth.truth import GroundTruth
 from worldreel.pipelines.evaluate.labels.compare import compare
 from worldreel.pipelines.evaluate.labels.right import FILMED
+from worldreel.pipelines.evaluate.labels.tracks import compare_tracks
 from worldreel.shared import files
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.shards.selection import read_selection
@@ -37,8 +38,13 @@ ERRORS = {
     "false_dynamic": "dynamic.false_share",
     "track_error": "track.error",
     "scene_flow_error": "track.scene_flow_error",
+    "taught_still": "dynamic.taught_still",
+    "points_scene_flow_error": "tracks.scene_flow_error",
+    "tracks_near": "tracks.near",
+    "tracks_astray": "tracks.astray",
+    "tracks_moved": "tracks.moved",
 }
-"""The errors of `compare` that the benchmark reports, by their names in the JSON file."""
+"""The errors of `compare` and `compare_tracks` that the benchmark reports, by their names in the JSON file."""
 COLUMNS = {
     "ATE cm": "ate_cm",
     "ATE %": "ate_percent",
@@ -51,6 +57,11 @@ COLUMNS = {
     "false dynamic": "false_dynamic",
     "track": "track_error",
     "scene flow": "scene_flow_error",
+    "taught still": "taught_still",
+    "scene flow of points": "points_scene_flow_error",
+    "near": "tracks_near",
+    "astray": "tracks_astray",
+    "moved": "tracks_moved",
 }
 AGGREGATES: dict[str, tuple[str, Callable[[list[float]], Any], str]] = {
     "median_ate_percent": ("median ATE, % of the path", np.median, "ate_percent"),
@@ -62,6 +73,11 @@ AGGREGATES: dict[str, tuple[str, Callable[[list[float]], Any], str]] = {
     "worst_false_dynamic": ("worst share marked dynamic in a static scene", max, "false_dynamic"),
     "mean_track_error": ("mean track error, of the true motion", np.mean, "track_error"),
     "mean_scene_flow_error": ("mean scene flow error, of the true motion", np.mean, "scene_flow_error"),
+    "mean_taught_still": ("mean share of moving pixels taught as still", np.mean, "taught_still"),
+    "mean_points_scene_flow_error": ("mean scene flow error of several points", np.mean, "points_scene_flow_error"),
+    "mean_tracks_near": ("point tracks: mean share near", np.mean, "tracks_near"),
+    "mean_tracks_astray": ("point tracks: mean share astray", np.mean, "tracks_astray"),
+    "mean_tracks_moved": ("point tracks: mean error of the displacement", np.mean, "tracks_moved"),
 }
 """The summary's figures by their names in the JSON file: the printed name, the aggregate function, and its error."""
 
@@ -136,7 +152,7 @@ def summarize(results: Sequence[Scored]) -> dict[str, int | float | None]:
 
 
 def _score(name: str, clip: AnnotatedClip, truth: GroundTruth | None, selected: Mapping[str, Any]) -> Scored:
-    measured = compare(clip, truth)
+    measured = compare(clip, truth) | compare_tracks(clip, truth)
     return Scored(
         sequence=name,
         first_frame=int(clip.frames[0]),

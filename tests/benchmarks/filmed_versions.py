@@ -14,7 +14,7 @@ from worldreel.pipelines.evaluate import tables
 from worldreel.pipelines.evaluate.ground_truth import layouts
 
 TITLES = (*COLUMNS, "right", "kept")
-HIGHER_IS_BETTER = ("coverage", "J", "right", "kept")
+HIGHER_IS_BETTER = ("coverage", "J", "near", "right", "kept")
 MIN_RECORDINGS = 5
 """With fewer, chance alone moves all of them in one direction in more than a tenth of the comparisons."""
 

@@ -27,6 +27,7 @@ _PLAIN_ARRAYS = (
     "world_from_cam",
     "K",
     "depth",
+    "depth_moves",
     "dynamic",
     "track",
     "track_px",
@@ -45,7 +46,8 @@ def read_plain(folder: Path) -> GroundTruth:
         def by_frame(label: str, frame_shape: tuple[int, ...] | None = None) -> dict[int, np.ndarray]:
             if label not in stored:
                 return {}
-            numbers = stored[f"{label}_frames" if f"{label}_frames" in stored else "frames"]
+            own_numbers = f"{label.removesuffix('_moves')}_frames"
+            numbers = stored[own_numbers if own_numbers in stored else "frames"]
             values = stored[label]
             if frame_shape is not None and values.shape[1:] != frame_shape:
                 raise InputError(f"{path}: {label} has the shape {values.shape}, expected {frame_shape} for each frame")
@@ -65,6 +67,7 @@ def read_plain(folder: Path) -> GroundTruth:
             world_from_cam=by_frame("world_from_cam", (4, 4)),
             intrinsics=dict.fromkeys(frames, intrinsics_of(stored["K"])) if "K" in stored else {},
             depth=by_frame("depth"),
+            depth_moves=by_frame("depth_moves"),
             dynamic=by_frame("dynamic"),
             track=by_frame("track", (3,)),
             track_px={number: uv + camera.CENTER for number, uv in by_frame("track_px", (2,)).items()},

@@ -52,6 +52,8 @@ class GroundTruth:
     intrinsics: PerFrame = field(default_factory=dict)
     depth: PerFrame = field(default_factory=dict)
     """Depth along the optical axis, 0 where it is unknown."""
+    depth_moves: PerFrame = field(default_factory=dict)
+    """True where `depth` may lie on something that moves."""
     dynamic: PerFrame = field(default_factory=dict)
     flow: PerFrame = field(default_factory=dict)
     visible: PerFrame = field(default_factory=dict)
@@ -119,6 +121,7 @@ class GroundTruth:
             world_from_cam=select("world_from_cam", lambda pose: first_from_world @ pose.astype(np.float64)),
             intrinsics=select("intrinsics", lambda k: mapping.clip_intrinsics(tuple(k * np.tile(zoom, 2)), size)),
             depth=select("depth", lambda z: np.nan_to_num(take_nearest(z).astype(np.float32), posinf=0)),
+            depth_moves=select("depth_moves", lambda mask: take_nearest(mask) > 0),
             dynamic=select("dynamic", lambda mask: take_nearest(mask) > 0),
             flow=select("flow", lambda flow: take_nearest(flow) * flow_scale),
             visible=select("visible", take_nearest),

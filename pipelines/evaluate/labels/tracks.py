@@ -1,0 +1,141 @@
+"""Measures point tracks and scene flow against the true tracks of moving points. docs/benchmark.md defines the figures."""
+
+import math
+from dataclasses import dataclass
+
+import numpy as np
+import torch
+from jaxtyping import Bool, Float64
+
+from ....shared import camera
+from ....shared.clip import AnnotatedClip
+from ....shared.geometry import metrics
+from ....shared.labels.tracks.surfaces import find_missing
+from ....shared.labels.tracks.tracker import track
+from ..ground_truth.truth import GroundTruth, stack
+
+THRESHOLDS_PX = (1, 2, 4, 8, 16)
+"""TAP-Vid's thresholds of a position's error."""
+ASTRAY_PX = 8
+_MIN_SCALE_PIXELS = 100
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class _TruePoints:
+    """The true tracks in the frame of a clip's first camera; NaN where they are unknown."""
+
+    p_world: Float64[np.ndarray, "T N 3"]
+    z: Float64[np.ndarray, "T N"]
+    uv: Float64[np.ndarray, "T N 2"]
+    is_seen: Bool[np.ndarray, "T N"]
+
+    @classmethod
+    def of(cls, truth: GroundTruth) -> "_TruePoints | None":
+        """None if the frames show no point twice. Without poses, the camera is fixed."""
+        assert truth.size is not None
+        poses = truth.world_from_cam or dict.fromkeys(truth.frames, np.eye(4))
+        points = truth.tracks or {t: camera.transform(poses[t], p[None]) for t, p in truth.track.items() if t in poses}
+        pixels = truth.tracks_px or {t: uv[None] for t, uv in truth.track_px.items()}
+        if not (times := sorted(points.keys() & pixels.keys() & poses.keys())):
+            return None
+        values = np.full((len(truth.frames), len(points[times[0]]), 6), np.nan)
+        for t in times:
+            values[t] = np.column_stack(
+                (points[t], camera.transform(camera.invert(poses[t]), points[t])[:, 2], pixels[t])
+            )
+        uv = values[..., 4:]
+        is_seen = np.isfinite(values).all(-1) & ((uv >= 0) & (uv < truth.size[::-1])).all(-1)
+        if not (used := is_seen.sum(0) > 1).any():
+            return None
+        return cls(p_world=values[:, used, :3], z=values[:, used, 3], uv=uv[:, used], is_seen=is_seen[:, used])
+
+
+def compare_tracks(clip: AnnotatedClip, truth: GroundTruth | None) -> dict[str, float]:
+    """The errors of tracks and of scene flow that the ground truth allows, with names such as `tracks.near`."""
+    if truth is None or clip.depth is None or find_missing(clip):
+        return {}
+    truth = truth.for_clip(clip)
+    errors = {"dynamic.taught_still": _measure_taught_still(clip, truth)}
+    if (true := _TruePoints.of(truth)) is not None:
+        scale = _find_scale(clip, truth, true)
+        errors |= metrics.prefixed("tracks.", _follow(clip, true, scale))
+        if truth.tracks:  # `compare` measures the scene flow of a single point
+            errors["tracks.scene_flow_error"] = _measure_steps(clip, true, scale)
+    return {name: value for name, value in errors.items() if math.isfinite(value)}
+
+
+def _measure_taught_still(clip: AnnotatedClip, truth: GroundTruth) -> float:
+    """The share of the truly moving pixels that are stored as static with valid scene flow."""
+    assert clip.motion is not None
+    if not (times := [t for t in truth.dynamic if t < len(clip.motion.scene_flow)]):
+        return math.nan
+    moves = stack(truth.dynamic, times)
+    is_still = ~clip.motion.dynamic[times] & clip.motion.scene_flow_valid[times]
+    return float(is_still[moves].mean()) if moves.any() else math.nan
+
+
+def _find_scale(clip: AnnotatedClip, truth: GroundTruth, true: _TruePoints) -> float:
+    """Meters per unit of the clip: from static depth, else from the camera's path, else from the depth of the points.
+
+    The points come last, because an object at a wrong distance must count as an error.
+    """
+    assert clip.depth is not None
+    assert clip.cameras is not None
+    if times := list(truth.depth):
+        true_z = stack(truth.depth)
+        both = clip.depth.valid[times] & (true_z > 0)
+        if truth.depth_moves:
+            both &= ~stack(truth.depth_moves, times)
+        if both.sum() > _MIN_SCALE_PIXELS:
+            return float(np.median(true_z[both] / clip.depth.z[times][both]))
+    if times := list(truth.world_from_cam):
+        paths = stack(truth.world_from_cam)[:, :3, 3], clip.cameras.world_from_cam[times, :3, 3]
+        true_spread, spread = (np.linalg.norm(path - path.mean(0)) for path in paths)
+        if min(true_spread, spread) > 1e-6:
+            return float(true_spread / spread)
+    z = _sample_around(clip.depth.z, true, true.is_seen)
+    return float(np.median(true.z[true.is_seen][z > 0] / z[z > 0])) if z.any() else 1.0
+
+
+def _follow(clip: AnnotatedClip, true: _TruePoints, scale: float) -> dict[str, float]:
+    """Tracks each point from the first frame that shows it, and scores the later ones that do. A lost point stays where it was."""
+    assert clip.cameras is not None
+    first = true.is_seen.argmax(0)
+    at_query = first, np.arange(len(first))
+    found = track(clip, np.column_stack((first, true.uv[at_query])))
+    is_scored = true.is_seen.copy()
+    is_scored[at_query] = False
+    p_cam = camera.transform(camera.invert(clip.cameras.world_from_cam)[:, None], found.p_world)
+    uv = camera.project(p_cam, clip.cameras.intrinsics[:, None], near=1e-9)
+    off_px = np.where(found.valid, np.linalg.norm(uv - true.uv, axis=-1), np.inf)
+    last_known = np.maximum.accumulate(found.valid * np.arange(len(uv))[:, None])
+    moved = found.p_world[last_known, at_query[1]] - found.p_world[at_query]
+    true_moved = true.p_world - true.p_world[at_query]
+    is_claimed = is_scored & found.visible
+    return {
+        "near": float(np.mean([off_px[is_scored] < threshold for threshold in THRESHOLDS_PX])),
+        "astray": float((off_px[is_claimed] > ASTRAY_PX).sum() / max(is_claimed.sum(), 1)),
+        "moved": _relative_error(scale * moved[is_scored], true_moved[is_scored]),
+    }
+
+
+def _measure_steps(clip: AnnotatedClip, true: _TruePoints, scale: float) -> float:
+    """The error of scene flow at the points, relative to their true steps. Invalid scene flow counts as none."""
+    assert clip.motion is not None
+    true_steps = np.diff(true.p_world, axis=0)
+    is_scored = true.is_seen[:-1] & np.isfinite(true_steps).all(-1)
+    steps = _sample_around(clip.motion.scene_flow * clip.motion.scene_flow_valid[..., None], true, is_scored)
+    return _relative_error(scale * steps.reshape(-1, 3), true_steps[is_scored])
+
+
+def _sample_around(maps: np.ndarray, true: _TruePoints, wanted: Bool[np.ndarray, "K N"]) -> np.ndarray:
+    """For each wanted frame and point, the median of the 3 x 3 values around its pixel."""
+    samples = []
+    for t, point in np.argwhere(wanted):
+        x, y = true.uv[t, point].astype(int)
+        samples.append(np.median(maps[t, max(y - 1, 0) : y + 2, max(x - 1, 0) : x + 2], axis=(0, 1)))
+    return np.array(samples, np.float64)
+
+
+def _relative_error(found: np.ndarray, true: np.ndarray) -> float:
+    return metrics.scene_flow(torch.tensor(found), torch.tensor(true))["of_length"] if true.any() else math.nan
