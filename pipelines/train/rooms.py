@@ -8,7 +8,7 @@ from functools import partial
 import pyarrow as pa
 
 from ...annotate.datasets.dataset import scene_numbers
-from ...annotate.datasets.synthetic import rooms
+from ...annotate.datasets.synthetic import rooms, worlds
 from ...shared import output, shards
 from ...shared.clip import AnnotatedClip
 from ...shared.errors import InputError
@@ -54,6 +54,7 @@ ROOMS = Source(noun="room", folder="data", clip=rooms.clip)
 SOURCES = (
     ROOMS,
     Source(noun="tour", folder="tours", clip=partial(rooms.clip, path=0)),
+    Source(noun="world", folder="worlds", clip=worlds.clip),
 )
 
 

@@ -1,4 +1,4 @@
-"""Ray casting of boxes and balls in a room, and the exact labels that follow from it.
+"""Ray casting of boxes and ellipsoids in a room, and the exact labels that follow from it.
 
 Nothing here uses `shared.camera`: rays, projection and flow are implemented again in numpy, so that they test the shared
 conventions independently.
@@ -10,6 +10,7 @@ The stage is the room's world frame: x right, y down, z forward, in meters.
 """
 
 from dataclasses import dataclass
+from functools import cached_property
 from itertools import pairwise
 
 import numpy as np
@@ -23,15 +24,19 @@ BLOCK = 1 << 15
 
 @dataclass(frozen=True, kw_only=True)
 class Body:
-    """A box or a ball, and its pose in every frame."""
+    """A box or, if it is `round`, an ellipsoid, and its pose in every frame."""
 
     half_m: np.ndarray
-    """Half the lengths of its sides; for a ball, its radius three times."""
+    """Half the lengths of its sides; for an ellipsoid, of its axes."""
     stage_from_body: np.ndarray
     instance: int = 0
     """The instance ID; 0 for the static background."""
     round: bool = False
     color: tuple[float, float, float] = (0.5, 0.5, 0.5)
+
+    @cached_property
+    def body_from_stage(self) -> np.ndarray:
+        return np.linalg.inv(self.stage_from_body)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -44,7 +49,7 @@ class World:
     stage_from_cam: np.ndarray
     intrinsics: tuple[float, float, float, float]
 
-    @property
+    @cached_property
     def stage_from_body(self) -> np.ndarray:
         """The poses of the room (body 0) and of its objects, with shape bodies, frames, 4, 4."""
         room = np.broadcast_to(np.eye(4), self.stage_from_cam.shape)
@@ -66,14 +71,34 @@ class Hits:
     local: np.ndarray
     """The hit point in the frame of its body, with x, y and z along the first axis."""
 
+    @cached_property
+    def by_body(self) -> dict[int, np.ndarray]:
+        """The flat indices of the rays that hit each body but the room."""
+        bodies = self.body.reshape(-1)
+        return {int(body): np.flatnonzero(bodies == body) for body in np.unique(bodies[bodies > 0])}
 
-def annotated(world: World, hits: list[Hits], rgb: np.ndarray, name: str, source: str, caption: str) -> AnnotatedClip:
-    """Builds a clip with all labels from rendered frames. `hits` belong to the rays through the pixel centers."""
+
+def annotated(
+    world: World,
+    hits: list[Hits],
+    rgb: np.ndarray,
+    name: str,
+    source: str,
+    caption: str,
+    *,
+    dataset: str = "rooms",
+    sky_m: float | None = None,
+) -> AnnotatedClip:
+    """Builds a clip with all labels from rendered frames. `hits` belong to the rays through the pixel centers.
+
+    Walls that are farther than `sky_m` are the sky.
+    """
     frames, height, width = rgb.shape[:3]
     keys = range(0, frames, KEY_STRIDE)
     world_from_cam = np.linalg.inv(world.stage_from_cam[0]) @ world.stage_from_cam
     z = np.stack([h.z for h in hits]).astype(np.float32)
     instances = np.stack([world.instances[h.body] for h in hits])
+    sky = (z > (sky_m or np.inf)) & (instances == 0)
     pairs = list(pairwise(range(frames)))
     key_pairs = list(pairwise(keys))
     scene_flow = _stack([_scene_flow(world, hits[a], a, b) for a, b in pairs], (0, height, width, 3))
@@ -86,23 +111,24 @@ def annotated(world: World, hits: list[Hits], rgb: np.ndarray, name: str, source
         frames=np.arange(frames),
         caption=caption,
         licence="CC0-1.0",
-        depth=Depth(z=z, valid=np.ones(z.shape, bool), metric=True, source="rooms"),
+        depth=Depth(z=z * ~sky, valid=~sky, metric=True, source=dataset),
         cameras=Cameras(
             world_from_cam=_without_rounding(world_from_cam),
             intrinsics=np.tile(np.array(world.intrinsics), (frames, 1)),
             metric=True,
-            source="rooms",
+            source=dataset,
         ),
-        flow=_flow(world, hits, pairs, 1),
-        key_flow=_flow(world, hits, key_pairs, KEY_STRIDE),
+        flow=_flow(world, hits, pairs, 1, dataset),
+        key_flow=_flow(world, hits, key_pairs, KEY_STRIDE, dataset),
         motion=Motion(
             dynamic=instances > 0,
             scene_flow=scene_flow,
             scene_flow_valid=np.ones(scene_flow.shape[:3], bool),
             key_scene_flow=key_scene_flow,
             key_scene_flow_valid=np.ones(key_scene_flow.shape[:3], bool),
+            sky=None if sky_m is None else sky,
             instances=instances,
-            source="rooms",
+            source=dataset,
         ),
     )
 
@@ -162,7 +188,9 @@ def _cast(world: World, t: int, uv: np.ndarray) -> Hits:
     squares = (direction**2).sum(0)
     for index, body in enumerate(world.bodies, 1):
         near = _towards(body, t, origin, direction, squares)  # a body usually covers a small part of the image
-        start, heading = to_body(body, t, origin, direction[:, near])
+        if not len(near):
+            continue
+        start, heading = to_body(body, t, origin, direction.take(near, axis=1))
         enter, hit = meet(body, start, heading)
         hit &= enter < z[near]
         on = near[hit]
@@ -190,7 +218,7 @@ def _wall(world: World, origin: np.ndarray, direction: np.ndarray) -> tuple[np.n
 def _towards(body: Body, t: int, origin: np.ndarray, direction: np.ndarray, squares: np.ndarray) -> np.ndarray:
     """Returns the indices of the rays that hit the body's padded bounding sphere. `squares` are the rays' squared lengths."""
     to_body = body.stage_from_body[t, :3, 3] - origin
-    beside = to_body @ to_body - 1.01 * (body.half_m[0] ** 2 if body.round else body.half_m @ body.half_m)
+    beside = to_body @ to_body - 1.01 * (body.half_m.max() ** 2 if body.round else body.half_m @ body.half_m)
     if beside <= 0:
         return np.arange(len(squares))
     ahead = to_body.astype(direction.dtype) @ direction
@@ -201,24 +229,33 @@ def rays(world: World, t: int, uv: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     """Origin and directions in the stage of the rays through image points, with z = 1 in the camera."""
     fx, fy, cx, cy = world.intrinsics
     ray = np.stack(((uv[0] - cx) / fx, (uv[1] - cy) / fy, np.ones_like(uv[0])))
-    return world.stage_from_cam[t, :3, 3], np.tensordot(world.stage_from_cam[t, :3, :3].astype(uv.dtype), ray, 1)
+    return world.stage_from_cam[t, :3, 3], _rotate(world.stage_from_cam[t], ray)
 
 
 def to_body(body: Body, t: int, origin: np.ndarray, direction: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     """Origin and directions of rays in the body's frame."""
-    body_from_stage = np.linalg.inv(body.stage_from_body[t])
-    start = np.tensordot(body_from_stage[:3, :3].astype(origin.dtype), origin, 1)
+    body_from_stage = body.body_from_stage[t]
+    start = _rotate(body_from_stage, origin)
     start += body_from_stage[:3, 3].astype(origin.dtype).reshape((3,) + (1,) * (origin.ndim - 1))
-    return start, np.tensordot(body_from_stage[:3, :3].astype(direction.dtype), direction, 1)
+    return start, _rotate(body_from_stage, direction)
+
+
+def _rotate(pose: np.ndarray, vectors: np.ndarray) -> np.ndarray:
+    return pose[:3, :3].astype(vectors.dtype).dot(vectors.reshape(3, -1)).reshape(vectors.shape)
 
 
 def meet(body: Body, start: np.ndarray, heading: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     """Distances to where rays in the body's frame enter it, and which rays do."""
     if body.round:
-        return _ball(start, heading, body.half_m[0])
+        stretch = body.half_m[0] / body.half_m  # it makes a ball of the ellipsoid, and keeps distances along rays
+        return _ball(_scale(start, stretch), _scale(heading, stretch), body.half_m[0])
     entering, leaving = _slabs(start, heading, -body.half_m, body.half_m)
     enter = entering.max(0)
     return enter, (enter < leaving.min(0)) & (enter > 0)
+
+
+def _scale(vectors: np.ndarray, factors: np.ndarray) -> np.ndarray:
+    return vectors * factors.astype(vectors.dtype).reshape((3,) + (1,) * (vectors.ndim - 1))
 
 
 def _ball(start: np.ndarray, heading: np.ndarray, radius: float) -> tuple[np.ndarray, np.ndarray]:
@@ -264,12 +301,11 @@ def project(world: World, hits: Hits, t: int) -> tuple[np.ndarray, np.ndarray]:
 def transform(target_from_body: np.ndarray, hits: Hits) -> np.ndarray:
     """The hit points in a target frame, each by the transform of its body."""
     local = hits.local.reshape(3, -1)
-    bodies = hits.body.reshape(-1)
-    room, *others = target_from_body
+    room = target_from_body[0]
     points = room[:3, :3] @ local + room[:3, 3:]  # applied to all points, because most lie on the walls
-    for body, pose in enumerate(others, 1):
-        on = np.flatnonzero(bodies == body)
-        points[:, on] = pose[:3, :3] @ local[:, on] + pose[:3, 3:]
+    for body, on in hits.by_body.items():
+        pose = target_from_body[body]
+        points[:, on] = pose[:3, :3] @ local.take(on, axis=1) + pose[:3, 3:]
     return points.reshape(hits.local.shape)
 
 
@@ -281,11 +317,11 @@ def _scene_flow(world: World, hits: Hits, a: int, b: int) -> np.ndarray:
     return np.moveaxis(np.tensordot(world_from_stage, moved, 1), 0, -1).astype(np.float32)
 
 
-def _flow(world: World, hits: list[Hits], pairs: list[tuple[int, int]], stride: int) -> Flow:
+def _flow(world: World, hits: list[Hits], pairs: list[tuple[int, int]], stride: int, dataset: str) -> Flow:
     empty = (0, *hits[0].z.shape, 2)
     forward = _stack([flow_to(world, hits[a], b)[0] for a, b in pairs], empty)
     backward = _stack([flow_to(world, hits[b], a)[0] for a, b in pairs], empty)
-    return Flow(forward=forward, backward=backward, stride=stride, source="rooms")
+    return Flow(forward=forward, backward=backward, stride=stride, source=dataset)
 
 
 def flow_to(world: World, hits: Hits, t: int) -> tuple[np.ndarray, np.ndarray]:

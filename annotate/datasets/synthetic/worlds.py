@@ -1,0 +1,276 @@
+"""Ray-cast rooms, streets and open land with exact labels, whose motion a model must read because it cannot recall it.
+
+`worlds:1000` is a thousand worlds, each generated from its number alone. Speeds, focal lengths and distances are drawn from wide,
+continuous ranges. Cameras stand, pan, drive, orbit or are carried; people, vehicles and loose objects move. The colors are plain:
+worlds are made for the decoder, which reads only depth and flow. The ground is the plane y = 0 of the stage.
+"""
+
+from dataclasses import dataclass, replace
+
+import numpy as np
+
+from ....shared.clip import AnnotatedClip
+from .raycast import Body, Hits, World, annotated, cast, centers, poses
+
+CAMERAS = {"stands still": 0.22, "pans": 0.16, "is carried": 0.27, "drives": 0.23, "orbits": 0.12}
+"""The share of the worlds that have each kind of camera motion."""
+SKY_M = 200.0
+"""The depth beyond which a ray shows the sky."""
+OPEN_M = 1e5
+"""The distance of a wall that is not there."""
+SKY_COLOR = (0.6, 0.75, 0.95)
+FACE_LIGHT = np.array((0.8, 0.7, 1.0, 0.9, 0.85, 0.75))
+"""The brightness of the six faces of a box."""
+_STREAM = 1
+"""Separates the random numbers of a world from those of the room with its number."""
+
+Rng = np.random.Generator
+
+
+@dataclass(frozen=True, kw_only=True)
+class _Shot:
+    """The camera, and what it is pointed at."""
+
+    motion: str
+    is_indoors: bool
+    distance_m: float
+    """The distance of the subject."""
+    half_view: np.ndarray
+    """Half the width and half the height of the view, at a depth of 1."""
+    stage_from_cam: np.ndarray
+
+    @property
+    def frames(self) -> int:
+        return len(self.stage_from_cam)
+
+    def draw_point(self, rng: Rng, z: float, reach: float) -> np.ndarray:
+        """A point at depth z in every frame's camera, as T 3 in the stage. With a `reach` of 1, it may lie anywhere in view."""
+        x, y = rng.uniform(-reach, reach, 2) * self.half_view * z
+        return (self.stage_from_cam @ (x, y, z, 1))[:, :3]
+
+
+def clip(number: int, *, frames: int = 9, height: int = 64, width: int = 96) -> AnnotatedClip:
+    """Renders world `number` with exact metric labels of every kind."""
+    world, caption = build(number, frames=frames, height=height, width=width)
+    uv = centers(height, width).astype(np.float32)
+    hits = [cast(world, t, uv) for t in range(frames)]
+    rgb = np.stack([_paint(world, one) for one in hits])
+    source = f"worlds://{number:08d}"
+    return annotated(world, hits, rgb, f"world-{number}", source, caption, dataset="worlds", sky_m=SKY_M)
+
+
+def build(number: int, *, frames: int, height: int, width: int) -> tuple[World, str]:
+    """Builds the world and its caption. Speeds are drawn per frame, so a longer clip goes farther."""
+    rng = np.random.default_rng((number, _STREAM))
+    shot = _draw_shot(rng, frames, height / width)
+    low, high = _draw_walls(rng, shot)
+    bodies = _draw_clutter(rng, shot)
+    if not shot.is_indoors:
+        bodies += _draw_landscape(rng, shot)
+    fewest = 1 if shot.motion == "stands still" else 0
+    for instance in range(1, 1 + rng.choice((fewest, 1, 1, 1, 2, 3))):
+        bodies += _draw_object(rng, shot, instance)
+    bodies = [replace(body, color=tuple(rng.uniform(0.2, 0.95, 3))) for body in bodies if _spares_camera(body, shot)]
+    focal = width / 2 / shot.half_view[0]
+    world = World(
+        low=low,
+        high=high,
+        bodies=tuple(bodies),
+        stage_from_cam=shot.stage_from_cam,
+        intrinsics=(focal, focal, width / 2, height / 2),
+    )
+    place = "indoors" if shot.is_indoors else "outdoors"
+    return world, f"boxes and rounded bodies {place}, the camera {shot.motion}"
+
+
+def _draw_shot(rng: Rng, frames: int, aspect: float) -> _Shot:
+    motion = str(rng.choice(list(CAMERAS), p=list(CAMERAS.values())))
+    is_driving = motion == "drives"
+    is_indoors = rng.random() < (0.15 if is_driving else 0.5)
+    distance_m = _spread(rng, 1.1, 6) if is_indoors else _spread(rng, 3, 20)
+    eye_m = rng.uniform(0.7, 2)
+    if not is_indoors and rng.random() < 0.2:  # from a pole or a window
+        eye_m = distance_m * rng.uniform(0.2, 0.6)
+    yaw_deg = rng.normal(0, 5 if is_driving else 35)
+    pitch_deg = np.degrees(np.arctan2(rng.uniform(0.3, 1.6) - eye_m, distance_m)) + rng.normal(0, 4)
+    positions, angles_deg = _draw_camera_motion(rng, motion, frames, yaw_deg)
+    positions = positions * distance_m - (0, eye_m, 0)
+    positions[:, 1] = np.minimum(positions[:, 1], -0.4)
+    fov_deg = np.clip(rng.normal(57, 15), 25, 100)
+    return _Shot(
+        motion=motion,
+        is_indoors=is_indoors,
+        distance_m=distance_m,
+        half_view=np.tan(np.radians(fov_deg) / 2) * np.array((1, aspect)),
+        stage_from_cam=_place(frames, positions, angles_deg + np.array((yaw_deg, pitch_deg, rng.normal(0, 2)))),
+    )
+
+
+def _draw_camera_motion(rng: Rng, motion: str, frames: int, yaw_deg: float) -> tuple[np.ndarray, np.ndarray]:
+    """The camera's positions, in units of the subject's distance, and the changes of its yaw, pitch and roll. Both are T 3."""
+    rest = np.zeros((frames, 3))
+    if motion == "pans":
+        return rest, _wander(rng, frames, _spread(rng, 0.15, 3), 0.4) * (1, 0.35, 0.05)
+    if motion == "is carried":
+        shake_deg = rng.normal(0, _spread(rng, 0.01, 0.3), (frames, 3))
+        angles_deg = _wander(rng, frames, _spread(rng, 0.15, 2.5), 0.8) * (1, 0.6, 0.35) + shake_deg
+        return _wander(rng, frames, _spread(rng, 0.002, 0.03), 0.5) * (1, 0.4, 1), angles_deg
+    if motion == "drives":
+        speed = _spread(rng, 0.008, 0.09) * rng.choice((1, -1), p=(0.85, 0.15))
+        positions = np.outer(np.arange(frames), (0, 0, speed)) + _wander(rng, frames, 0.05 * speed, 1)
+        return positions, _wander(rng, frames, _spread(rng, 0.03, 1), 0.7) * (1, 0.25, 0.15)
+    if motion == "orbits":
+        angles_deg = _wander(rng, frames, _spread(rng, 0.3, 2.5), 0.3) * (1, 0.15, 0.1)
+        heading = np.radians(yaw_deg + angles_deg[:, 0])
+        ahead = np.stack((np.sin(heading), rest[:, 1], np.cos(heading)), axis=1)
+        return (ahead[0] - ahead) * _spread(rng, 0.6, 2.5), angles_deg
+    return rest, rest
+
+
+def _draw_walls(rng: Rng, shot: _Shot) -> tuple[np.ndarray, np.ndarray]:
+    """The two corners of the room. Outdoors there is only the ground, and perhaps a wall far ahead."""
+    positions = shot.stage_from_cam[:, :3, 3]
+    before = np.full(3, OPEN_M)
+    beyond = np.full(3, OPEN_M)
+    if shot.is_indoors:
+        before = np.array((shot.distance_m * _spread(rng, 0.6, 2), rng.uniform(0.6, 3), shot.distance_m))
+        beyond = shot.distance_m * np.array((_spread(rng, 0.6, 2), 0, _spread(rng, 1.3, 3.5)))
+    elif rng.random() < 0.55:
+        beyond[2] = shot.distance_m * _spread(rng, 1.6, 8)
+    high = positions.max(0) + beyond
+    high[1] = 0
+    return positions.min(0) - before, high
+
+
+def _draw_clutter(rng: Rng, shot: _Shot) -> list[Body]:
+    """Static bodies of all sizes. Most stand on the ground."""
+    bodies = []
+    for _ in range(rng.integers(2, 12)):
+        z = shot.distance_m * _spread(rng, 0.7, 2.5 if shot.is_indoors else 6)
+        half_m = z * np.array([_spread(rng, 0.02, 0.3) for _ in range(3)])
+        position = shot.draw_point(rng, z, 1.4)[shot.frames // 2]
+        if rng.random() < 0.75:
+            position[1] = -half_m[1] * rng.uniform(0.2, 1)
+        if shot.motion == "drives":  # off the road
+            position[0] += np.sign(position[0]) * half_m[0]
+        yaw_deg = rng.uniform(0, 90) * rng.integers(2)
+        pose = _place(shot.frames, position, np.array((yaw_deg, 0, 0)))
+        bodies.append(Body(half_m=half_m, stage_from_body=pose, round=rng.random() < 0.4))
+    return bodies
+
+
+def _draw_landscape(rng: Rng, shot: _Shot) -> list[Body]:
+    """Houses, trees and hills on both sides of a street."""
+    bodies = []
+    for _ in range(rng.choice((0, 3, 6))):
+        half_m = np.array((_spread(rng, 2, 6), _spread(rng, 1.5, 10), _spread(rng, 3, 12)))
+        x = rng.choice((-1, 1)) * (half_m[0] + _spread(rng, 2.5, 12))
+        position = np.array((x, -half_m[1] * rng.uniform(0, 1), rng.uniform(5, 50)))
+        bodies.append(Body(half_m=half_m, stage_from_body=_place(shot.frames, position), round=rng.random() < 0.4))
+    return bodies
+
+
+def _draw_object(rng: Rng, shot: _Shot, instance: int) -> list[Body]:
+    """The parts of a dynamic object. The camera may follow it, travel with it or meet it."""
+    z = shot.distance_m * _spread(rng, 0.6, 1.4)
+    in_view = shot.draw_point(rng, z, 0.65)
+    path = _wander(rng, shot.frames, z * _spread(rng, 0.002, 0.025), rng.random())
+    if shot.motion == "drives" and rng.random() < 0.65:
+        path = 0.3 * path + shot.stage_from_cam[:, :3, 3] * rng.choice((rng.normal(1, 0.3), -1), p=(0.85, 0.15))
+    elif shot.motion != "stands still" and instance == 1 and rng.random() < 0.45:
+        path = 0.4 * path + in_view * rng.normal(1, 0.15)
+    middle = shot.frames // 2
+    path += in_view[middle] - path[middle]
+    kind = rng.random()
+    half_view_m = z * shot.half_view[0]
+    if kind < 0.35 and half_view_m > 3:  # in a narrower view, it would hide the static scene
+        parts = [_draw_vehicle(rng, path)]
+    elif kind < 0.8 and half_view_m > 0.9:
+        parts = _draw_person(rng, path)
+    else:
+        parts = [_draw_loose_object(rng, path, half_view_m)]
+    return [replace(part, instance=instance) for part in parts]
+
+
+def _draw_person(rng: Rng, path: np.ndarray) -> list[Body]:
+    """A trunk, a head, and arms and legs that swing about their joints."""
+    frames = len(path)
+    scale = rng.uniform(0.7, 1.2)
+    girth = rng.uniform(1, 1.9)
+    bounce = _wander(rng, frames, _spread(rng, 0.002, 0.03), 2)
+    positions = np.stack((path[:, 0], bounce[:, 1] - 0.9 * scale, path[:, 2]), axis=1)
+    hips = _place(frames, positions, _face_along(path) + _wander(rng, frames, 2.5, 0.5) * (1, 0, 0))
+    trunk = hips @ _place(frames, np.zeros(3), _wander(rng, frames, _spread(rng, 0.2, 3), 1))
+    phase = rng.uniform(0.2, 0.9) * np.arange(frames) + rng.uniform(0, 2 * np.pi)
+    stride_deg = np.outer(rng.uniform(0, 30) * np.sin(phase), (0, 1, 0))
+
+    def hang(parent: np.ndarray, joint: tuple[float, ...], half: tuple[float, ...], angles_deg: np.ndarray) -> Body:
+        """A rounded part that hangs from a joint of its parent."""
+        half_m = scale * np.array(half) * (girth, 1, girth)
+        parent_from_joint = _place(frames, scale * np.array(joint), angles_deg)
+        joint_from_part = _place(frames, np.array((0, 0.85 * half_m[1], 0)))
+        return Body(half_m=half_m, stage_from_body=parent @ parent_from_joint @ joint_from_part, round=True)
+
+    parts = [hang(trunk, (0, -0.62, 0), (0.19, 0.44, 0.13), np.zeros(3))]
+    parts.append(hang(trunk, (0, -0.86, 0), (0.08, 0.14, 0.09), np.zeros(3)))
+    for side in (-1, 1):
+        raised_deg = np.array((0, rng.normal(0, 30), -side * _spread(rng, 5, 80)))
+        parts.append(hang(hips, (0.1 * side, 0, 0), (0.085, 0.5, 0.085), side * stride_deg))
+        parts.append(hang(trunk, (0.21 * side, -0.55, 0), (0.05, 0.37, 0.05), raised_deg - side * stride_deg))
+    return parts
+
+
+def _draw_vehicle(rng: Rng, path: np.ndarray) -> Body:
+    half_m = _spread(rng, 0.6, 1.4) * np.array([side * _spread(rng, 0.7, 1.4) for side in (0.9, 0.8, 2)])
+    positions = path * (1, 0, 1) - (0, half_m[1], 0)
+    return Body(
+        half_m=half_m, stage_from_body=_place(len(path), positions, _face_along(path)), round=rng.random() < 0.35
+    )
+
+
+def _draw_loose_object(rng: Rng, path: np.ndarray, half_view_m: float) -> Body:
+    """A ball, a box or a board that tumbles through the air."""
+    shape = np.array((_spread(rng, 0.6, 1.5), _spread(rng, 0.6, 1.5), _spread(rng, 0.05, 1.2)))
+    angles_deg = rng.normal(0, 25, 3) + _wander(rng, len(path), _spread(rng, 0.2, 3), 1)
+    half_m = half_view_m * _spread(rng, 0.08, 0.5) * shape
+    return Body(half_m=half_m, stage_from_body=_place(len(path), path, angles_deg), round=rng.random() < 0.5)
+
+
+def _spares_camera(body: Body, shot: _Shot) -> bool:
+    """Whether the camera keeps its distance from a body in every frame."""
+    cameras = (body.body_from_stage @ shot.stage_from_cam)[:, :3, 3]
+    gaps = (np.abs(cameras) - body.half_m).max(1)
+    return bool(gaps.min() > 0.15 * shot.distance_m)
+
+
+def _spread(rng: Rng, low: float, high: float) -> float:
+    """A number whose logarithm is uniform."""
+    return low * (high / low) ** rng.random()
+
+
+def _wander(rng: Rng, frames: int, speed: float, unsteadiness: float) -> np.ndarray:
+    """T 3: a smooth random path from 0. `speed` is the usual step on each axis, and it varies by the share `unsteadiness`."""
+    phases = np.outer(np.arange(frames), rng.uniform(0.1, 0.9, 3)) + rng.uniform(0, 2 * np.pi, 3)
+    steps = speed * (rng.normal(size=3) + unsteadiness * rng.normal(size=3) * np.sin(phases))
+    return steps.cumsum(0) - steps[0]
+
+
+def _face_along(path: np.ndarray) -> np.ndarray:
+    """Yaw, pitch and roll of a body that faces where its path leads."""
+    x, _, z = path[-1] - path[0]
+    return np.array((np.degrees(np.arctan2(x, z)), 0, 0))
+
+
+def _place(frames: int, positions: np.ndarray, angles_deg: np.ndarray | float = 0.0) -> np.ndarray:
+    """T 4 4: the poses of these positions and of yaw, pitch and roll. Each is given once, or for every frame."""
+    yaw, pitch, roll = np.broadcast_to(angles_deg, (frames, 3)).T
+    return poses(*np.broadcast_to(positions, (frames, 3)).T, yaw_deg=yaw, pitch_deg=pitch, roll_deg=roll)
+
+
+def _paint(world: World, hits: Hits) -> np.ndarray:
+    """H W 3: each body in its color, with checks of a meter that move with it."""
+    colors = np.array([(0.7, 0.7, 0.7), *(body.color for body in world.bodies)])
+    is_dark = np.floor(hits.local + 0.25).sum(0).astype(int) & 1
+    rgb = colors.take(hits.body, axis=0) * (FACE_LIGHT.take(hits.face) * (1 - 0.15 * is_dark))[..., None]
+    rgb[hits.z > SKY_M] = SKY_COLOR
+    return (255 * rgb).round().astype(np.uint8)
