@@ -5,6 +5,7 @@ are between 0 and 1, lengths are in the unit of the ground truth, and angles are
 """
 
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 
 import numpy as np
 import torch
@@ -141,6 +142,38 @@ def flow(predicted: Float[Tensor, "N 2"], truth: Float[Tensor, "N 2"]) -> dict[s
     }
 
 
+@dataclass(frozen=True)
+class SceneFlowError:
+    """Sums over points, so that those of several windows can be added."""
+
+    error: float = 0.0
+    length: float = 0.0
+    """The true motion, which is the error of predicting none."""
+    count: int = 0
+
+    def __add__(self, other: "SceneFlowError") -> "SceneFlowError":
+        return SceneFlowError(self.error + other.error, self.length + other.length, self.count + other.count)
+
+    @property
+    def mean(self) -> float:
+        """The end-point error; nan without points."""
+        return self.error / self.count if self.count else float("nan")
+
+    @property
+    def relative(self) -> float:
+        """The error as a share of the true motion, so that predicting none gives 1; nan if nothing moves."""
+        return self.error / self.length if self.length else float("nan")
+
+
+def scene_flow_error(
+    predicted: Float[Tensor, "N 3"] | Float[np.ndarray, "N 3"], truth: Float[Tensor, "N 3"] | Float[np.ndarray, "N 3"]
+) -> SceneFlowError:
+    """The end-point error of scene flow. Choose the points by the ground truth: a prediction must not choose where it is scored."""
+    true = torch.as_tensor(truth).double()
+    error = (torch.as_tensor(predicted).double() - true).norm(dim=-1)
+    return SceneFlowError(float(error.sum()), float(true.norm(dim=-1).sum()), len(true))
+
+
 def scene_flow(predicted: Float[Tensor, "N 3"], truth: Float[Tensor, "N 3"]) -> dict[str, float]:
     """EPE3D, Acc3DS (< 0.05 m or 5 %), Acc3DR (< 0.1 m or 10 %), outliers (> 0.3 m or 10 %), and APD at 0.03, 0.05, 0.1, 0.3 m.
 
@@ -150,9 +183,10 @@ def scene_flow(predicted: Float[Tensor, "N 3"], truth: Float[Tensor, "N 3"]) -> 
     error = (predicted - truth).norm(dim=-1).double()
     length = truth.norm(dim=-1).double()
     relative = error / length.clamp(min=1e-12)
+    total = scene_flow_error(predicted, truth)
     return {
-        "epe3d": _mean(error),
-        "of_length": _mean(error) / max(_mean(length), 1e-12),
+        "epe3d": total.mean,
+        "of_length": total.relative,
         "acc3d_strict": _fraction((error < 0.05) | (relative < 0.05)),
         "acc3d_relaxed": _fraction((error < 0.1) | (relative < 0.1)),
         "outliers": _fraction((error > 0.3) | (relative > 0.1)),

@@ -14,7 +14,7 @@ from worldreel.train.models import parts
 
 SMALL = {"frames": 9, "height": 64, "width": 96}
 LARGE = {"frames": 17, "height": 128, "width": 192}
-FIGURES = ("first_half", "second_half", "scene_flow", "mask_iou", "depth_log_rmse", "camera_deg")
+FIGURES = ("first_half", "second_half", "scene_flow_of_all", "mask_iou", "depth_log_rmse", "camera_deg")
 
 
 def main(count: int = 50) -> None:

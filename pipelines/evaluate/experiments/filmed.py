@@ -66,14 +66,13 @@ class FilmedWindows:
 
 def _measure_clip(windows: Sequence[_Window], predict: Predict) -> Measures:
     of_windows = []
-    of_tracks = []
+    of_tracks = metrics.SceneFlowError()
     for window in windows:
         predicted = predict(window.labels)
         of_windows.append(measure_prediction(predicted, window.true))
         if window.steps is not None:
-            of_tracks.append(window.steps.sum_errors(predicted))
+            of_tracks += window.steps.measure(predicted)
     measures = {name: error for name, error in metrics.average(of_windows).items() if name in _WITHOUT_UNIT}
-    if of_tracks:
-        errors, lengths = zip(*of_tracks)
-        measures[TRACK_ERROR] = sum(errors) / sum(lengths)
+    if of_tracks.count:
+        measures[TRACK_ERROR] = of_tracks.relative
     return measures

@@ -7,6 +7,7 @@ from jaxtyping import Float64, Int64
 
 from ....shared import camera
 from ....shared.clip import KEY_STRIDE
+from ....shared.geometry import metrics
 from ....shared.geometry.resize import Resize
 from ....train.config import Size
 from ....train.data.sample import Predicted
@@ -45,9 +46,8 @@ class TrueSteps:
         pixels, z, steps = map(np.array, zip(*found))
         return cls(pixels=pixels, z=z, steps=steps)
 
-    def sum_errors(self, predicted: Predicted) -> tuple[float, float]:
-        """The summed end-point errors of a batch of one, and those of no motion. Its depth gives the scale."""
+    def measure(self, predicted: Predicted) -> metrics.SceneFlowError:
+        """The error of a batch of one. Its depth gives the scale."""
         index = (0, *self.pixels.T)
         scale = np.median(self.z / predicted.depth.numpy()[index])
-        errors = scale * predicted.scene_flow.numpy()[index] - self.steps
-        return float(np.linalg.norm(errors, axis=-1).sum()), float(np.linalg.norm(self.steps, axis=-1).sum())
+        return metrics.scene_flow_error(scale * predicted.scene_flow.numpy()[index], self.steps)

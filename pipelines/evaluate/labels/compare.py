@@ -200,10 +200,9 @@ def _compare_track(clip: AnnotatedClip, truth: GroundTruth) -> Errors:
     has_depth = points[:, 2] != 0
     scale = np.median(stack(true)[has_depth, 2] / points[has_depth, 2]) if has_depth.any() else 0.0
     motion = stack(true) - stack(true).mean(0)
-    step_errors, step_lengths = np.linalg.norm((scale * steps - stack(true_steps), stack(true_steps)), axis=-1)
     return {
         "error": float(np.linalg.norm(scale * (points - points.mean(0)) - motion) / np.linalg.norm(motion)),
-        "scene_flow_error": float(step_errors.sum() / step_lengths.sum()),
+        "scene_flow_error": metrics.scene_flow_error(scale * steps, stack(true_steps)).relative,
     }
 
 

@@ -117,7 +117,11 @@ def measure_prediction(predicted: Predicted, batch: Batch) -> dict[str, float]:
         errors["camera angle"] = float(metrics.angle_deg(true_from_predicted[:, :3, :3]).mean())
     if bool(batch.has_motion):
         errors["mask IoU"] = metrics.mask(predicted.dynamic_logit > 0, batch.dynamic)["iou"]
-    distance = (predicted.scene_flow - batch.scene_flow).norm(dim=-1)
     known = batch.scene_flow_valid
     regions = {"moving": known & batch.dynamic, "static": known & ~batch.dynamic, "all": known}
-    return errors | {f"scene flow {name}": float(distance[part].mean()) for name, part in regions.items() if part.any()}
+    for name, part in regions.items():
+        if part.any():
+            errors[f"scene flow {name}"] = metrics.scene_flow_error(
+                predicted.scene_flow[part], batch.scene_flow[part]
+            ).mean
+    return errors

@@ -4,6 +4,7 @@
 # true and generated rooms have all labels
 
 import io
+import itertools
 import json
 from collections.abc import Sequence
 from dataclasses import dataclass, fields, replace
@@ -18,18 +19,22 @@ from PIL import Image
 from ....annotate.datasets.synthetic import rooms
 from ....shared import output
 from ....shared.clip import KEY_STRIDE, AnnotatedClip
-from ....shared.config import digest
+from ....shared.config import digest, load
 from ....shared.geometry import metrics
 from ....shared.labels import visualize
 from ....shared.output import Result, kinds
 from ....shared.shards import codecs
-from ....train.config import Size
+from ....train.config import Size, TrainRecipe
+from ....train.run.monitoring import motion
 from ...train.generate import generator, size_of
-from ...train.generator import ClipGenerator
+from ...train.generator import ClipGenerator, locate
 from ...train.rooms import HELD_OUT
+from . import decoder
 
 NUM_SHOWN, COLUMNS = 10, 5
 """The number of rooms that are shown, and how many of them are side by side in the animation."""
+OTHER_SPEEDS = (0.5, 0.75, 1.5)
+"""Factors on the speeds that all rooms are trained with."""
 _FILES = ("scores.json", "clips.png", "clips.webp")
 
 
@@ -51,7 +56,9 @@ class Score:
     depth_log_rmse: float
     """The error of depth after alignment by one scale per clip."""
     scene_flow: float
-    """The error of the objects' scene flow over four frames, relative to its length. Predicting no motion gives 1."""
+    """As `scene_flow_of_all`, but only where the generated mask is dynamic too. It flatters a model that misses objects."""
+    scene_flow_of_all: float
+    """The error of scene flow over four frames at all pixels that truly move, relative to its length. No motion gives 1."""
     camera_deg: float
     """Error of the last camera's rotation."""
     still_camera_deg: float
@@ -73,6 +80,7 @@ def score(generated: AnnotatedClip, true: AnnotatedClip, opposite: tuple[np.ndar
     keys = slice(None, None, KEY_STRIDE)
     has_depth = generated.depth.valid
     log_error = np.log(generated.depth.z[has_depth]) - np.log(true.depth.z[has_depth])
+    scale = float(np.exp(-np.median(log_error)))
     rotation, true_rotation = (clip.cameras.world_from_cam[-1, :3, :3] for clip in (generated, true))
     obeys = float("nan")
     if opposite is not None:
@@ -87,7 +95,8 @@ def score(generated: AnnotatedClip, true: AnnotatedClip, opposite: tuple[np.ndar
         mask_iou=_iou(generated.motion.dynamic[keys], true.motion.dynamic[keys]),
         mask_iou_of_all=_iou(generated.motion.dynamic, true.motion.dynamic),
         depth_log_rmse=float(np.sqrt(np.mean((log_error - np.median(log_error)) ** 2))),
-        scene_flow=_scene_flow_error(generated, true, float(np.exp(-np.median(log_error)))),
+        scene_flow=_scene_flow_error(generated, true, scale, generated.motion.dynamic & true.motion.dynamic),
+        scene_flow_of_all=_scene_flow_error(generated, true, scale, true.motion.dynamic),
         camera_deg=_angle(rotation.T @ true_rotation),
         still_camera_deg=_angle(true_rotation),
         obeys=obeys,
@@ -119,12 +128,13 @@ def _iou(generated: Bool[np.ndarray, "T H W"], true: Bool[np.ndarray, "T H W"]) 
     return metrics.mask(torch.tensor(generated), torch.tensor(true))["iou"]
 
 
-def _scene_flow_error(generated: AnnotatedClip, true: AnnotatedClip, scale: float) -> float:
-    """The relative error of scene flow over the pixels that move in both clips; nan if there are none."""
-    moves = (generated.motion.dynamic & true.motion.dynamic)[:-1:KEY_STRIDE]
-    steps, true_steps = (clip.motion.key_scene_flow[moves] for clip in (generated, true))
-    length = np.linalg.norm(true_steps, axis=-1).sum()
-    return float(np.linalg.norm(steps * scale - true_steps, axis=-1).sum() / length) if length else float("nan")
+def _scene_flow_error(
+    generated: AnnotatedClip, true: AnnotatedClip, scale: float, pixels: Bool[np.ndarray, "T H W"]
+) -> float:
+    starts = pixels[:-1:KEY_STRIDE]
+    return metrics.scene_flow_error(
+        scale * generated.motion.key_scene_flow[starts], true.motion.key_scene_flow[starts]
+    ).relative
 
 
 def _psnr(generated: UInt8[np.ndarray, "T H W 3"], true: UInt8[np.ndarray, "T H W 3"]) -> float:
@@ -149,6 +159,7 @@ def evaluate(
     with output.write(to, kinds.ROOM_SCORES) as target:
         target.check_names(_FILES)
         means, shown = _score_rooms(generate, size_of(run), count)
+        means |= metrics.prefixed("other_motion_", score_other_motion(run, count))
         released = {"thing_obeys": means["object_obeys"]}  # the key's name in the releases up to 4adf171
         scores = json.dumps({"rooms": count} | means | released, indent=1).encode()
         rows = [_draw_row(*pair) for pair in shown]
@@ -178,6 +189,22 @@ def _score_rooms(
         if len(shown) < NUM_SHOWN:
             shown.append((generated, true))
     return {f.name: float(np.nanmean([getattr(one, f.name) for one in scores])) for f in fields(Score)}, shown
+
+
+def score_other_motion(run: str | None, count: int) -> dict[str, float]:
+    """The decoder's median errors for true latents of rooms at `OTHER_SPEEDS`, on free camera paths that also tilt and roll.
+
+    All rooms have the same speeds, so the scores of generated ones cannot tell reading a motion from recalling it.
+    """
+    root, model = locate(run)
+    recipe = load(TrainRecipe, root / "recipe.yaml")
+    size = recipe.sizes[0]
+    errors = []
+    with decoder.load_decoder(model, recipe) as predict:
+        for number, speed in zip(HELD_OUT[:count], itertools.cycle(OTHER_SPEEDS)):
+            windows = motion.cut_windows(rooms.clip(number, **size.model_dump(), path=0, speed=speed), size)
+            errors.append(motion.measure_motion(map(predict, windows), windows))
+    return motion.median_errors(errors)
 
 
 def _animate(shown: Sequence[tuple[AnnotatedClip, AnnotatedClip]]) -> bytes:

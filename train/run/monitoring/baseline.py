@@ -5,9 +5,10 @@ from collections.abc import Collection, Mapping
 import torch
 from torch import Tensor
 
+from ....shared.geometry import metrics
 from ...data.sample import Batch, Predicted
 from ...losses import supervised
-from ...losses.reduce import masked_mean, weighted_mean
+from ...losses.reduce import weighted_mean
 from ...models import pose
 
 TRIVIAL = {
@@ -22,7 +23,8 @@ TRIVIAL = {
 MIN_TRIVIAL_ERROR = 1e-4
 """Below this error the trivial prediction is right, as an empty mask is for a static scene, and no decoder could beat it."""
 MIN_CAMERA_MOTION = 0.01
-"""The same for cameras. It is a shift by a hundredth of the scene, or a turn by 0.3°: the labels themselves are no more exact."""
+"""Camera labels are no more exact than this: a shift by a hundredth of the scene, or a turn by 0.3°. An error is divided by at
+least this much, so that a decoder which moves a fixed camera is reported."""
 NO_BETTER = 0.95
 """The share of the trivial prediction's error from which an output counts as not learned."""
 
@@ -36,9 +38,14 @@ def measure(predicted: Predicted, batch: Batch, outputs: Collection[str]) -> dic
 
 def relative_errors(means: Mapping[str, float]) -> dict[str, float]:
     """Each output's error over that of its trivial prediction, from the means of `measure`."""
-    floors = dict.fromkeys(TRIVIAL, MIN_TRIVIAL_ERROR) | {"cameras": MIN_CAMERA_MOTION}
-    names = (name for name, floor in floors.items() if means.get(f"trivial.{name}", 0) > floor)
-    return {name: means[f"error.{name}"] / means[f"trivial.{name}"] for name in names}
+    errors = {}
+    for name in TRIVIAL:
+        trivial = means.get(f"trivial.{name}")
+        if trivial is not None and name == "cameras":
+            trivial = max(trivial, MIN_CAMERA_MOTION)
+        if trivial is not None and trivial > MIN_TRIVIAL_ERROR:
+            errors[name] = means[f"error.{name}"] / trivial
+    return errors
 
 
 def describe(errors: Mapping[str, float], clips: str) -> list[str]:
@@ -73,12 +80,24 @@ def _errors(predicted: Predicted, batch: Batch) -> dict[str, Tensor]:
     """Mean absolute errors. Cameras count by their poses, masks by their wrong pixels, scene flow where it moves."""
     world_from_cam, _ = pose.decode(predicted.camera, *batch.key_depth.shape[2:])
     pose_errors = (world_from_cam - batch.world_from_cam)[:, 1:].abs().sum((2, 3))
-    scene_flow_errors = supervised.scene_flow_error(predicted, batch).norm(dim=-1)
     return {
         "depth": supervised.depth(predicted, batch),
         "points": supervised.points(predicted, batch),
         "cameras": pose_errors.mean(1) * batch.camera_weight[:, 0],
         "mask": weighted_mean(((predicted.dynamic_logit > 0) != batch.dynamic).float(), batch.dynamic_weight),
-        "scene_flow": masked_mean(scene_flow_errors, batch.moving),
+        "scene_flow": _scene_flow_errors(predicted, batch),
         "sky": weighted_mean(((predicted.sky_logit > 0) != batch.sky).float(), batch.sky_weight),
     }
+
+
+def _scene_flow_errors(predicted: Predicted, batch: Batch) -> Tensor:
+    """The mean error of each sample's moving pixels; 0 without any. Both vectors are weighted as in the loss."""
+    weights = supervised.viewing_rays(batch), batch.across_weight, batch.along_weight
+    ours = supervised.weigh_by_ray(predicted.scene_flow, *weights)
+    true = supervised.weigh_by_ray(batch.scene_flow, *weights)
+    errors = []
+    for sample, moving in enumerate(batch.moving):
+        errors.append(
+            metrics.scene_flow_error(ours[sample][moving], true[sample][moving]).mean if moving.any() else 0.0
+        )
+    return true.new_tensor(errors)

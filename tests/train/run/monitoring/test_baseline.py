@@ -39,9 +39,13 @@ def test_scene_flow_counts_only_where_it_moves():
 
 def test_a_trivial_prediction_that_is_right_need_not_be_beaten():
     batch = examples.batch("static")
-    assert set(relative_errors(examples.truth(batch), batch)) == {"depth", "points", "mask", "scene_flow"}
+    errors = relative_errors(examples.truth(batch), batch)
+    assert "sky" not in errors
+    assert len(baseline.describe(errors, "training")) == 1
 
 
-@pytest.mark.parametrize(("motion", "is_judged"), [(0.004, False), (0.04, True)])
-def test_a_camera_that_only_trembles_counts_as_fixed(motion, is_judged):
-    assert ("cameras" in baseline.relative_errors({"error.cameras": 0.01, "trivial.cameras": motion})) == is_judged
+@pytest.mark.parametrize(("error", "is_named"), [(0.005, False), (1.9, True)])
+@pytest.mark.parametrize("motion", [0.0, 0.004, 0.04])
+def test_a_wrong_camera_is_named_however_little_the_true_one_moves(motion, error, is_named):
+    errors = baseline.relative_errors({"error.cameras": error, "trivial.cameras": motion})
+    assert ("cameras (a fixed camera)" in baseline.describe(errors, "training")[-1]) == is_named

@@ -1,0 +1,57 @@
+"""How well a decoder reads the motion of annotated clips from the latent of their labels.
+
+    python tests/benchmarks/bench_decoder.py OUT [--run RUN] [--filmed FOLDER --sequences PATTERN ...]
+
+It prints each clip's errors against its labels, where 1 is a fixed camera or no motion, and their medians. With `--filmed`, it also
+prints the errors of `evaluate sweep` against the ground truth of those sequences. Without `--run`, it measures the shipped model.
+"""
+
+import argparse
+from pathlib import Path
+
+from worldreel.pipelines.evaluate.experiments.filmed import FilmedWindows
+from worldreel.pipelines.evaluate.model import decoder
+from worldreel.pipelines.train.generator import locate
+from worldreel.shared import shards
+from worldreel.shared.config import load
+from worldreel.shared.geometry import metrics
+from worldreel.train.config import TrainRecipe
+from worldreel.train.run.monitoring import motion
+
+SCENE_MEASURES = ("depth log-RMSE scaled", "mask IoU")
+
+
+def show(title: str, errors: dict[str, float]) -> None:
+    print(f"{title}:", ", ".join(f"{name} {error:.3f}" for name, error in errors.items()), flush=True)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("out")
+    parser.add_argument("--run")
+    parser.add_argument("--filmed")
+    parser.add_argument("--sequences", nargs="*", default=[])
+    asked = parser.parse_args()
+    root, model = locate(asked.run)
+    recipe = load(TrainRecipe, root / "recipe.yaml")
+    size = recipe.sizes[0]
+    of_motion = []
+    of_scene = []
+    with decoder.load_decoder(model, recipe) as predict:
+        for clip in shards.read_clips(shards.folder_of(asked.out)):
+            windows = motion.cut_windows(clip, size)
+            predicted = [predict(window) for window in windows]
+            of_motion.append(motion.measure_motion(predicted, windows))
+            means = metrics.average(list(map(decoder.measure_prediction, predicted, windows)))
+            of_scene.append({name: means[name] for name in SCENE_MEASURES if name in means})
+            show(Path(clip.source).stem, of_motion[-1].relative() | of_scene[-1])
+        show(f"medians of {len(of_motion)} clips", motion.median_errors(of_motion))
+        show("means", metrics.average(of_scene))
+        if asked.filmed:
+            filmed = FilmedWindows(asked.out, asked.filmed, asked.sequences, size)
+            show(f"ground truth of {len(filmed.by_clip)} clips", filmed.measure(predict))
+            show("a trivial prediction", filmed.measure(decoder.predict_constant))
+
+
+if __name__ == "__main__":
+    main()
