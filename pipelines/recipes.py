@@ -47,6 +47,7 @@ from ..train.experiments.recipes import (
     ROOMS_RENDERER,
     ROOMS_VAE,
     SHIPPED,
+    SHIPPED_MOTION,
     SMALL,
     TINY,
 )
@@ -294,6 +295,7 @@ TRAIN = {
     "medium": MEDIUM,
     "paper": PAPER,
     "shipped": SHIPPED,
+    "shipped-motion": SHIPPED_MOTION,
     "rooms-vae": ROOMS_VAE,
     "rooms": ROOMS,
     "rooms-decoder": ROOMS_DECODER,

@@ -5,6 +5,7 @@
 from .inputs import Augmentations, Conditions
 from .losses import (
     L2_OVER_L1,
+    BranchFlowTerm,
     CamerasTerm,
     Decoding,
     DepthConsistencyTerm,

@@ -49,6 +49,12 @@ class SceneFlowTerm(Term):
     labels: ClassVar[tuple[str, ...]] = ("dynamic",)
 
 
+class BranchFlowTerm(Term):
+    """A loss of the optical flow that points, cameras and scene flow imply."""
+
+    labels: ClassVar[tuple[str, ...]] = ("depth", "cameras", "dynamic")
+
+
 L2_OVER_L1 = (480 * 720) ** -0.5
 """‖x‖₂ / ‖x‖₁ of a constant map at the paper's size. The paper sums norms in L_reg and absolute differences in L_dpt. Here both are
 means, and this factor on the weights of L_reg keeps the paper's balance. Without it, the depth error of a small model is 1.6 times
@@ -111,6 +117,8 @@ class Decoding(Config):
     scene_flow: SceneFlowTerm | None = SceneFlowTerm()
     sky: SceneTerm | None = SceneTerm()
     """The cross entropy of the sky mask, which the paper does not have. Without it, generated sky is a surface in the scene."""
+    flow: BranchFlowTerm | None = None
+    """The error of the optical flow of a motion branch, which learns much faster with it. Other decoders have no such loss."""
 
 
 class Regularizing(Config):

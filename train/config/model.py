@@ -73,6 +73,9 @@ class DecoderConfig(Config):
     """The side of a token's patch, in latent cells. With 1, edges are twice as sharp, and decoding takes four times as long."""
     reads: Literal["geometry", "rgb"] = "geometry"
     """The latent that the decoder reads. Models without a geometry latent need `rgb`."""
+    motion_branch: Annotated[int, Field(ge=0, multiple_of=4)] = 0
+    """The number of channels of a small network beside the DPT, which reads flow from the latent and solves for the cameras and the
+    scene flow. A small decoder needs it to read motions that it was not trained on. With 0 there is none, as in the paper."""
 
     @model_validator(mode="after")
     def _agree(self) -> "DecoderConfig":

@@ -97,6 +97,9 @@ class Decoder(_DecoderOnly):
 
     kind: Literal["decoder"] = "decoder"
     decoding: Decoding = Decoding()
+    trains: Literal["all", "motion_branch", "motion_blend"] = "all"
+    """The part of the decoder that learns. `motion_branch` learns alone, without running the DPT, and so several times as fast.
+    `motion_blend` learns how to mix the two."""
 
 
 class Joint(_Denoising):

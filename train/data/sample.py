@@ -230,10 +230,16 @@ class Predicted:
     dynamic_logit: Float[Tensor, "B K H W"]
     sky_logit: Float[Tensor, "B K H W"]
     scene_flow: Float[Tensor, "B K H W 3"]
+    key_flow: Float[Tensor, "B Q H W 2"] | None = None
+    """Optical flow to the next latent frame. Only a motion branch predicts it, and only its loss reads it."""
+
+    def tensors(self) -> dict[str, Tensor]:
+        """The outputs that every decoder has."""
+        return {name: value for name, value in vars(self).items() if name != "key_flow"}
 
     def cpu(self) -> "Predicted":
         """A copy on the CPU in float32, to be compared with labels."""
-        return Predicted(**{name: value.float().cpu() for name, value in vars(self).items()})
+        return Predicted(**{name: value.float().cpu() for name, value in self.tensors().items()})
 
 
 torch.export.register_dataclass(Predicted)  # FSDP and DDP look for tensors inside the values that modules return

@@ -57,5 +57,5 @@ def enlarge_world(predicted: Predicted, detail: int) -> Predicted:
 
 def upscale_world(predicted: Predicted, detail: int) -> Predicted:
     """The DPT's output at the latent frames of the finer video."""
-    maps = {name: outputs.between(value, detail) for name, value in vars(enlarge_world(predicted, detail)).items()}
+    maps = {name: outputs.between(value, detail) for name, value in enlarge_world(predicted, detail).tensors().items()}
     return Predicted(**maps | {"scene_flow": maps["scene_flow"] / detail})

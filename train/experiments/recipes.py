@@ -7,6 +7,7 @@ from ..config import (
     SIZES,
     Adam,
     Autoencoder,
+    BranchFlowTerm,
     CamerasTerm,
     Decoder,
     Decoding,
@@ -24,10 +25,14 @@ from ..config import (
     Rendering,
     Saving,
     SceneFlowTerm,
+    SceneTerm,
     Size,
     TextConfig,
     TrainRecipe,
 )
+from ..config.inputs import Augmentations
+from ..inputs.mirror import Mirror
+from ..models import origin
 
 TINY = TrainRecipe(
     batch=2,
@@ -50,15 +55,20 @@ _SMALL_MOTION = Decoding(
     cameras=CamerasTerm(weight=300.0, huber_delta=0.02),
     mask=MaskTerm(weight=10.0),
     scene_flow=SceneFlowTerm(weight=30.0),
+    flow=BranchFlowTerm(weight=2.0),
 )
 """With the paper's weights, depth and points take all of a short training, because few pixels move and cameras move little."""
 
 DECODER = TINY.changed(
     splits=("train",),
     partial_clips=True,
-    model=ModelConfig(decoder=SIZES["tiny"].changed(width=64, features=32, levels=(32, 32, 32, 32), head_features=16)),
+    model=ModelConfig(
+        decoder=SIZES["tiny"].changed(
+            width=64, features=32, levels=(32, 32, 32, 32), head_features=16, motion_branch=32
+        )
+    ),
     phases=(
-        Phase(stage=Decoder(decoding=_SMALL_MOTION), steps=400, learning_rate=4e-3, cooldown=0.5, optimizer="muon"),
+        Phase(stage=Decoder(decoding=_SMALL_MOTION), steps=320, learning_rate=4e-3, cooldown=0.5, optimizer="muon"),
     ),
     parallel=Parallel(micro_batch=2, activation_checkpointing="none"),
     checkpoints=Saving(every=200, keep=1),
@@ -66,13 +76,15 @@ DECODER = TINY.changed(
 )
 """Only a tiny decoder, which visibly fits a few clips on a CPU. Its model generates nothing."""
 
+_WITH_FLOW = Decoder(decoding=Decoding(flow=BranchFlowTerm()))
+
 SMALL = TrainRecipe(
     batch=2,
     sizes=(Size(frames=9, height=64, width=96),),
-    model=ModelConfig(base="small", decoder="small"),
+    model=ModelConfig(base="small", decoder=SIZES["small"].changed(motion_branch=64)),
     phases=(
         Phase(stage=Generator(), steps=700, learning_rate=1e-3),
-        Phase(stage=Decoder(), steps=1000, learning_rate=1e-3),
+        Phase(stage=_WITH_FLOW, steps=1000, learning_rate=1e-3),
         Phase(stage=Joint(), steps=250, learning_rate=3e-4),
     ),
     adam=Adam(warmup_steps=20),
@@ -86,10 +98,10 @@ SMALL = TrainRecipe(
 MEDIUM = TrainRecipe(
     batch=16,
     sizes=(Size(frames=17, height=96, width=144),),
-    model=ModelConfig(base="medium", decoder="medium"),
+    model=ModelConfig(base="medium", decoder=SIZES["medium"].changed(motion_branch=96)),
     phases=(
         Phase(stage=Generator(), steps=1500, learning_rate=4e-4),
-        Phase(stage=Decoder(), steps=1500, learning_rate=4e-4),
+        Phase(stage=_WITH_FLOW, steps=1500, learning_rate=4e-4),
         Phase(stage=Joint(), steps=400, learning_rate=1e-4),
     ),
     adam=Adam(warmup_steps=50),
@@ -154,6 +166,36 @@ SHIPPED = TrainRecipe(
     latent_cache="latents",
 )
 """The model that ships, from random weights: its VAE, then the paper's three stages."""
+
+_READ_MOTION = Decoding(
+    depth=SceneTerm(weight=2.0),
+    points=None,
+    cameras=CamerasTerm(weight=60.0, huber_delta=0.05),
+    mask=MaskTerm(weight=3.0),
+    scene_flow=SceneFlowTerm(weight=12.0),
+    flow=BranchFlowTerm(weight=2.0),
+)
+"""The losses of a motion branch. Its points are its depth, unprojected."""
+
+SHIPPED_MOTION = TrainRecipe(
+    batch=16,
+    sizes=SHIPPED.sizes,
+    mixture={"worlds": 0.82, "tours": 0.09, "rooms": 0.09},
+    augmentations=Augmentations(mirror=Mirror()),
+    model=SHIPPED.model.changed(
+        base=str(origin.SHIPPED / "model"), vae="", decoder=SHIPPED.model.decoder_config.changed(motion_branch=96)
+    ),
+    phases=(
+        _muon(stage=Decoder(decoding=_READ_MOTION, trains="motion_branch"), steps=2600, learning_rate=5e-3),
+        _muon(stage=Decoder(decoding=_READ_MOTION, trains="motion_blend"), steps=150, learning_rate=2e-2, batch=8),
+    ),
+    adam=SHIPPED.adam,
+    reading=Reading(workers=0, threads=1, memory_gb=14),
+    parallel=SHIPPED.parallel,
+    checkpoints=Saving(every=250, keep=2),
+    logging=Logging(every=50, validate_every=0, tensorboard=False),
+)
+"""Gives the decoder of a `SHIPPED` model a motion branch, on rendered worlds, tours and rooms. All other weights stay."""
 
 ROOMS_VAE = TrainRecipe(
     batch=8,

@@ -85,4 +85,6 @@ def _decoding_peak(models: Models, size: Size, *, tiles: bool) -> float:
             vae.enable_tiling()
         with memory.Peak() as of_vae:
             video = latents.decode(vae, torch.empty(latent.shape))
-    return max(of_decoder.most, of_vae.most + video.nbytes + sum(value.nbytes for value in vars(predicted).values()))
+    return max(
+        of_decoder.most, of_vae.most + video.nbytes + sum(value.nbytes for value in predicted.tensors().values())
+    )

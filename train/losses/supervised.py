@@ -3,6 +3,7 @@
 Depth, points and scene flow are in units of the scene; points and scene flow are in the first camera's frame.
 """
 
+import math
 from functools import partial
 
 import torch
@@ -12,7 +13,7 @@ from torch.nn import functional as F
 
 from ...shared import camera
 from ..data.sample import Batch, Predicted
-from ..models import pose
+from ..models import outputs, pose
 from .reduce import masked_mean, weighted_mean
 
 USUAL_SPEED = 0.1
@@ -21,6 +22,12 @@ MIN_SPEED = 0.01
 """Slower objects are scaled as if they had this speed, so that the noise of their labels is not amplified."""
 NEARLY_STILL = 0.25
 """The threshold of the Huber loss of static pixels, as a share of the objects' speed."""
+MIN_FLOW_DIAGONALS = 0.005
+"""Flow that is shorter than this share of the image diagonal is not amplified when it is normalized."""
+FLOW_FOREGROUND = 4.0
+"""The extra weight of dynamic pixels in the loss of optical flow."""
+FLOW_STRIDE = 2
+"""That loss takes one pixel of this many along each axis. The predicted flow is smooth."""
 
 
 def diffusion(
@@ -109,6 +116,30 @@ def balanced_scene_flow(predicted: Predicted, batch: Batch) -> Float[Tensor, " B
     of_moving = masked_mean(weigh(error).abs().sum(-1), moving)
     of_static = weighted_mean(huber.sum(-1), batch.across_weight * ~batch.dynamic)
     return USUAL_SPEED * (of_moving + of_static)
+
+
+def flow(predicted: Float[Tensor, "B Q H W 2"], batch: Batch) -> Float[Tensor, " B"]:
+    """mean w |F̂ / ŝ - F / s|₁ + |log ŝ / s| / 2, where s is the RMS length of the flow F that points and scene flow imply.
+
+    The geometry video holds the flow's shape, but hides its scale. With one term for both, a wrong scale would blur the shape.
+    """
+    some = (slice(None), slice(-1), slice(None, None, FLOW_STRIDE), slice(None, None, FLOW_STRIDE))
+    moved = (batch.points[some] + batch.scene_flow[some]).flatten(2, 3)
+    uv, z = outputs.project(moved, batch.world_from_cam[:, 1:], batch.intrinsics[:, 1:], outputs.MIN_DEPTH)
+    grid = camera.pixel_centers(*predicted.shape[2:4], like=predicted)[some[2:]]
+    true = uv.unflatten(2, grid.shape[:2]) - grid
+    depth = batch.key_depth[some]
+    stays_in_front = (depth > 0) & (
+        z.view_as(depth) > depth / 2
+    )  # the flow of a point that passes the camera is boundless
+    trust = torch.minimum(batch.depth_weight[some], batch.along_weight[some])
+    weight = stays_in_front * trust * (1 + FLOW_FOREGROUND * batch.dynamic[some])
+    true = true * stays_in_front[..., None]
+    predicted = predicted[:, :, *some[2:]]
+    floor = MIN_FLOW_DIAGONALS * math.hypot(*batch.key_depth.shape[2:])
+    length, true_length = ((masked_mean(one.square().sum(-1), weight) + floor**2).sqrt() for one in (predicted, true))
+    error = predicted / length.view(-1, 1, 1, 1, 1) - true / true_length.view(-1, 1, 1, 1, 1)
+    return weighted_mean(error.abs().sum(-1), weight) + (length / true_length).log().abs() / 2
 
 
 def scene_flow_error(predicted: Predicted, batch: Batch) -> Float[Tensor, "B K H W 3"]:

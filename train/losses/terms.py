@@ -37,6 +37,8 @@ def decoding(config: Decoding, predicted: Predicted, batch: Batch) -> Terms:
             terms["scene_flow"] = supervised.balanced_scene_flow(predicted, batch)
         if config.sky:
             terms["sky"] = supervised.sky(predicted, batch)
+        if config.flow and predicted.key_flow is not None:
+            terms["flow"] = supervised.flow(predicted.key_flow, batch)
         for name, term in config:
             if callable(term):  # a loss of another package
                 terms[name] = term(predicted, batch)  # pyright: ignore[reportArgumentType]

@@ -21,6 +21,7 @@ from ...shared.clip import num_keys
 from ..config import SIZES, DecoderConfig, Size
 from ..data.sample import Predicted
 from . import pose
+from .motion import Blend, MotionBranch
 
 OVERVIEW_GRID = 4, 6
 """Rows and columns of the coarse image that the camera's token sees."""
@@ -38,11 +39,20 @@ class TemporalDPT(nn.Module):
         self.config = SIZES[config] if isinstance(config, str) else config
         self.backbone = Backbone(self.config, in_channels)
         self.heads = Heads(self.config)
+        if self.config.motion_branch:
+            self.motion_branch = MotionBranch(self.config.motion_branch, in_channels)
+            self.motion_blend = Blend()
 
-    def forward(self, latent: Float[Tensor, "B K C h w"]) -> Predicted:
+    def forward(self, latent: Float[Tensor, "B K C h w"], *, only_branch: bool = False) -> Predicted:
+        """`only_branch` gives the prediction of the motion branch alone, at its own resolution: half the height and width."""
+        size = latent.shape[-2] * self.cell, latent.shape[-1] * self.cell
+        if only_branch:
+            return self.motion_branch(latent, (size[0] // 2, size[1] // 2))
         fused, camera = self.backbone(latent)
-        height, width = latent.shape[-2] * self.cell, latent.shape[-1] * self.cell
-        return self.heads(fused, camera, latent.shape[:2], (height, width))
+        predicted = self.heads(fused, camera, latent.shape[:2], size)
+        if not self.config.motion_branch:
+            return predicted
+        return self.motion_blend(predicted, self.motion_branch(latent, size))
 
 
 def example(config: DecoderConfig, size: Size, channels: int, cell: int) -> tuple[TemporalDPT, Tensor]:

@@ -8,7 +8,7 @@ from ...shared.config import order
 from ...shared.errors import InputError
 from .. import bases
 from ..bases import snapshot
-from ..config import ModelConfig, TrainRecipe
+from ..config import Decoder, ModelConfig, TrainRecipe
 
 INHERITED = ("text", "latent", "conditions", "decoder", "renderer", "detail")
 """The options of a model without which its weights would be lost, or would read other inputs than they were trained on."""
@@ -50,6 +50,8 @@ def inherit(recipe: TrainRecipe, place: str = "", begun: ModelConfig | None = No
     for name in (*INHERITED, *SAMPLING, *(WARPING if can_warp else ())):
         if getattr(model, name) == getattr(ModelConfig(), name):
             names.add(name)
+    if begun is None and adds_motion_branch(model, base) and _trains_branch_alone(recipe):
+        names.discard("decoder")
     recipe = order.fill(recipe, {"model": {name: getattr(begun or base, name) for name in names}})
     model = recipe.model
     if has_decoder and not loads_decoder(model, found):
@@ -58,6 +60,10 @@ def inherit(recipe: TrainRecipe, place: str = "", begun: ModelConfig | None = No
             f"{config.to_inline_yaml(base.decoder)}', or remove the folder `decoder` from a copy of it to train a new one"
         )
     return recipe
+
+
+def _trains_branch_alone(recipe: TrainRecipe) -> bool:
+    return any(isinstance(phase.stage, Decoder) and phase.stage.trains != "all" for phase in recipe.phases)
 
 
 def unset_defaults(recipe: TrainRecipe, names: Collection[str]) -> TrainRecipe:
@@ -75,4 +81,11 @@ def unset_defaults(recipe: TrainRecipe, names: Collection[str]) -> TrainRecipe:
 
 def loads_decoder(model: ModelConfig, base: tuple[Path, ModelConfig]) -> bool:
     """Whether a model starts with the decoder of its base. A renderer learns behind that one, whatever its size."""
-    return (base[0] / "decoder").is_dir() and (model.renderer or model.decoder_config == base[1].decoder_config)
+    is_same = model.decoder_config == base[1].decoder_config
+    return (base[0] / "decoder").is_dir() and (model.renderer or is_same or adds_motion_branch(model, base[1]))
+
+
+def adds_motion_branch(model: ModelConfig, base: ModelConfig) -> bool:
+    """Whether a model has the decoder of its base, and a motion branch that the base lacks."""
+    decoder = model.decoder_config
+    return decoder != base.decoder_config and decoder.changed(motion_branch=0) == base.decoder_config

@@ -63,7 +63,7 @@ class LatentLabels:
 
 def at_latent_frames(predicted: Predicted, *, gate: bool = False) -> LatentLabels:
     """The labels of a prediction (a batch of one). `gate` sets scene flow to 0 where the mask is static, as in training labels."""
-    predicted = Predicted(**{name: value.cpu().double() for name, value in vars(predicted).items()})
+    predicted = Predicted(**{name: value.cpu().double() for name, value in predicted.tensors().items()})
     world_from_cam, intrinsics = pose.decode(predicted.camera[0], *predicted.depth.shape[2:])
     first_from_world = camera.invert(world_from_cam[0])  # the first camera is the world, wherever it was predicted
     world_from_cam = first_from_world @ world_from_cam

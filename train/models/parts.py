@@ -257,8 +257,9 @@ def _build(config: ModelConfig, source: str | Path, trained: tuple[Path, ModelCo
         renderer = None
         if config.renderer:
             renderer = RENDERER.get()(config, transformer.config.out_channels, base.cell, known)
+        adds_branch = trained is not None and origin.adds_motion_branch(config, trained[1])
         if has_decoder := trained is not None and origin.loads_decoder(config, trained):
-            dpt = _load_decoder(folder, base)
+            dpt = _load_decoder(folder, base, config.decoder_config if adds_branch else None)
     if text.width != (expected := base.text_width(transformer)):
         raise InputError(f"text embeddings are {text.width} wide, the transformer expects {expected}")
     with torch.device("cpu"):  # the networks can be on `meta`
@@ -272,6 +273,7 @@ def _build(config: ModelConfig, source: str | Path, trained: tuple[Path, ModelCo
         **{f"the condition {name}": name not in learned for name in config.conditions.active},
         "adapters": config.lora_rank,
         "decoder": not has_decoder,
+        "the decoder's motion branch": has_decoder and adds_branch,
         "renderer": not known.exists(),
     }
     return Models(
@@ -325,11 +327,13 @@ def load(folder: Path) -> Models:
     return _build(config, folder, (folder, config)).with_text_encoder()  # releases up to 30c196c saved none
 
 
-def _load_decoder(folder: Path, base: Base) -> TemporalDPT:
+def _load_decoder(folder: Path, base: Base, with_branch: DecoderConfig | None) -> TemporalDPT:
+    """The stored decoder; with the options `with_branch`, it gets a new motion branch."""
     config = DecoderConfig.model_validate_json((folder / "decoder" / "config.json").read_text())
     with torch.device("cpu"):  # it is small: every rank can read it
-        dpt = TemporalDPT(config, in_channels=base.channels, cell=base.cell)
-    dpt.load_state_dict(upgrade.upgrade_decoder(load_file(folder / "decoder" / WEIGHTS), config))
+        dpt = TemporalDPT(with_branch or config, in_channels=base.channels, cell=base.cell)
+    weights = upgrade.upgrade_decoder(load_file(folder / "decoder" / WEIGHTS), config)
+    dpt.load_state_dict(weights if with_branch is None else dpt.state_dict() | weights)
     return dpt
 
 

@@ -59,5 +59,7 @@ def _shorten(phase: Phase) -> Phase:
     if isinstance(stage, Decoder | Joint) and (term := stage.decoding.scene_flow):
         # a fixed weight of dynamic pixels may have suited the base's objects, but fails on smaller ones
         stage = stage.changed(decoding=stage.decoding.changed(scene_flow=term.changed(foreground=None)))
+    if isinstance(stage, Decoder):
+        stage = stage.changed(trains="all")
     learning_rate = min(phase.learning_rate, MAX_LEARNING_RATE)
     return phase.changed(stage=stage, steps=min(phase.steps, MAX_STEPS), learning_rate=learning_rate, batch=None)

@@ -42,8 +42,11 @@ MATRIX_PRODUCTS = (torch.ops.aten.mm.default, torch.ops.aten.addmm.default)
 """The matrix multiplication operators. Their last two arguments are the factors."""
 MAX_GRAPHS = 64
 """The limit of compiled graphs for one kind of block, which needs one for each size, with and without gradients."""
-FLOAT32_PARTS = ("heads", "dense_out", "inpaint_out", "intrinsics_out", "pose_out", "motion_out")
-"""Submodules that compute in float32 whatever the rest does: the last layers of the decoder and of the geometry head."""
+FLOAT32_PARTS = (
+    *("heads", "motion_branch", "motion_blend"),
+    *("dense_out", "inpaint_out", "intrinsics_out", "pose_out", "motion_out"),
+)
+"""Submodules that compute in float32 whatever the rest does: of the decoder, and the last layers of the geometry head."""
 RESCUE_TIMEOUT = timedelta(seconds=30)
 """How long a rank that has failed waits for the others to fail too."""
 

@@ -21,7 +21,7 @@ from ..encoding import latents
 from ..encoding.geometry import geometry_video
 from ..extensions import Slot
 from ..loss import GEOMETRY
-from ..losses import autoencoder, supervised, terms
+from ..losses import autoencoder, subsample, supervised, terms
 from ..models import conditioning, dit, lora
 from ..models.parts import Models
 
@@ -31,6 +31,12 @@ RENDERER_LOSSES = Slot[Callable[[Rendering, Models, Batch, Noise], Losses]]("the
 
 def trainable(stage: Stage, models: Models) -> dict[str, nn.Module]:
     """The modules that a stage trains, by their place in `Models`."""
+    if isinstance(stage, Decoder) and stage.trains != "all":
+        if not models.dpt.config.motion_branch:
+            raise InputError(
+                f"trains={stage.trains}: the decoder has no motion branch; set trains=all, or give model.decoder a motion_branch"
+            )
+        return {f"dpt.{stage.trains}": models.dpt.get_submodule(stage.trains)}
     if isinstance(stage, Decoder | SelfSupervised):
         return {"dpt": models.dpt}
     if isinstance(stage, Autoencoder):
@@ -64,7 +70,9 @@ def loss(stage: Stage, models: Models, batch: Batch, noise: Noise, total_weight:
             losses = _among_labeled(denoise(stage, models, batch, noise).losses, stage, models, batch)
             total = _sum(losses)
         case Decoder():
-            losses = terms.decoding(stage.decoding, models.dpt(clean(models, batch)), batch)
+            only_branch = stage.trains == "motion_branch"
+            predicted = models.dpt(clean(models, batch), only_branch=only_branch)
+            losses = terms.decoding(stage.decoding, predicted, subsample.halve(batch, noise) if only_branch else batch)
             losses = _among_labeled(losses, stage, models, batch)
             total = terms.weighted_sum(stage.decoding, losses)
         case Joint():

@@ -40,7 +40,7 @@ def truth(of: Batch, dtype: torch.dtype = torch.float32) -> Predicted:
         sky_logit=torch.where(of.sky, 30.0, -30.0),
         scene_flow=of.scene_flow,
     )
-    return changed(found, **{name: value.to(dtype) for name, value in vars(found).items()})
+    return changed(found, **{name: value.to(dtype) for name, value in found.tensors().items()})
 
 
 def changed(predicted: Predicted, **parts: torch.Tensor) -> Predicted:

@@ -199,7 +199,7 @@ def test_self_supervision_grows_with_each_error():
 def test_nothing_valid_costs_nothing_and_moves_nothing():
     batch = sample.collate([targets.placeholder(9, 48, 64, id="torn")])
     predicted = examples.truth(batch)
-    leaves = {name: (value + 0.1).requires_grad_() for name, value in vars(predicted).items()}
+    leaves = {name: (value + 0.1).requires_grad_() for name, value in predicted.tensors().items()}
     predicted = examples.changed(predicted, **leaves)
     found = terms.decoding(Decoding(), predicted, batch)
     found |= terms.regularizing(Regularizing(), predicted, batch, NOISE)
@@ -293,7 +293,7 @@ def _little(kind: str = "many_moving") -> tuple[Batch, dict[str, torch.Tensor]]:
     rng = torch.Generator().manual_seed(0)
     leaves = {
         name: (value + 0.03 * torch.randn(value.shape, generator=rng, dtype=torch.float64)).requires_grad_()
-        for name, value in vars(truth).items()
+        for name, value in truth.tensors().items()
         if name != "dynamic_logit"
     }
     leaves["dynamic_logit"] = torch.randn(

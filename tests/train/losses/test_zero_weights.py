@@ -65,7 +65,7 @@ def test_a_loss_of_the_decoder_ignores_targets_without_weight(family, name, seed
     truth = examples.truth(examples.batch("many_moving"))
     leaves = {
         key: value.clamp(-2, 2) + 0.02 * torch.randn(value.shape, generator=random)
-        for key, value in vars(truth).items()
+        for key, value in truth.tensors().items()
     }
     inputs = [leaf.requires_grad_() for leaf in leaves.values()]
 

@@ -68,7 +68,7 @@ def test_every_weight_gets_gradient():
 def test_heads_stay_in_single_precision_under_autocast(decoder):
     with torch.autocast("cpu", torch.bfloat16):
         found = decoder(_latent(1, 3, 16, 4, 4))
-    assert {value.dtype for value in vars(found).values()} == {torch.float32}
+    assert {value.dtype for value in found.tensors().values()} == {torch.float32}
 
 
 def test_recomputation_changes_nothing(decoder):

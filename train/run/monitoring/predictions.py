@@ -48,7 +48,7 @@ def write(
             with parallel.precision(recipe.parallel, world.device):
                 predicted = models.dpt(stages.clean(models, batch.to(world.device))).cpu()
             title = f"clip {batch.ids[0]}, {origin}: labels above the decoder's predictions"
-            rows.append(sheet.row(title, _draw(batch, predicted, recipe.model.latent)))
+            rows.append(sheet.row(title, draw(batch, predicted, recipe.model.latent)))
     with world.together():
         if world.is_first:
             sheet.write(run / FILE_NAME, rows)
@@ -60,7 +60,7 @@ def _read_clips(recipe: TrainRecipe, root: str, stream: Stream) -> Iterator[Batc
         yield reader.read(stream, root, LABELS, recipe.reading, [position]).batch
 
 
-def _draw(batch: Batch, predicted: Predicted, config: LatentConfig) -> list[np.ndarray]:
+def draw(batch: Batch, predicted: Predicted, config: LatentConfig) -> list[np.ndarray]:
     """The columns of one clip. A label and its prediction share a color scale."""
     key = batch.key_depth.shape[1] // 2
 

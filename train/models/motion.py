@@ -1,0 +1,400 @@
+"""The motion branch: a short path from the latent to cameras and scene flow, beside the DPT. The paper does not have it.
+
+A small DPT loses the flow before its heads, and recalls the speeds of its training clips. The branch has the geometry built in:
+
+1. A few blocks read depth and flow from each latent frame and the next one.
+2. The geometry video is normalized, so its flow lacks a scale. The right one carries the edges of depth onto the next ones.
+3. Weighted least squares gives the step of the camera that explains the flow.
+4. More blocks read the flow that it does not explain. They give the dynamic mask, the motion in depth, and correct the step.
+
+Axes: B batch, K latent frames, Q steps between them, h w latent cells, a b grid points, D width, S candidates for the scale.
+"""
+
+import math
+from contextlib import nullcontext
+from typing import NamedTuple
+
+import torch
+from jaxtyping import Float
+from torch import Tensor, nn
+from torch.nn import functional as F
+
+from ...shared import camera
+from ...shared.geometry import warp
+from ..data.sample import Predicted
+from . import pose
+
+GRID, FINE_GRID = 2, 4
+"""The points along a side of a latent cell: for flow, and for depth and masks."""
+FLOW_UNIT = 0.04
+"""The flow between latent frames that the normalized flow 1 stands for in a slow clip, as a share of the image diagonal."""
+MIN_SCALE, MAX_SCALE, NUM_SCALES = 0.6, 12.0, 14
+"""The candidates for the factor on that unit."""
+EDGE_WINDOW = 7
+"""An edge is the difference of log depth from its mean in a window of this side, on the fine grid."""
+MAX_EDGE = 0.3
+"""Stronger edges are clipped, so that the one against the sky does not decide alone."""
+STEP_UNIT = 0.05
+"""A usual step, in radians and in units of the scene."""
+INLIER_FLOW = 0.1
+"""Flow that a step misses by this share of the mean flow has half its weight in the next fit."""
+DAMPING = (1e-5, 1e-5, 1e-5, 3e-4, 3e-4, 3e-4)
+"""The pull of rotation and translation towards 0. It is stronger on translation, which a flat or far scene does not reveal."""
+MIN_Z = 0.2
+"""The least depth of a point in the next camera, as a share of its depth. It keeps points in front of the camera."""
+RARE_LOGIT = -2.0
+"""The logit of the sky and of the dynamic mask before training."""
+
+
+class _Fit(NamedTuple):
+    """The camera's steps, and what they leave of the flow. Lengths at grid points are divided by their depth."""
+
+    steps: Float[Tensor, "B Q 6"]
+    """The rotation vector and the translation of `next_from_cam`."""
+    static: Float[Tensor, "B Q a b 3"]
+    """Where each point is in the next camera if it does not move."""
+    ends: Float[Tensor, "B Q a b 3"]
+    """The ray of the next camera on which its flow ends."""
+
+    @property
+    def residual(self) -> Float[Tensor, "B Q a b 2"]:
+        return self.ends[..., :2] - self.static[..., :2] / self.static[..., 2:].clamp_min(MIN_Z)
+
+
+class MotionBranch(nn.Module):
+    """Predicts all that the DPT does, and the optical flow. It always computes in float32."""
+
+    def __init__(self, width: int, in_channels: int) -> None:
+        super().__init__()
+        # A video VAE encodes the first frame alone, and the last latent frame has no next one.
+        self.first, self.middle, self.last = (nn.Linear(2 * in_channels + 2, width) for _ in range(3))
+        self.reading = nn.ModuleList(Mixer(width) for _ in range(3))
+        self.scene_out = _head(width, 2 * FINE_GRID**2)
+        self.flow_out = _head(width, 4 * GRID**2)
+        self.scale_out = _head(3 * width, NUM_SCALES)
+        self.focal_out = _head(3 * width, 1)
+        self.log_sharpness = nn.Parameter(torch.zeros(1))
+        self.cues_in = nn.Linear(6 * GRID**2 + 7, width)
+        self.explaining = nn.ModuleList(Mixer(width) for _ in range(3))
+        self.mask_out = _head(width, FINE_GRID**2)
+        self.object_out = _head(width, 5 * GRID**2)
+        self.step_out = _head(3 * width, 12)
+
+    def forward(self, latent: Float[Tensor, "B K C h w"], size: tuple[int, int]) -> Predicted:
+        with nullcontext() if latent.is_meta else torch.autocast(latent.device.type, enabled=False):
+            return self._predict(latent.float(), size)
+
+    def _predict(self, latent: Float[Tensor, "B K C h w"], size: tuple[int, int]) -> Predicted:
+        features = self._embed(latent)
+        for block in self.reading:
+            features = block(features)
+        scene = _to_grid(self.scene_out(features), FINE_GRID)
+        log_z = _pool(scene[..., :1].clamp(-5, 5), FINE_GRID // GRID)
+        unit_flow, fit_logit, match_logit = _to_grid(self.flow_out(features[:, :-1]), GRID).split((2, 1, 1), dim=-1)
+        of_clip = 0.2 * _moments(features).mean(1)
+
+        unit_flow = unit_flow * FLOW_UNIT * math.hypot(*log_z.shape[2:4])
+        scale = self._find_scale(unit_flow, scene[..., :1], match_logit, self.scale_out(of_clip))
+        flow = unit_flow * scale[:, None, None, None, None]
+        # The latent hardly reveals the focal length, so its error would only add noise to the features.
+        focal = self.focal_out(of_clip.detach())[:, 0].clamp(-2, 2).exp() * 0.75 * math.hypot(*log_z.shape[2:4])
+        fit = _fit_steps(flow, log_z[:, :-1], focal, fit_logit.sigmoid())
+
+        with torch.no_grad():
+            cues = _with_last_frame(_cues(fit, flow, log_z, scale))
+        features = features + self.cues_in(cues)
+        for block in self.explaining:
+            features = block(features)
+        gain, offset = (0.2 * self.step_out(_moments(features[:, :-1]))).chunk(2, dim=-1)
+        world_from_cam = _chain(fit.steps * (1 + gain) + 0.2 * STEP_UNIT * offset)
+        motion = _object_motion(fit, _to_grid(self.object_out(features[:, :-1]), GRID))
+        motion = (motion.flatten(2, 3) @ world_from_cam[:, 1:, :3, :3].mT).view(motion.shape)
+
+        to_pixels = size[0] / log_z.shape[2]
+        intrinsics = _intrinsics(focal * to_pixels, size)[:, None].expand(-1, latent.shape[1], -1)
+        depth = _enlarge(scene[..., :1], size)[..., 0].clamp(-10, 10).exp()
+        points = camera.pointmap(depth.flatten(0, 1), world_from_cam.flatten(0, 1), intrinsics.flatten(0, 1))
+        dynamic_logit = _enlarge(2 * _to_grid(self.mask_out(features), FINE_GRID) + RARE_LOGIT, size)[..., 0]
+        return Predicted(
+            depth=depth,
+            points=points.unflatten(0, depth.shape[:2]),
+            camera=pose.encode(world_from_cam, intrinsics, *size),
+            dynamic_logit=dynamic_logit,
+            sky_logit=_enlarge(2 * scene[..., 1:] + RARE_LOGIT, size)[..., 0],
+            scene_flow=_with_last_frame(_enlarge(motion, size)) * (depth.detach() * dynamic_logit.sigmoid())[..., None],
+            key_flow=_enlarge(flow * to_pixels, size),
+        )
+
+    def _embed(self, latent: Float[Tensor, "B K C h w"]) -> Float[Tensor, "B K h w D"]:
+        """Each cell with its position, and with that cell of the next latent frame, which holds three of a step's four flows."""
+        cells = latent.movedim(2, -1)
+        following = torch.cat((cells[:, 1:], cells[:, -2:-1]), dim=1)
+        pairs = torch.cat((cells, following, _positions(cells).expand(*cells.shape[:-1], 2)), dim=-1)
+        return torch.cat((self.first(pairs[:, :1]), self.middle(pairs[:, 1:-1]), self.last(pairs[:, -1:])), dim=1)
+
+    def _find_scale(
+        self,
+        flow: Float[Tensor, "B Q a b 2"],
+        log_z: Float[Tensor, "B K y x 1"],
+        match_logit: Float[Tensor, "B Q a b 1"],
+        prior_logit: Float[Tensor, "B S"],
+    ) -> Float[Tensor, " B"]:
+        """The factor on each clip's flow: a mean of the candidates, weighted by how well they match edges."""
+        log_scales = torch.linspace(math.log(MIN_SCALE), math.log(MAX_SCALE), NUM_SCALES, device=flow.device)
+        with torch.no_grad():
+            difference, contrast = _match_edges(flow, log_z, log_scales.exp())
+        weight = match_logit.sigmoid()
+        mismatch = (weight * difference).mean((1, 2, 3)) / ((weight * contrast).mean((1, 2, 3)) + 1e-4)
+        logit = prior_logit - 30 * self.log_sharpness.exp() * mismatch
+        return (logit.softmax(-1) @ log_scales).exp()
+
+
+class Mixer(nn.Module):
+    """Mixes each cell with its neighbors and with the whole frame. Its gate multiplies features, as projection does."""
+
+    def __init__(self, width: int) -> None:
+        super().__init__()
+        self.narrow = nn.Linear(width, width // 4)
+        self.neighbors = nn.Conv2d(width // 4, width, 3, padding=1)
+        self.frame = nn.Linear(3 * width, width)
+        self.gated = nn.Linear(width, 2 * width)
+        self.out = nn.Linear(width, width)
+        self.out.weight.data.mul_(0.1)
+
+    def forward(self, features: Float[Tensor, "B K h w D"]) -> Float[Tensor, "B K h w D"]:
+        normalized = F.layer_norm(features, features.shape[-1:])
+        around = self.neighbors(self.narrow(normalized).flatten(0, 1).movedim(-1, 1)).movedim(1, -1)
+        mixed = normalized + around.reshape(features.shape) + self.frame(_moments(normalized))[:, :, None, None]
+        value, gate = self.gated(mixed).chunk(2, dim=-1)
+        return features + self.out(value * F.silu(gate))
+
+
+class Blend(nn.Module):
+    """Mixes the predictions of the DPT and of the branch, with shares that it learns from how far the two disagree on a clip.
+
+    The DPT is sharper on clips like those that it was trained on. On others it recalls a motion that the flow contradicts.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.shares = nn.Sequential(nn.Linear(5, 32), nn.SiLU(), _head(32, 3))
+
+    def forward(self, dpt: Predicted, branch: Predicted) -> Predicted:
+        with nullcontext() if dpt.depth.is_meta else torch.autocast(dpt.depth.device.type, enabled=False):
+            of_scene, of_camera, of_objects = (4 * self.shares(_disagreement(dpt, branch))).sigmoid().unbind(-1)
+
+        def mix(name: str, share: Float[Tensor, " B"]) -> Tensor:
+            sharp = getattr(dpt, name)
+            return torch.lerp(getattr(branch, name), sharp, share.reshape(-1, *[1] * (sharp.ndim - 1)))
+
+        return Predicted(
+            depth=mix("depth", of_scene),
+            points=mix("points", of_scene),
+            camera=mix("camera", of_camera),
+            dynamic_logit=mix("dynamic_logit", of_objects),
+            sky_logit=mix("sky_logit", of_scene),
+            scene_flow=mix("scene_flow", of_objects),
+            key_flow=branch.key_flow,
+        )
+
+
+@torch.no_grad()
+def _disagreement(dpt: Predicted, branch: Predicted) -> Float[Tensor, "B 5"]:
+    """Logarithms of the differences in depth, in the camera's flow, in the mask and in scene flow, and of that flow's length."""
+
+    def mean(values: Tensor) -> Float[Tensor, " B"]:
+        return values.abs().flatten(1).mean(1)
+
+    def relative(one: Tensor, other: Tensor, floor: float) -> Float[Tensor, " B"]:
+        return mean(one - other) / (mean(one) + mean(other) + floor)
+
+    dpt_flow = _camera_flow(dpt)
+    branch_flow = _camera_flow(branch)
+    differences = (
+        relative(dpt.depth, branch.depth, 1e-3),
+        relative(dpt_flow, branch_flow, 1e-2),
+        relative(dpt.dynamic_logit.sigmoid(), branch.dynamic_logit.sigmoid(), 1e-3),
+        relative(dpt.scene_flow[:, :-1], branch.scene_flow[:, :-1], 1e-4),
+        mean(branch_flow),
+    )
+    return (torch.stack(differences, dim=-1) + 1e-2).log() + 2
+
+
+def _camera_flow(predicted: Predicted) -> Float[Tensor, "B Q y x 2"]:
+    """The flow of a static scene at some pixels, as a share of the image's width."""
+    z = predicted.depth[:, :-1, 2::4, 2::4]
+    world_from_cam, intrinsics = pose.decode(predicted.camera, *z.shape[2:])
+    next_from_cam = camera.invert(world_from_cam[:, 1:]) @ world_from_cam[:, :-1]
+    intrinsics = intrinsics[:, :-1].flatten(0, 1)
+    flow, _ = camera.rigid_flow(z.flatten(0, 1), next_from_cam.flatten(0, 1), intrinsics, intrinsics)
+    return (flow / z.shape[-1]).nan_to_num().clamp(-1, 1).unflatten(0, z.shape[:2])
+
+
+def _match_edges(
+    flow: Float[Tensor, "B Q a b 2"], log_z: Float[Tensor, "B K y x 1"], scales: Float[Tensor, " S"]
+) -> tuple[Float[Tensor, "B Q a b S"], Float[Tensor, "B Q a b S"]]:
+    """For each scale of the flow: how far the edges at its two ends differ, and how strong they are. Longer flow counts more."""
+    edges = (log_z - _blur(log_z)).clamp(-MAX_EDGE, MAX_EDGE)
+    starts = camera.pixel_centers(*flow.shape[2:4], like=flow)
+    ends = starts[:, :, None] + flow[..., None, :] * scales[:, None]
+    factor = FINE_GRID // GRID
+    before = _pool(edges[:, :-1], factor)
+    after = warp.sample(edges[:, 1:], factor * ends)[..., 0]
+    weight = warp.in_bounds(ends, *flow.shape[2:4]) * flow.norm(dim=-1, keepdim=True)
+    return weight * (before - after).abs(), weight * (before.abs() + after.abs())
+
+
+def _fit_steps(
+    flow: Float[Tensor, "B Q a b 2"],
+    log_z: Float[Tensor, "B Q a b 1"],
+    focal: Float[Tensor, " B"],
+    weight: Float[Tensor, "B Q a b 1"],
+) -> _Fit:
+    """The steps of the camera that move the points onto the rays where their flow ends. Flow and focal length are in grid points.
+
+    A point on the ray p, at the inverse depth d, moves to p + ω × p + d t. That is linear in the step (ω, t).
+    """
+    intrinsics = _intrinsics(focal, flow.shape[2:4])[:, None, None, None]
+    uv = camera.pixel_centers(*flow.shape[2:4], like=flow)
+    starts = camera.rays(uv, intrinsics).expand(*flow.shape[:-1], 3)
+    ends = camera.rays(uv + flow, intrinsics)
+    nearness = (-log_z).exp()
+    jacobian = _jacobian(starts, ends, nearness)
+    moved = (ends - starts)[..., :2].movedim(-1, 2).flatten(3)
+    weight = weight.flatten(2)
+    with torch.no_grad():
+        explained = _solve(jacobian, moved, weight)[:, :, None] @ jacobian.flatten(3)
+        missed = (explained.view(moved.shape) - moved).square().sum(2)
+        tolerance = INLIER_FLOW * moved.square().sum(2).sqrt().mean(2, keepdim=True) + 1e-3
+    steps = _solve(jacobian, moved, weight / (1 + missed / tolerance.square()))
+    rotated = starts.flatten(2, 3) @ _rotation(steps[..., :3]).mT
+    static = rotated.view(ends.shape) + nearness * steps[:, :, None, None, 3:]
+    return _Fit(steps=steps, static=static, ends=ends)
+
+
+def _jacobian(
+    starts: Float[Tensor, "B Q a b 3"], ends: Float[Tensor, "B Q a b 3"], nearness: Float[Tensor, "B Q a b 1"]
+) -> Float[Tensor, "B Q 6 2 N"]:
+    """For each of the six numbers of a step, the flow of all points along x and y, in units of the focal length."""
+    x, y, _ = starts.flatten(2, 3).unbind(-1)
+    u, v, _ = ends.flatten(2, 3).unbind(-1)
+    d = nearness.flatten(2)
+    zero = torch.zeros_like(d)
+    of_rotation = (-u * y, -1 - v * y, 1 + u * x, v * x, -y, x)
+    of_translation = (d, zero, zero, d, -u * d, -v * d)
+    return torch.stack((*of_rotation, *of_translation), dim=2).unflatten(2, (6, 2))
+
+
+def _solve(
+    jacobian: Float[Tensor, "B Q 6 2 N"], moved: Float[Tensor, "B Q 2 N"], weight: Float[Tensor, "B Q N"]
+) -> Float[Tensor, "B Q 6"]:
+    """Damped, weighted least squares."""
+    weight = weight / (weight.sum(2, keepdim=True) + 1e-6)
+    weighted = (jacobian * weight[:, :, None, None]).flatten(3)
+    normal = weighted @ jacobian.flatten(3).mT + pose.row(moved, *DAMPING).diag_embed()
+    return torch.linalg.solve_ex(normal, weighted @ moved.flatten(2)[..., None]).result[..., 0]
+
+
+def _cues(
+    fit: _Fit, flow: Float[Tensor, "B Q a b 2"], log_z: Float[Tensor, "B K a b 1"], scale: Float[Tensor, " B"]
+) -> Float[Tensor, "B Q h w F"]:
+    """What tells objects from the static scene: the flow and the change of depth that the camera's step does not explain."""
+    residual = fit.residual / (STEP_UNIT * scale[:, None, None, None, None])
+    length = (residual.square().sum(-1, keepdim=True) + 1e-3).log() / 4 + 1
+    static_growth = fit.static[..., 2:].clamp_min(MIN_Z).log()
+    growth = warp.sample(log_z[:, 1:], warp.targets(flow.flatten(0, 1)).view_as(flow)) - log_z[:, :-1]
+    of_points = (2 * residual.asinh(), length, (10 * (growth - static_growth)).tanh(), 5 * static_growth, log_z[:, :-1])
+    cells = _to_cells(torch.cat(of_points, dim=-1), GRID)
+    of_steps = torch.cat(((fit.steps / STEP_UNIT).asinh(), scale.log()[:, None, None].expand(-1, flow.shape[1], 1)), -1)
+    return torch.cat((cells, of_steps[:, :, None, None].expand(*cells.shape[:-1], -1)), dim=-1)
+
+
+def _object_motion(fit: _Fit, learned: Float[Tensor, "B Q a b 5"]) -> Float[Tensor, "B Q a b 3"]:
+    """Scene flow over depth, along the axes of the next camera. A point ends on the ray of its flow; how far along is learned."""
+    gain, keeps_distance, offset = learned.split((1, 1, 3), dim=-1)
+    growth = torch.lerp(fit.static[..., 2:], torch.ones_like(gain), keeps_distance) + STEP_UNIT * offset[..., 2:]
+    return (1 + gain) * (growth * fit.ends - fit.static) + 0.2 * STEP_UNIT * F.pad(offset[..., :2], (0, 1))
+
+
+def _chain(steps: Float[Tensor, "B Q 6"]) -> Float[Tensor, "B K 4 4"]:
+    """`world_from_cam` of the first camera and of those after each step."""
+    identity = torch.eye(4, device=steps.device).expand(len(steps), 4, 4)
+    top = torch.cat((_rotation(steps[..., :3]), steps[..., 3:, None]), dim=-1)
+    poses = [identity]
+    for step in top.unbind(1):
+        poses.append(poses[-1] @ camera.invert(torch.cat((step, identity[:, 3:]), dim=1)))
+    return torch.stack(poses, dim=1)
+
+
+def _rotation(vector: Float[Tensor, "B Q 3"]) -> Float[Tensor, "B Q 3 3"]:
+    """The rotation about a vector by 2 atan(length / 2), which is nearly its length."""
+    return pose.rotation_of(F.pad(vector / 2, (0, 1), value=1.0))
+
+
+def _intrinsics(focal: Float[Tensor, " B"], size: tuple[int, ...]) -> Float[Tensor, "B 4"]:
+    center = pose.row(focal, size[1] / 2, size[0] / 2).expand(len(focal), 2)
+    return torch.cat((focal[:, None].expand(-1, 2), center), dim=-1)
+
+
+def _positions(cells: Float[Tensor, "B K h w D"]) -> Float[Tensor, "h w 2"]:
+    """The cells' coordinates from the image's center; its diagonal is 4 long."""
+    rows, columns = cells.shape[2:4]
+    from_center = camera.pixel_centers(rows, columns, like=cells) - pose.row(cells, columns / 2, rows / 2)
+    return from_center * 4 / math.hypot(rows, columns)
+
+
+def _moments(features: Float[Tensor, "B K h w D"]) -> Float[Tensor, "B K M"]:
+    """Each frame's means of the features, and of their products with both coordinates. A camera's step is nearly linear in them."""
+    basis = F.pad(_positions(features), (1, 0), value=1.0).flatten(0, 1)
+    return ((basis.T / len(basis)) @ features.flatten(2, 3)).flatten(2)
+
+
+def _with_last_frame(steps: Float[Tensor, "B Q a b C"]) -> Float[Tensor, "B K a b C"]:
+    """Adds zeros for the last latent frame, at which no step begins."""
+    return torch.cat((steps, torch.zeros_like(steps[:, :1])), dim=1)
+
+
+def _to_grid(cells: Float[Tensor, "B K h w F"], side: int) -> Float[Tensor, "B K a b C"]:
+    """Spreads the features of each cell over `side` x `side` points."""
+    return cells.unflatten(-1, (side, side, -1)).transpose(3, 4).flatten(4, 5).flatten(2, 3)
+
+
+def _to_cells(grid: Float[Tensor, "B K a b C"], side: int) -> Float[Tensor, "B K h w F"]:
+    return grid.unflatten(3, (-1, side)).unflatten(2, (-1, side)).transpose(3, 4).flatten(4)
+
+
+def _pool(grid: Float[Tensor, "B K y x 1"], side: int) -> Float[Tensor, "B K a b 1"]:
+    return F.avg_pool2d(grid[..., 0], side)[..., None]
+
+
+def _blur(grid: Float[Tensor, "B K a b C"]) -> Float[Tensor, "B K a b C"]:
+    def average(identity: Tensor) -> Tensor:
+        return F.avg_pool1d(identity, EDGE_WINDOW, stride=1, padding=EDGE_WINDOW // 2, count_include_pad=False)
+
+    rows, columns = (torch.eye(length, device=grid.device) for length in grid.shape[2:4])
+    return _filter(grid, average(rows), average(columns))
+
+
+def _enlarge(grid: Float[Tensor, "B K a b C"], size: tuple[int, int]) -> Float[Tensor, "B K H W C"]:
+    """Interpolates bilinearly."""
+    if grid.shape[2:4] == size:
+        return grid
+    rows, columns = (torch.eye(length, device=grid.device)[None] for length in grid.shape[2:4])
+    return _filter(
+        grid, F.interpolate(rows, size[0], mode="linear")[0], F.interpolate(columns, size[1], mode="linear")[0]
+    )
+
+
+def _filter(
+    grid: Float[Tensor, "B K a b C"], rows: Float[Tensor, "a H"], columns: Float[Tensor, "b W"]
+) -> Float[Tensor, "B K H W C"]:
+    """A separable filter as two matrix products. On a CPU, they are several times as fast as torch's own filters."""
+    return (rows.T @ (grid.movedim(-1, 2) @ columns)).movedim(2, -1)
+
+
+def _head(width: int, channels: int) -> nn.Linear:
+    """A linear layer whose output is nearly 0 before training."""
+    layer = nn.Linear(width, channels)
+    nn.init.normal_(layer.weight, std=1e-3)
+    nn.init.zeros_(layer.bias)
+    return layer
