@@ -1,44 +1,38 @@
-# Do filmed labels, and does their curation, give a better decoder? docs/results.md has the command and the result.
-rooms: 200
-strictness: [null, 1, 1.5]
+# Do filmed labels, and does their curation, improve the shipped decoder? docs/results.md has the command and the result.
+worlds: 40
+strictness: [null, 1]
 seeds: [0, 1, 2]
 held_out_sequences:
   - 7scenes_kitchen_*
   - caliscope_board_*
-  - davis_bmx-trees
-  - davis_car-shadow
-  - davis_goat
-  - davis_tennis
-  - kitti_cyclist_van_*
-  - kitti_far_oncoming
-  - kitti_odo_1
-  - kitti_queue
-  - kitti_raw_traffic  # the footage of kitti_queue
-  - ntu_sign_000
+  - kitti_*  # all of them, because some share their footage
   - pets_walkers_*
   - pose2sim_*
   - re10k_living
-  - sbi_board
-  - xiph_ice
 train:
-  batch: 2
+  batch: 8
   sizes: [{frames: 9, height: 64, width: 96}]
   partial_clips: true
   preflight: false
   model:
-    base: rooms2
-    vae: train/weights/rooms/model
-    decoder:
-      {width: 64, depth: 4, num_heads: 2, taps: [0, 1, 2, 3], features: 32, levels: [32, 32, 32, 32], temporal_heads: 2, head_features: 16}
-    text: {kind: t5, length: 16, width: 160, dtype: float32}
+    base: train/weights/rooms/model
   phases:
-    - stage: {kind: decoder, decoding: {mask: {weight: 10}, scene_flow: {weight: 30}}}
-      steps: 800
-      learning_rate: 0.004
-      cooldown: 0.5
+    - stage:
+        kind: decoder
+        trains: motion_branch
+        decoding:
+          depth: {weight: 2}
+          points: null
+          cameras: {weight: 60, huber_delta: 0.05}
+          mask: {weight: 3}
+          scene_flow: {weight: 12}
+          flow: {weight: 2}
+      steps: 50
+      learning_rate: 0.001
+      cooldown: 0.7
       optimizer: muon
-  adam: {warmup_steps: 20}
+  adam: {warmup_steps: 5}
   reading: {workers: 0, memory_gb: 4}
-  parallel: {micro_batch: 2, activation_checkpointing: none}
+  parallel: {micro_batch: 8, activation_checkpointing: none}
   checkpoints: {every: 400, keep: 1}
-  logging: {every: 50, validate_every: 0, tensorboard: false, bar: false}
+  logging: {every: 10, validate_every: 0, num_validation: 1, tensorboard: false, bar: false}

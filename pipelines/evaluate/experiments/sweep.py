@@ -204,9 +204,11 @@ def _run_point(
     row: dict[str, Any] = {"label": point.label, **point.model_dump(), "clips": len(kept), "run": "", "measures": {}}
     if not len(kept) and not point.only_rooms:
         return row | {"note": "no clip is kept"}
-    if recipe.rooms:
-        rendered = rooms.render(str(recipe.rooms), root / "rooms", training.sizes[0])
-        training = training.changed(mixture=_shares(kept, training) | {"rooms": 1.0})
+    if source := rooms.source_of(recipe.rendered):
+        rendered = rooms.render(
+            str(recipe.rooms or recipe.worlds), root / source.name, training.sizes[0], source=source
+        )
+        training = training.changed(mixture=_shares(kept, training) | {source.name: 1.0})
         kept = pa.concat_tables([kept, _read_rows(rendered, rendered, SELECTION)], promote_options="default")
     kept = kept.replace_schema_metadata(curate.pixels.metadata())
     write_selection(place, [kept, held_out.validation], kept.schema)

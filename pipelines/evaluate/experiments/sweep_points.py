@@ -39,6 +39,8 @@ class SweepRecipe(Config):
     come from the labels and which from the number of clips."""
     rooms: Annotated[int, Field(ge=0)] = 0
     """The number of rendered rooms that give half of every point's samples. One more point trains on them alone."""
+    worlds: Annotated[int, Field(ge=0)] = 0
+    """The same for rendered worlds, in place of rooms. Their motion is too varied to be recalled."""
     seeds: Annotated[tuple[int, ...], Field(min_length=1)] = (0,)
     """Every point is trained with each seed. Differences between seeds are not caused by the labels."""
     held_out: str = ""
@@ -67,8 +69,17 @@ class SweepRecipe(Config):
             raise InputError("filmed and held_out both name what to measure on; set only one")
         if self.held_out_sequences and not self.filmed:
             raise InputError("held_out_sequences names sequences of no folder; set filmed too")
+        if self.rooms and self.worlds:
+            raise InputError("rooms and worlds both name the rendered half of the samples; set only one")
         points(self)
         return self
+
+    @property
+    def rendered(self) -> str:
+        """The rendered clips that are mixed in, such as `rooms:200`; empty without any."""
+        if self.worlds:
+            return f"worlds:{self.worlds}"
+        return f"rooms:{self.rooms}" if self.rooms else ""
 
 
 def sweep_recipe(name_or_file: str, overrides: Sequence[str]) -> SweepRecipe:
@@ -87,11 +98,14 @@ class Point(Config):
     control: bool = False
     """Train on as many clips as this point keeps, drawn from those that strictness 0 keeps."""
     only_rooms: bool = False
+    """Train on the rendered clips alone."""
+    rendered: str = "rooms"
+    """What those clips are called."""
 
     @property
     def label(self) -> str:
         if self.only_rooms:
-            return "rooms alone"
+            return f"{self.rendered} alone"
         name = "not curated" if self.strictness is None else f"strictness {self.strictness:g}"
         more = "".join(
             f", {path.rpartition('.')[2]} {'off' if v is None else f'{v:g}'}" for path, v in self.varied.items()
@@ -101,7 +115,10 @@ class Point(Config):
 
 def points(recipe: SweepRecipe) -> list[Point]:
     """Every combination, in the order of the recipe. Raises InputError if `vary` names no option of `curate`."""
-    result = [Point(strictness=None, varied={}, seed=seed, only_rooms=True) for seed in recipe.seeds if recipe.rooms]
+    result = []
+    if rendered := recipe.rendered.partition(":")[0]:
+        for seed in recipe.seeds:
+            result.append(Point(strictness=None, varied={}, seed=seed, only_rooms=True, rendered=rendered))
     combinations = itertools.product(recipe.strictness, itertools.product(*recipe.vary.values()), recipe.seeds)
     for strictness, values, seed in combinations:
         point = Point(strictness=strictness, varied=dict(zip(recipe.vary, values)), seed=seed)

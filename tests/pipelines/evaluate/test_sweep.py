@@ -222,11 +222,14 @@ def test_a_decoder_reads_the_labels_and_is_scored_against_the_ground_truth(out: 
 
 
 @pytest.mark.slow
-def test_rooms_are_compared_with_all_labels_and_with_curated_ones(out: str, filmed: Path, tmp_path: Path) -> None:
-    options = [*FAST, "strictness=[null,1]", "rooms=2", f"filmed={filmed}", "train.partial_clips=true"]
+@pytest.mark.parametrize("rendered", ["rooms", "worlds"])
+def test_rendered_clips_are_compared_with_all_labels_and_with_curated_ones(
+    rendered: str, out: str, filmed: Path, tmp_path: Path
+) -> None:
+    options = [*FAST, "strictness=[null,1]", f"{rendered}=2", f"filmed={filmed}", "train.partial_clips=true"]
     rows = sweep.sweep(out, str(tmp_path), sweep_recipe("default", options))
     assert [(row["label"], row["clips"]) for row in rows] == [
-        ("rooms alone", 0),
+        (f"{rendered} alone", 0),
         ("not curated", 2),
         ("strictness 1", 2),
     ]
