@@ -13,6 +13,7 @@ from ...shared import files
 
 INDEX = "index.html"
 ROOM = "generated"
+MOTION = "motion.png"
 UPDATE = "update.js"
 """The page's newest content as a script. A page that was opened from disk may load a script, but may fetch nothing else."""
 
@@ -30,6 +31,16 @@ class Training:
     has_predictions: bool
 
 
+@dataclass(frozen=True, kw_only=True)
+class Motion:
+    """The errors of the shipped decoder on a filmed clip, against its labels."""
+
+    rotation_deg: float
+    true_rotation_deg: float
+    scene_flow: float | None
+    """The error as a share of the objects' motion; None if nothing moves."""
+
+
 @dataclass(kw_only=True)
 class Page:
     """The results that the demo has so far."""
@@ -38,6 +49,7 @@ class Page:
     has_depth_network: bool
     cards: Sequence[Card] = ()
     training: Training | None = None
+    motion: Motion | None = None
     is_finished: bool = False
 
     @property
@@ -47,6 +59,6 @@ class Page:
     def write(self) -> None:
         """Writes the page, which shows and links the other results below `root`."""
         has_room = (self.root / ROOM / INDEX).exists()
-        html = _pages.get_template(INDEX).render(vars(self), has_room=has_room, update=UPDATE)
+        html = _pages.get_template(INDEX).render(vars(self), has_room=has_room, motion_image=MOTION, update=UPDATE)
         files.write_whole(str(self.path), html.encode())
         files.write_whole(str(self.root / UPDATE), f"update({json.dumps(html)});\n".encode())

@@ -23,7 +23,7 @@ from ..annotate.run import annotate
 from ..curate.run import report
 from ..export import viewer
 from . import footage, training
-from .page import INDEX, ROOM, UPDATE, Page, Training
+from .page import INDEX, MOTION, ROOM, UPDATE, Page, Training
 
 POLL_S = 1.0
 """How often the demo looks for its first labeled clip."""
@@ -36,13 +36,14 @@ def run_demo(folder: str) -> None:
     run = root / training.FOLDER
     log = root / "log.txt"
     with (
-        output.write(folder, kinds.DEMO, working=("videos.csv", log.name, INDEX, UPDATE)),
+        output.write(folder, kinds.DEMO, working=("videos.csv", log.name, INDEX, MOTION, UPDATE)),
         training.prepared(root / "data", run, log) as trainer,
     ):
         page = _annotate(root, log)
         page.cards = _curate(root, log, when_selected=trainer.begin)
         page.write()
         print("3/4 train: a tiny decoder learns the geometry and motion of these clips, in the background")
+        _show_motion(page)
         _generate_room(root, log)
         page.write()
         print("Waiting for the training to end.", flush=True)
@@ -116,6 +117,13 @@ def _curate(root: Path, log: Path, when_selected: Callable[[], None]) -> list[ga
 def _showing_order(card: gallery.Card) -> tuple[bool, bool, bool]:
     """The sort key that puts the page's opening clip first: the people in the park, unless another clip has better labels."""
     return not card.keep, not card.labels, card.caption != footage.SHOTS[0].caption
+
+
+def _show_motion(page: Page) -> None:
+    from . import motion  # it takes seconds, for which the first clip must not wait
+
+    page.motion = motion.read_motion(page.root, page.cards[0].clip_id)
+    page.write()
 
 
 def _generate_room(root: Path, log: Path) -> None:

@@ -16,7 +16,7 @@ from worldreel.curate.config import CurateRecipe
 from worldreel.curate.select import curate
 from worldreel.pipelines import recipes
 from worldreel.pipelines.annotate.run import annotate
-from worldreel.pipelines.demo import footage, run, training
+from worldreel.pipelines.demo import footage, motion, run, training
 from worldreel.pipelines.demo.page import Page, Training
 from worldreel.shared.errors import InputError
 
@@ -53,6 +53,17 @@ def test_the_page_links_each_clip(tmp_path: Path) -> None:
     assert (tmp_path / link).is_file()
     assert "kept 1 of 1 clips" in html
     assert "a &lt;b&gt;box" in html
+
+
+@pytest.mark.slow
+def test_the_page_shows_the_shipped_decoder_beside_the_labels(tmp_path: Path) -> None:
+    clip = scene.tiny()
+    shot.store([clip], tmp_path / "data")
+    errors = motion.read_motion(tmp_path, clip.id)
+    html = read(Page(root=tmp_path, has_depth_network=True, motion=errors))
+    assert f"scene flow error is {errors.scene_flow:.2f}" in html
+    assert 'src="motion.png"' in html
+    assert (tmp_path / "motion.png").is_file()
 
 
 @pytest.mark.slow

@@ -1,0 +1,42 @@
+"""The motion that the shipped decoder reads from the labels of a filmed clip. It was trained on rendered clips only."""
+
+from pathlib import Path
+
+import torch
+
+from ...shared import shards
+from ...shared.config import load
+from ...train.config import TrainRecipe
+from ...train.models import parts
+from ...train.models.origin import SHIPPED
+from ...train.run.monitoring import motion, predictions, sheet
+from ...train.step import stages
+from .page import MOTION, Motion
+
+NUM_SHOWN = 2
+"""The number of windows that are drawn, evenly spread over the clip."""
+
+
+@torch.no_grad()
+def read_motion(root: Path, clip_id: str) -> Motion | None:
+    """Draws the decoder's output below the labels of a clip of `root`/data. Returns its errors; None if the clip lacks labels."""
+    folder = str(root / "data" / "shards")
+    row = next(row for row in shards.read_index(folder).to_pylist() if row["clip_id"] == clip_id)
+    clip = shards.read_clip(folder, row)
+    if None in (clip.depth, clip.flow, clip.cameras, clip.motion):
+        return None
+    models = parts.load(SHIPPED / "model")
+    size = load(TrainRecipe, SHIPPED / "recipe.yaml").sizes[0]
+    windows = motion.cut_windows(clip, size)
+    predicted = [models.dpt(stages.clean(models, window)) for window in windows]
+    rows = []
+    for index in sorted({len(windows) * (2 * part + 1) // (2 * NUM_SHOWN) for part in range(NUM_SHOWN)}):
+        title = f"from frame {index * (size.frames - 1)}: labels above the shipped decoder's predictions"
+        rows.append(sheet.row(title, predictions.draw(windows[index], predicted[index], models.config.latent)))
+    sheet.write(root / MOTION, rows)
+    errors = motion.measure_motion(predicted, windows)
+    return Motion(
+        rotation_deg=errors.rotation_deg,
+        true_rotation_deg=errors.true_rotation_deg,
+        scene_flow=errors.relative().get("scene_flow"),
+    )
