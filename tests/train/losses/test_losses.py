@@ -225,7 +225,7 @@ class _NoWaiting(TorchDispatchMode):
 def test_no_loss_makes_the_host_wait(family):
     """Forward and backward, by masked sums: a boolean index would ask the device how many pixels are valid."""
     batch = examples.batch("orbit")
-    leaves = {name: (value + 0.1).requires_grad_() for name, value in vars(examples.truth(batch)).items()}
+    leaves = {name: (value + 0.1).requires_grad_() for name, value in examples.truth(batch).tensors().items()}
     predicted = examples.changed(examples.truth(batch), **leaves)
     with _NoWaiting():
         if family == "decoding":

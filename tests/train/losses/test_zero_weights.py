@@ -19,7 +19,7 @@ from worldreel.train.config import (
 from worldreel.train.data import sample
 from worldreel.train.data.noise import Noise
 from worldreel.train.data.sample import Predicted
-from worldreel.train.losses import terms
+from worldreel.train.losses import supervised, terms
 from worldreel.train.step import stages
 
 NOISE = Noise(seed=0, positions=(0,))
@@ -78,6 +78,12 @@ def test_a_loss_of_the_decoder_ignores_targets_without_weight(family, name, seed
     torch.testing.assert_close(wrong, right, rtol=1e-5, atol=1e-9)
 
 
+def test_the_flow_loss_of_a_motion_branch_ignores_targets_without_weight():
+    right, wrong = (supervised.flow(torch.ones_like(batch.key_flow), batch) for batch in right_and_wrong(0))
+    assert right > 0
+    torch.testing.assert_close(wrong, right, rtol=1e-5, atol=1e-9)
+
+
 def test_the_losses_of_the_renderer_ignore_targets_without_weight():
     models = examples.built(renderer=True)
     with torch.no_grad():
@@ -108,7 +114,7 @@ def test_the_diffusion_loss_ignores_geometry_cells_without_weight(monkeypatch):
 )
 def test_a_weight_scales_its_own_loss_and_no_other(weights, loss):
     batch = examples.batch("orbit")
-    predicted = Predicted(**{name: torch.ones_like(value) for name, value in vars(examples.truth(batch)).items()})
+    predicted = Predicted(**{name: torch.ones_like(value) for name, value in examples.truth(batch).tensors().items()})
     doubted = replace(batch, **{f"{name}_weight": getattr(batch, f"{name}_weight") / 4 for name in weights.split()})
     full = terms.decoding(Decoding(), predicted, batch)
     torch.testing.assert_close(terms.decoding(Decoding(), predicted, doubted), full | {loss: full[loss] / 4})
