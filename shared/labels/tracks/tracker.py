@@ -9,7 +9,7 @@ from .queries import Queries, check_queries, choose_queries
 from .surfaces import OVERLAY, SAME_SURFACE, STATIC, Mask, Owners, Points, Surfaces, find_missing
 
 SOURCE = "derived"
-TRAILS = 200
+TRAILS = 64
 """The number of points on the dynamic objects of a clip whose trails a viewer draws."""
 _AT_REST_PX = 4.0
 """How far flow may lead a point of a static instance from where the cameras put it."""
