@@ -4,7 +4,6 @@ import math
 from dataclasses import dataclass
 
 import numpy as np
-import torch
 from jaxtyping import Bool, Float64
 
 from ....shared import camera
@@ -115,7 +114,7 @@ def _follow(clip: AnnotatedClip, true: _TruePoints, scale: float) -> dict[str, f
     return {
         "near": float(np.mean([off_px[is_scored] < threshold for threshold in THRESHOLDS_PX])),
         "astray": float((off_px[is_claimed] > ASTRAY_PX).sum() / max(is_claimed.sum(), 1)),
-        "moved": _relative_error(scale * moved[is_scored], true_moved[is_scored]),
+        "moved": metrics.scene_flow_error(scale * moved[is_scored], true_moved[is_scored]).relative,
     }
 
 
@@ -125,7 +124,7 @@ def _measure_steps(clip: AnnotatedClip, true: _TruePoints, scale: float) -> floa
     true_steps = np.diff(true.p_world, axis=0)
     is_scored = true.is_seen[:-1] & np.isfinite(true_steps).all(-1)
     steps = _sample_around(clip.motion.scene_flow * clip.motion.scene_flow_valid[..., None], true, is_scored)
-    return _relative_error(scale * steps.reshape(-1, 3), true_steps[is_scored])
+    return metrics.scene_flow_error(scale * steps.reshape(-1, 3), true_steps[is_scored]).relative
 
 
 def _sample_around(maps: np.ndarray, true: _TruePoints, wanted: Bool[np.ndarray, "K N"]) -> np.ndarray:
@@ -135,7 +134,3 @@ def _sample_around(maps: np.ndarray, true: _TruePoints, wanted: Bool[np.ndarray,
         x, y = true.uv[t, point].astype(int)
         samples.append(np.median(maps[t, max(y - 1, 0) : y + 2, max(x - 1, 0) : x + 2], axis=(0, 1)))
     return np.array(samples, np.float64)
-
-
-def _relative_error(found: np.ndarray, true: np.ndarray) -> float:
-    return metrics.scene_flow(torch.tensor(found), torch.tensor(true))["of_length"] if true.any() else math.nan
