@@ -78,7 +78,7 @@ def test_the_camera_sees_its_own_frame(truth: AnnotatedClip, browser: Browser, t
     clip = truth.with_(depth=depth, motion=replace(truth.motion, sky=sky & ~truth.motion.dynamic))
     browser.open(f"{viewer.show(clip, str(tmp_path)).as_uri()}#4")
     address = browser.run("""
-        Object.assign(view, { ride: 1, riding: true }); hidden.add('flow').add('paths');
+        Object.assign(view, { ride: 1, riding: true }); hidden.add('flow').add('paths').add('tracks');
         stages[0].draw(true); stages[0].canvas.toDataURL()""")
     drawn = cv2.imdecode(np.frombuffer(base64.b64decode(address.partition(",")[2]), np.uint8), cv2.IMREAD_COLOR_RGB)
     border = (drawn.shape[1] - drawn.shape[0] * 64 // 48) // 2
