@@ -128,7 +128,7 @@ def export(
 
 @app.command(rich_help_panel=RESULTS)
 def publish(
-    out: Annotated[str, typer.Argument(help="An annotated folder, or a training run.")],
+    out: Annotated[str, typer.Argument(help="An annotated folder, a training run, or its model.")],
     dest: Annotated[
         str, typer.Argument(help="A folder; hf://datasets/USER/NAME for clips, hf://USER/NAME for a model.")
     ],
@@ -155,7 +155,7 @@ def publish(
     from ..curate.kept import ClipFilter
     from ..export.publish import clips
 
-    if output.kind_of(out) is kinds.TRAINING:
+    if output.kind_of(out) is kinds.TRAINING or kinds.holds_model(out):
         from ..export.publish import model  # it imports torch
 
         card = model.publish(out, dest, step, private=private, dry_run=dry_run)

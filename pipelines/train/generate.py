@@ -12,22 +12,25 @@ from typing import Any
 
 from ...shared import files, output, shards
 from ...shared.clip import AnnotatedClip
-from ...shared.config import digest, load
+from ...shared.config import digest
 from ...shared.errors import InputError
 from ...shared.output import Output, kinds
 from ...shared.process import terminal
 from ...shared.process.terminal import number
-from ...train.config import Size, TrainRecipe
+from ...train.config import Size
 from ...train.generate.sampling import Sampler
 from ...train.models.origin import SHIPPED as SHIPPED
 from ...train.step import parallel
 from ..engine.progress import left
-from .generator import ClipGenerator, locate
-from .test_sets import Item
+from .generator import ClipGenerator, locate, read_recipe
+from .test_sets import Item, without_hash
 
 log = logging.getLogger(__name__)
 
 
+_NOTABLE_CROP = 0.2
+"""The share of an image from which its loss is named. Between 16:9, 3:2 and 4:3, one step loses less."""
+_MAX_NAMED = 5
 _Encoded = tuple[str, dict[str, bytes], dict[str, Any]]
 """The ID, the members and the index row of a clip. A rank sends them to the first one, which alone writes OUT."""
 
@@ -52,7 +55,7 @@ def generate(
         with world.together():
             make = ClipGenerator(run, sampler, step=step, **windows)
             if world.is_first:
-                ids = [_clip_id(make, item) for item in items]
+                ids = _inspect(make, items)
                 make.warn([(item.name, item.prompt) for item in items])
                 facts = {**make.settings, "test_set": items[0].test_set if items else None}
                 target = stack.enter_context(output.write(out, kinds.GENERATION))
@@ -88,9 +91,19 @@ def is_first_rank() -> bool:
     return os.environ.get("RANK", "0") == "0"
 
 
-def _clip_id(make: ClipGenerator, item: Item) -> str:
-    image = item.read_image()
-    return make.clip_id(image, item.prompt, make.request(image, item.conditions), **_record(item))
+def _inspect(make: ClipGenerator, items: Sequence[Item]) -> list[str]:
+    """Reads every image, names those that lose much to the crop, and returns the IDs of the clips."""
+    ids = []
+    cropped = []
+    for item in items:
+        image = item.read_image()
+        ids.append(make.clip_id(image, item.prompt, make.request(image, item.conditions), **_record(item)))
+        if (lost := make.measure_crop(image)) > _NOTABLE_CROP:
+            cropped.append(f"{100 * lost:.0f} % of {item.name or 'the image'}")
+    if cropped:
+        more = f", and much of {len(cropped) - _MAX_NAMED} more" if len(cropped) > _MAX_NAMED else ""
+        log.warning(f"the crop to the shape of the model's frames cuts off {', '.join(cropped[:_MAX_NAMED])}{more}")
+    return ids
 
 
 def _make(make: ClipGenerator, item: Item) -> AnnotatedClip:
@@ -122,10 +135,14 @@ def _find_missing(target: Output, items: Sequence[Item], ids: Sequence[str], set
                     f"{target.uri('videos', names[index])}.mp4: was generated with {option} {earlier.facts.get(option)!r}, "
                     f"now it is {settings[option]!r}; choose another folder, so that both videos are kept"
                 )
+    others = {key.removeprefix("videos/") for key in target.results} - set(names)
+    stems = set(map(without_hash, names))
+    outdated = sorted(name for name in others if without_hash(name) in stems)
     for count, note in (
         (len(items) - len(missing), "already generated"),
         (len(changed), f"to be replaced, for a new image, prompt or condition: {', '.join(changed)}"),
-        (len(target.results.keys() - {f"videos/{name}" for name in names}), "of earlier commands, kept"),
+        (len(outdated), f"of rows that have changed or are gone, kept: {', '.join(outdated)}"),
+        (len(others) - len(outdated), "of earlier commands, kept"),
     ):
         if count:
             log.warning(f"{target.folder}: {number(count, 'clip')} {note}")
@@ -151,7 +168,7 @@ def generator(run: str | None, *, render: bool = True, match_objects: bool = Fal
 
 def size_of(run: str | None) -> Size:
     """The first size of the clips that the model generates."""
-    return load(TrainRecipe, locate(run)[0] / "recipe.yaml").clip_sizes[0]
+    return read_recipe(locate(run)[0]).clip_sizes[0]
 
 
 def save_clip(clip: AnnotatedClip, out: str) -> None:

@@ -16,15 +16,15 @@ from ...shared.clip import AnnotatedClip
 from ...shared.config import digest, load
 from ...shared.errors import InputError
 from ...shared.files.paths import AnyPath
+from ...shared.geometry.resize import covering_size
 from ...shared.process import device
-from ...train.bases import snapshot
 from ...train.config import Generator, Joint, Size, TrainRecipe
 from ...train.data import stream
 from ...train.encoding import text_encoders
 from ...train.experiments import windows
 from ...train.generate import placement, requests, sampling
 from ...train.generate.sampling import NOTHING, Requested, Sampler
-from ...train.models import parts
+from ...train.models import integrity, parts
 from ...train.models.origin import SHIPPED
 from ...train.run.checkpoint import export, record
 from ...train.step import parallel
@@ -37,10 +37,6 @@ VERSION = 2
 """A part of every clip's fingerprint. Raise it if the same model and options give another clip than before."""
 LARGE_MODEL_BYTES = 1 << 30
 """A model with larger files would take hours on a CPU."""
-_MODEL_FILES = (
-    "model.yaml",
-    *(f"{part}/*" for part in (*snapshot.PARTS, "scheduler", "decoder", "renderer", "painter")),
-)
 
 Image = UInt8[np.ndarray, "H W 3"]
 
@@ -60,10 +56,11 @@ class ClipGenerator:
     ) -> None:
         """`then` are the prompts of further windows. More `frames` than the model makes at once are made in windows too."""
         root, folder = locate(run, step)
-        paths = sorted({path for pattern in _MODEL_FILES for path in folder.glob(pattern) if path.is_file()})
+        found = (path for entry in integrity.LOADED for path in (folder / entry, *folder.glob(f"{entry}/*")))
+        paths = sorted(path for path in found if path.is_file())
         self._device = device.announce(is_large=sum(path.stat().st_size for path in paths) > LARGE_MODEL_BYTES)
-        self._recipe = load(TrainRecipe, root / "recipe.yaml")
         models = parts.load(folder)
+        self._recipe = read_recipe(root)
         self._parallel = self._recipe.parallel.changed(
             **({"precision": "float32"} if self._device.type == "cpu" else {})
         )
@@ -115,6 +112,12 @@ class ClipGenerator:
                 f"{self._frames} frames are {count} windows, too few for {num_prompts} prompts: leave out --frames"
             )
         return overlap, count
+
+    def measure_crop(self, image: Image) -> float:
+        """The share of an image that is cut off, so that it has the shape of the model's frames."""
+        size = stream.size_for(image.shape, self._recipe.clip_sizes)
+        height, width = covering_size(image.shape[:2], (size.height, size.width))
+        return 1 - size.height * size.width / (height * width)
 
     def __call__(self, image: Image, prompt: str, conditions: Requested = NOTHING, **more: Any) -> AnnotatedClip:
         size = stream.size_for(image.shape, self._recipe.clip_sizes)
@@ -179,12 +182,17 @@ class ClipGenerator:
 
 
 def locate(run: str | None, step: int | None = None) -> tuple[AnyPath, Path]:
-    """The folders of the recipe and of the model: of a training run, of a published model, or without `run` of the shipped one."""
+    """The folder of a training run or of a model, by default of the shipped one, and the local folder of that model."""
+    if run is None and step is not None:
+        raise InputError("the shipped model: has no checkpoints; leave out --step, or name a training run")
     root = SHIPPED if run is None else hub.model_folder(run)
-    is_published = (root / "model.yaml").exists()
-    if step is not None and (is_published or run is None):
-        raise InputError(f"{run or 'the shipped model'}: has no checkpoints; leave out --step, or name a training run")
-    return root, snapshot.fetch(str(root), ["*"]) if is_published else export.folder(root, step)
+    return root, export.folder(root, step)
+
+
+def read_recipe(root: AnyPath) -> TrainRecipe:
+    """The recipe of a training run or a publication, or else the one in the record of a model."""
+    path = root / "recipe.yaml"
+    return load(TrainRecipe, path) if path.exists() else record.read_model(root).recipe
 
 
 def _hash_file(path: Path) -> str:

@@ -105,6 +105,8 @@ def cache_text(out: str, folder: str, recipe: TrainRecipe) -> None:
     encoder.encoder.to(device.announce(is_large=bases.is_published(recipe.model.base)))
     if too_long := prompts.describe_long(captions, encoder.fits):
         print(too_long)
+    if unknown := prompts.describe_unknown(captions, encoder.unknown_words):
+        print(unknown)
     with output.write(folder, kinds.TEXT_CACHE, working=["encoder.yaml"]):
         text_cache.claim(Path(folder), encoder, model)
         text_encoders.cache_text(encoder, captions, Path(folder))

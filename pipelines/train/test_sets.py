@@ -2,6 +2,7 @@
 
 import logging
 import os
+import re
 from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
@@ -132,6 +133,11 @@ def _read_table(uri: str) -> list[Item]:
             Item(read_image=partial(_read_image, path, where), prompt=prompt, name=name, conditions=conditions)
         )
     return items
+
+
+def without_hash(name: str) -> str:
+    """The name that a row would have if no other row had the same."""
+    return re.sub(r"-[0-9a-f]{8}$", "", name)
 
 
 def _read_image(path: str, where: str) -> UInt8[np.ndarray, "H W 3"]:

@@ -73,6 +73,11 @@ def has_mark(folder: str, kind: Kind) -> bool:
     return any(all(any(find(folder, pattern)) for pattern in mark.split()) for mark in kind.marks)
 
 
+def holds_model(folder: str) -> bool:
+    """Whether a folder is that of a trained model, such as RUN/model, a copy of it or a publication. It need not be whole."""
+    return any(files.exists(files.join(folder, name)) for name in ("model.yaml", "training.json"))
+
+
 def find(folder: str, pattern: str) -> Iterator[str]:
     """The names below a folder that match a pattern. Only its last part may have wildcards."""
     parent, slash, last = pattern.rpartition("/")

@@ -27,7 +27,7 @@ def read(path: str) -> UInt8[np.ndarray, "H W 3"]:
             warnings.catch_warnings(action="error", category=Image.DecompressionBombWarning),
             Image.open(path) as image,
         ):
-            return np.array(_opaque(_in_srgb(_in_8_bits(ImageOps.exif_transpose(image)))))
+            return np.array(_as_shown(_in_8_bits(ImageOps.exif_transpose(image)), image.info.get("icc_profile")))
     except (Image.DecompressionBombWarning, Image.DecompressionBombError):
         megapixels = (Image.MAX_IMAGE_PIXELS or 0) // 1_000_000
         raise InputError(f"{path}: too large, expected an image of at most {megapixels} million pixels") from None
@@ -48,9 +48,19 @@ def _in_8_bits(image: Image.Image) -> Image.Image:
     return Image.fromarray(bit_depth.to_8_bits(np.array(image))) if image.mode.startswith(("I", "F")) else image
 
 
-def _in_srgb(image: Image.Image) -> Image.Image:
-    profile = image.info.get("icc_profile")
-    if not profile or image.mode not in ("RGB", "CMYK", "L"):
+def _as_shown(image: Image.Image, profile: bytes | None) -> Image.Image:
+    """An image of any mode in sRGB, on white. Its profile is for its colors alone, so transparency is taken off first."""
+    mode = {"CMYK": "CMYK", "L": "L", "LA": "L", "1": "L"}.get(image.mode, "RGB")
+    if not image.has_transparency_data:
+        return _in_srgb(image.convert(mode), profile).convert("RGB")
+    transparent = image.convert("RGBA")
+    shown = _in_srgb(transparent.convert(mode), profile).convert("RGB")
+    shown.putalpha(transparent.getchannel("A"))
+    return Image.alpha_composite(Image.new("RGBA", shown.size, "white"), shown).convert("RGB")
+
+
+def _in_srgb(image: Image.Image, profile: bytes | None) -> Image.Image:
+    if not profile:
         return image
     try:
         source = ImageCms.ImageCmsProfile(io.BytesIO(profile))
@@ -60,10 +70,3 @@ def _in_srgb(image: Image.Image) -> Image.Image:
     except (ImageCms.PyCMSError, OSError):
         return image  # browsers ignore a damaged profile too
     return converted or image
-
-
-def _opaque(image: Image.Image) -> Image.Image:
-    if not image.has_transparency_data:
-        return image.convert("RGB")
-    shown = image.convert("RGBA")
-    return Image.alpha_composite(Image.new("RGBA", shown.size, "white"), shown).convert("RGB")

@@ -85,6 +85,7 @@ class Wan(Base):
     vae = AutoencoderKLWan
     pipeline = "WanImageToVideoPipeline"
     wide_pipeline = "WorldReelWanPipeline"
+    video_pipeline = "WorldReelWanVideoPipeline"
     image_channels = MASK_CHANNELS + 16
     input_layer = "patch_embedding"
     rows_by_channel = False

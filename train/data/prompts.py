@@ -2,6 +2,7 @@
 
 import bisect
 import re
+from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any
 
@@ -13,6 +14,7 @@ from .sample import prompt
 
 MAX_OBJECTS = 3
 """Only the largest dynamic objects are named, because their words take the caption's room in the text encoder."""
+MAX_NAMED_WORDS = 10
 _APPENDED = re.compile(r"( Camera: [^.:]*\.)?( Objects: [^.:]*\.)?( \(\d+ frames a second\))?\Z")
 """Matches what `with_motion` and `prompt` append to a caption."""
 
@@ -76,6 +78,20 @@ def shorten(text: str, fits: Fits) -> str:
     whole_words = caption[: length + 1].rpartition(" ")[0]
     has_spaces = 2 * len(whole_words) >= length  # Chinese, for example, has few
     return (whole_words if has_spaces else caption[:length]) + appended
+
+
+def describe_unknown(texts: Collection[str], find_unknown: Callable[[str], list[str]]) -> str:
+    """A sentence that counts the prompts with words that the text encoder lacks, and names the most frequent; empty if none has."""
+    unknown = [words for words in map(find_unknown, sorted(texts)) if words]
+    if not unknown:
+        return ""
+    counts = Counter(word for words in unknown for word in words)
+    named = ", ".join(word for word, _ in counts.most_common(MAX_NAMED_WORDS))
+    more = f" and {len(counts) - MAX_NAMED_WORDS} more" if len(counts) > MAX_NAMED_WORDS else ""
+    return (
+        f"{len(unknown)} of {len(texts)} prompts have words that the text encoder cannot read, so the model will not learn "
+        f"them: {named}{more}"
+    )
 
 
 def describe_long(texts: Collection[str], fits: Fits) -> str:

@@ -48,6 +48,8 @@ class T5:
 
     def unknown_words(self, text: str) -> list[str]:
         """The words of a text that have an unknown token, without punctuation around them."""
+        if self.tokenizer.unk_token_id not in self.tokenizer(text, verbose=False).input_ids:
+            return []
         words = dict.fromkeys(re.findall(r"\w+|[^\w\s]", text))
         return [word for word in words if self.tokenizer.unk_token_id in self.tokenizer(word).input_ids]
 

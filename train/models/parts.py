@@ -28,7 +28,7 @@ from ..data.sample import FPS, Batch, Predicted, check_size, sent
 from ..data.window import Window
 from ..encoding import latents, text_encoders
 from ..extensions import Slot
-from . import dit, lora, origin, text_cache, upgrade
+from . import dit, integrity, lora, origin, text_cache, upgrade
 from .dpt import TemporalDPT
 
 log = logging.getLogger(__name__)
@@ -180,7 +180,7 @@ class Models:
         (folder / "model.yaml").write_bytes(configs.save(self.config))
         for name, text in self.licences.items():
             (folder / name).write_bytes(text)
-        self.base.scheduler(self.dit).save_pretrained(folder / "scheduler")
+        self._save_scheduler(folder / "scheduler")
         if self.base.pipeline:
             self._save_index(folder)
         _save(self.vae, dtype, folder / "vae")
@@ -198,6 +198,14 @@ class Models:
         if self.renderer is not None:
             _save_weights(self.renderer, dtype, folder / "renderer")
         files.open_to_readers(folder)
+
+    def _save_scheduler(self, folder: Path) -> None:
+        """The pipeline finds the model's sampler there. Diffusers keeps a key with an underscore, and says nothing of it."""
+        scheduler = self.base.scheduler(self.dit)
+        guidance = self.config.guidance or self.base.guidance
+        sampler = {"num_inference_steps": self.config.sampling_steps, "guidance_scale": guidance}
+        scheduler.register_to_config(_sampler=sampler)
+        scheduler.save_pretrained(folder)
 
     def _save_index(self, folder: Path) -> None:
         """Writes what `DiffusionPipeline.from_pretrained` reads: the classes of all parts, and that of the pipeline."""
@@ -316,14 +324,9 @@ def encoder_behind_cache(config: ModelConfig) -> text_encoders.T5 | None:
 
 
 def load(folder: Path) -> Models:
-    """Loads a model that `Models.save` wrote."""
-    if not (folder / "model.yaml").exists():
-        raise InputError(f"{folder} holds no model: model.yaml is missing")
+    """Loads a model that `Models.save` wrote. Raises InputError if one of its files is missing or damaged."""
+    integrity.check(folder)
     config = configs.load(ModelConfig, folder / "model.yaml")
-    needed = ("vae", "transformer", "decoder", *([upgrade.renderer_folder(folder).name] if config.renderer else []))
-    missing = [name for name in needed if not any((folder / name).glob("*.safetensors"))]
-    if missing:
-        raise InputError(f"{folder} lacks {', '.join(missing)}: the model was not saved or copied completely")
     return _build(config, folder, (folder, config)).with_text_encoder()  # releases up to 30c196c saved none
 
 

@@ -9,7 +9,7 @@ from typing import Any, Literal
 from ....shared.config import digest
 from ....shared.errors import InputError
 from ....shared.files import paths
-from ....shared.output import record
+from ....shared.output import kinds, record
 from .. import upgrade
 
 Kind = Literal["dataset", "model"]
@@ -80,7 +80,7 @@ def upload(folder: str | Path, name: str, kind: Kind, extra: Mapping[str, bytes]
 
 
 def model_folder(run: str) -> paths.AnyPath:
-    """The training run in the folder `run`; if there is none, the model `USER/NAME` or `hf://USER/NAME` from the hub."""
+    """The run or the model in the folder `run`; if there is none, the model `USER/NAME` or `hf://USER/NAME` from the hub."""
     name = run.removeprefix("hf://")
     folder = Path(run) if run.startswith("hf://") else paths.of(run)
     if not folder.exists() and _NAME.fullmatch(name):
@@ -88,8 +88,8 @@ def model_folder(run: str) -> paths.AnyPath:
 
         with _explain_errors(name, f"{run} is not a folder on this machine either"):
             folder = Path(snapshot_download(name))
-    if not (folder / "recipe.yaml").exists():
-        raise InputError(f"{folder}: holds no recipe.yaml, expected the folder of a `worldreel train` run")
+    if not (folder / "recipe.yaml").exists() and not kinds.holds_model(str(folder)):
+        raise InputError(f"{folder}: holds no recipe.yaml and no model, expected a folder that `worldreel train` wrote")
     return folder
 
 

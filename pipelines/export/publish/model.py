@@ -1,5 +1,6 @@
 """`worldreel publish` for a trained model: a folder or a repository of the Hugging Face hub that diffusers loads, with a card."""
 
+import json
 import logging
 import shutil
 from collections import Counter
@@ -18,10 +19,11 @@ from ....shared import output
 from ....shared.config import digest, load, save
 from ....shared.files import paths
 from ....shared.output import kinds
+from ....shared.output.record import FOLDER
 from ....train import bases
 from ....train.config import ModelConfig, TrainRecipe
 from ....train.data import sample
-from ....train.models import parts, upgrade
+from ....train.models import integrity, parts, upgrade
 from ....train.models.origin import SHIPPED
 from ....train.run.checkpoint import export, lineage, record
 from ....train.run.checkpoint.lineage import Licensed
@@ -35,24 +37,27 @@ log = logging.getLogger(__name__)
 
 _IMAGE = "first.png"
 """An image that is published with the model, for the example in its card. It is rendered, so it may be redistributed."""
+_CHECKED = (*integrity.LOADED, "model_index.json", "pipeline.py")
 _PROMPT = "a red ball rolls to the left, the camera pans right"
 
 
 def publish(run: str, dest: str, step: int | None = None, *, private: bool = False, dry_run: bool = False) -> str:
     """Copy a run's model with its recipe and a card to `dest`, a folder or `hf://USER/NAME`. Returns the card.
 
+    `run` may also be the folder of a model. Raises InputError if one of the model's files is missing or damaged.
     `step` names a checkpoint; by default it is the finished model, or the newest checkpoint. `dry_run`: nothing goes to `dest`.
     """
     repository = hub.repository(dest, "model")
     if not repository:
         output.check(dest, kinds.MODEL, inputs=[run])
     folder = export.folder(paths.of(run), step)
-    done = record.of_model(folder)
-    assert done is not None
+    integrity.check(folder, _CHECKED)
+    done = record.read_model(folder)
+    owner = lineage.find_run(run) if kinds.holds_model(run) else paths.of(run)
     if repository and not dry_run:
         hub.create(repository, "model", private=private)
     with _in_todays_layout(folder) as model:
-        ancestry, clips = lineage.find_licences(done, paths.of(run))
+        ancestry, clips = lineage.find_licences(done, owner)
         licence = model_licence.of_base(model, ancestry)
         card = _card(model, done, clips, ancestry, licence, Path(dest).name, repository)
         if licence.is_missing:
@@ -70,11 +75,16 @@ def publish(run: str, dest: str, step: int | None = None, *, private: bool = Fal
         if repository:
             hub.upload(model, repository, "model", extra)
             return card
-        copies = {path.relative_to(model).as_posix(): path for path in model.rglob("*") if path.is_file()}
-        contents = {name: partial(_copy, path) for name, path in copies.items() if "__pycache__" not in name} | extra
+        contents = {name: partial(_copy, model / name) for name in _list_published(model)} | extra
         with output.write(dest, kinds.MODEL) as target:
             target.put("model", digest([(model / record.TRAINING).read_text(), card]), contents)
     return card
+
+
+def _list_published(model: Path) -> list[str]:
+    """The files of a model, without the record that it has if it was published before."""
+    names = (name for name in integrity.list_files(model) if (model / name).is_file())
+    return [name for name in names if "__pycache__" not in name and not name.startswith(f"{FOLDER}/")]
 
 
 def _copy(path: Path, to: BinaryIO) -> None:
@@ -214,7 +224,8 @@ def _in_todays_layout(folder: Path) -> Iterator[Path]:
         return
     with TemporaryDirectory() as temporary:
         parts.load(folder).save(temporary)
-        shutil.copy(folder / record.TRAINING, temporary)
         if (folder / "adapters").is_dir():  # those of a loaded model are new
             shutil.copytree(folder / "adapters", Path(temporary, "adapters"), dirs_exist_ok=True)
+        about = json.loads((folder / record.TRAINING).read_text()) | integrity.describe_files(Path(temporary))
+        Path(temporary, record.TRAINING).write_text(json.dumps(about, indent=1))
         yield Path(temporary)

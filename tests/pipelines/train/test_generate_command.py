@@ -75,6 +75,19 @@ def test_a_list_resumes_and_follows_its_rows_but_keeps_the_videos_of_other_optio
 
 
 @pytest.mark.slow
+def test_a_large_crop_and_the_old_clip_of_a_shared_image_are_named(model, table, tmp_path, capsys):
+    Image.new("RGB", (32, 32)).save(tmp_path / "a.png")
+    Image.new("RGB", (32, 18)).save(tmp_path / "b.png")
+    table.write_text("image,prompt\na.png,one\nb.png,two\nb.png,three\n")
+    api.generate(table, tmp_path / "out", run=model)
+    assert "cuts off 50 % of a\n" in capsys.readouterr().err
+    old = test_sets.read(str(table))[-1].name
+    table.write_text(table.read_text().replace("three", "four"))
+    api.generate(table, tmp_path / "out", run=model)
+    assert f"1 clip of rows that have changed or are gone, kept: {old}\n" in capsys.readouterr().err
+
+
+@pytest.mark.slow
 def test_a_second_model_does_not_replace_the_clip_of_the_first(model, table, tmp_path):
     other = shutil.copytree(model, tmp_path / "other")
     examples.built(sampling_steps=1, guidance=1.0, seed=1).dit.save_pretrained(other / "transformer")

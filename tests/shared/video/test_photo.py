@@ -62,12 +62,15 @@ def test_cmyk_is_read(tmp_path: Path) -> None:
     assert np.abs(photo.read(str(tmp_path / "x.jpg")).astype(int) - (255, 0, 0)).max() <= 3
 
 
-def test_the_color_profile_is_applied(tmp_path: Path) -> None:
+@pytest.mark.parametrize("mode", ["RGB", "RGBA", "P"])
+def test_the_color_profile_is_applied(mode: str, tmp_path: Path) -> None:
+    image = Image.fromarray(IMAGE).convert(mode)
+    colors = np.array(image.convert("RGB"))
     srgb = ImageCms.ImageCmsProfile(ImageCms.createProfile("sRGB")).tobytes()
     swapped = srgb.replace(b"rXYZ", b"....").replace(b"gXYZ", b"rXYZ").replace(b"....", b"gXYZ")
     swapped = swapped.replace("sRGB".encode("utf-16-be"), "swap".encode("utf-16-be"))
-    for profile, expected in ((swapped, IMAGE[..., [1, 0, 2]]), (srgb, IMAGE), (b"no profile", IMAGE)):
-        Image.fromarray(IMAGE).save(tmp_path / "x.png", icc_profile=profile)
+    for profile, expected in ((swapped, colors[..., [1, 0, 2]]), (srgb, colors), (b"no profile", colors)):
+        image.save(tmp_path / "x.png", icc_profile=profile)
         assert np.abs(photo.read(str(tmp_path / "x.png")).astype(int) - expected).max() <= 1
 
 

@@ -1,5 +1,6 @@
 """An option for speed or memory never changes what the model is: each is followed from `train` to plain diffusers."""
 
+import json
 import shutil
 import subprocess
 import sys
@@ -137,5 +138,8 @@ def test_a_model_that_an_earlier_release_saved_without_its_encoder_gets_it_back(
     Path("scratch/encoder.yaml").unlink()
     shutil.copytree(plain / "run", "run", ignore=shutil.ignore_patterns("text_encoder", "tokenizer"))
     Path("run/model/model.yaml").write_bytes(config.save(with_options(*CACHED).model))
+    record = json.loads(Path("run/model/training.json").read_text())
+    del record["files"], record["checksums"]
+    Path("run/model/training.json").write_text(json.dumps(record))
     worldreel("publish", "run", "published")
     assert parts.load(Path("published")).text([PROMPT]).equal(parts.load(plain / "run/model").text([PROMPT]))

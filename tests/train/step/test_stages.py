@@ -201,12 +201,11 @@ def test_the_saved_folder_is_a_diffusers_pipeline_of_parts(tmp_path):
 
 
 def test_a_folder_without_a_model_is_refused(tmp_path):
-    with pytest.raises(InputError, match=r"model\.yaml is missing"):
+    with pytest.raises(InputError, match=r"model\.yaml: is missing"):
         parts.load(tmp_path)
     examples.built().save(tmp_path)
     shutil.rmtree(tmp_path / "transformer")
-    (tmp_path / "decoder" / parts.WEIGHTS).unlink()
-    with pytest.raises(InputError, match="lacks transformer, decoder"):
+    with pytest.raises(InputError, match=r"transformer/\*\.safetensors: is missing"):
         parts.load(tmp_path)
 
 

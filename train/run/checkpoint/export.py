@@ -25,7 +25,7 @@ from ....shared.files import local_copy
 from ....shared.files.paths import AnyPath, BucketPath
 from ....shared.output import Output, Result, aside, checksums, kinds
 from ...bases import snapshot
-from ...models import parts
+from ...models import integrity, parts
 from ...models.parts import Models
 from ...step import parallel, stages
 from ...step.parallel import World
@@ -39,7 +39,12 @@ def folder(run: AnyPath, step: int | None = None) -> Path:
     """The local folder of the run's model: the finished one, or that of a checkpoint, which is written when it is first asked for.
 
     Without a step it is the newest checkpoint, if the run is not finished. Raises InputError if that one has diverged.
+    `run` may also be the folder of a model.
     """
+    if kinds.holds_model(str(run)):
+        if step is not None:
+            raise InputError(f"{run}: has no checkpoints; leave out --step, or name a training run")
+        return snapshot.fetch(str(run), ["*"])
     finished = run / "model"
     if step is None and not record.is_abandoned(finished):
         if isinstance(finished, Path) and finished.exists():
@@ -159,9 +164,10 @@ def _upload(models: Models, local: Path, done: Record, target: Output) -> None:
             shutil.copyfileobj(file, to)
 
     about = _fill(models, local, done)
-    _rescue_in_bucket(BucketPath(target.uri("model")), _list(local))
+    names = integrity.list_files(local)
+    _rescue_in_bucket(BucketPath(target.uri("model")), names)
     history.enter(target, TRAINING, about)
-    contents: dict[str, output.Content] = {f"model/{name}": functools.partial(copy, name) for name in _list(local)}
+    contents: dict[str, output.Content] = {f"model/{name}": functools.partial(copy, name) for name in names}
     contents[f"model/{TRAINING}"] = about  # bytes appear only after the commit
     target.put("model", str(done.step), contents)
     shutil.rmtree(local)
@@ -185,8 +191,7 @@ def _fill(models: Models, path: Path, done: Record, checkpoint: str = "") -> byt
     shutil.rmtree(path, ignore_errors=True)
     models.save(path)
     about: dict[str, Any] = {"averaged": done.recipe.adam.ema_decay is not None, "checkpoint": checkpoint}
-    about["files"] = sorted([TRAINING, *_list(path)])
-    about["checksums"] = {name: checksums.of_file(str(path / name)) for name in _list(path)}
+    about |= integrity.describe_files(path)
     content = json.dumps(done.model_dump(mode="json", exclude={"health"}) | about, indent=1).encode()
     (path / TRAINING).write_bytes(content)
     return content
@@ -195,12 +200,6 @@ def _fill(models: Models, path: Path, done: Record, checkpoint: str = "") -> byt
 def _read_about(model: AnyPath) -> dict[str, Any]:
     """The record of a model as it is stored. A half-deleted model has none."""
     return json.loads((model / TRAINING).read_text()) if (model / TRAINING).exists() else {}
-
-
-def _list(model: Path) -> list[str]:
-    """The names of all files and links below a folder."""
-    found = (path for path in model.rglob("*") if path.is_symlink() or not path.is_dir())
-    return sorted(path.relative_to(model).as_posix() for path in found)
 
 
 def _discard(path: Path) -> Path:
@@ -220,8 +219,9 @@ def _delete(old: Path) -> None:
 
 def _find_users_files(model: Path, about: dict[str, Any]) -> list[str]:
     """The files of a model that somebody has added or edited."""
+    names = integrity.list_files(model)
     if "checksums" in about:
-        return _find_changed(model, about, _list(model))
+        return _find_changed(model, about, names)
     # The releases up to 0aa322a have no checksums, and the first ones no names, but they wrote the record last.
     written_ns = (model / TRAINING).stat().st_mtime_ns
     entries = about.get("entries") or os.listdir(model)
@@ -229,7 +229,7 @@ def _find_users_files(model: Path, about: dict[str, Any]) -> list[str]:
     def is_listed(name: str) -> bool:
         return name in about["files"] if "files" in about else name.partition("/")[0] in entries
 
-    return [name for name in _list(model) if not is_listed(name) or (model / name).lstat().st_mtime_ns > written_ns]
+    return [name for name in names if not is_listed(name) or (model / name).lstat().st_mtime_ns > written_ns]
 
 
 def _find_changed(model: AnyPath, about: dict[str, Any], names: Iterable[str]) -> list[str]:

@@ -98,12 +98,13 @@ def _list_clips(done: Record, run: AnyPath, ancestry: Ancestry) -> pa.Table:
         *runs, base = ancestry.runs
         of_base = _read_record(base.model)
         if of_base and of_base.describe() == base.steps:
-            listed = _list_clips(of_base, _run_of(base.model), ancestry.model_copy(update={"runs": runs}))
+            listed = _list_clips(of_base, find_run(base.model), ancestry.model_copy(update={"runs": runs}))
             tables.append(listed.filter(pc.field("run") < number))
     return pa.concat_tables(tables)
 
 
-def _run_of(model: str) -> AnyPath:
+def find_run(model: str) -> AnyPath:
+    """The folder that is the RUN of a model, unless the model was copied elsewhere."""
     return paths.of(paths.canonical(model)).parent
 
 
@@ -122,7 +123,7 @@ def _trace(model: ModelConfig, seen: frozenset[str]) -> Ancestry:
     if done is None:
         run = EarlierRun(model=name, steps=[], clips=[None])
     else:
-        before, clips = find_licences(done.model_copy(update={"ancestry": before}), _run_of(name))
+        before, clips = find_licences(done.model_copy(update={"ancestry": before}), find_run(name))
         run = EarlierRun(model=name, steps=done.describe(), clips=clips)
     return before.model_copy(update={"runs": [*before.runs, run]})
 

@@ -23,7 +23,7 @@ from ...bases import snapshot
 from ...bases.base import network_config
 from ...config import ModelConfig, TrainRecipe
 from ...encoding import text_encoders
-from ...models import origin, parts, text_cache
+from ...models import integrity, origin, parts, text_cache
 
 log = logging.getLogger(__name__)
 
@@ -63,6 +63,7 @@ def secure(model: ModelConfig, run: AnyPath, known: Pins) -> Pins:
         pin = known.get(name)
         if pin is None:  # these explain what is missing
             if option == "base":
+                integrity.check_base(model)
                 bases.find(name)
             else:
                 network_config(bases.BASES[0].vae, name, "vae")

@@ -1,21 +1,19 @@
 """What a run really did, up to some step. A checkpoint holds it as `state.json`, and an exported model as `training.json`."""
 
-import json
 from contextlib import suppress
 from typing import Any
 
 from pydantic import BaseModel
 
-from ....shared import config
+from ....shared import config, tables
 from ....shared.errors import InputError
 from ....shared.files.paths import AnyPath
 from ...config import Phase, TrainRecipe
+from ...models.integrity import TRAINING
 from ...step.health import Health
 from .. import upgrade
 from . import history
 from .checkpoints import read_state
-
-TRAINING = "training.json"
 
 
 class Span(BaseModel):
@@ -126,7 +124,12 @@ def of_model(folder: AnyPath) -> Record | None:
     """The record of RUN/model or RUN/model-STEP; None if there is no such model, or if the run has left it behind."""
     if not (folder / TRAINING).exists() or is_abandoned(folder):
         return None
-    state = json.loads((folder / TRAINING).read_text())
+    return read_model(folder)
+
+
+def read_model(folder: AnyPath) -> Record:
+    """The record in the folder of a model, wherever that is. Raises InputError if it is missing or damaged."""
+    state = tables.read_json(str(folder / TRAINING))
     run = folder.parent
     if "recipe" not in state:  # up to 53f2311, a model had only its step
         with suppress(InputError):

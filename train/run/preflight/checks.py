@@ -114,15 +114,17 @@ def check_sizes(recipe: TrainRecipe) -> None:
 
 
 def describe_left_out(recipe: TrainRecipe, selection: Selection, stream: Stream, models: Models) -> dict[str, str]:
-    """Sentences about the clips that are unused, masked or enlarged and the prompts that are cut, by the name of their event."""
+    """Sentences about unused, masked and enlarged clips, and about prompts that are not read whole, by their events' names."""
     sentences = {"unused_clips": stream.describe_unused(), "partial_clips": stream.describe_partial()}
     sentences["enlarged_clips"] = stream.enlarged.describe("sizes", is_annotated=not recipe.unlabeled)
     reads_prompts = "dit" in stages.networks(recipe.phases, models)
-    if reads_prompts and isinstance(models.text, text_encoders.T5):  # `cache-text` counts the long prompts of a cache
+    if reads_prompts and isinstance(models.text, text_encoders.T5):  # `cache-text` counts those of a cache
         first = list(itertools.islice(prompts.of_selection(selection, recipe), COUNTED_PROMPTS))
-        said = sentences["long_prompts"] = prompts.describe_long(set(first), models.text.fits)
-        if said and len(first) == COUNTED_PROMPTS:
-            sentences["long_prompts"] += " (only the first clips were counted)"
+        note = " (only the first clips were counted)" if len(first) == COUNTED_PROMPTS else ""
+        if said := prompts.describe_long(set(first), models.text.fits):
+            sentences["long_prompts"] = said + note
+        if said := prompts.describe_unknown(set(first), models.text.unknown_words):
+            sentences["unknown_words"] = said + note
     return {kind: sentence for kind, sentence in sentences.items() if sentence}
 
 

@@ -16,7 +16,7 @@ from ...config import Autoencoder, Phase, Rendering, TrainRecipe
 from ...data import reader, taught
 from ...data.clips import Selection
 from ...data.stream import Stream
-from ...models import parts
+from ...models import integrity, parts
 from ...step import stages
 from ...step.costs import flops, memory
 from ...step.parallel import World
@@ -52,7 +52,10 @@ def report(
     request = Request(recipe=recipe, outs=outs, selection=stream.hash, run=paths.of(run), back_to=back_to, typed=typed)
     if not request.is_done():
         recipe = request.start().record.recipe
-    recipe = pins.locate(recipe, paths.of(run), pins.read(paths.of(run)))
+    pinned = pins.read(paths.of(run))
+    if recipe.model.base not in pinned and Path(recipe.model.base).is_dir():  # other bases would have to be downloaded
+        integrity.check_base(recipe.model)
+    recipe = pins.locate(recipe, paths.of(run), pinned)
     if recipe.validation.prompts:
         preview.examples(recipe, outs[0], stream)
     checks.check_sizes(recipe)

@@ -5,10 +5,13 @@ import re
 import pytest
 import torch
 
+from tests.support import living, scene, shot
 from tests.support.command import refusal, worldreel
 from tests.support.training import ranks
+from tests.support.training.runs import events, train
 from worldreel.shared.errors import InputError
 from worldreel.train.config import PAPER_MODEL, Size
+from worldreel.train.models.origin import SHIPPED
 from worldreel.train.run.preflight import dry_run
 
 
@@ -56,6 +59,25 @@ def test_rooms_are_counted_before_they_are_rendered(tmp_path):
 def test_a_run_that_was_begun_is_looked_at(trained):
     said = refusal("train", trained / "data", trained / "run", "--dry-run", "--set", "batch=6")
     assert "was trained with batch=" in said
+
+
+@pytest.mark.slow
+def test_words_that_the_text_encoder_cannot_read_are_named_before_the_first_step(tmp_path, before_step):
+    clip = scene.tiny("orbit", frames=9).with_(fps=8.0)
+    captions = ("a red ball", "a red sofa", "a sofa, a lamp")
+    shot.store([clip.with_(id=f"clip{number}", caption=each) for number, each in enumerate(captions)], tmp_path / "out")
+    living.curate(tmp_path / "out", min_frames=5, duplicates=None, splits={"validation": 0})
+    recipe = ranks.quick(("generator", 1), model={"base": str(SHIPPED / "model")})
+    said = "2 of 3 prompts have words that the text encoder cannot read, so the model will not learn them: sofa, lamp"
+    assert said in dry_run.report(recipe, str(tmp_path / "out"), "run", 1)
+
+    def interrupt(*_):
+        raise KeyboardInterrupt
+
+    before_step[0] = interrupt
+    with pytest.raises(KeyboardInterrupt):
+        train(recipe, tmp_path / "out", tmp_path / "run")
+    assert [event["message"] for event in events(tmp_path / "run", "unknown_words")] == [said]
 
 
 @pytest.mark.slow

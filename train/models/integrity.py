@@ -1,0 +1,115 @@
+"""Checks the folder of a model that worldreel saved, before anything is loaded from it.
+
+The libraries would replace some missing parts by random ones, and fail on damaged files without naming them. A model's record has
+the names and checksums of its files. Earlier releases recorded only names, or nothing, so every file is also opened.
+"""
+
+import itertools
+import json
+import logging
+from collections.abc import Collection, Iterator
+from pathlib import Path
+from typing import Any
+
+from safetensors import SafetensorError, safe_open
+
+from ...shared import config
+from ...shared.errors import InputError
+from ...shared.output import checksums
+from ..bases import snapshot
+from ..config import ModelConfig
+from . import origin, upgrade
+
+log = logging.getLogger(__name__)
+
+TRAINING = "training.json"
+"""The name of a model's record."""
+LOADED = ("model.yaml", *snapshot.PARTS, "scheduler", "decoder", "renderer", "painter")
+"""The files and subfolders that decide what a model generates."""
+_ADVICE = "restore it, or copy the model again"
+
+
+def list_files(model: Path) -> list[str]:
+    """The names of all files and links below a folder."""
+    found = (path for path in model.rglob("*") if path.is_symlink() or not path.is_dir())
+    return sorted(path.relative_to(model).as_posix() for path in found)
+
+
+def describe_files(model: Path) -> dict[str, Any]:
+    """The entries of a record that describe the files of a model that was just saved."""
+    names = list_files(model)
+    return {
+        "files": sorted([TRAINING, *names]),
+        "checksums": {name: checksums.of_file(str(model / name)) for name in names},
+    }
+
+
+def check(model: Path, entries: Collection[str] = LOADED) -> None:
+    """Raises InputError for the first file among these files and subfolders that is missing or damaged.
+
+    Weights that differ from their checksum count as damaged. Other files are edited by people, so their change is only named.
+    """
+    record = _read_json(model / TRAINING) if (model / TRAINING).exists() else {}
+    for pattern in itertools.chain(record.get("files", ()), _list_needed(model)):
+        if pattern.partition("/")[0] in entries and not any(path.is_file() for path in model.glob(pattern)):
+            raise InputError(f"{model / pattern}: is missing, so the model is not whole; {_ADVICE}")
+    for entry in entries:
+        for path in sorted([model / entry, *model.glob(f"{entry}/[!.]*")]):
+            if path.is_file():
+                _check_file(path, record.get("checksums", {}).get(path.relative_to(model).as_posix()))
+
+
+def check_base(model: ModelConfig) -> None:
+    """Checks the base of a new run, if worldreel has saved it. A decoder or a renderer may be left out, to train a new one."""
+    if not snapshot.find_file(model.base, "model.yaml") and not snapshot.find_file(model.base, TRAINING):
+        return
+    folder = snapshot.fetch(model.base, (*snapshot.PATTERNS, *origin.TRAINED_PATTERNS, TRAINING))
+    optional = {"decoder", "renderer", "painter"}
+    if model.text.kind == "cached":
+        optional |= {"text_encoder", "tokenizer"}
+    check(folder, [entry for entry in LOADED if entry not in optional or (folder / entry).exists()])
+
+
+def _list_needed(model: Path) -> Iterator[str]:
+    """Patterns of the files that every model with these options has."""
+    yield "model.yaml"
+    options = config.load(ModelConfig, model / "model.yaml")
+    networks = ["vae", "transformer", "decoder"]
+    if options.text.kind != "cached":
+        networks.append("text_encoder")
+    for name in networks:
+        yield f"{name}/*.safetensors"
+        yield f"{name}/config.json"
+    if options.text.kind == "t5":
+        yield "tokenizer/tokenizer_config.json"
+    if options.renderer:
+        yield f"{upgrade.renderer_folder(model).name}/*.safetensors"
+
+
+def _check_file(path: Path, checksum: str | None) -> None:
+    if path.suffix == ".json":
+        _read_json(path)
+    if path.suffix == ".safetensors":
+        _open_weights(path)
+    if checksum in (None, checksums.of_file(str(path))):
+        return
+    if path.suffix == ".safetensors":
+        purpose = f"if you have replaced it yourself, delete its line among the checksums in {TRAINING}"
+        raise InputError(f"{path}: is not as training wrote it, and may be damaged; {_ADVICE}; {purpose}")
+    log.warning(f"{path}: was changed after training, and is used as it is now")
+
+
+def _read_json(path: Path) -> Any:
+    try:
+        return json.loads(path.read_bytes())
+    except ValueError:
+        raise InputError(f"{path}: is damaged, expected JSON; {_ADVICE}") from None
+
+
+def _open_weights(path: Path) -> None:
+    """Reads the header of a file of weights, which also states its length."""
+    try:
+        with safe_open(path, "pt"):
+            pass
+    except SafetensorError:
+        raise InputError(f"{path}: is damaged or cut off, expected weights; {_ADVICE}") from None
