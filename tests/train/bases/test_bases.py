@@ -333,6 +333,22 @@ def test_it_trains_all_stages_and_plain_diffusers_generates_the_same(folder, roo
             assert (getattr(made, name) - ours).abs().mean() < 1e-4
 
 
+@pytest.mark.slow
+@pytest.mark.filterwarnings("default")
+@pytest.mark.parametrize("geometry_latent", [True, False])
+def test_plain_diffusers_asks_nothing_of_a_models_conditions(folder, tmp_path, geometry_latent):
+    steered = parts.build(_config(folder, conditions=Conditions(camera=Camera()), geometry_latent=geometry_latent))
+    torch.nn.init.normal_(steered.dit.get_submodule(steered.base.input_layer).weight, std=0.1)
+    steered.save(tmp_path)
+    rgb = sample.image(scene.tiny("orbit").rgb[0], *SIZE)
+    with torch.no_grad():
+        z0 = denoise(steered, rgb, "a red ball", 9, Sampler(steps=4, seed=5))
+    noise = Noise(seed=5, positions=(0,)).normal("start", tuple(z0.shape[1:]), rgb)
+    made = _by_plain_diffusers(tmp_path, ((rgb + 1) * 127.5).round().byte().numpy(), noise, 9)
+    ours = latents.decode(steered.vae, z0[:, :, : steered.base.channels]) / 2 + 0.5
+    assert (made.frames - ours.clamp(0, 1).movedim(-1, 2)).abs().mean() < 1e-4
+
+
 @pytest.mark.parametrize(
     ("file", "change", "sentence"),
     [
