@@ -116,6 +116,9 @@ def annotate(
     with manifest.remembered(out), folder.write(out) as target:
         files.check_writable(out)
         run, earlier = _choose_run(target, source, recipe, redo=redo)
+        if earlier is not None and not redo and not manifest.saved_recipe(out):
+            advice = "restore it, repeat the options of the first command, or add --redo to relabel the folder"
+            raise InputError(f"{target.uri('recipe.yaml')}: is missing, and the clips have another recipe; {advice}")
         changed = changes.follow(listing, target)
         if earlier is not None:
             replacement.refuse_losing_clips(target, run)

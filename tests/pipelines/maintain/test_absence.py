@@ -98,6 +98,12 @@ def test_a_tar_without_its_index_stays_until_its_clips_are_labeled_again(source:
     assert all(tar.with_suffix(".parquet").exists() for tar in out.glob("shards/*.tar"))
 
 
+def test_a_missing_recipe_is_no_permission_to_replace_the_clips(source: Path, out: Path) -> None:
+    take_away(out, ["recipe.yaml"])
+    with pytest.raises(InputError, match=r"recipe\.yaml: is missing"):
+        run_annotate(source, out, quick.recipe().changed(cut={"frames": 5, "fps": 8.0, "height": 32, "width": 48}))
+
+
 @pytest.mark.slow
 def test_a_lost_shard_is_labeled_again_from_moved_videos(source: Path, out: Path, fresh: dict) -> None:
     take_away(out, ["shards"])
