@@ -1,7 +1,8 @@
 """Finds what a model is made of: the licences of its clips, and the earlier runs that made the weights it started from.
 
-Licences are recorded at every start, because data and earlier runs may be deleted before the model is published. They are counted
-again for the card, because they may have been corrected since. A licence that was counted once is never dropped.
+Licences are recorded at every start with changed data, because data and earlier runs may be deleted before the model is
+published. They are counted again for the card, because they may have been corrected since.
+A licence that was counted once is never dropped.
 """
 
 import re
@@ -12,10 +13,11 @@ from contextlib import suppress
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from ....shared import config, shards
+from ....shared import config, files, shards
 from ....shared.errors import InputError
-from ....shared.files import paths
+from ....shared.files import paths, stamps
 from ....shared.files.paths import AnyPath
+from ....shared.shards import current
 from ... import bases
 from ...bases import snapshot
 from ...config import ModelConfig
@@ -27,6 +29,8 @@ Terms = tuple[str, tuple[str, ...]]
 """The licence of a clip's pixels, and those of its annotators."""
 Licensed = list[LicensedClips | None]
 """The licences of some data. None stands for a part whose licences are not known."""
+_COLUMNS = ("clip_id", "status", "licence", "annotator_licences")
+_INDEXES_AT_ONCE = 256
 
 
 def ancestry_of(done: Record) -> Ancestry:
@@ -43,6 +47,10 @@ def remember(done: Record, run: AnyPath, outs: Sequence[str]) -> None:
     present = trained_on.list_drawn(number, done.selection, outs, done.recipe.partial_clips)
     listed = pa.concat_tables([others, present])
     trained_on.write(run, listed)
+    counted_from = config.digest([done.selection, _stamp_folders(listed)])
+    if counted_from == done.licences_of:
+        return
+    done.licences_of = counted_from
     done.ancestry = _update_ancestry(ancestry, listed)
     for selection in {done.selection, *done.licences}:
         clips = _count_selection(done, listed.filter(trained_on.where(number, selection)), selection)
@@ -66,6 +74,11 @@ def find_licences(done: Record, run: AnyPath) -> tuple[Ancestry, Licensed]:
         most[each.out, _terms(each)] = each
     unknown = [None] if None in found or not found else []
     return _update_ancestry(ancestry, listed), [*most.values(), *unknown]
+
+
+def _stamp_folders(listed: pa.Table) -> dict[str, str]:
+    """The stamps of the folders of these clips. Each costs one listing, where its indexes cost a request each."""
+    return {folder: stamps.read(folder) for folder in sorted(listed["shards"].unique().to_pylist())}
 
 
 def _update_ancestry(ancestry: Ancestry, listed: pa.Table) -> Ancestry:
@@ -191,7 +204,14 @@ def _has_other_terms(outs: Iterable[str], known: Licensed) -> bool:
 def _read_terms(folder: str) -> Iterator[tuple[str, Terms]]:
     """The ID and the licences of each annotated clip, as far as the indexes are there and can be read."""
     with suppress(InputError):
-        for index in shards.iter_index(folder, ["clip_id", "status", "licence", "annotator_licences"]):
-            for row in index.to_pylist():
-                if row["status"] == "annotated":
-                    yield row["clip_id"], (row["licence"] or "", tuple(row["annotator_licences"] or ()))
+        folder = current.folder_of(folder)
+        tars = [files.join(folder, f"{name}.tar") for name in current.list_current(folder)]
+        for first in range(0, len(tars), _INDEXES_AT_ONCE):
+            for terms in files.for_each(_read_terms_of_tar, tars[first : first + _INDEXES_AT_ONCE]):
+                yield from terms
+
+
+def _read_terms_of_tar(tar: str) -> list[tuple[str, Terms]]:
+    (index,) = shards.iter_index(tar, _COLUMNS)
+    rows = (row for row in index.to_pylist() if row["status"] == "annotated")
+    return [(row["clip_id"], (row["licence"] or "", tuple(row["annotator_licences"] or ()))) for row in rows]

@@ -95,6 +95,8 @@ class Record(BaseModel):
     """See `train.run.checkpoint.lineage`. Records of the releases up to 30c196c have neither this nor `licences`."""
     licences: dict[str, list[LicensedClips]] = {}
     """The licences of the data, for each selection that the run has had."""
+    licences_of: str = ""
+    """A hash of the selection and the indexes from which the licences were last counted."""
     targets: int = 1
     """The version of the targets of the last step; see `train.data.targets.VERSION`."""
     outputs: list[str] = []

@@ -14,7 +14,7 @@ from worldreel.curate.config import Licences, Splits
 from worldreel.pipelines.export.publish.model import publish
 from worldreel.train.config import ModelConfig
 from worldreel.train.models import parts
-from worldreel.train.run.checkpoint import trained_on
+from worldreel.train.run.checkpoint import lineage, trained_on
 
 pytestmark = pytest.mark.slow
 
@@ -108,6 +108,15 @@ def test_a_correction_is_remembered_by_further_training_and_never_undone(tmp_pat
     store(tmp_path / "out", NC)
     train(quick(("generator", 2)), tmp_path / "out", model.parent)
     store(tmp_path / "out", "MIT")
+    assert WARNS in card_of(model)
+
+
+def test_a_run_on_unchanged_data_resumes_without_reading_the_indexes(tmp_path, monkeypatch):
+    model = trained(tmp_path, NC)
+    with monkeypatch.context() as patch:
+        patch.setattr(lineage, "_read_terms", lambda folder: pytest.fail(f"{folder} is read again"))
+        train(quick(("generator", 2)), tmp_path / "out", model.parent)
+    shutil.rmtree(tmp_path / "out")
     assert WARNS in card_of(model)
 
 
