@@ -63,6 +63,8 @@ class Outcome:
     """Number of optimizer steps done."""
     finished: bool
     message: str
+    was_asked_to_stop: bool = False
+    """Whether a signal or `stop` came, also after the last step. The caller must then begin no further work."""
 
 
 def train(
@@ -88,6 +90,7 @@ def train(
     outs = (root,) if isinstance(root, str) else tuple(root)
     # clusters send SIGTERM some time before they take a machine back
     with parallel.join() as world, signals.asked_to_end(stop.set), ExitStack() as stack:
+        stack.enter_context(buckets.hurried_by(stop))
         checks.check_machine(recipe, world.size)
         checks.check_device(recipe)
         world = parallel.with_sequence_parallel(world, recipe.parallel)
@@ -101,7 +104,7 @@ def train(
         if request.is_done():
             repeated = "" if back_to is None else f"; {request.describe_repetition()}"
             message = f"{run} is finished; its model is {run}/model{repeated}"
-            return Outcome(step=recipe.num_steps, finished=True, message=message)
+            return Outcome(step=recipe.num_steps, finished=True, message=message, was_asked_to_stop=stop.is_set())
         target = None
         with world.together():
             if world.is_first:
@@ -113,10 +116,11 @@ def train(
         try:
             # not before: until the first step there is nothing to save
             with signals.handled(signal.SIGINT, lambda: _save_or_end(stop)), buckets.waiting_for_access():
-                return trainer.run_phases()
+                outcome = trainer.run_phases()
         except Exception as error:
             trainer.rescue(error)
             raise
+    return replace(outcome, was_asked_to_stop=stop.is_set())
 
 
 def check_folders(recipe: TrainRecipe, outs: Sequence[str], run: str) -> None:

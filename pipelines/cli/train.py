@@ -57,4 +57,4 @@ def train(
     if dry_run:
         print(training.plan(outs, run, config, ranks or 1, typed))
     else:
-        training.train(outs, run, config, address=address, ranks=ranks, back_to=back_to, typed=typed)
+        training.train(outs, run, config, address=address, ranks=ranks, back_to=back_to, typed=typed, is_last_work=True)

@@ -38,12 +38,13 @@ def train(
     ranks: int | None = None,
     back_to: int | None = None,
     typed: Command | None = None,
+    is_last_work: bool = False,
 ) -> None:
     """Train on the selection of the annotated folder `out`, or of several, into the folder `run`, or resume that.
 
     `out` may be `rooms:3000`: these synthetic rooms are rendered into `run`/data first. `address` is a Ray cluster to train on;
     without it, `ranks` processes of this machine are used. If a signal stops the run, it saves a checkpoint and exits with a status
-    other than 0.
+    other than 0. It also exits if the run finishes in spite of a signal, unless that was the command's last work.
     """
     output.check(run, kinds.TRAINING)  # before rooms are rendered into it
     outs = [rooms.prepare_data(one, paths.of(run), recipe.sizes[0]) for one in ([out] if isinstance(out, str) else out)]
@@ -53,7 +54,7 @@ def train(
     else:
         outcome = train_rank() if ranks is None else run_here(train_rank, ranks)
     print(outcome.message)
-    if not outcome.finished:
+    if not outcome.finished or (outcome.was_asked_to_stop and not is_last_work):
         raise SystemExit(STOPPED_STATUS)
 
 

@@ -17,11 +17,13 @@ import logging
 import os
 import random
 import re
+import tempfile
+import threading
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import IO, TYPE_CHECKING, Any, TypeVar, cast
 from urllib.parse import unquote, urlsplit
 
 from ..errors import InputError, NotFound, StorageError
@@ -73,6 +75,9 @@ _REFUSED_HEAD = re.compile(r"(ACCESS_DENIED|HTTP status 40[03]\)?) during HeadOb
 """Matches the refusal of a HEAD request, which has no body that could say why."""
 _WAITS_FOR_ACCESS = "WORLDREEL_WAITS_FOR_ACCESS"
 """It is a variable of the environment, so that the processes of a data loader inherit it."""
+_HURRY_FILE = "WORLDREEL_HURRY_FILE"
+"""This variable names a file that is empty until the process is asked to end. Its children watch the file too."""
+_POLL_SECONDS = 0.5
 _REDIRECT_WORDS = re.compile(r"HTTP status 30[17]|PermanentRedirect|AuthorizationHeaderMalformed|bucket is located in")
 _MISSING_WORDS = re.compile(r"NO_SUCH_BUCKET|NO_SUCH_KEY|RESOURCE_NOT_FOUND|HTTP status 404|does not exist", re.I)
 
@@ -248,12 +253,12 @@ def retry(uri: Uri, verb: str, action: Callable[[], T]) -> T:
                     cast(_S3, resolve(uri)[0]).find_region(path.partition("/")[0])
                 waited = time.monotonic() - began
                 patience = _patience(server, error)
-                if waited >= patience:
+                if waited >= patience or (waited >= BRIEF_SECONDS and _is_hurried()):
                     raise
                 if waited > BRIEF_SECONDS and not has_warned:
                     has_warned = True
                     log.warning(f"{explain(uri, verb, error)}; trying again for {patience / 60:.0f} min")
-            time.sleep(min(wait * random.uniform(0.5, 1.5), max(patience - waited, 0.0)))
+            _sleep(min(wait * random.uniform(0.5, 1.5), max(patience - waited, 0.0)))
             wait = min(2 * wait, MAX_WAIT_SECONDS)
 
 
@@ -265,6 +270,43 @@ def waiting_for_access() -> Iterator[None]:
         yield
     finally:
         os.environ.pop(_WAITS_FOR_ACCESS, None)
+
+
+@contextlib.contextmanager
+def hurried_by(stop: threading.Event) -> Iterator[None]:
+    """Within it, retries last only `BRIEF_SECONDS` once `stop` is set. A cluster kills a job soon after it asks it to end."""
+    has_ended = threading.Event()
+
+    def watch(file: IO[bytes]) -> None:
+        while not has_ended.wait(_POLL_SECONDS):
+            if stop.is_set():
+                file.write(b"stop")
+                return
+
+    with tempfile.NamedTemporaryFile(buffering=0, prefix="worldreel-hurry-") as file:
+        watcher = threading.Thread(target=watch, args=(file,), daemon=True)
+        watcher.start()
+        os.environ[_HURRY_FILE] = file.name
+        try:
+            yield
+        finally:
+            os.environ.pop(_HURRY_FILE, None)
+            has_ended.set()
+            watcher.join()
+
+
+def _is_hurried() -> bool:
+    try:
+        return os.path.getsize(os.environ.get(_HURRY_FILE, "")) > 0
+    except OSError:
+        return False
+
+
+def _sleep(seconds: float) -> None:
+    """Sleeps between two attempts, but only briefly once the process is asked to end."""
+    while seconds > 0:
+        time.sleep(nap := min(seconds, _POLL_SECONDS) if _HURRY_FILE in os.environ else seconds)
+        seconds = 0.0 if _is_hurried() else seconds - nap
 
 
 def _patience(server: Settings, error: OSError) -> float:

@@ -15,11 +15,12 @@ import pytest
 import torch
 from safetensors.torch import load_file
 
+from tests.support.command import worldreel
 from tests.support.processes import forked
 from tests.support.servers import bucket_server
 from tests.support.training import ranks
-from tests.support.training.runs import assert_equal, events, losses, train, weights
-from worldreel.shared import files
+from tests.support.training.runs import assert_equal, events, late_signal, losses, train, weights
+from worldreel.shared import config, files
 from worldreel.shared.config import load
 from worldreel.shared.errors import InputError
 from worldreel.shared.files import buckets
@@ -163,6 +164,17 @@ def test_sigterm_loses_and_repeats_nothing(root, four, tmp_path):
     forked.run(terminate_and_resume, root, tmp_path)
     assert losses(tmp_path) == losses(four)
     assert_equal(weights(tmp_path), weights(four))
+
+
+def finish_with_a_late_signal(root, run):
+    with late_signal():
+        worldreel("train", root, run, "--recipe", run.with_suffix(".yaml"))
+
+
+@pytest.mark.slow
+def test_a_signal_after_the_last_step_does_not_fail_the_command(root, tmp_path):
+    (tmp_path / "run.yaml").write_bytes(config.save(ranks.generator(1)))
+    forked.run(finish_with_a_late_signal, root, tmp_path / "run")
 
 
 def interrupt_once(root, run, stderr):

@@ -199,7 +199,7 @@ def _train_and_measure(
     batches = _read_held_out(out, recipe, clips)
     outcome = loop.train(recipe, out, str(folder))
     print(f"{folder.name}: {outcome.message}")
-    if not outcome.finished:
+    if outcome.was_asked_to_stop:
         raise SystemExit(STOPPED_STATUS)
     models = parts.load(folder / "model")
     models = replace(models, config=models.config.changed(warp=False, upscale=1))  # a trained base passes them on

@@ -10,7 +10,9 @@ import torch
 
 from tests.support import scene
 from tests.support.networks import scripted
+from tests.support.processes import forked
 from tests.support.training import corpus, examples
+from tests.support.training.runs import late_signal
 from worldreel.pipelines import recipes
 from worldreel.pipelines.evaluate.experiments import ablation, arms
 from worldreel.pipelines.evaluate.model.judge import Networks
@@ -42,6 +44,17 @@ def _ablate(root: str, to: Path, names=ARMS, subject: str | None = "colors.pt", 
     judges = recipes.annotate_recipe("embedded", ["cameras.horizontal_fov_deg=56"])  # known: three times as fast
     options = Networks(subject=subject and f"{root}/{subject}")
     return ablation.ablate(root, str(to), _recipe(**changes), names, [0], judges, clips=1, steps=1, options=options)
+
+
+def _ablate_with_a_late_signal(root: str, to: Path) -> None:
+    with late_signal():
+        _ablate(root, to)
+
+
+@pytest.mark.slow
+def test_a_signal_after_the_last_step_of_a_training_ends_the_ablation(root, tmp_path):
+    forked.run(_ablate_with_a_late_signal, root, tmp_path, code=143)
+    assert len(list(tmp_path.glob("*/model"))) == 1
 
 
 @pytest.mark.slow

@@ -15,6 +15,8 @@ import pyarrow as pa
 import pytest
 
 from tests.support import scene
+from tests.support.processes import forked
+from tests.support.training.runs import late_signal
 from worldreel.curate import measure
 from worldreel.curate.checks import Checks
 from worldreel.curate.verdicts import reviews
@@ -99,6 +101,18 @@ def resumed(out: str, tmp_path_factory: pytest.TempPathFactory) -> Resumed:
 
 def sources(point: Path, split: str) -> set[str]:
     return {row["source"] for row in read_selection(str(point)).to_pylist() if row["split"] == split}
+
+
+def sweep_with_a_late_signal(out: str, folder: Path) -> None:
+    recipe = sweep_recipe("default", [*FAST, f"held_out={Path(out).parent / 'true'}"])
+    with late_signal():
+        sweep.sweep(out, str(folder), recipe)
+
+
+@pytest.mark.slow
+def test_a_signal_after_the_last_step_of_a_training_ends_the_sweep(out: str, tmp_path: Path) -> None:
+    forked.run(sweep_with_a_late_signal, out, tmp_path, code=143)
+    assert [model.parts[-3] for model in tmp_path.glob("points/*/run/model")] == ["000"]
 
 
 @pytest.mark.slow

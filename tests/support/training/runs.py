@@ -1,17 +1,30 @@
 """Trains a run in this process, and reads what it left."""
 
 import json
+import signal
+from unittest.mock import patch
 
 import torch
 from safetensors.torch import load_file
 
 from worldreel.train import loop
-from worldreel.train.run.checkpoint import checkpoints
+from worldreel.train.run.checkpoint import checkpoints, export
 from worldreel.train.run.monitoring.log import read
 
 
 def train(recipe, root, run):
     return loop.train(recipe, str(root), str(run))
+
+
+def late_signal():
+    """Within it, this process, which must be a forked one, gets SIGTERM when a training exports its model."""
+    save = export.save
+
+    def signal_and_save(*arguments):
+        signal.raise_signal(signal.SIGTERM)
+        return save(*arguments)
+
+    return patch.object(export, "save", signal_and_save)
 
 
 def snapshot(run):

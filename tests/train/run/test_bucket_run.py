@@ -166,6 +166,21 @@ def test_a_lasting_denial_loses_no_step(small, calm, cut_off, before_step, tmp_p
     assert not list(tmp_path.rglob("rank-*"))
 
 
+def test_a_signal_ends_the_wait_for_a_bucket_and_loses_no_step(small, server, before_step, monkeypatch, capsys):
+    """The test would outlast its time limit if the wait went on."""
+    run = paths.of(f"{server.create(uuid.uuid4().hex)}/run")
+    monkeypatch.setattr(buckets, "patience_seconds", 1e6)
+    monkeypatch.setattr(buckets, "BRIEF_SECONDS", 0.0)
+
+    def deny_and_signal(_, stop):
+        server.trouble = lambda: stop.set() or "denied"
+
+    before_step[0] = deny_and_signal
+    with pytest.raises(StorageError, match="no permission"):
+        train(recipe(3), small, run)
+    assert " is saved in " in capsys.readouterr().err
+
+
 def test_unsent_steps_never_enter_a_run_that_another_machine_has_continued(small, cut_off, tmp_path):
     with patch.dict(os.environ, XDG_CACHE_HOME=str(tmp_path / "other")):
         train(recipe(1, seed=4), small, cut_off)
