@@ -123,7 +123,7 @@ def annotate(
         if earlier is not None:
             replacement.refuse_losing_clips(target, run)
         replacement.begin_run(target, run)
-        files.write_whole(target.uri("recipe.yaml"), config.save(recipe))
+        files.write_whole(target.uri("recipe.yaml"), config.save(_without_secrets(recipe)))
         if retry is not None:
             replacement.begin_retry(target, retry)
 
@@ -149,6 +149,10 @@ def annotate(
             files.sweep(place)  # partial files of killed workers and schedulers
     _refuse_no_clips(progress, source)
     return _summary(progress, troubles, out, on_rest)
+
+
+def _without_secrets(recipe: "AnnotateRecipe") -> "AnnotateRecipe":
+    return config.load(type(recipe), config.without_secrets(recipe.model_dump(mode="json")))
 
 
 def _check_before_writing(listing: sources.Listing, out: str, recipe: "AnnotateRecipe", *, on_cluster: bool) -> None:
@@ -248,7 +252,7 @@ def _label_batches(
         find_rows=batches.stored.find_rows,
         on_cluster=on_cluster,
     )
-    options = config.without_secrets(recipe.model_dump(mode="json"))
+    options = _without_secrets(recipe).model_dump(mode="json")
     journal.write("run", run=batches.run.name, source=batches.listing.source, recipe=options)
     try:
         scheduler.run(batches.find(scheduler.background.retry))

@@ -9,7 +9,7 @@ from pydantic_core import to_jsonable_python
 
 from ..errors import InputError
 from ..version import version
-from .base import Config, without_secrets
+from .base import Config
 
 MAX_BYTES = 256 << 10
 """Maximum size of a recipe file. The largest built-in recipe has 20 kB."""
@@ -92,8 +92,8 @@ def copy(tree: dict[str, Any]) -> dict[str, Any]:
 
 
 def dump(recipe: Config) -> str:
-    """YAML that `load` turns back into an equal recipe, except that its addresses have lost their secrets."""
-    return yaml.safe_dump(without_secrets(recipe.model_dump(mode="json")), sort_keys=False, allow_unicode=True)
+    """YAML that `load` turns back into an equal recipe."""
+    return yaml.safe_dump(recipe.model_dump(mode="json"), sort_keys=False, allow_unicode=True)
 
 
 def save(recipe: Config) -> bytes:

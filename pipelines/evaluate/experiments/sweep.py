@@ -19,10 +19,11 @@ import yaml
 
 from ....curate import select
 from ....curate.config import CurateRecipe
-from ....curate.verdicts import reviews
+from ....curate.verdicts import clip_lists, reviews
 from ....shared import files, output, shards
 from ....shared.config import dump, load, order
 from ....shared.errors import InputError
+from ....shared.files import addresses
 from ....shared.geometry import metrics
 from ....shared.output import kinds
 from ....shared.process import device
@@ -75,7 +76,7 @@ def sweep(out: str, folder: str, recipe: SweepRecipe) -> list[dict[str, Any]]:
     working = ["points", "held_out", "sweep.json", "sweep.yaml", "table.md", "sweep.png"]
     with output.write(folder, kinds.SWEEP, working=working, inputs=[out, recipe.held_out or out]):
         device.announce(is_large=True)
-        recipe = _as_begun(root, recipe)
+        recipe = _as_begun(root, _with_public_lists(recipe))
         definition = _check_definition(root, out, recipe)
         held_out = _hold_out_filmed(out, recipe) if recipe.filmed else _hold_out_annotated(out, root, recipe)
         trivial = held_out.measure(decoder.predict_constant)
@@ -92,6 +93,13 @@ def sweep(out: str, folder: str, recipe: SweepRecipe) -> list[dict[str, Any]]:
     print((root / "table.md").read_text("utf-8"), end="")
     print(f"{root / 'table.md'}  {root / 'sweep.png'}")
     return results
+
+
+def _with_public_lists(recipe: SweepRecipe) -> SweepRecipe:
+    """The recipe as it may be stored: only this process knows the signatures of its lists and reviews."""
+    named = {option: getattr(recipe.curate, option) for option in ("reviews", *clip_lists.OPTIONS)}
+    public = {option: addresses.remember(uri) for option, uri in named.items() if uri}
+    return recipe.changed(curate=recipe.curate.changed(**public)) if public else recipe
 
 
 def _as_begun(root: Path, recipe: SweepRecipe) -> SweepRecipe:
