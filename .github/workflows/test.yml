@@ -12,6 +12,7 @@ jobs:
         python: ["3.11", "3.12", "3.13", "3.14"]
     steps:
       - uses: actions/checkout@v4
+        with: {fetch-depth: 0}  # tests/released runs the last release from git
       - uses: actions/setup-python@v5
         with: {python-version: "${{ matrix.python }}", cache: pip, cache-dependency-path: constraints/cpu.txt}
       - run: make test
