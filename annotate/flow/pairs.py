@@ -208,7 +208,9 @@ class PairFlows:
     def uncertainty_at(self, pairs: Int64[np.ndarray, "E 2"], points: Float[Tensor, "N 2"]) -> Float[Tensor, "E N"]:
         """The model's uncertainty of what `at_points` has returned: that of the worst step, or 0 if the model gives none."""
         worst = np.zeros((len(pairs), len(points)), np.float32)
-        for of_pair, (first, last) in zip(worst, pairs.tolist() if self._uncertainty else ()):
+        if not self._uncertainty:
+            return torch.from_numpy(worst).to(points)
+        for of_pair, (first, last) in zip(worst, pairs.tolist()):
             uv = points.float().cpu().numpy()
             for i, j in self._chain(first, last):
                 end = uv + _sample(self._field((i, j)), uv)

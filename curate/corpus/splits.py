@@ -161,10 +161,10 @@ class Splitter:
             rows = np.flatnonzero(is_meant & (splits != winning))
             rows = rows[np.unique(source[rows], return_index=True)[1]]
             if len(rows):
-                named = rows[:NAMED_CLIPS]
+                named: list[int] = rows[:NAMED_CLIPS].tolist()
                 names = self._find_names(np.r_[source[named], other[named]])
                 examples = (
-                    f"{names[source[row]]} in {_SPLITS[splits[row]]}, like {names[other[row]]} in {_SPLITS[winning[row]]}"
+                    f"{names[int(source[row])]} in {_SPLITS[splits[row]]}, like {names[int(other[row])]} in {_SPLITS[winning[row]]}"
                     for row in named
                 )
                 log.warning(plain(message.format(number(len(rows), "video"), "; ".join(examples))))
