@@ -10,7 +10,7 @@ from ...curate import upgrade
 from ...curate.config import CurateRecipe
 from ...curate.verdicts import clip_lists, reviews
 from ...shared import files
-from ...shared.config import differences, load
+from ...shared.config import differences, load, order
 from ...shared.errors import InputError
 from ...shared.shards import selection
 from .. import recipes
@@ -56,6 +56,8 @@ def resolve(
         notes.append(f"{out} continues with {origin} ({options}); --fresh starts afresh")
     else:
         recipe = _with_absolute_files(recipes.curate_recipe(recipe_name or "default", overrides))
+        if saved is not None and saved.splits.given is True:  # else videos that were trained on would be held out
+            recipe = order.fill(recipe, {"splits": {"given": True}})
         if saved is not None and (dropped := _name_changes(recipe, saved)):
             notes.append(f"--recipe replaces the options that {out} had ({dropped})")
 

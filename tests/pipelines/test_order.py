@@ -14,6 +14,7 @@ from tests.support.curation import row, selected, write
 from worldreel.curate.check import Thresholds
 from worldreel.curate.config import CurateRecipe
 from worldreel.pipelines import recipes
+from worldreel.pipelines.curate import decisions
 from worldreel.pipelines.evaluate.experiments.sweep_points import sweep_recipe
 from worldreel.shared import config
 from worldreel.shared.errors import InputError
@@ -168,3 +169,9 @@ def test_config_prints_the_effect_of_each_bound(tmp_path: Path) -> None:
     assert "lowers the clip's weight" not in worldreel("config", "curate", "--set=keep=pass")
     (tmp_path / "my.yaml").write_text(text)
     assert recipes.curate_recipe(str(tmp_path / "my.yaml"), []) == recipes.curate_recipe("default", options)
+
+
+@pytest.mark.parametrize(("options", "given"), [([], True), (["splits.given=auto"], "auto")])
+def test_another_recipe_keeps_how_a_folder_takes_given_splits(tmp_path: Path, options: list[str], given: Any) -> None:
+    save(tmp_path / "selection.yaml", {"splits": {"given": True}})
+    assert decisions.resolve(str(tmp_path), "default", options, None).recipe.splits.given == given

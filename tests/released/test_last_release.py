@@ -27,7 +27,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(3600)]  # the first test doe
 
 LAST_RELEASE = "27e8fa2"
 INTENDED = {
-    "A held-out split that no video is given is drawn.": ["curate: *: recipe.splits.given", "folders: *.splits.given"],
+    "A held-out split that no video is given is drawn.": ["curate: *: recipe.splits.given"],
     "Loosening a flag loosens the bound that took its effect.": [
         pattern.format(score)
         for pattern in ("curate: *.{0}.flag_above: recipe.checks.*.{0}.*_above", "verdicts: * flag_above: {0}_*")
@@ -40,6 +40,7 @@ INTENDED = {
         "train: base file other model.text.*: recipe.model.text.*",
     ],
     "The frame rate is that of the clips.": ["train: base built-in finetune: recipe.model.fps"],
+    "With a motion branch it needs fewer steps.": ["train: built-in decoder: recipe.phases.0.steps"],
     "These follow the shipped model.": ["train: *built-in shipped: *", "train: built-in finetune: *"],
 }
 """Each reason for differing from `LAST_RELEASE`, with patterns of `PART: CASE: PATH`. Empty it at a release.
@@ -86,6 +87,7 @@ def write_inputs(work: Path, release: Path) -> None:
     shutil.copy(release / "annotate" / "drivers" / "protocol.py", work)
     annotate = {"cut": {"frames": 9, "fps": 8, "height": 64, "width": 96}, "cameras": {"kind": "flow_ba"}}
     annotate["cameras"]["horizontal_fov_deg"] = 56
+    annotate["store"] = {"codec": "plain"}  # otherwise `--redo` would compute from rounded labels
     unreliable = "degenerate ground coverage flow_cycle rigid_flow depth_reprojection scale_drift mask scene_flow"
     curate = {"checks": dict.fromkeys(unreliable.split()), "report": {"previews": 0}}  # so small a clip passes few
     train = {
