@@ -36,6 +36,7 @@ nav:
       - What the model is taught: targets.md
       - Resume and change a run: runs.md
       - Generate: generate.md
+      - Steer the camera: camera.md
       - Audit, publish, compare: audit.md
       - Reproduce the paper: paper.md
       - From a bucket to a model: bucket-to-model.md

@@ -24,7 +24,7 @@ PAGES = (
     "README.md",
     *(
         f"docs/{name}.md"
-        for name in ("index", "annotate", "curate", "export", "train", "generate", "data-format", "audit")
+        for name in ("index", "annotate", "curate", "export", "train", "generate", "camera", "data-format", "audit")
     ),
     "docs/paper.md",
 )
