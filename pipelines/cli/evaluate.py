@@ -174,4 +174,4 @@ def evaluate_rooms(
     from ..evaluate.model import rooms
 
     for name, value in rooms.evaluate(run, folder, count=count, render=render, match_objects=match_objects).items():
-        print(f"{name:20} {value:.3f}")
+        print(f"{name:28} {value:.3f}")

@@ -69,6 +69,7 @@ class ClipGenerator:
         self._then = list(then)
         self._frames = frames
         self._overlap = overlap
+        self.conditions = models.config.conditions.active
         # rows of a list often share a file, which is then read and commented on once
         self._read = lru_cache(maxsize=1024)(partial(requests.read, models.config.conditions))
         trained = folder / record.TRAINING
@@ -92,8 +93,8 @@ class ClipGenerator:
 
     def describe(self, clip: AnnotatedClip, conditions: Requested) -> list[str]:
         """Sentences that say how well a clip follows its conditions."""
-        active = self._models.config.conditions.active
-        return list(filter(None, (active[name].describe(values, clip) for name, values in conditions.items())))
+        sentences = (self.conditions[name].describe(values, clip) for name, values in conditions.items())
+        return list(filter(None, sentences))
 
     def clip_id(self, image: Image, prompt: str, conditions: Requested = NOTHING, **more: Any) -> str:
         """A hash of all that decides the bytes of a clip. `more` holds further entries of its provenance."""

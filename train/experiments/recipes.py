@@ -30,7 +30,8 @@ from ..config import (
     TextConfig,
     TrainRecipe,
 )
-from ..config.inputs import Augmentations
+from ..config.inputs import Augmentations, Conditions
+from ..inputs.camera.condition import Camera
 from ..inputs.mirror import Mirror
 from ..models import origin
 
@@ -196,6 +197,27 @@ SHIPPED_MOTION = TrainRecipe(
     logging=Logging(every=50, validate_every=0, tensorboard=False),
 )
 """Gives the decoder of a `SHIPPED` model a motion branch, on rendered worlds, tours and rooms. All other weights stay."""
+
+SHIPPED_CAMERA = TrainRecipe(
+    batch=24,
+    sizes=SHIPPED.sizes,
+    mixture={"rooms": 1, "tours": 2},
+    augmentations=Augmentations(mirror=Mirror()),
+    model=ModelConfig(
+        base=str(origin.SHIPPED / "model"),
+        export_dtype="float16",
+        # Without its path, a tour would teach that a camera moves at random unless the caption names it.
+        conditions=Conditions(camera=Camera(dropout=0.0, dropout_with_words=0.9)),
+    ),
+    phases=(_muon(stage=Generator(**_ONE_STEP), steps=600, learning_rate=2.5e-3),),
+    adam=SHIPPED.adam,
+    reading=SHIPPED.reading,
+    parallel=SHIPPED.parallel.changed(micro_batch=12),
+    checkpoints=SHIPPED.checkpoints,
+    logging=SHIPPED.logging,
+    latent_cache="latents",
+)
+"""Teaches the transformer of a `SHIPPED` model to follow camera paths, on rendered tours and rooms. All other weights stay."""
 
 ROOMS_VAE = TrainRecipe(
     batch=8,

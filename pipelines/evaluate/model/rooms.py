@@ -29,7 +29,7 @@ from ....train.run.monitoring import motion
 from ...train.generate import generator, size_of
 from ...train.generator import ClipGenerator, locate
 from ...train.rooms import HELD_OUT
-from . import decoder
+from . import decoder, tours
 
 NUM_SHOWN, COLUMNS = 10, 5
 """The number of rooms that are shown, and how many of them are side by side in the animation."""
@@ -160,6 +160,8 @@ def evaluate(
         target.check_names(_FILES)
         means, shown = _score_rooms(generate, size_of(run), count)
         means |= metrics.prefixed("other_motion_", score_other_motion(run, count))
+        if "camera" in generate.conditions:
+            means |= tours.evaluate(generate, size_of(run), count)
         released = {"thing_obeys": means["object_obeys"]}  # the key's name in the releases up to 4adf171
         scores = json.dumps({"rooms": count} | means | released, indent=1).encode()
         rows = [_draw_row(*pair) for pair in shown]

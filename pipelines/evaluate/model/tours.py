@@ -50,14 +50,7 @@ def evaluate(generate: ClipGenerator, size: Size, count: int) -> dict[str, float
 
 
 def _request(true: AnnotatedClip) -> dict[str, np.ndarray]:
-    path = paths.CameraPath(
-        name=true.id,
-        world_from_cam=true.cameras.world_from_cam,
-        intrinsics=true.cameras.intrinsics,
-        size=true.shape[1:],
-        depth=true.depth.z,
-    )
-    return {"camera": paths.fit(path, *true.shape)}
+    return {"camera": paths.fit(paths.CameraPath.of(true), *true.shape)}
 
 
 def _psnr(generated: AnnotatedClip, true: AnnotatedClip) -> float:

@@ -11,6 +11,7 @@ import torch
 from jaxtyping import Float, Float64
 
 from ....shared import camera, files, tables
+from ....shared.clip import AnnotatedClip
 from ....shared.errors import InputError
 from ....shared.geometry import metrics, poses
 from ....shared.geometry.resize import Resize
@@ -41,6 +42,18 @@ class CameraPath:
     def __post_init__(self) -> None:
         if not np.isfinite(self.intrinsics).all() or (self.intrinsics <= 0).any():
             raise InputError(f"{self.name}: has intrinsics that are not positive numbers, expected fx, fy, cx and cy")
+
+    @classmethod
+    def of(cls, clip: AnnotatedClip) -> "CameraPath":
+        """The path of a clip that has cameras."""
+        assert clip.cameras is not None
+        return cls(
+            name=clip.id,
+            world_from_cam=clip.cameras.world_from_cam,
+            intrinsics=clip.cameras.intrinsics,
+            size=clip.shape[1:],
+            depth=clip.depth and clip.depth.z,
+        )
 
 
 def read(uri: str) -> CameraPath:
