@@ -14,6 +14,7 @@ from ...shared import files
 INDEX = "index.html"
 ROOM = "generated"
 MOTION = "motion.png"
+PATHS = "paths.png"
 UPDATE = "update.js"
 """The page's newest content as a script. A page that was opened from disk may load a script, but may fetch nothing else."""
 
@@ -59,6 +60,8 @@ class Page:
     def write(self) -> None:
         """Writes the page, which shows and links the other results below `root`."""
         has_room = (self.root / ROOM / INDEX).exists()
-        html = _pages.get_template(INDEX).render(vars(self), has_room=has_room, motion_image=MOTION, update=UPDATE)
+        html = _pages.get_template(INDEX).render(
+            vars(self), has_room=has_room, motion_image=MOTION, paths_image=PATHS, update=UPDATE
+        )
         files.write_whole(str(self.path), html.encode())
         files.write_whole(str(self.root / UPDATE), f"update({json.dumps(html)});\n".encode())

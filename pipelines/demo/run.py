@@ -23,7 +23,7 @@ from ..annotate.run import annotate
 from ..curate.run import report
 from ..export import viewer
 from . import footage, training
-from .page import INDEX, MOTION, ROOM, UPDATE, Page, Training
+from .page import INDEX, MOTION, PATHS, UPDATE, Page, Training
 
 POLL_S = 1.0
 """How often the demo looks for its first labeled clip."""
@@ -36,7 +36,7 @@ def run_demo(folder: str) -> None:
     run = root / training.FOLDER
     log = root / "log.txt"
     with (
-        output.write(folder, kinds.DEMO, working=("videos.csv", log.name, INDEX, MOTION, UPDATE)),
+        output.write(folder, kinds.DEMO, working=("videos.csv", log.name, INDEX, MOTION, PATHS, UPDATE)),
         training.prepared(root / "data", run, log) as trainer,
     ):
         page = _annotate(root, log)
@@ -127,14 +127,10 @@ def _show_motion(page: Page) -> None:
 
 
 def _generate_room(root: Path, log: Path) -> None:
-    with _step("4/4 generate: a synthetic room, by the model that ships with worldreel", log):
-        # These imports take seconds, for which the first clip must not wait.
-        from ...annotate.datasets.synthetic import rooms
-        from ..train import generate
-        from ..train.rooms import HELD_OUT
+    with _step("4/4 generate: a synthetic room along two camera paths, by the model that ships with worldreel", log):
+        from . import room  # it takes seconds, for which the first clip must not wait
 
-        room = rooms.clip(HELD_OUT[0], **generate.size_of(None).model_dump())
-        viewer.show(generate.generator(None)(room.rgb[0], room.caption), str(root / ROOM), truth=room)
+        room.generate_room(root)
 
 
 def _describe_training(run: Path) -> Training:
