@@ -124,6 +124,7 @@ def test_a_condition_and_an_augmentation_train_resume_and_generate(place):
     options = [
         "phases=[{stage: {kind: generator}, steps: 3, learning_rate: 0.01}]",
         "sizes=[{frames: 9, height: 32, width: 48}]",
+        "adam.warmup_steps=0",
         "preflight=false",
         "model.sampling_steps=1",
         "model.conditions.activity={}",
@@ -138,4 +139,4 @@ def test_a_condition_and_an_augmentation_train_resume_and_generate(place):
     weights = "model/transformer/diffusion_pytorch_model.safetensors"
     assert (place / "resumed" / weights).read_bytes() == (place / "whole" / weights).read_bytes()
     first, second = read_clips(place / "new")
-    assert not np.array_equal(first.depth.z, second.depth.z)
+    assert not np.array_equal(first.rgb, second.rgb)

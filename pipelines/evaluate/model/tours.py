@@ -10,6 +10,7 @@ import cv2
 import numpy as np
 import torch
 from jaxtyping import Float32, Float64, UInt8
+from scipy import ndimage
 
 from ....annotate.datasets.synthetic import rooms
 from ....shared import camera
@@ -20,10 +21,12 @@ from ....train.inputs.camera import paths
 from ...train.generator import ClipGenerator
 from ...train.rooms import HELD_OUT
 
-BLURS_PX = (3.0, 3.0, 1.5, 1.5, 1.5)
+BLURS_PX = (2.0, 2.0, 1.0, 1.0, 1.0)
 """The blur of the frames in each Gauss-Newton step. The first steps reach further."""
-OUTLIER_LEVELS = 10.0
-"""The color difference at which a pixel has half its weight. Objects and their shadows pass over the static scene."""
+OUTLIER_LEVELS = 6.0
+"""The color difference at which a pixel has a quarter of its weight. Objects and their shadows pass over the static scene."""
+MARGIN_PX = 3
+"""The distance from an object within which the blur mixes it into the static scene."""
 
 
 def evaluate(generate: ClipGenerator, size: Size, count: int) -> dict[str, float]:
@@ -64,11 +67,15 @@ def _angle(one: Float64[np.ndarray, "4 4"], other: Float64[np.ndarray, "4 4"]) -
 def locate_last_camera(video: UInt8[np.ndarray, "T H W 3"], true: AnnotatedClip) -> Float64[np.ndarray, "4 4"]:
     """`world_from_cam` of a video's last frame. The room's static first frame is aligned with one frame after the other."""
     sparse = np.s_[1::3, 1::3]
-    is_static = ~true.motion.dynamic[0][sparse]
+    is_static = ~ndimage.maximum_filter(true.motion.dynamic[0], 2 * MARGIN_PX + 1)[sparse]
     p_world = true.cut(0, 0).pointmap()[0][sparse][is_static].astype(np.float64)
     colors = {blur: _blur(video[0], blur)[sparse][is_static] for blur in set(BLURS_PX)}
     cam_from_world = np.eye(4)
+    earlier = cam_from_world
     for frame in video[1:]:
+        velocity = cam_from_world @ camera.invert(earlier)
+        earlier = cam_from_world
+        cam_from_world = velocity @ cam_from_world
         for blur in BLURS_PX:
             p_cam = camera.transform(cam_from_world, p_world)
             step = _alignment_step(_blur(frame, blur), p_cam, colors[blur], true.cameras.intrinsics[0])
@@ -94,9 +101,10 @@ def _alignment_step(
     found, *gradients = (cv2.remap(image, where, None, cv2.INTER_LINEAR)[0] for image in (frame, across, down))  # pyright: ignore
     axes = np.eye(3)[:, None]
     motions = np.concatenate((np.cross(axes, p_cam), np.broadcast_to(axes, (3, *p_cam.shape))))
-    jacobian = np.einsum("unc,mnu->ncm", gradients, camera.projected_motion(p_cam, motions, intrinsics, 0.1))
+    flows = camera.projected_motion(p_cam, motions, intrinsics, near=0.1)
+    jacobian = np.stack(gradients, axis=-1) @ flows.transpose(1, 2, 0)
     errors = found - colors
-    weights = is_inside / (1 + np.square(errors).mean(-1) / OUTLIER_LEVELS**2)
+    weights = is_inside / (1 + np.square(errors).mean(-1) / OUTLIER_LEVELS**2) ** 2
     weighted = (jacobian * weights[:, None, None]).reshape(-1, 6)
     step = np.linalg.lstsq(weighted.T @ jacobian.reshape(-1, 6), -weighted.T @ errors.ravel())[0]
     return poses.pose(np.asarray(cv2.Rodrigues(step[:3])[0]), step[3:])

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 import worldreel as api
-from tests.support.command import ONE_STEP_EACH, refusal, worldreel
+from tests.support.command import refusal, worldreel
 from worldreel.shared.shards import read_clips
 from worldreel.train.models.origin import SHIPPED
 
@@ -19,9 +19,11 @@ def place(trained, tmp_path_factory):
     """`run`, a model with the condition, and the paths `own.npz` and `own.txt`, as `export` writes them."""
     place = tmp_path_factory.mktemp("steering")
     camera = "--set=model.conditions.camera={dropout: 0}"
-    worldreel("train", "tours:2", place / "run", *ONE_STEP_EACH, camera, "--set=model.sampling_steps=1")
+    phases = "--set=phases=[{stage: {kind: generator}, steps: 1, learning_rate: 0.1}]"
+    quick = (phases, "--set=batch=1", "--set=preflight=false")
+    worldreel("train", "tours:2", place / "run", *quick, camera, "--set=model.sampling_steps=1")
     for name, pattern in (("npz", "*.npz"), ("realestate10k", "pose_files/*.txt")):
-        worldreel("export", trained / "data", "--format", name, "--to", place / name)
+        worldreel("export", trained / "data", "--format", name, "--to", place / name, "--workers=1")
         path = min((place / name).glob(pattern))
         shutil.copy(path, place / f"own{path.suffix}")
     return place
@@ -35,8 +37,8 @@ def test_an_exported_path_steers_the_clip(place, tmp_path):
     (same,) = api.generate([(IMAGE, "")], tmp_path / "api", run=place / "run", camera=place / "own.npz")
     (free,) = api.generate([(IMAGE, "")], tmp_path / "api", run=place / "run")
     assert same.id == steered.id != free.id
-    assert np.array_equal(same.depth.z, steered.depth.z)
-    assert not np.array_equal(free.depth.z, steered.depth.z)
+    assert np.array_equal(same.rgb, steered.rgb)
+    assert not np.array_equal(free.rgb, steered.rgb)
 
 
 def test_each_row_has_its_path_and_a_changed_file_replaces_its_clip(place, tmp_path):
