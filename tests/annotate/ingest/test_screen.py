@@ -130,6 +130,7 @@ def test_a_reason_names_score_value_and_limit() -> None:
 def test_every_gate_has_its_score(some_video: Video) -> None:
     scores = metered([np.roll(texture(), t, axis=1) for t in range(8)]).scores(0, 7, some_video)
     gates = {name for name, field in Screen.model_fields.items() if name != "sample_seconds"}
+    del scores["freeze"]  # a clip with a freeze frame is still labeled; `curate` flags it
     assert gates == {*scores, "upscale", "aspect"}, "these two need the crop and the size of the clip"
 
 
