@@ -7,6 +7,7 @@ import pytest
 from worldreel.pipelines import recipes
 from worldreel.shared import config
 from worldreel.shared.errors import InputError
+from worldreel.train.models import origin
 
 
 @pytest.mark.parametrize("name", recipes.ANNOTATE)
@@ -28,7 +29,8 @@ def test_what_config_prints_is_the_recipe(command, name, tmp_path):
     made = {"annotate": recipes.annotate_recipe, "curate": recipes.curate_recipe, "train": recipes.train_recipe}[
         command
     ]
-    assert made(str(path), []) == made(name, [])
+    recipe = made(name, [])
+    assert made(str(path), []) == (origin.inherit(recipe) if command == "train" else recipe)
 
 
 def test_every_option_says_what_it_means():

@@ -6,6 +6,8 @@ import threading
 from dataclasses import replace
 from pathlib import Path
 
+import cv2
+import numpy as np
 import pytest
 
 from tests.support import living, scene, shot
@@ -16,7 +18,7 @@ from worldreel.curate.config import CurateRecipe
 from worldreel.curate.select import curate
 from worldreel.pipelines import recipes
 from worldreel.pipelines.annotate.run import annotate
-from worldreel.pipelines.demo import footage, motion, run, training
+from worldreel.pipelines.demo import footage, motion, room, run, training
 from worldreel.pipelines.demo.page import Page, Training
 from worldreel.shared.errors import InputError
 
@@ -123,3 +125,14 @@ def test_an_open_page_fills_and_keeps_its_view(tmp_path: Path) -> None:
         browser.wait("document.querySelector('#training').textContent.includes('123 steps')")
         assert browser.run("view.isConnected")
         assert browser.errors == []
+
+
+@pytest.mark.slow
+def test_the_page_shows_one_image_along_two_paths(tmp_path: Path) -> None:
+    room.generate_room(tmp_path)
+    Page(root=tmp_path, has_depth_network=True).write()
+    assert 'src="paths.png"' in (tmp_path / "index.html").read_text()
+    first, second = np.split(cv2.imread(str(tmp_path / "paths.png")).astype(float), 2)
+    given, last = (np.abs(first - second)[40:, columns].mean() for columns in (slice(192), slice(-192, None)))
+    assert given == 0
+    assert last > 10

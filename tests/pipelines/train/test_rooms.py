@@ -9,14 +9,15 @@ import pytest
 
 from worldreel.annotate.datasets.synthetic import rooms as made_rooms
 from worldreel.pipelines.evaluate.model import rooms as rooms_evaluation
+from worldreel.pipelines.evaluate.model import tours
 from worldreel.pipelines.train import generate, rooms
 from worldreel.pipelines.train.generator import ClipGenerator
 from worldreel.shared import shards
 from worldreel.shared.config import load
 from worldreel.shared.errors import InputError
-from worldreel.train.config import TrainRecipe
+from worldreel.train.config import ModelConfig, TrainRecipe
 from worldreel.train.data.stream import Stream
-from worldreel.train.experiments.recipes import ROOMS, SHIPPED
+from worldreel.train.experiments.recipes import ROOMS, SHIPPED, SHIPPED_CAMERA, SHIPPED_MOTION
 from worldreel.train.generate.sampling import Sampler
 from worldreel.train.run.checkpoint import record
 
@@ -47,10 +48,21 @@ def test_the_shipped_model_moves_what_the_caption_says():
     assert mean["others_px"] < 3.2
 
 
-def test_the_shipped_model_was_trained_by_its_recipe():
+@pytest.mark.slow
+def test_the_shipped_model_follows_a_camera_path():
+    generate_clip = generate.generator(None)
+    true = made_rooms.clip(rooms.HELD_OUT[1], **generate.size_of(None).model_dump(), path=0)
+    clip = generate_clip(true.rgb[0], true.caption, tours._request(true))
+    last = true.cameras.world_from_cam[-1]
+    assert tours._angle(tours.locate_last_camera(clip.rgb, true), last) < 0.15 * tours._angle(np.eye(4), last)
+
+
+def test_the_shipped_model_was_trained_by_its_recipes():
     stored = load(TrainRecipe, generate.SHIPPED / "recipe.yaml")
     assert stored == SHIPPED.changed(parallel=SHIPPED.parallel.changed(compile=True, precision="bfloat16"))
     assert record.of_model(generate.SHIPPED / "model").step == SHIPPED.num_steps
+    added = {"decoder": SHIPPED_MOTION.model.decoder, "conditions": SHIPPED_CAMERA.model.conditions}
+    assert load(ModelConfig, generate.SHIPPED / "model" / "model.yaml") == SHIPPED.model.changed(**added, fps=8.0)
 
 
 @pytest.mark.slow

@@ -3,6 +3,10 @@ base: rooms2
 vae: dct
 geometry_latent: true
 geometry_rows: zero
+conditions:
+  camera:
+    dropout: 0.0
+    dropout_with_words: 0.9
 lora_rank: 0
 decoder:
   width: 128
@@ -23,6 +27,7 @@ decoder:
   head_features: 16
   patch: 1
   reads: geometry
+  motion_branch: 96
 warp: true
 upscale: 2
 object_paths: flow
