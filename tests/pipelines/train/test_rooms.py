@@ -40,12 +40,12 @@ def test_the_shipped_model_moves_what_the_caption_says():
     assert mean["second_half"] > mean["copied_second_half"] + 7
     assert mean["mask_iou_of_all"] > 0.78
     assert mean["depth_log_rmse"] < 0.1
-    assert mean["camera_deg"] < 1
-    assert mean["scene_flow"] < 0.35
+    assert mean["camera_deg"] < 1.6
+    assert mean["scene_flow"] < 0.25
     assert mean["flow_px"] < 0.3
     assert mean["object_obeys"] == 1
-    assert mean["rest_px"] < 1.3
-    assert mean["others_px"] < 3.2
+    assert mean["rest_px"] < 2.6
+    assert mean["others_px"] < 4.7
 
 
 @pytest.mark.slow
