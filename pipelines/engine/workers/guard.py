@@ -11,6 +11,7 @@ import dataclasses
 import mmap
 import os
 import queue
+import re
 import signal
 import socket
 import subprocess
@@ -29,6 +30,9 @@ from ....shared.process.limits import memory_gib
 from ..tasks import LOG_BYTES, TIME_LIMITS, Call, Done, Failure, Outcome, Task, Worker
 from . import calls
 
+_MODULE_LIST = re.compile(rb"^Extension modules: .*", re.MULTILINE)
+"""The line with which Python ends its report of a crash. It can be longer than the log that is kept."""
+_MODULE_LIST_BYTES = 1 << 15
 _POLL_S = 0.25
 """The interval between two checks of memory and time."""
 _STORAGE_TIMEOUT_S = 900.0
@@ -279,8 +283,8 @@ class Guard:
     def _read_log(self) -> str:
         """The end of what the process wrote during the current task."""
         end = self._log.seek(0, os.SEEK_END)
-        self._log.seek(max(self._log_start, end - LOG_BYTES))
-        log = self._log.read().decode(errors="replace").strip()
+        self._log.seek(max(self._log_start, end - LOG_BYTES - _MODULE_LIST_BYTES))
+        log = _MODULE_LIST.sub(b"", self._log.read())[-LOG_BYTES:].decode(errors="replace").strip()
         if end > 1 << 20:
             self._log.truncate(0)
         return log
