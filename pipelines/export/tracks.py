@@ -47,4 +47,4 @@ def _track_in_view(clip: AnnotatedClip, queries: Queries, view: Resize) -> Track
 
 
 def _is_inside(uv: np.ndarray, view: Resize) -> np.ndarray:
-    return ((uv >= 0) & (uv < view.size[::-1])).all(-1)
+    return np.asarray(((uv >= 0) & (uv < view.size[::-1])).all(-1))

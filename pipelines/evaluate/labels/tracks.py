@@ -44,9 +44,12 @@ class _TruePoints:
             )
         uv = values[..., 4:]
         is_seen = np.isfinite(values).all(-1) & ((uv >= 0) & (uv < truth.size[::-1])).all(-1)
-        if not (used := is_seen.sum(0) > 1).any():
+        used = np.flatnonzero(is_seen.sum(0) > 1)
+        if not len(used):
             return None
-        return cls(p_world=values[:, used, :3], z=values[:, used, 3], uv=uv[:, used], is_seen=is_seen[:, used])
+        return cls(
+            p_world=values[:, used, :3], z=values[:, used, 3], uv=uv[:, used], is_seen=np.take(is_seen, used, axis=1)
+        )
 
 
 def compare_tracks(clip: AnnotatedClip, truth: GroundTruth | None) -> dict[str, float]:

@@ -67,7 +67,7 @@ def _angle(one: Float64[np.ndarray, "4 4"], other: Float64[np.ndarray, "4 4"]) -
 def locate_last_camera(video: UInt8[np.ndarray, "T H W 3"], true: AnnotatedClip) -> Float64[np.ndarray, "4 4"]:
     """`world_from_cam` of a video's last frame. The room's static first frame is aligned with one frame after the other."""
     sparse = np.s_[1::3, 1::3]
-    is_static = ~ndimage.maximum_filter(true.motion.dynamic[0], 2 * MARGIN_PX + 1)[sparse]
+    is_static = ndimage.maximum_filter(true.motion.dynamic[0], 2 * MARGIN_PX + 1)[sparse] == 0
     p_world = true.cut(0, 0).pointmap()[0][sparse][is_static].astype(np.float64)
     colors = {blur: _blur(video[0], blur)[sparse][is_static] for blur in set(BLURS_PX)}
     cam_from_world = np.eye(4)

@@ -2,6 +2,7 @@
 
 import functools
 from dataclasses import dataclass
+from typing import Any
 
 import numpy as np
 from scipy.spatial import KDTree
@@ -51,7 +52,7 @@ class Neighbors:
             return carried
         p_world = p_world[has_neighbors]
         tree = KDTree(_set_apart(sample.p_world[usable], sample.owners[usable]), balanced_tree=False)
-        ranks = range(1, min(_NEIGHBORS, len(usable)) + 1)
+        ranks: Any = range(1, min(_NEIGHBORS, len(usable)) + 1)
         distances, nearest = tree.query(_set_apart(p_world, owners[has_neighbors]), ranks)
         nearest = usable[nearest]
         pixel_size = np.abs(self._surfaces.project(t, p_world)[1][:, None]) / self._surfaces.intrinsics[t, 0] + 1e-12
