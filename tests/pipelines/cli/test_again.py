@@ -4,6 +4,7 @@ A refusal is right only where the tables here expect it.
 """
 
 import contextlib
+import json
 import shlex
 import shutil
 from collections.abc import Callable, Iterator
@@ -21,6 +22,7 @@ from tests.support.workers import quick
 from worldreel.curate.checks import Checks
 from worldreel.pipelines.annotate import pools
 from worldreel.shared import shards
+from worldreel.shared.output import checksums
 from worldreel.shared.shards import codecs
 
 pytestmark = pytest.mark.usefixtures("without_plots")
@@ -169,6 +171,9 @@ def test_results_follow_the_model(trained: Path) -> None:
         """Another model of the same step, as after going back."""
         (path,) = Path("run/model/transformer").glob("*.safetensors")
         save_file({name: 0.9 * weight for name, weight in load_file(path).items()}, path, {"format": "pt"})
+        about = json.loads(Path("run/model/training.json").read_text())
+        about["checksums"][f"transformer/{path.name}"] = checksums.of_file(str(path))
+        Path("run/model/training.json").write_text(json.dumps(about))
         return ""
 
     changes = lambda: paint(99), lambda: paint(30), train_on, replace_weights, lambda: "--seed 3 --prompt a"
