@@ -52,6 +52,7 @@ def enlarge_world(predicted: Predicted, detail: int) -> Predicted:
         dynamic_logit=enlarge(predicted.dynamic_logit[..., None], detail)[..., 0],
         sky_logit=enlarge(predicted.sky_logit[..., None], detail)[..., 0],
         scene_flow=enlarge(predicted.scene_flow, detail),
+        key_flow=None,  # only a loss reads it, at the decoder's own size
     )
 
 
