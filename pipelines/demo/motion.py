@@ -7,8 +7,8 @@ import torch
 from ...shared import shards
 from ...shared.config import load
 from ...train.config import TrainRecipe
+from ...train.config.model import SHIPPED
 from ...train.models import parts
-from ...train.models.origin import SHIPPED
 from ...train.run.monitoring import motion, predictions, sheet
 from ...train.step import stages
 from .page import MOTION, Motion

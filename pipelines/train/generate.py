@@ -18,8 +18,8 @@ from ...shared.output import Output, kinds
 from ...shared.process import terminal
 from ...shared.process.terminal import number
 from ...train.config import Size
+from ...train.config.model import SHIPPED as SHIPPED
 from ...train.generate.sampling import Sampler
-from ...train.models.origin import SHIPPED as SHIPPED
 from ...train.step import parallel
 from ..engine.progress import left
 from .generator import ClipGenerator, locate, read_recipe

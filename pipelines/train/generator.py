@@ -19,13 +19,13 @@ from ...shared.files.paths import AnyPath
 from ...shared.geometry.resize import covering_size
 from ...shared.process import device
 from ...train.config import Generator, Joint, Size, TrainRecipe
+from ...train.config.model import SHIPPED
 from ...train.data import stream
 from ...train.encoding import text_encoders
 from ...train.experiments import windows
 from ...train.generate import placement, requests, sampling
 from ...train.generate.sampling import NOTHING, Requested, Sampler
 from ...train.models import integrity, parts
-from ...train.models.origin import SHIPPED
 from ...train.run.checkpoint import export, record
 from ...train.step import parallel
 from ..export.publish import hub

@@ -19,9 +19,10 @@ from worldreel.pipelines.evaluate.experiments.sweep_points import sweep_recipe
 from worldreel.shared import config
 from worldreel.shared.errors import InputError
 from worldreel.train.config import Decoder, ModelConfig, Phase, TrainRecipe
+from worldreel.train.config.model import SHIPPED
 from worldreel.train.models import origin
 
-SHIPPED = str(origin.SHIPPED / "model")
+BASE = str(SHIPPED / "model")
 PHASES = [{"stage": {"kind": "decoder"}, "steps": 1}]
 FOREGROUND = "phases.0.stage.decoding.scene_flow.foreground"
 WAYS = ("--set", "file", "python")
@@ -42,32 +43,32 @@ def with_model(way: str, folder: Path, **model: Any) -> TrainRecipe:
 
 @pytest.mark.parametrize("way", WAYS)
 def test_a_default_that_is_set_holds_against_the_base(way: str, tmp_path: Path) -> None:
-    base = config.load(ModelConfig, Path(SHIPPED, "model.yaml"))
-    model = origin.inherit(with_model(way, tmp_path, base=SHIPPED, sampling_steps=50, warp=False, upscale=1)).model
+    base = config.load(ModelConfig, Path(BASE, "model.yaml"))
+    model = origin.inherit(with_model(way, tmp_path, base=BASE, sampling_steps=50, warp=False, upscale=1)).model
     assert (model.sampling_steps, model.warp, model.upscale) == (50, False, 1)
     assert (model.guidance, model.decoder, model.text) == (base.guidance, base.decoder, base.text)
     with pytest.raises(InputError, match="its decoder is not that of"):
-        origin.inherit(with_model(way, tmp_path, base=SHIPPED, decoder="tiny"))
+        origin.inherit(with_model(way, tmp_path, base=BASE, decoder="tiny"))
 
 
 @pytest.mark.parametrize("name", ["decoder", "small"])
 def test_a_built_in_recipe_takes_the_decoder_of_its_base(name: str) -> None:
-    recipe = origin.inherit(recipes.train_recipe(name, [f"model.base={SHIPPED}"]))
-    assert recipe.model.decoder == config.load(ModelConfig, Path(SHIPPED, "model.yaml")).decoder
+    recipe = origin.inherit(recipes.train_recipe(name, [f"model.base={BASE}"]))
+    assert recipe.model.decoder == config.load(ModelConfig, Path(BASE, "model.yaml")).decoder
 
 
 def test_a_built_in_recipe_keeps_what_it_exists_for() -> None:
-    model = origin.inherit(recipes.train_recipe("rooms-renderer", [f"model.base={SHIPPED}"])).model
+    model = origin.inherit(recipes.train_recipe("rooms-renderer", [f"model.base={BASE}"])).model
     assert (model.renderer, model.detail, model.warp) == (True, 2, False)
 
 
 def test_a_printed_recipe_is_the_one_that_trains_and_takes_another_base(tmp_path: Path) -> None:
     path = tmp_path / "my.yaml"
-    expected = origin.inherit(recipes.train_recipe("tiny", [f"model.base={SHIPPED}"]))
-    path.write_text(worldreel("config", "train", f"--set=model.base={SHIPPED}"))
+    expected = origin.inherit(recipes.train_recipe("tiny", [f"model.base={BASE}"]))
+    path.write_text(worldreel("config", "train", f"--set=model.base={BASE}"))
     assert origin.inherit(recipes.train_recipe(str(path), [])) == expected
     path.write_text(worldreel("config", "train"))
-    model = origin.inherit(recipes.train_recipe(str(path), [f"model.base={SHIPPED}"])).model
+    model = origin.inherit(recipes.train_recipe(str(path), [f"model.base={BASE}"])).model
     assert (model.decoder, model.text, model.sampling_steps) == (expected.model.decoder, expected.model.text, 50)
 
 

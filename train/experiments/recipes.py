@@ -31,9 +31,9 @@ from ..config import (
     TrainRecipe,
 )
 from ..config.inputs import Augmentations, Conditions
+from ..config.model import SHIPPED as SHIPPED_FOLDER
 from ..inputs.camera.condition import Camera
 from ..inputs.mirror import Mirror
-from ..models import origin
 
 TINY = TrainRecipe(
     batch=2,
@@ -184,7 +184,7 @@ SHIPPED_MOTION = TrainRecipe(
     mixture={"worlds": 0.82, "tours": 0.09, "rooms": 0.09},
     augmentations=Augmentations(mirror=Mirror()),
     model=SHIPPED.model.changed(
-        base=str(origin.SHIPPED / "model"), vae="", decoder=SHIPPED.model.decoder_config.changed(motion_branch=96)
+        base=str(SHIPPED_FOLDER / "model"), vae="", decoder=SHIPPED.model.decoder_config.changed(motion_branch=96)
     ),
     phases=(
         _muon(stage=Decoder(decoding=_READ_MOTION, trains="motion_branch"), steps=2600, learning_rate=5e-3),
@@ -204,7 +204,7 @@ SHIPPED_CAMERA = TrainRecipe(
     mixture={"rooms": 1, "tours": 2},
     augmentations=Augmentations(mirror=Mirror()),
     model=ModelConfig(
-        base=str(origin.SHIPPED / "model"),
+        base=str(SHIPPED_FOLDER / "model"),
         export_dtype="float16",
         # Without its path, a tour would teach that a camera moves at random unless the caption names it.
         conditions=Conditions(camera=Camera(dropout=0.0, dropout_with_words=0.9)),

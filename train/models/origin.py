@@ -19,8 +19,6 @@ _ONLY_PRINTED_TOGETHER = ("text", "latent", "decoder", "geometry_rows", "dtype",
 """A file with all of these was printed or stored. Its defaults do not ask to discard the weights of a base."""
 TRAINED_PATTERNS = ("model.yaml", "text_encoder/*", "decoder/*", "renderer/*", "painter/*")
 """The files that are read only from a base that worldreel trained."""
-SHIPPED = Path(__file__).parents[1] / "weights" / "rooms"
-"""The small model that ships with worldreel. It was trained on synthetic rooms only: see its README.md."""
 
 
 def find(base: str) -> tuple[Path, ModelConfig] | None:

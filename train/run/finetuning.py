@@ -7,6 +7,7 @@ from ...shared import config
 from ...shared.errors import InputError
 from ..bases import snapshot
 from ..config import Autoencoder, Decoder, Joint, ModelConfig, Phase, Reading, Saving, TrainRecipe
+from ..config.model import SHIPPED
 from ..models import origin
 from .checkpoint import record
 
@@ -23,7 +24,7 @@ def derive_recipe(overrides: Sequence[str]) -> TrainRecipe:
     Raises InputError if worldreel has not trained the base.
     """
     chosen = [option.removeprefix("model.") for option in overrides if option.startswith("model.base=")]
-    base = config.load(ModelConfig, ModelConfig(base=str(origin.SHIPPED / "model")), chosen).base
+    base = config.load(ModelConfig, ModelConfig(base=str(SHIPPED / "model")), chosen).base
     trained = origin.find(base)
     path = trained and snapshot.find_file(base, record.TRAINING)
     done = path and record.of_model(path.parent)

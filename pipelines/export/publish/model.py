@@ -22,9 +22,9 @@ from ....shared.output import kinds
 from ....shared.output.record import FOLDER
 from ....train import bases
 from ....train.config import ModelConfig, TrainRecipe
+from ....train.config.model import SHIPPED
 from ....train.data import sample
 from ....train.models import integrity, parts, upgrade
-from ....train.models.origin import SHIPPED
 from ....train.run.checkpoint import export, lineage, record
 from ....train.run.checkpoint.lineage import Licensed
 from ....train.run.checkpoint.record import Ancestry, EarlierRun, Record

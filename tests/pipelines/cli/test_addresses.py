@@ -18,7 +18,7 @@ from worldreel.pipelines import cli, path_options
 from worldreel.shared import files
 from worldreel.shared.config import Config
 from worldreel.shared.errors import InputError
-from worldreel.train.models.origin import SHIPPED
+from worldreel.train.config.model import SHIPPED
 
 ADDRESS = "s3://bucket/place.yaml"
 COMMANDS = {

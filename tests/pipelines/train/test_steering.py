@@ -8,7 +8,7 @@ import pytest
 import worldreel as api
 from tests.support.command import refusal, worldreel
 from worldreel.shared.shards import read_clips
-from worldreel.train.models.origin import SHIPPED
+from worldreel.train.config.model import SHIPPED
 
 pytestmark = pytest.mark.slow
 IMAGE = SHIPPED / "room.png"

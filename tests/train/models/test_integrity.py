@@ -14,12 +14,13 @@ from tests.support.training.ranks import quick
 from tests.support.training.runs import train
 from worldreel.shared import shards
 from worldreel.shared.errors import InputError
-from worldreel.train.models import origin, parts
+from worldreel.train.config.model import SHIPPED
+from worldreel.train.models import parts
 from worldreel.train.run.preflight import dry_run
 
 pytestmark = pytest.mark.slow
 
-IMAGE = origin.SHIPPED / "room.png"
+IMAGE = SHIPPED / "room.png"
 DECODER = f"decoder/{parts.WEIGHTS}"
 
 

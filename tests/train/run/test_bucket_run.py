@@ -24,7 +24,7 @@ from worldreel.shared.errors import InputError, StorageError
 from worldreel.shared.files import buckets, lock, paths
 from worldreel.train import loop
 from worldreel.train.config import Saving
-from worldreel.train.models.origin import SHIPPED
+from worldreel.train.config.model import SHIPPED
 
 pytestmark = pytest.mark.slow
 

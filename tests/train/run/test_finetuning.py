@@ -10,13 +10,14 @@ from tests.support.command import refusal, worldreel
 from worldreel.pipelines import recipes
 from worldreel.shared import config, shards
 from worldreel.train.config import ModelConfig
+from worldreel.train.config.model import SHIPPED
 from worldreel.train.models import origin
 
-BASE = f"model.base={origin.SHIPPED / 'model'}"
+BASE = f"model.base={SHIPPED / 'model'}"
 
 
 def generate(to, *run):
-    worldreel("generate", *run, to, "--image", origin.SHIPPED / "room.png", "--prompt", "a red ball rolls to the left")
+    worldreel("generate", *run, to, "--image", SHIPPED / "room.png", "--prompt", "a red ball rolls to the left")
     (clip,) = shards.read_clips(to)
     return clip.rgb, clip.depth.z, clip.cameras.world_from_cam, clip.flow.forward, clip.motion.scene_flow, clip.fps
 
@@ -58,13 +59,13 @@ def test_a_base_with_random_weights_is_refused(root, tmp_path):
     ],
 )
 def test_the_sampler_is_inherited_unless_another_was_chosen(options, begun, expected):
-    begun = begun and config.load(ModelConfig, origin.SHIPPED / "model" / "model.yaml").changed(**begun)
+    begun = begun and config.load(ModelConfig, SHIPPED / "model" / "model.yaml").changed(**begun)
     model = origin.inherit(recipes.train_recipe("tiny", [BASE, *options]), begun=begun).model
     assert (model.sampling_steps, model.warp, model.upscale) == expected
 
 
 def test_the_learning_rate_is_capped(tmp_path):
-    base = shutil.copytree(origin.SHIPPED / "model", tmp_path / "model")
+    base = shutil.copytree(SHIPPED / "model", tmp_path / "model")
     rates = {"decoder": 4e-3, "generator": 1e-4}
     phases = [{"stage": {"kind": kind}, "steps": 1, "learning_rate": rate} for kind, rate in rates.items()]
     (base / "training.json").write_text(json.dumps({"step": 2, "spans": [], "recipe": {"phases": phases}}))

@@ -21,6 +21,7 @@ from ....shared.shards import current
 from ... import bases
 from ...bases import snapshot
 from ...config import ModelConfig
+from ...config.model import SHIPPED
 from ...models import origin
 from . import pins, record, trained_on
 from .record import Ancestry, EarlierRun, LicensedClips, Record
@@ -128,7 +129,7 @@ def _trace(model: ModelConfig, seen: frozenset[str]) -> Ancestry:
     if trained is None:
         return Ancestry(first_base=name, licence=_stated_licence(name))
     folder, options = trained
-    if folder.resolve().is_relative_to(origin.SHIPPED.resolve()):
+    if folder.resolve().is_relative_to(SHIPPED.resolve()):
         rooms = EarlierRun(model="the model that ships with worldreel", steps=["rendered rooms (CC0-1.0)"], clips=[])
         return Ancestry(first_base=options.base, licence=None, runs=[rooms])
     done = _read_record(name)

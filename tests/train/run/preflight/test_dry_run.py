@@ -11,7 +11,7 @@ from tests.support.training import ranks
 from tests.support.training.runs import events, train
 from worldreel.shared.errors import InputError
 from worldreel.train.config import PAPER_MODEL, Size
-from worldreel.train.models.origin import SHIPPED
+from worldreel.train.config.model import SHIPPED
 from worldreel.train.run.preflight import dry_run
 
 
