@@ -87,6 +87,8 @@ def command_lines(group: Any, above: str = "") -> Iterator[str]:
                 continue
             if parameter.opts[0].startswith("--"):
                 others = words[:-1] if parameter.name == "table" else words  # it replaces the image
+                if parameter.name == "camera":  # without RUN, the shipped model generates, which follows cameras
+                    others = words[1:]
                 yield shlex.join([*name.split(), *others, parameter.opts[0], ADDRESS])
                 continue
             for position in positions if parameter.nargs == -1 else [number]:
