@@ -31,8 +31,7 @@ STALE_SECONDS = 60.0
 """The time without a heartbeat, in seconds, after which other writers consider a writer dead."""
 _POLL_SECONDS = 1.0
 _OBJECT_BYTES = 1000
-"""Every heartbeat is padded to this size, because a reader may get the size before a heartbeat and the content after it. And if a
-very small object is removed in between, pyarrow reports a failure of storage."""
+"""Every heartbeat is padded to this size, because a reader may get the size before a heartbeat and the content after it."""
 
 
 class Lock:

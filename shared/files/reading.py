@@ -160,7 +160,7 @@ class _Ranges(io.RawIOBase):
 
     def readall(self) -> bytes:
         length = max(0, self._size - self._position)
-        data = retry(self._uri, "read", lambda: _read_part(self._handle, self._position, length))
+        data = self._read(length)
         self._position += len(data)
         return data
 
@@ -169,7 +169,7 @@ class _Ranges(io.RawIOBase):
         if not 0 <= start < len(self._ahead):
             ahead = min(2 * len(self._ahead), MAX_READ_AHEAD_BYTES) if start == len(self._ahead) else 0
             length = max(len(buffer), ahead)
-            self._ahead = retry(self._uri, "read", lambda: _read_part(self._handle, self._position, length))
+            self._ahead = self._read(length)
             self._ahead_from = self._position
             start = 0
         data = self._ahead[start : start + len(buffer)]
@@ -177,20 +177,32 @@ class _Ranges(io.RawIOBase):
         self._position += len(data)
         return len(data)
 
+    def _read(self, length: int) -> bytes:
+        return retry(self._uri, "read", lambda: _read_part(self._uri, self._handle, self._position, length))
+
 
 def _read_at(uri: Uri, offset: int, length: int) -> bytes:
     scheme, path = split(uri)
     if is_web(uri):
-        return _read_part(_open_remote(uri), offset, length)
+        return _read_part(uri, _open_remote(uri), offset, length)
     if scheme != "file":
-        return _read_part(_remote_handle(scheme, path, os.getpid(), settings(scheme)), offset, length)
+        return _read_part(uri, _remote_handle(scheme, path, os.getpid(), settings(scheme)), offset, length)
     facts = os.stat(path)
     return _local_handle(path, facts.st_ino, facts.st_mtime_ns, facts.st_size).read_at(length, offset)
 
 
-def _read_part(handle: Any, offset: int, length: int) -> bytes:
+def _read_part(uri: Uri, handle: Any, offset: int, length: int) -> bytes:
     length = min(length, handle.size() - offset)
-    return handle.read_at(length, offset) if length > 0 else b""  # some servers refuse an empty range
+    if length <= 0:  # some servers refuse an empty range
+        return b""
+    try:
+        return handle.read_at(length, offset)
+    except OSError as error:
+        # pyarrow reports this for any refusal that is longer than the range. Opening the object shows whether it is gone.
+        if "INTERNAL_FAILURE" in str(error) and not isinstance(handle, _Member):
+            filesystem, path = resolve(uri)
+            filesystem.open_input_file(path)
+        raise
 
 
 def _open_remote(uri: Uri) -> Any:

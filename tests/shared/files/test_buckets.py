@@ -8,7 +8,8 @@ from moto.server import create_backend_app
 from werkzeug.serving import make_server, make_ssl_devcert
 
 from worldreel.shared import files
-from worldreel.shared.errors import StorageError
+from worldreel.shared.errors import NotFound, StorageError
+from worldreel.shared.files import buckets
 
 
 @contextmanager
@@ -133,3 +134,45 @@ def test_an_upload_that_fails_in_a_later_part_leaves_no_file(monkeypatch):
         with pytest.raises(StorageError, match="no permission"):
             files.write_whole("s3://parts/a", bytes(21 << 20))
         assert not files.exists("s3://parts/a")
+
+
+READERS = {
+    "whole": files.read_bytes,
+    "stream": lambda uri: files.open_input(uri).read(1),
+    "range": lambda uri: files.read_range(uri, 0, 1),
+}
+
+
+@pytest.mark.parametrize("way", READERS)
+def test_a_small_object_that_vanishes_while_it_is_read_is_missing(monkeypatch, way):
+    monkeypatch.setattr(buckets, "patience_seconds", 3.0)
+    uri = f"s3://vanishing-{way}/commit.json"
+    gets = []
+
+    def vanish_at_first_get(environ):
+        if not environ["PATH_INFO"].endswith(".json"):
+            return None
+        if environ["REQUEST_METHOD"] == "GET":
+            gets.append(environ["PATH_INFO"])
+        return ("404 Not Found", "NoSuchKey", []) if gets else None
+
+    with store(monkeypatch, vanish_at_first_get) as create:
+        create(f"vanishing-{way}")
+        files.write_whole(uri, b"1")
+        with pytest.raises(NotFound):
+            READERS[way](uri)
+
+
+@pytest.mark.parametrize("way", READERS)
+def test_a_small_object_of_a_busy_store_is_not_missing(monkeypatch, way):
+    uri = f"s3://busy-{way}/commit.json"
+    refusals = [("500 Internal Server Error", "InternalError", [])] * 3
+
+    def refuse_gets(environ):
+        return refusals.pop() if refusals and environ["REQUEST_METHOD"] == "GET" else None
+
+    with store(monkeypatch, refuse_gets) as create:
+        create(f"busy-{way}")
+        files.write_whole(uri, b"1")
+        assert READERS[way](uri) == b"1"
+    assert not refusals
