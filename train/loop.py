@@ -381,12 +381,14 @@ class _Trainer:
 
     def _stepper(self, phase: Phase, first: int) -> Stepper:
         """The optimizer steps of a phase. Resumed within the phase, the optimizer's state comes from the checkpoint."""
+        models = replace(self.models, cache=self.latents, clean_latents={} if self.recipe.reading.memory_gb else None)
+        if self.world.size > 1 and "vae" in self.trained and not isinstance(phase.stage, Autoencoder):
+            # A rank that has a sample's latents skips the VAE, and would leave the others waiting for its shards.
+            models = replace(models, vae=parallel.copy_unsharded(models.vae, self.world.device))
         stepper = Stepper(
             recipe=self.recipe.of_phase(phase),
             phase=phase,
-            models=replace(
-                self.models, cache=self.latents, clean_latents={} if self.recipe.reading.memory_gb else None
-            ),
+            models=models,
             trained=self.trained,
             ema=self.ema,
             world=self.world,

@@ -313,6 +313,14 @@ def _register_vae_methods(vae: Any) -> None:
         register_fsdp_forward_method(vae, method)
 
 
+def copy_unsharded(network: Any, device: torch.device) -> Any:
+    """A frozen copy of a sharded network of diffusers, which a rank can run without the others. Every rank must call it."""
+    with torch.random.fork_rng(devices=[]):
+        copy = type(network).from_config(network.config)
+    copy.load_state_dict({name: whole(tensor) for name, tensor in network.state_dict().items()})
+    return copy.to(device).requires_grad_(False).eval()
+
+
 def recover(modules: Iterable[nn.Module]) -> None:
     """Reshards networks after an exception, which can leave their weights gathered in the middle of a forward pass."""
     for module in modules:

@@ -47,6 +47,8 @@ PLAIN = FULL.changed(logging=FULL.logging.changed(validate_every=0, sample_every
 DAMAGED = ranks.quick(("generator", 6), batch=2)
 """Two epochs. The storage of the second rank fails in the fourth step."""
 CURED = ranks.DIVERGING.changed(phases=ranks.quick(("generator", 2), ("generator", 2)).phases)
+OWN_VAE = ranks.quick(("autoencoder", 1), ("decoder", 11), batch=2, reading=ranks.BASE.reading.changed(memory_gb=1))
+"""Four epochs, so that in some steps only one rank remembers the latent of its sample."""
 
 
 def launch(root: Path, damaged: Path, folder: Path) -> None:
@@ -109,6 +111,7 @@ def main(root: str, damaged: str, folder: str) -> None:
         with patch.object(reader.Samples, "__getitem__", read):
             fail(DAMAGED, "damaged")
         assert loop.train(DAMAGED, damaged, f"{folder}/damaged").finished
+        assert loop.train(OWN_VAE, damaged, f"{folder}/own_vae").finished
 
 
 if __name__ == "__main__":

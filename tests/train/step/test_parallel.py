@@ -159,6 +159,12 @@ def test_a_damaged_clip_and_an_error_of_one_rank_cost_nothing_else(two_ranks, tm
 
 
 @pytest.mark.slow
+def test_ranks_remember_different_latents_of_a_vae_that_they_trained(two_ranks, tmp_path):
+    runs.train(launched.OWN_VAE, two_ranks / "out", tmp_path)
+    assert losses(two_ranks / "own_vae") == pytest.approx(losses(tmp_path), rel=1e-3)
+
+
+@pytest.mark.slow
 def test_a_run_resumes_with_another_number_of_ranks(root, two_ranks, tmp_path):
     """A step by two ranks, one more by one: the samples and noise of the run that never changed."""
     shutil.copytree(two_ranks / "two", tmp_path / "run", ignore=shutil.ignore_patterns("00000002", "model"))
