@@ -33,6 +33,8 @@ class SeaRaft(Annotator):
     """S is 1.7 times as fast as M; L is M's weights with 12 iterations instead of 4."""
     weights: str | None = None
     """A Hugging Face ID or a file (.safetensors or .pth). If unset, the variant's general-purpose weights are used."""
+    revision: str | None = None
+    """The commit of the weights on the hub. If unset, an OUT keeps the one that it first used."""
     weights_licence: str = "unknown"
     """The licence of your own weights, which `curate` checks."""
     scale: Annotated[int, Field(ge=-3, le=3)] = 0
@@ -59,7 +61,7 @@ class SeaRaft(Annotator):
                 name=f"SEA-RAFT {self.variant}",
                 source=self.weights or f"MemorySlices/{name}",
                 other_file=f"{(self.weights or name).partition('?')[0].split('/')[-1]}.pth",
-                revision=None if self.weights else REVISIONS.get(self.variant),
+                revision=self.revision or (None if self.weights else REVISIONS.get(self.variant)),
                 num_bytes=NUM_BYTES[self.variant],
                 licence=self.terms(),
                 build=self._build,

@@ -205,9 +205,11 @@ def _choose_run(target: Output, source: str, recipe: "AnnotateRecipe", *, redo: 
 def _pin_revisions(target: Output, recipe: "AnnotateRecipe", *, on_cluster: bool, redo: bool) -> dict[str, str]:
     """The revisions of the networks that name none, by their hub IDs. The record keeps the first one found."""
     revisions = dict(target.results.get(_REVISIONS, Result()).facts)
-    for option, _, network in weights.needed(recipe):
+    for option, annotator, network in weights.needed(recipe):
         if redo and network.is_unpinned and (kept := revisions.get(network.source)):
-            advice = f"for another, name its revision or its file in the options of `{option}`"
+            advice = f"for another, name its file in the options of `{option}`"
+            if hasattr(annotator, "revision"):
+                advice = f"for another, add --set {option}.revision=COMMIT"
             log.warning(f"{network.name}: keeps the revision {kept} that {target.folder} first used; {advice}")
         if not network.is_unpinned or network.source in revisions:
             continue

@@ -43,7 +43,7 @@ def test_a_cluster_without_workers_is_not_ready(cpus, needs_gpus, capsys):
 
 
 @pytest.mark.slow
-def test_workers_keep_the_revision_that_an_out_began_with(tmp_path, monkeypatch):
+def test_workers_keep_the_revision_that_an_out_began_with(tmp_path, monkeypatch, capsys):
     monkeypatch.setattr(pools, "_WORKER", "tests.support.workers.quick:QuickWorker")
     monkeypatch.setattr("huggingface_hub.constants.HF_HUB_CACHE", str(tmp_path))
     recipe = quick.recipe().changed(flow=SeaRaft(gpus=0))
@@ -56,3 +56,12 @@ def test_workers_keep_the_revision_that_an_out_began_with(tmp_path, monkeypatch)
         video = quick.video(tmp_path / "in" / f"{seed}.mp4", seed)
         run_annotate(video.parent, tmp_path / "out", recipe, inline=True, start_pool=None)
         assert weights.get(network).parent.name == "a" * 40
+
+    run_annotate(video.parent, tmp_path / "out", recipe, inline=True, start_pool=None, redo=True)
+    said = capsys.readouterr().err
+    assert f"keeps the revision {'a' * 40}" in said
+    assert "--set flow.revision=" in said
+    moved = recipe.changed(flow=recipe.flow.changed(revision="b" * 40))
+    run_annotate(video.parent, tmp_path / "out", moved, inline=True, start_pool=None, redo=True)
+    assert weights.get(moved.flow.networks()[0]).parent.name == "b" * 40
+    assert moved.plan.keys()["flow"] != recipe.plan.keys()["flow"]
