@@ -1,7 +1,8 @@
 """What one scheduler can drive, and what `status` and a restart cost: `make bench-fleet`.
 
-The command, the record and MinIO are real, and each request is delayed by 25 ms. Workers are simulated: they answer at
-once and write nothing, so Ray's time for a call is not included. The videos are on a disk, and give four clips each.
+The command, the record and MinIO are real, and each request is delayed by 25 ms. Workers are simulated: they write
+nothing, and except in the part `busy` they answer at once. Ray's time for a call is not included. The videos are on a disk, and
+give four clips each.
 """
 
 import argparse
@@ -9,8 +10,11 @@ import contextlib
 import io
 import multiprocessing
 import os
+import random
 import resource
+import sched
 import tempfile
+import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
@@ -35,6 +39,10 @@ CLIPS_PER_VIDEO = 4
 VIDEOS_PER_TAR = 16
 WORKERS = 8000
 WORKERS_PER_MACHINE = 64
+CLIP_BYTES = 35_000_000
+"""The size of a clip of 49x480x720 in a shard."""
+TASK_SECONDS = {"cut": 4.0, "annotate": 40.0, "pack": 20.0}
+"""The mean times of the part `busy`. Workers that share a GPU take longer, and so ask less of the scheduler."""
 RECIPE = AnnotateRecipe.model_validate({"cut": {"frames": 5, "height": 32, "width": 32}})
 """Larger clips would need more free disk for so many workers."""
 
@@ -64,9 +72,41 @@ class SimulatedPool:
         pass
 
 
+class TimedPool(SimulatedPool):
+    """Its tasks take time. It counts how busy its workers are for three clips' time, and then kills the command."""
+
+    def __init__(self) -> None:
+        super().__init__(0)
+        self.busy_share = 0.0
+        self._begin = time.monotonic() + TASK_SECONDS["annotate"]
+        self._end = self._begin + 3 * TASK_SECONDS["annotate"]
+        self._random = random.Random(0)
+        self._timers = sched.scheduler()
+        self._is_closed = threading.Event()
+        threading.Thread(target=self._finish_tasks, daemon=True).start()
+
+    def submit(self, number: int, task: Task) -> Future[Outcome]:
+        now = time.monotonic()
+        if now > self._end:
+            raise Killed
+        seconds = TASK_SECONDS[task.kind] * self._random.uniform(0.5, 1.5)
+        counted = min(now + seconds, self._end) - max(now, self._begin)
+        self.busy_share += max(counted, 0) / (self._end - self._begin) / WORKERS
+        future = Future[Outcome]()
+        self._timers.enter(seconds, 0, future.set_result, (Done(value=answer(task), seconds=seconds),))
+        return future
+
+    def close(self) -> None:
+        self._is_closed.set()
+
+    def _finish_tasks(self) -> None:
+        while not self._is_closed.wait(0.01):
+            self._timers.run(blocking=False)
+
+
 def answer(task: Task) -> dict[str, Any]:
     if task.kind == "annotate":
-        return {"bytes": 1, "video_seconds": 6.0}
+        return {"bytes": CLIP_BYTES, "video_seconds": 6.0}
     if task.kind == "pack":
         rows = [row for video in task.arguments["videos"] for row in video["rows"]]
         return {"missing": [], "sha256": "0" * 64, "sums": sums.of_rows(rows)}
@@ -119,11 +159,26 @@ def measure_dispatch(root: Path) -> None:
         annotate(source, f"{root}/out", partial(SimulatedPool, WORKERS, holds=True))
 
 
-def measure_bucket(root: Path, num_clips: int = 66_000) -> None:
-    source = make_videos(root, num_clips)
+@contextlib.contextmanager
+def far_bucket() -> Iterator[tuple[str, Callable[[], int]]]:
+    """Yields an OUT behind 25 ms of latency, and a function that counts the requests."""
     with minio.serve() as endpoint, latency.delayed(endpoint, 0.025) as (slow, num_requests):
         os.environ |= minio.CREDENTIALS | {"AWS_ENDPOINT_URL": slow}
-        out = f"{minio.create_bucket(endpoint, 'bench')}/out"
+        yield f"{minio.create_bucket(endpoint, 'bench')}/out", num_requests
+
+
+def measure_busy(root: Path) -> None:
+    source = make_videos(root, 10 * WORKERS)
+    with far_bucket() as (out, _):
+        pool = TimedPool()
+        with contextlib.suppress(Killed), contextlib.redirect_stderr(io.StringIO()):
+            run.annotate(source, out, RECIPE, address="simulated", start_pool=lambda: pool)
+    print(f"{WORKERS} workers with clips of {CLIP_BYTES / 1e6:.0f} MB: {pool.busy_share:.1%} busy", flush=True)
+
+
+def measure_bucket(root: Path, num_clips: int = 66_000) -> None:
+    source = make_videos(root, num_clips)
+    with far_bucket() as (out, num_requests):
         with timed(f"{num_clips} clips into a bucket", num_clips), contextlib.redirect_stderr(io.StringIO()):
             annotate_without_snapshot(source, out, num_clips)
         record = output.read(out)
@@ -176,7 +231,7 @@ def finish_at_once(source: str, out: str) -> None:
 
 
 if __name__ == "__main__":
-    parts = {"dispatch": measure_dispatch, "bucket": measure_bucket, "million": measure_million}
+    parts = {"dispatch": measure_dispatch, "busy": measure_busy, "bucket": measure_bucket, "million": measure_million}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--only", nargs="+", choices=parts, default=parts)
     for part in parser.parse_args().only:
