@@ -58,7 +58,7 @@ class MoGe2(Annotator):
     every: Annotated[int, Field(ge=1)] | None = None
     """The network sees every n-th frame, and flow carries depth to those between. None: all on a GPU, every sixteenth on a CPU."""
     frames_at_once: Annotated[int, Field(ge=1), FREE] = 1
-    """Frames in one call of the network: more use a large GPU better."""
+    """Frames in one call of the network on a GPU: more use a large one better."""
     precision: Annotated[Literal["float32", "bfloat16", "float16"] | None, RECORDED] = None
     """Precision of all but the last layers, which stay float32: a rounded log z turns surfaces into stairs. None: float16 on a
     GPU, as its authors run it, and float32 on a CPU."""
@@ -155,7 +155,7 @@ class Predictor:
         def run(part: "Tensor") -> "list[tuple[Tensor, Tensor, Tensor]]":
             return in_batches(lambda some: self._run(part[some]), len(part), size)
 
-        parts = map_frames(run, frames.split(len(rgb) if self._config.gpus else size), on_cpu=not self._config.gpus)
+        parts = map_frames(run, frames.split(len(rgb) if self._config.gpus else 1), on_cpu=not self._config.gpus)
         return [FrameMaps.of(*maps) for part in parts for batch in part for maps in zip(*batch)]
 
     def _run(self, rgb: "Tensor") -> "tuple[Tensor, Tensor, Tensor]":

@@ -30,10 +30,11 @@ class DetectInstances:
         assert clip.flow is not None
         tracker = Tracker(clip, clip.flow, self.segment, self.every)
         nothing = np.zeros(tracker.size, bool)
+        detections = dict(zip(tracker.keyframes, self.detect(clip.rgb[tracker.keyframes])))
 
         def propose(t: int) -> list[Proposal]:
             """The masks of frame t's detections, without duplicates and parts of other objects, such as the driver of a car."""
-            found = self.detect(clip.rgb[t])
+            found = detections[t]
             boxes = np.array([one.box for one in found], np.float32).reshape(-1, 4)
             proposals = []
             taken = nothing

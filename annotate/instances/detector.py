@@ -9,7 +9,9 @@ import numpy as np
 from jaxtyping import Float32, UInt8
 
 from ...shared.errors import InputError
+from ..networks.batches import in_batches
 from ..networks.cache import cached
+from ..networks.cpu.idle_cores import map_frames
 from ..networks.sharing import shareable
 from ..networks.weights import Network, get, load_pretrained
 from .classes import MOVABLE
@@ -21,6 +23,8 @@ DEFAULT = "facebook/detr-resnet-50"
 SHORT_SIDE_PX, SHORT_SIDE_ON_CPU_PX = 800, 400
 """The short side of the default model's input. The smaller one takes a quarter of the time, and misses only small objects."""
 MIN_SCORE = 0.5
+FRAMES_AT_ONCE = 4
+"""The batch size on a GPU. A CPU takes one frame, which fits its cache."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -31,8 +35,9 @@ class Detection:
     score: float
 
 
-Detect = Callable[[UInt8[np.ndarray, "H W 3"]], list[Detection]]
-"""The objects of a frame that can move, the most certain first."""
+Frames = UInt8[np.ndarray, "K H W 3"]
+Detect = Callable[[Frames], list[list[Detection]]]
+"""For each of some frames of one clip, the objects that can move, the most certain first."""
 
 
 def default_weights() -> Network:
@@ -100,31 +105,42 @@ class _Detector:
         if MOVABLE.isdisjoint(self._classes.values()):
             raise InputError(f"motion.detector={net.name_or_path}: knows no class that can move, such as person or car")
 
-    def __call__(self, rgb: UInt8[np.ndarray, "H W 3"]) -> list[Detection]:
-        boxes, labels, scores = cached(self._name, [rgb], lambda: self._predict(rgb))
+    def __call__(self, rgb: Frames) -> list[list[Detection]]:
+        if self._device == "cpu":
+            batches = map_frames(self._detect, np.split(rgb, len(rgb)), on_cpu=True)
+        else:
+            batches = in_batches(lambda some: self._detect(rgb[some]), len(rgb), FRAMES_AT_ONCE)
+        return [of_frame for batch in batches for of_frame in batch]
+
+    def _detect(self, rgb: Frames) -> list[list[Detection]]:
+        arrays = cached(self._name, list(rgb), lambda: self._predict(rgb))
+        return [self._find_movable(*arrays[k :: len(rgb)]) for k in range(len(rgb))]
+
+    def _find_movable(self, boxes: np.ndarray, labels: np.ndarray, scores: np.ndarray) -> list[Detection]:
         found = (
             Detection(box=boxes[k].clip(0, 1), name=self._classes[int(labels[k])], score=float(scores[k]))
             for k in np.argsort(-scores, kind="stable")
         )
         return [one for one in found if one.name in MOVABLE]
 
-    def _predict(self, rgb: UInt8[np.ndarray, "H W 3"]) -> list[np.ndarray]:
+    def _predict(self, rgb: Frames) -> list[np.ndarray]:
+        """The boxes of each frame, then the labels of each, then the scores of each."""
         import torch
 
         with torch.inference_mode():
             outputs = self._net(**self._prepare(rgb))
-            (found,) = self._processor.post_process_object_detection(outputs, MIN_SCORE, target_sizes=[(1, 1)])
-        return [found[name].cpu().numpy() for name in ("boxes", "labels", "scores")]
+            found = self._processor.post_process_object_detection(outputs, MIN_SCORE, target_sizes=[(1, 1)] * len(rgb))
+        return [of_frame[name].cpu().numpy() for name in ("boxes", "labels", "scores") for of_frame in found]
 
-    def _prepare(self, rgb: UInt8[np.ndarray, "H W 3"]) -> Any:
+    def _prepare(self, rgb: Frames) -> Any:
         """The network's input. For DETR, a GPU resizes and normalizes it: the processor would keep it waiting for 80 ms."""
         import torch
 
         processor = self._processor
         if self._device == "cpu" or self._net.config.model_type != "detr":
-            return processor(images=[rgb], return_tensors="pt").to(self._device)
-        image = torch.tensor(rgb, device=self._device).permute(2, 0, 1)[None].float() / 255
-        image = torch.nn.functional.interpolate(image, self._input_size(rgb.shape), mode="bilinear", antialias=True)
+            return processor(images=list(rgb), return_tensors="pt").to(self._device)
+        image = torch.tensor(rgb, device=self._device).permute(0, 3, 1, 2).float() / 255
+        image = torch.nn.functional.interpolate(image, self._input_size(rgb[0].shape), mode="bilinear", antialias=True)
         mean, std = (image.new_tensor(values)[:, None, None] for values in (processor.image_mean, processor.image_std))
         return {"pixel_values": (image - mean) / std}
 

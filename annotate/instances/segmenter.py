@@ -31,9 +31,8 @@ SIZE_PX, SIZE_ON_CPU_PX = 1024, 448
 """Frames are resized to a square of this side. The smaller one takes an eighth of the time and gives masks as good: the network's
 windows fill it exactly, while those of 512 px need padding."""
 PROMPTS_AT_ONCE = 64
-CACHED_FRAMES, CACHED_FRAMES_ON_CPU = 128, 32
-"""The number of recent frames whose embeddings stay on the device, at up to 16 MiB each, or 3 on a CPU. A frame is asked about
-several times, by two stages, and a shared network serves several clips in turn."""
+FRAMES_AT_ONCE = 4
+"""The batch size of the encoder on a GPU. A CPU takes one frame, which fits its cache."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -46,10 +45,13 @@ class Masks:
     """The predicted IoU of each mask."""
 
 
-Ask = Callable[[Float32[np.ndarray, "N C"]], Masks]
-"""The masks of one frame for points (C = 2) or boxes (C = 4), given as shares of its width and height."""
-Segment = Callable[[UInt8[np.ndarray, "H W 3"]], Ask]
-"""Gives the `Ask` function of a frame. The frame is encoded once, at the first prompt."""
+Frames = UInt8[np.ndarray, "K H W 3"]
+Prompts = Float32[np.ndarray, "N C"]
+"""Points (C = 2) or boxes (C = 4), as shares of a frame's width and height."""
+Ask = Callable[[int, Prompts], Masks]
+"""Gives the masks for some prompts in the k-th frame."""
+Segment = Callable[[Frames], Ask]
+"""Gives the `Ask` function of some frames of one clip. That function holds their embeddings, and encodes no frame twice."""
 
 
 def weights_of(variant: Variant) -> Network:
@@ -89,8 +91,24 @@ def _build(variant: Variant, size_px: int) -> "Sam2":
     return Sam2(variant, size_px)
 
 
+class KeepingLast:
+    """`Segment` for one worker. It keeps the embeddings of the last frames, because two stages ask about the same ones."""
+
+    def __init__(self, segment: Segment) -> None:
+        self._segment = segment
+        self._last: tuple[Frames, Ask] | None = None
+
+    def __call__(self, rgb: Frames) -> Ask:
+        if self._last is None or not np.array_equal(self._last[0], rgb):
+            self._last = rgb, self._segment(rgb)
+        return self._last[1]
+
+
 class Segmenter:
-    """`Segment` by a loaded network. `name` identifies its weights and size."""
+    """`Segment` by a loaded network. `name` identifies its weights and size.
+
+    Embeddings take up to 16 MiB a frame. They wait on the host, so that the clips of other workers take none of a GPU's memory.
+    """
 
     def __init__(self, name: str, net: "Sam2", device: str) -> None:
         import torch
@@ -98,41 +116,45 @@ class Segmenter:
         self._name = name
         self._net = net.to(device).eval()
         self._device = device
-        self._embed_once = functools.lru_cache(CACHED_FRAMES_ON_CPU if device == "cpu" else CACHED_FRAMES)(self._embed)
+        self._frames_at_once = 1 if device == "cpu" else FRAMES_AT_ONCE
         is_half = device != "cpu" and torch.cuda.is_bf16_supported(including_emulation=False)  # as its authors run it
         self._precision = functools.partial(torch.autocast, device, torch.bfloat16, enabled=is_half)
 
-    def _embed(self, pixels: bytes, shape: tuple[int, ...]) -> "list[torch.Tensor]":
+    def __call__(self, rgb: Frames) -> Ask:
         import torch
 
-        rgb = np.frombuffer(pixels, np.uint8).reshape(shape)
-        image = torch.tensor(rgb, device=self._device).permute(2, 0, 1)[None].float() / 255
-        if self._device != "cpu":
-            return self._net.embed(image)
-        levels = cached(self._name, [rgb], lambda: [level.numpy() for level in self._net.embed(image)])
-        return [torch.from_numpy(level) for level in levels]
+        size = self._frames_at_once
 
-    def __call__(self, rgb: UInt8[np.ndarray, "H W 3"]) -> Ask:
-        import torch
+        @functools.cache
+        def embed_batch(number: int) -> "list[list[torch.Tensor]]":
+            frames = rgb[number * size : (number + 1) * size]
+            parts = in_batches(lambda some: self._embed(frames[some]), len(frames), size)
+            return [list(levels) for part in parts for levels in zip(*part)]
 
-        # a CPU keeps all embeddings of the clip; on a GPU, those of all workers' clips would fill the memory
-        embedded = functools.lru_cache(int(self._device == "cpu"))(lambda: self._embed_once(rgb.tobytes(), rgb.shape))
+        def predict(k: int, prompts: Prompts) -> list[np.ndarray]:
+            with torch.inference_mode(), self._precision():
+                levels = [level[None].to(self._device) for level in embed_batch(k // size)[k % size]]
+                found = in_batches(lambda some: self._decode(levels, prompts[some]), len(prompts), PROMPTS_AT_ONCE)
+            return [np.concatenate(parts) for parts in zip(*found)]
 
-        def run(prompts: Float32[np.ndarray, "N C"]) -> list[np.ndarray]:
-            try:
-                with torch.inference_mode(), self._precision():
-                    found = self._net(embedded(), torch.tensor(prompts, device=self._device))
-            except torch.OutOfMemoryError:
-                self._embed_once.cache_clear()
-                raise
-            return [one.float().cpu().numpy() for one in found]
-
-        def predict(prompts: Float32[np.ndarray, "N C"]) -> list[np.ndarray]:
-            found = in_batches(lambda some: run(prompts[some]), len(prompts), PROMPTS_AT_ONCE)
-            return [np.concatenate(parts) for parts in zip(*found)] if len(found) > 1 else found[0]
-
-        def ask(prompts: Float32[np.ndarray, "N C"]) -> Masks:
-            logits, quality = cached(self._name, [rgb, prompts], lambda: predict(prompts))
+        def ask(k: int, prompts: Prompts) -> Masks:
+            logits, quality = cached(self._name, [rgb[k], prompts], lambda: predict(k, prompts))
             return Masks(logits=logits, quality=quality)
 
         return ask
+
+    def _embed(self, rgb: Frames) -> "list[torch.Tensor]":
+        """The levels of these frames' embeddings, on the host."""
+        import torch
+
+        images = torch.tensor(rgb, device=self._device).permute(0, 3, 1, 2).float() / 255
+        if self._device != "cpu":
+            return [level.cpu() for level in self._net.embed(images)]
+        levels = cached(self._name, list(rgb), lambda: [level.numpy() for level in self._net.embed(images)])
+        return [torch.from_numpy(level) for level in levels]
+
+    def _decode(self, levels: "list[torch.Tensor]", prompts: Prompts) -> list[np.ndarray]:
+        import torch
+
+        found = self._net(levels, torch.tensor(prompts, device=self._device))
+        return [one.float().cpu().numpy() for one in found]

@@ -75,13 +75,13 @@ class Tracker:
         self.keyframes = warping.evenly_spaced(len(clip.rgb), every)
         self._rgb = warping.resized(clip.rgb, self.size)
         self._flow = warping.reduced(flow)
-        self._ask = {t: segment(clip.rgb[t]) for t in self.keyframes}
+        self._ask = segment(clip.rgb[self.keyframes])
 
     def masks(self, t: int, prompts: Float32[np.ndarray, "N C"]) -> list[tuple[Logits, float]]:
         """SAM's masks in a keyframe for points or boxes, with the IoU that it expects of each."""
         if not len(prompts):
             return []
-        found = self._ask[t](prompts)
+        found = self._ask(self.keyframes.index(t), prompts)
         logits = found.logits.reshape(-1, *found.logits.shape[2:]).clip(-MAX_LOGIT, MAX_LOGIT)
         return list(zip(warping.resized(logits, self.size, cv2.INTER_LINEAR), found.quality.ravel().tolist()))
 

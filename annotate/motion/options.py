@@ -83,7 +83,7 @@ class Motion(Annotator):
             provides=("instances",),
             requires=("flow",),
             is_fallback=True,
-            version=3,
+            version=4,
             options=options(*of_sam, "detector"),
             licence=self.licence if self.detector == detectors.DEFAULT else self.detector_licence,
             gpus=self.gpus,
@@ -125,7 +125,9 @@ class Motion(Annotator):
         return self.every or (1 if self.gpus else EVERY_ON_CPU)
 
     def _load_segment(self) -> segmenter.Segment | None:
-        return segmenter.load(self.variant, device_of(self.gpus)) if self.objects == "sam2" else None
+        if self.objects == "none":
+            return None
+        return segmenter.KeepingLast(segmenter.load(self.variant, device_of(self.gpus)))
 
     def _load_instances(self, segment: segmenter.Segment | None) -> Annotate:
         from ..instances.detection import DetectInstances

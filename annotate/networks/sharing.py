@@ -3,7 +3,7 @@
 A function that loads a network is marked `@shareable`. The network process calls it once and keeps the model in its `Host`. In a
 worker, the same function then returns a `Remote`, which sends each call there. The engine carries the calls, one at a time.
 
-A request holds all that is needed to answer it, so the network process can be replaced between any two calls.
+A worker can repeat the calls that returned a function, so the network process can be replaced between any two calls.
 """
 
 import contextlib
@@ -64,6 +64,8 @@ class Request:
     model: str
     calls: Calls = ()
     """The calls to make. A request without any only asks whether the host has the model."""
+    after: uuid.UUID | None = None
+    """The earlier call whose result takes the place of the model. Its arguments, such as frames, need not travel again."""
     in_use: frozenset[uuid.UUID] = frozenset()
     """The earlier calls that returned a function which the worker still holds."""
 
@@ -76,13 +78,17 @@ class _Function:
     """The method's name if the callable is a `FlowModel`, and otherwise empty."""
 
 
+class _Forgotten:
+    """The answer if the host does not have the function that a request calls."""
+
+
 class Host:
     """The loaded models of the network process."""
 
     def __init__(self) -> None:
         self._models: dict[str, Any] = {}
         self._functions: dict[int, dict[uuid.UUID, Any]] = {}
-        """For each worker, the functions that its calls returned, such as SAM with the embedding of one frame."""
+        """For each worker, the functions that its calls returned, such as SAM with the embeddings of some frames."""
 
     def load(self, name: str, load: Callable[[], Any]) -> Any:
         self._models[name] = load()
@@ -102,7 +108,9 @@ class Host:
             return None
         known = self._functions.get(worker, {})
         functions = self._functions[worker] = {call: known[call] for call in request.in_use & known.keys()}
-        result = self._models[request.model]
+        if request.after is not None and request.after not in functions:
+            return _Forgotten()
+        result = self._models[request.model] if request.after is None else functions[request.after]
         for call, arguments in request.calls:
             result = functions[call] if call in functions else _call(result, arguments)
             if callable(result):
@@ -164,7 +172,10 @@ class Client:
     def ask(self, model: str, calls: Calls) -> Any:
         with self._lock:  # a stage may ask from several threads
             in_use = frozenset(call for remote in self._remotes for call, _ in remote.calls)
-            answer = self._send(Request(model=model, calls=calls, in_use=in_use))
+            after = calls[-2][0] if len(calls) > 1 else None
+            answer = self._send(Request(model=model, calls=calls[-1:], after=after, in_use=in_use))
+            if isinstance(answer, _Forgotten):
+                answer = self._send(Request(model=model, calls=calls, in_use=in_use))
             if isinstance(answer, Exception):
                 raise answer
             if isinstance(answer, _Function):

@@ -63,7 +63,7 @@ def _mask_iou(segment: Segment) -> float:
     """The IoU of the best mask for a point on the ball."""
     truth = scene.render()
     center = np.argwhere(truth.ball).mean(0)[::-1] / (scene.WIDTH, scene.HEIGHT)
-    (logits,) = segment(truth.rgb[0])(center[None].astype(np.float32)).logits
+    (logits,) = segment(truth.rgb[:1])(0, center[None].astype(np.float32)).logits
     masks = [cv2.resize(one, (scene.WIDTH, scene.HEIGHT)) > 0 for one in logits]
     return max(float((mask & truth.ball).sum() / (mask | truth.ball).sum()) for mask in masks)
 
@@ -71,7 +71,7 @@ def _mask_iou(segment: Segment) -> float:
 def _box_iou(detect: Detect) -> float:
     """The IoU of the person box with the highest confidence."""
     rgb, true = scene.with_person(scene.render().rgb[0])
-    found = next((one.box for one in detect(rgb) if one.name == "person"), None)
+    found = next((one.box for one in detect(rgb[None])[0] if one.name == "person"), None)
     if found is None:
         return 0.0
     common = np.prod((np.minimum(found[2:], true[2:]) - np.maximum(found[:2], true[:2])).clip(min=0))

@@ -97,13 +97,21 @@ def _fix_answers(patch: pytest.MonkeyPatch) -> None:
 
     z = 2 + torch.rand(1, HEIGHT, WIDTH)
     points = (moge.pinhole(z, torch.ones(1), WIDTH / HEIGHT) - torch.tensor([0, 0, 0.5])).to("cuda")
-    boxes = SimpleNamespace(logits=zeros(1, 100, 92), pred_boxes=zeros(1, 100, 4))
+
+    def depth(self, images, *_, **__):
+        count = len(images)
+        return points.expand(count, -1, -1, -1), None, zeros(count, HEIGHT, WIDTH) + 1, zeros(count) + 1
+
+    def boxes(self, pixel_values):
+        return SimpleNamespace(logits=zeros(len(pixel_values), 100, 92), pred_boxes=zeros(len(pixel_values), 100, 4))
+
+    def embed(self, images):
+        return [zeros(len(images), channels, side, side) for channels, side in ((32, 256), (64, 128), (256, 64))]
+
     patch.setattr(sea_raft_video.VideoFlow, "__call__", flow)
-    patch.setattr(moge2.MoGe2, "forward", lambda *_, **__: (points, None, zeros(1, HEIGHT, WIDTH) + 1, zeros(1) + 1))
-    patch.setattr(transformers.DetrForObjectDetection, "forward", lambda *_, **__: boxes)
-    patch.setattr(
-        sam2.Sam2, "embed", lambda *_: [zeros(1, 32, 256, 256), zeros(1, 64, 128, 128), zeros(1, 256, 64, 64)]
-    )
+    patch.setattr(moge2.MoGe2, "forward", depth)
+    patch.setattr(transformers.DetrForObjectDetection, "forward", boxes)
+    patch.setattr(sam2.Sam2, "embed", embed)
     patch.setattr(
         sam2.Sam2,
         "forward",
@@ -154,11 +162,12 @@ def host() -> None:
         clip = AnnotatedClip(id="a", rgb=rgb, fps=8.0, source="", frames=np.arange(FRAMES))
         clip = clip.with_(flow=slots.compute_flow(clip, flow).flow)
         depth(clip, flow)
-        for frame in rgb:
-            detect(frame)
+        seen = rgb[:: recipe.motion.every]
+        detect(seen)
+        ask = segment(seen)
         for prompts in (np.zeros((3, 4), np.float32), np.zeros((2, 2), np.float32)):  # of the two stages
-            for frame in rgb:
-                segment(frame)(prompts)
+            for k in range(len(seen)):
+                ask(k, prompts)
     parts = ", ".join(f"{name} {spent:.2f}" for name, spent in seconds.items())
     print(
         f"  {parts}; together {seconds.total():.2f} s, or {seconds.total() - seconds['transfers']:.2f} without transfers"

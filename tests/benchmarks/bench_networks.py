@@ -94,7 +94,12 @@ def masks_of(variant: segmenter.Variant, device: str) -> Callable[[AnnotatedClip
     draw = segmenter.Segmenter("random", net.load_checkpoint(filling.state(net.model)), device)
     side = int(segmenter.PROMPTS_AT_ONCE**0.5)
     points = ((np.indices((side, side)).reshape(2, -1).T + 0.5) / side).astype(np.float32)
-    return lambda clip: [draw(frame)(points) for frame in clip.rgb]
+
+    def run(clip: AnnotatedClip) -> object:
+        ask = draw(clip.rgb)
+        return [ask(k, points) for k in range(len(clip.rgb))]
+
+    return run
 
 
 def prior(device: str) -> MoGe:

@@ -123,16 +123,16 @@ class _Networks:
             flow = self._flows[rgb.shape].get(pairs)
             return PairFlow(flow=flow, uncertainty=np.full(flow.shape[:3], 0.1, np.float32))
 
-    def detect(self, frame: np.ndarray) -> list[detector.Detection]:
-        with self.waiting(DETR_S, frame):
-            return self._masks.detect(self.rgb[self.number_of(frame)])
+    def detect(self, frames: np.ndarray) -> list[list[detector.Detection]]:
+        with self.waiting(DETR_S * len(frames), frames[0]):
+            return [self._masks.detect_in(self.rgb[self.number_of(frame)]) for frame in frames]
 
-    def segment(self, frame: np.ndarray) -> segmenter.Ask:
-        latencies = iter([SAM_S])
+    def segment(self, frames: np.ndarray) -> segmenter.Ask:
+        latencies = dict.fromkeys(range(len(frames)), SAM_S)
 
-        def ask(prompts: np.ndarray) -> segmenter.Masks:
-            with self.waiting(next(latencies, 0.0), frame):
-                return self._masks(self.rgb[self.number_of(frame)])(prompts)
+        def ask(k: int, prompts: np.ndarray) -> segmenter.Masks:
+            with self.waiting(latencies.pop(k, 0.0), frames[k]):
+                return self._masks(self.rgb)(self.number_of(frames[k]), prompts)
 
         return ask
 

@@ -92,13 +92,13 @@ def test_a_detection_that_is_missed_is_bridged_and_a_doubtful_one_begins_nothing
     masks = TrueMasks(clip, {1: "person"})
 
     def only_once(rgb: np.ndarray, score: float) -> list[detector.Detection]:
-        (one,) = masks.detect(rgb)
+        (one,) = masks.detect_in(rgb)
         return [detector.Detection(box=one.box, name=one.name, score=score)] * 2 if (rgb == clip.rgb[4]).all() else []
 
-    found = detected(clip, masks, lambda rgb: only_once(rgb, 0.99))
+    found = detected(clip, masks, lambda frames: [only_once(rgb, 0.99) for rgb in frames])
     assert found.classes == ("person",)
     assert min(iou(ids == 1, true) for ids, true in zip(found.ids, clip.motion.dynamic)) > 0.9
-    assert not detected(clip, masks, lambda rgb: only_once(rgb, 0.6)).ids.any()
+    assert not detected(clip, masks, lambda frames: [only_once(rgb, 0.6) for rgb in frames]).ids.any()
 
 
 def test_missing_weights_are_one_sentence_with_the_way_without_them() -> None:
@@ -124,7 +124,7 @@ def test_any_detection_model_of_transformers_is_loaded_by_name(
         with pytest.raises(InputError, match="knows no class that can move"):
             detector.load(str(tmp_path), "cpu")
         return
-    detections = detector.load(str(tmp_path), "cpu")(scene.tiny().rgb[0])
+    (detections,) = detector.load(str(tmp_path), "cpu")(scene.tiny().rgb[:1])
     assert {one.name for one in detections} == found
     assert all(0 <= one.box[0] < one.box[2] <= 1 for one in detections)
 
@@ -151,7 +151,7 @@ def test_sam_finds_the_boundary_of_an_object(published: None, prompt: tuple[floa
     ball = disk(100, 60, 25, (120, 160))
     rng = np.random.default_rng(0)
     frame = np.where(ball[..., None], (200, 60, 40), (90, 120, 90)) + rng.normal(0, 5, (120, 160, 3))
-    found = segmenter.load("tiny", "cpu")(frame.clip(0, 255).astype(np.uint8))(np.float32([prompt]))
+    found = segmenter.load("tiny", "cpu")(frame[None].clip(0, 255).astype(np.uint8))(0, np.float32([prompt]))
     assert max(iou(cv2.resize(logits, (160, 120)) > 0, ball) for logits in found.logits[0]) > 0.95
 
 
@@ -162,4 +162,5 @@ def test_the_default_detector_finds_the_traffic_in_the_demos_video(published: No
 
     frames = [rgb for number, rgb in video.frames(video.probe(str(STREET.locate()))) if number in (45, 200)]
     detect = detector.load(detector.DEFAULT, "cpu")
-    assert {"person", "car", "bicycle"} <= {one.name for rgb in frames for one in detect(rgb) if one.score > 0.9}
+    names = {one.name for found in detect(np.stack(frames)) for one in found if one.score > 0.9}
+    assert {"person", "car", "bicycle"} <= names

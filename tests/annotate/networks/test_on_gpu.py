@@ -1,6 +1,8 @@
 """Each built-in network gives on a GPU what it gives on a CPU, also when the memory is too small for its batches."""
 
 import json
+from collections import defaultdict
+from functools import partial
 
 import numpy as np
 import pytest
@@ -16,6 +18,8 @@ from worldreel.annotate.depth.moge2 import MoGe2
 from worldreel.annotate.flow.retrying import RetryingFlow
 from worldreel.annotate.flow.sea_raft import SeaRaft
 from worldreel.annotate.instances import detector, segmenter
+from worldreel.annotate.networks import sharing
+from worldreel.annotate.networks.sam2 import Sam2
 from worldreel.annotate.networks.sharing import NoFlow
 from worldreel.pipelines.recipes import ANNOTATE
 from worldreel.shared import shards
@@ -51,7 +55,7 @@ def moge2(gpus):
 
 def masks(gpus):
     segment = segmenter.load("tiny", "cuda" if gpus else "cpu")
-    return lambda clip: segment(clip.rgb[0])(POINTS).logits
+    return lambda clip: segment(clip.rgb[:3])(2, POINTS).logits
 
 
 def geometry_crafter(gpus):
@@ -81,20 +85,48 @@ def test_a_network_agrees_with_the_cpu_also_when_memory_is_short(clip, load):
 def test_the_detector_prepares_frames_on_the_gpu_as_its_processor_does(clip):
     detect = detector.load(detector.DEFAULT, "cuda")
     expected = detect._processor(images=[clip.rgb[0][:48]], return_tensors="pt").pixel_values.numpy()
-    assert error(detect._prepare(clip.rgb[0][:48])["pixel_values"].cpu().numpy(), expected) < 0.02
+    assert error(detect._prepare(clip.rgb[:1, :48])["pixel_values"].cpu().numpy(), expected) < 0.02
 
 
 @needs_gpu
-def test_a_frame_is_embedded_once_and_only_so_many_stay_on_the_gpu(clip, monkeypatch):
-    monkeypatch.setattr(segmenter, "CACHED_FRAMES", 1)
-    segment = segmenter.load("tiny", "cuda")
-    asks = [segment(frame) for frame in clip.rgb[:2]]
-    held = []
-    for ask in (asks[0], segment(clip.rgb[0].copy()), asks[1]):
-        ask(POINTS[:1])
-        held.append(torch.cuda.memory_allocated())
-    assert segment._embed_once.cache_info().misses == 2
-    assert held[0] == held[2]
+def test_the_detector_finds_in_a_batch_what_it_finds_in_each_frame(clip, monkeypatch):
+    monkeypatch.setattr(detector, "MIN_SCORE", 0.0)
+    detect = detector.load(detector.DEFAULT, "cuda")
+    detect._classes = defaultdict(lambda: "person")
+    frames = np.stack((clip.rgb[0], 255 - clip.rgb[0]))
+    alone = np.array([[one.score for one in detect(frame[None])[0]] for frame in frames])
+    together = np.array([[one.score for one in found] for found in detect(frames)])
+    assert error(together, alone) < 0.1 * error(together[::-1], alone)
+
+
+@needs_gpu
+def test_workers_on_one_gpu_embed_each_frame_once_and_leave_nothing_there(clip, monkeypatch):
+    """All workers go through their first stage before any begins its second."""
+    batches = []
+    embed = Sam2.embed
+    monkeypatch.setattr(Sam2, "embed", lambda net, images: batches.append(len(images)) or embed(net, images))
+    monkeypatch.setattr(segmenter, "FRAMES_AT_ONCE", 2)
+    motion = ANNOTATE["open"].motion
+    host = sharing.Host()
+    with sharing.loading_through(host):
+        motion._load_segment()
+    workers = []
+    for number in range(14):
+        with sharing.loading_through(sharing.Client(partial(host, number))):
+            workers.append(motion._load_segment())
+
+    def ask(worker, shift, k):
+        return worker(np.roll(clip.rgb[:2], shift, axis=2))(k, POINTS[:1]).logits
+
+    alone = ask(workers[0], 5, 1)
+    held = torch.cuda.memory_allocated()
+    batches.clear()
+    for k in (0, 1):
+        found = [ask(worker, number, k) for number, worker in enumerate(workers)]
+    assert batches == [2] * len(workers)
+    assert torch.cuda.memory_allocated() == held
+    assert np.array_equal(found[5], alone)
+    assert not np.array_equal(found[0], alone)
 
 
 @needs_gpu

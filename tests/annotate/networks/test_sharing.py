@@ -65,6 +65,27 @@ def test_the_host_keeps_a_returned_function_as_long_as_the_worker_does() -> None
     assert [ask() is not None for ask in made] == [False, True]
 
 
+def test_the_arguments_of_a_returned_function_travel_again_only_to_a_new_host() -> None:
+    load = shareable(lambda: lambda frames: lambda k: frames[k])
+    hosts = [Host(), Host()]
+    for host in hosts:
+        with sharing.loading_through(host):
+            load()
+    sent = []
+
+    def send(request: sharing.Request) -> Any:
+        sent.extend(arguments for _, arguments in request.calls)
+        return hosts[-1](0, request)
+
+    with sharing.loading_through(Client(send)):
+        ask = load()("abcd")
+    assert ask(0) + ask(1) == "ab"
+    assert sent.count(("abcd",)) == 1
+    hosts.pop()
+    assert ask(2) + ask(3) == "cd"
+    assert sent.count(("abcd",)) == 2
+
+
 @pytest.mark.parametrize(
     ("error", "kind"),
     [(torch.OutOfMemoryError("too much"), torch.OutOfMemoryError), (DriverError("load", "too much"), ValueError)],

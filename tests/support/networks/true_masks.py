@@ -18,9 +18,8 @@ class TrueMasks:
         self._classes = classes or {}
 
     def __call__(self, rgb: np.ndarray) -> segmenter.Ask:
-        ids = self._known[rgb.tobytes()]
-
-        def ask(prompts: np.ndarray) -> segmenter.Masks:
+        def ask(k: int, prompts: np.ndarray) -> segmenter.Masks:
+            ids = self._known[rgb[k].tobytes()]
             self.asked += 1
             logits = np.stack([np.where(ids == _prompted(ids, one), 6, -6) for one in prompts]).astype(np.float32)[
                 :, None
@@ -29,7 +28,10 @@ class TrueMasks:
 
         return ask
 
-    def detect(self, rgb: np.ndarray) -> list[Detection]:
+    def detect(self, rgb: np.ndarray) -> list[list[Detection]]:
+        return [self.detect_in(frame) for frame in rgb]
+
+    def detect_in(self, rgb: np.ndarray) -> list[Detection]:
         ids = self._known[rgb.tobytes()]
         pixels = {name: np.argwhere(ids == k)[:, ::-1] / ids.shape[::-1] for k, name in self._classes.items()}
         return [
