@@ -21,7 +21,8 @@ from ...shared.clip import num_keys
 from ..config import SIZES, DecoderConfig, Size
 from ..data.sample import Predicted
 from . import pose
-from .motion import Blend, MotionBranch
+from .blend import Blend
+from .motion import MotionBranch
 
 OVERVIEW_GRID = 4, 6
 """Rows and columns of the coarse image that the camera's token sees."""
