@@ -83,8 +83,10 @@ def _reduce(clip: AnnotatedClip, raw: RawDepth) -> tuple[Flow, PosedFrames, list
 
 
 def _carry_marked(clip: AnnotatedClip, raw: RawDepth) -> Bool[np.ndarray, "T H W"]:
-    _, views, keys = _reduce(clip, raw)
     seen = list(raw.frames or range(len(clip.rgb)))
+    if len(seen) == len(clip.rgb):
+        return ~raw.valid
+    _, views, keys = _reduce(clip, raw)
     masks = warping.resized_mask(~raw.valid[keys], views.size)
     sky = far_masks.carry(clip.rgb, views, keys, masks, set(range(len(clip.rgb))).difference(seen))
     sky[seen] = ~raw.valid[seen]

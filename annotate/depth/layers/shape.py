@@ -75,16 +75,25 @@ def _carry(before: Estimate, ids: Int32[np.ndarray, "T H W"], flow: Flow, t: int
     here = here[box]
     now = ids[t][box]
     then = np.pad(ids[t - sign][box], 1)
-    image = np.zeros((*then.shape, 3), np.float32)
-    image[then > 0] = np.column_stack((before[:, 0] * before[:, 1], before[:, 1], np.ones_like(before[:, 1])))
     rows, columns = np.nonzero(here)
-    step = (flow.backward[t - 1] if sign > 0 else flow.forward[t])[box][here] + 1
-    at = (columns.astype(np.float32) + step[:, 0])[None], (rows.astype(np.float32) + step[:, 1])[None]
-    total, precision, cover = read(image, *at)[0].T
-    stays = np.zeros_like(here)
-    stays[here] = warping.nearest_values(then, at)[0] == now[here]
-    carried = np.zeros((*here.shape, 2), np.float32)
-    carried[here] = np.stack((total / (precision + 1e-9), precision / (cover + 1e-9) * stays[here]), -1)
-    lost, source = nearest(stays, here & ~stays)
-    carried[lost] = carried[source] * (now[lost] == now[source])[:, None]
-    return carried[here]
+    step = (flow.backward[t - 1] if sign > 0 else flow.forward[t])[box]
+    u = columns.astype(np.float32) + (step[..., 0][here] + 1)
+    v = rows.astype(np.float32) + (step[..., 1][here] + 1)
+    at = u[None], v[None]
+    was_body = then > 0
+    # a channel at a time, because masks index a plain image several times as fast
+    channels = before[:, 0] * before[:, 1], before[:, 1], np.ones_like(before[:, 1])
+    total, precision, cover = (read(_to_image(values, was_body), *at)[0] for values in channels)
+    stays = warping.nearest_values(then, at)[0] == now[here]
+    carried = np.stack((total / (precision + 1e-9), precision / (cover + 1e-9) * stays), -1)
+    lost, source = nearest(_to_image(stays, here), _to_image(~stays, here))
+    index = _to_image(np.arange(len(carried), dtype=np.int32), here)
+    carried[index[lost]] = carried[index[source]] * (now[lost] == now[source])[:, None]
+    return carried
+
+
+def _to_image(values: np.ndarray, mask: np.ndarray) -> np.ndarray:
+    """An image with these values in the mask, row by row, and 0 elsewhere."""
+    image = np.zeros(mask.shape, values.dtype)
+    image[mask] = values
+    return image
