@@ -20,7 +20,7 @@ from .labels import Inputs, Labels
 from .networks.weights import HasNetworks
 from .stage import Stage
 
-CHAINING_VERSION = 1
+CHAINING_VERSION = 2
 """The version of the code in `annotate.flow` that makes labels of any model's flow. It is added to that of every flow stage."""
 
 

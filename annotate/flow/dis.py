@@ -39,6 +39,7 @@ class Dis(Annotator):
 
 _PATCH_PX = 8
 """The patch size. A pyramid level with a shorter side crashes OpenCV, not always with an exception."""
+MIN_SIDE_PX = 2 * _PATCH_PX
 
 
 class Search:
@@ -64,8 +65,8 @@ class Search:
         `start` is the initial flow, and is overwritten.
         """
         height, width = first.shape
-        if min(height, width) < 2 * _PATCH_PX:
-            raise InputError(f"frames of {width} x {height}, expected at least {2 * _PATCH_PX} px per side for flow")
+        if min(height, width) < MIN_SIDE_PX:
+            raise InputError(f"frames of {width} x {height}, expected at least {MIN_SIDE_PX} px per side for flow")
         has_start = start is not None
         if self._shapes.get(has_start) != first.shape:
             self._dis[has_start] = self._create()

@@ -1,4 +1,4 @@
-"""Samples images at pixel coordinates or along a flow field, and reduces flow fields."""
+"""Samples images at pixel coordinates or along a flow field, and resizes flow fields."""
 
 import cv2
 import numpy as np
@@ -33,15 +33,15 @@ def read_along(image: Num[np.ndarray, "H W *C"], flow: Field) -> Num[np.ndarray,
     return read(image, u + flow[..., 0], v + flow[..., 1])
 
 
-def reduced_field(field: Field, size: tuple[int, int]) -> Float32[np.ndarray, "h w 2"]:
-    """Returns one flow field on a smaller grid, in pixels of that grid."""
+def resized_field(field: Field, size: tuple[int, int]) -> Float32[np.ndarray, "h w 2"]:
+    """Returns one flow field on another grid, in pixels of that grid."""
     if field.shape[:2] == size:
         return field
     is_slight = field.shape[1] < 2 * size[1]  # linear interpolation then leaves out no pixel, and is five times as fast
-    small = cv2.resize(field, size[::-1], interpolation=cv2.INTER_LINEAR if is_slight else cv2.INTER_AREA)
-    small[..., 0] *= size[1] / field.shape[1]  # broadcasting over a dimension of two takes ten times as long
-    small[..., 1] *= size[0] / field.shape[0]
-    return np.asarray(small, np.float32)
+    resized = cv2.resize(field, size[::-1], interpolation=cv2.INTER_LINEAR if is_slight else cv2.INTER_AREA)
+    resized[..., 0] *= size[1] / field.shape[1]  # broadcasting over a dimension of two takes ten times as long
+    resized[..., 1] *= size[0] / field.shape[0]
+    return np.asarray(resized, np.float32)
 
 
 def length(vectors: Float[Tensor, "*any 2"]) -> Float[Tensor, "*any"]:

@@ -14,9 +14,9 @@ from ...shared.clip import KEY_STRIDE, Flow
 from ..annotator import FlowModel, PairFlow
 from . import photometric
 from .dis import Dis, DisFlow
-from .fields import Field, length, read, read_along, reduced_field
+from .fields import Field, length, read, read_along, resized_field
 from .photometric import Map
-from .refine import refine
+from .refine import refine_adjacent, refine_chained
 from .retrying import RetryingFlow
 
 Pair = tuple[int, int]
@@ -109,7 +109,8 @@ class PairFlows:
         both = (first, last), (last, first)
         if self._larger is not None and last in self._larger._direct[first]:
             self._known.update((pair, self._reduce(self._larger, pair)) for pair in both)
-            if self.source != DisFlow.source:  # the same search would find nothing new
+            # The same search would find nothing new in its own flow, nor in chained flow, which is refined already.
+            if last - first == 1 and self.source != DisFlow.source:
                 self._refine(first, last)
         elif last - first > 1:
             self._known.update({pair: self._chain_fields(pair) for pair in both})
@@ -120,13 +121,14 @@ class PairFlows:
 
     def _reduce(self, larger: "PairFlows", pair: Pair) -> Field:
         """The flow of `larger` at this size. A forward pair gets its uncertainty too."""
-        field = reduced_field(larger._field(pair), self.size)
+        field = resized_field(larger._field(pair), self.size)
         if pair[0] < pair[1] and pair in larger._uncertainty:
             self._uncertainty[pair] = np.asarray(cv2.resize(larger._uncertainty[pair], self.size[::-1]), np.float32)
         return field
 
     def _refine(self, first: int, last: int) -> None:
-        refined = refine(self.rgb[[first, last]], self._known[first, last], self._known[last, first], self._search)
+        refine = refine_adjacent if last - first == 1 else refine_chained
+        refined = refine(self.rgb[[first, last]], [self._known[first, last], self._known[last, first]], self._search)
         self._known[first, last], self._known[last, first] = refined
 
     def _ask_model(self, pairs: list[Pair]) -> Float32[np.ndarray, "N H W 2"]:

@@ -15,7 +15,7 @@ import numpy as np
 from jaxtyping import Float32
 
 from ...shared.clip import Flow
-from .fields import read, reduced_field
+from .fields import read, resized_field
 
 Coordinates = tuple[Float32[np.ndarray, "_ _"], Float32[np.ndarray, "_ _"]]
 """Pixel coordinates: an array of columns u, and one of rows v."""
@@ -94,8 +94,8 @@ def reduced(flow: Flow, size: tuple[int, int] | None = None) -> Flow:
         return known[size]
     forward, backward = (np.empty((len(flow.forward), *size, 2), np.float32) for _ in range(2))
     for t in range(len(forward)):
-        forward[t] = reduced_field(flow.forward[t], size)
-        backward[t] = reduced_field(flow.backward[t], size)
+        forward[t] = resized_field(flow.forward[t], size)
+        backward[t] = resized_field(flow.backward[t], size)
     return known.setdefault(size, replace(flow, forward=forward, backward=backward, uncertainty=None))
 
 

@@ -6,6 +6,7 @@ import numpy as np
 
 from ...shared.clip import AnnotatedClip, Instances
 from ..annotator import FlowModel
+from ..flow.slots import refined_flow
 from ..labels import Labels
 from ..networks.cpu.idle_cores import map_frames
 from .detector import Detect
@@ -23,12 +24,12 @@ class DetectInstances:
     detect: Detect
     segment: Segment
     every: int
+    long_side_px: int
     source: str
     on_cpu: bool = False
 
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> Labels:
-        assert clip.flow is not None
-        tracker = Tracker(clip, clip.flow, self.segment, self.every)
+        tracker = Tracker(clip, refined_flow(clip, flow, self.long_side_px), self.segment, self.every)
         nothing = np.zeros(tracker.size, bool)
         detections = dict(zip(tracker.keyframes, self.detect(clip.rgb[tracker.keyframes])))
 

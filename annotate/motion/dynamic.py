@@ -19,6 +19,7 @@ from ..cameras import flags, rough_depth
 from ..cameras.keyframes import with_keyframes
 from ..depth.sky import find_sky
 from ..flow import warping
+from ..flow.slots import refined_flow
 from ..instances import prompts
 from ..instances.segmenter import Segment
 from ..instances.tracking import Tracker
@@ -48,13 +49,13 @@ class FindDynamic:
         if len(clip.rgb) < 2:
             nothing = np.zeros(clip.shape, bool)
             return Labels(dynamic=_label(nothing, None, clip.instances, sky, f"motion_unet({flow.source})"))
-        assert clip.flow is not None
         assert clip.cameras is not None
         hidden = reduce(
             np.logical_or, (one for one in (clip.overlay, sky) if one is not None), np.zeros(clip.shape, bool)
         )
         pairs = with_keyframes(clip.rgb, flow, self.long_side_px)
-        small = warping.reduced(clip.flow, warping.size_within(clip.shape[1:], evidence.NUM_PIXELS))
+        adjacent = refined_flow(clip, flow, self.long_side_px)
+        small = warping.reduced(adjacent, warping.size_within(clip.shape[1:], evidence.NUM_PIXELS))
         nearness = _find_nearness(clip, small)
         vote = voting.Vote(clip, pairs, small, nearness * _has_parallax(clip), self.still_px)
         if is_measured := has_measured_geometry(clip):
@@ -66,7 +67,7 @@ class FindDynamic:
             dynamic = _decide_with_given(clip, odds, vote)
             instances = clip.instances
         else:
-            tracker = Tracker(clip, clip.flow, self.segment, self.every)
+            tracker = Tracker(clip, adjacent, self.segment, self.every)
             dynamic, instances = _decide_with_sam(clip, odds, vote, tracker, small)
         if not is_measured:
             dynamic |= _find_attached(clip, nearness)

@@ -58,7 +58,7 @@ class Motion(Annotator):
     """The size of the SAM 2.1 network: tiny for a CPU, the others for a GPU."""
     every: Annotated[int, Field(ge=1)] | None = None
     """The detector and SAM see every n-th frame, and flow carries masks to those between. None: all on a GPU, every fourth on a
-    CPU.
+    CPU. The recipe `open` sets 4.
     """
     accept_licence: ClassVar[bool] = True
     skip_smoke_test: ClassVar[bool] = True
@@ -84,7 +84,7 @@ class Motion(Annotator):
             requires=("flow",),
             is_fallback=True,
             version=4,
-            options=options(*of_sam, "detector"),
+            options=options(*of_sam, "detector", "long_side_px"),
             licence=self.licence if self.detector == detectors.DEFAULT else self.detector_licence,
             gpus=self.gpus,
             is_shareable=True,
@@ -100,7 +100,7 @@ class Motion(Annotator):
             uses=("instances", "raw_depth"),
             scores=("motion_mask_stability",),
             is_fallback=True,
-            version=14,
+            version=15,
             options=options(*of_sam, "long_side_px", "still_instance_px"),
             gpus=self.gpus,
             is_shareable=True,
@@ -136,7 +136,14 @@ class Motion(Annotator):
         assert self.detector is not None
         detect = detectors.load(self.detector, device_of(self.gpus))
         source = f"sam2({self.detector})"
-        return DetectInstances(detect=detect, segment=segment, every=self._every, source=source, on_cpu=not self.gpus)
+        return DetectInstances(
+            detect=detect,
+            segment=segment,
+            every=self._every,
+            long_side_px=self.long_side_px,
+            source=source,
+            on_cpu=not self.gpus,
+        )
 
     def _load_dynamic(self, segment: segmenter.Segment | None) -> Annotate:
         from . import evidence

@@ -44,7 +44,9 @@ def plan(recipe: str, name: str, *, changed: str = "", meters: float = 1.0) -> P
     raw = RawDepth.of_frames(true.depth.z[::4] * np.float32(meters), (0, 4, 8), 9, metric=True, source="network")
     networks = {
         "depth": lambda: lambda clip, flow: Labels(raw_depth=raw),
-        "instances": lambda: DetectInstances(detect=masks.detect, segment=masks, every=4, source="truth"),
+        "instances": lambda: DetectInstances(
+            detect=masks.detect, segment=masks, every=4, long_side_px=384, source="truth"
+        ),
         "dynamic": lambda: FindDynamic(
             weigh=evidence.load("cpu", 2), segment=masks, every=4, long_side_px=384, still_px=1.5
         ),

@@ -1,6 +1,7 @@
 """One path for every flow model: adjacent pairs, chains, refinement where it helps, and trust from the frames."""
 
 from collections.abc import Callable
+from dataclasses import replace
 
 import cv2
 import numpy as np
@@ -8,11 +9,15 @@ import pytest
 import torch
 
 from tests.support import jointed
+from tests.support.labeling import bare, label
+from tests.support.networks.true_masks import telling
 from worldreel.annotate.annotator import PairFlow
 from worldreel.annotate.cameras import keyframes
 from worldreel.annotate.cameras.bundle import Problem
 from worldreel.annotate.datasets.importing.flows import UNKNOWN_FLOW_PX
+from worldreel.annotate.flow import slots
 from worldreel.annotate.flow.pairs import PairFlows
+from worldreel.shared.clip import AnnotatedClip, Cameras, Flow
 from worldreel.shared.geometry import warp
 
 STEP_PX = 2
@@ -106,3 +111,39 @@ def test_the_solver_weighs_by_uncertainty_above_the_usual(intrinsics: np.ndarray
     assert torch.equal(uncertain.weight, plain.weight)
     expected = plain.weight * plain.weight.new_tensor([[1], [1], [np.exp(-1)]])
     assert torch.allclose(uncertain.solver_weight, expected, atol=1e-5)
+
+
+def with_lost_object() -> tuple[AnnotatedClip, Model]:
+    """A square that stays in view while the background slides, and a network that takes it for the background."""
+    rgb = sliding()[::2].copy()
+    rgb[:, 20:44, 36:60] = sliding()[0, :24, :24]
+    clip = AnnotatedClip(id="a", rgb=rgb, fps=8.0, source="", frames=np.arange(3))
+    model = Model(lambda first, last: 2 * exact(first, last) + 0.15)
+    return clip.with_(flow=slots.compute_flow(clip, model).flow), model
+
+
+def test_masks_read_the_motion_of_an_object_that_the_network_lost() -> None:
+    clip, model = with_lost_object()
+    read = []
+
+    def weigh(rgb: np.ndarray, cameras: Cameras, flow: Flow) -> np.ndarray:
+        read.append(flow.forward[0, ..., 0])
+        return np.zeros(rgb.shape[:3], np.float32)
+
+    label(bare(clip), flow=model, until="dynamic", dynamic=replace(telling(np.zeros(1), None), weigh=weigh))
+    assert np.abs(read[0][26:38, 42:54]).mean() < 0.3
+    assert np.abs(read[0][:12, 10:80] - 2 * STEP_PX).mean() < 0.1
+
+
+def test_masks_read_the_flow_of_a_dataset_as_it_came() -> None:
+    clip, model = with_lost_object()
+    brought = replace(clip.flow, source="dataset")
+    assert slots.refined_flow(clip.with_(flow=brought), model, 384) is brought
+
+
+@pytest.mark.parametrize(("error_px", "left_px"), [(0.0, 1e-4), (0.3, 0.2)])
+def test_the_drift_of_large_frames_is_removed_at_half_their_size(error_px: float, left_px: float) -> None:
+    rgb = np.tile(sliding(), (1, 1, 8, 1))[:, :63, :-1]
+    model = Model(lambda first, last: exact(first, last) + error_px)
+    (found,) = PairFlows(rgb, model).get(np.array([(0, 4)]))
+    assert np.abs(found - exact(0, 4))[8:-8, 16:-16].mean() < left_px

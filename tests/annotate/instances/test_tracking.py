@@ -27,7 +27,7 @@ def disk(u: float, v: float, radius: float, shape: tuple[int, int] = GRID) -> np
 
 
 def detected(clip: AnnotatedClip, masks: TrueMasks, detect: detector.Detect | None = None) -> Instances:
-    stage = DetectInstances(detect=detect or masks.detect, segment=masks, every=4, source="truth")
+    stage = DetectInstances(detect=detect or masks.detect, segment=masks, every=4, long_side_px=384, source="truth")
     return stage(clip, Dis().load()).instances
 
 
@@ -37,7 +37,9 @@ def test_dense_keyframes_outvote_a_part_that_one_frame_loses() -> None:
     told = clip.motion.instances.copy()
     told[3, : int(np.nonzero(box[3])[0].mean())] = 0
     masks = TrueMasks(clip.with_(motion=replace(clip.motion, instances=told)), {1: "person"})
-    ids = DetectInstances(detect=masks.detect, segment=masks, every=1, source="truth")(clip, Dis().load()).instances.ids
+    ids = DetectInstances(detect=masks.detect, segment=masks, every=1, long_side_px=384, source="truth")(
+        clip, Dis().load()
+    ).instances.ids
     assert iou(ids[3] == 1, box[3]) > 0.9
 
 
