@@ -123,7 +123,7 @@ ANNOTATE = {
         cut=_FULL,
         flow=SeaRaft(gpus=1),
         depth=MoGe2(variant="L", num_tokens=2500, frames_at_once=4, gpus=1),
-        motion=_INSTANCES.changed(gpus=1),
+        motion=_INSTANCES.changed(every=4, gpus=1),
         caption=TransformersCaptioner(gpus=1),
     ),
     "paper": AnnotateRecipe(

@@ -37,7 +37,7 @@ from worldreel.shared.shards import codecs
 
 FPS = 8.0
 SIMULATED = [f"{part}.gpus=0" for part in ("flow", "depth", "motion")]
-SIMULATED += ["depth.every=1", "motion.every=1", "caption.kind=none", "fleet.share_networks=true"]
+SIMULATED += ["depth.every=1", "caption.kind=none", "fleet.share_networks=true"]
 """`open` as it runs on a GPU, with its network process on the CPU."""
 
 

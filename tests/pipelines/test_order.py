@@ -109,6 +109,15 @@ def test_annotate_keeps_the_options_of_out_but_not_other_methods(annotated: Path
     assert "another recipe (depth" in refusal(*command, "light")
 
 
+def test_an_out_that_began_with_masks_in_every_frame_keeps_them(annotated: Path, tmp_path: Path) -> None:
+    out = shutil.copytree(annotated / "data", tmp_path / "out")
+    began = recipes.annotate_recipe("open", ["motion.every=null", "depth.frames_at_once=1"])
+    (out / "recipe.yaml").write_bytes(config.save(began))
+    today = recipes.annotate_recipe("open", [])
+    assert recipes.as_begun(today, str(out)).model_dump() == began.model_dump()
+    assert recipes.as_begun(today, str(tmp_path / "new")).motion.every == 4
+
+
 FOLLOWERS = {
     "unseen_motion.unseen_share": "exclude_above",
     "body_size.size_error": "exclude_above",
