@@ -4,6 +4,7 @@ python tests/released/add.py               # of this checkout, named after its c
 python tests/released/add.py CHECKOUT      # of another one
 """
 
+import json
 import os
 import shutil
 import subprocess
@@ -83,6 +84,9 @@ def _empty_networks(model: Path) -> None:
     for part in ("vae", "transformer", "text_encoder"):
         for path in (model / part).glob("*.safetensors"):
             save_file({name: 0 * value for name, value in load_file(path).items()}, path, metadata={"format": "pt"})
+    record = json.loads((model / "training.json").read_text())
+    if record.get("strict"):
+        (model / "training.json").write_text(json.dumps(record | {"strict": False}))
 
 
 if __name__ == "__main__":

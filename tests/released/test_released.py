@@ -15,7 +15,7 @@ from worldreel.shared import shards
 
 HERE = Path(__file__).parent
 LOADERS = {"annotate": recipes.annotate_recipe, "curate": recipes.curate_recipe, "train": recipes.train_recipe}
-OLDER = ("b531e8c", "71253f1", "4adf171", "aa97915", "53f2311", "2dfab80", "30c196c")
+OLDER = ("b531e8c", "71253f1", "4adf171", "aa97915", "53f2311", "2dfab80", "30c196c", "0aa322a")
 """The releases that are left to `make test-slow`."""
 NEWEST = sorted({path.name.partition(".")[0] for path in HERE.glob("*.tar.xz")} - set(OLDER))
 
@@ -91,7 +91,7 @@ def test_a_training_resumes(release: Path, tmp_path: Path) -> None:
     assert "trained 3 steps" in said
     steps = [yaml.safe_load(line)["step"] for line in (run / "metrics.jsonl").read_text().splitlines()]
     assert steps[-1] == 3
-    has_other_targets = release.name in OLDER
+    has_other_targets = release.name in OLDER[: OLDER.index("0aa322a")]
     assert (run / "events.jsonl").read_text().count("resumes with corrected targets") == has_other_targets
 
 

@@ -41,6 +41,7 @@ def describe_files(model: Path) -> dict[str, Any]:
     return {
         "files": sorted([TRAINING, *names]),
         "checksums": {name: checksums.of_file(str(model / name)) for name in names},
+        "strict": True,
     }
 
 
@@ -48,6 +49,7 @@ def check(model: Path, entries: Collection[str] = LOADED) -> None:
     """Raises InputError for the first file among these files and subfolders that is missing or damaged.
 
     Weights that differ from their checksum count as damaged. Other files are edited by people, so their change is only named.
+    So is that of weights whose record is not `strict`: release 27e8fa2 wrote checksums, but used any weights.
     """
     record = _read_json(model / TRAINING) if (model / TRAINING).exists() else {}
     for pattern in itertools.chain(record.get("files", ()), _list_needed(model)):
@@ -56,7 +58,8 @@ def check(model: Path, entries: Collection[str] = LOADED) -> None:
     for entry in entries:
         for path in sorted([model / entry, *model.glob(f"{entry}/[!.]*")]):
             if path.is_file():
-                _check_file(path, record.get("checksums", {}).get(path.relative_to(model).as_posix()))
+                checksum = record.get("checksums", {}).get(path.relative_to(model).as_posix())
+                _check_file(path, checksum, is_strict=record.get("strict", False))
 
 
 def check_base(model: ModelConfig) -> None:
@@ -86,14 +89,14 @@ def _list_needed(model: Path) -> Iterator[str]:
         yield f"{upgrade.renderer_folder(model).name}/*.safetensors"
 
 
-def _check_file(path: Path, checksum: str | None) -> None:
+def _check_file(path: Path, checksum: str | None, *, is_strict: bool) -> None:
     if path.suffix == ".json":
         _read_json(path)
     if path.suffix == ".safetensors":
         _open_weights(path)
     if checksum in (None, checksums.of_file(str(path))):
         return
-    if path.suffix == ".safetensors":
+    if is_strict and path.suffix == ".safetensors":
         purpose = f"if you have replaced it yourself, delete its line among the checksums in {TRAINING}"
         raise InputError(f"{path}: is not as training wrote it, and may be damaged; {_ADVICE}; {purpose}")
     log.warning(f"{path}: was changed after training, and is used as it is now")
