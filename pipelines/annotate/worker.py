@@ -170,15 +170,11 @@ class TaskRunner:
 
     def __call__(self, task: Task) -> dict[str, Any]:
         """The result has the messages of all `UnreadInput` warnings under `notes`, which the scheduler prints."""
-        run = {"cut": self._cut, "annotate": self._annotate, "pack": packing.pack}[task.kind]
-        try:
-            with warnings.catch_warnings(record=True, action="always", category=UnreadInput) as caught:
-                result = run(**task.arguments)
-        except ValueError:
-            # otherwise a disk that was unmounted looks like bad videos
-            if task.kind != "pack" and _is_gone(self._source):
-                raise files.StorageError(f"{self._source}: is gone") from None
-            raise
+        with warnings.catch_warnings(record=True, action="always", category=UnreadInput) as caught:
+            try:
+                result = self._run(task)
+            except files.NotFound:
+                result = self._run(task)  # storage may have been gone, and have returned before it was looked for
         notes = set[str]()
         for each in caught or ():
             if each.category is UnreadInput:
@@ -186,6 +182,16 @@ class TaskRunner:
             else:
                 warnings.showwarning(each.message, each.category, each.filename, each.lineno)
         return result | ({"notes": sorted(notes)} if notes else {})
+
+    def _run(self, task: Task) -> dict[str, Any]:
+        run = {"cut": self._cut, "annotate": self._annotate, "pack": packing.pack}[task.kind]
+        try:
+            return run(**task.arguments)
+        except ValueError:
+            # otherwise a disk that was unmounted looks like bad videos
+            if task.kind != "pack" and _is_gone(self._source):
+                raise files.StorageError(f"{self._source}: is gone") from None
+            raise
 
     def _cut(self, *, entry: dict[str, Any], to: str, out: str | None = None) -> dict[str, Any]:
         """List the clips of a video, except those that were removed from `out`."""
