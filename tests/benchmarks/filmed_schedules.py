@@ -1,4 +1,4 @@
-"""Compares the two schedules of the networks on filmed clips: some frames, as on a CPU, and all frames, as on a GPU."""
+"""Compares the two schedules of the networks on filmed clips: some frames, as on a CPU, and all frames."""
 
 from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
