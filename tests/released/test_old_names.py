@@ -114,6 +114,14 @@ DOCUMENTED = {
         shared.source_map: load_frames
         worldreel: ClipDataset generate label read_clips stream_clips
     """,
+    "27e8fa2": """
+        annotate.annotator: Annotator
+        annotate.datasets.dataset: Choice
+        annotate.labels: Labels
+        curate.check: Check
+        shared.shards: read_clips
+        train.loss: Term
+    """,
 }
 PATHS = """
     annotate/drivers/protocol.py pipelines/cluster.yaml pipelines/kuberay.yaml pipelines/slurm.sh shared/read_member.py
