@@ -41,8 +41,10 @@ WORKERS = 8000
 WORKERS_PER_MACHINE = 64
 CLIP_BYTES = 35_000_000
 """The size of a clip of 49x480x720 in a shard."""
-TASK_SECONDS = {"cut": 4.0, "annotate": 40.0, "pack": 20.0}
-"""The mean times of the part `busy`. Workers that share a GPU take longer, and so ask less of the scheduler."""
+SCALE = 8
+"""The part `busy` has this many times fewer workers, less scratch space and shorter tasks, so the scheduler's load is the same."""
+TASK_SECONDS = {"cut": 4 / SCALE, "annotate": 40 / SCALE, "pack": 20 / SCALE}
+"""The mean times of tasks. Workers that share a GPU take longer, and so ask less of the scheduler."""
 RECIPE = AnnotateRecipe.model_validate({"cut": {"frames": 5, "height": 32, "width": 32}})
 """Larger clips would need more free disk for so many workers."""
 
@@ -73,13 +75,14 @@ class SimulatedPool:
 
 
 class TimedPool(SimulatedPool):
-    """Its tasks take time. It counts how busy its workers are for three clips' time, and then kills the command."""
+    """Its tasks take time. Once the first backlog is done, it counts how busy its workers are, and then kills the command."""
 
     def __init__(self) -> None:
         super().__init__(0)
+        self.workers = self.workers[::SCALE]
         self.busy_share = 0.0
-        self._begin = time.monotonic() + TASK_SECONDS["annotate"]
-        self._end = self._begin + 3 * TASK_SECONDS["annotate"]
+        self._begin = time.monotonic() + 10 * TASK_SECONDS["annotate"]
+        self._end = self._begin + 15 * TASK_SECONDS["annotate"]
         self._random = random.Random(0)
         self._timers = sched.scheduler()
         self._is_closed = threading.Event()
@@ -91,7 +94,7 @@ class TimedPool(SimulatedPool):
             raise Killed
         seconds = TASK_SECONDS[task.kind] * self._random.uniform(0.5, 1.5)
         counted = min(now + seconds, self._end) - max(now, self._begin)
-        self.busy_share += max(counted, 0) / (self._end - self._begin) / WORKERS
+        self.busy_share += max(counted, 0) / (self._end - self._begin) / len(self.workers)
         future = Future[Outcome]()
         self._timers.enter(seconds, 0, future.set_result, (Done(value=answer(task), seconds=seconds),))
         return future
@@ -168,12 +171,15 @@ def far_bucket() -> Iterator[tuple[str, Callable[[], int]]]:
 
 
 def measure_busy(root: Path) -> None:
-    source = make_videos(root, 10 * WORKERS)
+    source = make_videos(root, 5 * WORKERS)
+    recipe = RECIPE.changed(fleet=RECIPE.fleet.changed(scratch_gib=RECIPE.fleet.scratch_gib / SCALE))
     with far_bucket() as (out, _):
         pool = TimedPool()
         with contextlib.suppress(Killed), contextlib.redirect_stderr(io.StringIO()):
-            run.annotate(source, out, RECIPE, address="simulated", start_pool=lambda: pool)
-    print(f"{WORKERS} workers with clips of {CLIP_BYTES / 1e6:.0f} MB: {pool.busy_share:.1%} busy", flush=True)
+            run.annotate(source, out, recipe, address="simulated", start_pool=lambda: pool)
+    print(
+        f"{len(pool.workers)} workers with clips of {CLIP_BYTES / 1e6:.0f} MB: {pool.busy_share:.1%} busy", flush=True
+    )
 
 
 def measure_bucket(root: Path, num_clips: int = 66_000) -> None:
