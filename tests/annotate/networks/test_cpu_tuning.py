@@ -15,7 +15,7 @@ from tests.support import scene
 from tests.support.networks import filling
 from worldreel.annotate.depth.transformers import Loaded, Transformers
 from worldreel.annotate.flow.dis import Dis
-from worldreel.annotate.instances.segmenter import Segmenter
+from worldreel.annotate.instances.segmenter import KeepingLast, Segmenter
 from worldreel.annotate.networks.cpu import idle_cores, int8, winograd, zoedepth
 from worldreel.annotate.networks.detr import Detr
 from worldreel.annotate.networks.sam2 import Sam2
@@ -102,10 +102,10 @@ def test_sam_embeds_a_frame_once_for_two_stages() -> None:
     net.load_checkpoint(filling.state(net.model)).tune_for_cpu()
     calls = []
     net.model.vision_encoder.register_forward_hook(lambda *_: calls.append(1))
-    segment = Segmenter("filled", net, "cpu")
+    segment = KeepingLast(Segmenter("filled", net, "cpu"))
     rgb = scene.tiny().rgb
     point = np.float32([(0.5, 0.5)])
-    first, other, again = (segment(rgb[t].copy())(point).logits for t in (0, 1, 0))
+    first, other, again = (segment(rgb.copy())(t, point).logits for t in (0, 1, 0))
     assert len(calls) == 2
     assert np.array_equal(first, again)
     assert not np.array_equal(first, other)
