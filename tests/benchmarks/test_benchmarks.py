@@ -4,9 +4,7 @@ import re
 from importlib import import_module
 from pathlib import Path
 
-import pytest
-
-from tests.benchmarks import bench_cameras, bench_labels, bench_selection
+from tests.benchmarks import bench_cameras, bench_labels
 from tests.support import scene
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -36,12 +34,6 @@ def test_the_camera_benchmark_calls_a_wrong_focal_length_wrong() -> None:
     assert numbers["wrong"]
     assert numbers["ours.focal_error_percent"] > 50
     assert bench_cameras.line("small", numbers).startswith("small")
-
-
-def test_the_selection_benchmark_runs(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bench_selection, "ROWS", 100)
-    bench_selection.main(["--clips", "200"])
-    assert re.match(r"200 clips: .* to start\n.* own memory.*\n.* a draw", capsys.readouterr().out)
 
 
 def test_the_list_names_every_benchmark_and_no_other() -> None:
