@@ -159,7 +159,8 @@ class Edit:
             return None
         result = replace(result, facts={name: fact for name, fact in result.facts.items() if name != sums.FACT})
         result = current.corrected(with_replaced(result, set(result.facts.get("replaced", ())) - dropped), columns)
-        if not any(row["parts"] for row in rows if row["clip_id"] in dropped):
+        loses_members = any(row["parts"] for row in rows if row["clip_id"] in dropped)
+        if not loses_members or not files.exists(self._target.uri(result.files[1])):
             self._contents[result.files[0]] = self._target.stage(shards.edit_index(folder, name, columns, dropped))
             return result
         stem, _, revision = name.partition(".")

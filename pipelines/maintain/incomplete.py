@@ -10,7 +10,7 @@ from collections.abc import Collection
 
 from ...shared import files, shards
 from ...shared.errors import InputError
-from ...shared.files import stamps
+from ...shared.files import addresses, stamps
 from ...shared.process import terminal
 from ...shared.process.terminal import number
 from ..engine.shard import Row
@@ -59,20 +59,46 @@ def label_again(stored: Stored, edit: Edit, located: Collection[str]) -> list[in
     return kept
 
 
-def give_up(stored: Stored, edit: Edit, removed: Collection[Recorded]) -> bool:
-    """For `remove`: drops the incomplete tars, if only the removed videos keep them from being labeled again.
+def is_blocked_by(stored: Stored, videos: Collection[Recorded]) -> bool:
+    """Whether there are incomplete tars, and only the absence of these videos keeps them from being labeled again."""
+    places = {video.entry.uri for video in videos}
+    blockers = [{video.entry.uri for video in unreadable} for unreadable in find_unreadable(stored).values()]
+    return bool(blockers) and all(uris and uris <= places for uris in blockers)
 
-    Returns False, and drops nothing, if one of them has another reason to stay.
+
+def drop_videos(stored: Stored, edit: Edit, videos: Collection[Recorded]) -> list[Row]:
+    """Drops the rows of these videos from all incomplete tars, and returns those rows.
+
+    The rows of other videos stay until `annotate` has labeled them again. Raises InputError if a tar without an index has
+    clips of other videos, because rewriting the tar would lose what only the index knows about them.
     """
-    found = find_unreadable(stored)
-    places = {video.entry.uri for video in removed}
-    for unreadable in found.values():
-        if not unreadable or any(video.entry.uri not in places for video in unreadable):
-            return False
-    for shard in found:
-        edit.results |= dict.fromkeys(stored.find_incomplete(shard))
-        _reopen(stored, edit, shard)
-    return bool(found)
+    sources = {files.printable(video.entry.uri) for video in videos}
+    dropped = []
+    for shard in stored.by_shard:
+        for key in stored.find_incomplete(shard):
+            result = stored.target.results[key]
+            index, tar = map(stored.target.uri, result.files)
+            rows = _read_remaining_rows(index, tar)
+            of_videos = [row | {"tar": key} for row in rows if addresses.public(row["source"]) in sources]
+            if files.exists(tar) and 0 < len(of_videos) < len(rows):
+                raise InputError(
+                    f"{index}: is missing, and its tar also holds {number(len(rows) - len(of_videos), 'clip')} of other "
+                    "videos, so nothing was removed. Restore this index. If it is lost for good, move the tar out of the "
+                    "folder and repeat this command; `worldreel annotate` then labels the other videos again."
+                )
+            edit.results[key] = with_replaced(result, [EVERY_ROW]) if rows else None
+            _reopen(stored, edit, shard)
+            dropped += of_videos
+    edit.drop_rows(dropped)
+    return dropped
+
+
+def _read_remaining_rows(index: str, tar: str) -> list[Row]:
+    """The rows of an incomplete shard, from whichever of its two files is left."""
+    if not files.exists(index) and not files.exists(tar):
+        return []
+    (table,) = shards.iter_index(tar, ["clip_id", "status", "source"])
+    return table.to_pylist()
 
 
 def drop_replaced(stored: Stored, edit: Edit, shard: int, new: list[Row]) -> None:

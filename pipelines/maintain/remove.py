@@ -51,11 +51,12 @@ def remove(out: str, names: Collection[str] = (), *, listed: str | None = None, 
         stored = Stored(target)
         found = _find(stored, names)
         edit = Edit(stored)
-        gives_up_tars = incomplete.give_up(stored, edit, found.videos)
-        if not gives_up_tars:
+        rows = [*(row for video in found.videos for row in stored.rows(video)), *(row for _, row in found.clips)]
+        if has_incomplete_tars := incomplete.is_blocked_by(stored, found.videos):
+            rows += incomplete.drop_videos(stored, edit, found.videos)
+        else:
             absent.check_whole(current.list_shards(stored.folder))
         earlier = _removed_earlier(out, [name for name in names if name not in found.names])
-        rows = [*(row for video in found.videos for row in stored.rows(video)), *(row for _, row in found.clips)]
         num_clips = len({row["clip_id"] for row in rows if row["status"] == "annotated"})
         videos = list(dict.fromkeys(video.entry.uri for video in found.videos))
         if not dry_run:
@@ -68,8 +69,8 @@ def remove(out: str, names: Collection[str] = (), *, listed: str | None = None, 
             journal.record(out, "removed", videos=len(videos), clips=num_clips)
     counts = f"{number(len(videos), 'video')} and {number(num_clips, 'clip')}"
     lines = [f"{out}: {counts} {'would be removed' if dry_run else 'removed'}", *(f"  {uri}" for uri in videos[:20])]
-    if gives_up_tars:
-        lines.append("Incomplete tars of these videos go too; `worldreel annotate` labels their other videos again.")
+    if has_incomplete_tars:
+        lines.append("Some shards lack a file. Run `worldreel annotate` to label their other videos again.")
     if earlier:
         lines.append(f"{number(earlier, 'name')} had been removed before.")
     if selection.has_selection(out) and not dry_run:

@@ -125,3 +125,26 @@ def test_a_video_that_is_lost_with_its_tar_can_be_removed(source: Path, out: Pat
     remove(str(out), [str(source / "a.mp4")])
     run_annotate(source, out)
     assert read_pixels(out) == of_videos(fresh, "b")
+
+
+def test_remove_keeps_the_other_videos_of_a_tar_without_its_index(source: Path, out: Path, fresh: dict) -> None:
+    take_away(out, ["shards/*.parquet"])
+    take_away(source, ["a.mp4"])
+    with pytest.raises(InputError, match=r"parquet: is missing.*of other videos"):
+        remove(str(out), [str(source / "a.mp4")])
+    assert read_pixels(out) == of_videos(fresh, "ab")
+    remove(str(out), [str(source / "a.mp4"), str(source / "b.mp4")])
+    assert not any(out.glob("shards/*"))
+
+
+@pytest.mark.slow
+def test_remove_keeps_the_other_videos_of_a_tar_that_comes_back(source: Path, out: Path, fresh: dict) -> None:
+    living.curate(out)
+    away = take_away(out, ["shards/*.tar"])
+    take_away(source, ["a.mp4"])
+    remove(str(out), [str(source / "a.mp4")])
+    shutil.copytree(away, out, dirs_exist_ok=True)
+    assert read_pixels(out) == of_videos(fresh, "b")
+    run_annotate(source, out)
+    assert read_pixels(out) == of_videos(fresh, "b")
+    assert living.ids_in_tars(out) == {clip_id for clip_id, _ in living.clips(out).values()}
