@@ -6,8 +6,21 @@ from collections.abc import Iterable
 from typing import Any
 
 from ...shared import config, shards
-from ...shared.shards import current, selection
+from ...shared.shards import absent, current, lone_tars, selection
 from ..curate.kept import Row
+
+# The optional inputs of exports and publications. Their names are stored in records, and shown in messages.
+SOURCE_VIDEO = "source video"
+MOTION = "motion arrays"
+SPLIT = "split from `curate`"
+SHARD_INDEX = "shard index"
+ALL_SHARDS = "complete set of shards"
+
+
+def find_inputs(row: Row) -> set[str]:
+    """The optional inputs that have contributed to a clip's row."""
+    has_index = lone_tars.UNKNOWN_LICENCE not in (row.get("annotator_licences") or ())
+    return {name for name, is_used in ((SHARD_INDEX, has_index), (SPLIT, row.get("split"))) if is_used}
 
 
 class Origin:
@@ -27,6 +40,11 @@ class Origin:
     def fingerprint(self, rows: Iterable[Row], *options: Any) -> str:
         """A hash of the options, of these index rows, and of the tars with their labels."""
         return config.digest([options, [row | {"shard": self._tar_sha256(row["shard"])} for row in rows]])
+
+    @functools.cached_property
+    def is_partial(self) -> bool:
+        """Whether the folder lacks a tar or an index."""
+        return absent.is_partial(self.out)
 
     @functools.cached_property
     def _splits(self) -> dict[str, str]:

@@ -14,7 +14,7 @@ import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from importlib import import_module
 from pathlib import Path
 from typing import Any
@@ -22,10 +22,9 @@ from typing import Any
 from ...curate.find import find_row
 from ...shared import config, files, output, shards
 from ...shared.errors import InputError
-from ...shared.output import Output, Result, kinds
+from ...shared.output import Output, Result, WorseResult, kinds
 from ...shared.process import heartbeat, terminal
 from ...shared.process.terminal import number
-from ...shared.shards import absent
 from ...shared.shards.index import SCORE
 from ...shared.shards.kept import read_kept
 from ..curate.kept import ClipFilter, Row, why_none
@@ -36,7 +35,7 @@ from ..engine.tasks import Done, Task, Worker
 from ..engine.workers.pool import InlinePool, LocalPool, this_machine
 from . import shots, upgrade, viewer
 from .formats import single
-from .origin import Origin
+from .origin import ALL_SHARDS, MOTION, SOURCE_VIDEO, Origin, find_inputs
 from .sequence import Format, Sequence, SizeChoice
 from .source import SourceReader
 
@@ -52,8 +51,6 @@ PROGRESS_EVERY_S = 20.0
 SHOWN_NOTES = 10
 _IGNORED_COLUMNS = (SCORE, "embedding")
 """Prefixes of the index columns that no format exports, so that their changes outdate no export."""
-_WITHOUT_SOURCE = "its source cannot be read again"
-"""The words in a note that mark a sequence which was exported with its stored frames."""
 
 
 def export(out: str, clip_id: str | None, to: str, *, size: str = "stored", shot: bool = False) -> Path:
@@ -69,9 +66,14 @@ def export(out: str, clip_id: str | None, to: str, *, size: str = "stored", shot
         row = origin.with_split(sequence.shot.rows[0])
         if other := target.results.keys() - {row["clip_id"]}:
             raise InputError(f"{to}: holds the export of another clip, {min(other)}; choose another folder")
+        options = config.digest([size, shot])
+        if any(result.fingerprint != options for result in target.results.values()):
+            raise InputError(f"{to}: holds an export with other options (--size or --shot); choose another folder")
         single.write(sequence, Path(staging := target.staging()))
         contents = output.staged_files(staging) | _splits_file({sequence.name: row["split"]})
-        target.put(row["clip_id"], config.digest([size, shot]), contents)
+        inputs = _find_inputs(origin, [row], shot=shot, has_source_frames=sequence.has_source_frames)
+        upgrade.record_inputs(target, row["clip_id"], size)
+        target.put(row["clip_id"], options, contents, output.made_with(inputs))
     journal.record(files.absolute(out), "exported", to=files.absolute(to))
     for note in sequence.notes:
         log.warning(terminal.plain(f"{sequence.name}: {note}"))
@@ -122,21 +124,84 @@ def export_all(
         others = target.results.keys() - {SETTINGS, _LISTS}
         tasks = _tasks(groups, origin, target, settings, format_.version, report, others)
         for task, outcome in map_tasks(pool, tasks):
-            if isinstance(outcome, Done):
-                key = _key(task.key)
-                record = outcome.value
-                contents = output.staged_files(task.arguments["staging"]) | {key: _to_json(record)}
-                facts = {"choice": choice, "splits": {each["name"]: each["split"] for each in record["sequences"]}}
-                upgrade.adopt_exported(target, key, contents, marker=_LISTS)
-                target.put(key, task.arguments["fingerprint"], contents, facts)
-                report.add(record, is_new=True)
-            else:
+            if not isinstance(outcome, Done):
                 report.fail(task, outcome.message)
+                continue
+            has_source_frames = size != "stored" and "source_stamp" not in outcome.value
+            inputs = _find_inputs(origin, task.arguments["rows"], shot=shot, has_source_frames=has_source_frames)
+            if format_name == "npz" and motion:
+                inputs.add(MOTION)
+            try:
+                _commit_clips(target, task, outcome.value, size, {"choice": choice, **output.made_with(inputs)})
+                report.add(outcome.value, is_new=True)
+            except WorseResult as worse:
+                _keep_existing(target, task, outcome.value, worse.lost, report)
         dropped = {key for key in others if target.results[key].facts.get("choice") == choice}
-        if dropped and absent.is_partial(out):
-            dropped.clear()  # their clips may only be absent
+        if dropped and origin.is_partial:  # these clips may only be absent
+            for key in dropped:
+                report.list_sequences(_read_sequences(target, key))
+            dropped.clear()
         _commit_lists(target, format_, report.captions, dropped)
     report.finish(to, left_out, deleted=len(dropped), remaining=len(others - dropped))
+
+
+def _find_inputs(origin: Origin, rows: list[Row], *, shot: bool, has_source_frames: bool) -> set[str]:
+    """The optional inputs with which these clips were exported."""
+    inputs = set.intersection(*map(find_inputs, rows))
+    if has_source_frames:
+        inputs.add(SOURCE_VIDEO)
+    if shot and not origin.is_partial:
+        inputs.add(ALL_SHARDS)
+    return inputs
+
+
+def _commit_clips(target: Output, task: Task, record: Row, size: str, facts: Mapping[str, Any]) -> None:
+    """Commits the files that a worker has staged. Raises WorseResult if the existing files are better."""
+    key = _key(task.key)
+    contents = output.staged_files(task.arguments["staging"]) | {key: _to_json(record)}
+    upgrade.adopt_exported(target, key, contents, marker=_LISTS)
+    upgrade.record_inputs(target, key, size)
+    existing = target.results.get(key, Result())
+    if not any(files.exists(target.uri(name)) for name in existing.files if name != key):
+        target.commit({key: None})  # only the description is left, so there is nothing to protect
+    target.put(key, task.arguments["fingerprint"], contents, {**facts, "splits": _splits_of(record["sequences"])})
+
+
+def _keep_existing(target: Output, task: Task, record: Row, lost: str, report: "_Report") -> None:
+    """Discards the staged files of clips whose existing export is better. Only a new split is taken over.
+
+    The clips count as failed if the existing export lacks files, or has other frames than were asked for.
+    """
+    files.remove_folder(task.arguments["staging"])
+    key = _key(task.key)
+    existing = target.results[key]
+    sequences = _read_sequences(target, key)
+    if not target.is_whole(existing) or _frame_ranges(sequences) != _frame_ranges(record["sequences"]):
+        report.list_sequences(sequences)
+        report.fail(task, f"its earlier export was kept, because a new one would lack {lost}")
+        return
+    for old, new in zip(sequences, record["sequences"]):
+        old["split"] = new["split"] or old.get("split")
+    description = json.loads(files.read_bytes(target.uri(key))) | {"sequences": sequences}
+    if (splits := _splits_of(sequences)) != existing.facts.get("splits"):
+        updated = replace(existing, fingerprint="outdated", facts={**existing.facts, "splits": splits})
+        target.commit({key: updated}, {key: _to_json(description)})
+    report.add(description, is_new=False)
+    report.not_updated[lost] += len(task.arguments["rows"])
+
+
+def _read_sequences(target: Output, key: str) -> list[dict[str, Any]]:
+    """The descriptions of the sequences of an exported result; none if the user has deleted that file."""
+    uri = target.uri(key)
+    return json.loads(files.read_bytes(uri))["sequences"] if files.exists(uri) else []
+
+
+def _frame_ranges(sequences: Iterable[Row]) -> list[list[tuple[int, int]]]:
+    return [[(clip["first_frame"], clip["last_frame"]) for clip in each["clips"]] for each in sequences]
+
+
+def _splits_of(sequences: Iterable[Row]) -> dict[str, str | None]:
+    return {each["name"]: each["split"] for each in sequences}
 
 
 def _begin(target: Output, settings: dict[str, Any], lists: list[str]) -> None:
@@ -224,11 +289,17 @@ class _Report:
     old: int = 0
     notes: int = 0
     failures: Counter[str] = field(default_factory=Counter)
+    not_updated: Counter[str] = field(default_factory=Counter)
+    """The number of clips whose existing files were kept, by what their replacements lacked."""
     shown_at: float = field(default_factory=time.monotonic)
 
+    def list_sequences(self, sequences: Iterable[Row]) -> None:
+        """Enters these sequences in the format's lists."""
+        self.captions |= {sequence["name"]: sequence["caption"] for sequence in sequences}
+
     def add(self, record: Mapping[str, Any], *, is_new: bool) -> None:
+        self.list_sequences(record["sequences"])
         for sequence in record["sequences"]:
-            self.captions[sequence["name"]] = sequence["caption"]
             self.held_out += len(sequence["clips"]) * (sequence["split"] not in (None, "train"))
             if is_new:
                 self.new += len(sequence["clips"])
@@ -263,6 +334,11 @@ class _Report:
         if remaining:
             lines.append(f"The files of {number(remaining, 'clip')} that this command did not choose remain there.")
         print("\n".join(map(terminal.plain, lines)))
+        for lost, count in self.not_updated.items():
+            log.warning(
+                f"Kept the earlier export of {number(count, 'clip')}, because a new one would lack {lost}. "
+                "Restore what is missing and repeat the command, or export to another folder."
+            )
         if self.failures:
             ((reason, _),) = self.failures.most_common(1)
             failed = number(self.failures.total(), "clip")
@@ -307,13 +383,14 @@ class Exporter:
 
     def __call__(self, task: Task) -> dict[str, Any]:
         joined = shots.join_clips(task.arguments["rows"], self._read)
-        written = [self._write(shot, task.arguments["staging"]) for shot in joined]
-        if any(_WITHOUT_SOURCE in note for sequence in written for note in sequence["notes"]):
+        sequences = [Sequence(shot, self._size, self._sources, even=self._format.has_video) for shot in joined]
+        written = [self._write(sequence, task.arguments["staging"]) for sequence in sequences]
+        if self._size != "stored" and not all(sequence.has_source_frames for sequence in sequences):
             return {"sequences": written, "source_stamp": self._sources.stamp(written[0]["source"])}
         return {"sequences": written}
 
-    def _write(self, shot: shots.Shot, staging: str) -> dict[str, Any]:
-        sequence = Sequence(shot, self._size, self._sources, even=self._format.has_video)
+    def _write(self, sequence: Sequence, staging: str) -> dict[str, Any]:
+        shot = sequence.shot
         if missing := [label for label in self._format.requires if not sequence.has(label)]:
             raise InputError(f"has no {' and no '.join(missing)}, which this format needs")
         with files.scratch_folder() as scratch:

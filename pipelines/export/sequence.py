@@ -115,6 +115,11 @@ class Sequence:
         else:
             self.view = Resize.covering(stored, size)
 
+    @property
+    def has_source_frames(self) -> bool:
+        """Whether all frames so far were read from the source video, and none from the shards."""
+        return self._sources is not None
+
     def has(self, label: str) -> bool:
         """Whether every clip has this slot, such as `depth`."""
         slots = {label, "points"} if label == "depth" else {label}

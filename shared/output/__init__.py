@@ -1,7 +1,8 @@
 """Output folders: whose a folder is, which of its files are current, whether a result is up to date, and what may be deleted.
 
 Every command writes through `write`. It changes a folder in one way: it writes new files, commits them in one atomic step, and
-then deletes what they supersede. A file that worldreel did not write is never replaced or deleted.
+then deletes what they supersede. A file that worldreel did not write is never replaced or deleted, and a result is
+never replaced by one that was made with fewer inputs (see `replacing`).
 
     with output.write(folder, kinds.EXPORT, inputs=[out]) as target:
         if not target.is_up_to_date(key, fingerprint):
@@ -11,16 +12,19 @@ then deletes what they supersede. A file that worldreel did not write is never r
 from .commits import Content, Output, staged_files
 from .folders import check, check_file, is_busy, is_settled, kind_of, read, write
 from .record import Result
+from .replacing import WorseResult, made_with
 
 __all__ = [
     "Content",
     "Output",
     "Result",
+    "WorseResult",
     "check",
     "check_file",
     "is_busy",
     "is_settled",
     "kind_of",
+    "made_with",
     "read",
     "staged_files",
     "write",
