@@ -25,14 +25,14 @@ OUTCOMES: tuple[Outcome, ...] = ("pass", "flag", "fail")
 EFFECTS = ("fail", "exclude", "flag", "note")
 """What a bound can do, the strongest first: reject the clip, exclude a region, draw it less often, or only report."""
 
-CHOICE = with_dependents("video")
+WHOLE_CLIP = with_dependents("video")
 FLOW = with_dependents("flow")
 GEOMETRY = with_dependents("cameras")
 DEPTH = with_dependents("depth")
 MASKS = with_dependents("dynamic")
 SCENE_FLOW = ("scene_flow",)
 ALONG_RAY = ("scene_flow_along",)
-"""Values for `Check.doubts`. `CHOICE` leaves nothing of a clip. `ALONG_RAY` leaves scene flow across the ray."""
+"""Values for `Check.doubts`. `WHOLE_CLIP` leaves nothing of a clip. `ALONG_RAY` leaves scene flow across the ray."""
 
 INSTANCE_SEPARATOR = "#"
 """The separator in `NAME#ID`, under which the score of one instance is stored. The threshold of `NAME` judges it."""
@@ -44,7 +44,7 @@ FAST_PX = 20.0
 scene flow that is 5 % off stays below 1.2 px, and scene flow that is 100 % off above 3.7."""
 
 
-class Bound(NamedTuple):
+class Threshold(NamedTuple):
     """One option of `Thresholds`, such as `fail_above=2`."""
 
     effect: str
@@ -71,10 +71,10 @@ class Thresholds(Config):
         """The value of the `follower` of these default thresholds, if a user sets only `flag_above`."""
         return None if flag is None else max(flag, getattr(self, self.follower))
 
-    def bounds(self) -> list[Bound]:
+    def bounds(self) -> list[Threshold]:
         """The bounds that are set, the strongest first."""
         return [
-            Bound(effect, side, value)
+            Threshold(effect, side, value)
             for effect in EFFECTS
             for side in ("below", "above")
             if (value := vars(self).get(f"{effect}_{side}")) is not None
@@ -118,7 +118,7 @@ class Check(Config):
     """Score -> a complaint that replaces `complaint` for this score."""
     content: ClassVar[Mapping[str, tuple[str, str]]] = {}
     """The scores of what a clip shows, with the complaints below and above a bound. Their bounds are choices."""
-    doubts: ClassVar[tuple[str, ...]] = CHOICE
+    doubts: ClassVar[tuple[str, ...]] = WHOLE_CLIP
     """The labels that a failure of any other score excludes."""
     doubts_by_score: ClassVar[Mapping[str, tuple[str, ...]]] = {}
     """Score -> the labels that replace `doubts` for this score."""
@@ -192,15 +192,15 @@ def thresholds_of(check: Config | None) -> dict[str, Thresholds]:
 def meaning(check: Config, score: str, side: Side) -> tuple[tuple[str, ...], str]:
     """The labels that a failure on this side of a score excludes, and its complaint."""
     if not isinstance(check, Check):  # of an older plug-in
-        return CHOICE, getattr(check, "complaint", "")
+        return WHOLE_CLIP, getattr(check, "complaint", "")
     if score in check.content:
-        return CHOICE, check.content[score][side == "above"]
+        return WHOLE_CLIP, check.content[score][side == "above"]
     field = type(check).model_fields.get(score)
     bad_sides = (
         {bound.side for bound in field.default.bounds()} if field and isinstance(field.default, Thresholds) else set()
     )
     if field is None or (bad_sides and side not in bad_sides):  # a score of the user's, or a small error
-        return CHOICE, f"the score {score} is {side} its threshold"
+        return WHOLE_CLIP, f"the score {score} is {side} its threshold"
     labels = check.doubts_by_score.get(score, check.doubts)
     if labels == ALONG_RAY:
         labels = ("scene_flow",)
@@ -209,17 +209,17 @@ def meaning(check: Config, score: str, side: Side) -> tuple[tuple[str, ...], str
     return labels, check.complaints_by_score.get(score) or getattr(check, "complaint", "")
 
 
-def describe_bounds(check: Config, score: str, *, all_fail: bool) -> list[str]:
+def describe_thresholds(check: Config, score: str, *, all_fail: bool) -> list[str]:
     """A line for each effect that the bounds of a score have, set or not. `all_fail` stands for `keep=pass`."""
     thresholds = dict(check).get(score)
     if not isinstance(thresholds, Thresholds):
         return []
-    bounds_by_effect = defaultdict[str, list[str]](list)
+    thresholds_by_effect = defaultdict[str, list[str]](list)
     for name in type(thresholds).model_fields:
         effect, _, side = name.partition("_")
         labels, _ = meaning(check, score, "above" if side == "above" else "below")
-        bounds_by_effect[_describe_effect("fail" if all_fail else effect, labels)].append(name)
-    lines = [f"{', '.join(names)}: {effect}" for effect, names in bounds_by_effect.items()]
+        thresholds_by_effect[_describe_effect("fail" if all_fail else effect, labels)].append(name)
+    lines = [f"{', '.join(names)}: {effect}" for effect, names in thresholds_by_effect.items()]
     if thresholds.follower:
         lines.append(f"{thresholds.follower} rises with flag_above, unless you set it too")
     return lines
@@ -238,7 +238,7 @@ def _describe_effect(effect: str, labels: tuple[str, ...]) -> str:
     return f"excludes {', '.join(label for label in labels if label != ACROSS)}; the clip is usable in part"
 
 
-def rejecting_bounds(checks: Config) -> Iterator[tuple[str, str, Side, float]]:
+def rejecting_thresholds(checks: Config) -> Iterator[tuple[str, str, Side, float]]:
     """(Check, score, side, bound) of every bound that rejects clips."""
     for name, check in checks:
         for score, thresholds in thresholds_of(check).items():

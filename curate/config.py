@@ -10,7 +10,7 @@ from ..shared.errors import InputError
 from ..shared.labels.pixel_filter import PixelFilter
 from ..shared.old_names import OldOptions
 from . import upgrade
-from .check import describe_bounds
+from .check import describe_thresholds
 from .checks import Checks
 
 Facet = Literal["camera_motion", "object_motion", "class", "source"]
@@ -164,7 +164,7 @@ class CurateRecipe(Config):
     def describe_effects(self, path: str) -> list[str]:
         match path.split("."):
             case ["checks", check, score]:
-                return describe_bounds(getattr(self.checks, check), score, all_fail=self.keep == "pass")
+                return describe_thresholds(getattr(self.checks, check), score, all_fail=self.keep == "pass")
         return []
 
 

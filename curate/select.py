@@ -24,7 +24,7 @@ from ..shared.labels.exclusions import Exclusion, other_frames
 from ..shared.shards import selection, trust_columns
 from ..shared.shards.index import INDEX, SCORE, VERSION
 from ..shared.shards.selection import CURATED, OPTIONS, write_selection
-from . import stretches
+from . import frame_ranges
 from .check import OUTCOMES
 from .config import Best, CurateRecipe
 from .corpus import facets
@@ -201,12 +201,14 @@ def _per_case(
 
 
 def _kept_frames(num_frames: int, failed: int) -> dict[str, Any]:
-    return {"kept_frames": other_frames(stretches.lost_frames(failed, num_frames), num_frames)}
+    return {"kept_frames": other_frames(frame_ranges.lost_frames(failed, num_frames), num_frames)}
 
 
 def _encode_labels(num_frames: int, *excluded: int) -> dict[str, Any]:
     lost = {
-        label: stretches.lost_frames(one, num_frames) for label, one in zip(JUDGED, excluded) if one != stretches.ABSENT
+        label: frame_ranges.lost_frames(one, num_frames)
+        for label, one in zip(JUDGED, excluded)
+        if one != frame_ranges.ABSENT
     }
     exclusions = [Exclusion(label, frames) for label in lost for frames in lost[label]]
     return trust_columns.encode_labels(exclusions, lost.keys(), num_frames)

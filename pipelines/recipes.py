@@ -52,13 +52,13 @@ from ..train.experiments.recipes import (
     SMALL,
     TINY,
 )
-from ..train.run import begun
+from ..train.run import saved_options
 from . import path_options, sources, upgrade
 from .engine import manifest
 from .engine.config import Fleet
 from .engine.manifest import saved_recipe
 from .engine.workers.pool import this_machine
-from .proofs import verdicts
+from .self_tests import verdicts
 from .sources import datasets
 
 log = logging.getLogger(__name__)
@@ -242,7 +242,7 @@ def annotate_recipe(
     return recipe
 
 
-def as_begun(recipe: AnnotateRecipe, out: str) -> AnnotateRecipe:
+def with_saved_options(recipe: AnnotateRecipe, out: str) -> AnnotateRecipe:
     """The recipe with OUT's own values for the options that it does not set, except `fleet`, which describes this start."""
     if not (manifest.list_files(out) and (saved := saved_recipe(out))):
         return recipe
@@ -318,13 +318,13 @@ def train_recipe(name_or_file: str, overrides: Sequence[str]) -> TrainRecipe:
 
 def recipe_of_run(run: str, name_or_file: str, overrides: Sequence[str]) -> TrainRecipe:
     """The recipe for training in the folder `run`. If it was begun, it keeps its options; `--set` or a YAML file changes them."""
-    if name_or_file in (*TRAIN, FINETUNE) and (saved := begun.find_recipe(run)):
+    if name_or_file in (*TRAIN, FINETUNE) and (saved := saved_options.find_recipe(run)):
         base = order.as_defaults(load(TrainRecipe, saved))
-        begun.say(f"{run} resumes with the options that it began with ({saved}), and those of --set")
+        saved_options.say(f"{run} resumes with the options that it began with ({saved}), and those of --set")
     else:
         base = _train_base(name_or_file, overrides)
-    recipe = begun.fill(load(TrainRecipe, base, overrides), run)
-    before = begun.read_recipe(run)
+    recipe = saved_options.fill(load(TrainRecipe, base, overrides), run)
+    before = saved_options.read_recipe(run)
     path_options.check(recipe, before)
     return recipe if before is None else path_options.spelled_as(before, recipe)
 

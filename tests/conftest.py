@@ -93,9 +93,9 @@ def pytest_runtest_call() -> None:
 @pytest.fixture(scope="session", autouse=True)
 def shown_notes() -> None:
     """Tests that call a command's function read its notes where the command line shows them."""
-    from worldreel.shared.process import notes
+    from worldreel.shared.process import messages
 
-    notes.show()
+    messages.show()
 
 
 @pytest.fixture(scope="module", autouse=True)

@@ -30,7 +30,7 @@ from .data.latent_cache import LatentWriter
 from .data.stream import Stream
 from .encoding import text_encoders
 from .models.parts import Models
-from .run import begun
+from .run import saved_options
 from .run.checkpoint import export, lineage, pins, trained_on
 from .run.checkpoint.checkpoints import Checkpoints, send_unsent, upgrade_all
 from .run.monitoring import first_samples, predictions, preview
@@ -85,7 +85,7 @@ def train(
     """
     spawning.check_main_guard()
     folder = paths.of(run)
-    recipe = begun.fill(recipe, run)
+    recipe = saved_options.fill(recipe, run)
     stop = stop or threading.Event()
     outs = (root,) if isinstance(root, str) else tuple(root)
     # clusters send SIGTERM some time before they take a machine back

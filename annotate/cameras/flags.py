@@ -3,7 +3,7 @@
 from ..stage import Stage, late
 
 WITHOUT_PARALLAX = frozenset({"static_camera", "rotation_only"})
-IN_DOUBT = frozenset({"poor_fit", "flow_unreliable", "depth_ambiguous"})
+UNRELIABLE = frozenset({"poor_fit", "flow_unreliable", "depth_ambiguous"})
 """Flags of unreliable cameras. With one of these or of `WITHOUT_PARALLAX`, triangulation gives no depth."""
 FLAT = frozenset({"planar", "drawn"})
 """Flags of footage without real depth, for which a network invents both relief and metric scale."""

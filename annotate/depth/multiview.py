@@ -47,7 +47,7 @@ def _with_depth(config: Multiview, clip: AnnotatedClip, flow: FlowModel) -> Labe
     z = np.zeros(clip.shape, np.float32)
     confidence = np.zeros(clip.shape, np.float32)
     scores = {}
-    if len(clip.rgb) > 1 and (flags.WITHOUT_PARALLAX | flags.IN_DOUBT).isdisjoint(cameras.flags):
+    if len(clip.rgb) > 1 and (flags.WITHOUT_PARALLAX | flags.UNRELIABLE).isdisjoint(cameras.flags):
         found = triangulate.triangulate(with_keyframes(clip.rgb, flow, config.long_side_px), cameras, size, 2)
         good = align.certain(clip, found, config.max_rel_sigma)
         least = found.inverse_depth[good].min(initial=np.inf)  # the median beside invalid points may be near 0

@@ -93,15 +93,15 @@ def read(uri: str, since: int = 0) -> list[Listed]:
     return [replace(clip, row={**clip.row, "unused": unused}) for clip in clips if clip.number >= since]
 
 
-def read_begun(uri: str, since: int = 0) -> Iterator[Listed]:
+def read_unfinished(uri: str, since: int = 0) -> Iterator[Listed]:
     """The clips from this number on in an incomplete list, whose video is still being cut or was given up."""
     while files.exists(part := _part(uri, since)):
         yield from _listed(part, _load(part))
         since = _next(since)
 
 
-def has_begun(uri: str, since: int, names: set[str]) -> bool:
-    """Whether `read_begun` would find a clip, given the names of all files beside the list."""
+def has_started(uri: str, since: int, names: set[str]) -> bool:
+    """Whether `read_unfinished` would find a clip, given the names of all files beside the list."""
     return _part(uri, since).rpartition("/")[2] in names
 
 

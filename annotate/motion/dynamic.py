@@ -145,7 +145,7 @@ def _find_unknown(dynamic: Masks, instances: Instances | None, odds: Odds) -> Ma
 def _has_parallax(clip: AnnotatedClip) -> bool:
     """Whether the cameras translate, and are not in doubt."""
     assert clip.cameras is not None
-    return (flags.WITHOUT_PARALLAX | flags.IN_DOUBT | {"dynamic_dominated"}).isdisjoint(clip.cameras.flags)
+    return (flags.WITHOUT_PARALLAX | flags.UNRELIABLE | {"dynamic_dominated"}).isdisjoint(clip.cameras.flags)
 
 
 def _find_nearness(clip: AnnotatedClip, flow: Flow) -> voting.Maps:

@@ -12,7 +12,7 @@ import numpy as np
 from jaxtyping import Bool, Float32, Int32
 
 from ...shared.clip import AnnotatedClip, Flow
-from ..cameras.flags import IN_DOUBT
+from ..cameras.flags import UNRELIABLE
 from ..depth.views import Map, PosedFrames
 from ..flow import warping
 from .cues import MAX_DIFFERENCE, WINDOW
@@ -46,7 +46,7 @@ def find_static(
     views = PosedFrames.of(clip).resize(ids.shape[1:])
     tracks = Tracks(flow, clip.cameras, clip.shape[1:])
     count = int(ids.max()) + 1
-    has_cameras = IN_DOUBT.isdisjoint(clip.cameras.flags)
+    has_cameras = UNRELIABLE.isdisjoint(clip.cameras.flags)
     shown, contradicted = np.zeros((2, count))
     for t in (t for t in frames if ids[t].any()):
         others = tracks.neighbors([t], GAPS)

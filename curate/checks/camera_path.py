@@ -11,7 +11,7 @@ import numpy as np
 from jaxtyping import Float64
 
 from ..check import GEOMETRY, Check, Thresholds, error_above
-from ..stretches import worst_steps
+from ..frame_ranges import worst_steps
 
 if TYPE_CHECKING:
     from ..label_grid import View

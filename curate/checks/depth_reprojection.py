@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING, ClassVar
 
 from ..check import DEPTH, Check, Thresholds, error_above
-from ..stretches import worst_steps
+from ..frame_ranges import worst_steps
 
 if TYPE_CHECKING:
     from torch import Tensor

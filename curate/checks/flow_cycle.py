@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING, ClassVar
 
 from ..check import FLOW, Check, Thresholds
-from ..stretches import worst_steps
+from ..frame_ranges import worst_steps
 
 if TYPE_CHECKING:
     from ..label_grid import View

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, ClassVar
 import numpy as np
 
 from ..check import MASKS, Check, Thresholds
-from ..stretches import worst_steps
+from ..frame_ranges import worst_steps
 from ..upgrade import FormerMask
 
 if TYPE_CHECKING:

@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING, ClassVar
 
 from ..check import FAST_PX, GEOMETRY, Thresholds, error_above
-from ..stretches import worst_steps
+from ..frame_ranges import worst_steps
 from ..upgrade import FormerRigidFlow
 
 if TYPE_CHECKING:

@@ -7,7 +7,7 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
-from ..check import OUTCOMES, Thresholds, is_beyond, rejecting_bounds, thresholds_of
+from ..check import OUTCOMES, Thresholds, is_beyond, rejecting_thresholds, thresholds_of
 from ..config import CurateRecipe
 from ..verdicts import rules
 from ..verdicts.rules import FAIL
@@ -42,7 +42,7 @@ class Histogram:
 def histograms(sample: pa.Table, recipe: CurateRecipe) -> list[Histogram]:
     """A histogram for each score of a check that is not the same in all clips."""
     num_rejecting = np.zeros(len(sample), int)
-    for _, score, side, bound in rejecting_bounds(recipe.checks):
+    for _, score, side, bound in rejecting_thresholds(recipe.checks):
         num_rejecting += is_beyond(rules.column(sample, score), side, bound)
     otherwise_rejected = (sample["level"].to_numpy() == FAIL) & (
         num_rejecting == 0

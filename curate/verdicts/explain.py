@@ -13,7 +13,7 @@ from ...shared.process import terminal
 from ...shared.shards import trust_columns
 from ...shared.shards.index import SCORE
 from ...shared.shards.selection import find_selected, is_current
-from .. import stretches
+from .. import frame_ranges
 from ..check import OUTCOMES, Check, Outcome, meaning, thresholds_of
 from ..checks import Checks
 from ..config import CurateRecipe
@@ -101,7 +101,7 @@ def explained_checks(row: Mapping[str, Any], recipe: CurateRecipe) -> Iterator[E
     judged = rules.JudgedTable(table)
     judged.apply_checks(checks, np.arange(1))
     beyond: dict[str, Outcome] = {finding.gate: finding.outcome for finding in judged.findings}
-    not_judged = {name for name in scores if stretches.SEPARATOR not in name}
+    not_judged = {name for name in scores if frame_ranges.SEPARATOR not in name}
     for name, check in checks:
         if check is None:
             continue

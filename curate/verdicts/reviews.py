@@ -8,13 +8,13 @@ from ...shared import files, shards, tables
 from ...shared.errors import InputError
 from ...shared.process import terminal
 from ...shared.shards import absent
-from ..check import CHOICE, DEPTH, GEOMETRY, MASKS
+from ..check import DEPTH, GEOMETRY, MASKS, WHOLE_CLIP
 
 log = logging.getLogger(__name__)
 
-DOUBTS = {"drop": CHOICE, "wrong depth": DEPTH, "wrong camera": GEOMETRY, "wrong mask": MASKS}
+EXCLUDED_BY_MARK = {"drop": WHOLE_CLIP, "wrong depth": DEPTH, "wrong camera": GEOMETRY, "wrong mask": MASKS}
 """The labels that each mark rejects."""
-MARKS = ("keep", *DOUBTS)
+MARKS = ("keep", *EXCLUDED_BY_MARK)
 """What a person can say of a clip; all but the first drop it."""
 REVOKED = "none"
 """The mark that revokes an earlier one in a file of reviews. An empty text or null does too."""

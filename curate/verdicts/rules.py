@@ -18,14 +18,14 @@ from ...shared.config import Config
 from ...shared.labels.exclusions import ACROSS, LABELS, UNSURE_DEPTH, Exclusion
 from ...shared.shards.index import SCORE, distinct_texts
 from ...shared.shards.selection import COPY_OF_REMOVED
-from .. import stretches
+from .. import frame_ranges
 from ..check import (
     INSTANCE_SEPARATOR,
     MAX_INSTANCES,
     OUTCOMES,
-    Bound,
     Outcome,
     RegionThresholds,
+    Threshold,
     Thresholds,
     is_beyond,
     meaning,
@@ -36,7 +36,7 @@ from ..checks.motion import DERIVED_MASKS, MIN_DETECTED, MIN_MASK
 from ..config import CurateRecipe, checks_for
 from . import licences
 from .clip_lists import ClipList
-from .reviews import DOUBTS
+from .reviews import EXCLUDED_BY_MARK
 
 Rows = Int64[np.ndarray, " N"]
 FAIL = OUTCOMES.index("fail")
@@ -88,7 +88,7 @@ class JudgedTable:
         """Adds a failure that no score decides."""
         if len(finding.rows):
             self.findings.append(finding)
-            self._fail(finding.rows, finding.labels, stretches.ALL)
+            self._fail(finding.rows, finding.labels, frame_ranges.ALL)
 
     def apply_checks(self, checks: Config, rows: Rows) -> None:
         for name, check in checks:
@@ -104,7 +104,7 @@ class JudgedTable:
             beyond = rows[self._is_beyond(score, bound)[rows]]
             effect = "fail" if self._keep == "pass" else bound.effect
             if effect == "fail" and len(beyond):
-                self._fail(beyond, labels, self._stretches_beyond(score, bound, beyond))
+                self._fail(beyond, labels, self._ranges_beyond(score, bound, beyond))
             if effect in ("fail", "exclude") and isinstance(thresholds, RegionThresholds) and "video" not in labels:
                 for exclusion, of_region in self._regions_of(score, labels):
                     self.regions[exclusion][rows] |= self._is_beyond(of_region, bound)[rows]
@@ -131,30 +131,30 @@ class JudgedTable:
         ]
         return [*((Exclusion(label), score) for label in labels), *of_instances]
 
-    def _is_beyond(self, score: str, bound: Bound) -> Bool[np.ndarray, " N"]:
+    def _is_beyond(self, score: str, bound: Threshold) -> Bool[np.ndarray, " N"]:
         return is_beyond(column(self.table, score), bound.side, bound.value)
 
-    def _stretches_beyond(self, score: str, bound: Bound, rows: Rows) -> Int64[np.ndarray, " N"]:
+    def _ranges_beyond(self, score: str, bound: Threshold, rows: Rows) -> Int64[np.ndarray, " N"]:
         """The set of stretches that are beyond the bound; all of a clip that has the score only as a whole."""
-        names = enumerate(stretches.score_names(score))
+        names = enumerate(frame_ranges.score_names(score))
         where = sum(self._is_beyond(name, bound)[rows] * 2**number for number, name in names)
-        return np.where(where == 0, stretches.ALL, where)
+        return np.where(where == 0, frame_ranges.ALL, where)
 
     @cached_property
     def failed(self) -> Int32[np.ndarray, "N L"]:
-        """For each label, the set of stretches in which it fails, or `stretches.ABSENT`."""
+        """For each label, the set of stretches in which it fails, or `frame_ranges.ABSENT`."""
         failed = self._failed.copy()
         failed[:, JUDGED.index("dynamic")] |= failed[:, JUDGED.index("cameras")] * _masks_need_cameras(self.table)
         for label, slots in _SLOTS.items():
             lacks = np.all([_annotator(self.table, slot).is_null().to_numpy() for slot in slots], axis=0)
-            failed[lacks, JUDGED.index(label)] = stretches.ABSENT
-        failed[~self.annotated()] = stretches.ABSENT
+            failed[lacks, JUDGED.index(label)] = frame_ranges.ABSENT
+        failed[~self.annotated()] = frame_ranges.ABSENT
         return failed
 
     def excluded(self) -> Int32[np.ndarray, "N L"]:
         """Like `failed`, with the labels that are excluded from clips which are kept."""
         is_excluded = np.column_stack([self.regions[Exclusion(label)] for label in JUDGED])
-        return self.failed | is_excluded * np.int32(stretches.ALL)
+        return self.failed | is_excluded * np.int32(frame_ranges.ALL)
 
     def annotated(self) -> Bool[np.ndarray, " N"]:
         return _annotated(self.table)
@@ -209,7 +209,7 @@ def judge(
     judged = JudgedTable(table, recipe.keep)
     if reviews:
         judged.marks = np.array([reviews.get(clip_id, "") for clip_id in table["clip_id"].to_pylist()], str)
-    for mark, labels in DOUBTS.items():
+    for mark, labels in EXCLUDED_BY_MARK.items():
         rows = np.flatnonzero(judged.marks == mark)
         judged.reject(Finding("review", rows, [f"review: a person said {mark}"] * len(rows), labels=labels))
     if removed_originals:
@@ -229,7 +229,7 @@ def columns(recipe: CurateRecipe) -> set[str]:
     scores = {"mask_detected", *(stored for derived in _DERIVED.values() for stored in derived[:2])}
     for score, thresholds in (item for checks in every for _, check in checks for item in thresholds_of(check).items()):
         of_instances = _instance_names(score) if isinstance(thresholds, RegionThresholds) else ()
-        scores |= {score, *stretches.score_names(score), *of_instances}
+        scores |= {score, *frame_ranges.score_names(score), *of_instances}
     facts = {"clip_id", "status", "reason", "source", "dataset", "num_frames", "fps", "annotators"}
     terms = {"licence", "annotator_licences"} if _judges_licences(recipe) else set()
     return {SCORE + score for score in scores} | facts | terms

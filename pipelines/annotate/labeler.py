@@ -15,9 +15,9 @@ from ...curate import measure
 from ...shared.clip import AnnotatedClip, Cameras, Clip
 from ...shared.errors import InputError
 from ...shared.process.clock import Clock
-from ..proofs import verdicts
-from ..proofs.trials import Trial
 from ..recipes import AnnotateRecipe
+from ..self_tests import verdicts
+from ..self_tests.trials import Trial
 from . import gpu_memory
 
 _TRIAL_SHAPE = (5, 128, 192)

@@ -10,8 +10,8 @@ from ...annotate.networks.weights import HasStages, Network
 from ...shared.config import Config
 from ...shared.errors import InputError
 from ..engine.workers.pool import this_machine
-from ..proofs import verdicts
 from ..recipes import AnnotateRecipe
+from ..self_tests import verdicts
 
 log = logging.getLogger(__name__)
 

@@ -18,7 +18,7 @@ from ...shared.labels.pixel_filter import PixelFilter
 from ...shared.labels.weights import Weights
 from ...shared.shards.enlarged import Enlarged
 from ...shared.shards.kept import (
-    DOUBTING,
+    EXCLUSION_COLUMNS,
     NAMED_CLIPS,
     WEIGHTING,
     kept_lengths,
@@ -42,7 +42,7 @@ _MEMBERS = {
 """For each label of an item, the members of a shard that hold it."""
 _REQUIRED = ("cameras", "depth", "flow")
 """The labels that a clip must have if they are asked for. Motion is optional: without it, all pixels are `unknown`."""
-_COLUMNS = ("clip_id", "split", "height", "width", "caption", "shard", "parts", *DOUBTING, *WEIGHTING)
+_COLUMNS = ("clip_id", "split", "height", "width", "caption", "shard", "parts", *EXCLUSION_COLUMNS, *WEIGHTING)
 
 
 class Items:

@@ -66,7 +66,7 @@ def annotate(
         elsewhere = recipes.without_gpu(recipe, out, on_cluster=address is not None)
         config = recipes.annotate_recipe(base, [*elsewhere, *set_], source)
         if not redo:
-            config = recipes.as_begun(config, out)
+            config = recipes.with_saved_options(config, out)
         if dry_run:
             from ..annotate.dry_run import show
 

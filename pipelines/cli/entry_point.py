@@ -6,7 +6,7 @@ import sys
 from contextlib import suppress
 
 from ...shared.errors import StorageError, is_refusal
-from ...shared.process import notes, signals, terminal
+from ...shared.process import messages, signals, terminal
 from .common import UsageError, app
 
 _INTERRUPTED = 130
@@ -30,7 +30,7 @@ def main() -> None:
         os._exit(status)
 
     atexit.register(exit_at_once)  # registered before any library is loaded, so it is called last
-    notes.LOGGER.propagate = False  # some libraries give the root logger a handler, which would repeat each note
+    messages.LOGGER.propagate = False  # some libraries give the root logger a handler, which would repeat each note
     terminal.escape_unprintable()
     status = run()
     sys.exit(status)
@@ -38,7 +38,7 @@ def main() -> None:
 
 def run() -> int:
     """Run the command and return its exit status. Every refusal is one sentence on stderr, and a status other than 0."""
-    notes.show()
+    messages.show()
     try:
         if {"--help", "--version"}.isdisjoint(sys.argv):
             from ...shared.process import system  # psutil would slow down `--help`

@@ -14,7 +14,7 @@ from ...curate.verdicts import licences
 from ...shared import config, shards
 from ...shared.labels.pixel_filter import PixelFilter
 from ...shared.shards import trust_columns
-from ...shared.shards.kept import DOUBTING, WEIGHTING, kept_doubts, longest_stretch, sampling_weights
+from ...shared.shards.kept import EXCLUSION_COLUMNS, WEIGHTING, kept_exclusions, longest_kept_range, sampling_weights
 from ...shared.shards.selection import Frames, check_current, iter_row_groups, read_schema
 
 Row = dict[str, Any]
@@ -39,11 +39,11 @@ class ClipFilter:
         hashes = [np.zeros(0, np.uint64)]
         stretches = dict[str, Frames | None]()
         doubted: dict[str, Row] = {}
-        for batch in iter_row_groups(out, ["clip_id", *DOUBTING, *WEIGHTING]):
+        for batch in iter_row_groups(out, ["clip_id", *EXCLUSION_COLUMNS, *WEIGHTING]):
             used = batch.filter(sampling_weights(batch) > 0)
             hashes.append(hash_texts(used["clip_id"]))
-            stretches |= {row["clip_id"]: longest_stretch(row) for row in used.filter(~pc.field("keep")).to_pylist()}
-            doubted |= {row["clip_id"]: doubts for row in used.to_pylist() if (doubts := _doubts_of(row))}
+            stretches |= {row["clip_id"]: longest_kept_range(row) for row in used.filter(~pc.field("keep")).to_pylist()}
+            doubted |= {row["clip_id"]: exclusions for row in used.to_pylist() if (exclusions := _exclusions_of(row))}
         rows = clips_of(out, np.concatenate(hashes), left_out, commercial=self.commercial)
         return (
             _kept_row(folder, row, stretches.get(row["clip_id"]), doubted.get(row["clip_id"], {}), pixels)
@@ -54,17 +54,17 @@ class ClipFilter:
 ALL_CLIPS = ClipFilter()
 
 
-def _doubts_of(selected: Row) -> Row:
+def _exclusions_of(selected: Row) -> Row:
     """The columns that make `read_kept` mark the doubted pixels of a row of the selection."""
-    return trust_columns.for_index_row(selected, all_instances=kept_doubts(selected).of_all_objects)
+    return trust_columns.for_index_row(selected, all_instances=kept_exclusions(selected).of_all_objects)
 
 
-def _kept_row(folder: str, row: Row, run: Frames | None, doubts: Row, pixels: PixelFilter) -> Row:
+def _kept_row(folder: str, row: Row, run: Frames | None, exclusions: Row, pixels: PixelFilter) -> Row:
     """The index row of what is kept of a clip. Its `work_key` differs if these are other labels than the stored ones."""
     if pixels.parts:
         options = pixels.model_dump(exclude={"soft_weights"})
         row = row | {"pixels": options, "work_key": f"{row['work_key']}:{config.digest(options)}"}
-    for column, doubted in doubts.items():
+    for column, doubted in exclusions.items():
         row = row | {column: doubted, "work_key": f"{row['work_key']}:{doubted}"}
     if run is None:
         return row

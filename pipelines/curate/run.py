@@ -45,10 +45,10 @@ def curate(
 
 def report(out: str, summary: Summary, recipe: CurateRecipe, *, verbose: bool = False) -> str:
     """Prints what limits training, writes the report of OUT's selection, and returns the path of its page."""
-    from . import taught  # it imports torch, which a dry run does not need
+    from . import supervision  # it imports torch, which a dry run does not need
 
     with selection.write(out) as target:
-        limit, losses = taught.describe(target, reads_shards=recipe.report.previews > 0)
+        limit, losses = supervision.describe(target, reads_shards=recipe.report.previews > 0)
         if limit:
             print(terminal.plain(f"what limits training most: {limit}"))
         if verbose and losses:

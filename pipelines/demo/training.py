@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from ...shared.errors import InputError
-from ...shared.process import notes
+from ...shared.process import messages
 from ...train.config import TrainRecipe
 from .. import recipes
 
@@ -66,5 +66,5 @@ def _train_when_told(data: str, run: str) -> None:
 
 if __name__ == "__main__":
     os.nice(NICENESS)
-    notes.show()
+    messages.show()
     _train_when_told(*sys.argv[1:])

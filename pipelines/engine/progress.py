@@ -264,8 +264,8 @@ class Display:
             self._live.stop()
 
     def _show(self, progress: Progress, activity: str) -> None:
-        has_begun = progress.clips_found + progress.videos_failed > 0
-        counts = progress.lines() if has_begun else [progress.describe_videos()]
+        has_started = progress.clips_found + progress.videos_failed > 0
+        counts = progress.lines() if has_started else [progress.describe_videos()]
         lines = [*counts, *filter(None, [activity, self.trouble])]
         if not self._console.is_terminal:
             if lines != self._logged:  # a log gets a line only if something has changed

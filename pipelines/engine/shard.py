@@ -157,7 +157,7 @@ class OpenShard:
         complete = {key: uri for key, uri in uris.items() if _name(uri) in sizes}
         lists = dict(zip(complete, files.for_each(cut_list.read, complete.values())))
         given_up = {key for key in uris if is_given_up(failures.get(key, []), self._fleet)}
-        lists |= {key: list(cut_list.read_begun(uris[key])) for key in given_up}
+        lists |= {key: list(cut_list.read_unfinished(uris[key])) for key in given_up}
         for name in sizes:  # lists that were begun: the videos may have been replaced since
             if (key := name.partition(".cut.json.")[0]) != name and key not in lists:
                 files.remove(files.join(self.folder, name))
@@ -201,7 +201,7 @@ class OpenShard:
         for key in keys:
             uri = cut_uri(self.folder, key)
             since = self._num_clips[key]
-            if cut_list.has_begun(uri, since, names) and (clips := list(cut_list.read_begun(uri, since))):
+            if cut_list.has_started(uri, since, names) and (clips := list(cut_list.read_unfinished(uri, since))):
                 found.append(Begun(key, clips, _share_cut(self.entries[key], clips[-1])))
         return found
 

@@ -12,7 +12,7 @@ from ...shared.clip import AnnotatedClip, Depth
 from ...shared.errors import InputError
 from ...shared.geometry.resize import Resize
 from ...shared.process import heartbeat
-from ...shared.shards.kept import longest_stretch
+from ...shared.shards.kept import longest_kept_range
 from ...shared.source_map import Size
 from .shots import Shot
 from .source import SourceReader
@@ -99,7 +99,7 @@ class Sequence:
         self.source = first.source
         self.notes: list[str] = []
         for row in shot.rows:
-            if longest_stretch(row):
+            if longest_kept_range(row):
                 frames = f"frames {row['first_frame']} to {row['last_frame']} of the source"
                 self.notes.append(f"of clip {row['clip_id']} it has only {frames}, because curate doubts the rest")
         if len({row["fps"] for row in shot.rows}) > 1:

@@ -33,7 +33,7 @@ Weight = Float32[np.ndarray, "N H W"]
 
 
 @dataclass(frozen=True, kw_only=True)
-class Doubts:
+class WindowExclusions:
     """The exclusions that touch a window of a clip, and the pixel filter."""
 
     labels: frozenset[str] = frozenset()
@@ -45,7 +45,7 @@ class Doubts:
     pixels: PixelFilter = field(default_factory=PixelFilter)
 
     @classmethod
-    def of(cls, exclusions: Collection[Exclusion], pixels: PixelFilter) -> "Doubts":
+    def of(cls, exclusions: Collection[Exclusion], pixels: PixelFilter) -> "WindowExclusions":
         return cls(
             labels=frozenset(one.label for one in exclusions if one.region == "all"),
             instances=tuple(one.region for one in exclusions if isinstance(one.region, int)),
@@ -70,18 +70,18 @@ class Doubts:
         return motion.dynamic[frames] & (self.of_all_objects or np.isin(ids, self.instances))
 
 
-NO_DOUBTS = Doubts()
+NO_EXCLUSIONS = WindowExclusions()
 
 
-def mark_invalid(clip: AnnotatedClip, doubts: Doubts) -> AnnotatedClip:
+def mark_invalid(clip: AnnotatedClip, exclusions: WindowExclusions) -> AnnotatedClip:
     """The clip for a consumer that takes no weights: excluded and filtered pixels are marked as not valid."""
-    if (motion := clip.motion) is not None and (doubts.of_all_objects or doubts.instances):
-        trusted = ~doubts.excluded_motion(motion, slice(None))
+    if (motion := clip.motion) is not None and (exclusions.of_all_objects or exclusions.instances):
+        trusted = ~exclusions.excluded_motion(motion, slice(None))
         key_valid = motion.key_scene_flow_valid
         key_valid = None if key_valid is None else key_valid & trusted[::KEY_STRIDE][:-1]
         valid = motion.scene_flow_valid & trusted[:-1]
         clip = clip.with_(motion=replace(motion, scene_flow_valid=valid, key_scene_flow_valid=key_valid))
-    return pixel_filter.apply(clip, doubts.hard_filter)
+    return pixel_filter.apply(clip, exclusions.hard_filter)
 
 
 class SceneFlowWeights(NamedTuple):
@@ -105,10 +105,10 @@ class Weights:
     A method's `stride` is 1 for all frames, or `KEY_STRIDE` for the latent frames.
     """
 
-    def __init__(self, clip: AnnotatedClip, doubts: Doubts = NO_DOUBTS) -> None:
-        self.clip = _without_untrusted(clip, doubts.labels)
+    def __init__(self, clip: AnnotatedClip, exclusions: WindowExclusions = NO_EXCLUSIONS) -> None:
+        self.clip = _without_untrusted(clip, exclusions.labels)
         """The clip without the labels that are rejected as a whole, so that nothing can be derived from them."""
-        self._doubts = doubts
+        self._exclusions = exclusions
         self._nowhere = np.zeros(clip.shape, bool)
         self._is_scene = np.ones(clip.shape, bool) if clip.overlay is None else ~clip.overlay
         # Both are stored with the dynamic mask, but concern depth even if that mask is rejected.
@@ -117,7 +117,7 @@ class Weights:
 
     @cached_property
     def is_sky(self) -> Mask:
-        if self._sky is None or "depth" in self._doubts.labels:
+        if self._sky is None or "depth" in self._exclusions.labels:
             return self._nowhere
         return self._sky & self._is_scene
 
@@ -163,7 +163,7 @@ class Weights:
 
     def flow(self) -> Weight:
         """The weight of forward flow. It does not depend on the flow's values, so they need not be read."""
-        if "flow" in self._doubts.labels:
+        if "flow" in self._exclusions.labels:
             return self._nowhere[:-1].astype(np.float32)
         weight = self.video()[:-1]
         if self._confidence is not None and self.clip.motion is not None:
@@ -200,15 +200,17 @@ class Weights:
         if not self.has_object_motion:
             return SceneFlowWeights(across=static, along=static)
         flow = self.clip.flow if stride == 1 else self.clip.key_flow
-        moving = pixel_filter.with_reliable_flow(valid & self.is_dynamic[starts], flow, self._doubts.pixels)
+        moving = pixel_filter.with_reliable_flow(valid & self.is_dynamic[starts], flow, self._exclusions.pixels)
         across = static + moving * np.float32(self._focal)
-        along = self._by_confidence(moving & ~self._doubts.excluded_motion(motion, starts), starts)
+        along = self._by_confidence(moving & ~self._exclusions.excluded_motion(motion, starts), starts)
         return SceneFlowWeights(across=across, along=static + along * np.float32(self._focal))
 
     @property
     def has_object_motion(self) -> bool:
         """False if the vectors of scene flow are rejected, or lack the cameras and the depth that give them axes and a unit."""
-        return ACROSS not in self._doubts.labels and self.clip.cameras is not None and bool(self.has_own_depth.any())
+        return (
+            ACROSS not in self._exclusions.labels and self.clip.cameras is not None and bool(self.has_own_depth.any())
+        )
 
     def cameras(self) -> CameraWeights:
         """An uncertain focal length costs the field of view most. A camera at rest has the same pose for any focal length."""
@@ -224,7 +226,7 @@ class Weights:
         cameras = self.clip.cameras
         if cameras is None:
             return 0.0
-        if not self._doubts.pixels.soft_weights:
+        if not self._exclusions.pixels.soft_weights:
             return 1.0
         sigma = cameras.focal_rel_ci or (GUESSED_FOCAL_SIGMA if cameras.focal_source == "prior" else 0.0)
         return min(1.0, 1 / (1 + sigma / UNIT_SIGMA) / FULL_CONFIDENCE)
@@ -232,13 +234,13 @@ class Weights:
     @property
     def _confidence(self) -> Weight | None:
         """The confidence of estimated depth; None for ground truth, which states none, and without soft weights."""
-        if self.clip.depth is None or not self._doubts.pixels.soft_weights:
+        if self.clip.depth is None or not self._exclusions.pixels.soft_weights:
             return None
         return self.clip.depth.confidence
 
     @cached_property
     def _has_reliable_depth(self) -> Mask:
-        pixels = self._doubts.pixels if self._doubts.pixels.soft_weights else self._doubts.hard_filter
+        pixels = self._exclusions.pixels if self._exclusions.pixels.soft_weights else self._exclusions.hard_filter
         if self.clip.depth is None or not pixels.parts:
             return self.has_own_depth
         return self.has_own_depth & pixel_filter.reliable_depth(self.clip, pixels)

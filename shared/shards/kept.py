@@ -18,12 +18,12 @@ from ..clip import KEY_STRIDE, AnnotatedClip
 from ..labels import weights
 from ..labels.exclusions import Exclusion, Frames, frames_with, other_frames
 from ..labels.pixel_filter import PixelFilter
-from ..labels.weights import NO_DOUBTS, Doubts, Weights
+from ..labels.weights import NO_EXCLUSIONS, Weights, WindowExclusions
 from . import trust_columns
 
 WEIGHTING = ("keep", "weight", "partial_weight", "num_frames", "kept_frames", trust_columns.SUMMARY)
 """The columns that decide whether a clip is used, and how often it is drawn."""
-DOUBTING = tuple(name for name in trust_columns.NAMES if name not in WEIGHTING)
+EXCLUSION_COLUMNS = tuple(name for name in trust_columns.NAMES if name not in WEIGHTING)
 """The further columns that hold a clip's exclusions."""
 NAMED_CLIPS = 3
 """The number of clips that a message about unusable clips names."""
@@ -45,19 +45,21 @@ def kept_lengths(rows: pa.Table | pa.RecordBatch) -> Int32[np.ndarray, " N"]:
     return lengths
 
 
-def doubts_in(row: Mapping[str, Any], window: Frames, pixels: PixelFilter = NO_DOUBTS.pixels) -> Doubts:
+def exclusions_in(
+    row: Mapping[str, Any], window: Frames, pixels: PixelFilter = NO_EXCLUSIONS.pixels
+) -> WindowExclusions:
     """Returns what to exclude in this window of a row of the selection."""
-    return Doubts.of([one for one in trust_columns.decode(row) if one.touches(window)], pixels)
+    return WindowExclusions.of([one for one in trust_columns.decode(row) if one.touches(window)], pixels)
 
 
-def usable_stretches(row: Mapping[str, Any], needs: Needs, min_frames: int, *, partial_clips: bool) -> list[Frames]:
+def usable_ranges(row: Mapping[str, Any], needs: Needs, min_frames: int, *, partial_clips: bool) -> list[Frames]:
     """The stretches of at least `min_frames` that have the best possible set of `needs`; none if no set is possible.
 
     Without `partial_clips`, they lie within the kept frames.
     """
     exclusions = trust_columns.decode(row)
     if not partial_clips and not row["keep"]:
-        exclusions += [Exclusion("video", frames) for frames in other_frames(_kept_stretches(row), row["num_frames"])]
+        exclusions += [Exclusion("video", frames) for frames in other_frames(_kept_ranges(row), row["num_frames"])]
     for labels in needs:
         stretches = frames_with(exclusions, ("video", *labels), row["num_frames"])
         if long_enough := [stretch for stretch in stretches if stretch.length >= min_frames]:
@@ -69,10 +71,10 @@ def windows(row: Mapping[str, Any], needs: Needs, frames: int, *, partial_clips:
     """The windows of this length that begin at a latent frame, are usable, and lack the fewest labels."""
     found = [
         Frames(start, start + frames - 1)
-        for stretch in usable_stretches(row, needs, frames, partial_clips=partial_clips)
+        for stretch in usable_ranges(row, needs, frames, partial_clips=partial_clips)
         for start in range(stretch.first, stretch.last - frames + 2, KEY_STRIDE)
     ]
-    num_untrusted = [len(doubts_in(row, window).labels) for window in found]
+    num_untrusted = [len(exclusions_in(row, window).labels) for window in found]
     fewest = min(num_untrusted, default=0)
     return [window for window, count in zip(found, num_untrusted) if count == fewest]
 
@@ -92,19 +94,19 @@ def sampling_weights(
     return np.where(keep, weight, otherwise).astype(np.float32) * has_video
 
 
-def longest_stretch(row: Mapping[str, Any]) -> Frames | None:
+def longest_kept_range(row: Mapping[str, Any]) -> Frames | None:
     """The longest stretch of kept frames of a clip that is usable in part; None for any other row."""
-    return None if row.get("keep", True) else max(_kept_stretches(row), key=lambda one: one.length, default=None)
+    return None if row.get("keep", True) else max(_kept_ranges(row), key=lambda one: one.length, default=None)
 
 
-def _kept_stretches(row: Mapping[str, Any]) -> list[Frames]:
+def _kept_ranges(row: Mapping[str, Any]) -> list[Frames]:
     return [Frames(**one) for one in row.get("kept_frames") or ()]
 
 
-def kept_doubts(row: Mapping[str, Any]) -> Doubts:
+def kept_exclusions(row: Mapping[str, Any]) -> WindowExclusions:
     """Returns what to exclude in a row's longest stretch of kept frames. The row's `pixels` is the pixel filter."""
-    frames = longest_stretch(row) or Frames(0, row["num_frames"] - 1)
-    return doubts_in(row, frames, PixelFilter.model_validate(row.get("pixels", {})))
+    frames = longest_kept_range(row) or Frames(0, row["num_frames"] - 1)
+    return exclusions_in(row, frames, PixelFilter.model_validate(row.get("pixels", {})))
 
 
 def instance_parts(doubted: Sequence[int] | bool | None, parts: Collection[str]) -> set[str]:
@@ -115,11 +117,13 @@ def instance_parts(doubted: Sequence[int] | bool | None, parts: Collection[str])
 
 def read_kept(root: str, row: Mapping[str, Any], parts: Collection[str] | None = None) -> AnnotatedClip:
     """Reads a row's longest stretch of kept frames, as `shards.read_clip` does. Excluded pixels are not valid."""
-    doubts = kept_doubts(row)
-    needed = doubts.hard_filter.parts | instance_parts(doubts.instances or doubts.of_all_objects, parts or ())
-    needed |= {"cameras"} if longest_stretch(row) else set()
+    exclusions = kept_exclusions(row)
+    needed = exclusions.hard_filter.parts | instance_parts(
+        exclusions.instances or exclusions.of_all_objects, parts or ()
+    )
+    needed |= {"cameras"} if longest_kept_range(row) else set()
     clip = shards.read_clip(root, row, None if parts is None else {*parts, *needed})
-    clip = _cut_to_kept(weights.mark_invalid(clip, doubts), row)
+    clip = _cut_to_kept(weights.mark_invalid(clip, exclusions), row)
     if parts is None:
         return clip
     unwanted = {part.partition(".")[0] for part in needed} - {part.partition(".")[0] for part in parts}
@@ -128,13 +132,13 @@ def read_kept(root: str, row: Mapping[str, Any], parts: Collection[str] | None =
 
 def read_weighted(root: str, row: Mapping[str, Any], parts: Collection[str]) -> Weights:
     """Reads the same frames as `read_kept`, for a consumer that takes weights. No doubt changes a value of their `clip`."""
-    doubts = kept_doubts(row)
-    needed = weights.PARTS | doubts.pixels.parts | instance_parts(doubts.instances, weights.PARTS)
-    return Weights(_cut_to_kept(shards.read_clip(root, row, {*parts, *needed}), row), doubts)
+    exclusions = kept_exclusions(row)
+    needed = weights.PARTS | exclusions.pixels.parts | instance_parts(exclusions.instances, weights.PARTS)
+    return Weights(_cut_to_kept(shards.read_clip(root, row, {*parts, *needed}), row), exclusions)
 
 
 def _cut_to_kept(clip: AnnotatedClip, row: Mapping[str, Any]) -> AnnotatedClip:
-    stretch = longest_stretch(row)
+    stretch = longest_kept_range(row)
     return start_at_origin(clip.cut(*stretch)) if stretch else clip
 
 

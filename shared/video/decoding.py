@@ -161,7 +161,7 @@ def _decode(
     """
     stated = colors.tags(stream.codec_context)
     key_pts: int | None = None
-    has_begun = is_resumed = needs_key_frame = False
+    has_started = is_resumed = needs_key_frame = False
     for packet in _demux(container, stream, on_damage):
         if packet.is_keyframe:
             key_pts = packet.pts
@@ -171,16 +171,16 @@ def _decode(
         try:
             decoded = packet.decode()
         except av.FFmpegError:
-            if has_begun or key_pts is None or (packet.pts is not None and packet.pts >= key_pts):
+            if has_started or key_pts is None or (packet.pts is not None and packet.pts >= key_pts):
                 on_damage()
                 stream.codec_context.flush_buffers()
-                has_begun = False
+                has_started = False
                 is_resumed = True
                 needs_key_frame = True
             continue
         for frame in decoded:
-            if has_begun or not is_resumed or None in (frame.pts, key_pts) or frame.pts >= key_pts:
-                has_begun = True
+            if has_started or not is_resumed or None in (frame.pts, key_pts) or frame.pts >= key_pts:
+                has_started = True
                 colors.complete(frame, stated)
                 yield frame
 

@@ -114,8 +114,8 @@ def test_an_out_that_began_with_masks_in_every_frame_keeps_them(annotated: Path,
     began = recipes.annotate_recipe("open", ["motion.every=null", "depth.frames_at_once=1"])
     (out / "recipe.yaml").write_bytes(config.save(began))
     today = recipes.annotate_recipe("open", [])
-    assert recipes.as_begun(today, str(out)).model_dump() == began.model_dump()
-    assert recipes.as_begun(today, str(tmp_path / "new")).motion.every == 4
+    assert recipes.with_saved_options(today, str(out)).model_dump() == began.model_dump()
+    assert recipes.with_saved_options(today, str(tmp_path / "new")).motion.every == 4
 
 
 FOLLOWERS = {

@@ -110,7 +110,7 @@ def test_a_selection_of_30c196c_keeps_its_stretches_and_its_hash() -> None:
         "trusted_frames": {"scene_flow": [{"first": 0, "last": 8}]},
         "doubted_instances": [1, 2],
     }
-    assert kept.doubts_in(selected, Frames(0, 8)).labels == set()
-    assert kept.doubts_in(selected, Frames(4, 12)).labels == {"scene_flow", ACROSS}
+    assert kept.exclusions_in(selected, Frames(0, 8)).labels == set()
+    assert kept.exclusions_in(selected, Frames(4, 12)).labels == {"scene_flow", ACROSS}
     (text,) = trust_columns.fingerprints(pa.RecordBatch.from_pylist([selected])).to_pylist()
     assert text == "scene_flow{'scene_flow': [{'first': 0, 'last': 8}]}1,2"

@@ -17,13 +17,13 @@ from ...shared.errors import InputError
 from ...shared.shards import selection as selections
 from ...shared.shards.index import check_paths
 from ...shared.shards.kept import (
-    DOUBTING,
+    EXCLUSION_COLUMNS,
     GEOMETRY_IF_POSSIBLE,
     NAMED_CLIPS,
     WEIGHTING,
     Needs,
     sampling_weights,
-    usable_stretches,
+    usable_ranges,
 )
 from ...shared.shards.selection import selection_uri, stored_schema
 from ...shared.shards.trust_columns import fingerprints, map_untrusted
@@ -32,7 +32,7 @@ MAX_ROWS_IN_MEMORY = 100_000
 """A selection with more rows stays on disk."""
 HASHED = ("clip_id", "dataset", "weight", "num_frames", "height", "width", "work_key", "shard")
 """Columns that decide a sample."""
-SUMMARY = (*HASHED, "split", "fps", *DOUBTING)
+SUMMARY = (*HASHED, "split", "fps", *EXCLUSION_COLUMNS)
 """Columns that are read for every clip."""
 MAX_CACHED_ROWS = 1000
 """The size of the cache of rows. Reading ahead asks for each row several times."""
@@ -242,7 +242,7 @@ def _usable_lengths(
     lengths *= map_untrusted(clips, lambda labels: any(map(labels.isdisjoint, needs)))
     partial = np.flatnonzero(~clips["keep"].to_numpy(zero_copy_only=False))
     for number, row in zip(partial, clips.take(partial).to_pylist()):
-        stretches = usable_stretches(row, needs, min_frames, partial_clips=partial_clips)
+        stretches = usable_ranges(row, needs, min_frames, partial_clips=partial_clips)
         lengths[number] = max((stretch.length for stretch in stretches), default=0)
     return lengths
 

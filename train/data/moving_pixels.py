@@ -14,8 +14,8 @@ from ...shared.clip import KEY_STRIDE
 from ...shared.config import digest
 from ...shared.labels import weights
 from ...shared.labels.pixel_filter import PixelFilter
-from ...shared.labels.weights import ACROSS, Doubts, Weights
-from ...shared.shards.kept import kept_doubts
+from ...shared.labels.weights import ACROSS, Weights, WindowExclusions
+from ...shared.shards.kept import kept_exclusions
 from ...shared.shards.selection import Frames
 from . import targets
 
@@ -76,8 +76,8 @@ def count(root: str, row: Mapping[str, Any], pixels: PixelFilter) -> ClipCounts:
     motion = clip.motion
     if motion is None or not motion.dynamic.any():
         return counts
-    without_filter = Weights(clip, Doubts(pixels=PixelFilter(soft_weights=pixels.soft_weights)))
-    with_filter = Weights(clip, Doubts(pixels=pixels))
+    without_filter = Weights(clip, WindowExclusions(pixels=PixelFilter(soft_weights=pixels.soft_weights)))
+    with_filter = Weights(clip, WindowExclusions(pixels=pixels))
     for name, target in TARGETS.items():
         weighted = target.weigh(without_filter) >= MIN_WEIGHT
         filtered = target.weigh(with_filter) >= MIN_WEIGHT if pixels.parts else weighted
@@ -94,16 +94,16 @@ def count(root: str, row: Mapping[str, Any], pixels: PixelFilter) -> ClipCounts:
 
 def fates(name: str, counts: ClipCounts, row: Mapping[str, Any], windows: list[Frames]) -> Counter[str]:
     """How many moving pixels reach a target that is taught in these windows, and how many are lost to each cause."""
-    doubts = kept_doubts(row)
+    exclusions = kept_exclusions(row)
     check = (row["reasons"] or ["the selection"])[0].partition(":")[0]
-    not_drawn = "in no window with these labels" if row["keep"] else f"rejected by {check}"
-    if row["keep"] and TARGETS[name].loss == "scene_flow" and doubts.of_all_objects:
-        not_drawn = "doubted instances"
+    not_sampled = "in no window with these labels" if row["keep"] else f"rejected by {check}"
+    if row["keep"] and TARGETS[name].loss == "scene_flow" and exclusions.of_all_objects:
+        not_sampled = "doubted instances"
     found = Counter[str]()
     for one in counts[name]:
         if not any(window.first <= one.frame < window.last for window in windows):
-            found[not_drawn] += one.moving
-        elif name == ALONG and one.instance in doubts.instances:
+            found[not_sampled] += one.moving
+        elif name == ALONG and one.instance in exclusions.instances:
             found["doubted instances"] += one.moving
         else:
             found["not valid, or of low confidence"] += one.moving - one.weighted

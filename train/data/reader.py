@@ -34,14 +34,14 @@ from ...shared.clip import KEY_STRIDE, AnnotatedClip
 from ...shared.errors import InputError
 from ...shared.files import StorageError
 from ...shared.process import spawning
-from ...shared.shards.kept import doubts_in, instance_parts, kept_doubts
+from ...shared.shards.kept import exclusions_in, instance_parts, kept_exclusions
 from ...shared.shards.selection import Frames
 from ..config import Reading, Size, Stage
 from ..inputs import augmentation
 from . import unlabeled
 from .latent_cache import CachedWindow, LatentCache
 from .sample import Batch, Encoded, Sample, collate
-from .stream import Draw, Stream
+from .stream import SampledWindow, Stream
 from .targets import from_clip, placeholder
 from .window import Window
 
@@ -153,7 +153,7 @@ class Fetcher:
         self.latents = latents
         self.cache = Cache(Path(config.cache), int(config.cache_gb * 2**30)) if config.cache else None
 
-    def __call__(self, draw: Draw, row: Mapping[str, Any], use_latents: bool = True) -> Fetched:
+    def __call__(self, draw: SampledWindow, row: Mapping[str, Any], use_latents: bool = True) -> Fetched:
         """The members that the sample needs, and its latents if they are cached and used."""
         try:
             if self.latents is None:
@@ -170,7 +170,7 @@ class Fetcher:
             return Fetched(error=error)
 
     def _read(self, row: Mapping[str, Any], wanted: frozenset[str]) -> Members:
-        wanted |= {"overlay", *instance_parts(kept_doubts(row).instances, wanted)}
+        wanted |= {"overlay", *instance_parts(kept_exclusions(row).instances, wanted)}
         parts = None if row["work_key"] == unlabeled.WORK_KEY else tuple(sorted(wanted))
         if self.cache is None:
             return shards.read_members(self.root, row, parts)
@@ -237,7 +237,7 @@ class Samples(Dataset):
         untrusted = self.stream.untrusted_in_step(draws[0].step)
         return replace(loaded, batch=replace(loaded.batch, untrusted_in_step=untrusted, windows=windows))
 
-    def _remembered(self, draw: Draw) -> tuple[Sample, Failure | None]:
+    def _remembered(self, draw: SampledWindow) -> tuple[Sample, Failure | None]:
         """The sample from memory. Decoding costs most, so all windows of a clip are cut at once. Failures are not kept."""
         if draw.window not in self._memory:
             fetched = self._fetcher(draw, self.stream.row(draw))
@@ -253,7 +253,7 @@ class Samples(Dataset):
             self._free_bytes -= sum(sample.num_bytes for sample in samples.values())
         return self._memory[draw.window], None
 
-    def _draws(self, item: int) -> list[Draw]:
+    def _draws(self, item: int) -> list[SampledWindow]:
         step, micro = divmod(item, self.per_step)
         positions = self.stream.positions(self.first_step + step, self.rank, self.world)
         return [self.stream[p] for p in positions[micro * self.micro_batch : (micro + 1) * self.micro_batch]]
@@ -304,7 +304,7 @@ def _parts_of(stream: Stream, stages: Sequence[Stage]) -> tuple[frozenset[str], 
     ), beside_latents and beside_latents | filtered
 
 
-def _load(stream: Stream, draws: list[Draw], fetched: list[Fetched], fetcher: Fetcher) -> Loaded:
+def _load(stream: Stream, draws: list[SampledWindow], fetched: list[Fetched], fetcher: Fetcher) -> Loaded:
     """Decodes a batch. It uses cached latents only if all its samples have them, because a batch has one shape."""
     cached = [one.cached for one in fetched if one.cached is not None]
     if 0 < len(cached) < len(fetched):
@@ -324,7 +324,7 @@ def _load(stream: Stream, draws: list[Draw], fetched: list[Fetched], fetcher: Fe
     return replace(loaded, batch=replace(loaded.batch, cache_names=names))
 
 
-def _collate(draws: list[Draw], samples: list[tuple[Sample, Failure | None]]) -> Loaded:
+def _collate(draws: list[SampledWindow], samples: list[tuple[Sample, Failure | None]]) -> Loaded:
     """Stacks samples into a batch. Motion words are added only here, because a sample in memory gets them only in some draws."""
     prompted = [
         replace(sample, caption=augmentation.reword(draw.motion_prompt or sample.caption, draw.variants))
@@ -337,7 +337,7 @@ def _collate(draws: list[Draw], samples: list[tuple[Sample, Failure | None]]) ->
     )
 
 
-def _decode(stream: Stream, draw: Draw, fetched: Fetched) -> tuple[Sample, Failure | None]:
+def _decode(stream: Stream, draw: SampledWindow, fetched: Fetched) -> tuple[Sample, Failure | None]:
     """The sample; if that fails, a placeholder at the same position, because skipping it would shift all later samples."""
     size = (draw.size.frames, draw.size.height, draw.size.width)
     cached = fetched.cached
@@ -352,29 +352,29 @@ def _decode(stream: Stream, draw: Draw, fetched: Fetched) -> tuple[Sample, Failu
         return placeholder(*size, id=draw.clip_id, first_frame=first_frame), failure
 
 
-def _decode_window(stream: Stream, draw: Draw, fetched: Fetched, first_frame: Tensor | None) -> Sample:
+def _decode_window(stream: Stream, draw: SampledWindow, fetched: Fetched, first_frame: Tensor | None) -> Sample:
     """Decodes only the draw's window; beside cached latents, which bring `first_frame`, only its latent frames."""
     frames = range(draw.start, draw.start + draw.size.frames, 1 if first_frame is None else KEY_STRIDE)
     return _cut(stream, draw, _decode_clip(stream, draw, fetched, frames), first_frame)
 
 
-def _cut(stream: Stream, draw: Draw, clip: AnnotatedClip, first_frame: Tensor | None = None) -> Sample:
+def _cut(stream: Stream, draw: SampledWindow, clip: AnnotatedClip, first_frame: Tensor | None = None) -> Sample:
     """The draw's window of a decoded clip."""
     size = draw.size
-    doubts = doubts_in(stream.row(draw), Frames(draw.start, draw.start + size.frames - 1), stream.pixel_filter)
+    exclusions = exclusions_in(stream.row(draw), Frames(draw.start, draw.start + size.frames - 1), stream.pixel_filter)
     return from_clip(
         clip,
         size.frames,
         size.height,
         size.width,
         start=draw.start,
-        doubts=doubts,
+        exclusions=exclusions,
         variants=draw.variants,
         first_frame=first_frame,
     )
 
 
-def _decode_clip(stream: Stream, draw: Draw, fetched: Fetched, frames: range | None = None) -> AnnotatedClip:
+def _decode_clip(stream: Stream, draw: SampledWindow, fetched: Fetched, frames: range | None = None) -> AnnotatedClip:
     """The clip with the caption of the selection, which may have been corrected since the tar was written."""
     if fetched.error is not None:
         raise fetched.error

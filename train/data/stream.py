@@ -24,7 +24,7 @@ from torch import Tensor
 from ...shared.errors import InputError
 from ...shared.labels.pixel_filter import PixelFilter
 from ...shared.shards.enlarged import Enlarged
-from ...shared.shards.kept import GEOMETRY_IF_POSSIBLE, NAMED_CLIPS, Needs, doubts_in, usable_stretches, windows
+from ...shared.shards.kept import GEOMETRY_IF_POSSIBLE, NAMED_CLIPS, Needs, exclusions_in, usable_ranges, windows
 from ...shared.shards.selection import Frames
 from ..config import Augmentations, Conditions, Phase, Size, TrainRecipe
 from ..inputs.augmentation import Variant
@@ -40,7 +40,7 @@ Split = Literal["train", "validation", "test"]
 
 
 @dataclass(frozen=True, kw_only=True)
-class Draw(Window):
+class SampledWindow(Window):
     """The clip at a position of the stream, and the window that is cut out of it."""
 
     position: int
@@ -61,7 +61,7 @@ class Draw(Window):
 
 
 class Stream:
-    """The kept clips of a selection in an endless, exactly repeatable order: `stream[position]` is the `Draw` at that position.
+    """The kept clips of a selection in an endless, exactly repeatable order: `stream[position]` is the window at that position.
 
     `batch` is the global batch: step s holds the positions s * batch to (s + 1) * batch - 1. Datasets that `mixture` does not name
     are left out. Without `sizes`, a clip is trained at the largest legal size within it. The other arguments are options of
@@ -171,7 +171,7 @@ class Stream:
         stream.batch = batch
         return stream
 
-    def __getitem__(self, position: int) -> Draw:
+    def __getitem__(self, position: int) -> SampledWindow:
         if position < 0:
             raise InputError(f"position {position}: a stream begins at 0")
         step, place = divmod(position, self.batch)
@@ -184,7 +184,7 @@ class Stream:
         candidates = self._windows(row, self._sizes[size])
         window = candidates[int(torch.randint(len(candidates), (), generator=generator(self.seed, position, "window")))]
         chance = float(torch.rand((), generator=generator(self.seed, position, "motion_words")))
-        return Draw(
+        return SampledWindow(
             position=position,
             step=step,
             clip_id=row["clip_id"],
@@ -209,24 +209,24 @@ class Stream:
             if next_count > count:
                 yield Variant(name=name, augmentation=augmentation, number=count % augmentation.variants)
 
-    def at_each_window(self, draw: Draw) -> list[Draw]:
+    def at_each_window(self, draw: SampledWindow) -> list[SampledWindow]:
         """The draw with each window that its clip can have, in their order."""
         row = self.row(draw)
         windows = self._windows(row, draw.size)
         return [replace(draw, start=window.first, untrusted=self._untrusted(row, window)) for window in windows]
 
     def _untrusted(self, row: Mapping[str, Any], window: Frames) -> frozenset[str]:
-        doubts = doubts_in(row, window)
+        exclusions = exclusions_in(row, window)
         # The set also names a window in the latent cache, so it must hold all that changes the weights of its latents.
-        changes_weights = doubts.unsure_depth and not self.pixel_filter.soft_weights
-        return doubts.labels | {"unsure_depth"} if changes_weights else doubts.labels
+        changes_weights = exclusions.unsure_depth and not self.pixel_filter.soft_weights
+        return exclusions.labels | {"unsure_depth"} if changes_weights else exclusions.labels
 
     def _windows(self, row: Mapping[str, Any], size: Size) -> list[Frames]:
         return windows(row, self._needs, size.frames, partial_clips=self._partial_clips)
 
     def windows_of(self, row: Mapping[str, Any]) -> list[Frames]:
         """The windows that a clip with a sampling weight can have; none if it fits no size."""
-        stretches = usable_stretches(row, self._needs, self._min_frames, partial_clips=self._partial_clips)
+        stretches = usable_ranges(row, self._needs, self._min_frames, partial_clips=self._partial_clips)
         sizes = list(self._sizes.values())
         number = _nearest(max((stretch.length for stretch in stretches), default=0), row["height"], row["width"], sizes)
         return [] if number < 0 else self._windows(row, sizes[number])
@@ -270,7 +270,7 @@ class Stream:
             return f"{found}: those labels are trained on too, and the others are masked"
         return f"{found}: set partial_clips=true to train on those labels too (for example of {', '.join(self._partial_ids)})"
 
-    def row(self, draw: Draw) -> dict[str, Any]:
+    def row(self, draw: SampledWindow) -> dict[str, Any]:
         """The selection's row of a draw: its shard, its parts, its caption."""
         return self._selection.row(draw.row)
 

@@ -16,7 +16,7 @@ from ...shared import camera
 from ...shared.clip import KEY_STRIDE, AnnotatedClip, Flow, num_keys
 from ...shared.errors import InputError
 from ...shared.geometry.resize import Resize
-from ...shared.labels.weights import NO_DOUBTS, Doubts, Weights
+from ...shared.labels.weights import NO_EXCLUSIONS, Weights, WindowExclusions
 from ..inputs.augmentation import Variant
 from . import holes
 from .sample import FPS, Sample, check_size, prompt, resize_rgb
@@ -35,7 +35,7 @@ def from_clip(
     width: int,
     *,
     start: int = 0,
-    doubts: Doubts = NO_DOUBTS,
+    exclusions: WindowExclusions = NO_EXCLUSIONS,
     variants: Iterable[Variant] = (),
     first_frame: UInt8[Tensor, "H W 3"] | None = None,
 ) -> Sample:
@@ -55,7 +55,7 @@ def from_clip(
     clip = clip.cut(start, start + frames - 1)
     for variant in variants:
         clip = variant.augmentation(clip, variant.number)
-    weights = Weights(clip, doubts)
+    weights = Weights(clip, exclusions)
     clip = weights.clip
     crop = Resize.covering(clip.shape[1:], (height, width), exact_ties=False)
     is_cached = first_frame is not None

@@ -24,7 +24,7 @@ from ...shared.process import terminal
 from ..config import Change, ModelConfig, Phase, TrainRecipe
 from ..models import origin
 from ..step.parallel import World
-from . import begun
+from . import saved_options
 from .checkpoint import checkpoints, pins, record
 from .checkpoint.record import Record
 
@@ -236,7 +236,7 @@ class Request:
 
     def _first_recipe(self) -> TrainRecipe:
         """The recipe of step 0. An earlier start from the same base has decided what is inherited."""
-        saved = begun.read_recipe(self.run)
+        saved = saved_options.read_recipe(self.run)
         has_same_base = saved is not None and saved.model.base == self.recipe.model.base
         return origin.inherit(self.recipe, self._base, saved.model if saved and has_same_base else None)
 

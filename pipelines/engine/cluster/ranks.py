@@ -17,7 +17,7 @@ from typing import Any, TypeVar
 import psutil
 
 from ....shared.errors import InputError, StorageError, is_refusal
-from ....shared.process import notes, signals, spawning, system
+from ....shared.process import messages, signals, spawning, system
 from ....shared.process.terminal import number
 from .. import ray_pool
 
@@ -78,8 +78,8 @@ def _train_rank(
     if interface := _interface(address):
         os.environ.setdefault("GLOO_SOCKET_IFNAME", interface)
     if environment.get("RANK") == "0":
-        notes.show()
-        notes.LOGGER.propagate = False
+        messages.show()
+        messages.LOGGER.propagate = False
     try:
         ray_pool.check_code()
         return train()

@@ -31,7 +31,7 @@ from ....train.config import ARMS, TrainRecipe
 from ....train.data.sample import Batch
 from ....train.data.stream import Stream
 from ....train.models import origin, parts
-from ....train.run import begun
+from ....train.run import saved_options
 from ...recipes import AnnotateRecipe
 from ...train import generate, rooms
 from ...train.run import STOPPED_STATUS
@@ -98,7 +98,7 @@ def ablate(
     """
     folder = Path(to)
     options = (options or Networks()).with_fetched()
-    recipe = _as_begun(folder, recipe)
+    recipe = _with_saved_options(folder, recipe)
     runs = {(arm, seed): arms.recipe_of(recipe, arm, seed) for seed in seeds for arm in names}
     keys = {(arm, seed): f"{arm}-{seed}" for arm, seed in runs}
     working = [*_PAGES, *(f"{key}/{name}" for key in keys.values() for name in (RESULT, "maps.png"))]
@@ -128,12 +128,12 @@ def ablate(
     return {"rows": rows}
 
 
-def _as_begun(folder: Path, recipe: TrainRecipe) -> TrainRecipe:
+def _with_saved_options(folder: Path, recipe: TrainRecipe) -> TrainRecipe:
     """The recipe with the values of the folder's begun runs for the options that it does not set, so that all arms compare."""
     asked = recipe
     for path in sorted(folder.glob("*-*/recipe.yaml")):
         arm, _, seed = path.parent.name.rpartition("-")
-        saved = begun.read_recipe(path.parent)
+        saved = saved_options.read_recipe(path.parent)
         if saved is None or arm not in ARMS or not seed.isdecimal():
             continue
         try:

@@ -76,7 +76,7 @@ def sweep(out: str, folder: str, recipe: SweepRecipe) -> list[dict[str, Any]]:
     working = ["points", "held_out", "sweep.json", "sweep.yaml", "table.md", "sweep.png"]
     with output.write(folder, kinds.SWEEP, working=working, inputs=[out, recipe.held_out or out]):
         device.announce(is_large=True)
-        recipe = _as_begun(root, _with_public_lists(recipe))
+        recipe = _with_saved_options(root, _with_public_lists(recipe))
         definition = _check_definition(root, out, recipe)
         held_out = _hold_out_filmed(out, recipe) if recipe.filmed else _hold_out_annotated(out, root, recipe)
         trivial = held_out.measure(decoder.predict_constant)
@@ -102,7 +102,7 @@ def _with_public_lists(recipe: SweepRecipe) -> SweepRecipe:
     return recipe.changed(curate=recipe.curate.changed(**public)) if public else recipe
 
 
-def _as_begun(root: Path, recipe: SweepRecipe) -> SweepRecipe:
+def _with_saved_options(root: Path, recipe: SweepRecipe) -> SweepRecipe:
     """The recipe with the sweep's own values for the options that it does not set, if the sweep has begun."""
     path = root / "sweep.json"
     if not path.exists():

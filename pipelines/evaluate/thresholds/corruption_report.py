@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 import numpy as np
 
 from ....curate import measure
-from ....curate.check import Check, Side, is_beyond, rejecting_bounds
+from ....curate.check import Check, Side, is_beyond, rejecting_thresholds
 from ....curate.checks import Checks
 from ....curate.verdicts.rules import derive
 from ....shared.clip import AnnotatedClip
@@ -155,7 +155,7 @@ def _error_rows(
 def rate_thresholds(observations: Observations, checks: Checks) -> Iterator[tuple[str, ...]]:
     """A row of `_THRESHOLD_HEAD` for every threshold that rejects, if its score exists for some error of labels."""
     notices = {score: errors for _, one in checks if isinstance(one, Check) for score, errors in one.notices.items()}
-    for _, score, side, bound in rejecting_bounds(checks):
+    for _, score, side, bound in rejecting_thresholds(checks):
         if score not in notices:
             continue
         true = _values(observations.true, score)
@@ -195,7 +195,7 @@ def rejected_share(rows: list[Scores], checks: Checks) -> float:
 
 def _rejected_shares(rows: list[Scores], checks: Checks) -> dict[str, float]:
     rejected = {"any": np.zeros(len(rows), bool)}
-    for _, score, side, bound in rejecting_bounds(checks):
+    for _, score, side, bound in rejecting_thresholds(checks):
         beyond = is_beyond(derive(score, lambda stored: _values(rows, stored)), side, bound)
         rejected[score] = rejected.get(score, False) | beyond
         rejected["any"] = rejected["any"] | beyond

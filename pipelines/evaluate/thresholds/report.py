@@ -12,7 +12,7 @@ import numpy as np
 from jaxtyping import Bool, Float64
 from scipy import stats
 
-from ....curate.check import OUTCOMES, Side, is_beyond, rejecting_bounds
+from ....curate.check import OUTCOMES, Side, is_beyond, rejecting_thresholds
 from ....curate.config import CurateRecipe
 from ....curate.verdicts import rules
 from ....curate.verdicts.quality import quality
@@ -29,7 +29,7 @@ MAX_THRESHOLDS = 6
 MIN_CLIPS_TO_LEARN = 20
 MIN_CLIPS_TO_CORRELATE = 8
 
-Bound = tuple[str, str, Side]
+Threshold = tuple[str, str, Side]
 """Check, score and side of a threshold that rejects."""
 Clips = Bool[np.ndarray, " N"]
 
@@ -154,7 +154,7 @@ def _rate_thresholds(
     """A row for each threshold that rejects, if some clip has its score."""
     right = reference.right
     is_only_failure = judged.failures() == 1
-    for check, score, side, bound in rejecting_bounds(recipe.checks):
+    for check, score, side, bound in rejecting_thresholds(recipe.checks):
         values = rules.column(judged.table, score).astype(np.float64)
         if not np.isfinite(values).any():
             continue
@@ -181,9 +181,9 @@ def _correlate(scores: Float64[np.ndarray, " N"], side: Side, reference: Referen
 def _propose_thresholds(judged: JudgedTable, bad: Clips, agrees: Clips, recipe: CurateRecipe, reference: str) -> str:
     if len(bad) < MIN_CLIPS_TO_LEARN or bad.all() or not bad.any():
         return f"They are learned from at least {MIN_CLIPS_TO_LEARN} clips, some right and some wrong according to {reference}."
-    scores: dict[Bound, np.ndarray] = {
+    scores: dict[Threshold, np.ndarray] = {
         (check, score, side): rules.column(judged.table, score).astype(np.float64)
-        for check, score, side, _ in rejecting_bounds(recipe.checks)
+        for check, score, side, _ in rejecting_thresholds(recipe.checks)
     }
     fold = distinct_texts(judged.table["source"])[1] % MAX_FOLDS  # clips of one source are alike: never on both sides
     if not fold.any():
@@ -210,9 +210,9 @@ def _propose_thresholds(judged: JudgedTable, bad: Clips, agrees: Clips, recipe: 
     return f"{text} These figures hold if no other threshold rejects:\n\n```\n{options or 'none'}\n```"
 
 
-def fit_bounds(scores: Mapping[Bound, Float64[np.ndarray, " N"]], bad: Clips) -> dict[Bound, float]:
+def fit_bounds(scores: Mapping[Threshold, Float64[np.ndarray, " N"]], bad: Clips) -> dict[Threshold, float]:
     """The bounds that together reject most of the bad and fewest of the good clips, chosen greedily."""
-    bounds: dict[Bound, float] = {}
+    bounds: dict[Threshold, float] = {}
     least_gain = max(1, len(bad) // 100)  # a threshold that settles fewer clips is learned from noise
     while len(bounds) < MAX_THRESHOLDS:
         rejected = is_rejected(scores, bounds)
@@ -229,7 +229,7 @@ def fit_bounds(scores: Mapping[Bound, Float64[np.ndarray, " N"]], bad: Clips) ->
     return bounds
 
 
-def is_rejected(scores: Mapping[Bound, Float64[np.ndarray, " N"]], bounds: Mapping[Bound, float]) -> Clips:
+def is_rejected(scores: Mapping[Threshold, Float64[np.ndarray, " N"]], bounds: Mapping[Threshold, float]) -> Clips:
     """True where a clip is beyond one of the bounds."""
     rejected = np.zeros(len(next(iter(scores.values()))), bool)
     for bound, value in bounds.items():

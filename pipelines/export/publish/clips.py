@@ -16,11 +16,11 @@ from ....shared import config, files, output, read_member, shards
 from ....shared.clip import AnnotatedClip
 from ....shared.errors import InputError
 from ....shared.labels import visualize
-from ....shared.labels.weights import NO_DOUBTS
+from ....shared.labels.weights import NO_EXCLUSIONS
 from ....shared.output import Output, Result, kinds
 from ....shared.shards import absent, current
 from ....shared.shards.index import INDEX, SCORE
-from ....shared.shards.kept import kept_doubts, longest_stretch, read_kept
+from ....shared.shards.kept import kept_exclusions, longest_kept_range, read_kept
 from ....shared.shards.members import PUBLISHED_FACTS, PUBLISHED_NAMES, seal, unseal
 from ...curate.kept import ALL_CLIPS, ClipFilter, Row, why_none
 from ...engine import journal
@@ -139,7 +139,7 @@ def _check_same_clips(target: Output, out: str) -> None:
 
 def _item(folder: str, row: Row, codec: Codec) -> tuple[str, dict[str, bytes], Row]:
     """The ID, the members and the index row of a published clip."""
-    if longest_stretch(row) or kept_doubts(row) != NO_DOUBTS:
+    if longest_kept_range(row) or kept_exclusions(row) != NO_EXCLUSIONS:
         clip, row = _read_and_measure(folder, row)
         members = shards.encode(clip, shards.Store(codec=codec), truth=row["dataset"])
     else:
@@ -179,7 +179,7 @@ def _without_paths(facts: Row) -> Row:
 def _read_and_measure(folder: str, row: Row) -> tuple[AnnotatedClip, Row]:
     """What is kept of a clip, and its index row. The scores and motion words of labels are measured on these frames."""
     from ....curate import measure
-    from ....curate.stretches import SEPARATOR
+    from ....curate.frame_ranges import SEPARATOR
 
     clip = read_kept(folder, row)
     stored = shards.read_clip(folder, row, ()).scores

@@ -55,12 +55,12 @@ def test_the_first_clips_are_listed_before_the_last_is_found(tmp_path: Path) -> 
     uri = str(tmp_path / "a.cut.json")
     spans = _spans(20)
     writer = cut_list.Writer(uri, "video")
-    assert list(cut_list.read_begun(uri)) == []
+    assert list(cut_list.read_unfinished(uri)) == []
     writer.add(spans[:2])
-    assert [clip.clip_id for clip in cut_list.read_begun(uri)] == [spans[0].id]
+    assert [clip.clip_id for clip in cut_list.read_unfinished(uri)] == [spans[0].id]
     writer.add(spans[2:18])
-    assert [clip.clip_id for clip in cut_list.read_begun(uri)] == [span.id for span in spans[:17]]
-    assert [clip.number for clip in cut_list.read_begun(uri, since=9)] == list(range(9, 17))
+    assert [clip.clip_id for clip in cut_list.read_unfinished(uri)] == [span.id for span in spans[:17]]
+    assert [clip.number for clip in cut_list.read_unfinished(uri, since=9)] == list(range(9, 17))
     with pytest.raises(files.NotFound):
         cut_list.read(uri)
     writer.add(spans[18:])

@@ -110,7 +110,7 @@ def test_trouble_with_storage_loses_no_first_clip(
     begun: tuple[OpenShard, Progress], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     shard = begun[0]
-    read = cut_list.read_begun
+    read = cut_list.read_unfinished
     first, second = shard.entries
 
     def read_only_first(uri: str, since: int) -> Iterator[cut_list.Listed]:
@@ -119,7 +119,7 @@ def test_trouble_with_storage_loses_no_first_clip(
         return read(uri, since)
 
     with monkeypatch.context() as patch:
-        patch.setattr(cut_list, "read_begun", read_only_first)
+        patch.setattr(cut_list, "read_unfinished", read_only_first)
         assert not shard.find_first_clips([first, second])
     found = shard.find_first_clips([first, second])
     assert len(shard.add_first_clips(found)) == 2

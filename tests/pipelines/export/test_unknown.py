@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from tests.support.command import worldreel
-from tests.support.training import doubtful
+from tests.support.training import unreliable
 from worldreel.pipelines.export.joining import static_with_depth
 from worldreel.shared import shards
 from worldreel.shared.shards import codecs
@@ -37,7 +37,7 @@ MARKED = {"npz": _npz, "colmap": _black_in_mask, "nerfstudio": _black_in_mask, "
 
 @pytest.mark.parametrize("name", MARKED)
 def test_a_format_marks_unknown_pixels(name, tmp_path):
-    made = doubtful.make()
+    made = unreliable.make()
     item = (made.clip.id, shards.encode(made.clip, shards.Store()), shards.index_row(made.clip))
     shards.write_shard(tmp_path / "out" / "shards", "a", [item])
     worldreel("export", tmp_path / "out", "--format", name, "--workers=1", "--to", tmp_path / "to")
@@ -47,5 +47,5 @@ def test_a_format_marks_unknown_pixels(name, tmp_path):
 
 
 def test_unknown_pixels_give_no_points_of_the_static_scene():
-    made = doubtful.make()
+    made = unreliable.make()
     assert not static_with_depth(made.clip, 0)[made.unknown[0]].any()

@@ -6,8 +6,8 @@ import numpy as np
 import pytest
 
 from tests.support import scene
-from tests.support.training import doubtful
-from worldreel.shared.labels.weights import ACROSS, Doubts, Weights
+from tests.support.training import unreliable
+from worldreel.shared.labels.weights import ACROSS, Weights, WindowExclusions
 
 
 def test_exact_labels_have_the_weight_one():
@@ -35,7 +35,7 @@ def test_confidence_lowers_the_weight_of_depth(confidence, expected):
 @pytest.mark.parametrize(("untrusted", "across"), [({"scene_flow"}, 1), ({"scene_flow", ACROSS}, 0), ({"depth"}, 0)])
 def test_a_verdict_on_scene_flow_leaves_the_static_zeros(untrusted, across):
     clip = scene.tiny("many_moving")
-    weights = Weights(clip, Doubts(labels=frozenset(untrusted))).scene_flow()
+    weights = Weights(clip, WindowExclusions(labels=frozenset(untrusted))).scene_flow()
     dynamic = clip.motion.dynamic[:-1]
     valid = clip.motion.scene_flow_valid
     assert np.array_equal(weights.along, valid & ~dynamic)
@@ -44,7 +44,7 @@ def test_a_verdict_on_scene_flow_leaves_the_static_zeros(untrusted, across):
 
 def test_a_doubted_instance_loses_only_its_motion_along_the_ray():
     clip = scene.tiny("many_moving")
-    weights = Weights(clip, Doubts(instances=(1,))).scene_flow()
+    weights = Weights(clip, WindowExclusions(instances=(1,))).scene_flow()
     is_doubted = (clip.motion.dynamic & (clip.motion.instances == 1))[:-1]
     assert is_doubted.any()
     assert np.array_equal(weights.across, clip.motion.scene_flow_valid)
@@ -63,5 +63,5 @@ def test_a_guessed_focal_length_costs_only_what_depends_on_it(flags, pose):
 
 
 def test_the_sky_is_taught_to_stand_still():
-    made = doubtful.make()
+    made = unreliable.make()
     assert (Weights(made.clip).scene_flow().along[made.sky[:-1]] == 1).all()

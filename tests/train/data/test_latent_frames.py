@@ -6,24 +6,24 @@ import pytest
 import torch
 
 from tests.support import scene
-from tests.support.training import doubtful
+from tests.support.training import unreliable
 from worldreel.shared import shards
 from worldreel.shared.labels.pixel_filter import PixelFilter
-from worldreel.shared.labels.weights import Doubts
+from worldreel.shared.labels.weights import WindowExclusions
 from worldreel.train.data import targets
 
-FILTERED = Doubts(instances=(1,), pixels=PixelFilter(edge_px=2, residual_px=3, cycle_px=3, uncertainty=0.5))
+FILTERED = WindowExclusions(instances=(1,), pixels=PixelFilter(edge_px=2, residual_px=3, cycle_px=3, uncertainty=0.5))
 
 
-@pytest.mark.parametrize("doubts", [Doubts(), FILTERED])
+@pytest.mark.parametrize("exclusions", [WindowExclusions(), FILTERED])
 @pytest.mark.parametrize("start", [0, 8])
-def test_the_targets_are_those_of_the_whole_clip(start, doubts):
-    clip = scene.tiny("many_moving", frames=21) if start else doubtful.make().clip
+def test_the_targets_are_those_of_the_whole_clip(start, exclusions):
+    clip = scene.tiny("many_moving", frames=21) if start else unreliable.make().clip
     members = shards.encode(clip, shards.Store())
     frames = range(start, start + 9, 4)
     sparse = shards.decode(clip.id, members, frames)
     assert sparse.depth.valid.any((1, 2)).nonzero()[0].tolist() == list(frames)
-    options = {"start": start, "doubts": doubts, "first_frame": torch.zeros(32, 48, 3, dtype=torch.uint8)}
+    options = {"start": start, "exclusions": exclusions, "first_frame": torch.zeros(32, 48, 3, dtype=torch.uint8)}
     found, whole = (targets.from_clip(one, 9, 32, 48, **options) for one in (sparse, shards.decode(clip.id, members)))
     tensors = {name: value for name, value in vars(whole).items() if isinstance(value, torch.Tensor)}
     assert [name for name, value in tensors.items() if not value.equal(getattr(found, name))] == []

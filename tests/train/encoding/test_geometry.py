@@ -7,9 +7,9 @@ import pytest
 import torch
 
 from tests.support import scene
-from tests.support.training import doubtful
+from tests.support.training import unreliable
 from worldreel.shared.labels.pixel_filter import PixelFilter
-from worldreel.shared.labels.weights import Doubts
+from worldreel.shared.labels.weights import WindowExclusions
 from worldreel.train.config import (
     LatentConfig,
 )
@@ -33,9 +33,9 @@ def video_of(batch: sample.Batch) -> np.ndarray:
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.parametrize("option", PixelFilter.model_fields)
 def test_a_pixel_filter_changes_weights_and_nothing_else(option, seed):
-    clip = doubtful.make(seed).clip
-    plain = doubtful.batch(clip)
-    filtered = doubtful.batch(clip, Doubts(pixels=PixelFilter(**{option: FILTERS[option]})))
+    clip = unreliable.make(seed).clip
+    plain = unreliable.batch(clip)
+    filtered = unreliable.batch(clip, WindowExclusions(pixels=PixelFilter(**{option: FILTERS[option]})))
     assert np.array_equal(video_of(plain), video_of(filtered))
     tensors = {name: value for name, value in vars(plain).items() if isinstance(value, torch.Tensor)}
     changed = [name for name, value in tensors.items() if not torch.equal(value, getattr(filtered, name))]
@@ -46,10 +46,10 @@ def test_a_pixel_filter_changes_weights_and_nothing_else(option, seed):
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("untrusted", [(), ("dynamic",), ("cameras",)])
 def test_only_sky_or_distance_gives_the_far_value(seed, untrusted):
-    made = doubtful.make(seed)
+    made = unreliable.make(seed)
     z = np.where(made.clip.overlay, 0, made.clip.depth.z)
     is_distant = z >= np.quantile(z[z > 0], 0.979)
-    is_far = video_of(doubtful.batch(made.clip, Doubts(labels=frozenset(untrusted))))[..., 0] == 1
+    is_far = video_of(unreliable.batch(made.clip, WindowExclusions(labels=frozenset(untrusted))))[..., 0] == 1
     assert is_far[made.sky].all()
     assert not is_far[~made.sky & ~is_distant].any()
 
@@ -58,7 +58,7 @@ def test_a_hole_gets_the_nearest_known_depth():
     clip = scene.tiny("orbit")
     valid = clip.depth.valid.copy()
     valid[:, 10:14] = False
-    batch = doubtful.batch(clip.with_(depth=replace(clip.depth, z=clip.depth.z * valid, valid=valid), motion=None))
+    batch = unreliable.batch(clip.with_(depth=replace(clip.depth, z=clip.depth.z * valid, valid=valid), motion=None))
     assert np.array_equal(batch.depth[0, :, 10:14], clip.depth.z[:, [9, 9, 14, 14]])
 
 
@@ -66,7 +66,7 @@ def test_a_frame_without_depth_takes_that_of_its_neighbor():
     clip = scene.tiny("orbit")
     valid = clip.depth.valid.copy()
     valid[-1] = False
-    batch = doubtful.batch(clip.with_(depth=replace(clip.depth, z=clip.depth.z * valid, valid=valid), motion=None))
+    batch = unreliable.batch(clip.with_(depth=replace(clip.depth, z=clip.depth.z * valid, valid=valid), motion=None))
     assert torch.equal(batch.depth[0, -1], batch.depth[0, -2])
 
 
@@ -79,7 +79,7 @@ def with_object(z_of_object: np.ndarray) -> tuple[sample.Batch, tuple]:
     dynamic = np.zeros(clip.shape, bool)
     dynamic[box] = True
     clip = clip.with_(depth=replace(clip.depth, z=z, valid=z > 0), motion=replace(clip.motion, dynamic=dynamic))
-    return doubtful.batch(clip), box
+    return unreliable.batch(clip), box
 
 
 def test_an_object_without_depth_stands_on_the_ground():
@@ -93,8 +93,8 @@ def test_a_small_near_object_keeps_its_shape():
 
 
 def test_static_pixels_get_the_true_flow_and_others_keep_their_own():
-    made = doubtful.make()
-    flow = flow_target(doubtful.batch(made.clip), LatentConfig())[0].numpy()
+    made = unreliable.make()
+    flow = flow_target(unreliable.batch(made.clip), LatentConfig())[0].numpy()
     others = (made.clip.motion.dynamic | made.unknown | made.holes)[:-1]
     scene_pixels = ~(made.sky | made.clip.overlay)[:-1]
     assert np.abs(flow - scene.tiny("many_moving").flow.forward)[scene_pixels & ~others].max() < 1e-3
@@ -102,7 +102,7 @@ def test_static_pixels_get_the_true_flow_and_others_keep_their_own():
 
 
 def test_untrusted_cameras_give_no_flow():
-    batch = doubtful.batch(doubtful.make().clip, Doubts(labels=frozenset({"cameras"})))
+    batch = unreliable.batch(unreliable.make().clip, WindowExclusions(labels=frozenset({"cameras"})))
     assert torch.equal(flow_target(batch, LatentConfig()), batch.flow)
 
 
@@ -110,7 +110,7 @@ def test_a_latent_cell_has_the_mean_weight_of_its_pixels_and_frames():
     clip = scene.tiny("orbit")
     valid = clip.depth.valid.copy()
     valid[2, 8:12, 16:24] = False
-    batch = doubtful.batch(clip.with_(depth=replace(clip.depth, valid=valid)))
+    batch = unreliable.batch(clip.with_(depth=replace(clip.depth, valid=valid)))
     expected = torch.ones(1, 3, 1, 6, 8)
     expected[0, 1, 0, 1, 2] = 7 / 8
     assert torch.equal(cell_weights(batch, expected), expected)

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 import torch
 
-from tests.support.training import doubtful
+from tests.support.training import unreliable
 from worldreel.train.config import (
     Decoding,
     ModelConfig,
@@ -20,7 +20,7 @@ from worldreel.train.models import parts
 def taught():
     """A model whose decoder has seen one clip with sky, and the latents of that clip."""
     models = parts.build(ModelConfig())
-    batch = doubtful.batch(doubtful.make().clip)
+    batch = unreliable.batch(unreliable.make().clip)
     latents = models.latents(batch)
     optimizer = torch.optim.Adam(models.dpt.parameters(), lr=5e-3)
     for _ in range(40):
@@ -37,7 +37,7 @@ def test_a_generated_clip_marks_the_sky_that_was_taught(taught, warp):
     models = replace(models, config=models.config.changed(warp=warp))
     clip = sampling.decode(models, z0, torch.zeros(48, 64, 3), "", sampling.Sampler())
     sky = clip.motion.sky
-    true = doubtful.make().sky
+    true = unreliable.make().sky
     assert (sky & true).sum() / (sky | true).sum() > 0.7
     assert np.array_equal(clip.depth.valid, ~sky)
     assert not clip.depth.z[sky].any()

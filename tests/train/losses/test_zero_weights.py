@@ -6,9 +6,9 @@ import numpy as np
 import pytest
 import torch
 
-from tests.support.training import doubtful, examples
+from tests.support.training import examples, unreliable
 from worldreel.shared.labels.pixel_filter import PixelFilter
-from worldreel.shared.labels.weights import Doubts
+from worldreel.shared.labels.weights import WindowExclusions
 from worldreel.train.config import (
     Decoding,
     Generator,
@@ -30,14 +30,14 @@ FAMILIES = {
 }
 LOSSES = [(family, name) for family in FAMILIES for name, term in family() if hasattr(term, "weight")]
 MIN_CONFIDENCE = 0.2
-DOUBTS = Doubts(labels=frozenset({"scene_flow"}), pixels=PixelFilter(min_confidence=MIN_CONFIDENCE))
+EXCLUDED_BY_MARK = WindowExclusions(labels=frozenset({"scene_flow"}), pixels=PixelFilter(min_confidence=MIN_CONFIDENCE))
 
 
 def right_and_wrong(seed: int) -> tuple[sample.Batch, sample.Batch]:
     """A batch, and the same with nonsense wherever it must not count. Those places come from the clip, not from the weights."""
-    made = doubtful.make(seed)
+    made = unreliable.make(seed)
     clip = made.clip
-    right = doubtful.batch(clip, DOUBTS)
+    right = unreliable.batch(clip, EXCLUDED_BY_MARK)
 
     def at_keys(mask: np.ndarray) -> torch.Tensor:
         return torch.tensor(mask[None, ::4])
@@ -94,7 +94,7 @@ def test_the_losses_of_the_renderer_ignore_targets_without_weight():
 def test_the_diffusion_loss_ignores_geometry_cells_without_weight(monkeypatch):
     predicted = torch.zeros(1, 3, 32, 6, 8, requires_grad=True)
     monkeypatch.setattr("worldreel.train.models.dit.predict", lambda *_: predicted)
-    stages.loss(Generator(), examples.built(), doubtful.batch(doubtful.make().clip), NOISE)["total"].backward()
+    stages.loss(Generator(), examples.built(), unreliable.batch(unreliable.make().clip), NOISE)["total"].backward()
     rgb, geometry = predicted.grad[0].chunk(2, dim=1)
     assert not geometry[..., 2, 0].any()  # a hole in all frames
     assert geometry[..., 0, :].all()  # the sky

@@ -52,7 +52,7 @@ def where(number: int, selection: str | None = None) -> pc.Expression:
     return of_run if selection is None else of_run & (pc.field("selection") == selection)
 
 
-def list_drawn(number: int, selection: str, outs: Sequence[str], partial_clips: bool) -> pa.Table:
+def list_sampled(number: int, selection: str, outs: Sequence[str], partial_clips: bool) -> pa.Table:
     """The clips that training can draw from these OUTs today; none if one of them has no selection."""
     if not all(map(has_selection, outs)):
         return SCHEMA.empty_table()

@@ -13,7 +13,7 @@ from huggingface_hub import try_to_load_from_cache
 from ....shared import files
 from ....shared.files import paths
 from ...config import Autoencoder, Phase, Rendering, TrainRecipe
-from ...data import reader, taught
+from ...data import reader, supervision
 from ...data.clips import Selection
 from ...data.stream import Stream
 from ...models import integrity, parts
@@ -65,8 +65,8 @@ def report(
     with torch.device("meta"):
         models = parts.build(recipe.model)
     lines += [f"        {note}" for note in checks.describe_left_out(recipe, selection, stream, models).values()]
-    counts = taught.count_pixels(recipe, outs[0], selection) if table is None else {}
-    heading, *losses = taught.describe(recipe, selection, stream, counts)
+    counts = supervision.count_pixels(recipe, outs[0], selection) if table is None else {}
+    heading, *losses = supervision.describe(recipe, selection, stream, counts)
     lines += [f"taught  {heading}", *(f"        {line}" for line in losses)]
     lines.append(_describe_base(recipe.model.base))
     world = World(rank=0, size=gpus, device=torch.device("cuda"), group=None)

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.slow
 
 NC = "CC-BY-NC-4.0"
 WARNS = "videos or labels are non-commercial"
-DOUBTS = "may be non-commercial"
+EXCLUDED_BY_MARK = "may be non-commercial"
 
 
 def store(out: Path, *licences: str, commercial_ok: bool = False) -> None:
@@ -89,9 +89,9 @@ def free_run(tmp_path_factory):
         ("today", (NC, "MIT", NC), True, WARNS),
         ("0aa322a", ("MIT", "MIT", NC), True, ""),
         ("0aa322a", (NC, "MIT"), False, WARNS),
-        ("0aa322a", (NC, "MIT"), True, DOUBTS),
+        ("0aa322a", (NC, "MIT"), True, EXCLUDED_BY_MARK),
         ("30c196c", ("MIT", "MIT", NC), True, ""),
-        ("30c196c", (NC, "MIT"), True, DOUBTS),
+        ("30c196c", (NC, "MIT"), True, EXCLUDED_BY_MARK),
     ],
 )
 def test_a_card_follows_later_licences_and_selections(free_run, tmp_path, release, licences, commercial_ok, expected):

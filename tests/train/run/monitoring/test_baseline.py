@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 import torch
 
-from tests.support.training import doubtful, examples
+from tests.support.training import examples, unreliable
 from worldreel.train.run.monitoring import baseline
 
 FIELDS = {"cameras": "camera", "mask": "dynamic_logit", "sky": "sky_logit"}
@@ -18,7 +18,7 @@ def relative_errors(predicted, batch):
 
 @pytest.mark.parametrize("name", baseline.TRIVIAL)
 def test_a_constant_output_is_named(name):
-    batch = doubtful.batch(doubtful.make().clip)
+    batch = unreliable.batch(unreliable.make().clip)
     true = examples.truth(batch)
     field = FIELDS.get(name, name)
     values = getattr(true, field)

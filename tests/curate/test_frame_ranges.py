@@ -11,7 +11,7 @@ from scipy.spatial.transform import Rotation
 
 from tests.support import scene, shot
 from tests.support.curation import ALL, curate_recipe, row, write
-from worldreel.curate import select, stretches
+from worldreel.curate import frame_ranges, select
 from worldreel.curate.verdicts.explain import explain
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.errors import InputError
@@ -49,10 +49,10 @@ def out(truth: AnnotatedClip, tmp_path_factory: pytest.TempPathFactory) -> str:
 
 @pytest.mark.parametrize("num_frames", [1, 5, 9, 24, 49, 104, 105, 1000])
 def test_every_step_is_in_one_stretch(num_frames: int) -> None:
-    found = stretches.split(num_frames)
+    found = frame_ranges.split(num_frames)
     assert (found[0].first, found[-1].last) == (0, num_frames - 1)
     assert all(one.last == other.first and other.first % 4 == 0 for one, other in pairwise(found))
-    assert len(found) <= stretches.MAX_STRETCHES
+    assert len(found) <= frame_ranges.MAX_RANGES
 
 
 def test_one_wrong_camera_costs_its_stretch(out: str, truth: AnnotatedClip) -> None:
@@ -106,4 +106,4 @@ def test_training_draws_windows_of_the_kept_frames(out: str) -> None:
 
 @pytest.mark.parametrize(("failed", "lost"), [(0b1100, (17, 32)), (0b1110, (0, 32))])
 def test_good_stretches_stay_if_they_are_at_least_half(failed: int, lost: tuple) -> None:
-    assert stretches.lost_frames(failed, 33) == (lost,)
+    assert frame_ranges.lost_frames(failed, 33) == (lost,)

@@ -18,7 +18,7 @@ from worldreel.annotate.flow.sea_raft import SeaRaft
 from worldreel.annotate.networks import weights
 from worldreel.pipelines import recipes
 from worldreel.pipelines.annotate.labeler import Labeler
-from worldreel.pipelines.proofs import scene, scores, verdicts
+from worldreel.pipelines.self_tests import scene, scores, verdicts
 from worldreel.shared.clip import RawDepth
 from worldreel.shared.errors import InputError
 

@@ -7,7 +7,7 @@ import numpy as np
 
 from tests.support import scene
 from worldreel.shared.clip import AnnotatedClip
-from worldreel.shared.labels.weights import NO_DOUBTS, Doubts
+from worldreel.shared.labels.weights import NO_EXCLUSIONS, WindowExclusions
 from worldreel.train.data import sample, targets
 
 
@@ -55,6 +55,6 @@ def make(seed: int = 0) -> Doubtful:
     return Doubtful(clip, sky, holes, unknown)
 
 
-def batch(clip: AnnotatedClip, doubts: Doubts = NO_DOUBTS) -> sample.Batch:
+def batch(clip: AnnotatedClip, exclusions: WindowExclusions = NO_EXCLUSIONS) -> sample.Batch:
     """The whole clip at its own size."""
-    return sample.collate([targets.from_clip(clip, *clip.shape, doubts=doubts)])
+    return sample.collate([targets.from_clip(clip, *clip.shape, exclusions=exclusions)])

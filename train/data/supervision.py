@@ -15,7 +15,7 @@ import pyarrow as pa
 from ...shared.errors import InputError
 from ...shared.labels.pixel_filter import PixelFilter
 from ...shared.process.terminal import number
-from ...shared.shards.kept import doubts_in, sampling_weights
+from ...shared.shards.kept import exclusions_in, sampling_weights
 from ...shared.shards.trust_columns import map_untrusted
 from ..config import Generator, Joint, Stage, TrainRecipe
 from . import moving_pixels
@@ -157,6 +157,6 @@ def _fates_of_pixels(
             stage = stages[target.loss]
             labels = (*stage.labels_of(target.loss, recipe.model), *target.labels)
             windows = stream.with_labels(stage.needs(recipe.model)).windows_of(row) if row["is_drawn"] else []
-            windows = [window for window in windows if doubts_in(row, window).labels.isdisjoint(labels)]
+            windows = [window for window in windows if exclusions_in(row, window).labels.isdisjoint(labels)]
             fates[name].update(moving_pixels.fates(name, of_clip, row, windows))
     return fates

@@ -23,7 +23,7 @@ MIN_VALID_SHARE = 0.2
 
 
 @dataclass(frozen=True, kw_only=True)
-class Proof:
+class SelfTest:
     score: Callable[[Any], float]
     """Runs a loaded network on the scene, and compares its output with the ground truth."""
     name: str
@@ -78,7 +78,7 @@ def _box_iou(detect: Detect) -> float:
     return float(common / (np.prod(found[2:] - found[:2]) + np.prod(true[2:] - true[:2]) - common))
 
 
-FLOW = Proof(score=_flow_error, name="the median error of its flow in pixels", at_most=1.0)
-DEPTH = Proof(score=_depth_order, name="the rank correlation of its depth with the true one", at_least=0.5)
-MASK = Proof(score=_mask_iou, name="the IoU of its mask of a ball", at_least=0.5)
-BOX = Proof(score=_box_iou, name="the IoU of its box of a person", at_least=0.5)
+FLOW = SelfTest(score=_flow_error, name="the median error of its flow in pixels", at_most=1.0)
+DEPTH = SelfTest(score=_depth_order, name="the rank correlation of its depth with the true one", at_least=0.5)
+MASK = SelfTest(score=_mask_iou, name="the IoU of its mask of a ball", at_least=0.5)
+BOX = SelfTest(score=_box_iou, name="the IoU of its box of a person", at_least=0.5)

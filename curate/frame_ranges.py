@@ -15,10 +15,10 @@ from ..shared.labels.exclusions import Frames, other_frames
 
 STEPS = 8
 """The length of a stretch in steps between frames. It then has 9 frames, the fewest that can be trained on."""
-MAX_STRETCHES = 12
+MAX_RANGES = 12
 """The most stretches of a clip, because each is a column of the index. Long clips get longer stretches."""
 SEPARATOR = "@"
-ALL = 2**MAX_STRETCHES - 1
+ALL = 2**MAX_RANGES - 1
 """The set of all stretches of a clip. A set of stretches is an integer with one bit for each."""
 ABSENT = -1
 """In place of a set of stretches: the clip does not have the label."""
@@ -27,13 +27,13 @@ ABSENT = -1
 def split(num_frames: int) -> list[Frames]:
     """The stretches of a clip. The last one also takes the steps that are left over."""
     steps = max(num_frames - 1, 0)
-    length = STEPS * max(1, math.ceil(steps // STEPS / MAX_STRETCHES))
+    length = STEPS * max(1, math.ceil(steps // STEPS / MAX_RANGES))
     firsts = [length * number for number in range(max(1, steps // length))]
     return [Frames(first, last) for first, last in zip(firsts, [*firsts[1:], steps])]
 
 
 def score_names(score: str) -> list[str]:
-    return [f"{score}{SEPARATOR}{number}" for number in range(MAX_STRETCHES)]
+    return [f"{score}{SEPARATOR}{number}" for number in range(MAX_RANGES)]
 
 
 def worst_steps(

@@ -26,7 +26,7 @@ from ...shared.version import version
 from ..engine.workers import heap
 
 if TYPE_CHECKING:
-    from .scores import Proof
+    from .scores import SelfTest
 
 log = logging.getLogger(__name__)
 
@@ -177,7 +177,7 @@ def _recall(subject: Subject) -> Verdict | None:
     return None
 
 
-def _proof_of(subject: Subject) -> "Proof":
+def _proof_of(subject: Subject) -> "SelfTest":
     from . import scores  # not at the top: a remembered verdict needs none of its imports
 
     return {"flow": scores.FLOW, "depth": scores.DEPTH, "mask": scores.MASK, "box": scores.BOX}[subject.label]

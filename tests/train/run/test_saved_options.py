@@ -34,8 +34,8 @@ def test_a_recipe_in_python_continues_a_run_that_had_another_default(small, tmp_
 def test_a_sweep_keeps_what_is_not_set(tmp_path):
     began = sweep_recipe("default", [f"train.phases.0.{FOREGROUND}=9", "seeds=[3]"])
     (tmp_path / "sweep.json").write_text(json.dumps({"recipe": config.dump(began)}))
-    assert sweep._as_begun(tmp_path, sweep_recipe("default", [])) == began
-    assert sweep._as_begun(tmp_path, sweep_recipe("default", ["seeds=[0]"])) == began.changed(seeds=(0,))
+    assert sweep._with_saved_options(tmp_path, sweep_recipe("default", [])) == began
+    assert sweep._with_saved_options(tmp_path, sweep_recipe("default", ["seeds=[0]"])) == began.changed(seeds=(0,))
 
 
 @pytest.mark.parametrize("arm", ["frozen_backbone", "without_geometry_latent", "without_joint_equal_steps"])
@@ -45,4 +45,4 @@ def test_later_arms_get_the_options_of_a_begun_one_but_not_what_defines_it(tmp_p
     began = config.load(TrainRecipe, asked, [f"phases.1.{FOREGROUND}=9", "model.decoder=small"])
     (tmp_path / f"{arm}-7" / "checkpoints").mkdir(parents=True)
     (tmp_path / f"{arm}-7" / "recipe.yaml").write_bytes(config.save(arms.recipe_of(began, arm, 7)))
-    assert ablation._as_begun(tmp_path, asked) == began
+    assert ablation._with_saved_options(tmp_path, asked) == began

@@ -11,7 +11,7 @@ import torch
 
 from tests.support import curation, scene
 from tests.support.command import worldreel
-from tests.support.training import doubtful, examples
+from tests.support.training import examples, unreliable
 from worldreel import ClipDataset, stream_clips
 from worldreel.curate import select
 from worldreel.shared import shards
@@ -128,7 +128,7 @@ def test_curate_names_the_limit_and_leaves_the_table_to_the_report(out):
 
 @pytest.mark.slow
 def test_the_user_is_told_what_a_pixel_filter_costs(tmp_path):
-    out = curated(tmp_path / "out", [doubtful.make().clip], "pixels.min_confidence=0.9")
+    out = curated(tmp_path / "out", [unreliable.make().clip], "pixels.min_confidence=0.9")
     assert table(worldreel("train", out, tmp_path / "run", "--dry-run"))["depth"][3].startswith("the pixel filter")
 
 
@@ -141,7 +141,7 @@ def test_a_training_draws_its_first_samples(trained):
 
 @pytest.mark.parametrize("open_clips", [ClipDataset, stream_clips])
 def test_the_api_offers_the_weights_of_the_trainer(open_clips, tmp_path):
-    made = doubtful.make()
+    made = unreliable.make()
     out = curated(tmp_path, [made.clip], "pixels.min_confidence=0.3")
     item = next(iter(open_clips(out, labels=["depth", "motion"], weights=True)))
     batch = reader.read(Stream(out), out, LABELS, Reading(workers=0), [0]).batch

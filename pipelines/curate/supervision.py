@@ -6,7 +6,7 @@ from ...shared import files
 from ...shared.errors import InputError
 from ...shared.output import Output
 from ...train.config.recipes import PAPER
-from ...train.data import taught
+from ...train.data import supervision
 from ...train.data.clips import Selection
 from ...train.data.moving_pixels import ClipCounts
 from ...train.data.stream import Stream
@@ -24,7 +24,7 @@ def describe(target: Output, *, reads_shards: bool) -> tuple[str, list[str]]:
     except InputError:
         return "", []
     counts = _count_pixels(target, selection) if reads_shards else {}
-    return taught.describe_with_limit(_RECIPE, selection, stream, counts)
+    return supervision.describe_with_limit(_RECIPE, selection, stream, counts)
 
 
 def _count_pixels(target: Output, selection: Selection) -> dict[str, ClipCounts]:
@@ -32,7 +32,7 @@ def _count_pixels(target: Output, selection: Selection) -> dict[str, ClipCounts]
     earlier = {}
     if target.is_up_to_date(_COUNTS, ""):
         earlier = _AS_JSON.validate_json(files.read_bytes(target.uri(_COUNTS)))
-    counts = taught.count_pixels(_RECIPE, target.folder, selection, earlier)
+    counts = supervision.count_pixels(_RECIPE, target.folder, selection, earlier)
     if counts != earlier:
         target.put(_COUNTS, "", {_COUNTS: _AS_JSON.dump_json(counts)})
     return counts
