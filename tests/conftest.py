@@ -90,9 +90,9 @@ def pytest_runtest_call() -> None:
     type_checks.calls.clear()
 
 
-@pytest.fixture(scope="session", autouse=True)
-def shown_notes() -> None:
-    """Tests that call a command's function read its notes where the command line shows them."""
+@pytest.fixture(autouse=True)
+def shown_messages() -> None:
+    """Tests that call a command's function see its messages. No test inherits the `--verbose` of another."""
     from worldreel.shared.process import messages
 
     messages.show()

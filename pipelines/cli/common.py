@@ -8,6 +8,7 @@ from typing import Annotated, Any, get_args
 import typer
 
 from ...shared.errors import InputError
+from ...shared.process import messages
 from ...shared.version import version
 
 LOCAL = "local"
@@ -85,7 +86,7 @@ Source = Annotated[
         "dataset as KIND:FOLDER (see `worldreel tools datasets`)."
     ),
 ]
-Out = Annotated[str, typer.Argument(help="The annotated folder: a path, s3:// or gs://.")]
+Out = Annotated[str, typer.Argument(help="The dataset folder: a local path, or an s3:// or gs:// address.")]
 Clip = Annotated[
     str | None, typer.Argument(help="The ID of the clip. Default: the most reliable clip that curate kept.")
 ]
@@ -94,13 +95,29 @@ SetCurate = Annotated[list[str], set_option("keep=pass", "curate")]
 SetTrain = Annotated[list[str], set_option("batch=4", "train")]
 SetSweep = Annotated[list[str], set_option("strictness='[0,1,2]'")]
 SetProtocol = Annotated[list[str], set_option("depth.fit=none")]
-CurateWith = Annotated[str, typer.Option("--recipe", help="The recipe of `curate`: default, or a .yaml file.")]
+CurateWith = Annotated[
+    str, typer.Option("--recipe", help="The `curate` settings to use: `default`, or the path of a .yaml recipe.")
+]
 JudgeWith = "The recipe of `annotate` that labels the generated videos."
 Address = Annotated[
     str | None, typer.Option(help="The address of a running Ray cluster. Default: work on this machine.")
 ]
-Inline = Annotated[bool, typer.Option("--inline", help="Work in this process, for debugging.")]
+Inline = Annotated[
+    bool,
+    typer.Option(
+        "--inline", help="Do all work in this process instead of in worker processes. This helps with debugging."
+    ),
+]
 Json = Annotated[str | None, typer.Option("--json", help="Also write all numbers to this JSON file.")]
+
+
+def _show_details(asked: bool) -> bool:
+    if asked:
+        messages.show_details()
+    return asked
+
+
+Verbose = Annotated[bool, typer.Option("--verbose", callback=_show_details, help="Print more details.")]
 
 
 def _print_version(asked: bool) -> bool:

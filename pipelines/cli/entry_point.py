@@ -1,4 +1,4 @@
-"""Runs a command as a process: its environment, its signals, and its refusals as one sentence and an exit status."""
+"""Runs a command as a process: sets its environment, handles signals, and turns errors into a message and an exit status."""
 
 import atexit
 import os
@@ -37,7 +37,7 @@ def main() -> None:
 
 
 def run() -> int:
-    """Run the command and return its exit status. Every refusal is one sentence on stderr, and a status other than 0."""
+    """Runs the command and returns its exit status. Bad input gives a message on standard error, without a traceback."""
     messages.show()
     try:
         if {"--help", "--version"}.isdisjoint(sys.argv):
@@ -53,18 +53,18 @@ def run() -> int:
         if message:  # empty if a command without arguments has printed its help
             command = error.ctx.command_path if error.ctx else "worldreel"
             sentence = f"{message[0].lower()}{message[1:]}; see `{command} --help`"
-            print(f"{command.replace(' ', ': ')}: {sentence}", file=sys.stderr)
+            messages.error(": ".join([*command.split()[1:], sentence]))
         return error.exit_code
     except (ValueError, StorageError) as error:
         if isinstance(error, ValueError) and not is_refusal(error):
             raise
-        print(f"worldreel: {terminal.plain(str(error))}", file=sys.stderr)
+        messages.error(str(error))
         return 1
     except OSError as error:
-        print(f"worldreel: {error.filename or 'input or output'}: {error.strerror or error}", file=sys.stderr)
+        messages.error(f"{error.filename or 'input or output'}: {error.strerror or error}")
         return 1
     if status == _INTERRUPTED:
-        print("worldreel: interrupted; run the same command again to resume", file=sys.stderr)
+        messages.error("interrupted; run the same command again to resume")
     return status or 0
 
 

@@ -29,8 +29,17 @@ def worldreel(*arguments: object, code: int = 0) -> str:
     return error.getvalue() if code else out.getvalue()
 
 
+def terminal_output(*arguments: object, code: int = 0) -> str:
+    """Runs `worldreel ARGUMENTS` in this process, and returns standard output and standard error in the order of printing."""
+    both = io.StringIO()
+    with patch.object(sys, "argv", ["worldreel", *map(str, arguments)]), redirect_stdout(both), redirect_stderr(both):
+        ended = cli.run()
+    assert ended == code, both.getvalue()
+    return both.getvalue()
+
+
 def refusal(*arguments: object) -> str:
-    """The one sentence with which a command refuses: the last line on standard error, and nothing that looks like a traceback."""
+    """The message with which a command refuses: the last line on standard error, and nothing that looks like a traceback."""
     said = worldreel(*arguments, code=1).strip().splitlines()
     assert said[-1].startswith("worldreel: ")
     assert not any(line.startswith(("Traceback", "  File")) for line in said)
