@@ -10,6 +10,7 @@ import typer
 from ...shared.errors import InputError
 from ...shared.process import messages
 from ...shared.version import version
+from .help import Command, Group
 
 LOCAL = "local"
 """Marks an argument that must be on a disk, as in `Annotated[str, LOCAL, typer.Option()]`. Other paths may be in a bucket."""
@@ -18,8 +19,11 @@ LOCAL = "local"
 class Commands(typer.Typer):
     """Checks the arguments of every command before it begins."""
 
+    def __init__(self, **options: Any) -> None:
+        super().__init__(cls=Group, **options)
+
     def command(self, *args: Any, **options: Any) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-        register = super().command(*args, **options)
+        register = super().command(*args, cls=Command, **options)
 
         def add(function: Callable[..., Any]) -> Callable[..., Any]:
             register(_with_checks(function))
@@ -76,7 +80,9 @@ app.add_typer(tools_app, name="tools", rich_help_panel=MORE)
 
 def set_option(example: str, listed_by: str = "") -> Any:
     more = f" `worldreel config {listed_by}` lists all options." if listed_by else ""
-    return typer.Option("--set", help=f"Change one option, for example --set {example}. May be repeated.{more}")
+    return typer.Option(
+        "--set", metavar="NAME=VALUE", help=f"Change one option, for example --set {example}. May be repeated.{more}"
+    )
 
 
 Source = Annotated[
@@ -108,7 +114,7 @@ Inline = Annotated[
         "--inline", help="Do all work in this process instead of in worker processes. This helps with debugging."
     ),
 ]
-Json = Annotated[str | None, typer.Option("--json", help="Also write all numbers to this JSON file.")]
+Json = Annotated[str | None, typer.Option("--json", metavar="FILE", help="Also write all numbers to this JSON file.")]
 
 
 def _show_details(asked: bool) -> bool:

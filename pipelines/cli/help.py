@@ -1,0 +1,34 @@
+"""Makes `--help` describe the value of an option in words, where Typer would show a Python type such as `<bool>`."""
+
+from typing import Any
+
+from typer.core import TyperCommand, TyperGroup
+
+_VALUE_NAMES = {"<str>": "TEXT", "<list[str]>": "TEXT", "<int>": "INTEGER", "<float>": "NUMBER", "<Path>": "PATH"}
+
+
+class Command(TyperCommand):
+    """A command whose help shows no Python types."""
+
+    def get_params(self, ctx: Any) -> list[Any]:
+        return _name_values(super().get_params(ctx), ctx)
+
+
+class Group(TyperGroup):
+    """A group of commands whose help shows no Python types."""
+
+    def get_params(self, ctx: Any) -> list[Any]:
+        return _name_values(super().get_params(ctx), ctx)
+
+
+def _name_values(parameters: list[Any], context: Any) -> list[Any]:
+    for parameter in parameters:
+        if parameter.metavar is not None:
+            continue
+        if parameter.param_type_name == "argument":
+            parameter.metavar = parameter.name.upper()
+        elif parameter.is_flag:
+            parameter.metavar = ""
+        elif hasattr(parameter, "display_type"):  # older versions of Typer have words already
+            parameter.metavar = _VALUE_NAMES.get(parameter.display_type(context))
+    return parameters
