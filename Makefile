@@ -12,7 +12,7 @@ export PYTHONDONTWRITEBYTECODE :=  # always cache bytecode: the tests start a hu
 
 .PHONY: demo test test-slow test-buckets test-one test-all test-lowest test-newest lock lint types tests docs docs-check bench bench-labels bench-filmed bench-fleet chaos walk-through gpu clean release
 
-demo: $(VENV)/demo.stamp  ## annotate, curate, train and generate on three filmed clips; ends with demo/index.html
+demo: $(VENV)/demo.stamp  ## annotate, curate, train and generate on three short clips; ends with demo/index.html
 	$(BIN)/worldreel demo demo
 
 test: $(VENV)/dev.stamp  ## lint, type checks and the quick tests, in parallel
@@ -74,21 +74,22 @@ docs: $(VENV)/dev.stamp  ## the documentation as a site in build/site, links che
 	$(BIN)/pip install --quiet --constraint constraints/cpu.txt --editable ".[docs]"
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict --site-dir build/site  # with --quiet, --strict would see no warning
 
-docs-check: $(VENV)/dev.stamp  ## run the commands that README and docs show; PAGES="docs/export.md": only those of these pages
+docs-check: $(VENV)/dev.stamp  ## run the commands of the manual and compare their output; PAGES="docs/export.md": only those of these pages
+	rm -rf build/docs-inputs
 	$(BIN)/python tests/benchmarks/docs_check.py $(PAGES)
 
 # These benchmarks need arguments or a GPU.
-OWN_COMMAND := filmed fleet joint networks start storage transitions verdicts
+OWN_COMMAND := camera_control curation filmed fleet joint networks storage transitions verdicts
 
 bench: $(VENV)/dev.stamp  ## every benchmark that needs no GPU and no data of yours, one after the other; none fails by a clock
 	for file in $(filter-out $(OWN_COMMAND:%=tests/benchmarks/bench_%.py),$(sort $(wildcard tests/benchmarks/bench_*.py))); do \
 		echo "== $$file"; $(BIN)/python $$file || exit 1; done
 	$(BIN)/python tests/benchmarks/bench_joint.py build/joint
 
-bench-labels: $(VENV)/dev.stamp  ## labels of rendered clips against exact ground truth; CLIPS="PATHS": of your own clips
+bench-labels: $(VENV)/dev.stamp  ## labels of synthetic clips against exact ground truth; CLIPS="PATHS": of your own clips
 	$(BIN)/python tests/benchmarks/bench_labels.py $(if $(CLIPS),--clips $(CLIPS),--focals)
 
-bench-filmed: $(VENV)/dev.stamp  ## labels of filmed footage against ground truth; DATA=FOLDER, see docs/benchmark.md
+bench-filmed: $(VENV)/dev.stamp  ## labels of real footage against ground truth; DATA=FOLDER, see docs/contributing/benchmark.md
 	$(if $(DATA),,$(error Name a folder of videos or a dataset: make bench-filmed DATA=FOLDER))
 	$(BIN)/python tests/benchmarks/bench_filmed.py "$$DATA" $(if $(RECIPE),--recipe "$$RECIPE") $(if $(SET),--set "$$SET") \
 		$(if $(ONLY),--only "$$ONLY") $(if $(STATIC),--static "$$STATIC") $(if $(RUN),--run "$$RUN") $(if $(OUT),--out "$$OUT") \
@@ -97,7 +98,7 @@ bench-filmed: $(VENV)/dev.stamp  ## labels of filmed footage against ground trut
 bench-fleet: $(VENV)/dev.stamp $(MINIO)  ## one scheduler with 8,000 simulated workers, and MinIO behind 25 ms of latency
 	$(BIN)/python tests/benchmarks/bench_fleet.py
 
-walk-through: $(VENV)/dev.stamp $(MINIO)  ## docs/bucket-to-model.md on Ray and MinIO, with a bad machine and a key that expires
+walk-through: $(VENV)/dev.stamp $(MINIO)  ## the example of docs/clusters.md on Ray and MinIO, with a bad machine and a key that expires
 	$(BIN)/python tests/hosts/walk_through.py
 
 chaos: $(VENV)/dev.stamp  ## kill processes and hosts, break machines and interrupt storage, many times; no work may be lost

@@ -1,100 +1,115 @@
-"""Runs the commands that README and docs show, in their order: `make docs-check [PAGES=...]`.
+"""Runs the commands of the README and the manual, and compares their output with what the pages show.
 
-The video is a short rendered one, of which `curate` keeps a clip even without networks, so that later commands have one to work on.
-Commands that need a network connection, a GPU, a cluster or a dataset are only listed; `tests/test_docs.py` checks that they parse.
-Those of docs/paper.md all run, on stand-ins: see `docs_paper`.
+    make docs-check [PAGES="docs/export.md"]
+
+Each page runs in a new folder with `video.mp4`, `first_frame.png`, and three small synthetic videos in `videos/`. Unless the
+page makes the dataset folder `out` itself, it also gets those videos annotated and curated. `CLIP_ID` stands for a clip of `out`.
+No weights are downloaded, so `annotate` falls back to the recipe `embedded`. `tests/support/manual.py` says how a page marks
+commands that cannot run here. Those of docs/paper.md run on tiny networks; see `docs_paper`.
 """
 
-import json
 import os
 import re
+import shutil
 import subprocess
 import sys
 import tempfile
-import time
 from pathlib import Path
 
-from tests.benchmarks import docs_paper
-from tests.support import scene
-from tests.support.command import SMALL
-from worldreel.shared.shards import codecs, read_clips
+import cv2
+from pyarrow import parquet
 
-ROOT = Path(__file__).resolve().parents[2]
-PAGES = (
-    "README.md",
-    *(
-        f"docs/{name}.md"
-        for name in ("index", "annotate", "curate", "export", "train", "generate", "camera", "data-format", "audit")
-    ),
-    "docs/paper.md",
-)
-ELSEWHERE = re.compile(
-    r"s3://|hf://|/data/|head:|--address|torchrun|pip |make |source |cd |fetch|(open|paper)\b|transformers|moge2|"
-    r"ablate|sweep|cache-text|accelerate|predictions|--commercial|keep=pass"
-)
-OFFLINE = {"HF_HUB_OFFLINE": "1", "HF_HUB_CACHE": "/nowhere", "WORLDREEL_WEIGHTS": "/nowhere"}
-"""Without any weights, `annotate` takes the recipe `embedded` on every machine."""
-SHORT = "phases=[{stage: {kind: generator}, steps: 2}, {stage: {kind: decoder}, steps: 2}, {stage: {kind: joint}, steps: 1}]"
-QUICKER = {
-    "annotate": " ".join((*SMALL, "--set=cut.max_clips_per_shot=1")),
-    "train": f"--set '{SHORT}' --set preflight=false",
-    "generate": "--steps 2",
+from tests.support import manual
+
+ENVIRONMENT = os.environ | {
+    "HF_HUB_OFFLINE": "1",
+    "HF_HUB_CACHE": "/nowhere",
+    "WORLDREEL_WEIGHTS": "/nowhere",
+    "AWS_EC2_METADATA_DISABLED": "true",
+    "PYTHONUNBUFFERED": "1",
+    "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}",
 }
-"""Appended, so that a page takes minutes; the later `--set` counts."""
+INPUTS = manual.ROOT / "build" / "docs-inputs"
+"""The files that every page starts with. They are kept between runs of this script; `make docs-check` makes them anew."""
+VIDEOS = {"room": "orbit", "walk": "follow", "tripod": "static"}
+"""The name of each video, and the motion of its camera."""
+NEEDS_MORE = re.compile(r"^(make|pip|git|source|cd|sudo|ray|sbatch|docker|kubectl|python3 -m venv)\b|\w://|--address")
+"""Commands that would install something or contact another machine. They never run, even if a page does not mark them."""
 
 
-def main(pages: tuple[str, ...]) -> None:
-    """Ends with status 1 after the first command that fails."""
-    with tempfile.TemporaryDirectory() as place:
-        here = Path(place)
-        (here / "videos").mkdir()
-        (here / "train").symlink_to(ROOT / "train")  # a page takes an image from there
-        frames = scene.clip("orbit", frames=27, height=96, width=128, focal=120.0).rgb[::3].copy()
-        for video in ("video.mp4", "videos/room.mp4"):
-            (here / video).write_bytes(codecs.encode_rgb(frames, 24.0, crf=14))
-        env = os.environ | OFFLINE | {"PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"}
-        for page in pages:
-            if Path(page).name == "paper.md":
-                (here / "paper").mkdir()
-                docs_paper.check(ROOT / page, here / "paper")
-                continue
-            for command in commands(ROOT / page):
-                if ELSEWHERE.search(command.partition(" #")[0]):
-                    print(f"{page}: not run here: {command}", flush=True)
-                    continue
-                command = prepared(here, command)
-                started = time.monotonic()
-                done = subprocess.run(command, shell=True, cwd=here, env=env, capture_output=True, text=True)
-                print(f"{page}: {command.partition(' #')[0]}  ({time.monotonic() - started:.0f} s)", flush=True)
-                if done.returncode:
-                    sys.exit(f"status {done.returncode}\n{done.stdout[-2000:]}\n{done.stderr[-2000:]}")
+def main(pages: list[Path]) -> None:
+    """Prints every command with its real output. Ends with status 1 if one has failed or differs from its page."""
+    if not (INPUTS / "out" / "selection.parquet").exists():
+        write_inputs()
+    problems = []
+    for page in pages:
+        print(f"\n== {page.name}", flush=True)
+        with tempfile.TemporaryDirectory() as folder:
+            problems += [f"{page.name}: {problem}" for problem in check_page(page, Path(folder))]
+    sys.exit("\n".join(problems) or 0)
 
 
-def commands(page: Path) -> list[str]:
-    blocks = re.findall(r"^```bash\n(.*?)^```", page.read_text(), re.MULTILINE | re.DOTALL)
-    return [line for block in blocks for line in block.replace("\\\n", " ").splitlines() if line.strip()]
+def write_inputs() -> None:
+    from tests.support import scene
+    from worldreel.shared.shards import codecs
+
+    (INPUTS / "videos").mkdir(parents=True, exist_ok=True)
+    for seed, (name, camera) in enumerate(VIDEOS.items()):
+        frames = scene.clip(camera, frames=34, height=160, width=240, focal=220.0, seed=seed).rgb[::2].copy()
+        (INPUTS / "videos" / f"{name}.mp4").write_bytes(codecs.encode_rgb(frames, 8.0, crf=14))
+        if name == "room":
+            shutil.copy(INPUTS / "videos" / "room.mp4", INPUTS / "video.mp4")
+            cv2.imwrite(str(INPUTS / "first_frame.png"), frames[0, ..., ::-1])
+    run("worldreel annotate videos out --inline && worldreel curate out", INPUTS).check_returncode()
 
 
-def prepared(here: Path, command: str) -> str:
-    """Supplies the clip ID, the first frame or the reviews that the page expects from its reader."""
+def check_page(page: Path, folder: Path) -> list[str]:
+    """Runs the commands of a page in an empty folder, and returns a sentence for each problem."""
+    if page.name == "paper.md":
+        from tests.benchmarks import docs_paper
+
+        docs_paper.check(page, folder)
+        return []
+    examples = [example for example in manual.find_examples(page) if can_run(example)]
+    makes_dataset = any(re.match(r"worldreel annotate \S+ out( |$)", example.command) for example in examples)
+    shutil.copytree(INPUTS, folder, dirs_exist_ok=True, ignore=shutil.ignore_patterns("out") if makes_dataset else None)
+    shutil.copytree(manual.ROOT / "examples", folder / "examples")
+    (folder / "train").mkdir()
+    (folder / "train" / "weights").symlink_to(manual.ROOT / "train" / "weights")
+    problems = []
+    for command, shown, comments in examples:
+        if "prepare" in comments:
+            run(comments["prepare"], folder).check_returncode()
+        done = run(f"{command} {comments.get('check with', '')}", folder)
+        shows_error = re.search("^worldreel: ", shown or "", re.MULTILINE)
+        if done.returncode and not shows_error:
+            problems.append(f"`{command}` ended with status {done.returncode}")
+        elif shown is not None and not manual.matches(shown, done.stdout):
+            problems.append(f"`{command}` printed something other than the page shows")
+    return problems
+
+
+def can_run(example: manual.Example) -> bool:
+    if "not run" in example.comments or NEEDS_MORE.search(example.command):
+        print(f"not run: {example.command}")
+        return False
+    return True
+
+
+def run(command: str, folder: Path) -> subprocess.CompletedProcess[str]:
     if "CLIP_ID" in command:
-        command = command.replace("CLIP_ID", _clip_id(here))
-    if "reviews.json" in command:
-        (here / "reviews.json").write_text(json.dumps({_clip_id(here): "keep"}))
-    if "first_frame.png" in command:
-        import cv2
-
-        cv2.imwrite(str(here / "first_frame.png"), next(read_clips(here / "out", ["rgb"])).rgb[0, ..., ::-1])
-    return " && ".join(map(_quicker, command.partition(" #")[0].split("&&")))
+        command = command.replace("CLIP_ID", find_clip_id(folder / "out"))
+    output = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
+    done = subprocess.run(["bash", "-c", command], cwd=folder, env=ENVIRONMENT, stdin=subprocess.DEVNULL, **output)
+    print(f"$ {command}\n{done.stdout}", end="", flush=True)
+    return done
 
 
-def _clip_id(here: Path) -> str:
-    return next(read_clips(here / "out", ["cameras"])).id
-
-
-def _quicker(command: str) -> str:
-    return f"{command} {QUICKER.get(command.split()[1], '')}"
+def find_clip_id(dataset: Path) -> str:
+    """The ID of the clip of `room.mp4`, or else of the first video by name."""
+    rows = [row for index in dataset.glob("shards/*.parquet") for row in parquet.read_table(index).to_pylist()]
+    return min(rows, key=lambda row: (not row["source"].endswith("room.mp4"), row["source"]))["clip_id"]
 
 
 if __name__ == "__main__":
-    main(tuple(sys.argv[1:]) or PAGES)
+    main([Path(page).resolve() for page in sys.argv[1:]] or manual.USER_PAGES)
