@@ -1,4 +1,4 @@
-"""Finds the batches of videos that still need work. The engine calls a batch a `Shard`, because it is committed as one."""
+"""Finds the batches of videos that still need work."""
 
 import logging
 from collections.abc import Callable, Iterator
@@ -8,9 +8,9 @@ from typing import Any
 
 from ...shared import files
 from .. import sources
-from ..engine.manifest import Manifest, Shard
+from ..engine.batch import video_key
+from ..engine.manifest import Batch, Manifest
 from ..engine.progress import Progress
-from ..engine.shard import video_key
 from ..maintain.changes import Changes
 from ..maintain.stored import Stored
 from ..sources.lists import Entry
@@ -41,9 +41,9 @@ class OpenBatches:
         """True if the batch of this name belongs to this run and is not committed."""
         return name.startswith(self.run.name) and not self.stored.is_finished(name)
 
-    def find(self, retry_storage: Callable[[Callable[[], Any]], Any]) -> Iterator[Shard]:
+    def find(self, retry_storage: Callable[[Callable[[], Any]], Any]) -> Iterator[Batch]:
         """Yields each batch with the videos to label. It runs beside the scheduler, and sets only the totals."""
-        for batch in self._manifest.shards(retry_storage):
+        for batch in self._manifest.batches(retry_storage):
             self._manifest.report(self.progress)
             entries = tuple(self._changed.replacing.get(entry.key, entry) for entry in batch.entries)
             batch = replace(batch, entries=entries)
@@ -57,12 +57,12 @@ class OpenBatches:
         try:
             return self._changed.without_left_out(iter(self.listing))
         except files.NotFound:
-            if not 0 < self._manifest.num_shards == self.progress.shards_committed:
+            if not 0 < self._manifest.num_batches == self.progress.shards_committed:
                 raise
             log.warning(f"{self.listing.source} no longer exists; all videos that were found in it are annotated")
             return iter(())
 
-    def _without_finished_videos(self, batch: Shard) -> Shard:
+    def _without_finished_videos(self, batch: Batch) -> Batch:
         """A reopened batch with only the videos that have rows to replace, and the rows of the others."""
         to_label = []
         finished_rows = []

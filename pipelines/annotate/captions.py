@@ -197,7 +197,7 @@ def _tasks(out: str, label: Label, fleet: Fleet, counts: Counts, *, redo: bool) 
                 counts.skipped += 1
                 continue
             shard = row["shard"].removesuffix(".tar")
-            yield Task(kind="describe", key=row["clip_id"], shard=shard, arguments=row, timeout_s=fleet.clip_timeout_s)
+            yield Task(kind="describe", key=row["clip_id"], batch=shard, arguments=row, timeout_s=fleet.clip_timeout_s)
 
 
 class _Indexes:
@@ -212,7 +212,7 @@ class _Indexes:
         self._saved_at = time.monotonic()
 
     def add(self, task: Task, values: dict[str, Any], num_done: int) -> None:
-        self._unsaved[task.shard][task.key] = values
+        self._unsaved[task.batch][task.key] = values
         if time.monotonic() - self._saved_at > SAVE_EVERY_S:
             self.close()
             log.info(f"{number(num_done, self._label)} so far")

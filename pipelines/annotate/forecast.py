@@ -158,12 +158,12 @@ def _label_first_clip(worker: TaskRunner, entry: Entry, folder: str) -> tuple[in
     uri = files.join(folder, "clips.json")
     end = min(entry.start + _TRIAL_SECONDS, entry.end or np.inf)
     arguments = {"entry": asdict(replace(entry, end=end)), "to": uri}
-    worker(Task(kind="cut", key="", shard="", arguments=arguments, timeout_s=np.inf))
+    worker(Task(kind="cut", key="", batch="", arguments=arguments, timeout_s=np.inf))
     clip = next((clip for clip in cut_list.read(uri) if not clip.reason), None)
     if clip is None:
         raise InputError(f"{entry.uri}: all of its first clips are screened out")
     arguments = {"entry": asdict(entry), "cut_uri": clip.uri, "number": clip.number, "to": files.join(folder, "clip")}
-    done = worker(Task(kind="annotate", key="", shard="", arguments=arguments, timeout_s=np.inf))
+    done = worker(Task(kind="annotate", key="", batch="", arguments=arguments, timeout_s=np.inf))
     return clip.row["num_frames"], sum(done["wall"].values()), done["bytes"]
 
 

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any
 from ...shared import files
 from ...shared.files import addresses
 from .. import sources
+from ..engine.batch import Folders
 from ..engine.manifest import Run
-from ..engine.shard import Folders
 from ..engine.tasks import Worker
 from ..engine.workers.pool import InlinePool, LocalPool, WorkerPool, this_machine
 from ..engine.workers.sizing import Machine, count_gpus, fit_workers

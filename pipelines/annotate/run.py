@@ -18,11 +18,11 @@ from ...shared.process import terminal
 from ...shared.process.terminal import number
 from .. import sources, upgrade
 from ..engine import manifest, sums
+from ..engine.batch import Folders, artifacts_folder, artifacts_folders, remove_leftovers
 from ..engine.journal import Journal
 from ..engine.manifest import Run
 from ..engine.progress import Display, Progress
 from ..engine.scheduling.scheduler import Scheduler
-from ..engine.shard import Folders, artifacts_folder, artifacts_folders, remove_leftovers
 from ..engine.source_time import SourceTime
 from ..engine.tars import Tars
 from ..engine.workers.pool import WorkerPool
@@ -141,7 +141,7 @@ def annotate(
         troubles: list[str] = []
         if stored.is_redo and not changed.replacing:
             _refuse_no_clips(progress, source)
-        if stored.is_redo or any(map(stored.is_replacing, stored.by_shard)):
+        if stored.is_redo or any(map(stored.is_replacing, stored.by_batch)):
             troubles = replacement.commit(target, changed.replacing)
             progress = Stored(target).count_again()
         on_rest = _describe_rest(target, recipe)

@@ -23,7 +23,7 @@ from ...shared.files import addresses
 from ...shared.process.clock import Clock
 from ...shared.shards import sketch
 from ..engine import packing
-from ..engine.shard import read_source_hash, write_source_hash
+from ..engine.batch import read_source_hash, write_source_hash
 from ..engine.tasks import Task
 from ..engine.workers import calls
 from ..maintain.removed import Removed

@@ -34,7 +34,7 @@ _BYTES_PER_SECOND = 500_000
 
 
 @dataclass(frozen=True, kw_only=True)
-class Shard:
+class Batch:
     """A batch: videos whose clips may share a tar."""
 
     name: str
@@ -83,7 +83,7 @@ class Manifest:
         self._out = out
         self.run = run
         self._listing = listing
-        self._videos_per_shard = videos_per_shard
+        self._videos_per_batch = videos_per_shard
         self._limit = limit
         self._is_finished = is_finished
         self._files = list_files(out)
@@ -93,9 +93,9 @@ class Manifest:
         """The rest of the source, which is not recorded yet."""
         self.is_listed = False
         """Whether all videos of the source are known to be recorded."""
-        self.num_shards = 0
-        self._next_shard = 0
-        """The number of the next new batch. It is above `num_shards` if all videos of a batch were removed."""
+        self.num_batches = 0
+        self._next_batch = 0
+        """The number of the next new batch. It is above `num_batches` if all videos of a batch were removed."""
         self.open_bytes = 0
         """The size of the videos in unfinished batches."""
         for uri in self._files:
@@ -110,18 +110,18 @@ class Manifest:
         """Copies the counts of recorded videos, batches and bytes to `progress`."""
         progress.videos = self.num_videos
         progress.is_listed = self.is_listed
-        progress.shards = self.num_shards
+        progress.shards = self.num_batches
         progress.open_bytes = self.open_bytes
 
-    def shards(self, retry: Callable[[Callable[[], Any]], Any] = lambda action: action()) -> Iterator[Shard]:
+    def batches(self, retry: Callable[[Callable[[], Any]], Any] = lambda action: action()) -> Iterator[Batch]:
         """Every unfinished batch in order. `retry` calls what needs storage, and calls it again while storage is unavailable."""
         for number in itertools.count():
             if number == len(self._files) and not retry(self.extend):
                 return
             rows = retry(lambda uri=self._files[number]: list(read(uri)))
-            for shard, group in itertools.groupby(rows, key=lambda row: row[0]):
-                if not self._is_finished(name := shard_name(self.run.name, shard)):
-                    yield Shard(name=name, entries=tuple(entry for _, entry in group))
+            for batch, group in itertools.groupby(rows, key=lambda row: row[0]):
+                if not self._is_finished(name := batch_name(self.run.name, batch)):
+                    yield Batch(name=name, entries=tuple(entry for _, entry in group))
 
     def extend(self) -> bool:
         """Writes the next file of the manifest; False if the source holds no new video."""
@@ -130,7 +130,7 @@ class Manifest:
         uri = f"{first.rpartition('-')[0]}-{len(self._files):06d}.jsonl"
         try:
             new = enumerate(with_stamps(self._next_videos(count).values()))
-            videos = [(self._next_shard + number // self._videos_per_shard, entry) for number, entry in new]
+            videos = [(self._next_batch + number // self._videos_per_batch, entry) for number, entry in new]
             self.is_listed = len(videos) < FILE_VIDEOS
             if not videos:
                 return False
@@ -154,12 +154,12 @@ class Manifest:
         return new
 
     def _count(self, videos: list[tuple[int, Entry]]) -> None:
-        numbers = {shard for shard, _ in videos}
-        self.num_shards += len(numbers)
-        self._next_shard = max(numbers, default=self._next_shard - 1) + 1
+        numbers = {batch for batch, _ in videos}
+        self.num_batches += len(numbers)
+        self._next_batch = max(numbers, default=self._next_batch - 1) + 1
         hashes = (hash_key(entry.key) for _, entry in videos)
         self._hashes = np.union1d(self._hashes, np.fromiter(hashes, np.uint64))
-        left = (entry for shard, entry in videos if not self._is_finished(shard_name(self.run.name, shard)))
+        left = (entry for batch, entry in videos if not self._is_finished(batch_name(self.run.name, batch)))
         self.open_bytes += sum(map(estimate_bytes, left))
 
 
@@ -170,7 +170,7 @@ def estimate_bytes(entry: Entry) -> int:
     return stamps.size(entry.stamp) or 1
 
 
-def shard_name(run: str, number: int) -> str:
+def batch_name(run: str, number: int) -> str:
     return f"{run}-{number:06d}"
 
 
@@ -210,7 +210,7 @@ def list_files(out: str, run: str = "") -> list[str]:
 
 def encode(run: Run, videos: Iterable[tuple[int, Entry]]) -> bytes:
     """One file of the manifest from pairs of batch number and video."""
-    lines = [{"format": _FORMAT, **asdict(run)}, *({"shard": shard, **entry.to_json()} for shard, entry in videos)]
+    lines = [{"format": _FORMAT, **asdict(run)}, *({"shard": batch, **entry.to_json()} for batch, entry in videos)]
     # JSON escapes the bytes of a file name that are not UTF-8, so that they are read back unchanged
     return b"".join(json.dumps(line).encode() + b"\n" for line in lines)
 

@@ -10,7 +10,7 @@ from ...shared.shards import lone_tars
 from ...shared.shards.members import restate
 from ..sources import Entry
 from . import sums
-from .shard import Row, clip_uri, read_source_hash
+from .batch import Row, clip_uri, read_source_hash
 
 Item = tuple[str, Mapping[str, bytes], Row]
 """ID, members and row of a clip, as `write_shard` takes them."""

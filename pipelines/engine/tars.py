@@ -16,12 +16,12 @@ RUN = "run"
 """The record's key of the setup in progress. During a `--redo` that differs from the manifest's, whose clips are still current."""
 REOPENED = Result(facts={"reopened": True})
 """The state of a finished batch of which some videos are labeled again."""
-NAME = re.compile(r"(?P<run>[0-9a-f]+)-(?P<shard>\d{6,})(-[0-9a-f_]+(\.\d+)?)?")
+NAME = re.compile(r"(?P<run>[0-9a-f]+)-(?P<batch>\d{6,})(-[0-9a-f_]+(\.\d+)?)?")
 """Matches the name of a batch, and that of a tar. The number after the dot counts how often clips were taken out of the tar."""
 
 
 class Tars:
-    """The tars of a locked OUT. `by_shard` is not updated by later commits."""
+    """The tars of a locked OUT. `by_batch` is not updated by later commits."""
 
     def __init__(self, target: Output) -> None:
         self.target = target
@@ -30,26 +30,26 @@ class Tars:
         self.current_run = next(iter(manifest.runs(self.out).values()), None)
         self.run = Run(**target.results[RUN].facts) if RUN in target.results else self.current_run
         self.is_redo = bool(self.run and self.current_run and self.run.name != self.current_run.name)
-        self.by_shard: dict[int, list[str]] = defaultdict(list)
+        self.by_batch: dict[int, list[str]] = defaultdict(list)
         """The keys of the tars of each batch number, under any setup."""
         for key in sorted(target.results):
             if key.startswith("shards/") and (name := NAME.fullmatch(key.removeprefix("shards/"))):
-                self.by_shard[int(name["shard"])].append(key)
+                self.by_batch[int(name["batch"])].append(key)
 
-    def names(self, shard: int) -> list[str]:
+    def names(self, batch: int) -> list[str]:
         """The names of the batch with this number: under the setup in progress, and then under the one that it replaces."""
-        return [*dict.fromkeys(manifest.shard_name(run.name, shard) for run in (self.run, self.current_run) if run)]
+        return [*dict.fromkeys(manifest.batch_name(run.name, batch) for run in (self.run, self.current_run) if run)]
 
     def state(self, name: str) -> Result | None:
         """The record's entry of a batch; None if it was never finished."""
-        return self.target.results.get(shard_key(name))
+        return self.target.results.get(batch_key(name))
 
     def is_finished(self, name: str) -> bool:
         return self.state(name) == Result()
 
-    def is_replacing(self, shard: int) -> bool:
+    def is_replacing(self, batch: int) -> bool:
         """Whether new tars of a batch are staged."""
-        results = (self.target.results[key] for key in self.by_shard.get(shard, ()))
+        results = (self.target.results[key] for key in self.by_batch.get(batch, ()))
         return self.is_redo or any(result.facts.get("replaced") or not result.is_current for result in results)
 
     def has(self, tar: str) -> bool:
@@ -61,7 +61,7 @@ def run_result(run: Run) -> Result:
     return Result(facts=asdict(run))
 
 
-def shard_key(name: str) -> str:
+def batch_key(name: str) -> str:
     return f"finished/{name}"
 
 
@@ -70,6 +70,6 @@ def tar_key(tar: str) -> str:
     return f"shards/{tar.partition('.')[0]}"
 
 
-def shard_number(name: str) -> int:
+def batch_number(name: str) -> int:
     """The batch number in the name of a batch or of a tar."""
     return int(name.split("-")[1])

@@ -70,7 +70,7 @@ class Task:
     kind: TaskKind
     key: str
     """The key of the video, the clip or the tar."""
-    shard: str
+    batch: str
     arguments: dict[str, Any] = field(default_factory=dict)
     timeout_s: float
     num_bytes: int = 0

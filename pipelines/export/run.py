@@ -369,7 +369,7 @@ def _tasks(
                 report.add(record, is_new=False)
                 continue
         arguments = {"rows": rows, "fingerprint": fingerprint, "staging": target.staging()}
-        yield Task(kind="export", key=clip_id, shard=rows[0]["shard"], arguments=arguments, timeout_s=timeout_s)
+        yield Task(kind="export", key=clip_id, batch=rows[0]["shard"], arguments=arguments, timeout_s=timeout_s)
 
 
 class Exporter:

@@ -27,7 +27,7 @@ from ...shared.shards.members import decode
 from ...shared.shards.selection import check_current, find_selected, in_shards, is_current, read_selection
 from ..annotate import status
 from ..curate.kept import ALL_CLIPS
-from ..engine.shard import find_waiting
+from ..engine.batch import find_waiting
 from . import shots, upgrade
 from .formats import ply as ply_files
 

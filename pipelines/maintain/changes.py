@@ -19,7 +19,7 @@ from ...shared.process import terminal
 from ...shared.process.terminal import number
 from ...shared.shards.selection import has_selection
 from .. import upgrade
-from ..engine.shard import video_key
+from ..engine.batch import video_key
 from ..sources import Entry, Listing
 from ..sources.lists import with_stamps
 from . import incomplete, moves
@@ -155,7 +155,7 @@ class _Comparison:
         moved = {video: now for video, now in moved.items() if now.key not in has_clips or self._stored.clips(video)}
         waiting = incomplete.label_again(self._stored, self._edit, {video.entry.key for video in (*same, *moved)})
         for video in same:
-            if video.shard not in waiting:
+            if video.batch not in waiting:
                 self._keep(video, self._listed[video.entry.key])
         for video in unreachable:
             now = self._listed[video.entry.key]
@@ -186,18 +186,18 @@ class _Comparison:
         for video in self._stored.videos() if self._stored.changed else ():
             if video_key(video.entry) in self._stored.changed and video.entry.key not in self._changes.replacing:
                 self._edit.cancel_change(video)
-                self._edit.reopen(video.shard)
+                self._edit.reopen(video.batch)
         self._edit.apply()
 
     def _find_differences(self, entries: Iterator[Entry]) -> list[Recorded]:
         """The recorded videos whose entry in the source has changed or is gone."""
         recorded: dict[int, int] = {}
-        shards: set[int] = set()
+        batches: set[int] = set()
         for video in self._stored.videos():
             recorded[hash(video.entry.key)] = _fingerprint(video.entry)
             self._sizes.add(_size(video.entry))
-            shards.add(video.shard)
-        self._is_finished = all(map(self._stored.is_committed, shards))
+            batches.add(video.batch)
+        self._is_finished = all(map(self._stored.is_committed, batches))
         has_no_sizes = any(size is None for size, _ in self._sizes)
         is_same: dict[int, bool] = {}
         for entry in entries:
@@ -253,7 +253,7 @@ class _Comparison:
             return False  # an earlier release stored no hash, and its IDs depend on little of a scene
         if clip := self._stored.find_clip(video):
             return moves.is_from(clip, before, now.uri, self._stored.recipes)
-        if self._stored.find_incomplete(video.shard):
+        if self._stored.find_incomplete(video.batch):
             return True  # its hash is missing, and it will be labeled from the bytes that it has then
         return not before.stamp or self._stored.is_untouched(video)  # no clip depends on it
 
@@ -309,7 +309,7 @@ class _Comparison:
             return entry.uri.rpartition("/")[2], _size(entry)
 
         stored = self._stored
-        unknown = (video for video in vacated if stored.find_incomplete(video.shard) and not stored.rows(video))
+        unknown = (video for video in vacated if stored.find_incomplete(video.batch) and not stored.rows(video))
         by_name = {identify(video.entry): video for video in unknown}
         return {by_name.pop(identify(entry)): entry for entry in arrivals if identify(entry) in by_name}
 
@@ -381,7 +381,7 @@ class _Comparison:
         # with another signature of an unknown kind, it is listed as new
         is_renewed = f"{addresses.DIGEST}=" in before.uri
         # a link that had no target, or a time range that left its list
-        is_void = before.stamp == stamps.ABSENT or (is_range and self._stored.is_committed(video.shard))
+        is_void = before.stamp == stamps.ABSENT or (is_range and self._stored.is_committed(video.batch))
         if listed is not None:
             self._keep(video, replace(listed, stamp=before.stamp))
         elif (

@@ -15,8 +15,8 @@ from ...shared.errors import InputError
 from ...shared.output import Result
 from ...shared.shards import current
 from ..engine import manifest, sums, tars
+from ..engine.batch import Row, failure_files, video_key
 from ..engine.manifest import Run
-from ..engine.shard import Row, failure_files, video_key
 from ..sources import Entry
 from .stored import CHANGED, EVERY_ROW, Recorded, Stored
 
@@ -30,7 +30,7 @@ class Edit:
         self.results: dict[str, Result | None] = {}
         self.entries: dict[tuple[int, str], Entry | None] = {}
         """The new manifest entry of a video, by its batch and its key; None drops it."""
-        self.shards: dict[int, list[Entry]] = {}
+        self.batches: dict[int, list[Entry]] = {}
         """For each batch, the videos that replace all those that it has."""
         self.run: Run | None = None
         """A new setup for the manifest's header."""
@@ -48,7 +48,7 @@ class Edit:
         """Gives a video another place, stamp, caption, licence or scores. Its clips stay."""
         before = video.entry
         stored = self._stored
-        self.entries[video.shard, before.key] = now
+        self.entries[video.batch, before.key] = now
         columns: dict[str, Any] = {}
         if now.stated != before.stated:  # a score that the source no longer has becomes null
             columns = dict.fromkeys(before.stated) | now.stated
@@ -58,7 +58,7 @@ class Edit:
             columns |= place
         if columns:
             self.correct(stored.rows(video), columns)
-        may_be_other = now.stamp != before.stamp and not stored.is_committed(video.shard) and not stored.sha256(video)
+        may_be_other = now.stamp != before.stamp and not stored.is_committed(video.batch) and not stored.sha256(video)
         if may_be_other or now.uri != before.uri:
             self._cut_again(video)
 
@@ -70,14 +70,14 @@ class Edit:
 
     def drop_video(self, video: Recorded) -> None:
         """Takes a video out of the manifest, with all its clips."""
-        self.entries[video.shard, video.entry.key] = None
+        self.entries[video.batch, video.entry.key] = None
         self._changed.pop(video_key(video.entry), None)
         self.drop_clips(video, self._stored.rows(video))
 
     def drop_clips(self, video: Recorded, rows: Iterable[Row]) -> None:
         rows = list(rows)
         self.drop_rows(rows)
-        self._unwanted[video.shard].update(row["clip_id"] for row in rows)
+        self._unwanted[video.batch].update(row["clip_id"] for row in rows)
         self._cut_again(video)
 
     def drop_rows(self, rows: Iterable[Row]) -> None:
@@ -95,18 +95,18 @@ class Edit:
                 before = set(result.facts.get("replaced", ()))
                 self.results[key] = with_replaced(result, before | clip_ids if is_replaced else before - clip_ids)
 
-    def reopen(self, shard: int) -> None:
+    def reopen(self, batch: int) -> None:
         """Lets the scheduler work on the videos of a finished batch whose rows wait for a replacement."""
-        if self.result(key := tars.shard_key(self._stored.names(shard)[0])) is not None:
+        if self.result(key := tars.batch_key(self._stored.names(batch)[0])) is not None:
             self.results[key] = tars.REOPENED
 
     def begin_change(self, video: Recorded, stamp: str) -> None:
         """Starts to replace the clips of a video by those of its file with this stamp."""
         self.cancel_change(video)
-        was_finished = self.result(tars.shard_key(self._stored.names(video.shard)[-1])) is not None
+        was_finished = self.result(tars.batch_key(self._stored.names(video.batch)[-1])) is not None
         self._changed[video_key(video.entry)] = {"stamp": stamp, "was_finished": was_finished}
         self.mark(filter(Stored.is_current, self._stored.rows(video)), is_replaced=True)
-        self.reopen(video.shard)
+        self.reopen(video.batch)
 
     def cancel_change(self, video: Recorded) -> None:
         """Drops the staged and waiting clips of a video, and keeps its current ones."""
@@ -114,11 +114,11 @@ class Edit:
         self.drop_clips(video, (row for row in rows if not Stored.is_current(row)))
         self.mark(rows, is_replaced=False)
         if not self._changed.pop(video_key(video.entry), {}).get("was_finished", True):
-            self.results[tars.shard_key(self._stored.names(video.shard)[-1])] = None
+            self.results[tars.batch_key(self._stored.names(video.batch)[-1])] = None
 
     def end_change(self, video: Recorded, now: Entry) -> None:
         del self._changed[video_key(video.entry)]
-        self.entries[video.shard, video.entry.key] = now
+        self.entries[video.batch, video.entry.key] = now
 
     def result(self, key: str) -> Result | None:
         """A result as the changes so far leave it."""
@@ -135,20 +135,20 @@ class Edit:
         self._check_complete()
         self._edit_artifacts()
         self.prepare()
-        if self.entries or self.shards or self.run:
+        if self.entries or self.batches or self.run:
             self._edit_manifest()
         self.results[CHANGED] = Result(facts=self._changed) if self._changed else None
         self._target.commit(self.results, self._contents)
 
     def _check_complete(self) -> None:
-        shards = {shard for shard, _ in self.entries} | self._unwanted.keys()
-        for shard in sorted(shards):
-            for result in map(self.result, self._stored.find_incomplete(shard)):
+        batches = {batch for batch, _ in self.entries} | self._unwanted.keys()
+        for batch in sorted(batches):
+            for result in map(self.result, self._stored.find_incomplete(batch)):
                 if result is not None and EVERY_ROW not in result.facts.get("replaced", ()):
-                    raise InputError(self._stored.describe_incomplete(shard))
+                    raise InputError(self._stored.describe_incomplete(batch))
 
     def _cut_again(self, video: Recorded) -> None:
-        self._unwanted[video.shard] |= {video_key(video.entry), files.printable(video.entry.uri)}
+        self._unwanted[video.batch] |= {video_key(video.entry), files.printable(video.entry.uri)}
 
     def _edit_tar(self, result: Result, dropped: set[str], columns: Mapping[str, Row]) -> Result | None:
         name = current.name_of(result) or ""
@@ -172,13 +172,13 @@ class Edit:
         return result
 
     def _edit_artifacts(self) -> None:
-        for shard, unwanted in self._unwanted.items():
-            for folder in self._stored.artifact_folders(shard):
+        for batch, unwanted in self._unwanted.items():
+            for folder in self._stored.artifact_folders(batch):
                 files.sweep(folder)
                 for name in files.sizes(folder):
                     if name.partition(".")[0] in unwanted:
                         files.remove(files.join(folder, name))
-            for name in self._stored.names(shard):
+            for name in self._stored.names(batch):
                 for failure in failure_files(self._target.uri("failures", name)):
                     if json.loads(files.read_bytes(failure))["video"] in unwanted:
                         files.remove(failure)
@@ -190,17 +190,17 @@ class Edit:
     def _edit_manifest(self) -> None:
         for uri in manifest.list_files(self._stored.out):
             before = list(manifest.read(uri))
-            if self.run or any(shard in self.shards or (shard, entry.key) in self.entries for shard, entry in before):
-                by_shard: dict[int, list[Entry]] = defaultdict(list)
-                for shard, entry in before:
-                    by_shard[shard] += filter(None, [self.entries.get((shard, entry.key), entry)])
-                videos = [(shard, entry) for shard, kept in by_shard.items() for entry in self.shards.get(shard, kept)]
+            if self.run or any(batch in self.batches or (batch, entry.key) in self.entries for batch, entry in before):
+                by_batch: dict[int, list[Entry]] = defaultdict(list)
+                for batch, entry in before:
+                    by_batch[batch] += filter(None, [self.entries.get((batch, entry.key), entry)])
+                videos = [(batch, entry) for batch, kept in by_batch.items() for entry in self.batches.get(batch, kept)]
                 content = manifest.encode(self.run or manifest.read_header(uri), videos)
                 self._contents[f"manifest/{uri.rpartition('/')[2]}"] = self._target.stage(content)
-                for shard in {shard for shard, _ in before} - {
-                    shard for shard, _ in videos
+                for batch in {batch for batch, _ in before} - {
+                    batch for batch, _ in videos
                 }:  # its number is free again
-                    self.results |= dict.fromkeys(map(tars.shard_key, self._stored.names(shard)))
+                    self.results |= dict.fromkeys(map(tars.batch_key, self._stored.names(batch)))
 
 
 def with_replaced(result: Result, clip_ids: Iterable[str]) -> Result:

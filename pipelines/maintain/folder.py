@@ -40,7 +40,7 @@ def _check_manifest(target: Output) -> None:
     """Raises InputError if files of the manifest are missing. New videos would get the batches of finished ones."""
     uris = manifest.list_files(target.folder)
     is_whole = bool(uris) and uris[-1].endswith(f"-{len(uris) - 1:06d}.jsonl")
-    if Tars(target).by_shard and not is_whole:
+    if Tars(target).by_batch and not is_whole:
         raise InputError(
             f"{target.uri('manifest')}: lacks files that say which videos are labeled; restore them, or choose another folder"
         )

@@ -13,8 +13,8 @@ from ...shared.errors import InputError
 from ...shared.files import addresses, stamps
 from ...shared.process import terminal
 from ...shared.process.terminal import number
-from ..engine.shard import Row
-from ..engine.tars import shard_key
+from ..engine.batch import Row
+from ..engine.tars import batch_key
 from .edit import Edit, with_replaced
 from .stored import EVERY_ROW, Recorded, Stored
 
@@ -23,14 +23,14 @@ log = logging.getLogger(__name__)
 
 def find_unreadable(stored: Stored) -> dict[int, list[Recorded]]:
     """For each batch with an incomplete tar, the videos that cannot be read at their recorded places."""
-    found: dict[int, list[Recorded]] = {shard: [] for shard in stored.by_shard if stored.find_incomplete(shard)}
+    found: dict[int, list[Recorded]] = {batch: [] for batch in stored.by_batch if stored.find_incomplete(batch)}
     if not found:
         return {}
-    videos = [video for video in stored.videos() if video.shard in found and video.entry.followed]
+    videos = [video for video in stored.videos() if video.batch in found and video.entry.followed]
     uris = [video.entry.signed or video.entry.uri for video in videos]
     for video, stamp in zip(videos, stamps.Reader().read(uris)):
         if stamp in (stamps.ABSENT, stamps.UNREACHABLE):
-            found[video.shard].append(video)
+            found[video.batch].append(video)
     return found
 
 
@@ -42,16 +42,16 @@ def label_again(stored: Stored, edit: Edit, located: Collection[str]) -> list[in
     """
     reopened = []
     kept = []
-    for shard, unreadable in find_unreadable(stored).items():
+    for batch, unreadable in find_unreadable(stored).items():
         if all(video.entry.key in located for video in unreadable):
-            reopened.append(shard)
-            for key in stored.find_incomplete(shard):
+            reopened.append(batch)
+            for key in stored.find_incomplete(batch):
                 edit.results[key] = with_replaced(stored.target.results[key], [EVERY_ROW])
-            _reopen(stored, edit, shard)
-        elif stored.is_finished(stored.names(shard)[0]):
-            kept.append(shard)
+            _reopen(stored, edit, batch)
+        elif stored.is_finished(stored.names(batch)[0]):
+            kept.append(batch)
         else:
-            raise InputError(stored.describe_incomplete(shard))
+            raise InputError(stored.describe_incomplete(batch))
     if reopened:
         _warn(stored, reopened, "their clips are labeled again")
     if kept:
@@ -74,8 +74,8 @@ def drop_videos(stored: Stored, edit: Edit, videos: Collection[Recorded]) -> lis
     """
     sources = {files.printable(video.entry.uri) for video in videos}
     dropped = []
-    for shard in stored.by_shard:
-        for key in stored.find_incomplete(shard):
+    for batch in stored.by_batch:
+        for key in stored.find_incomplete(batch):
             result = stored.target.results[key]
             index, tar = map(stored.target.uri, result.files)
             rows = _read_remaining_rows(index, tar)
@@ -87,7 +87,7 @@ def drop_videos(stored: Stored, edit: Edit, videos: Collection[Recorded]) -> lis
                     "folder and repeat this command; `worldreel annotate` then labels the other videos again."
                 )
             edit.results[key] = with_replaced(result, [EVERY_ROW]) if rows else None
-            _reopen(stored, edit, shard)
+            _reopen(stored, edit, batch)
             dropped += of_videos
     edit.drop_rows(dropped)
     return dropped
@@ -101,18 +101,18 @@ def _read_remaining_rows(index: str, tar: str) -> list[Row]:
     return table.to_pylist()
 
 
-def drop_replaced(stored: Stored, edit: Edit, shard: int, new: list[Row]) -> None:
+def drop_replaced(stored: Stored, edit: Edit, batch: int, new: list[Row]) -> None:
     """Drops the incomplete tars of a batch that was labeled again into the rows `new`.
 
     Raises InputError if trouble has left fewer clips than those tars still hold.
     """
-    keys = [key for key in stored.find_incomplete(shard) if stored.is_replaced_whole(key)]
+    keys = [key for key in stored.find_incomplete(batch) if stored.is_replaced_whole(key)]
     troubles = [row["reason"] if row["status"] == "failed" else row["unused"] for row in new]
     num_new = sum(row["status"] == "annotated" for row in new)
     if keys and any(troubles) and num_new < sum(_count_clips(stored, key) for key in keys):
         found = f"its clips could not be labeled again ({next(filter(None, troubles))}), so its tar is kept"
         advice = "restore the index, or add --retry failed"
-        raise InputError(f"{stored.find_missing_file(shard)}: is missing, and {found}; {advice}")
+        raise InputError(f"{stored.find_missing_file(batch)}: is missing, and {found}; {advice}")
     edit.results |= dict.fromkeys(keys)
 
 
@@ -124,11 +124,11 @@ def _count_clips(stored: Stored, key: str) -> int:
     return 0
 
 
-def _reopen(stored: Stored, edit: Edit, shard: int) -> None:
-    edit.results |= dict.fromkeys(map(shard_key, stored.names(shard)))
+def _reopen(stored: Stored, edit: Edit, batch: int) -> None:
+    edit.results |= dict.fromkeys(map(batch_key, stored.names(batch)))
 
 
 def _warn(stored: Stored, batches: list[int], effect: str) -> None:
-    num_tars = sum(len(stored.find_incomplete(shard)) for shard in batches)
+    num_tars = sum(len(stored.find_incomplete(batch)) for batch in batches)
     found = f"lacks files of {number(num_tars, 'shard')}, such as {stored.find_missing_file(batches[0])}"
     log.warning(terminal.plain(f"{stored.out}: {found}; {effect}"))

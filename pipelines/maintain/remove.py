@@ -14,8 +14,8 @@ from ...shared.process import terminal
 from ...shared.process.terminal import number
 from ...shared.shards import absent, current, selection
 from ..engine import journal
+from ..engine.batch import Row
 from ..engine.progress import Progress
-from ..engine.shard import Row
 from ..sources import Entry
 from ..sources.lists import with_stamps
 from . import folder, incomplete, removed

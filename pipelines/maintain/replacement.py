@@ -15,8 +15,8 @@ from ...shared.files import stamps
 from ...shared.output import Output, Result
 from ...shared.process import terminal
 from ..engine import tars
-from ..engine.manifest import Run, shard_name
-from ..engine.shard import Row, failure_files, read_failures, remove_leftovers, video_key
+from ..engine.batch import Row, failure_files, read_failures, remove_leftovers, video_key
+from ..engine.manifest import Run, batch_name
 from ..sources import Entry
 from . import incomplete
 from .edit import Edit, with_replaced
@@ -43,7 +43,7 @@ def begin_retry(target: Output, retry: str) -> None:
             log.warning(terminal.plain(f"{video.entry.uri}: {why}"))
         elif failed:
             edit.mark(failed, is_replaced=True)
-            edit.reopen(video.shard)
+            edit.reopen(video.batch)
     for uri in failure_files(target.uri("failures")):
         if is_retried(read_failures(uri)[-1].kind):
             files.remove(uri)
@@ -58,23 +58,23 @@ def begin_run(target: Output, run: Run) -> None:
     stored = Stored(target)
     results: dict[str, Result | None] = {tars.RUN: tars.run_result(run)}
     if stored.run is not None and stored.run.name != run.name:
-        for shard, keys in stored.by_shard.items():
+        for batch, keys in stored.by_batch.items():
             staged = [key for key in keys if not target.results[key].is_current]
             results |= dict.fromkeys(staged)
             if (staged and not stored.is_redo) or any(target.results[key].facts.get("replaced") for key in keys):
-                results[tars.shard_key(stored.names(shard)[-1])] = None
+                results[tars.batch_key(stored.names(batch)[-1])] = None
         if stored.is_redo:
-            results |= {key: None for key in target.results if key.startswith(tars.shard_key(stored.run.name))}
+            results |= {key: None for key in target.results if key.startswith(tars.batch_key(stored.run.name))}
     target.commit(results)
 
 
 def refuse_losing_clips(target: Output, run: Run) -> None:
     """Raises InputError if a video with clips is unreadable, because `--redo` cuts every video again and would lose them."""
     stored = Stored(target)
-    for shard, unreadable in incomplete.find_unreadable(stored).items():
+    for batch, unreadable in incomplete.find_unreadable(stored).items():
         if unreadable:
-            raise InputError(stored.describe_incomplete(shard))
-    to_cut = (each for each in stored.videos() if not stored.is_finished(shard_name(run.name, each.shard)))
+            raise InputError(stored.describe_incomplete(batch))
+    to_cut = (each for each in stored.videos() if not stored.is_finished(batch_name(run.name, each.batch)))
     if gone := _find_irreplaceable(stored, to_cut):
         raise InputError(
             f"{files.printable(gone.entry.uri)}: cannot be read, so --redo would lose its clips; restore it, "
@@ -90,8 +90,8 @@ def commit(target: Output, changed: Mapping[str, Entry]) -> list[str]:
     stored = Stored(target)
     troubles = []
     edit = Edit(stored)
-    for shard, videos in itertools.groupby(stored.videos(), key=lambda video: video.shard):
-        if not stored.is_replacing(shard):
+    for batch, videos in itertools.groupby(stored.videos(), key=lambda video: video.batch):
+        if not stored.is_replacing(batch):
             continue
         staged: list[Row] = []
         for video in videos:
@@ -107,16 +107,16 @@ def commit(target: Output, changed: Mapping[str, Entry]) -> list[str]:
             if video_key(video.entry) in stored.changed:
                 edit.end_change(video, changed[video.entry.key])
             _replace_rows(edit, old, new)
-        for key in stored.by_shard.get(shard, ()):
+        for key in stored.by_batch.get(batch, ()):
             edit.results[key] = replace(with_replaced(target.results[key], ()), is_current=True)
-        incomplete.drop_replaced(stored, edit, shard, staged)
+        incomplete.drop_replaced(stored, edit, batch, staged)
         if stored.is_redo:
-            edit.results[tars.shard_key(stored.names(shard)[-1])] = None
+            edit.results[tars.batch_key(stored.names(batch)[-1])] = None
         edit.prepare()
     if stored.is_redo and stored.run is not None:
         edit.run = stored.run
         name = stored.run.name
-        remove_leftovers(target.uri("failures"), keep=lambda shard: shard.startswith(name))
+        remove_leftovers(target.uri("failures"), keep=lambda batch: batch.startswith(name))
     edit.apply()
     return troubles
 

@@ -16,9 +16,9 @@ from ...shared.errors import InputError
 from ...shared.files import addresses
 from ...shared.output import Output, Result
 from ..engine import manifest, sums
+from ..engine.batch import Row, artifacts_folders, read_source_hash, video_key
 from ..engine.progress import Progress
-from ..engine.shard import Row, artifacts_folders, read_source_hash, video_key
-from ..engine.tars import Tars, shard_key, shard_number
+from ..engine.tars import Tars, batch_key, batch_number
 from ..sources import Entry
 from .options import stored_options
 
@@ -34,7 +34,7 @@ _COLUMNS = (*_OF_CLIP, "source", "source_sha256", "unused", "shard")
 class Recorded:
     """A video of the manifest, with the number of its batch."""
 
-    shard: int
+    batch: int
     entry: Entry
     places: frozenset[str]
     """The URIs of all videos of the same batch."""
@@ -61,14 +61,14 @@ class Stored(Tars):
     def videos(self) -> Iterator[Recorded]:
         """Every video of the manifest, in the order of the batches."""
         for uri in manifest.list_files(self.out):
-            for shard, group in itertools.groupby(manifest.read(uri), key=lambda row: row[0]):
+            for batch, group in itertools.groupby(manifest.read(uri), key=lambda row: row[0]):
                 entries = [entry for _, entry in group]
                 places = frozenset(entry.uri for entry in entries)
-                yield from (Recorded(shard, entry, places) for entry in entries)
+                yield from (Recorded(batch, entry, places) for entry in entries)
 
-    def is_committed(self, shard: int) -> bool:
+    def is_committed(self, batch: int) -> bool:
         """Whether the batch with this number was ever finished."""
-        return any(map(self.state, self.names(shard)))
+        return any(map(self.state, self.names(batch)))
 
     @staticmethod
     def is_current(row: Row) -> bool:
@@ -76,29 +76,29 @@ class Stored(Tars):
 
     def is_untouched(self, video: Recorded) -> bool:
         """Whether OUT holds no row of a video yet, and its batch was never finished."""
-        return not self.is_committed(video.shard) and not self.rows(video)
+        return not self.is_committed(video.batch) and not self.rows(video)
 
-    def find_incomplete(self, shard: int) -> list[str]:
+    def find_incomplete(self, batch: int) -> list[str]:
         """The keys of a batch's tars that lack the tar itself or its index. They give no rows."""
-        return [key for key in self.by_shard.get(shard, ()) if not self.target.is_whole(self.target.results[key])]
+        return [key for key in self.by_batch.get(batch, ()) if not self.target.is_whole(self.target.results[key])]
 
     def is_replaced_whole(self, key: str) -> bool:
         return EVERY_ROW in self.target.results[key].facts.get("replaced", ())
 
-    def find_missing_file(self, shard: int) -> str:
+    def find_missing_file(self, batch: int) -> str:
         """The URI of a file that an incomplete tar of this batch lacks."""
-        index, tar = map(self.target.uri, self.target.results[self.find_incomplete(shard)[0]].files)
+        index, tar = map(self.target.uri, self.target.results[self.find_incomplete(batch)[0]].files)
         return index if files.exists(tar) else tar
 
-    def describe_incomplete(self, shard: int) -> str:
+    def describe_incomplete(self, batch: int) -> str:
         """The sentence that refuses work on a batch whose incomplete tar cannot be labeled again."""
         return (
-            f"{self.find_missing_file(shard)}: is missing, and so are videos that it was made of; restore that file or those "
+            f"{self.find_missing_file(batch)}: is missing, and so are videos that it was made of; restore that file or those "
             "videos, or take them out with `worldreel remove`"
         )
 
-    def artifact_folders(self, shard: int) -> list[str]:
-        return [folder for name in self.names(shard) for folder in self._open.get(name, ())]
+    def artifact_folders(self, batch: int) -> list[str]:
+        return [folder for name in self.names(batch) for folder in self._open.get(name, ())]
 
     def rows(self, video: Recorded, *, with_waiting: bool = True) -> list[Row]:
         """The rows of a video's clips, or of its failure, the current ones first.
@@ -112,7 +112,7 @@ class Stored(Tars):
         return rows
 
     def _find_rows(self, video: Recorded, with_waiting: bool) -> list[Row]:
-        by_source = self._rows(video.shard, with_waiting)
+        by_source = self._rows(video.batch, with_waiting)
         entry = video.entry
         if rows := by_source.get((files.printable(entry.uri), entry.tag)):
             return rows
@@ -126,9 +126,9 @@ class Stored(Tars):
         closest = max(former, key=lambda source: _count_shared_names(source, entry.uri), default="")
         return by_source.get((closest, entry.tag), [])
 
-    def find_rows(self, shard: manifest.Shard, entry: Entry) -> list[Row]:
+    def find_rows(self, batch: manifest.Batch, entry: Entry) -> list[Row]:
         """The rows in tars, for the engine. The old clips of a changed video are left out, so that no label of them is reused."""
-        video = Recorded(shard_number(shard.name), entry, frozenset(each.uri for each in shard.entries))
+        video = Recorded(batch_number(batch.name), entry, frozenset(each.uri for each in batch.entries))
         rows = self.rows(video, with_waiting=False)
         return [row for row in rows if not (row["is_replaced"] and video_key(entry) in self.changed)]
 
@@ -143,7 +143,7 @@ class Stored(Tars):
         in_rows = next(filter(None, (row.get("source_sha256") for row in rows)), None)
         if video_key(video.entry) in self.changed:
             return in_rows
-        in_artifacts = (read_source_hash(folder, video.entry) for folder in self.artifact_folders(video.shard))
+        in_artifacts = (read_source_hash(folder, video.entry) for folder in self.artifact_folders(video.batch))
         return in_rows or next(filter(None, in_artifacts), None)
 
     def find_clip(self, video: Recorded) -> dict[str, Any] | None:
@@ -159,17 +159,17 @@ class Stored(Tars):
     def count(self) -> Progress:
         """Counts the videos and clips in the finished batches of the setup in progress."""
         progress = Progress()
-        prefix = shard_key(f"{self.run.name}-" if self.run else "")
+        prefix = batch_key(f"{self.run.name}-" if self.run else "")
         finished = [
-            shard_number(key)
+            batch_number(key)
             for key, result in self.target.results.items()
             if key.startswith(prefix) and not result.facts
         ]
         self._add_missing_sums()
-        for shard in sorted(finished):
-            results = [self.target.results[key] for key in self.by_shard.get(shard, ())]
+        for batch in sorted(finished):
+            results = [self.target.results[key] for key in self.by_batch.get(batch, ())]
             if any(result.facts.get("replaced") for result in results):
-                tars = [sums.of_rows([row for row in self._read_tars(shard) if not row["is_replaced"]])]
+                tars = [sums.of_rows([row for row in self._read_tars(batch) if not row["is_replaced"]])]
             else:
                 tars = [result.facts[sums.FACT] for result in results if not (self.is_redo and result.is_current)]
             sums.add_batch(progress, tars)
@@ -179,7 +179,7 @@ class Stored(Tars):
         return progress
 
     def _add_missing_sums(self) -> None:
-        keys = [key for of_batch in self.by_shard.values() for key in of_batch]
+        keys = [key for of_batch in self.by_batch.values() for key in of_batch]
         results = {key: self.target.results[key] for key in keys if not self.is_replaced_whole(key)}
         lacking = {key: result for key, result in results.items() if sums.FACT not in result.facts}
         for (key, result), found in zip(lacking.items(), sums.of_tars(self.out, list(lacking.values()))):
@@ -197,9 +197,9 @@ class Stored(Tars):
         progress.write(self.out)
         return progress
 
-    def _read_tars(self, shard: int) -> list[Row]:
+    def _read_tars(self, batch: int) -> list[Row]:
         rows: list[Row] = []
-        for key in self.by_shard.get(shard, ()):
+        for key in self.by_batch.get(batch, ()):
             result = self.target.results[key]
             if not self.target.is_whole(result):
                 continue
@@ -215,10 +215,10 @@ class Stored(Tars):
                 )
         return sorted(rows, key=lambda row: not row["is_current"])
 
-    def _read_rows(self, shard: int, with_waiting: bool) -> dict[tuple[str, str], list[Row]]:
+    def _read_rows(self, batch: int, with_waiting: bool) -> dict[tuple[str, str], list[Row]]:
         """The rows of a batch by their source and the tag of their time range."""
-        rows = self._read_tars(shard)
-        for folder in self.artifact_folders(shard) if with_waiting else ():
+        rows = self._read_tars(batch)
+        for folder in self.artifact_folders(batch) if with_waiting else ():
             for uri in (files.join(folder, name) for name in sorted(files.sizes(folder)) if name.endswith(".clip")):
                 with contextlib.suppress(InputError):  # packing removes a damaged artifact
                     row = shards.read_artifact_row(uri)

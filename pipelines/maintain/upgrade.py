@@ -54,7 +54,7 @@ def _record_tars(target: Output) -> None:
     unused = [
         f"shards/{name}" for name in set(names) - {f"{stem}.{end}" for stem in stems for end in ("tar", "parquet")}
     ]
-    results = {tars.shard_key(name): Result() for name in finished_batches(names)}
+    results = {tars.batch_key(name): Result() for name in finished_batches(names)}
     for stem in stems:
         result = target.results.get(tars.tar_key(stem), result_of(stem, ""))
         results[tars.tar_key(stem)] = replace(result, is_current=len(runs) == 1 or stem.startswith(first))
@@ -90,10 +90,10 @@ def _finish_edit(target: Output, content: dict[str, Any]) -> None:
         removed.add(target.folder, map(removed.Removal.from_json, content["removals"]))
     edit = Edit(stored := Stored(target))
     plans = {int(number): plan for number, plan in content["shards"].items()}
-    for shard, videos in itertools.groupby(stored.videos(), key=lambda video: video.shard):
-        if (plan := plans.get(shard)) is not None:
-            edit.shards[shard] = [Entry(**entry) for entry in plan["entries"]]
-            for tar in stored.by_shard[shard]:
+    for batch, videos in itertools.groupby(stored.videos(), key=lambda video: video.batch):
+        if (plan := plans.get(batch)) is not None:
+            edit.batches[batch] = [Entry(**entry) for entry in plan["entries"]]
+            for tar in stored.by_batch[batch]:
                 edit.drop_rows({"tar": tar, "clip_id": clip_id} for clip_id in plan["dropped"])
                 for clip_id, columns in plan["columns"].items():
                     edit.correct([{"tar": tar, "clip_id": clip_id}], columns)

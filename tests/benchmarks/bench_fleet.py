@@ -225,9 +225,9 @@ def finish_at_once(source: str, out: str) -> None:
     with folder.write(out) as target:
         setup = tars.Tars(target).run
         assert setup is not None
-        *batches, _ = Manifest(out, setup, partial(sources.entries, source), videos_per_shard=64).shards()
+        *batches, _ = Manifest(out, setup, partial(sources.entries, source), videos_per_shard=64).batches()
         of_tar = sums.of_rows([row for entry in batches[0].entries[:VIDEOS_PER_TAR] for row in rows_of("", entry.uri)])
-        results = {tars.shard_key(batch.name): output.Result() for batch in batches}
+        results = {tars.batch_key(batch.name): output.Result() for batch in batches}
         Path(out, "shards").mkdir()
         for name in (f"{batch.name}-{number:02d}" for batch in batches for number in range(64 // VIDEOS_PER_TAR)):
             results[tars.tar_key(name)] = current.result_of(name, "0" * 16, facts={sums.FACT: of_tar})

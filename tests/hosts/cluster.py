@@ -30,7 +30,7 @@ class Annotation:
         from worldreel.shared import files
 
         self.num_videos = num_videos
-        self.num_shards = -(-num_videos // videos_per_shard)
+        self.num_batches = -(-num_videos // videos_per_shard)
         self._store = store
         self._options = {"videos_per_shard": videos_per_shard}
         self._driver: subprocess.Popen[bytes]
@@ -54,7 +54,7 @@ class Annotation:
 
     def reaches(self, share: float) -> None:
         """Waits until this share of the shards is committed."""
-        wait_until(lambda: self._committed() >= share * self.num_shards)
+        wait_until(lambda: self._committed() >= share * self.num_batches)
         print(f"{time.strftime('%T')} {share:.0%} done: ", end="", flush=True)
 
     def ends_well(self) -> None:

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from ....shared.output import Result
 from ....shared.shards import current
 from ..sums import FACT, Sums
-from ..tars import Tars, shard_key, shard_number, tar_key
+from ..tars import Tars, batch_key, batch_number, tar_key
 from .background import Background
 
 
@@ -32,14 +32,14 @@ class Commits:
         self._enqueue(then)
 
     def add_tar(self, tar: str, sha256: str, sums: Sums, then: Callable[[], None]) -> None:
-        is_current = not self._tars.is_replacing(shard_number(tar))
+        is_current = not self._tars.is_replacing(batch_number(tar))
         result = current.result_of(tar, sha256[:16], is_current=is_current, facts={FACT: sums})
         self._next.results[tar_key(tar)] = result
         self._enqueue(then)
 
     def finish(self, batch: str, then: Callable[[], None]) -> None:
         """Records that all tars of a batch are committed."""
-        self._next.results[shard_key(batch)] = Result()
+        self._next.results[batch_key(batch)] = Result()
         self._enqueue(then)
 
     def _enqueue(self, then: Callable[[], None]) -> None:

@@ -24,11 +24,11 @@ from typing import Any
 
 from ....shared import files
 from ....shared.errors import InputError
+from ..batch import FindRows, FirstClips, Folders, Leftovers, OpenBatch
 from ..config import Fleet
 from ..journal import Journal
-from ..manifest import Shard
+from ..manifest import Batch
 from ..progress import Display, Progress, describe_left_out
-from ..shard import Begun, FindRows, Folders, Leftovers, OpenShard
 from ..tars import Tars
 from ..tasks import RULES, Device, Done, Failure, FailureKind, Outcome, Pending, TaskKind, wait_before
 from ..workers.pool import WorkerPool
@@ -48,7 +48,7 @@ _LEFT_OUT_S = 600.0
 """The workers of a device that is left out are started again after this long, because it may have been repaired."""
 _INTERRUPTED_S = 5.0
 """How long an interrupted command waits for its requests to storage."""
-_MAX_OPEN_SHARDS = 64
+_MAX_OPEN_BATCHES = 64
 _OPEN_VIDEOS_PER_WORKER = 4
 """A large fleet may have more open batches: as many as give each worker this many videos."""
 _RECENT_TASKS = 50
@@ -89,9 +89,9 @@ class Scheduler:
         self._commits = Commits(tars, self.background)
         self._placement = Placement(fleet, on_cluster=on_cluster)
         self._pool: WorkerPool | None = None
-        self._shards: Iterator[Shard] | None = None
+        self._batches: Iterator[Batch] | None = None
         """The batches that are not opened yet. It is None while the next one is fetched, and after the last."""
-        self._open: dict[str, OpenShard] = {}
+        self._open: dict[str, OpenBatch] = {}
         self._opening_videos = 0
         """The number of videos in the open batches whose leftovers are still being read."""
         self._scratch_bytes = 0
@@ -120,17 +120,17 @@ class Scheduler:
         """The time of the last search for clips of videos that are still being cut."""
         self._report_due = 0.0
 
-    def run(self, shards: Iterator[Shard]) -> None:
+    def run(self, batches: Iterator[Batch]) -> None:
         """Works until every batch is committed. Without a task, no worker is started.
 
         Raises InputError if too many tasks fail, and StorageError if storage stays unavailable.
         """
-        self._shards = shards
+        self._batches = batches
         patience_s = None
         try:
             self._report()
             self._look_around()
-            while self._open or self._shards is not None or self.background.is_busy:
+            while self._open or self._batches is not None or self.background.is_busy:
                 self._step()
         except KeyboardInterrupt:
             patience_s = _INTERRUPTED_S
@@ -142,7 +142,7 @@ class Scheduler:
 
     def _step(self) -> None:
         self._timers.run(blocking=False)
-        for action in (self._fetch_shard, self._give_tasks):
+        for action in (self._fetch_batch, self._give_tasks):
             # a single worker waits for storage, so that it does its tasks in the order of their priority
             if len(self._placement.workers) > 1 or not self.background.is_busy:
                 action()
@@ -161,7 +161,7 @@ class Scheduler:
 
     def _look_around(self) -> None:
         """Does the periodic work."""
-        self._scratch_bytes = sum(shard.waiting_bytes for shard in self._open.values())
+        self._scratch_bytes = sum(batch.waiting_bytes for batch in self._open.values())
         self._placement.reconsider()
         self._search_first_clips()
         self._check_workers()
@@ -169,13 +169,13 @@ class Scheduler:
 
     # Batches and their tasks
 
-    def _fetch_shard(self) -> None:
+    def _fetch_batch(self) -> None:
         """Asks for the next batch, unless two tasks wait for each worker, or finished clips take too much disk."""
         num_workers = len(self._placement.workers)
         num_waiting = self._placement.count_waiting() + self._num_paused + self._opening_videos
-        max_open = max(_MAX_OPEN_SHARDS, _OPEN_VIDEOS_PER_WORKER * num_workers / self._fleet.videos_per_shard)
+        max_open = max(_MAX_OPEN_BATCHES, _OPEN_VIDEOS_PER_WORKER * num_workers / self._fleet.videos_per_shard)
         is_needed = not self._open or (len(self._open) < max_open and num_waiting < 2 * num_workers)
-        if self._shards is None or not is_needed:
+        if self._batches is None or not is_needed:
             return
         if self._open and self._scratch_bytes >= self._max_scratch_bytes:
             if not num_waiting and len(self._doing) < len(self._placement.machine_of):
@@ -184,52 +184,52 @@ class Scheduler:
                     [f"workers are idle, because {full}; raise fleet.scratch_gib if the disk has room"]
                 )
             return
-        shards = self._shards
-        self._shards = None
-        self.background.run(lambda: next(shards, None), partial(self._open_shard, shards), retries=False)
+        batches = self._batches
+        self._batches = None
+        self.background.run(lambda: next(batches, None), partial(self._open_batch, batches), retries=False)
 
-    def _open_shard(self, rest: Iterator[Shard], shard: Shard | None) -> None:
-        if shard is None:
+    def _open_batch(self, rest: Iterator[Batch], batch: Batch | None) -> None:
+        if batch is None:
             return
-        self._shards = rest
-        opened = self._open[shard.name] = OpenShard(shard, self._folders, self._fleet, self._clip_bytes, self._progress)
-        self._opening_videos += len(shard.entries)
+        self._batches = rest
+        opened = self._open[batch.name] = OpenBatch(batch, self._folders, self._fleet, self._clip_bytes, self._progress)
+        self._opening_videos += len(batch.entries)
 
         def read() -> Leftovers:
             self._tars.target.lock.check()
             return opened.read_leftovers(self._find_rows)
 
         def begin(leftovers: Leftovers) -> None:
-            self._opening_videos -= len(shard.entries)
+            self._opening_videos -= len(batch.entries)
             tasks = opened.open(leftovers)
-            self._journal.write("opened", shard=shard.name, videos=len(shard.entries), tasks=len(tasks))
+            self._journal.write("opened", shard=batch.name, videos=len(batch.entries), tasks=len(tasks))
             if self._pool is None and not opened.is_finished:
                 self._start_workers()
             self._add_tasks(opened, tasks)
 
         self.background.run(read, begin)
 
-    def _add_tasks(self, shard: OpenShard, tasks: list[Pending]) -> None:
+    def _add_tasks(self, batch: OpenBatch, tasks: list[Pending]) -> None:
         """Queues tasks of a batch, and the packing of its next tar once that tar's clips are finished."""
         for pending in tasks:
             self._placement.add(pending)
-        for pending in shard.pack_tasks(self._tars.has):
+        for pending in batch.pack_tasks(self._tars.has):
             self._commits.reserve(pending.task.key, partial(self._placement.add, pending))
-        if shard.is_finished:
-            self._commits.finish(shard.name, partial(self._close_shard, shard))
+        if batch.is_finished:
+            self._commits.finish(batch.name, partial(self._close_batch, batch))
 
-    def _close_shard(self, shard: OpenShard) -> None:
-        del self._open[shard.name]
+    def _close_batch(self, batch: OpenBatch) -> None:
+        del self._open[batch.name]
         self._progress.shards_committed += 1
-        self._journal.write("committed", shard=shard.name)
-        self.background.run(lambda: files.remove_folder(shard.folder))
+        self._journal.write("committed", shard=batch.name)
+        self.background.run(lambda: files.remove_folder(batch.folder))
 
     def _give_tasks(self) -> None:
         for worker, pending in self._placement.assign():
             assert self._pool is not None
             task = pending.task
             pending.began = time.monotonic()
-            self._doing[worker] = f"{_ACTIVITY[task.kind]} {pending.uri.rpartition('/')[2] or task.shard}"
+            self._doing[worker] = f"{_ACTIVITY[task.kind]} {pending.uri.rpartition('/')[2] or task.batch}"
             if task.kind == "cut":
                 self._cutting.add(pending)
             self.background.watch(self._pool.submit(worker, task), partial(self._handle, worker, pending))
@@ -243,16 +243,16 @@ class Scheduler:
         self._looked = now
         keys: dict[str, list[str]] = {}
         for pending in self._cutting:
-            if now - pending.began > pause and pending.task.shard not in self._searched:
-                keys.setdefault(pending.task.shard, []).append(pending.task.key)
+            if now - pending.began > pause and pending.task.batch not in self._searched:
+                keys.setdefault(pending.task.batch, []).append(pending.task.key)
         for name in random.sample(list(keys), min(len(keys), _MAX_SEARCHES - len(self._searched))):
             self._searched.add(name)
-            shard = self._open[name]
-            self.background.run(partial(shard.find_first_clips, keys[name]), partial(self._add_first_clips, shard))
+            batch = self._open[name]
+            self.background.run(partial(batch.find_first_clips, keys[name]), partial(self._add_first_clips, batch))
 
-    def _add_first_clips(self, shard: OpenShard, found: list[Begun]) -> None:
-        self._searched.remove(shard.name)
-        for pending in shard.add_first_clips(found):
+    def _add_first_clips(self, batch: OpenBatch, found: list[FirstClips]) -> None:
+        self._searched.remove(batch.name)
+        for pending in batch.add_first_clips(found):
             self._placement.add(pending)
 
     # Outcomes
@@ -302,7 +302,7 @@ class Scheduler:
     def _finish(self, pending: Pending, outcome: Done) -> None:
         task = pending.task
         value = outcome.value
-        shard = self._open[task.shard]
+        batch = self._open[task.batch]
         facts: dict[str, Any] = {name: fact for name, fact in value.items() if name not in ("clips", "sums")}
         self._journal.write("done", task=task.kind, key=task.key, seconds=round(outcome.seconds, 3), **facts)
         self._count_failure("")
@@ -311,39 +311,39 @@ class Scheduler:
         self._display.say_once(value.get("notes", ()))
         if task.kind == "cut":
             self._refused_videos = 0
-            self._add_tasks(shard, shard.add_clips(task.key, value["clips"]))
+            self._add_tasks(batch, batch.add_clips(task.key, value["clips"]))
             if unused := value.get("unused"):
                 self._progress.add_unused(pending.uri, unused)
         elif task.kind == "annotate":
-            shard.finish_clip(task.key, value["bytes"], value["video_seconds"])
-            self._add_tasks(shard, [])
+            batch.finish_clip(task.key, value["bytes"], value["video_seconds"])
+            self._add_tasks(batch, [])
         elif value["missing"]:
-            self._finish_pack(shard, value["missing"])
+            self._finish_pack(batch, value["missing"])
         else:
-            self._commits.add_tar(task.key, value["sha256"], value["sums"], partial(self._finish_pack, shard, []))
+            self._commits.add_tar(task.key, value["sha256"], value["sums"], partial(self._finish_pack, batch, []))
 
-    def _finish_pack(self, shard: OpenShard, damaged: list[str]) -> None:
-        self._add_tasks(shard, shard.finish_pack(damaged))
+    def _finish_pack(self, batch: OpenBatch, damaged: list[str]) -> None:
+        self._add_tasks(batch, batch.finish_pack(damaged))
 
     def _use_up_attempt(self, pending: Pending, failure: Failure) -> None:
         """Records the failure of a video or clip."""
         self._storage_down_since = pending.waits_since = None
         if pending.task.kind == "pack":
             raise InputError(f"shard {pending.task.key} cannot be packed: {failure.message}")
-        shard = self._open[pending.task.shard]
+        batch = self._open[pending.task.batch]
         pending.failures = [*pending.failures, failure]
-        self.background.run(partial(shard.record_failures, pending), partial(self._retry_or_give_up, shard, pending))
+        self.background.run(partial(batch.record_failures, pending), partial(self._retry_or_give_up, batch, pending))
 
-    def _retry_or_give_up(self, shard: OpenShard, pending: Pending, found: list[Begun]) -> None:
+    def _retry_or_give_up(self, batch: OpenBatch, pending: Pending, found: list[FirstClips]) -> None:
         """`found` has the clips that a long video gave before it failed, which are kept."""
         task = pending.task
         failure = pending.failures[-1]
-        tasks = shard.add_first_clips(found)
-        is_given_up = shard.give_up(pending)
+        tasks = batch.add_first_clips(found)
+        is_given_up = batch.give_up(pending)
         event = "failed" if failure.kind == "refused" else "quarantined" if is_given_up else "attempt failed"
         facts = {"kind": failure.kind, "message": failure.message, "video": files.printable(pending.uri)}
         self._journal.write(event, task=task.kind, key=task.key, **facts)
-        self._add_tasks(shard, tasks if is_given_up else [*tasks, pending])
+        self._add_tasks(batch, tasks if is_given_up else [*tasks, pending])
         self._count_failure("" if failure.kind == "refused" else failure.kind)
         self._refused_videos += task.kind == "cut" and failure.kind == "refused"
         if self._refused_videos >= _MAX_REFUSED_VIDEOS:

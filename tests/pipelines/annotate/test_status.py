@@ -197,7 +197,7 @@ def test_totals_are_lower_bounds_until_the_source_is_listed(
     listed = manifest.Manifest(str(tmp_path), run, lambda: sources.entries(str(out.parent / "in")), videos_per_shard=4)
     progress = Progress()
     totals = []
-    for _ in listed.shards():
+    for _ in listed.batches():
         listed.report(progress)
         totals.append(next(progress.lines()))
     assert totals == ["at least 4 videos, 0 cut", "6 videos, 0 cut"]

@@ -23,7 +23,7 @@ def test_unread_input_becomes_a_note_and_other_warnings_are_shown(monkeypatch: p
     monkeypatch.setattr(worker.packing, "pack", pack)
     run = worker.TaskRunner(recipe={}, annotates=False, threads=1)
     with pytest.warns(RuntimeWarning, match="overflow"):
-        assert run(Task(kind="pack", key="a", shard="a", timeout_s=1.0)) == {"clips": 1, "notes": ["masks are missing"]}
+        assert run(Task(kind="pack", key="a", batch="a", timeout_s=1.0)) == {"clips": 1, "notes": ["masks are missing"]}
 
 
 @pytest.mark.slow
@@ -44,7 +44,7 @@ def test_a_bucket_that_goes_and_returns_between_any_two_requests_fails_no_video(
         def run(kind, gone=()):
             server.requests.clear()
             server.trouble = lambda: "gone" if len(server.requests) - 1 in gone else ""
-            runner(Task(kind=kind, key="a", shard="s", arguments={"entry": entry, **arguments[kind]}, timeout_s=60))
+            runner(Task(kind=kind, key="a", batch="s", arguments={"entry": entry, **arguments[kind]}, timeout_s=60))
 
         run("cut")
         run(kind)

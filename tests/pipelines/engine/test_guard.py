@@ -32,7 +32,7 @@ def _worker(threads: int = 1, arguments: dict[str, Any] | None = None, **limits:
 
 
 def _task(name: str, timeout_s: float = 60.0, **arguments: Any) -> Task:
-    return Task(kind="annotate", key=f"{name}.mp4", shard="run-000000", arguments=arguments, timeout_s=timeout_s)
+    return Task(kind="annotate", key=f"{name}.mp4", batch="run-000000", arguments=arguments, timeout_s=timeout_s)
 
 
 @pytest.fixture(scope="module")
@@ -124,7 +124,7 @@ def test_a_worker_dies_with_its_driver() -> None:
     code = (
         "from worldreel.pipelines.engine.workers.guard import Guard; from worldreel.pipelines.engine.tasks import Task, Worker;"
         f"guard = Guard(Worker(factory='tests.support.workers.wild:Wild', path=({ROOT!r},)));"
-        "task = lambda name: Task(kind='annotate', key=name, shard='s', timeout_s=100);"
+        "task = lambda name: Task(kind='annotate', key=name, batch='s', timeout_s=100);"
         "print(guard.run(task('fine.mp4')).value['pid'], flush=True); guard.run(task('gil_a.mp4'))"
     )
     with subprocess.Popen([sys.executable, "-c", code], stdout=subprocess.PIPE, text=True) as driver:

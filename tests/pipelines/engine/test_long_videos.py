@@ -10,10 +10,10 @@ from tests.support import living
 from tests.support.workers import quick
 from tests.support.workers.threads import run_annotate
 from worldreel.annotate.ingest import cut_list
-from worldreel.pipelines.engine.manifest import Shard
+from worldreel.pipelines.engine.batch import Folders, OpenBatch
+from worldreel.pipelines.engine.manifest import Batch
 from worldreel.pipelines.engine.progress import Display, Progress
 from worldreel.pipelines.engine.scheduling.backlog import Backlog
-from worldreel.pipelines.engine.shard import Folders, OpenShard
 from worldreel.pipelines.engine.workers.pool import InlinePool
 from worldreel.pipelines.sources import Entry
 from worldreel.shared import files, shards
@@ -84,34 +84,34 @@ def test_the_estimate_follows_the_length_of_the_uncut_videos(tmp_path: Path, mon
 
 
 @pytest.fixture
-def begun(tmp_path: Path) -> tuple[OpenShard, Progress]:
+def begun(tmp_path: Path) -> tuple[OpenBatch, Progress]:
     """A shard of two videos that are being cut. Each has listed the first of its six clips."""
     entries = tuple(Entry(uri=str(quick.video(tmp_path / f"{seed}.mp4", seed, frames=32))) for seed in (0, 1))
     folders = Folders(out=str(tmp_path), artifacts=str(tmp_path / "artifacts"))
     progress = Progress(open_bytes=2)
-    shard = OpenShard(Shard(name="run-000000", entries=entries), folders, RECIPE.fleet, 0, progress)
+    batch = OpenBatch(Batch(name="run-000000", entries=entries), folders, RECIPE.fleet, 0, progress)
     pool = InlinePool(quick.quick_worker(RECIPE))
     pool.start(0)
-    for pending in shard.open(shard.read_leftovers(lambda *_: [])):
+    for pending in batch.open(batch.read_leftovers(lambda *_: [])):
         pool.submit(0, pending.task)
-    for path in Path(shard.folder).glob("*.cut.json*"):
+    for path in Path(batch.folder).glob("*.cut.json*"):
         if path.suffix != ".000000":
             path.unlink()
-    return shard, progress
+    return batch, progress
 
 
-def test_the_estimate_follows_the_duration_of_a_video_that_is_being_cut(begun: tuple[OpenShard, Progress]) -> None:
-    shard, progress = begun
-    shard.add_first_clips(shard.find_first_clips(list(shard.entries)))
+def test_the_estimate_follows_the_duration_of_a_video_that_is_being_cut(begun: tuple[OpenBatch, Progress]) -> None:
+    batch, progress = begun
+    batch.add_first_clips(batch.find_first_clips(list(batch.entries)))
     assert (progress.clips_found, progress.clips_expected) == (2, 12)
 
 
 def test_trouble_with_storage_loses_no_first_clip(
-    begun: tuple[OpenShard, Progress], monkeypatch: pytest.MonkeyPatch
+    begun: tuple[OpenBatch, Progress], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    shard = begun[0]
+    batch = begun[0]
     read = cut_list.read_unfinished
-    first, second = shard.entries
+    first, second = batch.entries
 
     def read_only_first(uri: str, since: int) -> Iterator[cut_list.Listed]:
         if second in uri:
@@ -120,7 +120,7 @@ def test_trouble_with_storage_loses_no_first_clip(
 
     with monkeypatch.context() as patch:
         patch.setattr(cut_list, "read_unfinished", read_only_first)
-        assert not shard.find_first_clips([first, second])
-    found = shard.find_first_clips([first, second])
-    assert len(shard.add_first_clips(found)) == 2
-    assert not shard.add_first_clips(found)  # two searches may find the same
+        assert not batch.find_first_clips([first, second])
+    found = batch.find_first_clips([first, second])
+    assert len(batch.add_first_clips(found)) == 2
+    assert not batch.add_first_clips(found)  # two searches may find the same

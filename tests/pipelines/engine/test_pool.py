@@ -151,7 +151,7 @@ def test_a_failure_names_the_gpu_of_its_worker(monkeypatch: pytest.MonkeyPatch) 
     workers = [Worker(factory="builtins:dict", gpus=1.0)] * 2
     with closing(pool.LocalPool(workers)) as local:
         assert local.start(1).result().value["gpu"] == "7"
-        assert local.submit(1, Task(kind="annotate", key="a", shard="s", timeout_s=600)).result().gpu == "7"
+        assert local.submit(1, Task(kind="annotate", key="a", batch="s", timeout_s=600)).result().gpu == "7"
 
 
 @pytest.mark.parametrize(

@@ -110,7 +110,7 @@ def test_a_bucket_is_listed_as_a_folder_is(bucket: str) -> None:
 def _shards(out: Path, source: Path, limit: int | None = None) -> list[tuple[str, list[str]]]:
     run = Run(name="run", source=str(source), recipe={})
     listed = Manifest(str(out), run, lambda: sources.entries(str(source)), videos_per_shard=2, limit=limit)
-    return [(shard.name, [Path(entry.uri).name for entry in shard.entries]) for shard in listed.shards()]
+    return [(batch.name, [Path(entry.uri).name for entry in batch.entries]) for batch in listed.batches()]
 
 
 def test_a_manifest_keeps_what_it_has_and_grows_only_at_its_end(folder: Path, tmp_path: Path) -> None:
@@ -134,7 +134,7 @@ def test_videos_are_listed_again_if_the_manifest_could_not_be_written(
         full_disk.setattr(files, "write_whole", refuse)
         with pytest.raises(files.StorageError):
             listed.extend()
-    assert [len(shard.entries) for shard in listed.shards()] == [2, 1]
+    assert [len(batch.entries) for batch in listed.batches()] == [2, 1]
 
 
 def test_a_video_listed_twice_is_taken_once(folder: Path, tmp_path: Path) -> None:

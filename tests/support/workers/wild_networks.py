@@ -90,4 +90,4 @@ def group(size: int, *, unless: str = "", **limits: Any) -> list[Worker]:
 
 def task(key: str, **folders: Path) -> Task:
     arguments = {name: str(folder) for name, folder in folders.items()}
-    return Task(kind="annotate", key=key, shard="run-000000", arguments=arguments, timeout_s=1000.0)
+    return Task(kind="annotate", key=key, batch="run-000000", arguments=arguments, timeout_s=1000.0)

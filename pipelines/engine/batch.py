@@ -24,13 +24,13 @@ from ...shared.shards.index import SCORE
 from ..sources import Entry
 from . import sums
 from .config import Fleet
-from .manifest import Shard, estimate_bytes, saved_recipe
+from .manifest import Batch, estimate_bytes, saved_recipe
 from .progress import Progress
 from .tars import NAME
 from .tasks import TIME_LIMITS, Failure, Pending, Task, TaskKind, is_given_up
 
 Row = dict[str, Any]
-FindRows = Callable[[Shard, Entry], list[Row]]
+FindRows = Callable[[Batch, Entry], list[Row]]
 """Gives the rows that the tars had of a video when the command began; see `pipelines.maintain.stored.Stored.rows`."""
 
 _CUT_BYTES = 512 << 20
@@ -90,7 +90,7 @@ class Leftovers:
     """The keys of the videos whose lists are complete."""
 
 
-class Begun(NamedTuple):
+class FirstClips(NamedTuple):
     """Clips of a video that is still being cut."""
 
     key: str
@@ -99,23 +99,23 @@ class Begun(NamedTuple):
     """The share of the video's duration that is cut."""
 
 
-class OpenShard:
+class OpenBatch:
     """One batch from its first task to its last commit.
 
     Only `read_leftovers`, `find_first_clips` and `record_failures` use storage. They change no state, so other threads
     may call and repeat them.
     """
 
-    def __init__(self, shard: Shard, folders: Folders, fleet: Fleet, clip_bytes: int, progress: Progress) -> None:
+    def __init__(self, batch: Batch, folders: Folders, fleet: Fleet, clip_bytes: int, progress: Progress) -> None:
         """`clip_bytes` is the estimated memory for annotating one clip. Everything found or done is counted in `progress`."""
-        self.name = shard.name
+        self.name = batch.name
         self._folders = folders
         self._fleet = fleet
         self._clip_bytes = clip_bytes
-        self._shard = shard
+        self._batch = batch
         self._progress = progress
-        self.folder = files.join(folders.artifacts, shard.name)
-        self.entries: dict[str, Entry] = {video_key(entry): entry for entry in shard.entries}
+        self.folder = files.join(folders.artifacts, batch.name)
+        self.entries: dict[str, Entry] = {video_key(entry): entry for entry in batch.entries}
         self._arguments = {key: asdict(entry) for key, entry in self.entries.items()}
         self.missing: set[str] = set()
         """Keys of videos and clips that are neither finished nor given up."""
@@ -161,14 +161,14 @@ class OpenShard:
         for name in sizes:  # lists that were begun: the videos may have been replaced since
             if (key := name.partition(".cut.json.")[0]) != name and key not in lists:
                 files.remove(files.join(self.folder, name))
-        rows = {key: find_rows(self._shard, entry) for key, entry in self.entries.items()}
+        rows = {key: find_rows(self._batch, entry) for key, entry in self.entries.items()}
         return Leftovers(sizes=sizes, failures=failures, rows=rows, lists=lists, cut=complete.keys() - given_up)
 
     def open(self, leftovers: Leftovers) -> list[Pending]:
         """Counts what earlier commands left, and returns the tasks that remain."""
         self._sizes = leftovers.sizes
         self._failures = leftovers.failures
-        sums.add_batch(self._progress, [sums.of_rows(self._shard.finished_rows)])
+        sums.add_batch(self._progress, [sums.of_rows(self._batch.finished_rows)])
         tasks: list[Pending] = []
         for key in self.entries:
             self._add_found(key, leftovers.rows[key])
@@ -188,24 +188,24 @@ class OpenShard:
             row["clip_id"]: row for row in rows if row["is_replaced"] and row["status"] == "annotated"
         }
 
-    def find_first_clips(self, keys: list[str]) -> list[Begun]:
+    def find_first_clips(self, keys: list[str]) -> list[FirstClips]:
         """Reads the new clips of videos that are still being cut. After an error, the next search finds them."""
         try:
             return self._read_begun(keys)
         except (files.StorageError, files.NotFound):  # the batch may have been finished meanwhile
             return []
 
-    def _read_begun(self, keys: list[str]) -> list[Begun]:
+    def _read_begun(self, keys: list[str]) -> list[FirstClips]:
         names = set(files.sizes(self.folder))
         found = []
         for key in keys:
             uri = cut_uri(self.folder, key)
             since = self._num_clips[key]
             if cut_list.has_started(uri, since, names) and (clips := list(cut_list.read_unfinished(uri, since))):
-                found.append(Begun(key, clips, _share_cut(self.entries[key], clips[-1])))
+                found.append(FirstClips(key, clips, _share_cut(self.entries[key], clips[-1])))
         return found
 
-    def add_first_clips(self, found: list[Begun]) -> list[Pending]:
+    def add_first_clips(self, found: list[FirstClips]) -> list[Pending]:
         """Tasks for the clips of those of these videos that are still being cut."""
         tasks: list[Pending] = []
         for key, clips, share in found:
@@ -276,7 +276,7 @@ class OpenShard:
     def _task(self, kind: TaskKind, key: str, arguments: dict[str, Any]) -> Task:
         timeout_s = getattr(self._fleet, TIME_LIMITS[kind])
         num_bytes = {"cut": _CUT_BYTES, "annotate": self._clip_bytes, "pack": _PACK_BYTES}[kind]
-        return Task(kind=kind, key=key, shard=self.name, arguments=arguments, timeout_s=timeout_s, num_bytes=num_bytes)
+        return Task(kind=kind, key=key, batch=self.name, arguments=arguments, timeout_s=timeout_s, num_bytes=num_bytes)
 
     def finish_clip(self, clip_id: str, num_bytes: int, video_seconds: float) -> None:
         """Counts a clip whose artifact is written."""
@@ -370,7 +370,7 @@ class OpenShard:
 
     # Failures
 
-    def record_failures(self, pending: Pending) -> list[Begun]:
+    def record_failures(self, pending: Pending) -> list[FirstClips]:
         """Writes the failed attempts of a task. For a video, it returns the clips that were listed before it failed."""
         uri = files.join(self._folders.failures, self.name, f"{pending.task.key}.json")
         attempts = [{"kind": each.kind, "message": each.message, "log": each.log} for each in pending.failures]
@@ -454,7 +454,7 @@ def clip_uri(folder: str, clip_id: str) -> str:
 def remove_leftovers(folder: str, keep: Callable[[str], bool]) -> None:
     """Removes the subfolders of all batches but those to keep, and the folder if it is then empty."""
     if files.exists(folder):
-        for shard in (name.strip("/") for name in files.list_folder(folder)):
-            if NAME.fullmatch(shard) and not keep(shard):
-                files.remove_folder(files.join(folder, shard))
+        for batch in (name.strip("/") for name in files.list_folder(folder)):
+            if NAME.fullmatch(batch) and not keep(batch):
+                files.remove_folder(files.join(folder, batch))
         files.remove_empty(folder, up_to=os.path.dirname(folder))
