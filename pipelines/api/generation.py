@@ -43,10 +43,9 @@ def generate(
         items = [test_sets.Item(read_image=partial(_read, image), prompt=prompt) for image, prompt in inputs]
     given = {name: options.pop(name, None) for name in registered_conditions()}
     texts = {name: str(value) for name, value in given.items() if value is not None}
-    items = [item.with_defaults(texts) for item in items]
     out = os.fspath(out)
     run = None if run is None else os.fspath(run)
-    ids = command.generate(run, out, items, Sampler(**options), step=step, frames=frames)
+    ids = command.generate(run, out, items, Sampler(**options), step=step, frames=frames, conditions=texts)
     for number, clip in enumerate(command.read(out, ids) if pages and command.is_first_rank() else ()):
         viewer.show(clip, f"{out}/{number}")
     return command.read(out, ids)

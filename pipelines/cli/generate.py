@@ -100,8 +100,7 @@ def generate(
         items = [test_sets.Item(read_image=lambda: first_frame, prompt=prompt)]
     else:
         raise typer.BadParameter("expected either --image with its --prompt, or --list")
-    if camera is not None:
-        items = [item.with_defaults({"camera": camera}) for item in items]
+    conditions = {} if camera is None else {"camera": camera}
     model = str(hub.model_folder(run[0])) if run else None
     # imported late: they take seconds to load, and a bad image or folder is refused at once
     from ...train.generate.sampling import Sampler
@@ -121,7 +120,9 @@ def generate(
     )
     if table is None and command.is_first_rank():
         viewer.check_page(f"{out}/look")
-    ids = command.generate(model, out, items, options, step=step, then=then or (), frames=frames, overlap=overlap)
+    ids = command.generate(
+        model, out, items, options, step=step, then=then or (), frames=frames, overlap=overlap, conditions=conditions
+    )
     if command.is_first_rank():
         place = f"{out}/videos" if table else viewer.show(next(command.read(out, ids)), f"{out}/look")
         print(terminal.plain(str(place)))

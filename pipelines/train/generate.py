@@ -13,17 +13,16 @@ from typing import Any
 from ...shared import files, output, shards
 from ...shared.clip import AnnotatedClip
 from ...shared.config import digest
-from ...shared.errors import InputError
 from ...shared.output import Output, kinds
 from ...shared.process import terminal
-from ...shared.process.terminal import number
 from ...train.config import Size
 from ...train.config.model import SHIPPED as SHIPPED
 from ...train.generate.sampling import Sampler
 from ...train.step import parallel
 from ..engine.progress import left
+from . import resuming
 from .generator import ClipGenerator, locate, read_recipe
-from .test_sets import Item, without_hash
+from .test_sets import Item
 
 log = logging.getLogger(__name__)
 
@@ -36,43 +35,43 @@ _Encoded = tuple[str, dict[str, bytes], dict[str, Any]]
 
 
 def generate(
-    run: str | None, out: str, items: Sequence[Item], sampler: Sampler, *, step: int | None = None, **windows: Any
+    run: str | None, out: str, items: Sequence[Item], sampler: Sampler, *, step: int | None = None, **options: Any
 ) -> list[str]:
     """Generates the clips that OUT lacks, and returns the IDs of all. Under torchrun, the ranks share the work.
 
-    `step` names a checkpoint of the run, and `windows` are the options of `ClipGenerator` for long clips. Raises InputError before
+    `step` names a checkpoint of the run, and `options` are those of `ClipGenerator`. Raises InputError before
     any clip is generated if an image cannot be read, or if one of the names belongs to a clip of another model or other options.
     """
     with parallel.join() as world, ExitStack() as stack:
         target = None
         ids = []
         missing = []
-        facts = {}
+        planned = []
         with world.together():
             if world.is_first:
                 output.check(out, kinds.GENERATION)
                 locate(run, step)  # one rank exports the checkpoint
         with world.together():
-            make = ClipGenerator(run, sampler, step=step, **windows)
+            make = ClipGenerator(run, sampler, step=step, **options)
             if world.is_first:
-                ids = _inspect(make, items)
+                planned = _inspect(make, items)
+                ids = [clip.id for clip in planned]
                 make.warn([(item.name, item.prompt) for item in items])
-                facts = {**make.settings, "test_set": items[0].test_set if items else None}
                 target = stack.enter_context(output.write(out, kinds.GENERATION))
-                missing = _find_missing(target, items, ids, facts)
+                missing = resuming.find_missing(target, planned, make)
         ids, missing = world.gather((ids, missing))[0]
         started = time.monotonic()
         for first in range(0, len(missing), world.size):
-            batch = [items[index] for index in missing[first : first + world.size]]
+            batch = missing[first : first + world.size]
             made = None
             with world.together():
-                for item in batch[world.rank : world.rank + 1]:
-                    made = _encode(_make(make, item))
+                for index in batch[world.rank : world.rank + 1]:
+                    made = _encode(_make(make, items[index]))
             clips = world.gather(made)
             with world.together():
-                for item, clip in zip(batch, clips):
+                for index, clip in zip(batch, clips):
                     if target is not None:
-                        _commit(target, item.name or clip[0], clip[0], clip, facts)
+                        _commit(target, planned[index].name, clip[0], clip, planned[index].facts)
             if world.is_first and len(items) > 1:
                 done = first + len(batch)
                 rest = len(missing) - first - len(batch)
@@ -91,62 +90,29 @@ def is_first_rank() -> bool:
     return os.environ.get("RANK", "0") == "0"
 
 
-def _inspect(make: ClipGenerator, items: Sequence[Item]) -> list[str]:
-    """Reads every image, names those that lose much to the crop, and returns the IDs of the clips."""
-    ids = []
+def _inspect(make: ClipGenerator, items: Sequence[Item]) -> list[resuming.PlannedClip]:
+    """Reads every image, names those that lose much to the crop, and identifies the clips."""
+    planned = []
     cropped = []
     for item in items:
         image = item.read_image()
-        ids.append(make.clip_id(image, item.prompt, make.request(image, item.conditions), **_record(item)))
+        planned.append(resuming.plan_clip(make, item, image))
         if (lost := make.measure_crop(image)) > _NOTABLE_CROP:
             cropped.append(f"{100 * lost:.0f} % of {item.name or 'the image'}")
     if cropped:
         more = f", and much of {len(cropped) - _MAX_NAMED} more" if len(cropped) > _MAX_NAMED else ""
         log.warning(f"the crop to the shape of the model's frames cuts off {', '.join(cropped[:_MAX_NAMED])}{more}")
-    return ids
+    return planned
 
 
 def _make(make: ClipGenerator, item: Item) -> AnnotatedClip:
     """Generates a clip, and says how well it follows its conditions."""
     image = item.read_image()
     conditions = make.request(image, item.conditions)
-    clip = make(image, item.prompt, conditions, **_record(item))
+    clip = make(image, item.prompt, conditions, **item.provenance)
     for sentence in make.describe(clip, conditions):
         print(terminal.plain(f"{item.name}: {sentence}" if item.name else sentence))
     return clip
-
-
-def _record(item: Item) -> dict[str, Any]:
-    return {} if item.name is None else {"name": item.name, "test_set": item.test_set}
-
-
-def _find_missing(target: Output, items: Sequence[Item], ids: Sequence[str], settings: dict[str, Any]) -> list[int]:
-    """The indexes of the items to generate. A row whose image or prompt has changed replaces its earlier clip."""
-    names = [item.name or clip_id for item, clip_id in zip(items, ids)]
-    missing = [index for index, name in enumerate(names) if not target.is_up_to_date(f"videos/{name}", ids[index])]
-    changed = []
-    for index in missing:
-        target.check_names([f"videos/{names[index]}.mp4", f"images/{names[index]}.png"])
-        earlier = target.results.get(f"videos/{names[index]}")
-        if earlier is not None and earlier.fingerprint != ids[index]:
-            changed.append(names[index])
-            if option := next((name for name, value in settings.items() if earlier.facts.get(name) != value), None):
-                raise InputError(
-                    f"{target.uri('videos', names[index])}.mp4: was generated with {option} {earlier.facts.get(option)!r}, "
-                    f"now it is {settings[option]!r}; choose another folder, so that both videos are kept"
-                )
-    others = {key.removeprefix("videos/") for key in target.results} - set(names)
-    stems = set(map(without_hash, names))
-    outdated = sorted(name for name in others if without_hash(name) in stems)
-    for count, note in (
-        (len(items) - len(missing), "already generated"),
-        (len(changed), f"to be replaced, for a new image, prompt or condition: {', '.join(changed)}"),
-        (len(outdated), f"of rows that have changed or are gone, kept: {', '.join(outdated)}"),
-        (len(others) - len(outdated), "of earlier commands, kept"),
-    ):
-        if count:
-            log.warning(f"{target.folder}: {number(count, 'clip')} {note}")
-    return missing
 
 
 def _encode(clip: AnnotatedClip) -> _Encoded:

@@ -53,6 +53,7 @@ class ClipGenerator:
         then: Sequence[str] = (),
         frames: int | None = None,
         overlap: int | None = None,
+        conditions: Mapping[str, str] | None = None,
     ) -> None:
         """`then` are the prompts of further windows. More `frames` than the model makes at once are made in windows too."""
         root, folder = locate(run, step)
@@ -83,12 +84,16 @@ class ClipGenerator:
             "version": VERSION,
         }
         """All that decides a clip except its image and prompt. `model` is a hash of the model's files."""
+        self._default_texts = dict(conditions or {})
+        self.options = self.settings | dict.fromkeys(self.conditions) | requests.identify(self._default_texts)
+        """The settings, and the conditions that the command gives to every clip that does not have its own."""
 
     def request(self, image: Image, texts: Mapping[str, str]) -> Requested:
         """The values of the conditions that these texts ask for. Raises InputError for one that the model cannot follow."""
         size = stream.size_for(image.shape, self._recipe.clip_sizes)
         overlap, count = self._windows(size)
         frames = self._frames or overlap + count * (size.frames - overlap)
+        texts = {**self._default_texts, **texts}
         return {name: self._read(name, text, frames, size.height, size.width) for name, text in texts.items()}
 
     def describe(self, clip: AnnotatedClip, conditions: Requested) -> list[str]:

@@ -5,7 +5,7 @@ import os
 import re
 from collections import Counter
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
@@ -43,9 +43,10 @@ class Item:
     conditions: Mapping[str, str] = field(default_factory=dict)
     """The user's text for each condition that is asked for, such as the path of `camera`."""
 
-    def with_defaults(self, conditions: Mapping[str, str]) -> "Item":
-        """The item with these texts for the conditions that it does not give itself."""
-        return replace(self, conditions={**conditions, **self.conditions})
+    @property
+    def provenance(self) -> dict[str, Any]:
+        """The entries that the item adds to the provenance of its clip."""
+        return {} if self.name is None else {"name": self.name, "test_set": self.test_set}
 
 
 def read(source: str, test_set: str | None = None) -> list[Item]:

@@ -7,7 +7,9 @@ from typing import Any
 import numpy as np
 
 from ...shared import files
+from ...shared.config import digest
 from ...shared.errors import InputError
+from ...shared.output import checksums
 from ..config import Conditions
 from ..config.inputs import registered_conditions
 
@@ -22,6 +24,18 @@ def texts_of_row(cells: Mapping[str, Any], table: str) -> dict[str, str]:
         if text:
             texts[name] = text
     return texts
+
+
+def identify(texts: Mapping[str, str]) -> dict[str, str]:
+    """Replaces each file name by a checksum of the file, so that a moved file is the same request and an edited one is not."""
+    with_files = {name for name, condition in registered_conditions().items() if condition.names_file}
+    return {name: _identify_file(text) if name in with_files else text for name, text in texts.items()}
+
+
+def _identify_file(uri: str) -> str:
+    if files.is_folder(uri):  # a plug-in's condition may read a folder of frames
+        return f"folder {digest([_identify_file(files.join(uri, name)) for name in sorted(files.sizes(uri))], 8)}"
+    return f"file with checksum {checksums.of_file(uri)}" if files.exists(uri) else uri
 
 
 def read(conditions: Conditions, name: str, text: str, frames: int, height: int, width: int) -> np.ndarray:

@@ -1,0 +1,113 @@
+"""Decides what a repeated `worldreel generate` does with the clips that its folder already holds.
+
+A clip is replaced only if its row of the list has changed, and the command's options have not. Any other difference is
+refused, even one that no recorded option explains. So a new option cannot overwrite videos.
+"""
+
+import hashlib
+import logging
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from ...shared import files, shards
+from ...shared.config import digest
+from ...shared.errors import InputError
+from ...shared.output import Output, Result
+from ...shared.process.terminal import number
+from ...train.generate import requests
+from .generator import ClipGenerator, Image
+from .test_sets import Item, without_hash
+
+log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, kw_only=True)
+class PlannedClip:
+    """A clip that the command is asked for."""
+
+    item: Item
+    id: str
+    """A hash of everything that decides the clip's bytes."""
+    row: str
+    """A hash of what the item itself gives: its image, its prompt and its conditions."""
+    options: dict[str, Any]
+    """The model and the options of the command."""
+
+    @property
+    def name(self) -> str:
+        return self.item.name or self.id
+
+    @property
+    def facts(self) -> dict[str, Any]:
+        """What the folder's record stores with the clip."""
+        return {**self.options, "row": self.row}
+
+
+def plan_clip(generator: ClipGenerator, item: Item, image: Image) -> PlannedClip:
+    """Identifies the clip of an item. Raises InputError if the model cannot follow one of its conditions."""
+    conditions = generator.request(image, item.conditions)
+    pixels = hashlib.sha256(image.tobytes()).hexdigest()
+    return PlannedClip(
+        item=item,
+        id=generator.clip_id(image, item.prompt, conditions, **item.provenance),
+        row=digest([pixels, image.shape, item.prompt, requests.identify(item.conditions)]),
+        options={**generator.options, "test_set": item.test_set},
+    )
+
+
+def find_missing(target: Output, clips: Sequence[PlannedClip], generator: ClipGenerator) -> list[int]:
+    """Returns the indexes of the clips to generate. Raises InputError if one would replace a clip of other options."""
+    missing = [index for index, clip in enumerate(clips) if not target.is_up_to_date(f"videos/{clip.name}", clip.id)]
+    changed = []
+    for clip in (clips[index] for index in missing):
+        target.check_names([f"videos/{clip.name}.mp4", f"images/{clip.name}.png"])
+        earlier = target.results.get(f"videos/{clip.name}")
+        if earlier is None or earlier.fingerprint == clip.id:
+            continue
+        if difference := _describe_other_options(target, earlier, clip, generator):
+            raise InputError(
+                f"{target.uri('videos', clip.name)}.mp4: was generated with {difference}. "
+                "Repeat the earlier options, or choose another folder so that both videos are kept."
+            )
+        changed.append(clip.name)
+    names = {clip.name for clip in clips}
+    others = {key.removeprefix("videos/") for key in target.results} - names
+    stems = set(map(without_hash, names))
+    outdated = sorted(name for name in others if without_hash(name) in stems)
+    for count, note in (
+        (len(clips) - len(missing), "already generated"),
+        (len(changed), f"to be replaced, for a new image, prompt or condition: {', '.join(changed)}"),
+        (len(outdated), f"of rows that have changed or are gone, kept: {', '.join(outdated)}"),
+        (len(others) - len(outdated), "of earlier commands, kept"),
+    ):
+        if count:
+            log.warning(f"{target.folder}: {number(count, 'clip')} {note}")
+    return missing
+
+
+def _describe_other_options(target: Output, earlier: Result, clip: PlannedClip, generator: ClipGenerator) -> str | None:
+    """Says how the options of an earlier clip differ from the command's. Returns None if only the row has changed."""
+    skipped = set(clip.item.conditions)  # the row overrides these options
+    if "row" not in earlier.facts:
+        skipped |= set(generator.conditions)
+    for name, value in clip.options.items():
+        if name not in skipped and earlier.facts.get(name) != value:
+            return f"{name} {earlier.facts.get(name)!r}, now it is {value!r}"
+    if "row" not in earlier.facts:
+        return _compare_unrecorded_conditions(target, earlier, clip.item, generator)
+    return "other settings, although its row is the same" if earlier.facts["row"] == clip.row else None
+
+
+def _compare_unrecorded_conditions(target: Output, earlier: Result, item: Item, generator: ClipGenerator) -> str | None:
+    """Earlier releases did not record options such as `--camera`, so they are compared through the ID of the stored clip."""
+    names = generator.conditions.keys() - item.conditions.keys()
+    shard = f"shards/generated-{earlier.fingerprint}"
+    if names and all(files.exists(target.uri(shard + suffix)) for suffix in (".tar", ".parquet")):
+        (stored,) = shards.read_clips(target.uri(f"{shard}.tar"), parts=())
+        image = item.read_image()
+        conditions = generator.request(image, item.conditions)
+        if generator.clip_id(image, stored.caption or "", conditions, **item.provenance) == earlier.fingerprint:
+            return None  # only the prompt has changed
+        names &= {*stored.provenance["generate"].get("conditions", ()), *conditions}
+    return f"another image or another value of the option {min(names)}" if names else None

@@ -1,0 +1,92 @@
+"""Repeating `worldreel generate --list`: only a changed row replaces its clip."""
+
+import json
+
+import numpy as np
+import pytest
+from PIL import Image
+
+import worldreel as api
+from tests.support.command import refusal, worldreel
+from tests.support.training import examples
+from worldreel.pipelines.train import generator
+from worldreel.shared import config, shards
+from worldreel.shared.errors import InputError
+from worldreel.train.config import Conditions, Size
+from worldreel.train.experiments.recipes import TINY
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(scope="module")
+def model(tmp_path_factory):
+    """A model with random weights and the camera condition."""
+    folder = tmp_path_factory.mktemp("model")
+    examples.built(sampling_steps=1, guidance=1.0, conditions=Conditions(camera={})).save(folder)
+    (folder / "recipe.yaml").write_bytes(config.save(TINY.changed(sizes=(Size(frames=9, height=16, width=32),))))
+    return folder
+
+
+@pytest.fixture(autouse=True)
+def _inputs(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Image.new("RGB", (32, 16), "red").save("a.png")
+    _write_path("left.npz", -0.1)
+    _write_path("right.npz", 0.1)
+    (tmp_path / "list.csv").write_text("image,prompt\na.png,one\n")
+
+
+def _write_path(name, x):
+    poses = np.tile(np.eye(4), (2, 1, 1))
+    poses[1, 0, 3] = x
+    np.savez(name, poses=poses, intrinsics=[30, 30, 16, 8])
+
+
+def _clips():
+    return {clip.id: clip.caption for clip in shards.read_clips("out")}
+
+
+def _record_as_earlier_release(out):
+    """Removes the facts that earlier releases did not record."""
+    (path,) = out.glob(".worldreel/*/record.json")
+    record = json.loads(path.read_text())
+    for result in record["results"].values():
+        for name in ("row", "camera"):
+            result["facts"].pop(name, None)
+    path.write_text(json.dumps(record))
+
+
+@pytest.mark.parametrize("is_old", [False, True])
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [(["--camera=left.npz"], ["--camera=right.npz"]), (["--camera=left.npz"], []), ([], ["--camera=left.npz"])],
+)
+def test_another_camera_option_is_refused_but_a_changed_row_replaces_its_clip(model, tmp_path, first, second, is_old):
+    command = ("generate", model, "out", "--list", "list.csv")
+    worldreel(*command, *first)
+    if is_old:
+        _record_as_earlier_release(tmp_path / "out")
+    before = _clips()
+    assert "camera" in refusal(*command, *second).rpartition("a.mp4")[2]
+    (tmp_path / "list.csv").write_text("image,prompt\na.png,two\n")
+    assert "camera" in refusal(*command, *second).rpartition("a.mp4")[2]
+    assert _clips() == before
+    worldreel(*command, *first)
+    assert list(_clips().values()) == ["two"]
+
+
+def test_the_camera_option_is_compared_by_the_content_of_its_file(model, tmp_path):
+    api.generate("list.csv", "out", run=model, camera="left.npz")
+    (tmp_path / "left.npz").rename("moved.npz")
+    (tmp_path / "list.csv").write_text("image,prompt\na.png,two\n")
+    api.generate("list.csv", "out", run=model, camera="moved.npz")
+    _write_path("moved.npz", 0.05)
+    with pytest.raises(InputError, match="was generated with camera"):
+        api.generate("list.csv", "out", run=model, camera="moved.npz")
+
+
+def test_an_unchanged_row_keeps_its_clip_even_if_no_recorded_option_differs(model, monkeypatch):
+    api.generate("list.csv", "out", run=model)
+    monkeypatch.setattr(generator.ClipGenerator, "clip_id", lambda *_, **__: "of a future option")
+    with pytest.raises(InputError, match="was generated with other settings"):
+        api.generate("list.csv", "out", run=model)
