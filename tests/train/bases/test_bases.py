@@ -1,6 +1,5 @@
 """Laws that every base keeps, on a folder as it is published, but tiny: the same classes and kinds of files, random weights."""
 
-import io
 import json
 import re
 import shutil
@@ -15,7 +14,6 @@ import diffusers
 import huggingface_hub
 import numpy as np
 import pytest
-import sentencepiece
 import torch
 import transformers
 from PIL import Image
@@ -23,7 +21,7 @@ from safetensors.torch import load_file
 
 from tests.support import scene
 from tests.support.tiers import slow_except
-from tests.support.training import examples, ranks
+from tests.support.training import examples, ranks, tiny_bases
 from worldreel.pipelines.export.publish import model as publishing_model
 from worldreel.shared.errors import InputError
 from worldreel.train import bases, loop
@@ -39,132 +37,13 @@ from worldreel.train.models import conditioning, dit, lora, parts
 from worldreel.train.run.preflight import checks as preflight
 from worldreel.train.step import parallel
 
-SENTENCES = ("a room with a red ball", "the camera pans right", "a blue box slides left", "two dogs play in the grass")
-TEXT = {"vocab_size": 136, "d_model": 32, "d_kv": 16, "d_ff": 64, "num_layers": 1, "num_heads": 2}
-
-
-def _tokenizer(folder: Path) -> None:
-    """A sentencepiece model alone, without the `tokenizer.json` that transformers would write."""
-    model = io.BytesIO()
-    sentencepiece.SentencePieceTrainer.train(
-        sentence_iterator=iter(SENTENCES * 4), model_writer=model, vocab_size=36, hard_vocab_limit=False,
-        minloglevel=2, pad_id=0, eos_id=1, unk_id=2, bos_id=-1,
-    )  # fmt: skip
-    folder.mkdir()
-    (folder / "spiece.model").write_bytes(model.getvalue())
-    config = {"tokenizer_class": "T5Tokenizer", "extra_ids": 100, "model_max_length": 512, "legacy": True}
-    tokens = {"eos_token": "</s>", "pad_token": "<pad>", "unk_token": "<unk>"}
-    (folder / "tokenizer_config.json").write_text(json.dumps(config | tokens))
-    (folder / "special_tokens_map.json").write_text(json.dumps(tokens))
-
-
-def _cogvideox() -> dict:
-    transformer = diffusers.CogVideoXTransformer3DModel(
-        num_attention_heads=2,
-        attention_head_dim=16,
-        in_channels=32,
-        num_layers=2,
-        time_embed_dim=32,
-        text_embed_dim=32,
-        sample_height=4,
-        sample_width=8,
-        sample_frames=9,
-        max_text_seq_length=226,
-        use_rotary_positional_embeddings=True,
-        use_learned_positional_embeddings=True,
-    )
-    transformer.patch_embed.pos_embedding.normal_()
-    vae = diffusers.AutoencoderKLCogVideoX(
-        scaling_factor=0.7,
-        block_out_channels=(4, 4, 8, 8),
-        layers_per_block=1,
-        norm_num_groups=4,
-        down_block_types=("CogVideoXDownBlock3D",) * 4,
-        up_block_types=("CogVideoXUpBlock3D",) * 4,
-    )
-    vae.encoder.conv_out.conv.bias.data[16:] = -60.0  # a posterior without spread: every draw is the mean
-    text = transformers.T5EncoderModel(transformers.T5Config(**TEXT))
-    return {"transformer": transformer, "vae": vae, "text_encoder": text}
-
-
-def _wan() -> dict:
-    transformer = diffusers.WanTransformer3DModel(
-        num_attention_heads=2,
-        attention_head_dim=16,
-        in_channels=36,
-        out_channels=16,
-        text_dim=32,
-        freq_dim=32,
-        ffn_dim=64,
-        num_layers=2,
-        image_dim=16,
-        added_kv_proj_dim=32,
-        rope_max_seq_len=64,
-    )
-    vision = transformers.CLIPVisionConfig(
-        hidden_size=16, intermediate_size=32, num_hidden_layers=2, num_attention_heads=2, image_size=32, patch_size=16
-    )
-    return {
-        "transformer": transformer,
-        "vae": diffusers.AutoencoderKLWan(base_dim=8, num_res_blocks=1),
-        "text_encoder": transformers.UMT5EncoderModel(transformers.UMT5Config(**TEXT)),
-        "image_encoder": transformers.CLIPVisionModel(vision),
-        "image_processor": transformers.CLIPImageProcessor(size={"shortest_edge": 32}, crop_size=32),
-    }
-
-
-def _wan22() -> dict:
-    transformer = diffusers.WanTransformer3DModel(
-        num_attention_heads=2,
-        attention_head_dim=16,
-        in_channels=48,
-        out_channels=48,
-        text_dim=32,
-        freq_dim=32,
-        ffn_dim=64,
-        num_layers=2,
-        rope_max_seq_len=64,
-    )
-    rng = np.random.default_rng(0)
-    vae = diffusers.AutoencoderKLWan(
-        base_dim=8,
-        num_res_blocks=1,
-        z_dim=48,
-        is_residual=True,
-        patch_size=2,
-        in_channels=12,
-        out_channels=12,
-        scale_factor_spatial=16,
-        latents_mean=rng.normal(size=48).tolist(),
-        latents_std=rng.uniform(0.5, 2, size=48).tolist(),
-    )
-    text = transformers.UMT5EncoderModel(transformers.UMT5Config(**TEXT))
-    return {"transformer": transformer, "vae": vae, "text_encoder": text}
-
-
 SIZE = 32, 64
 """Pixels of a clip."""
 
 
-@pytest.fixture(
-    scope="module", params=slow_except([_cogvideox, _wan, _wan22], _cogvideox), ids=["cogvideox", "wan", "wan22"]
-)
+@pytest.fixture(scope="module", params=slow_except(list(tiny_bases.PARTS), "cogvideox"))
 def folder(request, tmp_path_factory) -> Path:
-    """In bfloat16, the transformer in several files with an index."""
-    torch.manual_seed(0)
-    folder = tmp_path_factory.mktemp("base")
-    for name, part in request.param().items():
-        if isinstance(part, torch.nn.Module):
-            part.to(torch.bfloat16).save_pretrained(folder / name, max_shard_size="40KB")
-        else:
-            part.save_pretrained(folder / name)
-    _tokenizer(folder / "tokenizer")
-    (folder / "LICENSE").write_text("the terms of the base")
-    if request.param is _wan:  # as for 720p
-        flow = {"prediction_type": "flow_prediction", "use_flow_sigmas": True, "flow_shift": 5.0}
-        diffusers.UniPCMultistepScheduler(**flow).save_pretrained(folder / "scheduler")
-    assert (folder / "transformer" / "diffusion_pytorch_model.safetensors.index.json").exists()
-    return folder
+    return tiny_bases.write(request.param, tmp_path_factory.mktemp("base"))
 
 
 def _config(folder: Path | str, **changes) -> ModelConfig:
@@ -184,7 +63,7 @@ def _image(built: parts.Models, count: int) -> torch.Tensor:
 def test_the_text_encoder_of_wan_gets_its_token_table(tmp_path):
     """Wan stores only `shared.weight`, and its configuration says that no weights are tied."""
     folder = tmp_path / "text_encoder"
-    stored = transformers.UMT5EncoderModel(transformers.UMT5Config(**TEXT))
+    stored = transformers.UMT5EncoderModel(transformers.UMT5Config(**tiny_bases.TEXT))
     stored.save_pretrained(folder)
     assert "encoder.embed_tokens.weight" not in load_file(folder / "model.safetensors")
     config = json.loads((folder / "config.json").read_text())
@@ -373,7 +252,7 @@ def test_a_rank_without_weights_has_the_noise_schedule_of_the_first(folder):
 
 def test_a_mask_before_the_image_is_refused():
     """The layout of CogVideoX-Fun."""
-    config = dict(_cogvideox()["transformer"].config, in_channels=33, _use_default_values=[])
+    config = dict(tiny_bases.PARTS["cogvideox"]()["transformer"].config, in_channels=33, _use_default_values=[])
     with pytest.raises(InputError, match="has 33 input and 16 output channels"):
         dit.widen(diffusers.CogVideoXTransformer3DModel.from_config(config))
 
@@ -404,7 +283,7 @@ def test_a_cached_base_loads_by_its_name_without_a_network(folder, tmp_path, mon
     ],
 )
 def test_clip_sees_what_the_image_processor_of_wan_shows(options):
-    encoder = _wan()["image_encoder"]
+    encoder = tiny_bases.PARTS["wan-2.1"]()["image_encoder"]
     processor = transformers.CLIPImageProcessor(crop_size=32, **options)
     rgb = scene.tiny("orbit").rgb[0, :32]
     seen = []
@@ -416,7 +295,7 @@ def test_clip_sees_what_the_image_processor_of_wan_shows(options):
 
 
 def test_freezing_keeps_in_float32_what_diffusers_keeps():
-    transformer = _wan()["transformer"]
+    transformer = tiny_bases.PARTS["wan-2.1"]()["transformer"]
     table = transformer.rope.freqs_cos.clone()
     parallel.freeze(transformer, Parallel(precision="bfloat16"), torch.device("cpu"))
     assert torch.equal(transformer.rope.freqs_cos, table)
@@ -435,7 +314,7 @@ def test_nothing_else_in_the_trainer_names_a_base():
 
 def test_a_base_with_a_second_transformer_is_refused(tmp_path):
     """The layout of Wan 2.2 A14B. The 5B model names the same part, and has none."""
-    _wan()["transformer"].save_config(tmp_path / "transformer")
+    tiny_bases.PARTS["wan-2.1"]()["transformer"].save_config(tmp_path / "transformer")
     index = {"_class_name": "WanImageToVideoPipeline", "transformer": ["diffusers", "WanTransformer3DModel"]}
     (tmp_path / "model_index.json").write_text(json.dumps(index | {"transformer_2": [None, None]}))
     assert isinstance(bases.find(tmp_path), bases.Wan)
