@@ -78,11 +78,13 @@ DECODER = TINY.changed(
 """Only a tiny decoder, which visibly fits a few clips on a CPU. Its model generates nothing."""
 
 _WITH_FLOW = Decoder(decoding=Decoding(flow=BranchFlowTerm()))
+_WHOLE_CAPTIONS = TextConfig(kind="bytes", length=160, dtype="float32")
+"""A byte encoder with room for the longest caption of a synthetic room or world."""
 
 SMALL = TrainRecipe(
     batch=2,
     sizes=(Size(frames=9, height=64, width=96),),
-    model=ModelConfig(base="small", decoder=SIZES["small"].changed(motion_branch=64)),
+    model=ModelConfig(base="small", text=_WHOLE_CAPTIONS, decoder=SIZES["small"].changed(motion_branch=64)),
     phases=(
         Phase(stage=Generator(), steps=700, learning_rate=1e-3),
         Phase(stage=_WITH_FLOW, steps=1000, learning_rate=1e-3),
@@ -99,7 +101,7 @@ SMALL = TrainRecipe(
 MEDIUM = TrainRecipe(
     batch=16,
     sizes=(Size(frames=17, height=96, width=144),),
-    model=ModelConfig(base="medium", decoder=SIZES["medium"].changed(motion_branch=96)),
+    model=ModelConfig(base="medium", text=_WHOLE_CAPTIONS, decoder=SIZES["medium"].changed(motion_branch=96)),
     phases=(
         Phase(stage=Generator(), steps=1500, learning_rate=4e-4),
         Phase(stage=_WITH_FLOW, steps=1500, learning_rate=4e-4),
