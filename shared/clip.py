@@ -6,12 +6,13 @@ ground truth provide some of these labels, and annotators add the missing ones.
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 from jaxtyping import Bool, Float32, Float64, Int32, Int64, UInt8
 
 from .errors import InputError
+from .scale import ScaleSource, source_of_meters
 from .source_map import SourceMap
 
 KEY_STRIDE = 4
@@ -24,16 +25,44 @@ def num_keys(frames: int) -> int:
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class Depth:
-    """z along the optical axis, 0 where not valid."""
+class Scaled:
+    """The base class of the labels that hold lengths: depth, points and cameras. Within a clip, they share one unit."""
+
+    if TYPE_CHECKING:  # each label declares these itself, because cache keys depend on the order of its fields
+        metric: bool
+        source: str
+    _meters_from: ScaleSource | None = field(default=None, repr=False)
+    """What the rest of the clip says about the origin of the meters. It is not stored."""
+
+    @property
+    def scale_source(self) -> ScaleSource:
+        """Where the scale comes from, which tells you how far you can rely on lengths.
+
+        * `"measured"`: meters from a sensor, from metric camera poses or from a dataset's ground truth.
+        * `"checked"`: meters from a depth network, which agree with the heights of people or cars within a factor of 1.5.
+        * `"network"`: meters that only a network guessed. They may be off by a factor of three or more.
+        * `"arbitrary"`: an unknown unit, which is the same throughout the clip. `metric` is then False.
+        """
+        if not self.metric:
+            return "arbitrary"
+        from_network = isinstance(self, Depth) and self.from_network
+        return self._meters_from or source_of_meters({"depth": self.source}, {}, from_network=from_network)
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Depth(Scaled):
+    """A depth map for each frame."""
 
     z: Float32[np.ndarray, "T H W"]
+    """The distance along the optical axis, in the unit of the camera positions. It is 0 where it is not valid."""
     valid: Bool[np.ndarray, "T H W"]
+    """True where the depth is known. The sky and overlays have no depth."""
     metric: bool
-    """True if z is in meters. Otherwise the clip has one unknown unit, which the camera translations share."""
+    """True if `z` is meant to be in meters. The meters may be a network's guess, so check `scale_source` too."""
     source: str
+    """The name of the method or dataset that provided the depth."""
     from_network: bool = False
-    """Whether the depth is a network's estimate, whose shape triangulation may correct. Other depth is only ever rescaled."""
+    """True if the depth is a network's estimate whose shape triangulation was allowed to correct."""
     confidence: Float32[np.ndarray, "T H W"] | None = None
     """The confidence of each pixel's depth, from 0 to 1; None if the method gives none."""
 
@@ -93,35 +122,48 @@ class Instances:
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class Points:
-    """Camera-frame points, only for cameras that are not pinholes. Otherwise points are derived from depth and cameras."""
+class Points(Scaled):
+    """A 3-D point for each pixel. Most clips do not store points; `AnnotatedClip.pointmap` derives them from the
+    depth."""
 
     p_cam: Float32[np.ndarray, "T H W 3"]
+    """The position of each pixel in the coordinates of its frame's camera."""
     valid: Bool[np.ndarray, "T H W"]
+    """True where the position is known."""
     metric: bool
+    """True if the positions are meant to be in meters. Check `scale_source` too."""
     source: str
+    """The name of the method or dataset that provided the points."""
 
     def __post_init__(self) -> None:
         _check_finite("points", self.p_cam)
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class Cameras:
-    """Poses and pinhole intrinsics (fx, fy, cx, cy in pixels, corner origin) of every frame."""
+class Cameras(Scaled):
+    """The pose and the pinhole intrinsics of every frame."""
 
     world_from_cam: Float64[np.ndarray, "T 4 4"]
+    """Camera-to-world matrices with OpenCV's axes: x right, y down, z forward. The first camera defines the world
+    frame."""
     intrinsics: Float64[np.ndarray, "T 4"]
+    """fx, fy, cx and cy in pixels. The top left corner of the image is (0, 0)."""
     metric: bool
+    """True if the camera positions are meant to be in meters. Check `scale_source` too."""
     source: str
+    """The name of the method or dataset that provided the cameras."""
     degenerate: str | None = None
-    """Why the cameras may be wrong: flags such as `rotation_only` or `focal_weak`, joined by commas; None without flags."""
+    """Reasons why the cameras may be poorly determined, such as `rotation_only`, joined by commas. None if there are
+    none."""
     focal_source: str = "given"
-    """Where the focal length comes from: given, metadata, self_calibrated, network or prior."""
+    """Where the focal length comes from: `given`, `metadata`, `self_calibrated`, `network`, or `prior` for a default
+    guess."""
     focal_rel_ci: float | None = None
     """Relative uncertainty of the focal length; None if unknown."""
 
     @property
     def flags(self) -> tuple[str, ...]:
+        """The reasons in `degenerate` as a tuple."""
         return tuple(self.degenerate.split(",")) if self.degenerate else ()
 
     def __post_init__(self) -> None:
@@ -137,14 +179,18 @@ class Cameras:
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Flow:
-    """Optical flow between adjacent frames (stride 1), or between adjacent latent frames (stride 4)."""
+    """Optical flow between pairs of frames."""
 
     forward: Float32[np.ndarray, "P H W 2"]
+    """The displacement of each pixel from the first frame of a pair to the second, in pixels to the right and down."""
     backward: Float32[np.ndarray, "P H W 2"]
+    """The displacement of each pixel from the second frame of a pair back to the first."""
     stride: int = 1
+    """How many frames apart the frames of a pair are: 1 in `clip.flow`, and 4 in `clip.key_flow`."""
     uncertainty: Float32[np.ndarray, "P H W"] | None = None
     """Uncertainty of the forward flow as the network gives it; 0 is certain. None if the method gives none."""
     source: str
+    """The name of the method or dataset that provided the flow."""
 
     def __post_init__(self) -> None:
         _check_finite("flow", self.forward)
@@ -154,22 +200,29 @@ class Flow:
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Motion:
-    """Which pixels move in the world, and how far until the next frame (world-frame displacement, exactly 0 where static)."""
+    """The masks of moving objects, and their motion in 3-D."""
 
     dynamic: Bool[np.ndarray, "T H W"]
+    """True where the surface moves in the world. Camera motion alone does not make a pixel dynamic."""
     scene_flow: Float32[np.ndarray, "P H W 3"]
+    """The displacement of each pixel's 3-D point until the next frame, in world coordinates. It is 0 at static
+    pixels."""
     scene_flow_valid: Bool[np.ndarray, "P H W"]
+    """True where the scene flow is known."""
     key_scene_flow: Float32[np.ndarray, "Q H W 3"] | None = None
-    """Scene flow from each latent frame to the next; None if it was not computed."""
+    """The scene flow from frame 0 to 4, from 4 to 8, and so on. None if it was not computed."""
     key_scene_flow_valid: Bool[np.ndarray, "Q H W"] | None = None
+    """True where `key_scene_flow` is known."""
     sky: Bool[np.ndarray, "T H W"] | None = None
+    """True at the pixels that show the sky. None if no sky mask was made."""
     unknown: Bool[np.ndarray, "T H W"] | None = None
-    """Pixels that are neither dynamic nor confirmed to be static. They have no valid scene flow. None: there are none."""
+    """True where it could not be decided whether the surface moves. None if there are no such pixels."""
     instances: Int32[np.ndarray, "T H W"] | None = None
     """The instance ID of each pixel; 0 is background."""
     classes: Sequence[str] = ()
-    """The class name of the instances 1, 2, ...; empty where it is not known."""
+    """The class names of the instances: `classes[0]` belongs to the ID 1. An unknown class is an empty string."""
     source: str
+    """The name of the method or dataset that provided the masks."""
 
     def __post_init__(self) -> None:
         _check_finite("scene flow", self.scene_flow)
@@ -199,6 +252,7 @@ class Tracks:
     valid: Bool[np.ndarray, "T N"]
     """True where the position is known."""
     source: str
+    """The name of the method or dataset that provided the tracks."""
 
     def __post_init__(self) -> None:
         _check_finite("tracks", self.p_world)
@@ -212,51 +266,70 @@ class Clip:
     """Frames of one shot at one rate and size, and their source."""
 
     id: str
-    """A hash of source and frame numbers, so that it does not depend on machine or order. It has no dot."""
+    """The clip's ID, as `worldreel clips` prints it. It is a hash of the source and the frame numbers."""
     rgb: UInt8[np.ndarray, "T H W 3"]
+    """The frames."""
     fps: float
+    """The frame rate of the clip, which may be lower than that of its source video."""
     source: str
-    """URI of the video or scene."""
+    """The path or URL of the video or scene that the clip was cut from."""
     frames: Int64[np.ndarray, " T"]
-    """Frame numbers in the source."""
+    """The number of each frame in the source video."""
     caption: str = ""
+    """A description of the clip, or an empty string."""
     caption_source: str = ""
     """The model that wrote the caption; empty if it came with the video."""
     licence: str = ""
+    """The licence of the footage, or an empty string if it is unknown."""
     overlay: Bool[np.ndarray, "T H W"] | None = None
     """Pixels that do not show the scene, such as a logo or subtitles; None if there are none."""
     known_intrinsics: Float64[np.ndarray, " 4"] | None = None
     """fx, fy, cx, cy of these frames, if the user gave the camera's calibration."""
     source_map: SourceMap | None = None
-    """Where the pixels are in the source video; `shared.source_map.load_frames` reads them again at any size. None for scenes of
-    datasets, generated clips, and clips of releases up to 4adf171."""
+    """The region of the source video that the clip shows. It is None for clips that were not cut from a video, and
+    in some older shards."""
 
     @property
     def shape(self) -> tuple[int, int, int]:
-        """Frames, height, width."""
+        """The number of frames, their height and their width."""
         return self.rgb.shape[0], self.rgb.shape[1], self.rgb.shape[2]
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class AnnotatedClip(Clip):
-    """A clip with at most one label of each kind. All shapes are checked when it is created."""
+    """A clip with its labels, as NumPy arrays. A label is None if the clip lacks it, or if you did not ask to read
+    it.
+
+    In the shapes, T is the number of frames, and H and W are their height and width. P is the number of pairs of
+    consecutive frames, and Q is the number of steps of four frames.
+    """
 
     depth: Depth | None = None
+    """The depth maps."""
     points: Points | None = None
+    """Stored 3-D points, which few clips have. Call `pointmap()` to get the points of any clip."""
     cameras: Cameras | None = None
+    """The camera poses and intrinsics."""
     flow: Flow | None = None
+    """The optical flow between consecutive frames."""
     key_flow: Flow | None = None
-    """Optical flow between latent frames, which are `KEY_STRIDE` frames apart."""
+    """The optical flow between frames 0 and 4, 4 and 8, and so on. These frames correspond to the video model's
+    latent frames."""
     motion: Motion | None = None
+    """The dynamic masks, the instance masks and the scene flow."""
     tracks: Tracks | None = None
+    """Point tracks that came with a dataset. Call `worldreel.track` to compute tracks for any clip."""
     embedding: Float32[np.ndarray, " E"] | None = None
     """A unit-length embedding of the frames. It is stored in the index."""
     raw_depth: RawDepth | None = None
+    """The depth before it is aligned with the cameras. It exists only while the clip is being labeled."""
     instances: Instances | None = None
+    """The detected objects while the clip is being labeled. In a stored clip, read `motion.instances` instead."""
     scores: Mapping[str, float] = field(default_factory=dict)
-    """The scores by name, measured when the clip is annotated. `curate` compares them with thresholds."""
+    """Quality measurements by name, which `worldreel curate` compares with thresholds."""
     provenance: Mapping[str, Any] = field(default_factory=dict)
-    """Which stage gave which labels and scores, for `--redo`. A generated clip has its model and options under `generate`."""
+    """A record of which annotation stage made each label. A generated clip has its model and options under the key
+    `generate`."""
     input_image: UInt8[np.ndarray, "y x 3"] | None = None
     """The image that a generated clip was made from, cropped and resized as the model got it; None for all other clips."""
 
@@ -309,17 +382,26 @@ class AnnotatedClip(Clip):
 
     @classmethod
     def of(cls, clip: Clip, **parts: Any) -> "AnnotatedClip":
-        """An annotated clip from a plain one, with these slots filled."""
+        """Returns an annotated clip with the frames of `clip` and the labels that are given as keyword arguments."""
         return cls(**{f.name: getattr(clip, f.name) for f in fields(clip)} | parts)
 
     def with_(self, *, scores: Mapping[str, float] | None = None, **parts: Any) -> "AnnotatedClip":
-        """A copy with these slots replaced and `scores` added."""
+        """Returns a copy of the clip with the given fields replaced. `scores` are added to the existing scores."""
         return replace(self, scores={**self.scores, **(scores or {})}, **parts)
 
-    def cut(self, first: int, last: int) -> "AnnotatedClip":
-        """Frames `first` to `last` with their labels and their source map, as views of this clip's arrays and in its world frame.
+    def with_scale_source(self, source: ScaleSource) -> "AnnotatedClip":
+        """Returns a copy of the clip whose metric labels report this `scale_source`. No length is changed."""
+        labels = {slot: label for slot, label in vars(self).items() if isinstance(label, Scaled) and label.metric}
+        changed = {
+            slot: replace(one, _meters_from=source) for slot, one in labels.items() if one.scale_source != source
+        }
+        return self.with_(**changed)
 
-        The result has no scores, because they describe the whole clip. It has `key_` labels only if `first` is a latent frame.
+    def cut(self, first: int, last: int) -> "AnnotatedClip":
+        """Returns the frames `first` to `last`, both included, as a clip with labels.
+
+        The new clip shares this clip's arrays and its world frame. It has no scores, because they describe the whole
+        clip. It has `key_flow` and `key_scene_flow` only if `first` is a multiple of four.
         """
         if not 0 <= first <= last < len(self.rgb):
             raise InputError(f"{self.id}: frames {first} to {last} were asked for, expected 0 to {len(self.rgb) - 1}")
@@ -346,9 +428,9 @@ class AnnotatedClip(Clip):
         )
 
     def pointmap(self) -> Float32[np.ndarray, "T H W 3"]:
-        """World-frame points of every pixel, stored or derived from depth and cameras; 0 where depth is not valid.
+        """Returns the position of every pixel in world coordinates. Pixels without valid depth get 0.
 
-        Raises ValueError if the clip has no cameras, or neither points nor depth.
+        Raises InputError if the clip has no cameras, or neither depth nor points.
         """
         if self.cameras is None or (self.points is None and self.depth is None):
             raise InputError(f"{self.id}: a pointmap requires cameras, and depth or points")

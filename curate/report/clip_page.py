@@ -15,6 +15,7 @@ from markupsafe import Markup
 from ...shared.clip import AnnotatedClip
 from ...shared.labels import visualize
 from ...shared.process import terminal
+from ...shared.scale import describe_unit, source_of_row
 from ...shared.shards import codecs
 from ..config import CurateRecipe
 from ..verdicts.explain import (
@@ -212,7 +213,7 @@ def _label_table(row: Mapping[str, Any]) -> list[tuple[str, str]]:
     if row["degenerate"]:
         rows.append(("camera flags", _words(row["degenerate"])))
     if row["metric"] is not None:
-        rows.append(("unit", "meters" if row["metric"] else "unknown, the same for depth and cameras"))
+        rows.append(("unit", describe_unit(source_of_row(row))))
     return [*rows, ("licences", ", ".join(row["annotator_licences"] or ()) or "unknown")]
 
 

@@ -1,4 +1,4 @@
-"""`worldreel.ClipDataset`: the kept clips of an OUT as a map-style torch dataset, for any trainer."""
+"""`worldreel.ClipDataset`: the kept clips of a dataset folder as a map-style PyTorch dataset, for any trainer."""
 
 import os
 from collections.abc import Collection
@@ -11,8 +11,29 @@ from .items import Item, Items, Split
 
 
 class ClipDataset(Dataset[Item]):
-    """All items have the same keys and shapes, so a plain `DataLoader` can batch them. A `DistributedSampler` divides them among
-    ranks, which all see the same order."""
+    """A map-style PyTorch dataset of the clips that `worldreel curate` kept.
+
+    Each item is a dict with the tensors `rgb`, `world_from_cam`, `intrinsics`, `depth`, `flow`, `dynamic`,
+    `unknown`, `scene_flow` and `scene_flow_valid`. It also has the plain values `id`, `caption`, `fps`, `metric` and
+    `scale_source`. All items have the same shapes, so a plain `DataLoader` can batch them. To train on several
+    ranks, use a `DistributedSampler`.
+
+    * `out` is a curated dataset folder, on a disk or in a bucket.
+    * `split` is `"train"`, `"validation"` or `"test"`. By default, the dataset holds the clips of all three splits.
+    * `frames` is the number of frames per item, by default that of the shortest clip. Longer clips give their first
+      frames, and shorter clips are left out.
+    * `size` is the height and width of an item, by default the most frequent size. Clips are resized, then cropped
+      at the center.
+    * `labels` lists the labels to read, out of `rgb`, `cameras`, `depth`, `flow`, `dynamic` and `scene_flow`. The
+      default is all of them.
+    * `weights=True` adds a loss weight for each label, such as `depth_weight`. Unreliable values are then returned
+      unchanged, with a low or zero weight, so multiply each loss by its weight.
+
+    The attribute `dataset.weights` lists how often each item should be sampled, for a `WeightedRandomSampler`.
+
+    The dataset warns if it leaves clips out or enlarges them. It raises InputError if the folder has not been
+    curated since its labels last changed, or if no clip fits the arguments.
+    """
 
     def __init__(
         self,
@@ -24,14 +45,6 @@ class ClipDataset(Dataset[Item]):
         labels: Collection[str] | None = None,
         weights: bool = False,
     ) -> None:
-        """`split` takes one split of the selection; the default is all kept clips. Items have the first `frames` frames of a clip,
-        by default as many as the shortest clip has. They are resized and cropped at the center to `size` (height, width), by
-        default the most frequent size. `labels` names what they hold, such as `["rgb", "cameras"]`; the default is everything.
-        `weights` adds the trainer's weight of each label. Doubted values then stay in the item, with a lower weight.
-
-        Warns if clips are left out, enlarged, or shortened by default. Raises InputError if the selection is missing or out of
-        date, or if no clip is left.
-        """
         self._items = Items(os.fspath(out), split, frames, size, labels, weights)
         batches = list(self._items.rows())
         self._rows = pa.Table.from_batches(batches)

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from ...shared import files, shards, video
+from ...shared import files, scale, shards, video
 from ...shared.clip import AnnotatedClip
 from ...shared.errors import InputError
 from ...shared.process import system
@@ -35,11 +35,16 @@ MIN_SIDE_PX = 32
 def read_clips(
     out: str | os.PathLike[str], *, kept: bool = False, labels: Collection[str] | None = None
 ) -> Iterator[AnnotatedClip]:
-    """The annotated clips of an OUT, of a published dataset or of one shard, one at a time.
+    """Yields labeled clips one at a time, each as an `AnnotatedClip`.
 
-    `kept` reads only what `worldreel curate` kept: of a clip that is usable in part, its longest kept stretch. `labels` names
-    what to read, such as `["rgb", "cameras"]`; the default is everything. Of a partial copy it reads what is there, after a
-    warning. Raises InputError if there are no clips in `out`, or with `kept` if it was not curated.
+    * `out` is a dataset folder, a published dataset or one tar file, on a disk or in a bucket.
+    * `kept=True` reads only the clips that `worldreel curate` kept, and marks unreliable pixels as not valid. If
+      only some frames of a clip passed the checks, you get the longest range of such frames.
+    * `labels` lists what to read, out of `rgb`, `overlay`, `cameras`, `depth`, `points`, `flow`, `key_flow`,
+      `motion` and `tracks`. The default is all of them. Without `rgb`, the frames are black.
+
+    If some shards are missing, the function warns and reads the others. It raises InputError if `out` has no clips,
+    or if you pass `kept=True` before running `worldreel curate`.
     """
     out = os.fspath(out)
     if unknown := [name for name in labels or () if name.partition(".")[0] not in LABELS]:
@@ -59,12 +64,16 @@ def label(
     recipe: str = "auto",
     options: Sequence[str] = (),
 ) -> list[AnnotatedClip]:
-    """Labels a video, a folder of frames or an array of frames in this process, and returns its clips. Nothing is stored.
+    """Labels a video in the current process, and returns its clips without writing a dataset folder.
 
-    A video or folder is cut into clips as `worldreel annotate` cuts it, with a warning for clips that are screened out. An array
-    (frames, height, width, 3) of uint8 RGB becomes one clip as it is. `fps` is the frame rate of an array or a folder. `recipe` and
-    `options` are `--recipe` and `--set` of the command. The models stay loaded for the next call with the same recipe.
-    Raises InputError if the source gives no clip.
+    * `source` is a video file, a folder of frames, or a uint8 RGB array of the shape (frames, height, width, 3). A
+      video or folder is cut into clips as by `worldreel annotate`, whereas an array becomes one clip.
+    * `fps` is the frame rate of an array or a folder of frames. The default is 24.
+    * `recipe` chooses the labeling methods, like the option `--recipe` of `worldreel annotate`.
+    * `options` lists changes to the recipe, such as `["cut.frames=25"]`, like the option `--set`.
+
+    The models stay loaded for the next call with the same recipe. The function warns if it skips a part of the
+    video, and raises InputError if no part is usable.
     """
     import cv2
 
@@ -78,9 +87,15 @@ def label(
     try:
         config = _recipe(recipe, options)
         clips = given if isinstance(source, np.ndarray) else _clips_of_video(os.fspath(source), fps, config)
-        return [_load_labeler(config.model_dump_json())(clip, Clock()) for clip in clips]
+        return [_with_scale_source(_load_labeler(config.model_dump_json())(clip, Clock())) for clip in clips]
     finally:
         cv2.setNumThreads(threads)  # annotators set it for the process, which is the caller's here
+
+
+def _with_scale_source(clip: AnnotatedClip) -> AnnotatedClip:
+    annotators = {"cameras": clip.cameras.source} if clip.cameras else {}
+    # Frames alone bring no measured depth, so only the scores can vouch for the meters.
+    return clip.with_scale_source(scale.source_of_meters(annotators, clip.scores, from_network=True))
 
 
 def _recipe(name: str, options: Sequence[str]) -> "AnnotateRecipe":

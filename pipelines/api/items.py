@@ -107,6 +107,7 @@ class Items:
         item: Item = {"id": clip.id, "caption": clip.caption, "fps": clip.fps}
         if scaled := ("cameras" in self._labels and clip.cameras) or ("depth" in self._labels and clip.depth):
             item["metric"] = scaled.metric
+            item["scale_source"] = scaled.scale_source
         arrays = dict(self._arrays(clip))
         if weights is not None:
             arrays.update(self._weight_arrays(weights))

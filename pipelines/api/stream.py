@@ -42,13 +42,18 @@ def stream_clips(
     shuffle: bool = False,
     seed: int | None = None,
 ) -> Any:  # webdataset has no type annotations
-    """A `webdataset.DataPipeline` of the items of `ClipDataset`, which explains the arguments.
+    """Streams the clips that `worldreel curate` kept, for datasets that are too large for `ClipDataset`.
 
-    In one pass, each item goes to one worker of one rank. If the items do not divide among the ranks of a process group, those
-    with one less repeat an item. A loader that accelerate has prepared gets all items, because it divides them itself.
+    The result is a `webdataset` pipeline whose memory use does not grow with the number of clips. It takes the
+    arguments of `ClipDataset` and yields the same items, but it ignores the clips' sampling weights.
 
-    `shuffle` gives another order in each pass. The orders follow from `seed`, which must be the same on all ranks. Its default is
-    that of `torch.manual_seed`, and 0 in a prepared loader. To resume, call `set_epoch` of the pipeline, or of a prepared loader.
+    * `shuffle=True` gives a different order in each epoch.
+    * `seed` determines these orders, and must be the same on all ranks. By default, it is the seed of
+      `torch.manual_seed`, or 0 under Accelerate.
+
+    The stream divides the clips among all ranks and loader workers. If the clips do not divide evenly among the
+    ranks, a few are repeated, so that every rank takes the same number of steps. To resume training at epoch `n`,
+    call `set_epoch(n)` on the stream, or on the loader that Accelerate prepared.
     """
     items = Items(os.fspath(out), split, frames, size, labels, weights)
     return _Pipeline(_Share(items, shuffle, seed)).map(items.read)

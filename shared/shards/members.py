@@ -16,6 +16,7 @@ from ..clip import KEY_STRIDE, AnnotatedClip, Cameras, Depth, Flow, Motion, Poin
 from ..config.store import Store
 from ..errors import InputError
 from ..files import addresses
+from ..scale import ScaleSource, source_of_meters
 from ..source_map import SourceMap
 from . import codecs
 from .index import FORMAT
@@ -145,12 +146,12 @@ def decode(clip_id: str, members: Mapping[str, bytes], frames: range | None = No
         if suffix in expected:
             if checksum(data) != expected[suffix]:
                 raise InputError(f"clip {clip_id}: {suffix} is corrupt, or of another clip: its checksum differs")
-            slot, decoded = _decode_member(clip_id, suffix, data, frames)
+            slot, decoded = _decode_fields(clip_id, suffix, data, frames)
             arrays.setdefault(slot, {}).update(decoded)
     try:
         rgb = arrays.pop("rgb", {}).get("rgb", _zeros(facts["shapes"]["rgb"], np.uint8))
         overlay = arrays.pop("overlay", {}).get("overlay")
-        input_image = arrays.pop("input_image", {}).get("rgb")
+        input_image = arrays.pop("input_image", {}).get("input_image")
         slots = {slot: _make_part(slot, given, facts) for slot, given in arrays.items()}
         return AnnotatedClip(
             id=facts["id"],
@@ -168,9 +169,38 @@ def decode(clip_id: str, members: Mapping[str, bytes], frames: range | None = No
             scores=facts["scores"],
             provenance=facts.get("provenance", {}),
             **slots,
-        )
+        ).with_scale_source(_source_of_meters(facts))
     except KeyError as error:
         raise InputError(f"clip {clip_id}: json lacks {error}, expected what worldreel writes") from None
+
+
+def decode_member(suffix: str, data: bytes, frames: range | None = None) -> np.ndarray | dict[str, np.ndarray] | None:
+    """Returns the array of one member, or the two arrays of `cameras.npz` by name. Other members, such as `json`, give None."""
+    match suffix.rpartition("."):
+        case "rgb", _, "mp4":
+            return codecs.decode_rgb(data)
+        case "input_image", _, "png":
+            return codecs.decode_image(data)
+        case "cameras", _, "npz":
+            return dict(zip(("world_from_cam", "intrinsics"), codecs.decode_cameras(data)))
+        case _, _, "npy":
+            return codecs.decode_plain(data)
+        case _, _, "wrz" if _stem(suffix) in _COMPACT:
+            return _decode_compact(_stem(suffix), data, frames)
+    return None
+
+
+def scale_source_of(facts: Mapping[str, Any]) -> ScaleSource:
+    """Returns the scale source of a clip, given the content of its member `json`."""
+    slots = facts["slots"]
+    is_metric = slots.get("depth", slots.get("cameras", {})).get("metric")
+    return _source_of_meters(facts) if is_metric else "arbitrary"
+
+
+def _source_of_meters(facts: Mapping[str, Any]) -> ScaleSource:
+    annotators = {slot: label["source"] for slot, label in facts["slots"].items()}
+    from_network = facts["slots"].get("depth", {}).get("from_network", False)
+    return source_of_meters(annotators, facts["scores"], from_network=from_network)
 
 
 def ordered(suffixes: Iterable[str]) -> list[str]:
@@ -278,21 +308,20 @@ def _encode_array(
         raise InputError(f"{clip_id}: {name}: {error}") from None
 
 
-def _decode_member(clip_id: str, suffix: str, data: bytes, frames: range | None) -> tuple[str, dict[str, np.ndarray]]:
+def _decode_fields(clip_id: str, suffix: str, data: bytes, frames: range | None) -> tuple[str, dict[str, np.ndarray]]:
     """The slot, and its arrays by field."""
     stem = _stem(suffix)
     slot, _, field = stem.partition(".")
     try:
-        if slot == "rgb":
-            return slot, {"rgb": codecs.decode_rgb(data)}
-        if slot == "input_image":
-            return slot, {"rgb": codecs.decode_image(data)}
-        if slot == "cameras":
-            world_from_cam, intrinsics = codecs.decode_cameras(data)
-            return slot, {"world_from_cam": world_from_cam, "intrinsics": intrinsics}
-        array = codecs.decode_plain(data) if suffix.endswith(".npy") else _decode_compact(stem, data, frames)
+        array = decode_member(suffix, data, frames)
     except ValueError as error:
         raise InputError(f"clip {clip_id}: {suffix}: {error}") from None
+    if array is None:
+        raise InputError(
+            f"clip {clip_id}: this version of worldreel cannot read the member {suffix}. Update worldreel."
+        )
+    if isinstance(array, dict):
+        return slot, array
     if stem == "depth.z":
         return slot, {"z": array, "valid": array > 0}
     return slot, {field or slot: array}
@@ -309,6 +338,7 @@ def _decode_compact(stem: str, data: bytes, frames: range | None) -> np.ndarray:
 
 def _scalar_fields(slot: str, part: Any) -> dict[str, Any]:
     values = {f.name: getattr(part, f.name) for f in fields(_SLOTS[slot]) if f"{slot}.{f.name}" not in _ADDED}
+    values.pop("_meters_from", None)
     return {name: value for name, value in values.items() if not isinstance(value, np.ndarray)}
 
 

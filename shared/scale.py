@@ -1,0 +1,64 @@
+"""Where the scale of a clip's depth and cameras comes from, and how its unit is worded.
+
+The scale source is derived from a clip's scores and from the names of its annotators, so shards do not store it.
+"""
+
+from collections.abc import Iterable, Mapping
+from typing import Any, Literal, get_args
+
+ScaleSource = Literal["measured", "checked", "network", "arbitrary"]
+SCALE_SOURCES: tuple[ScaleSource, ...] = get_args(ScaleSource)
+"""All scale sources, from the most reliable to the least."""
+
+_UNITS = {
+    "measured": "meters, measured by a sensor or by metric cameras",
+    "checked": "meters, estimated by a network and checked against the heights of people or cars",
+    "network": "meters as guessed by a network; the scale may be off by 3x or more",
+    "arbitrary": "an arbitrary unit, which depth and cameras share",
+}
+_METRIC_NETWORKS = ("moge2", "transformers(", "map_anything", "depth_anything_3")
+"""How the names of the built-in annotators that guess meters begin."""
+_SCORES_OF_ESTIMATES = ("luminance", "depth_held_out", "depth_agreement", "network_agreement")
+"""Scores that a dataset's ground truth never has. Only plain videos get the first, and only network depth the others."""
+_SCORES = ("depth_size_ratio", "is_scale_guessed", *_SCORES_OF_ESTIMATES)
+
+COLUMNS = ("metric", "annotators", *(f"score.{name}" for name in _SCORES))
+"""The columns of a shard's index that `source_of_row` reads."""
+
+
+def describe_unit(source: ScaleSource) -> str:
+    """Returns the unit of depth and cameras as a phrase that can follow "in" or "Unit:"."""
+    return _UNITS[source]
+
+
+def least_reliable(sources: Iterable[ScaleSource]) -> ScaleSource:
+    """Returns the scale source of a sequence that was joined from clips with these scale sources."""
+    return max(sources, key=SCALE_SOURCES.index)
+
+
+def source_of_row(row: Mapping[str, Any]) -> ScaleSource:
+    """Returns the scale source of a clip from its row in the index, without reading the clip."""
+    if not row["metric"]:
+        return "arbitrary"
+    scores = {name: value for name in _SCORES if (value := row.get(f"score.{name}")) is not None}
+    return source_of_meters(dict(row["annotators"] or ()), scores)
+
+
+def source_of_meters(
+    annotators: Mapping[str, str], scores: Mapping[str, float], *, from_network: bool = False
+) -> ScaleSource:
+    """Returns the scale source of a clip that is marked as metric. `annotators` maps each label to what made it."""
+    if "depth_size_ratio" in scores:  # a clip that fails this test is not marked as metric
+        return "checked"
+    if _guesses_meters(annotators.get("cameras", "")):
+        return "network"
+    if "is_scale_guessed" in scores:
+        return "network" if scores["is_scale_guessed"] else "measured"
+    # Ground truth lacks that score, and so do all clips of early releases. These did not record whether metric cameras
+    # confirmed a network's depth, so it counts as a guess.
+    is_estimate = from_network or any(name in scores for name in _SCORES_OF_ESTIMATES)
+    return "network" if is_estimate or _guesses_meters(annotators.get("depth", "")) else "measured"
+
+
+def _guesses_meters(annotator: str) -> bool:
+    return annotator.removeprefix("run_").startswith(_METRIC_NETWORKS)

@@ -1,0 +1,53 @@
+"""Every reader of a clip reports the same origin of its scale."""
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+import worldreel
+from tests.support import scene
+from worldreel.curate import select
+from worldreel.curate.config import CurateRecipe
+from worldreel.pipelines.api.decoding import decode
+from worldreel.shared import scale, shards
+
+SOLVED = "flow_ba(dis)"
+CASES = {
+    "ground truth": ("kubric", "kubric", {}, "measured"),
+    "a sensor without poses": ("capture", SOLVED, {"depth_scale": 2.0}, "measured"),
+    "metric poses": ("moge2-S", "capture", {"is_scale_guessed": 0.0}, "measured"),
+    "people": ("moge2-S", SOLVED, {"is_scale_guessed": 0.0, "depth_size_ratio": 1.1}, "checked"),
+    "giants": ("moge2-S", SOLVED, {"depth_size_ratio": 3.0}, "arbitrary"),
+    "a network": ("mine", SOLVED, {"is_scale_guessed": 1.0}, "network"),
+    "poses of a network": ("multiview(dis)", "run_map_anything", {"is_scale_guessed": 0.0}, "network"),
+    "early release, triangulated": ("multiview(dis)", "capture", {}, "measured"),
+    "early release, people": ("moge2-S", SOLVED, {"depth_size_ratio": 1.1}, "checked"),
+    "early release, a network": ("transformers(Intel/zoedepth-nyu-kitti)", "realestate10k", {}, "network"),
+    "early release, a plug-in on a video": ("mine", SOLVED, {"luminance": 90.0}, "network"),
+}
+
+
+@pytest.mark.parametrize(("depth", "cameras", "scores", "expected"), CASES.values(), ids=CASES)
+def test_all_readers_agree(depth: str, cameras: str, scores: dict[str, float], expected: str, tmp_path: Path) -> None:
+    clip = scene.tiny("lateral")
+    metric = expected != "arbitrary"
+    clip = clip.with_(
+        depth=replace(clip.depth, source=depth, metric=metric),
+        cameras=replace(clip.cameras, source=cameras, metric=metric),
+        scores=scores,
+    )
+    members = shards.encode(clip, shards.Store())
+    shards.write_shard(tmp_path / "shards", "x", [(clip.id, members, shards.index_row(clip))])
+    select.curate(str(tmp_path), CurateRecipe())
+
+    (whole,) = worldreel.read_clips(tmp_path)
+    (only_depth,) = worldreel.read_clips(tmp_path, kept=True, labels=["depth"])
+    (row,) = shards.read_index(tmp_path).to_pylist()
+    assert whole.depth.metric == metric
+    assert whole.depth.scale_source == whole.cameras.scale_source == expected
+    assert only_depth.cut(1, 4).depth.scale_source == expected
+    assert worldreel.ClipDataset(tmp_path, frames=5, labels=["cameras"])[0]["scale_source"] == expected
+    assert decode(".json", members["json"])["scale_source"] == expected
+    assert scale.source_of_row(row) == expected
+    assert b"meters_from" not in shards.encode(whole, shards.Store())["json"]
