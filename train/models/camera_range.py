@@ -1,0 +1,100 @@
+"""How far the cameras of a model's training samples moved and turned. `generate` warns about a path that goes farther.
+
+Training counts its samples in the run's record, which the exported model keeps as `training.json`.
+"""
+
+from collections.abc import Iterable, Mapping
+from itertools import accumulate
+from pathlib import Path
+
+from jaxtyping import Float
+from pydantic import BaseModel, ValidationError
+from torch import Tensor
+
+from ...shared import camera
+from ...shared.errors import InputError
+from ...shared.geometry import metrics
+from .. import bases
+from ..bases import snapshot
+from ..config import Conditions
+from ..data.sample import Batch
+from ..inputs.camera import rays
+from .integrity import TRAINING
+
+QUANTILE = 0.99
+"""The share of the samples that a range covers. A few clips with wrong cameras must not widen it."""
+
+
+class Extent(BaseModel, frozen=True):
+    """How far a camera gets from its first pose."""
+
+    move: float = 0.0
+    """The largest translation, in units of the scene's mean distance from the first camera."""
+    turn_deg: float = 0.0
+    """The largest rotation."""
+
+
+class CameraRange(BaseModel):
+    """Histograms of the extents of a run's samples. Each maps a rounded value to its number of samples."""
+
+    moves: dict[float, int] = {}
+    turns_deg: dict[float, int] = {}
+    base: Extent | None = None
+    """The range of the model that the run started from."""
+
+    def add(self, extents: Iterable[Extent]) -> None:
+        """Counts further samples."""
+        for extent in extents:
+            for counts, value in ((self.moves, round(extent.move, 2)), (self.turns_deg, round(extent.turn_deg))):
+                rounded = float(f"{value:.2g}")
+                counts[rounded] = counts.get(rounded, 0) + 1
+
+    @property
+    def extent(self) -> Extent | None:
+        """The extent that the model has learned; None if it is not known."""
+        if not self.moves:
+            return self.base
+        own = Extent(move=_find_quantile(self.moves), turn_deg=_find_quantile(self.turns_deg))
+        return cover([own, self.base or own])
+
+
+def cover(extents: list[Extent]) -> Extent:
+    """Returns the smallest extent that includes all of these."""
+    return Extent(move=max(one.move for one in extents), turn_deg=max(one.turn_deg for one in extents))
+
+
+def measure_path(values: Float[Tensor, "T 20"]) -> Extent:
+    """Measures a path, which is given as the values of the camera condition."""
+    world_from_cam = rays.unpack(values.double())[0]
+    first_from_cam = camera.invert(world_from_cam[0]) @ world_from_cam
+    move = first_from_cam[:, :3, 3].norm(dim=-1).max()
+    return Extent(move=float(move), turn_deg=float(metrics.angle_deg(first_from_cam[:, :3, :3]).max()))
+
+
+def measure_batch(conditions: Conditions, batch: Batch) -> list[Extent]:
+    """Measures the samples of a batch that can receive the camera condition."""
+    condition = conditions.active.get("camera")
+    if condition is None:
+        return []
+    is_counted = batch.has(condition.labels) & (batch.weight > 0)
+    paths = condition.from_batch(batch).cpu()[is_counted.cpu()]
+    return [measure_path(values) for values in paths if values.isfinite().all()]
+
+
+def inherit(base: str) -> CameraRange:
+    """Returns the range with which a new run starts from this base."""
+    return CameraRange(base=read(base) if bases.is_published(base) else None)
+
+
+def read(model: str | Path) -> Extent | None:
+    """Reads the range of a saved model. Returns None if the model does not record one."""
+    try:
+        return CameraRange.model_validate(snapshot.read_json(model, TRAINING).get("camera_range") or {}).extent
+    except ValidationError:
+        raise InputError(f"{model}/{TRAINING}: its entry `camera_range` is damaged. Copy the model again.") from None
+
+
+def _find_quantile(counts: Mapping[float, int]) -> float:
+    values = sorted(counts)
+    totals = list(accumulate(counts[value] for value in values))
+    return next(value for value, total in zip(values, totals) if total >= QUANTILE * totals[-1])
