@@ -1,22 +1,19 @@
 """Keeps the imports of earlier releases working: `shared.shards` is `worldreel.shared.shards`, unless the user has a `shared`.
 
-An installation runs `install` whenever Python starts (pipelines/worldreel.pth), so that a program need not import `worldreel`
-first. That is why this module stands outside the package, and imports nothing that takes time.
+No code runs when Python starts. An installation only adds the folder of our five packages to the end of `sys.path`
+(pipelines/worldreel.pth). When a program imports one of them by its old name, the package's `__init__.py` calls `redirect`.
+This module stands outside the package `worldreel`, so that `redirect` can return a user's package without importing ours.
 """
-
-from __future__ import annotations
 
 import os
 import sys
 import warnings
+from collections.abc import Sequence
 from importlib import import_module
 from importlib.machinery import ModuleSpec, PathFinder
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from types import CodeType, ModuleType
-    from typing import Any
+from importlib.util import find_spec
+from types import CodeType, ModuleType
+from typing import Any
 
 PACKAGES = ("annotate", "curate", "pipelines", "shared", "train")
 _PREFIX = "worldreel."
@@ -40,15 +37,20 @@ _RENAMED = {
 
 
 def install() -> None:
-    """Puts the finder before all others. In a checkout, Python's own would load our folders a second time under their old names."""
+    """Puts our finder first, because Python's own finder would load our folders a second time under their old names."""
     if _FINDER in sys.meta_path:
         sys.meta_path.remove(_FINDER)
     sys.meta_path.insert(0, _FINDER)
 
 
 def redirect(name: str) -> None:
-    """Makes the import of an old name, which is under way, return the module of the new name."""
-    sys.modules[name] = import_module(_PREFIX + name)
+    """Repeats the import of an old name that is under way, so that it gives the user's package or else `worldreel.NAME`.
+
+    Python prefers our package to a user's folder without `__init__.py`, even if that folder comes first in `sys.path`.
+    """
+    install()
+    del sys.modules[name]
+    import_module(name)
 
 
 class _Finder:
@@ -73,21 +75,22 @@ _FINDER = _Finder()
 
 
 def _find_elsewhere(name: str, path: Sequence[str] | None) -> ModuleSpec | None:
-    """What the other finders make of a name. They do not look for a top-level name in a checkout of worldreel."""
+    """What the other finders make of a name. They do not look for a top-level name among our own packages."""
     for finder in sys.meta_path:
         if finder is _FINDER or not hasattr(finder, "find_spec"):
             continue
         folders = path
         if finder is PathFinder and path is None:
-            folders = [folder for folder in sys.path if not _is_checkout(folder)]
+            folders = [folder for folder in sys.path if not _holds_our_packages(folder)]
         spec = finder.find_spec(name, folders)
         if spec is not None:
             return spec
     return None
 
 
-def _is_checkout(folder: str) -> bool:
-    return all(os.path.isfile(os.path.join(folder, f"{name}.py")) for name in ("worldreel", __name__))
+def _holds_our_packages(folder: str) -> bool:
+    """Whether a folder is a checkout of worldreel, or the package that a wheel has installed."""
+    return all(os.path.isfile(os.path.join(folder, "shared", name)) for name in ("old_names.py", "read_member.py"))
 
 
 def _has_python_files(folder: str) -> bool:
@@ -100,8 +103,6 @@ def _has_python_files(folder: str) -> bool:
 
 def _alias(name: str) -> ModuleSpec | None:
     """The old name of one of our modules, or None if we have no such module."""
-    from importlib.util import find_spec
-
     try:
         new = find_spec(_PREFIX + name)
     except ModuleNotFoundError:
@@ -131,7 +132,7 @@ class _AliasLoader(_EmptyLoader):
         self._new: Any = new
 
     def exec_module(self, module: ModuleType) -> None:
-        redirect(module.__name__)
+        sys.modules[module.__name__] = import_module(self._new.name)
 
     def get_code(self, name: str) -> CodeType:
         """Serves `python -m pipelines.cli`."""

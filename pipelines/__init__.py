@@ -1,6 +1,6 @@
 """The commands, one folder each, and the engine that runs them on many workers. Only this package imports all others."""
 
-if __name__ == "pipelines":  # the name of earlier releases, in a checkout that is not installed
+if __name__ == "pipelines":  # imported by the name that earlier releases documented
     import worldreel_old_imports
 
     worldreel_old_imports.redirect(__name__)

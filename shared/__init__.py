@@ -19,7 +19,7 @@ These conventions hold everywhere:
 * Arrays that are stored or sent between processes are numpy; arithmetic on them is torch.
 """
 
-if __name__ == "shared":  # the name of earlier releases, in a checkout that is not installed
+if __name__ == "shared":  # imported by the name that earlier releases documented
     import worldreel_old_imports
 
     worldreel_old_imports.redirect(__name__)

@@ -1,4 +1,4 @@
-"""worldreel lives beside a project with its own `train.py`, `shared/` and `pipelines/`, from a wheel and from a checkout."""
+"""worldreel lives beside a project with its own `train.py`, `shared/` and `pipelines/`, however it was installed."""
 
 import json
 import os
@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 from hatchling.builders.wheel import WheelBuilder
+
+from worldreel_old_imports import PACKAGES
 
 ROOT = Path(__file__).resolve().parents[1]
 THEIRS = """
@@ -59,17 +61,38 @@ wrong: str = clip.fps
 pytestmark = pytest.mark.skipif(not (ROOT / "worldreel.py").exists(), reason="building a wheel needs the checkout")
 
 
-@pytest.fixture(scope="module", params=["standard", "editable"])
+@pytest.fixture(scope="module", params=["standard", "editable", pytest.param("git", marks=pytest.mark.slow)])
 def python(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The Python of a new environment with this kind of wheel. It borrows the dependencies, but no `.pth` file, from ours."""
+    """The Python of a new environment with this kind of installation. It borrows our dependencies, but no `.pth` file."""
     folder = tmp_path_factory.mktemp(request.param)
     venv.create(folder, symlinks=True)
     (site,) = folder.glob("lib/*/site-packages")
-    (wheel,) = WheelBuilder(str(ROOT)).build(directory=str(folder), versions=[request.param])
-    with zipfile.ZipFile(wheel) as archive:
-        archive.extractall(site)
+    if request.param == "git":
+        install_from_git(site, tmp_path_factory.mktemp("repository"))
+    else:
+        (wheel,) = WheelBuilder(str(ROOT)).build(directory=str(folder), versions=[request.param])
+        with zipfile.ZipFile(wheel) as archive:
+            archive.extractall(site)
     (site / "zz_dependencies.pth").write_text(sysconfig.get_path("purelib"))
     return folder / "bin" / "python"
+
+
+def install_from_git(site: Path, repository: Path) -> None:
+    """Commits the source as it is now to a new repository, and lets pip install it from that address."""
+    run(repository, "git", "init", "--bare")
+    git = (
+        "git",
+        f"--git-dir={repository}",
+        "--work-tree=.",
+        "-c",
+        "user.name=test",
+        "-c",
+        "user.email=test@example.com",
+    )
+    run(ROOT, *git, "add", *PACKAGES, ":(glob)*.py", "pyproject.toml", "README.md", "LICENSE")
+    run(ROOT, *git, "commit", "--no-gpg-sign", "--message=Source")
+    offline = ("--no-index", "--no-deps", "--no-build-isolation", "--no-compile")
+    run(site, sys.executable, "-m", "pip", "install", *offline, f"--target={site}", f"git+{repository.as_uri()}")
 
 
 @pytest.fixture
@@ -96,6 +119,19 @@ def test_a_project_keeps_its_modules(python: Path, project: Path, code: str) -> 
 @pytest.mark.parametrize("name", ["shared.shards", "pipelines.cli"])
 def test_a_users_package_gets_none_of_our_modules(python: Path, project: Path, name: str) -> None:
     run(project, python, "-c", f"import importlib.util, worldreel; assert importlib.util.find_spec('{name}') is None")
+
+
+def test_no_code_of_ours_runs_when_python_starts(python: Path, tmp_path: Path) -> None:
+    assert "worldreel" not in run(tmp_path, python, "-c", "import sys; print(*sys.modules, sys.meta_path)").stdout
+
+
+def test_a_users_folder_without_init_runs_as_a_module(python: Path, project: Path) -> None:
+    (project / "pipelines" / "__main__.py").write_text("import sys; print('worldreel' in sys.modules)")
+    assert run(project, python, "-m", "pipelines").stdout == "False\n"
+
+
+def test_a_users_package_wins_from_the_end_of_the_path(python: Path, project: Path) -> None:
+    run(python.parent, python, "-c", f"import sys; sys.path.append({str(project)!r}){THEIRS}")
 
 
 def test_old_names_work_without_importing_worldreel_first(python: Path, tmp_path: Path) -> None:
@@ -128,6 +164,7 @@ def test_an_editor_knows_the_types_of_all_modules(python: Path, project: Path) -
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("python", ["standard", "editable"], indirect=True)
 def test_a_project_uses_the_whole_api(python: Path, project: Path, trained: Path) -> None:
     (project / "main.py").write_text(THEIRS + OURS + WHOLE_API + THEIRS)
     run(project, python, "main.py", trained / "data", trained / "run")

@@ -11,7 +11,7 @@ Start with `loop`. The other entries are listed here in the order in which a run
     beside the paper    experiments, which fill the slots of extensions
 """
 
-if __name__ == "train":  # the name of earlier releases, in a checkout that is not installed
+if __name__ == "train":  # imported by the name that earlier releases documented
     import worldreel_old_imports
 
     worldreel_old_imports.redirect(__name__)
