@@ -1,6 +1,7 @@
 """The built-in recipes of `annotate`, `curate` and `train`, and how names, files and `--set` options become a recipe."""
 
 import logging
+from collections import defaultdict
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated, Any, ClassVar, TypeVar
@@ -162,41 +163,48 @@ def for_cluster_and_here(name_or_file: str, overrides: Sequence[str]) -> list[An
 
 
 def choose_and_fetch(out: str, *, fetch: bool = True) -> tuple[AnnotateRecipe | dict[str, Any], str]:
-    """Chooses the recipe to use if none is named, and downloads its weights. Returns it with a sentence that says why.
+    """Chooses the recipe for `--recipe auto`, and downloads its weights.
 
-    An OUT that exists continues with its recipe. A new one gets the networks of `light` as far as their weights can be
-    had and pass their proof, ZoeDepth in place of MoGe-2, and the methods of `embedded` for the rest. Without `fetch`, nothing is
-    downloaded or run.
+    An existing dataset folder continues with its saved recipe. A new folder gets each network of `light` that can be
+    downloaded and passes its self-test. ZoeDepth can replace MoGe-2, and the methods of `embedded` replace the rest.
+    Without `fetch`, nothing is downloaded or run.
+
+    Returns the recipe, and a warning about the networks that it lacks. The warning is empty if it lacks none.
     """
-    if began := saved_recipe(out):
-        return began, f"Recipe: the one that {out} began with."
+    if saved := saved_recipe(out):
+        return saved, ""
     light = ANNOTATE["light"]
-    notes = []
+    unusable = defaultdict[str, list[str]](list)
 
     def obtain(subject: verdicts.Subject) -> bool:
         (network,) = subject.networks
-        error = _fetch_weights(network, dry_run=not fetch) or verdicts.why_unusable(subject, dry_run=not fetch)
-        notes.append(f"without {_size(network)}, because {error}" if error else f"with {_size(network)}")
-        return error is None
+        reason = _fetch_weights(network, dry_run=not fetch) or verdicts.why_unusable(subject, dry_run=not fetch)
+        if reason:
+            unusable[reason].append(network.name)
+        return not reason
 
     moge, sam, detector = verdicts.subjects(light.plan, light.motion)
     zoe_depth, *_ = verdicts.subjects(light.changed(depth=_ZOE_DEPTH).plan, light.motion)
-    if obtain(moge):
-        name = "light"
-        depth = light.depth
-    elif obtain(zoe_depth):
-        name = "light"
-        depth = _ZOE_DEPTH
-    else:
-        name = "embedded"
-        depth = Multiview()
+    recipe = light
+    effects = []
+    if not obtain(moge):
+        if obtain(zoe_depth):
+            recipe = recipe.changed(depth=_ZOE_DEPTH)
+            effects.append("ZoeDepth estimates the depth instead.")
+        else:
+            recipe = recipe.changed(depth=Multiview())
+            effects.append("Clips get depth only if their camera travels.")
     if not obtain(sam):
-        motion = Motion()
+        recipe = recipe.changed(motion=Motion())
+        effects.append("Objects are not segmented.")
     elif not obtain(detector):
-        motion = light.motion.changed(detector=None)
-    else:
-        motion = light.motion
-    return light.changed(depth=depth, motion=motion), f"Recipe: {name}, {'; '.join(notes)}."
+        recipe = recipe.changed(motion=light.motion.changed(detector=None))
+        effects.append("Objects are found only by their motion.")
+    if not unusable:
+        return recipe, ""
+    causes = [f"Cannot use {' or '.join(names)}, because {reason}." for reason, names in unusable.items()]
+    remedy = "`worldreel tools weights list --recipe light` shows where to get the weights."
+    return recipe, " ".join([*causes, *effects, remedy])
 
 
 def _fetch_weights(network: weights.Network, *, dry_run: bool) -> str | None:
@@ -209,21 +217,17 @@ def _fetch_weights(network: weights.Network, *, dry_run: bool) -> str | None:
     try:
         weights.ask_hub(network)
     except NotFound as error:
-        return f"its weights are not here and {error}"
+        return f"the weights are not on this machine and {error}"
     if dry_run:
         return None
-    log.info(f"Fetching weights, once: {_size(network)}.")
+    log.info(f"Downloading {network.name} ({network.num_bytes / 1e6:.0f} MB, licence {network.licence})")
     try:
         weights.get(network)
     except InputError as error:
         if not download_errors.is_denied(error):
             raise
-        return f"weights could not be fetched: {error}"
+        return f"the download failed: {error}"
     return None
-
-
-def _size(network: weights.Network) -> str:
-    return f"{network.name} ({network.num_bytes / 1e6:.0f} MB, licence {network.licence})"
 
 
 def annotate_recipe(

@@ -4,7 +4,6 @@ Workers look at one clip at a time, and the main process alone writes the indexe
 command resumes.
 """
 
-import logging
 import time
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
@@ -23,9 +22,8 @@ from ...shared import config, files, shards
 from ...shared.config import Config
 from ...shared.errors import InputError
 from ...shared.output import Output
-from ...shared.process import device, terminal
+from ...shared.process import device, messages
 from ...shared.process.terminal import number
-from ...shared.shards.selection import has_selection
 from ..engine.config import Fleet
 from ..engine.parallel import map_tasks
 from ..engine.tasks import Done, Task, Worker
@@ -33,9 +31,6 @@ from ..engine.workers import calls
 from ..engine.workers.pool import InlinePool, LocalPool, WorkerPool, this_machine
 from ..engine.workers.sizing import Machine, fit_workers
 from ..recipes import CaptionChoice, EmbeddingChoice
-
-log = logging.getLogger(__name__)
-
 
 Label = Literal["caption", "embedding"]
 COMMANDS: dict[Label, str] = {"caption": "caption", "embedding": "embed"}
@@ -77,6 +72,7 @@ def add(
 
     Raises InputError if the model cannot be loaded, and at the end if it failed on some clips.
     """
+    curate = messages.command("curate", out)
     out = files.absolute(out)
     if not any("annotated" in table["status"].to_pylist() for table in shards.iter_index(out, ["status"])):
         raise InputError(f"{out}: holds no annotated clip; run `worldreel annotate` first")
@@ -85,22 +81,24 @@ def add(
         pool, options = _start(out, label, overrides, address=address, inline=inline)
         with closing(pool):
             tasks = _tasks(out, label, options.fleet, counts, redo=redo)
-            with closing(_Indexes(out, target, options, label)) as indexes:
+            with closing(_Indexes(out, target, options, label)) as indexes, messages.ProgressBar() as bar:
                 for task, outcome in map_tasks(pool, tasks):
                     if isinstance(outcome, Done):
                         counts.added += 1
-                        indexes.add(task, outcome.value, counts.added)
+                        indexes.add(task, outcome.value)
+                        bar.update(f"Adding {label}s: {counts.added} done", counts.added, None)
                     else:
                         counts.failures[outcome.message] += 1
                         if counts.failures.total() <= SHOWN_FAILURES:
-                            log.warning(terminal.plain(f"clip {task.key}: {outcome.message}"))
-    print(f"{number(counts.added, label)} added, {counts.failures.total()} failed, {counts.skipped} there before")
-    if counts.added and has_selection(out):
-        print(f"run `{terminal.command('worldreel', 'curate', out)}` again to bring them into the selection")
+                            messages.warning(f"Clip {task.key} got no {label}: {outcome.message}")
+    others = f"{counts.failures.total()} failed, {number(counts.skipped, 'clip')} already had one"
+    messages.result(f"Added {number(counts.added, label)} ({others}).")
+    if counts.added:
+        messages.next_step(f"{curate} to update the selection of clips with the new {label}s")
     if counts.failures:
         ((reason, _),) = counts.failures.most_common(1)
         failed = number(counts.failures.total(), "clip")
-        raise InputError(f"{out}: {failed} got no {label} ({reason}); the same command tries them again")
+        raise InputError(f"{out}: {failed} got no {label} ({reason}); repeat the command to try again")
 
 
 def report_missing(out: str, plan: Plan) -> None:
@@ -108,9 +106,9 @@ def report_missing(out: str, plan: Plan) -> None:
     provided = {label for stage in plan.stages for label in stage.provides}
     for label, name in COMMANDS.items():
         if label in provided and (missing := sum(1 for _ in _tasks(out, label, Fleet(), Counts(), redo=False))):
-            command = terminal.command("worldreel", "tools", name, out)
-            print(
-                f"{number(missing, 'clip')} got no {label}, because the model failed: `{command}` tries again and says why"
+            messages.warning(
+                f"{number(missing, 'clip')} got no {label}, because the model failed.",
+                f"Run {messages.command('tools', name, out)} to try again and see the error.",
             )
 
 
@@ -140,11 +138,11 @@ def _start(
     options = config.load(Options, Options.model_validate({label: base}), overrides)
     model = getattr(options, label)
     if not isinstance(model, Describer):
-        raise InputError(f"{label}.kind is {model.kind}, expected a model")
+        raise InputError(f"{label}.kind is {model.kind}, expected a model; add `--set {label}.kind=transformers`")
     if label == "embedding" and recorded and model.model_name() != recorded.model_name():
         raise InputError(
-            f"{out}: was begun with {recorded.model_name()}, whose embeddings cannot be mixed with others; "
-            "`worldreel annotate --redo` with another embedding.model replaces them"
+            f"{out}: has embeddings of {recorded.model_name()}, which cannot be mixed with those of another model. "
+            "To replace them all, run `worldreel annotate` with `--redo` and the new embedding options."
         )
     if cluster is None and model.is_shareable and (model.gpus or not gpus):  # not for a server, or an idle GPU
         device.announce(is_large=True)
@@ -211,11 +209,10 @@ class _Indexes:
         self._unsaved: dict[str, dict[str, dict[str, Any]]] = defaultdict(dict)
         self._saved_at = time.monotonic()
 
-    def add(self, task: Task, values: dict[str, Any], num_done: int) -> None:
+    def add(self, task: Task, values: dict[str, Any]) -> None:
         self._unsaved[task.batch][task.key] = values
         if time.monotonic() - self._saved_at > SAVE_EVERY_S:
             self.close()
-            log.info(f"{number(num_done, self._label)} so far")
 
     def close(self) -> None:
         if self._unsaved and self._label == "embedding" and model_of_run(self._out, "embedding") is None:

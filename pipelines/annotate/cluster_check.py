@@ -8,7 +8,7 @@ from typing import Any
 
 from ...shared import files
 from ...shared.errors import InputError
-from ...shared.process import device
+from ...shared.process import device, messages
 from ..engine import ray_pool
 from ..engine.cluster import machines
 from ..recipes import AnnotateRecipe
@@ -34,23 +34,24 @@ def check(address: str, name: str, recipe: AnnotateRecipe, *, source: str | None
     finally:
         if mark is not None:
             files.remove(mark)
-    if unchecked := [option for option, uri in (("--source", source), ("--out", out)) if uri is None]:
-        print(f"Access to storage is not checked without {' and '.join(unchecked)}.")
     report(found, needs_gpus=any(stage.gpus for stage in recipe.plan.stages))
+    if unchecked := [option for option, uri in (("--source", source), ("--out", out)) if uri is None]:
+        messages.note(f"To also check that every machine can access your data, add {' and '.join(unchecked)}.")
 
 
 def report(found: dict[str, machines.Answer], *, needs_gpus: bool) -> None:
     """Prints the machines' answers. Raises InputError if one has a problem, or if none can label clips."""
     labeling = {name for name, answer in found.items() if answer.cpus and (answer.gpus or not needs_gpus)}
+    device_kind = "GPU" if needs_gpus else "CPU"
     for name, answer in found.items():
-        verdict = "ready" if name in labeling else "no problem found, but it cannot label clips"
-        print("\n  ".join([f"{name}:", *answer.lines]) if answer.lines else f"{name}: {verdict}")
+        verdict = "ready" if name in labeling else f"no problem found, but it has no {device_kind} for labeling"
+        messages.result(f"{name}: {'not ready' if answer.lines else verdict}", *(f"  {line}" for line in answer.lines))
     if bad := sum(bool(answer.lines) for answer in found.values()):
-        raise InputError(f"{bad} of {len(found)} machines are not ready")
+        raise InputError(f"{bad} of {len(found)} machines are not ready; fix the problems above, then check again")
     if not labeling:
         raise InputError(
-            f"no worker was checked, because the cluster has no machine with {'a GPU' if needs_gpus else 'CPUs'} now; "
-            "start one, for example by a trial of `worldreel annotate` with --address and --limit, and check again"
+            f"no worker was checked, because the cluster has no machine with a {device_kind} now. "
+            "If it scales automatically, run `worldreel annotate` with --address and --limit to start one, then check again."
         )
 
 
@@ -70,7 +71,8 @@ def find_problems(
     for package, version in _versions().items():
         if version != versions[package]:
             problems.append(
-                f"{package} is {version or 'missing'} here, but {versions[package]} on the starting machine; install that version"
+                f"{package} is {version or 'missing'} here, but {versions[package]} "
+                "on the machine that runs this command; install that version"
             )
     checks = [ray_pool.check_code, preflight.check_codecs]
     if cpus:
@@ -92,7 +94,7 @@ def find_problems(
     if open_files < _MIN_OPEN_FILES:
         problems.append(f"only {open_files} files may be open at once: run `ulimit -n 65536` before `ray start`")
     if shm < _MIN_SHM_GIB:
-        problems.append(f"/dev/shm has {shm:.2f} GiB, too little for training: docker run --shm-size=16g")
+        problems.append(f"/dev/shm has {shm:.2f} GiB, too little for training; start the container with --shm-size=16g")
     return problems
 
 
@@ -106,7 +108,7 @@ def _check_source(source: str) -> None:
 def _check_out(out: str, mark: str) -> None:
     if not files.exists(mark):
         raise InputError(
-            f"{out}: is not the folder that the starting machine sees; use a shared file system or a bucket"
+            f"{out}: is not shared with the machine that runs this command; use a shared file system or a bucket"
         )
     files.check_writable(out)
 

@@ -15,15 +15,17 @@ from ...annotate.datasets.dataset import Dataset
 from ...annotate.ingest import cut_list, given, sampling
 from ...shared import files, video
 from ...shared.errors import InputError
+from ...shared.process import messages
 from ...shared.process.terminal import number
 from .. import sources
-from ..engine import manifest
-from ..engine.progress import Progress, duration
+from ..engine import manifest, ray_pool
+from ..engine.progress import Progress
 from ..engine.tasks import Task
 from ..engine.workers import pool
 from ..recipes import AnnotateRecipe, for_out
 from ..sources import Entry
 from . import pools, redo
+from .overview import size
 from .worker import TaskRunner
 
 _SAMPLE_VIDEOS = 20
@@ -31,7 +33,7 @@ _TRIAL_PIXELS, _MIN_TRIAL_FRAMES = 49 * 240 * 368, 17
 """One clip is labeled to measure the cost. If it has more pixels than this it is shortened, so that a dry run stays quick."""
 _TRIAL_SECONDS = 10.0
 """How many seconds of a video are searched for the trial clip."""
-_ADVICE = "For a better forecast, annotate with --limit 20, then repeat this dry run."
+_ADVICE = "For a better forecast, label a few videos with `--limit 20`, then repeat this dry run."
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -48,8 +50,13 @@ class _Cost:
     """False if the time of the recipe's networks is missing."""
 
 
-def lines(source: str, out: str, recipe: AnnotateRecipe, *, limit: int | None, on_cluster: bool) -> Iterator[str]:
-    """The forecast for the whole source, and what it rests on. Raises InputError if the source has no videos."""
+def estimate(
+    source: str, out: str, recipe: AnnotateRecipe, *, limit: int | None, address: str | None
+) -> tuple[list[tuple[str, str]], list[str]]:
+    """Returns the forecast for the whole source as rows of a table, and sentences that explain how it was made.
+
+    Raises InputError if the source has no videos.
+    """
     num_videos, sample = _count_and_sample(itertools.islice(sources.entries(source, recipe.source), limit))
     progress = _progress_of_recipe(out, for_out(recipe, out))
     if progress.complete and progress.timed_clips:
@@ -65,23 +72,18 @@ def lines(source: str, out: str, recipe: AnnotateRecipe, *, limit: int | None, o
         num_clips = num_videos * len(frames) / len(sample)
         cost = _cost_in_run(progress, out) if progress.timed_clips else _cost_of_trial(usable, recipe, fmean(frames))
         basis = (
-            f"The number of clips follows from the length of {number(len(sample), 'video')}; "
-            "shot changes and screening will change it."
+            f"The number of clips is estimated from the length of {number(len(sample), 'video')}, ignoring scene cuts."
         )
-    seconds = num_clips * cost.seconds
-    workers, groups = _count_workers(recipe, on_cluster)
-    at_best = max(seconds / min(workers, max(num_clips, 1)), num_clips * cost.network_seconds / groups)
-    in_parallel = f", or {duration(at_best)} with {workers} workers" if workers > 1 else ""
-    yield f"Clips: about {num_clips:,.0f} from {number(num_videos, 'video')}."
-    yield f"Time: about {duration(seconds)} with one worker{in_parallel}{'' if cost.is_complete else ', plus the networks'}."
-    yield f"Disk: about {size(num_clips * cost.num_bytes)}."
-    yield f"{basis} {cost.basis}"
-
-
-def size(num_bytes: int | float) -> str:
-    """Formats a size, such as `0.4 MB`, `297 MB` or `6.2 GB`."""
-    scale, unit = next((pair for pair in ((1e12, "TB"), (1e9, "GB")) if num_bytes >= pair[0]), (1e6, "MB"))
-    return f"{num_bytes / scale:.{int(num_bytes < 10 * scale)}f} {unit}"
+    workers, groups = _count_workers(recipe, address)
+    worker_seconds = num_clips * cost.seconds / min(workers, max(num_clips, 1))
+    seconds = max(worker_seconds, num_clips * cost.network_seconds / groups)
+    time = f"about {messages.duration(seconds)} with {number(workers, 'worker')}"
+    rows = [
+        ("Clips", f"about {num_clips:,.0f} from {number(num_videos, 'video')}"),
+        ("Time", time if cost.is_complete else f"{time}, plus the time of the networks"),
+        ("Disk", f"about {size(num_clips * cost.num_bytes)}"),
+    ]
+    return rows, [basis, cost.basis, *([] if progress.timed_clips else [_ADVICE])]
 
 
 def _count_and_sample(entries: Iterator[Entry]) -> tuple[int, list[Entry]]:
@@ -126,7 +128,7 @@ def _cost_in_run(progress: Progress, out: str) -> _Cost:
         seconds=sum(progress.stage_seconds.values()) / progress.timed_clips,
         network_seconds=sum(progress.network_seconds.values()) / progress.timed_clips,
         num_bytes=progress.timed_bytes / progress.timed_clips,
-        basis=f"Time and disk space are those of the {number(progress.timed_clips, 'clip')} annotated in {out}.",
+        basis=f"Time and disk space are scaled from the {number(progress.timed_clips, 'clip')} in {out}.",
     )
 
 
@@ -143,7 +145,7 @@ def _cost_of_trial(entries: list[Entry], recipe: AnnotateRecipe, mean_frames: fl
         with contextlib.suppress(ValueError), tempfile.TemporaryDirectory() as folder:
             frames, seconds, num_bytes = _label_first_clip(worker, entry, folder)
             basis = f"Time and disk space are scaled from one clip of {frames} frames that was labeled on this machine"
-            basis += ("." if is_complete else " without the recipe's networks.") + f" {_ADVICE}"
+            basis += "." if is_complete else " without the recipe's networks."
             scale = mean_frames / frames
             return _Cost(seconds=seconds * scale, num_bytes=num_bytes * scale, basis=basis, is_complete=is_complete)
     raise InputError(f"no clip in the first {_TRIAL_SECONDS:g} s of the sampled videos could be labeled. {_ADVICE}")
@@ -161,17 +163,20 @@ def _label_first_clip(worker: TaskRunner, entry: Entry, folder: str) -> tuple[in
     worker(Task(kind="cut", key="", batch="", arguments=arguments, timeout_s=np.inf))
     clip = next((clip for clip in cut_list.read(uri) if not clip.reason), None)
     if clip is None:
-        raise InputError(f"{entry.uri}: all of its first clips are screened out")
+        raise InputError(f"{entry.uri}: all of its first clips are unsuitable for labeling")
     arguments = {"entry": asdict(entry), "cut_uri": clip.uri, "number": clip.number, "to": files.join(folder, "clip")}
     done = worker(Task(kind="annotate", key="", batch="", arguments=arguments, timeout_s=np.inf))
     return clip.row["num_frames"], sum(done["wall"].values()), done["bytes"]
 
 
-def _count_workers(recipe: AnnotateRecipe, on_cluster: bool) -> tuple[int, int]:
-    """Counts the workers that would annotate, and their copies of the networks. On a cluster only `fleet.workers` is known."""
-    if on_cluster and not recipe.fleet.workers:
-        return 1, 1
+def _count_workers(recipe: AnnotateRecipe, address: str | None) -> tuple[int, int]:
+    """Counts the workers that would label clips, and how many times the networks would be loaded for them."""
+    try:
+        machines = None if address is None else ray_pool.list_machines(address)
+    except InputError as error:
+        messages.warning(f"The forecast does not know the size of the cluster: {error}")
+        machines = []
     with contextlib.suppress(ValueError):
-        annotators = [w for w in pools.workers(recipe, [] if on_cluster else None) if "annotate" in w.kinds]
+        annotators = [worker for worker in pools.workers(recipe, machines) if "annotate" in worker.kinds]
         return len(annotators), len(pool.groups(annotators))
     return recipe.fleet.workers or 1, recipe.fleet.workers or 1

@@ -23,24 +23,21 @@ _MIN_FREE_GIB = 1.0
 
 
 def check_device(recipe: "AnnotateRecipe", *, on_cluster: bool = False) -> None:
-    """Names the device of the networks, and GPUs that stay idle. Raises InputError if a needed one is unusable."""
+    """Warns about GPUs that the recipe does not use. Raises InputError if it needs a GPU that torch cannot use."""
     if any(stage.gpus for stage in recipe.plan.stages):
-        if on_cluster:
-            log.info("Device: the cluster's GPUs.")
-        elif device.cards() or device.default().type == "cuda":
+        if not on_cluster and (device.cards() or device.default().type == "cuda"):
             device.announce(is_large=True)
-    elif on_cluster:  # one that grows on demand shows no GPU yet
-        log.warning(f"Device: the cluster's CPUs. Any GPU stays idle; {_advise_gpu(recipe)}.")
+    elif on_cluster:  # a cluster that grows on demand shows no GPU yet
+        _warn_of_idle_gpu(recipe, "any GPU")
     elif cards := device.cards():
-        log.warning(f"Device: CPU. This machine's {cards[0].name} stays idle; {_advise_gpu(recipe)}.")
-    else:
-        log.info("Device: CPU.")
+        _warn_of_idle_gpu(recipe, f"this machine's {cards[0].name}")
 
 
-def _advise_gpu(recipe: "AnnotateRecipe") -> str:
-    advice = "--recipe open uses it for a new OUT"
-    options = " ".join(dict.fromkeys(f"--set {option}.gpus=1" for option, _, _ in weights.needed(recipe)))
-    return f"{advice}, and the same command with `--redo {options}` for this one" if options else advice
+def _warn_of_idle_gpu(recipe: "AnnotateRecipe", gpu: str) -> None:
+    text = f"This recipe uses only CPUs, so {gpu} stays idle; --recipe open labels a new dataset folder on GPUs."
+    if options := " ".join(dict.fromkeys(f"--set {option}.gpus=1" for option, _, _ in weights.needed(recipe))):
+        text += f" To move the networks of this dataset to the GPU, add `--redo {options}`."
+    log.warning(text)
 
 
 def check_room(folder: str, clip_bytes: int, workers: int) -> None:

@@ -4,9 +4,9 @@ It can be killed at any time; the same command resumes where it stopped.
 """
 
 import logging
+import time
 from collections.abc import Callable
 from contextlib import nullcontext
-from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from ...annotate.networks import weights
@@ -14,25 +14,26 @@ from ...shared import config, files, output
 from ...shared.errors import InputError
 from ...shared.files import memo
 from ...shared.output import Output, Result, kinds
-from ...shared.process import terminal
+from ...shared.process import messages
 from ...shared.process.terminal import number
 from .. import sources, upgrade
 from ..engine import manifest, sums
 from ..engine.batch import Folders, artifacts_folder, artifacts_folders, remove_leftovers
+from ..engine.display import Display
 from ..engine.journal import Journal
 from ..engine.manifest import Run
-from ..engine.progress import Display, Progress
+from ..engine.progress import Progress
 from ..engine.scheduling.scheduler import Scheduler
-from ..engine.source_time import SourceTime
 from ..engine.tars import Tars
 from ..engine.workers.pool import WorkerPool
 from ..maintain import changes, folder, replacement
 from ..maintain.options import label_options, stored_options
 from ..maintain.stored import Stored
 from ..sources import left_out
-from . import pools, preflight, status
+from . import pools, preflight
 from .batches import OpenBatches
 from .redo import conflicts, label_keys
+from .summary import RETRY_ADVICE, Summary, describe_leftover
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -43,42 +44,6 @@ log = logging.getLogger(__name__)
 
 
 _REVISIONS = "revisions"
-_RETRY_ADVICE = "after fixing the cause or updating worldreel, add --retry failed"
-_REST = "left over at the ends of shots"
-"""The cause under which the record sums the frames that are too few for another clip."""
-_NOTABLE_REST = 0.15
-"""The share of the source's time above which the summary names that loss."""
-
-
-@dataclass(frozen=True, kw_only=True)
-class Summary:
-    """Counts of videos and clips, including the work that was done before `annotate` resumed."""
-
-    videos: int
-    annotated: int
-    screened: int
-    failed: int
-    """The clips and videos that failed; each has a row in the index with the reason."""
-    videos_partly_used: int
-    out: str
-    on_rest: str = ""
-    """A sentence on the footage that is left over at the ends of shots, if that is much."""
-
-    def __str__(self) -> str:
-        text = (
-            f"{number(self.annotated, 'clip')} annotated, {self.screened} screened out, {self.failed} failed, "
-            f"from {number(self.videos, 'video')}, all committed"
-        )
-        if self.failed:
-            text += f"\n`{status.command(self.out)}` says what failed; {_RETRY_ADVICE}"
-        if self.videos_partly_used:
-            verb = "was" if self.videos_partly_used == 1 else "were"
-            text += (
-                f"\n{number(self.videos_partly_used, 'video')} {verb} used only in part: `{status.command(self.out)}`"
-            )
-        if self.on_rest:
-            text += f"\n{self.on_rest}"
-        return text
 
 
 def annotate(
@@ -105,6 +70,8 @@ def annotate(
     if retry not in (None, "failed", "quarantined"):
         raise InputError(f"--retry {retry}: expected failed or quarantined")
     source = sources.canonical(source)
+    started_at = time.monotonic()
+    out_as_given = out
     out = files.absolute(out)
     recipe = for_source(recipe, source)
     listing = sources.Listing(source, recipe.source)
@@ -118,7 +85,9 @@ def annotate(
         run, earlier = _choose_run(target, source, recipe, redo=redo)
         if earlier is not None and not redo and not manifest.saved_recipe(out):
             advice = "restore it, repeat the options of the first command, or add --redo to relabel the folder"
-            raise InputError(f"{target.uri('recipe.yaml')}: is missing, and the clips have another recipe; {advice}")
+            raise InputError(
+                f"{target.uri('recipe.yaml')}: is missing, and the clips were labeled with other options; {advice}"
+            )
         changed = changes.follow(listing, target)
         if earlier is not None:
             replacement.refuse_losing_clips(target, run)
@@ -135,7 +104,9 @@ def annotate(
         )
         stored = Stored(target)
         batches = OpenBatches(stored, listing, changed, size=recipe.fleet.videos_per_shard, limit=limit)
-        progress = _label_batches(batches, recipe, folders, start_pool, Display(out, console), address is not None)
+        timed_before = batches.progress.timed_clips
+        progress = _label_batches(batches, recipe, folders, start_pool, Display(out_as_given), address is not None)
+        new_clips = progress.timed_clips - timed_before
         _write_left_out(listing, target)
 
         troubles: list[str] = []
@@ -144,11 +115,22 @@ def annotate(
         if stored.is_redo or any(map(stored.is_replacing, stored.by_batch)):
             troubles = replacement.commit(target, changed.replacing)
             progress = Stored(target).count_again()
-        on_rest = _describe_rest(target, recipe)
+        source_time = sums.count_source_time(out, target.results)
         for place in (out, folders.shards, target.uri("manifest")):
             files.sweep(place)  # partial files of killed workers and schedulers
     _refuse_no_clips(progress, source)
-    return _summary(progress, troubles, out, on_rest)
+    _report_unreplaced(progress, troubles, out)
+    return Summary(
+        videos=progress.videos,
+        annotated=progress.annotated,
+        screened=progress.screened.total(),
+        failed=progress.failed.total(),
+        videos_partly_used=progress.videos_partly_used,
+        out=out_as_given,
+        leftover_note=describe_leftover(source_time, recipe.cut),
+        new_clips=new_clips,
+        seconds=time.monotonic() - started_at,
+    )
 
 
 def _without_secrets(recipe: "AnnotateRecipe") -> "AnnotateRecipe":
@@ -197,8 +179,8 @@ def _choose_run(target: Output, source: str, recipe: "AnnotateRecipe", *, redo: 
     run = resumable[0] if resumable else Run.of(begun[0].source, options, versions, label_keys(recipe))
     changed = ", ".join(name for name, version in versions.items() if run.versions.get(name) != version)
     if changed:
-        advice = "Finished clips keep their labels; --redo labels them again."
-        log.warning(f"{target.folder} was started with other versions of these stages: {changed}. {advice}")
+        advice = "Finished clips keep their labels. To update them, add `--redo`."
+        log.warning(f"{target.folder} was labeled with other versions of these stages: {changed}. {advice}")
     return run, None if current.name == run.name else current
 
 
@@ -207,17 +189,20 @@ def _pin_revisions(target: Output, recipe: "AnnotateRecipe", *, on_cluster: bool
     revisions = dict(target.results.get(_REVISIONS, Result()).facts)
     for option, annotator, network in weights.needed(recipe):
         if redo and network.is_unpinned and (kept := revisions.get(network.source)):
-            advice = f"for another, name its file in the options of `{option}`"
+            advice = f"To use other weights, give their file in the options of `{option}`."
             if hasattr(annotator, "revision"):
-                advice = f"for another, add --set {option}.revision=COMMIT"
-            log.warning(f"{network.name}: keeps the revision {kept} that {target.folder} first used; {advice}")
+                advice = f"To use another revision, add `--set {option}.revision=COMMIT`."
+            log.warning(f"{network.name} keeps the revision {kept}, which {target.folder} first used. {advice}")
         if not network.is_unpinned or network.source in revisions:
             continue
         if revision := weights.find_revision(network):
             revisions[network.source] = revision
             target.commit({_REVISIONS: Result(facts=dict(revisions))})
         elif on_cluster:
-            log.warning(f"{network.name}: its revision is not known here, so each machine uses the weights that it has")
+            log.warning(
+                f"Could not look up the revision of {network.name}, so the machines may use different weights. "
+                "To prevent that, run `worldreel tools weights fetch` with your recipe on this machine."
+            )
     return revisions
 
 
@@ -264,7 +249,8 @@ def _label_batches(
         journal.write("stopped", why=str(error) or type(error).__name__)
         raise
     finally:
-        display.update(progress, (), 0, last=True)
+        display.close()
+        progress.write(folders.out)
         journal.flush()
     for place in artifacts_folders(folders.out):
         remove_leftovers(place, keep=lambda batch: False)
@@ -285,47 +271,19 @@ def _refuse_no_clips(progress: Progress, source: str) -> None:
         reasons = (progress.screened + progress.failed).most_common(3)
         why = "; ".join(f"{times} {reason}" for reason, times in reasons) or "no clip was found"
         example = f", for example {progress.examples[reasons[0][0]][0]}" if reasons else ""
-        advice = f"; {_RETRY_ADVICE}" if progress.failed else ""
+        advice = f". {RETRY_ADVICE}" if progress.failed else ""
         raise InputError(
             f"{source}: {number(progress.videos, 'video')} gave no annotated clip ({why}{example}){advice}"
         )
 
 
-def _describe_rest(target: Output, recipe: "AnnotateRecipe") -> str:
-    """Says how much footage is too short for another clip, and how to use it; empty if that is little."""
-    current = [result for key, result in target.results.items() if key.startswith("shards/") and result.is_current]
-    time = SourceTime()
-    for of_tar in sums.of_tars(target.folder, current):
-        time.add(of_tar["time"])
-    rest = time.lost[_REST]
-    total = time.in_clips + time.lost.total()
-    if rest <= _NOTABLE_REST * total:
-        return ""
-    cut = recipe.cut
-    found = f"{100 * rest / total:.0f} % of the source's time is {_REST}"
-    if cut.keep_rest or cut.min_frames >= cut.frames:
-        return f"{found}; shorter clips (cut.frames, cut.min_frames) leave less"
-    return (
-        f"{found}; --redo --set cut.keep_rest=true makes clips of the rests that have {cut.min_frames} frames or more"
-    )
-
-
-def _summary(progress: Progress, troubles: list[str], out: str, on_rest: str) -> Summary:
-    """Raises InputError if finished clips could not be replaced."""
+def _report_unreplaced(progress: Progress, troubles: list[str], out: str) -> None:
+    """Raises InputError if finished clips could not be replaced. All troubles but the last become warnings."""
     if progress.outdated:
         failed = f"{number(progress.outdated, 'finished clip')} could not be labeled again"
-        advice = f"`{status.command(out)}` says why, and --retry failed tries again"
-        troubles.insert(0, f"{out}: {failed}, so the earlier labels are kept; {advice}")
+        advice = f"Run {messages.command('status', out)} to see why. {RETRY_ADVICE}"
+        troubles = [f"{out}: {failed}, so the earlier labels are kept. {advice}", *troubles]
     for trouble in troubles[:-1]:
-        log.warning(terminal.plain(trouble))
+        messages.warning(trouble)
     if troubles:
         raise InputError(troubles[-1])
-    return Summary(
-        videos=progress.videos,
-        annotated=progress.annotated,
-        screened=progress.screened.total(),
-        failed=progress.failed.total(),
-        videos_partly_used=progress.videos_partly_used,
-        out=out,
-        on_rest=on_rest,
-    )

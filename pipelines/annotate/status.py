@@ -1,23 +1,31 @@
 """`worldreel status`: the progress of an annotation, as it was last written to OUT."""
 
 import json
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Iterable, Iterator
 
 from ...shared import files, output, shards
 from ...shared.errors import InputError
 from ...shared.output import kinds
-from ...shared.process import terminal
+from ...shared.process import messages, terminal
+from ...shared.process.terminal import number
 from ...shared.shards import absent, current
 from .. import upgrade
 from ..engine import manifest, source_time, sums, tars
 from ..engine.progress import Progress, describe_left_out
 from ..sources import left_out
+from .summary import RETRY_ADVICE
 
-_DETAILS = (
-    "All reasons are in shards/*.parquet, in the rows with the status failed, and the last output of their workers is in "
-    "failures/. After fixing the cause or updating worldreel, run the same command again with --retry failed."
-)
-_REPAIR = "To use the rest, replace these videos with intact copies and run the same command again with --retry failed."
+_SATURATED_SHARE = 0.8
+"""Shared networks that are busy for this share of the time are the bottleneck."""
+_MAX_REASONS = 5
+_FAILURE_TITLES = {
+    "refused": "unusable input",
+    "exception": "an error",
+    "crash": "a crash",
+    "timeout": "a timeout",
+    "out of memory": "lack of memory",
+}
 
 
 def command(out: str) -> str:
@@ -31,19 +39,25 @@ def show(out: str, *, as_json: bool = False) -> None:
         kind = output.kind_of(out)
         if kind not in (None, kinds.ANNOTATION):
             raise InputError(f"{out}: holds {kind.title}, expected annotated videos or a training run")
-        out = files.absolute(out)
-        progress = upgrade.count_progress(out) or Progress.read(out)
-        is_running = output.is_busy(out, kinds.ANNOTATION)
-        time = _count_source_time(out)
-        on_left_out = list(left_out.describe_saved(out))
-        listing = current.list_shards(files.join(out, "shards"))
-        on_absent = absent.describe(listing)
+        folder = files.absolute(out)
+        progress = upgrade.count_progress(folder) or Progress.read(folder)
+        is_running = output.is_busy(folder, kinds.ANNOTATION)
+        time = _count_source_time(folder)
+        unread_paths = left_out.describe_saved(folder)
+        listing = current.list_shards(files.join(folder, "shards"))
+        absent_shards = absent.describe(listing)
     if as_json:
         facts = {"complete": progress.complete, "at_work": is_running, **vars(progress), "source_time": vars(time)}
         print(json.dumps(facts | {"absent_shards": len(listing.absent)}, indent=1))
-    else:
-        said = [*lines(progress, is_running, time.lines()), *on_left_out, *filter(None, [on_absent])]
-        print("\n".join(map(terminal.plain, said)))
+        return
+    rows = [
+        *_count_rows(progress),
+        *_rows("Footage", _describe_footage(time)),
+        *_rows("Speed", describe_speed(progress)),
+    ]
+    messages.result(_describe_state(progress, is_running), *messages.table(rows))
+    messages.result(*_list_problems(progress), *unread_paths, *filter(None, [absent_shards]))
+    _advise(out, progress, time, is_running)
 
 
 def _count_source_time(out: str) -> source_time.SourceTime:
@@ -52,35 +66,100 @@ def _count_source_time(out: str) -> source_time.SourceTime:
     if record is None or tars.RUN not in record.results:  # of an earlier release
         tables = shards.iter_index(out, source_time.COLUMNS) if files.exists(files.join(out, "shards")) else ()
         return source_time.of_rows(row for table in tables for row in table.to_pylist())
-    results = [result for key, result in record.results.items() if key.startswith("shards/") and result.is_current]
-    time = source_time.SourceTime()
-    for of_tar in sums.of_tars(out, results):
-        time.add(of_tar["time"])
-    return time
+    return sums.count_source_time(out, record.results)
 
 
-def lines(progress: Progress, is_running: bool, on_time: Sequence[str] = ()) -> list[str]:
-    """The progress in words. `on_time` says what became of the source's time."""
-    state = "Annotation stopped before its end; run the same command again to resume."
+def _describe_state(progress: Progress, is_running: bool) -> str:
+    if is_running and progress.clips_per_second:
+        return f"Labeling is in progress: {progress.clips_per_second * 60:.1f} clips/min, {progress.time_left()}."
     if is_running:
-        state = f"Annotation is in progress: {progress.clips_per_second * 60:.1f} clips/min, {progress.time_left()}."
-    elif progress.complete:
-        state = "The run is complete."
-    failures = [
-        f"failed, {kind}: {times}, for example {'; '.join(progress.examples[kind])}"
-        for kind, times in progress.failed.most_common(5)
-    ]
-    unused = [f"unused part of {files.printable(uri)}: {what}" for uri, what in progress.unused.items()]
-    if more := progress.videos_partly_used - len(unused):
-        unused.append(f"The column `unused` in shards/*.parquet names {more} more.")
-    return [
-        *progress.lines(),
-        state,
-        *(describe_left_out(machine, why) for machine, why in progress.machines_left_out.items()),
-        *on_time,
-        *filter(None, [progress.bottleneck()]),
-        *failures,
-        *([_DETAILS] if failures else []),
-        *unused,
-        *([_REPAIR] if unused else []),
-    ]
+        return "Labeling is in progress."
+    return "Labeling is complete." if progress.complete else "Labeling stopped before it was complete."
+
+
+def _rows(title: str, lines: Iterable[str]) -> list[tuple[str, str]]:
+    """Rows of a table in which only the first line has the title."""
+    return [("" if position else title, line) for position, line in enumerate(lines)]
+
+
+def _count_rows(progress: Progress) -> list[tuple[str, str]]:
+    at_least = "" if progress.is_listed else "at least "
+    videos = f"{at_least}{progress.videos} found, {progress.videos_cut} cut into clips, {progress.videos_failed} failed"
+    failed_clips = progress.failed.total() - progress.videos_failed
+    clips = f"{progress.annotated} labeled, {progress.screened.total()} skipped, {failed_clips} failed"
+    if (waiting := progress.clips_found - progress.clips_settled) > 0:
+        clips += f", {waiting} waiting"
+    reasons = [f"{number(count, 'clip')}: {reason}" for reason, count in progress.screened.most_common(_MAX_REASONS)]
+    return [("Videos", videos), ("Clips", clips), *_rows("Skipped", reasons)]
+
+
+def _describe_footage(time: source_time.SourceTime) -> Iterator[str]:
+    """Says which share of the videos' duration became clips, and why the rest did not."""
+    if not time.total:
+        return
+    yield f"{_percent(time.in_clips / time.total)} of {messages.duration(time.total)} became labeled clips"
+    for cause, seconds in time.lost.most_common():
+        yield f"{_percent(seconds / time.total)} {cause.replace('screened out', 'skipped')}"
+    if count := time.rows_without_times:
+        yield f"not counted: {count} {'video or clip' if count == 1 else 'videos or clips'} of unknown duration"
+
+
+def _percent(share: float) -> str:
+    return f"{share:.0%}" if 0.01 <= share <= 0.99 or share in (0, 1) else f"{share:.1%}"
+
+
+def describe_speed(progress: Progress) -> Iterator[str]:
+    """Says how long a clip takes, whether the networks or the CPUs are the bottleneck, and which stages are the slowest there."""
+    stages = Counter(progress.stage_seconds)
+    networks = Counter(progress.network_seconds)
+    if not (progress.timed_clips and stages.total()):
+        return
+    yield f"one worker takes {messages.duration(stages.total() / progress.timed_clips)} per clip"
+    if networks.total():
+        busy = networks.total() / (networks.total() + progress.network_idle_seconds)
+        per_clip = messages.duration(networks.total() / progress.timed_clips)
+        yield f"the networks take {per_clip} of that, and are busy {busy:.0%} of the time"
+        is_saturated = busy >= _SATURATED_SHARE
+        yield "to go faster, add GPUs" if is_saturated else "to go faster, add workers or CPU cores"
+        stages = +networks if is_saturated else stages - networks
+    slowest = (f"{stage} ({seconds / stages.total():.0%})" for stage, seconds in stages.most_common(3))
+    yield f"slowest stages: {', '.join(slowest)}"
+
+
+def _list_problems(progress: Progress) -> Iterator[str]:
+    """Lists faulty machines, examples of each kind of failure, and damaged videos."""
+    yield from (describe_left_out(machine, why) for machine, why in progress.machines_left_out.items())
+    for kind, count in progress.failed.most_common(_MAX_REASONS):
+        examples = progress.examples[kind]
+        such_as = ", for example" if len(examples) < count else ""
+        yield f"{count} failed because of {_FAILURE_TITLES.get(kind, kind)}{such_as}:"
+        yield from (f"  {example}" for example in examples)
+    if progress.outdated:
+        yield f"{number(progress.outdated, 'clip')} could not be labeled again, so the earlier labels are kept."
+    if progress.unused:
+        yield f"{number(progress.videos_partly_used, 'video')} could be read only in part. This footage is missing:"
+        yield from (f"  {files.printable(uri)}: {what}" for uri, what in progress.unused.items())
+    if more := progress.videos_partly_used - len(progress.unused):
+        yield f"  For the other {more}, see the column `unused` in shards/*.parquet."
+
+
+def _advise(out: str, progress: Progress, time: source_time.SourceTime, is_running: bool) -> None:
+    if progress.failed:
+        messages.warning(
+            f"Some footage could not be labeled. The logs are in {files.join(out, 'failures')}.", RETRY_ADVICE
+        )
+    if progress.unused:
+        messages.warning(
+            "Some videos are damaged. Replace them with intact files, then repeat `annotate --retry failed`."
+        )
+    if time.uneven_clips:
+        messages.note(
+            f"The frames of {number(time.uneven_clips, 'clip')} are unevenly spaced in time.",
+            "Either the video has a variable frame rate, or `cut.max_fps` forces a rate that does not divide the video's.",
+        )
+    if is_running:
+        return
+    if progress.complete:
+        messages.next_step(f"{messages.command('curate', out)} to select the clips for training")
+    else:
+        messages.next_step("repeat the `annotate` command to resume")

@@ -9,9 +9,11 @@ from ...annotate.networks import weights
 from ...annotate.networks.weights import HasStages, Network
 from ...shared.config import Config
 from ...shared.errors import InputError
+from ...shared.process import messages
 from ..engine.workers.pool import this_machine
 from ..recipes import AnnotateRecipe
 from ..self_tests import verdicts
+from .overview import size
 
 log = logging.getLogger(__name__)
 
@@ -33,8 +35,8 @@ def fetch(*recipes: Config) -> list[dict[str, Any]]:
     rows = []
     for option, _, network in needed:
         if weights.find(network) is None:
-            size = f"{network.num_bytes / 1e6:.0f} MB" if network.num_bytes else "size unknown"
-            log.info(f"Fetching {network.name} ({size}).")
+            download = size(network.num_bytes) if network.num_bytes else "size unknown"
+            log.info(f"Downloading {network.name} ({download})")
         rows.append(_row(option, network, weights.get(network)))
     return rows
 
@@ -73,21 +75,24 @@ def prove(recipe: AnnotateRecipe) -> None:
         return
     for subject in verdicts.subjects(recipe.plan, recipe.motion):
         if subject.gpus and not this_machine(with_gpus=True)["GPU"]:
-            print(f"{subject.name}: not run, because it asks for a GPU and this machine has none")
+            messages.result(f"{subject.name}: not tested, because it needs a GPU and this machine has none")
         else:
-            print(f"{subject.name}: right about a rendered scene ({verdicts.require(subject, again=True).finding})")
+            messages.result(f"{subject.name}: passed its self-test ({verdicts.require(subject, again=True).finding})")
 
 
 def show(rows: list[dict[str, Any]]) -> None:
-    """Print a few lines for each network."""
+    """Prints a few lines for each network."""
     for row in rows:
-        size = f"{row['megabytes']:g} MB" if row["megabytes"] or row["path"] else "size unknown"
-        print(f"{row['name']}  ({row['option']}; {size}; {row['licence']})")
+        on_disk = size(row["megabytes"] * 1e6) if row["megabytes"] or row["path"] else "size unknown"
         in_repository = "" if "://" in row["source"] else f" {row['file']} at {row['revision'] or 'any revision'}"
-        print(f"  from  {row['source']}{in_repository}")
-        print(f"  here  {row['path'] or 'not downloaded yet; it belongs at ' + row['place']}")
+        facts = [
+            ("Used for", row["option"]),
+            ("Source", row["source"] + in_repository),
+            ("Path", row["path"] or f"not downloaded yet; it belongs at {row['place']}"),
+        ]
+        messages.result(f"{row['name']} ({on_disk}, {row['licence']})", *messages.table(facts))
     if not rows:
-        print("This recipe needs no weights.")
+        messages.result("This recipe needs no weights.")
 
 
 def _needed(recipes: Iterable[Config]) -> list[tuple[str, HasStages, Network]]:

@@ -1,16 +1,17 @@
 """`worldreel annotate`."""
 
-import sys
-from typing import Annotated, Any
+from typing import Annotated
 
 import typer
 
+from ...shared.process import messages
 from .common import (
     Address,
     Inline,
     Out,
     SetAnnotate,
     Source,
+    Verbose,
     app,
 )
 
@@ -22,8 +23,9 @@ def annotate(
     recipe: Annotated[
         str,
         typer.Option(
-            help="embedded, light, open, paper, or a .yaml file. auto: light, with ZoeDepth if the weights of MoGe-2 are not "
-            "available, and embedded if neither is."
+            help="Which methods label the clips: `embedded` (no downloads), `light` (small networks for a CPU), `open` "
+            "(large networks for a GPU), `paper` (the paper's networks), or the path of a .yaml recipe. `auto` keeps the "
+            "recipe of an existing dataset folder, and otherwise uses as much of `light` as can be downloaded."
         ),
     ] = "auto",
     set_: SetAnnotate = [],  # noqa: B006
@@ -32,45 +34,57 @@ def annotate(
     retry: Annotated[
         str | None,
         typer.Option(
-            help="Try clips again that failed earlier. `failed`: all of them; `quarantined`: those that crashed, "
-            "hung or ran out of memory."
+            metavar="WHICH",
+            help="Try again what failed earlier. `failed` retries every failed clip and video. `quarantined` retries only "
+            "those that raised an error, crashed, hung or ran out of memory, and skips unreadable files.",
         ),
     ] = None,
     redo: Annotated[
         bool,
         typer.Option(
             "--redo",
-            help="Apply a changed recipe or newer stages to finished clips too. Only labels that change are recomputed.",
+            help="Relabel finished clips after you changed options or updated worldreel. Only the affected labels "
+            "are recomputed.",
         ),
     ] = False,
-    limit: Annotated[int | None, typer.Option(help="Take at most this many videos.")] = None,
+    limit: Annotated[
+        int | None, typer.Option(help="Label only this many videos, counting those already in the dataset folder.")
+    ] = None,
     dry_run: Annotated[
-        bool, typer.Option("--dry-run", help="Only print the stages, and forecast time, disk space and downloads.")
+        bool,
+        typer.Option(
+            "--dry-run", help="Write nothing. List the labeling stages, and estimate time, disk space and downloads."
+        ),
     ] = False,
+    verbose: Verbose = False,
 ) -> None:
     """Cut videos into clips, label them, and write WebDataset shards. Run it again to resume."""
     from ...shared import output
     from ...shared.files import addresses
     from ...shared.output import kinds
     from .. import recipes
-    from ..annotate import captions, run
+    from ..annotate import captions, overview, run
     from ..engine import manifest
 
     source = addresses.remember(source)
     with manifest.remembered(out):
         output.check(out, kinds.ANNOTATION)  # before weights are downloaded
-        base: Any = recipe
-        if recipe == "auto":
-            base, why = recipes.choose_and_fetch(out, fetch=not dry_run)
-            print(why, file=sys.stderr)
-        elsewhere = recipes.without_gpu(recipe, out, on_cluster=address is not None)
-        config = recipes.annotate_recipe(base, [*elsewhere, *set_], source)
-        if not redo:
-            config = recipes.with_saved_options(config, out)
+        base, missing_networks = recipes.choose_and_fetch(out, fetch=not dry_run) if recipe == "auto" else (recipe, "")
+        with messages.warnings_last():
+            cpu_options = recipes.without_gpu(recipe, out, on_cluster=address is not None)
+            config = recipes.annotate_recipe(base, [*cpu_options, *set_], source)
+            if not redo:
+                config = recipes.with_saved_options(config, out)
+            overview.announce(config, recipe, out, on_cluster=address is not None)
+        if missing_networks:
+            messages.warning(missing_networks)
         if dry_run:
             from ..annotate.dry_run import show
 
-            show(source, out, config, limit=limit, on_cluster=address is not None)
+            show(source, out, config, limit=limit, address=address)
             return
-        print(run.annotate(source, out, config, inline=inline, address=address, retry=retry, redo=redo, limit=limit))
-        captions.report_missing(out, config.plan)
+        summary = run.annotate(source, out, config, inline=inline, address=address, retry=retry, redo=redo, limit=limit)
+        with messages.warnings_last():
+            summary.report()
+            captions.report_missing(out, config.plan)
+    messages.next_step(f"{messages.command('look', out)} to view a clip, then {messages.command('curate', out)}")

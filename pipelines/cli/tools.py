@@ -1,4 +1,4 @@
-"""`worldreel tools`: the commands that prepare annotation and training, or add to an annotated folder."""
+"""`worldreel tools`: the commands that prepare annotation and training, or add to a dataset folder."""
 
 from typing import Annotated
 
@@ -16,7 +16,7 @@ from .common import (
     tools_app,
 )
 
-_ADD = "Add to an annotated folder"
+_ADD = "Add to a dataset folder"
 _PREPARE = "Prepare annotation and training"
 weights_app = Commands(
     no_args_is_help=True, help="List, download and check the published networks that a recipe needs."
@@ -30,9 +30,11 @@ def caption(
     set_: Annotated[list[str], set_option("caption.kind=server", "annotate --recipe open")] = [],  # noqa: B006
     address: Address = None,
     inline: Inline = False,
-    redo: Annotated[bool, typer.Option("--redo", help="Also replace captions that a model wrote.")] = False,
+    redo: Annotated[
+        bool, typer.Option("--redo", help="Also replace captions that a model wrote earlier. Your own captions stay.")
+    ] = False,
 ) -> None:
-    """Write a caption for each clip that has none. No label changes. Run it again to resume."""
+    """Write a caption for each clip that has none, with a vision-language model. Run it again to resume."""
     from ..annotate import captions
 
     captions.add(out, "caption", set_, address=address, inline=inline, redo=redo)
@@ -45,7 +47,7 @@ def embed(
     address: Address = None,
     inline: Inline = False,
 ) -> None:
-    """Give each clip an embedding, for `clips --search` and so that `curate` finds copies. Run it again to resume."""
+    """Compute an image embedding of each clip, so that `clips --search` works and `curate` finds more duplicates."""
     from ..annotate import captions
 
     captions.add(out, "embedding", set_, address=address, inline=inline)
@@ -53,7 +55,7 @@ def embed(
 
 @tools_app.command(rich_help_panel=_ADD)
 def score(out: Out) -> None:
-    """Compute scores that clips lack because their check is newer than they are. Existing scores stay."""
+    """Add the quality scores of checks that were installed after the clips were labeled. Existing scores stay."""
     from ..curate.score import add_scores
 
     add_scores(out)
@@ -72,10 +74,10 @@ def datasets(
 @tools_app.command("check-cluster", rich_help_panel=_PREPARE)
 def check_cluster(
     address: Annotated[
-        str, typer.Option(help="The address of the Ray cluster; auto works on its own machines.")
+        str, typer.Option(help="The address of the Ray cluster. On a machine of the cluster, use `auto`.")
     ] = "auto",
     recipe: Annotated[
-        str, typer.Option(help="The recipe that will run there: embedded, light, open, paper, or a .yaml file.")
+        str, typer.Option(help="The `annotate` recipe to check: embedded, light, open, paper, or a .yaml file.")
     ] = "embedded",
     set_: SetAnnotate = [],  # noqa: B006
     source: Annotated[str | None, typer.Option(help="Also check that every machine sees these videos.")] = None,
@@ -105,14 +107,16 @@ def cache_text(
 WeightsRecipe = Annotated[
     str,
     typer.Option(
-        "--recipe", help="embedded, light, open, paper, or a .yaml file; evaluate: the networks of `evaluate model`."
+        "--recipe",
+        help="The `annotate` recipe whose networks you need: embedded, light, open, paper, or a .yaml file. "
+        "`evaluate` selects the networks that `worldreel evaluate model` uses.",
     ),
 ]
 
 
 @weights_app.command("list")
 def weights_list(recipe: WeightsRecipe = "paper", set_: SetAnnotate = []) -> None:  # noqa: B006
-    """List the networks: address, size, licence, and where they are on this machine."""
+    """List a recipe's networks with their size, licence, source, and path on this machine."""
     from .. import recipes
     from ..annotate import weights
     from ..evaluate.model import published
@@ -133,7 +137,10 @@ def weights_fetch(
     recipe: WeightsRecipe = "paper",
     set_: SetAnnotate = [],  # noqa: B006
     training: Annotated[
-        bool, typer.Option("--training", help="Also download the base model that `train` starts from (21 GB).")
+        bool,
+        typer.Option(
+            "--training", help="Also download CogVideoX-5B-I2V (21 GB), which `train --recipe paper` starts from."
+        ),
     ] = False,
 ) -> None:
     """Download the networks that are missing. Some licences must first be accepted with --set; the error message says how."""
@@ -153,7 +160,7 @@ def weights_fetch(
 
 @weights_app.command("check")
 def weights_check(recipe: WeightsRecipe = "paper", set_: SetAnnotate = []) -> None:  # noqa: B006
-    """Check that every file is on this machine and complete, and that the networks are right about a rendered scene."""
+    """Check that all weights are downloaded and complete, and test the networks on a synthetic scene."""
     from .. import recipes
     from ..annotate import weights
     from ..evaluate.model import published

@@ -2,16 +2,15 @@
 
 import json
 import re
-import time
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
 from ...shared import files
 from ...shared.errors import InputError
-from ...shared.process import terminal
+from ...shared.process.messages import duration
 from ...shared.process.terminal import number
 from .tasks import Done
 
@@ -19,12 +18,6 @@ MAX_EXAMPLES = 3
 _MAX_UNUSED = 100
 _BEYOND_THRESHOLD = re.compile(r"(?P<score>\w+) \S+ is (?P<side>below|above) (?P<threshold>[^\s;]+)")
 """Matches a reason of `annotate.ingest.screen` without its measured value, so that clips can be counted by reason."""
-_SATURATED_SHARE = 0.8
-"""Shared networks that are busy for this share of the time are the bottleneck."""
-_MAX_NAMED = 4
-"""If more workers are busy, their number is shown instead of their files."""
-_LIVE_S, _LINE_S = 0.5, 15.0
-"""The intervals between updates of a terminal and of a log."""
 
 
 @dataclass(kw_only=True)
@@ -124,22 +117,6 @@ class Progress:
                 self.timed_clips = before.timed_clips
                 self.timed_bytes = before.timed_bytes
 
-    def bottleneck(self) -> str:
-        """Sentences that name the device and the stages which take the most time; empty before the first clip."""
-        stages = Counter(self.stage_seconds)
-        networks = Counter(self.network_seconds)
-        if not (self.timed_clips and stages.total()):
-            return ""
-        per_clip = f"A clip takes a worker {stages.total() / self.timed_clips:.1f} s"
-        if not networks.total():
-            return f"{per_clip}. The bottleneck is {_slowest(stages)}."
-        busy = networks.total() / (networks.total() + self.network_idle_seconds)
-        side, seconds = ("shared networks", +networks) if busy >= _SATURATED_SHARE else ("workers", stages - networks)
-        return (
-            f"{per_clip}, {networks.total() / self.timed_clips:.1f} s of them in the shared networks, which are busy "
-            f"{100 * busy:.0f} % of the time. The bottleneck is in the {side}: {_slowest(seconds)}."
-        )
-
     @property
     def clips_settled(self) -> int:
         """Clips that are annotated, screened out or given up."""
@@ -151,28 +128,18 @@ class Progress:
         uncut = round((self.open_bytes - self.cut_bytes) * self.cut_clips / max(self.cut_bytes, 1))
         return self.clips_found + max(self.cut_clips - self.listed_clips, 0) + uncut
 
+    @property
+    def is_cut(self) -> bool:
+        """Whether every video has been cut into clips or has failed, so that the number of clips is known."""
+        return self.is_listed and self.videos_cut + self.videos_failed >= self.videos
+
     def describe_videos(self) -> str:
         return ("" if self.is_listed else "at least ") + number(self.videos, "video")
-
-    def lines(self) -> Iterator[str]:
-        """The counts as sentences for people."""
-        failed_videos = f", {self.videos_failed} failed" if self.videos_failed else ""
-        in_part = f", {self.videos_partly_used} used only in part" if self.videos_partly_used else ""
-        yield f"{self.describe_videos()}, {self.videos_cut} cut{failed_videos}{in_part}"
-        reasons = ", ".join(f"{times} {reason}" for reason, times in self.screened.most_common(4))
-        screened = f"{self.screened.total()} screened out" + (f" ({reasons})" if reasons else "")
-        yield f"{number(self.clips_found, 'clip')}, {screened}"
-        failed = ", ".join(f"{times} {kind}" for kind, times in self.failed.most_common(4))
-        yield f"{self.annotated} annotated" + (f", {self.failed.total()} failed ({failed})" if failed else "")
-        if self.outdated:
-            yield f"{number(self.outdated, 'clip')} kept with earlier labels"
-        total = self.shards if self.is_listed else f"at least {self.shards}"
-        yield f"{self.shards_committed} of {total} batch{'' if self.shards == 1 else 'es'} committed"
 
     def time_left(self) -> str:
         """The remaining time as a phrase, estimated from the throughput and the share of clips that passed screening."""
         clips_left = self.clips_expected - self.clips_settled
-        if self.is_listed and clips_left <= 0 and self.videos_cut + self.videos_failed >= self.videos:
+        if self.is_cut and clips_left <= 0:
             return "no clip left"
         if self.clips_per_second <= 0 or self.cut_clips == 0:
             return "time left unknown"
@@ -193,7 +160,7 @@ class Progress:
         try:
             values = json.loads(files.read_bytes(uri))
         except files.NotFound:
-            raise InputError(f"{out}: was not written by worldreel annotate") from None
+            raise InputError(f"{out}: was not written by worldreel annotate or train; check the path") from None
         except ValueError:  # an object that was rewritten while it was read
             values = json.loads(files.read_bytes(uri))
         return cls(**values | {name: Counter(values[name]) for name in ("screened", "failed")})
@@ -214,82 +181,10 @@ class Progress:
         return "\n".join(lines) + "\n"
 
 
-class Display:
-    """Shows progress: a live block on a terminal, lines in a log."""
-
-    def __init__(self, out: str, console: Any = None) -> None:
-        from rich.console import Console
-
-        self._out = out
-        self._console = console or Console(stderr=True)
-        self._live: Any = None
-        self._began = time.monotonic()
-        self._annotated_before: int | None = None
-        """The number of clips that were annotated before this command."""
-        self._shown = float("-inf")
-        self._logged: list[str] = []
-        """The last lines in a log."""
-        self.trouble = ""
-        """What the scheduler is waiting for, such as storage; empty if nothing."""
-        self._said: set[str] = set()
-
-    def say_once(self, sentences: Iterable[str]) -> None:
-        """Prints those of these sentences that it has not printed before."""
-        for sentence in sorted(set(sentences) - self._said):
-            self._said.add(sentence)
-            self._console.print(terminal.plain(sentence), highlight=False, markup=False, soft_wrap=True)
-
-    def update(self, progress: Progress, doing: Collection[str], workers: int, *, last: bool = False) -> None:
-        """Shows the progress now and then; the `last` call writes it too. `doing` has a phrase for each busy worker."""
-        now = time.monotonic()
-        if self._annotated_before is None:
-            self._annotated_before = progress.annotated
-        annotated = progress.annotated - self._annotated_before
-        if annotated and not progress.clips_per_second:
-            seen = terminal.command("worldreel", "look", self._out)
-            text = f"first clip annotated after {now - self._began:.1f} s; `{seen}` shows it"
-            self._console.print(text, highlight=False, markup=False, soft_wrap=True)
-        progress.clips_per_second = annotated / (now - self._began + 1e-9)
-        if last or now - self._shown >= (_LIVE_S if self._console.is_terminal else _LINE_S):
-            self._shown = now
-            activity = [f"{len(doing)} of {workers} workers busy"] if len(doing) > _MAX_NAMED else [*doing]
-            if not doing and not annotated and not last:
-                activity = ["workers are starting"]
-            if annotated and annotated >= 2 * workers:  # the first clip of each worker includes its start
-                activity += [f"{progress.clips_per_second * 60:.1f} clips/min", progress.time_left()]
-            self._show(progress, ", ".join(activity))
-        if last:
-            progress.write(self._out)
-        if last and self._live is not None:
-            self._live.stop()
-
-    def _show(self, progress: Progress, activity: str) -> None:
-        has_started = progress.clips_found + progress.videos_failed > 0
-        counts = progress.lines() if has_started else [progress.describe_videos()]
-        lines = [*counts, *filter(None, [activity, self.trouble])]
-        if not self._console.is_terminal:
-            if lines != self._logged:  # a log gets a line only if something has changed
-                self._console.print("; ".join(lines), highlight=False, soft_wrap=True)
-            self._logged = lines
-            return
-        from rich.console import Group
-        from rich.live import Live
-        from rich.padding import Padding
-        from rich.progress_bar import ProgressBar
-        from rich.text import Text
-
-        total = max(progress.clips_expected, 1)
-        bar = ProgressBar(total=total, completed=min(progress.clips_settled, total), width=60)
-        if self._live is None:
-            self._live = Live(console=self._console, refresh_per_second=4)
-            self._live.start()
-        self._live.update(Group(Padding(bar, 0), *map(Text, lines)))  # a bare bar would not end its line
-
-
 def describe_left_out(device: str, why: str) -> str:
-    """`device` is the text of a `tasks.Device`."""
-    name = device if device.startswith("GPU ") else f"the machine {device}"
-    return f"{name} is left out, because {why}"
+    """Explains why a machine or a GPU gets no more tasks. `device` is a `tasks.Device` as text."""
+    name = device if device.startswith("GPU ") else f"The machine {device}"
+    return f"{name} gets no more tasks, because {why}"
 
 
 def split_reason(reason: str) -> tuple[str, str]:
@@ -300,20 +195,6 @@ def split_reason(reason: str) -> tuple[str, str]:
     return kind, message
 
 
-def _slowest(seconds: Mapping[str, float]) -> str:
-    """Names the slowest stages, such as `flow (52 %), followed by depth (30 %) and instances (9 %)`."""
-    total = sum(seconds.values())
-    first, *others = (f"{stage} ({100 * part / total:.0f} %)" for stage, part in Counter(seconds).most_common(3))
-    return f"{first}, followed by {' and '.join(others)}" if others else first
-
-
 def left(seconds: float) -> str:
     """Formats the remaining time, such as `about 12 min left`."""
     return f"about {duration(seconds)} left"
-
-
-def duration(seconds: float) -> str:
-    """Formats a duration, such as `40 s`, `12 min` or `3.5 hours`."""
-    if seconds < 90:
-        return f"{seconds:.0f} s"
-    return f"{seconds / 60:.0f} min" if seconds < 90 * 60 else f"{seconds / 3600:,.1f} hours"

@@ -183,6 +183,12 @@ class RayPool:
         return outcome
 
 
+def list_machines(address: str) -> list[Machine]:
+    """The resources of each running machine of a cluster. Raises InputError if no cluster answers."""
+    with contextlib.closing(RayPool(address)) as pool:
+        return pool.machines()
+
+
 def _vanished(error: Exception | str) -> Failure:
     why = one_line(error)
     if "WrongClusterID" in why:  # only a remote client can connect to a new cluster

@@ -6,9 +6,8 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from ...annotate.ingest.sampling import GAP, LEFTOVER, SKIPPED, SOURCE, TIME_SCORES, UNEVEN, UNREAD
-from ...shared.process.terminal import number
 from ...shared.shards.index import SCORE
-from .progress import duration, split_reason
+from .progress import split_reason
 
 COLUMNS = ("status", "reason", *(SCORE + name for name in (*TIME_SCORES, UNEVEN)))
 _CAUSES = {
@@ -35,22 +34,14 @@ class SourceTime:
         for name, value in fields.items():
             setattr(self, name, getattr(self, name) + (Counter(value) if isinstance(value, dict) else value))
 
-    def lines(self) -> list[str]:
-        """Sentences that say which share of the time became clips, and why the rest did not."""
-        lines = []
-        if total := self.in_clips + self.lost.total():
-            rest = "; ".join(f"{_percent(seconds / total)} {cause}" for cause, seconds in self.lost.most_common())
-            share = f"{_percent(self.in_clips / total)} of the source's time ({duration(total)}) became clips."
-            lines.append(f"{share} The rest: {rest}." if rest else share)
-        if self.rows_without_times:
-            rows = number(self.rows_without_times, "row")
-            lines.append(f"The source's time is unknown for {rows} of the index: unreadable, or of an earlier release.")
-        if self.uneven_clips:
-            lines.append(
-                f"Steps in time are uneven in {number(self.uneven_clips, 'clip')} (score {UNEVEN}): "
-                "the source has no constant rate, or cut.max_fps allows none that divides it."
-            )
-        return lines
+    @property
+    def total(self) -> float:
+        return self.in_clips + self.lost.total()
+
+    @property
+    def leftover(self) -> float:
+        """The seconds at the ends of shots that were too short for another clip."""
+        return self.lost[_CAUSES[LEFTOVER]]
 
 
 def of_rows(rows: Iterable[Mapping[str, Any]]) -> SourceTime:
@@ -67,7 +58,3 @@ def of_rows(rows: Iterable[Mapping[str, Any]]) -> SourceTime:
             verdict = "screened out" if row["status"] == "screened" else row["status"]
             time.lost.update({f"{verdict} ({split_reason(row['reason'])[0]})": seconds})
     return time
-
-
-def _percent(share: float) -> str:
-    return f"{100 * share:.0f} %" if 0.01 <= share <= 0.99 or share in (0, 1) else f"{100 * share:.1f} %"

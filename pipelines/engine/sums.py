@@ -56,6 +56,15 @@ def of_tars(out: str, results: Sequence[Result]) -> list[Sums]:
     return [result.facts.get(FACT) or next(missing) for result in results]
 
 
+def count_source_time(out: str, results: Mapping[str, Result]) -> source_time.SourceTime:
+    """Sums the videos' time over the current tars among the results of a dataset folder's record."""
+    current = [result for key, result in results.items() if key.startswith("shards/") and result.is_current]
+    time = source_time.SourceTime()
+    for of_tar in of_tars(out, current):
+        time.add(of_tar["time"])
+    return time
+
+
 def add_batch(progress: Progress, tars: Iterable[Sums]) -> None:
     """Counts the tars of one batch. A video may have rows in several of them."""
     videos = set[str]()

@@ -27,8 +27,8 @@ def network(monkeypatch, tmp_path):
 def test_without_weights_and_hub_it_is_embedded(network, tmp_path):
     recipe, why = recipes.choose_and_fetch(str(tmp_path / "out"))
     assert recipe == ANNOTATE["embedded"]
-    assert why.startswith("Recipe: embedded")
-    assert "141 MB, licence MIT" in why
+    assert why.startswith("Cannot use MoGe-2 S or ")
+    assert "depth only if their camera travels" in why
 
 
 def use_hub(port, monkeypatch, scheme="http"):
@@ -128,7 +128,7 @@ def test_weights_that_can_be_had_are_fetched_once(network, monkeypatch, tmp_path
     for said in ("MoGe-2 S (141 MB, licence MIT)", ""):
         recipe, why = recipes.choose_and_fetch(str(tmp_path / "out"))
         assert recipe == ANNOTATE["light"]
-        assert why.startswith("Recipe: light")
+        assert not why
         fetching = capsys.readouterr().err
         assert said in fetching
         assert bool(said) == bool(fetching)
@@ -140,7 +140,7 @@ def test_masks_are_taken_though_the_weights_of_depth_cannot_be_had(network, tmp_
     place.write_bytes(b"weights")
     recipe, why = recipes.choose_and_fetch(str(tmp_path / "out"))
     assert recipe == ANNOTATE["embedded"].changed(motion=ANNOTATE["light"].motion.changed(detector=None))
-    assert "SAM 2.1 tiny (156 MB, licence Apache-2.0)" in why
+    assert "Objects are found only by their motion" in why
 
 
 def test_zoe_depth_is_taken_if_only_its_weights_can_be_had(network, tmp_path):
@@ -149,7 +149,7 @@ def test_zoe_depth_is_taken_if_only_its_weights_can_be_had(network, tmp_path):
         (ZOE_DEPTH.place / name).write_bytes(b"some")
     recipe, why = recipes.choose_and_fetch(str(tmp_path / "out"))
     assert (recipe.depth.model, recipe.depth.terms()) == (ZOE_DEPTH.source, "MIT")
-    assert why.startswith("Recipe: light, without MoGe-2 S")
+    assert "ZoeDepth estimates the depth instead" in why
 
 
 def test_a_run_resumes_with_what_it_began_with(network, tmp_path):

@@ -102,8 +102,8 @@ def test_a_default_that_is_set_holds_against_the_run(run: str, tmp_path: Path) -
 def test_annotate_keeps_the_options_of_out_but_not_other_methods(annotated: Path, tmp_path: Path) -> None:
     out = shutil.copytree(annotated / "data", tmp_path / "out")
     command = "annotate", annotated / "videos", out, "--inline", "--recipe"
-    assert "2 clips annotated" in worldreel(*command, save(tmp_path / "my.yaml", {"cut": {"frames": 9}}))
-    assert "2 clips annotated" in worldreel(*command, "embedded")
+    assert "Labeled 2 clips" in worldreel(*command, save(tmp_path / "my.yaml", {"cut": {"frames": 9}}))
+    assert "Labeled 2 clips" in worldreel(*command, "embedded")
     default = recipes.AnnotateRecipe().cut.frames
     assert "cut.frames: 9" in refusal(*command, save(tmp_path / "my.yaml", {"cut": {"frames": default}}))
     assert "another recipe (depth" in refusal(*command, "light")

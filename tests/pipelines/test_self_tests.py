@@ -99,13 +99,13 @@ def test_the_automatic_choice_takes_the_next_network_and_says_why(
     recipe, why = recipes.choose_and_fetch(str(tmp_path / "out"))
     assert recipe == recipes.ANNOTATE["embedded"]
     assert why.count("because it gives wrong answers about a rendered scene on the CPU") == 2
-    assert "without zoedepth-nyu-kitti" in why
+    assert "the weights are not on this machine" in why
     assert not verdicts.prove(verdicts.subjects(light.plan, light.motion)[-1]).is_right, "the detector"
     monkeypatch.setattr(scene, "render", None)  # the verdicts are remembered
     assert recipes.choose_and_fetch(str(tmp_path / "out")) == (recipe, why)
     assert recipes.choose_and_fetch(str(tmp_path / "out"), fetch=False) == (recipe, why)
     monkeypatch.setattr(verdicts, "version", lambda: "a later one")
-    assert "with MoGe-2 S" in recipes.choose_and_fetch(str(tmp_path / "out"), fetch=False)[1]
+    assert "MoGe-2 S" not in recipes.choose_and_fetch(str(tmp_path / "out"), fetch=False)[1]
 
 
 def test_a_proof_holds_for_its_weights_and_its_device(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

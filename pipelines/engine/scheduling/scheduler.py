@@ -26,9 +26,10 @@ from ....shared import files
 from ....shared.errors import InputError
 from ..batch import FindRows, FirstClips, Folders, Leftovers, OpenBatch
 from ..config import Fleet
+from ..display import Display
 from ..journal import Journal
 from ..manifest import Batch
-from ..progress import Display, Progress, describe_left_out
+from ..progress import Progress, describe_left_out
 from ..tars import Tars
 from ..tasks import RULES, Device, Done, Failure, FailureKind, Outcome, Pending, TaskKind, wait_before
 from ..workers.pool import WorkerPool
@@ -55,7 +56,7 @@ _RECENT_TASKS = 50
 """The number of recent tasks to which `fleet.max_failure_share` applies."""
 _MAX_REFUSED_VIDEOS = 1000
 """`annotate` stops after this many refusals in a row. It is large, because a folder may hold many files that are not videos."""
-_ACTIVITY: dict[TaskKind, str] = {"cut": "cutting", "annotate": "annotating", "pack": "packing"}
+_ACTIVITY: dict[TaskKind, str] = {"cut": "cutting", "annotate": "labeling", "pack": "packing"}
 
 
 class Scheduler:
@@ -180,8 +181,8 @@ class Scheduler:
         if self._open and self._scratch_bytes >= self._max_scratch_bytes:
             if not num_waiting and len(self._doing) < len(self._placement.machine_of):
                 full = f"finished clips take {self._fleet.scratch_gib:g} GiB in {self._folders.artifacts}"
-                self._display.say_once(
-                    [f"workers are idle, because {full}; raise fleet.scratch_gib if the disk has room"]
+                self._display.warn_once(
+                    [f"Workers are idle, because {full}. If that disk has more room, raise fleet.scratch_gib."]
                 )
             return
         batches = self._batches
@@ -308,7 +309,7 @@ class Scheduler:
         self._count_failure("")
         self._progress.add_time(task.kind, outcome)
         self._placement.backlog.count_time(task.kind, outcome.seconds)
-        self._display.say_once(value.get("notes", ()))
+        self._display.warn_once(value.get("notes", ()))
         if task.kind == "cut":
             self._refused_videos = 0
             self._add_tasks(batch, batch.add_clips(task.key, value["clips"]))
@@ -347,7 +348,10 @@ class Scheduler:
         self._count_failure("" if failure.kind == "refused" else failure.kind)
         self._refused_videos += task.kind == "cut" and failure.kind == "refused"
         if self._refused_videos >= _MAX_REFUSED_VIDEOS:
-            raise InputError(f"the last {self._refused_videos} videos were refused; `worldreel status` says why")
+            raise InputError(
+                f"stopped because {self._refused_videos} videos in a row could not be read. Run `worldreel status` on the "
+                "dataset folder to see why."
+            )
 
     def _retry_lost(self, pending: Pending, failure: Failure) -> None:
         """Tries a task again that is not to blame, unless that happens every time."""
@@ -404,8 +408,9 @@ class Scheduler:
         for worst, times in Counter(filter(None, self._recent_failures)).most_common(1):
             if times > self._fleet.max_failure_share * _RECENT_TASKS:
                 raise InputError(
-                    f"annotate aborted: {times} of the last {_RECENT_TASKS} tasks failed in the same way ({worst}); see "
-                    "`worldreel status`, fix the cause, and resume with --retry quarantined"
+                    f"stopped because {times} of the last {_RECENT_TASKS} tasks failed in the same way ({worst}). Run "
+                    "`worldreel status` on the dataset folder to see the errors. Fix their cause, then repeat this "
+                    "command with `--retry quarantined`."
                 )
 
     # Workers and devices
@@ -467,7 +472,7 @@ class Scheduler:
         """Leaves out a device's idle workers for this kind of task. The busy ones follow when they fail."""
         idle = self._placement.machines[device.node].idle
         for worker in idle & self._placement.health[kind].workers.get(device, set()):
-            self._leave_out_worker(worker, device, f"it fails tasks that others finish: {failure.message}")
+            self._leave_out_worker(worker, device, f"tasks fail there that succeed elsewhere: {failure.message}")
 
     def _leave_out_worker(self, worker: int, device: Device, why: str) -> None:
         """The worker keeps its place in the cluster, so that Ray puts no other there."""
@@ -478,7 +483,7 @@ class Scheduler:
         if str(device) not in self._progress.machines_left_out:
             self._progress.machines_left_out[str(device)] = why
             self._journal.write("machine left out", **device._asdict(), why=why)
-            self._display.say_once([sentence])
+            self._display.warn_once([sentence])
 
     def _readmit(self, worker: int, device: Device) -> None:
         self._progress.machines_left_out.pop(str(device), None)
@@ -488,7 +493,7 @@ class Scheduler:
         """Raises InputError if all workers for a kind of task are left out."""
         for kind, sentence in self._left_out.items():
             if not (self._placement.health[kind].workers or self._placement.expects_workers(kind)):
-                raise InputError(RESUME.format(f"no machine can {kind} any more: {sentence}"))
+                raise InputError(RESUME.format(f"no working machine remains for {_ACTIVITY[kind]}. {sentence}"))
 
     # Reports
 

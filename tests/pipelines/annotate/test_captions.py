@@ -10,7 +10,7 @@ import pytest
 import yaml
 
 from tests.support import living, scene
-from tests.support.command import KNOWN_FOCAL, SMALL, refusal, worldreel
+from tests.support.command import KNOWN_FOCAL, SMALL, refusal, terminal_output, worldreel
 from tests.support.networks.text_models import ChatServer, chat_server, completion, save_embedder
 from worldreel.annotate.text.base import Describer
 from worldreel.annotate.text.embedding import Embedding, Encoder
@@ -56,7 +56,7 @@ def test_caption_counts_failures_and_resumes(out: Path, server: ChatServer, monk
     command = ("caption", out, *sets(*server.options, "caption.weights_licence=CC-BY-NC-4.0", "fleet.workers=1"))
     server.script = [(400, "too dark")]
     assert "1 clip got no caption" in refusal(*command, "--inline")
-    assert "1 caption added, 0 failed, 3 there before" in worldreel(*command)
+    assert "Added 1 caption (0 failed, 3 clips already had one)" in worldreel(*command)
     assert len(server.requests) == 4
     found = {clip.id: (clip.caption, clip.caption_source) for clip in shards.read_clips(out, ())}
     assert found["red"] == ("mine", "")
@@ -146,8 +146,8 @@ def test_annotate_keeps_labels_if_the_server_fails_and_captions_if_it_is_redone(
     out = shutil.copytree(annotated / "data", tmp_path / "out")
     command = ("annotate", annotated / "videos", out, "--inline", "--redo", *SMALL)
     server.script = [completion("first"), (400, "")]
-    said = worldreel(*command, *sets(*server.options))
-    assert "2 clips annotated" in said
+    said = terminal_output(*command, *sets(*server.options))
+    assert "Labeled 2 clips" in said
     assert "1 clip got no caption" in said
     assert all(column(out, "camera_motion").values())
     server.script = [completion("second")]

@@ -9,9 +9,9 @@ import pytest
 from huggingface_hub import constants
 
 from tests.support import scene
-from tests.support.command import KNOWN_FOCAL, SMALL, worldreel
+from tests.support.command import KNOWN_FOCAL, SMALL, terminal_output, worldreel
 from worldreel.pipelines import recipes
-from worldreel.pipelines.annotate import forecast
+from worldreel.pipelines.annotate import overview
 from worldreel.shared import shards
 from worldreel.shared.shards import codecs
 
@@ -35,20 +35,24 @@ def without_weights(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _megabytes(said: str) -> float:
-    return float(re.findall(r"^Disk: about ([\d.]+) MB", said, re.MULTILINE)[0])
+    return float(re.findall(r"^  Disk +about ([\d.]+) MB", said, re.MULTILINE)[0])
 
 
 @pytest.mark.usefixtures("without_weights")
 @pytest.mark.parametrize("name", recipes.ANNOTATE)
 def test_the_plan_has_a_line_for_each_stage_in_order(name: str, tmp_path: Path) -> None:
-    said = worldreel("annotate", tmp_path / "missing", tmp_path / "out", f"--recipe={name}", "--dry-run")
+    said = terminal_output(
+        "annotate", tmp_path / "missing", tmp_path / "out", f"--recipe={name}", "--dry-run", "--verbose"
+    )
+    assert said.startswith(f"Recipe: {name}, on the ")
+    table = said.partition("\nstage ")[2]
     stages = recipes.ANNOTATE[name].plan.stages
-    for stage, line in zip(stages, said.splitlines()[1 : 1 + len(stages)], strict=True):
+    for stage, line in zip(stages, table.splitlines()[1 : 1 + len(stages)], strict=True):
         assert re.match(rf"{stage.name} +{re.escape(stage.kind)} +{', '.join(stage.provides)}", line)
-    assert ("Downloads: none." in said) == (name == "embedded")
+    assert ("Downloads  none" in said) == (name == "embedded")
     assert ("SmolVLM2-256M-Video-Instruct (1.0 GB)" in said) == (name == "open")  # it runs on the CPU here
     assert ("SmolVLM2-2.2B-Instruct (9.0 GB)" in said) == (name == "paper")
-    assert bool(re.search(r"GPU memory: at least \d\d GB, .*cameras .* GB for the work of depth", said)) == (
+    assert bool(re.search(r"(?s)GPU memory  at least \d\d GB.*cameras.* GB for the work of depth", said)) == (
         name == "paper"
     )
     assert re.search("no forecast .*missing: no such file or folder", said)
@@ -58,26 +62,26 @@ def test_the_plan_has_a_line_for_each_stage_in_order(name: str, tmp_path: Path) 
 @pytest.mark.slow
 def test_the_forecast_rests_on_a_trial_and_then_on_the_run(videos: Path, tmp_path: Path) -> None:
     out = tmp_path / "out"
-    before = worldreel("annotate", videos, out, *EMBEDDED, "--dry-run")
+    before = terminal_output("annotate", videos, out, *EMBEDDED, "--dry-run")
     assert not out.exists()
-    assert "Clips: about 60 from 30 videos." in before
+    assert "Clips      about 60 from 30 videos" in before
     assert "the length of 20 videos" in before
     assert "one clip of 9 frames that was labeled on this machine." in before
     worldreel("annotate", videos, out, *EMBEDDED, "--limit=1")
-    after = worldreel("annotate", videos, out, *EMBEDDED, "--dry-run")
-    assert "Clips: about 60 from 30 videos." in after
-    assert f"those of the 2 clips annotated in {out}" in after
+    after = terminal_output("annotate", videos, out, *EMBEDDED, "--dry-run")
+    assert "Clips      about 60 from 30 videos" in after
+    assert f"scaled from the 2 clips in {out}" in after
     stored = sum(part["size"] for row in shards.read_index(out).to_pylist() for part in row["parts"])
     assert _megabytes(after) == pytest.approx(30 * stored / 1e6, rel=0.05)
     assert _megabytes(before) == pytest.approx(_megabytes(after), rel=0.25)
     progress = json.loads((out / "progress.json").read_text())
     (out / "progress.json").write_text(json.dumps(progress | {"stage_seconds": {"flow": 200.0, "cameras": 400.0}}))
     said = worldreel("annotate", videos, out, *EMBEDDED, "--set=fleet.workers=10", "--dry-run")
-    assert "Time: about 5.0 hours with one worker, or 30 min with 10 workers." in said
+    assert "about 30 min with 10 workers" in said
     slow_networks = {"stage_seconds": {"flow": 200.0, "cameras": 400.0}, "network_seconds": {"flow": 160.0}}
     (out / "progress.json").write_text(json.dumps(progress | slow_networks))
     shared = (f"--set=fleet.{option}" for option in ("share_networks=true", "workers=10", "workers_per_gpu=10"))
-    assert "or 80 min with 10 workers." in worldreel("annotate", videos, out, *EMBEDDED, *shared, "--dry-run")
+    assert "about 80 min with 10 workers" in worldreel("annotate", videos, out, *EMBEDDED, *shared, "--dry-run")
 
 
 @pytest.mark.slow
@@ -88,11 +92,11 @@ def test_networks_are_not_loaded_and_the_forecast_says_so(videos: Path, tmp_path
     (tmp_path / "in" / "broken.mp4").write_text("no video")
     (tmp_path / "in" / "metadata.csv").write_text("file_name,caption\n00.mp4,a room\n")
     options = ("--recipe=light", *SMALL, KNOWN_FOCAL, "--set=caption={kind: transformers, model: someone/model}")
-    said = worldreel("annotate", tmp_path / "in", tmp_path / "out", *options, "--dry-run")
+    said = terminal_output("annotate", tmp_path / "in", tmp_path / "out", *options, "--dry-run")
     assert "model (size unknown)" in said
-    assert "Downloads: more than " in said
-    assert "Clips: about 2 from 2 videos." in said
-    assert "plus the networks" in said
+    assert "Downloads  more than " in said
+    assert "Clips      about 2 from 2 videos" in said
+    assert "plus the time of the networks" in said
     assert "without the recipe's networks" in said
     assert [path.name for path in tmp_path.iterdir()] == ["in"]
 
@@ -100,7 +104,7 @@ def test_networks_are_not_loaded_and_the_forecast_says_so(videos: Path, tmp_path
 @pytest.mark.slow
 def test_a_dataset_gets_a_forecast_too(tmp_path: Path) -> None:
     said = worldreel("annotate", "rooms:3", tmp_path / "out", *EMBEDDED, "--dry-run")
-    assert re.search(r"Clips: about \d+ from 3 ", said)
+    assert re.search(r"Clips      about \d+ from 3 ", said)
     assert _megabytes(said) > 0
 
 
@@ -108,4 +112,4 @@ def test_a_dataset_gets_a_forecast_too(tmp_path: Path) -> None:
     ("num_bytes", "text"), [(4e5, "0.4 MB"), (297e6, "297 MB"), (6.2e9, "6.2 GB"), (3e14, "300 TB")]
 )
 def test_sizes_have_a_readable_unit(num_bytes: float, text: str) -> None:
-    assert forecast.size(num_bytes) == text
+    assert overview.size(num_bytes) == text

@@ -273,15 +273,16 @@ def test_the_unused_part_of_a_damaged_video_is_reported_everywhere(
     whole = damaged.read_bytes()
     blank(damaged, 0.6, 0.7)
     summary = run_annotate(one_video, out)
-    assert str(summary).splitlines()[-1] == f"1 video was used only in part: `worldreel status '{out}'`"
+    summary.report()
+    assert f"1 video could be read only in part. Run `worldreel status '{out}'`" in capsys.readouterr().err
     reported = next(row["unused"] for row in _rows(out) if row["source"] == str(damaged))
     assert re.fullmatch(r"[\d.]+ of 4.00 s: damaged at frame \d+", reported)
     assert {row["source"]: row["unused"] for row in _rows(out) if row["unused"]} == {str(damaged): reported}
     assert [event["unused"] for event in _journal(out) if "unused" in event] == [reported]
     status.show(str(out))
     shown = capsys.readouterr().out
-    assert "used only in part" in shown
-    assert f"unused part of {damaged}: {reported}" in shown
+    assert "read only in part" in shown
+    assert f"  {damaged}: {reported}" in shown
     assert select.curate(str(out), CurateRecipe(duplicates=None), dry_run=True).partly_used == {str(damaged): reported}
     assert run_annotate(one_video, out) == summary
     damaged.write_bytes(whole)
@@ -351,7 +352,10 @@ def test_a_run_that_resumes_with_newer_stages_says_so_and_redo_labels_again(
     (row,) = _rows(out)
     monkeypatch.setattr(FlowBA, "version", FlowBA.version + 1)
     said, clips = command()
-    assert "other versions of these stages: cameras. Finished clips keep their labels; --redo" in said
+    assert (
+        "other versions of these stages: cameras. Finished clips keep their labels. To update them, add `--redo`"
+        in said
+    )
     assert (clips, stored_bytes(out)) == ([first], before)
     _, (_, second) = command("--redo")
     assert {"cameras", "scene_flow"} <= second["cpu"].keys()
@@ -405,7 +409,7 @@ def test_a_run_whose_tasks_fail_alike_is_aborted(tmp_path: Path) -> None:
     for number in range(10):
         quick.video(tmp_path / "in" / f"raise_{number}.mp4", number)
     with pytest.raises(
-        InputError, match=r"annotate aborted: \d+ of the last 50 tasks failed in the same way \(exception\)"
+        InputError, match=r"stopped because \d+ of the last 50 tasks failed in the same way \(exception\)"
     ):
         run_annotate(tmp_path / "in", tmp_path / "out")
     assert len(_journal(tmp_path / "out")) < 150

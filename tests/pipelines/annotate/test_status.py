@@ -1,6 +1,5 @@
 """`worldreel status`, the display and the metrics: numbers held against the index."""
 
-import io
 import json
 import re
 from collections import Counter
@@ -8,7 +7,6 @@ from pathlib import Path
 from typing import BinaryIO
 
 import pytest
-from rich.console import Console
 
 from tests.support.command import worldreel
 from tests.support.workers import quick
@@ -16,7 +14,8 @@ from worldreel.pipelines import sources
 from worldreel.pipelines.annotate import run as annotation
 from worldreel.pipelines.annotate import status
 from worldreel.pipelines.engine import manifest, sums
-from worldreel.pipelines.engine.progress import Display, Progress
+from worldreel.pipelines.engine.display import Display
+from worldreel.pipelines.engine.progress import Progress
 from worldreel.pipelines.engine.tasks import Done
 from worldreel.pipelines.engine.workers.pool import InlinePool
 from worldreel.shared import files, output, shards, video
@@ -40,7 +39,6 @@ def out(tmp_path_factory: pytest.TempPathFactory) -> Path:
             recipe,
             limit=limit,
             start_pool=lambda: InlinePool(quick.quick_worker(recipe)),
-            console=Console(file=io.StringIO()),
         )
     return folder / "out"
 
@@ -67,8 +65,8 @@ def test_status_says_where_the_time_of_the_source_went(out: Path) -> None:
     assert time["in_clips"] + sum(time["lost"].values()) == pytest.approx(duration, abs=0.01)
     assert {"screened out (too short)", "failed (exception)"} <= set(time["lost"])
     said = worldreel("status", out)
-    assert f"{100 * time['in_clips'] / duration:.0f} % of the source's time" in said
-    assert "unknown for 1 row" in said
+    assert f"Footage  {time['in_clips'] / duration:.0%} of " in said
+    assert "1 video or clip of unknown duration" in said
 
 
 def test_progress_agrees_with_the_index(out: Path) -> None:
@@ -89,9 +87,9 @@ def test_progress_agrees_with_the_index(out: Path) -> None:
 def test_text_and_json_report_the_same(out: Path, capsys: pytest.CaptureFixture[str]) -> None:
     status.show(str(out))
     text = capsys.readouterr().out
-    assert "6 videos, 5 cut, 1 failed" in text
-    assert "6 annotated, 3 failed (2 exception, 1 refused)" in text
-    assert re.search(r"failed, exception: 2, for example \S+raise_d\.mp4: RuntimeError: a bug", text)
+    assert "6 found, 5 cut into clips, 1 failed" in text
+    assert "6 labeled, 1 skipped, 2 failed\n  Skipped  1 clip: too short" in text
+    assert re.search(r"2 failed because of an error:\n  \S+raise_d\.mp4: RuntimeError: a bug", text)
     assert "complete" in text
     status.show(str(out), as_json=True)
     assert json.loads(capsys.readouterr().out)["annotated"] == 6
@@ -104,14 +102,14 @@ def test_the_bottleneck_is_the_stage_with_the_most_time_over_all_resumed_runs(ou
     progress = Progress.read(str(out))
     assert progress.timed_clips == 6
     assert progress.stage_seconds[slowest] == pytest.approx(seconds[slowest])
-    assert f"The bottleneck is {slowest} (" in worldreel("status", out)
+    assert f"slowest stages: {slowest} (" in worldreel("status", out)
 
 
 @pytest.mark.parametrize(
     ("idle_s", "sentence"),
     [
-        (0.0, "100 % of the time. The bottleneck is in the shared networks: flow (75 %), followed by depth (25 %)."),
-        (12.0, "25 % of the time. The bottleneck is in the workers: encode (80 %), followed by flow (20 %)."),
+        (0.0, "100% of the time; to go faster, add GPUs; slowest stages: flow (75%), depth (25%)"),
+        (12.0, "25% of the time; to go faster, add workers or CPU cores; slowest stages: encode (80%), flow (20%)"),
     ],
 )
 def test_shared_networks_are_the_bottleneck_if_they_are_never_idle(
@@ -126,8 +124,8 @@ def test_shared_networks_are_the_bottleneck_if_they_are_never_idle(
     )
     before.write(str(tmp_path))
     resumed.keep_timing(str(tmp_path))
-    per_clip = "A clip takes a worker 9.0 s, 4.0 s of them in the shared networks, which are busy"
-    assert resumed.bottleneck() == f"{per_clip} {sentence}"
+    per_clip = "one worker takes 9.0 s per clip; the networks take 4.0 s of that, and are busy"
+    assert "; ".join(status.describe_speed(resumed)) == f"{per_clip} {sentence}"
 
 
 def test_metrics_are_in_prometheus_format(out: Path) -> None:
@@ -146,10 +144,10 @@ def test_a_folder_without_a_run_is_refused(tmp_path: Path) -> None:
 def test_a_run_that_was_cut_off_says_so(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     Progress(videos=4, videos_cut=2, clips_found=4, annotated=3).write(str(tmp_path))
     status.show(str(tmp_path))
-    assert "stopped before its end" in capsys.readouterr().out
+    assert "stopped before it was complete" in capsys.readouterr().out
     with output.write(tmp_path, kinds.ANNOTATION):
         status.show(str(tmp_path))
-    assert "Annotation is in progress" in capsys.readouterr().out
+    assert "Labeling is in progress.\n" in capsys.readouterr().out
 
 
 def test_time_left_follows_from_the_throughput() -> None:
@@ -162,31 +160,26 @@ def test_time_left_follows_from_the_throughput() -> None:
     assert Progress(videos=2, videos_cut=2, clips_found=4, annotated=4).time_left() == "no clip left"
 
 
-def test_a_log_says_the_same_only_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("worldreel.pipelines.engine.progress._LINE_S", 0.0)
-    text = io.StringIO()
-    display = Display(str(tmp_path), Console(file=text, width=100))
-    for clips_found in (0, 0, 4, 4):
-        display.update(Progress(videos=2, clips_found=clips_found), ["cutting film.mp4"] * (clips_found > 0), 2)
-    first, second = text.getvalue().splitlines()
-    assert first == "2 videos; workers are starting"
-    assert second.startswith("2 videos, 0 cut; 4 clips, 0 screened out;")
-    assert second.endswith("; cutting film.mp4")
-
-
-@pytest.mark.parametrize("terminal", [True, False])
-def test_a_terminal_gets_a_live_block_and_a_log_plain_lines(tmp_path: Path, terminal: bool) -> None:
-    text = io.StringIO()
-    display = Display(str(tmp_path), Console(file=text, force_terminal=terminal, width=100))
-    for annotated in range(3):
-        progress = Progress(videos=2, videos_cut=1, clips_found=4, annotated=annotated)
-        display.update(progress, ["cutting street.mp4"], 2, last=annotated == 2)
-    shown = text.getvalue()
-    assert "cutting street.mp4" in shown
-    assert "first clip annotated after" in shown
-    assert "2 videos, 1 cut" in shown
-    assert ("\x1b[" in shown) == terminal
-    assert not re.search("━.*videos", shown)  # the bar has a line of its own
+def test_a_log_gets_a_line_when_the_progress_changes(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr("worldreel.shared.process.messages._SECONDS_BETWEEN_LOG_LINES", 0.0)
+    monkeypatch.setattr("worldreel.pipelines.engine.display._UPDATE_S", 0.0)
+    monkeypatch.setattr("worldreel.pipelines.engine.display._LONG_JOB_S", -1.0)
+    display = Display("out")
+    for progress, doing in (
+        (Progress(videos=2), []),
+        (Progress(videos=2, clips_found=4), ["cutting film.mp4"]),
+        (Progress(videos=2, videos_cut=2, clips_found=4, annotated=1), ["labeling film.mp4"] * 3),
+    ):
+        display.update(progress, doing, 3)
+        display.update(progress, doing, 3)
+    assert capsys.readouterr().err.splitlines() == [
+        "Labeling 2 videos (starting workers)",
+        "Labeling 2 videos: 0 of about 4 clips done (cutting film.mp4)",
+        "note: The first clip is ready. To view it now, run `worldreel look out` in another terminal.",
+        "Labeling 2 videos: 1 of 4 clips done (3 of 3 workers busy)",
+    ]
 
 
 def test_totals_are_lower_bounds_until_the_source_is_listed(
@@ -199,11 +192,11 @@ def test_totals_are_lower_bounds_until_the_source_is_listed(
     totals = []
     for _ in listed.batches():
         listed.report(progress)
-        totals.append(next(progress.lines()))
-    assert totals == ["at least 4 videos, 0 cut", "6 videos, 0 cut"]
+        totals.append(progress.describe_videos())
+    assert totals == ["at least 4 videos", "6 videos"]
 
 
-@pytest.mark.parametrize(("age_s", "said"), [(0, "is in progress"), (3600, "stopped before its end")])
+@pytest.mark.parametrize(("age_s", "said"), [(0, "is in progress"), (3600, "stopped before it was complete")])
 def test_a_driver_elsewhere_is_judged_by_its_heartbeat(
     tmp_path: Path, age_s: int, said: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

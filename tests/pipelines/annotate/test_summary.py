@@ -1,34 +1,40 @@
-"""The last words of `annotate`."""
+"""What `annotate` reports when it has finished."""
 
 from pathlib import Path
 
 import numpy as np
 import pytest
 
-from tests.support.command import KNOWN_FOCAL, worldreel
+from tests.support.command import KNOWN_FOCAL, terminal_output
 from tests.support.miniatures import drawing
-from worldreel.pipelines.annotate.run import Summary
+from worldreel.pipelines.annotate.summary import Summary
 from worldreel.shared import shards
 
 
 @pytest.mark.parametrize("failed", [0, 1])
-def test_the_summary_says_how_to_retry_only_if_clips_failed(failed: int) -> None:
+def test_the_summary_says_how_to_retry_only_if_clips_failed(failed: int, capsys: pytest.CaptureFixture[str]) -> None:
     summary = Summary(videos=2, annotated=1, screened=0, failed=failed, videos_partly_used=0, out="out")
-    assert ("updating worldreel, add --retry failed" in str(summary)) == bool(failed)
+    summary.report()
+    assert ("--retry failed" in capsys.readouterr().err) == bool(failed)
 
 
 @pytest.mark.slow
-def test_a_large_rest_is_named_and_the_advice_makes_a_clip_of_it(tmp_path: Path) -> None:
+def test_many_leftover_frames_are_reported_and_the_advice_makes_a_clip_of_them(tmp_path: Path) -> None:
     texture = np.random.default_rng(0).integers(0, 256, (12, 20, 3), np.uint8).repeat(4, 0).repeat(4, 1)
     for number in range(15):
         drawing.image(tmp_path / "frames" / f"{number}.png", texture[:, number : number + 64])
     size = [f"--set=cut.{option}" for option in ("frames=9", "min_frames=5", "fps=24", "height=48", "width=64")]
     command = ["annotate", tmp_path / "frames", tmp_path / "out", "--recipe=embedded", "--inline", KNOWN_FOCAL, *size]
-    said = worldreel(*command)
-    assert "40 % of the source's time is left over at the ends of shots; --redo --set cut.keep_rest=true" in said
+    said = terminal_output(*command)
+    result, note, advice, next_step = said.splitlines()[-4:]
+    assert result.startswith("Labeled 1 clip from 1 video in ")
+    assert note == "note: 40% of the footage was left over after cutting 9-frame clips."
+    assert "`--redo --set cut.keep_rest=true`" in advice
+    assert next_step.startswith("Next: `worldreel look ")
+    assert "No clip is new" in terminal_output(*command)
     (first,) = shards.read_clips(tmp_path / "out")
 
-    assert "left over" not in worldreel(*command, "--redo", "--set=cut.keep_rest=true")
+    assert "left over" not in terminal_output(*command, "--redo", "--set=cut.keep_rest=true")
     clips = {(clip.frames[0], clip.frames[-1]): clip.id for clip in shards.read_clips(tmp_path / "out")}
     assert clips.keys() == {(0, 8), (9, 13)}
     assert clips[0, 8] == first.id

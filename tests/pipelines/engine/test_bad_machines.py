@@ -174,8 +174,8 @@ def test_a_bad_gpu_is_named(calm: Path, tmp_path: Path, num_machines: int, what:
     gpus = Gpus(num_machines, 2, {name: (what, "exception", 2)})
     annotate(calm, tmp_path, gpus, "simulated" if gpus.is_cluster else None)
     for said in (capsys.readouterr().err, worldreel("status", tmp_path)):
-        (line,) = (line for line in said.splitlines() if "is left out" in line)
-        assert line.strip().startswith(name)
+        (line,) = (line for line in said.splitlines() if "gets no more tasks" in line)
+        assert line.removeprefix("warning: ").startswith(name)
         assert line.endswith("Xid 79")
 
 
@@ -201,16 +201,18 @@ def test_only_a_disk_limits_the_waiting_clips_and_says_so(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("what", "why"), [("start", "cannot start: no weights"), ("all", "finish: ECC error")])
+@pytest.mark.parametrize(("what", "why"), [("start", "cannot start: no weights"), ("all", "elsewhere: ECC error")])
 def test_a_bad_machine_is_named(calm: Path, tmp_path: Path, what: str, why: str, capsys: Any) -> None:
     annotate(calm, tmp_path, Cluster(2, {"gpu-0": (what, "refused", 0)}))
     for said in (capsys.readouterr().err, worldreel("status", tmp_path)):
-        (line,) = (line for line in said.splitlines() if "the machine gpu-0 is left out" in line)
+        (line,) = (line for line in said.splitlines() if "The machine gpu-0 gets no more tasks" in line)
         assert line.endswith(why)
 
 
 def test_a_cluster_of_bad_machines_stops_and_blames_no_clip(calm: Path, tmp_path: Path) -> None:
-    with pytest.raises(InputError, match=r"the machine gpu-\d is left out, because a worker cannot start: no weights"):
+    with pytest.raises(
+        InputError, match=r"The machine gpu-\d gets no more tasks, because a worker cannot start: no weights"
+    ):
         annotate(calm, tmp_path, Cluster(2, dict.fromkeys(("gpu-0", "gpu-1"), ("start", "refused", 0))))
     assert not (tmp_path / "failures").exists()
 
@@ -249,7 +251,7 @@ def test_the_thread_that_schedules_uses_no_storage(calm: Path, tmp_path: Path, m
 def test_status_and_a_restart_read_no_index(calm: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delattr(shards, "iter_index")
     annotate(calm, calm, Cluster(0, {}))
-    assert "12 videos, 11 cut, 1 failed" in worldreel("status", calm)
+    assert "12 found, 11 cut into clips, 1 failed" in worldreel("status", calm)
 
 
 @pytest.mark.slow

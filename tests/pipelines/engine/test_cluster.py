@@ -1,6 +1,5 @@
 """A Ray cluster as it really is: its processes have the environment of `ray start`, not that of the driver."""
 
-import io
 import os
 import re
 import socket
@@ -11,7 +10,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from rich.console import Console
 
 from tests.support.workers import quick
 from tests.support.workers.wild_networks import group, task, wait_for
@@ -104,7 +102,6 @@ def test_a_driver_elsewhere_annotates_from_bucket_to_bucket(
         recipe,
         address=cluster[1],
         start_pool=lambda: RayPool(cluster[1], [quick.quick_worker(recipe)]),
-        console=Console(file=io.StringIO()),
     )
     assert summary.annotated == 2
     assert {clip.source for clip in shards.read_clips(f"{bucket}/out")} == {f"{bucket}/in/a.mp4"}

@@ -11,8 +11,9 @@ from tests.support.workers import quick
 from tests.support.workers.threads import run_annotate
 from worldreel.annotate.ingest import cut_list
 from worldreel.pipelines.engine.batch import Folders, OpenBatch
+from worldreel.pipelines.engine.display import Display
 from worldreel.pipelines.engine.manifest import Batch
-from worldreel.pipelines.engine.progress import Display, Progress
+from worldreel.pipelines.engine.progress import Progress
 from worldreel.pipelines.engine.scheduling.backlog import Backlog
 from worldreel.pipelines.engine.workers.pool import InlinePool
 from worldreel.pipelines.sources import Entry

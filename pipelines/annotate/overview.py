@@ -1,0 +1,48 @@
+"""The first lines that `annotate` prints: the recipe, its device and its networks."""
+
+import logging
+from collections import defaultdict
+
+from ...annotate.networks import weights
+from ...annotate.networks.weights import Network
+from ...shared.process import messages, terminal
+from ..engine.manifest import saved_recipe
+from ..recipes import AnnotateRecipe
+
+log = logging.getLogger(__name__)
+
+_PURPOSES = {"motion": "Objects", "caption": "Captions", "embedding": "Embeddings"}
+_MAX_LISTED_NETWORKS = 3
+
+
+def announce(recipe: AnnotateRecipe, name: str, out: str, *, on_cluster: bool = False) -> None:
+    """Prints which recipe will label the dataset folder `out`. `name` is the value of `--recipe`."""
+    networks = defaultdict[str, list[Network]](list)
+    for option, _, network in weights.needed(recipe):
+        networks[option].append(network)
+    if name == "auto" and saved_recipe(out):
+        name = f"the one saved in {out}"
+    elif name == "auto":
+        name = "light" if "depth" in networks else "embedded"
+    device = "GPU" if any(stage.gpus for stage in recipe.plan.stages) else "CPU"
+    place = f"the cluster's {device}s" if on_cluster else f"the {device}"
+    rows = [(_PURPOSES.get(option, option.capitalize()), _list(used)) for option, used in networks.items()]
+    for line in (f"Recipe: {name}, on {place}", *messages.table(rows)):
+        log.info(terminal.plain(line))
+
+
+def size(num_bytes: int | float) -> str:
+    """Formats a size, such as `0.4 MB`, `297 MB` or `6.2 GB`."""
+    scale, unit = next((pair for pair in ((1e12, "TB"), (1e9, "GB")) if num_bytes >= pair[0]), (1e6, "MB"))
+    return f"{num_bytes / scale:.{int(num_bytes < 10 * scale)}f} {unit}"
+
+
+def _list(networks: list[Network]) -> str:
+    if len(networks) > _MAX_LISTED_NETWORKS:
+        return f"{len(networks)} networks (see `worldreel tools weights list`)"
+    return ", ".join(map(_describe, networks))
+
+
+def _describe(network: Network) -> str:
+    facts = f"{size(network.num_bytes)}, {network.licence}" if network.num_bytes else f"licence: {network.licence}"
+    return f"{network.name} ({facts})"

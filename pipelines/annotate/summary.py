@@ -1,0 +1,67 @@
+"""What `annotate` reports when it has finished."""
+
+from dataclasses import dataclass, field
+
+from ...annotate.ingest.options import Cut
+from ...shared.process import messages
+from ...shared.process.terminal import number
+from ..engine.source_time import SourceTime
+
+RETRY_ADVICE = "After fixing the cause, repeat the `annotate` command with `--retry failed`."
+_NOTABLE_LEFTOVER = 0.15
+"""Leftover frames are reported if they are more than this share of the footage."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Summary:
+    """Counts of videos and clips, including the work that was done before `annotate` resumed."""
+
+    videos: int
+    annotated: int
+    screened: int
+    failed: int
+    """The clips and videos that failed. Each has a row in the index with the reason."""
+    videos_partly_used: int
+    out: str
+    leftover_note: str = ""
+    """The text of `describe_leftover`."""
+    new_clips: int = field(default=0, compare=False)
+    """The number of clips that this command labeled itself."""
+    seconds: float = field(default=0.0, compare=False)
+
+    def __str__(self) -> str:
+        labeled = f"Labeled {number(self.annotated, 'clip')} from {number(self.videos, 'video')}"
+        others = f"({self.screened} skipped, {self.failed} failed)"
+        took = messages.duration(self.seconds)
+        if self.new_clips >= self.annotated:
+            return f"{labeled} in {took} {others}."
+        if self.new_clips:
+            return f"{labeled} {others}. This command labeled {self.new_clips} of them, in {took}."
+        return f"{labeled} {others}. No clip is new since the last command."
+
+    def report(self) -> None:
+        """Prints the result, and then what the user should know about footage that gave no clip."""
+        messages.result(str(self))
+        status = messages.command("status", self.out)
+        if self.failed:
+            what = "clip or video" if self.failed == 1 else "clips or videos"
+            messages.warning(f"{self.failed} {what} could not be labeled. Run {status} to see why.", RETRY_ADVICE)
+        if self.videos_partly_used:
+            videos = number(self.videos_partly_used, "video")
+            messages.warning(f"{videos} could be read only in part. Run {status} to see which frames are missing.")
+        if self.screened:
+            skipped = number(self.screened, "clip")
+            messages.note(f"Skipped {skipped} as unsuitable for labeling. Run {status} to see why.")
+        if self.leftover_note:
+            messages.note(*self.leftover_note.splitlines())
+
+
+def describe_leftover(time: SourceTime, cut: Cut) -> str:
+    """Says how much footage was too short for another clip, and in a second line how to use it. Empty if that is little."""
+    if time.leftover <= _NOTABLE_LEFTOVER * time.total:
+        return ""
+    found = f"{time.leftover / time.total:.0%} of the footage was left over after cutting {cut.frames}-frame clips."
+    if cut.keep_rest or cut.min_frames >= cut.frames:
+        return f"{found}\nTo use more of it, lower `cut.frames` or `cut.min_frames`, and add `--redo`."
+    shorter = f"shorter clips of at least {cut.min_frames} frames"
+    return f"{found}\nTo make {shorter} from it, add `--redo --set cut.keep_rest=true`."
