@@ -38,7 +38,7 @@ from ..shared.old_names import OldOptions
 from ..shared.plugins import Kinds, defined_in, with_installed
 from ..train.config import TrainRecipe
 from ..train.config.model import NEW_BASES
-from ..train.config.recipes import PAPER
+from ..train.config.recipes import PAPER, WAN_2_1, WAN_2_2
 from ..train.experiments.recipes import (
     DECODER,
     MEDIUM,
@@ -299,6 +299,8 @@ TRAIN = {
     "small": SMALL,
     "medium": MEDIUM,
     "paper": PAPER,
+    "wan-2.1": WAN_2_1,
+    "wan-2.2": WAN_2_2,
     "shipped": SHIPPED,
     "shipped-motion": SHIPPED_MOTION,
     "shipped-camera": SHIPPED_CAMERA,
