@@ -22,15 +22,18 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
+import typer
 import yaml
 from pyarrow import parquet
 from torch.optim.optimizer import register_optimizer_step_post_hook
 
 import worldreel
 from worldreel.curate import select
+from worldreel.curate.checks import Checks
 from worldreel.pipelines import cli, recipes
 from worldreel.shared import shards
 from worldreel.shared.errors import InputError
+from worldreel.train.config.losses import Decoding
 from worldreel.train.models import origin
 
 Case = tuple[str | dict[str, Any], list[str]]
@@ -84,6 +87,9 @@ def observe_folders(*, begins: bool) -> dict[str, Any]:
     if begins:
         prepare("annotate", "others", "external", "--recipe=external.yaml", "--inline")
         shutil.copytree("out", "data")
+        shutil.copytree("out", "two_clips")
+        prepare("annotate", "videos", "two_clips", "--recipe=annotate.yaml", "--inline")
+        prepare("curate", "two_clips")
         shutil.copytree("external", "held_out")
         prepare("curate", "held_out", "--recipe=curate.yaml", "--set=splits={validation: 0, test: 0.999}")
     commands = {
@@ -104,14 +110,14 @@ def hash_labels(out: str) -> dict[str, dict[str, str]]:
         hashes[clip.id] = {}
         for slot in ("flow", "key_flow", "cameras", "depth", "motion"):
             label = getattr(clip, slot)
-            for field in dataclasses.fields(label):
+            for field in dataclasses.fields(label) if label else ():
                 if isinstance(array := getattr(label, field.name), np.ndarray):
                     hashes[clip.id][f"{slot}.{field.name}"] = hashlib.sha256(array.tobytes()).hexdigest()[:8]
     return hashes
 
 
 def observe_labels() -> dict[str, Any]:
-    """The labels of new OUTs, and those that `--redo` leaves in the OUTs that were begun."""
+    """The labels of new dataset folders, and those that `--redo` leaves in the folders of the release."""
     seen: dict[str, Any] = {"new": {}, "redone": {}}
     for source, out, recipe in ("videos", "out", "annotate.yaml"), ("others", "external", "external.yaml"):
         prepare("annotate", source, f"new-{out}", f"--recipe={recipe}", "--inline", "--limit=1")
@@ -154,9 +160,9 @@ def as_file(path: str, value: Any) -> dict[str, Any]:
 
 
 def list_curate_cases() -> tuple[dict[str, Case], dict[str, Case]]:
-    """The cases whose recipes are compared, and those whose verdicts are. It writes the OUT `scores` for the second.
+    """The cases whose recipes are compared, and those whose verdicts are. It writes the dataset `scores` for the second.
 
-    Each clip there has one score. So one case can set a bound of all scores, which takes far less time.
+    Each clip there has one score. So one case can set a threshold of all scores, which takes far less time.
     """
     each: dict[str, Case] = {"default": ("default", [])}
     judged = dict(each)
@@ -184,7 +190,7 @@ def list_curate_cases() -> tuple[dict[str, Case], dict[str, Case]]:
 
 
 def write_scores(scores: dict[tuple[str, float], None]) -> None:
-    """Writes the OUT `scores`, with a clip for each value of a score."""
+    """Writes the dataset `scores`, with a clip for each value of a score."""
     row = read("row.yaml")
     items = []
     for score, value in scores:
@@ -245,10 +251,17 @@ def observe_cases(cases: dict[str, Case], observe: Callable[[str, list[str]], An
     return seen
 
 
+def list_names() -> dict[str, list[str]]:
+    """The names that this version uses in places where users choose names too."""
+    options = [option.opts[0] for option in typer.main.get_command(cli.app).commands["generate"].params]
+    columns = [option.lstrip("-").replace("-", "_") for option in options]
+    return {"losses": list(Decoding.model_fields), "checks": list(Checks.model_fields), "columns": columns}
+
+
 def main(role: str, result: str) -> None:
     gc.freeze()  # the collector would search the million objects of torch and diffusers again and again
     gc.set_threshold(10_000)
-    seen: dict[str, Any] = {"code": str(Path(worldreel.__file__).parent)}
+    seen: dict[str, Any] = {"code": str(Path(worldreel.__file__).parent), "names": list_names()}
     seen["folders"] = observe_folders(begins=role == "begin")
     if role == "begin":
         each, judged = list_curate_cases()

@@ -1,17 +1,17 @@
 """The last release, taken from git, is the oracle: its folders continue as they began, and its options keep their meaning.
 
-`observe.py` does the work once with each version. WORLDREEL_COMPARE=OLD..NEW compares two other commits; without NEW, it
-compares OLD with this code.
+`observe.py` and `observe_commands.py` do the work once with each version. `intended.yaml` lists the differences that we want.
+WORLDREEL_COMPARE=OLD..NEW compares two other commits; without NEW, it compares OLD with this code.
 """
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
 import tarfile
 from collections.abc import Iterator
-from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any
 
@@ -19,36 +19,16 @@ import pytest
 import yaml
 
 import worldreel
+from tests.released import command_inputs
 from tests.support import scene
 from tests.support.curation import row
 from worldreel.shared.shards import codecs
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(3600)]  # the first test does the work of all
 
-LAST_RELEASE = "27e8fa2"
-INTENDED = {
-    "A held-out split that no video is given is drawn.": ["curate: *: recipe.splits.given"],
-    "Loosening a flag loosens the bound that took its effect.": [
-        pattern.format(score)
-        for pattern in ("curate: *.{0}.flag_above: recipe.checks.*.{0}.*_above", "verdicts: * flag_above: {0}_*")
-        for score in ("unseen_share", "size_error", "doubted_cover", "depth_held_out", "is_focal_weak")
-    ],
-    "A value holds against the base even if it is the default.": ["train: base * default model.*"],
-    "The shapes of a base's weights come before those of a built-in recipe, or of a group that is set in part.": [
-        "train: base built-in *: recipe.model.text.*",
-        "train: base built-in *: recipe.model.decoder.*",
-        "train: base file other model.text.*: recipe.model.text.*",
-    ],
-    "The frame rate is that of the clips.": ["train: base built-in finetune: recipe.model.fps"],
-    "With a motion branch it needs fewer steps.": ["train: built-in decoder: recipe.phases.0.steps"],
-    "These follow the shipped model.": ["train: *built-in shipped: *", "train: built-in finetune: *"],
-}
-"""Each reason for differing from `LAST_RELEASE`, with patterns of `PART: CASE: PATH`. Empty it at a release.
-
-An option that the release lacks is no difference, and neither is accepting what it refused.
-"""
-
+LAST_RELEASE = "808721d8"
 OLD, _, NEW = os.environ.get("WORLDREEL_COMPARE", LAST_RELEASE).partition("..")
+ABSENT = "absent"
 HERE = Path(__file__).parent
 GIT = ("git", "-C", HERE.parents[1])
 DRIVER = """
@@ -119,77 +99,106 @@ def write_inputs(work: Path, release: Path) -> None:
         (work / f"{name}.yaml").write_text(yaml.safe_dump(options))
 
 
-def observe(role: str, code: Path, work: Path) -> dict[str, Any]:
-    settings = {"PYTHONPATH": str(code), "PYTHONSAFEPATH": "1", "OMP_NUM_THREADS": "1"}
-    command = [sys.executable, HERE / "observe.py", role, f"{role}.json"]
+def observe(script: str, role: str, code: Path, work: Path) -> None:
+    """Runs a script of this folder with one version of worldreel, and with the plug-ins once they are installed."""
+    path = os.pathsep.join(map(str, (code, HERE, work / "site")))
+    settings = {"PYTHONPATH": path, "PYTHONSAFEPATH": "1", "OMP_NUM_THREADS": "1"}
+    result = work / f"{script}-{role}.json"
+    command = [sys.executable, HERE / f"{script}.py", role, result]
     done = subprocess.run(command, cwd=work, env=os.environ | settings, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr[-4000:]
-    seen = json.loads((work / f"{role}.json").read_text())
-    assert Path(seen["code"]) == code
-    return seen
+    assert Path(json.loads(result.read_text())["code"]) == code
+
+
+def observe_both(script: str, folder: Path) -> tuple[dict[str, Any], dict[str, Any]]:
+    """What a script sees with the release, and what it sees with the present code afterwards."""
+    work = folder / "work"
+    observe(script, "begin", folder / "old", work)
+    observe(script, "continue", folder / "new" if NEW else Path(worldreel.__file__).parent, work)
+    then, now = (json.loads((work / f"{script}-{role}.json").read_text()) for role in ("begin", "continue"))
+    return then, now
 
 
 @pytest.fixture(scope="module")
-def seen(once) -> tuple[dict[str, Any], dict[str, Any]]:
-    """What the release saw, and what the present code saw after it."""
+def folder(tmp_path_factory) -> Path:
     if not has_commit(OLD):
-        pytest.skip(f"needs git and the commit {OLD}, which a wheel and a shallow clone lack")
-
-    def make(folder: Path) -> None:
-        release = extract(OLD, folder / "old")
-        present = extract(NEW, folder / "new") if NEW else Path(worldreel.__file__).parent
-        write_inputs(folder / "work", release)
-        observe("begin", release, folder / "work")
-        observe("continue", present, folder / "work")
-
-    work = once("last_release", make) / "work"
-    return json.loads((work / "begin.json").read_text()), json.loads((work / "continue.json").read_text())
+        stop = pytest.fail if os.environ.get("CI") else pytest.skip
+        stop(f"needs git and the commit {OLD}; in a shallow clone, run `git fetch --unshallow`")
+    folder = tmp_path_factory.mktemp("last_release")
+    write_inputs(folder / "work", extract(OLD, folder / "old"))
+    if NEW:
+        extract(NEW, folder / "new")
+    return folder
 
 
-def compare(then: Any, now: Any, path: str = "") -> Iterator[tuple[str, str]]:
-    """The path of each value of `then` that `now` does not have, with both values."""
+@pytest.fixture(scope="module")
+def seen(folder) -> tuple[dict[str, Any], dict[str, Any]]:
+    return observe_both("observe", folder)
+
+
+@pytest.fixture(scope="module")
+def commands(folder, seen) -> list[dict[str, Any]]:
+    then, now = (side["names"] for side in seen)
+    new_names = {kind: sorted(set(now[kind]) - set(then[kind])) for kind in now}
+    command_inputs.write(folder / "work", folder / "old", new_names)
+    return [side["commands"] for side in observe_both("observe_commands", folder)]
+
+
+def compare(then: Any, now: Any, path: str = "") -> Iterator[tuple[str, Any, Any]]:
+    """The path of each value that differs, with both values."""
     if isinstance(then, list) and isinstance(now, list) and len(then) == len(now):
         then = dict(enumerate(then))
         now = dict(enumerate(now))
     if isinstance(then, dict) and isinstance(now, dict):
-        for name, value in then.items():
-            yield from compare(value, now.get(name, "absent"), f"{path}.{name}".lstrip("."))
+        for name in then | now:
+            yield from compare(then.get(name, ABSENT), now.get(name, ABSENT), f"{path}.{name}".lstrip("."))
     elif then != now:
-        yield path, f"was {str(then)[:80]}, is {str(now)[:300]}"
+        yield path, then, now
 
 
-def find_unintended(part: str, then: dict[str, Any], now: dict[str, Any]) -> list[str]:
-    patterns = [pattern for patterns in INTENDED.values() for pattern in patterns if OLD == LAST_RELEASE]
-    found = []
-    for case, expected in then.items():
-        if isinstance(expected, str):  # the release refused it
-            continue
-        for path, values in compare(expected, now[case]):
-            place = f"{part}: {case}: {path}"
-            if not any(fnmatchcase(place, pattern) for pattern in patterns):
-                found.append(f"{place} {values}")
-    return found
+def describe(path: str, then: Any, now: Any) -> str:
+    """A difference as `intended.yaml` lists it. Hashes and clip IDs are left out, because they depend on the machine."""
+    return re.sub(r"\b(?<!\d\.)([0-9a-f]{8})+\b", "HASH", f"{path} was {json.dumps(then)}, is {json.dumps(now)}")
 
 
-def test_a_begun_folder_continues_as_it_began(seen) -> None:
+def assert_only_intended(part: str, found: dict[str, str]) -> None:
+    """`found` gives a case for each difference. An intended difference that does not occur is an error too."""
+    reasons = yaml.safe_load((HERE / "intended.yaml").read_text()) if OLD == LAST_RELEASE else None
+    intended = {line for parts in (reasons or {}).values() for line in parts.get(part, ())}
+    problems = [f"{line}  # {case}" for line, case in found.items() if line not in intended]
+    problems += [f"listed as intended, but not found: {line}" for line in intended - found.keys()]
+    assert not problems, "\n".join(problems[:200])
+
+
+def test_an_existing_folder_continues_with_its_options(seen) -> None:
+    """A new option counts as a difference, because its value decides whether the folder behaves as before."""
     then, now = (side["folders"] for side in seen)
     assert [one["status"] for one in then.values()] == [0, 0, 143, 143, 143, 143]
-    assert len(now["curate"]["verdicts"]) == 2 * len(then["curate"]["verdicts"]) == 2
-    found = find_unintended("folders", then, now)
-    assert not found, "\n".join(found)
+    (added,) = now["curate"]["verdicts"].keys() - then["curate"]["verdicts"].keys()
+    assert_only_intended("folders", {describe(*one): "" for one in compare(then, now) if added not in one[0]})
 
 
 @pytest.mark.parametrize("part", ["curate", "verdicts", "train"])
 def test_each_option_keeps_its_meaning(seen, part: str) -> None:
     then, now = (side[part] for side in seen)
-    assert sum(isinstance(one, dict) for one in then.values()) > 0.7 * len(then) > 20
-    found = find_unintended(part, then, now)
-    assert not found, "\n".join(found[:200])
+    accepted = [case for case in then if isinstance(then[case], dict)]  # the others hold the release's error message
+    assert len(accepted) > 0.7 * len(then) > 20
+    assert_only_intended(part, {describe(*one): case for case in accepted for one in compare(then[case], now[case])})
+
+
+def test_commands_and_plugins_give_the_results_of_the_release(commands) -> None:
+    then, now = commands
+    assert {case: one["status"] for case, one in now.items() if one.get("status")} == {}
+    assert len(now["cuts"]["hard_cut"]) == 2
+    accepted = [case for case in then if not then[case].get("status")]
+    assert len(accepted) > 0.8 * len(then)
+    found = {describe(*one): case for case in accepted for one in compare(then[case], now[case], case)}
+    assert_only_intended("commands", found)
 
 
 def test_a_stage_whose_labels_change_has_a_new_version(seen) -> None:
-    """Otherwise `--redo` keeps the labels of the release, and they differ from those of a new OUT."""
+    """Otherwise `--redo` keeps the labels of the release, and they differ from those of a new dataset folder."""
     labels = seen[1]["labels"]
     assert all(labels["new"].values())
-    stale = [path for path, _ in compare(labels["new"], labels["redone"])]
+    stale = [path for path, new, _ in compare(labels["new"], labels["redone"]) if new != ABSENT]
     assert not stale, f"raise the version of the stage that makes the first of these: {', '.join(stale)}"

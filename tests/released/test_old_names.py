@@ -122,6 +122,11 @@ DOCUMENTED = {
         shared.shards: read_clips
         train.loss: Term
     """,
+    "808721d": """
+        train.inputs.augmentation: Augmentation
+        train.inputs.condition: Condition
+        worldreel: track
+    """,
 }
 PATHS = """
     annotate/drivers/protocol.py pipelines/cluster.yaml pipelines/kuberay.yaml pipelines/slurm.sh shared/read_member.py
