@@ -11,7 +11,7 @@ import numpy as np
 import torch
 from jaxtyping import Bool, Float64
 
-from ...annotate.cameras.flags import IN_DOUBT
+from ...annotate.cameras.flags import UNRELIABLE
 from ...annotate.flow.dis import Dis
 from ...shared import camera
 from ...shared.clip import AnnotatedClip
@@ -49,7 +49,7 @@ def join(earlier: AnnotatedClip, later: AnnotatedClip) -> Join:
     for clip in (earlier, later):
         if clip.cameras is None or clip.depth is None:
             raise InputError(f"clip {clip.id} has no {'cameras' if clip.cameras is None else 'depth'}")
-        if doubts := IN_DOUBT.intersection(clip.cameras.flags):
+        if doubts := UNRELIABLE.intersection(clip.cameras.flags):
             raise InputError(f"the cameras of clip {clip.id} are flagged as {', '.join(sorted(doubts))}")
     assert earlier.cameras and earlier.depth and later.cameras and later.depth  # noqa: PT018
     if earlier.shape[1:] != later.shape[1:]:
