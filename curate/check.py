@@ -219,23 +219,27 @@ def describe_thresholds(check: Config, score: str, *, all_fail: bool) -> list[st
         effect, _, side = name.partition("_")
         labels, _ = meaning(check, score, "above" if side == "above" else "below")
         thresholds_by_effect[_describe_effect("fail" if all_fail else effect, labels)].append(name)
-    lines = [f"{', '.join(names)}: {effect}" for effect, names in thresholds_by_effect.items()]
+    lines = [f"{', '.join(names)}: {effect}." for effect, names in thresholds_by_effect.items()]
     if thresholds.follower:
-        lines.append(f"{thresholds.follower} rises with flag_above, unless you set it too")
+        lines.append(f"If you raise only flag_above, {thresholds.follower} rises with it.")
     return lines
 
 
 def _describe_effect(effect: str, labels: tuple[str, ...]) -> str:
     if effect == "note":
-        return "only adds a reason"
+        return "reports the clip as flagged, without changing its weight"
     if effect == "flag":
-        return "lowers the clip's weight to flagged_weight"
+        return "flags the clip, so that training samples it less often (see flagged_weight)"
     if "video" in labels:
         return "drops the clip"
     if effect == "exclude":
-        region = "depth of low confidence" if "depth" in labels else "the motion of the objects beyond it"
+        region = (
+            "its low-confidence depth"
+            if "depth" in labels
+            else "the 3-D motion of the objects that exceed the threshold"
+        )
         return f"keeps the clip, and excludes {region}"
-    return f"excludes {', '.join(label for label in labels if label != ACROSS)}; the clip is usable in part"
+    return f"excludes {', '.join(label for label in labels if label != ACROSS)} from training; the other labels stay usable"
 
 
 def rejecting_thresholds(checks: Config) -> Iterator[tuple[str, str, Side, float]]:

@@ -17,12 +17,12 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from jaxtyping import Bool, Float32, UInt64
 
-from ..shared import files, shards
+from ..shared import files, scale, shards
 from ..shared.config import save
 from ..shared.errors import InputError
-from ..shared.labels.exclusions import Exclusion, other_frames
+from ..shared.labels.exclusions import ACROSS, Exclusion, other_frames
 from ..shared.shards import selection, trust_columns
-from ..shared.shards.index import INDEX, SCORE, VERSION
+from ..shared.shards.index import INDEX, SCORE, VERSION, distinct_texts
 from ..shared.shards.selection import CURATED, OPTIONS, write_selection
 from . import frame_ranges
 from .check import OUTCOMES
@@ -43,6 +43,7 @@ BATCH_BYTES = 32 << 20
 ROW_GROUP = 5_000
 """Rows in a Parquet row group. The trainer reads a whole group to get one row, if a selection is too large for its memory."""
 _COPIED = [name for name in CURATED.names if name in (*INDEX.names, VERSION) and name != "shard"]
+_SCALE_FACTS = [name for name in scale.COLUMNS if name != "annotators"]
 _COMPLEXITY = {"parallax": 1.0, "rot_angle_rad": 1.0, "motion_strength": 30.0}
 """The weights of a clip's motion score: camera path in median depths, rotation in radians, and 30 frames of object motion."""
 
@@ -97,7 +98,7 @@ def _select(out_uri: str, recipe: CurateRecipe, marks: Mapping[str, str], target
                 raise InputError(f"{out_uri}: holds no clips: run `worldreel annotate` first")
             raise InputError(
                 f"{out_uri}: annotated none of the {summary.found} clips that it found ({summary.not_annotated}); "
-                "change what the reason names and run `worldreel annotate` again"
+                "there is nothing to curate. Fix that cause, and run `worldreel annotate` again"
             )
         unjudged.check_names(out_uri, summary.not_judged_by, summary.status["annotated"])
         corpus.decide()
@@ -129,6 +130,7 @@ def _judged_tables(out_uri: str, recipe: CurateRecipe, marks: Mapping[str, str])
         *rules.columns(recipe),
         *quality.COLUMNS,
         *unjudged.COLUMNS,
+        *scale.COLUMNS,
         *(SCORE + score for score in _COMPLEXITY),
     }
     lists = clip_lists.read(out_uri, recipe)
@@ -181,6 +183,8 @@ def _selection_rows(
         **_per_case(_encode_labels, trust_columns.OF_LABELS, num_frames, judged.excluded()),
         **_per_case(encode_regions, trust_columns.OF_REGIONS, *judged.regions.values()),
         usable=judged.is_chosen,
+        lacks_object_motion=judged.regions[Exclusion(ACROSS)],
+        scale_source=_scale_sources(judged.table),
         source_hash=source,
         complexity=_complexity(judged.table),
         annotated=judged.annotated(),
@@ -192,12 +196,25 @@ def _per_case(
     encode: Callable[..., dict[str, Any]], fields: Iterable[pa.Field], *arguments: np.ndarray
 ) -> dict[str, pa.Array]:
     """The columns that `encode` returns for the arguments of each row. It is called once for each distinct case."""
-    cases = np.ascontiguousarray(np.column_stack(arguments))
-    _, examples, case_of_row = np.unique(
-        cases.view(f"V{cases[0].nbytes}")[:, 0], return_index=True, return_inverse=True
-    )
+    cases = np.column_stack(arguments)
+    examples, case_of_row = _distinct_rows(cases)
     rows = [encode(*case) for case in cases[examples].tolist()]
     return {field.name: pa.array([row[field.name] for row in rows], field.type).take(case_of_row) for field in fields}
+
+
+def _distinct_rows(cases: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+    """Returns the index of one example of each distinct row, and for every row the number of its example."""
+    as_bytes = np.ascontiguousarray(cases).view(f"V{cases[0].nbytes}")[:, 0]
+    return np.unique(as_bytes, return_index=True, return_inverse=True)[1:]
+
+
+def _scale_sources(table: pa.Table) -> pa.Array:
+    """Returns the scale source of each clip, or null if it has no unit. Each distinct case is derived only once."""
+    annotators = [distinct_texts(rules.annotator(table, slot))[1] for slot in ("depth", "cameras")]
+    signs = [np.sign(table[name].cast(pa.float32()).to_numpy()) for name in _SCALE_FACTS if name in table.column_names]
+    examples, case_of_row = _distinct_rows(np.column_stack([*annotators, *signs]))
+    sources = [None if row["metric"] is None else scale.source_of_row(row) for row in table.take(examples).to_pylist()]
+    return pa.array(sources, pa.string()).take(case_of_row)
 
 
 def _kept_frames(num_frames: int, failed: int) -> dict[str, Any]:

@@ -14,13 +14,14 @@ class Coverage(Check):
 
     complaint: ClassVar[str] = "too few pixels have a depth"
     complaints_by_score: ClassVar = {
-        "doubted_cover": "some regions have a doubtful depth",
+        "doubted_cover": "the depth of some regions is unreliable",
         **dict.fromkeys(("uncertainty", "uncertain"), "the flow network is uncertain"),
     }
     doubts: ClassVar = DEPTH
     advice: ClassVar = dict.fromkeys(
         ("is_without_parallax", "static_cover"),
-        "triangulation needs texture and a camera that changes its position; `annotate --recipe light` has a depth network",
+        "Some clips lack depth, because triangulation needs a moving camera and a textured scene. "
+        "To use a depth network instead, annotate with `--recipe light`.",
     )
     depth_cover: Thresholds | None = Thresholds(fail_below=0.2, flag_below=0.5)
     """Share of pixels with valid depth, outside overlays."""

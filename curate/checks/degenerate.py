@@ -28,7 +28,8 @@ class Degenerate(Check):
     doubts_by_score: ClassVar = {"is_dynamic_dominated": ("dynamic", *GEOMETRY), "is_flow_unreliable": FLOW}
     advice: ClassVar = dict.fromkeys(
         ("is_planar", "is_drawn"),
-        "only their video, flow and the masks of detected objects are of use; train with partial_clips=true",
+        "Clips of flat scenes, screens or drawings have no usable depth or cameras. "
+        "To use their video and optical flow anyway, train with `--set partial_clips=true`.",
     )
     is_drawn: Thresholds | None = _REJECT
     """The frames show a screen, a slide or a drawing, which has no cameras and no depth."""

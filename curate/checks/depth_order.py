@@ -27,8 +27,8 @@ class NetworkDepth(Check):
 class Meters(Check):
     """Whether more than a depth network says that the unit is meters. The score comes with the clip."""
 
-    complaint: ClassVar[str] = "only a network guessed its meters"
-    content: ClassVar = {"is_scale_guessed": ("its meters are confirmed", complaint)}
+    complaint: ClassVar[str] = "the metric scale is only a network's guess"
+    content: ClassVar = {"is_scale_guessed": ("the metric scale is confirmed", complaint)}
     is_scale_guessed: Thresholds | None = None
     """1 if neither metric cameras nor people or cars confirm the network's meters. They can be off by a factor of three or more."""
 
@@ -38,7 +38,10 @@ class Ground(Check):
 
     complaint: ClassVar[str] = "the scene seems to be inside out"
     doubts: ClassVar = GEOMETRY
-    advice: ClassVar = {"ground_cue": "for views of a ceiling or upside-down footage, set checks.ground=null"}
+    advice: ClassVar = {
+        "ground_cue": "Views of a ceiling and upside-down footage can be mistaken for inverted depth. "
+        "If your videos have such views, add `--set checks.ground=null`."
+    }
     ground_cue: Thresholds | None = Thresholds(fail_below=-0.4)
     """The correlation of nearness (-ln z) with the image row, of static pixels. Only triangulated depth has it: a network
     knows a ceiling from the ground."""

@@ -47,7 +47,7 @@ class Motion(Check):
 class Mask(FormerMask):
     """The dynamic masks are steady, and agree with the evidence from which they were made."""
 
-    complaint: ClassVar[str] = "the dynamic masks are doubtful"
+    complaint: ClassVar[str] = "the dynamic masks are unreliable"
     doubts: ClassVar = MASKS
     is_confidence: ClassVar[bool] = True
     motion_mask_stability: Thresholds | None = Thresholds(flag_below=0.6)

@@ -101,7 +101,10 @@ class UnseenMotion(Check):
 
     complaint: ClassVar[str] = "the depth network saw too few frames to observe how the objects move in depth"
     doubts: ClassVar = ALONG_RAY
-    advice: ClassVar = {"unseen_share": "to keep the motion in depth of unsteady objects, annotate with depth.every=1"}
+    advice: ClassVar = {
+        "unseen_share": "The depth network skipped frames, so some objects' motion in depth is unreliable. "
+        "To run the network on every frame, annotate with `--set depth.every=1`."
+    }
     unseen_share: RegionThresholds | None = RegionThresholds(exclude_above=0.5)
     """The share of an instance's motion that is no steady translation from one seen frame to the next, times the share of the
     frames that were not seen. It estimates the relative error of scene flow, and doubts its part along the viewing ray."""

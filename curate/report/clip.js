@@ -11,8 +11,8 @@ const embedded = document.body.classList.toggle("embedded", window !== top);  //
 const DRAW_MS = 50;  // the time that drawing may take during motion
 
 const LAYERS = {
-  world: ["World", "#8d93a5"], sky: ["Sky", "#8fb8ee"], dynamic: ["Dynamic objects", "#ffffff"], guess: ["Dynamic objects, distance guessed", "#c9a5ff"],
-  paths: ["Paths", "#ff8fb1"], flow: ["Scene flow", "#5ae1ff"], tracks: ["Tracks", "#9dffa8"], camera: ["Camera", "#ffb040"],
+  world: ["Static scene", "#8d93a5"], sky: ["Sky", "#8fb8ee"], dynamic: ["Dynamic objects", "#ffffff"], guess: ["Dynamic objects, distance guessed", "#c9a5ff"],
+  paths: ["Object paths", "#ff8fb1"], flow: ["Scene flow", "#5ae1ff"], tracks: ["Tracks", "#9dffa8"], camera: ["Camera", "#ffb040"],
 };
 
 const MODES = ["surfaces", "hatched", "sky", "lines", "image"];

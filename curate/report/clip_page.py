@@ -15,7 +15,7 @@ from markupsafe import Markup
 from ...shared.clip import AnnotatedClip
 from ...shared.labels import visualize
 from ...shared.process import terminal
-from ...shared.scale import describe_unit, source_of_row
+from ...shared.scale import ScaleSource, describe_unit, source_of_row
 from ...shared.shards import codecs
 from ..config import CurateRecipe
 from ..verdicts.explain import (
@@ -65,11 +65,12 @@ def page(
     scripts: Sequence[str],
     names: Sequence[str] = ("",),
     back: str | None = None,
+    scale_source: ScaleSource | None = None,
 ) -> str:
     """The page of one row of an index. `selected` is its row of the selection, if there is one.
 
     `scripts` hold the output of `labels`, or link to it. With two of them the page shows two clips, and `names` tell them apart.
-    `back` is the address of the report that the page belongs to.
+    `back` is the address of the report that the page belongs to. Give `scale_source` if the row lacks the clip's scores.
     """
     checks = [
         {
@@ -79,7 +80,7 @@ def page(
         }
         for check in explained_checks(row, recipe)
     ]
-    label_rows = [*trust_rows(selected or {}), *_label_table(row)]
+    label_rows = [*trust_rows(selected or {}), *_label_table(row, scale_source)]
     return pages.get_template("clip.html").render(
         title=f"{row['source'].rpartition('/')[2] or row['clip_id']}, frames {row['first_frame']} to {row['last_frame']}",
         verdict=selected
@@ -153,7 +154,7 @@ def _note(clip: AnnotatedClip, scene: Scene | None) -> str:
         cause = f" ({_words(flags)})" if flags else ""
         return f"No 3-D view: this clip has no {missing}{cause}. Only its videos are shown."
     if any(layer.name == "guess" for layer in scene.layers):
-        return "Hatched: dynamic objects without depth, placed on the ground below them. Their distance is a guess."
+        return "Hatched objects have no depth. They are drawn on the ground below them, so their distance is a guess."
     return ""
 
 
@@ -208,12 +209,12 @@ def _clip_table(row: Mapping[str, Any]) -> list[tuple[str, str]]:
     return [(name, value) for name, value in rows if value]
 
 
-def _label_table(row: Mapping[str, Any]) -> list[tuple[str, str]]:
+def _label_table(row: Mapping[str, Any], scale_source: ScaleSource | None) -> list[tuple[str, str]]:
     rows = [(slot.replace("_", " "), source) for slot, source in dict(row["annotators"] or {}).items()]
     if row["degenerate"]:
         rows.append(("camera flags", _words(row["degenerate"])))
     if row["metric"] is not None:
-        rows.append(("unit", describe_unit(source_of_row(row))))
+        rows.append(("unit", describe_unit(scale_source or source_of_row(row))))
     return [*rows, ("licences", ", ".join(row["annotator_licences"] or ()) or "unknown")]
 
 

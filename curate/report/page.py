@@ -5,6 +5,7 @@ from typing import Any, NamedTuple
 
 from markupsafe import Markup
 
+from ...shared import scale
 from ...shared.config import dump
 from ...shared.process import terminal
 from ..config import CurateRecipe
@@ -18,10 +19,13 @@ from .summary import Summary
 _FACETS = {
     "camera_motion": "Largest camera motion",
     "object_motion": "Amount of object motion",
-    "class": "Class of the largest dynamic instance",
+    "class": "Class of the largest moving object",
     "source": "Source video",
 }
-_FLAGGED = {"flag": "Flagged clips are kept.", "pass": "This recipe does not keep flagged clips."}
+_FLAGGED = {
+    "flag": "Flagged clips are kept. Most flags make training sample a clip less often.",
+    "pass": "This recipe does not keep flagged clips.",
+}
 
 
 class Bar(NamedTuple):
@@ -41,22 +45,22 @@ def page(
     histograms: Sequence[Histogram],
     cards: Sequence[Card],
     facts: Sequence[tuple[str, str]] = (),
-    taught: Sequence[str] = (),
+    losses: Sequence[str] = (),
 ) -> str:
-    """The whole page as HTML. `facts` are further numbers for its top, and `taught` is the table of losses."""
+    """The whole page as HTML. `facts` are further numbers for its top, and `losses` is the table of losses."""
     annotated = summary.status["annotated"]
     duration, unit = summary.kept_duration
-    dropped = ("Why clips are not kept", "A clip may be beyond several thresholds.", _gates(summary, "fail"))
-    doubtful = ("Why clips are flagged", _FLAGGED[recipe.keep], _gates(summary, "flag"))
+    dropped = ("Why clips are not kept", "A clip can count for several reasons.", _gates(summary, "fail"))
+    flagged = ("Why clips are flagged", _FLAGGED[recipe.keep], _gates(summary, "flag"))
     return pages.get_template("report.html").render(
         out=out,
         facts=[
             (f"{summary.found:,}", "clips found"),
-            (f"{annotated:,}", "annotated"),
+            (f"{annotated:,}", "labeled"),
             (f"{summary.kept:,}", "kept"),
             (duration, f"{unit} kept"),
-            *([(f"{summary.partial:,}", "more usable in part")] if summary.partial else []),
-            *([(f"{len(summary.partly_used):,}", "videos used only in part")] if summary.partly_used else []),
+            *([(f"{summary.partial:,}", "more partly usable")] if summary.partial else []),
+            *([(f"{len(summary.partly_used):,}", "videos not read in full")] if summary.partly_used else []),
             *facts,
         ],
         every=sum(summary.outcome.values()),
@@ -67,12 +71,17 @@ def page(
         classes=sorted({name for card in cards for name in card.classes}),
         composition=[(_FACETS[facet], _shares(groups), facet) for facet, groups in summary.composition.items()],
         marks=list(zip(MARKS, "kxdcm")),
-        statistics=[("From found to kept", "", _steps(summary)), dropped, doubtful],
-        tables=[("Datasets", summary.kept_of), ("Splits", summary.split)],
+        statistics=[("From found to kept", "", _steps(summary)), dropped, flagged],
+        tables=[("Kept clips by dataset", summary.kept_of), ("Kept clips by split", summary.split)],
+        units=[
+            (scale.describe_unit(source), count)
+            for source in scale.SCALE_SOURCES
+            if (count := summary.scale_sources[source])
+        ],
         change=summary.change,
         sample=len(summary.sample) if summary.sample is not None else 0,
         histograms=[(histogram, Markup(histogram.svg)) for histogram in histograms],
-        taught=taught,
+        losses=losses,
         recipe=dump(recipe),
         command=terminal.command,
     )
@@ -89,9 +98,13 @@ def _shares(groups: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
 
 def _steps(summary: Summary) -> list[Bar]:
     """The steps from the clips that were found to those that are kept."""
-    rows = [("found by annotation", summary.found, "pass")]
-    rows += [(name, number, "fail") for name, number in sorted(summary.status.items()) if name != "annotated"]
-    rows += [("annotated", summary.status["annotated"], "pass"), ("kept", summary.kept, "kept")]
+    rows = [("found in the videos", summary.found, "pass")]
+    rows += [
+        (name.replace("screened", "skipped"), number, "fail")
+        for name, number in sorted(summary.status.items())
+        if name != "annotated"
+    ]
+    rows += [("labeled", summary.status["annotated"], "pass"), ("kept", summary.kept, "kept")]
     return [_bar(name, "", number, summary.found, color) for name, number, color in rows]
 
 

@@ -9,16 +9,13 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from jaxtyping import Bool, UInt64
 
-from ...shared.process import terminal
 from ...shared.shards.index import SCORE
 from ...shared.shards.kept import kept_lengths
 from ..check import OUTCOMES
 from ..checks.image import is_listed_score
-from ..verdicts.explain import advice, complaint
+from ..verdicts.explain import complaint
 from ..verdicts.rules import JudgedTable
 
-MOST_REASONS = 4
-"""The number of main reasons that the terminal names."""
 _VALUE = r"( is )\S+(, )|(?:looks like|footage of) .*"
 """The part of a reason that differs from clip to clip: the value of a score, or the ID of an original."""
 
@@ -52,6 +49,12 @@ class Summary:
     """Check or other gate -> annotated clips that are not kept, and whose first reason it is."""
     main_complaints: Counter[str] = field(default_factory=Counter)
     """The same clips by the words for their first reason, which depend on the score and its side."""
+    flag_complaints: Counter[str] = field(default_factory=Counter)
+    """The number of kept, flagged clips for each complaint. Only a clip's first reason counts."""
+    without_object_motion: int = 0
+    """The number of kept clips in which the scene flow of all dynamic objects is excluded."""
+    scale_sources: Counter[str] = field(default_factory=Counter)
+    """The number of kept clips for each scale source."""
     complaints: dict[str, list[str]] = field(default_factory=dict)
     """`outcome gate` -> the words for its reasons."""
     outdated: int = 0
@@ -110,11 +113,14 @@ class Summary:
             table["annotated"].to_numpy() & ~table["keep"].to_numpy()
         )
         self.with_kept_frames += int(np.count_nonzero(kept_lengths(dropped)))
-        first_reasons = pc.list_element(dropped["reasons"], 0)  # pyright: ignore[reportAttributeAccessIssue]
-        without_values = pc.replace_substring_regex(first_reasons, _VALUE, r"\1\2")  # pyright: ignore
-        for reason, number in Counter(without_values.to_pylist()).items():
+        for reason, number in _count_first_reasons(dropped).items():
             self.main_reasons[_main_gate(reason)] += number
             self.main_complaints[complaint(reason)] += number
+        flagged = kept.select(["reasons"]).filter(kept["level"].to_numpy() > 0)
+        for reason, number in _count_first_reasons(flagged).items():
+            self.flag_complaints[complaint(reason)] += number
+        self.without_object_motion += int(kept["lacks_object_motion"].to_numpy().sum())
+        _add_counts(self.scale_sources, kept["scale_source"].drop_null())
         for fps, frames in zip(kept["fps"].to_pylist(), kept["num_frames"].to_pylist()):
             self.kept_frames[fps] += frames
         self.kept_captions += len(kept) - kept["caption"].fill_null("").to_pylist().count("")
@@ -135,7 +141,7 @@ class Summary:
         """The differences from the previous selection; empty if there was none."""
         if self.newly_kept is None:
             return ""
-        in_part = f", {self.newly_partial} newly usable in part" if self.newly_partial else ""
+        in_part = f", {self.newly_partial} newly partly usable" if self.newly_partial else ""
         return f"{self.newly_kept} newly kept, {self.newly_dropped} newly dropped{in_part}"
 
     @property
@@ -150,52 +156,15 @@ class Summary:
                 return f"{self.kept_hours / size:,.3g}", unit
         return f"{3600 * self.kept_hours:.3g}", "seconds"
 
-    def lines(self, out: str = "OUT", *, verbose: bool = False) -> list[str]:
-        """The verdicts in a few lines, for a terminal. `verbose` adds the counts of every threshold and split."""
-        others = "".join(f"; {n} more {name}" for name, n in sorted(self.status.items()) if name != "annotated")
-        lines = [f"{self.kept} kept of {self.status['annotated']} annotated, {' '.join(self.kept_duration)}{others}"]
-        if repeated := self.found - sum(self.outcome.values()):
-            lines += [f"  {repeated} of them rows of clips that another shard holds too: left out"]
-        reasons = sorted(self.main_complaints.items(), key=lambda item: (-item[1], item[0]))
-        lines += [f"  {number} not kept: {words}" for words, number in reasons[:MOST_REASONS]]
-        if rest := sum(number for _, number in reasons[MOST_REASONS:]):
-            lines += [f"  {rest} not kept for other reasons, which --verbose counts"]
-        if self.partial:
-            stretches = f", {self.with_kept_frames} with a stretch in which no check fails"
-            lines += [
-                f"{self.partial} of those not kept are usable in part{stretches if self.with_kept_frames else ''}"
-            ]
-        lines += [
-            f"checks.{gate} could not judge {number} of {self.status['annotated']} clips: they lack this score, so they pass it"
-            for gate, number in sorted(self.not_judged_by.items())
-        ]
-        if verbose:
-            lines += self._count_lines()
-        lines += self._advice_lines(out)
-        if self.change:
-            lines += [f"compared with the previous selection: {self.change}"]
-        return lines
-
-    def _count_lines(self) -> list[str]:
-        lines = [f"  {number} rejected by {gate}" for gate, number in self.failed_by.most_common()]
-        lines += [f"  {number} flagged by {gate}" for gate, number in self.flagged_by.most_common()]
-        splits = ", ".join(f"{number} {name}" for name, number in sorted(self.split.items()))
-        return [*lines, f"splits: {splits}"] if splits else lines
-
-    def _advice_lines(self, out: str) -> list[str]:
-        lines = list(dict.fromkeys(filter(None, map(advice, sorted(self.failed_by | self.flagged_by)))))
-        if self.outdated:
-            lack = f"{terminal.number(self.outdated, 'clip')} of an earlier release had to be judged without today's scores"
-            lines += [f"{lack}; `{terminal.command('worldreel', 'tools', 'score', out)}` adds them"]
-        if self.kept_captions < self.kept:
-            lack = f"{self.kept - self.kept_captions} of the kept clips lack a caption"
-            lack = lack if self.kept_captions else "no kept clip has a caption"
-            lines += [f"{lack}; `{terminal.command('worldreel', 'tools', 'caption', out)}` writes them"]
-        return lines
-
     def numbers(self) -> dict[str, Any]:
         """All counts without the sample, for JSON."""
         return {name: dict(v) if isinstance(v, Counter) else v for name, v in vars(self).items() if name != "sample"}
+
+
+def _count_first_reasons(table: pa.Table) -> Counter[str]:
+    """Counts the clips by their first reason, without the part of it that differs from clip to clip."""
+    reasons = pc.list_element(table["reasons"], 0)  # pyright: ignore[reportAttributeAccessIssue]
+    return Counter(pc.replace_substring_regex(reasons, _VALUE, r"\1\2").to_pylist())  # pyright: ignore
 
 
 def _main_gate(reason: str) -> str:

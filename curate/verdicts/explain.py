@@ -1,5 +1,6 @@
 """All that is known about one clip's verdict, for a terminal and for the clip's page."""
 
+import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
@@ -19,22 +20,22 @@ from ..checks import Checks
 from ..config import CurateRecipe
 from ..find import find_row
 from ..upgrade import FORMER_CHECKS
-from . import rules
+from . import clip_lists, rules
 
 _COMPLAINTS = {
-    "duplicates": "looks like another clip",
+    "duplicates": "duplicates another clip",
     "dropped": "shows footage that you dropped",
-    "removed": "looks like a clip that you removed",
-    "splits": "shows footage that you hold out",
-    "balance": "there are enough clips of its kind",
+    "removed": "duplicates a clip that you removed",
+    "splits": "shows footage that is held out for validation or testing",
+    "balance": "its group already has the maximum number of clips",
     "best": "other clips have a higher quality",
-    "licences": "the licence does not allow it",
+    "licences": "its licence is not allowed",
     "min_frames": "too short",
-    "fps": "another frame rate",
+    "fps": "its frame rate is not the requested one",
     "mixture": "its dataset is not in the mixture",
     "keep_list": "not in your list of clips to keep",
     "drop_list": "in your list of clips to drop",
-    "review": "a person said so",
+    "review": "rejected in a review",
 }
 """The complaints of the gates that are not checks."""
 
@@ -80,7 +81,7 @@ def explain(out_uri: str, clip_id: str, recipe: CurateRecipe) -> str:
                 lines.append(f"    {' '.join((score.about or check.about).split())}")
     selected = find_selected(out_uri, clip_id) if is_current(out_uri) else None
     if selected is None:
-        lines.append(f"not in a selection: run `{terminal.command('worldreel', 'curate', out_uri)}`")
+        lines.append(f"This clip has not been curated yet: run `{terminal.command('worldreel', 'curate', out_uri)}`")
     else:
         kept = f"kept, weight {selected['weight']:g}, split {selected['split']}" if selected["keep"] else "not kept"
         lines += [f"selection: {selected['outcome']}, {kept}", *(f"  {reason}" for reason in selected["reasons"])]
@@ -124,13 +125,13 @@ def explained_checks(row: Mapping[str, Any], recipe: CurateRecipe) -> Iterator[E
         yield ExplainedCheck(name=name, about=type(check).__doc__ or "", outcome=worst, scores=tuple(explained))
     if not_judged:
         rest = tuple(ExplainedScore(name=name, value=scores[name]) for name in sorted(not_judged))
-        yield ExplainedCheck(name="not judged", about="Scores that no check looks at.", outcome=None, scores=rest)
+        yield ExplainedCheck(name="not judged", about="These scores have no threshold.", outcome=None, scores=rest)
 
 
 def plain_verdict(selected: Mapping[str, Any]) -> str:
     """Whether a row of the selection is kept, for people."""
     if not selected["keep"]:
-        return "Usable in part" if selected.get("partial_weight") else "Dropped"
+        return "Partly usable" if selected.get("partial_weight") else "Dropped"
     return "Kept" if selected["outcome"] == "pass" else "Kept, flagged"
 
 
@@ -138,7 +139,7 @@ def trust_rows(selected: Mapping[str, Any]) -> list[tuple[str, str]]:
     """The quality and the trusted labels of a row of the selection, as names and values; none for an older selection."""
     if selected.get("quality") is None:
         return []
-    return [("quality", f"{selected['quality']:.2f}"), ("trusted labels", trust_words(selected))]
+    return [("quality", f"{selected['quality']:.2f}"), ("usable labels", trust_words(selected))]
 
 
 def trust_words(selected: Mapping[str, Any]) -> str:
@@ -156,11 +157,11 @@ def trust_words(selected: Mapping[str, Any]) -> str:
     doubted = [one.region for one in exclusions if isinstance(one.region, int)]
     if doubted and trusted["scene_flow"]:
         names = ", ".join(name_instance(instance_id, classes) for instance_id in doubted)
-        in_part.append(f"scene flow of {names} only across the viewing ray")
+        in_part.append(f"scene flow of {names} without its motion in depth")
     if trusted[ACROSS] and not trusted["scene_flow"]:
-        in_part.append("scene flow only across the viewing ray")
+        in_part.append("scene flow without its motion in depth")
     if UNSURE_DEPTH in exclusions and trusted["depth"]:
-        in_part.append("not the depth of a low confidence")
+        in_part.append("without low-confidence depth")
     return "; ".join([label_words(label for label in LABELS if label not in untrusted), *in_part])
 
 
@@ -174,19 +175,29 @@ def label_words(labels: Iterable[str]) -> str:
     return ", ".join(labels).replace("dynamic", "masks").replace("_", " ") or "none"
 
 
-def plain_reasons(reasons: Iterable[str]) -> dict[str, str]:
-    """Stored reasons for people: each complaint once, with the scores that cause it."""
+def plain_reasons(reasons: Iterable[str], *, as_stored: bool = False) -> dict[str, str]:
+    """Maps each complaint among a clip's stored reasons to its details, such as the scores that cause it.
+
+    With `as_stored`, the details and the reasons of filters keep their stored wording, which scripts may parse.
+    """
     details: dict[str, list[str]] = {}
     for reason in reasons:
         gate, _, text = reason.partition(": ")
-        gate = FORMER_CHECKS.get(gate, gate)
-        if gate in Checks.model_fields:
-            score = text.partition(" ")[0]
-            detail = score.removeprefix("is_").replace("_", " ") if score.startswith("is_") else text
-            details.setdefault(complaint(reason), []).append(detail)
+        if FORMER_CHECKS.get(gate, gate) in Checks.model_fields:
+            details.setdefault(complaint(reason), []).append(_describe_score(text, as_stored=as_stored))
+        elif gate in _COMPLAINTS and not as_stored:
+            details[complaint(reason)] = [] if gate in clip_lists.OPTIONS else [text]
         else:
             details.setdefault(reason[:1].upper() + reason[1:], [])
     return {words: "; ".join(scores) for words, scores in details.items()}
+
+
+def _describe_score(text: str, *, as_stored: bool) -> str:
+    """Rewords a stored text such as `size_error is 1.07, above 0.7`. A yes-or-no score needs no value."""
+    score = text.partition(" ")[0]
+    if score.startswith("is_"):
+        return score.removeprefix("is_").replace("_", " ") if as_stored else score
+    return text if as_stored else re.sub(r" is (\S+), (?:above|below) ", r" \1, threshold ", text)
 
 
 def object_words(instances: Iterable[Mapping[str, Any]]) -> list[str]:

@@ -146,7 +146,7 @@ class JudgedTable:
         failed = self._failed.copy()
         failed[:, JUDGED.index("dynamic")] |= failed[:, JUDGED.index("cameras")] * _masks_need_cameras(self.table)
         for label, slots in _SLOTS.items():
-            lacks = np.all([_annotator(self.table, slot).is_null().to_numpy() for slot in slots], axis=0)
+            lacks = np.all([annotator(self.table, slot).is_null().to_numpy() for slot in slots], axis=0)
             failed[lacks, JUDGED.index(label)] = frame_ranges.ABSENT
         failed[~self.annotated()] = frame_ranges.ABSENT
         return failed
@@ -270,12 +270,13 @@ def checks_of_rows(table: pa.Table, recipe: CurateRecipe) -> Iterator[tuple[Chec
 
 def _masks_need_cameras(table: pa.Table) -> Bool[np.ndarray, " N"]:
     """True where the dynamic masks were derived from the cameras, and no detector confirms them."""
-    texts, indices = distinct_texts(_annotator(table, "motion"))
+    texts, indices = distinct_texts(annotator(table, "motion"))
     is_derived = np.array([text.startswith(DERIVED_MASKS) for text in texts], bool)[indices]
     return is_derived & ~(column(table, "mask_detected") >= MIN_DETECTED)
 
 
-def _annotator(table: pa.Table, slot: str) -> pa.ChunkedArray:
+def annotator(table: pa.Table, slot: str) -> pa.ChunkedArray:
+    """Returns the name of the method or dataset that filled this slot of each clip, or null."""
     return pc.map_lookup(table["annotators"], slot, "first")  # pyright: ignore[reportAttributeAccessIssue]
 
 

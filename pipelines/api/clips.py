@@ -110,7 +110,8 @@ def _automatic() -> "AnnotateRecipe | dict":
 
     with files.scratch_folder() as new_run:
         recipe, why = recipes.choose_and_fetch(new_run)
-    log.info(why)
+    if why:
+        log.warning(why)
     return recipe
 
 

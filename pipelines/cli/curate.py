@@ -1,11 +1,10 @@
 """`worldreel curate`."""
 
-import sys
 from typing import Annotated
 
 import typer
 
-from ...shared.process import terminal
+from ...shared.process import messages
 from .common import Out, SetCurate, app
 
 
@@ -13,33 +12,52 @@ from .common import Out, SetCurate, app
 def curate(
     out: Out,
     recipe: Annotated[
-        str | None, typer.Option(help="Replace the options that OUT was last curated with: default, or a .yaml file.")
+        str | None,
+        typer.Option(
+            metavar="NAME|FILE",
+            help="Replace the options of the previous run with `default` or with a YAML file. Reviews are kept.",
+        ),
     ] = None,
     set_: SetCurate = [],  # noqa: B006
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Print what would change and write nothing.")] = False,
     explain: Annotated[
-        str | None, typer.Option(help="Only print the scores and verdicts of the clip with this ID.")
+        str | None,
+        typer.Option(metavar="CLIP_ID", help="Print every score and threshold of one clip, and write nothing."),
     ] = None,
     reviews: Annotated[
         str | None,
-        typer.Option(help="Reviews saved from the report page: they override the checks, and OUT keeps them."),
+        typer.Option(
+            metavar="FILE",
+            help="Apply the reviews that you saved in the report. They override the checks, also in later runs.",
+        ),
     ] = None,
-    fresh: Annotated[bool, typer.Option("--fresh", help="Forget the options and reviews that OUT has.")] = False,
-    verbose: Annotated[bool, typer.Option("--verbose", help="Also print counts for each threshold and loss.")] = False,
+    fresh: Annotated[bool, typer.Option("--fresh", help="Forget the options and reviews of previous runs.")] = False,
+    verbose: Annotated[
+        bool,
+        typer.Option(
+            "--verbose", help="Also print how many clips each threshold affects, and how much data each loss gets."
+        ),
+    ] = False,
     materialize: Annotated[str | None, typer.Option(hidden=True)] = None,  # a released option; now `publish`
 ) -> None:
-    """Decide which clips to keep, with reasons. Writes selection.parquet and report/index.html."""
+    """Check the labels, and select the clips to train on.
+
+    Writes selection.parquet and report/index.html into the dataset folder. No clip is deleted, so you can run the
+    command again with other options.
+    """
     from ..curate import decisions, run
 
     decided = decisions.resolve(out, recipe, set_, reviews, fresh=fresh, writes=not dry_run and explain is None)
-    for note in decided.notes:
-        print(terminal.plain(note), file=sys.stderr)
-    summary = run.curate(out, decided.recipe, marks=decided.marks, dry_run=dry_run, explain=explain, verbose=verbose)
+    summary = run.curate(
+        out, decided.recipe, marks=decided.marks, dry_run=dry_run, explain=explain, verbose=verbose, notes=decided.notes
+    )
     if materialize and summary and not dry_run:
         from .clips import publish
 
-        command = terminal.command("worldreel", "publish", out, materialize, "--kept")
-        print(f"--materialize is now a command of its own: {command}", file=sys.stderr)
+        command = messages.command("publish", out, materialize, "--kept")
+        messages.note(f"--materialize is now a command of its own: {command}")
         publish(out, materialize, kept=True)
-    elif summary and not dry_run:
-        print(terminal.plain(f"next: {terminal.command('worldreel', 'train', out, 'run', '--dry-run')}"))
+    elif summary and dry_run:
+        messages.next_step("repeat the command without `--dry-run` to save this selection.")
+    elif summary:
+        messages.next_step(messages.command("train", out, "run", "--dry-run"))

@@ -3,6 +3,7 @@
 import json
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import Any
 
 import yaml
 
@@ -45,21 +46,22 @@ def resolve(
         uri = selection.selection_uri(out)
         if not (fresh or reviews_file or any(override.startswith(clip_lists.OPTIONS) for override in overrides)):
             raise InputError(
-                f"{uri}: was edited by another program, and curate would undo that; copy it to FILE and add "
-                "--set keep_list=FILE to keep only its kept clips, or --set keep_list=null to discard the edit"
+                f"{uri}: was edited by another program, and curate would overwrite the edit. To apply the edit, save the "
+                "table under another name and add `--set keep_list=FILE`. To discard the edit, add `--set keep_list=null`."
             )
-        notes.append(f"{uri} was edited by another program, and is now replaced")
+        notes.append(f"{uri} was edited by another program. The new selection replaces it.")
     if saved is not None and recipe_name is None:
         recipe = _with_absolute_files(load(CurateRecipe, saved, overrides, advise=True))
-        options = _name_changes(CurateRecipe(), recipe) or "the defaults"
-        origin = "its options and those of --set" if overrides else "its options"
-        notes.append(f"{out} continues with {origin} ({options}); --fresh starts afresh")
+        if options := _name_changes(CurateRecipe(), recipe, only_from=saved):
+            notes.append(
+                f"Using the options of the previous run ({options}). To return to the defaults, add `--recipe default`."
+            )
     else:
         recipe = _with_absolute_files(recipes.curate_recipe(recipe_name or "default", overrides))
         if saved is not None and saved.splits.given is True:  # else videos that were trained on would be held out
             recipe = order.fill(recipe, {"splits": {"given": True}})
         if saved is not None and (dropped := _name_changes(recipe, saved)):
-            notes.append(f"--recipe replaces the options that {out} had ({dropped})")
+            notes.append(f"`--recipe` replaces the options of the previous run ({dropped}).")
 
     _check_addresses(recipe)
     revokes_all = recipe.reviews is None and any(override.startswith("reviews=") for override in overrides)
@@ -69,7 +71,7 @@ def resolve(
     marks = reviews.update(earlier, None if is_gone else file)
     if held := sum(marks.get(clip) == mark for clip, mark in earlier.items()):
         clips = "1 clip" if held == 1 else f"{held} clips"
-        notes.append(f"{out} continues with its reviews of {clips}; --set reviews=null revokes them")
+        notes.append(f"Using your earlier reviews of {clips}. To forget them, add `--set reviews=null`.")
     return Decisions(recipe=recipe.changed(reviews=file), marks=marks, notes=notes)
 
 
@@ -78,10 +80,10 @@ def _check_addresses(recipe: CurateRecipe) -> None:
     for option in clip_lists.OPTIONS:
         uri = getattr(recipe, option)
         if uri and files.is_web(uri) and _is_gone(uri):
-            advice = (
-                f"a signature is never stored, so give it again with --set {option}=ADDRESS, or --set {option}=null"
+            raise InputError(
+                f"{uri}: this list of clips cannot be downloaded. If the URL was signed, pass it again with "
+                f"`--set {option}=URL`, because signatures are never stored. To stop using the list, add `--set {option}=null`."
             )
-            raise InputError(f"{uri}: cannot be read, expected a list of clips; {advice}")
 
 
 def _is_gone(file: str) -> bool:
@@ -109,11 +111,13 @@ def read_options(out: str) -> CurateRecipe | None:
     try:
         options = yaml.safe_load(text)
         if not isinstance(options, dict):
-            raise InputError("it is no mapping of options")
+            raise InputError("the file does not contain a YAML mapping of options")
         return _with_absolute_files(load(CurateRecipe, options, advise=True))
     except (InputError, yaml.YAMLError) as error:
         cause = " ".join(str(error).removeprefix("recipe: ").split())
-        raise InputError(f"{uri}: cannot be continued ({cause}); repair it, or start afresh with --fresh") from None
+        raise InputError(
+            f"{uri}: the saved options cannot be read ({cause}). Repair the file, or add `--fresh` to use the defaults."
+        ) from None
 
 
 def _read_marks(out: str, saved: CurateRecipe | None, notes: list[str]) -> dict[str, str]:
@@ -125,14 +129,26 @@ def _read_marks(out: str, saved: CurateRecipe | None, notes: list[str]) -> dict[
     marks = upgrade.marks_in_selection(out)
     if files.exists(saved.reviews):
         return reviews.update(marks, saved.reviews)
-    notes.append(f"{saved.reviews} is gone: its marks that reject clips hold, but a `keep` must be given again")
+    notes.append(
+        f"The reviews file {saved.reviews} is missing. The clips that you rejected in it stay rejected, but any `keep` "
+        "marks must be given again."
+    )
     return marks
 
 
-def _name_changes(base: CurateRecipe, recipe: CurateRecipe) -> str:
-    """The options in which the recipe differs from the base, as `--set` takes them. Thresholds come last: they may be many."""
+def _differences(base: CurateRecipe, recipe: CurateRecipe) -> dict[str, tuple[Any, Any]]:
     before, now = (options.model_dump(mode="json", exclude={"reviews"}) for options in (base, recipe))
-    found = differences(before, now)
+    return differences(before, now)
+
+
+def _name_changes(base: CurateRecipe, recipe: CurateRecipe, only_from: CurateRecipe | None = None) -> str:
+    """Lists the options in which `recipe` differs from `base`, as `--set` takes them. Thresholds come last.
+
+    With `only_from`, it lists only the values that this other recipe has too.
+    """
+    found = _differences(base, recipe)
+    if only_from is not None:
+        found = {path: values for path, values in _differences(base, only_from).items() if found.get(path) == values}
     paths = sorted(found, key=lambda path: path.startswith("checks."))
     values = {path: found[path][1] for path in paths[:MAX_NAMED_OPTIONS]}
     named = [

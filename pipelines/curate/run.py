@@ -1,20 +1,18 @@
 """`worldreel curate`: the selection and the report that explains it."""
 
 import json
-import logging
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from ...curate import select
 from ...curate.config import CurateRecipe
+from ...curate.report import terminal_summary
 from ...curate.report.summary import Summary
 from ...curate.verdicts.explain import explain as explain_clip
 from ...shared import files
 from ...shared.errors import InputError
 from ...shared.output import Output
-from ...shared.process import terminal
+from ...shared.process import messages, terminal
 from ...shared.shards import selection
-
-log = logging.getLogger(__name__)
 
 
 def curate(
@@ -25,38 +23,44 @@ def curate(
     dry_run: bool = False,
     explain: str | None = None,
     verbose: bool = False,
+    notes: Sequence[str] = (),
 ) -> Summary | None:
-    """Select clips, write the report and print the counts. With `explain`, only print the verdicts of the clip with this id.
+    """Selects clips, writes the report, and prints the summary followed by `notes`.
 
-    Raises InputError, after the report is written, if no frame is kept.
+    With `explain`, it only prints the verdicts of the clip with this ID. It raises InputError, after writing the
+    report, if no frame is kept.
     """
-    if explain is not None:
-        print(explain_clip(out, explain, recipe))
-        return None
-    summary = select.curate(out, recipe, dry_run=dry_run, marks=marks)
-    print("\n".join(map(terminal.plain, summary.lines(out, verbose=verbose))))
-    if dry_run:
-        return summary
-    page = report(out, summary, recipe, verbose=verbose)
+    with messages.warnings_last():
+        for note in notes:
+            messages.note(note)
+        if explain is not None:
+            messages.result(*explain_clip(out, explain, recipe).split("\n"))
+            return None
+        summary = select.curate(out, recipe, dry_run=dry_run, marks=marks)
+        terminal_summary.show(summary, out, verbose=verbose)
+        if dry_run:
+            return summary
+        page = report(out, summary, recipe, verbose=verbose)
+    messages.result(f"Report: {page}")
     if not (summary.kept or summary.with_kept_frames):
-        raise InputError(f"{out}: none of {summary.status['annotated']} annotated clips is kept; {page} says why")
+        raise InputError(
+            f"{out}: none of {summary.status['annotated']} annotated clips is kept. Open {page} to see why, then loosen a "
+            "threshold or filter with `--set`."
+        )
     return summary
 
 
 def report(out: str, summary: Summary, recipe: CurateRecipe, *, verbose: bool = False) -> str:
-    """Prints what limits training, writes the report of OUT's selection, and returns the path of its page."""
+    """Writes the report of a selection, and returns the path of its page. `verbose` prints its table of losses."""
     from . import supervision  # it imports torch, which a dry run does not need
 
     with selection.write(out) as target:
-        limit, losses = supervision.describe(target, reads_shards=recipe.report.previews > 0)
-        if limit:
-            print(terminal.plain(f"what limits training most: {limit}"))
+        losses = supervision.describe(target, reads_shards=recipe.report.previews > 0)
         if verbose and losses:
-            print("what training with partial_clips=true is taught:", *map(terminal.plain, losses), sep="\n  ")
+            messages.result("How much of the data each loss of the training recipe `paper` would use:")
+            messages.result(*(f"  {line}" for line in losses))
         _write_report(target, out, summary, recipe, losses)
-    page = files.join(out, "report", "index.html")
-    print(terminal.plain(page))
-    return page
+    return files.join(out, "report", "index.html")
 
 
 def _write_report(target: Output, out: str, summary: Summary, recipe: CurateRecipe, losses: list[str]) -> None:
@@ -66,8 +70,11 @@ def _write_report(target: Output, out: str, summary: Summary, recipe: CurateReci
     scores = histograms.histograms(summary.sample, recipe) if summary.sample is not None else []
     cards = gallery.cards(target, recipe)
     if damaged := [card.damage for card in cards if card.damage]:
-        log.warning(f"the report lacks previews of {len(damaged)} of its clips: {terminal.plain(damaged[0])}")
+        clips = terminal.number(len(damaged), "clip")
+        messages.warning(
+            f"The report lacks previews of {clips} that could not be read. The first error was: {damaged[0]}"
+        )
     numbers = json.dumps(summary.numbers(), indent=1) + "\n"
-    html = page.page(out, summary, recipe, scores, cards, taught=losses)
+    html = page.page(out, summary, recipe, scores, cards, losses=losses)
     for name, text in (("summary.json", numbers), ("index.html", html)):
         target.put(f"report/{name}", "", {f"report/{name}": text.encode()})

@@ -4,6 +4,7 @@ from typing import Any
 
 from ...curate import measure
 from ...shared import shards
+from ...shared.process import messages, terminal
 from ...shared.shards.index import SCORE
 
 
@@ -23,7 +24,7 @@ def add_scores(out: str) -> int:
                 if any(changes.values()):
                     shards.update_index(target, name, changes)
                 total += len(changes)
-                print(f"{name}: {len(changes)} clips scored")
+                messages.result(f"Shard {name}: {terminal.number(len(changes), 'clip')} scored")
     return total
 
 

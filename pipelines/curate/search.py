@@ -2,35 +2,55 @@
 
 import json
 import logging
+import sys
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import numpy as np
 import pyarrow as pa
 
-from ...curate.verdicts.explain import plain_reasons
+from ...curate.verdicts.explain import plain_reasons, plain_verdict
 from ...shared import shards
 from ...shared.errors import InputError
-from ...shared.process import terminal
+from ...shared.process import messages, terminal
 from ...shared.shards.selection import TRUST, check_current, is_current, iter_selection
 
 log = logging.getLogger(__name__)
 
 
 def show(out: str, *, kept: bool = False, reason: str | None = None, as_json: bool = False) -> None:
-    """Print ID, verdict, source and reasons. Raises InputError if only `kept` clips are wanted and nothing was curated."""
+    """Prints the ID, verdict, source and reasons of each clip. A pipe gets exactly one line per clip, which scripts
+    rely on.
+
+    Raises InputError if only `kept` clips are wanted and the folder has not been curated.
+    """
     for clip in list_clips(out, kept=kept, reason=reason):
         if as_json:
             print(json.dumps(clip, ensure_ascii=False))
+        elif sys.stdout.isatty():
+            messages.result(*_lines_for_people(clip))
         else:
             verdict = "in part" if clip["verdict"] == "dropped" and clip.get("kept_frames") else clip["verdict"]
-            facts = (clip["clip_id"], f"{verdict:<9}", clip["source"] or "-", _in_words(clip["reasons"]))
-            print(terminal.plain("  ".join(facts)))
+            reasons = "; ".join(_in_words(clip["reasons"], as_stored=True))
+            messages.result("  ".join((clip["clip_id"], f"{verdict:<9}", clip["source"] or "-", reasons)))
 
 
-def _in_words(reasons: list[str]) -> str:
-    """The reasons as the report words them, each followed by the scores that cause it."""
-    return "; ".join(f"{words} ({scores})" if scores else words for words, scores in plain_reasons(reasons).items())
+def _lines_for_people(clip: dict[str, Any]) -> list[str]:
+    """Returns a line with the clip's state, and an indented line for each reason."""
+    state = {"annotated": "labeled", "screened": "skipped"}.get(clip["verdict"], clip["verdict"])
+    if state in ("kept", "dropped"):
+        state = plain_verdict(
+            clip | {"keep": state == "kept", "outcome": "flag" if clip["reasons"] else "pass"}
+        ).lower()
+    source = (clip["source"] or "-").removeprefix(f"{Path.cwd()}/")
+    return [f"{clip['clip_id']}  {state:<13}  {source}", *(f"  {reason}" for reason in _in_words(clip["reasons"]))]
+
+
+def _in_words(reasons: list[str], *, as_stored: bool = False) -> list[str]:
+    """Returns each complaint, followed by the scores that cause it."""
+    complaints = plain_reasons(reasons, as_stored=as_stored)
+    return [f"{words} ({scores})" if scores else words for words, scores in complaints.items()]
 
 
 def show_similar(
@@ -59,7 +79,9 @@ def show_similar(
         facts = (clip["clip_id"], f"{clip['similarity']:.3f}", clip["source"] or "-", clip["caption"] or "")
         print(json.dumps(clip, ensure_ascii=False) if as_json else terminal.plain("  ".join(facts)))
     if matches.num_without:
-        log.warning(f"not searched: {matches.num_without} without an embedding; {_how_to_embed(out)}")
+        log.warning(
+            f"The search skipped {terminal.number(matches.num_without, 'clip')} without an embedding; {_how_to_embed(out)}"
+        )
 
 
 def _query(out: str, text: str | None, like: str | None) -> np.ndarray:
@@ -82,7 +104,7 @@ def _query(out: str, text: str | None, like: str | None) -> np.ndarray:
 
 
 def _how_to_embed(out: str) -> str:
-    return f"run `{terminal.command('worldreel', 'tools', 'embed', out)}`"
+    return f"to compute embeddings, run {messages.command('tools', 'embed', out)}"
 
 
 def list_clips(out: str, *, kept: bool = False, reason: str | None = None) -> Iterator[dict[str, Any]]:
@@ -96,7 +118,8 @@ def list_clips(out: str, *, kept: bool = False, reason: str | None = None) -> It
 
 def _has_reason(reasons: list[str], text: str) -> bool:
     """Whether the text is part of a reason, either as it is stored or as it is printed."""
-    return any(text in reason for reason in reasons) or text in _in_words(reasons)
+    wordings = (reasons, _in_words(reasons), _in_words(reasons, as_stored=True))
+    return any(text in "; ".join(wording) for wording in wordings)
 
 
 def _read_selection(out: str) -> Iterator[dict[str, Any]]:

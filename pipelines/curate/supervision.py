@@ -16,15 +16,15 @@ _COUNTS = "report/moving_pixels.json"
 _AS_JSON = TypeAdapter(dict[str, ClipCounts])
 
 
-def describe(target: Output, *, reads_shards: bool) -> tuple[str, list[str]]:
-    """What limits training most, and the lines of the table of losses. Both are empty if no clip can be trained on."""
+def describe(target: Output, *, reads_shards: bool) -> list[str]:
+    """Returns the lines of the table of losses, or none if no clip can be trained on."""
     selection = Selection(target.folder)
     try:
         stream = Stream(selection, splits=_RECIPE.splits, partial_clips=_RECIPE.partial_clips)
     except InputError:
-        return "", []
+        return []
     counts = _count_pixels(target, selection) if reads_shards else {}
-    return supervision.describe_with_limit(_RECIPE, selection, stream, counts)
+    return supervision.describe(_RECIPE, selection, stream, counts)
 
 
 def _count_pixels(target: Output, selection: Selection) -> dict[str, ClipCounts]:

@@ -16,13 +16,13 @@ from ...curate.config import CurateRecipe
 from ...curate.find import find_row
 from ...curate.report import clip_page
 from ...curate.report.scene import build_scene
-from ...shared import files, output, shards
+from ...shared import files, output, scale, shards
 from ...shared.clip import AnnotatedClip
 from ...shared.config import digest, load, read_yaml
 from ...shared.errors import InputError
 from ...shared.files import paths
 from ...shared.output import kinds
-from ...shared.process import terminal
+from ...shared.process import messages, terminal
 from ...shared.shards.members import decode
 from ...shared.shards.selection import check_current, find_selected, in_shards, is_current, read_selection
 from ..annotate import status
@@ -82,7 +82,10 @@ def look(
         files.write_whole(ply, as_ply(clip))
     if rerun is not None:
         write_rerun(clip, rerun)
-    print(terminal.plain(str(page)))
+    messages.result(str(page))
+    if geometry := clip.depth or clip.cameras:
+        messages.note(f"Lengths are in {scale.describe_unit(geometry.scale_source)}.")
+    messages.next_step("open that file in a browser.")
     return page
 
 
@@ -147,7 +150,7 @@ def _default_id(out: str) -> str:
     for table in shards.iter_index(out, ["clip_id", "status"]):
         if len(annotated := table.filter(pc.equal(table["status"], "annotated"))):  # pyright: ignore[reportAttributeAccessIssue]
             return annotated["clip_id"][0].as_py()
-    raise InputError(f"{out}: holds no annotated clip; `{status.command(out)}` tells what is there")
+    raise InputError(f"{out}: holds no annotated clip; `{status.command(out)}` shows the progress of labeling")
 
 
 def points(clip: AnnotatedClip) -> tuple[Float32[np.ndarray, "N 3"], UInt8[np.ndarray, "N 3"]]:
@@ -221,7 +224,9 @@ def _write(
     recipe: CurateRecipe,
 ) -> paths.AnyPath:
     scripts = [f"<script>{clip_page.labels(clip)}</script>" for clip in clips.values()]
-    page = clip_page.page(row, selected, recipe, scripts, list(clips))
+    first = next(iter(clips.values()))
+    geometry = first.depth or first.cameras
+    page = clip_page.page(row, selected, recipe, scripts, list(clips), scale_source=geometry and geometry.scale_source)
     with output.write(to, kinds.PAGE) as target:
         upgrade.adopt_page(target, _PAGE)
         target.put(_PAGE, digest(page), {_PAGE: page.encode()})

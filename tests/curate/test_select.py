@@ -9,10 +9,11 @@ import pyarrow as pa
 import pytest
 
 from tests.support import living
-from tests.support.curation import ALL, curate_recipe, row, selected, write
+from tests.support.curation import ALL, curate_recipe, printed, row, selected, write
 from worldreel.curate import find, select
 from worldreel.curate.checks import Checks
 from worldreel.curate.corpus import sorted_rows
+from worldreel.curate.report.terminal_summary import result_lines
 from worldreel.curate.verdicts.explain import explain
 from worldreel.shared import files, shards
 from worldreel.shared.errors import InputError
@@ -175,21 +176,46 @@ def test_the_better_copy_stays(better: dict[str, Any], worse: dict[str, Any], tm
 
 def test_missing_captions_are_said_once(tmp_path: Path) -> None:
     out = write(tmp_path, [row("a"), row("b", caption=None)])
-    assert sum("no kept clip has a caption" in line for line in select.curate(out, ALL).lines()) == 1
+    assert sum("no caption for the 2 kept clips" in line for line in printed(select.curate(out, ALL))) == 1
     out = write(tmp_path, [row("a"), row("b", caption="a street")])
-    (line,) = (line for line in select.curate(out, ALL).lines("data") if "caption" in line)
-    assert line.endswith("of the kept clips lack a caption; `worldreel tools caption data` writes them")
+    (line,) = (line for line in printed(select.curate(out, ALL), "data") if "caption" in line)
+    assert line == "There is no caption for 1 of the 2 kept clips. Add captions with `worldreel tools caption data`."
 
 
 def test_the_terminal_gives_main_reasons_in_words_and_each_advice_once(tmp_path: Path) -> None:
     sparse = row("sparse", score_static_cover=0.1, score_scale_drift=1.0)
     out = write(tmp_path, [row("good", caption="a street"), sparse, row("still", score_is_without_parallax=1.0)])
     summary = select.curate(out, ALL)
-    first, reason, partial, advice = summary.lines()
-    assert (first, reason) == ("1 kept of 3 annotated, 6.12 seconds", "  2 not kept: Too few pixels have a depth")
-    assert partial.startswith("2 of those not kept are usable in part")
+    first, reason, advice, unit = printed(summary)
+    assert first == "Kept 1 of 3 clips (6.1 s of video); 2 more are partly usable."
+    assert reason == "  2 not kept: Too few pixels have a depth"
+    assert "arbitrary unit" in unit
     assert "--recipe light" in advice
-    assert "  1 rejected by scale_drift.scale_drift" in summary.lines(verbose=True)
+    assert "  1 rejected by scale_drift.scale_drift" in result_lines(summary, verbose=True)
+
+
+def test_the_summary_counts_scale_sources_and_excluded_motion(tmp_path: Path) -> None:
+    rows = [
+        row("sensor", metric=True, annotators={"depth": "capture"}),
+        row("old", metric=True, annotators={"depth": "moge2-S"}),
+        row("guessed", metric=True, score_is_scale_guessed=1.0, score_size_error=1.2),
+        row("posed", metric=True, score_is_scale_guessed=0.0),
+        row("people", metric=True, score_is_scale_guessed=0.0, score_depth_size_ratio=1.2),
+        row("dropped", score_transition_share=1.0),
+        row("no-geometry", metric=None),
+    ]
+    recipe = curate_recipe(ALL, ["checks.body_size.size_error.exclude_above=0.7"])
+    summary = select.curate(write(tmp_path, rows), recipe)
+    assert summary.scale_sources == {"measured": 2, "checked": 1, "network": 2}
+    text = "\n".join(printed(summary))
+    assert "The depth of 2 of the 6 kept clips is in meters as guessed by a network" in text
+    assert "In 1 of the 6 kept clips, the scene flow of all moving objects is excluded" in text
+
+
+@pytest.mark.parametrize("split", ["train", "test"])
+def test_a_selection_without_training_clips_is_reported(split: str, tmp_path: Path) -> None:
+    summary = select.curate(write(tmp_path, [row("a", split=split)]), ALL)
+    assert any("none is left for training" in line for line in printed(summary)) == (split == "test")
 
 
 def test_many_small_indexes_are_as_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -197,7 +223,7 @@ def test_many_small_indexes_are_as_one(tmp_path: Path, monkeypatch: pytest.Monke
     one = select.curate(write(tmp_path / "one", rows), ALL)
     monkeypatch.setattr(select, "BATCH", 9)
     many = select.curate(write(tmp_path / "many", *(rows[n : n + 3] for n in range(0, 40, 3))), ALL)
-    assert many.lines() == one.lines()
+    assert printed(many) == printed(one)
     columns = ["clip_id", "keep", "weight", "reasons", "split"]
     tables = [read_selection(str(tmp_path / name), columns) for name in ("one", "many")]
     assert tables[0].equals(tables[1])
@@ -328,7 +354,7 @@ def test_dry_run_tells_and_writes_nothing(tmp_path: Path) -> None:
     summary = select.curate(out, loose, dry_run=True)
     assert (summary.newly_kept, summary.newly_dropped) == (1, 0)
     assert (tmp_path / "selection.parquet").read_bytes() == before
-    assert "1 newly kept, 0 newly dropped" in summary.lines()[-1]
+    assert "1 newly kept, 0 newly dropped" in list(result_lines(summary))[-1]
 
 
 def test_a_clip_in_two_shards_is_there_once(tmp_path: Path) -> None:
@@ -338,7 +364,7 @@ def test_a_clip_in_two_shards_is_there_once(tmp_path: Path) -> None:
     assert len(clips) == read_selection(out).num_rows == 3
     assert clips["a"]["shard"] == "shards/x-000000.tar"
     assert clips["c"]["keep"]
-    assert "2 of them rows of clips" in "\n".join(summary.lines())
+    assert "leaves out 2 repeats" in "\n".join(printed(summary))
 
 
 def test_nothing_annotated_is_refused(tmp_path: Path) -> None:

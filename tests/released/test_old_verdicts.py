@@ -10,7 +10,7 @@ import pytest
 import yaml
 from pyarrow import parquet
 
-from tests.support.curation import curate_recipe, row, write
+from tests.support.curation import curate_recipe, printed, row, write
 from worldreel.curate import select
 from worldreel.pipelines import recipes
 from worldreel.shared.labels.exclusions import ACROSS, LABELS, Frames
@@ -93,8 +93,8 @@ def test_weak_agreement_costs_geometry_only_by_a_released_bound(
 
 def test_curate_says_how_old_clips_get_newer_scores(tmp_path: Path) -> None:
     out = write(tmp_path, [row("old", **CLIPS["old"]), row("new", score_depth_error=9.0, **CLIPS["old"])])
-    said = "1 clip of an earlier release had to be judged without today's scores; `worldreel tools score OUT` adds them"
-    assert said in select.curate(out, curate_recipe({})).lines()
+    said = "1 clip that an earlier release labeled. Add the missing scores with `worldreel tools score OUT`"
+    assert said in "\n".join(printed(select.curate(out, curate_recipe({}))))
 
 
 def test_curate_counts_the_clips_that_were_never_checked_for_transitions(tmp_path: Path) -> None:

@@ -10,6 +10,8 @@ import pyarrow as pa
 from worldreel.curate.check import OUTCOMES
 from worldreel.curate.checks import Checks
 from worldreel.curate.config import CurateRecipe
+from worldreel.curate.report import terminal_summary
+from worldreel.curate.report.summary import Summary
 from worldreel.curate.verdicts import rules
 from worldreel.shared import shards
 from worldreel.shared.config import Config, load
@@ -38,6 +40,12 @@ def write(out: Path, *groups: list[dict[str, Any]], names: str = "x") -> str:
         items = [(r["clip_id"], {"json": b"{}"} if r["status"] == "annotated" else {}, r) for r in rows]
         shards.write_shard(str(out / "shards"), f"{names}-{number:06d}", items)
     return str(out)
+
+
+def printed(summary: Summary, out: str = "OUT") -> list[str]:
+    """The result, the warnings and the notes that `worldreel curate` prints for a summary."""
+    lines = terminal_summary.result_lines(summary)
+    return [*lines, *terminal_summary.warnings(summary, out), *terminal_summary.notes(summary, out)]
 
 
 def selected(out: str) -> dict[str, dict[str, Any]]:

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.curation import ALL, curate_recipe, row, selected, write
+from tests.support.curation import ALL, curate_recipe, printed, row, selected, write
 from worldreel.curate import select
 from worldreel.pipelines.curate.decisions import read_options
 from worldreel.shared.errors import InputError
@@ -21,7 +21,7 @@ def out(tmp_path: Path) -> str:
 def test_a_score_of_the_list_rejects_clips_under_its_own_name(out: str) -> None:
     summary = select.curate(out, curate_recipe(ALL, [NSFW]))
     assert {name for name, clip in selected(out).items() if clip["keep"]} == {"safe", "unknown"}
-    assert "  1 not kept: The score nsfw is above its threshold" in summary.lines()
+    assert "  1 not kept: The score nsfw is above its threshold" in printed(summary)
 
 
 def test_its_threshold_holds_for_the_next_selection(out: str) -> None:
@@ -40,8 +40,10 @@ def test_its_threshold_holds_for_the_next_selection(out: str) -> None:
     ],
 )
 def test_clips_without_the_score_of_a_users_threshold_are_counted(option: str, expected: list[str], out: str) -> None:
-    lines = select.curate(out, curate_recipe(ALL, [option])).lines()
-    assert [line.partition(":")[0] for line in lines if "could not judge" in line] == expected
+    lines = printed(select.curate(out, curate_recipe(ALL, [option])))
+    assert [
+        line.removeprefix("Your threshold ").partition(". ")[0] for line in lines if "could not judge" in line
+    ] == expected
 
 
 def test_a_misspelled_score_is_refused(out: str) -> None:

@@ -9,7 +9,7 @@ import pyarrow as pa
 import pytest
 from pyarrow import parquet
 
-from tests.support.curation import ALL, curate_recipe, row, write
+from tests.support.curation import ALL, curate_recipe, printed, row, write
 from worldreel.curate import select
 from worldreel.pipelines.curate import decisions
 from worldreel.shared.errors import InputError
@@ -28,7 +28,7 @@ def out(tmp_path: Path) -> str:
 
 
 def curate(out: str, *options: str) -> str:
-    return "\n".join(select.curate(out, decisions.resolve(out, None, options, None).recipe).lines())
+    return "\n".join(printed(select.curate(out, decisions.resolve(out, None, options, None).recipe)))
 
 
 def used(out: str) -> set[str]:

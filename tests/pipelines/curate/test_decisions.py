@@ -38,7 +38,7 @@ def test_options_hold_until_a_recipe_replaces_them(out: str) -> None:
     worldreel("curate", out, "--dry-run", "--fresh")
     assert kept(out) == {"a", "b"}
     (note,) = decisions.resolve(out, None, [], None).notes
-    assert "continues with its options (licences.commercial_ok=true" in note
+    assert "Using the options of the previous run (licences.commercial_ok=true" in note
     (note,) = decisions.resolve(out, "default", [], None).notes
     assert "replaces the options" in note
     assert "licences.commercial_ok=true" in note

@@ -1,0 +1,109 @@
+"""Words the summary of a selection for the terminal: its result, its warnings and its notes."""
+
+from collections import Counter
+from collections.abc import Iterator
+
+from ...shared import scale
+from ...shared.process import messages
+from ...shared.process.terminal import number
+from ..verdicts.explain import advice
+from .summary import Summary
+
+MOST_REASONS = 4
+"""How many reasons are listed for the flagged clips, and for the clips that were not kept."""
+
+
+def show(summary: Summary, out: str, *, verbose: bool = False) -> None:
+    """Prints the summary of the dataset folder `out`. `verbose` adds the counts for each threshold and each split."""
+    messages.result(*result_lines(summary, verbose=verbose))
+    for text in warnings(summary, out):
+        messages.warning(text)
+    for text in notes(summary, out):
+        messages.note(text)
+
+
+def result_lines(summary: Summary, *, verbose: bool = False) -> Iterator[str]:
+    """Yields how many clips were kept, and the most frequent reasons against the others."""
+    line = f"Kept {summary.kept} of {number(summary.status['annotated'], 'clip')}"
+    if summary.kept:
+        line += f" ({messages.duration(3600 * summary.kept_hours)} of video)"
+    states = {"flagged": summary.flag_complaints.total(), "partly usable": summary.partial}
+    for state, count in states.items():
+        if count:
+            others = " more" if state == "partly usable" and summary.kept else ""
+            line += f"; {count}{others} {'is' if count == 1 else 'are'} {state}"
+    yield f"{line}."
+    yield from _reason_lines("flagged", summary.flag_complaints)
+    yield from _reason_lines("not kept", summary.main_complaints)
+    if verbose:
+        yield from _detail_lines(summary)
+    if summary.newly_kept or summary.newly_dropped or summary.newly_partial:
+        yield f"Compared with the previous selection: {summary.change}."
+
+
+def _reason_lines(state: str, complaints: Counter[str]) -> Iterator[str]:
+    reasons = sorted(complaints.items(), key=lambda item: (-item[1], item[0]))
+    yield from (f"  {count} {state}: {words}" for words, count in reasons[:MOST_REASONS])
+    if rest := sum(count for _, count in reasons[MOST_REASONS:]):
+        yield f"  {rest} {state} for other reasons (add `--verbose` to see all)"
+
+
+def _detail_lines(summary: Summary) -> Iterator[str]:
+    if summary.failed_by or summary.flagged_by:
+        yield "Clips by threshold or filter (a clip can count several times):"
+    yield from (f"  {count} rejected by {gate}" for gate, count in summary.failed_by.most_common())
+    yield from (f"  {count} flagged by {gate}" for gate, count in summary.flagged_by.most_common())
+    if summary.partial:
+        yield f"Partly usable clips in which some frames pass every check: {summary.with_kept_frames}"
+    if summary.split:
+        yield "Kept clips by split: " + ", ".join(f"{count} {name}" for name, count in sorted(summary.split.items()))
+
+
+def warnings(summary: Summary, out: str) -> Iterator[str]:
+    """Yields the problems of the selection, each with its remedy."""
+    for gate, count in sorted(summary.not_judged_by.items()):
+        yield (
+            f"Your threshold checks.{gate} could not judge {count} of {number(summary.status['annotated'], 'clip')}. "
+            "Clips that lack this score always pass the threshold."
+        )
+    if summary.kept and not summary.split["train"]:
+        yield (
+            "All kept clips are held out for validation or testing, so none is left for training. To train on them, add "
+            "`--set splits.validation=0 --set splits.test=0 --set splits.given=false`."
+        )
+    if summary.without_object_motion:
+        yield (
+            f"In {_of_kept(summary, summary.without_object_motion)}, the scene flow of all moving objects is excluded "
+            "from training because it looks wrong. Inspect the objects in the report."
+        )
+    if summary.outdated:
+        yield (
+            f"Some checks were skipped for {number(summary.outdated, 'clip')} that an earlier release labeled. "
+            f"Add the missing scores with {messages.command('tools', 'score', out)}, then curate again."
+        )
+    if uncaptioned := summary.kept - summary.kept_captions:
+        yield (
+            f"There is no caption for {_of_kept(summary, uncaptioned)}. "
+            f"Add captions with {messages.command('tools', 'caption', out)}."
+        )
+
+
+def notes(summary: Summary, out: str) -> Iterator[str]:
+    """Yields what else the user should know about the selection."""
+    if unlabeled := summary.found - summary.status["annotated"]:
+        yield (
+            f"`annotate` skipped or failed to label {number(unlabeled, 'other clip')}. "
+            f"See why with {messages.command('clips', out)}."
+        )
+    if repeated := summary.found - summary.outcome.total():
+        yield f"Some clips are stored in several shards. Each is used once, which leaves out {number(repeated, 'repeat')}."
+    yield from dict.fromkeys(filter(None, map(advice, sorted(summary.failed_by | summary.flagged_by))))
+    for source in scale.SCALE_SOURCES:
+        if count := summary.scale_sources[source]:
+            yield f"The depth of {_of_kept(summary, count)} is in {scale.describe_unit(source)}."
+
+
+def _of_kept(summary: Summary, count: int) -> str:
+    if count < summary.kept:
+        return f"{count} of the {summary.kept} kept clips"
+    return "the kept clip" if count == 1 else f"the {count} kept clips"
