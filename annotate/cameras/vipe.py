@@ -3,7 +3,6 @@
 ViPE runs in an environment of its own: it compiles CUDA code, pins other versions, and has AGPL and non-commercial parts.
 """
 
-import subprocess
 from pathlib import Path
 from typing import Annotated, Any, ClassVar, Literal
 
@@ -86,11 +85,12 @@ class Vipe(Annotator):
 
         Raises InputError if the licence is not accepted, ViPE is not installed, or weights cannot be had.
         """
+        from ..external import vipe_installation
         from ..external.vipe_session import Session
 
         self.check()
         if not self.command:
-            self._check_installed()
+            vipe_installation.check(self.python, vipe_weights.settings(self.preset, self._overrides()))
         for network in self.networks():
             if self.weights_dir and weights.find(network) is None:
                 raise InputError(
@@ -99,22 +99,6 @@ class Vipe(Annotator):
                 )
             weights.get(network)
         return Session(self._attempts(), self._environment(), self.timeout_s, self.clips_per_process)
-
-    def _check_installed(self) -> None:
-        """Raises InputError if `python` cannot import ViPE. It runs before gigabytes of weights are downloaded."""
-        from ..external.process import users_environment
-
-        probe = [self.python, "-c", "import sys; sys.path = [p for p in sys.path if p]; import vipe.config"]
-        try:
-            done = subprocess.run(probe, capture_output=True, errors="replace", env=users_environment())
-            problem = done.returncode and (done.stderr.strip().splitlines() or [f"status {done.returncode}"])[-1]
-        except OSError as error:
-            problem = error.strerror
-        if problem:
-            raise InputError(
-                f"cameras.python: {self.python} cannot import ViPE ({problem}), expected the Python of an environment with "
-                "nvidia-vipe; docs/vipe.md says how to install it"
-            )
 
     def _attempts(self) -> dict[tuple[str, ...], str]:
         """The commands to try, with their presets: first the configured one, then lighter ones that need no other weights."""

@@ -1,13 +1,15 @@
-"""The driver's side of the protocol (docs/drivers.md). It runs in the model's own environment, so it needs only Python itself.
+"""An external model's side of the protocol in docs/external-models.md. It needs only the standard library.
 
-One JSON object a line. In: {id, image_dir, out, fps}, for flow also pairs. Out: ready, then done or error for each request, or
-fatal. Standard output carries only these lines; what libraries print goes to standard error.
+Each message is one line of JSON. A request has id, image_dir, out and fps, and for flow also pairs. The script first
+answers `ready` or `fatal`, and then `done` or `error` for each request. Standard output carries only these lines;
+whatever libraries print goes to standard error.
 """
 
 import contextlib
 import json
 import os
 import queue
+import re
 import sys
 import threading
 import time
@@ -21,6 +23,11 @@ DOWNLOADS = {
     "LocalEntryNotFoundError",
     "OfflineModeIsEnabled",
 }
+_GPU_FAILURES = {
+    "oom": re.compile(r"MemoryError|(?i:out.of.memory)|_ALLOC(ATION)?_FAILED|bad_alloc|can't allocate memory"),
+    "cuda": re.compile(r"AcceleratorError|(?i:\b(cuda|cudnn|cufft|nccl|hip) (\w+ )?error)|\bCU[A-Z]+_(STATUS|ERROR)_"),
+}
+"""CUDA's libraries report most failures as a plain RuntimeError, so only the text identifies them."""
 
 
 def serve(load, annotate):
@@ -30,7 +37,7 @@ def serve(load, annotate):
     try:
         model = load()
     except Exception as error:
-        say(event="fatal", kind=_kind(error, "load"), msg=str(error), trace=traceback.format_exc())
+        say(event="fatal", kind=failure_kind(error) or "load", msg=describe(error), trace=traceback.format_exc())
         return 2
     say(event="ready")
     while True:
@@ -39,8 +46,8 @@ def serve(load, annotate):
         try:
             annotate(model, request)
         except Exception as error:
-            kind = _kind(error, type(error).__name__)
-            say(event="error", id=request["id"], kind=kind, msg=str(error), trace=traceback.format_exc())
+            kind = failure_kind(error) or type(error).__name__
+            say(event="error", id=request["id"], kind=kind, msg=describe(error), trace=traceback.format_exc())
         else:
             with contextlib.suppress(KeyError, AttributeError):  # not every model uses torch
                 sys.modules["torch"].cuda.empty_cache()  # the next stage needs the memory, and runs in another process
@@ -71,12 +78,28 @@ def _read_requests():
     return requests
 
 
-def _kind(error, otherwise):
-    """`oom` or `weights`, to which worldreel can react; any other error is `otherwise`."""
-    if type(error).__name__ == "OutOfMemoryError":
-        return "oom"
-    while error is not None:
-        if DOWNLOADS.intersection(kind.__name__ for kind in type(error).__mro__):
-            return "weights"
-        error = error.__cause__ or error.__context__
-    return otherwise
+def causes(error: BaseException) -> "list[BaseException]":
+    """Returns the error and all errors that led to it. The root cause comes last."""
+    chain = [error]
+    for link in chain:
+        earlier = (*getattr(link, "exceptions", ()), link.__cause__ or link.__context__)
+        chain.extend(cause for cause in earlier if isinstance(cause, BaseException) and cause not in chain)
+    return chain
+
+
+def describe(error: BaseException) -> str:
+    """Returns the error's message, followed by its root cause if it has one."""
+    root = causes(error)[-1]
+    return str(error) if root is error else f"{error} (caused by {type(root).__name__}: {root})"
+
+
+def failure_kind(error: BaseException) -> "str | None":
+    """Returns `oom`, `cuda` or `weights` if the error or one of its causes is worth another attempt."""
+    chain = causes(error)
+    classes = {base.__name__ for link in chain for base in type(link).__mro__}
+    return find_gpu_failure("\n".join([*classes, *map(str, chain)])) or ("weights" if classes & DOWNLOADS else None)
+
+
+def find_gpu_failure(text: str) -> "str | None":
+    """Returns `oom` if the text of an error reports a lack of memory, and `cuda` for another failure of the GPU."""
+    return next((kind for kind, pattern in _GPU_FAILURES.items() if pattern.search(text)), None)

@@ -1,4 +1,4 @@
-"""The driver of ViPE, run in its environment: `python run_vipe.py PRESET [OVERRIDE ...]`."""
+"""Runs ViPE in its own environment: `python run_vipe.py PRESET [OVERRIDE ...]`."""
 
 # pyright: reportMissingImports=false
 import pathlib
@@ -46,6 +46,14 @@ def _load_networks(config, cache):
         TrackAnythingPipeline(list(config.init.instance.phrases), model_cache=cache)
 
 
+def _fit_buffer(slam, num_frames):
+    """Sizes ViPE's keyframe buffer for one clip. The default of 1,024 slots takes 3.3 GiB of GPU memory.
+
+    Every frame may become a keyframe. ViPE's second pass then appends one chunk of frames to the keyframes.
+    """
+    slam.buffer = num_frames + slam.infill_chunk_size + 1
+
+
 def annotate(pipeline, request):
     from vipe.streams.base import ProcessedVideoStream
     from vipe.streams.frame_dir_stream import FrameDirStream
@@ -55,7 +63,10 @@ def annotate(pipeline, request):
             return float(request["fps"])
 
     pipeline.out_path = pathlib.Path(request["out"])
-    frames = Frames(pathlib.Path(request["image_dir"]), name=request["id"])
+    image_dir = pathlib.Path(request["image_dir"])
+    if not any(override.lstrip("+").startswith("pipeline.slam.buffer=") for override in sys.argv[2:]):
+        _fit_buffer(pipeline.slam_cfg, len(list(image_dir.glob("*.png"))))
+    frames = Frames(image_dir, name=request["id"])
     pipeline.run(ProcessedVideoStream(frames, []).cache(desc="frames"))
 
 

@@ -20,6 +20,7 @@ from ...shared import files
 from ...shared.clip import Clip
 from ...shared.errors import InputError
 from ...shared.process import system
+from ..drivers.protocol import find_gpu_failure
 from ..networks.weights import release_gpu_memory
 
 START_SECONDS = 900.0
@@ -29,24 +30,40 @@ TAIL_BYTES = 2000
 
 
 class DriverError(InputError):
-    """The driver reported an error, or did not answer.
+    """The external model reported an error, or did not answer.
 
-    `kind` is the driver's word for it (oom, weights, load, the name of an exception), or timeout, died or protocol.
+    `kind` is what the model reported (oom, cuda, weights, load, or the name of an exception), or else timeout, died
+    or protocol. `log` is the model's traceback or its last output.
     """
 
-    def __init__(self, kind: str, message: str) -> None:
+    def __init__(self, kind: str, message: str, log: str = "") -> None:
         super().__init__(message)
         self.kind = kind
+        self.__notes__ = [f"In the external model's process:\n{log}"] if log else []
+
+    def convert(self, error_class: type[Exception] | None, prefix: str = "") -> Exception:
+        """Returns this failure, with its log, as an instance of `error_class`. None keeps the class."""
+        message = f"{prefix}{self}"
+        converted = error_class(message) if error_class else DriverError(self.kind, message)
+        converted.__notes__ = self.__notes__
+        return converted
 
 
-_NOT_FINAL: dict[str, type[Exception]] = {
+_GPU_FAILURES: dict[str, type[Exception]] = {"oom": MemoryError, "cuda": RuntimeError}
+_RETRIED: dict[str, type[Exception]] = {
     "died": RuntimeError,
     "timeout": RuntimeError,
     "protocol": RuntimeError,
-    "oom": MemoryError,
+    **_GPU_FAILURES,
     "weights": files.StorageError,
 }
 """The errors for the failures after which the engine retries a clip. An InputError would refuse it for good."""
+_WHAT_HAPPENED = {
+    "oom": "ran out of memory",
+    "cuda": "failed on the GPU",
+    "weights": "could not download its weights",
+    "load": "could not load",
+}
 
 
 class Driver:
@@ -62,14 +79,14 @@ class Driver:
     def run(self, clip: Clip, folder: Path, timeout_s: float | None, **more: Any) -> Path:
         """Sends a clip to the driver, and returns the folder of its answer. `more` is added to the request.
 
-        Raises DriverError if the model cannot label this clip, and an error of `_NOT_FINAL` if another attempt may succeed.
+        Raises DriverError if the model cannot label this clip, and an error of `_RETRIED` if another attempt may succeed.
         """
         if not self._process.is_running():
             self.close()
             try:
                 self._start()
             except DriverError as error:  # it has loaded before, and the clip is not at fault
-                raise RuntimeError(str(error)) from None
+                raise error.convert(RuntimeError) from None
         images = folder / "frames"
         out = folder / "out"
         if not images.exists():
@@ -83,10 +100,7 @@ class Driver:
             self._process.wait_for("done", timeout_s or 120 + 2.0 * len(clip.rgb))
         except DriverError as error:
             self.close()  # even an error that it survived may have left CUDA unusable
-            message = f"{clip.id}: {error}"
-            if error.kind in _NOT_FINAL:
-                raise _NOT_FINAL[error.kind](message) from None
-            raise DriverError(error.kind, message) from None
+            raise error.convert(_RETRIED.get(error.kind), f"{clip.id}: ") from None
         return out
 
     def close(self) -> None:
@@ -100,9 +114,9 @@ class Driver:
         self._close = weakref.finalize(self, self._process.close)
         try:
             self._process.wait_for("ready", START_SECONDS)
-        except DriverError:
+        except DriverError as error:
             self.close()
-            raise
+            raise error.convert(_GPU_FAILURES.get(error.kind)) from None
 
 
 def users_environment() -> dict[str, str]:
@@ -154,7 +168,17 @@ class _Process:
         except (TypeError, ValueError):
             raise DriverError("protocol", f"{self._name} wrote {line[:200]!r}, expected a JSON object") from None
         if answer.get("event") != event:
-            raise DriverError(answer.get("kind", "unknown"), f"{self._name}: {answer.get('kind')}: {answer.get('msg')}")
+            raise self._reported_error(answer)
+
+    def _reported_error(self, answer: dict[str, Any]) -> DriverError:
+        trace = str(answer.get("trace") or "")
+        # Users keep their own copy of protocol.py, which may not search the chain of causes.
+        errors = [line for line in trace.splitlines() if not line.startswith(" ")]
+        kind = str(answer.get("kind", "unknown"))
+        if kind not in _RETRIED:
+            kind = find_gpu_failure(f"{kind} {answer.get('msg')} {errors}") or kind
+        happened = _WHAT_HAPPENED.get(kind, f"failed: {kind}")
+        return DriverError(kind, f"{self._name} {happened}: {answer.get('msg')}", trace)
 
     def close(self) -> None:
         if self.is_running():
@@ -176,9 +200,9 @@ class _Process:
         status = self._child.wait()
         log = self._log.fileno()
         how = f"signal {signal.Signals(-status).name}" if status < 0 else f"status {status}"
-        end = os.pread(log, TAIL_BYTES, max(0, os.fstat(log).st_size - TAIL_BYTES))
-        output = " / ".join(end.decode(errors="replace").strip().splitlines()[-4:]) or "none"
-        return DriverError("died", f"{self._name} ended with {how}; its last output: {output}")
+        end = os.pread(log, TAIL_BYTES, max(0, os.fstat(log).st_size - TAIL_BYTES)).decode(errors="replace")
+        output = " / ".join(end.strip().splitlines()[-4:]) or "none"
+        return DriverError("died", f"{self._name} ended with {how}; its last output: {output}", end)
 
 
 def _write_frames(clip: Clip, folder: Path) -> None:

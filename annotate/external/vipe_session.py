@@ -57,7 +57,7 @@ class Session:
 
 
 def _check_size(clip: AnnotatedClip) -> None:
-    """Raises InputError for clips that ViPE cannot take, before it sees them."""
+    """Raises InputError for a clip that ViPE can never take, and MemoryError if too little memory is free now."""
     frames, height, width = clip.shape
     if not 3 <= frames <= MAX_FRAMES:
         raise InputError(f"{clip.id}: {frames} frames, ViPE takes 3 to {MAX_FRAMES}")
@@ -66,7 +66,9 @@ def _check_size(clip: AnnotatedClip) -> None:
     needed = clip.rgb.size // 3 * HOST_BYTES_PER_PIXEL
     free = _free_bytes()
     if needed > free:
-        raise InputError(f"{clip.id}: ViPE would need {needed / 2**30:.1f} GiB of memory, {free / 2**30:.1f} are free")
+        raise MemoryError(
+            f"{clip.id}: ViPE needs {needed / 2**30:.1f} GiB of memory, but only {free / 2**30:.1f} GiB are free"
+        )
 
 
 def _free_bytes() -> int:

@@ -140,15 +140,24 @@ class NoFlow:
         raise RuntimeError("a shareable annotator asked for flow; mark only the function that loads its network")
 
 
-def _picklable(error: Exception) -> BaseException:
+def _picklable(error: BaseException, max_causes: int = 8) -> BaseException:
     """A copy of the exception with its traceback as a note, as an instance of its nearest class that survives pickling."""
     for kind in type(error).__mro__:
         with contextlib.suppress(Exception):
             copy = pickle.loads(pickle.dumps(error if kind is type(error) else kind(str(error))))
             if isinstance(copy, Exception):
                 copy.add_note(f"In the network process:\n{''.join(traceback.format_exception(error))}")
+                if max_causes and isinstance(cause := error.__cause__ or error.__context__, Exception):
+                    vars(copy)["remote_cause"] = _picklable(cause, max_causes - 1)  # pickle drops `__cause__`
                 return copy
     raise error
+
+
+def _restore_causes(error: BaseException) -> BaseException:
+    """Links an exception from the network process to its causes again. They decide whether a clip is retried."""
+    if (cause := vars(error).pop("remote_cause", None)) is not None:
+        error.__cause__ = _restore_causes(cause)
+    return error
 
 
 def _check_gpu() -> None:
@@ -177,7 +186,7 @@ class Client:
             if isinstance(answer, _Forgotten):
                 answer = self._send(Request(model=model, calls=calls, in_use=in_use))
             if isinstance(answer, Exception):
-                raise answer
+                raise _restore_causes(answer)
             if isinstance(answer, _Function):
                 answer = Remote(client=self, model=model, calls=calls, source=answer.source)
                 self._remotes.add(answer)

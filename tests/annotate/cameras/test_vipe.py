@@ -1,6 +1,7 @@
 """worldreel's real driver of ViPE, in an environment of its own with a stand-in for what needs a GPU."""
 
 import os
+import shutil
 import sys
 
 import numpy as np
@@ -77,6 +78,7 @@ def test_a_failure_is_a_sentence_and_the_next_clip_is_labeled(options):
         ("focal", ValueError, "implausible"),
         ("keyframes", ValueError, "IndexError"),  # more than ViPE's buffer holds
         ("crash", RuntimeError, "signal SIGSEGV"),
+        ("oom_in_thread", MemoryError, "producer failed.*Tried to allocate 2 GiB"),
         ("oom_always", MemoryError, "CUDA out of memory"),
     ):
         with pytest.raises(kind, match=words):
@@ -115,7 +117,7 @@ def test_clips_that_vipe_cannot_take_are_refused(options, monkeypatch):
         with pytest.raises(InputError, match=words):
             session(a_clip(shape=shape), FLOW)
     monkeypatch.setattr(vipe_session, "_free_bytes", lambda: T * H * W * 12 * 3 - 1)
-    with pytest.raises(InputError, match="GiB of memory"):
+    with pytest.raises(MemoryError, match="GiB of memory"):
         session(a_clip(), FLOW)
 
 
@@ -123,7 +125,7 @@ def test_what_the_set_up_lacks_is_said_before_any_clip(options, monkeypatch):
     for wrong, words in (
         ({"accept_licence": False}, "Set cameras.accept_licence=true"),
         ({"python": "/nowhere/python"}, r"cannot import ViPE \(No such file"),
-        ({"python": sys.executable}, "No module named 'vipe'.*docs/vipe.md"),
+        ({"python": sys.executable}, "No module named 'vipe'.*docs/external-models.md"),
         ({"weights_dir": "/nowhere"}, "lacks ViPE's DROID-SLAM: run `worldreel tools weights fetch`"),
     ):
         with pytest.raises(InputError, match=words):
@@ -131,6 +133,35 @@ def test_what_the_set_up_lacks_is_said_before_any_clip(options, monkeypatch):
     monkeypatch.setenv("FAKE_VIPE_GPU", "none")
     with pytest.raises(InputError, match="needs a CUDA device"):
         options.load()
+
+
+@pytest.mark.parametrize(
+    ("missing", "preset", "advice"),
+    [
+        ("cv2", "default", "libgl1"),
+        ("vipe_ext", "default", "TORCH_CUDA_ARCH_LIST"),
+        ("vipe/priors/depth/dav3/model/dinov2", "dav3", "from its repository"),
+        ("moge", "lyra", "Install MoGe"),
+    ],
+)
+def test_a_broken_installation_is_reported_before_any_download(options, tmp_path, missing, preset, advice):
+    site = next(tmp_path.glob("env/lib/python*/site-packages"))
+    if missing == "cv2":
+        (site / "cv2.py").write_text("raise ImportError('libGL.so.1: cannot open shared object file')")
+        (site / "vipe/config/__init__.py").write_text("")  # the real one does not import OpenCV
+    else:
+        shutil.rmtree(site / missing)
+    with pytest.raises(InputError, match=advice):
+        options.changed(preset=preset, weights_dir=str(tmp_path / "empty")).load()
+
+
+def test_the_keyframe_buffer_fits_the_clip_unless_the_user_sets_it(options, tmp_path):
+    session = options.load()
+    for frames in (5, 49):
+        session(a_clip(shape=(frames, H, W)), FLOW)
+        assert frames + 16 <= int((tmp_path / "env/buffer").read_text()) <= 128
+    options.changed(overrides=("pipeline.slam.buffer=300",)).load()(a_clip(), FLOW)
+    assert (tmp_path / "env/buffer").read_text() == "300"
 
 
 def test_missing_weights_are_fetched_to_its_default_cache_before_it_starts(options, tmp_path, monkeypatch):
@@ -174,7 +205,7 @@ def test_vipes_own_configuration_code_takes_every_preset(options, tmp_path, monk
         assert fake.starts(options.python)[-1] == settings
     documented = options.changed(dense_depth=False, overrides=("pipeline.slam.ba.dense_disp_alpha=0.01",))
     assert documented.load()(a_clip(), FLOW).raw_depth is None
-    with pytest.raises(InputError, match=r"ViPE: load: .*no_such_setting"):
+    with pytest.raises(InputError, match=r"ViPE could not load: .*no_such_setting"):
         options.changed(overrides=("pipeline.no_such_setting=1",)).load()
     assert sorted(path.name for path in tmp_path.iterdir()) == ["env", "real", "weights"]
 

@@ -6,6 +6,7 @@ import shutil
 import subprocess
 import sys
 import time
+import traceback
 from pathlib import Path
 
 import numpy as np
@@ -168,11 +169,11 @@ def test_flow_is_that_of_the_pairs_asked_for(command, clip):
 @pytest.mark.parametrize(
     ("failure", "kind", "words"),
     [
-        ("fails", ValueError, "fails: my_model: RuntimeError: no map points"),
+        ("fails", ValueError, "fails: my_model failed: RuntimeError: no map points"),
         ("dies", RuntimeError, "signal SIGABRT; its last output: .*double free"),
         ("hangs", RuntimeError, "no answer within 0.1 s"),
-        ("large", MemoryError, "my_model: oom"),
-        ("offline", files.StorageError, "my_model: weights"),
+        ("large", MemoryError, "my_model ran out of memory"),
+        ("offline", files.StorageError, "my_model could not download"),
     ],
 )
 def test_only_the_models_own_refusal_is_final_and_the_next_clip_is_labeled(command, clip, failure, kind, words):
@@ -181,6 +182,48 @@ def test_only_the_models_own_refusal_is_final_and_the_next_clip_is_labeled(comma
         model(clip.with_(id=failure), FLOW)
     model.timeout_s = None
     assert model(clip, FLOW).cameras is not None
+
+
+WRAPPING_SCRIPT = """
+import sys
+from protocol import serve
+
+def fail(*_):
+    try:
+        raise type(sys.argv[1], (RuntimeError,), {})(sys.argv[2])
+    except Exception as error:
+        raise RuntimeError("the producer failed") from error
+
+serve(fail if sys.argv[3:] else dict, fail)
+"""
+
+
+@pytest.mark.parametrize("when", [(), ("while loading",)])
+@pytest.mark.parametrize(
+    ("name", "text", "kind"),
+    [
+        ("OutOfMemoryError", "Tried to allocate 2 GiB", MemoryError),
+        ("AcceleratorError", "CUDA error: out of memory", MemoryError),
+        ("RuntimeError", "CUDA error: CUBLAS_STATUS_ALLOC_FAILED", MemoryError),
+        ("AcceleratorError", "uncorrectable ECC error encountered", RuntimeError),
+        ("RuntimeError", "cuDNN error: CUDNN_STATUS_EXECUTION_FAILED", RuntimeError),
+        ("RuntimeError", "expected a CUDA tensor", InputError),
+    ],
+)
+def test_the_root_cause_decides_on_a_retry_and_is_kept(command, clip, tmp_path, name, text, kind, when):
+    (tmp_path / "my_model.py").write_text(WRAPPING_SCRIPT)
+    with pytest.raises(kind) as raised:
+        External(command=command(name, text, *when)).load()(clip, FLOW)
+    assert text in str(raised.value)
+    assert 'my_model.py", line 7, in fail' in "".join(traceback.format_exception(raised.value))
+
+
+def test_a_script_with_an_earlier_protocol_module_is_retried_by_its_traceback(clip):
+    trace = "Traceback:\n  File\ntorch.OutOfMemoryError: 2 GiB\n\nTraceback:\n  File\nRuntimeError: failed\n"
+    answer = json.dumps({"event": "error", "kind": "RuntimeError", "msg": "failed", "trace": trace})
+    script = f"""print('{{"event": "ready"}}'); input(); print({answer!r})"""
+    with pytest.raises(MemoryError):
+        External(command=(sys.executable, "-c", script)).load()(clip, FLOW)
 
 
 @pytest.mark.slow

@@ -92,11 +92,12 @@ def test_the_arguments_of_a_returned_function_travel_again_only_to_a_new_host() 
 )
 def test_errors_reach_the_worker_even_if_they_cannot_be_pickled(error: Exception, kind: type[Exception]) -> None:
     def fail() -> None:
-        raise error
+        raise error from MemoryError("the root cause")
 
     with pytest.raises(kind) as raised:
         _through_host(shareable(lambda: fail))()
     assert str(raised.value) == "too much"
+    assert isinstance(raised.value.__cause__, MemoryError)
     assert "in fail" in raised.value.__notes__[0]
 
 

@@ -30,6 +30,9 @@ CAR = 5
 
 MODULES = {
     "torch": "cuda",
+    "vipe_ext": "network",
+    "moge": "network",
+    "vipe.priors.depth.dav3.model.dinov2": "network",
     "vipe.pipeline": "make_pipeline",
     "vipe.priors.depth": "network as make_depth_model",
     "vipe.priors.geocalib": "network as GeoCalib",
@@ -47,7 +50,7 @@ def install(folder, real_python=None):
     site = next(folder.glob("lib/python*/site-packages"))
     (site / "fake_vipe.py").symlink_to(__file__)
     for module, names in (MODULES | ({} if real_python else {"vipe.config": "parse_typed_config"})).items():
-        path = site / f"{module.replace('.', '/')}.py"
+        path = site.joinpath(*module.split("."), "__init__.py")
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(f"from fake_vipe import {names}\n")
     if real_python:
@@ -101,7 +104,9 @@ def parse_typed_config(_, hydra_args):
         init=SimpleNamespace(
             camera_type="mei" if preset == "wide_angle" else "pinhole", instance=SimpleNamespace(phrases=["person"])
         ),
-        slam=SimpleNamespace(keyframe_depth="unidepth-l"),
+        slam=SimpleNamespace(
+            keyframe_depth="unidepth-l", buffer=int(given.get("pipeline.slam.buffer", 1024)), infill_chunk_size=16
+        ),
         post=SimpleNamespace(depth_align_model=None if dense_depth == "null" else dense_depth),
         output=SimpleNamespace(path=given.get("pipeline.output.path", "vipe_results")),
     )
@@ -126,6 +131,7 @@ class OutOfMemoryError(RuntimeError):
 class Pipeline:
     def __init__(self, config):
         self.config = config
+        self.slam_cfg = config.to_dictconfig().slam if hasattr(config, "to_dictconfig") else config.slam
         self.model_cache = SimpleNamespace(get=lambda _, build: build())
         self.out_path = Path(config.output.path)
         self.out_path.mkdir(exist_ok=True, parents=True)
@@ -140,6 +146,9 @@ class Pipeline:
     def run(self, stream):
         print("a library that prints where it should not")
         dense_depth = self.config.post.depth_align_model or ""
+        Path(sys.prefix, "buffer").write_text(str(self.slam_cfg.buffer))
+        if stream.name == "oom_in_thread":
+            raise RuntimeError("Async stream producer failed") from OutOfMemoryError("Tried to allocate 2 GiB")
         if stream.name == "crash":
             ctypes.string_at(0)
         if stream.name == "keyframes":
