@@ -57,12 +57,16 @@ class Threshold(NamedTuple):
 
 
 class Thresholds(Config):
-    """The thresholds of a score. A clip without the score is not judged by it."""
+    """The thresholds of one score. Null switches a threshold off. A clip that lacks the score passes."""
 
     fail_below: float | None = None
+    """A clip fails the check if its score is below this value."""
     flag_below: float | None = None
+    """A clip is flagged, and sampled less often in training, if its score is below this value."""
     flag_above: float | None = None
+    """A clip is flagged, and sampled less often in training, if its score is above this value."""
     fail_above: float | None = None
+    """A clip fails the check if its score is above this value."""
 
     follower: ClassVar[str] = ""
     """The bound that is loosened along with `flag_above`, which had its effect in an earlier release."""
@@ -82,23 +86,22 @@ class Thresholds(Config):
 
 
 class RegionThresholds(Thresholds):
-    """The thresholds of a score that locates an error: in depth of a low confidence, or in the motion of objects.
-
-    `exclude_above` excludes that region. The clip is kept, and drawn as often as before.
-    """
+    """The thresholds of a score that locates an error, either in low-confidence depth or in the motion of objects."""
 
     model_config = ConfigDict(from_attributes=True)  # accepts plain `Thresholds`
     exclude_above: float | None = None
+    """If the score is above this value, training ignores the affected region, but still uses the rest of the clip."""
 
     follower: ClassVar[str] = "exclude_above"
     always_shown: ClassVar = (follower,)
 
 
 class NoteThresholds(Thresholds):
-    """The thresholds of a score whose doubt the weights express already. `note_above` only adds a reason."""
+    """The thresholds of a score that is worth reporting, but that need not change how often a clip is sampled."""
 
     model_config = ConfigDict(from_attributes=True)
     note_above: float | None = None
+    """If the score is above this value, the clip is reported as flagged, but its sampling weight stays the same."""
 
     follower: ClassVar[str] = "note_above"
     always_shown: ClassVar = (follower,)
@@ -110,27 +113,30 @@ def error_above(bound: float) -> Thresholds:
 
 
 class Check(Config):
-    """The base class of checks. A check has a `Thresholds` (or None) for every score that may decide."""
+    """The base class of checks. A subclass has a field of the type `Thresholds | None` for each score that it
+    judges."""
 
     complaint: ClassVar[str]
     """What is wrong with a clip beyond the thresholds: a clause in plain words."""
     complaints_by_score: ClassVar[Mapping[str, str]] = {}
     """Score -> a complaint that replaces `complaint` for this score."""
     content: ClassVar[Mapping[str, tuple[str, str]]] = {}
-    """The scores of what a clip shows, with the complaints below and above a bound. Their bounds are choices."""
+    """The scores that describe a clip's content, each with its complaints for a low and a high value. Their
+    thresholds are filters: a clip that fails one is dropped."""
     doubts: ClassVar[tuple[str, ...]] = WHOLE_CLIP
-    """The labels that a failure of any other score excludes."""
+    """The labels that are excluded from training if a clip fails this check. By default, the whole clip is dropped."""
     doubts_by_score: ClassVar[Mapping[str, tuple[str, ...]]] = {}
     """Score -> the labels that replace `doubts` for this score."""
     advice: ClassVar[Mapping[str, str]] = {}
-    """Score -> what to do about the clips that it rejects or flags."""
+    """For some scores, a note that tells the user what to do about the clips that the score rejects or flags."""
     notices: ClassVar[Mapping[str, tuple[str, ...]]] = {}
     """Score -> the errors that it must detect, by their names in `pipelines.evaluate.thresholds.corrupt`. `worldreel evaluate
     calibrate` measures how many of them the threshold rejects."""
     is_confidence: ClassVar[bool] = False
     """Whether the scores measure errors of labels. They then grade the quality, and `evaluate sweep` scales their thresholds."""
     exceptions: ClassVar[Mapping[str, str]] = {}
-    """Score -> the score that rejects some clips in its place, unless a recipe says where the first fails."""
+    """Maps a score to a derived score that rejects only some clips. Setting where the first fails switches the
+    second off."""
 
     @model_validator(mode="before")
     @classmethod
@@ -167,9 +173,10 @@ class Check(Config):
 
     @staticmethod
     def measure(view: "View") -> Mapping[str, float | None]:
-        """Scores by name. None: the clip lacks what the score needs. The names are stored, so they must never change.
+        """Returns the clip's scores by name, with None for a score that cannot be measured.
 
-        A check whose scores come with the clip measures none.
+        The names are stored in the shards, so they must never change. A check need not override this method if an
+        annotator provides its scores.
         """
         return {}
 

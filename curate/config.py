@@ -18,94 +18,101 @@ Facet = Literal["camera_motion", "object_motion", "class", "source"]
 
 
 class PerSource(Config):
-    """Other thresholds for some clips. The first entry that matches a clip's dataset and source decides."""
+    """Different thresholds for the clips of some videos or datasets."""
 
     dataset: str = "*"
-    """A glob for the dataset: `video`, `point_odyssey`, or a name in a list's column `dataset`."""
+    """A glob pattern for the names of the datasets that this entry applies to, such as `point_odyssey`. Plain videos
+    have the name `video`."""
     source: str = "*"
-    """A glob for the uri: `s3://bucket/drone/*`."""
+    """A glob pattern for the paths of the videos that this entry applies to, such as `s3://bucket/drone/*`."""
     set: dict[str, float | None]
-    """Thresholds by path: {rigid_flow.rigid_flow_px.fail_above: 4}."""
+    """The thresholds to change for the matching clips, such as `{rigid_flow.rigid_flow_px.fail_above: 4}`."""
 
 
 class Duplicates(Config):
-    """Copies: clips of which better ones show more than half. Better is, in this order: with trusted labels, with a caption, of a
-    source with larger frames unless they have less detail, without flags, of a longer source, of a higher bit rate."""
+    """Drops a clip if more than half of its footage also appears in better clips of other videos. Null switches this
+    off."""
 
     max_distance_bits: Annotated[int, Field(ge=0, le=3)] = 3
-    """The largest Hamming distance between the 64-bit perceptual hashes of two clips that look alike. Sketches of all
-    frames find further ones."""
+    """Two clips are compared frame by frame if their 64-bit perceptual hashes differ in at most this many bits."""
     min_similarity: Annotated[float, Field(gt=0, le=1)] | None = 0.97
-    """The least cosine between the embeddings of clips that look alike. It suits the default embedding.model. None: not used."""
+    """Two clips are also compared frame by frame if their embeddings have at least this cosine similarity. Null
+    ignores the embeddings."""
     within_source: bool = False
-    """Also compare clips of one source, which show different moments."""
+    """Whether to also look for duplicates among the clips of the same video."""
 
 
 class Balance(Config):
-    """Evens out what the dataset is made of. The facets are `camera_motion` (a clip's largest one), `object_motion` (none, little,
-    some, much), `class` (of its largest dynamic instance) and `source`."""
+    """Balances the dataset. Clips can be grouped by their main `camera_motion`, their amount of `object_motion`, the
+    `class` of their largest moving object, or their `source` video."""
 
     by: tuple[Facet, ...] = ()
-    """Weights are set so that the groups of each of these facets are drawn equally often. No clip is dropped."""
+    """The properties to balance, such as `[camera_motion]`. Clips are weighted so that training samples every group
+    equally often. No clip is dropped."""
     max_factor: Annotated[float, Field(ge=1)] = 10.0
-    """The most that a clip's weight is multiplied by, so that a few rare clips are not learned by heart."""
+    """The largest factor by which balancing may raise a clip's sampling weight. It keeps the model from memorizing a
+    few rare clips."""
     max_clips: dict[Facet, Annotated[int, Field(ge=1)]] = Field(default_factory=dict)
-    """The most clips to keep of each group, preferably unflagged ones of high quality: {source: 20, camera_motion: 5000}."""
+    """The maximum number of clips per group. For example, `{source: 20}` keeps the 20 best clips of each video."""
 
 
 class Best(Config):
-    """Keeps only the clips of the highest quality, of all splits together. No clip is then used in part."""
+    """Keeps only the clips with the highest label quality, counted over all splits. Clips that failed any check are
+    then dropped entirely."""
 
     clips: Annotated[int, Field(ge=1)] | None = None
-    """Keep at most this many clips."""
+    """Keep at most this many clips. Null sets no limit."""
     hours: Annotated[float, Field(gt=0)] | None = None
-    """Keep at most this many hours."""
+    """Keep at most this many hours of video. Null sets no limit."""
 
 
 class Licences(Config):
-    """Which licences a clip may have. Those of its pixels and of every annotator count."""
+    """Filters clips by licence."""
 
     commercial_ok: bool = False
-    """Keep only clips whose licences all are known to allow commercial use."""
+    """Keep a clip only if its video, and every model that labeled it, has a licence that is known to allow
+    commercial use."""
     allowed: tuple[str, ...] | None = None
-    """Keep only clips whose pixels have a licence that matches one of these globs, in upper or lower case."""
+    """Keep a clip only if its video's licence matches one of these case-insensitive glob patterns, such as `[cc0*,
+    own]`. Null allows every licence."""
 
 
 class Splits(Config):
-    """Which clips are held out. All clips of a video are in one split, with those of its copies, and stay there."""
+    """How videos are divided into the train, validation and test splits. All clips of a video get the same split."""
 
     validation: Annotated[float, Field(ge=0, lt=1)] = 0.01
-    """The share of the videos that is held out for validation."""
+    """The fraction of the videos that is held out for validation."""
     test: Annotated[float, Field(ge=0, lt=1)] = 0.01
-    """The share of the videos that is held out for tests."""
+    """The fraction of the videos that is held out for testing."""
     seed: int = 0
-    """The seed of the split. Another one holds out other videos."""
+    """The random seed that decides which videos are held out."""
     group: str | None = None
-    """A regular expression. Videos share a split if it finds the same text in their paths: `([^/]*)_part` or `.*/`."""
+    """A regular expression that keeps related videos in one split. Videos are related if it matches the same text in
+    their paths; for example, `.*/` groups them by folder. Null treats each video separately."""
     given: bool | Literal["auto"] = "auto"
-    """Whether a video has the split that its folder, its list or its publication gives it. With `auto`, a held-out split that no
-    video is given is drawn from `train` too, and what was drawn stays held out."""
+    """Whether to respect the splits that come with the videos, through folder names such as `val` or a column
+    `split`. `auto` respects them too, but fills a missing validation or test split from the training videos."""
 
     @model_validator(mode="after")
     def _is_possible(self) -> "Splits":
         try:
             re.compile(self.group or "")
         except re.error as error:
-            raise InputError(f"group is no regular expression ({error})") from None
+            raise InputError(f"group is not a valid regular expression ({error})") from None
         if self.validation + self.test >= 1:
-            raise InputError("validation and test together leave nothing to train on")
+            raise InputError("the validation and test fractions leave nothing to train on; their sum must be below 1")
         return self
 
 
 class Report(Config):
-    """The page that explains a selection."""
+    """The HTML report, which shows what was kept and why."""
 
     clips: Annotated[int, Field(ge=0)] = 200
-    """Clips in the gallery, drawn by hash: half kept and half dropped, if there are enough of both."""
+    """How many randomly chosen clips the report lists. If possible, half of them are kept clips."""
     previews: Annotated[int, Field(ge=0)] = 12
-    """Clips of the gallery that have a preview and a page of their own; 0 reads no shard."""
+    """How many of the listed clips get a video preview and a 3-D view. 0 makes `curate` faster."""
     sample: Annotated[int, Field(ge=100)] = 20_000
-    """Clips whose scores make the histograms, drawn by hash."""
+    """How many randomly chosen clips the report's histograms are computed from."""
 
 
 class CurateRecipe(Config):
@@ -118,33 +125,43 @@ class CurateRecipe(Config):
 
     checks: Checks = Checks()
     per_source: tuple[PerSource, ...] = ()
+    """Different thresholds for some videos or datasets, such as `[{source: "*/drone/*", set:
+    {focal.fov_deg.fail_above: 150}}]`. The first matching entry applies."""
     keep: Literal["pass", "flag"] = "flag"
-    """The worst outcome that is kept. With `pass`, every bound acts like one that fails."""
+    """Whether clips with suspicious scores are kept. `flag` keeps them, and `pass` keeps only the clips that cross
+    no threshold at all."""
     flagged_weight: Annotated[float, Field(gt=0, le=1)] = 0.5
-    """How often clips beyond a `flag_above` or `flag_below` are drawn, compared with the others."""
+    """How often training samples a flagged clip, relative to a clip that passed every check. A clip is flagged if a
+    score crosses a `flag_above` or `flag_below` threshold."""
     partial_weight: Annotated[float, Field(ge=0, le=1)] = 0.5
-    """How often clips that are usable in part are drawn, compared with those that passed. Only their trusted labels are used."""
+    """How often training samples a partly usable clip, in which only some labels or frames passed the checks. 1
+    means as often as a clip that passed them all, and 0 drops such clips."""
     best: Best = Best()
     min_frames: Annotated[int, Field(ge=1)] = 1
-    """The fewest frames of a kept clip."""
+    """Drop clips that have fewer frames than this."""
     fps: Annotated[float, Field(gt=0)] | None = None
-    """Keep only clips of this rate, give or take 5 %: steps of 1/8 s and of 1/24 s are not the same motion. None: any rate."""
+    """Keep only clips whose frame rate is within 5% of this value. Null keeps every frame rate."""
     licences: Licences = Licences()
     keep_list: str | None = None
-    """A file of clip IDs or videos, one a line or in a column `clip_id` or `video`. All other clips are dropped."""
+    """A file that lists the clips or videos to keep; all others are dropped. It has one clip ID or video path per
+    line, or is a table with a column `clip_id` or `video`."""
     drop_list: str | None = None
-    """A file like `keep_list`. Its clips are dropped, and all that share footage with them."""
+    """A file that lists the clips or videos to drop, with one clip ID or video path per line. Duplicates of that
+    footage in other videos are dropped too."""
     reviews: str | None = None
-    """A file saved by the report's gallery. What a person said of a clip overrules the thresholds. OUT keeps the marks."""
+    """A file of manual reviews that you saved in the HTML report. Reviews override the thresholds and are remembered
+    for later runs. Setting this to null forgets them."""
     duplicates: Duplicates | None = Duplicates()
     balance: Balance = Balance()
     pixels: PixelFilter = PixelFilter()
-    """Which pixels of the kept clips the trainer uses; see `shared.labels.pixel_filter`."""
+    """Filters that remove single unreliable pixels from the labels of the kept clips."""
     mixture: dict[str, Annotated[float, Field(gt=0)]] = Field(default_factory=dict)
-    """Share of each dataset among the drawn clips; datasets that are not named are left out. Empty: all clips are drawn alike."""
+    """The share of the training samples that each dataset gets, such as `{video: 3, kubric: 1}`. Datasets that you
+    do not list are dropped. If it is empty, all datasets are used as they are."""
     splits: Splits = Splits()
     evaluation_clips: Annotated[int, Field(ge=0)] = 500
-    """Size of the `general` (any) and `complex` (most motion) evaluation sets, drawn from the validation split."""
+    """The number of validation clips in each of two evaluation sets, which `report/summary.json` lists. The set
+    `general` is chosen at random, and `complex` has the clips with the most motion."""
     report: Report = Report()
 
     @model_validator(mode="before")

@@ -19,35 +19,40 @@ _FLAGS_OF_0AA322A = {
 
 
 class Sampson(Check):
-    """The distance of flow from its epipolar line. Only clips of earlier releases have it: `rigid_flow` finds the same errors."""
+    """Checks that the optical flow follows the cameras' epipolar lines. Only clips labeled by older versions have
+    these scores."""
 
     complaint: ClassVar[str] = "the cameras do not fit the flow"
     doubts: ClassVar = GEOMETRY
     is_confidence: ClassVar[bool] = True
     sampson_px: Thresholds | None = error_above(1.2)
-    """The median Sampson distance of static matches that are four frames apart, in px at 720 wide."""
+    """The median Sampson distance of static matches that are four frames apart, in pixels at an image size of 720."""
     sampson_p90_px: Thresholds | None = Thresholds(flag_above=10.0)
-    """The 90th percentile of the Sampson distance, in px at 720 wide."""
+    """The 90th percentile of the Sampson distance of static matches, in pixels at an image size of 720."""
 
 
 class FormerRigidFlow(Check):
     """Scores of `rigid_flow` that did not predict the errors of filmed clips. Clips that have them are still judged by them."""
 
     rigid_flow_p90_px: Thresholds | None = Thresholds(flag_above=10.0)
-    """Only in clips of earlier releases: the 90th percentile, from frame to frame."""
+    """The 90th percentile of the reprojection error between consecutive frames. Only clips labeled by older versions
+    have this score."""
     estimated_outliers: Thresholds | None = error_above(0.5)
-    """Only in clips of earlier releases: `rigid_outliers` of estimated depth."""
+    """The fraction of static pixels with a large reprojection error. Only clips labeled by older versions have this
+    score."""
     estimated_patches: Thresholds | None = error_above(0.1)
-    """Only in clips of earlier releases: `rigid_patches` of estimated depth."""
+    """The fraction of the image covered by patches of large reprojection error. Only clips labeled by older versions
+    have this score."""
 
 
 class FormerMask(Check):
     """Scores of `mask` that took occlusion and the rounding of boundaries for errors. Clips that have them are judged by them."""
 
     mask_flicker: Thresholds | None = error_above(0.12)
-    """Only in clips of earlier releases: `mask_error` with boundaries and occlusions."""
+    """1 minus the IoU of consecutive masks, including boundaries and occlusions. Only clips labeled by older
+    versions have this score."""
     mask_held_out: Thresholds | None = error_above(0.15)
-    """Only in clips of earlier releases: `mask_flicker` of estimated instances."""
+    """1 minus the IoU of consecutive masks of tracked objects. Only clips labeled by older versions have this score."""
 
 
 class FormerBodySize(Check):
@@ -55,7 +60,8 @@ class FormerBodySize(Check):
 
     exceptions: ClassVar = {"size_error": "large_size_error"}
     body_size_error: Thresholds | None = None
-    """Only in clips of earlier releases: `size_error` between the top and the bottom of the largest body."""
+    """The relative motion error that a change in the largest object's height implies. Only clips labeled by older
+    versions have this score."""
 
 
 class FormerHeldOut(Check):
@@ -63,8 +69,8 @@ class FormerHeldOut(Check):
 
     exceptions: ClassVar = {"depth_held_out": "depth_held_out_alone"}
     depth_held_out_alone: Thresholds | None = Thresholds(fail_above=0.105)
-    """Only in clips of earlier releases: `depth_held_out` without a `depth_error`. Setting `depth_held_out.fail_above`
-    switches it off."""
+    """The same score as `depth_held_out`, but only for clips labeled by older versions, which lack `depth_error`.
+    Setting `depth_held_out.fail_above` switches this score off."""
 
 
 def convert_recipe(options: Any) -> Any:

@@ -27,7 +27,8 @@ MAX_STILL_STEP = 3e-3
 
 
 class CameraPath(Check):
-    """The camera does not rotate too fast to be tracked. It may shake: `rigid_flow` notices jitter that the frames do not show."""
+    """Checks that the camera does not rotate too fast to be tracked. The other scores let you filter clips by their
+    camera motion."""
 
     complaint: ClassVar[str] = "the camera's motion is beyond a threshold"
     complaints_by_score: ClassVar = {
@@ -45,25 +46,31 @@ class CameraPath(Check):
     }
     doubts: ClassVar = GEOMETRY
     pose_anomaly: Thresholds | None = None
-    """How often two extrapolations in a row, at 5 Hz, miss the next center by 6 % of the near depth."""
+    """The number of jumps in the camera path, as the SpatialVID dataset defines them. In a jump, the camera twice in
+    a row misses its extrapolated position by more than 6% of the distance to the nearest surfaces."""
     pose_jerk: Thresholds | None = None
-    """95th percentile of acceleration over median speed, per frame; not measured for static cameras. Handheld ones score high."""
+    """How much the camera shakes: the 95th percentile of its acceleration, divided by its median speed. Handheld
+    cameras score high, and fixed cameras have no score."""
     pose_turn_deg: Thresholds | None = error_above(15.0)
-    """The largest rotation between two frames. 15° are a quarter of a common field of view, about as far as flow can follow."""
+    """The largest camera rotation between two consecutive frames, in degrees. Optical flow can follow about 15
+    degrees."""
     parallax: Thresholds | None = None
-    """Path length over median depth."""
+    """The distance that the camera travels, divided by the median depth of the scene. It is 0 for a camera on a
+    tripod."""
     move_dist: Thresholds | None = None
-    """SpatialVID's path length at 5 Hz, in its units."""
+    """The distance that the camera travels, in the units of the SpatialVID dataset, in which the nearest surfaces
+    are 0.5 away."""
     rot_angle_rad: Thresholds | None = None
-    """Sum of rotation angles at 5 Hz."""
+    """The total rotation of the camera during the clip, in radians, from five poses per second."""
     traj_turns: Thresholds | None = None
-    """Turns of at least 0.45 rad in the path."""
+    """The number of turns of at least 0.45 radians in the camera's path."""
     dolly: Thresholds | None = None
-    """Share of the path that leads forward, as the camera looks at that moment: 1 forward, -1 back."""
+    """How much of the camera's travel is in its viewing direction, from 1 (straight forward) to -1 (straight
+    backward)."""
     truck: Thresholds | None = None
-    """Share of the path that leads to the camera's right: 1 right, -1 left."""
+    """How much of the camera's travel is sideways, from 1 (straight to the right) to -1 (straight to the left)."""
     pedestal: Thresholds | None = None
-    """Share of the path that leads to the camera's top: 1 up, -1 down."""
+    """How much of the camera's travel is vertical, from 1 (straight up) to -1 (straight down)."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
 
 class Coverage(Check):
-    """Enough pixels have a depth to learn from."""
+    """Checks that enough pixels have a reliable depth."""
 
     complaint: ClassVar[str] = "too few pixels have a depth"
     complaints_by_score: ClassVar = {
@@ -24,17 +24,20 @@ class Coverage(Check):
         "To use a depth network instead, annotate with `--recipe light`.",
     )
     depth_cover: Thresholds | None = Thresholds(fail_below=0.2, flag_below=0.5)
-    """Share of pixels with valid depth, outside overlays."""
+    """The fraction of pixels that have valid depth. Pixels under logos or subtitles are not counted."""
     static_cover: Thresholds | None = Thresholds(fail_below=0.6)
-    """Share of static pixels with valid depth, without the sky. Only estimated depth has it: ground truth may be sparse."""
+    """The fraction of the static scene, without the sky, that has valid depth. It is not measured for ground-truth
+    depth, which may be sparse."""
     doubted_cover: RegionThresholds | None = RegionThresholds(exclude_above=0.05)
-    """Share of pixels that are static and whose network depth has a confidence below 0.25, such as a window or a possible sky."""
+    """The fraction of the image that is static and has a depth confidence below 0.25. Windows and possible sky are
+    typical causes."""
     is_without_parallax: Thresholds | None = Thresholds(fail_above=0)
-    """1 if no pixel has a depth because the camera is static or only rotates. Such a clip needs a depth network."""
+    """1 if no depth could be triangulated, because the camera is fixed or only rotates. Such a clip needs a depth
+    network."""
     uncertainty: Thresholds | None = None
-    """Mean uncertainty of the forward flow, as its network estimates it."""
+    """The mean uncertainty that the flow network reports for its own optical flow. 0 means certain."""
     uncertain: Thresholds | None = None
-    """Share of pixels with a flow uncertainty above 1."""
+    """The fraction of pixels for which the flow network reports an uncertainty above 1."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:

@@ -11,7 +11,8 @@ _REJECT = Thresholds(fail_above=0)
 
 
 class Degenerate(Check):
-    """1 where the annotator raised a flag, else 0. Flags that mean wrong poses reject the clip."""
+    """Checks for footage from which camera poses cannot be estimated reliably. Each score is 1 if its problem was
+    found, and 0 otherwise."""
 
     complaint: ClassVar[str] = "the cameras are not well determined"
     complaints_by_score: ClassVar = {
@@ -32,23 +33,28 @@ class Degenerate(Check):
         "To use their video and optical flow anyway, train with `--set partial_clips=true`.",
     )
     is_drawn: Thresholds | None = _REJECT
-    """The frames show a screen, a slide or a drawing, which has no cameras and no depth."""
+    """1 if the clip shows a screen recording, a slide or a drawing, which has no real camera or depth."""
     is_planar: Thresholds | None = _REJECT
-    """The scene is a plane or a sliding image: many cameras fit it, and its relief is invented."""
+    """1 if the scene is flat, such as a wall or a sliding photograph. Many different camera paths explain such a
+    video equally well."""
     is_poor_fit: Thresholds | None = _REJECT
-    """The cameras leave much more error than the flow has noise."""
+    """1 if the reprojection error of the estimated cameras is much larger than the noise of the optical flow."""
     is_dynamic_dominated: Thresholds | None = _REJECT
-    """The cameras may follow an object instead of the background."""
+    """1 if moving objects fill so much of the image that the camera poses may have been fitted to an object instead
+    of the background."""
     is_flow_unreliable: Thresholds | None = _REJECT
-    """Too little of the flow between keyframes is consistent."""
+    """1 if too little of the optical flow between keyframes passes the forward-backward test."""
     is_depth_ambiguous: Thresholds | None = _REJECT
-    """The scene explains the flow as well when near and far are exchanged, so it may be inside out."""
+    """1 if swapping near and far explains the optical flow equally well, so the depth may be inverted."""
     is_static_camera: Thresholds | None = None
-    """The camera does not move. Like pure rotation and low parallax, this is no error: `coverage` rejects clips without depth."""
+    """1 if the camera does not move. This is not an error, but you can set `fail_above` to 0 to drop such clips."""
     is_rotation_only: Thresholds | None = None
+    """1 if the camera rotates without changing its position, as in a pan on a tripod."""
     is_low_parallax: Thresholds | None = None
+    """1 if the camera travels very little compared with its distance from the scene."""
     is_focal_weak: NoteThresholds | None = NoteThresholds(note_above=0)
-    """The focal length is little more than a guess, as that of a fixed camera or of a straight drive."""
+    """1 if the video does not determine the focal length, so it is mostly a guess. This is typical of a camera that
+    is fixed or drives straight ahead."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:

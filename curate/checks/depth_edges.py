@@ -24,19 +24,21 @@ depth spills over its boundary moves like the one behind it, so the error cannot
 
 
 class DepthEdges(Check):
-    """Depth edges lie on the boundaries of surfaces. Where depth spills over one, the pixels move with the other surface."""
+    """Checks that the edges in an imported depth map line up with the boundaries of objects. Estimated depth is not
+    checked."""
 
     complaint: ClassVar[str] = "depth is wrong at object boundaries"
     doubts: ClassVar = DEPTH
     notices: ClassVar = {"edge_outliers": ("wide_edges",)}
     is_confidence: ClassVar[bool] = True
     edge_outliers: Thresholds | None = error_above(0.33)
-    """Share of wrong pixels among the static ones near a depth step where the two sides move apart, over four frames.
-    It is not measured for estimated depth: on filmed clips, the flow's own errors at boundaries put it above 0.5."""
+    """The fraction of static pixels near depth edges whose depth disagrees with the optical flow, or with the depth
+    four frames later."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:
         error, explained = residual(view, 4)
+        # On real clips, errors of the estimated flow at boundaries would put the score above 0.5.
         if view.is_depth_estimated or not explained.any():
             return {}
         log_ratio, stored = log_ratios(view, 4, every=4)

@@ -13,28 +13,29 @@ MIN_RELIEF = 0.01
 
 
 class NetworkDepth(Check):
-    """Parallax confirms the depth network. The score comes with the clip, because the network's own depth is not stored."""
+    """Checks that the depth network and triangulation agree on what is near and what is far."""
 
     complaint: ClassVar[str] = "the depth network and the parallax disagree"
     doubts: ClassVar = GEOMETRY
     is_confidence: ClassVar[bool] = True
     network_agreement: Thresholds | None = Thresholds(fail_below=0.0)
-    """The rank correlation of the network's depth and triangulated depth. It is negative if either is inside out, and the
-    cameras may then move the wrong way. A low positive value is no evidence: with little parallax, triangulation is
-    mostly noise."""
+    """The rank correlation between the network's depth and triangulated depth, from -1 to 1. A negative value means
+    that one of them is inverted. A low positive value is normal if the camera hardly moves."""
 
 
 class Meters(Check):
-    """Whether more than a depth network says that the unit is meters. The score comes with the clip."""
+    """Checks whether the metric scale is confirmed by metric camera poses, or by the heights of people and cars."""
 
     complaint: ClassVar[str] = "the metric scale is only a network's guess"
     content: ClassVar = {"is_scale_guessed": ("the metric scale is confirmed", complaint)}
     is_scale_guessed: Thresholds | None = None
-    """1 if neither metric cameras nor people or cars confirm the network's meters. They can be off by a factor of three or more."""
+    """1 if the scale in meters is only a depth network's guess, which may be off by a factor of three or more. Set
+    `fail_above` to 0 to drop such clips."""
 
 
 class Ground(Check):
-    """What is lower in a frame is mostly nearer. This catches inverted depth where there is no depth network."""
+    """Checks that triangulated depth is not inverted, using the fact that the bottom of an image is usually nearer
+    than the top."""
 
     complaint: ClassVar[str] = "the scene seems to be inside out"
     doubts: ClassVar = GEOMETRY
@@ -43,8 +44,8 @@ class Ground(Check):
         "If your videos have such views, add `--set checks.ground=null`."
     }
     ground_cue: Thresholds | None = Thresholds(fail_below=-0.4)
-    """The correlation of nearness (-ln z) with the image row, of static pixels. Only triangulated depth has it: a network
-    knows a ceiling from the ground."""
+    """The correlation between how low a static pixel is in the image and how near it is, from -1 to 1. A clearly
+    negative value suggests inverted depth. It is not measured for the depth of a network."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:

@@ -14,7 +14,8 @@ _RATIO = error_above(0.08)
 
 
 class DepthReprojection(Check):
-    """Median of max(z'/z, z/z') - 1 over static pixels, k frames later. The median ignores the points that are hidden there."""
+    """Checks that depth does not flicker. Static points are reprojected into a later frame and compared with that
+    frame's depth."""
 
     complaint: ClassVar[str] = "the depth of static points changes from frame to frame"
     doubts: ClassVar = DEPTH
@@ -23,10 +24,13 @@ class DepthReprojection(Check):
     )
     is_confidence: ClassVar[bool] = True
     depth_ratio_1: Thresholds | None = _RATIO
+    """The median relative depth difference of static points between consecutive frames. 0.08 means 8%."""
     depth_ratio_4: Thresholds | None = _RATIO
+    """The median relative depth difference of static points between frames that are four apart. 0.08 means 8%."""
     depth_ratio_8: Thresholds | None = _RATIO
+    """The median relative depth difference of static points between frames that are eight apart. 0.08 means 8%."""
     depth_ratio_worst: Thresholds | None = error_above(0.2)
-    """The median depth ratio of the worst pair of adjacent frames."""
+    """The median relative depth difference of static points in the worst pair of consecutive frames."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float | None]:
@@ -43,13 +47,14 @@ class DepthReprojection(Check):
 
 
 class ScaleDrift(Check):
-    """Standard deviation over frames of the log scale between depth and cameras, chained over steps of four frames."""
+    """Checks that the scale of the depth stays constant during the clip."""
 
     complaint: ClassVar[str] = "the scale of depth drifts against the camera"
     doubts: ClassVar = DEPTH
     notices: ClassVar = {"scale_drift": ("scale_drift",)}
     is_confidence: ClassVar[bool] = True
     scale_drift: Thresholds | None = error_above(0.03)
+    """The standard deviation of the depth's log scale over the clip. 0.03 means that the scale varies by about 3%."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
 
 class FlowCycle(Check):
-    """Forward and backward flow agree for most pixels that stay in the image."""
+    """Checks the forward-backward consistency of the optical flow."""
 
     complaint: ClassVar[str] = "forward and backward flow disagree"
     content: ClassVar = {"flow_px": ("the image moves too slowly", "the image moves too fast")}
@@ -18,11 +18,13 @@ class FlowCycle(Check):
     notices: ClassVar = {"fb_ok": ("flow_noise",), "fb_ok_worst": ("flow_noise",)}
     is_confidence: ClassVar[bool] = True
     fb_ok: Thresholds | None = Thresholds(fail_below=0.5, flag_below=0.7)
-    """Share of pixels with |F(x) + B(x + F)| < max(1, 0.01 |F| + 0.5) px at 720 wide."""
+    """The fraction of pixels that return to within about one pixel of their start when they follow the forward flow
+    and then the backward flow."""
     fb_ok_worst: Thresholds | None = Thresholds(fail_below=0.25)
-    """`fb_ok` of the worst pair of frames: a frame out of order spoils two pairs."""
+    """The fraction of pixels with consistent forward and backward flow in the worst pair of consecutive frames."""
     flow_px: Thresholds | None = None
-    """The mean length of the flow, in px at 720 wide. The quality counts errors relative to it."""
+    """The mean length of the optical flow, in pixels per frame at an image size of 720. Use it to filter out slow or
+    fast clips."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:

@@ -11,18 +11,18 @@ if TYPE_CHECKING:
 
 
 class Focal(Check):
-    """The field of view is that of a common lens. A zoom is no error: if it is wrong, `rigid_flow` notices."""
+    """Checks that the field of view is plausible for a common lens."""
 
     complaint: ClassVar[str] = "the focal length is implausible"
     complaints_by_score: ClassVar = {"focal_rel_ci": "the focal length is uncertain"}
     content: ClassVar = {"focal_drift": ("the camera zooms too little", "the camera zooms")}
     doubts: ClassVar = GEOMETRY
     focal_drift: Thresholds | None = None
-    """The zoom: (max - min) / median of the focal length over the frames."""
+    """How much the camera zooms: the range of the focal length during the clip, divided by its median."""
     fov_deg: Thresholds | None = Thresholds(fail_below=14.0, flag_below=18.0, flag_above=100.0, fail_above=130.0)
-    """Field of view along the longer side."""
+    """The field of view along the longer side of the image, in degrees."""
     focal_rel_ci: Thresholds | None = None
-    """Relative uncertainty of a self-calibrated focal length. `degenerate.is_focal_weak` flags it where it matters."""
+    """The relative uncertainty of the estimated focal length. 0.1 means 10%."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float | None]:

@@ -20,19 +20,18 @@ DEPTH_SHARE = 0.6
 
 
 class HeldOut(FormerHeldOut):
-    """The depth of a network is consistent. Only `depth_held_out` compares it with frames that it did not use."""
+    """Checks that a depth network's predictions agree between frames, and with the parallax in the video."""
 
     complaint: ClassVar[str] = "the depth of one frame does not predict that of another"
     doubts: ClassVar = DEPTH
     complaints_by_score: ClassVar = {"depth_error": "the stored depth does not fit the parallax or the other frames"}
     is_confidence: ClassVar[bool] = True
     depth_error: Thresholds | None = Thresholds(fail_above=0.105)
-    """An estimate of the stored depth's AbsRel, from the relative error of the parallax that it predicts. It is at most
-    `depth_held_out`, because water and blur spoil only the flow. Without parallax, it is the error of one of two frames that
-    differ by `depth_held_out`. The same flow has corrected the depth, so a low value does not prove it right."""
+    """An estimate of the depth's relative error (AbsRel), based on how well the depth predicts the observed
+    parallax. A low value does not prove that the depth is right, because the same parallax was used to refine it."""
     depth_held_out: RegionThresholds | None = RegionThresholds(flag_above=0.105, exclude_above=0.105, fail_above=0.16)
-    """The mean relative difference of static depth between the frames that the network saw, before they are merged. It comes with
-    the clip. Single regions that are far off do not count: they have a low confidence."""
+    """The mean relative difference between the depths that the network predicted for the same static surface in
+    different frames. 0.1 means 10%."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:
@@ -41,7 +40,8 @@ class HeldOut(FormerHeldOut):
             return {}
         of_parallax = _parallax_error(view)
         if of_parallax is None:
-            return {"depth_error": between_frames / math.sqrt(2)}
+            return {"depth_error": between_frames / math.sqrt(2)}  # each of two frames has its own error
+        # Water and blur spoil only the flow, so the difference between frames caps the estimate.
         return {"depth_error": min(DEPTH_SHARE * of_parallax, between_frames)}
 
 

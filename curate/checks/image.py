@@ -11,39 +11,49 @@ from ..check import Check, Thresholds
 
 
 class Image(Check):
-    """Image quality. The scores come with the clip; this check measures none. A column `score.NAME` of the list of videos
-    can have thresholds here too: checks.image.NAME.fail_above=0.5."""
+    """Checks the quality of the frames themselves.
+
+    You can add your own scores. If your list of videos has a column `score.nsfw`, filter by it with `--set
+    checks.image.nsfw.fail_above=0.5`.
+    """
 
     model_config = ConfigDict(extra="allow")
     __pydantic_extra__: dict[str, Thresholds | None]  # pyright: ignore[reportIncompatibleVariableOverride]
 
     complaint: ClassVar[str] = "the image quality is poor"
     luminance: Thresholds | None = Thresholds(flag_below=20.0, flag_above=200.0)
-    """Mean gray level."""
+    """The mean gray level of the frames, from 0 (black) to 255 (white)."""
     contrast: Thresholds | None = None
-    """Standard deviation of gray."""
+    """The standard deviation of the gray levels, which range from 0 to 255."""
     blur: Thresholds | None = None
-    """Variance of the Laplacian: low is blurred."""
+    """The sharpness of the frames, measured as the variance of the Laplacian. Low values mean blurred frames."""
     motion: Thresholds | None = None
-    """Mean flow over half a second, px at 640 x 360."""
+    """The mean optical flow over half a second, in pixels at a resolution of 640x360."""
     motion2: Thresholds | None = None
-    """libvmaf's motion2 at 640 x 360. SpatialVID keeps 2 to 14, which refuses five of eight real clips that clearly move."""
+    """The `motion2` score of VMAF at 640x360, which measures how much consecutive frames differ. The SpatialVID
+    dataset keeps clips between 2 and 14."""
     frozen: Thresholds | None = Thresholds(flag_above=0.5)
-    """Share of steps that change nothing."""
+    """The fraction of frames that are practically identical to the previous frame."""
     freeze: Thresholds | None = Thresholds(flag_above=0.0)
-    """Share of steps in which a frame is held right before or after clear motion."""
+    """The fraction of frames that belong to a freeze frame, in which the video stands still right before or after
+    clear motion."""
     letterbox: Thresholds | None = Thresholds(flag_above=0.1)
-    """Share of the frame under black borders."""
+    """The fraction of the image that black borders cover."""
     cut: Thresholds | None = Thresholds(flag_above=5.0)
     """The largest change between frames, relative to the changes around it. A high value suggests a missed cut."""
     text_area: Thresholds | None = None
-    """Share of the frame under text. Like `aesthetic` and `clip_score`, it comes only from a column of the list of videos."""
+    """The fraction of the image that text covers. worldreel does not measure it; supply it in a column
+    `score.text_area` of your list of videos."""
     aesthetic: Thresholds | None = None
-    """Score of CLIP ViT-L/14 with the LAION head; SpatialVID keeps 4.0 and more."""
+    """The LAION aesthetic score. worldreel does not measure it; supply it in a column `score.aesthetic` of your list
+    of videos."""
     clip_score: Thresholds | None = None
+    """The CLIP similarity of the video and its caption. worldreel does not measure it; supply it in a column
+    `score.clip_score` of your list of videos."""
     bitrate: Thresholds | None = None
+    """The bit rate of the source video, in bits per pixel. Low values mean strong compression."""
     upscale: Thresholds | None = Thresholds(flag_above=2.0)
-    """The factor by which the frames were enlarged."""
+    """The factor by which the source video was enlarged to reach the clip's resolution."""
 
     content: ClassVar = {
         "luminance": ("the frames are too dark", "the frames are too bright"),

@@ -10,7 +10,8 @@ if TYPE_CHECKING:
 
 
 class Instances(Check):
-    """Dynamic instances. Clips without instances are not judged; `annotate` finds them with `motion.objects=sam2`."""
+    """Lets you filter clips by the number and size of their moving objects. Clips without instance masks always
+    pass."""
 
     complaint: ClassVar[str] = "the number or size of the dynamic objects is beyond a threshold"
     content: ClassVar = {
@@ -18,9 +19,9 @@ class Instances(Check):
         "largest_dynamic_share": ("the dynamic objects are too small", "a dynamic object is too large"),
     }
     num_dynamic_instances: Thresholds | None = None
-    """Number of instances that move at some time."""
+    """The number of objects that move at some time during the clip."""
     largest_dynamic_share: Thresholds | None = None
-    """The largest share of a frame that one dynamic instance fills."""
+    """The largest fraction of any frame that a single moving object covers."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:

@@ -25,7 +25,7 @@ GAP_FRAMES = 4
 
 
 class Motion(Check):
-    """Share and strength of object motion."""
+    """Lets you filter clips by how much of the scene moves, and how fast."""
 
     complaint: ClassVar[str] = "the objects move too little or too much"
     content: ClassVar = {
@@ -33,9 +33,11 @@ class Motion(Check):
         "motion_strength": ("the objects move too slowly", "the objects move too fast"),
     }
     dyn_ratio: Thresholds | None = Thresholds(flag_above=0.6)
-    """Share of dynamic pixels. Above the threshold, few pixels are left to estimate cameras from."""
+    """The fraction of pixels that show moving objects. If it is high, little background is left to estimate the
+    cameras from."""
     motion_strength: Thresholds | None = None
-    """As in CamVid-30K: the median flow of dynamic pixels beyond the camera's, per frame, as a share of the longer side."""
+    """The speed of moving objects: their median optical flow per frame after the camera's motion is removed, as a
+    fraction of the image's longer side."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float | None]:
@@ -45,21 +47,22 @@ class Motion(Check):
 
 
 class Mask(FormerMask):
-    """The dynamic masks are steady, and agree with the evidence from which they were made."""
+    """Checks that the masks of moving objects follow the objects and do not flicker."""
 
     complaint: ClassVar[str] = "the dynamic masks are unreliable"
     doubts: ClassVar = MASKS
     is_confidence: ClassVar[bool] = True
     motion_mask_stability: Thresholds | None = Thresholds(flag_below=0.6)
-    """The IoU of the dynamic masks and the evidence of motion at single pixels. The annotator of the masks measures it."""
+    """The IoU between the masks of moving objects and the individual pixels at which motion was detected."""
     mask_error: Thresholds | None = Thresholds(fail_above=0.15)
-    """1 - IoU of each mask and the next one, warped back by the flow, without boundaries and occlusions. Masks that lose parts of
-    an object, or that mark errors of the flow, do not follow the pixels."""
+    """How much the masks flicker: 1 minus the IoU of consecutive masks, after aligning them with optical flow.
+    Boundaries and occlusions are ignored."""
     mask_lost: Thresholds | None = Thresholds(fail_above=0.33)
-    """The share of the dynamic area that drops out of the mask without occlusion and soon returns. Only for estimated instances."""
+    """The largest fraction of the moving area that vanishes from the mask for a few frames, although nothing
+    occludes it."""
     mask_detected: Thresholds | None = None
-    """The IoU of the dynamic masks and the instances that a detector has named, which needs no cameras. Below 0.6, or without
-    instances, the masks are lost together with the cameras."""
+    """The IoU between the masks of moving objects and the objects that the detector found. If it is at least 0.6,
+    the masks stay usable even when the clip's cameras fail a check."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:

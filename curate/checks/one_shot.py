@@ -9,11 +9,11 @@ if TYPE_CHECKING:
 
 
 class OneShot(Check):
-    """No dissolve, fade or wipe replaces the scene."""
+    """Checks that the clip is one continuous shot, without a dissolve, fade or wipe."""
 
     complaint: ClassVar[str] = "a dissolve, fade or wipe replaces the scene"
     transition_share: Thresholds | None = Thresholds(fail_above=0.0)
-    """Share of the frames that belong to such a transition."""
+    """The fraction of frames that belong to a dissolve, fade or wipe."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:

@@ -50,7 +50,8 @@ def _found() -> dict[str, type[Config]]:
 
 @with_installed("checks", switched_on=True, ours=_found())
 class Checks(Config):
-    """The checks and their thresholds; None switches a check off."""
+    """The checks, each of which compares some of a clip's quality scores with thresholds. Set a check or a score to
+    null to switch it off."""
 
     @model_validator(mode="before")
     @classmethod

@@ -17,9 +17,10 @@ OFF_PX, OFF_SHARE = 4.0, 0.05
 
 
 class RigidFlow(FormerRigidFlow):
-    """|F - F_rigid(D, K, T)| of static pixels with consistent forward and backward flow, in px at 720 wide.
+    """Checks that depth and cameras predict the observed optical flow of the static scene.
 
-    With estimated depth, the error of flow that is n > 1 times as fast as 20 px a frame is divided by n.
+    The reprojection errors are in pixels, with the image scaled to 720 on its longer side. For estimated depth, they
+    are scaled down where the flow exceeds 20 pixels per frame.
     """
 
     complaint: ClassVar[str] = "depth and cameras do not explain the flow of static pixels"
@@ -34,18 +35,20 @@ class RigidFlow(FormerRigidFlow):
     doubts_by_score: ClassVar = dict.fromkeys(("rigid_patches", "estimated_patches"), ("dynamic", *GEOMETRY))
     is_confidence: ClassVar[bool] = True
     rigid_flow_px: Thresholds | None = error_above(2.0)
-    """Median error of the static flow between adjacent frames."""
+    """The median reprojection error of static pixels between consecutive frames, in pixels."""
     rigid_flow_worst_px: Thresholds | None = error_above(3.2)
-    """Median error of the static flow in the worst pair of adjacent frames."""
+    """The median reprojection error of static pixels in the worst pair of consecutive frames, in pixels."""
     rigid_key_px: Thresholds | None = error_above(2.2)
-    """Median error of the static flow over four frames: four times the parallax, so a wrong unit or focal length shows."""
+    """For imported depth, the median reprojection error over four frames, in pixels. The longer baseline reveals a
+    wrong scale or focal length."""
     rigid_outliers: Thresholds | None = error_above(0.1)
-    """Share of pixels off by more than 4 px and 5 % of their flow, over four frames."""
+    """For imported depth, the fraction of static pixels whose reprojection error over four frames exceeds both 4
+    pixels and 5% of their flow."""
     rigid_patches: Thresholds | None = error_above(0.004)
-    """Share of the frame in the middle of 3 x 3 grid points (a twentieth of its side) that are all such outliers: dynamic objects
-    that the mask missed. Estimated flow errs in ribbons along silhouettes, which make no patch."""
+    """For imported depth, the fraction of the image that is covered by solid patches of large reprojection error.
+    Such patches are usually moving objects that the mask missed."""
     estimated_key_px: Thresholds | None = error_above(4.0)
-    """`rigid_key_px` of estimated depth. Its outliers are mostly the flow's own, so they are not judged."""
+    """For estimated depth, the median reprojection error of static pixels over four frames, in pixels."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float | None]:

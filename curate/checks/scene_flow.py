@@ -28,7 +28,7 @@ SIZE_NOISE = 0.005
 
 
 class SceneFlow(Check):
-    """The motion of objects in 3-D agrees with their motion in the image."""
+    """Checks that the 3-D motion of objects agrees with their motion in the image."""
 
     complaint: ClassVar[str] = "scene flow does not agree with optical flow"
     complaints_by_score: ClassVar = {
@@ -39,14 +39,17 @@ class SceneFlow(Check):
     doubts: ClassVar = SCENE_FLOW
     notices: ClassVar = {"sf_reproj_px": ("wrong_scene_flow",), "sf_static": ("leaking_scene_flow",)}
     sf_reproj_px: Thresholds | None = error_above(2.5)
-    """Median |π(X + SF) - (u + F)| of valid dynamic pixels, in px at 720 wide. For motion n > 1 times as fast as 20 px a frame it
-    is divided by n."""
+    """The median difference between the projected scene flow and the optical flow of moving objects, in pixels at an
+    image size of 720. It is scaled down for motion faster than 20 pixels per frame."""
     sf_static: Thresholds | None = Thresholds(fail_above=0)
-    """The largest scene flow of static pixels, over median depth. It must be exactly 0."""
+    """The largest scene flow of any static pixel, divided by the scene's median depth. In correct labels it is
+    exactly 0."""
     sf_kept: Thresholds | None = Thresholds(flag_below=0.3)
-    """Share of the dynamic pixels with a depth that have valid scene flow, if those are more than 2 % of all pixels."""
+    """Among the moving pixels that have a depth, the fraction that also has valid scene flow. It is measured only if
+    these pixels cover more than 2% of the image."""
     sf_speed: Thresholds | None = None
-    """99th percentile of valid scene flow over median depth, per frame."""
+    """The speed of the fastest objects: the 99th percentile of the scene flow per frame, divided by the scene's
+    median depth."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float | None]:
@@ -69,21 +72,19 @@ class SceneFlow(Check):
 
 
 class BodySize(FormerBodySize):
-    """Neighboring points of a body keep their distance in 3-D, however its joints move.
-
-    A wrong motion along the line of sight still leads where the flow leads, but makes the body grow or shrink.
-    """
+    """Checks that moving objects keep their size in 3-D. An object seems to grow or shrink if its motion toward or
+    away from the camera was estimated wrongly."""
 
     complaint: ClassVar[str] = "the dynamic objects grow or shrink as they move"
     doubts: ClassVar = SCENE_FLOW
     is_confidence: ClassVar[bool] = True
     large_size_error: Thresholds | None = Thresholds(fail_above=1.4)
-    """`size_error` of the clips whose objects cover at least 2 % of the pixels. Smaller ones should not cost a clip.
-    Setting `size_error.fail_above` switches it off."""
+    """The same score as `size_error`, but only for clips whose moving objects cover at least 2% of the image.
+    Setting `size_error.fail_above` switches this score off."""
     size_error: RegionThresholds | None = RegionThresholds(flag_above=0.7, exclude_above=0.7)
-    """The motion in depth that would let an instance keep its size, as a share of its motion. An excluded instance
-    loses its motion along the viewing ray. A clip's score is the one that three quarters of its dynamic pixels reach;
-    beyond the bound, its masks are likely wrong, and all object motion is excluded. Only for estimated depth."""
+    """The error in an object's motion that its change of size implies, as a fraction of that motion. If one object
+    exceeds `exclude_above`, training ignores its motion in depth. If three quarters of all moving pixels do,
+    training ignores the scene flow of every object."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:
@@ -94,10 +95,8 @@ class BodySize(FormerBodySize):
 
 
 class UnseenMotion(Check):
-    """Motion in depth is interpolated between the frames that a depth network saw, so it misses whatever is unsteady.
-
-    A body's unsteady motion across the image estimates how much is missed: little of a passing car, and most of a dance.
-    """
+    """Checks whether the depth network ran on enough frames to follow the objects. Depth is interpolated in the
+    other frames, which works for a passing car, but not for a dancer."""
 
     complaint: ClassVar[str] = "the depth network saw too few frames to observe how the objects move in depth"
     doubts: ClassVar = ALONG_RAY
@@ -106,8 +105,8 @@ class UnseenMotion(Check):
         "To run the network on every frame, annotate with `--set depth.every=1`."
     }
     unseen_share: RegionThresholds | None = RegionThresholds(exclude_above=0.5)
-    """The share of an instance's motion that is no steady translation from one seen frame to the next, times the share of the
-    frames that were not seen. It estimates the relative error of scene flow, and doubts its part along the viewing ray."""
+    """The estimated fraction of an object's motion that is missed because the depth network skipped frames. Above
+    `exclude_above`, training ignores the object's motion toward or away from the camera."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:

@@ -135,7 +135,9 @@ class Corpus:
         for name in recipe.mixture:
             if not drawn.get(name):
                 there = ", ".join(sorted(name for name, number in drawn.items() if number)) or "none at all"
-                raise InputError(f"mixture: asks for {name}, of which no clip is kept; there is {there}")
+                raise InputError(
+                    f"mixture: asks for {name}, but no clip of that dataset is kept. Datasets with kept clips: {there}."
+                )
         shares = sum(recipe.mixture.values())
         total = sum(drawn.values())
         self._mixture_factors = {n: share / shares * total / drawn[n] for n, share in recipe.mixture.items()}
@@ -188,7 +190,8 @@ class Corpus:
             finder.examine(np.r_[rows[leaders], np.c_[rows, rows[parent]]], may_be_cropped=True)
         if errors := self._stored.errors:
             log.warning(
-                "%d clips may be copies, but stay because they cannot be read: %s", len(errors), errors[min(errors)]
+                f"Could not check {number(len(errors), 'unreadable clip')} for duplicates, so duplicates may remain. "
+                f"The first error was: {errors[min(errors)]}"
             )
         # Two dropped clips relate no videos: they may be a title that a whole channel shares.
         self.copies = columns["source"][finder.overlaps[kept[finder.overlaps].any(axis=1)]]
@@ -206,12 +209,18 @@ class Corpus:
             self._reject(columns, kept, rows, reason, finder.original[rows])
         pairs = np.c_[shows_dropped, finder.original[shows_dropped]]
         self._warn(
-            pairs, "dropped too, for sharing footage with clips that you dropped", "the review keep restores one"
+            pairs,
+            "Also dropped {} with the same footage as clips that you dropped",
+            "To restore a clip, mark it as `keep` in the report.",
         )
         pairs = np.concatenate([finder.overlaps, finder.overlaps[:, ::-1]])
         is_withheld = columns["withheld"][pairs[:, 1]] & (withheld.DROPPED | withheld.UNLICENSED) > 0
         pairs = pairs[kept[pairs[:, 0]] & is_withheld]
-        self._warn(pairs, "used, but sharing footage with clips that a licence or you dropped", "drop_list drops them")
+        self._warn(
+            pairs,
+            "Kept {} with the same footage as clips that you or a licence filter dropped",
+            "To drop such a clip too, add it to your `drop_list`.",
+        )
 
     def _warn(self, pairs: proposals.Pairs, finding: str, advice: str) -> None:
         """Counts the first clips of these pairs, and names some pairs."""
@@ -219,8 +228,9 @@ class Corpus:
             return
         ids = pa.chunked_array(self._ids, pa.string())
         named = sorted(set(zip(ids.take(pairs[:, 0]).to_pylist(), ids.take(pairs[:, 1]).to_pylist())))[:NAMED_CLIPS]
-        examples = ", ".join(f"{clip} with {other}" for clip, other in named)
-        log.warning(f"{number(len(np.unique(pairs[:, 0])), 'clip')} {finding}, such as {examples}; {advice}")
+        examples = ", ".join(f"{clip} (matches {other})" for clip, other in named)
+        clips = number(len(np.unique(pairs[:, 0])), "clip")
+        log.warning(f"{finding.format(clips)}, such as {examples}. {advice}")
 
     def _reject(
         self, columns: Columns, kept: np.ndarray, rows: np.ndarray, reason: str, originals: np.ndarray | None = None

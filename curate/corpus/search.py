@@ -33,8 +33,8 @@ def embeddings(table: pa.Table) -> tuple[Int64[np.ndarray, " M"], Float32[np.nda
 def check_size(found: int, expected: int) -> None:
     if found != expected:
         raise InputError(
-            f"embeddings have {found} and {expected} dimensions, expected those of one model; "
-            "`worldreel annotate --redo` with one embedding.model replaces them"
+            f"embeddings have {found} and {expected} dimensions, so they come from different models. "
+            "Run `worldreel annotate --redo` with a single `embedding.model` to replace them."
         )
 
 

@@ -75,7 +75,8 @@ def _index(vectors: Vectors, ranked: Rows) -> Any:
         import faiss
     except ImportError:
         raise InputError(
-            "finding copies by embedding needs FAISS: pip install 'worldreel[duplicates]', or --set duplicates.min_similarity=null"
+            "Finding duplicates by their embeddings needs FAISS. Run `pip install 'worldreel[duplicates]'`, "
+            "or ignore the embeddings with `--set duplicates.min_similarity=null`."
         ) from None
     size = vectors.shape[1]
     cells = len(ranked) // CLIPS_PER_CELL

@@ -17,6 +17,7 @@ from jaxtyping import Bool, UInt64
 
 from ...shared import shards
 from ...shared.errors import InputError
+from ...shared.process import messages
 from ...shared.process.terminal import number, plain
 from ...shared.shards import current
 from ...shared.shards.index import distinct_texts
@@ -98,7 +99,9 @@ class Splitter:
 
         source, group, content, by_clip, by_source, given, before = np.concatenate(self._parts).T
         if self._config.group is not None and (group == source).all():
-            raise InputError(f"splits.group: {self._config.group} matches no video's path, expected a part of it")
+            raise InputError(
+                f"splits.group: {self._config.group} matches no video's path. Correct the regular expression."
+            )
         edges = np.concatenate([np.c_[source, group], np.c_[source, content], copies])
         nodes, ends = np.unique(edges.ravel(), return_inverse=True)
         graph = coo_array((np.ones(len(edges), bool), (ends[::2], ends[1::2])), shape=(len(nodes),) * 2)
@@ -114,7 +117,9 @@ class Splitter:
         splits = self._choose(source, given)
         self._report_given(source, given, splits)
         if moved := len(set(source[(by_clip != _NONE) & (self._draw(by_clip) != drawn)])):
-            log.warning("%d videos have changed their split, to be with the rest of their group", moved)
+            log.warning(
+                f"Moved {number(moved, 'video')} to another split, so that videos grouped by `splits.group` stay together."
+            )
         self._report_leaks(source, related, splits, is_given=self._of_copies(source) < TRAIN)
 
     def assign(self, source: Hashes, given: Hashes) -> np.ndarray:
@@ -136,15 +141,17 @@ class Splitter:
         is_drawn = (given == _TRAIN_UNLESS_DRAWN) & (splits != TRAIN)
         if decided := len(np.unique(source[(given != NOT_GIVEN) & ~is_drawn])):
             is_default = self._config.changed(given=Splits().given) == Splits()
-            advice = "splits.given=false ignores it"
+            message = (
+                f"The split of {number(decided, 'video')} comes from your folder names or metadata. "
+                "To split at random instead, add `--set splits.given=false`."
+            )
             if self._config.given is True:
-                advice += ", and splits.given=auto draws the splits that no video is given"
-            message = f"a folder, list or publication decides the split of {number(decided, 'video')}; {advice}"
-            log.log(logging.INFO if is_default else logging.WARNING, message)
+                message += " To fill only a missing validation or test split, add `--set splits.given=auto`."
+            (messages.note if is_default else messages.warning)(message)
         if drawn := len(np.unique(source[is_drawn])):
-            cause = "for a split that no video is given, or by an earlier selection"
-            log.info(
-                f"{number(drawn, 'video')} of train drawn to be held out, {cause}; splits.given=true prevents that"
+            messages.note(
+                f"Held out {number(drawn, 'video')} from your training videos for validation or testing. "
+                "To train on all of them, add `--set splits.given=true`."
             )
 
     def _report_leaks(self, source: Hashes, related: Hashes, splits: Hashes, is_given: Bool[np.ndarray, " N"]) -> None:
@@ -152,10 +159,13 @@ class Splitter:
         winning = _Lookup(related, splits)(related)
         other = _Lookup(related[splits == winning], source[splits == winning])(related)
         for is_meant, message in (
-            (is_given, "held-out footage is also in {} of another split ({}); give them one split"),
+            (
+                is_given,
+                "Some held-out footage is also in {} of another split ({}). Put these videos in the same split.",
+            ),
             (
                 ~is_given,
-                "{} keep their split, though a copy is in another ({}); delete selection.parquet to split anew",
+                "Duplicates of {} are in a different split ({}). To assign all splits again, delete selection.parquet.",
             ),
         ):
             rows = np.flatnonzero(is_meant & (splits != winning))

@@ -13,7 +13,7 @@ from jaxtyping import Bool
 from ...shared import files, shards, tables
 from ...shared.errors import InputError
 from ...shared.files import addresses
-from ...shared.process import terminal
+from ...shared.process import messages, terminal
 from ...shared.shards import absent
 from ...shared.shards.selection import selection_uri
 from ..config import CurateRecipe
@@ -50,22 +50,28 @@ def read(out_uri: str, recipe: CurateRecipe) -> list[ClipList]:
 
 def _read_list(out_uri: str, option: str, uri: str) -> ClipList:
     if not files.exists(uri):
-        raise InputError(f"{uri}: does not exist, expected a list of clips; restore it, or --set {option}=null")
+        raise InputError(
+            f"{uri}: this list of clips does not exist. Restore it, or stop using it with `--set {option}=null`."
+        )
     if files.absolute(uri) == files.absolute(selection_uri(out_uri)):
-        raise InputError(f"{uri}: is about to be replaced; copy it, and give the copy as {option}")
+        raise InputError(
+            f"{uri}: curate overwrites this file, so it cannot be the {option}. Copy it, and give the copy instead."
+        )
     names = frozenset(_read_names(uri, option))
     ids, unknown = _find(out_uri, uri, names)
     example = f", such as {addresses.redact(min(unknown))[-200:]}" if unknown else ""
-    expected = f"expected IDs or videos as `worldreel clips` prints them; correct it, or --set {option}=null"
+    expected = (
+        f"List clip IDs or videos as `worldreel clips` prints them, or stop using the list with `--set {option}=null`."
+    )
     if not ids and option == "keep_list":
-        raise InputError(f"{uri}: keeps no clip of {out_uri}{example}, {expected}")
+        raise InputError(f"{uri}: keeps no clip of {out_uri}{example}. {expected}")
     if not ids and unknown and not absent.is_partial(out_uri):
-        raise InputError(f"{uri}: names only clips or videos that {out_uri} does not have{example}, {expected}")
+        raise InputError(f"{uri}: names only clips or videos that {out_uri} does not have{example}. {expected}")
     if not names:
-        log.warning(terminal.plain(f"{uri}: drops no clip, because it names none"))
+        log.warning(terminal.plain(f"{uri}: drops no clip, because it lists none."))
     if unknown:
         found = terminal.number(len(unknown), "name")
-        log.warning(terminal.plain(f"{uri}: has {found} of clips or videos that {out_uri} does not have{example}"))
+        log.warning(terminal.plain(f"{uri}: ignored {found} of clips or videos that {out_uri} does not have{example}."))
     return ClipList(option, frozenset(ids))
 
 
@@ -98,7 +104,9 @@ def _find_videos(out_uri: str, uri: str, names: Collection[str]) -> dict[str, st
         namesakes = by_file_name.get(whole.rpartition("/")[2], ())
         fitting = [whole] if whole in sources else [path for path in namesakes if path.endswith(_composed(f"/{name}"))]
         if len(fitting) > 1:
-            raise InputError(f"{uri}: {name} fits both {fitting[0]} and {fitting[1]}; write more of its path")
+            raise InputError(
+                f"{uri}: {name} fits both {fitting[0]} and {fitting[1]}. Give a longer path to tell the videos apart."
+            )
         if fitting:
             videos[name] = sources[fitting[0]]
     return videos
@@ -115,7 +123,9 @@ def _read_names(uri: str, option: str) -> Iterator[str]:
     if table.is_plain_text() and not table.has_header():
         for where, name in tables.names(uri):
             if set(name) & set(",;\t") and not name.startswith("/"):
-                raise InputError(f"{where}: has several cells, expected one ID, or a header with a column clip_id")
+                raise InputError(
+                    f"{where}: has several cells. Write one clip ID per line, or add a header with a column clip_id."
+                )
             yield name
         return
     num_overruled = 0
@@ -155,9 +165,17 @@ def _report_unread(table: tables.Table, option: str, num_overruled: int) -> None
     columns = set(map(tables.column_name, table.columns))
     if num_overruled:
         found = f"drops {terminal.number(num_overruled, 'row')} whose column keep is true"
-        log.warning(terminal.plain(f"{table.uri}: {found}; that column counts only in a keep_list"))
+        log.warning(
+            terminal.plain(
+                f"{table.uri}: {found}. A drop_list ignores that column; use the file as a keep_list to apply it."
+            )
+        )
     if option == "keep_list" and "partialweight" in columns:
-        log.info(terminal.plain(f"{table.uri}: a row without keep stays usable in part unless its partial_weight is 0"))
+        messages.note(
+            f"{table.uri}: to drop a clip with this table, set both `keep` to false and `partial_weight` to 0."
+        )
     if "split" in columns:
-        advice = "to hold a video out, give it a split in the list or folder that `annotate` reads"
-        log.info(terminal.plain(f"{table.uri}: only chooses clips, and its column split is not read; {advice}"))
+        messages.note(
+            f"{table.uri}: the column split is not read, because this list only filters clips. "
+            "To set a video's split, add that column to the list of videos that you pass to `annotate`."
+        )

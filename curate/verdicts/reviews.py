@@ -32,10 +32,13 @@ def update(marks: Mapping[str, str], uri: str | None) -> dict[str, str]:
     if not uri:
         return dict(marks)
     if uri.lower().endswith((".csv", ".tsv", ".parquet", ".jsonl")):
-        raise InputError(f"{uri}: is a table, expected reviews.json; use --set keep_list=FILE or drop_list=FILE")
+        raise InputError(
+            f"{uri}: is a table, expected the reviews.json that the report saves. "
+            "To filter clips with a table, use --set keep_list=FILE or drop_list=FILE"
+        )
     reviews = tables.read_json(uri)
     if not isinstance(reviews, dict) or not all(isinstance(mark, str | None) for mark in reviews.values()):
-        raise InputError(f"{uri}: expected an object of clip ids and what was said of them")
+        raise InputError(f"{uri}: expected an object that maps clip IDs to marks, such as `keep` or `drop`.")
     reviews = {clip.strip(): " ".join((mark or "").lower().split()) or REVOKED for clip, mark in reviews.items()}
     if unknown := sorted(set(reviews.values()) - {*MARKS, REVOKED}):
         raise InputError(f"{uri}: says {unknown[0]!r}, expected one of: {', '.join(MARKS)}, {REVOKED}")
@@ -60,7 +63,7 @@ def check_new(out_uri: str, marks: Mapping[str, str], uri: str | None) -> None:
         return
     found = f"{uri}: reviews {terminal.number(len(unknown), 'clip')} that {out_uri} does not have, such as {min(unknown)[:80]}"
     if unknown == marks.keys() and not absent.is_partial(out_uri):
-        raise InputError(f"{found}, and no other; give the file that the report of this folder saved")
+        raise InputError(f"{found}, and no other clips. Pass the reviews file that you saved in this dataset's report.")
     log.warning(terminal.plain(found))
 
 

@@ -89,7 +89,9 @@ class Items:
     def rows(self, groups: Sequence[int] | None = None) -> Iterator[pa.RecordBatch]:
         """Yields the rows of the items, for each of these row groups of the selection; by default for all."""
         if files.identity(selection_uri(self._out)) != self._identity:
-            raise InputError(f"{self._out}: was curated again since the dataset was made; make the dataset again")
+            raise InputError(
+                f"{self._out}: was curated again after this dataset object was created. Create the object again."
+            )
         for kept in self._kept_rows(groups):
             yield kept.filter((kept_lengths(kept) >= self.frames) & self._is_labeled(kept))
 

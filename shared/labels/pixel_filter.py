@@ -27,7 +27,8 @@ Positive = Annotated[float, Field(gt=0)]
 
 
 class PixelFilter(Config):
-    """Each option marks more pixels as invalid. An option that is null does nothing."""
+    """Filters that remove unreliable pixels from the labels. Distances are in pixels at an image size of 720, and
+    null switches a filter off."""
 
     edge_px: Positive | None = None
     """Depth is not used within this many pixels of a depth discontinuity, where neighbors differ by more than 15 %."""
@@ -40,7 +41,8 @@ class PixelFilter(Config):
     min_confidence: Annotated[float, Field(ge=0, le=1)] = 0.0
     """Depth is not used where its stored confidence is below this threshold. Depth without a confidence is always used."""
     soft_weights: bool = True
-    """Weigh each target by the confidence of its depth, flow and focal length. Otherwise every weight is 0 or 1."""
+    """Whether training down-weights uncertain depth, flow and focal lengths gradually. If false, each pixel is
+    either used fully or ignored."""
 
     def __repr_args__(self) -> Iterator[tuple[str | None, Any]]:
         """Checkpoints and latent caches store a hash of the `repr`, so an option added later appears in it only if it is set."""

@@ -25,9 +25,9 @@ def announce(listing: Listing, selected: Mapping[str, int] | None = None) -> Non
         _warn_once(sentence)
     if lone := [name for name, shard in listing.present.items() if not shard.has_index]:
         _warn_once(
-            f"{listing.folder}: lacks the index of {number(len(lone), 'tar')}, such as {lone[0]}.parquet; the clips are "
-            "used without embeddings, motion words and later corrections, such as a new split; what was held out or dropped "
-            "stays so only beside the files selection.* of their OUT"
+            f"{listing.folder}: lacks the index of {number(len(lone), 'tar')}, such as {lone[0]}.parquet. Their clips can be "
+            "read, but without embeddings or later changes to their captions and splits. Copy the missing .parquet files too, "
+            "and the files selection.* to keep the splits and the decisions of `curate`."
         )
 
 
@@ -42,10 +42,8 @@ def describe(listing: Listing, selected: Mapping[str, int] | None = None) -> str
     at_least = "" if len(counts) == len(names) else "at least "
     clips = f" with {at_least}{number(sum(counts), 'clip')}" if counts else ""
     shards = f"{len(names)} of {number(len(names) + len(listing.present), 'shard')}{clips}"
-    effect = "what is there is used" if listing.present else "no clip is left"
-    return (
-        f"{listing.folder}: lacks {shards}, such as {names[0]}.tar; {effect} until you fetch or restore the absent tars"
-    )
+    effect = "Only the other shards are used" if listing.present else "No clip can be read"
+    return f"{listing.folder}: lacks {shards}, such as {names[0]}.tar. {effect} until you fetch or restore the missing tars."
 
 
 def is_partial(shards_uri: files.Uri) -> bool:
@@ -58,7 +56,7 @@ def check_whole(listing: Listing) -> None:
     if lacking := _lacking(listing):
         raise InputError(
             f"{listing.folder}: lacks files of {number(len(lacking), 'shard')}, such as {lacking[0]}, and this command "
-            "needs all; fetch or restore them, or repeat the command that wrote the folder"
+            "needs all shards; fetch or restore them, or repeat the command that wrote the folder"
         )
 
 

@@ -37,7 +37,7 @@ def read_artifact(uri: files.Uri) -> tuple[str, dict[str, bytes], dict[str, Any]
     members = {name.removeprefix(f"{clip_id}."): member for name, member in contents.items()}
     found = checksums(members)
     if bad := [suffix for suffix, expected in facts["crc32"].items() if found.get(suffix) != expected]:
-        raise InputError(f"{os.fspath(uri)}: clip {clip_id}: {', '.join(bad)} torn or corrupt")
+        raise InputError(f"{os.fspath(uri)}: clip {clip_id}: {', '.join(bad)} is truncated or corrupt")
     return clip_id, members, facts["row"]
 
 

@@ -159,7 +159,7 @@ def decode_half(data: bytes, frames: slice = ALL) -> Float32[np.ndarray, "*shape
     """Decodes scene flow, points or uncertainty."""
     planes, header = _unpack(data, "half")
     if len(header.shape) not in (3, 4):
-        raise InputError(f"a half member of shape {header.shape}, expected 3 or 4 dimensions")
+        raise InputError(f"the stored float16 array has the shape {header.shape}, expected 3 or 4 dimensions")
     halves = np.arange(1 << 16, dtype=np.uint16)
     if header.delta:
         halves = np.where(halves >> 15, halves & 0x7FFF, ~halves)
@@ -210,7 +210,7 @@ def decode_image(data: bytes) -> UInt8[np.ndarray, "H W 3"]:
     try:
         return np.array(Image.open(io.BytesIO(data), formats=["PNG"]).convert("RGB"))
     except (OSError, SyntaxError, Image.DecompressionBombError) as error:
-        raise InputError(f"is no PNG image ({error})") from None
+        raise InputError(f"is not a PNG image ({error})") from None
 
 
 def encode_cameras(world_from_cam: Float64[np.ndarray, "T 4 4"], intrinsics: Float64[np.ndarray, "T 4"]) -> bytes:
@@ -225,7 +225,7 @@ def decode_cameras(data: bytes) -> tuple[Float64[np.ndarray, "T 4 4"], Float64[n
         arrays = _load_numpy(data)
         return arrays["world_from_cam"], arrays["intrinsics"]
     except Exception as error:  # zipfile, zlib and numpy each raise their own
-        raise InputError(f"no npz of world_from_cam and intrinsics ({error})") from None
+        raise InputError(f"is not an npz file with the arrays world_from_cam and intrinsics ({error})") from None
 
 
 def encode_plain(array: np.ndarray) -> bytes:
@@ -239,7 +239,7 @@ def decode_plain(data: bytes) -> np.ndarray:
     try:
         return _load_numpy(data)
     except Exception as error:
-        raise InputError(f"no npy array ({error})") from None
+        raise InputError(f"is not a valid npy array ({error})") from None
 
 
 def _load_numpy(data: bytes, attempts: int = 10) -> Any:
@@ -328,7 +328,7 @@ def _decode_from(container: Any, first: int) -> Iterator[tuple[int, Any]]:
     """Frames with their numbers, from a key frame at or before `first` on."""
     stream = container.streams.video[0]
     if stream.codec_context is None or not stream.average_rate:
-        raise InputError("no video of a known codec and rate")
+        raise InputError("the stored video has an unknown codec or frame rate")
     stream.codec_context.thread_count = 1
     stream.codec_context.options = {"err_detect": "explode"}
     tick = 1 / (stream.average_rate * stream.time_base)
@@ -336,7 +336,7 @@ def _decode_from(container: Any, first: int) -> Iterator[tuple[int, Any]]:
         container.seek(int(first * tick), stream=stream)
     for frame in container.decode(stream):
         if frame.pts is None:
-            raise InputError("a frame without time")
+            raise InputError("a frame of the stored video has no timestamp")
         yield round(frame.pts / tick), frame
 
 
@@ -354,7 +354,7 @@ def _largest_magnitude(array: Float32[np.ndarray, "*shape"]) -> float:
     if not math.isfinite(largest):
         raise InputError(f"{np.count_nonzero(~np.isfinite(array))} values are not finite")
     if largest >= 2.0**127:
-        raise InputError(f"reaches {largest:g}, expected less than 1.7e38")
+        raise InputError(f"the array is too large to store: a value reaches {largest:g}, expected less than 1.7e38")
     return largest
 
 
@@ -397,7 +397,7 @@ class _Header:
             facts = json.loads(line)
             if (version := facts["wrz"]) > VERSION:
                 raise InputError(
-                    f"a compact member of version {version}, this worldreel reads up to {VERSION}: update it"
+                    f"the array is stored in format version {version}, but this worldreel reads up to {VERSION}: update it"
                 )
             header = cls(
                 kind=str(facts["kind"]),
@@ -407,9 +407,11 @@ class _Header:
                 offset=float(facts["offset"]),
             )
         except (KeyError, TypeError, AttributeError, UnicodeDecodeError, json.JSONDecodeError):
-            raise InputError(f"not a compact member: it begins with {line[:20]!r}") from None
+            raise InputError(f"is not a .wrz array: it begins with {line[:20]!r}") from None
         if header.kind != kind or min(header.shape, default=0) < 0:
-            raise InputError(f"a member of kind {header.kind} and shape {header.shape}, expected {kind}")
+            raise InputError(
+                f"the stored array has the encoding {header.kind} and the shape {header.shape}, expected the encoding {kind}"
+            )
         return header
 
 
@@ -441,16 +443,16 @@ def _unpack(data: bytes, kind: str, ndim: int | None = None) -> tuple[UInt8[np.n
     line, _, body = data.partition(b"\n")
     header = _Header.parse(line, kind)
     if (ndim is not None and len(header.shape) != ndim) or (header.delta and len(header.shape) < 2):
-        raise InputError(f"a {kind} member of shape {header.shape}, expected {ndim or 'at least two'} dimensions")
+        raise InputError(f"the stored array has the shape {header.shape}, expected {ndim or 'at least two'} dimensions")
     dtype = _DTYPES[kind]
     count = math.prod(header.shape)
     num_bytes = -(-count // 8) if kind == "bits" else count * dtype.itemsize
     try:
         raw = _zstd().decompress(body, decompressed_size=num_bytes)
     except (pa.ArrowException, OSError, OverflowError, MemoryError) as error:
-        raise InputError(f"a torn or corrupt {kind} member ({error})") from None
+        raise InputError(f"the stored array is truncated or corrupt ({error})") from None
     if len(raw) != num_bytes:
-        raise InputError(f"a torn {kind} member: {len(raw)} bytes, expected {num_bytes}")
+        raise InputError(f"the stored array is truncated: it has {len(raw)} bytes, expected {num_bytes}")
     return np.frombuffer(raw, np.uint8).reshape(dtype.itemsize, -1), header
 
 

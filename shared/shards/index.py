@@ -143,15 +143,19 @@ def check_paths(table: pa.Table, uri: str, tar_bytes: int | None = None) -> pa.T
         if column in table.column_names:
             outside = table[column].filter(pc.match_substring_regex(table[column], _OUTSIDE))  # pyright: ignore
             if len(outside):
-                raise InputError(f"{uri}: {column} {outside[0].as_py()!r} leads out of the folder: damaged or forged")
+                raise InputError(
+                    f"{uri}: {column} {outside[0].as_py()!r} leads out of the folder, so this table is damaged or forged. Download it again."
+                )
     if "parts" in table.column_names and tar_bytes is not None:
         parts = table["parts"].combine_chunks().flatten()
         offset, size = (parts.field(name).to_numpy(zero_copy_only=False) for name in ("offset", "size"))
         wrong = (offset < 0) | (size < 0) | (size > tar_bytes) | (offset > tar_bytes - size)
         if wrong.any():
             first = wrong.argmax()
-            place = f"a part of {size[first]} bytes at {offset[first]}"
-            raise InputError(f"{uri}: {place}, its tar has {tar_bytes}: damaged or forged")
+            place = f"{size[first]} bytes at the offset {offset[first]}"
+            raise InputError(
+                f"{uri}: refers to {place}, but its tar has only {tar_bytes} bytes. The index is damaged or forged."
+            )
     return table
 
 

@@ -78,7 +78,7 @@ def _open_index(uri: str) -> "tuple[ParquetFile, dict[bytes, bytes]]":
         raise _torn(uri, error) from None
     facts = file.metadata.metadata or {}
     if not {FORMAT_KEY, SHA256_KEY, BYTES_KEY} <= set(facts):
-        raise InputError(f"{uri}: no index of a shard")
+        raise InputError(f"{uri}: is not the index of a shard. Move other Parquet files out of the folder of shards.")
     if int(facts[FORMAT_KEY]) > FORMAT:
         raise InputError(
             f"{uri}: written in format {int(facts[FORMAT_KEY])}, this worldreel reads up to {FORMAT}: update it"
@@ -87,4 +87,4 @@ def _open_index(uri: str) -> "tuple[ParquetFile, dict[bytes, bytes]]":
 
 
 def _torn(uri: str, error: Exception) -> InputError:
-    return InputError(f"{uri}: a torn or corrupt index: {' '.join(str(error).split())}")
+    return InputError(f"{uri}: a truncated or corrupt index: {' '.join(str(error).split())}")

@@ -145,7 +145,9 @@ def decode(clip_id: str, members: Mapping[str, bytes], frames: range | None = No
     for suffix, data in members.items():
         if suffix in expected:
             if checksum(data) != expected[suffix]:
-                raise InputError(f"clip {clip_id}: {suffix} is corrupt, or of another clip: its checksum differs")
+                raise InputError(
+                    f"clip {clip_id}: {suffix} is corrupt or belongs to another clip, because its checksum differs"
+                )
             slot, decoded = _decode_fields(clip_id, suffix, data, frames)
             arrays.setdefault(slot, {}).update(decoded)
     try:
@@ -171,7 +173,9 @@ def decode(clip_id: str, members: Mapping[str, bytes], frames: range | None = No
             **slots,
         ).with_scale_source(_source_of_meters(facts))
     except KeyError as error:
-        raise InputError(f"clip {clip_id}: json lacks {error}, expected what worldreel writes") from None
+        raise InputError(
+            f"clip {clip_id}: its json lacks the field {error}. The shard is damaged, or was not written by worldreel."
+        ) from None
 
 
 def decode_member(suffix: str, data: bytes, frames: range | None = None) -> np.ndarray | dict[str, np.ndarray] | None:
@@ -264,7 +268,7 @@ def _read_facts(clip_id: str, members: Mapping[str, bytes]) -> dict[str, Any]:
     try:
         facts = unseal(members["json"])
     except KeyError:
-        raise InputError(f"clip {clip_id}: has no json among its members") from None
+        raise InputError(f"clip {clip_id}: has no json metadata file in its shard") from None
     except ValueError as error:
         raise InputError(f"clip {clip_id}: {error}") from None
     if facts.get("format", 0) > FORMAT:
@@ -272,7 +276,7 @@ def _read_facts(clip_id: str, members: Mapping[str, bytes]) -> dict[str, Any]:
             f"clip {clip_id}: written in format {facts['format']}, this worldreel reads up to {FORMAT}: update it"
         )
     if facts.get("id") != clip_id:
-        raise InputError(f"clip {clip_id}: its json is of clip {facts.get('id')}")
+        raise InputError(f"clip {clip_id}: its json metadata belongs to the clip {facts.get('id')}")
     return facts
 
 

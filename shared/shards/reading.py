@@ -94,7 +94,9 @@ def read_members(root_uri: files.Uri, row: Row, parts: Collection[str] | None = 
     uri = files.join(root_uri, row["shard"])
     wanted = sorted((p for p in row["parts"] or () if is_part(p["name"], parts)), key=lambda part: part["offset"])
     if not wanted:
-        raise InputError(f"{uri}: clip {row['clip_id']}: has no members, its status is {row.get('status')}")
+        raise InputError(
+            f"{uri}: clip {row['clip_id']}: has no frames or labels, because its status is {row.get('status')}"
+        )
     members: dict[str, bytes] = {}
     for group in _group_neighbors(wanted, REMOTE_GAP_BYTES if files.is_remote(uri) else LOCAL_GAP_BYTES):
         first = group[0]["offset"]
@@ -104,7 +106,7 @@ def read_members(root_uri: files.Uri, row: Row, parts: Collection[str] | None = 
             member = data[begin : begin + part["size"]]  # for a single member this is `data` itself, not a copy
             if len(member) < part["size"]:
                 raise InputError(
-                    f"{uri}: clip {row['clip_id']}: {part['name']} is torn: {len(member)} of {part['size']} bytes"
+                    f"{uri}: clip {row['clip_id']}: {part['name']} is truncated: {len(member)} of {part['size']} bytes"
                 )
             members[part["name"]] = member
     return members
@@ -114,7 +116,7 @@ def verify(folder: files.Uri, name: str) -> None:
     """Reads all of a shard's tar. Raises InputError if it is not the one that its index was written for."""
     tar_uri, index_uri = uris_of(folder, name)
     if _hash(tar_uri) != read_facts(index_uri)[SHA256_KEY].decode():
-        raise InputError(f"{tar_uri}: its sha256 is not the one in its index")
+        raise InputError(f"{tar_uri}: its sha256 is not the one in its index. The file is damaged; copy it again.")
 
 
 def tar_sha256(folder: files.Uri, name: str) -> str:

@@ -164,9 +164,9 @@ def _warn_of_edit(out: str) -> None:
     """Warns once, though a command may check its selection several times."""
     is_lost = _lacks_pixel_filter(out)
     message = (
-        f"{selection_uri(out)}: was edited by another program{', which dropped its pixel filter' if is_lost else ''}; "
-        "a clip is still used if it has `keep` and a `weight`, or else a `partial_weight`; to choose clips, copy it to "
-        f"FILE and run `{terminal.command('worldreel', 'curate', out, '--set', 'keep_list=FILE')}`"
+        f"{selection_uri(out)}: was edited by another program{', which dropped its pixel filter' if is_lost else ''}. "
+        "Setting `keep` to false drops a clip only if its `partial_weight` is 0 too. To make your edit permanent, save the "
+        f"table under another name and run `{terminal.command('worldreel', 'curate', out, '--set', 'keep_list=FILE')}`."
     )
     log.warning(terminal.plain(message))
 
@@ -194,7 +194,7 @@ def check_current(out: str | Path) -> frozenset[str]:
     if stale:
         clips = "1 clip" if sum(stale) == 1 else f"{sum(stale):,} clips"
         raise InputError(
-            f"{selection_uri(out)}: is out of date, because the shards of {clips} have changed since they were judged; "
+            f"{selection_uri(out)}: is out of date, because the shards of {clips} have changed since they were curated; "
             f"run `{terminal.command('worldreel', 'curate', str(out))}`"
         )
     absent.announce(listing, {PurePosixPath(tar).stem: count for tar, count in missing.items()})
@@ -343,7 +343,11 @@ def drop_clips(out: str, clip_ids: Collection[str]) -> None:
     _rewrite(out, drop)
     if staying := sorted(originals.difference(clip_ids)):
         found = f"the removed footage is also in {terminal.number(len(staying), 'clip')} of other videos"
-        log.warning(terminal.plain(f"{out}: {found}, such as {staying[0]}; remove those too if it must go"))
+        log.warning(
+            terminal.plain(
+                f"{out}: {found}, such as {staying[0]}. To delete the footage completely, remove those clips too."
+            )
+        )
 
 
 def follow_clips(out: str) -> None:

@@ -31,14 +31,16 @@ def iter_tar(uri: str, file: Any) -> Iterator[tarfile.TarInfo]:
         with tarfile.open(fileobj=file, mode="r:") as tar:
             for info in tar:
                 if info.offset_data + info.size > length:
-                    raise InputError(f"{uri}: {info.name} is torn: the tar ends within it")
+                    raise InputError(
+                        f"{uri}: {info.name} is truncated, because the tar file ends too early. Copy the tar again."
+                    )
                 if info.isfile():
                     yield info
             file.seek(tar.offset)
             if any(file.read(tarfile.BLOCKSIZE)):
                 raise InputError(f"{uri}: corrupt: no tar header at byte {tar.offset}")
     except tarfile.TarError as error:
-        raise InputError(f"{uri}: no whole tar: {error}") from None
+        raise InputError(f"{uri}: is not a complete tar file: {error}") from None
 
 
 def index_plain_tar(tar_uri: files.Uri) -> list[dict[str, Any]]:

@@ -134,7 +134,9 @@ def _add_clips(
     clip_ids: set[str] = set()
     for clip_id, members, row in items:
         if clip_id in clip_ids or "." in clip_id:
-            raise InputError(f"{shard}: clip id {clip_id!r} is there twice or holds a dot")
+            raise InputError(
+                f"{shard}: clip id {clip_id!r} appears twice or contains a dot. IDs must be unique, and have no dots."
+            )
         clip_ids.add(clip_id)
         parts = []
         for suffix in ordered(members):

@@ -89,7 +89,7 @@ def test_every_consumer_uses_what_is_there_and_counts_the_rest(
         caplog.clear()
         absent._warn_once.cache_clear()
     assert {clip.id for clip in api.read_clips(out, labels=[])} == HERE
-    assert "2 kept of 2" in worldreel("curate", out)
+    assert "Kept 2 of 2" in worldreel("curate", out)
     assert drawn(out) == HERE
 
 

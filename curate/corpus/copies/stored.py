@@ -69,7 +69,7 @@ class StoredClips:
         self._added_facts.clear()
         lacking = np.flatnonzero(wanted & self.has_frames & ~self.has_sketch).tolist()
         if len(lacking) >= _ANNOUNCED_FROM:
-            log.info(f"{len(lacking):,} clips have no sketch in their index; to find copies, each is decoded once")
+            log.info(f"Decoding {len(lacking):,} clips to search for duplicates. Later runs reuse the result.")
         for clip, columns in self._known_sketches.answer(
             {self._key(clip): clip for clip in lacking}, self._make_sketch
         ):
@@ -109,7 +109,7 @@ class StoredClips:
         }
         questions = {f"{self._key(a)} {self._key(b)} {may_be_cropped}": index for index, (a, b) in ordered.items()}
         if len(questions) >= _ANNOUNCED_FROM:
-            log.info(f"{len(questions):,} pairs of clips look alike; the frames of new pairs are compared")
+            log.info(f"Checking {len(questions):,} pairs of similar clips for duplicates.")
 
         def compare_pair(index: int) -> Answer | None:
             one, other = map(self._footage, ordered[index])

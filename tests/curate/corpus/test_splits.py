@@ -79,7 +79,7 @@ def test_the_selection_of_an_earlier_release_keeps_its_splits(tmp_path: Path, ca
     for folder in ("/moved", "/moved/again"):
         found = splits(tmp_path, [video(name, folder, phash=0) for name in names], "splits.seed=5")
         assert found == {name: earlier_split(source) for name, source in sources.items()}
-    assert "keep their split, though a copy is in another" in caplog.text
+    assert "are in a different split" in caplog.text
 
 
 def test_a_pattern_groups_the_parts_of_a_recording(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
@@ -88,7 +88,7 @@ def test_a_pattern_groups_the_parts_of_a_recording(tmp_path: Path, caplog: pytes
 
     apart = splits(tmp_path, parts(3, "/a"))
     grouped = splits(tmp_path, parts(3, "/a"), "splits.group=(.*)_part")
-    assert f"{sum(apart[name] != grouped[name] for name in apart)} videos have changed their split" in caplog.text
+    assert f"{sum(apart[name] != grouped[name] for name in apart)} videos to another split" in caplog.text
     later = splits(tmp_path, parts(5, "/b"), "splits.group=(.*)_part")
     assert later.items() >= grouped.items()
     assert len({(name.partition("_")[0], split) for name, split in later.items()}) == 21

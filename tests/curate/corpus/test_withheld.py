@@ -67,7 +67,7 @@ def test_a_dropped_clip_takes_trimmed_and_marked_copies_along(tmp_path: Path, ca
     write_video(tmp_path, "marked", with_logo(flight(0)[12:24]))
     write_video(tmp_path, "other", flight(1, 12))
     assert used(tmp_path, **{"original-0": "drop"}) == {"other-0"}
-    assert "3 clips dropped too" in caplog.text
+    assert "Also dropped 3 clips" in caplog.text
     assert selected(str(tmp_path))["marked-0"]["reasons"] == ["dropped: shows footage of original-0"]
     assert used(tmp_path, **{"original-0": "drop", "marked-0": "keep"}) == {"other-0", "marked-0"}
     assert "1 clip used, but sharing footage" in caplog.text

@@ -59,7 +59,7 @@ def test_the_page_shows_each_clip_once_with_its_reasons(out: str, capsys: pytest
     summary = curation.curate(out, ALL)
     report = Path(out) / "report"
     page = (report / "index.html").read_text()
-    assert "3 kept of 4 annotated" in capsys.readouterr().out
+    assert "Kept 3 of 4 clips" in capsys.readouterr().out
     assert summary.kept == 3
     assert not re.findall(r'(?:src|href)="(?!clips/|#)', page)  # nothing is fetched
     assert len(set(re.findall(r'data-id="([^"]*)"', page))) == page.count("data-id=") == 5
@@ -118,7 +118,7 @@ def test_damaged_clips_cost_their_previews(out: str, tmp_path: Path, capsys: pyt
     page = Path(tmp_path, "report", "index.html").read_text()
     assert page.count("<video") == 1
     assert re.search(rf"cannot be read: [^<]*a-000000.tar: clip {whole['clip_id']}: flow.forward.\w+ is corrupt", page)
-    assert len(re.findall(r"a-000001.tar: clip [^<]* is torn: 0 of", page)) == 2
+    assert len(re.findall(r"a-000001.tar: clip [^<]* is truncated: 0 of", page)) == 2
 
 
 @pytest.mark.slow

@@ -76,7 +76,7 @@ def test_the_best_clips_and_hours(tmp_path: Path) -> None:
     assert qualities == sorted(set(qualities), reverse=True)
     assert 0 < qualities[-1] < qualities[0] == 1
     cards = living.cards(out, curate_recipe(ALL, ["report.previews=0"]))
-    assert (cards[0].clip_id, cards[-1].clip_id, cards[-1].verdict) == ("c0", "failed", "Usable in part")
+    assert (cards[0].clip_id, cards[-1].clip_id, cards[-1].verdict) == ("c0", "failed", "Partly usable")
     for option, best in (("best.clips=2", {"c0", "c1"}), (f"best.hours={20 / 3600}", {"c0", "c1", "c2"})):
         clips = curated(out, option)
         assert {name for name, clip in clips.items() if clip["keep"] or clip["partial_weight"]} == best
@@ -108,7 +108,7 @@ def test_the_main_reason_comes_first(tmp_path: Path) -> None:
 def test_a_selection_without_the_new_columns_opens(tmp_path: Path) -> None:
     out = write(tmp_path, [row("a")])
     curated(out)
-    assert "trusted labels: video, flow, cameras, depth, masks, scene flow" in explain(out, "a", ALL)
+    assert "usable labels: video, flow, cameras, depth, masks, scene flow" in explain(out, "a", ALL)
     file = tmp_path / "selection.parquet"
     parquet.write_table(parquet.read_table(file, columns=SELECTION.names), file)
     assert "selection: pass, kept" in explain(out, "a", ALL)

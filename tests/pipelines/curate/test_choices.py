@@ -127,14 +127,14 @@ def test_an_unchanged_copy_of_the_selection_changes_nothing(
     curate(out)
     before = pd.read_parquet(f"{out}/selection.parquet")
     save(before, tmp_path / name)
-    assert curate(out, f"keep_list={tmp_path / name}").endswith("0 newly kept, 0 newly dropped")
+    assert "newly" not in curate(out, f"keep_list={tmp_path / name}")
     pd.testing.assert_frame_equal(pd.read_parquet(f"{out}/selection.parquet"), before)
 
 
 def test_the_comparison_counts_clips_in_part(out: str) -> None:
     curate(out)
-    assert curate(out, "partial_weight=0").endswith("0 newly kept, 1 newly dropped")
-    assert curate(out, "partial_weight=0.5").endswith("0 newly dropped, 1 newly usable in part")
+    assert "0 newly kept, 1 newly dropped." in curate(out, "partial_weight=0")
+    assert "0 newly dropped, 1 newly partly usable." in curate(out, "partial_weight=0.5")
 
 
 def test_unknown_ids_are_named(out: str, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:

@@ -198,11 +198,11 @@ def test_cameras_and_plain_arrays_are_exact() -> None:
 def test_nothing_is_unpickled() -> None:
     file = io.BytesIO()
     np.save(file, np.array([{"a": 1}], object), allow_pickle=True)
-    with pytest.raises(InputError, match="no npy array"):
+    with pytest.raises(InputError, match="not a valid npy array"):
         codecs.decode_plain(file.getvalue())
     file = io.BytesIO()
     np.savez(file, world_from_cam=np.array([{}], object), intrinsics=np.zeros((1, 4)))
-    with pytest.raises(InputError, match="no npz"):
+    with pytest.raises(InputError, match="not an npz"):
         codecs.decode_cameras(file.getvalue())
 
 
@@ -221,12 +221,12 @@ def test_a_compact_member_says_what_it_is() -> None:
 def test_bytes_that_are_no_member_are_refused_in_a_sentence() -> None:
     data = codecs.encode_depth(np.ones((2, 5, 6), np.float32))
     for bad, why in (
-        (data[: len(data) // 2], "torn|begins with"),
-        (data[:-3], "torn"),
-        (b"", "not a compact member"),
-        (b"\x89PNG\r\n\x1a\n", "not a compact member"),
+        (data[: len(data) // 2], "truncated|begins with"),
+        (data[:-3], "truncated"),
+        (b"", "not a .wrz array"),
+        (b"\x89PNG\r\n\x1a\n", "not a .wrz array"),
         (data.replace(b'"wrz":1', b'"wrz":2'), "version 2, this worldreel reads up to 1"),
-        (data.replace(b"[2,5,6]", b"[2,5,7]"), "torn"),
+        (data.replace(b"[2,5,6]", b"[2,5,7]"), "truncated"),
         (data.replace(b"[2,5,6]", b"[2,5,-6]"), "shape"),
         (codecs.encode_mask(np.ones((2, 5, 6), bool)), "kind bits .*expected log"),
     ):

@@ -206,7 +206,7 @@ def test_the_index_has_all_columns_and_all_clips(make_clip: MakeClip, tmp_path: 
     assert (good["first_frame"], good["last_frame"], good["num_frames"]) == (10, 34, 9)
     assert [clip.id for clip in shards.read_clips(tmp_path)] == ["a1b2c3d4", "b0"]
     assert [clip.id for clip in shards.read_clips(tmp_path / "shards" / "s-000001.tar")] == ["b0"]
-    with pytest.raises(InputError, match="f00: has no members, its status is failed"):
+    with pytest.raises(InputError, match="f00: has no frames or labels, because its status is failed"):
         shards.read_clip(tmp_path / "shards", bad)
 
 
@@ -299,7 +299,7 @@ def test_every_damaged_member_is_named(make_clip: MakeClip, tmp_path: Path) -> N
         with pytest.raises(InputError, match="its sha256 is not the one in its index"):
             shards.verify(tmp_path, "s-000000")
         tar.write_bytes(whole[: part["offset"] + part["size"] // 2])
-        with pytest.raises(InputError, match=rf"s-000000.tar: clip a1b2c3d4: {part['name']} is torn"):
+        with pytest.raises(InputError, match=rf"s-000000.tar: clip a1b2c3d4: {part['name']} is truncated"):
             shards.read_clip(tmp_path, row)
     tar.unlink()
     with pytest.raises(InputError, match=r"s-000000.tar: no such file"):
@@ -313,7 +313,11 @@ def test_every_damaged_member_is_named(make_clip: MakeClip, tmp_path: Path) -> N
         ("clip_id", "a/../../planted", "clip_id 'a/../../planted' leads out of the folder"),
         ("shard", "../../secret.tar", "shard '../../secret.tar' leads out of the folder"),
         ("shard", "file:///etc/passwd", "shard 'file:///etc/passwd' leads out of the folder"),
-        ("parts", [{"name": "json", "offset": 512, "size": 2**45}], f"a part of {2**45} bytes at 512, its tar has"),
+        (
+            "parts",
+            [{"name": "json", "offset": 512, "size": 2**45}],
+            f"{2**45} bytes at the offset 512, but its tar has",
+        ),
         ("parts", [{"name": "json", "offset": 2**63 - 1, "size": 9}], "a part of 9 bytes at"),
         ("parts", [{"name": "json", "offset": -1, "size": 9}], "a part of 9 bytes at -1"),
     ],
@@ -345,10 +349,10 @@ def test_an_index_of_another_tar_is_noticed(make_clip: MakeClip, tmp_path: Path)
 @pytest.mark.parametrize("content", [b"", b"PAR1", b"PAR1" + bytes(99) + b"PAR1"])
 def test_a_broken_index_is_refused_in_one_sentence(tmp_path: Path, content: bytes) -> None:
     (tmp_path / "s-000000.parquet").write_bytes(content)
-    with pytest.raises(InputError, match=r"s-000000.parquet: a torn or corrupt index"):
+    with pytest.raises(InputError, match=r"s-000000.parquet: a truncated or corrupt index"):
         shards.read_index(tmp_path)
     parquet.write_table(pa.table({"a": [1]}), tmp_path / "s-000000.parquet")
-    with pytest.raises(InputError, match=r"s-000000.parquet: no index of a shard"):
+    with pytest.raises(InputError, match=r"s-000000.parquet: is not the index of a shard"):
         shards.read_index(tmp_path)
 
 
@@ -391,10 +395,10 @@ def test_a_torn_foreign_tar_is_refused(make_clip: MakeClip, tmp_path: Path) -> N
     smashed = bytearray(whole)
     smashed[second : second + 512] = b"\xff" * 512
     for content, why in (
-        (whole[: second + 600], "is torn: the tar ends within it"),
-        (whole[: second + 100], "no whole tar|corrupt"),
+        (whole[: second + 600], "is truncated, because the tar file ends too early"),
+        (whole[: second + 100], "not a complete tar|corrupt"),
         (bytes(smashed), f"corrupt: no tar header at byte {second}"),
-        (b"not a tar at all" * 100, "no whole tar"),
+        (b"not a tar at all" * 100, "not a complete tar"),
     ):
         (tmp_path / "t.tar").write_bytes(content)
         with pytest.raises(InputError, match=why):
