@@ -1,18 +1,19 @@
 """Finds the classes that other installed packages add to worldreel.
 
 A package registers a class under the group `worldreel.depth`, `.flow`, `.cameras`, `.stages`, `.datasets`, `.checks`,
-`.losses`, `.conditions` or `.augmentations`; see `docs/extend.md`.
+`.losses`, `.conditions` or `.augmentations`; see `docs/extend.md`. If a plug-in has the name of a built-in class, the name
+means the plug-in, because it may be older than our class.
 """
 
 from collections.abc import Callable, Mapping
-from functools import cache
+from functools import cache, partial
 from importlib import import_module
 from importlib.metadata import entry_points
 from pathlib import Path
 from types import MappingProxyType
-from typing import Annotated, Any, TypeVar, Union, get_args
+from typing import Annotated, Any, Literal, TypeVar, Union, get_args
 
-from pydantic import Field, GetCoreSchemaHandler, create_model
+from pydantic import BeforeValidator, Field, GetCoreSchemaHandler, create_model
 from pydantic_core import CoreSchema
 
 from .config import Config
@@ -35,11 +36,12 @@ def load_installed(group: str) -> dict[str, type[Config]]:
             classes[entry.name] = entry.load()
         except Exception as error:
             raise InputError(
-                f"package {package}: {entry.value} cannot be loaded ({error}); fix or uninstall it"
+                f"The plug-in {entry.value} of the package {package} cannot be loaded ({error}). Fix or uninstall that package."
             ) from error
         if not isinstance(classes[entry.name], type) or not issubclass(classes[entry.name], Config):
             raise InputError(
-                f"package {package}: {entry.value} is not a class derived from worldreel.shared.config.Config"
+                f"The package {package} registers {entry.value} under worldreel.{group}, but that is not a plug-in class. "
+                "Derive it from one of the base classes in docs/extend.md."
             )
     return classes
 
@@ -55,11 +57,48 @@ class Kinds:
         self.ours = ours
 
     def members(self, source: Any) -> tuple[Any, ...]:
-        return (*(self.ours or get_args(source)), *load_installed(self.group).values())
+        ours = (_rename(one) if self._is_shadowed(one) else one for one in self.ours or get_args(source))
+        return (*ours, *load_installed(self.group).values())
 
     def __get_pydantic_core_schema__(self, source: Any, handler: GetCoreSchemaHandler) -> CoreSchema:
-        members = Union[(*self.members(source),)]
-        return handler.generate_schema(Annotated[members, Field(discriminator="kind")])
+        union = Annotated[Union[(*self.members(source),)], Field(discriminator="kind")]
+        return handler.generate_schema(Annotated[union, BeforeValidator(self._rename_if_shadowed)])
+
+    def _is_shadowed(self, model: type[Config]) -> bool:
+        """Whether this is a built-in class whose `kind` a plug-in also has."""
+        plugins = load_installed(self.group).values()
+        return model not in plugins and _is_built_in(model) and _kind_of(model) in map(_kind_of, plugins)
+
+    def _rename_if_shadowed(self, value: Any) -> Any:
+        """Lets the built-in recipes keep their own methods."""
+        if isinstance(value, Config) and self._is_shadowed(type(value)):
+            return _make_renamed(type(value), dict(value))
+        return value
+
+
+def _is_built_in(model: type) -> bool:
+    return model.__module__.startswith("worldreel.")
+
+
+def _kind_of(model: type[Config]) -> str | None:
+    return getattr(model.model_fields.get("kind"), "default", None)
+
+
+@cache
+def _rename(model: type[Config]) -> type[Config]:
+    """Returns a subclass of a built-in class whose `kind` is `builtin_KIND`."""
+    kind = f"builtin_{_kind_of(model)}"
+    renamed: Any = _derive(model, {"kind": (Literal[kind], kind)})
+    renamed.__reduce__ = lambda self: (_make_renamed, (model, dict(self)))  # workers cannot import the subclass
+    return renamed
+
+
+def _make_renamed(model: type[Config], options: Mapping[str, Any]) -> Config:
+    return _rename(model)(**{name: value for name, value in options.items() if name != "kind"})
+
+
+def _derive(model: M, fields: dict[str, Any]) -> M:
+    return create_model(model.__name__, __base__=model, __module__=model.__module__, __doc__=model.__doc__, **fields)
 
 
 def kinds(choice: Any) -> tuple[Any, ...]:
@@ -91,12 +130,18 @@ def with_installed(
     """
 
     def extend(model: M) -> M:
-        fields: dict[str, Any] = {
-            name: (added | None, added() if switched_on else None)
-            for name, added in {**ours, **load_installed(group)}.items()
-        }
-        return create_model(
-            model.__name__, __base__=model, __module__=model.__module__, __doc__=model.__doc__, **fields
-        )
+        fields: dict[str, Any] = {}
+        for name, added in {**ours, **load_installed(group)}.items():
+            default = added() if switched_on else None
+            annotation = added | None
+            if name in model.model_fields:
+                annotation = Annotated[annotation, BeforeValidator(partial(_drop_replaced, added))]
+            fields[name] = annotation, default
+        return _derive(model, fields)
 
     return extend
+
+
+def _drop_replaced(plugin: type[Config], value: Any) -> Any:
+    """Returns None where a built-in recipe uses the class that a plug-in replaces. Only the user switches a plug-in on."""
+    return None if _is_built_in(type(value)) and not isinstance(value, plugin) else value

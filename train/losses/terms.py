@@ -20,7 +20,9 @@ Terms = dict[str, Tensor]
 
 
 def decoding(config: Decoding, predicted: Predicted, batch: Batch) -> Terms:
-    """The terms of L_dpt (equation 2)."""
+    """The terms of L_dpt (equation 2). A plug-in replaces the built-in loss of the same name."""
+    plugins: dict[str, Any] = {name: term for name, term in config if callable(term)}
+    config = config.model_copy(update=dict.fromkeys(plugins))
     terms: Terms = {}
     with _full_precision(predicted):
         if config.depth:
@@ -39,9 +41,8 @@ def decoding(config: Decoding, predicted: Predicted, batch: Batch) -> Terms:
             terms["sky"] = supervised.sky(predicted, batch)
         if config.flow and predicted.key_flow is not None:
             terms["flow"] = supervised.flow(predicted.key_flow, batch)
-        for name, term in config:
-            if callable(term):  # a loss of another package
-                terms[name] = term(predicted, batch)  # pyright: ignore[reportArgumentType]
+        for name, plugin in plugins.items():
+            terms[name] = plugin(predicted, batch)
     return terms
 
 
