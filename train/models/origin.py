@@ -8,7 +8,7 @@ from ...shared.config import order
 from ...shared.errors import InputError
 from .. import bases
 from ..bases import snapshot
-from ..config import Decoder, ModelConfig, TrainRecipe
+from ..config import Conditions, Decoder, ModelConfig, TrainRecipe
 
 INHERITED = ("text", "latent", "conditions", "decoder", "renderer", "detail")
 """The options of a model without which its weights would be lost, or would read other inputs than they were trained on."""
@@ -50,7 +50,10 @@ def inherit(recipe: TrainRecipe, place: str = "", begun: ModelConfig | None = No
             names.add(name)
     if begun is None and adds_motion_branch(model, base) and _trains_branch_alone(recipe):
         names.discard("decoder")
-    recipe = order.fill(recipe, {"model": {name: getattr(begun or base, name) for name in names}})
+    values = {name: getattr(begun or base, name) for name in names}
+    conditions = begun.conditions if begun else with_dropout(base.conditions)
+    values["conditions"] = {name: one for name, one in conditions.active.items() if name not in model.conditions.active}
+    recipe = order.fill(recipe, {"model": values})
     model = recipe.model
     if has_decoder and not loads_decoder(model, found):
         raise InputError(
@@ -58,6 +61,19 @@ def inherit(recipe: TrainRecipe, place: str = "", begun: ModelConfig | None = No
             f"{config.to_inline_yaml(base.decoder)}', or remove the folder `decoder` from a copy of it to train a new one"
         )
     return recipe
+
+
+def with_dropout(conditions: Conditions) -> Conditions:
+    """Returns a base's conditions for a new run. A dropout of 0 suited the base's data, and is replaced with the default.
+
+    Otherwise the model would never see the new clips without the condition, and could not generate their like without it.
+    """
+    changed = {
+        name: condition.changed(dropout=type(condition).model_fields["dropout"].default)
+        for name, condition in conditions.active.items()
+        if not condition.dropout
+    }
+    return conditions.changed(**changed)
 
 
 def _trains_branch_alone(recipe: TrainRecipe) -> bool:

@@ -44,7 +44,8 @@ def derive_recipe(overrides: Sequence[str]) -> TrainRecipe:
         sizes=before.sizes,
         partial_clips=True,
         motion_words=before.motion_words,
-        model=trained[1].changed(base=base, fps=None),  # the frame rate is that of the new clips
+        # the frame rate is that of the new clips
+        model=trained[1].changed(base=base, fps=None, conditions=origin.with_dropout(trained[1].conditions)),
         phases=tuple(map(_shorten, phases.values())),
         adam=before.adam,
         reading=Reading(workers=before.reading.workers),

@@ -9,8 +9,9 @@ import pytest
 from tests.support.command import refusal, worldreel
 from worldreel.pipelines import recipes
 from worldreel.shared import config, shards
-from worldreel.train.config import ModelConfig
+from worldreel.train.config import Conditions, ModelConfig, TrainRecipe
 from worldreel.train.config.model import SHIPPED
+from worldreel.train.inputs.camera.condition import Camera
 from worldreel.train.models import origin
 
 BASE = f"model.base={SHIPPED / 'model'}"
@@ -76,3 +77,39 @@ def test_the_learning_rate_is_capped(tmp_path):
 @pytest.mark.parametrize(("options", "fps"), [([], None), (["model.fps=12"], 12)])
 def test_the_frame_rate_is_left_to_the_clips_unless_it_is_set(options, fps):
     assert origin.inherit(recipes.train_recipe("finetune", options)).model.fps == fps
+
+
+@pytest.mark.parametrize(
+    ("recipe", "options", "dropout"),
+    [
+        ("finetune", [], 0.1),
+        ("tiny", [BASE], 0.1),
+        ("finetune", ["model.conditions.camera.dropout=0"], 0),
+        ("shipped-camera", [], 0),
+    ],
+)
+def test_some_samples_lack_an_inherited_condition_unless_the_recipe_says_otherwise(recipe, options, dropout):
+    assert origin.inherit(recipes.train_recipe(recipe, options)).model.conditions.camera.dropout == dropout
+
+
+class WithSecond(Conditions):
+    second: Camera | None = None
+
+
+class ModelWithSecond(ModelConfig):
+    conditions: WithSecond = WithSecond()
+
+
+class RecipeWithSecond(TrainRecipe):
+    model: ModelWithSecond
+
+
+@pytest.mark.parametrize(
+    ("camera", "is_resumed", "expected"),
+    [({}, False, ["camera", "second"]), ({"camera": None}, False, ["second"]), ({}, True, ["second"])],
+)
+def test_adding_a_condition_keeps_those_of_the_base(camera, is_resumed, expected):
+    model = {"base": str(SHIPPED / "model"), "conditions": {"second": {}} | camera}
+    recipe = config.load(RecipeWithSecond, {"model": model, "phases": [{"stage": {"kind": "generator"}, "steps": 1}]})
+    without_camera = config.load(ModelWithSecond, SHIPPED / "model/model.yaml", ["conditions={second: {}}"])
+    assert list(origin.inherit(recipe, "", without_camera if is_resumed else None).model.conditions.active) == expected
