@@ -213,11 +213,14 @@ def load_clips(
         num_rows = num_rows + len(batch)
         num_kept = num_kept + int((keep & (weight > 0)).sum())
     if not any(len(rows) for rows, *_ in columns):
-        raise InputError(
-            f"{selection.uri or 'the selection'}: no clip to train on; {num_rows} listed, {num_kept} kept, "
-            f"none in {', '.join(splits)}"
-            + (f"; set partial_clips=true to use {num_partial} that have some trusted labels" if num_partial else "")
-        )
+        found = f"{num_kept} of {num_rows} clips are kept, and none of them is in the split {' or '.join(splits)}."
+        remedy = "To train on held-out clips too, add `--set 'splits=[train, validation, test]'`."
+        if not num_kept:
+            found = f"`curate` kept 0 of {num_rows} clips."
+            remedy = "Run `worldreel clips` on the dataset folder to see why."
+        if num_partial:
+            remedy = f"Add `--set partial_clips=true` to use the partly usable clips ({num_partial})."
+        raise InputError(f"{selection.uri or 'the selection'}: has no clip to train on. {found} {remedy}")
     row, dataset, shape, weights, fps = (np.concatenate(column) for column in zip(*columns))
     return Clips(
         row=row,

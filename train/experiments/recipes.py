@@ -38,7 +38,6 @@ from ..inputs.mirror import Mirror
 TINY = TrainRecipe(
     batch=2,
     sizes=(Size(frames=9, height=64, width=96),),
-    splits=("train", "validation", "test"),
     phases=(
         Phase(stage=Generator(), steps=20, learning_rate=1e-3),
         Phase(stage=Decoder(), steps=20, learning_rate=1e-3),
@@ -61,7 +60,6 @@ _SMALL_MOTION = Decoding(
 """With the paper's weights, depth and points take all of a short training, because few pixels move and cameras move little."""
 
 DECODER = TINY.changed(
-    splits=("train",),
     partial_clips=True,
     model=ModelConfig(
         decoder=SIZES["tiny"].changed(

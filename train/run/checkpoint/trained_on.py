@@ -52,14 +52,21 @@ def where(number: int, selection: str | None = None) -> pc.Expression:
     return of_run if selection is None else of_run & (pc.field("selection") == selection)
 
 
-def list_sampled(number: int, selection: str, outs: Sequence[str], partial_clips: bool) -> pa.Table:
+def list_sampled(
+    number: int,
+    selection: str,
+    outs: Sequence[str],
+    partial_clips: bool,
+    splits: Sequence[str] = ("train", "validation", "test"),
+) -> pa.Table:
     """The clips that training can draw from these OUTs today; none if one of them has no selection."""
     if not all(map(has_selection, outs)):
         return SCHEMA.empty_table()
     tables = [SCHEMA.empty_table()]
     for out in map(files.absolute, outs):
-        for batch in iter_row_groups(out, ["clip_id", "shard", *WEIGHTING]):
+        for batch in iter_row_groups(out, ["clip_id", "shard", "split", *WEIGHTING]):
             used = batch.filter(sampling_weights(batch, partial_clips) > 0)
+            used = used.filter(pc.field("split").isin(splits))
             folders = [files.join(out, shard).rpartition("/")[0] for shard in used["shard"].to_pylist()]
             constants = ([value] * len(used) for value in (number, selection, out))
             tables.append(pa.table([*constants, folders, used["clip_id"].to_pylist()], schema=SCHEMA))
