@@ -1,7 +1,6 @@
 """LoRA adapters on the transformer's attention, by peft. The widened first and last layers are trained fully."""
 
 import copy
-import hashlib
 from pathlib import Path
 from typing import Any
 
@@ -13,8 +12,6 @@ from safetensors.torch import save_file
 from torch import nn
 
 from .. import bases
-from ..bases import snapshot
-from ..config import ModelConfig
 from .dit import Transformer
 
 ADAPTED = ["to_q", "to_k", "to_v", "to_out.0"]
@@ -55,27 +52,6 @@ def save(transformer: Transformer, pipeline: str, folder: Path) -> None:
         for key, value in layer.state_dict().items()
     }
     save_file(widened, folder / WIDENED)
-
-
-def name_base(folder: Path, model: ModelConfig, place: str) -> None:
-    """Writes a card beside saved adapters that says which weights they fit. `place` is where `model.base` was read."""
-    if bases.is_published(model.base):
-        weights = f"the transformer of `{model.base}`, not any model that it was trained from{_list_checksums(place)}"
-    else:
-        weights = f"the random weights of `model.base={model.base}` with `model.seed={model.seed}`."
-    (folder / "README.md").write_text(
-        f"# LoRA adapters\n\nThese adapters are already merged into `../transformer`.\nThey fit only {weights}\n"
-    )
-
-
-def _list_checksums(base: str) -> str:
-    """Ends a sentence with the checksums of a base's transformer, because a name may later stand for other weights."""
-    index = snapshot.find_file(base, "transformer/config.json")
-    lines = []
-    for path in sorted(index.parent.glob("*.safetensors")) if index else ():
-        with path.open("rb") as file:
-            lines.append(f"    {hashlib.file_digest(file, 'sha256').hexdigest()}  transformer/{path.name}")
-    return "\n".join([". Its files have these SHA-256 sums:\n", *lines]) if lines else "."
 
 
 def _adapted_layers(transformer: Transformer) -> list[Any]:

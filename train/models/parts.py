@@ -28,7 +28,7 @@ from ..data.sample import FPS, Batch, Predicted, check_size, sent
 from ..data.window import Window
 from ..encoding import latents, text_encoders
 from ..extensions import Slot
-from . import dit, integrity, lora, origin, text_cache, upgrade
+from . import adapter_card, dit, integrity, lora, origin, text_cache, upgrade
 from .dpt import TemporalDPT
 
 log = logging.getLogger(__name__)
@@ -57,6 +57,8 @@ class Models:
     """The licence files of the base, by their names."""
     new_parts: tuple[str, ...] = ()
     """The names of the parts that start from random weights, because the base lacks them."""
+    new_conditions: tuple[str, ...] = ()
+    """The names of the conditions that the base has not learned."""
     cache: LatentWriter | None = None
     """Stores latents that had to be encoded; None: they are not stored."""
     clean_latents: dict[Window, Tensor] | None = None
@@ -192,7 +194,7 @@ class Models:
         _save(lora.merge(self.dit), dtype, folder / "transformer")
         if self.config.lora_rank and self.base.pipeline:
             lora.save(self.dit, self.base.pipeline, folder / "adapters")
-            lora.name_base(folder / "adapters", self.config, (self.built_from or self.config).base)
+            adapter_card.write(folder / "adapters", self.dit, self.config, (self.built_from or self.config).base)
         _save_weights(self.dpt, dtype, folder / "decoder")
         (folder / "decoder" / "config.json").write_text(json.dumps(self.dpt.config.model_dump(), indent=2))
         if self.renderer is not None:
@@ -297,6 +299,7 @@ def _build(config: ModelConfig, source: str | Path, trained: tuple[Path, ModelCo
         extra_parts=base.load_extra_parts(source),
         licences={} if is_random else snapshot.read_licences(source),
         new_parts=tuple(part for part, new in is_new.items() if new),
+        new_conditions=tuple(name for name in config.conditions.active if name not in learned),
     )
 
 

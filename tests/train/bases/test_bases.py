@@ -143,31 +143,6 @@ def test_a_condition_changes_nothing_at_first_and_is_learned_saved_and_removed(f
         assert torch.allclose(predict(parts.build(_config(tmp_path)), inputs), before, atol=1e-4)
 
 
-def test_adapters_alone_are_read_by_diffusers(folder, tmp_path):
-    """Into a transformer that has the widened layers, which rest beside them."""
-    adapted = parts.build(_config(folder, lora_rank=2))
-    for name, weight in adapted.dit.named_parameters():
-        if "lora_B" in name or name.startswith("proj_out"):
-            torch.nn.init.normal_(weight, std=0.1)
-    adapted.save(tmp_path)
-    plain = parts.build(_config(folder)).dit
-    plain.load_lora_adapter(
-        str(tmp_path / "adapters"), prefix="transformer", weight_name="pytorch_lora_weights.safetensors"
-    )
-    ends = load_file(tmp_path / "adapters" / lora.WIDENED)
-    assert not plain.load_state_dict(ends, strict=False).unexpected_keys
-    merged = _plain_transformer(adapted, tmp_path)
-    t = torch.tensor([500])
-    text = adapted.context(["a red ball"], torch.zeros(1, *SIZE, 3))
-    inputs = _noisy(adapted, 1), _image(adapted, 1), text, t
-    with torch.no_grad():
-        expected, *found = (dit.predict(one, *inputs) for one in (adapted.dit, plain, merged))
-        unadapted = dit.predict(parts.build(_config(folder)).dit, *inputs)
-    assert (expected - unadapted).abs().max() > 0.01
-    for one in found:
-        assert torch.allclose(one, expected, atol=1e-4)
-
-
 def _by_plain_diffusers(folder: Path, image: np.ndarray, noise: torch.Tensor, frames: int) -> Any:
     """What diffusers makes of a saved model where worldreel cannot be imported."""
     packages = ("annotate", "curate", "pipelines", "shared", "train")

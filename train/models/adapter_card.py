@@ -1,0 +1,91 @@
+"""Writes the README beside saved LoRA adapters: which weights they fit, and the code that loads them."""
+
+import hashlib
+import os
+from pathlib import Path
+
+from ...shared import files
+from .. import bases
+from ..bases import snapshot
+from ..config import ModelConfig
+from .dit import Transformer
+from .lora import WIDENED
+
+_CARD = """\
+# LoRA adapters
+
+These adapters are already merged into `../transformer`, so you do not need them to generate videos.
+Do not load them onto that transformer, because that would apply them twice.
+
+They fit only {weights}
+
+## Load the adapters onto the base model
+
+Run this code in the model's folder, which is the folder above this file. It needs `diffusers`, `transformers` and `peft`.
+
+```python
+import diffusers
+from safetensors.torch import load_file
+
+{load_base}
+
+# Training added channels to the first and the last layer, and changed all weights of these two layers.
+for name, weight in load_file("adapters/{widened}").items():
+    parameter = transformer.get_parameter(name)
+    parameter.data = weight.to(parameter.dtype)
+transformer.register_to_config(in_channels={config.in_channels}, out_channels={config.out_channels})
+
+pipeline = diffusers.DiffusionPipeline.from_pretrained(".", transformer=transformer, trust_remote_code=True)
+pipeline.load_lora_weights("adapters", weight_name="pytorch_lora_weights.safetensors")
+```
+"""
+_CONDITIONS = """
+The pipeline generates without the model's conditions ({names}). To use them, run `worldreel generate`.
+"""
+_BUILD_RANDOM_BASE = """\
+from pathlib import Path
+from worldreel.shared.config import load
+from worldreel.train.config import ModelConfig
+from worldreel.train.models.parts import build
+
+transformer = build(load(ModelConfig, Path("model.yaml"), ["lora_rank=0"])).dit"""
+
+
+def write(folder: Path, transformer: Transformer, model: ModelConfig, place: str) -> None:
+    """Writes README.md into the folder of the adapters. `place` is where `model.base` was read."""
+    if bases.is_published(model.base):
+        weights = f"the transformer of `{model.base}`.{_list_checksums(place)}"
+        load_base = _code_that_loads(model.base, type(transformer).__name__, folder.parent)
+    else:
+        weights = f"the random weights of `model.base={model.base}` with `model.seed={model.seed}`."
+        load_base = _BUILD_RANDOM_BASE
+    card = _CARD.format(weights=weights, load_base=load_base, widened=WIDENED, config=transformer.config)
+    if model.conditions.active:
+        card += _CONDITIONS.format(names=", ".join(model.conditions.active))
+    (folder / "README.md").write_text(card, encoding="utf-8")
+
+
+def _code_that_loads(base: str, class_name: str, model_folder: Path) -> str:
+    """Returns the Python code that loads the transformer of a base in a folder, in a bucket or on the hub."""
+    options = 'subfolder="transformer"'
+    if files.is_remote(base):
+        source = f'base = "base"  # first download {base!r} into this folder'
+    elif Path(base).is_dir():
+        # an absolute path that the user did not give would reveal private folders in a published model
+        path = base if os.path.isabs(base) else os.path.relpath(Path(base).resolve(), model_folder.resolve())
+        source = f"base = {path!r}"
+    else:
+        name, _, revision = base.partition("@")
+        source = f"base = {name!r}"
+        options += f", revision={revision!r}" if revision else ""
+    return f"{source}\ntransformer = diffusers.{class_name}.from_pretrained(base, {options})"
+
+
+def _list_checksums(base: str) -> str:
+    """Returns a sentence with the checksums of a base's transformer, because its name may later stand for other weights."""
+    index = snapshot.find_file(base, "transformer/config.json")
+    lines = []
+    for path in sorted(index.parent.glob("*.safetensors")) if index else ():
+        with path.open("rb") as file:
+            lines.append(f"    {hashlib.file_digest(file, 'sha256').hexdigest()}  transformer/{path.name}")
+    return "\n".join([" Its files have these SHA-256 sums:\n", *lines]) if lines else ""
