@@ -1,30 +1,72 @@
-"""The contract of a loss that a recipe can name."""
+"""The base class of losses, and how a loss, a condition or an augmentation declares the labels that it reads.
 
-from typing import Annotated, ClassVar
+A "part" is a member of a shard, such as `flow.forward`, or a group of members, such as `flow`.
+"""
+
+from typing import Annotated, Any, ClassVar
 
 from pydantic import Field
 
 from ..shared.config import Config
+from ..shared.errors import InputError
 
 Weight = Annotated[float, Field(ge=0)]
 
 SCENE = frozenset({"depth.z", "depth.confidence", "motion.sky", "motion.unknown", "points", "cameras"})
 """The parts of a clip that give depth, points and cameras, their weights, and the unit of length."""
 MOTION = frozenset({"motion.dynamic", "motion.key_scene_flow", "motion.key_scene_flow_valid"})
+"""The parts of a clip that give the motion mask and the scene flow of the latent frames."""
+LATENT = SCENE | {"rgb", "flow.forward", "motion.dynamic", "motion.scene_flow_valid"}
+"""The parts of a clip from which the latents and their weights are computed."""
 GEOMETRY = ("depth", "flow")
-"""The labels of the geometry latent, by their names in the selection's column `trusted`."""
+"""The labels that the geometry latent encodes."""
+
+_PARTS_OF_LABEL = {
+    "depth": SCENE,
+    "cameras": SCENE,  # depth gives the unit of their translations
+    "flow": frozenset({"flow", "key_flow", "motion.dynamic"}),
+    "dynamic": SCENE | MOTION,
+}
 
 
-class Term(Config):
-    """A loss that has nothing to tune but its weight.
+class LabelReader(Config):
+    """A loss, a condition or an augmentation. Training reads from the shards what it declares."""
+
+    labels: ClassVar[tuple[str, ...]] = ()
+    """The labels that it needs, among `depth`, `flow`, `cameras` and `dynamic`. It is not applied to a sample that lacks one."""
+    parts: ClassVar[frozenset[str]] = frozenset()
+    """Further parts of a clip to read, such as `motion.instances`."""
+    needs_all_frames: ClassVar[bool] = True
+    """Set it to False to read faster. A sample with cached latents then has only its first image, and the labels of its latent
+    frames."""
+
+    def declared(self, name: str) -> Any:
+        """Returns `labels` or `parts`. If a plug-in has an option of that name, it declares nothing by it."""
+        return () if name in type(self).model_fields else getattr(self, name)
+
+    def needed_parts(self) -> frozenset[str]:
+        """Returns the parts that must be read even if a sample's latents are cached. Raises InputError for an unknown label."""
+        labels = self.declared("labels")
+        if not _PARTS_OF_LABEL.keys() >= set(labels):
+            raise InputError(
+                f"The plug-in {type(self).__name__} has labels = {labels!r}, but `labels` must be a tuple of names among "
+                f"{', '.join(_PARTS_OF_LABEL)}. To read another member of a shard, list it in `parts`."
+            )
+        parts = frozenset[str](self.declared("parts")).union(*(_PARTS_OF_LABEL[label] for label in labels))
+        return parts | LATENT if self.needs_all_frames else parts
+
+
+class Term(LabelReader):
+    """A loss on the decoder's output.
 
     A loss of your own is called with a `Predicted` and a `Batch` (see `train.data.sample`), and returns one number for each sample.
     """
 
     weight: Weight = 1.0
-    """The weight of this loss in the total."""
+    """The factor by which this loss is multiplied before the losses are summed."""
 
     parts: ClassVar[frozenset[str]] = SCENE | MOTION
-    """The parts of a clip, by their names in a shard, that are read for this loss."""
-    labels: ClassVar[tuple[str, ...]] = ()
-    """The labels without which a sample does not have this loss, among `depth`, `flow`, `cameras` and `dynamic`."""
+
+    def needed_parts(self) -> frozenset[str]:
+        is_plugin = callable(self)
+        return super().needed_parts() if is_plugin else self.parts  # a built-in loss lists exactly what it reads

@@ -3,9 +3,10 @@
 from collections.abc import Callable
 from typing import Any, get_args
 
-from pydantic import model_serializer
+from pydantic import model_serializer, model_validator
 
 from ...shared.config import Config
+from ...shared.errors import InputError
 from ...shared.plugins import load_installed, with_installed
 from ..inputs.camera.condition import Camera
 from ..inputs.condition import Condition
@@ -18,6 +19,21 @@ class _Switches(Config):
         """Those that are switched on, sorted by name, so that their order does not depend on what else is installed."""
         return {name: value for name, value in sorted(self) if value is not None}
 
+    def needed_parts(self) -> frozenset[str]:
+        """Returns the parts of a clip that must be read for those that are switched on."""
+        return frozenset[str]().union(*(one.needed_parts() for one in self.active.values()))
+
+    @model_validator(mode="before")
+    @classmethod
+    def _check_installed(cls, options: Any) -> Any:
+        for name in options if isinstance(options, dict) else ():
+            if name not in cls.model_fields:
+                raise InputError(
+                    f"`{name}` is not among the installed {cls.__name__.lower()} ({', '.join(cls.model_fields)}). "
+                    "Correct the name, or install the plug-in package that provides it"
+                )
+        return options
+
     @model_serializer(mode="wrap")
     def _without_unused_plugins(self, serialize: Callable[[Any], dict[str, Any]]) -> dict[str, Any]:
         """A model must load without the packages that it does not use."""
@@ -27,14 +43,10 @@ class _Switches(Config):
 
 @with_installed("conditions", switched_on=False)
 class Conditions(_Switches):
-    """What the transformer is shown beside the first frame and the prompt. The paper has no such condition."""
+    """Inputs of the transformer in addition to the first frame and the prompt. The paper's model has none."""
 
     camera: Camera | None = None
-
-    @property
-    def parts(self) -> frozenset[str]:
-        """The parts of a clip that the conditions need."""
-        return frozenset[str]().union(*(condition.parts for condition in self.active.values()))
+    """Train the model to follow a camera path, which `generate --camera` then takes. `{}` switches this on, and null off."""
 
 
 @with_installed("augmentations", switched_on=False)
@@ -42,6 +54,7 @@ class Augmentations(_Switches):
     """How clips are changed before they become training samples. The paper names no augmentation."""
 
     mirror: Mirror | None = None
+    """Flip samples horizontally, with their labels and the directions in their captions. `{}` switches this on, and null off."""
 
 
 def registered_conditions() -> dict[str, type[Condition]]:

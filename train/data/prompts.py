@@ -22,6 +22,11 @@ Fits = Callable[[str], bool]
 """Whether the text encoder has room for all of a text."""
 
 
+def plain(row: Mapping[str, Any]) -> str:
+    """Returns the prompt of a row of the selection, without motion words."""
+    return prompt(row["caption"] or "", row["fps"])
+
+
 def with_motion(row: Mapping[str, Any]) -> str | None:
     """The prompt of a row of the selection with its motion words; None if it has none that come from trusted labels.
 
@@ -52,13 +57,12 @@ def of_selection(selection: Selection, recipe: TrainRecipe) -> Iterator[str]:
     augmentations = recipe.augmentations.active.values()
     for batch in selection.batches(columns):
         for row in batch.filter(sampling_weights(batch, recipe.partial_clips) > 0).to_pylist():
-            texts = [prompt(row["caption"] or "", row["fps"])]
+            texts = [plain(row)]
             if recipe.motion_words and (longer := with_motion(row)):
                 texts.append(longer)
             for augmentation in augmentations:
-                texts += [
-                    augmentation.reword(text, number) for text in texts for number in range(augmentation.variants)
-                ]
+                accepted = list(filter(augmentation.applies_to, texts))
+                texts += [augmentation.reword(text, n) for text in accepted for n in range(augmentation.variants)]
             yield from dict.fromkeys(texts)
 
 

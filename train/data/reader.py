@@ -1,7 +1,7 @@
 """From positions of the stream to batches: threads fetch the bytes that a stage needs, worker processes decode them.
 
 If a window's latents are cached (`train.data.latent_cache`), its pixels and flow are neither read nor decoded, and
-its labels are decoded only at the latent frames.
+its labels are decoded only at the latent frames. A plug-in that needs all frames turns this off by asking for `rgb`.
 
 There is no state to save: micro-batch i of a rank is a pure function of i. So the number of workers may change between any two
 starts, and a run can start in the middle at no cost.
@@ -126,6 +126,8 @@ class Fetched:
     members: Members = field(default_factory=dict)
     cached: CachedWindow | None = None
     """The window's latents, if they are cached. `members` then holds only what is needed beside them."""
+    first_frame: Tensor | None = None
+    """The cached first frame, if the video was not read. Only the labels of the latent frames are then decoded."""
     cache_name: str = ""
     """The name of the window in the latent cache; empty without a cache."""
     error: Exception | None = None
@@ -165,7 +167,8 @@ class Fetcher:
             parts = self.parts if cached is None else self.parts_beside_latents
             if parts and not draw.unlabeled:
                 members = self._read(row, parts)
-            return Fetched(members=members, cached=cached, cache_name=name)
+            first_frame = None if cached is None or "rgb" in parts else cached.first_frame
+            return Fetched(members=members, cached=cached, first_frame=first_frame, cache_name=name)
         except DATA_ERRORS as error:
             return Fetched(error=error)
 
@@ -272,9 +275,21 @@ class Samples(Dataset):
 
 def read(stream: Stream, root: str, parts: Collection[str], config: Reading, positions: Collection[int]) -> Loaded:
     """The samples at these positions, read now and without cached latents."""
-    fetcher = Fetcher(root, config, stream.pixel_filter.parts.union(stream.condition_parts, parts))
+    fetcher = Fetcher(root, config, stream.pixel_filter.parts.union(stream.input_parts, parts))
     draws = [stream[position] for position in positions]
     return _load(stream, draws, [fetcher(draw, stream.row(draw)) for draw in draws], fetcher)
+
+
+def read_for_conditions(stream: Stream, root: str, draw: SampledWindow) -> Batch:
+    """Reads only as much of a sample as the conditions need. A sample that cannot be read has no labels."""
+    fetched = Fetcher(root, Reading(), stream.input_parts | stream.pixel_filter.parts)(draw, stream.row(draw))
+    fetched = replace(fetched, first_frame=_blank_first_frame(draw, stream.input_parts))
+    return _collate([draw], [_decode(stream, draw, fetched)]).batch
+
+
+def _blank_first_frame(draw: SampledWindow, parts: frozenset[str]) -> Tensor | None:
+    """Returns a stand-in for `Fetched.first_frame`, to decode a sample as if its latents were cached."""
+    return None if "rgb" in parts else torch.zeros(draw.size.height, draw.size.width, 3, dtype=torch.uint8)
 
 
 def time_sample(stream: Stream, root: str, stage: Stage, position: int, *, is_cached: bool) -> float | None:
@@ -282,7 +297,7 @@ def time_sample(stream: Stream, root: str, stage: Stage, position: int, *, is_ca
     draw = stream[position]
     parts, beside_latents = _parts_of(stream, [stage])
     fetcher = Fetcher(root, Reading(), beside_latents if is_cached else parts)
-    first_frame = torch.zeros(draw.size.height, draw.size.width, 3, dtype=torch.uint8) if is_cached else None
+    first_frame = _blank_first_frame(draw, beside_latents) if is_cached else None
     num_threads = torch.get_num_threads()
     torch.set_num_threads(1)  # as in a worker
     started = time.process_time()
@@ -298,10 +313,9 @@ def time_sample(stream: Stream, root: str, stage: Stage, position: int, *, is_ca
 def _parts_of(stream: Stream, stages: Sequence[Stage]) -> tuple[frozenset[str], frozenset[str]]:
     """The parts of a clip that stages, conditions and the pixel filter need: without cached latents, and beside them."""
     filtered = stream.pixel_filter.parts
-    beside_latents = stream.condition_parts.union(*(stage.parts_beside_latents for stage in stages))
-    return filtered.union(
-        beside_latents, *(stage.parts for stage in stages)
-    ), beside_latents and beside_latents | filtered
+    beside_latents = stream.input_parts.union(*(stage.parts_beside_latents for stage in stages))
+    parts = filtered.union(beside_latents, *(stage.parts for stage in stages))
+    return parts, beside_latents | filtered if beside_latents else beside_latents
 
 
 def _load(stream: Stream, draws: list[SampledWindow], fetched: list[Fetched], fetcher: Fetcher) -> Loaded:
@@ -341,7 +355,7 @@ def _decode(stream: Stream, draw: SampledWindow, fetched: Fetched) -> tuple[Samp
     """The sample; if that fails, a placeholder at the same position, because skipping it would shift all later samples."""
     size = (draw.size.frames, draw.size.height, draw.size.width)
     cached = fetched.cached
-    first_frame = None if cached is None else cached.first_frame
+    first_frame = fetched.first_frame
     try:
         sample = _decode_window(stream, draw, fetched, first_frame)
         if cached is not None:
@@ -443,9 +457,10 @@ def check_shared_memory(config: Reading, sizes: Sequence[Size], micro_batch: int
     if not config.workers or not SHARED_MEMORY.exists():
         return
     largest = max(sizes, key=lambda size: size.frames * size.height * size.width)
-    sample = placeholder(largest.frames, largest.height, largest.width, id="largest")
+    side = 64  # a sample of the full size can take gigabytes
+    sample_bytes = placeholder(largest.frames, side, side, id="").num_bytes * largest.height * largest.width / side**2
     workers = config.workers * int(os.environ.get("LOCAL_WORLD_SIZE", 1))
-    needed = workers * config.prefetch * micro_batch * sample.num_bytes
+    needed = workers * config.prefetch * micro_batch * sample_bytes
     free = shutil.disk_usage(SHARED_MEMORY).free
     if needed > free:
         raise InputError(

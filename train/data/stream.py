@@ -22,12 +22,14 @@ from jaxtyping import Float64, Int32, Int64
 from torch import Tensor
 
 from ...shared.errors import InputError
+from ...shared.labels.exclusions import LABELS
 from ...shared.labels.pixel_filter import PixelFilter
 from ...shared.shards.enlarged import Enlarged
 from ...shared.shards.kept import GEOMETRY_IF_POSSIBLE, NAMED_CLIPS, Needs, exclusions_in, usable_ranges, windows
 from ...shared.shards.selection import Frames
+from ...shared.shards.trust_columns import untrusted
 from ..config import Augmentations, Conditions, Phase, Size, TrainRecipe
-from ..inputs.augmentation import Variant
+from ..inputs.augmentation import Augmentation, Variant, reword
 from . import prompts
 from .clips import Clips, Selection, load_clips
 from .mixture import Schedule, derive_seed, permute
@@ -37,6 +39,8 @@ from .unlabeled import WORK_KEY
 from .window import Window
 
 Split = Literal["train", "validation", "test"]
+_UNKNOWN_PROMPT = "\N{REPLACEMENT CHARACTER}"
+"""Stands for a caption that only the shard has, because a hand-made selection leaves it null."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -53,6 +57,8 @@ class SampledWindow(Window):
     """Whether the clip is in a tar that worldreel did not write."""
     motion_prompt: str | None = None
     """The prompt with motion words, if this sample gets it instead of the plain caption."""
+    skipped_augmentations: tuple[str, ...] = ()
+    """The augmentations that were due for this sample, but do not suit its caption or its labels."""
 
     @property
     def window(self) -> Window:
@@ -83,7 +89,7 @@ class Stream:
         conditions: Conditions | None = None,
     ) -> None:
         self._selection = selection if isinstance(selection, Selection) else Selection(selection)
-        self._splits = splits
+        self.splits = splits
         self._mixture = mixture
         self._needs = GEOMETRY_IF_POSSIBLE
         self._min_frames = min((size.frames for size in sizes or ()), default=1)
@@ -94,9 +100,10 @@ class Stream:
         self.seed = seed
         self.batch = batch
         self._motion_words = motion_words
-        self._augmentations = augmentations.active if augmentations else {}
-        self.condition_parts = conditions.parts if conditions else frozenset[str]()
-        """The parts of a clip that are read for the model's conditions."""
+        augmentations = augmentations or Augmentations()
+        self.augmentations: dict[str, Augmentation] = augmentations.active
+        self.input_parts = augmentations.needed_parts() | (conditions or Conditions()).needed_parts()
+        """The parts of a clip that are read for the conditions and the augmentations."""
         self._partial_clips = partial_clips
         self.num_partial = clips.num_partial
         self._partial_ids = clips.partial_ids
@@ -147,7 +154,7 @@ class Stream:
         return self._by_needs[needs]
 
     def _narrow(self, needs: Needs) -> "Stream | None":
-        clips = load_clips(self._selection, self._splits, self._partial_clips, self._min_frames, needs)
+        clips = load_clips(self._selection, self.splits, self._partial_clips, self._min_frames, needs)
         try:
             sources = _clips_by_source(clips, list(self._sizes.values()))
         except InputError:
@@ -184,6 +191,9 @@ class Stream:
         candidates = self._windows(row, self._sizes[size])
         window = candidates[int(torch.randint(len(candidates), (), generator=generator(self.seed, position, "window")))]
         chance = float(torch.rand((), generator=generator(self.seed, position, "motion_words")))
+        motion_prompt = prompts.with_motion(row) if chance < self._motion_words else None
+        due = list(self._variants(row["clip_id"], epoch))
+        variants = _applicable(due, row, motion_prompt)
         return SampledWindow(
             position=position,
             step=step,
@@ -195,13 +205,14 @@ class Stream:
             row=row_number,
             unlabeled=row["work_key"] == WORK_KEY,
             untrusted=self._untrusted(row, window),
-            motion_prompt=prompts.with_motion(row) if chance < self._motion_words else None,
-            variants=tuple(self._variants(row["clip_id"], epoch)),
+            motion_prompt=motion_prompt,
+            variants=variants,
+            skipped_augmentations=tuple(variant.name for variant in due if variant not in variants),
         )
 
     def _variants(self, clip_id: str, epoch: int) -> Iterator[Variant]:
         """The variants of a clip take turns, from a random start. By chance, a cache would lack some for many epochs."""
-        for name, augmentation in self._augmentations.items():
+        for name, augmentation in self.augmentations.items():
             start = (
                 float(torch.rand((), generator=generator(self.seed, 0, f"{name} of {clip_id}"))) * augmentation.variants
             )
@@ -289,6 +300,20 @@ class Stream:
         """The position at which a dataset is drawn for the `number`-th time (from 0) at this size."""
         nth_step, place = divmod(self._dataset_schedules[str(size)].turn(dataset, number), self.batch)
         return self._size_schedule.turn(str(size), nth_step) * self.batch + place
+
+
+def _applicable(variants: list[Variant], row: Mapping[str, Any], motion_prompt: str | None) -> tuple[Variant, ...]:
+    """Returns the variants whose augmentation finds its labels in the clip, and can keep the prompt true."""
+    if not variants:
+        return ()
+    texts = [_UNKNOWN_PROMPT if row["caption"] is None else prompts.plain(row), *filter(None, [motion_prompt])]
+    missing = frozenset(LABELS) if row["work_key"] == WORK_KEY else untrusted(row)
+    applied: list[Variant] = []
+    for variant in variants:
+        has_labels = missing.isdisjoint(variant.augmentation.declared("labels"))
+        if has_labels and all(variant.augmentation.applies_to(reword(text, applied)) for text in texts):
+            applied.append(variant)
+    return tuple(applied)
 
 
 def _clips_by_source(clips: Clips, sizes: Sequence[Size]) -> dict[tuple[str, str], Int64[np.ndarray, " N"]]:

@@ -26,6 +26,8 @@ from .stream import Stream
 NUM_DRAWS = 200
 NUM_CLIPS = 48
 """The number of clips whose masks and depth are read."""
+LOW_SHARE = 0.1
+"""A loss that gets a smaller share of the moving pixels deserves a warning."""
 
 
 def count_pixels(
@@ -42,14 +44,31 @@ def count_pixels(
 
 
 def describe(recipe: TrainRecipe, selection: Selection, stream: Stream, counts: Mapping[str, ClipCounts]) -> list[str]:
-    """A table with a line for each loss, in the first stage that has it. `counts` are those of `count_pixels`, or none."""
-    return describe_with_limit(recipe, selection, stream, counts)[1]
+    """Returns a table with a line for each loss. `counts` are those of `count_pixels`, or empty."""
+    return _tabulate(recipe, selection, stream, counts)[1]
 
 
 def describe_with_limit(
     recipe: TrainRecipe, selection: Selection, stream: Stream, counts: Mapping[str, ClipCounts]
 ) -> tuple[str, list[str]]:
-    """What limits training most, and the table of `describe`."""
+    """Returns a sentence about the loss that gets the fewest moving pixels, and the table of `describe`."""
+    pixels, table = _tabulate(recipe, selection, stream, counts)
+    return _describe_limit(pixels), table
+
+
+def describe_with_warning(
+    recipe: TrainRecipe, selection: Selection, stream: Stream, counts: Mapping[str, ClipCounts]
+) -> tuple[str, list[str]]:
+    """Returns a warning if a loss gets almost no moving pixels (or else an empty text), and the table of `describe`."""
+    pixels, table = _tabulate(recipe, selection, stream, counts)
+    limit = _describe_limit({name: one for name, one in pixels.items() if one[REACHED] < LOW_SHARE * one.total()})
+    return limit and f"{limit}. Add `--verbose` to see every loss.", table
+
+
+def _tabulate(
+    recipe: TrainRecipe, selection: Selection, stream: Stream, counts: Mapping[str, ClipCounts]
+) -> tuple[dict[str, Counter[str]], list[str]]:
+    """Returns what becomes of the moving pixels in each loss, and the table. A loss is counted in the first stage that has it."""
     stages = _first_stages(recipe)
     pixels = _fates_of_pixels(recipe, selection, stream, stages, counts)
     streams = {stage.kind: stream.with_labels(stage.needs(recipe.model)) for stage in stages.values()}
@@ -63,7 +82,7 @@ def describe_with_limit(
             lines.append(f"{name:26}{stage.kind:17}{_share(of_draws):>6}{_share(pixels[name]):>15}  {cause}".rstrip())
     if len(counts) == NUM_CLIPS:
         lines.append(f"moving pixels were counted in {NUM_CLIPS} clips")
-    return _describe_limit(pixels), [*lines, *_describe_captions(selection, recipe)]
+    return pixels, [*lines, *_describe_captions(selection, recipe)]
 
 
 def _describe_limit(pixels: Mapping[str, Counter[str]]) -> str:

@@ -158,6 +158,9 @@ def _scene(weights: Weights, crop: Resize) -> dict[str, Any]:
         distances = depth
     scale = _mean(distances, counts)
     world_from_cam[:, :3, 3] /= scale.double()
+    has_depth = bool(counts.numpy().any())
+    if not has_depth and clip.cameras and {"static_camera", "rotation_only"}.intersection(clip.cameras.flags):
+        world_from_cam[:, :3, 3] = 0  # the frames show no translation, and what the solver left of it has no unit
     return {
         "key_depth": _divide(depth, scale),
         "depth_weight": _resize(weights.depth(KEY_STRIDE), crop),
@@ -169,7 +172,7 @@ def _scene(weights: Weights, crop: Resize) -> dict[str, Any]:
         "sky": _resize(weights.is_sky[_KEYS], crop),
         "sky_weight": _resize(weights.sky(KEY_STRIDE), crop),
         "scale": scale,
-        "has_depth": torch.tensor(bool(counts.numpy().any())),
+        "has_depth": torch.tensor(has_depth),
         "has_stored_points": torch.tensor(points is not None),
         "has_cameras": torch.tensor(clip.cameras is not None),
     }

@@ -20,7 +20,7 @@ WORK_KEY = "unlabeled"
 """Marks the rows of such tars in a selection."""
 _READERS = 16
 """The number of tars that are indexed at once, to hide the latency of a bucket."""
-_TARS = b"worldreel.tars"
+_TARS = b"worldreel.captioned_tars"
 """The key in the table's metadata that holds uri, size and number of rows of each tar."""
 VIDEOS = ("mp4", "mov", "mkv", "webm")
 CAPTIONS = ("txt", "caption", "json")
@@ -99,6 +99,18 @@ def _caption(clip_id: str, members: dict[str, bytes]) -> str:
     return str(text).strip()
 
 
+def _read_caption(uri: str, clip_id: str, parts: list[dict[str, Any]]) -> str | None:
+    """Reads a video's caption from its tar. Returns None for a damaged one, which training reports when it samples the video."""
+    texts = (part for part in parts if part["name"] in CAPTIONS)
+    members = {
+        part["name"]: files.read_up_to(uri, part["offset"], part["size"]) if part["size"] else b"" for part in texts
+    }
+    try:
+        return _caption(clip_id, members).encode(errors="replace").decode()  # JSON may hold lone surrogates
+    except InputError:
+        return None
+
+
 def _row(folder: str, uri: str, row: dict[str, Any]) -> dict[str, Any] | None:
     parts = [part for part in row["parts"] if part["name"] in (*VIDEOS, *CAPTIONS)]
     video = next((part for part in parts if part["name"] in VIDEOS), None)
@@ -115,7 +127,7 @@ def _row(folder: str, uri: str, row: dict[str, Any]) -> dict[str, Any] | None:
         "outcome": "pass",
         "reasons": [],
         "split": "train",
-        "caption": "",
+        "caption": _read_caption(uri, row["clip_id"], parts),
         "work_key": WORK_KEY,
         "shard": uri.removeprefix(f"{folder.rstrip('/')}/"),
         "parts": parts,

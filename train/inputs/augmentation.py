@@ -1,4 +1,4 @@
-"""The contract of an augmentation: a change of a clip that leaves its labels true."""
+"""The base class of augmentations, which change a clip and its labels consistently."""
 
 from abc import abstractmethod
 from collections.abc import Iterable
@@ -8,27 +8,35 @@ from typing import Annotated, ClassVar
 from pydantic import Field
 
 from ...shared.clip import AnnotatedClip
-from ...shared.config import Config
+from ..loss import LabelReader
 
 
-class Augmentation(Config):
-    """Changes a window of a clip in one of a few ways. It draws no random number, so caches can hold each variant."""
+class Augmentation(LabelReader):
+    """Changes a clip in one of a few fixed ways. It must not use random numbers, because each variant is cached."""
 
     probability: Annotated[float, Field(ge=0, le=1)] = 0.5
-    """The fraction of samples that are changed."""
+    """The fraction of samples that this augmentation changes."""
 
     variants: ClassVar[int] = 1
     """The number of ways in which a clip can be changed."""
     version: ClassVar[int] = 1
-    """Raise it if the same options give other clips. It separates cached latents."""
+    """Increase it when you change what the augmentation does, so that its cached latents are encoded again."""
 
     @abstractmethod
     def __call__(self, clip: AnnotatedClip, variant: int) -> AnnotatedClip:
-        """A changed copy of the clip. What training does not need is None or zero: beside cached latents, even the pixels."""
+        """Returns a changed copy of the clip. A label that the clip lacks is None."""
+
+    def applies_to(self, prompt: str) -> bool:
+        """Whether a sample with this prompt may be changed. Return False if `reword` could not keep the prompt true."""
+        return True
 
     def reword(self, prompt: str, variant: int) -> str:
-        """The prompt of the changed clip."""
+        """Returns the prompt of the changed clip."""
         return prompt
+
+    def needed_parts(self) -> frozenset[str]:
+        parts = super().needed_parts()
+        return parts | {"flow", "motion"} if self.needs_all_frames else parts  # their unread arrays would be zeros
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -40,8 +48,14 @@ class Variant:
     number: int
 
     def __str__(self) -> str:
-        options = self.augmentation.model_dump_json(exclude={"probability"})
-        return f"{self.name}/{self.augmentation.version}/{options}/{self.number}"
+        """The variant's name in the latent cache. It includes what is read for the augmentation, which can change the result."""
+        augmentation = self.augmentation
+        options = augmentation.model_dump_json(exclude={"probability"})
+        name = f"{self.name}/{augmentation.version}/{options}/{self.number}"
+        return "/".join([name, *sorted(augmentation.needed_parts())])
+
+    def __hash__(self) -> int:
+        return hash((self.name, self.number))  # options may be lists or mappings, which have no hash
 
 
 def reword(prompt: str, variants: Iterable[Variant]) -> str:

@@ -1,4 +1,4 @@
-"""The contract of a condition: an input of the transformer beside the first frame and the prompt."""
+"""The base class of conditions: inputs of the transformer in addition to the first frame and the prompt."""
 
 from abc import abstractmethod
 from typing import Annotated, Any, ClassVar
@@ -7,7 +7,7 @@ import numpy as np
 from pydantic import Field
 
 from ...shared.clip import AnnotatedClip
-from ...shared.config import Config
+from ..loss import LabelReader
 
 Values = Any
 """A float tensor `B K ...`: what a condition says about each latent frame of each sample."""
@@ -15,7 +15,7 @@ Maps = Any
 """A float tensor `B K C h w`, or one that can be expanded to that shape."""
 
 
-class Condition(Config):
+class Condition(LabelReader):
     """Further input channels of the transformer. Their weights start at zero, and zeros in them stand for no request.
 
     Values come from a batch in training, and from the user's text in generation. `maps` turns both into channels.
@@ -25,16 +25,13 @@ class Condition(Config):
     """The fraction of samples that are trained without this condition, so that the model also works without it."""
 
     channels: ClassVar[int]
-    parts: ClassVar[frozenset[str]] = frozenset()
-    """The parts of a clip, by their names in a shard, that `from_batch` needs."""
-    labels: ClassVar[tuple[str, ...]] = ()
-    """The labels that must be trusted; a sample that lacks one is trained without this condition."""
+    """The number of input channels that `maps` returns."""
     names_file: ClassVar[bool] = False
     """Whether the user's text is a path. In a table, it is then relative to the table."""
 
     @abstractmethod
     def from_batch(self, batch: Any) -> Values:
-        """The values of a `train.data.sample.Batch`. Its `rgb` may hold only the first frame."""
+        """Returns the values for a `train.data.sample.Batch`: one for each latent frame, or one for each frame."""
 
     @abstractmethod
     def read(self, text: str, frames: int, height: int, width: int) -> np.ndarray:
@@ -43,6 +40,15 @@ class Condition(Config):
     @abstractmethod
     def maps(self, values: Values, rows: int, columns: int) -> Maps:
         """The input channels for latents with this many cells."""
+
+    def is_available(self, batch: Any) -> Any:
+        """Returns a bool tensor `B` that is True for the samples from which `from_batch` gets meaningful values."""
+        return batch.has(self.labels)
+
+    @property
+    def requirement(self) -> str:
+        """What `is_available` demands of a sample, in words, for the warning that no sample has it."""
+        return f"clips with the labels {', '.join(self.labels)}, which `curate` must not have excluded"
 
     def dropout_of(self, prompt: str) -> float:
         """The probability that a sample with this prompt is trained without the condition."""

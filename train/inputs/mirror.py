@@ -1,31 +1,25 @@
 """The augmentation that swaps left and right."""
 
-import re
 from dataclasses import replace
-from typing import Any
+from typing import Any, ClassVar
 
 import numpy as np
 
 from ...shared.clip import AnnotatedClip, Cameras
+from . import directions
 from .augmentation import Augmentation
 
-_PAIRS = (
-    ("left", "right"),
-    ("leftward", "rightward"),
-    ("leftwards", "rightwards"),
-    ("leftmost", "rightmost"),
-    ("cw", "ccw"),
-    ("clockwise", "counterclockwise"),
-)
-_OPPOSITES = dict(_PAIRS) | {second: first for first, second in _PAIRS}
-_OPPOSITES |= dict.fromkeys(("counter-clockwise", "anticlockwise", "anti-clockwise"), "clockwise")
-_DIRECTION = re.compile(rf"(?<![a-z])({'|'.join(_OPPOSITES)})(?![a-z])", re.IGNORECASE | re.ASCII)
 _VECTORS = frozenset({"forward", "backward", "p_cam", "scene_flow", "key_scene_flow"})
 """The maps whose last axis begins with a horizontal component."""
 
 
 class Mirror(Augmentation):
-    """Mirrors the frames, every label, and the English words for directions. Writing in the frames is mirrored too."""
+    """Flips the frames and every label horizontally, and swaps "left" and "right" in the caption.
+
+    A sample stays unmirrored if its caption could become false, for example because it is not in English.
+    """
+
+    needs_all_frames: ClassVar[bool] = False
 
     def __call__(self, clip: AnnotatedClip, variant: int) -> AnnotatedClip:
         width = clip.shape[2]
@@ -43,16 +37,11 @@ class Mirror(Augmentation):
             source_map=None,
         )
 
+    def applies_to(self, prompt: str) -> bool:
+        return directions.can_swap(prompt)
+
     def reword(self, prompt: str, variant: int) -> str:
-        return _DIRECTION.sub(_opposite, prompt)
-
-
-def _opposite(match: re.Match[str]) -> str:
-    word = match[0]
-    opposite = _OPPOSITES[word.lower()]
-    if word.isupper():
-        return opposite.upper()
-    return opposite.capitalize() if word.istitle() else opposite
+        return directions.swap(prompt) if self.applies_to(prompt) else prompt
 
 
 def _mirror_maps(label: Any) -> Any:

@@ -7,6 +7,8 @@ import torch
 from jaxtyping import Float
 from torch import Tensor
 
+from ...shared.clip import KEY_STRIDE
+from ...shared.errors import InputError
 from ..bases.base import ImageChannels
 from ..data.noise import Noise
 from ..data.sample import Batch, sent, unit
@@ -40,9 +42,19 @@ def from_batch(
     for name, condition in models.config.conditions.active.items():
         dropout = torch.tensor([condition.dropout_of(prompt) for prompt in prompts])
         is_kept = noise.uniform(f"{name}_dropout", host) >= dropout
-        shown[name] = sent(is_kept, first.device) & batch.has(condition.labels)
-        values[name] = condition.from_batch(batch)[:, :: models.config.detail]
+        shown[name] = sent(is_kept, first.device) & condition.is_available(batch)
+        values[name] = _at_latent_frames(name, condition.from_batch(batch), batch)[:, :: models.config.detail]
     return Inputs(first=first, prompts=prompts, values=values, shown=shown)
+
+
+def _at_latent_frames(name: str, values: Tensor, batch: Batch) -> Tensor:
+    """Returns a condition's values for the latent frames, also if it has given one for every frame."""
+    if values.ndim < 2 or len(values) != len(batch.ids):
+        raise InputError(
+            f"`from_batch` of the condition `{name}` returned the shape {tuple(values.shape)}. It must begin with the "
+            f"numbers of samples and of latent frames, which are {tuple(batch.key_depth.shape[:2])}."
+        )
+    return values[:, ::KEY_STRIDE] if values.shape[1] == batch.rgb.shape[1] else values
 
 
 def assemble(models: Models, inputs: Inputs, frames: int, noise: Noise, *, blur: bool) -> tuple[ImageChannels, Tensor]:

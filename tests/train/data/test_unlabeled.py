@@ -11,7 +11,7 @@ from tests.support.training import ranks
 from worldreel.shared.errors import InputError
 from worldreel.shared.shards import codecs
 from worldreel.train import loop
-from worldreel.train.config import Generator
+from worldreel.train.config import Augmentations, Generator
 from worldreel.train.data import reader, unlabeled
 from worldreel.train.data.stream import Stream
 from worldreel.train.run.monitoring.log import read
@@ -81,3 +81,11 @@ def test_a_broken_video_is_not_kept(tmp_path):
     with webdataset.TarWriter(str(tmp_path / "x.tar")) as writer:
         writer.write({"__key__": "a", "mp4": b"no video at all"})
     assert unlabeled.selection(str(tmp_path))["keep"].to_pylist() == [False]
+
+
+def test_the_mirror_reads_the_captions_in_the_tars(tars, tmp_path):
+    with webdataset.TarWriter(str(tmp_path / "videos.tar")) as writer:
+        for name, caption in {"clear": "The man turns left.", "unclear": "The man left."}.items():
+            writer.write({"__key__": name, "mp4": codecs.encode_rgb(tars[1], 8.0, 0), "txt": caption})
+    stream = Stream(unlabeled.selection(str(tmp_path)), augmentations=Augmentations(mirror={"probability": 1}))
+    assert {stream[n].clip_id: bool(stream[n].variants) for n in range(2)} == {"clear": True, "unclear": False}

@@ -124,3 +124,14 @@ def test_only_trusted_cameras_are_shown_and_words_drop_them_more_often():
     noise = Noise(seed=0, positions=(0, 1, 2, 3))
     channels, _ = conditioning.assemble(models, conditioning.from_batch(models, batch, noise), 3, noise, blur=False)
     assert channels[:, :, models.base.image_channels :].flatten(1).any(1).tolist() == [True, False, False, False]
+
+
+@pytest.mark.parametrize(("flag", "step", "is_given"), [(None, 0, True), ("rotation_only", 1, True), (None, 1, False)])
+def test_without_depth_only_a_camera_that_stays_in_place_is_given(tour, flag, step, is_given):
+    poses = tour.cameras.world_from_cam.copy()
+    poses[:, :3, 3] *= step
+    cameras = replace(tour.cameras, world_from_cam=ELSEWHERE @ poses, degenerate=flag)
+    batch = sample.collate([targets.from_clip(tour.with_(cameras=cameras, depth=None), *SIZE)])
+    models = examples.built(conditions=Conditions(camera=Camera(dropout=0, dropout_with_words=0)))
+    inputs = conditioning.from_batch(models, batch, Noise(seed=0, positions=(0,)))
+    assert inputs.shown["camera"].item() == is_given

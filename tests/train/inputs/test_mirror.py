@@ -8,10 +8,11 @@ import pytest
 
 from worldreel.annotate.datasets.synthetic import raycast, rooms
 from worldreel.shared.clip import Points, Tracks
-from worldreel.train.config import Augmentations
+from worldreel.train.config import Augmentations, Reading
 from worldreel.train.config.recipes import PAPER
-from worldreel.train.data import prompts
+from worldreel.train.data import prompts, reader
 from worldreel.train.data.clips import Selection
+from worldreel.train.data.stream import Stream
 from worldreel.train.inputs.mirror import Mirror
 
 HEIGHT, WIDTH = 24, 36
@@ -85,3 +86,61 @@ def test_mirrored_prompts_are_among_those_that_are_cached(root):
     mirrored = PAPER.changed(augmentations=Augmentations(mirror=Mirror()))
     assert list(prompts.of_selection(Selection(table), mirrored)) == ["to the left", "to the right"]
     assert list(prompts.of_selection(Selection(table), PAPER)) == ["to the left"]
+
+
+def prompts_in_training(root, caption):
+    """The prompts of four samples of one clip, each with whether its frames are mirrored."""
+    table = pq.read_table(root / "selection.parquet").slice(0, 1).drop_columns(["caption", "fps"])
+    table = table.append_column("caption", [[caption]]).append_column("fps", [[24.0]])
+    plain, batch = (
+        reader.read(Stream(table, augmentations=one), str(root), ["rgb"], Reading(), range(4)).batch
+        for one in (None, Augmentations(mirror=Mirror()))
+    )
+    texts = (text.removesuffix("(24 frames a second)").strip() for text in batch.captions)
+    return set(zip(texts, (batch.rgb != plain.rgb).flatten(1).any(1).tolist()))
+
+
+@pytest.mark.parametrize(
+    "caption",
+    [
+        "A man left the room right after lunch",
+        "A bag was left right next to the sofa.",
+        "The view rolls counter clockwise.",
+        "The camera pans left after the truck left.",
+        "There are two bread rolls left.",
+        "A dog walks right past the door.",
+        "The roads meet at a right angle.",
+        "She points to the right answer.",
+        "The box lands with the right side up.",
+        "The lefthand door opens.",
+        "The ship turns to starboard.",
+        "The sign reads STOP.",
+        "镜头向左平移，经过一张餐桌。",
+        "Ein Hund rennt nach links.",
+        "A menina corre para a esquerda.",
+        "Mbwa anakimbia kushoto.",
+    ],
+)
+def test_a_sample_is_not_mirrored_if_its_caption_could_become_false(small, caption):
+    assert prompts_in_training(small, caption) == {(caption, False)}
+
+
+@pytest.mark.parametrize(
+    "caption",
+    [
+        "",
+        "A dog plays in the grass.",
+        "She raises her {0} hand, and turns {1}.",
+        "A car drives from {0} to {1} across the bridge.",
+        "On the {0}, a lamp stands to the {1} of a sofa.",
+        "The camera pans slowly {0} to reveal a tree in the upper {1} corner.",
+        "Camera: truck {0}, slow, steady. Objects: dog moves {1}, cat moves {0}.",
+    ],
+)
+def test_a_sample_with_clear_directions_is_mirrored_with_its_caption(small, caption):
+    original = caption.format("left", "right")
+    assert prompts_in_training(small, original) == {(original, False), (caption.format("right", "left"), True)}
+
+
+def test_every_caption_of_a_room_can_be_mirrored():
+    assert all(Mirror().applies_to(rooms.build(number, frames=5, height=16, width=16)[2]) for number in range(40))

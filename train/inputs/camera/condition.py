@@ -10,8 +10,10 @@ import numpy as np
 from pydantic import Field
 
 from ....shared.clip import AnnotatedClip
-from ...loss import SCENE
 from ..condition import Condition, Maps, Values
+
+MAX_ROUNDING_ERROR = 1e-9
+"""A smaller translation counts as zero."""
 
 
 class Camera(Condition):
@@ -21,9 +23,18 @@ class Camera(Condition):
     """Replaces `dropout` for prompts with the word "camera". A model that always gets the rays learns to ignore such words."""
 
     channels: ClassVar[int] = 15
-    parts: ClassVar[frozenset[str]] = SCENE
-    labels: ClassVar[tuple[str, ...]] = ("cameras", "depth")
+    labels: ClassVar[tuple[str, ...]] = ("cameras",)
+    needs_all_frames: ClassVar[bool] = False
     names_file: ClassVar[bool] = True
+
+    def is_available(self, batch: Any) -> Any:
+        """Depth gives translations their unit, so only a camera that stays in place can do without it."""
+        translation = batch.world_from_cam[..., :3, 3].abs().amax(dim=(1, 2))
+        return batch.has_cameras & (batch.has_depth | (translation < MAX_ROUNDING_ERROR))
+
+    @property
+    def requirement(self) -> str:
+        return "clips whose cameras `curate` has not excluded, and also their depth unless the camera only rotates"
 
     def dropout_of(self, prompt: str) -> float:
         return self.dropout_with_words if "camera" in prompt.lower() else self.dropout

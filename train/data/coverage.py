@@ -1,0 +1,156 @@
+"""Measures how many training samples get each condition and augmentation, and warns where the data is not what users expect.
+
+The samples come from the trainer's own stream. At most `MAX_SAMPLES` are inspected, so the time does not grow with the dataset.
+"""
+
+import statistics
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+import numpy as np
+
+from ...shared.process.terminal import number
+from ..config import Generator, Joint, ModelConfig, Phase, Rendering, Stage
+from ..inputs import augmentation
+from ..inputs.condition import Condition
+from . import prompts, reader
+from .stream import SampledWindow, Stream
+from .window import Window
+
+MAX_SAMPLES = 200
+MAX_READ_SAMPLES = 50
+"""The limit for conditions. It is lower because their samples must be read from the shards."""
+
+
+@dataclass
+class Coverage:
+    """What `train` and its dry run say about the inputs of a run."""
+
+    rows: dict[str, str] = field(default_factory=dict)
+    """The share of the samples that get each condition and augmentation, in words, by its title."""
+    warnings: dict[str, str] = field(default_factory=dict)
+    """Warnings with their remedies, by the name of their event in the run's log."""
+
+
+class _Sample(NamedTuple):
+    stage: Stage
+    sampled: SampledWindow
+
+
+def measure(
+    stream: Stream, root: str | None, model: ModelConfig, phases: Sequence[Phase], new_conditions: Collection[str] = ()
+) -> Coverage:
+    """Inspects samples of all phases. `new_conditions` are the conditions that the base model has not learned.
+
+    `root` is the dataset folder. If it is None, no shard is read, and only the selection says which labels a sample has.
+    """
+    coverage = Coverage()
+    if held_out := [split for split in stream.splits if split != "train"]:
+        coverage.warnings["held_out_splits"] = (
+            f"The option `splits` includes {' and '.join(held_out)}, so the model is also trained on held-out clips, and "
+            "will score too well on them. To leave them out, start a run with `--set 'splits=[train]'`."
+        )
+    if model.conditions.active:
+        conditioned = [phase for phase in phases if _trains_transformer(phase.stage)]
+        samples = _choose_samples(stream, model, conditioned, MAX_READ_SAMPLES)
+        windows = {sampled.window: sampled for _, sampled in samples}
+        available = {key: _find_available(stream, root, model, sampled) for key, sampled in windows.items()}
+        for name, condition in model.conditions.active.items():
+            if samples:
+                _add_condition(coverage, name, condition, stream, samples, available)
+            else:
+                _add_unused_condition(coverage, name, is_new=name in new_conditions)
+    if stream.augmentations:
+        samples = _choose_samples(stream, model, phases, MAX_SAMPLES)
+        for name in stream.augmentations:
+            _add_augmentation(coverage, name, [sampled for _, sampled in samples])
+    return coverage
+
+
+def _trains_transformer(stage: Stage) -> bool:
+    return isinstance(stage, Generator | Joint) or (isinstance(stage, Rendering) and stage.latent_weight > 0)
+
+
+def _choose_samples(stream: Stream, model: ModelConfig, phases: Sequence[Phase], count: int) -> list[_Sample]:
+    """Returns the first `count` samples of the stream, divided among the phases by their numbers of samples."""
+    if not phases:
+        return []
+    ends = np.cumsum([phase.steps * (phase.batch or stream.batch) for phase in phases])
+    samples = []
+    for position in range(count):
+        stage = phases[np.searchsorted(ends, (position + 0.5) / count * ends[-1])].stage
+        of_stage = stream.with_labels(stage.needs(model)).with_batch(1)  # so that few samples cover all sizes
+        samples.append(_Sample(stage, of_stage[position]))
+    return samples
+
+
+def _find_available(stream: Stream, root: str | None, model: ModelConfig, sampled: SampledWindow) -> set[str]:
+    """Returns the names of the conditions whose labels a sample has."""
+    conditions = model.conditions.active.items()
+    if root is None:
+        return {name for name, condition in conditions if sampled.untrusted.isdisjoint(condition.labels)}
+    batch = reader.read_for_conditions(stream, root, sampled)
+    return {name for name, condition in conditions if condition.is_available(batch).item()}
+
+
+def _add_condition(
+    coverage: Coverage,
+    name: str,
+    condition: Condition,
+    stream: Stream,
+    samples: list[_Sample],
+    available: dict[Window, set[str]],
+) -> None:
+    labeled = [sample for sample in samples if name in available[sample.sampled.window]]
+    dropped = sum(_dropout_of(condition, stream, sample) for sample in labeled) / len(samples)
+    unlabeled = 1 - len(labeled) / len(samples)
+    share = max(0.0, 1 - unlabeled - dropped)
+    causes = {"lack the labels for it": unlabeled, "lose it to dropout": dropped}
+    coverage.rows[f"Condition {name}"] = _describe_share(share, causes)
+    if share > 1e-6:
+        return
+    remedy = f"Its dropout removes it from every sample. Lower the dropout in `model.conditions.{name}`."
+    if not labeled:
+        remedy = (
+            f"It needs {condition.requirement}. Run `worldreel clips` on the dataset folder to see what is missing."
+        )
+    coverage.warnings[f"condition_{name}"] = (
+        f"None of {number(len(samples), 'inspected sample')} gets the condition `{name}`, so this run will not train the "
+        f"model to follow it. {remedy}"
+    )
+
+
+def _dropout_of(condition: Condition, stream: Stream, sample: _Sample) -> float:
+    """Returns the probability that a sample loses the condition. It depends on the prompt, which has a dropout too."""
+    stage, sampled = sample
+    prompt = augmentation.reword(sampled.motion_prompt or prompts.plain(stream.row(sampled)), sampled.variants)
+    uncaptioned = stage.caption_dropout if isinstance(stage, Generator | Joint) else 0.0
+    return uncaptioned * condition.dropout_of("") + (1 - uncaptioned) * condition.dropout_of(prompt)
+
+
+def _add_unused_condition(coverage: Coverage, name: str, *, is_new: bool) -> None:
+    coverage.rows[f"Condition {name}"] = "not used, because no phase trains the transformer"
+    if is_new:
+        coverage.warnings[f"condition_{name}"] = (
+            f"The model will ignore the condition `{name}`, because no phase trains the transformer. "
+            "Add a phase with the stage `generator`."
+        )
+
+
+def _add_augmentation(coverage: Coverage, name: str, samples: list[SampledWindow]) -> None:
+    applied = statistics.fmean(any(variant.name == name for variant in sampled.variants) for sampled in samples)
+    skipped = statistics.fmean(name in sampled.skipped_augmentations for sampled in samples)
+    causes = {"are skipped because of their captions or labels": skipped}
+    coverage.rows[f"Augmentation {name}"] = _describe_share(applied, causes)
+    if skipped > applied:
+        coverage.warnings[f"augmentation_{name}"] = (
+            f"The augmentation `{name}` changes {applied:.0%} of the samples instead of {applied + skipped:.0%}. It skips a "
+            "sample if it could make the caption false, or if a label that it needs is missing. "
+            "docs/training-targets.md explains which captions can be mirrored."
+        )
+
+
+def _describe_share(share: float, causes: dict[str, float]) -> str:
+    reasons = ", ".join(f"{part:.0%} {cause}" for cause, part in causes.items() if part)
+    return f"{share:.0%} of the samples" + (f" ({reasons})" if reasons else "")
