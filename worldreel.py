@@ -1,4 +1,4 @@
-"""The Python API of worldreel: `read_clips`, `label`, `track`, `generate`, `ClipDataset` and `stream_clips`.
+"""The Python API of worldreel: `read_clips`, `decode`, `label`, `track`, `generate`, `ClipDataset` and `stream_clips`.
 
 Each is imported at first use. This file is the package `worldreel`, and the folders beside it are its subpackages.
 A wheel holds it as `worldreel/__init__.py`.
@@ -18,15 +18,17 @@ from .train import extensions  # noqa: E402 (it needs `__path__`)
 if TYPE_CHECKING:
     from .pipelines.api.clip_dataset import ClipDataset
     from .pipelines.api.clips import label, read_clips
+    from .pipelines.api.decoding import decode
     from .pipelines.api.generation import generate
     from .pipelines.api.stream import stream_clips
     from .shared.clip import AnnotatedClip
     from .shared.labels.tracks.tracker import track
 
-__all__ = ["AnnotatedClip", "ClipDataset", "generate", "label", "read_clips", "stream_clips", "track"]
+__all__ = ["AnnotatedClip", "ClipDataset", "decode", "generate", "label", "read_clips", "stream_clips", "track"]
 _MODULES = {
     "AnnotatedClip": ".shared.clip",
     "ClipDataset": ".pipelines.api.clip_dataset",
+    "decode": ".pipelines.api.decoding",
     "generate": ".pipelines.api.generation",
     "label": ".pipelines.api.clips",
     "read_clips": ".pipelines.api.clips",
