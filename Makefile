@@ -10,7 +10,7 @@ FOOTAGE := scikit-video==1.1.11 sports2d==0.8.34
 export OMP_NUM_THREADS := 1
 export PYTHONDONTWRITEBYTECODE :=  # always cache bytecode: the tests start a hundred processes that import the same modules
 
-.PHONY: demo test test-slow test-buckets test-one test-all test-lowest test-newest lock lint types tests docs docs-check bench bench-labels bench-filmed bench-fleet chaos walk-through gpu clean release
+.PHONY: demo test test-slow test-buckets test-one test-all test-lowest test-newest lock lint types tests reference docs docs-check bench bench-labels bench-filmed bench-fleet chaos walk-through gpu clean release
 
 demo: $(VENV)/demo.stamp  ## annotate, curate, train and generate on three short clips; ends with demo/index.html
 	$(BIN)/worldreel demo demo
@@ -70,7 +70,10 @@ lock: $(VENV)/pip.stamp  ## update constraints/cpu.txt, the lock for all Pythons
 release: $(VENV)/dev.stamp  ## store a small sample of this release's output, which all later releases must open
 	$(BIN)/python tests/released/add.py
 
-docs: $(VENV)/dev.stamp  ## the documentation as a site in build/site, links checked
+reference: $(VENV)/dev.stamp  ## write docs/reference/ from the code, and copy the examples into the pages that show them
+	$(BIN)/python -m docs.generator
+
+docs: reference  ## the documentation as a site in build/site, links checked
 	$(BIN)/pip install --quiet --constraint constraints/cpu.txt --editable ".[docs]"
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict --site-dir build/site  # with --quiet, --strict would see no warning
 

@@ -11,47 +11,29 @@ theme:
       scheme: slate
 extra_css: [extra.css]
 hooks: [docs/hooks.py]
-exclude_docs: hooks.py
+exclude_docs: |
+  *.py
+  __pycache__/
 markdown_extensions:
   - tables
   - admonition
   - pymdownx.superfences
   - pymdownx.highlight
-  - pymdownx.snippets: {check_paths: true}
   - toc: {permalink: true}
 validation:
   links: {not_found: warn, anchors: warn, unrecognized_links: warn}
 nav:
-  - Quickstart: index.md
+  - Get started: index.md
   - Concepts: concepts.md
-  - Guide:
-      - Annotate: annotate.md
-      - Sources: sources.md
-      - Captions and search: captions.md
-      - Curate: curate.md
-      - Copies and splits: copies.md
-      - Maintain a dataset: maintain.md
-      - Export: export.md
-      - Train: train.md
-      - What the model is taught: targets.md
-      - Resume and change a run: runs.md
-      - Generate: generate.md
-      - Steer the camera: camera.md
-      - Audit, publish, compare: audit.md
-      - Reproduce the paper: paper.md
-      - From a bucket to a model: bucket-to-model.md
-      - Clusters: clusters.md
-      - Buckets: buckets.md
-      - Troubleshooting: troubleshooting.md
+  - Datasets: [annotate.md, curate.md, maintain.md, use-labels.md, export.md]
+  - Models: [train.md, wan.md, generate.md]
+  - Going further: [clusters.md, evaluate.md, paper.md, extend.md, external-models.md, troubleshooting.md]
+  - Background: [results.md, methods.md, training-targets.md]
   - Reference:
-      - Python API: python.md
-      - Data format: data-format.md
-      - Configuration: configuration.md
-      - The engine: engine.md
-      - Extend: extend.md
-      - How the labels are estimated: methods.md
-      - External models: drivers.md
-      - ViPE: vipe.md
-      - Benchmark: benchmark.md
-  - Results: results.md
-  - Limits: limits.md
+      - reference/commands.md
+      - reference/options.md
+      - reference/checks.md
+      - reference/python-api.md
+      - reference/inputs.md
+      - reference/data-format.md
+  - For contributors: [contributing/engine.md, contributing/benchmark.md, contributing/heuristics.md]

@@ -8,7 +8,7 @@ from importlib.metadata import entry_points
 class InputError(ValueError):
     """A deliberate refusal of a file, an option or an environment.
 
-    Its message is one sentence: which file, what was found, what was expected, and what to do.
+    Its message says which file is affected, what was found, what was expected, and what to do.
     """
 
 

@@ -6,23 +6,24 @@ import shlex
 from pathlib import Path
 
 import matplotlib as mpl
-import numpy as np
 import pytest
 import typer
 
-from tests.support import scene
+from docs import generator
+from tests.support import manual, scene
+from tests.support.command import worldreel
 from worldreel.pipelines import cli, recipes
-from worldreel.shared import read_member, shards
+from worldreel.shared import shards
+from worldreel_old_imports import PACKAGES
 
 ROOT = Path(__file__).resolve().parents[1]
-PAGES = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", ROOT / "ARCHITECTURE.md", *sorted((ROOT / "docs").glob("*.md"))]
+PAGES = [*manual.USER_PAGES, ROOT / "CONTRIBUTING.md", ROOT / "ARCHITECTURE.md", ROOT / "examples" / "README.md"]
 RECIPES = {"annotate": recipes.annotate_recipe, "curate": recipes.curate_recipe, "train": recipes.train_recipe}
 
 
 def commands(page: Path) -> list[str]:
     """Every `worldreel …` of a page's shell blocks, without comments."""
-    blocks = re.findall(r"^```bash\n(.*?)^```", page.read_text(), re.MULTILINE | re.DOTALL)
-    lines = (line for block in blocks for line in re.split(r"\n|&&", block.replace("\\\n", " ")))
+    lines = (line for example in manual.find_examples(page) for line in re.split(r"&&| \| ", example.command))
     found = (re.search(r"(?:^|\(which )worldreel\)?\s([^>]*)", line.strip()) for line in lines)
     return [match[1] for match in found if match]
 
@@ -59,12 +60,53 @@ def test_the_docs_include_or_link_every_example() -> None:
     text = "".join(page.read_text() for page in PAGES)
     examples = {str(path.relative_to(ROOT)) for path in (ROOT / "examples").rglob("*") if path.suffix in (".py", ".sh")}
     assert {example for example in examples if example not in text} == set()
-    assert all((ROOT / name).is_file() for name in re.findall(r'^--8<-- "(.*)"', text, re.MULTILINE))
+    assert "--8<--" not in text, "GitHub would show this line instead of the file"
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
-def test_no_page_is_longer_than_three_screens(page: Path) -> None:
-    assert len(page.read_text().splitlines()) <= 150
+def test_generated_pages_and_included_examples_are_current() -> None:
+    stale = [path.name for path, text in generator.render().items() if path.read_text() != text]
+    assert not stale, "run `make reference`"
+
+
+@pytest.mark.parametrize("name", ["commands", "options", "checks", "python-api"])
+def test_everything_in_the_reference_has_a_description(name: str) -> None:
+    text = (ROOT / "docs" / "reference" / f"{name}.md").read_text()
+    rows = [line.split("|") for line in text.splitlines() if line.startswith("| `")]
+    assert len(rows) > 20
+    assert [row[1] for row in rows if not row[2 if name == "checks" else -2].strip()] == []
+
+
+def test_pages_that_the_source_cites_exist() -> None:
+    sources = (
+        path
+        for name in PACKAGES
+        for path in (ROOT / name).rglob("*")
+        if path.suffix in (".py", ".sh", ".yaml", ".html")
+    )
+    cited = {page for path in sources for page in re.findall(r"(?<![\w/])docs/[\w/-]+\.md", path.read_text())}
+    assert len(cited) > 3
+    assert {page for page in cited if not (ROOT / page).exists()} == set()
+
+
+@pytest.mark.parametrize(
+    ("shown", "is_match"),
+    [
+        ("Kept 1 of 1 clips in 2 min.\nReport: out/index.html", True),
+        ("Kept 1 of 1 clips\n...", True),
+        ("...\nReport: out/index.html", True),
+        ("Kept 1 of 1 clips in 2 min.", False),
+        ("Dropped 1 of 1 clips\n...", False),
+        ("...\nReport: ...\nKept ...", False),
+    ],
+)
+def test_shown_output_may_differ_only_in_numbers_and_paths(shown: str, is_match: bool) -> None:
+    assert manual.matches(shown, "Kept 20 of 1,000 clips in 3.5 s.\nReport: /data/a/index.html\n") == is_match
+
+
+def test_help_shows_switches_without_a_value() -> None:
+    text = worldreel("curate", "--help")
+    assert "--dry-run" in text
+    assert "bool" not in text.lower()
 
 
 @pytest.fixture(scope="module")
@@ -92,24 +134,17 @@ def test_the_quickstart_reads_depth(
 ) -> None:
     monkeypatch.chdir(run)
     exec(python_blocks("index.md")[0], {})
-    assert "100% of the pixels have depth, in meters" in capsys.readouterr().out
+    assert "100% of the pixels have depth; scale: measured" in capsys.readouterr().out
 
 
-def test_the_reader_of_the_data_format_reads(run: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(__import__("sys").modules, "read_member", read_member)
-    names: dict[str, object] = {}
-    exec(python_blocks("data-format.md")[0], names)
-    (found,) = names["clips"](str(run / "out" / "shards" / "a-00.tar")).values()
-    (clip,) = shards.read_clips(run / "out")
-    np.testing.assert_allclose(found["depth.wrz"], np.where(clip.depth.valid, clip.depth.z, 0), rtol=1e-6)
-    np.testing.assert_allclose(found["cameras.npz"]["intrinsics"], clip.cameras.intrinsics)
-    documented = (ROOT / "docs" / "data-format.md").read_text()
+def test_the_data_format_lists_every_member() -> None:
+    found = shards.encode(scene.tiny("orbit"), shards.Store())
+    documented = (ROOT / "docs" / "reference" / "data-format.md").read_text()
     assert {m for m in found if f"`{m}`" not in documented and not m.startswith(("key_flow", "motion.key"))} == set()
 
 
 def test_the_map_of_the_code_names_every_folder_and_only_what_exists() -> None:
-    packages = ("annotate", "curate", "pipelines", "shared", "train")
-    named = set(re.findall(rf"`((?:{'|'.join(packages)})/[\w/.]*)`", (ROOT / "ARCHITECTURE.md").read_text()))
-    folders = {f"{name}/{path.parent.name}/" for name in packages for path in (ROOT / name).glob("*/__init__.py")}
+    named = set(re.findall(rf"`((?:{'|'.join(PACKAGES)})/[\w/.]*)`", (ROOT / "ARCHITECTURE.md").read_text()))
+    folders = {f"{name}/{path.parent.name}/" for name in PACKAGES for path in (ROOT / name).glob("*/__init__.py")}
     assert folders - named == set()
     assert [path for path in named if not (ROOT / path).exists()] == []

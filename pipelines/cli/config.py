@@ -18,12 +18,16 @@ SHORT_FORM = {
 @app.command(rich_help_panel=MORE)
 def config(
     command: Annotated[
-        Literal["annotate", "curate", "train"] | None, typer.Argument(help="List all of its options.")
+        Literal["annotate", "curate", "train"] | None, typer.Argument(help="The command whose options you want to see.")
     ] = None,
-    recipe: Annotated[str | None, typer.Option(help="One of the command's recipes, or a .yaml file.")] = None,
+    recipe: Annotated[str | None, typer.Option(help="Show the values of this built-in recipe or .yaml file.")] = None,
     set_: Annotated[list[str], set_option("cut.fps=12")] = [],  # noqa: B006
 ) -> None:
-    """Print the options that people change most; or all options of a command, as YAML that you can edit and pass to --recipe."""
+    """Show the options that you can change with --set.
+
+    Without COMMAND, this prints the most commonly changed options. With COMMAND, it prints all options of that command as
+    YAML, which you can save, edit and pass to --recipe.
+    """
     from ...shared.config import summarize
     from .. import recipes
 

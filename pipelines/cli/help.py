@@ -1,5 +1,6 @@
 """Makes `--help` describe the value of an option in words, where Typer would show a Python type such as `<bool>`."""
 
+import re
 from typing import Any
 
 from typer.core import TyperCommand, TyperGroup
@@ -8,7 +9,11 @@ _VALUE_NAMES = {"<str>": "TEXT", "<list[str]>": "TEXT", "<int>": "INTEGER", "<fl
 
 
 class Command(TyperCommand):
-    """A command whose help shows no Python types."""
+    """A command whose help shows no Python types, and whose paragraphs are wrapped at the terminal's width."""
+
+    def __init__(self, *args: Any, **options: Any) -> None:
+        super().__init__(*args, **options)
+        self.help = re.sub(r"(?<=\S)\n(?=\S)", " ", self.help or "")
 
     def get_params(self, ctx: Any) -> list[Any]:
         return _name_values(super().get_params(ctx), ctx)

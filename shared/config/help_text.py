@@ -73,7 +73,7 @@ def _help_lines(
         below: tuple[Any, ...] = value if listed else (value,)
         meaning = descriptions.get(name) or (type(value).__doc__ if _is_group(value) else "") or ""
         if not _is_group(below[0]):
-            allowed = kinds if name == "kind" and kinds else _describe_values(option, groups)
+            allowed = kinds if name == "kind" and kinds else describe_values(option, groups)
             default = field.get_default(call_default_factory=True)
             shown_default = "" if field.is_required() or name == "kind" else f"; default {to_inline_yaml(default)}"
             meaning = f"{meaning} [{allowed}{shown_default}]".strip()
@@ -100,10 +100,10 @@ def _is_group(value: Any) -> bool:
     )
 
 
-def _describe_values(schema: dict[str, Any], groups: dict[str, Any]) -> str:
+def describe_values(schema: dict[str, Any], groups: dict[str, Any]) -> str:
     """The values that a JSON schema allows, in words: `0 to 9`, `above 0 or null`, `{min, max}`."""
     if "anyOf" in schema:
-        return " or ".join(dict.fromkeys(_describe_values(choice, groups) for choice in schema["anyOf"]))
+        return " or ".join(dict.fromkeys(describe_values(choice, groups) for choice in schema["anyOf"]))
     if "$ref" in schema:
         return f"{{{', '.join(groups[schema['$ref'].rpartition('/')[2]].get('properties', {}))}}}"
     if "discriminator" in schema:
@@ -111,7 +111,7 @@ def _describe_values(schema: dict[str, Any], groups: dict[str, Any]) -> str:
     if "enum" in schema or "const" in schema:
         return " or ".join(map(str, schema.get("enum") or [schema["const"]]))
     if schema.get("type") == "array" and "items" in schema:
-        return f"list of {_describe_values(schema['items'], groups)}"
+        return f"list of {describe_values(schema['items'], groups)}"
     minimum = schema.get("minimum")
     maximum = schema.get("maximum")
     if minimum is not None and maximum is not None:

@@ -8,13 +8,14 @@ from .base import Config
 
 
 class Store(Config):
-    """How clips are written."""
+    """How frames and labels are encoded in the shards."""
 
     codec: Literal["compact", "plain"] = "compact"
-    """compact: small files with bounded quantization error (see shared/shards/codecs.py), finer for ground-truth depth and flow.
-    plain: lossless npy files that any tool can open, ten times as large."""
+    """How labels are stored. `compact` quantizes and compresses them, with finer steps for ground-truth depth and flow.
+    `plain` writes lossless NumPy files, which any tool can open but which are about ten times as large."""
     pointmaps: Literal["derived", "dense"] = "derived"
-    """derived: pointmaps are computed from depth and cameras, and stored only if a dataset has its own. dense: store
-    camera-frame points for every clip, for other readers."""
+    """With `derived`, pointmaps are computed from depth and cameras when a clip is read, unless an imported dataset has its
+    own. With `dense`, the 3-D point of every pixel is stored in camera coordinates, for tools that cannot compute it."""
     rgb_crf: Annotated[int, Field(ge=0, le=51)] = 14
-    """H.264 constant rate factor: 0 is lossless, 14 is visually lossless. The `plain` codec is always lossless."""
+    """The quality of the stored frames, as an H.264 constant rate factor: 0 is lossless, and 14 is visually lossless.
+    With `store.codec=plain`, the frames are always lossless."""

@@ -54,8 +54,8 @@ def _options(recipe: Any, path: str = "") -> list[tuple[str, Any]]:
 
 def test_a_run_resumes(release: Path, tmp_path: Path) -> None:
     out = shutil.copytree(release / "out", tmp_path / "out")
-    assert "1 annotated" in worldreel("status", out)
-    assert "1 clip annotated" in worldreel("annotate", release / "videos", out)  # nothing is left to do
+    assert "1 labeled" in worldreel("status", out)
+    assert "Labeled 1 clip" in worldreel("annotate", release / "videos", out)  # nothing is left to do
     assert "complete" in worldreel("status", out)
     (clip,) = shards.read_clips(str(out / "shards"))
     assert clip.id in worldreel("clips", out)
@@ -65,7 +65,7 @@ def test_a_run_resumes(release: Path, tmp_path: Path) -> None:
     assert [clip.id for clip in shards.read_clips(str(tmp_path / "published"))] == [clip.id]
 
     shutil.rmtree(out / "shards")  # as if it had been stopped early
-    assert "1 clip annotated" in worldreel("annotate", release / "videos", out, "--inline")
+    assert "Labeled 1 clip" in worldreel("annotate", release / "videos", out, "--inline")
 
 
 def test_a_model_generates_what_it_generated_then(release: Path, tmp_path: Path) -> None:
@@ -99,7 +99,7 @@ def test_a_video_is_known_by_its_clips_and_can_be_removed(release: Path, tmp_pat
     out = shutil.copytree(release / "out", tmp_path / "out")
     (video,) = (release / "videos").iterdir()
     renamed = shutil.copy(video, tmp_path / "renamed.mp4")
-    assert "1 clip annotated" in worldreel("annotate", renamed, out)
+    assert "Labeled 1 clip" in worldreel("annotate", renamed, out)
     assert [clip.source for clip in shards.read_clips(out)] == [str(renamed)]
     assert "1 video and 1 clip removed" in worldreel("remove", out, renamed)
     assert not list(shards.read_clips(out))

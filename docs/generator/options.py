@@ -1,0 +1,110 @@
+"""The reference of options and recipes, from the configuration classes."""
+
+from collections.abc import Iterator
+from typing import Annotated, Any, get_args, get_origin
+
+from pydantic.fields import FieldInfo
+
+from worldreel.curate.checks import Checks
+from worldreel.pipelines import recipes
+from worldreel.pipelines.evaluate.experiments.sweep import SweepRecipe
+from worldreel.shared.config import Config, help_text
+from worldreel.shared.config.yaml_text import to_inline_yaml
+from worldreel.shared.plugins import Kinds
+
+from . import built_in_recipes
+from .markdown import link, summary, table
+
+ROOTS = {
+    "annotate": recipes.AnnotateRecipe,
+    "curate": recipes.CurateRecipe,
+    "train": recipes.TrainRecipe,
+    "evaluate sweep": SweepRecipe,
+}
+_INTRODUCTION = """\
+A *recipe* is the complete set of options for one command. Choose a built-in recipe or a YAML file with `--recipe`, and change
+single options with `--set NAME=VALUE`. [Concepts](../concepts.md#recipes-and-options) has examples.
+
+Some groups of options have a `kind`, which selects a method. Each method has its own section below. In an option's name, `N`
+stands for a position in a list, counted from 0. A built-in recipe may replace the defaults shown here; to see the values that
+it really uses, run for example `worldreel config train --recipe paper`."""
+_LONGEST_DEFAULT = 100
+
+
+def blocks() -> Iterator[str]:
+    yield "# Options and recipes"
+    yield _INTRODUCTION
+    yield "\n".join(f"* {link(name)}" for name in ("Built-in recipes", *(f"Options of {name}" for name in ROOTS)))
+    yield from built_in_recipes.blocks()
+    headings: dict[type[Config], str] = {}
+    for command, root in ROOTS.items():
+        headings[root] = f"Options of {command}"
+        yield f"## {headings[root]}"
+        yield from _describe_group(root, None, "", headings)
+
+
+def _describe_group(group: type[Config], default: Any, prefix: str, headings: dict[type[Config], str]) -> Iterator[str]:
+    """The table of a group's options, and a section for each of its subgroups that has no entry in `headings` yet."""
+    schema = group.model_json_schema()
+    rows = []
+    sections = []
+    for name, field in group.model_fields.items():
+        value = getattr(default, name) if type(default) is group else field.get_default(call_default_factory=True)
+        subgroups = subgroups_of(field)
+        if name == "kind" and len(get_args(field.annotation)) == 1:
+            continue
+        if subgroups == [Checks]:
+            rows.append((f"`{prefix}{name}`", "", "see [Checks](checks.md)", describe(group, name)))
+            continue
+        path = f"{prefix}{name}.N" if get_origin(field.annotation) is tuple else prefix + name
+        links = []
+        for subgroup in subgroups:
+            heading = _heading(subgroup, path, is_alternative=len(subgroups) > 1)
+            if subgroup not in headings:
+                headings[subgroup] = heading
+                sections.append((subgroup, value, path))
+            links.append(link(headings[subgroup], heading.replace(f"{path}.kind=", "")))
+        allowed = ", ".join(links) or help_text.describe_values(schema["properties"][name], schema.get("$defs", {}))
+        shown = "required" if field.is_required() and type(default) is not group else _format_default(value)
+        rows.append((f"`{prefix}{name}`", shown, allowed, describe(group, name)))
+    yield table(("Option", "Default", "Values", "Description"), rows)
+    for subgroup, value, path in sections:
+        yield f"### {headings[subgroup]}"
+        yield summary(subgroup)
+        yield from _describe_group(subgroup, value, f"{path}.", headings)
+
+
+def describe(group: type[Config], name: str) -> str:
+    """The description of an option. An option that holds one subgroup may leave it to that subgroup's docstring."""
+    subgroups = subgroups_of(group.model_fields[name])
+    fallback = summary(subgroups[0]) if len(subgroups) == 1 else ""
+    return help_text.meanings(group).get(name, fallback).replace("None", "null")
+
+
+def subgroups_of(field: FieldInfo) -> list[type[Config]]:
+    """The configuration classes that an option can hold."""
+    return list(dict.fromkeys(_find_classes(field.rebuild_annotation())))
+
+
+def _find_classes(annotation: Any) -> Iterator[type[Config]]:
+    parts = get_args(annotation)
+    if get_origin(annotation) is Annotated and isinstance(parts[1], Kinds):
+        yield from parts[1].members(parts[0])
+    elif parts:
+        for part in parts:
+            yield from _find_classes(part)
+    elif isinstance(annotation, type) and issubclass(annotation, Config):
+        yield annotation
+
+
+def _heading(group: type[Config], path: str, *, is_alternative: bool) -> str:
+    return f"`{path}.kind={group.model_fields['kind'].default}`" if is_alternative else f"`{path}`"
+
+
+def _format_default(value: Any) -> str:
+    if isinstance(value, Config) and hasattr(value, "kind"):
+        return f"`kind: {value.kind}`"
+    text = to_inline_yaml(value)
+    if len(text) <= _LONGEST_DEFAULT:
+        return f"`{text}`"
+    return "" if isinstance(value, Config) else "see `worldreel config`"
