@@ -27,6 +27,6 @@ class Enlarged:
         case = f"{'for example ' if others else ''}from {stored[0]}x{stored[1]} to {size[0]}x{size[1]}"
         advice = f"choose a smaller `{option}`"
         if is_annotated:
-            advice += f", or annotate their videos into a new dataset folder "
-                f"with --set cut.height={size[0]} --set cut.width={size[1]}"
+            advice += ", or annotate their videos into a new dataset folder "
+            advice += f"with --set cut.height={size[0]} --set cut.width={size[1]}"
         return f"{self.by_sizes.total()} of {self.num_clips} clips are enlarged ({case}), which blurs them: {advice}"
