@@ -17,7 +17,7 @@ from ...train.config import TrainRecipe
 from ...train.data import clips, prompts
 from ...train.encoding import text_encoders
 from ...train.models import origin, parts, text_cache
-from ...train.run.preflight import dry_run
+from ...train.run.preflight import checks, dry_run
 from ...train.run.request import Command
 from ..engine.cluster.ranks import run_here, run_on_cluster
 from ..export import viewer
@@ -60,7 +60,7 @@ def train(
 
 def plan(outs: Sequence[str], run: str, recipe: TrainRecipe, ranks: int, typed: Command | None = None) -> str:
     """Describes what `train` would read and take. Rooms are rendered only if they are mixed with another OUT."""
-    loop.check_folders(recipe, [out for out in outs if rooms.source_of(out) is None], run)
+    checks.check_folders([out for out in outs if rooms.source_of(out) is None], run, unlabeled=recipe.unlabeled)
     table = rooms.planned(outs[0], paths.of(run), recipe.sizes[0]) if len(outs) == 1 else None
     if table is None:
         outs = [rooms.prepare_data(out, paths.of(run), recipe.sizes[0]) for out in outs]

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.training import corpus
-from worldreel.train.step import update
+from worldreel.train import loop
 
 
 @pytest.fixture(scope="session")
@@ -23,15 +23,15 @@ def small(once) -> Path:
 
 @pytest.fixture
 def before_step(monkeypatch):
-    """Functions of the stepper and the stop event, by the step before which they are called once."""
+    """Functions of the trainer and the stop event, by the step before which they are called once."""
     hooks = {}
-    plain = update.Stepper.__call__
+    plain = loop.accumulate_gradient
 
-    def call(self, batches, step, phase_step, stop):
-        hooks.pop(step, lambda *_: None)(self, stop)
-        return plain(self, batches, step, phase_step, stop)
+    def call(trainer, step, batch):
+        hooks.pop(step.number, lambda *_: None)(trainer, trainer.state.stop)
+        plain(trainer, step, batch)
 
-    monkeypatch.setattr(update.Stepper, "__call__", call)
+    monkeypatch.setattr(loop, "accumulate_gradient", call)
     return hooks
 
 

@@ -6,7 +6,6 @@ import signal
 import threading
 from contextlib import contextmanager
 from dataclasses import replace
-from unittest.mock import patch
 
 import cv2
 import numpy as np
@@ -19,7 +18,7 @@ from tests.support.command import worldreel
 from tests.support.processes import forked
 from tests.support.servers import bucket_server
 from tests.support.training import ranks
-from tests.support.training.runs import assert_equal, events, late_signal, losses, train, weights
+from tests.support.training.runs import after_backward, assert_equal, events, late_signal, losses, train, weights
 from worldreel.shared import config, files
 from worldreel.shared.config import load
 from worldreel.shared.errors import InputError
@@ -28,13 +27,15 @@ from worldreel.shared.output import kinds, write
 from worldreel.shared.shards import codecs
 from worldreel.train import loop
 from worldreel.train.config import Adam, Parallel, Size
+from worldreel.train.data import reader
 from worldreel.train.generate.sampling import generate
 from worldreel.train.models import parts
+from worldreel.train.run.callbacks import previews
 from worldreel.train.run.checkpoint.checkpoints import committed
-from worldreel.train.run.monitoring import preview
 from worldreel.train.run.monitoring.log import read
 from worldreel.train.run.preflight import dry_run
-from worldreel.train.step import update
+from worldreel.train.run.start import WORKING
+from worldreel.train.step import optimizer, parallel
 from worldreel.train.step.costs import memory
 from worldreel.train.step.parallel import World
 
@@ -121,7 +122,7 @@ def test_a_bucket_that_is_busy_for_a_while_only_costs_time(root, four, tmp_path,
 
 
 def test_a_second_trainer_of_a_run_is_refused_and_harms_nothing(root, tmp_path):
-    with write(tmp_path, kinds.TRAINING, working=loop.WORKING):
+    with write(tmp_path, kinds.TRAINING, working=WORKING):
         (tmp_path / "checkpoints" / "00000001.partial").mkdir(parents=True)
         with pytest.raises(InputError, match="another command is at work here"):
             train(ranks.generator(2), root, tmp_path)
@@ -131,17 +132,15 @@ def test_a_second_trainer_of_a_run_is_refused_and_harms_nothing(root, tmp_path):
 @contextmanager
 def signals_at(position, *numbers):
     """Signals this process, which must be a forked one, while it trains on a sample. Gives the positions trained on."""
-    backward = update.Stepper._backward
     seen = []
 
-    def spy(self, loaded):
-        seen.append(loaded.positions[0])
-        if loaded.positions[0] == position:
+    def spy(_, micro):
+        seen.append(micro.noise.positions[0])
+        if micro.noise.positions[0] == position:
             for number in numbers:
                 signal.raise_signal(number)
-        backward(self, loaded)
 
-    with patch.object(update.Stepper, "_backward", spy):
+    with after_backward(spy):
         yield seen
 
 
@@ -205,10 +204,8 @@ def test_a_second_ctrl_c_ends_at_once(root, tmp_path):
 def test_accumulated_micro_batches_are_one_batch(root, four, tmp_path, monkeypatch):
     """The same losses and gradient, one optimizer step, and clipping once, of the whole gradient."""
     clipped = []
-    plain = update.parallel.clip
-    monkeypatch.setattr(
-        update.parallel, "clip", lambda *a: clipped.append(float(plain(*a))) or torch.tensor(clipped[-1])
-    )
+    plain = parallel.clip
+    monkeypatch.setattr(parallel, "clip", lambda *a: clipped.append(float(plain(*a))) or torch.tensor(clipped[-1]))
     train(ranks.generator(2, parallel=Parallel(activation_checkpointing="none", micro_batch=2)), root, tmp_path)
     assert len(clipped) == 2
     at_once = read(tmp_path / "metrics.jsonl")
@@ -236,7 +233,7 @@ def test_without_a_selection_the_command_to_run_is_named(tmp_path):
 
 
 def test_a_gradient_that_is_not_finite_names_its_samples(root, tmp_path, monkeypatch):
-    monkeypatch.setattr(update.parallel, "clip", lambda *_: torch.tensor(float("nan")))
+    monkeypatch.setattr(parallel, "clip", lambda *_: torch.tensor(float("nan")))
     with pytest.raises(InputError, match="step 0: the gradient is not finite; its samples are") as refusal:
         train(ranks.generator(2), root, tmp_path)
     (event,) = events(tmp_path, "gradient_not_finite")
@@ -246,16 +243,16 @@ def test_a_gradient_that_is_not_finite_names_its_samples(root, tmp_path, monkeyp
 
 def test_a_loss_that_is_not_finite_names_its_terms_and_its_sample(root, tmp_path, monkeypatch):
     """Of the two samples of the step, the second has a label that is nan."""
-    plain = update.Stepper._next
+    plain = reader.Samples.__getitem__
 
-    def torn(self, batches):
-        loaded = plain(self, batches)
+    def torn(self, item):
+        loaded = plain(self, item)
         if loaded.positions != (1,):
             return loaded
         bad = torch.full_like(loaded.batch.scene_flow, float("nan"))
         return replace(loaded, batch=replace(loaded.batch, scene_flow=bad))
 
-    monkeypatch.setattr(update.Stepper, "_next", torn)
+    monkeypatch.setattr(reader.Samples, "__getitem__", torn)
     decoder = [{**phase, "steps": 1} for phase in ranks.BASE.model_dump()["phases"][1:2]]
     with pytest.raises(InputError, match="step 0: scene_flow, total not finite in ") as refusal:
         train(ranks.recipe(phases=decoder), root, tmp_path)
@@ -328,17 +325,17 @@ def test_memory_counts_the_gradient_beside_the_activations_of_a_second_micro_bat
 @pytest.mark.parametrize("fault", ["copy", "no_update"])
 def test_a_tensor_that_does_not_learn_stops_the_run_at_its_first_step(root, tmp_path, monkeypatch, fault):
     """The optimizer holds a copy of the last tensor, or it holds the tensor and leaves it as it is."""
-    build = update.optimizer.build
+    build = optimizer.build
 
     def faulty(config, phase, parameters, **kwargs):
         *others, last = parameters
         if fault == "copy":
             return build(config, phase, [*others, torch.nn.Parameter(last.detach().clone())], **kwargs)
-        optimizer = build(config, phase, parameters, **kwargs)
-        optimizer.register_step_pre_hook(lambda *_: setattr(last, "grad", None))
-        return optimizer
+        built = build(config, phase, parameters, **kwargs)
+        built.register_step_pre_hook(lambda *_: setattr(last, "grad", None))
+        return built
 
-    monkeypatch.setattr(update.optimizer, "build", faulty)
+    monkeypatch.setattr(optimizer, "build", faulty)
     with pytest.raises(InputError, match=r"step 0: the stage `generator` did not change 1 of .* dit\.proj_out\.bias"):
         train(ranks.generator(2), root, tmp_path)
 
@@ -353,9 +350,9 @@ def test_activations_are_those_of_the_costliest_phase():
     layers = 2
     found = {}
     for kept in ("full", "none"):
-        parallel = Parallel(activation_checkpointing=kept, micro_batch=2)
-        one = ranks.generator(1, sizes=(size,), parallel=parallel)
-        all_ = ranks.recipe(sizes=(size,), parallel=parallel)
+        options = Parallel(activation_checkpointing=kept, micro_batch=2)
+        one = ranks.generator(1, sizes=(size,), parallel=options)
+        all_ = ranks.recipe(sizes=(size,), parallel=options)
         found[kept] = memory.activation_bytes(one, built), memory.activation_bytes(all_, built)
     assert found["full"][0] == 2 * layers * width * tokens * 2
     assert found["none"][0] == 25 * found["full"][0]
@@ -384,7 +381,7 @@ def test_prompts_give_videos_by_the_weights_that_are_exported(root, tmp_path):
             cv2.imread(str(tmp_path / "wide.png"))[..., ::-1],
             "a <red> ball",
             **sizes[0],
-            steps=preview.NUM_STEPS,
+            steps=previews.NUM_STEPS,
             seed=recipe.seed,
         )
     assert np.abs(made.rgb.astype(int) - clips["00000002-0"].rgb).max() <= 1
@@ -416,7 +413,7 @@ def test_a_clip_that_does_not_fit_into_memory_ends_no_run(root, four, tmp_path, 
     def fail(*_, **__):
         raise torch.OutOfMemoryError("CUDA out of memory")
 
-    monkeypatch.setattr(preview, "generate", fail)
+    monkeypatch.setattr(previews, "generate", fail)
     logging = ranks.BASE.logging.model_copy(update={"sample_every": 1})
     assert train(ranks.generator(2, logging=logging), root, tmp_path).finished
     assert [event["step"] for event in events(tmp_path, "no_sample")] == [1, 2]

@@ -6,11 +6,11 @@ import pytest
 import torch
 from safetensors.torch import load_file
 
+from tests.support.training.runs import after_backward
 from worldreel.train import loop
 from worldreel.train.config import Size
 from worldreel.train.experiments.recipes import SHIPPED
 from worldreel.train.models import parts
-from worldreel.train.step import update
 
 BATCHES = (1, 1, 3, 2)
 SHORT = SHIPPED.changed(
@@ -34,18 +34,13 @@ def whole(root, tmp_path_factory):
 
 
 @pytest.mark.slow
-def test_a_resumed_run_has_the_same_weights_and_statistics(root, whole, tmp_path, monkeypatch):
+def test_a_resumed_run_has_the_same_weights_and_statistics(root, whole, tmp_path):
     stop = threading.Event()
     batches = []
-    backward = update.Stepper._backward
-    monkeypatch.setattr(
-        update.Stepper,
-        "_backward",
-        lambda self, loaded: (batches.append(len(loaded.positions)), backward(self, loaded)),
-    )
     stop.set()
-    assert loop.train(SHORT, str(root), str(tmp_path), stop).step == 1
-    assert loop.train(SHORT, str(root), str(tmp_path)).finished
+    with after_backward(lambda _, micro: batches.append(len(micro.samples.ids))):
+        assert loop.train(SHORT, str(root), str(tmp_path), stop).step == 1
+        assert loop.train(SHORT, str(root), str(tmp_path)).finished
     assert batches == [1, 1, 1, 3, 2]
     assert SHORT.num_samples(4) == 6
     for part in ("vae", "transformer", "decoder"):

@@ -1,5 +1,7 @@
 """The options of a training run: phases, optimizer, data loading, parallelism and logging, and the recipe that holds them all."""
 
+from dataclasses import dataclass
+from itertools import accumulate
 from typing import Annotated, ClassVar, Literal
 
 from pydantic import Field, model_validator
@@ -34,6 +36,30 @@ class Phase(Config):
     def cooling(self, step: int) -> float:
         """The factor of the cooldown on the learning rate, in this step of the phase (from 0)."""
         return min(1.0, (self.steps - step) / (self.cooldown * self.steps)) if self.cooldown else 1.0
+
+
+@dataclass(frozen=True, kw_only=True)
+class ScheduledPhase:
+    """A phase with its place in a run, and with the batch sizes that apply to it."""
+
+    options: Phase
+    index: int
+    steps: range
+    """The steps of the run that belong to this phase, counted from 0."""
+    batch: int
+    micro_batch: int
+
+    @property
+    def stage(self) -> Stage:
+        return self.options.stage
+
+    def num_micro_batches(self, num_shares: int) -> int:
+        """The number of micro-batches of each rank in one step, if the batch is divided into so many shares."""
+        return self.batch // num_shares // self.micro_batch
+
+    def num_samples_before(self, step: int) -> int:
+        """The number of samples that this phase has used before a step of the run."""
+        return self.batch * len(range(self.steps.start, min(step, self.steps.stop)))
 
 
 class Adam(Config):
@@ -233,24 +259,35 @@ class TrainRecipe(Config):
             raise InputError("optimizer=muon works neither with adam.bits=8 nor with parallel.offload: use adamw")
         return self
 
-    def of_phase(self, phase: Phase) -> "TrainRecipe":
-        """The recipe with the batch of this phase. A micro-batch is at most that large."""
-        batch = phase.batch or self.batch
-        parallel = self.parallel.changed(micro_batch=min(self.parallel.micro_batch, batch))
-        return self.model_copy(update={"batch": batch, "parallel": parallel})
+    @property
+    def schedule(self) -> tuple[ScheduledPhase, ...]:
+        """The phases in their order, each with its steps and its batch sizes."""
+        ends = accumulate(phase.steps for phase in self.phases)
+        return tuple(
+            ScheduledPhase(
+                options=phase,
+                index=index,
+                steps=range(end - phase.steps, end),
+                batch=phase.batch or self.batch,
+                micro_batch=min(self.parallel.micro_batch, phase.batch or self.batch),
+            )
+            for index, (phase, end) in enumerate(zip(self.phases, ends))
+        )
+
+    def phase_at(self, step: int) -> ScheduledPhase:
+        """The phase to which a step belongs. Steps are counted from 0."""
+        for phase in self.schedule:
+            if step < phase.steps.stop:
+                return phase
+        raise InputError(f"step {step}: the run has {self.num_steps}")
 
     @property
     def largest_micro_batch(self) -> int:
-        return max(self.of_phase(phase).parallel.micro_batch for phase in self.phases)
+        return max(phase.micro_batch for phase in self.schedule)
 
     def num_samples(self, num_steps: int) -> int:
         """The number of samples in the first steps of the run."""
-        total = 0
-        for phase in self.phases:
-            steps = min(phase.steps, num_steps)
-            total = total + steps * (phase.batch or self.batch)
-            num_steps = num_steps - steps
-        return total
+        return sum(phase.num_samples_before(num_steps) for phase in self.schedule)
 
     @property
     def clip_sizes(self) -> tuple[Size, ...]:
@@ -264,16 +301,3 @@ class TrainRecipe(Config):
     @property
     def num_steps(self) -> int:
         return sum(phase.steps for phase in self.phases)
-
-    def num_micro_batches(self, num_ranks: int) -> int:
-        """The number of micro-batches over which each rank accumulates the gradient of a step."""
-        return self.batch * self.parallel.sequence_parallel // num_ranks // self.parallel.micro_batch
-
-    def phase_at(self, step: int) -> tuple[int, int, int]:
-        """The index of the phase that does this step (counted from 0), the phase's first step, and the first step after it."""
-        first = 0
-        for index, phase in enumerate(self.phases):
-            if step < first + phase.steps:
-                return index, first, first + phase.steps
-            first += phase.steps
-        raise InputError(f"step {step}: the run has {self.num_steps}")

@@ -22,6 +22,7 @@ from ...shared.files import paths
 from ...shared.files.paths import AnyPath
 from ...shared.process import terminal
 from ..config import Change, ModelConfig, Phase, TrainRecipe
+from ..config.run import ScheduledPhase
 from ..models import origin
 from ..step.parallel import World
 from . import saved_options
@@ -164,7 +165,7 @@ class Request:
         self._check(done)
         changes = self._changes(done)
         amendments = self._amendments(done)
-        index = done.recipe.phase_at(done.step - 1)[0]
+        index = done.recipe.phase_at(done.step - 1).index
         health = done.health
         now: dict[str, Any] = {"recipe": self._recipe_for(done), "selection": self.selection, "back_to": None}
         if "the selection" in amendments:  # a clip that was labeled again is worth another try
@@ -182,10 +183,9 @@ class Request:
             amendments=_in_words(amendments),
         )
 
-    def advise_going_back(self, recipe: TrainRecipe, step: int, bad_step: int) -> str:
-        """The command that returns a run to the checkpoint of `step`, and lowers the learning rate of the step that went bad."""
-        index = recipe.phase_at(bad_step)[0]
-        options = [f"phases.{index}.learning_rate={recipe.phases[index].learning_rate / 10:g}"]
+    def advise_going_back(self, step: int, phase: ScheduledPhase) -> str:
+        """Advises the command that returns to the checkpoint of `step`, and lowers the learning rate of a phase."""
+        options = [f"phases.{phase.index}.learning_rate={phase.options.learning_rate / 10:g}"]
         with suppress(InputError):  # step 0 has no checkpoint
             if self._changes_data(record.of_checkpoint(self.run / "checkpoints" / f"{step:08d}")):
                 options.append("allow_other_selection=true")
@@ -265,15 +265,15 @@ class Request:
 
     def _conflicts(self, done: Record) -> Iterator[tuple[str, str]]:
         """Each changed option that would change the meaning of a step that is done, or apply to no step, with the reason."""
-        current, first, _ = done.recipe.phase_at(done.step - 1)
+        current = done.recipe.phase_at(done.step - 1)
         for option in self._amendments(done):
             change = _declared(option)
             if option.startswith("phases."):
                 index = int(option.split(".")[1])
-                steps = done.step - first
-                if index > current:
+                steps = done.step - current.steps.start
+                if index > current.index:
                     continue
-                if index < current or index >= len(self.recipe.phases):
+                if index < current.index or index >= len(self.recipe.phases):
                     yield option, f"the run is at step {done.step}, past that phase"
                     continue
                 old = done.recipe.phases[index]

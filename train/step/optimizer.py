@@ -1,33 +1,76 @@
-"""The optimizer: AdamW, whose two running means of each weight can be kept in 8 bits, or Muon."""
+"""The optimizer of a phase: AdamW with 32-bit or 8-bit state, or Muon, with its learning rates and the EMA."""
 
 from collections.abc import Iterable
+from contextlib import nullcontext
 from typing import Any
 
 import torch
 from torch import Tensor, nn
 
-from ..config import Adam, Phase
+from ..config.run import Adam, Phase, ScheduledPhase
+from . import parallel, stages, update_check
 from .muon import Muon
+from .networks import Networks
 
 
-def build(
-    config: Adam,
-    phase: Phase,
-    parameters: Iterable[nn.Parameter],
-    *,
-    networks: Iterable[nn.Module],
-    fused: bool,
-    dtype: torch.dtype,
-) -> torch.optim.Optimizer:
-    """Builds a phase's optimizer for `parameters`, which `networks` own. `fused` updates all weights in one kernel; the 8-bit
-    optimizer is always compiled. `dtype` is the precision of Muon's matrix products."""
+class Optimizer:
+    """Updates the parameters that one phase trains. Steps are counted from the start of the run."""
+
+    def __init__(self, parameters: list[nn.Parameter], networks: Networks, phase: ScheduledPhase, config: Adam) -> None:
+        self.parameters = parameters
+        self.networks = networks
+        self.phase = phase
+        self.config = config
+        self.torch_optimizer = build(config, phase.options, parameters, networks=networks)
+        self._check: update_check.UpdateCheck | None = None
+
+    def clip_gradient(self, batch_weight: float) -> float:
+        """Makes the gradient a mean over the samples that could be read, and clips it. Returns its norm before clipping."""
+        if batch_weight and batch_weight != self.phase.batch:
+            for parameter in self.parameters:
+                if parameter.grad is not None:
+                    parameter.grad.mul_(self.phase.batch / batch_weight)
+        return float(parallel.clip(self.parameters, self.config.max_norm))
+
+    def learning_rate_at(self, step: int) -> float:
+        """The learning rate rises linearly in the warm-up, stays constant, and falls linearly in the cooldown."""
+        phase_step = step - self.phase.steps.start
+        warmup = (phase_step + 1) / max(1, self.config.warmup_steps)
+        return self.phase.options.learning_rate * min(warmup, self.phase.options.cooling(phase_step))
+
+    def step(self, step: int, learning_rate: float) -> None:
+        """Applies the gradient. In the first steps of the phase, it raises InputError if a trained tensor does not change."""
+        set_rate(self.torch_optimizer, learning_rate)
+        if step == self.phase.steps.start:
+            modules = stages.trainable(self.phase.stage, self.networks.models)
+            self._check = update_check.UpdateCheck(modules, self.torch_optimizer, self.networks.world)
+        elif step >= self.phase.steps.start + update_check.NUM_STEPS:
+            self._check = None
+        with self._check.step(f"step {step}: the stage `{self.phase.stage.kind}`") if self._check else nullcontext():
+            self.torch_optimizer.step()
+
+    def update_ema(self, step: int) -> None:
+        """Moves the averages toward the new weights. The decay starts low, so that the first weights are soon forgotten."""
+        if self.config.ema_decay is not None:
+            phase_step = step - self.phase.steps.start
+            decay = min(self.config.ema_decay, (1 + phase_step) / (10 + phase_step))
+            updated = {id(parameter) for parameter in self.parameters}
+            for name, parameter in self.networks.parameters().items():
+                if id(parameter) in updated:
+                    self.networks.ema[name].lerp_(parameter.detach(), 1 - decay)
+
+
+def build(config: Adam, phase: Phase, parameters: list[nn.Parameter], *, networks: Networks) -> torch.optim.Optimizer:
+    """Builds the torch optimizer that a phase asks for."""
     options = {"lr": phase.learning_rate, "betas": config.betas, "weight_decay": config.weight_decay}
     if config.bits == 8:
         from torchao.optim import AdamW8bit  # pyright: ignore[reportMissingImports]
 
         return AdamW8bit(parameters, **options)
+    fused = networks.world.device.type == "cuda"
     if phase.optimizer == "muon":
-        return Muon(parameters, networks, dtype, **options, fused=fused)
+        dtype = parallel.computes_in(networks.config, networks.world.device)
+        return Muon(parameters, networks.trained.values(), dtype, **options, fused=fused)
     return torch.optim.AdamW(parameters, **options, fused=fused)
 
 

@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 import torch
 import torch.distributed as dist
@@ -34,7 +34,9 @@ from torch.utils import checkpoint as recomputation
 from ...shared.errors import InputError, StorageError
 from ...shared.process.device import default as default_device
 from .. import bases
-from ..config import Parallel, TrainRecipe
+from ..config.run import Parallel, ScheduledPhase
+
+T = TypeVar("T")
 
 ATTENTION = "scaled_dot_product"
 """Part of the name of every attention operator, whatever the backend."""
@@ -92,6 +94,10 @@ class World:
         dist.all_gather_object(values, value, group=self.group)
         return values
 
+    def gather_samples(self, items: list[T]) -> list[T]:
+        """Concatenates the ranks' lists about their samples. Of the ranks that share samples, only the first counts."""
+        return [item for of_rank in self.gather(items)[:: self.sequence] for item in of_rank]
+
     def wait(self) -> None:
         dist.barrier(group=self.group)
 
@@ -106,6 +112,11 @@ class World:
         if self.sum([float(error is not None)])[0]:
             errors = self.gather(error)
             raise error or next(filter(None, errors))
+
+    def on_first(self, work: Callable[[], T]) -> T | None:
+        """Calls `work` on the first rank, while the others wait and get None. Errors are shared as in `together`."""
+        with self.together():
+            return work() if self.is_first else None
 
     def all_failed_at(self, step: int) -> bool:
         """Called after an error: whether every rank calls it soon, and with this step."""
@@ -147,25 +158,22 @@ def with_sequence_parallel(world: World, config: Parallel) -> World:
     return replace(world, sequence=count, sequence_group=groups[world.rank // count])
 
 
-def check(recipe: TrainRecipe, world_size: int) -> None:
+def check(schedule: Iterable[ScheduledPhase], config: Parallel, world_size: int) -> None:
     """Raises InputError for a batch that ranks cannot share evenly: unequal work would hang collectives."""
-    sequence = recipe.parallel.sequence_parallel
+    sequence = config.sequence_parallel
     if world_size % sequence:
         raise InputError(f"parallel.sequence_parallel is {sequence}, which does not divide {world_size} ranks")
-    for phase in recipe.phases:
-        of_phase = recipe.of_phase(phase)
-        shares = world_size // sequence
-        batch = of_phase.batch
-        micro_batch = of_phase.parallel.micro_batch
-        share, remainder = divmod(batch, shares)
+    shares = world_size // sequence
+    for phase in schedule:
+        share, remainder = divmod(phase.batch, shares)
         if remainder:
             raise InputError(
-                f"batch is {batch}, which does not divide among {shares} ranks: set batch={(share + 1) * shares}"
+                f"batch is {phase.batch}, which does not divide among {shares} ranks: set batch={(share + 1) * shares}"
             )
-        if share % micro_batch:
+        if share % phase.micro_batch:
             raise InputError(
-                f"a rank's share of the batch is {share}, not a multiple of parallel.micro_batch={micro_batch}: "
-                f"set parallel.micro_batch={math.gcd(share, micro_batch)}"
+                f"a rank's share of the batch is {share}, not a multiple of parallel.micro_batch={phase.micro_batch}: "
+                f"set parallel.micro_batch={math.gcd(share, phase.micro_batch)}"
             )
 
 

@@ -8,12 +8,18 @@ import torch
 from safetensors.torch import load_file
 
 from worldreel.train import loop
+from worldreel.train.run.callbacks.checkpointing import Checkpointing
 from worldreel.train.run.checkpoint import checkpoints, export
 from worldreel.train.run.monitoring.log import read
 
 
 def train(recipe, root, run):
     return loop.train(recipe, str(root), str(run))
+
+
+def after_backward(spy):
+    """Within it, `spy` is called with the networks and the micro-batch after each backward pass of training."""
+    return patch.object(Checkpointing, "after_backward", lambda self, step, micro, losses: spy(self.networks, micro))
 
 
 def late_signal():

@@ -67,7 +67,8 @@ def main(root: str, damaged: str, folder: str) -> None:
         from tests.support.training import runs
         from worldreel.train import loop
         from worldreel.train.data import reader
-        from worldreel.train.run.monitoring import log, preview
+        from worldreel.train.run.callbacks import previews
+        from worldreel.train.run.monitoring import log
         from worldreel.train.step import parallel
 
     def fail(recipe, name):
@@ -95,7 +96,7 @@ def main(root: str, damaged: str, folder: str) -> None:
         return plain(self, item)
 
     torch.set_num_threads(1)
-    preview.NUM_STEPS = 1
+    previews.NUM_STEPS = 1
     log.Log.draw = lambda _: None
     os.fsync = lambda _: None
     with parallel.join() as world:  # once: ranks cannot leave and meet again at the same port

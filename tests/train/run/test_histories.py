@@ -11,8 +11,6 @@ import shutil
 import threading
 from collections import Counter
 from contextlib import closing, suppress
-from functools import partial
-from itertools import count
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -30,11 +28,15 @@ from worldreel.train import loop
 from worldreel.train.config import ModelConfig
 from worldreel.train.models import parts
 from worldreel.train.run import request
+from worldreel.train.run.callbacks import Callbacks
+from worldreel.train.run.callbacks.divergence import Diverged, Divergence, LossLevel
 from worldreel.train.run.checkpoint import checkpoints, export, pins
 from worldreel.train.run.checkpoint.record import of_model
 from worldreel.train.run.monitoring.log import read
-from worldreel.train.run.progress import Diverged, Progress
-from worldreel.train.step import parallel, update
+from worldreel.train.run.start import WORKING
+from worldreel.train.run.state import RunState
+from worldreel.train.step import parallel
+from worldreel.train.step.optimizer import Optimizer
 
 SAVING = {"every": histories.EVERY, "keep": histories.KEEP}
 
@@ -84,27 +86,27 @@ class Scripted:
         record.pins = pins.secure(recipe.model, self.run, record.pins)
         base = int(Path(pins.locate(recipe, self.run, record.pins).model.base, "transformer", "weights").read_text())
         self.weights = self._parse(checkpoints.read_state(start.checkpoint)["weights"]) if start.checkpoint else ()
-        progress = Progress(asked, start, self.world, target)
-        with closing(progress.log):
-            if progress.is_at_end_of_phase:
-                progress.judge_last_weights(partial(self._losses, self.weights[-1].kind))
-            while record.step < recipe.num_steps:
-                index, first, last = recipe.phase_at(record.step)
-                phase = recipe.phases[index]
-                losses = partial(self._losses, phase.stage.kind)
-                progress.begin_phase(phase, first, "", losses)
-                for step in range(record.step, last):
-                    if (event, event_step) == ("kill", step):
+        state = RunState(asked, start, self.world, target, threading.Event(), "")
+        callbacks = Callbacks(LossLevel(state, self._losses), Divergence(state, self._losses, recipe.divergence, None))
+        with closing(state.log):
+            callbacks.on_run_start()
+            for phase in state.remaining_phases():
+                callbacks.on_phase_start(phase, Mock(Optimizer))
+                for step in state.remaining_steps(phase):
+                    if (event, event_step) == ("kill", step.number):
                         kill()
-                    progress.count(next(losses()), 1.0, False)
-                    self.weights += (Step(index, phase.stage.kind, phase.learning_rate, self.data, recipe.seed, base),)
-                    progress.judge(losses)
-                    is_stopped = (event, event_step) == ("stop", step)
-                    if record.step % recipe.checkpoints.every == 0 or record.step == last or is_stopped:
-                        state = record.model_dump(mode="json") | {"weights": self.weights}
-                        progress.checkpoints.save({}, None, {}, state, wait=True)
-                    if is_stopped and record.step < recipe.num_steps:
-                        return "stopped"
+                    step.loss, step.grad_norm = next(self._losses(phase, 1)), 1.0
+                    step.stops_run = (event, event_step) == ("stop", step.number)
+                    callbacks.before_update(step)
+                    rate = phase.options.learning_rate
+                    self.weights += (Step(phase.index, phase.stage.kind, rate, self.data, recipe.seed, base),)
+                    state.advance(step)
+                    callbacks.on_step_end(step)
+                    if record.step % recipe.checkpoints.every == 0 or state.is_at_end_of_phase or step.stops_run:
+                        saved = record.model_dump(mode="json") | {"weights": self.weights}
+                        state.checkpoints.save({}, None, {}, saved, wait=True)
+        if record.step < recipe.num_steps:
+            return "stopped"
         export._write(Mock(parts.Models, save=self._save), self.run / "model", record, target=target)
         return "trained"
 
@@ -114,12 +116,12 @@ class Scripted:
         if model.exported:
             assert self._parse(json.loads((self.run / "model" / "weights").read_text())) == model.exported
 
-    def _losses(self, kind: str):
+    def _losses(self, phase, num_steps: int):
         """Broken weights give an explosion, and then four times the usual loss, with a lucky step now and then."""
         num_broken = sum(is_broken(self.weights[: number + 1]) for number in range(len(self.weights)))
         hovers = num_broken > 8 and len({step.data for step in self.weights}) == 1
-        scale = self.scale if kind == "generator" else 1.0
-        for step in count(len(self.weights)):
+        scale = self.scale if phase.stage.kind == "generator" else 1.0
+        for step in range(len(self.weights), len(self.weights) + num_steps):
             if not is_broken(self.weights):
                 yield scale * (0.9 + step % 3 / 20)
             else:
@@ -143,7 +145,7 @@ class Mirrored(Scripted):
         self.notes = set()
 
     def train(self, recipe, typed, event, event_step) -> str:
-        with output.write(self.run, kinds.TRAINING, working=loop.WORKING) as target:
+        with output.write(self.run, kinds.TRAINING, working=WORKING) as target:
             return super().train(recipe, typed, event, event_step, target)
 
     def check(self, model: Model, is_last: bool) -> None:
@@ -201,7 +203,7 @@ class Real:
         self.change_base(0)
         self.hooks.clear()
         rates = iter([step.rate for step in model.exported])
-        self.monkeypatch.setattr(update.Stepper, "_learning_rate", lambda *_: next(rates))
+        self.monkeypatch.setattr(Optimizer, "learning_rate_at", lambda *_: next(rates))
         calm = self.recipe(model.options).changed(checkpoints={"every": 100})
         loop.train(calm, self.outs, str(self.run.with_name("calm")))
         for part in ("transformer", "decoder", "vae"):
@@ -394,7 +396,7 @@ class Interrupted:
 
     def start(self, monkeypatch) -> int:
         """Starts the run, and returns the step at which it resumes."""
-        monkeypatch.setattr(Progress, "begin_phase", kill)
+        monkeypatch.setattr(RunState, "remaining_phases", kill)
         with pytest.raises(Killed):
             self.train()
         return len(self.trainer.weights)

@@ -23,9 +23,10 @@ from worldreel.train.config import Change, ModelConfig, Phase, TrainRecipe
 from worldreel.train.data import reader
 from worldreel.train.encoding import text_encoders
 from worldreel.train.models import origin, parts
+from worldreel.train.run.callbacks import damaged_clips
 from worldreel.train.run.checkpoint import export, pins, record
 from worldreel.train.run.preflight import checks
-from worldreel.train.step import health, update
+from worldreel.train.step import health, parallel
 
 
 def follow(advice: str) -> str:
@@ -160,8 +161,8 @@ def test_a_run_that_has_diverged_does_not_go_on_to_the_end_of_a_long_phase(small
 @pytest.mark.slow
 def test_each_phase_has_its_own_spikes(small, tmp_path, monkeypatch):
     norms = iter([1.0, 1.0, 10.0, 8.0, 8.0, 8.0])
-    plain = update.parallel.clip
-    monkeypatch.setattr(update.parallel, "clip", lambda *given: plain(*given) * 0 + next(norms))
+    plain = parallel.clip
+    monkeypatch.setattr(parallel, "clip", lambda *given: plain(*given) * 0 + next(norms))
     monkeypatch.setattr(health, "WINDOW", 2)
     outcome = train(quick(("generator", 3), ("decoder", 3), adam={"skip_spikes": 4.0}), small, tmp_path)
     assert "6 steps, of which 1 were skipped" in outcome.message
@@ -177,7 +178,7 @@ def test_a_damaged_clip_is_named_once_and_moves_nothing(small, tmp_path, monkeyp
     recipe = quick(("generator", 1), mixture={"a": 1})
     stream = checks.open_stream(recipe, checks.open_selection(recipe, [str(out)]))
     clip = corpus.damage(out, stream[0].row)
-    monkeypatch.setattr(loop, "TOLERATED_DAMAGED_CLIPS", 1)
+    monkeypatch.setattr(damaged_clips, "NUM_TOLERATED", 1)
     train(recipe, out, run)
     assert_equal(weights(run), dict(parts.build(recipe.model).dit.state_dict()))
     assert "of which 2 were skipped" in train(quick(("generator", 6), mixture={"a": 1}), out, run).message

@@ -15,6 +15,7 @@ from torch.distributed.tensor import DTensor
 
 from tests.support.training import corpus, ranks, runs
 from tests.support.training import two_ranks as launched
+from tests.support.training.runs import after_backward
 from worldreel.shared.errors import InputError
 from worldreel.train import loop
 from worldreel.train.bases import sequence
@@ -24,7 +25,8 @@ from worldreel.train.models import parts
 from worldreel.train.run.checkpoint import record
 from worldreel.train.run.checkpoint.checkpoints import committed
 from worldreel.train.run.monitoring.log import read
-from worldreel.train.step import parallel, stages, update
+from worldreel.train.run.preflight import checks
+from worldreel.train.step import parallel, stages
 
 pytestmark = pytest.mark.timeout(1800)  # the first test waits for all trainings on two ranks
 
@@ -220,17 +222,11 @@ def test_the_stages_beside_the_papers_have_the_same_gradients_when_sharded(root,
 
 
 @pytest.mark.slow
-def test_gradients_are_sharded_after_every_micro_batch(root, tmp_path, monkeypatch):
+def test_gradients_are_sharded_after_every_micro_batch(root, tmp_path):
     """FSDP2 sets `grad` when it reduces. Until then it keeps the whole gradient elsewhere."""
-    backward = update.Stepper._backward
     gradients = []
-
-    def spy(self, loaded):
-        backward(self, loaded)
-        gradients.append({type(parameter.grad) for parameter in self.parameters})
-
-    monkeypatch.setattr(update.Stepper, "_backward", spy)
-    loop.train(ranks.generator(1, parallel=SHARDED), str(root), str(tmp_path))
+    with after_backward(lambda networks, _: gradients.append({type(p.grad) for p in networks.parameters().values()})):
+        loop.train(ranks.generator(1, parallel=SHARDED), str(root), str(tmp_path))
     assert gradients == [{DTensor}, {DTensor}]
 
 
@@ -366,13 +362,13 @@ def test_half_precision_masters_are_refused():
 
 def test_batches_that_ranks_cannot_share_are_refused():
     with pytest.raises(InputError, match="batch is 2, which does not divide among 3 ranks"):
-        parallel.check(ranks.BASE, 3)
+        checks.check_machine(ranks.BASE, 3)
     with pytest.raises(
         InputError, match=r"is 6, not a multiple of parallel\.micro_batch=4: set parallel\.micro_batch=2"
     ):
-        parallel.check(ranks.recipe(batch=12, parallel=Parallel(micro_batch=4)), 2)
+        checks.check_machine(ranks.recipe(batch=12, parallel=Parallel(micro_batch=4)), 2)
     with pytest.raises(InputError, match=r"parallel\.sequence_parallel is 2, which does not divide 3 ranks"):
-        parallel.check(ranks.recipe(parallel=Parallel(sequence_parallel=2)), 3)
+        checks.check_machine(ranks.recipe(parallel=Parallel(sequence_parallel=2)), 3)
     with pytest.raises(ValueError, match=r"with compile=true was never tried: set parallel\.compile=false"):
         Parallel(sequence_parallel=2, compile=True)
 

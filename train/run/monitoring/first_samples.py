@@ -1,6 +1,6 @@
 """One image of a run's first samples: the two videos, and each target above its weight."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 import numpy as np
@@ -9,17 +9,14 @@ from torch import Tensor
 from ....shared.clip import KEY_STRIDE
 from ....shared.files.paths import AnyPath
 from ....shared.labels import visualize
-from ...config import LABELS, LatentConfig, TrainRecipe
-from ...data import reader
+from ...config import LatentConfig
 from ...data.sample import Batch
-from ...data.stream import Stream
 from ...encoding.geometry import geometry_video
 from ...generate.sampling import pixels
 from ...losses.supervised import viewing_rays
 from . import sheet
 
 FILE_NAME = "targets.png"
-NUM_SAMPLES = 4
 
 
 class _Target(NamedTuple):
@@ -30,14 +27,11 @@ class _Target(NamedTuple):
     weight: Tensor
 
 
-def write(recipe: TrainRecipe, root: str, stream: Stream, run: AnyPath) -> None:
-    """Draws a middle frame of each of the first samples."""
-    phase = recipe.phases[0]
-    stream = stream.of_phase(recipe, phase)
+def write(samples: Iterable[Batch], config: LatentConfig, run: AnyPath) -> None:
+    """Draws a middle frame of each sample, which is a batch of one."""
     rows = []
-    for position in range(min(NUM_SAMPLES, stream.num_clips, phase.steps * stream.batch)):
-        batch = reader.read(stream, root, LABELS, recipe.reading, [position]).batch
-        columns = [_draw(target) for target in _targets(batch, recipe.model.latent)]
+    for batch in samples:
+        columns = [_draw(target) for target in _targets(batch, config)]
         translation, rotation, field_of_view = batch.camera_weight[0, [0, 3, 7]].tolist()
         cameras = f"translation {translation:.2g}, rotation {rotation:.2g}, field of view {field_of_view:.2g}"
         title = f"clip {batch.ids[0]}: targets above their weights (white is 1). Weights of the camera: {cameras}"

@@ -1,63 +1,19 @@
 """One image of what a decoder has learned: the labels of some clips, each above the decoder's prediction of it."""
 
-from collections.abc import Iterator
-
 import numpy as np
 import torch
 
 from ....shared.clip import KEY_STRIDE
-from ....shared.files.paths import AnyPath
 from ....shared.labels import visualize
-from ...config import LABELS, LatentConfig, TrainRecipe
-from ...data import reader
+from ...config import LatentConfig
 from ...data.sample import Batch, Predicted
-from ...data.stream import Stream
 from ...encoding.geometry import geometry_video
 from ...generate.sampling import pixels
-from ...models.parts import Models
-from ...step import parallel, stages
-from ...step.parallel import World
 from . import sheet
 
 FILE_NAME = "predictions.png"
-NUM_CLIPS = 3
-"""The most clips that are shown of the training data, and of the validation split."""
-NUM_DRAWS = 32
-"""The number of samples among which different clips are sought."""
 MIN_SPEED = 0.01
 """The least scene flow that gets a full color, in units of the scene. It keeps the noise of a static clip from being amplified."""
-
-
-@torch.no_grad()
-def write(
-    recipe: TrainRecipe,
-    root: str,
-    trained: Stream,
-    validation: Stream | None,
-    models: Models,
-    world: World,
-    run: AnyPath,
-) -> None:
-    """Draws a middle frame of some clips of both streams, and says which were trained on. Every rank must call it."""
-    streams = {"from the training data": trained}
-    if validation is not None and "validation" not in recipe.splits:
-        streams["held out"] = validation
-    rows = []
-    for origin, stream in streams.items():
-        for batch in _read_clips(recipe, root, stream.of_phase(recipe, recipe.phases[-1])):
-            with parallel.precision(recipe.parallel, world.device):
-                predicted = models.dpt(stages.clean(models, batch.to(world.device))).cpu()
-            title = f"clip {batch.ids[0]}, {origin}: labels above the decoder's predictions"
-            rows.append(sheet.row(title, draw(batch, predicted, recipe.model.latent)))
-    with world.together():
-        if world.is_first:
-            sheet.write(run / FILE_NAME, rows)
-
-
-def _read_clips(recipe: TrainRecipe, root: str, stream: Stream) -> Iterator[Batch]:
-    positions = {stream[position].clip_id: position for position in range(NUM_DRAWS)}
-    for position in list(positions.values())[:NUM_CLIPS]:
-        yield reader.read(stream, root, LABELS, recipe.reading, [position]).batch
 
 
 def draw(batch: Batch, predicted: Predicted, config: LatentConfig) -> list[np.ndarray]:

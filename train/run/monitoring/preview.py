@@ -1,148 +1,24 @@
-"""Clips that are generated during training, because losses do not show whether generation works."""
+"""The files of the previews that a run generates: a contact sheet and a video of each, and a page that shows them all."""
 
 import html
-import os
 import re
-import threading
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
-from dataclasses import dataclass, field
+from collections.abc import Sequence
 
 import cv2
 import numpy as np
-import torch
 from jaxtyping import UInt8
-from torch import Tensor, nn
 
-from ....shared import files, tables
+from ....shared import files
 from ....shared.clip import AnnotatedClip
-from ....shared.errors import InputError
 from ....shared.files.paths import AnyPath
 from ....shared.labels import visualize
 from ....shared.output import record
 from ....shared.shards import codecs
-from ....shared.video import photo
-from ...config import TrainRecipe
-from ...config.inputs import registered_conditions
-from ...data import reader
-from ...data.stream import Stream, size_for
-from ...generate import requests
-from ...generate.sampling import Requested, generate
-from ...models.parts import Models
-from ...step import parallel
-from ...step.parallel import World
 
 NUM_COLUMNS = 5
-NUM_STEPS = 20
-"""Denoising steps. Fewer than a good clip takes, but enough to judge by."""
-
-Show = Callable[[AnnotatedClip, str], object]
-"""Writes the page of a clip into a folder."""
 
 
-@dataclass(frozen=True, kw_only=True, eq=False)
-class Example:
-    """What a clip is generated from."""
-
-    image: UInt8[np.ndarray, "H W 3"]
-    prompt: str
-    fps: float | None = None
-    """The frame rate; None for the model's own."""
-    conditions: Requested = field(default_factory=dict)
-
-
-def examples(recipe: TrainRecipe, root: str, stream: Stream) -> list[Example]:
-    """The rows of `validation.prompts`, or the run's first sample. Raises InputError for an image that cannot be read."""
-    table = recipe.validation.prompts
-    if not table:
-        batch = reader.read(stream, root, {"rgb"}, recipe.reading, [0]).batch
-        return [Example(image=batch.rgb[0, 0].numpy(), prompt=batch.captions[0], fps=stream.row(stream[0])["fps"])]
-    found = []
-    for row in tables.rows(table, ("image", "prompt", *registered_conditions())):
-        if "image" not in row.cells:
-            raise InputError(f"{row.where}: names no image, expected the image that the video starts with")
-        image = photo.read(os.path.join(os.path.dirname(table), str(row.cells["image"])))
-        size = size_for(image.shape, recipe.clip_sizes)
-        conditions = {
-            name: requests.read(recipe.model.conditions, name, text, size.frames, size.height, size.width)
-            for name, text in requests.texts_of_row(row.cells, table).items()
-        }
-        found.append(Example(image=image, prompt=str(row.cells.get("prompt", "")), conditions=conditions))
-    return found
-
-
-def write(
-    recipe: TrainRecipe,
-    of: Sequence[Example],
-    models: Models,
-    world: World,
-    folder: AnyPath,
-    step: int,
-    show: Show | None,
-    stop: threading.Event,
-) -> list[tuple[str, AnyPath]]:
-    """Generates a clip of each example into `folder`: a PNG, an MP4 and, by `show`, its page. Every rank must call it.
-
-    Once `stop` is set on some rank, no further clip is begun. Returns the prompts and MP4 files, on the first rank. Raises
-    OutOfMemoryError on all ranks if a clip does not fit into the memory of one.
-    """
-    made = []
-    for number, example in enumerate(of):
-        if any(world.gather(stop.is_set())):
-            break
-        size = size_for(example.image.shape, recipe.clip_sizes)
-        clip = None
-        reason = ""
-        try:
-            with parallel.precision(recipe.parallel, world.device):
-                clip = generate(
-                    models,
-                    example.image,
-                    example.prompt,
-                    **size.model_dump(),
-                    conditions=example.conditions,
-                    steps=min(NUM_STEPS, recipe.model.sampling_steps),
-                    guidance=recipe.model.guidance,
-                    seed=recipe.seed,
-                    fps=example.fps,
-                )
-        except torch.OutOfMemoryError as error:
-            reason = str(error)
-        if reasons := list(filter(None, world.gather(reason))):
-            raise torch.OutOfMemoryError(reasons[0])
-        assert clip is not None
-        if world.is_first:
-            path = folder / (f"{step:08d}-{number}" if recipe.validation.prompts else f"{step:08d}")
-            _draw(clip, path)
-            made.append((example.prompt, folder / f"{path.name}.mp4"))
-            if show is not None:
-                show(clip, str(path))
-    if world.is_first:
-        write_page(folder, of)
-    return made
-
-
-@contextmanager
-def exported(trained: Mapping[str, nn.Module], averages: Mapping[str, Tensor]) -> Iterator[None]:
-    """Temporarily swaps the trained weights for their averages, which are the ones that would be exported."""
-
-    @torch.no_grad()
-    def swap() -> None:
-        for name, parameter in nn.ModuleDict(dict(trained)).named_parameters():
-            if name in averages:
-                kept = parameter.detach().clone()
-                parameter.copy_(averages[name])
-                averages[name].copy_(kept)
-
-    swap()
-    try:
-        yield
-    finally:
-        parallel.recover(trained.values())
-        swap()
-
-
-def write_page(folder: AnyPath, of: Sequence[Example], notes: Sequence[str] = ()) -> None:
+def write_page(folder: AnyPath, prompts: Sequence[str], notes: Sequence[str] = ()) -> None:
     """Writes the page of all clips so far, below the notes: a row for each step, and a column for each prompt."""
     rows = dict[str, list[str]]()
     for path in sorted(folder.glob("*.mp4"), key=str, reverse=True):
@@ -151,7 +27,7 @@ def write_page(folder: AnyPath, of: Sequence[Example], notes: Sequence[str] = ()
             page = f"{path.name.removesuffix('.mp4')}/index.html"
             linked = f"<a href='{page}'>in 3-D</a>" if (folder / page).exists() else ""
             rows.setdefault(match[1], []).insert(0, f"<td>{video}<br>{linked}</td>")
-    head = "".join(f"<th>{html.escape(example.prompt)}</th>" for example in of)
+    head = "".join(f"<th>{html.escape(prompt)}</th>" for prompt in prompts)
     body = "".join(f"<tr><th>{int(step)}</th>{''.join(cells)}</tr>" for step, cells in rows.items())
     style = "body { font-family: sans-serif } th { text-align: left; font-weight: normal } video { max-width: 40vw }"
     paragraphs = "".join(f"<p>{html.escape(note)}</p>" for note in notes)
@@ -178,7 +54,7 @@ def _remove_page(folder: AnyPath) -> None:
     files.remove_folder_if_empty(folder)
 
 
-def _draw(clip: AnnotatedClip, path: AnyPath) -> None:
+def write(clip: AnnotatedClip, path: AnyPath) -> None:
     """Draws six rows of images as `path`.png, and the six videos side by side as `path`.mp4."""
     videos = draw_labels(clip)
     shown = np.linspace(0, len(clip.rgb) - 1, NUM_COLUMNS).round().astype(int)

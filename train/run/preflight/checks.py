@@ -10,34 +10,38 @@ import logging
 import math
 import os
 import shutil
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from importlib.util import find_spec
+from pathlib import Path
 
 import pyarrow.parquet as pq
 import torch
-from torch import nn
 
-from ....shared import files
+from ....shared import files, output
 from ....shared.errors import InputError
 from ....shared.files import local_copy
 from ....shared.files.paths import AnyPath, BucketPath
+from ....shared.output import kinds
 from ....shared.process import device, limits
+from ....shared.shards.index import WORDS
 from ... import bases
-from ...config import TrainRecipe
+from ...config import Size, TrainRecipe
+from ...config.run import ScheduledPhase
 from ...data import prompts, unlabeled
 from ...data.clips import Selection, check_current
 from ...data.combined import CombinedSelection
 from ...data.noise import Noise
-from ...data.reader import check_shared_memory, read
+from ...data.reader import check_shared_memory
 from ...data.sample import check_size
 from ...data.stream import Stream
 from ...encoding import text_encoders
 from ...models.parts import Models
 from ...step import parallel, stages
 from ...step.costs import memory
+from ...step.networks import Networks
 from ...step.parallel import World
-from ...step.update import unfreeze
 from ..checkpoint.checkpoints import Checkpoints, find
+from ..data import Data
 from ..monitoring.log import check as check_trackers
 
 log = logging.getLogger(__name__)
@@ -53,18 +57,27 @@ LARGE_RUN_PIXELS = 1e9
 
 def check_device(recipe: TrainRecipe) -> None:
     """Names the device. Raises InputError if a large run would take the CPU because torch cannot use the GPU."""
-    samples = sum(phase.steps * recipe.of_phase(phase).batch for phase in recipe.phases)
-    pixels = samples * max(size.frames * size.height * size.width for size in recipe.sizes)
+    pixels = recipe.num_samples(recipe.num_steps) * max(size.frames * size.height * size.width for size in recipe.sizes)
     device.announce(is_large=pixels > LARGE_RUN_PIXELS or bases.is_published(recipe.model.base))
 
 
 def check_machine(recipe: TrainRecipe, num_ranks: int) -> None:
     """Checks what can be known without data and model. Raises InputError for the first problem."""
-    parallel.check(recipe, num_ranks)
+    parallel.check(recipe.schedule, recipe.parallel, num_ranks)
     check_trackers(recipe.logging)
     if recipe.adam.bits == 8 and find_spec("torchao") is None:
         raise InputError("adam.bits=8 needs the package torchao: pip install 'worldreel[float8]'")
     check_shared_memory(recipe.reading, recipe.sizes, recipe.largest_micro_batch)
+
+
+def check_folders(outs: Sequence[str], run: str, *, unlabeled: bool) -> None:
+    """Raises InputError if `run` holds something other than a training run, or if a selection is older than its labels."""
+    output.check(run, kinds.TRAINING, inputs=outs)
+    if files.is_remote(run) and Path(run, "recipe.yaml").exists() and not files.exists(files.join(run, "recipe.yaml")):
+        advice = "copy that folder to the bucket to resume it, or rename it to begin anew"
+        raise InputError(f"{run}: an earlier release wrote this run to the local folder {Path(run)}; {advice}")
+    for out in () if unlabeled else outs:
+        check_current(out)
 
 
 def open_selection(
@@ -106,6 +119,19 @@ def open_stream(recipe: TrainRecipe, selection: Selection) -> Stream:
     )
 
 
+def open_data(recipe: TrainRecipe, outs: tuple[str, ...], selection: Selection) -> Data:
+    stream = open_stream(recipe, selection)
+    return Data(folders=outs, selection=selection, stream=stream, reading=recipe.reading, model=recipe.model)
+
+
+def open_validation_stream(data: Data, sizes: Sequence[Size]) -> Stream | None:
+    """Returns the samples of the validation split, or None if it has no clip that fits a size."""
+    try:
+        return Stream(data.selection, sizes=sizes, splits=("validation",), conditions=data.model.conditions)
+    except InputError:
+        return None
+
+
 def check_sizes(recipe: TrainRecipe) -> None:
     """Raises InputError for a size that the base would silently crop."""
     side = bases.find(recipe.model.base).side
@@ -128,6 +154,37 @@ def describe_left_out(recipe: TrainRecipe, selection: Selection, stream: Stream,
     return {kind: sentence for kind, sentence in sentences.items() if sentence}
 
 
+def describe_missing(recipe: TrainRecipe, data: Data, validation: Stream | None) -> Iterator[tuple[str, str]]:
+    """Yields an event name and a warning for each kind of text, label or clip that the selection lacks."""
+    if not recipe.unlabeled and not data.selection.has("caption", recipe.partial_clips):
+        yield (
+            "no_captions",
+            (
+                "no clip has a caption, so the model will not learn to follow descriptions of a scene: "
+                f"run `worldreel tools caption {data.folders[0]}`, then `worldreel curate {data.folders[0]}`"
+            ),
+        )
+    for phase in recipe.phases:
+        if not data.stream.has_labels(phase.stage.needs(recipe.model)):
+            yield (
+                "no_labels",
+                (
+                    f"the stage `{phase.stage.kind}` will learn nothing, because no clip has the labels that it needs; "
+                    "--dry-run names them"
+                ),
+            )
+    if recipe.motion_words and not any(data.selection.has(name, recipe.partial_clips) for name in WORDS.names):
+        yield (
+            "no_motion_words",
+            f"motion_words={recipe.motion_words:g} has no effect, because no clip of the selection has motion words",
+        )
+    if recipe.logging.validate_every and validation is None:
+        yield (
+            "no_validation",
+            "no validation losses are logged, because the validation split has no clip that is long enough",
+        )
+
+
 def check_disk(recipe: TrainRecipe, models: Models, folder: AnyPath) -> None:
     """Raises InputError if the checkpoints and the model have no room in the folder."""
     needed, free = disk_gib(recipe, models, folder)
@@ -146,12 +203,12 @@ def disk_gib(recipe: TrainRecipe, models: Models, folder: AnyPath) -> tuple[floa
     return needed, shutil.disk_usage(there).free / 2**30
 
 
-def check_data(recipe: TrainRecipe, root: str, stream: Stream, world: World) -> None:
+def check_data(schedule: Sequence[ScheduledPhase], data: Data, world: World) -> None:
     """Reads one sample of every dataset at every size. Raises InputError for a source without a readable clip."""
-    parts = frozenset[str]().union(*(phase.stage.parts for phase in recipe.phases))
-    for dataset, size in stream.sources()[world.rank :: world.size]:
+    parts = frozenset[str]().union(*(phase.stage.parts for phase in schedule))
+    for dataset, size in data.stream.sources()[world.rank :: world.size]:
         for number in range(MAX_READ_ATTEMPTS):
-            failures = read(stream, root, parts, recipe.reading, [stream.position_of(dataset, size, number)]).failures
+            failures = data.read(data.stream, [data.stream.position_of(dataset, size, number)], parts).failures
             if not failures:
                 break
         else:
@@ -181,44 +238,31 @@ def check_memory(recipe: TrainRecipe, models: Models, world: World) -> None:
         )
 
 
-def check_steps(
-    recipe: TrainRecipe,
-    root: str,
-    stream: Stream,
-    world: World,
-    models: Models,
-    trained: dict[str, nn.Module],
-    folder: AnyPath,
-) -> None:
-    """Computes the gradient of every phase on the first samples, then saves and restores a checkpoint. Changes no weight.
-
-    Raises InputError for a gradient that is not finite, and for a checkpoint that does not restore what was saved.
-    """
-    for phase in recipe.phases:
-        of_phase = recipe.of_phase(phase)
-        samples = stream.of_phase(recipe, phase)
-        positions = samples.positions(0, world.data_rank, world.data_size)
-        positions = positions[: of_phase.parallel.micro_batch]
-        parameters = unfreeze(phase, models, trained)
-        loaded = read(samples, root, phase.stage.parts, recipe.reading, positions)
-        # a second micro-batch needs more memory: it runs beside the gradient of the first
-        for _ in range(min(2, of_phase.num_micro_batches(world.size))):
-            with parallel.attention(recipe.parallel, world.device):
-                with parallel.precision(recipe.parallel, world.device):
-                    noise = Noise(seed=recipe.seed, positions=loaded.positions)
-                    losses = stages.loss(phase.stage, models, loaded.batch.to(world.device), noise)
+def check_gradients(schedule: Sequence[ScheduledPhase], data: Data, networks: Networks) -> None:
+    """Computes the gradient of every phase on its first samples. Raises InputError if one is not finite."""
+    world = networks.world
+    for phase in schedule:
+        stream = data.stream_of(phase)
+        positions = stream.positions(0, world.data_rank, world.data_size)[: phase.micro_batch]
+        parameters = networks.unfreeze(phase.stage)
+        loaded = data.read(stream, positions, phase.stage.parts)
+        noise = Noise(seed=stream.seed, positions=loaded.positions)
+        # A second micro-batch needs more memory, because it runs beside the gradient of the first.
+        for _ in range(min(2, phase.num_micro_batches(world.data_size))):
+            with networks.accumulating():
+                with networks.autocast():
+                    losses = stages.loss(phase.stage, networks.models, loaded.batch.to(world.device), noise)
                 losses["total"].backward()
-        norm = float(parallel.clip(parameters, recipe.adam.max_norm))
-        for module in trained.values():
-            module.zero_grad(set_to_none=True)
-        if not math.isfinite(norm):
+        if not parallel.clip(parameters, 1.0).isfinite():
             raise InputError(f"{phase.stage.kind}: the gradient of {', '.join(loaded.batch.ids)} is not finite")
-    _check_checkpoint(world, trained, folder / "preflight")
+        networks.zero_grad()
 
 
-def _check_checkpoint(world: World, trained: dict[str, nn.Module], folder: AnyPath) -> None:
-    parameters = dict(nn.ModuleDict(trained).named_parameters())
-    originals = {name: parameter.detach().clone() for name, parameter in parameters.items()}
+def check_checkpoint(networks: Networks, folder: AnyPath) -> None:
+    """Saves a checkpoint in a temporary folder and restores it. Raises InputError if a weight has changed."""
+    world, trained = networks.world, networks.trained
+    parameters = networks.parameters()
+    originals = networks.copy_parameters()
     checkpoints = Checkpoints(folder, world)
     checkpoints.save(trained, torch.optim.AdamW(parameters.values(), lr=0.0), {}, {"step": 0}, wait=True)
     with torch.no_grad():

@@ -12,16 +12,17 @@ from huggingface_hub import try_to_load_from_cache
 
 from ....shared import files
 from ....shared.files import paths
-from ...config import Autoencoder, Phase, Rendering, TrainRecipe
+from ...config import Autoencoder, Rendering, TrainRecipe
+from ...config.run import ScheduledPhase
 from ...data import reader, supervision
 from ...data.clips import Selection
-from ...data.stream import Stream
 from ...models import integrity, parts
 from ...step import stages
 from ...step.costs import flops, memory
 from ...step.parallel import World
+from ..callbacks import previews
 from ..checkpoint import pins
-from ..monitoring import preview
+from ..data import Data
 from ..request import Command, Request
 from . import checks
 
@@ -56,8 +57,9 @@ def report(
     if recipe.model.base not in pinned and Path(recipe.model.base).is_dir():  # other bases would have to be downloaded
         integrity.check_base(recipe.model)
     recipe = pins.locate(recipe, paths.of(run), pinned)
+    data = Data(folders=outs, selection=selection, stream=stream, reading=recipe.reading, model=recipe.model)
     if recipe.validation.prompts:
-        preview.examples(recipe, outs[0], stream)
+        previews.read_examples(recipe.validation.prompts, recipe.clip_sizes, data)
     checks.check_sizes(recipe)
     steps_by_size = Counter(stream.size(step) for step in range(1000))
     sizes = ", ".join(f"{size} in {count / 10:.0f} % of the steps" for size, count in steps_by_size.most_common())
@@ -82,33 +84,35 @@ def report(
         f"disk    about {disk:.0f} GiB in {run}, for {recipe.checkpoints.keep} checkpoints and the model{room}"
     )
     num_uncached = stream.num_clips
-    for phase in recipe.phases:
-        trained = stages.networks([phase], models)
-        samples = phase.steps * recipe.of_phase(phase).batch
+    for phase in recipe.schedule:
+        trained = stages.networks([phase.options], models)
+        samples = len(phase.steps) * phase.batch
         per_sample = sum(flops.per_sample(models, trained, size) * n for size, n in steps_by_size.items()) / 1000
         gpu_seconds = per_sample / (TFLOPS * 1e12)
         num_cached = 0
         if recipe.latent_cache and not recipe.reading.keep and not isinstance(phase.stage, Autoencoder | Rendering):
             num_cached = max(0, samples - num_uncached)
             num_uncached = max(0, num_uncached - samples)
-        cpu_seconds = _time_reader(recipe, outs[0], stream, phase, num_cached / samples) if table is None else None
+        cpu_seconds = _time_reader(recipe, data, phase, num_cached / samples) if table is None else None
         seconds, limit = _find_limit(gpu_seconds, cpu_seconds, recipe.reading.workers)
         hours = seconds * samples / gpus / 3600
-        lines.append(f"stage   {phase.stage.kind}: {phase.steps} steps, {samples} samples, {hours:.1f} h on H200s")
+        lines.append(f"stage   {phase.stage.kind}: {len(phase.steps)} steps, {samples} samples, {hours:.1f} h on H200s")
         lines.append(f"        {limit}")
     return "\n".join(lines)
 
 
-def _time_reader(recipe: TrainRecipe, root: str, stream: Stream, phase: Phase, cached_share: float) -> float | None:
+def _time_reader(recipe: TrainRecipe, data: Data, phase: ScheduledPhase, cached_share: float) -> float | None:
     """The mean CPU seconds that a sample of the phase takes on this machine; None if none can be read."""
-    stream = stream.of_phase(recipe, phase)
+    stream = data.stream_of(phase)
     shares = {False: 1 - cached_share, True: cached_share}
     if recipe.reading.keep or (recipe.reading.memory_gb and not recipe.latent_cache):  # a clip is decoded once
-        shares = {False: min(1.0, stream.num_clips / (phase.steps * stream.batch))}
+        shares = {False: min(1.0, stream.num_clips / (len(phase.steps) * stream.batch))}
     mean = 0.0
     for is_cached in filter(shares.get, shares):
         positions = (step * stream.batch for step in range(TIMED_SAMPLES))
-        times = (reader.time_sample(stream, root, phase.stage, one, is_cached=is_cached) for one in positions)
+        times = (
+            reader.time_sample(stream, data.folders[0], phase.stage, one, is_cached=is_cached) for one in positions
+        )
         measured = [seconds for seconds in times if seconds is not None]
         if not measured:
             return None

@@ -120,6 +120,8 @@ class Meter:
         self._samples = 0
         self._tokens = 0
         self._flops = 0.0
+        self.waited_seconds = 0.0
+        """The time spent waiting for data, to which the caller adds."""
 
     def step(self, size: Size, samples: int) -> None:
         """Counts one optimizer step; `samples` is the number over all ranks."""
@@ -127,10 +129,10 @@ class Meter:
         self._tokens += samples * transformer(self._models).tokens(size)
         self._flops += samples * per_sample(self._models, self._trained, size)
 
-    def read(self, waited: float = 0.0) -> dict[str, float]:
+    def read(self) -> dict[str, float]:
         """Rates since the last reading. `tflops` and `mfu` are of one device.
 
-        `waited` are the seconds spent waiting for data; `data_wait` is their share of the time.
+        `data_wait` is the share of the time that was spent waiting for data.
         """
         seconds = time.perf_counter() - self._started
         tflops = self._flops / seconds / self._ranks / 1e12
@@ -138,7 +140,7 @@ class Meter:
             "samples_per_second": self._samples / seconds,
             "tokens_per_second": self._tokens / seconds,
             "tflops": tflops,
-            "data_wait": waited / seconds,
+            "data_wait": self.waited_seconds / seconds,
             "memory_gib": _memory_bytes(self._device) / 2**30,
         }
         self._restart()

@@ -40,7 +40,8 @@ def of_step(recipe: TrainRecipe, models: Models, world: World) -> float:
         state = state / world.size
         gradients = gradients / world.size
     encoding = _vae_peak(recipe, models, world.device, decodes=False) * recipe.largest_micro_batch
-    absent = gradients if recipe.num_micro_batches(world.size) <= 1 else 0.0
+    samples_per_rank = recipe.batch * recipe.parallel.sequence_parallel // world.size
+    absent = gradients if samples_per_rank // recipe.parallel.micro_batch <= 1 else 0.0
     at_work = max(state - absent + max(activation_bytes(recipe, models), encoding), state)
     return frozen_bytes(recipe, models, world.device) + at_work
 

@@ -17,6 +17,7 @@ from worldreel.shared.errors import InputError
 from worldreel.shared.shards import codecs
 from worldreel.train.config import Logging
 from worldreel.train.run.monitoring.log import Log, _smooth, check, drop_after, plot, read
+from worldreel.train.step import parallel
 from worldreel.train.step.sums import Sums
 
 QUIET = Logging(bar=False, tensorboard=False)
@@ -85,10 +86,11 @@ def test_the_plot_shows_every_term(tmp_path):
 def test_sums_stay_on_their_device_until_taken():
     sums = Sums()
     for value in (1.0, 2.5):
-        sums.add({"a": torch.tensor(value, requires_grad=True)})
-    sums.add({"b": torch.tensor(1)})
-    assert sums.take() == {"a": 3.5, "b": 1.0}
-    assert sums.take() == {}
+        sums.add({"a": torch.tensor(value, requires_grad=True)}, {"a": torch.tensor(1)})
+    sums.add({"without weight": torch.tensor(0)}, {"without weight": torch.tensor(0)})
+    with parallel.join() as world:
+        assert sums.take_means(world) == {"a": 1.75}
+        assert sums.take_means(world) == {}
 
 
 def twice(folder, config):

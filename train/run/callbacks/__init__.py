@@ -1,0 +1,57 @@
+"""Everything that happens around the optimizer steps. `run/start.py` lists the callbacks in the order of their calls."""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from ...config.run import ScheduledPhase
+from ...step.optimizer import Optimizer
+from ...step.stages import Losses
+from ...step.step import MicroBatch, Step
+from ..state import RunState
+
+
+@dataclass
+class Callback:
+    """The hooks of the training loop. Each is called on every rank, and may end the run by raising an error."""
+
+    state: RunState
+
+    def on_run_start(self) -> None:
+        """Called once when a run starts or resumes."""
+
+    def on_phase_start(self, phase: ScheduledPhase, optimizer: Optimizer) -> None:
+        """Called when a phase starts or resumes."""
+
+    def before_forward(self, step: Step) -> None:
+        """Called when a micro-batch has been loaded."""
+
+    def after_backward(self, step: Step, micro: MicroBatch, losses: Losses) -> None:
+        """Called when the gradient of a micro-batch has been added."""
+
+    def before_update(self, step: Step) -> None:
+        """Called when the loss and the gradient norm of the whole batch are known. It may set `step.is_skipped`."""
+
+    def on_step_end(self, step: Step) -> None:
+        """Called when the weights are updated, and `state.step` includes this step."""
+
+    def on_run_end(self) -> None:
+        """Called after the last step of the last phase, before the model is exported."""
+
+    def on_error(self, error: Exception) -> None:
+        """Called on each rank that an error ends. The other ranks may still be running."""
+
+
+class Callbacks:
+    """Has the hooks of `Callback`, and passes each call on to several callbacks in their order."""
+
+    def __init__(self, *callbacks: Callback) -> None:
+        self._callbacks = callbacks
+
+    def __getattr__(self, hook: str) -> Callable[..., None]:
+        methods = [getattr(callback, hook) for callback in self._callbacks]
+
+        def call_all(*arguments: object) -> None:
+            for method in methods:
+                method(*arguments)
+
+        return call_all

@@ -1,0 +1,76 @@
+"""Decides when a checkpoint is saved. `run/checkpoint/checkpoints.py` writes the files."""
+
+from ...config import Autoencoder
+from ...config.run import ScheduledPhase
+from ...step import parallel
+from ...step.networks import Networks
+from . import Callback, Optimizer, RunState, Step
+from .divergence import Diverged
+
+
+class Checkpointing(Callback):
+    """Saves a checkpoint every `every` steps, at the end of each phase, and when the run is stopped or fails."""
+
+    def __init__(self, state: RunState, networks: Networks, every: int) -> None:
+        super().__init__(state)
+        self.networks = networks
+        self.every = every
+        self._optimizer = None
+        self._saved_step = state.step
+        self._updating_step: int | None = None
+        """The last step that has started to change the model. Until it ends, the model must not be saved."""
+
+    def on_phase_start(self, phase: ScheduledPhase, optimizer: Optimizer) -> None:
+        """Restores the optimizer's state if the run resumes in the middle of this phase."""
+        self._optimizer = optimizer.torch_optimizer
+        checkpoint = self.state.start.checkpoint
+        if checkpoint is not None and self.state.step > phase.steps.start:
+            self.state.checkpoints.restore(checkpoint, self.networks.trained, self._optimizer, self.networks.ema)
+
+    def before_forward(self, step: Step) -> None:
+        if isinstance(step.phase.stage, Autoencoder):  # its forward pass updates running statistics
+            self._updating_step = step.number
+
+    def before_update(self, step: Step) -> None:
+        self._updating_step = step.number
+
+    def on_step_end(self, step: Step) -> None:
+        if self.state.step % self.every == 0 or self.state.is_at_end_of_phase or step.stops_run:
+            self._save(wait=step.stops_run)
+        if self.state.is_at_end_of_phase:
+            self._optimizer = None  # frees its memory for the next phase
+
+    def on_error(self, error: Exception) -> None:
+        """Records the error, and saves the steps since the last checkpoint if the weights are sound on all ranks."""
+        state = self.state
+        state.log.event("failed", step=state.step, reason=str(error), diverged=isinstance(error, Diverged))
+        has_diverged = isinstance(error, Diverged) or state.record.health.num_diverged
+        is_sound = self._updating_step != state.step and not has_diverged
+        try:
+            if not state.world.all_failed_at(state.step if is_sound else -1):
+                return
+            is_uploaded = state.checkpoints.finish_or_keep()
+            if is_sound and state.step > self._saved_step:
+                parallel.recover(self.networks.trained.values())
+                self._save(wait=False)
+                is_uploaded = state.checkpoints.finish_or_keep()
+            if not is_uploaded:
+                where = f"step {self._saved_step} is saved in {state.checkpoints.unsent}"
+                state.log.tell("saved_locally", f"{where}; the same command on the same machines resumes from it")
+        except Exception as second:  # the first error is the one to report
+            state.log.tell("not_saved", f"step {state.step} could not be saved: {second}")
+
+    def _save(self, *, wait: bool) -> None:
+        record = self.state.record.model_dump(mode="json")
+        self.state.checkpoints.save(self.networks.trained, self._optimizer, self.networks.ema, record, wait=wait)
+        self._saved_step = self.state.step
+        self.state.log.draw()
+
+
+class CheckpointCommit(Callback):
+    """Commits a checkpoint once the background thread has written it. Stops the run if its bucket cannot be reached."""
+
+    def on_step_end(self, step: Step) -> None:
+        self.state.checkpoints.poll()
+        if self.state.checkpoints.is_cut_off:
+            self.state.stop.set()

@@ -1,0 +1,43 @@
+"""Keeps track of the clips that cannot be read."""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from ....shared.errors import InputError
+from ..data import Data
+from . import Callback, Step
+
+NUM_TOLERATED = 8
+"""This many damaged clips never end a run, unless they are most of its clips."""
+
+
+@dataclass
+class DamagedClips(Callback):
+    """Warns once about each clip that cannot be read, and has it skipped from then on. Too many of them end the run."""
+
+    data: Data
+    check_folders: Callable[[], None]
+    """Raises a more helpful error if the cause is that a dataset folder has changed during the run."""
+
+    def on_step_end(self, step: Step) -> None:
+        damaged = self.state.record.damaged
+        for failure in step.failures:
+            if failure.clip_id not in damaged:
+                damaged[failure.clip_id] = self.state.step
+                sentence = f"clip {failure.clip_id} is damaged, and left out from now on: {failure.reason}"
+                self.state.log.tell(
+                    "corrupt", sentence, position=failure.position, clip=failure.clip_id, reason=failure.reason
+                )
+                self._check_count(len(damaged), failure.reason)
+
+    def _check_count(self, num_damaged: int, last_reason: str) -> None:
+        num_clips = self.data.stream.num_clips
+        num_read = min(sum(phase.num_samples_before(self.state.step) for phase in self.state.schedule), num_clips)
+        max_corrupt = self.data.reading.max_corrupt
+        if num_damaged > max(min(NUM_TOLERATED, num_clips // 2), max_corrupt * num_read):
+            self.state.record.damaged.clear()  # so many have a common cause; once that is repaired, they are read again
+            self.check_folders()
+            raise InputError(
+                f"{num_damaged} of {num_read} clips could not be read, more than reading.max_corrupt={max_corrupt} "
+                f"allows: repair them, or raise that option; the last: {last_reason}"
+            )

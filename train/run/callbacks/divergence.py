@@ -1,0 +1,127 @@
+"""Reacts to spikes, to gradients that are not finite, and to divergence. `step/health.py` has the statistics."""
+
+import math
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from typing import NoReturn
+
+from ....shared.errors import InputError
+from ...step import health
+from ..checkpoint import checkpoints
+from . import Callback, Optimizer, ScheduledPhase, Step
+
+MeasureLosses = Callable[[ScheduledPhase, int], Iterator[float]]
+"""A function that yields the loss of a phase for so many of the next batches, without training on them."""
+
+
+class Diverged(InputError):
+    """A run has diverged, and has not recovered."""
+
+
+@dataclass
+class LossLevel(Callback):
+    """Measures the loss at the start of a phase. `Divergence` compares the steps of the phase with that level."""
+
+    measure_losses: MeasureLosses
+
+    def on_phase_start(self, phase: ScheduledPhase, optimizer: Optimizer) -> None:
+        record = self.state.record
+        if self.state.is_at_end_of_phase:
+            previous = self.state.phase_of_last_step.stage
+            if previous != phase.stage:
+                record.health = record.health.for_other_loss(previous.kind, phase.stage.kind)
+            record.health.norms = []  # another batch size gives other norms
+        if record.health.level is None and len(phase.steps) >= 2 * health.WINDOW:  # a short phase is not worth the time
+            record.health.set_level(list(self.measure_losses(phase, health.WINDOW)))
+
+
+@dataclass
+class Divergence(Callback):
+    """Warns when the run diverges, and keeps its last healthy checkpoint. Ends the run if it does not recover."""
+
+    measure_losses: MeasureLosses
+    threshold: float
+    skip_spikes: float | None
+
+    def on_run_start(self) -> None:
+        if self.state.is_at_end_of_phase:  # the run may have failed before it could check its last weights
+            self._check_last_weights()
+
+    def before_update(self, step: Step) -> None:
+        state = self.state
+        if not math.isfinite(step.grad_norm):
+            self._stop_not_finite(step)
+        if not step.is_skipped and state.record.health.is_spike(step.grad_norm, self.skip_spikes):
+            step.is_skipped = True
+            state.log.event(
+                "spike_skipped", step=step.number, norm=step.grad_norm, samples=step.gather_clip_ids(state.world)
+            )
+        if state.record.health.add(step.loss, step.grad_norm, self.threshold):
+            self._confirm_healthy()
+
+    def on_step_end(self, step: Step) -> None:
+        if self.state.record.health.num_diverged == 1:
+            self._warn_diverged()
+        if self.state.is_at_end_of_phase:
+            self._check_last_weights()
+        elif self.state.record.health.num_diverged > health.PATIENCE:
+            self._stop_diverged()
+
+    def _check_last_weights(self) -> None:
+        """Measures the loss of the weights at the end of a phase, which no training step has used yet."""
+        record = self.state.record
+        if record.healthy_step == record.step:
+            return
+        # A copy, so that a phase that is lengthened later continues as if it had never ended.
+        trial = record.health.model_copy(deep=True)
+        losses = self.measure_losses(self.state.phase_of_last_step, health.WINDOW)
+        if any(trial.add(loss, 0.0, self.threshold) for loss in losses):
+            record.health.num_diverged = 0
+            self._confirm_healthy()
+        elif trial.num_diverged:
+            self._stop_diverged()
+
+    def _confirm_healthy(self) -> None:
+        self.state.record.healthy_step = self.state.step
+        self.state.checkpoints.confirm(self.state.step)
+
+    def _warn_diverged(self) -> None:
+        folder = self.state.checkpoints.folder
+        sentence = f"{self._describe_divergence()} unless it recovers"
+        for step in checkpoints.kept(folder)[-1:]:
+            sentence += f"; the checkpoint of step {step} stays until then, or until `{checkpoints.release_command(folder, step)}`"
+        self.state.log.tell("diverged", sentence, step=self.state.step)
+
+    def _stop_diverged(self) -> NoReturn:
+        raise Diverged(f"{self._describe_divergence()}, or accept it with a larger value of the option `divergence`")
+
+    def _stop_not_finite(self, step: Step) -> NoReturn:
+        """Ends the run. After healthy steps, a damaged label is as likely a cause as a divergence."""
+        problem = f"step {step.number}: {self._report_not_finite(step)}"
+        advice = self._advise_going_back(step.phase)
+        if self.state.record.health.is_suspect:
+            raise Diverged(f"{self.state.folder}: has diverged, {problem}; {advice}")
+        raise InputError(f"{problem}; unless a label is damaged, the run has diverged; {advice}")
+
+    def _report_not_finite(self, step: Step) -> str:
+        """Logs and describes the losses that are not finite and their clips, or else all clips of the step."""
+        world = self.state.world
+        bad = [(losses, ids) for losses, ids in step.micro_batches if not losses["total"].isfinite()]
+        names = [name for losses, _ in bad for name, loss in losses.items() if not loss.isfinite()]
+        names = sorted(set(world.gather_samples(names)))
+        clips = world.gather_samples([clip for _, ids in bad for clip in ids]) or step.gather_clip_ids(world)
+        self.state.log.event("gradient_not_finite", step=step.number, samples=clips, losses=names)
+        if names:
+            return f"{', '.join(names)} not finite in {', '.join(clips)}"
+        return f"the gradient is not finite; its samples are {', '.join(clips)}"
+
+    def _describe_divergence(self) -> str:
+        state = self.state
+        return (
+            f"{state.folder}: has diverged, its loss or its gradient is far larger at step {state.step} than at step "
+            f"{state.record.healthy_step + 1}; {self._advise_going_back(state.phase_of_last_step)}"
+        )
+
+    def _advise_going_back(self, phase: ScheduledPhase) -> str:
+        """Keeps the last healthy checkpoint, and returns the advice to go back to it with a lower learning rate."""
+        return self.state.request.advise_going_back(self.state.checkpoints.keep_healthy(), phase)

@@ -1,0 +1,65 @@
+"""Logs the training losses and the speed."""
+
+from dataclasses import dataclass
+
+from torch import Tensor
+
+from ...config import Generator, Joint
+from ...config.run import ScheduledPhase
+from ...models.parts import Models
+from ...step import stages
+from ...step.costs.flops import Meter
+from ...step.sums import Sums
+from ..data import Data
+from . import Callback, MicroBatch, Optimizer, Step
+
+NUM_TIME_RANGES = 4
+"""The number of equal ranges of timesteps for which the diffusion loss is logged separately."""
+
+
+@dataclass
+class Metrics(Callback):
+    """Writes a line of metrics every `every` steps. Its losses are the means over the steps since the last line."""
+
+    models: Models
+    data: Data
+    every: int
+
+    def on_phase_start(self, phase: ScheduledPhase, optimizer: Optimizer) -> None:
+        world = self.state.world
+        self._sums = Sums()
+        self._meter = Meter(self.models, stages.networks([phase.options], self.models), world.device, world.size)
+
+    def after_backward(self, step: Step, micro: MicroBatch, losses: stages.Losses) -> None:
+        stage = step.phase.stage
+        summed = {name: loss * micro.loss_divisor for name, loss in losses.items()}
+        self._sums.add(summed, stages.divisors(losses, stage, self.models, micro.samples))
+        self._meter.waited_seconds += micro.waited_seconds
+        if step.phase.micro_batch == 1 and isinstance(stage, Generator | Joint):
+            self._add_by_timestep(summed["diffusion_rgb"], micro, stage.least_time)
+
+    def on_step_end(self, step: Step) -> None:
+        state = self.state
+        self._meter.step(self.data.stream_of(step.phase).size(step.number), step.phase.batch)
+        if state.step % self.every == 0:
+            losses = self._sums.take_means(state.world)
+            line = {
+                "phase": step.phase.stage.kind,
+                **{f"loss.{name}": loss for name, loss in losses.items()},
+                "grad_norm": step.grad_norm,
+                "learning_rate": step.learning_rate,
+                "num_corrupt": len(state.record.damaged),
+                **self._meter.read(),
+            }
+            state.log.metrics(state.step, line)
+            state.log.step(state.step, f"{step.phase.stage.kind} loss {losses.get('total', float('nan')):.4g}")
+
+    def _add_by_timestep(self, loss: Tensor, micro: MicroBatch, least_time: float) -> None:
+        """Adds the loss of a single sample to the range of its timestep. The other ranges get zeros."""
+        num_times = len(self.models.alpha_bar)
+        time_range = micro.noise.times(num_times, loss, least_time)[0] * NUM_TIME_RANGES // num_times
+        for index in range(NUM_TIME_RANGES):
+            name = f"diffusion_rgb.t{index * num_times // NUM_TIME_RANGES}"
+            self._sums.add(
+                {name: loss * (time_range == index)}, {name: micro.samples.weight[0] * (time_range == index)}
+            )

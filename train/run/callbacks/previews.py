@@ -1,0 +1,144 @@
+"""Generates clips during training, because the losses do not show whether generation works."""
+
+import os
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+
+import numpy as np
+import torch
+from jaxtyping import UInt8
+
+from ....shared import tables
+from ....shared.clip import AnnotatedClip
+from ....shared.errors import InputError
+from ....shared.video import photo
+from ...config import Size
+from ...config.inputs import registered_conditions
+from ...data.stream import size_for
+from ...generate import requests
+from ...generate.sampling import Requested, generate
+from ...step.networks import Networks
+from ..data import Data
+from ..monitoring import preview
+from . import Callback, Step
+
+NUM_STEPS = 20
+"""The most denoising steps of a preview. A good clip takes more, but these are enough to judge a model."""
+
+Show = Callable[[AnnotatedClip, str], object]
+"""A function that writes the 3-D view of a clip into a folder."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Example:
+    """The inputs from which one preview is generated."""
+
+    image: UInt8[np.ndarray, "H W 3"]
+    prompt: str
+    size: Size
+    seed: int
+    suffix: str = ""
+    """What follows the step in the names of the preview's files."""
+    fps: float | None = None
+    """The frame rate, or None for that of the model."""
+    conditions: Requested = field(default_factory=dict)
+
+
+@dataclass
+class Previews(Callback):
+    """Generates a clip from each example every `every` steps and after the last step, with the EMA weights if any."""
+
+    networks: Networks
+    examples: Sequence[Example]
+    every: int
+    show: Show | None
+
+    def on_step_end(self, step: Step) -> None:
+        state = self.state
+        is_due = state.step % self.every == 0 or state.step == state.num_steps
+        if self.examples and is_due and not step.stops_run:
+            state.checkpoints.finish()  # whatever ends the run in the next minutes, no step is lost
+            try:
+                with self.networks.using_ema():
+                    self._write_previews()
+            except torch.OutOfMemoryError as error:
+                sentence = f"step {state.step}: no clip was generated, because memory ran out ({error})"
+                state.log.tell("no_sample", sentence, step=state.step)
+
+    def on_run_end(self) -> None:
+        if self.examples:
+            self._write_page(self.state.record.outputs)
+
+    def _write_previews(self) -> None:
+        """Writes one preview after the other, until any rank is asked to stop."""
+        state = self.state
+        videos = []
+        for example in self.examples:
+            if any(state.world.gather(state.stop.is_set())):
+                break
+            clip = self._generate(example)
+            if state.world.is_first:
+                path = state.folder / "samples" / f"{state.step:08d}{example.suffix}"
+                preview.write(clip, path)
+                videos.append((example.prompt, path.parent / f"{path.name}.mp4"))
+                if self.show is not None:
+                    self.show(clip, str(path))
+        self._write_page()
+        state.log.videos(state.step, videos)
+
+    def _generate(self, example: Example) -> AnnotatedClip:
+        """Raises OutOfMemoryError on all ranks if the clip does not fit into the memory of one."""
+        models = self.networks.models
+        clip, reason = None, ""
+        try:
+            with self.networks.autocast():
+                clip = generate(
+                    models,
+                    example.image,
+                    example.prompt,
+                    **example.size.model_dump(),
+                    conditions=example.conditions,
+                    steps=min(NUM_STEPS, models.config.sampling_steps),
+                    guidance=models.config.guidance,
+                    seed=example.seed,
+                    fps=example.fps,
+                )
+        except torch.OutOfMemoryError as error:
+            reason = str(error)
+        if reasons := list(filter(None, self.state.world.gather(reason))):
+            raise torch.OutOfMemoryError(reasons[0])
+        assert clip is not None
+        return clip
+
+    def _write_page(self, notes: Sequence[str] = ()) -> None:
+        prompts = [example.prompt for example in self.examples]
+        self.state.world.on_first(lambda: preview.write_page(self.state.folder / "samples", prompts, notes))
+
+
+def read_examples(table: str, sizes: Sequence[Size], data: Data) -> list[Example]:
+    """Returns an example for each row of a table. Without a table, the only example is the first training sample."""
+    stream = data.stream
+    if not table:
+        batch = data.read(stream, [0], {"rgb"}).batch
+        image = batch.rgb[0, 0].numpy()
+        size = size_for(image.shape, sizes)
+        return [
+            Example(
+                image=image, prompt=batch.captions[0], size=size, seed=stream.seed, fps=stream.row(stream[0])["fps"]
+            )
+        ]
+    examples = []
+    for number, row in enumerate(tables.rows(table, ("image", "prompt", *registered_conditions()))):
+        if "image" not in row.cells:
+            raise InputError(f"{row.where}: names no image, expected the image that the video starts with")
+        image = photo.read(os.path.join(os.path.dirname(table), str(row.cells["image"])))
+        size = size_for(image.shape, sizes)
+        conditions = {
+            name: requests.read(data.model.conditions, name, text, size.frames, size.height, size.width)
+            for name, text in requests.texts_of_row(row.cells, table).items()
+        }
+        prompt = str(row.cells.get("prompt", ""))
+        examples.append(
+            Example(image=image, prompt=prompt, size=size, seed=stream.seed, suffix=f"-{number}", conditions=conditions)
+        )
+    return examples

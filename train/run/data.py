@@ -1,0 +1,125 @@
+"""The data of a run, and the loader that turns it into batches on the training device."""
+
+import time
+from collections.abc import Collection, Container, Generator, Iterator, Sequence
+from contextlib import closing
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+import torch
+
+from ..config import LABELS, ModelConfig, Reading, Rendering, Stage
+from ..config.run import ScheduledPhase
+from ..data import latent_cache, reader
+from ..data.clips import Selection
+from ..data.noise import Noise
+from ..data.stream import Stream
+from ..step.parallel import World
+from ..step.step import MicroBatch
+
+
+@dataclass(frozen=True, kw_only=True)
+class Data:
+    """The clips of a run, and the order in which they are sampled."""
+
+    folders: tuple[str, ...]
+    """The dataset folders. The selection gives the paths of shards relative to the first one."""
+    selection: Selection
+    stream: Stream
+    reading: Reading
+    model: ModelConfig
+
+    def stream_of(self, phase: ScheduledPhase, stream: Stream | None = None) -> Stream:
+        """Narrows a stream, by default the training stream, to the samples that have the labels that a phase needs."""
+        return (stream or self.stream).with_labels(phase.stage.needs(self.model)).with_batch(phase.batch)
+
+    def read(self, stream: Stream, positions: Collection[int], parts: Collection[str] = LABELS) -> reader.Loaded:
+        """Reads the samples at these positions of a stream, in this process and without the latent cache."""
+        return reader.read(stream, self.folders[0], parts, self.reading, positions)
+
+    def describe(self) -> str:
+        """Names the dataset folders, and each dataset's share of the samples."""
+        names = ", ".join(Path(folder).name or folder for folder in self.folders)
+        return f"{names} ({self.stream.describe_shares()})"
+
+
+@dataclass(kw_only=True)
+class Loader:
+    """Loads this rank's share of each batch. A batch is an iterator of micro-batches."""
+
+    data: Data
+    world: World
+    stages: Sequence[Stage]
+    """The stages of all phases."""
+    damaged: Container[str]
+    """The IDs of the clips that could not be read so far."""
+    cache_folder: Path | None
+    """The folder of the latent cache, if the run has one."""
+    cache_gb: float
+    latents: latent_cache.LatentWriter | None = None
+    """The latent cache, while it is open."""
+    _in_memory: reader.KeptSamples = field(default_factory=dict)
+
+    def batches(self, phase: ScheduledPhase, first_step: int) -> Generator[Iterator[MicroBatch], None, None]:
+        """Yields the batches from a step to the end of its phase. Close the generator to end the decoding workers."""
+        steps = range(first_step, phase.steps.stop)
+        pin = self.world.device.type == "cuda" and not self.data.reading.keep
+        with closing(reader.batches(self._samples(phase, steps, self.data.reading), pin=pin)) as loaded:
+            yield from (self._next_batch(phase, loaded) for _ in steps)
+
+    def peek(self, phase: ScheduledPhase, steps: range) -> Iterator[Iterator[MicroBatch]]:
+        """Yields the batches of these steps without workers or prefetching, for a caller that may need only the first."""
+        samples = self._samples(phase, steps, self.data.reading.changed(ahead=1))
+        loaded = map(samples.__getitem__, range(len(samples)))
+        return (self._next_batch(phase, loaded) for _ in steps)
+
+    def open_cache(self, vae: torch.nn.Module) -> None:
+        """Opens the latent cache for the VAE's current weights and precision, unless it is open."""
+        if self.cache_folder is not None and self.latents is None:
+            options = self.data.model.latent.model_dump_json()
+            identity = latent_cache.identity(vae, options, repr(self.data.stream.pixel_filter))
+            cache = latent_cache.LatentCache(folder=self.cache_folder, identity=identity)
+            self.latents = latent_cache.LatentWriter(cache, self.cache_gb)
+
+    def close_cache(self) -> None:
+        if self.latents is not None:
+            self.latents.finish()
+        self.latents = None
+
+    def _samples(self, phase: ScheduledPhase, steps: range, reading: Reading) -> reader.Samples:
+        stages = self.stages if reading.keep else [phase.stage]  # samples that stay in memory serve all phases
+        needs_pixels = any(isinstance(stage, Rendering) for stage in stages)
+        return reader.Samples(
+            self.data.stream_of(phase),
+            self.data.folders[0],
+            stages,
+            reading,
+            first_step=steps.start,
+            last_step=steps.stop,
+            micro_batch=phase.micro_batch,
+            rank=self.world.data_rank,
+            world=self.world.data_size,
+            device=self.world.device,
+            kept=self._in_memory,
+            latents=None if needs_pixels or self.latents is None else self.latents.cache,
+        )
+
+    def _next_batch(self, phase: ScheduledPhase, source: Iterator[reader.Loaded]) -> Iterator[MicroBatch]:
+        world = self.world
+        for num_left in reversed(range(phase.num_micro_batches(world.data_size))):
+            started = time.perf_counter()
+            with world.together():  # so that all ranks can save a checkpoint if one cannot read
+                loaded = next(source)
+            samples = loaded.batch
+            is_intact = torch.tensor([clip not in self.damaged for clip in samples.ids])
+            if not is_intact.all():  # a damaged clip gets no weight, even if a cache or another stage can still read it
+                samples = replace(samples, weight=samples.weight * is_intact.to(samples.weight.device))
+            yield MicroBatch(
+                waited_seconds=time.perf_counter() - started,
+                samples=samples.to(world.device),
+                noise=Noise(seed=self.data.stream.seed, positions=loaded.positions),
+                loss_divisor=torch.full((), phase.batch / world.data_size, device=world.device),
+                weight=float(samples.weight.sum()),
+                failures=loaded.failures,
+                is_last=num_left == 0,
+            )

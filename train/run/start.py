@@ -1,0 +1,194 @@
+"""Starts or resumes a run. This module reads the whole recipe, and gives each part of the trainer its own section."""
+
+import os
+import signal
+import threading
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager, nullcontext
+from dataclasses import replace
+from functools import partial
+
+import torch
+
+from ...shared import files, output
+from ...shared.files import buckets, local_copy, paths
+from ...shared.output import kinds
+from ...shared.process import signals, spawning
+from ..config import TrainRecipe
+from ..step import parallel, stages
+from ..step.networks import Networks
+from . import saved_options
+from .callbacks import Callbacks, checkpointing, damaged_clips, divergence, metrics, pictures, previews, validation
+from .checkpoint import checkpoints, export, lineage, pins, trained_on
+from .data import Data, Loader
+from .monitoring import first_samples, predictions
+from .preflight import checks
+from .request import WENT_BACK, Command, Request, Start
+from .state import RunState
+from .trainer import Outcome, Trainer
+
+WORKING = (
+    *("recipe.yaml", "metrics.jsonl", "events.jsonl", "wandb-run", WENT_BACK, trained_on.FILE_NAME),
+    *("loss.png", first_samples.FILE_NAME, predictions.FILE_NAME),
+    *("checkpoints", "preflight", "samples", "model", "model.partial", "model.abandoned", pins.FOLDER),
+)
+"""The entries of a run folder that training replaces or deletes."""
+
+
+@contextmanager
+def start_run(
+    recipe: TrainRecipe,
+    root: str | Sequence[str],
+    run: str,
+    stop: threading.Event,
+    show: previews.Show | None,
+    back_to: int | None,
+    typed: Command | None,
+) -> Iterator[Trainer | Outcome]:
+    """Yields a trainer that is ready for its next step, or the outcome of a run that has no step left.
+
+    The arguments are those of `loop.train`. Inside the context, the ranks are connected, the run folder is locked, and
+    signals set `stop`. Raises InputError if the run cannot work.
+    """
+    spawning.check_main_guard()
+    folder = paths.of(run)
+    recipe = saved_options.fill(recipe, run)
+    outs = (root,) if isinstance(root, str) else tuple(root)
+    # Clusters send SIGTERM some time before they take a machine back.
+    with parallel.join() as world, signals.asked_to_end(stop.set), buckets.hurried_by(stop), ExitStack() as stack:
+        checks.check_machine(recipe, world.size)
+        checks.check_device(recipe)
+        world = parallel.with_sequence_parallel(world, recipe.parallel)
+        world.on_first(lambda: checks.check_folders(outs, run, unlabeled=recipe.unlabeled))
+        world.on_first(lambda: export.settle(folder))
+
+        data = checks.open_data(recipe, outs, checks.open_selection(recipe, outs, folder, world))
+        request = Request(
+            recipe=recipe, outs=outs, selection=data.stream.hash, run=folder, back_to=back_to, typed=typed
+        )
+        if request.is_done():
+            repeated = "" if back_to is None else f"; {request.describe_repetition()}"
+            message = f"{run} is finished; its model is {run}/model{repeated}"
+            yield Outcome(step=recipe.num_steps, finished=True, message=message)
+            return
+
+        target = world.on_first(lambda: stack.enter_context(output.write(folder, kinds.TRAINING, working=WORKING)))
+        world.on_first(lambda: checkpoints.upgrade_all(folder / "checkpoints"))
+        checkpoints.send_unsent(folder / "checkpoints", world)
+        trainer = _build_trainer(request, data, world, target, stop, show)
+        stack.callback(trainer.state.log.close)
+        stack.callback(trainer.loader.close_cache)
+        try:
+            # Until now, Ctrl-C has ended the process at once, because there was nothing to save.
+            with signals.handled(signal.SIGINT, lambda: _save_or_end(stop)), buckets.waiting_for_access():
+                yield trainer
+        except Exception as error:
+            trainer.callbacks.on_error(error)
+            raise
+
+
+def _build_trainer(
+    request: Request,
+    data: Data,
+    world: parallel.World,
+    target: output.Output | None,
+    stop: threading.Event,
+    show: previews.Show | None,
+) -> Trainer:
+    """Loads the networks and the checkpoint. The history in the run folder is changed only after that has succeeded."""
+    start = request.start(world)
+    recipe = start.record.recipe  # it includes the options that are inherited from the base model
+    data = replace(data, model=recipe.model)
+    has_previews = recipe.validation.prompts or recipe.logging.sample_every
+    examples = previews.read_examples(recipe.validation.prompts, recipe.clip_sizes, data) if has_previews else []
+    networks = _load_networks(start, request.run, data, world)
+
+    state = RunState(request, start, world, target, stop, data.describe())
+    world.on_first(lambda: lineage.remember(state.record, state.folder, data.folders))
+    loader = Loader(
+        data=data,
+        world=world,
+        stages=[phase.stage for phase in recipe.phases],
+        damaged=state.record.damaged,
+        cache_folder=local_copy.place(state.folder) / recipe.latent_cache if recipe.latent_cache else None,
+        cache_gb=recipe.latent_cache_gb,
+    )
+    trainer = Trainer(state, networks, loader, recipe.adam)
+    validation_stream = checks.open_validation_stream(data, recipe.sizes)
+    held_out = None if "validation" in recipe.splits else validation_stream
+    check_folders = partial(checks.check_folders, data.folders, str(state.folder), unlabeled=recipe.unlabeled)
+    # The order matters. A step is saved only if it has not diverged, and before validation and previews take minutes.
+    trainer.callbacks = Callbacks(
+        pictures.TargetsPicture(state, data),
+        divergence.LossLevel(state, trainer.measure_losses),
+        damaged_clips.DamagedClips(state, data, check_folders),
+        metrics.Metrics(state, networks.models, data, recipe.logging.every),
+        divergence.Divergence(state, trainer.measure_losses, recipe.divergence, recipe.adam.skip_spikes),
+        checkpointing.Checkpointing(state, networks, recipe.checkpoints.every),
+        validation.Validation(state, networks, data, validation_stream, held_out, recipe.logging),
+        previews.Previews(state, networks, examples, recipe.logging.sample_every or recipe.checkpoints.every, show),
+        pictures.PredictionsPicture(state, networks, data, held_out),
+        checkpointing.CheckpointCommit(state),
+    )
+    _announce(state, data, networks.models.describe_origin())
+    warnings = checks.describe_left_out(recipe, data.selection, data.stream, networks.models)
+    for kind, sentence in (*warnings.items(), *checks.describe_missing(recipe, data, validation_stream)):
+        state.log.tell(kind, sentence)
+    return trainer
+
+
+def _load_networks(start: Start, folder: paths.AnyPath, data: Data, world: parallel.World) -> Networks:
+    """Builds the networks from the base model. Then it tests a new run, or restores the checkpoint of a resumed run."""
+    record = start.record
+    recipe = record.recipe
+    record.pins = world.gather(world.on_first(lambda: pins.secure(recipe.model, folder, record.pins)))[0]
+    record.ancestry = world.on_first(lambda: lineage.ancestry_of(record))
+    record.fps = recipe.model.fps or data.stream.fps
+    checks.check_sizes(pins.locate(recipe, folder, record.pins))
+    with nullcontext() if world.is_first else torch.device("meta"):  # the first rank sends its weights to the others
+        models = export.build(folder, record)
+
+    needs_preflight = recipe.preflight and start.checkpoint is None
+    if needs_preflight:
+        checks.check_data(recipe.schedule, data, world)
+        checks.check_memory(recipe, models, world)
+        checks.check_disk(recipe, models, folder)
+    networks = Networks(models, stages.networks(recipe.phases, models), recipe.parallel, world)
+    if needs_preflight:
+        checks.check_gradients(recipe.schedule, data, networks)
+        checks.check_checkpoint(networks, folder / "preflight")
+
+    if recipe.adam.ema_decay is not None:
+        networks.ema = networks.copy_parameters()
+    if start.checkpoint is not None:
+        checkpoints.Checkpoints.restore(start.checkpoint, networks.trained, None, networks.ema)
+    return networks
+
+
+def _announce(state: RunState, data: Data, origin: str) -> None:
+    """Writes the event `start`, and reports where the run starts. `origin` describes the weights of a new run."""
+    step, request = state.step, state.request
+    state.log.tell(
+        "start",
+        f"{f'resuming at step {step}' if step else origin}\ndata: {data.describe()}",
+        step=step,
+        ranks=state.world.size,
+        outs=list(map(files.absolute, data.folders)),
+        selection=data.stream.hash,
+        request=request.command.model_dump(),
+        pins=state.record.pins,
+    )
+    if state.start.goes_back:
+        state.log.tell("went_back", f"the steps after {step} are given up", step=step)
+    elif request.back_to is not None:
+        state.log.tell("repeated_command", request.describe_repetition(), step=step)
+    if state.start.changes:
+        state.log.tell("options_changed", f"changed options: {state.start.changes}", step=step)
+
+
+def _save_or_end(stop: threading.Event) -> None:
+    """Handles Ctrl-C. The first one lets the run save before it ends, and a second one interrupts it at once."""
+    if stop.is_set():
+        raise KeyboardInterrupt
+    os.write(2, b"\nsaving after this step; Ctrl-C again stops without saving\n")  # print is not safe in a handler
+    stop.set()

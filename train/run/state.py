@@ -1,0 +1,144 @@
+"""The state of a run apart from its tensors: how far it is, its record, its checkpoints and its log."""
+
+import threading
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+
+from ...shared import config, files
+from ...shared.output import Output
+from ..config.run import ScheduledPhase
+from ..data import targets
+from ..step.parallel import World
+from ..step.step import Step
+from .checkpoint import checkpoints, export, history, pins
+from .monitoring import preview
+from .monitoring.log import Log
+from .request import Request, Start
+
+
+@dataclass
+class RunState:
+    """What the loop and its callbacks share. Creating it, which every rank must do, prepares the run folder."""
+
+    request: Request
+    start: Start
+    world: World
+    target: Output | None
+    """The locked run folder. Only the first rank has it."""
+    stop: threading.Event
+    """Asks the run to save and stop after the current step. It is enough to set it on one rank."""
+    data_description: str
+    is_stopping: bool = False
+    """Whether the ranks have agreed to take no further step."""
+    results: list[str] = field(default_factory=list)
+    """What callbacks add to the final message of the run."""
+
+    def __post_init__(self) -> None:
+        self.folder = self.request.run
+        self.record = self.start.record
+        recipe = self.record.recipe
+        self.schedule = recipe.schedule
+        self.num_steps = recipe.num_steps
+        self.checkpoints = checkpoints.Checkpoints(
+            self.folder / "checkpoints",
+            self.world,
+            keep=recipe.checkpoints.keep,
+            target=self.target,
+            before_commit=lambda: self.log.upload(),
+        )
+        self.checkpoints.healthy_step = self.record.healthy_step
+        newest_step = self._prepare_folder()
+        self.log = Log(
+            self.folder,
+            recipe.logging,
+            first_step=self.step,
+            last_step=self.num_steps,
+            writes=self.world.is_first,
+            check_lock=self.target.lock.check if self.target else lambda: None,
+        )
+        if newest_step > self.step:
+            self._warn_missing(newest_step)
+        if self.step and self.record.targets < targets.VERSION:
+            self._begin_corrected_targets()
+        self.record.targets = targets.VERSION
+
+    @property
+    def step(self) -> int:
+        """The number of optimizer steps done."""
+        return self.record.step
+
+    @property
+    def phase_of_last_step(self) -> ScheduledPhase:
+        return self.record.recipe.phase_at(self.step - 1)
+
+    @property
+    def is_at_end_of_phase(self) -> bool:
+        return any(self.step == phase.steps.stop for phase in self.schedule)
+
+    def remaining_phases(self) -> Iterator[ScheduledPhase]:
+        """Yields each phase that has steps left and enters it into the record, until the run is stopping."""
+        changes = self.start.amendments
+        for phase in self.schedule:
+            if self.step in phase.steps and not self.is_stopping:
+                if self.step == phase.steps.start or changes:
+                    self.record.begin_span(phase.options, self.data_description, changes)
+                changes = ""
+                yield phase
+
+    def remaining_steps(self, phase: ScheduledPhase) -> Iterator[Step]:
+        """Yields the next step of a phase, until the phase ends or the run is stopping."""
+        while self.step in phase.steps and not self.is_stopping:
+            yield Step(phase, self.step)
+
+    def advance(self, step: Step) -> None:
+        """Counts a step as done."""
+        self.record.step += 1
+        self.record.spans[-1].steps += 1
+        self.record.spans[-1].skipped += step.is_skipped
+        self.is_stopping = step.stops_run
+
+    def _prepare_folder(self) -> int:
+        """Goes back if that is asked for, and stores the options. Returns the newest step that was ever saved and not discarded."""
+        goes_back = self.start.goes_back
+        if self.world.is_first:
+            if goes_back:
+                preview.abandon_after(self.folder / "samples", self.step)
+                export.abandon_after(self.folder, self.step, self.target)
+            export.set_aside_abandoned(self.folder, self.target)
+        self.checkpoints.start_at(self.step, goes_back=goes_back)
+        newest_step = max(history.list_steps(self.target, checkpoints.STATE), default=0)
+        if newest_step > self.step:
+            self._keep_metrics(newest_step)
+        if self.world.is_first:
+            pins.commit(self.folder, self.record.pins)
+            if goes_back or not newest_step:  # otherwise, a checkpoint that is missing may need another copy
+                pins.delete_others(self.folder, self.record.pins)
+            files.write_whole(self.folder / "recipe.yaml", config.save(self.record.recipe))
+            if goes_back:
+                self.checkpoints.release(self.step)
+            self.request.remember()  # last: if the process is killed before, the same command completes the way back
+        return newest_step
+
+    def _keep_metrics(self, step: int) -> None:
+        """Copies the metrics up to a checkpoint that is missing, because the log drops those after the start."""
+        metrics = self.folder / "metrics.jsonl"
+        copy = self.folder / f"metrics-to-{step}.jsonl"
+        if metrics.exists() and not copy.exists():
+            files.write_whole(copy, metrics.read_bytes())
+
+    def _warn_missing(self, step: int) -> None:
+        sentence = (
+            f"{self.checkpoints.folder}: lacks an intact checkpoint of step {step}, so training starts at step {self.step}; "
+            f"to resume from step {step}, stop the run before it gets there, and put that checkpoint back"
+        )
+        self.log.tell("checkpoint_missing", sentence, step=self.step)
+
+    def _begin_corrected_targets(self) -> None:
+        """Says that a run of an earlier release resumes with today's targets, and measures its loss level anew."""
+        kind = self.phase_of_last_step.stage.kind
+        self.record.health = self.record.health.for_other_loss(kind, kind)
+        sentence = (
+            f"{self.folder} was begun by an earlier release, and resumes with corrected targets: missing depth is no longer "
+            "taught as sky, doubts are weights, and the decoder learns the sky; its losses may jump"
+        )
+        self.log.tell("targets_corrected", sentence, step=self.step)

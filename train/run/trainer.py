@@ -1,0 +1,99 @@
+"""What the training loop works with: the state of the run, its networks, its loader and its callbacks."""
+
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+
+import torch
+
+from ..config import Adam, Autoencoder
+from ..config.run import ScheduledPhase
+from ..step import parallel, stages
+from ..step.networks import Networks
+from ..step.optimizer import Optimizer
+from ..step.step import Step
+from .callbacks import Callbacks
+from .checkpoint import export
+from .data import Loader
+from .state import RunState
+
+
+@dataclass(frozen=True, kw_only=True)
+class Outcome:
+    """How a call of `train` ended."""
+
+    step: int
+    """The number of optimizer steps done."""
+    finished: bool
+    message: str
+    was_asked_to_stop: bool = False
+    """Whether a signal came or `stop` was set, even after the last step. The caller must then start no further work."""
+
+
+class Trainer:
+    """A run that is ready for its next step. Every rank has one, and must make every call."""
+
+    def __init__(self, state: RunState, networks: Networks, loader: Loader, adam: Adam) -> None:
+        self.state = state
+        self.networks = networks
+        self.loader = loader
+        self.adam = adam
+        self.callbacks = Callbacks()
+        self.models = networks.models
+        """The model as the current phase runs it, with that phase's caches of latents."""
+
+    def prepare_phase(self, phase: ScheduledPhase) -> Optimizer:
+        """Sets up the latent cache and the networks for a phase, and returns a new optimizer for it."""
+        vae = self.networks.models.vae
+        if "vae" in self.networks.trained:
+            parallel.receive(vae, self.state.world)  # each rank has gathered running statistics of its own
+            self.loader.close_cache()  # its latents may be those of earlier weights
+        if not isinstance(phase.stage, Autoencoder):
+            self.loader.open_cache(vae)
+        return Optimizer(self._prepare_models(phase), self.networks, phase, self.adam)
+
+    def measure_losses(self, phase: ScheduledPhase, num_steps: int) -> Iterator[float]:
+        """Yields a phase's loss for the batches of the next steps. It changes no weight and no running statistics."""
+        if self.models is self.networks.models:  # no phase has started yet
+            self._prepare_models(phase)
+        buffers = [(buffer, buffer.clone()) for buffer in torch.nn.ModuleDict(self.networks.trained).buffers()]
+        for batch in self.loader.peek(phase, range(self.state.step, self.state.step + num_steps)):
+            step = Step(phase, self.state.step)
+            try:
+                for micro in batch:
+                    with torch.no_grad(), self.networks.accumulating(), self.networks.autocast():
+                        losses = stages.loss(phase.stage, self.models, micro.samples, micro.noise, micro.loss_divisor)
+                    step.add(micro, losses)
+            finally:
+                for buffer, before in buffers:
+                    buffer.copy_(before)
+            step.sum_over_ranks(self.state.world)
+            yield step.loss
+
+    def finish(self) -> Outcome:
+        """Waits for the last checkpoint. If no step remains, it also exports the model."""
+        state = self.state
+        state.checkpoints.finish()
+        if state.step < state.num_steps:
+            state.log.event("stopped", step=state.step)
+            message = (
+                f"stopped at step {state.step} of {state.num_steps} and saved; run the same command again to resume"
+            )
+            return Outcome(step=state.step, finished=False, message=message)
+        self.callbacks.on_run_end()
+        networks = self.networks
+        path = export.save(networks.trained, networks.ema, state.folder, state.record, state.world, state.target)
+        state.log.event("finished", step=state.step, model=str(path))
+        skipped = sum(span.skipped for span in state.record.spans)
+        steps = f"{state.step} steps" + (f", of which {skipped} were skipped" if skipped else "")
+        message = "; ".join([f"trained {steps}", f"the model is {path}", *state.results])
+        return Outcome(step=state.step, finished=True, message=message)
+
+    def _prepare_models(self, phase: ScheduledPhase) -> list[torch.nn.Parameter]:
+        """Sets `models` for a phase, and returns the parameters that the phase trains."""
+        world = self.state.world
+        clean_latents = {} if self.loader.data.reading.memory_gb else None
+        self.models = replace(self.networks.models, cache=self.loader.latents, clean_latents=clean_latents)
+        if world.size > 1 and "vae" in self.networks.trained and not isinstance(phase.stage, Autoencoder):
+            # A rank that has a sample's latents skips the VAE, and would leave the others waiting for its shards.
+            self.models = replace(self.models, vae=parallel.copy_unsharded(self.models.vae, world.device))
+        return self.networks.unfreeze(phase.stage)
