@@ -393,11 +393,11 @@ def inference(modules: Iterable[nn.Module], config: Parallel) -> Iterator[None]:
 
 
 def blocks(module: nn.Module) -> Iterator[nn.Module]:
-    """The repeated blocks of a network: the members of its outermost module lists."""
-    for child in module.children():
+    """Yields the members of a network's outermost module lists. Each of `FLOAT32_PARTS` is sharded whole, so it has none."""
+    for name, child in module.named_children():
         if isinstance(child, nn.ModuleList):
             yield from (part for part in child if any(True for _ in part.parameters()))
-        else:
+        elif name not in FLOAT32_PARTS:
             yield from blocks(child)
 
 

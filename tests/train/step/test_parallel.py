@@ -192,7 +192,7 @@ def test_a_preview_that_runs_out_of_memory_leaves_no_weight_gathered(root, tmp_p
     forward = CogVideoXBlock.forward
 
     def fail_in_previews(self, **inputs):
-        if any(frame.filename.endswith("preview.py") for frame in traceback.extract_stack()):
+        if any(frame.filename.endswith("previews.py") for frame in traceback.extract_stack()):
             raise torch.OutOfMemoryError("out of memory")
         return forward(self, **inputs)
 
@@ -219,6 +219,21 @@ def test_the_stages_beside_the_papers_have_the_same_gradients_when_sharded(root,
         loop.train(recipe.changed(parallel=config), str(root), str(tmp_path / name))
         norms[name] = [record["grad_norm"] for record in read(tmp_path / name / "metrics.jsonl")]
     assert norms["sharded"] == pytest.approx(norms["whole"], rel=1e-3)
+
+
+@pytest.mark.slow
+def test_a_decoder_with_a_motion_branch_has_the_same_gradients_when_sharded(root, tmp_path):
+    """The recipes `decoder` and `small` have such a decoder, and every run on a GPU is sharded."""
+    model = ModelConfig(decoder=ModelConfig().decoder_config.changed(motion_branch=32))
+    phases = [
+        {"stage": {"kind": "decoder", "trains": part}, "steps": 1} for part in ("motion_branch", "motion_blend", "all")
+    ]
+    recipe = ranks.recipe(batch=1, model=model, phases=phases)
+    norms = {}
+    for name, config in (("whole", recipe.parallel), ("sharded", SHARDED)):
+        loop.train(recipe.changed(parallel=config), str(root), str(tmp_path / name))
+        norms[name] = [record["grad_norm"] for record in read(tmp_path / name / "metrics.jsonl")]
+    assert norms["sharded"] == pytest.approx(norms["whole"], rel=1e-4)
 
 
 @pytest.mark.slow
