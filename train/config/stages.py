@@ -5,12 +5,10 @@ from typing import Annotated, ClassVar, Literal
 from pydantic import Field
 
 from ...shared.config import Config
-from ..loss import GEOMETRY, MOTION, SCENE, Term, Weight
+from ..loss import GEOMETRY, LATENT, MOTION, Term, Weight
 from .losses import Decoding, Regularizing, SelfSupervision
 from .model import ModelConfig, Share
 
-LATENT = SCENE | {"rgb", "flow.forward", "motion.dynamic", "motion.scene_flow_valid"}
-"""Parts of a clip that the latents and their weights are made from."""
 LABELS = LATENT | MOTION
 """The parts of a clip that are encoded into latents or serve as labels of the decoder."""
 
@@ -44,7 +42,7 @@ class _Stage(Config):
     @property
     def parts_beside_latents(self) -> frozenset[str]:
         """Parts of a clip that are read even if its latents are cached: what the losses of the decoder name."""
-        return frozenset[str]().union(*(term.parts for term in self.terms.values()))
+        return frozenset[str]().union(*(term.needed_parts() for term in self.terms.values()))
 
     @property
     def parts(self) -> frozenset[str]:
