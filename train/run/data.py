@@ -8,7 +8,7 @@ from pathlib import Path
 
 import torch
 
-from ..config import LABELS, ModelConfig, Reading, Rendering, Stage
+from ..config import LABELS, ModelConfig, Reading, Rendering, Size, Stage
 from ..config.run import ScheduledPhase
 from ..data import latent_cache, reader
 from ..data.clips import Selection
@@ -28,6 +28,11 @@ class Data:
     stream: Stream
     reading: Reading
     model: ModelConfig
+
+    @property
+    def sizes(self) -> tuple[Size, ...]:
+        """The sizes of the recipe for which there are clips."""
+        return tuple(dict.fromkeys(size for _, size in self.stream.sources()))
 
     def stream_of(self, phase: ScheduledPhase, stream: Stream | None = None) -> Stream:
         """Narrows a stream, by default the training stream, to the samples that have the labels that a phase needs."""

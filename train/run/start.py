@@ -15,11 +15,24 @@ from ...shared.files import buckets, local_copy, paths
 from ...shared.output import kinds
 from ...shared.process import signals, spawning
 from ..config import TrainRecipe
+from ..data import coverage
+from ..models import camera_range
 from ..step import parallel, stages
 from ..step.networks import Networks
 from . import saved_options
-from .callbacks import Callbacks, checkpointing, damaged_clips, divergence, metrics, pictures, previews, validation
+from .callbacks import (
+    Callbacks,
+    cameras,
+    checkpointing,
+    damaged_clips,
+    divergence,
+    metrics,
+    pictures,
+    previews,
+    validation,
+)
 from .checkpoint import checkpoints, export, lineage, pins, trained_on
+from .checkpoint.record import Record
 from .data import Data, Loader
 from .monitoring import first_samples, predictions
 from .preflight import checks
@@ -121,6 +134,7 @@ def _build_trainer(
     trainer.callbacks = Callbacks(
         pictures.TargetsPicture(state, data),
         divergence.LossLevel(state, trainer.measure_losses),
+        cameras.CameraStatistics(state, networks.models),
         damaged_clips.DamagedClips(state, data, check_folders),
         metrics.Metrics(state, networks.models, data, recipe.logging.every),
         divergence.Divergence(state, trainer.measure_losses, recipe.divergence, recipe.adam.skip_spikes),
@@ -132,6 +146,9 @@ def _build_trainer(
     )
     _announce(state, data, networks.models.describe_origin())
     warnings = checks.describe_left_out(recipe, data.selection, data.stream, networks.models)
+    warnings |= coverage.measure(
+        data.stream, data.folders[0], recipe.model, recipe.phases, networks.models.new_conditions
+    ).warnings
     for kind, sentence in (*warnings.items(), *checks.describe_missing(recipe, data, validation_stream)):
         state.log.tell(kind, sentence)
     return trainer
@@ -141,9 +158,7 @@ def _load_networks(start: Start, folder: paths.AnyPath, data: Data, world: paral
     """Builds the networks from the base model. Then it tests a new run, or restores the checkpoint of a resumed run."""
     record = start.record
     recipe = record.recipe
-    record.pins = world.gather(world.on_first(lambda: pins.secure(recipe.model, folder, record.pins)))[0]
-    record.ancestry = world.on_first(lambda: lineage.ancestry_of(record))
-    record.fps = recipe.model.fps or data.stream.fps
+    _complete_record(record, folder, data, world)
     checks.check_sizes(pins.locate(recipe, folder, record.pins))
     with nullcontext() if world.is_first else torch.device("meta"):  # the first rank sends its weights to the others
         models = export.build(folder, record)
@@ -151,7 +166,7 @@ def _load_networks(start: Start, folder: paths.AnyPath, data: Data, world: paral
     needs_preflight = recipe.preflight and start.checkpoint is None
     if needs_preflight:
         checks.check_data(recipe.schedule, data, world)
-        checks.check_memory(recipe, models, world)
+        checks.check_memory(recipe.changed(sizes=data.sizes), models, world)
         checks.check_disk(recipe, models, folder)
     networks = Networks(models, stages.networks(recipe.phases, models), recipe.parallel, world)
     if needs_preflight:
@@ -163,6 +178,18 @@ def _load_networks(start: Start, folder: paths.AnyPath, data: Data, world: paral
     if start.checkpoint is not None:
         checkpoints.Checkpoints.restore(start.checkpoint, networks.trained, None, networks.ema)
     return networks
+
+
+def _complete_record(record: Record, folder: paths.AnyPath, data: Data, world: parallel.World) -> None:
+    """Pins the base model, and records what the trained model will inherit from it and from the data."""
+    model = record.recipe.model
+    record.pins = world.gather(world.on_first(lambda: pins.secure(model, folder, record.pins)))[0]
+    record.ancestry = world.on_first(lambda: lineage.ancestry_of(record))
+    record.fps = model.fps or data.stream.fps
+    if record.step == 0 or record.used_sizes:
+        record.used_sizes = [size for size in record.recipe.sizes if size in (*record.used_sizes, *data.sizes)]
+    if record.step == 0 and "camera" in model.conditions.active:
+        record.camera_range = camera_range.inherit(pins.locate(record.recipe, folder, record.pins).model.base)
 
 
 def _announce(state: RunState, data: Data, origin: str) -> None:

@@ -45,7 +45,7 @@ def remember(done: Record, run: AnyPath, outs: Sequence[str]) -> None:
     ancestry = ancestry_of(done)
     number = len(ancestry.runs)
     others = _list_clips(done, run, ancestry).filter(~trained_on.where(number, done.selection))
-    present = trained_on.list_sampled(number, done.selection, outs, done.recipe.partial_clips)
+    present = trained_on.list_sampled(number, done.selection, outs, done.recipe.partial_clips, done.recipe.splits)
     listed = pa.concat_tables([others, present])
     trained_on.write(run, listed)
     counted_from = config.digest([done.selection, _stamp_folders(listed)])
@@ -107,7 +107,11 @@ def _list_clips(done: Record, run: AnyPath, ancestry: Ancestry) -> pa.Table:
     for selection in filter(None, _selections(done, places)):
         is_listed = len(stored.filter(trained_on.where(number, selection))) > 0
         if not is_listed and selection in places and trained_on.is_unchanged(selection, places[selection], done):
-            tables.append(trained_on.list_sampled(number, selection, places[selection], done.recipe.partial_clips))
+            tables.append(
+                trained_on.list_sampled(
+                    number, selection, places[selection], done.recipe.partial_clips, done.recipe.splits
+                )
+            )
     if not len(stored) and ancestry.runs:
         *runs, base = ancestry.runs
         of_base = _read_record(base.model)

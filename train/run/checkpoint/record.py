@@ -8,7 +8,8 @@ from pydantic import BaseModel
 from ....shared import config, tables
 from ....shared.errors import InputError
 from ....shared.files.paths import AnyPath
-from ...config import Phase, TrainRecipe
+from ...config import Phase, Size, TrainRecipe
+from ...models.camera_range import CameraRange
 from ...models.integrity import TRAINING
 from ...step.health import Health
 from .. import upgrade
@@ -83,6 +84,11 @@ class Record(BaseModel):
     selection: str | None = None
     """The hash of the data of the last step; None if it is not known."""
     fps: float | None = None
+    used_sizes: list[Size] = []
+    """The sizes of the recipe for which the data has had clips. It is empty if an earlier release started the run."""
+    camera_range: CameraRange | None = None
+    """How far the cameras of the training samples moved and turned. It is None for a model without the camera condition,
+    and if an earlier release started the run."""
     spans: list[Span] = []
     damaged: dict[str, int] = {}
     """The clips that are left out, each with the step at which it could not be read."""

@@ -67,7 +67,6 @@ def check_machine(recipe: TrainRecipe, num_ranks: int) -> None:
     check_trackers(recipe.logging)
     if recipe.adam.bits == 8 and find_spec("torchao") is None:
         raise InputError("adam.bits=8 needs the package torchao: pip install 'worldreel[float8]'")
-    check_shared_memory(recipe.reading, recipe.sizes, recipe.largest_micro_batch)
 
 
 def check_folders(outs: Sequence[str], run: str, *, unlabeled: bool) -> None:
@@ -120,7 +119,9 @@ def open_stream(recipe: TrainRecipe, selection: Selection) -> Stream:
 
 
 def open_data(recipe: TrainRecipe, outs: tuple[str, ...], selection: Selection) -> Data:
+    """Opens the training stream. Raises InputError if its batches do not fit into the workers' shared memory."""
     stream = open_stream(recipe, selection)
+    check_shared_memory(recipe.reading, [size for _, size in stream.sources()], recipe.largest_micro_batch)
     return Data(folders=outs, selection=selection, stream=stream, reading=recipe.reading, model=recipe.model)
 
 

@@ -110,7 +110,7 @@ def state_bytes(recipe: TrainRecipe, models: Models) -> float:
 def frozen_bytes(recipe: TrainRecipe, models: Models, device: torch.device) -> float:
     """Bytes of the frozen networks, which every rank holds in full, in the compute precision; the text encoder has its own."""
     itemsize = parallel.computes_in(recipe.parallel, device).itemsize
-    networks = models.frozen(stages.networks(recipe.phases, models))
+    networks = *models.frozen(stages.networks(recipe.phases, models)), *models.extra_networks
     text = models.text.encoder.parameters() if isinstance(models.text, text_encoders.T5) else ()
     return float(sum(itemsize * _size(part) for part in networks) + sum(p.nbytes for p in text))
 

@@ -1,0 +1,31 @@
+"""Records how far the training cameras move, so that `generate` can warn about a path that goes farther."""
+
+from dataclasses import dataclass, field
+
+from ...models import camera_range
+from ...models.parts import Models
+from ...step import stages
+from . import Callback, MicroBatch, Optimizer, ScheduledPhase, Step
+
+
+@dataclass
+class CameraStatistics(Callback):
+    """Adds the camera path of each sample that trains the transformer to the record's `camera_range`."""
+
+    models: Models
+    _range: camera_range.CameraRange | None = None
+    """The range to which the current phase adds, if any."""
+    _extents: list[camera_range.Extent] = field(default_factory=list)
+
+    def on_phase_start(self, phase: ScheduledPhase, optimizer: Optimizer) -> None:
+        trains_transformer = "dit" in stages.networks([phase.options], self.models)
+        self._range = self.state.record.camera_range if trains_transformer else None
+
+    def after_backward(self, step: Step, micro: MicroBatch, losses: stages.Losses) -> None:
+        if self._range is not None:
+            self._extents += camera_range.measure_batch(self.models.config.conditions, micro.samples)
+
+    def on_step_end(self, step: Step) -> None:
+        if self._range is not None:
+            self._range.add(self.state.world.gather_samples(self._extents))
+            self._extents = []
