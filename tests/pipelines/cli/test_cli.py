@@ -11,7 +11,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from tests.support import videos
-from tests.support.command import KNOWN_FOCAL, ONE_STEP_EACH, SMALL, refusal, worldreel
+from tests.support.command import KNOWN_FOCAL, ONE_STEP_EACH, SMALL, refusal, terminal_output, worldreel
 from worldreel.pipelines import cli
 from worldreel.shared.shards import read_clips
 
@@ -35,15 +35,17 @@ def test_the_whole_pipeline(trained, tmp_path):
     assert [clip.rgb.shape for clip in clips] == [(9, 96, 128, 3)] * 2
     assert all(clip.source.endswith("good.mp4") for clip in clips)
     assert "</html>" in (data / "report" / "index.html").read_text()
-    assert "annotated" in worldreel("status", data)
+    assert "labeled" in worldreel("status", data)
     if not any(pq.read_table(data / "selection.parquet")["keep"].to_pylist()):
         pytest.fail("not one clip of an easy scene was kept")
     shutil.copytree(trained / "run", run)
     assert "finished" in worldreel("train", data, run, *ONE_STEP_EACH)
     frame = first_frame(clips[0], tmp_path / "first.png")
     longer = "--frames", 13, "--overlap", 5  # two windows of nine
-    said = worldreel("generate", run, tmp_path / "made", "--image", frame, "--steps", 2, "--guidance", 1, *longer)
-    assert "seam 1 (experimental): color " in said
+    said = terminal_output(
+        "generate", run, tmp_path / "made", "--verbose", "--image", frame, "--steps", 2, "--guidance", 1, *longer
+    )
+    assert "Windows 1 and 2 differ in their shared frames by: color" in said
     made = next(read_clips(str(tmp_path / "made" / "shards")))
     assert made.shape[0] == 13
     assert made.depth is not None

@@ -16,7 +16,7 @@ from tests.support.training import runs
 from worldreel.pipelines import cli
 from worldreel.pipelines.curate import run as curation
 from worldreel.pipelines.export import viewer
-from worldreel.train.step import update
+from worldreel.train.run.callbacks.metrics import Metrics
 
 MODULES = {"curate": curation, "look": viewer}
 
@@ -66,5 +66,5 @@ def test_a_lost_terminal_ends_a_command_except_under_nohup(trained: Path, nohup:
 @pytest.mark.slow
 def test_a_lost_terminal_saves_a_training(trained: Path, tmp_path: Path) -> None:
     words = ["train", str(trained / "data"), str(tmp_path), *ONE_STEP_EACH, "--set=phases.0.steps=5"]
-    forked.run(lose_the_terminal, update.Stepper, "_backward", words, code=143)
+    forked.run(lose_the_terminal, Metrics, "after_backward", words, code=143)
     assert runs.saved_steps(tmp_path) == [1]
