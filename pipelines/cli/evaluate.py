@@ -95,11 +95,18 @@ def evaluate_labels(
     ] = None,
     set_: SetProtocol = [],  # noqa: B006
     json_: Json = None,
+    plot: Annotated[
+        str | None,
+        typer.Option(metavar="FILE", help="Plot each label's error against the share that is kept, as a PNG file."),
+    ] = None,
 ) -> None:
-    """Compare depth, cameras, flow, scene flow and motion masks with ground truth, per clip and in total."""
+    """Compare depth, cameras, flow, scene flow and motion masks with ground truth, per clip and in total.
+
+    If the dataset is curated, this also measures how much curation lowers the error of the training targets.
+    """
     from ..evaluate.labels.run import print_labels
 
-    print_labels(pred, truth, json_, protocol=protocol, overrides=set_)
+    print_labels(pred, truth, json_, protocol=protocol, overrides=set_, plot=plot)
 
 
 @evaluate_app.command("model")

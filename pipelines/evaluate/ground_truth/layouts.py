@@ -40,14 +40,19 @@ def find(folder: Path, only: Sequence[str] = ()) -> dict[str, Filmed]:
     """The sequences below a folder by name, or those whose names match one of the patterns `only`."""
     if not folder.is_dir():
         raise InputError(f"{folder}: is not a folder, expected one with videos or a dataset")
+    if not (found := find_all(folder)):
+        raise InputError(f"{folder}: holds no video, and none of DAVIS, TUM RGB-D, 7-Scenes and KITTI odometry")
+    return {name: found[name] for name in match_names(list(found), only)} if only else found
+
+
+def find_all(folder: Path) -> dict[str, Filmed]:
+    """Returns all sequences below a folder by name. There may be none."""
     root = folder.resolve()
     found = dict[str, Filmed]()
     for sequence in _find_below(root, root):
         if found.setdefault(sequence.name, sequence) is not sequence:
             raise InputError(f"{folder}: holds two sequences called {sequence.name}; name a folder with one of them")
-    if not found:
-        raise InputError(f"{folder}: holds no video, and none of DAVIS, TUM RGB-D, 7-Scenes and KITTI odometry")
-    return {name: found[name] for name in match_names(list(found), only)} if only else found
+    return found
 
 
 def match_names(names: Sequence[str], patterns: Sequence[str]) -> list[str]:

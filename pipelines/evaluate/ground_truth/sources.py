@@ -8,6 +8,7 @@ by number.
 import re
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
+from pathlib import Path, PurePosixPath
 from typing import Any
 
 import numpy as np
@@ -20,7 +21,7 @@ from ....shared.clip import Clip
 from ....shared.errors import InputError
 from ... import sources
 from ...sources import datasets
-from . import npz, trajectories
+from . import layouts, npz, trajectories
 from .truth import GroundTruth, OnDemand, PerFrame, video_name
 
 _TRAJECTORY = r"(?i)(truth|traj|pose|images).*\.txt$"
@@ -31,13 +32,30 @@ Readers = dict[str, list[Callable[[], GroundTruth]]]
 
 
 def find_files_or_run(uri: str) -> Readers:
-    """The packed .npz files below `uri`, or else the clips of its shards. Raises InputError if there are none."""
-    readers = _by_name((path, partial(npz.read_packed, path)) for path in files.list_files(uri, (".npz",)))
+    """Finds packed .npz files, or else the clips of a dataset folder, or else real sequences in one of the `layouts`.
+
+    Raises InputError if there is none of these.
+    """
+    packed = (path for path in files.list_files(uri, (".npz",)) if not _is_beside_video(path))
+    readers = _by_name((path, partial(npz.read_packed, path)) for path in packed)
     if not readers and any(files.list_files(uri, (".tar", ".parquet"))):
         readers = _by_name((row["source"], partial(_read_clip, uri, row)) for row in annotated_rows(uri))
+    if not readers and Path(uri).is_dir():
+        sequences = layouts.find_all(Path(uri))
+        readers = {name: [one.ground_truth] for name, one in sequences.items() if one.ground_truth}
     if not readers:
-        raise InputError(f"{uri}: holds no ground truth, expected annotated shards or .npz files")
+        raise InputError(
+            f"{uri}: holds no ground truth. Expected a dataset folder, .npz files, or sequences of DAVIS, TUM RGB-D, "
+            "7-Scenes or KITTI odometry; docs/evaluate.md describes the layouts."
+        )
     return readers
+
+
+def match_name(readers: Readers, source: str) -> str:
+    """Returns the name of a video's ground truth: that of the file, or for `NAME/video.mp4` that of its folder."""
+    path = PurePosixPath(source)
+    is_named_by_folder = path.name == "video.mp4" and path.stem not in readers and path.parent.name in readers
+    return path.parent.name if is_named_by_folder else video_name(source)
 
 
 def find_published(uri: str, values_per_unit: float) -> Readers:
@@ -55,7 +73,7 @@ def find_published(uri: str, values_per_unit: float) -> Readers:
 
 def read_covering(readers: Readers, clip: Clip) -> GroundTruth | None:
     """Reads the ground truth that has the name of the clip's source and all its frames."""
-    candidates = (read() for read in readers.get(video_name(clip.source), []))
+    candidates = (read() for read in readers.get(match_name(readers, clip.source), []))
     return next((truth for truth in candidates if truth.covers(clip)), None)
 
 
@@ -77,6 +95,11 @@ def annotated_rows(run: str) -> Iterator[dict[str, Any]]:
         for row in table.select(["clip_id", "status", "source", "shard", "parts"]).to_pylist():
             if row["status"] == "annotated":
                 yield row
+
+
+def _is_beside_video(uri: str) -> bool:
+    """Whether an .npz file lies in the folder of a real sequence, which holds `video.mp4` and `truth.npz`."""
+    return all(Path(uri).with_name(name).exists() for name in ("video.mp4", "truth.npz"))
 
 
 def _by_name(found: Iterable[tuple[str, Callable[[], GroundTruth]]]) -> Readers:

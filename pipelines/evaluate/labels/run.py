@@ -1,4 +1,4 @@
-"""`worldreel evaluate labels`: errors of an OUT's labels against ground truth, per clip and in total."""
+"""`worldreel evaluate labels`: errors of a dataset's labels against ground truth, and what curation gains."""
 
 import json
 from collections.abc import Iterator, Mapping, Sequence
@@ -8,9 +8,14 @@ from ....shared import files, output, shards
 from ....shared.clip import AnnotatedClip
 from ....shared.errors import InputError
 from ....shared.geometry import metrics
+from ....shared.process import messages
+from ....shared.process.terminal import number
+from ....shared.shards import selection
 from .. import tables
+from ..curation import report
+from ..curation.gain import CurationGain
 from ..ground_truth import sources
-from ..ground_truth.truth import GroundTruth, video_name
+from ..ground_truth.truth import GroundTruth
 from . import by_protocol
 from .compare import compare
 
@@ -36,32 +41,71 @@ _JSON_BEGINNING = rb'\{\s*"(clips": \{|[\w-]+": \{\s*"rules")'
 
 
 def print_labels(
-    pred: str, truth: str, json_: str | None = None, *, protocol: str | None = None, overrides: Sequence[str] = ()
+    pred: str,
+    truth: str,
+    json_: str | None = None,
+    *,
+    protocol: str | None = None,
+    overrides: Sequence[str] = (),
+    plot: str | None = None,
 ) -> None:
-    """Prints the table of `evaluate_labels`, or of a published protocol; with `json_`, also writes every number there."""
+    """Prints the errors of the labels and the gain of curation, or else the table of a published protocol.
+
+    `json_` is a file for all numbers, and `plot` a PNG file for the sparsification curves.
+    """
+    if protocol is None and overrides:
+        raise InputError(f"--set {overrides[0]}: --set changes the rules of a protocol, so choose one with --protocol")
+    if protocol is not None and plot is not None:
+        raise InputError("--plot shows the gain of curation, which --protocol does not measure. Pass only one of them.")
     if json_ is not None:
         output.check_file(json_, _JSON_BEGINNING)
-    if protocol is not None:
-        table, result = by_protocol.evaluate(pred, truth, protocol, overrides)
-    elif overrides:
-        raise InputError(f"--set {overrides[0]}: options belong to a protocol, name it with --protocol")
-    else:
-        table, result = evaluate_labels(pred, truth)
-    print(table)
+    if plot is not None:
+        report.check_plot_file(plot)
+        selection.check_current(pred)
+    with messages.warnings_last():
+        if protocol is None:
+            result = _print_errors_and_gain(pred, truth, plot)
+        else:
+            table, result = by_protocol.evaluate(pred, truth, protocol, overrides)
+            messages.result(*table.splitlines())
     if json_ is not None:
         files.write_whole(json_, (json.dumps(result, indent=1, allow_nan=False) + "\n").encode())
 
 
-def evaluate_labels(run: str, truth_uri: str) -> tuple[str, dict[str, Any]]:
-    """Compares an OUT with ground truth from shards or .npz files. Raises InputError if no clip can be compared.
+def _print_errors_and_gain(pred: str, truth: str, plot: str | None) -> dict[str, Any]:
+    gain = CurationGain(pred) if selection.is_current(pred) else None
+    table, result = evaluate_labels(pred, truth, gain)
+    messages.result(*table.splitlines())
+    curate = messages.command("curate", pred)
+    if gain is None:
+        messages.next_step(f"run {curate} and repeat this command, to see what curation gains")
+        return result
+    if gain.num_uncurated:
+        left_out = number(gain.num_uncurated, "clip")
+        messages.warning(f"The gain of curation leaves out {left_out} that the selection lacks. Run {curate} again.")
+    if not (gains := gain.summarize()):
+        messages.warning("The gain of curation is not measured or plotted, because no curated label has ground truth.")
+        return result
+    messages.result("", *report.format_table(gains))
+    if plot is None:
+        messages.next_step("add `--plot gain.png` to plot each label's error against the share that is kept")
+    else:
+        report.write_plot(plot, gains)
+        messages.result(f"Plot: {plot}")
+    return result | {"curation": gains}
+
+
+def evaluate_labels(run: str, truth_uri: str, gain: CurationGain | None = None) -> tuple[str, dict[str, Any]]:
+    """Compares a dataset folder with ground truth, and adds each clip to `gain`. Raises InputError if no clip has ground truth.
 
     Returns a table, and {clips: {clip id: errors}, total, unmatched, unused_truth, matched_by}. A clip is compared with the
     ground truth that has the name of its source and all its frames. If no name matches and the numbers of clips are equal, they are
     compared in order.
     """
     readers = sources.find_files_or_run(truth_uri)
-    names = (video_name(source) for table in shards.iter_index(run) for source in table["source"].to_pylist())
-    by_name = any(name in readers for name in names)
+    videos = {source for table in shards.iter_index(run) for source in table["source"].to_pylist()}
+    names = {source: sources.match_name(readers, source) for source in videos}
+    by_name = any(name in readers for name in names.values())
     clips = {}
     errors = []
     unmatched = []
@@ -69,17 +113,23 @@ def evaluate_labels(run: str, truth_uri: str) -> tuple[str, dict[str, Any]]:
     for clip, truth in named if by_name else _match_in_order(run, readers):
         if truth is None:
             unmatched.append(clip.id)
-        else:
-            errors.append(compare(clip, truth))
-            degenerate = clip.cameras.degenerate if clip.cameras else None
-            clips[clip.id] = {"source": clip.source, "degenerate": degenerate, **errors[-1]}
+            continue
+        errors.append(compare(clip, truth))
+        degenerate = clip.cameras.degenerate if clip.cameras else None
+        clips[clip.id] = {"source": clip.source, "degenerate": degenerate, **errors[-1]}
+        if gain is not None:
+            gain.add(clip, truth)
     if not clips:
-        raise InputError(f"{run}: none of {len(unmatched)} clips has its source and frames in {truth_uri}")
+        raise InputError(
+            f"{run}: none of {len(unmatched)} clips has ground truth in {truth_uri}. "
+            "Ground truth must be named like the clip's video, and cover all frames of the clip."
+        )
     total = {"clips": float(len(clips)), **metrics.average(errors, _weigh)}
-    unused = sorted(readers.keys() - {video_name(clip["source"]) for clip in clips.values()}) if by_name else []
+    unused = sorted(readers.keys() - {names[clip["source"]] for clip in clips.values()}) if by_name else []
     result = {"clips": clips, "total": total, "unmatched": unmatched, "unused_truth": unused}
     result["matched_by"] = "name" if by_name else "order"
-    return _format_table(result), result
+    _report_matching(result)
+    return _format_table(result, names), result
 
 
 def _weigh(errors: Mapping[str, float], name: str) -> float:
@@ -98,20 +148,22 @@ def _match_in_order(run: str, readers: sources.Readers) -> Iterator[tuple[Annota
         yield clip, truth if len(truth.frames) == len(clip.frames) and truth.covers(clip) else None
 
 
-def _format_table(result: dict[str, Any]) -> str:
+def _format_table(result: dict[str, Any], names: Mapping[str, str]) -> str:
     rows = []
     for clip in result["clips"].values():
         flags = (clip["degenerate"], "near_still" if clip.get("cameras.near_still") else None)
-        rows.append([video_name(clip["source"]), *_format_cells(clip), ",".join(filter(None, flags))])
+        rows.append([names[clip["source"]], *_format_cells(clip), ",".join(filter(None, flags))])
     rows.append([f"total of {len(result['clips'])}", *_format_cells(result["total"]), ""])
-    lines = [tables.text(["clip", *COLUMNS, "flags"], rows)]
+    return tables.text(["clip", *COLUMNS, "flags"], rows)
+
+
+def _report_matching(result: dict[str, Any]) -> None:
     if result["matched_by"] == "order":
-        lines.append("no file names match, so clips were compared in order")
+        messages.warning("No video is named like its ground truth, so the clips were compared in order.")
     if result["unmatched"]:
-        lines.append(f"without ground truth: {', '.join(result['unmatched'])}")
+        messages.warning(f"These clips have no ground truth, and were not measured: {', '.join(result['unmatched'])}")
     if result["unused_truth"]:
-        lines.append(f"ground truth without an annotated clip: {', '.join(result['unused_truth'])}")
-    return "\n".join(lines)
+        messages.note(f"These videos have ground truth, but no labeled clip: {', '.join(result['unused_truth'])}")
 
 
 def _format_cells(values: Mapping[str, Any]) -> list[str]:

@@ -20,7 +20,7 @@ _MIN_SCALE_PIXELS = 100
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class _TruePoints:
+class TruePoints:
     """The true tracks in the frame of a clip's first camera; NaN where they are unknown."""
 
     p_world: Float64[np.ndarray, "T N 3"]
@@ -29,7 +29,7 @@ class _TruePoints:
     is_seen: Bool[np.ndarray, "T N"]
 
     @classmethod
-    def of(cls, truth: GroundTruth) -> "_TruePoints | None":
+    def of(cls, truth: GroundTruth) -> "TruePoints | None":
         """None if the frames show no point twice. Without poses, the camera is fixed."""
         assert truth.size is not None
         poses = truth.world_from_cam or dict.fromkeys(truth.frames, np.eye(4))
@@ -58,7 +58,7 @@ def compare_tracks(clip: AnnotatedClip, truth: GroundTruth | None) -> dict[str, 
         return {}
     truth = truth.for_clip(clip)
     errors = {"dynamic.taught_still": _measure_taught_still(clip, truth)}
-    if (true := _TruePoints.of(truth)) is not None:
+    if (true := TruePoints.of(truth)) is not None:
         scale = _find_scale(clip, truth, true)
         errors |= metrics.prefixed("tracks.", _follow(clip, true, scale))
         if truth.tracks:  # `compare` measures the scene flow of a single point
@@ -76,11 +76,20 @@ def _measure_taught_still(clip: AnnotatedClip, truth: GroundTruth) -> float:
     return float(is_still[moves].mean()) if moves.any() else math.nan
 
 
-def _find_scale(clip: AnnotatedClip, truth: GroundTruth, true: _TruePoints) -> float:
-    """Meters per unit of the clip: from static depth, else from the camera's path, else from the depth of the points.
+def _find_scale(clip: AnnotatedClip, truth: GroundTruth, true: TruePoints) -> float:
+    """Returns meters per unit of the clip: from the static scene if possible, and otherwise from the depth of the points.
 
     The points come last, because an object at a wrong distance must count as an error.
     """
+    assert clip.depth is not None
+    if scale := find_static_scale(clip, truth):
+        return scale
+    z = _sample_around(clip.depth.z, true, true.is_seen)
+    return float(np.median(true.z[true.is_seen][z > 0] / z[z > 0])) if z.any() else 1.0
+
+
+def find_static_scale(clip: AnnotatedClip, truth: GroundTruth) -> float | None:
+    """Returns meters per unit of the clip from static depth, or else from the camera's path; None if neither is known."""
     assert clip.depth is not None
     assert clip.cameras is not None
     if times := list(truth.depth):
@@ -95,11 +104,10 @@ def _find_scale(clip: AnnotatedClip, truth: GroundTruth, true: _TruePoints) -> f
         true_spread, spread = (np.linalg.norm(path - path.mean(0)) for path in paths)
         if min(true_spread, spread) > 1e-6:
             return float(true_spread / spread)
-    z = _sample_around(clip.depth.z, true, true.is_seen)
-    return float(np.median(true.z[true.is_seen][z > 0] / z[z > 0])) if z.any() else 1.0
+    return None
 
 
-def _follow(clip: AnnotatedClip, true: _TruePoints, scale: float) -> dict[str, float]:
+def _follow(clip: AnnotatedClip, true: TruePoints, scale: float) -> dict[str, float]:
     """Tracks each point from the first frame that shows it, and scores the later ones that do. A lost point stays where it was."""
     assert clip.cameras is not None
     first = true.is_seen.argmax(0)
@@ -121,7 +129,7 @@ def _follow(clip: AnnotatedClip, true: _TruePoints, scale: float) -> dict[str, f
     }
 
 
-def _measure_steps(clip: AnnotatedClip, true: _TruePoints, scale: float) -> float:
+def _measure_steps(clip: AnnotatedClip, true: TruePoints, scale: float) -> float:
     """The error of scene flow at the points, relative to their true steps. Invalid scene flow counts as none."""
     assert clip.motion is not None
     true_steps = np.diff(true.p_world, axis=0)
@@ -130,7 +138,7 @@ def _measure_steps(clip: AnnotatedClip, true: _TruePoints, scale: float) -> floa
     return metrics.scene_flow_error(scale * steps.reshape(-1, 3), true_steps[is_scored]).relative
 
 
-def _sample_around(maps: np.ndarray, true: _TruePoints, wanted: Bool[np.ndarray, "K N"]) -> np.ndarray:
+def _sample_around(maps: np.ndarray, true: TruePoints, wanted: Bool[np.ndarray, "K N"]) -> np.ndarray:
     """For each wanted frame and point, the median of the 3 x 3 values around its pixel."""
     samples = []
     for t, point in np.argwhere(wanted):

@@ -150,14 +150,14 @@ def test_one_agreeing_name_is_enough_for_names_to_decide(tmp_path: Path) -> None
     assert found["matched_by"] == "name"
 
 
-def test_foreign_names_are_taken_in_order_only_if_there_are_as_many(tmp_path: Path) -> None:
+def test_foreign_names_are_taken_in_order_only_if_there_are_as_many(tmp_path: Path, capsys) -> None:
     clips = [scene.tiny("orbit"), scene.tiny("dolly")]
     run = write_run(tmp_path / "run", *(replace(clip, source=f"other-{i}.mp4") for i, clip in enumerate(clips)))
-    table, found = evaluate_labels(run, write_run(tmp_path / "true", *clips))
+    _, found = evaluate_labels(run, write_run(tmp_path / "true", *clips))
     assert found["total"]["depth.median.abs_rel"] < 1e-6
     assert found["matched_by"] == "order"
-    assert table.endswith("no file names match, so clips were compared in order")
-    with pytest.raises(InputError, match="none of 2 clips has its source"):
+    assert "so the clips were compared in order" in capsys.readouterr().err
+    with pytest.raises(InputError, match="none of 2 clips has ground truth"):
         evaluate_labels(run, write_run(tmp_path / "one", clips[0]))
 
 

@@ -1,0 +1,113 @@
+"""Sums up errors and training weights over clips: mean errors, their confidence intervals, and sparsification curves.
+
+Every clip counts equally, however many of its pixels have ground truth. No pixel is kept in memory.
+"""
+
+from typing import Any
+
+import numpy as np
+from jaxtyping import Float
+
+from ....shared.clip import AnnotatedClip
+from ..ground_truth.truth import GroundTruth
+from .errors import LABELS, measure_errors
+from .weights import Verdicts, weigh_pixels
+
+MIN_CLIPS_FOR_INTERVALS = 5
+NUM_RESAMPLES = 2000
+_NUM_BINS = 4096
+_SHARES = np.arange(1, 101) / 100
+
+Values = Float[np.ndarray, " N"]
+
+
+class CurationGain:
+    """Measures the gain of a dataset folder's selection, for every label that has ground truth."""
+
+    def __init__(self, folder: str) -> None:
+        self._verdicts = Verdicts(folder)
+        self._labels = {name: LabelGain(label.max_error) for name, label in LABELS.items()}
+        self.num_uncurated = 0
+        """The number of clips that were left out, because they are newer than the selection."""
+
+    def add(self, clip: AnnotatedClip, ground_truth: GroundTruth) -> None:
+        if clip.id not in self._verdicts:
+            self.num_uncurated += 1
+            return
+        verdict = self._verdicts[clip.id]
+        measured = measure_errors(clip, ground_truth)
+        for name, weights in weigh_pixels(clip, verdict.windows, measured).items():
+            self._labels[name].add(measured[name].errors, verdict.sampling_weight * weights)
+
+    def summarize(self) -> dict[str, dict[str, Any]]:
+        """Returns the figures of each label that was measured; see `LabelGain.summarize`."""
+        return {name: label.summarize() for name, label in self._labels.items() if label.clips}
+
+
+class LabelGain:
+    """Collects the errors and weights of one label."""
+
+    def __init__(self, max_error: float) -> None:
+        self.clips: list[tuple[float, float, float]] = []
+        """The mean error, the mean weight and the mean weighted error of each clip."""
+        self._max_error = max_error
+        self._by_weight = _Ranking()
+        self._by_error = _Ranking()
+
+    def add(self, errors: Values, weights: Values) -> None:
+        """Adds the pixels of one clip. Their weights are between 0 and 1."""
+        self.clips.append((errors.mean(), weights.mean(), (weights * errors).mean()))
+        self._by_weight.add(1 - weights, errors)
+        self._by_error.add(np.sqrt(errors / self._max_error), errors)  # the root gives small errors finer bins
+
+    def summarize(self) -> dict[str, Any]:
+        """Returns the figures, their 95 % intervals and the curves. Figures that need some weight to remain may be missing."""
+        clips = np.array(self.clips)
+        figures = _compute_figures(clips)
+        if figures["share"]:
+            figures["perfect"] = float(self._by_error.error_of_best(np.array(figures["share"])))
+        curves = {
+            "share": _SHARES.tolist(),
+            "curated": self._by_weight.error_of_best(_SHARES).tolist(),
+            "perfect": self._by_error.error_of_best(_SHARES).tolist(),
+        }
+        return {"clips": len(clips), **figures, "intervals": _resample(clips), "curves": curves}
+
+
+class _Ranking:
+    """A histogram of pixels by a rank from 0 (kept first) to 1. Pixels of equal rank are kept in equal parts."""
+
+    def __init__(self) -> None:
+        self._mass = np.zeros(_NUM_BINS)
+        self._error = np.zeros(_NUM_BINS)
+
+    def add(self, ranks: Values, errors: Values) -> None:
+        bins = np.rint(ranks * (_NUM_BINS - 1)).astype(int)
+        self._mass += np.bincount(bins, minlength=_NUM_BINS) / len(errors)
+        self._error += np.bincount(bins, errors, _NUM_BINS) / len(errors)
+
+    def error_of_best(self, shares: np.ndarray) -> np.ndarray:
+        """Returns the mean error of the pixels that rank first, for each share of all pixels."""
+        mass = shares * self._mass.sum()
+        return np.interp(mass, np.r_[0, self._mass.cumsum()], np.r_[0, self._error.cumsum()]) / mass
+
+
+def _compute_figures(clips: Float[np.ndarray, "C 3"]) -> dict[str, float]:
+    error, weight, weighted_error = clips.mean(0).tolist()
+    figures = {"all": error, "share": weight}
+    if weight:
+        figures["curated"] = weighted_error / weight
+        figures["change"] = figures["curated"] - error
+    return figures
+
+
+def _resample(clips: Float[np.ndarray, "C 3"]) -> dict[str, list[float]]:
+    """Returns the 95 % interval of each figure, from a bootstrap over the clips. Too few clips give no intervals."""
+    if len(clips) < MIN_CLIPS_FOR_INTERVALS:
+        return {}
+    rng = np.random.default_rng(0)
+    samples = [_compute_figures(rng.choice(clips, len(clips))) for _ in range(NUM_RESAMPLES)]
+    return {
+        name: np.percentile([sample[name] for sample in samples if name in sample], (2.5, 97.5)).tolist()
+        for name in _compute_figures(clips)
+    }

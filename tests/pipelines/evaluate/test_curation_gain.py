@@ -1,0 +1,160 @@
+"""The gain of curation, on clips whose errors and verdicts are planted, so that every figure can be worked out by hand."""
+
+import json
+from dataclasses import replace
+
+import numpy as np
+import pytest
+
+from tests.benchmarks import bench_curation
+from tests.support import scene
+from tests.support.command import worldreel
+from tests.support.wrong_labels import write_run
+from worldreel.curate import select
+from worldreel.curate.config import CurateRecipe
+from worldreel.pipelines.evaluate.curation.errors import measure_errors
+from worldreel.pipelines.evaluate.curation.gain import LabelGain
+from worldreel.pipelines.evaluate.curation.weights import Verdicts, weigh_pixels
+from worldreel.pipelines.evaluate.ground_truth.truth import GroundTruth
+from worldreel.pipelines.evaluate.labels.run import print_labels
+from worldreel.shared import shards
+from worldreel.shared.config import load
+from worldreel.shared.errors import InputError
+from worldreel.shared.shards import codecs
+from worldreel.train.config import LABELS, Reading, Size
+from worldreel.train.data import reader
+from worldreel.train.data.stream import Stream
+
+FLAGGED = {"luminance": 1.0}
+BAD_DEPTH = {"depth_error": 1.0}
+
+
+def _clip(name, error=0.0, scores=None):
+    """A clip whose depth has this mean relative error, all of it in the top quarter of the frames."""
+    true = scene.tiny("many_moving")
+    z = true.depth.z.copy()
+    z[:, : z.shape[1] // 4] *= 1 + 4 * error
+    return replace(true, id=name, source=f"{name}.mp4", scores=scores or {}, depth=replace(true.depth, z=z))
+
+
+def _curated(folder, *clips, options=()):
+    out = write_run(folder / "out", *clips)
+    select.curate(out, load(CurateRecipe, {"duplicates": None, "splits": {"validation": 0, "test": 0}}, options))
+    return out, write_run(folder / "true", *(_clip(clip.id) for clip in clips))
+
+
+def _gains(out, true, folder):
+    worldreel("evaluate", "labels", out, true, "--json", folder / "all.json")
+    return json.loads((folder / "all.json").read_text()).get("curation")
+
+
+def test_flags_and_exclusions_lower_the_weight_of_their_errors(tmp_path):
+    out, true = _curated(tmp_path, _clip("a"), _clip("b", 0.06, FLAGGED), _clip("c", 0.3, BAD_DEPTH))
+    gains = _gains(out, true, tmp_path)
+    figures = [gains["depth"][name] for name in ("clips", "all", "curated", "share", "perfect")]
+    assert figures == pytest.approx([3, 0.36 / 3, 0.5 * 0.06 / 1.5, 1.5 / 3, 0], abs=1e-5)
+    assert gains["masks"]["share"] == pytest.approx((1 + 0.5 + CurateRecipe().partial_weight) / 3)
+
+
+def test_the_weights_are_those_of_a_training_batch(tmp_path):
+    clip = _clip("a", scores={"unseen_share#1": 5.0})
+    confidence = np.random.default_rng(0).random(clip.shape, np.float32)
+    out, _ = _curated(
+        tmp_path, clip.with_(depth=replace(clip.depth, confidence=confidence)), options=["pixels.edge_px=9"]
+    )
+    (clip,) = shards.read_clips(out)
+    stream = Stream(out, batch=1, sizes=[Size(frames=9, height=48, width=64)], partial_clips=True)
+    batch = reader.read(stream, out, LABELS, Reading(), [0]).batch
+    measured = measure_errors(clip, GroundTruth.from_clip(clip))
+    weights = weigh_pixels(clip, Verdicts(out)["a"].windows, measured)
+    targets = {"depth": batch.depth_weight, "scene_flow_along": batch.along_weight, "masks": batch.dynamic_weight}
+    for label, expected in targets.items():
+        frame, row, column = measured[label].pixels
+        is_shared = (frame == 4) & clip.motion.key_scene_flow_valid[1, row, column]
+        assert weights[label][is_shared].any()
+        np.testing.assert_allclose(weights[label][is_shared], expected[0, 1].numpy()[row, column][is_shared])
+
+
+@pytest.mark.parametrize("is_dense", [True, False])
+def test_an_error_along_the_ray_is_not_counted_across_it(is_dense):
+    true = scene.tiny("many_moving")
+    points = true.pointmap()
+    ground_truth = GroundTruth.from_clip(true)
+    moving = true.motion.dynamic[:-1] & true.motion.scene_flow_valid
+    steps = true.motion.scene_flow[moving]
+    if not is_dense:
+        rows, columns = np.nonzero(moving[6])
+        steps = true.motion.scene_flow[6, rows, columns]
+        tracks = {6: points[6, rows, columns], 7: points[6, rows, columns] + steps}
+        pixels = dict.fromkeys(tracks, np.column_stack((columns, rows)) + 0.5)
+        ground_truth = replace(ground_truth, scene_flow={}, tracks=tracks, tracks_px=pixels)
+    rays = (points - true.cameras.world_from_cam[:, None, None, :3, 3])[:-1]
+    error = 0.3 * np.linalg.norm(steps, axis=1).mean() * rays / np.linalg.norm(rays, axis=-1, keepdims=True)
+    scene_flow = (true.motion.scene_flow + error * moving[..., None]).astype(np.float32)
+    in_other_unit = true.with_(
+        motion=replace(true.motion, scene_flow=2 * scene_flow), depth=replace(true.depth, z=2 * true.depth.z)
+    )
+    measured = measure_errors(in_other_unit, ground_truth)
+    assert measured["scene_flow_along"].errors.mean() == pytest.approx(0.3, abs=1e-3)
+    assert measured["scene_flow_across"].errors.max() < 1e-3
+
+
+def test_curves_keep_the_highest_weights_or_the_smallest_errors_and_clips_count_equally():
+    gain = LabelGain(max_error=1.0)
+    gain.add(np.array([0.4, 0.2]), np.array([1.0, 0.0]))
+    gain.add(np.repeat([0.1, 0.9], 50), np.full(100, 0.5))
+    summary = gain.summarize()
+    assert summary["curves"]["curated"][24::25] == pytest.approx([0.4, 0.45, 1.4 / 3, 0.4])
+    assert summary["curves"]["perfect"][24::25] == pytest.approx([0.1, 0.15, 0.7 / 3, 0.4])
+    assert summary["intervals"] == {}
+
+
+def test_intervals_come_from_the_spread_between_clips():
+    gain = LabelGain(max_error=1.0)
+    errors = np.linspace(0, 1, 100)
+    for error in errors:
+        gain.add(np.full(20, error), np.ones(20))
+    intervals = gain.summarize()["intervals"]
+    assert intervals["all"] == pytest.approx(0.5 + np.array([-1.96, 1.96]) * errors.std() / 10, abs=0.005)
+    assert intervals["change"] == [0, 0]
+
+
+@pytest.mark.slow
+def test_a_label_without_any_weight_is_plotted_and_a_users_image_is_not_replaced(tmp_path):
+    out, true = _curated(tmp_path, _clip("a", 0.1, BAD_DEPTH))
+    assert "curated" not in _gains(out, true, tmp_path)["depth"]
+    plot = tmp_path / "gain.png"
+    for _ in range(2):
+        worldreel("evaluate", "labels", out, true, "--plot", plot)
+    plot.write_bytes(plot.read_bytes().replace(b"worldreel", b"somebody "))
+    with pytest.raises(InputError, match="was not written by this command"):
+        print_labels(out, true, plot=str(plot))
+
+
+def test_only_curated_clips_have_a_gain(tmp_path, capsys):
+    out, _ = _curated(tmp_path, _clip("a"))
+    true = write_run(tmp_path / "both", _clip("a"), later := _clip("b"))
+    assert _gains(true, true, tmp_path) is None
+    with pytest.raises(InputError, match="worldreel curate"):
+        print_labels(true, true, plot=str(tmp_path / "gain.png"))
+    shards.write_shard(f"{out}/shards", "y", [("b", shards.encode(later, shards.Store()), shards.index_row(later))])
+    print_labels(out, true)
+    assert "leaves out 1 clip" in capsys.readouterr().err
+
+
+def test_real_sequences_are_matched_by_the_name_of_their_folder(tmp_path):
+    true = _clip("a")
+    for name in "ab":
+        (folder := tmp_path / "sets" / name).mkdir(parents=True)
+        (folder / "video.mp4").write_bytes(codecs.encode_rgb(true.rgb, true.fps))
+        np.savez(folder / "truth.npz", depth_frames=[2, 8], depth=true.depth.z[[2, 8]])
+    out, _ = _curated(tmp_path, _clip("a"), replace(_clip("b", 0.1), source=str(folder / "video.mp4")))
+    assert _gains(out, tmp_path / "sets", tmp_path)["depth"]["all"] == pytest.approx(0.05, abs=1e-5)
+
+
+@pytest.mark.slow
+def test_the_benchmark_gives_each_threshold_the_error_that_it_removes(tmp_path, capsys):
+    clips = _clip("a", 0.02), _clip("b", 0.04), _clip("c", 0.3, BAD_DEPTH), _clip("d", 0.01, BAD_DEPTH)
+    bench_curation.main(_curated(tmp_path, *clips))
+    row = "| held_out.depth_error.fail_above | depth | 1 | 50.0% | 0.300 | 0.020 | 1 | 50.0% | 0.010 | 0.040 |"
+    assert row in capsys.readouterr().out
