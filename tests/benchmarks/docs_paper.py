@@ -21,7 +21,7 @@ from tests.support.miniatures import bedlam, drawing, dynamic_replica, omniworld
 from tests.support.networks import fake_vipe, scripted, tiny_networks
 from worldreel.curate.checks import Checks
 from worldreel.pipelines import recipes
-from worldreel.pipelines.evaluate.model import published, run
+from worldreel.pipelines.evaluate.model import published, report
 from worldreel.shared import shards
 
 FRAMES, SIDE = 9, 128
@@ -59,7 +59,7 @@ def check(page: Path, here: Path) -> None:
     assert {clip.cameras.source for clip in shards.read_clips(here / "spatialvid")} == {"vipe-default"}
     for test_set in ("general", "complex"):
         results = json.loads((here / f"{test_set}.json").read_text())
-        columns = {*run.QUALITY, *run.GEOMETRY} - {"object dynamic"}  # noise has no reliable flow
+        columns = {*report.QUALITY, *report.GEOMETRY} - {"object dynamic"}  # noise has no reliable flow
         missing = {arm: columns - result["total"].keys() for arm, result in results.items()}
         assert list(missing.values()) == [set()] * 5, missing
 

@@ -18,13 +18,13 @@ import cv2
 import numpy as np
 import yaml
 
-from ....shared import files, output
+from ....shared import output
 from ....shared.clip import AnnotatedClip
-from ....shared.config import differences, dump, load, order, to_inline_yaml
+from ....shared.config import differences, digest, dump, load, order, to_inline_yaml
 from ....shared.errors import InputError
 from ....shared.geometry import metrics
 from ....shared.output import kinds
-from ....shared.process import device, spawning
+from ....shared.process import device, messages, spawning
 from ....shared.shards.selection import check_current
 from ....train import loop
 from ....train.config import ARMS, TrainRecipe
@@ -35,45 +35,20 @@ from ....train.run import saved_options
 from ...recipes import AnnotateRecipe
 from ...train import generate, rooms
 from ...train.run import STOPPED_STATUS
-from .. import tables
 from ..model.decoder import read_batches
 from ..model.judge import Judge, Networks, fingerprint
 from ..model.measures import Gaussian, frechet
-from ..model.run import GEOMETRY, QUALITY
-from . import arms
-from .seeds import Measures, format_mean, plot
+from ..model.report import QUALITY, count_measured
+from . import ablation_baselines, ablation_report, arms
+from .ablation_report import BASELINE, HOW, RENDERING, RENDERING_COLUMNS
+from .seeds import Measures
 
 Run = tuple[str, int]
 """An arm and a seed."""
 
-COLUMNS = {
-    "L rgb": "diffusion_rgb",
-    "L gm": "diffusion_geometry",
-    "logRMSE clean": "clean depth log-RMSE scaled",
-    "logRMSE": "noisy depth log-RMSE scaled",
-    "δ1.25": "noisy d1.25 scaled",
-    "position": "noisy camera position",
-    "angle °": "noisy camera angle",
-    "flow moving": "noisy scene flow moving",
-    "flow all": "noisy scene flow all",
-    "mask IoU": "noisy mask IoU",
-    "PSNR": "made PSNR",
-    "latent FVD": "made latent FVD",
-    "made logRMSE": "made true depth log-RMSE",
-    "made angle °": "made true camera angle",
-    "made IoU": "made true mask IoU",
-}
-"""The measure behind each column that compares with held-out labels. `made` marks measures of generated clips."""
-QUALITY_COLUMNS, GEOMETRY_COLUMNS = ({name: f"made {name}" for name in names} for names in (QUALITY, GEOMETRY))
-"""The columns of the paper's Tables 3 and 2."""
-RENDERING = ("PSNR", "flow gap")
-HOW = ("unrendered", "rendered", "change")
-RENDERING_COLUMNS = {f"{name} {how}": f"made {name} {how}" for name in RENDERING for how in HOW}
-"""The columns of arms with a renderer: PSNR against the true video, and the gap between the video's flow and the generated flow."""
 RESULT = "ablation.json"
 _PAGES = ("ablation.md", RESULT, "ablation.png")
-BASELINE = "(constant baseline)"
-"""The row of a prediction that learned nothing: constant depth, a static camera and a static scene."""
+_BASELINES_KEY = "baselines"
 
 
 def ablate(
@@ -106,7 +81,7 @@ def ablate(
         device.announce(is_large=True)
         out = rooms.prepare_data(out, folder, recipe.sizes[0], held_out=clips)
         check_current(out)
-        baseline = metrics.average([arms.measure_baseline(batch) for batch in _read_held_out(out, recipe, clips)])
+        batches = _read_held_out(out, recipe, clips)
         stream = partial(Stream, out, sizes=recipe.sizes, partial_clips=recipe.partial_clips)
         data = stream(splits=recipe.splits).hash + stream(splits=("test",)).hash
         setup = {"clips": clips, "steps": steps, "data": data}
@@ -118,14 +93,32 @@ def ablate(
             tasks[run] = partial(_train_and_measure, out, place, runs[run], annotators, options, clips, steps)
             if target.is_up_to_date(keys[run], judged_by):
                 tasks[run] = partial(json.loads, (place / RESULT).read_text())
-        rows: list[dict[str, Any]] = [{"arm": BASELINE, "seed": None, "measures": baseline}]
+        if not target.is_up_to_date(_BASELINES_KEY, of_baselines := digest([judged_by, data, clips])):
+            measured = ablation_baselines.measure(batches, Judge(annotators, options))
+            target.put(_BASELINES_KEY, of_baselines, {}, {"rows": measured})
+        references = target.results[_BASELINES_KEY].facts["rows"]
+        constant = metrics.average([arms.measure_baseline(batch) for batch in batches])
+        rows: list[dict[str, Any]] = [{"arm": BASELINE, "seed": None, "measures": constant}]
         for (arm, seed), result in _run_tasks(runs, tasks, at_once):
             if not target.is_up_to_date(key := keys[arm, seed], judged_by):
                 target.put(key, judged_by, {f"{key}/{RESULT}": json.dumps(result | setup, indent=1).encode()})
-            rows.append({"arm": arm, "seed": seed, "measures": result["measures"]})
-            _write_results(folder, rows, (BASELINE, *names), clips)
-    print((folder / "ablation.md").read_text("utf-8"))
-    return {"rows": rows}
+            rows.append(_as_row((arm, seed), result, references))
+            ablation_report.write(folder, rows + references, names, clips)
+    ablation_report.show(folder, rows + references)
+    return {"rows": rows + references}
+
+
+def _as_row(run: Run, result: Mapping[str, Any], references: Sequence[ablation_report.Row]) -> dict[str, Any]:
+    """Turns the stored result of a run into its row of ablation.json."""
+    arm, seed = run
+    return {
+        "arm": arm,
+        "seed": seed,
+        "measures": result["measures"],
+        "clips": len(result["each"]),
+        "clips_measured": count_measured(result["each"], "made "),
+        "worse_than_repeated_frame": bool(ablation_report.find_defeats(result, references)),
+    }
 
 
 def _with_saved_options(folder: Path, recipe: TrainRecipe) -> TrainRecipe:
@@ -146,7 +139,7 @@ def _with_saved_options(folder: Path, recipe: TrainRecipe) -> TrainRecipe:
             now = origin.inherit(now)  # as the run's own recipe has
         recipe = load(TrainRecipe, recipe, list(_find_kept_options(recipe, now, saved)))
     if kept := order.describe_kept(str(folder), asked, recipe):
-        print(kept)
+        messages.note(kept)
     return recipe
 
 
@@ -198,7 +191,7 @@ def _train_and_measure(
     _copy_shared_stages(folder, recipe)
     batches = _read_held_out(out, recipe, clips)
     outcome = loop.train(recipe, out, str(folder))
-    print(f"{folder.name}: {outcome.message}")
+    messages.result(f"{folder.name}: {outcome.message}")
     if outcome.was_asked_to_stop:
         raise SystemExit(STOPPED_STATUS)
     models = parts.load(folder / "model")
@@ -283,20 +276,3 @@ def _copy_shared_stages(folder: Path, recipe: TrainRecipe) -> None:
         with output.write(folder, kinds.TRAINING, working=["checkpoints"]) as target:
             shutil.copytree(max(num_stages, key=num_stages.__getitem__) / "checkpoints", staged := target.staging())
             Path(staged).rename(folder / "checkpoints")
-
-
-def _write_results(to: Path, rows: Sequence[Mapping[str, Any]], names: Sequence[str], clips: int) -> None:
-    """Writes table, plot and numbers of the runs that are done, with the arms in the order of `names`."""
-    by_arm = {arm: runs for arm in names if (runs := [row["measures"] for row in rows if row["arm"] == arm])}
-    trained = {arm: runs for arm, runs in by_arm.items() if arm != BASELINE}
-    sections = [(by_arm, COLUMNS), (trained, QUALITY_COLUMNS), (trained, GEOMETRY_COLUMNS)]
-    if with_renderer := {arm: runs for arm, runs in by_arm.items() if "made PSNR change" in runs[0]}:
-        sections.append((with_renderer, RENDERING_COLUMNS))
-    files.write_whole(str(to / "ablation.md"), "\n".join(_format_table(*section) for section in sections).encode())
-    files.write_whole(str(to / "ablation.json"), json.dumps({"clips": clips, "rows": list(rows)}, indent=1).encode())
-    plot(to / "ablation.png", by_arm, COLUMNS | QUALITY_COLUMNS | GEOMETRY_COLUMNS)
-
-
-def _format_table(by_arm: Mapping[str, Sequence[Measures]], columns: Mapping[str, str]) -> str:
-    rows = ((arm, *(format_mean(runs, name) for name in columns.values())) for arm, runs in by_arm.items())
-    return tables.markdown(("arm", *columns), rows) + "\n"

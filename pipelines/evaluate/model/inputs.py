@@ -3,6 +3,7 @@
 import glob
 import logging
 from collections.abc import Callable, Collection
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
@@ -22,11 +23,19 @@ from ...train import test_sets
 log = logging.getLogger(__name__)
 
 
-Readers = list[Callable[[], AnnotatedClip]]
-"""A function for each clip, which reads it."""
+@dataclass(frozen=True)
+class Reader:
+    """Reads one clip when it is called. `parts` names the members of a shard to read; None reads all."""
+
+    name: str
+    """The clip's ID, or the name of a video file without its suffix."""
+    read: Callable[[Collection[str] | None], AnnotatedClip]
+
+    def __call__(self, parts: Collection[str] | None = None) -> AnnotatedClip:
+        return self.read(parts)
 
 
-def list_clips(folder: str, parts: Collection[str] | None = None) -> Readers:
+def list_clips(folder: str) -> list[Reader]:
     """The clips in a folder's shards, or if it has none, its videos. Says which files are left out.
 
     Raises InputError if there is no clip.
@@ -35,12 +44,12 @@ def list_clips(folder: str, parts: Collection[str] | None = None) -> Readers:
     videos = [uri for uri in found if uri.lower().endswith(video.SUFFIXES)]
     if any(uri.endswith(".tar") for uri in found):
         rows = (row for table in shards.iter_index(folder) for row in table.to_pylist() if row["status"] == "annotated")
-        readers: Readers = [partial(shards.read_clip, shards.folder_of(folder), row, parts) for row in rows]
+        readers = [Reader(row["clip_id"], partial(shards.read_clip, shards.folder_of(folder), row)) for row in rows]
         # `generate` writes each of its clips to videos/ too
         left_out = [uri for uri in videos if Path(uri).parent.name != "videos"]
         reason = "beside its shards"
     else:
-        readers = [partial(_read_video, uri, clip_id) for uri, clip_id in zip(videos, _unique_ids(videos))]
+        readers = list(map(_video_reader, videos, _unique_ids(videos)))
         left_out = sorted(set(found) - set(videos))
         reason = "without the suffix of a video"
     if not readers:
@@ -51,7 +60,7 @@ def list_clips(folder: str, parts: Collection[str] | None = None) -> Readers:
     return readers
 
 
-def list_real(real: str, names: Collection[str]) -> tuple[str, Readers]:
+def list_real(real: str, names: Collection[str]) -> tuple[str, list[Reader]]:
     """The real clips that generated ones with these names are compared with, and a description of them.
 
     A curated OUT gives its test set with most of the names, by default the general one. Any other folder gives every clip.
@@ -61,9 +70,10 @@ def list_real(real: str, names: Collection[str]) -> tuple[str, Readers]:
     try:
         sets = {name: test_sets.rows(real, name) for name in ("general", "complex")}
     except InputError as error:
-        return f"all in {real}, because there is no test set ({error})", list_clips(real, ["rgb"])
+        return f"all in {real}, because there is no test set ({error})", list_clips(real)
     name = max(sets, key=lambda name: sum(row["clip_id"] in names for row in sets[name]))
-    return f"the {name} test set of {real}", [partial(read_kept, real, row, ["rgb"]) for row in sets[name]]
+    readers = [Reader(row["clip_id"], partial(read_kept, real, row)) for row in sets[name]]
+    return f"the {name} test set of {real}", readers
 
 
 def name_of(clip: AnnotatedClip) -> str:
@@ -92,6 +102,10 @@ def _unique_ids(videos: list[str]) -> list[str]:
     """The names of the files, or their paths if two have the same name. An ID has no dot."""
     ids = [Path(uri).stem.replace(".", "-") for uri in videos]
     return ids if len(set(ids)) == len(ids) else [uri.replace("%", "%25").replace(".", "%2E") for uri in videos]
+
+
+def _video_reader(uri: str, clip_id: str) -> Reader:
+    return Reader(Path(uri).stem, lambda _: _read_video(uri, clip_id))
 
 
 def _read_video(uri: str, clip_id: str) -> AnnotatedClip:

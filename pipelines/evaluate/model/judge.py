@@ -115,6 +115,11 @@ class Judge:
         degenerate = reference.cameras.degenerate if reference.cameras else None
         return {"measures": values, "refused": refused, "reference_flags": degenerate, "fps": clip.fps}
 
+    def measure_still(self, clip: AnnotatedClip, image: UInt8[np.ndarray, "H W 3"] | None) -> dict[str, Any]:
+        """Measures a clip whose frames are all equal. Nothing moves in it, so the annotators need not run."""
+        motion = dict.fromkeys(("dynamic", "object dynamic", "length", "rotation_deg"), 0.0)
+        return {"measures": motion | measures.measure_quality(clip, self._backbones, self._interpolate, image)}
+
 
 def _without_labels(clip: AnnotatedClip) -> AnnotatedClip:
     return AnnotatedClip(**{part.name: getattr(clip, part.name) for part in fields(Clip)})

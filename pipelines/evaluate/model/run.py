@@ -1,13 +1,11 @@
-"""`worldreel evaluate model` and `evaluate latents`. docs/paper.md defines the columns of the tables."""
+"""`worldreel evaluate model` and `evaluate latents`. docs/evaluate.md defines the columns of the tables."""
 
 import hashlib
 import json
-import logging
 import time
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import is_dataclass
-from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -16,24 +14,22 @@ from ....shared import files, output
 from ....shared.clip import AnnotatedClip
 from ....shared.errors import InputError
 from ....shared.geometry import metrics
-from ....shared.process import device, terminal
+from ....shared.process import device, messages
 from ....shared.shards.selection import check_current
 from ....train.config import LATENT, TrainRecipe
 from ....train.data.stream import Stream
 from ....train.models import parts
 from ...engine import progress
 from ...recipes import AnnotateRecipe
-from .. import tables
-from . import decoder, inputs, measures, published
+from . import baselines, decoder, inputs, measures, report
 from .judge import Judge, Networks, fingerprint
+from .report import Result
 
-log = logging.getLogger(__name__)
+_JSON_PREFIXES = {baselines.REPEATED: "repeated_frame.", baselines.TRUE: "true_clips."}
+"""The means of a folder's baselines are stored in its `total`, under names with these prefixes."""
+_FRAMES_ONLY = ("rgb",)
 
-
-QUALITY = ("dynamic", "object dynamic", "m.s.", "i2v-s", "i2v-b", "s.c.", "b.c.", "FVD", "FID")
-"""The columns of the paper's Tables 1 and 3, with two that it does not have: `object dynamic` and `b.c.`."""
-GEOMETRY = ("log_rmse", "delta_1.25", "ate", "rte", "rre_deg", "length", "rotation_deg")
-"""The columns of the paper's Table 2."""
+_Features = dict[str, measures.Gaussian]
 
 
 def evaluate_model(
@@ -59,34 +55,17 @@ def evaluate_model(
     readers = {folder: inputs.list_clips(folder) for folder in generated}
     if real is not None:
         inputs.list_real(real, ())
-    judge = Judge(recipe, options)
+    evaluation = _Evaluation(Judge(recipe, options), saved, real, images)
     results = {}
-    notes = []
-    real_features: dict[str, dict[str, measures.Gaussian]] = {}
-    for folder, of_folder in readers.items():
-        measured = {}
-        names = set[str]()
-        features = judge.new_features()
-        for clip in _with_progress(folder, of_folder):
-            image = inputs.find_image(clip, images)
-            key = saved.key(clip, image)
-            measured[clip.id] = saved.clips.get(key) or saved.add(key, judge.measure(clip, image))
-            names.add(inputs.name_of(clip))
-            judge.add_features(features, clip.rgb)
-        total = metrics.average([clip["measures"] for clip in measured.values()])
-        if features and real is not None:
-            which, of_real = inputs.list_real(real, names)
-            if which not in real_features:
-                real_features[which] = judge.new_features()
-                for clip in _with_progress(real, of_real):
-                    judge.add_features(real_features[which], clip.rgb)
-            total |= {name: measures.frechet(real_features[which][name], features[name]) for name in features}
-            notes.append(f"{folder}: {' and '.join(features)} against {len(of_real)} real clips, {which}")
-        results[folder] = {"clips": measured, "total": total}
-    saved.finish(results)
-    _print_tables(results)
-    for note in (*notes, *_describe_gaps(results), *_describe_rates(results), *_describe_networks(options, recipe)):
-        print(terminal.plain(note))
+    references = {}
+    with messages.warnings_last():
+        for folder, of_folder in readers.items():
+            results[folder], references[folder] = evaluation.measure_folder(folder, of_folder)
+            for baseline, result in references[folder].items():
+                results[folder]["total"] |= metrics.prefixed(_JSON_PREFIXES[baseline], result["total"])
+        saved.finish(results)
+        report.print_results(results, references)
+        report.print_setup(options, recipe)
     return results
 
 
@@ -100,14 +79,82 @@ def evaluate_latents(out: str, recipe: TrainRecipe, clips: int) -> dict[str, flo
     per_clip = [decoder.measure_round_trip(vae, batch.to(place), recipe.model.latent) for batch in batches]
     errors = metrics.average(per_clip)
     without_vae = {name.removesuffix(" limit"): value for name, value in errors.items() if name.endswith(" limit")}
-    print(f"{sum(map(bool, per_clip))} of {len(per_clip)} clips have depth and flow; VAE of {recipe.model.base}")
-    print(format_table({"with the VAE": errors, "without": without_vae}, ("AbsRel", "EPE")))
+    measured = f"{sum(map(bool, per_clip))} of {len(per_clip)} clips"
+    table = report.format_table({"with the VAE": errors, "without": without_vae}, ("AbsRel", "EPE"))
+    messages.result(f"Errors of depth (AbsRel) and flow (EPE) in {measured}, with the VAE of {recipe.model.base}:")
+    messages.result(*table.splitlines())
     return errors
 
 
-def format_table(rows: Mapping[str, Mapping[str, float]], columns: Sequence[str]) -> str:
-    """A Markdown table with a row for each model, as in the paper."""
-    return tables.markdown(("method", *columns), ((name, *tables.cells(row, columns)) for name, row in rows.items()))
+class _Evaluation:
+    """Measures folders of clips, each with its baselines. What several folders share is measured once."""
+
+    def __init__(self, judge: Judge, saved: "_Saved", real: str | None, images: str | None) -> None:
+        self._judge = judge
+        self._saved = saved
+        self._real = real
+        self._images = images
+        self._real_features: dict[str, _Features] = {}
+
+    def measure_folder(self, folder: str, readers: Sequence[inputs.Reader]) -> tuple[Result, dict[str, Result]]:
+        """Returns the result of the folder, and the result of each baseline by its name."""
+        names = [inputs.name_of(read(())) for read in readers] if self._real else []
+        which, real = inputs.list_real(self._real, set(names)) if self._real else ("", [])
+        true_clips = _match_by_name(names, real)
+        of_model = {}
+        of_repeated = {}
+        features = self._judge.new_features()
+        repeated_features = self._judge.new_features()
+        for clip in _with_progress(folder, readers):
+            read_true = true_clips.get(inputs.name_of(clip))
+            true = read_true(_FRAMES_ONLY) if read_true else None
+            image = inputs.find_image(clip, self._images)
+            repeated = baselines.repeat_frame(clip, (true or clip).rgb[0] if image is None else image)
+            of_model[clip.id] = self._measure(self._judge.measure, clip, image, true)
+            of_repeated[clip.id] = self._measure(self._judge.measure_still, repeated, image, true)
+            self._judge.add_features(features, clip.rgb)
+            self._judge.add_features(repeated_features, repeated.rgb)
+        references = {baselines.REPEATED: _summarize(of_repeated, self._distances(repeated_features, which, real))}
+        if real:
+            references[baselines.TRUE] = self._measure_true(list(true_clips.values()) or real[: len(readers)])
+        if features:
+            messages.note(f"{folder}: measured {' and '.join(features)} against {len(real)} real clips, {which}.")
+        return _summarize(of_model, self._distances(features, which, real)), references
+
+    def _measure(
+        self,
+        measure: Callable[..., dict[str, Any]],
+        clip: AnnotatedClip,
+        image: np.ndarray | None,
+        true: AnnotatedClip | None = None,
+    ) -> dict[str, Any]:
+        """Returns a clip's saved or new measures, with its PSNR if the true clip is given."""
+        key = self._saved.key(clip, image)
+        found = self._saved.clips.get(key) or self._saved.add(key, measure(clip, image))
+        return found if true is None else found | {"measures": found["measures"] | baselines.measure_psnr(clip, true)}
+
+    def _measure_true(self, readers: Sequence[inputs.Reader]) -> Result:
+        clips = _with_progress("the true clips", readers)
+        return _summarize({clip.id: self._measure(self._judge.measure, clip, clip.rgb[0]) for clip in clips}, {})
+
+    def _distances(self, features: _Features, which: str, real: Sequence[inputs.Reader]) -> dict[str, float]:
+        """Returns the Fréchet distances to the real clips, which `which` identifies."""
+        if features and which not in self._real_features:
+            self._real_features[which] = self._judge.new_features()
+            for clip in _with_progress("the features of the real clips", real, _FRAMES_ONLY):
+                self._judge.add_features(self._real_features[which], clip.rgb)
+        return {name: measures.frechet(self._real_features[which][name], features[name]) for name in features}
+
+
+def _match_by_name(names: Collection[str], real: Sequence[inputs.Reader]) -> dict[str, inputs.Reader]:
+    """Finds the real clip of each name. A name that several real clips have matches none of them."""
+    counts = Counter(read.name for read in real)
+    unique = {read.name: read for read in real if counts[read.name] == 1}
+    return {name: unique[name] for name in sorted(names) if name in unique}
+
+
+def _summarize(clips: Mapping[str, Any], distances: dict[str, float]) -> Result:
+    return {"clips": clips, "total": metrics.average([clip["measures"] for clip in clips.values()]) | distances}
 
 
 class _Saved:
@@ -148,56 +195,12 @@ class _Saved:
             files.remove(self._partial)
 
 
-def _with_progress(folder: str, readers: inputs.Readers) -> Iterator[AnnotatedClip]:
+def _with_progress(
+    subject: str, readers: Sequence[inputs.Reader], parts: Collection[str] | None = None
+) -> Iterator[AnnotatedClip]:
     started = time.monotonic()
-    for done, read in enumerate(readers):
-        left = f", {progress.left((time.monotonic() - started) / done * (len(readers) - done))}" if done else ""
-        log.info(terminal.plain(f"{folder}: clip {done + 1} of {len(readers)}{left}"))
-        yield read()
-
-
-def _print_tables(results: dict[str, Any]) -> None:
-    is_unique = len({Path(folder).name for folder in results}) == len(results)
-    rows = {Path(folder).name if is_unique else folder: result["total"] for folder, result in results.items()}
-    if len(results) == 1:
-        (result,) = results.values()
-        rows = {name: clip["measures"] for name, clip in result["clips"].items()} | {"mean": result["total"]}
-    for columns in (QUALITY, GEOMETRY, measures.SIGNATURES):
-        print(format_table(rows, columns), end="\n\n")
-    print("delta_1.25 is in percent; ate, rte and length are in median depths")
-    print("signatures: from the clip's own labels; everything else from labels that were estimated from its frames")
-
-
-def _describe_gaps(results: dict[str, Any]) -> Iterator[str]:
-    """Which means are not of all clips, and why clips lack measures, the most frequent reason first."""
-    refused = Counter[str]()
-    for folder, result in results.items():
-        clips = result["clips"].values()
-        counts = Counter(name for clip in clips for name in (*QUALITY, *GEOMETRY) if name in clip["measures"])
-        if partial := [f"{name} {count}" for name, count in counts.items() if count < len(clips)]:
-            yield f"{folder}: of its {len(clips)} clips, only so many have a value: {', '.join(partial)}"
-        reasons = (item for clip in clips for item in clip["refused"].items())
-        refused.update(f"no {kind}: {reason.partition(': ')[2] or reason}" for kind, reason in reasons)
-    yield from (f"{reason} ({terminal.number(count, 'clip')})" for reason, count in refused.most_common())
-
-
-def _describe_rates(results: dict[str, Any]) -> Iterator[str]:
-    """The step between the frames that the dynamic degree compares."""
-    rates = sorted({round(clip["fps"], 2) for result in results.values() for clip in result["clips"].values()})
-    steps = ", ".join(f"{measures.frame_step(fps)} at {fps:g} frames a second" for fps in rates)
-    yield f"dynamic: the step between the compared frames is {steps}; a larger step makes the same frames more dynamic"
-
-
-def _describe_networks(options: Networks, recipe: AnnotateRecipe) -> Iterator[str]:
-    """Which networks and annotators were used, and which are missing."""
-    for option, weights in options.hashes().items():
-        frames = f", on the first {options.fvd_frames} frames (--fvd-frames)" if option == "fvd" else ""
-        yield f"{option}: {Path(getattr(options, option)).name}, weights {weights}{frames}"
-    for option, network in published.NETWORKS.items():
-        if getattr(options, option) is None:
-            yield f"no {network.columns}: {network.name} is not on this machine; `{published.FETCH}` downloads it"
-    if missing := [name for name in ("fvd", "fid") if getattr(options, name) is None]:
-        yield f"no {' and '.join(map(str.upper, missing))}: give {', '.join(f'--{name}' for name in missing)} and --real"
-    plan = recipe.plan
-    kinds = {label: stage.kind for stage in reversed(plan.stages) for label in plan.outputs(stage)}
-    yield f"reference: {kinds['cameras']} cameras, {kinds['raw_depth']} depth, {kinds['flow']} flow"
+    with messages.ProgressBar() as bar:
+        for done, read in enumerate(readers):
+            left = f", {progress.left((time.monotonic() - started) / done * (len(readers) - done))}" if done else ""
+            bar.update(f"Measuring {subject}: clip {done + 1} of {len(readers)}{left}", done, len(readers))
+            yield read(parts)

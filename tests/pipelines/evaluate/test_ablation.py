@@ -13,8 +13,10 @@ from tests.support.networks import scripted
 from tests.support.processes import forked
 from tests.support.training import corpus, examples
 from tests.support.training.runs import late_signal
+from worldreel.annotate.datasets.synthetic import rooms, worlds
 from worldreel.pipelines import recipes
-from worldreel.pipelines.evaluate.experiments import ablation, arms
+from worldreel.pipelines.evaluate.experiments import ablation, ablation_baselines, ablation_report, arms
+from worldreel.pipelines.evaluate.model.baselines import REPEATED, TRUE
 from worldreel.pipelines.evaluate.model.judge import Networks
 from worldreel.shared.config import dump, load
 from worldreel.shared.errors import InputError
@@ -58,10 +60,12 @@ def test_a_signal_after_the_last_step_of_a_training_ends_the_ablation(root, tmp_
 
 
 @pytest.mark.slow
-def test_all_arms_one_table_nothing_twice(root, tmp_path, draw_plot):
+def test_all_arms_one_table_nothing_twice(root, tmp_path, draw_plot, capsys):
     found = _ablate(root, tmp_path)
     rows = {row["arm"]: row["measures"] for row in found["rows"]}
-    assert set(rows) == {ablation.BASELINE, *ARMS}
+    assert set(rows) == {ablation.BASELINE, *ARMS, REPEATED, TRUE}
+    assert rows[REPEATED]["made PSNR"] == pytest.approx(rows[ablation.BASELINE]["made PSNR"])
+    assert capsys.readouterr().err.count("is worse than a repeated first frame") == len(ARMS)
     assert rows["frozen_backbone"]["noisy depth log-RMSE scaled"] > 0
     assert "diffusion_geometry" in rows["frozen_backbone"]
     assert "diffusion_geometry" not in rows["base_finetuned"]
@@ -72,10 +76,11 @@ def test_all_arms_one_table_nothing_twice(root, tmp_path, draw_plot):
     assert kept == {name for name in before.state_dict() if name.startswith("backbone.")}  # the heads learned
     events = [json.loads(line) for line in (tmp_path / "frozen_backbone-0" / "events.jsonl").read_text().splitlines()]
     assert [event["step"] for event in events if event["event"] == "start"] == [2]  # after the stages it shares
-    table, quality, _ = (tmp_path / "ablation.md").read_text().split("\n\n")
+    table, quality, _, summary = (tmp_path / "ablation.md").read_text().split("\n\n")
+    assert all(f"| {arm} | 0 | **yes** | motion 1 of 1" in summary for arm in ARMS)
     assert quality.startswith("| arm | dynamic | object dynamic | m.s. | i2v-s | i2v-b | s.c. | b.c. | FVD | FID |")
     assert all(0 < rows[arm]["made i2v-s"] <= 1 for arm in ARMS)
-    assert [line.split("|")[1].strip() for line in table.splitlines()[2:]] == [ablation.BASELINE, *ARMS]
+    assert [line.split("|")[1].strip() for line in table.splitlines()[2:]] == [ablation.BASELINE, *ARMS, REPEATED]
     results = {path: path.stat().st_mtime_ns for path in tmp_path.glob(f"*/{ablation.RESULT}")}
     assert _ablate(root, tmp_path) == found
     assert {path: path.stat().st_mtime_ns for path in tmp_path.glob(f"*/{ablation.RESULT}")} == results
@@ -84,10 +89,31 @@ def test_all_arms_one_table_nothing_twice(root, tmp_path, draw_plot):
     other = corpus.write(tmp_path / "other", height=32, width=48, split=lambda n: "test" if n == 2 else "train")
     with pytest.raises(InputError, match="other clips"):
         _ablate(str(other), tmp_path, subject=None)
-    _, again = _ablate(root, tmp_path, ["base_finetuned"], subject=None)["rows"]
+    _, again, _, true = _ablate(root, tmp_path, ["base_finetuned"], subject=None)["rows"]
     assert "made i2v-s" not in again["measures"]
+    assert "made i2v-s" in rows[TRUE].keys() - true["measures"].keys()
     draw_plot()
     assert (tmp_path / "ablation.png").stat().st_size > 1000
+
+
+def test_the_true_clip_of_a_sample_has_its_cameras_and_depth():
+    true = scene.tiny("orbit")
+    clip = ablation_baselines._as_clip(examples.batch("orbit"))
+    assert clip.cameras.world_from_cam == pytest.approx(true.cameras.world_from_cam, abs=1e-5)
+    assert (clip.depth.z == true.depth.z).all()
+
+
+def test_the_recipe_small_reads_whole_synthetic_captions():
+    size = {"frames": 9, "height": 64, "width": 96}
+    captions = [source.build(number, **size)[-1] for source in (rooms, worlds) for number in range(30)]
+    assert max(len(caption.encode()) for caption in captions) < SMALL.model.text.length
+
+
+def test_an_existing_ablation_keeps_its_text_length_and_splits(tmp_path):
+    earlier = load(TrainRecipe, SMALL, ["model.text.length=16", "splits=[train, validation, test]"])
+    (tmp_path / "full-0").mkdir()
+    (tmp_path / "full-0" / "recipe.yaml").write_text(dump(arms.recipe_of(earlier, "full", 0)))
+    assert ablation._with_saved_options(tmp_path, recipes.train_recipe("small", [])) == earlier
 
 
 def test_a_generated_clip_is_held_against_the_true_one():
@@ -125,8 +151,8 @@ def test_arms_with_a_renderer_say_what_rendering_changes(tmp_path):
     assert rendered["flow gap rendered"] == 0 > rendered["flow gap change"]
     assert rendered["PSNR change"] > 10
     measures = {f"made {name}": value for name, value in rendered.items()} | {"made flow gap rendered error": 0.25}
-    ablation._write_results(tmp_path, [{"arm": "full", "measures": measures}], ["full"], 2)
-    assert "| 0 ± 0.25 |" in (tmp_path / "ablation.md").read_text().splitlines()[-1]
+    ablation_report.write(tmp_path, [{"arm": "full", "measures": measures}], ["full"], 2)
+    assert "| 0 ± 0.25 |" in (tmp_path / "ablation.md").read_text().split("\n\n")[3]
     full, plain = (arms.recipe_of(ROOMS_ARMS, arm, 0) for arm in ("without_joint", "base_finetuned"))
     assert [phase.stage.kind for phase in full.phases] == ["generator", "decoder", "renderer"]
     assert not plain.model.renderer

@@ -3,16 +3,18 @@
 import json
 from dataclasses import replace
 
+import numpy as np
 import pytest
 
 from tests.support import scene, videos
 from tests.support.networks import scripted
 from tests.support.training import corpus
 from worldreel.pipelines import recipes
-from worldreel.pipelines.evaluate.model import decoder, inputs, run
+from worldreel.pipelines.evaluate.model import baselines, decoder, inputs, report, run
 from worldreel.pipelines.evaluate.model.judge import Judge, Networks
 from worldreel.pipelines.evaluate.model.measures import SIGNATURES
 from worldreel.shared import shards
+from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.errors import InputError
 from worldreel.shared.shards import codecs
 from worldreel.train.config import Size
@@ -52,20 +54,20 @@ def test_every_column_of_the_papers_tables(network, tmp_path, capsys):
     assert {"dynamic", "object dynamic", "i2v-s", "i2v-b", "s.c.", "b.c.", "FVD", "FID"} <= set(total)
     assert abs(total["FVD"]) < 1e-6  # made and real are the same clips
     assert abs(total["FID"]) < 1e-6
-    assert set(run.GEOMETRY) <= set(total)
+    assert set(report.GEOMETRY) <= set(total)
     assert 20 < total["delta_1.25"] <= 100  # nine small frames tell the annotator little
     assert not any(total[name] for name in SIGNATURES)
     assert found[made]["clips"]["many_moving"]["measures"]["object dynamic"] == 1
-    printed, progress = capsys.readouterr()
-    assert f"{made}: clip 2 of 2" in progress
+    printed, notes = capsys.readouterr()
+    assert f"{made}: clip 1 of 2" in notes
     assert "| method | dynamic | object dynamic | m.s. | i2v-s | i2v-b | s.c. | b.c. | FVD | FID |" in printed
     assert "| method | log_rmse | delta_1.25 | ate | rte | rre_deg | length | rotation_deg |" in printed
-    assert f"FVD and FID against 2 real clips, all in {made}" in printed
-    assert (
-        "no m.s.: AMT-S is not on this machine; `worldreel tools weights fetch --recipe evaluate` downloads it"
-        in printed
-    )
-    assert "reference: flow_ba cameras, multiview depth, dis flow" in printed
+    assert f"FVD and FID against 2 real clips, all in {made}" in notes
+    assert "`worldreel tools weights fetch --recipe evaluate` downloads:\n  m.s.: AMT-S" in notes
+    assert "judged with flow_ba cameras, multiview depth and dis flow" in notes
+    assert total["repeated_frame.FVD"] > total["FVD"]
+    assert total["true_clips.log_rmse"] == pytest.approx(total["log_rmse"], rel=0.2)
+    assert "geometry 2 of 2" in printed
     assert json.loads((tmp_path / "x.json").read_text())[made]["total"] == total
 
 
@@ -96,11 +98,40 @@ def test_videos_of_any_model_beside_ours(network, tmp_path, capsys, monkeypatch)
     theirs, ours = (found[place]["total"] for place in places)
     assert theirs["s.c."] == pytest.approx(ours["s.c."], abs=0.01)
     assert theirs.keys() & {"log_rmse", "i2v-s", "length", "rotation_deg"} == {"length", "rotation_deg"}
-    printed = capsys.readouterr().out
+    printed, notes = capsys.readouterr()
     assert "| theirs |" in printed
     assert "| made |" in printed
-    assert "no geometry: the geometry metrics need depth and cameras" in printed
-    assert "no i2v scores: the image that it was made from is unknown; give --images (2 clips)" in printed
+    assert "geometry of 2 clips could not be measured: the geometry metrics need depth and cameras" in notes
+    assert "i2v scores of 2 clips could not be measured: the image that it was made from is unknown" in notes
+    assert "cannot tell whether" in notes
+
+
+@pytest.mark.slow
+def test_noise_is_worse_than_a_repeated_frame_and_the_true_video_is_not(tmp_path, capsys):
+    real = _write_videos(tmp_path / "real", ["a.mp4"])
+    good = _write_videos(tmp_path / "good", ["a.mp4"])
+    (noise := tmp_path / "noise").mkdir()
+    frames = np.random.default_rng(0).integers(0, 256, (5, 48, 64, 3), np.uint8)
+    (noise / "a.mp4").write_bytes(codecs.encode_rgb(frames, 8.0, crf=10))
+    found = run.evaluate_model([good, str(noise)], JUDGE, real=real)
+    assert list(found) == [good, str(noise)]
+    assert list(found[good]) == ["clips", "total"]
+    true = inputs.list_clips(real)[0]().rgb.astype(float)
+    expected = np.mean([10 * np.log10(255**2 / np.square(frame - true[0]).mean()) for frame in true[1:]])
+    assert found[str(noise)]["total"]["repeated_frame.PSNR"] == pytest.approx(expected)
+    printed, notes = capsys.readouterr()
+    assert "| (repeated first frame) | 0.000 |" in printed
+    assert "| (true clips) |" in printed
+    assert f"{noise} is worse than a repeated first frame" in notes
+    assert f"{good} is worse" not in notes
+
+
+def test_psnr_compares_frames_of_the_same_time_and_size():
+    true = scene.tiny("orbit")
+    larger = true.rgb.repeat(2, axis=1).repeat(2, axis=2)
+    slower = AnnotatedClip(id="a", rgb=larger[::2], fps=true.fps / 2, source="a", frames=true.frames[::2])
+    too_fast = replace(slower, fps=true.fps)
+    assert baselines.measure_psnr(slower, true)["PSNR"] > baselines.measure_psnr(too_fast, true)["PSNR"] + 3
 
 
 @pytest.mark.parametrize("change", ["nothing", "video", "recipe", "network"])

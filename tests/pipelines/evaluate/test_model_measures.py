@@ -9,7 +9,7 @@ import torch
 from tests.support import scene
 from tests.support.training import examples
 from worldreel.pipelines.evaluate.model import decoder, measures
-from worldreel.pipelines.evaluate.model.run import format_table
+from worldreel.pipelines.evaluate.model.report import format_table
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.errors import InputError
 from worldreel.shared.geometry import metrics

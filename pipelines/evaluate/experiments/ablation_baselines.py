@@ -1,0 +1,57 @@
+"""Measures the baselines of an ablation on its held-out clips: the repeated first frame, and the true clips themselves."""
+
+from collections.abc import Sequence
+from itertools import accumulate
+from typing import Any
+
+import numpy as np
+
+from ....shared.clip import AnnotatedClip, Cameras, Depth
+from ....shared.geometry import metrics, poses
+from ....train.data.sample import FPS, Batch
+from ..model import baselines
+from ..model.judge import Judge
+from ..model.measures import frechet
+from ..model.report import count_measured
+
+_SOURCE = "held-out labels"
+
+
+def measure(batches: Sequence[Batch], judge: Judge) -> list[dict[str, Any]]:
+    """Returns a row of the ablation's results for each baseline. Each batch holds one clip."""
+    of_repeated = []
+    of_true = []
+    repeated_features = judge.new_features()
+    true_features = judge.new_features()
+    for true in map(_as_clip, batches):
+        image = true.rgb[0]
+        repeated = baselines.repeat_frame(true, image)
+        of_repeated.append(judge.measure_still(repeated, image)["measures"] | baselines.measure_psnr(repeated, true))
+        of_true.append(judge.measure(true, image)["measures"])
+        judge.add_features(repeated_features, repeated.rgb)
+        judge.add_features(true_features, true.rgb)
+    means = metrics.average(of_repeated)
+    if len(batches) > 1:
+        means |= {name: frechet(true_features[name], repeated_features[name]) for name in true_features}
+    true_means = metrics.prefixed("made ", metrics.average(of_true))
+    counts = {"clips": len(of_true), "clips_measured": count_measured(of_true)}
+    return [
+        {"arm": baselines.REPEATED, "seed": None, "measures": metrics.prefixed("made ", means)},
+        {"arm": baselines.TRUE, "seed": None, "measures": true_means, **counts},
+    ]
+
+
+def _as_clip(batch: Batch) -> AnnotatedClip:
+    """Returns the clip that a perfect model would generate for this sample: its frames, depth and cameras."""
+    rgb = batch.rgb[0].numpy()
+    clip = AnnotatedClip(id=batch.ids[0], rgb=rgb, fps=FPS, source=_SOURCE, frames=np.arange(len(rgb)))
+    if not (batch.has_depth and batch.has_cameras):
+        return clip
+    steps = poses.inverse(batch.next_from_cam[0].double().numpy())
+    world_from_cam = np.stack(list(accumulate(steps, np.matmul, initial=np.eye(4))))
+    intrinsics = batch.frame_intrinsics[0].double().numpy()
+    valid = batch.depth_valid[0].numpy()
+    return clip.with_(
+        depth=Depth(z=batch.depth[0].numpy() * valid, valid=valid, metric=False, source=_SOURCE),
+        cameras=Cameras(world_from_cam=world_from_cam, intrinsics=intrinsics, metric=False, source=_SOURCE),
+    )
