@@ -70,7 +70,7 @@ def calibrate(
         raise InputError("--static and --held-out name filmed sequences, expected --filmed FOLDER with them")
     if filmed is not None:
         paths.require_local(clips, "with --filmed, CLIPS")
-        run.compare_with_filmed(clips, filmed, config, to, static=static, held_out=held_out)
+        run.compare_with_real(clips, filmed, config, to, static=static, held_out=held_out)
     elif reviews is not None:
         run.compare_with_reviews(clips, reviews, config, to)
     elif truth is not None:

@@ -65,9 +65,9 @@ class Walk(world.World):
 
     @cached_property
     def world_from_cam(self) -> np.ndarray:
-        draws = np.random.default_rng(self.seed)
-        step = draws.uniform((0.03, -0.03, -0.01), (0.07, 0.06, 0.01)) * (draws.choice((-1, 1)), 1, 1)
-        yaw, pitch = draws.uniform(-0.8, 0.8, 2)
+        rng = np.random.default_rng(self.seed)
+        step = rng.uniform((0.03, -0.03, -0.01), (0.07, 0.06, 0.01)) * (rng.choice((-1, 1)), 1, 1)
+        yaw, pitch = rng.uniform(-0.8, 0.8, 2)
         north = np.array([[1, 0, 0], [0, 0, 1], [0, -1, 0.0]])
         rotations = [
             world.rotation("z", yaw * s) @ world.rotation("x", pitch * s - 6) @ north for s in range(self.num_frames)

@@ -23,7 +23,7 @@ from worldreel.annotate.datasets import reading
 from worldreel.annotate.depth.transformers import Transformers
 from worldreel.pipelines.evaluate import tables
 from worldreel.pipelines.evaluate.ground_truth import layouts
-from worldreel.pipelines.evaluate.ground_truth.filmed import Filmed
+from worldreel.pipelines.evaluate.ground_truth.filmed import RealSequence
 from worldreel.pipelines.train.generate import size_of
 from worldreel.shared import camera, video
 from worldreel.shared.clip import AnnotatedClip
@@ -64,7 +64,7 @@ def at_quarters(values: np.ndarray) -> np.ndarray:
     return values[step::step]
 
 
-def find_windows(sequence: Filmed, size: Size, max_turn_deg: float, max_move: float) -> Iterator[Window]:
+def find_windows(sequence: RealSequence, size: Size, max_turn_deg: float, max_move: float) -> Iterator[Window]:
     """Yields, for each third of a sequence, the longest window from its start whose camera stays within the limits."""
     true = sequence.ground_truth() if sequence.ground_truth else None
     if true is None or not true.intrinsics:
@@ -100,7 +100,7 @@ def find_windows(sequence: Filmed, size: Size, max_turn_deg: float, max_move: fl
                 break
 
 
-def _read_frames(sequence: Filmed) -> list[np.ndarray]:
+def _read_frames(sequence: RealSequence) -> list[np.ndarray]:
     if sequence.video is None:
         return [reading.read_rgb(str(path)) for path in sequence.images[:MAX_FRAMES]]
     return [rgb for number, rgb in video.frames(video.probe(str(sequence.video))) if number < MAX_FRAMES]

@@ -1,4 +1,4 @@
-"""Cameras on unusual rendered clips: is any of them wrong without a flag?
+"""Cameras on unusual synthetic clips: is any of them wrong without a flag?
 
     python tests/benchmarks/bench_cameras.py [--only NAMES] [--json FILE]
 

@@ -3,7 +3,7 @@
     python tests/benchmarks/bench_cpu.py [DATA] [--only PATTERNS] [--recipe NAME] [--set OPTIONS]
     python tests/benchmarks/bench_cpu.py --runs BEFORE AFTER
 
-The first form annotates one clip of each shot at 49x480x720; without DATA, of rendered scenes. The second compares runs
+The first form annotates one clip of each shot at 49x480x720; without DATA, of synthetic scenes. The second compares runs
 that exist, such as those of two checkouts. The figures come from the journal: `cpu` less `network_cpu`, which includes flow.
 """
 
@@ -19,7 +19,7 @@ from tests.benchmarks import bench_filmed
 from tests.support import scene
 from worldreel.pipelines.evaluate import tables
 from worldreel.pipelines.evaluate.ground_truth import layouts
-from worldreel.pipelines.evaluate.ground_truth.filmed import Filmed
+from worldreel.pipelines.evaluate.ground_truth.filmed import RealSequence
 from worldreel.pipelines.evaluate.ground_truth.truth import GroundTruth
 from worldreel.shared import files
 from worldreel.shared.shards import codecs
@@ -30,7 +30,9 @@ NETWORKS = "(networks)"
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("data", type=Path, nargs="?", help="a folder of videos or of a dataset; see docs/benchmark.md")
+    parser.add_argument(
+        "data", type=Path, nargs="?", help="a folder of videos or of a dataset; see docs/contributing/benchmark.md"
+    )
     parser.add_argument("--only", default="", help="patterns of the sequences to take, separated by blanks")
     parser.add_argument("--recipe", default="auto", help="as for `worldreel annotate`")
     parser.add_argument("--set", action="append", default=[], help="options of the recipe, separated by blanks")
@@ -69,14 +71,14 @@ def seconds_by_stage(run: Path) -> Counter[str]:
     return seconds
 
 
-def one_clip_each(sequences: dict[str, Filmed], out: Path, recipe: str, *options: str) -> Path:
+def one_clip_each(sequences: dict[str, RealSequence], out: Path, recipe: str, *options: str) -> Path:
     """Annotates one clip of each shot with one worker, through the command line. Returns the run."""
     options = ("cut.max_clips_per_shot=1", "fleet.workers=1", *options)
     asked = argparse.Namespace(images=300, set=options, recipe=recipe, inline=False)
     return bench_filmed.annotate(sequences, out / "annotated", asked)
 
 
-def rendered(kinds: Sequence[str], out: Path) -> dict[str, Filmed]:
+def rendered(kinds: Sequence[str], out: Path) -> dict[str, RealSequence]:
     """Scenes of `tests/support/scene.py` as videos in this folder, with their true cameras."""
     sequences = {}
     for kind in kinds:
@@ -85,7 +87,7 @@ def rendered(kinds: Sequence[str], out: Path) -> dict[str, Filmed]:
         files.write_whole(out / f"{name}.mp4", codecs.encode_rgb(clip.rgb, clip.fps))
         poses = dict(enumerate(clip.cameras.world_from_cam))
         truth = GroundTruth(frames=range(len(poses)), size=clip.shape[1:], world_from_cam=poses)
-        sequences[name] = Filmed(name=name, video=out / f"{name}.mp4", ground_truth=lambda truth=truth: truth)
+        sequences[name] = RealSequence(name=name, video=out / f"{name}.mp4", ground_truth=lambda truth=truth: truth)
     return sequences
 
 

@@ -9,7 +9,7 @@ prints the errors of `evaluate sweep` against the ground truth of those sequence
 import argparse
 from pathlib import Path
 
-from worldreel.pipelines.evaluate.experiments.filmed import FilmedWindows
+from worldreel.pipelines.evaluate.experiments.filmed import RealWindows
 from worldreel.pipelines.evaluate.model import decoder
 from worldreel.pipelines.train.generator import locate
 from worldreel.shared import shards
@@ -48,7 +48,7 @@ def main() -> None:
         show(f"medians of {len(of_motion)} clips", motion.median_errors(of_motion))
         show("means", metrics.average(of_scene))
         if asked.filmed:
-            filmed = FilmedWindows(asked.out, asked.filmed, asked.sequences, size)
+            filmed = RealWindows(asked.out, asked.filmed, asked.sequences, size)
             show(f"ground truth of {len(filmed.by_clip)} clips", filmed.measure(predict))
             show("a trivial prediction", filmed.measure(decoder.predict_constant))
 

@@ -1,6 +1,6 @@
-"""Labels of filmed footage against ground truth: `worldreel annotate` and `curate`, then a table, JSON and contact sheets.
+"""Labels of real footage against ground truth: `worldreel annotate` and `curate`, then a table, JSON and contact sheets.
 
-docs/benchmark.md lists the layouts that DATA may have, and defines the figures.
+docs/contributing/benchmark.md lists the layouts that DATA may have, and defines the figures.
 """
 
 import argparse
@@ -18,7 +18,7 @@ from tests.benchmarks import filmed_report, filmed_schedules, filmed_versions
 from worldreel.annotate.datasets import reading
 from worldreel.annotate.networks import cache
 from worldreel.pipelines.evaluate.ground_truth import layouts
-from worldreel.pipelines.evaluate.ground_truth.filmed import Filmed
+from worldreel.pipelines.evaluate.ground_truth.filmed import RealSequence
 from worldreel.pipelines.recipes import annotate_recipe
 from worldreel.shared import files
 from worldreel.shared.errors import InputError
@@ -80,7 +80,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
 
 
 @singledispatch
-def write_video(sequence: Filmed, folder: Path, max_images: int) -> Path:
+def write_video(sequence: RealSequence, folder: Path, max_images: int) -> Path:
     """Makes a video in `folder` that is named after the sequence: a link to its video, or its first images as H.264."""
     if sequence.video is not None:
         link = folder / f"{sequence.name}{sequence.video.suffix}"
@@ -95,7 +95,7 @@ def write_video(sequence: Filmed, folder: Path, max_images: int) -> Path:
     return path
 
 
-def annotate(sequences: Mapping[str, Filmed], folder: Path, asked: argparse.Namespace) -> Path:
+def annotate(sequences: Mapping[str, RealSequence], folder: Path, asked: argparse.Namespace) -> Path:
     """Annotates from scratch, because resuming would keep the labels of older code. Only network outputs are reused."""
     os.environ.setdefault(cache.VARIABLE, str(BUILD / "network-cache"))
     files.remove_folder(folder)
@@ -114,7 +114,7 @@ def annotate(sequences: Mapping[str, Filmed], folder: Path, asked: argparse.Name
 
 
 def compare_schedules(
-    run: Path, sequences: Mapping[str, Filmed], static: Collection[str], folder: Path, asked: argparse.Namespace
+    run: Path, sequences: Mapping[str, RealSequence], static: Collection[str], folder: Path, asked: argparse.Namespace
 ) -> None:
     """Annotates a few sequences again as a GPU would, those with a track first, if the run's depth network skipped frames."""
     recipe = annotate_recipe(str(run / "recipe.yaml"), [])
@@ -127,7 +127,7 @@ def compare_schedules(
     print(filmed_schedules.tabulate(runs, few, static, recipe))
 
 
-def _has_track(sequence: Filmed) -> bool:
+def _has_track(sequence: RealSequence) -> bool:
     return sequence.ground_truth is not None and bool(sequence.ground_truth().track)
 
 

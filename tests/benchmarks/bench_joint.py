@@ -130,13 +130,15 @@ def main() -> None:
         training, test = (
             Stream(root, seed=0, batch=1, sizes=ROOMS.sizes, splits=(split,)) for split in ("train", "test")
         )
-        begun = shipped()
+        initial = shipped()
         clips = [reader.read(test, root, LABELS, ROOMS.reading, [place]).batch for place in range(asked.held_out)]
-        clips = [replace(clip, encoded=latents.encode_batch(begun.vae, clip, begun.config.latent)) for clip in clips]
+        clips = [
+            replace(clip, encoded=latents.encode_batch(initial.vae, clip, initial.config.latent)) for clip in clips
+        ]
         lines = results.read_text().splitlines() if results.exists() else []
         done = {(row["choice"], row["seed"]) for row in map(json.loads, lines)}
         if ("before", 0) not in done:
-            _add(results, "before", 0, measure(begun, clips))
+            _add(results, "before", 0, measure(initial, clips))
         for seed in map(int, asked.seeds.split(",")):
             for choice in (name for name in asked.choices.split(";") if (name, seed) not in done):
                 models = shipped()

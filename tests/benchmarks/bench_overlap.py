@@ -4,7 +4,7 @@
     python tests/benchmarks/bench_overlap.py --size 49 480 720 --clips 20    # the size of the recipe
     python tests/benchmarks/bench_overlap.py --real [--videos FOLDER]        # no simulation: the networks themselves, on a GPU
 
-`worldreel annotate` labels copies of one rendered clip with a moving box. The engine and the CPU stages are real, but the networks
+`worldreel annotate` labels copies of one synthetic clip with a moving box. The engine and the CPU stages are real, but the networks
 are replaced by waits of their published latency (`simulated_networks.py` cites them), and there is no captioner. The throughput is
 that of a long run: each worker's first clip and its last are left out. It is compared with what the slower side allows: the
 waits, or the CPU stages on the cores that other programs left free. Further arguments go to the command.

@@ -1,9 +1,9 @@
-"""Chooses thresholds of `curate` on rendered errors, and counts how well its verdicts hold on filmed footage.
+"""Chooses thresholds of `curate` on synthetic errors, and counts how well its verdicts hold on real footage.
 
 `--rendered N` adds errors of random kinds and sizes to the depth, masks and scene flow of N scenes with a jointed body. It prints
 the thresholds that tell right from wrong best, and how well the quality estimates the probability that a clip is right.
 Two defaults differ from those thresholds on purpose. `depth_held_out` is stricter (0.16, not 0.19), because a real network repeats
-its errors in all frames, so wrong filmed depth scores less. `size_error` is looser (0.7, not 0.43), because more filmed clips would
+its errors in all frames, so wrong real depth scores less. `size_error` is looser (0.7, not 0.43), because more real clips would
 lose their motion, for which there is no ground truth.
 
 DATA is as for `bench_filmed`. `--variant` annotates its sequences again: reversed and from another start, at a lower rate, or with
@@ -33,7 +33,7 @@ from worldreel.pipelines.evaluate import tables
 from worldreel.pipelines.evaluate.ground_truth import filmed, layouts
 from worldreel.pipelines.evaluate.ground_truth.truth import GroundTruth, OnDemand
 from worldreel.pipelines.evaluate.labels.compare import compare
-from worldreel.pipelines.evaluate.labels.right import FILMED
+from worldreel.pipelines.evaluate.labels.right import REAL
 from worldreel.shared import camera, files, video
 from worldreel.shared.clip import AnnotatedClip, RawDepth
 from worldreel.shared.config import load
@@ -58,9 +58,9 @@ CALIBRATED = {
     "dynamic": ("mask", "mask_error"),
     "scene_flow": ("body_size", "size_error"),
 }
-"""Label -> the check and the score whose upper threshold is chosen on rendered errors."""
+"""Label -> the check and the score whose upper threshold is chosen on synthetic errors."""
 ERRORS_PER_LABEL = 4
-"""Of each rendered scene."""
+"""Of each synthetic scene."""
 REJECTION_COST = 2.0
 """How many times as bad it is to lose a share of the right labels as to trust the same share of the wrong ones."""
 
@@ -107,10 +107,10 @@ def main(arguments: Sequence[str] | None = None) -> None:
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class Reversed(filmed.Filmed):
+class Reversed(filmed.RealSequence):
     """A sequence that plays backwards."""
 
-    forwards: filmed.Filmed
+    forwards: filmed.RealSequence
 
 
 @bench_filmed.write_video.register
@@ -124,7 +124,7 @@ def _write_reversed(sequence: Reversed, folder: Path, max_images: int) -> Path:
     return path
 
 
-def reverse(sequence: filmed.Filmed) -> Reversed:
+def reverse(sequence: filmed.RealSequence) -> Reversed:
     """The first `MAX_IMAGES` frames of a sequence backwards, with their ground truth. True flow and scene flow are left out."""
 
     def read_truth() -> GroundTruth:
@@ -141,11 +141,11 @@ def reverse(sequence: filmed.Filmed) -> Reversed:
     return Reversed(name=sequence.name + REVERSED, ground_truth=read_truth, forwards=sequence)
 
 
-def read_cases(run: Path, sequences: Mapping[str, filmed.Filmed], static: Sequence[str]) -> Iterator[Case]:
+def read_cases(run: Path, sequences: Mapping[str, filmed.RealSequence], static: Sequence[str]) -> Iterator[Case]:
     rows, _ = filmed.match_rows(run, sequences)
     for _, clip, truth in filmed.read_clips(run, rows, sequences, static):
-        if FILMED.has_ground_truth(errors := compare(clip, truth)):
-            labels = FILMED.labels(errors)
+        if REAL.has_ground_truth(errors := compare(clip, truth)):
+            labels = REAL.labels(errors)
             yield Case(
                 labels={label: is_right for label, is_right in labels.items() if label in LABELS},
                 is_right=all(labels.values()),
@@ -179,7 +179,7 @@ def render_cases(seed: int) -> Iterator[Case]:
 
 
 def rendered_case(clip: AnnotatedClip, errors: Mapping[str, float]) -> Case:
-    labels = FILMED.labels(errors)
+    labels = REAL.labels(errors)
     return Case(labels=labels, is_right=all(labels.values()), scores={**measure.scores(clip), **clip.scores})
 
 
@@ -276,7 +276,7 @@ def choose_thresholds(cases: Sequence[Case]) -> list[str]:
 
 
 def judge(cases: Sequence[Case], recipe: CurateRecipe) -> tuple[np.ndarray, np.ndarray]:
-    """Whether each label of each clip is trusted, and the quality of each clip."""
+    """Whether each label of each clip passes its checks, and the quality of each clip."""
     facts: dict[str, object] = {"status": "annotated", "num_frames": recipe.min_frames}
     facts["annotators"] = dict.fromkeys(("flow", "cameras", "depth", "motion"), "")
     names = sorted({SCORE + name for case in cases for name in case.scores})

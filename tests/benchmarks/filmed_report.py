@@ -1,4 +1,4 @@
-"""Scores a curated run against filmed ground truth, and writes the figures and the contact sheets."""
+"""Scores a curated run against real ground truth, and writes the figures and the contact sheets."""
 
 import json
 import math
@@ -13,10 +13,10 @@ from tests.benchmarks import filmed_sheet
 from worldreel.curate.verdicts import explain
 from worldreel.pipelines.evaluate import tables
 from worldreel.pipelines.evaluate.ground_truth import filmed
-from worldreel.pipelines.evaluate.ground_truth.filmed import Filmed
+from worldreel.pipelines.evaluate.ground_truth.filmed import RealSequence
 from worldreel.pipelines.evaluate.ground_truth.truth import GroundTruth
 from worldreel.pipelines.evaluate.labels.compare import compare
-from worldreel.pipelines.evaluate.labels.right import FILMED
+from worldreel.pipelines.evaluate.labels.right import REAL
 from worldreel.pipelines.evaluate.labels.tracks import compare_tracks
 from worldreel.shared import files
 from worldreel.shared.clip import AnnotatedClip
@@ -57,7 +57,7 @@ COLUMNS = {
     "false dynamic": "false_dynamic",
     "track": "track_error",
     "scene flow": "scene_flow_error",
-    "taught still": "taught_still",
+    "false static": "taught_still",
     "scene flow of points": "points_scene_flow_error",
     "near": "tracks_near",
     "astray": "tracks_astray",
@@ -73,7 +73,7 @@ AGGREGATES: dict[str, tuple[str, Callable[[list[float]], Any], str]] = {
     "worst_false_dynamic": ("worst share marked dynamic in a static scene", max, "false_dynamic"),
     "mean_track_error": ("mean track error, of the true motion", np.mean, "track_error"),
     "mean_scene_flow_error": ("mean scene flow error, of the true motion", np.mean, "scene_flow_error"),
-    "mean_taught_still": ("mean share of moving pixels taught as still", np.mean, "taught_still"),
+    "mean_taught_still": ("mean share of moving pixels labeled as static", np.mean, "taught_still"),
     "mean_points_scene_flow_error": ("mean scene flow error of several points", np.mean, "points_scene_flow_error"),
     "mean_tracks_near": ("point tracks: mean share near", np.mean, "tracks_near"),
     "mean_tracks_astray": ("point tracks: mean share astray", np.mean, "tracks_astray"),
@@ -107,7 +107,7 @@ class Scored:
         return ("kept" if self.kept else "dropped") + judged
 
 
-def write(run: Path, sequences: Mapping[str, Filmed], out: Path, static: Collection[str] = ()) -> str:
+def write(run: Path, sequences: Mapping[str, RealSequence], out: Path, static: Collection[str] = ()) -> str:
     """Writes `results.json` and `sheet-NN.png` to `out`, and returns the table. `static` names further static sequences."""
     selection = {row["clip_id"]: row for row in read_selection(run).to_pylist()}
     rows, omitted = filmed.match_rows(run, sequences)
@@ -161,7 +161,7 @@ def _score(name: str, clip: AnnotatedClip, truth: GroundTruth | None, selected: 
         reasons=list(explain.plain_reasons(selected["reasons"])),
         camera_flags=(clip.cameras and clip.cameras.degenerate) or "",
         errors={name: measured[metric] for name, metric in ERRORS.items() if metric in measured},
-        wrong=FILMED.failures(measured) if FILMED.has_ground_truth(measured) else None,
+        wrong=REAL.failures(measured) if REAL.has_ground_truth(measured) else None,
     )
 
 

@@ -1,4 +1,4 @@
-"""Compares the two schedules of the networks on filmed clips: some frames, as on a CPU, and all frames."""
+"""Compares the two schedules of the networks on real clips: some frames, as on a CPU, and all frames."""
 
 from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
@@ -10,7 +10,7 @@ from worldreel.annotate.depth.between import seen_frames
 from worldreel.annotate.flow.dis import Dis
 from worldreel.pipelines.evaluate import tables
 from worldreel.pipelines.evaluate.ground_truth import filmed
-from worldreel.pipelines.evaluate.ground_truth.filmed import Filmed
+from worldreel.pipelines.evaluate.ground_truth.filmed import RealSequence
 from worldreel.pipelines.evaluate.labels.compare import compare
 from worldreel.pipelines.recipes import AnnotateRecipe
 from worldreel.shared.clip import AnnotatedClip
@@ -24,7 +24,7 @@ Network = Callable[[AnnotatedClip, int], np.ndarray]
 
 
 def tabulate(
-    runs: Mapping[str, Path], sequences: Mapping[str, Filmed], static: Collection[str], recipe: AnnotateRecipe
+    runs: Mapping[str, Path], sequences: Mapping[str, RealSequence], static: Collection[str], recipe: AnnotateRecipe
 ) -> str:
     """The errors of the clips of these sequences in each run. The first run is that of `recipe`, whose network skipped frames."""
     annotate = recipe.depth.changed(every=1).load()

@@ -1,4 +1,4 @@
-"""Compares the results of two versions on the same filmed clips, clip by clip."""
+"""Compares the results of two versions on the same real clips, clip by clip."""
 
 import json
 from collections import defaultdict

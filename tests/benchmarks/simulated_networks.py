@@ -1,6 +1,6 @@
 """The network process of `bench_overlap.py`. Each network of `open` is a wait of its published latency and a plausible answer.
 
-Depth, boxes and masks come from the ground truth of the rendered clip, and flow from DIS. All clips are the same, so answers are
+Depth, boxes and masks come from the ground truth of the synthetic clip, and flow from DIS. All clips are the same, so answers are
 computed once. The published latencies are from different GPUs, and partly in half precision.
 """
 

@@ -2,7 +2,7 @@
 
 The cause is found by trying corrections, each from the frame on at which the disagreement begins. The one that makes labels and
 frames agree tells what was wrong. Masks, flow, captions and the order of frames have tests of their own.
-Depth and cameras that no correction improves are doubted only beyond the usual errors of sensors.
+Depth and cameras that no correction improves are reported only beyond the usual errors of sensors.
 """
 
 import re

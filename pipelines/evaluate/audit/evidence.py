@@ -1,4 +1,4 @@
-"""Optical flow that the audit measures in a clip's frames, and how far it can be trusted.
+"""Optical flow that the audit measures in a clip's frames, and how reliable it is.
 
 Measured flow errs too, most where texture is faint, striped or repeated. The colors are the witness: a label disagrees with the
 frames only as far as it differs from the measured flow and also matches the colors of the two frames worse than that flow does.

@@ -1,4 +1,4 @@
-"""Divides the clips of an annotated folder, or the scenes of a dataset, into the parts that are audited together."""
+"""Divides the clips of a dataset folder, or the scenes of a dataset, into the parts that are audited together."""
 
 import hashlib
 import itertools
@@ -41,7 +41,7 @@ class Part:
 
     source: str
     place: str
-    """The URI of a dataset's scene, or the name of a tar of an annotated folder."""
+    """The URI of a dataset's scene, or the name of a tar of a dataset folder."""
     clip_ids: Sequence[str] = ()
     fingerprint: str
 
@@ -79,7 +79,7 @@ def divide(source: str, sample: int | None) -> tuple[list[Part], str]:
         rows = [(row["shard"], row["clip_id"]) for row in annotated_rows(source)]
         names = [clip for _, clip in rows]
         noun = "clips"
-        parts = list(_parts_of_out(source, [rows[index] for index in _choose(names, sample)]))
+        parts = list(_parts_of_folder(source, [rows[index] for index in _choose(names, sample)]))
     if not parts:
         raise InputError(f"{source}: holds no labels to audit")
     is_sample = sample is not None and sample < len(names)
@@ -91,8 +91,8 @@ def _choose(names: Sequence[str], sample: int | None) -> list[int]:
     return sorted(np.argsort(hash_texts(pa.array(names, pa.string())))[:sample].tolist()) if names else []
 
 
-def _parts_of_out(source: str, rows: Sequence[tuple[str, str]]) -> Iterator[Part]:
-    """The parts of an annotated folder. An index holds its tar's checksum and all corrections, so it fingerprints the labels."""
+def _parts_of_folder(source: str, rows: Sequence[tuple[str, str]]) -> Iterator[Part]:
+    """The parts of a dataset folder. An index holds its tar's checksum and all corrections, so it fingerprints the labels."""
     indexes = current.list_current(shards.folder_of(source))
     for tar, group in itertools.groupby(rows, key=lambda row: row[0]):
         ids = [clip for _, clip in group]
@@ -112,10 +112,12 @@ def _scene_readers(kind: str, uri: str) -> list[Reader]:
     readers: list[Reader] = []
     for shot in scene.facts.shots:
         steps = np.diff(shot)
-        for stretch in np.split(shot, np.flatnonzero(steps > _GAP * np.median(steps)) + 1) if len(steps) else [shot]:
-            last = max(len(stretch) - SCENE_CLIP_FRAMES, 0)
+        for frame_range in (
+            np.split(shot, np.flatnonzero(steps > _GAP * np.median(steps)) + 1) if len(steps) else [shot]
+        ):
+            last = max(len(frame_range) - SCENE_CLIP_FRAMES, 0)
             for first in (*range(0, last, SCENE_CLIP_FRAMES - 1), last):
-                frames = stretch[first : first + SCENE_CLIP_FRAMES]
+                frames = frame_range[first : first + SCENE_CLIP_FRAMES]
                 columns = {"dataset": kind, "unused": scene.facts.unused}
                 readers.append((f"{uri}#{frames[0]}", columns, partial(_load, scene, frames, kind)))
     return readers

@@ -1,6 +1,6 @@
 """`worldreel evaluate audit`: finds wrong labels by comparing them with flow that is measured in each clip's frames.
 
-REPORT is laid out like an annotated folder: its index has a row of findings for each clip, its selection keeps the clips without
+REPORT is laid out like a dataset folder: its index has a row of findings for each clip, its selection keeps the clips without
 errors, and its pages show the others. Work is done in parts; a part is reused as long as its labels are the same.
 """
 
@@ -32,7 +32,7 @@ def audit(
     workers: int | None = None,
     address: str | None = None,
 ) -> Summary:
-    """Audits SOURCE, a dataset (`KIND:FOLDER`) or an annotated folder. Writes the findings to the folder `to`.
+    """Audits SOURCE, a dataset (`KIND:FOLDER`) or a dataset folder. Writes the findings to the folder `to`.
 
     `sample` audits only this many clips or scenes, chosen by a hash of their names. `repair` is a folder for the clips in which no
     error was found, or none remains after their repair. Runs in `workers` processes of this machine, or on the Ray cluster at

@@ -122,7 +122,7 @@ def _as_row(run: Run, result: Mapping[str, Any], references: Sequence[ablation_r
 
 
 def _with_saved_options(folder: Path, recipe: TrainRecipe) -> TrainRecipe:
-    """The recipe with the values of the folder's begun runs for the options that it does not set, so that all arms compare."""
+    """The recipe with the values of the folder's existing runs for the options that it does not set, so that all arms compare."""
     asked = recipe
     for path in sorted(folder.glob("*-*/recipe.yaml")):
         arm, _, seed = path.parent.name.rpartition("-")

@@ -1,4 +1,4 @@
-"""Scores a decoder against the ground truth of filmed sequences. It reads the latent of their estimated labels, as in training."""
+"""Scores a decoder against the ground truth of real sequences. It reads the latent of their estimated labels, as in training."""
 
 from collections import defaultdict
 from collections.abc import Sequence
@@ -29,8 +29,8 @@ class _Window(NamedTuple):
     steps: TrueSteps | None
 
 
-class FilmedWindows:
-    """Consecutive windows of the clips that an OUT has of some sequences, each with its labels and with its ground truth."""
+class RealWindows:
+    """Consecutive windows of the clips that a dataset folder has of some sequences, each with its labels and with its ground truth."""
 
     def __init__(self, out: str, folder: str, patterns: Sequence[str], size: Size) -> None:
         """Raises InputError if no window has ground truth."""

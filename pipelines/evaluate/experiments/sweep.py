@@ -37,7 +37,7 @@ from ...train import rooms
 from ...train.run import train
 from .. import tables
 from ..model import decoder
-from .filmed import TRACK_ERROR, FilmedWindows
+from .filmed import TRACK_ERROR, RealWindows
 from .seeds import Measures, format_mean, plot
 from .sweep_points import NO_CHECKS, Point, SweepRecipe, curate_recipe, points
 
@@ -78,7 +78,7 @@ def sweep(out: str, folder: str, recipe: SweepRecipe) -> list[dict[str, Any]]:
         device.announce(is_large=True)
         recipe = _with_saved_options(root, _with_public_lists(recipe))
         definition = _check_definition(root, out, recipe)
-        held_out = _hold_out_filmed(out, recipe) if recipe.filmed else _hold_out_annotated(out, root, recipe)
+        held_out = _hold_out_real(out, recipe) if recipe.filmed else _hold_out_annotated(out, root, recipe)
         trivial = held_out.measure(decoder.predict_constant)
         files.write_whole(str(root / "sweep.json"), (json.dumps(definition, indent=1) + "\n").encode())
         files.write_whole(str(root / "sweep.yaml"), definition["recipe"].encode())
@@ -103,7 +103,7 @@ def _with_public_lists(recipe: SweepRecipe) -> SweepRecipe:
 
 
 def _with_saved_options(root: Path, recipe: SweepRecipe) -> SweepRecipe:
-    """The recipe with the sweep's own values for the options that it does not set, if the sweep has begun."""
+    """The recipe with the sweep's own values for the options that it does not set, if the sweep exists."""
     path = root / "sweep.json"
     if not path.exists():
         return recipe
@@ -132,7 +132,7 @@ def _check_definition(root: Path, out: str, recipe: SweepRecipe) -> dict[str, st
 
 
 def _fingerprint(out: str) -> str:
-    """A hash that changes with the current shards of an annotated folder, and with its reviews."""
+    """A hash that changes with the current shards of a dataset folder, and with its reviews."""
     folder = shards.folder_of(out)
     lines = [
         f"{files.join(folder, name)}.parquet {files.identity(shard.index)}{shard.version}\n"
@@ -142,8 +142,8 @@ def _fingerprint(out: str) -> str:
     return hashlib.blake2b("".join((*lines, *marks)).encode(), digest_size=16).hexdigest()
 
 
-def _hold_out_filmed(out: str, recipe: SweepRecipe) -> _HeldOut:
-    windows = FilmedWindows(out, recipe.filmed, recipe.held_out_sequences, recipe.train.sizes[0])
+def _hold_out_real(out: str, recipe: SweepRecipe) -> _HeldOut:
+    windows = RealWindows(out, recipe.filmed, recipe.held_out_sequences, recipe.train.sizes[0])
     for note in windows.notes:
         print(note)
     return _HeldOut(
@@ -155,7 +155,7 @@ def _hold_out_filmed(out: str, recipe: SweepRecipe) -> _HeldOut:
 
 
 def _hold_out_annotated(out: str, root: Path, recipe: SweepRecipe) -> _HeldOut:
-    """The clips of `recipe.held_out`, or else the validation split of OUT, with their own labels."""
+    """The clips of `recipe.held_out`, or else the validation split of the dataset folder, with their own labels."""
     if recipe.held_out:
         rows = _select(recipe.held_out, CurateRecipe(checks=NO_CHECKS, duplicates=None), root / "held_out")
     else:
@@ -176,13 +176,13 @@ def _hold_out_annotated(out: str, root: Path, recipe: SweepRecipe) -> _HeldOut:
 
 
 def _select(out: str, recipe: CurateRecipe, folder: Path) -> pa.Table:
-    """Curates OUT into the folder, and returns all rows with their verdicts."""
+    """Curates the dataset folder into the folder, and returns all rows with their verdicts."""
     select.curate(out, recipe, to=str(folder))
     return _read_rows(str(folder), out, CURATED)
 
 
 def _read_rows(folder: str, out: str, schema: pa.Schema) -> pa.Table:
-    """The folder's selection of clips of `out`. Shards get absolute URIs, so that clips of several OUTs can be in one selection."""
+    """The folder's selection of clips of `out`. Shards get absolute URIs, so that clips of several dataset folders can be in one selection."""
     table = read_selection(folder, schema.names)
     assert table is not None
     absolute = out if files.is_remote(out) else str(Path(out).resolve())
@@ -208,16 +208,18 @@ def _run_point(
         kept = _for_training(_select(out, curate, place / "curated"), held_out, training)
     if point.control:
         original = point.changed(control=False).label, point.seed
-        kept = _draw(kept, next(row["clips"] for row in done if (row["label"], row["seed"]) == original), point.seed)
+        kept = _sample_rows(
+            kept, next(row["clips"] for row in done if (row["label"], row["seed"]) == original), point.seed
+        )
     row: dict[str, Any] = {"label": point.label, **point.model_dump(), "clips": len(kept), "run": "", "measures": {}}
     if not len(kept) and not point.only_rooms:
         return row | {"note": "no clip is kept"}
-    if source := rooms.source_of(recipe.rendered):
-        rendered = rooms.render(
+    if source := rooms.source_of(recipe.synthetic):
+        synthetic = rooms.render(
             str(recipe.rooms or recipe.worlds), root / source.name, training.sizes[0], source=source
         )
         training = training.changed(mixture=_shares(kept, training) | {source.name: 1.0})
-        kept = pa.concat_tables([kept, _read_rows(rendered, rendered, SELECTION)], promote_options="default")
+        kept = pa.concat_tables([kept, _read_rows(synthetic, synthetic, SELECTION)], promote_options="default")
     kept = kept.replace_schema_metadata(curate.pixels.metadata())
     write_selection(place, [kept, held_out.validation], kept.schema)
     selection = Stream(kept, sizes=training.sizes, partial_clips=training.partial_clips).hash
@@ -237,7 +239,7 @@ def _run_point(
 
 
 def _for_training(rows: pa.Table, held_out: _HeldOut, recipe: TrainRecipe) -> pa.Table:
-    """The rows that training can draw, without the held-out videos and their copies, which have the same `split_key`."""
+    """The rows that training can sample, without the held-out videos and their duplicates, which have the same `split_key`."""
     keys = rows.filter(pc.field("source").isin(list(held_out.sources)))["split_key"]
     rows = rows.filter(~pc.field("split_key").isin(keys))
     return _with_split(rows.filter(_weights(rows, recipe) > 0), "train")
@@ -250,7 +252,7 @@ def _weights(rows: pa.Table, recipe: TrainRecipe) -> np.ndarray:
 
 
 def _shares(rows: pa.Table, recipe: TrainRecipe) -> dict[str, float]:
-    """The share of each dataset among the samples that are drawn from these rows."""
+    """The share of each dataset among the samples that are sampled from these rows."""
     weights = _weights(rows, recipe)
     shares = defaultdict[str, float](float)
     for dataset, share in zip(rows["dataset"].to_pylist(), (weights / weights.sum()).tolist()):
@@ -258,7 +260,7 @@ def _shares(rows: pa.Table, recipe: TrainRecipe) -> dict[str, float]:
     return dict(shares)
 
 
-def _draw(table: pa.Table, number: int, seed: int) -> pa.Table:
+def _sample_rows(table: pa.Table, number: int, seed: int) -> pa.Table:
     rng = np.random.default_rng([seed, number])
     return table.take(pa.array(np.sort(rng.choice(len(table), min(number, len(table)), replace=False))))
 

@@ -35,19 +35,19 @@ class SweepRecipe(Config):
     vary: dict[str, tuple[float | None, ...]] = Field(default_factory=dict)
     """Further options of `curate` to vary, by path: {pixels.residual_px: [1, 3, null]}. Every combination is a point."""
     control: bool = False
-    """Add a control to every point: training on as many clips, drawn at random from those of strictness 0. It shows which effects
+    """Add a control to every point: training on as many clips, sampled at random from those of strictness 0. It shows which effects
     come from the labels and which from the number of clips."""
     rooms: Annotated[int, Field(ge=0)] = 0
-    """The number of rendered rooms that give half of every point's samples. One more point trains on them alone."""
+    """The number of synthetic rooms that give half of every point's samples. One more point trains on them alone."""
     worlds: Annotated[int, Field(ge=0)] = 0
-    """The same for rendered worlds, in place of rooms. Their motion is too varied to be recalled."""
+    """The same for synthetic worlds, in place of rooms. Their motion is too varied to be recalled."""
     seeds: Annotated[tuple[int, ...], Field(min_length=1)] = (0,)
     """Every point is trained with each seed. Differences between seeds are not caused by the labels."""
     held_out: str = ""
-    """Another annotated folder with true labels to measure on; empty: the validation split of OUT, with its own labels."""
+    """Another dataset folder with true labels to measure on; empty: the validation split of the dataset folder, with its own labels."""
     held_out_clips: Annotated[int, Field(ge=1)] = 64
     filmed: str = ""
-    """A folder of filmed sequences, as for `evaluate calibrate --filmed`. Points are then measured against their ground truth."""
+    """A folder of real sequences, as for `evaluate calibrate --filmed`. Points are then measured against their ground truth."""
     held_out_sequences: tuple[str, ...] = ()
     """Shell patterns of the sequences of `filmed` that are measured on, and not trained on. Empty: all."""
     curate: CurateRecipe = CurateRecipe(splits=Splits(validation=0.2, test=0), report=Report(previews=0))
@@ -75,8 +75,8 @@ class SweepRecipe(Config):
         return self
 
     @property
-    def rendered(self) -> str:
-        """The rendered clips that are mixed in, such as `rooms:200`; empty without any."""
+    def synthetic(self) -> str:
+        """The synthetic clips that are mixed in, such as `rooms:200`; empty without any."""
         if self.worlds:
             return f"worlds:{self.worlds}"
         return f"rooms:{self.rooms}" if self.rooms else ""
@@ -98,7 +98,7 @@ class Point(Config):
     control: bool = False
     """Train on as many clips as this point keeps, drawn from those that strictness 0 keeps."""
     only_rooms: bool = False
-    """Train on the rendered clips alone."""
+    """Train on the synthetic clips alone."""
     rendered: str = "rooms"
     """What those clips are called."""
 
@@ -116,7 +116,7 @@ class Point(Config):
 def points(recipe: SweepRecipe) -> list[Point]:
     """Every combination, in the order of the recipe. Raises InputError if `vary` names no option of `curate`."""
     result = []
-    if rendered := recipe.rendered.partition(":")[0]:
+    if rendered := recipe.synthetic.partition(":")[0]:
         for seed in recipe.seeds:
             result.append(Point(strictness=None, varied={}, seed=seed, only_rooms=True, rendered=rendered))
     combinations = itertools.product(recipe.strictness, itertools.product(*recipe.vary.values()), recipe.seeds)

@@ -1,4 +1,4 @@
-"""A filmed sequence with its ground truth, and the clips of an OUT that belong to such sequences."""
+"""A real sequence with its ground truth, and the clips of a dataset folder that belong to such sequences."""
 
 import itertools
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
@@ -13,7 +13,7 @@ from .truth import GroundTruth
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class Filmed:
+class RealSequence:
     """One sequence: either a video, or images with their frame rate."""
 
     name: str
@@ -24,7 +24,7 @@ class Filmed:
     """Reads the ground truth; None if there is none."""
 
 
-def match_rows(run: Path, sequences: Mapping[str, Filmed]) -> tuple[list[tuple[str, dict[str, Any]]], list[str]]:
+def match_rows(run: Path, sequences: Mapping[str, RealSequence]) -> tuple[list[tuple[str, dict[str, Any]]], list[str]]:
     """The annotated clips of these sequences in order, each with its sequence's name, and a sentence for each omission.
 
     A clip belongs to the sequence whose video is its source, or else to the one that its source is named after.
@@ -52,7 +52,10 @@ def match_rows(run: Path, sequences: Mapping[str, Filmed]) -> tuple[list[tuple[s
 
 
 def read_clips(
-    run: Path, rows: Sequence[tuple[str, dict[str, Any]]], sequences: Mapping[str, Filmed], static: Collection[str] = ()
+    run: Path,
+    rows: Sequence[tuple[str, dict[str, Any]]],
+    sequences: Mapping[str, RealSequence],
+    static: Collection[str] = (),
 ) -> Iterator[tuple[str, AnnotatedClip, GroundTruth | None]]:
     """Reads the clips of `match_rows` with their sequence's name and ground truth. One sequence at a time is in memory."""
     for name, group in itertools.groupby(rows, key=lambda entry: entry[0]):

@@ -1,4 +1,4 @@
-"""Finds filmed sequences below a folder, and recognizes their datasets by their files. docs/benchmark.md lists the layouts."""
+"""Finds real sequences below a folder, and recognizes their datasets by their files. docs/evaluate.md lists the layouts."""
 
 import re
 from collections.abc import Iterator, Sequence
@@ -14,7 +14,7 @@ from ....shared.errors import InputError
 from ....shared.geometry import poses
 from ...sources import VIDEO_SUFFIXES
 from . import npz, trajectories
-from .filmed import Filmed
+from .filmed import RealSequence
 from .truth import GroundTruth, OnDemand
 
 TUM_INTRINSICS = {
@@ -36,7 +36,7 @@ KINECT_COLOR_FROM_DEPTH = poses.pose(
 """The extrinsics of the color camera of 7-Scenes, which publishes none. These are the customary ones, of the Kinect of LIRIS."""
 
 
-def find(folder: Path, only: Sequence[str] = ()) -> dict[str, Filmed]:
+def find(folder: Path, only: Sequence[str] = ()) -> dict[str, RealSequence]:
     """The sequences below a folder by name, or those whose names match one of the patterns `only`."""
     if not folder.is_dir():
         raise InputError(f"{folder}: is not a folder, expected one with videos or a dataset")
@@ -45,10 +45,10 @@ def find(folder: Path, only: Sequence[str] = ()) -> dict[str, Filmed]:
     return {name: found[name] for name in match_names(list(found), only)} if only else found
 
 
-def find_all(folder: Path) -> dict[str, Filmed]:
+def find_all(folder: Path) -> dict[str, RealSequence]:
     """Returns all sequences below a folder by name. There may be none."""
     root = folder.resolve()
-    found = dict[str, Filmed]()
+    found = dict[str, RealSequence]()
     for sequence in _find_below(root, root):
         if found.setdefault(sequence.name, sequence) is not sequence:
             raise InputError(f"{folder}: holds two sequences called {sequence.name}; name a folder with one of them")
@@ -63,28 +63,30 @@ def match_names(names: Sequence[str], patterns: Sequence[str]) -> list[str]:
     return [name for name in names if any(fnmatchcase(name, pattern) for pattern in patterns)]
 
 
-def _find_below(folder: Path, root: Path) -> Iterator[Filmed]:
+def _find_below(folder: Path, root: Path) -> Iterator[RealSequence]:
     if (folder / "truth.npz").exists():
-        yield Filmed(name=folder.name, video=folder / "video.mp4", ground_truth=partial(npz.read_plain, folder))
+        yield RealSequence(name=folder.name, video=folder / "video.mp4", ground_truth=partial(npz.read_plain, folder))
     elif (folder / "JPEGImages" / "480p").is_dir():
         yield from _find_davis(folder)
     elif (folder / "rgb.txt").exists():
         images = _read_tum_list(folder / "rgb.txt")[1]
-        yield Filmed(name=folder.name, images=images, fps=30.0, ground_truth=partial(_read_tum, folder))
+        yield RealSequence(name=folder.name, images=images, fps=30.0, ground_truth=partial(_read_tum, folder))
     elif images := sorted(folder.glob("frame-*.color.png")):
         name = f"{folder.parent.name}_{folder.name}"
-        yield Filmed(name=name, images=images, fps=30.0, ground_truth=partial(_read_seven_scenes, images))
+        yield RealSequence(name=name, images=images, fps=30.0, ground_truth=partial(_read_seven_scenes, images))
     elif (folder / "calib.txt").exists() and (images := _list_kitti_images(folder)):
-        yield Filmed(name=f"kitti_{folder.name}", images=images, fps=10.0, ground_truth=partial(_read_kitti, images))
+        yield RealSequence(
+            name=f"kitti_{folder.name}", images=images, fps=10.0, ground_truth=partial(_read_kitti, images)
+        )
     else:
         for path in sorted(folder.glob("[!.]*")):
             if path.is_dir():
                 yield from _find_below(path, root)
             elif path.suffix.lower() in VIDEO_SUFFIXES:
-                yield Filmed(name="_".join(path.relative_to(root).with_suffix("").parts), video=path)
+                yield RealSequence(name="_".join(path.relative_to(root).with_suffix("").parts), video=path)
 
 
-def _find_davis(folder: Path) -> Iterator[Filmed]:
+def _find_davis(folder: Path) -> Iterator[RealSequence]:
     """Finds the validation set of DAVIS 2016, as the archives of 2016 and of 2017 list it, or else every sequence."""
     frames = folder / "JPEGImages" / "480p"
     names = reading.folders_in(str(frames))
@@ -96,7 +98,7 @@ def _find_davis(folder: Path) -> Iterator[Filmed]:
         if not (images := sorted((frames / name).glob("*.jpg"))):
             raise InputError(f"{frames / name}: holds no .jpg file, expected the frames of a sequence of DAVIS")
         truth = partial(_read_davis, images, folder / "Annotations" / "480p" / name)
-        yield Filmed(name=name, images=images, fps=24.0, ground_truth=truth)
+        yield RealSequence(name=name, images=images, fps=24.0, ground_truth=truth)
 
 
 def _read_davis(images: Sequence[Path], annotations: Path) -> GroundTruth:

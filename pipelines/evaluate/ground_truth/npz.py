@@ -2,7 +2,7 @@
 
 A *packed* file is named like its video. Its arrays: `shape` (T, H, W), `depth_delta` (uint16, see `_unpack_depth`), `valid`,
 `dynamic` and `visible` as packed bits, `world_from_cam` (T, 4, 4), `intrinsics` (fx, fy, cx, cy), and for the steps that start at
-`frames`: `flow_forward` and `scene_flow`. A *plain* file is `truth.npz` beside `video.mp4`; docs/benchmark.md lists its arrays.
+`frames`: `flow_forward` and `scene_flow`. A *plain* file is `truth.npz` beside `video.mp4`; docs/evaluate.md lists its arrays.
 """
 
 import io

@@ -1,4 +1,4 @@
-"""Finds the labels of all videos of an OUT, a dataset, packed .npz files, or a folder that others published.
+"""Finds the labels of all videos of a dataset folder, a dataset, packed .npz files, or a folder that others published.
 
 A published folder has one folder per video, with any of these: depth as `*.npy`, `*.npz` or `*.exr`, or in `depth/` also as 16-bit
 `*.png`; one trajectory of TUM, KITTI or COLMAP as `*.txt`; `masks/*.png` (or MonST3R's `dynamic_mask_*.png`). Files are sorted
@@ -28,7 +28,7 @@ _TRAJECTORY = r"(?i)(truth|traj|pose|images).*\.txt$"
 """Preferred names of trajectory files, because datasets also list images and measurements in text files."""
 
 Readers = dict[str, list[Callable[[], GroundTruth]]]
-"""By the name of a video, the functions that read its labels: one, or in an OUT one for each clip."""
+"""By the name of a video, the functions that read its labels: one, or in a dataset folder one for each clip."""
 
 
 def find_files_or_run(uri: str) -> Readers:
@@ -82,7 +82,7 @@ def is_run(uri: str) -> bool:
 
 
 def is_files_or_run(uri: str) -> bool:
-    """Whether `uri` is an annotated folder or has .npz files at its top. Those further down are the depth of a published folder."""
+    """Whether `uri` is a dataset folder or has .npz files at its top. Those further down are the depth of a published folder."""
     if sources.parse_dataset(uri) is not None:
         return False
     names = reading.folder(uri) if files.is_folder(uri) else [uri]
@@ -90,7 +90,7 @@ def is_files_or_run(uri: str) -> bool:
 
 
 def annotated_rows(run: str) -> Iterator[dict[str, Any]]:
-    """The index rows of an OUT's annotated clips, with the columns that say where a clip is."""
+    """The index rows of a dataset folder's annotated clips, with the columns that say where a clip is."""
     for table in shards.iter_index(run):
         for row in table.select(["clip_id", "status", "source", "shard", "parts"]).to_pylist():
             if row["status"] == "annotated":
@@ -155,7 +155,7 @@ def _read_folder(folder: str, values_per_unit: float) -> GroundTruth:
     counts = {"poses": len(poses), "masks": len(masks), "depths": len(depth)}
     count = next(filter(None, counts.values()), 0)
     if not count:
-        raise InputError(f"{folder}: holds no depth, masks or trajectory, expected files as in docs/audit.md")
+        raise InputError(f"{folder}: holds no depth, masks or trajectory, expected files as in docs/evaluate.md")
     for kind, found in counts.items():
         if found not in (0, count):
             raise InputError(f"{folder}: holds {found} {kind}, but {count} frames of the other labels")

@@ -78,9 +78,9 @@ class Usable(Config):
 
 
 EXACT = Usable().rule
-"""The rule for exact ground truth, as of rendered clips and synthetic datasets."""
+"""The rule for exact ground truth, as of synthetic clips and synthetic datasets."""
 
-FILMED = Rule(
+REAL = Rule(
     (
         Criterion("trajectory", "cameras", "cameras.ate_cm", "above", 1.5, unless=("cameras.ate_of_spread", 0.15)),
         Criterion("rotation", "cameras", "cameras.drift_deg", "above", 4.0, unless=("cameras.drift_of_rotation", 0.1)),
@@ -95,4 +95,4 @@ FILMED = Rule(
         Criterion("scene_flow", "scene_flow", "track.scene_flow_error", "above", 0.5),
     )
 )
-"""The rule for filmed ground truth, which has errors of its own: COLMAP is up to 3.2 degrees away from it."""
+"""The rule for real ground truth, which has errors of its own: COLMAP is up to 3.2 degrees away from it."""

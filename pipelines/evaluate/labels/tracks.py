@@ -1,4 +1,4 @@
-"""Measures point tracks and scene flow against the true tracks of moving points. docs/benchmark.md defines the figures."""
+"""Measures point tracks and scene flow against the true tracks of moving points. docs/contributing/benchmark.md defines the figures."""
 
 import math
 from dataclasses import dataclass
@@ -57,7 +57,7 @@ def compare_tracks(clip: AnnotatedClip, truth: GroundTruth | None) -> dict[str, 
     if truth is None or clip.depth is None or find_missing(clip):
         return {}
     truth = truth.for_clip(clip)
-    errors = {"dynamic.taught_still": _measure_taught_still(clip, truth)}
+    errors = {"dynamic.taught_still": _measure_false_static(clip, truth)}
     if (true := TruePoints.of(truth)) is not None:
         scale = _find_scale(clip, truth, true)
         errors |= metrics.prefixed("tracks.", _follow(clip, true, scale))
@@ -66,7 +66,7 @@ def compare_tracks(clip: AnnotatedClip, truth: GroundTruth | None) -> dict[str, 
     return {name: value for name, value in errors.items() if math.isfinite(value)}
 
 
-def _measure_taught_still(clip: AnnotatedClip, truth: GroundTruth) -> float:
+def _measure_false_static(clip: AnnotatedClip, truth: GroundTruth) -> float:
     """The share of the truly moving pixels that are stored as static with valid scene flow."""
     assert clip.motion is not None
     if not (times := [t for t in truth.dynamic if t < len(clip.motion.scene_flow)]):

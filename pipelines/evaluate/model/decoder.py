@@ -34,7 +34,7 @@ def read_batches(
     """
     count = min(max_clips, stream.num_clips)
     positions = dict[str, int]()
-    for position in itertools.count():  # a clip with a high weight is drawn again before the others are
+    for position in itertools.count():  # a clip with a high weight is sampled again before the others are
         positions.setdefault(stream[position].clip_id, position)
         if len(positions) == count:
             break

@@ -63,7 +63,7 @@ def list_clips(folder: str) -> list[Reader]:
 def list_real(real: str, names: Collection[str]) -> tuple[str, list[Reader]]:
     """The real clips that generated ones with these names are compared with, and a description of them.
 
-    A curated OUT gives its test set with most of the names, by default the general one. Any other folder gives every clip.
+    A curated dataset folder gives its test set with most of the names, by default the general one. Any other folder gives every clip.
     """
     if has_selection(real):
         check_current(real)

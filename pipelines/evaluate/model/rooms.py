@@ -64,7 +64,7 @@ class Score:
     still_camera_deg: float
     """The rotation error of a camera that does not rotate, which is the mean of the training data."""
     obeys: float
-    """1 if a prompt with the opposite camera motion gives a video closer to the room filmed that way; nan for a static camera."""
+    """1 if a prompt with the opposite camera motion gives a video closer to the room real that way; nan for a static camera."""
     object_obeys: float = float("nan")
     """1 if an object reverses its direction when the caption says so: its flow is nearer to that of the room where it does."""
     others_px: float = float("nan")

@@ -4,9 +4,9 @@ For every score that a check may reject by:
 
 * *Good* are the true labels and those with one mild corruption; *bad* are those with one harmful corruption that the score is there
   to notice.
-* The **precision** of a bound is the share of bad clips among those that it rejects, if good and bad are equally many.
-* The bound for 95 % precision is the strictest that keeps it; the bound for 95 % recall is the loosest that still rejects 95 % of
-  the bad. Any bound between the two will do.
+* The **precision** of a threshold is the share of bad clips among those that it rejects, if good and bad are equally many.
+* The threshold for 95 % precision is the strictest that keeps it; the threshold for 95 % recall is the loosest that still rejects 95 % of
+  the bad. Any threshold between the two will do.
 """
 
 from collections.abc import Iterable, Iterator
@@ -40,7 +40,7 @@ _THRESHOLD_HEAD = (
 )
 
 TARGET_SHARE = 0.95
-"""The precision and the recall that bounds are given for; errors that are rejected less often count as not caught."""
+"""The precision and the recall that thresholds are given for; errors that are rejected less often count as not caught."""
 MIN_NAMED_SHARE = 0.5
 """A score is named beside an error if it rejects at least this share of the clips with it."""
 
@@ -155,7 +155,7 @@ def _error_rows(
 def rate_thresholds(observations: Observations, checks: Checks) -> Iterator[tuple[str, ...]]:
     """A row of `_THRESHOLD_HEAD` for every threshold that rejects, if its score exists for some error of labels."""
     notices = {score: errors for _, one in checks if isinstance(one, Check) for score, errors in one.notices.items()}
-    for _, score, side, bound in rejecting_thresholds(checks):
+    for _, score, side, threshold in rejecting_thresholds(checks):
         if score not in notices:
             continue
         true = _values(observations.true, score)
@@ -163,11 +163,11 @@ def rate_thresholds(observations: Observations, checks: Checks) -> Iterator[tupl
         harmful = _values([row for name in notices[score] for row in observations.harmful.get(name, [])], score)
         good, bad = (values[np.isfinite(values)] for values in (np.concatenate((true, mild)), harmful))
         recall, false, true_rejected, mild_rejected = (
-            is_beyond(v, side, bound).mean() for v in (bad, good, true, mild)
+            is_beyond(v, side, threshold).mean() for v in (bad, good, true, mild)
         )
         shares = recall / (recall + false) if recall + false else 1.0, recall, 1 - true_rejected, 1 - mild_rejected
-        bounds = map(tables.number, (_strictest_bound(good, bad, side), _loosest_bound(bad, side)))
-        yield score, f"{side} {bound:g}", ", ".join(notices[score]), *map(tables.percent, shares), *bounds
+        thresholds = map(tables.number, (_strictest_threshold(good, bad, side), _loosest_threshold(bad, side)))
+        yield score, f"{side} {threshold:g}", ", ".join(notices[score]), *map(tables.percent, shares), *thresholds
 
 
 def rejected_from(observations: Observations, corruption: Corruption, checks: Checks) -> float | None:
@@ -195,26 +195,26 @@ def rejected_share(rows: list[Scores], checks: Checks) -> float:
 
 def _rejected_shares(rows: list[Scores], checks: Checks) -> dict[str, float]:
     rejected = {"any": np.zeros(len(rows), bool)}
-    for _, score, side, bound in rejecting_thresholds(checks):
-        beyond = is_beyond(derive(score, lambda stored: _values(rows, stored)), side, bound)
+    for _, score, side, threshold in rejecting_thresholds(checks):
+        beyond = is_beyond(derive(score, lambda stored: _values(rows, stored)), side, threshold)
         rejected[score] = rejected.get(score, False) | beyond
         rejected["any"] = rejected["any"] | beyond
     return {score: float(clips.mean()) for score, clips in rejected.items()}
 
 
-def _strictest_bound(good: np.ndarray, bad: np.ndarray, side: Side) -> float | None:
-    """The strictest bound with a precision of `TARGET_SHARE`, if good and bad are equally many; None: there is none."""
+def _strictest_threshold(good: np.ndarray, bad: np.ndarray, side: Side) -> float | None:
+    """The strictest threshold with a precision of `TARGET_SHARE`, if good and bad are equally many; None: there is none."""
     candidates = np.unique(np.concatenate((good, bad)))
-    for bound in candidates if side == "above" else candidates[::-1]:
-        hit = is_beyond(bad, side, bound).mean()
-        false = is_beyond(good, side, bound).mean()
+    for threshold in candidates if side == "above" else candidates[::-1]:
+        hit = is_beyond(bad, side, threshold).mean()
+        false = is_beyond(good, side, threshold).mean()
         if hit and hit / (hit + false) >= TARGET_SHARE:
-            return float(bound)
+            return float(threshold)
     return None
 
 
-def _loosest_bound(bad: np.ndarray, side: Side) -> float | None:
-    """The loosest bound with a recall of `TARGET_SHARE`."""
+def _loosest_threshold(bad: np.ndarray, side: Side) -> float | None:
+    """The loosest threshold with a recall of `TARGET_SHARE`."""
     if not len(bad):
         return None
     from_good = np.sort(bad) if side == "above" else np.sort(bad)[::-1]

@@ -154,7 +154,7 @@ def _rate_thresholds(
     """A row for each threshold that rejects, if some clip has its score."""
     right = reference.right
     is_only_failure = judged.failures() == 1
-    for check, score, side, bound in rejecting_thresholds(recipe.checks):
+    for check, score, side, threshold in rejecting_thresholds(recipe.checks):
         values = rules.column(judged.table, score).astype(np.float64)
         if not np.isfinite(values).any():
             continue
@@ -166,7 +166,7 @@ def _rate_thresholds(
         within = float(np.quantile(of_right, 0.05 if side == "below" else 0.95)) if len(of_right) else None
         counts = rejected.sum(), (rejected & ~right).sum(), (rejected & right & is_only_failure).sum()
         correlations = (_correlate(values, side, reference, criterion) for criterion in criteria)
-        yield score, f"{side} {bound:g}", *counts, *map(tables.number, (within, *correlations))
+        yield score, f"{side} {threshold:g}", *counts, *map(tables.number, (within, *correlations))
 
 
 def _correlate(scores: Float64[np.ndarray, " N"], side: Side, reference: Reference, error: Criterion) -> float | None:
@@ -191,8 +191,8 @@ def _propose_thresholds(judged: JudgedTable, bad: Clips, agrees: Clips, recipe: 
     kept = np.zeros(len(bad), bool)
     for number in np.unique(fold):
         test = fold == number
-        bounds = fit_bounds({bound: values[~test] for bound, values in scores.items()}, bad[~test])
-        kept[test] = ~is_rejected(scores, bounds)[test]
+        thresholds = fit_thresholds({threshold: values[~test] for threshold, values in scores.items()}, bad[~test])
+        kept[test] = ~is_rejected(scores, thresholds)[test]
     agrees_held_out = kept != bad
     gain = agrees_held_out.mean() - agrees.mean()
     differ = (agrees_held_out != agrees).mean()
@@ -205,35 +205,35 @@ def _propose_thresholds(judged: JudgedTable, bad: Clips, agrees: Clips, recipe: 
         return text + "No other thresholds are better: keep the present ones."
     needed = math.ceil(4 * differ / gain**2)
     text += f"To tell a gain of {100 * gain:.0f} points from chance takes about {needed} clips; there are {len(bad)}."
-    best = fit_bounds(scores, bad)
+    best = fit_thresholds(scores, bad)
     options = "\n".join(f"--set checks.{c}.{s}.fail_{side}={value:.4g}" for (c, s, side), value in best.items())
     return f"{text} These figures hold if no other threshold rejects:\n\n```\n{options or 'none'}\n```"
 
 
-def fit_bounds(scores: Mapping[Threshold, Float64[np.ndarray, " N"]], bad: Clips) -> dict[Threshold, float]:
-    """The bounds that together reject most of the bad and fewest of the good clips, chosen greedily."""
-    bounds: dict[Threshold, float] = {}
+def fit_thresholds(scores: Mapping[Threshold, Float64[np.ndarray, " N"]], bad: Clips) -> dict[Threshold, float]:
+    """The thresholds that together reject most of the bad and fewest of the good clips, chosen greedily."""
+    thresholds: dict[Threshold, float] = {}
     least_gain = max(1, len(bad) // 100)  # a threshold that settles fewer clips is learned from noise
-    while len(bounds) < MAX_THRESHOLDS:
-        rejected = is_rejected(scores, bounds)
+    while len(thresholds) < MAX_THRESHOLDS:
+        rejected = is_rejected(scores, thresholds)
         steps = [
-            (int(((rejected | is_beyond(values, bound[2], value)) == bad).sum()), bound, value)
-            for bound, values in scores.items()
-            if bound not in bounds
+            (int(((rejected | is_beyond(values, threshold[2], value)) == bad).sum()), threshold, value)
+            for threshold, values in scores.items()
+            if threshold not in thresholds
             for value in _candidates(values)
         ]
-        num_right, bound, value = max(steps, key=lambda step: step[0], default=(0, None, 0.0))
-        if bound is None or num_right <= (rejected == bad).sum() + least_gain:
+        num_right, threshold, value = max(steps, key=lambda step: step[0], default=(0, None, 0.0))
+        if threshold is None or num_right <= (rejected == bad).sum() + least_gain:
             break
-        bounds[bound] = value
-    return bounds
+        thresholds[threshold] = value
+    return thresholds
 
 
-def is_rejected(scores: Mapping[Threshold, Float64[np.ndarray, " N"]], bounds: Mapping[Threshold, float]) -> Clips:
-    """True where a clip is beyond one of the bounds."""
+def is_rejected(scores: Mapping[Threshold, Float64[np.ndarray, " N"]], thresholds: Mapping[Threshold, float]) -> Clips:
+    """True where a clip is beyond one of the thresholds."""
     rejected = np.zeros(len(next(iter(scores.values()))), bool)
-    for bound, value in bounds.items():
-        rejected |= is_beyond(scores[bound], bound[2], value)
+    for threshold, value in thresholds.items():
+        rejected |= is_beyond(scores[threshold], threshold[2], value)
     return rejected
 
 

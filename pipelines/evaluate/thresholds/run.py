@@ -23,7 +23,7 @@ from .report import Reference
 
 
 def corrupt_and_measure(clips: str, recipe: CurateRecipe, to: str | None) -> str:
-    """Corrupts the true labels of an OUT in known ways, and prints how many of the errors each check finds.
+    """Corrupts the true labels of a dataset folder in known ways, and prints how many of the errors each check finds.
 
     Raises InputError if a clip has no true depth, cameras, flow and motion.
     """
@@ -56,10 +56,10 @@ def compare_with_truth(clips: str, truth: str, recipe: CurateRecipe, to: str | N
     )
 
 
-def compare_with_filmed(
+def compare_with_real(
     clips: str, folder: str, recipe: CurateRecipe, to: str | None, *, static: Sequence[str], held_out: Sequence[str]
 ) -> str:
-    """Prints how well the verdicts agree with filmed ground truth. Raises InputError if no clip has any.
+    """Prints how well the verdicts agree with real ground truth. Raises InputError if no clip has any.
 
     `static` and `held_out` are shell patterns of sequences.
     """
@@ -72,7 +72,7 @@ def compare_with_filmed(
     errors = {}
     is_held_out = {}
     for name, clip, truth in filmed.read_clips(Path(clips), rows, sequences, static):
-        if right.FILMED.has_ground_truth(measured := compare(clip, truth)):
+        if right.REAL.has_ground_truth(measured := compare(clip, truth)):
             errors[clip.id] = measured
             is_held_out[clip.id] = name in held_out
     if not errors:
@@ -80,13 +80,13 @@ def compare_with_filmed(
     if len(errors) < len(rows):
         print(f"Clips without ground truth, which are not scored: {len(rows) - len(errors)}")
     judged, ids = _judge(clips, errors, recipe)
-    reference = Reference.from_errors([errors[clip_id] for clip_id in ids], right.FILMED)
+    reference = Reference.from_errors([errors[clip_id] for clip_id in ids], right.REAL)
     command = f"worldreel evaluate calibrate {clips} --filmed {folder}"
     return _print_page(report.page(judged, reference, recipe, command, np.array([is_held_out[i] for i in ids])), to)
 
 
 def compare_with_reviews(clips: str, file: str, recipe: CurateRecipe, to: str | None) -> str:
-    """Prints how well the verdicts agree with a person's reviews. Raises InputError if OUT has no reviewed clip."""
+    """Prints how well the verdicts agree with a person's reviews. Raises InputError if the dataset folder has no reviewed clip."""
     _check_page(to)
     marks = reviews.read(file)
     judged, ids = _judge(clips, marks, recipe)
@@ -101,7 +101,7 @@ def compare_with_reviews(clips: str, file: str, recipe: CurateRecipe, to: str | 
 
 
 def _judge(clips: str, clip_ids: Iterable[str], recipe: CurateRecipe) -> tuple[rules.JudgedTable, list[str]]:
-    """Returns the verdicts on these clips of an OUT, and their IDs in the same order."""
+    """Returns the verdicts on these clips of a dataset folder, and their IDs in the same order."""
     ids = pa.array(list(clip_ids), pa.string())
     indexes = [index.filter(pc.is_in(index["clip_id"], ids)) for index in shards.iter_index(clips)]  # pyright: ignore[reportAttributeAccessIssue]
     rows = pa.concat_tables(indexes, promote_options="default")

@@ -40,7 +40,7 @@ def _room(number: int, height: int = 64, frames: int = 9) -> AnnotatedClip:
     room = Rooms(**size).open(f"rooms://{number:08d}")
     cut = Cut(**size, min_frames=frames)
     clip = importing.load(room, importing.spans(room, cut, {})[0], cut, "rooms")
-    return shards.decode(clip.id, shards.encode(clip, shards.Store()))  # compressed, as in an OUT
+    return shards.decode(clip.id, shards.encode(clip, shards.Store()))  # compressed, as in a dataset folder
 
 
 def _with_depth_doubled(clip: AnnotatedClip, start: int) -> AnnotatedClip:

@@ -49,7 +49,7 @@ def test_verdicts_are_held_against_the_truth(tmp_path: Path, capsys: pytest.Capt
 
 
 @pytest.mark.slow
-def test_verdicts_are_compared_with_filmed_ground_truth(tmp_path: Path) -> None:
+def test_verdicts_are_compared_with_real_ground_truth(tmp_path: Path) -> None:
     """One clip is right, one has drifting depth, and one has depth that is bent where no check can see it."""
     factors = {"orbit": 1, "dolly": np.linspace(1, 2, 9)[:, None, None], "static": np.linspace(0.5, 2, 64)}
     clips = []

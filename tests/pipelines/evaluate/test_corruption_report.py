@@ -1,4 +1,4 @@
-"""Calibration on made-up scores whose bounds are known, and on two real clips."""
+"""Calibration on made-up scores whose thresholds are known, and on two real clips."""
 
 from dataclasses import replace
 
@@ -26,7 +26,7 @@ def observations(good: np.ndarray, bad: np.ndarray) -> Observations:
     )
 
 
-def test_bounds_by_hand() -> None:
+def test_thresholds_by_hand() -> None:
     """Good 0..99, bad 90..189: above 94 lie 5 % of the good and 95 % of the bad, so the precision there is 95 %."""
     (row,) = corruption_report.rate_thresholds(observations(np.arange(100.0), np.arange(90.0, 190.0)), ONLY_DRIFT)
     assert row[3:] == ("52 %", "100 %", "6 %", "6 %", "94", "95")

@@ -1,4 +1,4 @@
-"""The benchmark on filmed footage: true labels are right, and each planted error is found in its label."""
+"""The benchmark on real footage: true labels are right, and each planted error is found in its label."""
 
 import json
 import shutil
@@ -15,7 +15,7 @@ from tests.support import command, scene
 from worldreel.pipelines.evaluate.ground_truth import layouts, npz
 from worldreel.pipelines.evaluate.ground_truth.truth import GroundTruth
 from worldreel.pipelines.evaluate.labels.compare import compare
-from worldreel.pipelines.evaluate.labels.right import FILMED
+from worldreel.pipelines.evaluate.labels.right import REAL
 from worldreel.shared import shards
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.errors import InputError
@@ -51,7 +51,7 @@ def test_true_labels_in_another_world_and_unit_have_no_error() -> None:
     found = compare(clip, truth_of(true))
     for name in ("cameras.ate_cm", "cameras.drift_deg", "cameras.focal_bias_percent", "depth.median.abs_rel"):
         assert found[name] == pytest.approx(0, abs=1e-5)
-    assert (found["coverage"], found["dynamic.jaccard"], FILMED.failures(found)) == (1, 1, [])
+    assert (found["coverage"], found["dynamic.jaccard"], REAL.failures(found)) == (1, 1, [])
 
 
 def test_ground_truth_follows_the_stored_crop() -> None:
@@ -86,11 +86,11 @@ def test_each_planted_error_is_found_in_its_label() -> None:
         ("masks", {"motion": replace(motion, dynamic=~motion.dynamic)}, "dynamic.jaccard", 0),
     ):
         found = compare(true.with_(**planted), truth)
-        assert (FILMED.failures(found), found[figure]) == ([label], pytest.approx(value))
+        assert (REAL.failures(found), found[figure]) == ([label], pytest.approx(value))
     marked = compare(true.with_(motion=replace(motion, dynamic=top)), replace(truth, dynamic={}, static=True))
-    assert (FILMED.failures(marked), marked["dynamic.false_share"]) == (["masks"], 0.5)
+    assert (REAL.failures(marked), marked["dynamic.false_share"]) == (["masks"], 0.5)
     erased = compare(true.with_(depth=replace(depth, valid=top & ~top)), truth)
-    assert FILMED.failures(erased) == ["depth", "coverage"]
+    assert REAL.failures(erased) == ["depth", "coverage"]
 
 
 def track_of(clip: AnnotatedClip) -> dict[str, np.ndarray]:
@@ -115,14 +115,14 @@ def test_a_track_measures_points_and_scene_flow_relative_to_its_motion(tmp_path:
     motion = true.motion
     exact = compare(true, truth)
     assert (exact["track.error"] < 0.2, exact["track.scene_flow_error"] < 0.05) == (True, True)
-    assert FILMED.labels(exact) == {"cameras": True, "coverage": True, "scene_flow": True}
+    assert REAL.labels(exact) == {"cameras": True, "coverage": True, "scene_flow": True}
     for changed, error in (
         (replace(motion, scene_flow=motion.scene_flow / 4), 0.75),
         (replace(motion, scene_flow_valid=np.zeros_like(motion.scene_flow_valid)), 1),
     ):
         errors = compare(true.with_(motion=changed), truth)
         assert errors["track.scene_flow_error"] == pytest.approx(error, abs=0.03)
-        assert FILMED.failures(errors) == ["scene_flow"]
+        assert REAL.failures(errors) == ["scene_flow"]
     flicker = np.where(motion.dynamic & (true.frames % 2 == 1)[:, None, None], np.float32(1.3), np.float32(1))
     assert compare(true.with_(depth=replace(true.depth, z=true.depth.z * flicker)), truth)["track.error"] > 0.5
     no_depth = replace(true.depth, z=np.zeros_like(true.depth.z), valid=np.zeros_like(true.depth.valid))
@@ -191,6 +191,6 @@ def test_the_benchmark_annotates_curates_and_scores(tmp_path: Path, monkeypatch:
     (clip,) = json.loads((tmp_path / "results.json").read_text())["clips"]
     assert clip["sequence"] == "room"
     assert clip["errors"].keys() >= {"ate_cm", "abs_rel", "false_dynamic", "track_error", "scene_flow_error"}
-    assert clip["wrong"] == FILMED.failures({filmed_report.ERRORS[name]: e for name, e in clip["errors"].items()})
+    assert clip["wrong"] == REAL.failures({filmed_report.ERRORS[name]: e for name, e in clip["errors"].items()})
     with Image.open(tmp_path / "sheet-01.png") as page:
         assert np.asarray(page)[filmed_sheet.TITLE_PX :, : filmed_sheet.PANEL[0]].std() > 10

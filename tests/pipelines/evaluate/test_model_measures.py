@@ -100,15 +100,15 @@ def _normal(features: torch.Tensor, parts: int = 7) -> measures.Gaussian:
 
 def test_frechet_of_two_normals():
     rng = torch.Generator().manual_seed(0)
-    draw = torch.randn(4000, 3, generator=rng, dtype=torch.float64)
-    assert _normal(draw).covariance.allclose(draw.T.cov())
-    assert measures.frechet(_normal(draw), _normal(draw, 4000)) == pytest.approx(0, abs=1e-9)
+    sample = torch.randn(4000, 3, generator=rng, dtype=torch.float64)
+    assert _normal(sample).covariance.allclose(sample.T.cov())
+    assert measures.frechet(_normal(sample), _normal(sample, 4000)) == pytest.approx(0, abs=1e-9)
     scale = torch.tensor([2.0, 1.0, 0.5]).double()
-    expected = 3 + float(((scale - 1).square() * draw.var(0)).sum())
-    other = draw * scale + (1 - draw.mean(0) * (scale - 1))
-    assert measures.frechet(_normal(draw), _normal(other)) == pytest.approx(expected, rel=1e-9)
+    expected = 3 + float(((scale - 1).square() * sample.var(0)).sum())
+    other = sample * scale + (1 - sample.mean(0) * (scale - 1))
+    assert measures.frechet(_normal(sample), _normal(other)) == pytest.approx(expected, rel=1e-9)
     with pytest.raises(InputError, match="at least two"):
-        measures.frechet(_normal(draw[:1]), _normal(draw))
+        measures.frechet(_normal(sample[:1]), _normal(sample))
 
 
 def test_what_is_decoded_is_measured_apart_where_objects_move():

@@ -27,7 +27,7 @@ def filled(module: nn.Module) -> dict[str, Tensor]:
     return made
 
 
-def picture(height: int, width: int, phase: float = 0.0) -> Tensor:
+def pattern(height: int, width: int, phase: float = 0.0) -> Tensor:
     """Between 0 and 1."""
     x, y = torch.arange(width) / 9, torch.arange(height)[:, None] / 7
     return torch.stack([0.5 + 0.5 * torch.sin(x + phase + k) * torch.cos(y - k) for k in range(3)])[None]
@@ -39,11 +39,11 @@ def test_amt_makes_the_original_frame(tmp_path: Path) -> None:
     torch.save({"state_dict": filled(amt.AMT())}, tmp_path / "amt-s.pth")
     network = published.load("interpolator", str(tmp_path / "amt-s.pth"))
     assert isinstance(network, nn.Module)
-    made = network(picture(136, 150), picture(136, 150, 0.3)).flatten()
+    made = network(pattern(136, 150), pattern(136, 150, 0.3)).flatten()
     found = made.mean(), made[100], made[len(made) // 2], made[-100]
     assert [float(value) for value in found] == pytest.approx(AMT, abs=2e-5)
     with pytest.raises(InputError, match="AMT was given 64x150 pixels, expected at least 128 a side"):
-        network(picture(64, 150), picture(64, 150))
+        network(pattern(64, 150), pattern(64, 150))
 
 
 @pytest.fixture
@@ -72,7 +72,7 @@ def dreamsim_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 def test_dreamsim_gives_the_original_features(dreamsim_folder: Path) -> None:
     network = published.load("image_background", str(dreamsim_folder))
     assert isinstance(network, nn.Module)
-    found = network(picture(224, 224))[0]
+    found = network(pattern(224, 224))[0]
     assert found.shape == (48 + 2 * 32,)
     assert found[[0, 50, 75, 100]].tolist() == pytest.approx(DREAMSIM, abs=1e-5)
 

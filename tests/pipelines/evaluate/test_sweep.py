@@ -21,7 +21,7 @@ from worldreel.curate import measure
 from worldreel.curate.checks import Checks
 from worldreel.curate.verdicts import reviews
 from worldreel.pipelines.evaluate.experiments import sweep
-from worldreel.pipelines.evaluate.experiments.filmed import FilmedWindows
+from worldreel.pipelines.evaluate.experiments.filmed import RealWindows
 from worldreel.pipelines.evaluate.experiments.sweep_points import SweepRecipe, sweep_recipe
 from worldreel.pipelines.evaluate.model.decoder import predict_constant
 from worldreel.pipelines.evaluate.thresholds.strictness import tighten
@@ -229,7 +229,7 @@ def filmed(out: str, tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def test_a_decoder_reads_the_labels_and_is_scored_against_the_ground_truth(out: str, filmed: Path) -> None:
-    windows = FilmedWindows(out, str(filmed), ["v*"], Size(frames=9, height=32, width=48))
+    windows = RealWindows(out, str(filmed), ["v*"], Size(frames=9, height=32, width=48))
     assert windows.measure(predict_constant) == pytest.approx({"depth log-RMSE scaled": 0, "d1.25 scaled": 1}, abs=1e-6)
     of_labels = windows.measure(lambda batch: replace(predict_constant(batch), depth=batch.key_depth))
     assert of_labels["depth log-RMSE scaled"] > 0.1

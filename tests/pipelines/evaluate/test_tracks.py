@@ -8,7 +8,7 @@ import pytest
 from tests.support import scene
 from tests.support.training import examples
 from worldreel.annotate.datasets.synthetic import raycast
-from worldreel.pipelines.evaluate.experiments.filmed import TRACK_ERROR, FilmedWindows
+from worldreel.pipelines.evaluate.experiments.filmed import TRACK_ERROR, RealWindows
 from worldreel.shared import shards
 from worldreel.shared.shards import codecs
 from worldreel.train.config import Size
@@ -31,7 +31,7 @@ def test_true_scene_flow_has_no_error_and_no_motion_has_one(layout, tmp_path):
     folder.mkdir(parents=True)
     (folder / "video.mp4").write_bytes(codecs.encode_rgb(clip.rgb, clip.fps))
     np.savez(folder / "truth.npz", frames=np.arange(17), world_from_cam=world.stage_from_cam, **arrays)
-    windows = FilmedWindows(str(tmp_path / "out"), str(folder.parent), [], Size(frames=9, height=32, width=48))
+    windows = RealWindows(str(tmp_path / "out"), str(folder.parent), [], Size(frames=9, height=32, width=48))
     assert windows.measure(examples.truth)[TRACK_ERROR] < 0.04
     still = windows.measure(lambda batch: replace(examples.truth(batch), scene_flow=0 * batch.scene_flow))
     assert still[TRACK_ERROR] == pytest.approx(1)
