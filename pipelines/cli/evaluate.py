@@ -5,6 +5,7 @@ from typing import Annotated
 import typer
 
 from ...shared.errors import InputError
+from ...shared.process import messages
 from .common import (
     LOCAL,
     Address,
@@ -19,16 +20,31 @@ from .common import (
     evaluate_app,
 )
 
-Inception = Annotated[str | None, LOCAL, typer.Option(help="Inception network as TorchScript, for FID.")]
-I3D = Annotated[str | None, LOCAL, typer.Option(help="I3D network as TorchScript, for FVD.")]
+Inception = Annotated[
+    str | None, LOCAL, typer.Option(metavar="FILE", help="The Inception network as a TorchScript file, to measure FID.")
+]
+I3D = Annotated[
+    str | None, LOCAL, typer.Option(metavar="FILE", help="The I3D network as a TorchScript file, to measure FVD.")
+]
+StaticSequences = Annotated[
+    list[str], typer.Option(metavar="PATTERN", help="With --filmed: the names of sequences in which nothing moves.")
+]
+HeldOutSequences = Annotated[
+    list[str],
+    typer.Option(metavar="PATTERN", help="With --filmed: the names of sequences to report in a separate row."),
+]
 
 
 @evaluate_app.command(rich_help_panel="Check labels and thresholds")
 def audit(
-    source: Annotated[str, typer.Argument(help="A dataset (KIND:FOLDER), or an annotated folder.")],
-    report: Annotated[str, typer.Argument(help="The folder to write the findings and their page to.")],
-    sample: Annotated[int | None, typer.Option(min=1, help="Audit only this many clips, always the same ones.")] = None,
-    repair: Annotated[str | None, typer.Option(help="Also write correct and repaired clips to this folder.")] = None,
+    source: Annotated[str, typer.Argument(help="A dataset folder, or a public dataset such as pointodyssey:FOLDER.")],
+    report: Annotated[str, typer.Argument(help="The folder to write the findings and their HTML report to.")],
+    sample: Annotated[
+        int | None, typer.Option(min=1, help="Audit only a fixed random sample of this many clips.")
+    ] = None,
+    repair: Annotated[
+        str | None, typer.Option(metavar="FOLDER", help="Also write the correct and the repaired clips to this folder.")
+    ] = None,
     workers: Annotated[int | None, typer.Option(min=1, help="Number of processes. Default: one per core.")] = None,
     address: Address = None,
 ) -> None:
@@ -40,25 +56,32 @@ def audit(
 
 @evaluate_app.command(rich_help_panel="Check labels and thresholds")
 def calibrate(
-    clips: Annotated[str, typer.Argument(help="An annotated folder. Without an option below: one with ground truth.")],
-    truth: Annotated[str | None, typer.Option(help="Compare the verdicts with the ground truth of this OUT.")] = None,
+    clips: Annotated[str, typer.Argument(help="The dataset folder whose clips `curate` should judge.")],
+    truth: Annotated[
+        str | None, typer.Option(metavar="FOLDER", help="A dataset folder with the exact labels of the same videos.")
+    ] = None,
     reviews: Annotated[
-        str | None, typer.Option(help="Reviews saved from the report: compare verdicts with them.")
+        str | None,
+        typer.Option(metavar="FILE", help="Your own reviews of the clips, saved from the report of `curate`."),
     ] = None,
     filmed: Annotated[
         str | None,
         LOCAL,
         typer.Option(
-            help="Compare them with filmed ground truth in this folder: DAVIS, TUM RGB-D, 7-Scenes, KITTI, your own."
+            metavar="FOLDER", help="Ground truth of real videos: DAVIS, TUM RGB-D, 7-Scenes, KITTI or your own."
         ),
     ] = None,
-    static: Annotated[list[str], typer.Option(help="With --filmed: a pattern of sequences where nothing moves.")] = [],  # noqa: B006
-    held_out: Annotated[list[str], typer.Option(help="With --filmed: a pattern of sequences to count apart.")] = [],  # noqa: B006
-    to: Annotated[str | None, typer.Option(help="Also write the page to this Markdown file.")] = None,
+    static: StaticSequences = [],  # noqa: B006
+    held_out: HeldOutSequences = [],  # noqa: B006
+    to: Annotated[str | None, typer.Option(metavar="FILE", help="Also write the report to this Markdown file.")] = None,
     recipe: CurateWith = "default",
     set_: SetCurate = [],  # noqa: B006
 ) -> None:
-    """Measure how well the checks of `curate` find wrong labels: corrupted on purpose, or the errors of an annotator."""
+    """Measure how well the checks of `curate` find wrong labels.
+
+    Pass --truth, --filmed or --reviews to say which clips are right. Without any of them, the dataset folder must hold exact
+    labels, and the command corrupts those labels in memory to see which errors the checks detect.
+    """
     from ...shared.files import paths
     from .. import recipes
     from ..evaluate.thresholds import run
@@ -67,7 +90,7 @@ def calibrate(
     if sum(option is not None for option in (truth, reviews, filmed)) > 1:
         raise InputError("several of --truth, --reviews and --filmed are given, expected at most one")
     if filmed is None and (static or held_out):
-        raise InputError("--static and --held-out name filmed sequences, expected --filmed FOLDER with them")
+        raise InputError("--static and --held-out select real sequences, so they need --filmed FOLDER")
     if filmed is not None:
         paths.require_local(clips, "with --filmed, CLIPS")
         run.compare_with_real(clips, filmed, config, to, static=static, held_out=held_out)
@@ -81,17 +104,21 @@ def calibrate(
 
 @evaluate_app.command("labels")
 def evaluate_labels(
-    pred: Annotated[str, typer.Argument(help="The labels to measure: an OUT, or a folder per video.")],
+    pred: Annotated[
+        str, typer.Argument(help="The labels to measure: a dataset folder, or with --protocol another method's output.")
+    ],
     truth: Annotated[
         str,
         typer.Argument(
-            help="The ground truth: an OUT, .npz files, a dataset (sintel:FOLDER), or a folder with one folder "
-            "per video."
+            help="The ground truth: a dataset folder, .npz files, or a folder of DAVIS, TUM RGB-D, 7-Scenes or KITTI. "
+            "--protocol also reads public datasets, such as sintel:FOLDER."
         ),
     ],
     protocol: Annotated[
         str | None,
-        typer.Option(help="Use published rules: monst3r, cut3r, pi3, vggt, vggt-omega, depthcrafter, davis, or all."),
+        typer.Option(
+            help="Measure as a paper does: monst3r, cut3r, pi3, vggt, vggt-omega, depthcrafter, davis, or all."
+        ),
     ] = None,
     set_: SetProtocol = [],  # noqa: B006
     json_: Json = None,
@@ -112,31 +139,48 @@ def evaluate_labels(
 @evaluate_app.command("model")
 def evaluate_model(
     generated: Annotated[
-        list[str], typer.Argument(help="Folders written by `worldreel generate`, or of any model's videos.")
+        list[str], typer.Argument(help="Folders written by `worldreel generate`, or folders with any model's videos.")
     ],
     recipe: Annotated[str, typer.Option(help=JudgeWith)] = "embedded",
     set_: SetAnnotate = [],  # noqa: B006
     json_: Json = None,
     subject: Annotated[
-        str | None, LOCAL, typer.Option(help="DINO weights. Default here and below: the fetched ones.")
+        str | None, LOCAL, typer.Option(metavar="PATH", help="DINO weights, for subject consistency.")
     ] = None,
-    background: Annotated[str | None, LOCAL, typer.Option(help="CLIP weights, for background consistency.")] = None,
-    image_background: Annotated[str | None, LOCAL, typer.Option(help="DreamSim folder, for i2v background.")] = None,
-    interpolator: Annotated[str | None, LOCAL, typer.Option(help="AMT weights, for motion smoothness.")] = None,
+    background: Annotated[
+        str | None, LOCAL, typer.Option(metavar="PATH", help="CLIP weights, for background consistency.")
+    ] = None,
+    image_background: Annotated[
+        str | None,
+        LOCAL,
+        typer.Option(metavar="PATH", help="DreamSim weights, for the image-to-video background score."),
+    ] = None,
+    interpolator: Annotated[
+        str | None, LOCAL, typer.Option(metavar="PATH", help="AMT weights, for motion smoothness.")
+    ] = None,
     fid: Inception = None,
     fvd: I3D = None,
     real: Annotated[
         str | None,
-        typer.Option(help="Real clips for FID and FVD: the matching test set of a curated OUT, or all of a folder."),
+        typer.Option(
+            metavar="FOLDER",
+            help="The true clips to compare with, for PSNR, FID and FVD. Give a folder of videos, "
+            "or a curated dataset folder, whose test set is then used.",
+        ),
     ] = None,
-    fvd_frames: Annotated[int, typer.Option(min=1, help="FVD looks at this many first frames of each clip.")] = 16,
+    fvd_frames: Annotated[
+        int, typer.Option(min=1, help="Number of frames at the start of each clip that FVD uses.")
+    ] = 16,
     images: Annotated[
-        str | None, LOCAL, typer.Option(help="The input images, named like the videos. Generated clips have their own.")
+        str | None,
+        LOCAL,
+        typer.Option(metavar="FOLDER", help="The input images of another model's videos, named like those videos."),
     ] = None,
 ) -> None:
     """Measure motion, image quality and geometry of generated clips, in the layout of the paper's tables.
 
-    `worldreel tools weights fetch --recipe evaluate` downloads the networks that some columns need.
+    The tables also show a repeated first frame as a baseline, and with --real the true clips. Some columns need networks,
+    which `worldreel tools weights fetch --recipe evaluate` downloads. They are then used unless you pass other weights.
     """
     from .. import recipes
     from ..evaluate.model import judge, run
@@ -158,7 +202,7 @@ def evaluate_model(
 @evaluate_app.command("latents")
 def evaluate_latents(
     out: Out,
-    recipe: Annotated[str, typer.Option(help="The training recipe that names the VAE.")] = "tiny",
+    recipe: Annotated[str, typer.Option(help="The training recipe whose VAE is measured.")] = "tiny",
     set_: SetTrain = [],  # noqa: B006
     clips: Annotated[int, typer.Option(min=1, help="Measure at most this many kept clips.")] = 8,
 ) -> None:
@@ -172,13 +216,20 @@ def evaluate_latents(
 @evaluate_app.command("rooms")
 def evaluate_rooms(
     folder: Annotated[str, typer.Argument(help="The folder to write scores.json, clips.png and clips.webp to.")],
-    run: Annotated[str | None, typer.Option(help="A run trained on rooms. Default: the model that ships.")] = None,
-    count: Annotated[int, typer.Option(min=1, help="Number of rooms, none of them trained on.")] = 50,
-    render: Annotated[bool, typer.Option(help="As in `generate`.")] = True,
-    match_objects: Annotated[bool, typer.Option("--match-objects", help="As in `generate`.")] = False,
+    run: Annotated[
+        str | None,
+        typer.Option(metavar="FOLDER", help="A run folder trained on synthetic rooms. Default: the shipped model."),
+    ] = None,
+    count: Annotated[int, typer.Option(min=1, help="Number of held-out rooms to generate.")] = 50,
+    render: Annotated[
+        bool, typer.Option(help="Sharpen the video by warping the input image, as `generate` does.")
+    ] = True,
+    match_objects: Annotated[
+        bool, typer.Option("--match-objects", help="Generate as `generate --match-objects` does.")
+    ] = False,
 ) -> None:
     """Generate synthetic rooms from their first frame and caption, and compare them with the true continuation."""
     from ..evaluate.model import rooms
 
-    for name, value in rooms.evaluate(run, folder, count=count, render=render, match_objects=match_objects).items():
-        print(f"{name:28} {value:.3f}")
+    scores = rooms.evaluate(run, folder, count=count, render=render, match_objects=match_objects)
+    messages.result(*(f"{name:28} {value:.3f}" for name, value in scores.items()))

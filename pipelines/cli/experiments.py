@@ -12,11 +12,15 @@ from .evaluate import I3D, Inception
 def ablate(
     out: Out,
     folder: Annotated[str, LOCAL, typer.Argument(help="The folder to write the runs, the table and the plot to.")],
-    recipe: Annotated[str, typer.Option(help="tiny, small, medium, paper, or a .yaml file.")] = "small",
+    recipe: Annotated[
+        str, typer.Option(help="The training recipe: tiny, small, medium, paper, or a .yaml file.")
+    ] = "small",
     arms: Annotated[str, typer.Option(help="Names of the variants to train, separated by commas.")] = (
         "base_finetuned,without_geometry_latent,without_joint,without_joint_equal_steps,frozen_backbone,full"
     ),
-    seeds: Annotated[str, typer.Option(help="Seeds, separated by commas; each trains every variant.")] = "0",
+    seeds: Annotated[
+        str, typer.Option(help="Random seeds, separated by commas. Every variant is trained with each.")
+    ] = "0",
     clips: Annotated[int, typer.Option(min=1, help="Measure on this many clips of the test split.")] = 16,
     steps: Annotated[int | None, typer.Option(min=1, help="Denoising steps. Default: the model's own.")] = None,
     annotators: Annotated[str, typer.Option(help=JudgeWith)] = "embedded",
@@ -48,7 +52,9 @@ def ablate(
 def sweep(
     out: Out,
     folder: Annotated[str, LOCAL, typer.Argument(help="The folder to write the runs, the table and the plot to.")],
-    recipe: Annotated[str, typer.Option(help="default, or a .yaml file such as FOLDER/sweep.yaml.")] = "default",
+    recipe: Annotated[
+        str, typer.Option(help="The sweep's options: default, or a .yaml file such as FOLDER/sweep.yaml.")
+    ] = "default",
     set_: SetSweep = [],  # noqa: B006
 ) -> None:
     """Train on clips selected by thresholds of different strictness, and compare the models. Run it again to resume."""

@@ -118,7 +118,7 @@ def apply_repairs(clip: AnnotatedClip, findings: Iterable[Finding]) -> Annotated
     """The clip with corrected labels. Raises InputError with the first cause that cannot be repaired."""
     for finding in findings:
         if finding.repair is None:
-            raise InputError(f"{clip.id}: {finding.cause}: nothing here tells the right labels")
+            raise InputError(f"{clip.id}: {finding.cause}: this kind of error cannot be repaired")
         clip = finding.repair(clip)
     return clip
 

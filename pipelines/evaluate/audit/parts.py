@@ -68,7 +68,7 @@ def divide(source: str, sample: int | None) -> tuple[list[Part], str]:
     """The parts to audit, and a phrase for how much of SOURCE they cover. Raises InputError if SOURCE has no labels."""
     if (named := sources.parse_dataset(source)) is not None:
         if not isinstance(datasets.DATASETS[named[0]], Dataset):
-            raise InputError(f"{source}: {named[0]} is real video: annotate it, then audit its OUT")
+            raise InputError(f"{source}: {named[0]} has no ground truth. Annotate it, then audit the dataset folder.")
         names = [entry.uri for entry in sources.entries(source)]
         noun = "scenes"
         # The labels of a scene may lie anywhere in the dataset.

@@ -13,6 +13,8 @@ from ....curate.report.summary import Summary
 from ....shared import output, shards
 from ....shared.config import digest
 from ....shared.output import Output
+from ....shared.process import messages
+from ....shared.process.terminal import number
 from ....shared.shards import selection
 from .diagnose import Audit
 from .parts import Part
@@ -95,14 +97,20 @@ def _select(index: pa.Table, summary: Summary, verdicts: Counter[str]) -> pa.Tab
     return pa.Table.from_pylist(rows, selection.SELECTION)
 
 
-def describe(summary: Summary, verdicts: Counter[str], extent: str) -> str:
-    """The counts of verdicts and causes, for a terminal."""
+def describe(summary: Summary, verdicts: Counter[str], extent: str) -> list[str]:
+    """Returns lines for the terminal, with the number of clips that have each verdict and each cause."""
     counts = ", ".join(f"{verdicts[verdict]} {verdict}" for verdict in ("sound", "doubtful", "wrong", "not determined"))
-    lines = [f"{summary.found} clips: {counts}"]
+    causes = ((number(count, "clip"), cause) for cause, count in (summary.failed_by + summary.flagged_by).most_common())
+    return [f"Audited {extent}: {counts}.", *messages.table(causes)]
+
+
+def warn_of_omissions(summary: Summary, verdicts: Counter[str]) -> None:
+    """Warns about the clips and the frames that the audit could not examine."""
     if unread := summary.found - verdicts.total():
-        lines.append(f"  {unread} could not be read, for example: {summary.not_annotated}")
-    lines += [f"  not examined in {uri}: {what}" for uri, what in list(summary.partly_used.items())[:_NUM_NAMED]]
-    if len(summary.partly_used) > _NUM_NAMED:
-        lines.append(f"  the column `unused` of the report's shards names {len(summary.partly_used) - _NUM_NAMED} more")
-    lines += [f"  {number} {cause}" for cause, number in (summary.failed_by + summary.flagged_by).most_common()]
-    return "\n".join([*lines, f"Examined: {extent}"])
+        messages.warning(f"{number(unread, 'clip')} could not be read, for example: {summary.not_annotated}")
+    if scenes := [f"{uri}: {what}" for uri, what in summary.partly_used.items()]:
+        messages.warning(
+            f"Some frames of {number(len(scenes), 'scene')} were not examined. "
+            "The column `unused` in the report's shards/*.parquet lists them all. For example:",
+            *scenes[:_NUM_NAMED],
+        )

@@ -11,7 +11,7 @@ from ....curate.report.summary import Summary
 from ....shared import files, output, shards
 from ....shared.errors import InputError
 from ....shared.output import Output, kinds
-from ....shared.process import limits
+from ....shared.process import limits, messages
 from ....shared.shards import current, selection
 from ... import sources
 from ...engine import parallel
@@ -50,13 +50,15 @@ def audit(
         repaired = None if repair is None else stack.enter_context(output.write(repair, kinds.REPAIR))
         _audit_parts(wanted, findings, repaired, workers, address)
         summary, verdicts = report.write(findings, wanted, extent)
-    print(report.describe(summary, verdicts, extent))
+    messages.result(*report.describe(summary, verdicts, extent))
     if repair is not None:
         written = sum(len(table) for table in shards.iter_index(repair, ["clip_id"]))
-        print(
-            f"{repair}: has {written} of the {summary.found} clips; the others are unreadable, doubtful or beyond repair"
-        )
-    print(files.join(to, report.PAGE))
+        others = " The others are unreadable, doubtful or beyond repair." if written < summary.found else ""
+        messages.result(f"Wrote {written} of the {summary.found} clips to {repair}.{others}")
+    messages.result(f"Report: {files.join(to, report.PAGE)}")
+    report.warn_of_omissions(summary, verdicts)
+    if verdicts["wrong"] and repair is None:
+        messages.next_step("add `--repair FOLDER` to write a dataset with the errors repaired where that is possible")
     return summary
 
 
@@ -101,6 +103,8 @@ def _parts_for(target: Output, tasks: Sequence[Task]) -> list[Part]:
 def _commit_finished(target: Output, finished: Sequence[Part]) -> None:
     """Records the shards of these parts, so that a resumed audit keeps them. Readers do not see them yet."""
     if not all(files.exists(target.uri(f"{part.key}.parquet")) for part in finished):
-        advice = "use a disk that all share, or a bucket"
-        raise InputError(f"{target.folder}: is another folder on other machines of the cluster; {advice}")
+        advice = "use a disk that all machines share, or a bucket"
+        raise InputError(
+            f"{target.folder}: this path leads to another folder on other machines of the cluster; {advice}"
+        )
     target.commit({part.key: current.result_of(part.name, part.fingerprint, is_current=False) for part in finished})

@@ -247,7 +247,10 @@ def _read_held_out(out: str, recipe: TrainRecipe, clips: int) -> list[Batch]:
     try:
         stream = Stream(out, seed=0, batch=1, sizes=recipe.sizes, splits=("test",))
     except InputError as error:
-        raise InputError(f"{out}: the test split has no clip to evaluate ({error}); curate with splits.test") from None
+        raise InputError(
+            f"{out}: the test split has no clip to evaluate ({error}). "
+            "Run `curate` with a larger splits.test, such as 0.2."
+        ) from None
     return list(read_batches(stream, out, recipe, clips))
 
 
@@ -256,7 +259,9 @@ def _check_earlier_result(path: Path, recipe: TrainRecipe, setup: dict[str, Any]
     if path.exists():
         before = setup | json.loads(path.read_text())
         if before | setup != before or _recipe_of_result(path) != recipe:
-            raise InputError(f"{path}: was measured with another recipe, other clips or steps; use another folder")
+            raise InputError(
+                f"{path}: this arm was measured with another recipe, other clips or other --steps. Use a new folder."
+            )
 
 
 def _recipe_of_result(path: Path) -> TrainRecipe:

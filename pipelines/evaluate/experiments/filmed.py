@@ -30,11 +30,11 @@ class _Window(NamedTuple):
 
 
 class RealWindows:
-    """Consecutive windows of the clips that a dataset folder has of some sequences, each with its labels and with its ground truth."""
+    """Consecutive windows of the clips of some real sequences, each with its labels and with its ground truth."""
 
     def __init__(self, out: str, folder: str, patterns: Sequence[str], size: Size) -> None:
         """Raises InputError if no window has ground truth."""
-        paths.require_local(out, "with `filmed`, OUT")
+        paths.require_local(out, "with `filmed`, the dataset folder")
         sequences = layouts.find(Path(folder), patterns)
         rows, omitted = filmed.match_rows(Path(out), sequences)
         self.notes = [note for note in omitted if note.startswith("Not annotated")]

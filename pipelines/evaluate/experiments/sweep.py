@@ -26,7 +26,7 @@ from ....shared.errors import InputError
 from ....shared.files import addresses
 from ....shared.geometry import metrics
 from ....shared.output import kinds
-from ....shared.process import device
+from ....shared.process import device, messages
 from ....shared.shards import current
 from ....shared.shards.kept import sampling_weights
 from ....shared.shards.selection import CURATED, SELECTION, read_selection, write_selection
@@ -90,8 +90,8 @@ def sweep(out: str, folder: str, recipe: SweepRecipe) -> list[dict[str, Any]]:
                 files.write_whole(str(place / "result.json"), (json.dumps(result, indent=1) + "\n").encode())
             results.append(json.loads((place / "result.json").read_text()))
             _write_results(root, results, trivial)
-    print((root / "table.md").read_text("utf-8"), end="")
-    print(f"{root / 'table.md'}  {root / 'sweep.png'}")
+    messages.result(*(root / "table.md").read_text("utf-8").splitlines())
+    messages.result("", f"Table: {root / 'table.md'}", f"Plot: {root / 'sweep.png'}")
     return results
 
 
@@ -109,7 +109,7 @@ def _with_saved_options(root: Path, recipe: SweepRecipe) -> SweepRecipe:
         return recipe
     filled = order.fill(recipe, load(SweepRecipe, yaml.safe_load(json.loads(path.read_text())["recipe"])))
     if kept := order.describe_kept(str(root), recipe, filled):
-        print(kept)
+        messages.note(kept)
     return filled
 
 
@@ -127,7 +127,9 @@ def _check_definition(root: Path, out: str, recipe: SweepRecipe) -> dict[str, st
     descriptions = {"recipe": "another recipe", "indexes": "other clips", "held_out_indexes": "other clips held out"}
     for name, other in descriptions.items():
         if before.get(name) != now.get(name):
-            raise InputError(f"{root}: holds a sweep with {other}, expected the same (sweep.yaml) or a new folder")
+            raise InputError(
+                f"{root}: holds a sweep with {other}. Use the same data and its sweep.yaml, or a new folder."
+            )
     return now
 
 
@@ -145,7 +147,7 @@ def _fingerprint(out: str) -> str:
 def _hold_out_real(out: str, recipe: SweepRecipe) -> _HeldOut:
     windows = RealWindows(out, recipe.filmed, recipe.held_out_sequences, recipe.train.sizes[0])
     for note in windows.notes:
-        print(note)
+        messages.warning(note)
     return _HeldOut(
         sources=windows.sources,
         validation=CURATED.empty_table(),
@@ -163,7 +165,7 @@ def _hold_out_annotated(out: str, root: Path, recipe: SweepRecipe) -> _HeldOut:
     kept = _with_split(rows.filter(rows["keep"]), "validation")
     if not len(kept):
         raise InputError(
-            f"{recipe.held_out or out}: no clip is held out, expected some: raise curate.splits.validation or set held_out"
+            f"{recipe.held_out or out}: no clip is held out to measure on. Raise curate.splits.validation, or set held_out."
         )
     # Without the pixel filter, all points are measured on the same pixels.
     stream = Stream(kept.replace_schema_metadata(), sizes=recipe.train.sizes, splits=("validation",))
@@ -182,7 +184,7 @@ def _select(out: str, recipe: CurateRecipe, folder: Path) -> pa.Table:
 
 
 def _read_rows(folder: str, out: str, schema: pa.Schema) -> pa.Table:
-    """The folder's selection of clips of `out`. Shards get absolute URIs, so that clips of several dataset folders can be in one selection."""
+    """Reads a selection of clips of `out`. Shards get absolute URIs, so that several selections can be joined."""
     table = read_selection(folder, schema.names)
     assert table is not None
     absolute = out if files.is_remote(out) else str(Path(out).resolve())

@@ -27,31 +27,36 @@ DECODER_ONLY = TINY.changed(
 
 
 class SweepRecipe(Config):
-    """What is varied, and how each point selects, trains and is measured."""
+    """The options of `evaluate sweep`, which trains one model for each setting of `curate` and compares the models."""
 
     strictness: Annotated[tuple[Annotated[float, Field(ge=0)] | None, ...], Field(min_length=1)] = (0.0, 0.5, 1.0, 2.0)
-    """Factors by which thresholds on label errors are stricter than those of `curate`; 0: no such thresholds.
-    null: no curation, so that every stored label has the full weight."""
+    """The factors by which to tighten the thresholds on label errors. 1 uses the thresholds of `curate`, 2 halves the allowed
+    errors, and 0 switches these thresholds off. null switches off all curation, so that every label has the full weight."""
     vary: dict[str, tuple[float | None, ...]] = Field(default_factory=dict)
-    """Further options of `curate` to vary, by path: {pixels.residual_px: [1, 3, null]}. Every combination is a point."""
+    """Further options of `curate` to vary, such as {pixels.residual_px: [1, 3, null]}. Every combination is trained."""
     control: bool = False
-    """Add a control to every point: training on as many clips, sampled at random from those of strictness 0. It shows which effects
-    come from the labels and which from the number of clips."""
+    """For each strictness, also train on the same number of randomly chosen clips. This separates the effect of better labels
+    from the effect of having fewer clips."""
     rooms: Annotated[int, Field(ge=0)] = 0
-    """The number of synthetic rooms that give half of every point's samples. One more point trains on them alone."""
+    """The number of synthetic rooms to mix in; 0 adds none. They give half of the samples of each training, and one more model
+    is trained on them alone."""
     worlds: Annotated[int, Field(ge=0)] = 0
-    """The same for synthetic worlds, in place of rooms. Their motion is too varied to be recalled."""
+    """The number of synthetic worlds to mix in instead of `rooms`; 0 adds none. Worlds have more varied scenes and motion."""
     seeds: Annotated[tuple[int, ...], Field(min_length=1)] = (0,)
-    """Every point is trained with each seed. Differences between seeds are not caused by the labels."""
+    """The random seeds with which each setting is trained. Several seeds show how much of a difference is chance."""
     held_out: str = ""
-    """Another dataset folder with true labels to measure on; empty: the validation split of the dataset folder, with its own labels."""
+    """Another dataset folder, with true labels, on which to measure the models. If empty, the validation split is used."""
     held_out_clips: Annotated[int, Field(ge=1)] = 64
+    """The largest number of held-out clips to measure on. It does not apply to `filmed`."""
     filmed: str = ""
-    """A folder of real sequences, as for `evaluate calibrate --filmed`. Points are then measured against their ground truth."""
+    """A folder of real sequences with ground truth, as for `evaluate calibrate --filmed`. If set, the models are measured
+    against that ground truth."""
     held_out_sequences: tuple[str, ...] = ()
-    """Shell patterns of the sequences of `filmed` that are measured on, and not trained on. Empty: all."""
+    """Shell patterns of the sequences in `filmed` to measure on and to keep out of training. If empty, all are held out."""
     curate: CurateRecipe = CurateRecipe(splits=Splits(validation=0.2, test=0), report=Report(previews=0))
+    """The options of `curate` that `strictness` and `vary` start from."""
     train: TrainRecipe = DECODER_ONLY
+    """The training recipe of every model. By default, only a tiny decoder is trained."""
 
     old_options: ClassVar[OldOptions] = {
         **below("train", TrainRecipe.old_options),
@@ -68,9 +73,9 @@ class SweepRecipe(Config):
         if self.filmed and self.held_out:
             raise InputError("filmed and held_out both name what to measure on; set only one")
         if self.held_out_sequences and not self.filmed:
-            raise InputError("held_out_sequences names sequences of no folder; set filmed too")
+            raise InputError("held_out_sequences needs a folder of real sequences; set filmed too")
         if self.rooms and self.worlds:
-            raise InputError("rooms and worlds both name the rendered half of the samples; set only one")
+            raise InputError("rooms and worlds both name the synthetic half of the samples; set only one")
         points(self)
         return self
 

@@ -1,4 +1,4 @@
-"""Compares the labels of a clip with ground truth. docs/contributing/benchmark.md defines the errors that decide whether a label is right."""
+"""Compares the labels of a clip with ground truth. docs/contributing/benchmark.md defines the errors."""
 
 import math
 from collections.abc import Mapping

@@ -41,16 +41,17 @@ class DepthRule(Config):
         "reweighted_scale",
         "centered_median",
     ] = "median"
-    """none: metric depth as it is. median: a scale by medians. l1_scale, l1: least absolute error by a scale, or by scale and
+    """How the prediction is aligned with the ground truth.
+    none: metric depth as it is. median: a scale by medians. l1_scale, l1: least absolute error by a scale, or by scale and
     shift. least_squares: scale and shift. adam_l1: MonST3R's scale and shift after 1,000 small steps, which end before the best
     fit. reweighted_scale: ten steps towards l1_scale, as in CUT3R and Pi3. centered_median: VGGT-Omega's scale and shift by
     medians."""
     per_frame: bool = False
     """Align each frame separately instead of the whole sequence at once."""
     over_min: Annotated[float, Field(ge=0)] = 0.0
-    """Only pixels whose ground-truth depth is above this count, in the unit of the ground truth."""
+    """Only pixels whose ground-truth depth exceeds this value are scored. It is in the ground truth's unit."""
     below_max: Positive | None = None
-    """Only pixels whose ground-truth depth is below this count. If unset, there is no upper bound."""
+    """Only pixels whose ground-truth depth is below this value are scored. null scores any depth."""
     clip_before: Bounds | None = None
     """Bounds to which the prediction is clipped before the fit."""
     clip_after: Bounds | None = None
@@ -76,6 +77,7 @@ class CameraRule(Config):
     pairs."""
 
     auc_deg: tuple[int, ...] = (30,)
+    """The angular errors, in degrees, up to which the AUC of relative poses is computed."""
     fold_direction: bool = True
     """Count opposite directions of travel as equal, as VGGT and Pi3 do. Otherwise a mirrored trajectory scores 0."""
 
@@ -93,8 +95,11 @@ class Protocol(Config):
     """How to score depth, cameras and masks; None: not scored."""
 
     depth: DepthRule | None = DepthRule()
+    """How depth is scored. null skips depth."""
     cameras: CameraRule | None = CameraRule()
+    """How cameras are scored. null skips cameras."""
     masks: MaskRule | None = MaskRule()
+    """How motion masks are scored. null skips masks."""
     sequences: tuple[str, ...] = ()
     """Only these sequences are scored, if the ground truth has any of them. If empty, all are scored."""
     frames: Mapping[str, tuple[int, ...]] = {}

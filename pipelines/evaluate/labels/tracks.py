@@ -1,4 +1,4 @@
-"""Measures point tracks and scene flow against the true tracks of moving points. docs/contributing/benchmark.md defines the figures."""
+"""Measures point tracks and scene flow against the true tracks of moving points; see docs/contributing/benchmark.md."""
 
 import math
 from dataclasses import dataclass

@@ -63,14 +63,15 @@ def list_clips(folder: str) -> list[Reader]:
 def list_real(real: str, names: Collection[str]) -> tuple[str, list[Reader]]:
     """The real clips that generated ones with these names are compared with, and a description of them.
 
-    A curated dataset folder gives its test set with most of the names, by default the general one. Any other folder gives every clip.
+    A curated dataset folder gives its test set with most of the names, by default the general one.
+    Any other folder gives every clip.
     """
     if has_selection(real):
         check_current(real)
     try:
         sets = {name: test_sets.rows(real, name) for name in ("general", "complex")}
     except InputError as error:
-        return f"all in {real}, because there is no test set ({error})", list_clips(real)
+        return f"all in {real}, because it has no test set ({error})", list_clips(real)
     name = max(sets, key=lambda name: sum(row["clip_id"] in names for row in sets[name]))
     readers = [Reader(row["clip_id"], partial(read_kept, real, row)) for row in sets[name]]
     return f"the {name} test set of {real}", readers

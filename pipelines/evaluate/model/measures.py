@@ -130,7 +130,7 @@ def frechet(real: Gaussian, generated: Gaussian) -> float:
     """
     if min(real.count, generated.count) < 2:
         raise InputError(
-            f"a Fréchet distance of {real.count} and {generated.count} samples: expected at least two of each"
+            f"FID and FVD got {real.count} real and {generated.count} generated samples, expected at least two of each"
         )
     first = real.covariance
     second = generated.covariance
@@ -164,7 +164,7 @@ def measure_geometry(clip: AnnotatedClip, reference: AnnotatedClip) -> dict[str,
     after a similarity: ATE, and RTE and RRE from frame to frame. Raises InputError if no depth can be compared.
     """
     if clip.depth is None or clip.cameras is None or reference.depth is None or reference.cameras is None:
-        raise InputError(f"{clip.id}: the geometry metrics need depth and cameras of the clip and of its reference")
+        raise InputError(f"{clip.id}: the geometry metrics need depth and cameras, both stored and estimated")
     both = torch.from_numpy(clip.depth.valid & reference.depth.valid)
     if not reference.depth.valid.any() and reference.cameras.degenerate:
         raise InputError(

@@ -5,8 +5,8 @@ For every score that a check may reject by:
 * *Good* are the true labels and those with one mild corruption; *bad* are those with one harmful corruption that the score is there
   to notice.
 * The **precision** of a threshold is the share of bad clips among those that it rejects, if good and bad are equally many.
-* The threshold for 95 % precision is the strictest that keeps it; the threshold for 95 % recall is the loosest that still rejects 95 % of
-  the bad. Any threshold between the two will do.
+* The threshold for 95 % precision is the strictest that keeps it; the threshold for 95 % recall is the loosest that
+  still rejects 95 % of the bad clips. Any threshold between the two will do.
 """
 
 from collections.abc import Iterable, Iterator
@@ -69,9 +69,9 @@ def observe(clips: Iterable[AnnotatedClip], seed: int = 0) -> Observations:
     observations = Observations()
     for number, clip in enumerate(clips):
         if None in (clip.depth, clip.cameras, clip.flow, clip.motion):
-            raise InputError(f"{clip.id}: calibration asks for true depth, cameras, flow and motion")
+            raise InputError(f"{clip.id}: lacks a label, but calibration needs true depth, cameras, flow and motion")
         if clip.depth is not None and not clip.depth.valid.any():
-            raise InputError(f"{clip.id}: no pixel has a depth, calibration asks for true ones")
+            raise InputError(f"{clip.id}: no pixel has a depth, but calibration needs true depth")
         observations.true.append(measure.scores(clip))
         observations.sources.append(clip.source)
         for index, corruption in enumerate(CORRUPTIONS):
@@ -80,7 +80,7 @@ def observe(clips: Iterable[AnnotatedClip], seed: int = 0) -> Observations:
                 if labels_differ(clip, corrupted):
                     rows.append(measure.scores(corrupted))
     if not observations.true:
-        raise InputError("calibration asks for clips with ground truth, found none")
+        raise InputError("calibration needs clips with ground truth, but found none")
     return observations
 
 
@@ -107,7 +107,7 @@ def page(observations: Observations, checks: Checks, command: str) -> str:
     return f"""# How well the checks find corrupted labels
 
 Made by `{command}` from {len(observations.true)} clips with exact ground truth{sources}. Their labels are given one error at a
-time: *mild* is what we still want to train on, *harmful* teaches something false. Pixels are at 720 wide.
+time: a *mild* error is acceptable in training, and a *harmful* one is not. Pixel distances refer to a width of 720.
 
 Of untouched clips {true_kept} are kept; of those with a mild error {mild_kept}.
 
@@ -115,15 +115,15 @@ Of untouched clips {true_kept} are kept; of those with a mild error {mild_kept}.
 
 {tables.markdown(_ERROR_HEAD, _error_rows(observations, checks, recall))}
 
-*95 % rejected from* is the least strength, of {NUM_BETWEEN} between mild and harmful and harmful itself, from which on 95 %
-of the clips are rejected: what is weaker may pass. Not caught at 95 %: {missed}. A clip whose labels an error leaves as they were
-(the order of a static camera's poses) is not counted.
+Each error is tried at its harmful strength, and at {NUM_BETWEEN} strengths between mild and harmful. *95 % rejected from* is the
+smallest strength from which 95 % of the clips are rejected, so weaker errors may pass. Not caught at 95 %: {missed}.
+A clip is not counted if the error leaves its labels unchanged, as when the poses of a fixed camera are shuffled.
 
 ## Each threshold
 
-Precision and recall are of the harmful errors that a score exists for, against untouched and mildly wrong clips in equal number.
-Any threshold between the one for 95 % precision (the strictest) and the one for 95 % recall (the loosest) does on these clips. The
-thresholds that ship lie between, nearer to the loose end, because real labels have more kinds of errors.
+Precision and recall refer to the harmful errors that a score should detect, mixed with as many untouched and mildly wrong clips.
+On these clips, any threshold works between the one for 95 % precision (the strictest) and the one for 95 % recall (the loosest).
+The default thresholds lie nearer to the loose end, because real labels have more kinds of errors.
 
 {tables.markdown(_THRESHOLD_HEAD, rate_thresholds(observations, checks))}
 """

@@ -84,16 +84,17 @@ def page(
         labels = _count_labels(judged, reference, recipe)
         parts += [
             "## Each label",
-            tables.markdown(("label", "trusted that are right", "right that are trusted"), labels),
+            tables.markdown(("label", "passed that are right", "right that passed"), labels),
             tables.markdown(("error", "wrong if", "clips", "rejected"), _count_failures(criteria, reference, kept)),
         ]
     thresholds = _rate_thresholds(judged, reference, recipe, criteria)
     parts += [
         "## Each check",
-        "How many of the clips with each mark it rejects.",
+        "Each cell counts the clips that a check rejects, among the right clips (`keep`) or those with one kind of error.",
         tables.markdown(("check", *marks), _count_rejected(judged, reference.marks, marks, recipe)),
         "## Each threshold",
-        "How many clips it rejects, how many of them are wrong, and how many right ones no other threshold rejects. Further "
+        "Each row counts the clips that a threshold rejects, the wrong ones among them, and the right ones that only it rejects. "
+        "Further "
         "columns are Spearman's rank correlations with each error, positive where a worse score goes with a larger error.",
         tables.markdown((*_THRESHOLDS, *(one.metric for one in criteria)), thresholds),
         "## The thresholds that would agree best",
@@ -180,14 +181,14 @@ def _correlate(scores: Float64[np.ndarray, " N"], side: Side, reference: Referen
 
 def _propose_thresholds(judged: JudgedTable, bad: Clips, agrees: Clips, recipe: CurateRecipe, reference: str) -> str:
     if len(bad) < MIN_CLIPS_TO_LEARN or bad.all() or not bad.any():
-        return f"They are learned from at least {MIN_CLIPS_TO_LEARN} clips, some right and some wrong according to {reference}."
+        return f"Proposing thresholds needs at least {MIN_CLIPS_TO_LEARN} clips, some right and some wrong."
     scores: dict[Threshold, np.ndarray] = {
         (check, score, side): rules.column(judged.table, score).astype(np.float64)
         for check, score, side, _ in rejecting_thresholds(recipe.checks)
     }
     fold = distinct_texts(judged.table["source"])[1] % MAX_FOLDS  # clips of one source are alike: never on both sides
     if not fold.any():
-        return "They are learned from clips of at least two sources, so that one can be held out."
+        return "Proposing thresholds needs clips of at least two sources, so that one can be held out."
     kept = np.zeros(len(bad), bool)
     for number in np.unique(fold):
         test = fold == number
@@ -197,7 +198,8 @@ def _propose_thresholds(judged: JudgedTable, bad: Clips, agrees: Clips, recipe: 
     gain = agrees_held_out.mean() - agrees.mean()
     differ = (agrees_held_out != agrees).mean()
     text = (
-        f"On sources that they were not learned from, they keep {kept.sum()} clips, among them {(kept & ~bad).sum()} of the "
+        f"In cross-validation over videos, the proposed thresholds keep {kept.sum()} clips, "
+        f"among them {(kept & ~bad).sum()} of the "
         f"{(~bad).sum()} right ones. So they agree with {reference} on {_format_share(agrees_held_out)}; "
         f"the present thresholds on {_format_share(agrees)}. "
     )

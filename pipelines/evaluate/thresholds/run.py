@@ -14,6 +14,7 @@ from ....curate.config import CurateRecipe
 from ....curate.verdicts import reviews, rules
 from ....shared import files, output, shards
 from ....shared.errors import InputError
+from ....shared.process import messages
 from ..ground_truth import filmed, layouts
 from ..labels import right
 from ..labels.compare import compare
@@ -37,7 +38,7 @@ def corrupt_and_measure(clips: str, recipe: CurateRecipe, to: str | None) -> str
                 why = f"has no {' or '.join(missing)}" if missing else f"has estimated labels ({labels['depth']})"
                 raise InputError(
                     f"{clips}: clip {row['clip_id']} {why}, expected the ground truth of a dataset; to judge estimated labels, "
-                    "give --truth TRUE or --filmed FOLDER"
+                    "give --truth FOLDER or --filmed FOLDER"
                 )
     observed = corruption_report.observe(shards.read_clips(clips))
     return _print_page(corruption_report.page(observed, recipe.checks, f"worldreel evaluate calibrate {clips}"), to)
@@ -47,7 +48,7 @@ def compare_with_truth(clips: str, truth: str, recipe: CurateRecipe, to: str | N
     """Prints how well the verdicts agree with exact ground truth. Raises InputError if no clip has any."""
     _check_page(to)
     table, result = evaluate_labels(clips, truth)
-    print(table, end="\n\n")
+    messages.result(*table.splitlines(), "")
     judged, ids = _judge(clips, result["clips"], recipe)
     errors = [{name: value for name, value in result["clips"][i].items() if isinstance(value, float)} for i in ids]
     reference = Reference.from_errors(errors, right.EXACT)
@@ -68,7 +69,7 @@ def compare_with_real(
     static, held_out = (layouts.match_names(list(sequences), patterns) for patterns in (static, held_out))
     rows, omitted = filmed.match_rows(Path(clips), sequences)
     for sentence in omitted:
-        print(sentence)
+        messages.warning(sentence)
     errors = {}
     is_held_out = {}
     for name, clip, truth in filmed.read_clips(Path(clips), rows, sequences, static):
@@ -78,7 +79,7 @@ def compare_with_real(
     if not errors:
         raise InputError(f"{folder}: has ground truth for no clip of {clips}, expected poses, depth, masks or a track")
     if len(errors) < len(rows):
-        print(f"Clips without ground truth, which are not scored: {len(rows) - len(errors)}")
+        messages.warning(f"Clips without ground truth, which are not scored: {len(rows) - len(errors)}")
     judged, ids = _judge(clips, errors, recipe)
     reference = Reference.from_errors([errors[clip_id] for clip_id in ids], right.REAL)
     command = f"worldreel evaluate calibrate {clips} --filmed {folder}"
@@ -93,7 +94,7 @@ def compare_with_reviews(clips: str, file: str, recipe: CurateRecipe, to: str | 
     if not ids:
         raise InputError(f"{clips}: holds none of the {len(marks)} clips of {file}")
     if len(ids) < len(marks):
-        print(f"Reviews of clips that are not in the folder, which are not scored: {len(marks) - len(ids)}")
+        messages.warning(f"Reviews of clips that are not in the folder, which are not scored: {len(marks) - len(ids)}")
     reference = Reference(name="the person", marks=np.array([marks[clip_id] for clip_id in ids]))
     return _print_page(
         report.page(judged, reference, recipe, f"worldreel evaluate calibrate {clips} --reviews {file}"), to
@@ -117,5 +118,5 @@ def _check_page(to: str | None) -> None:
 def _print_page(page: str, to: str | None) -> str:
     if to is not None:
         files.write_whole(to, page.encode())
-    print(page)
+    messages.result(*page.splitlines())
     return page

@@ -17,14 +17,14 @@ def tighten(checks: C, times: float) -> C:
     for name, check in checks:
         if isinstance(check, Check) and check.is_confidence:
             tighter = {
-                score: _tighten_bounds(thresholds, times) for score, thresholds in thresholds_of(check).items() if times
+                score: _tighten_score(thresholds, times) for score, thresholds in thresholds_of(check).items() if times
             }
             changes[name] = check.changed(**tighter) if times else None
     return checks.model_copy(update=changes)
 
 
-def _tighten_bounds(thresholds: Thresholds, times: float) -> Thresholds:
-    bounds = {}
-    for effect, side, bound in thresholds.bounds():
-        bounds[f"{effect}_{side}"] = bound / times if side == "above" else 1 - (1 - bound) / times
-    return thresholds.changed(**bounds)
+def _tighten_score(thresholds: Thresholds, times: float) -> Thresholds:
+    tightened = {}
+    for effect, side, value in thresholds.bounds():
+        tightened[f"{effect}_{side}"] = value / times if side == "above" else 1 - (1 - value) / times
+    return thresholds.changed(**tightened)

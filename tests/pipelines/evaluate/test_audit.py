@@ -203,7 +203,7 @@ def test_all_frames_of_a_scene_are_examined(tmp_path: Path, capsys: pytest.Captu
     run.audit(f"pointodyssey:{tmp_path / 'po'}", str(tmp_path / "report"), workers=1)
     rows = shards.read_index(tmp_path / "report").to_pylist()
     assert [(row["first_frame"], row["last_frame"]) for row in rows] == [(0, 2), (4, 36), (6, 38)]
-    assert "1 of 39 frames" in capsys.readouterr().out
+    assert "1 of 39 frames" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(

@@ -44,7 +44,7 @@ def test_verdicts_are_held_against_the_truth(tmp_path: Path, capsys: pytest.Capt
     assert "| depth | static_depth.abs_rel above 0.1 | 1 | 0 |" in page
     assert f"calibrate {made} --truth" in page
     assert to.read_text() == page
-    said = capsys.readouterr().out
+    said = "".join(capsys.readouterr())
     assert said.index("total of 3") < said.index("# Verdicts and the ground truth")
 
 
@@ -80,5 +80,5 @@ def test_a_users_file_is_not_replaced(tmp_path: Path, option: str) -> None:
 def test_truth_of_other_clips_is_refused(tmp_path: Path) -> None:
     clips = [scene.tiny("orbit"), scene.tiny("static", frames=5)]
     made, truth = (write(tmp_path / name, [clip], 1) for name, clip in zip("ab", clips))
-    with pytest.raises(InputError, match="has its source and frames in"):
+    with pytest.raises(InputError, match="has ground truth in"):
         compare_with_truth(made, truth, CurateRecipe(), None)

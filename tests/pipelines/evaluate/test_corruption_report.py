@@ -78,7 +78,7 @@ def test_a_static_cameras_order_is_no_corruption() -> None:
 def test_clips_without_ground_truth_are_refused() -> None:
     with pytest.raises(InputError, match="found none"):
         corruption_report.observe([])
-    with pytest.raises(InputError, match="asks for true depth"):
+    with pytest.raises(InputError, match="needs true depth"):
         corruption_report.observe([scene.tiny().with_(depth=None)])
 
 
