@@ -65,7 +65,7 @@ class LabelGain:
         clips = np.array(self.clips)
         figures = _compute_figures(clips)
         if figures["share"]:
-            figures["perfect"] = float(self._by_error.error_of_best(np.array(figures["share"])))
+            figures["perfect"] = self._by_error.error_of_best(np.array([figures["share"]])).item()
         curves = {
             "share": _SHARES.tolist(),
             "curated": self._by_weight.error_of_best(_SHARES).tolist(),

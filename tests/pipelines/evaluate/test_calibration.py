@@ -67,7 +67,7 @@ def test_verdicts_are_compared_with_real_ground_truth(tmp_path: Path) -> None:
     assert "| others | 2 | 1 | 1 | 1 of 1 | 1 of 1 | 0 of 1 | 1 |" in page
     assert "| depth | 1 of 2 | 1 of 1 |" in page
     assert "| dynamic | 3 of 3 | 3 of 3 |" in page
-    assert "expected --filmed" in refusal("calibrate", run, "--held-out", "sta*")
+    assert "need --filmed" in refusal("calibrate", run, "--held-out", "sta*")
 
 
 @pytest.mark.parametrize("option", ["--recipe=default", "--truth=x", "--filmed=x", "--reviews=x"])
