@@ -216,7 +216,8 @@ class _Part:
         A long shot that has not ended holds back its last clip, so that its rest is never too short.
         """
         if self._cuts:
-            return self._next_shot(video, seconds, self._cuts.pop(0), is_cut=True)
+            is_decided = self._split_screens.is_decided(self._cuts[0])
+            return self._next_shot(video, seconds, self._cuts.pop(0), is_cut=True) if is_decided else []
         if self._seconds < self._look_at or self._cut.max_clips_per_shot or self._reason:
             return []
         self._look_at = self._seconds + _LONG_SHOT_S / 2
@@ -234,6 +235,7 @@ class _Part:
             numbers = np.array(self._numbers)
             return spans_of(video, sampling.refuse(seconds[numbers], self._cut, self._reason), numbers, self._cut)
         self._end_shots(self._shots.finish())
+        self._split_screens.end_shot(len(self._numbers))
         spans = []
         while self._cuts:
             spans += self._next_shot(video, seconds, self._cuts.pop(0), is_cut=True)

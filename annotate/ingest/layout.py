@@ -1,6 +1,6 @@
 """The layout of a video: which part of its frames shows the scene. It is found from a few frames, before the video is cut.
 
-A split screen is an edit of some shots, so `is_split_screen` judges the frames of one shot.
+A split screen is an edit of some shots, so `split_screens` applies `find_seams` to each shot.
 """
 
 import math
@@ -17,6 +17,8 @@ from ..flow.dis import Search
 Frames = Sequence[UInt8[np.ndarray, "h w"]]
 """The luma of some frames, which may have been shrunk."""
 Lumas = Int16[np.ndarray, "N h w"]
+Seam = tuple[str, float]
+"""The direction of an edge that crosses the whole frame, and its position as a share of the frame."""
 
 _BLACK, _FLAT = 32, 4
 """The largest luma of a black bar, and the largest change that encoding makes to a flat color."""
@@ -96,12 +98,27 @@ def find(frames: Frames, size: Size, pixel_aspect: float, options: LayoutOptions
 
 def is_split_screen(frames: Frames) -> bool:
     """Whether several videos lie side by side, or above each other, in these frames."""
+    return any(find_seams(frames).values())
+
+
+def find_seams(frames: Frames) -> dict[Seam, bool]:
+    """Finds the straight edges that stay at a half or a third of these frames.
+
+    An edge maps to True if unrelated scenes move on its two sides. Any other edge may be a horizon or a door frame.
+    """
     if not (shown := _without_blank(frames)):
-        return False
+        return {}
     lumas = np.stack(shown).astype(np.int16)
     left, top, right, bottom = scene_box(lumas)
     scene = lumas[:, top:bottom, left:right]
-    return _is_split(scene) or _is_split(scene.swapaxes(1, 2))
+    if min(scene.shape[1:]) < 96:
+        return {}
+    return {
+        (direction, share): _separates_scenes(turned, row)
+        for direction, turned in (("horizontal", scene), ("vertical", scene.swapaxes(1, 2)))
+        for share in _SPLITS
+        if _has_seam(turned, row := round(share * turned.shape[1]))
+    }
 
 
 def _without_blank(frames: Frames) -> Frames:
@@ -215,24 +232,22 @@ def _is_stereo(lumas: Lumas, *, side_by_side: bool) -> bool:
     return bool(np.median(similarities) > 0.7)
 
 
-def _is_split(lumas: Lumas) -> bool:
-    """Whether a seam stays at a half or a third of the height while unrelated scenes move on both sides of it."""
+def _separates_scenes(lumas: Lumas, row: int) -> bool:
+    """Whether unrelated scenes move above and below the seam at this row."""
+    if len(lumas) < 3:
+        return False
     splits = [round(share * lumas.shape[1]) for share in _SPLITS]
-    for row in splits:
-        if len(lumas) > 2 and min(lumas.shape[1:]) >= 96 and _has_seam(lumas, row):
-            steps = np.abs(np.diff(lumas, axis=1)).mean((0, 2))
-            steps -= np.median(steps)
-            elsewhere = np.abs(np.arange(len(steps))[:, None] - splits).min(1) > 4
-            if steps[elsewhere].max() > 0.5 * steps[row - 4 : row + 3].max():  # one of many, as on a tiled wall
-                continue
-            rows = lumas[:, [row - 10, row - 4, row + 2, row + 8]].astype(np.float32)
-            rows -= rows.mean(0)
-            rows -= rows.mean(2, keepdims=True)  # a change of exposure is no motion
-            far_above, above, below, far_below = rows.swapaxes(0, 1)
-            within = min(_correlation(far_above, above), _correlation(below, far_below))
-            if min(above.std(), below.std()) > _FLAT and _correlation(above, below) < min(0.25, 0.75 * within):
-                return True
-    return False
+    steps = np.abs(np.diff(lumas, axis=1)).mean((0, 2))
+    steps -= np.median(steps)
+    elsewhere = np.abs(np.arange(len(steps))[:, None] - splits).min(1) > 4
+    if steps[elsewhere].max() > 0.5 * steps[row - 4 : row + 3].max():  # one of many edges, as on a tiled wall
+        return False
+    rows = lumas[:, [row - 10, row - 4, row + 2, row + 8]].astype(np.float32)
+    rows -= rows.mean(0)
+    rows -= rows.mean(2, keepdims=True)  # a change of exposure is no motion
+    far_above, above, below, far_below = rows.swapaxes(0, 1)
+    within = min(_correlation(far_above, above), _correlation(below, far_below))
+    return bool(min(above.std(), below.std()) > _FLAT and _correlation(above, below) < min(0.25, 0.75 * within))
 
 
 def _is_equirectangular(lumas: Lumas) -> bool:

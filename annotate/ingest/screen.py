@@ -213,6 +213,8 @@ _CLEAR_CHANGE = 1.0
 """The least mean change of luma of a motion that cannot come to rest within one frame."""
 _FREEZE_STEPS = 3
 """The least number of held steps in a freeze frame, and of the moving steps beside it. Fewer are a stutter, or a cut."""
+_SLOWING_STEPS, _FULL_SPEED = 24, 0.7
+"""A step is at full speed if it has this share of the usual change over so many steps."""
 _BLACK = 24
 """The largest luma of a black border: video's black level of 16, plus a margin for encoding noise."""
 
@@ -237,14 +239,20 @@ def jump(steps: np.ndarray) -> float:
 
 
 def find_freezes(steps: np.ndarray) -> Bool[np.ndarray, " S"]:
-    """True for the steps in which a frame is held right before or after clear motion. What comes to rest slows down first."""
+    """True for the steps in which a frame is held right before or after motion at full speed."""
     is_frozen = np.zeros(len(steps), bool)
     edges = np.flatnonzero(np.diff(steps < _HELD_CHANGE, prepend=False, append=False))
     for first, end in edges.reshape(-1, 2):
-        sides = steps[:first][-_FREEZE_STEPS:], steps[end:][:_FREEZE_STEPS]
-        is_sudden = any(np.count_nonzero(side > _CLEAR_CHANGE) == _FREEZE_STEPS for side in sides)
+        is_sudden = _stops_suddenly(steps[:first]) or _stops_suddenly(steps[end:][::-1])
         is_frozen[first:end] = is_sudden and end - first >= _FREEZE_STEPS
     return is_frozen
+
+
+def _stops_suddenly(steps: np.ndarray) -> bool:
+    """Whether these steps end in clear motion at full speed. A camera or an object that comes to rest slows down first."""
+    if np.count_nonzero(steps[-_FREEZE_STEPS:] > _CLEAR_CHANGE) < _FREEZE_STEPS:
+        return False
+    return bool(steps[-1] > _FULL_SPEED * np.quantile(steps[-_SLOWING_STEPS:], 0.75))
 
 
 def borders(luma: UInt8[np.ndarray, "h w"]) -> tuple[float, float, float, float]:

@@ -1,4 +1,10 @@
-"""Finds the shots that show a split screen. It keeps only a few frames, however long a shot is."""
+"""Finds the shots that show a split screen. Only a few frames are kept in memory, however long a shot is.
+
+A cut in one pane starts a new shot, and a shot in which a pane rests does not reveal the split by itself. So all
+consecutive shots that have the same seam are judged together.
+"""
+
+from dataclasses import dataclass
 
 import numpy as np
 from jaxtyping import UInt8
@@ -9,13 +15,24 @@ _FRAMES = 8
 """The number of frames by which a shot is judged."""
 
 
+@dataclass(eq=False)
+class _SeamRun:
+    """Consecutive shots that have the same seam."""
+
+    is_split: bool = False
+
+
 class SplitScreens:
     """Takes frames, counted from 0, before it is known where their shots end."""
 
     def __init__(self) -> None:
         self._lumas: dict[int, UInt8[np.ndarray, "h w"]] = {}
-        self._ended: dict[int, bool] = {}
-        """Whether a shot is a split screen, by the frame after its last."""
+        self._ended: dict[int, list[_SeamRun]] = {}
+        """The seams of each finished shot, by the frame after the shot's last."""
+        self._open: dict[layout.Seam, _SeamRun] = {}
+        """The seams of the last finished shot, which the current shot may continue."""
+        self._earlier: layout.Frames = []
+        """Some frames of the finished shots that have those seams."""
 
     def add(self, index: int, luma: UInt8[np.ndarray, "h w"]) -> None:
         if index % 2 == 0:
@@ -23,7 +40,9 @@ class SplitScreens:
 
     def end_shot(self, end: int) -> None:
         """Judges the current shot, which ends before this frame, and forgets its frames."""
-        self._ended[end] = self.is_split(end)
+        if self._before(end):
+            self._open, self._earlier = self._follow_seams(end)
+        self._ended[end] = list(self._open.values())
         self._forget(self._before(end))
 
     def continue_shot(self, end: int) -> None:
@@ -32,11 +51,26 @@ class SplitScreens:
         if len(known) > 4 * _FRAMES:
             self._forget(sorted(set(known) - set(_spread(known, 2 * _FRAMES))))
 
+    def is_decided(self, end: int) -> bool:
+        """Whether no later shot can change the verdict on the finished shot that ends before this frame."""
+        return self.is_split(end) or not any(run in self._open.values() for run in self._ended[end])
+
     def is_split(self, end: int) -> bool:
-        """Judges the shot that ends before this frame, or the current one up to there."""
-        if end in self._ended:
-            return self._ended[end]
-        return layout.is_split_screen([self._lumas[index] for index in _spread(self._before(end), _FRAMES)])
+        """Judges the shot that ends before this frame, or the current shot up to this frame."""
+        runs = self._ended[end] if end in self._ended else self._follow_seams(end)[0].values()
+        return any(run.is_split for run in runs)
+
+    def _follow_seams(self, end: int) -> tuple[dict[layout.Seam, _SeamRun], layout.Frames]:
+        """Adds the evidence of the current shot to the runs of its seams. Returns those runs and some of their frames."""
+        frames = [self._lumas[index] for index in _spread(self._before(end), _FRAMES)]
+        alone = together = layout.find_seams(frames)
+        if alone.keys() & self._open.keys():
+            frames = [*self._earlier[::2], *frames[::2]]
+            together = layout.find_seams(frames)
+        runs = {seam: self._open.get(seam, _SeamRun()) for seam in alone}
+        for seam, run in runs.items():
+            run.is_split |= alone[seam] or (seam in self._open and together.get(seam, False))
+        return runs, frames
 
     def _before(self, end: int) -> list[int]:
         return [index for index in self._lumas if index < end]

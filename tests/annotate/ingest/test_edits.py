@@ -39,6 +39,37 @@ def test_a_split_screen_does_not_cost_the_other_shots(tmp_path: Path) -> None:
     assert used_frames(spans_of(tmp_path, frames, CUT.changed(**AS_RELEASED))) == set()
 
 
+def with_cuts_in_one_pane(resting: tuple[int, ...]) -> np.ndarray:
+    """Three shots of 14 frames in the left pane, beside one continuous pan. The shots in `resting` are stills."""
+    shots = [
+        panning(14, 120, 80, seed=3 + shot, pace=(0, 0) if shot in resting else (1, 1)) // 2 + 120 * (shot % 2)
+        for shot in range(3)
+    ]
+    return np.concatenate((np.concatenate(shots), panning(42, 120, 80, pace=(1, 0))), 2)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("resting", [(0,), (1,), (2,), (0, 1, 2)])
+def test_a_seam_that_continues_across_cuts_is_a_split_screen(resting: tuple[int, ...], tmp_path: Path) -> None:
+    ordinary = panning(11, 120, 160, seed=2, pace=(1, 0)) // 3 + 160
+    spans = spans_of(tmp_path, np.concatenate((with_cuts_in_one_pane(resting), ordinary)))
+    assert used_frames(spans) == set(range(43, 52))
+
+
+@pytest.mark.slow
+def test_a_horizon_in_the_middle_is_no_split_screen_even_beside_one(tmp_path: Path) -> None:
+    landscape = panning(11, 120, 160, seed=2, pace=(1, 0)) // 2
+    landscape[:, :60] = 220
+    assert used_frames(spans_of(tmp_path, np.concatenate((landscape, split_screen(14))))) == set(range(9))
+
+
+def test_a_camera_that_slows_to_a_halt_has_no_freeze_frame(tmp_path: Path) -> None:
+    positions = np.cumsum([4] * 8 + [3, 3, 2, 2, 1, 1] + [0] * 11)
+    frames = panning(45, 48, 64, pace=(1, 0))[positions] + np.random.default_rng(0).normal(0, 0.5, (25, 48, 64, 1))
+    (span,) = spans_of(tmp_path, frames.clip(0, 255).astype(np.uint8), Cut(frames=25, fps=24, height=48, width=64))
+    assert span.scores["freeze"] == 0
+
+
 def test_a_long_shot_is_judged_by_a_few_frames_from_all_over_it() -> None:
     finder = SplitScreens()
     for index in range(3000):
@@ -72,6 +103,9 @@ def test_a_freeze_frame_gets_its_share_of_the_steps_as_a_score(tmp_path: Path) -
         pytest.param([5, 5, 5, 0, 0, 0], 3, id="held at the end"),
         pytest.param([0, 0, 0, 0, 5, 5, 5], 4, id="held at the start"),
         pytest.param([5, 3, 1.5, 0.6, 0.1, 0, 0, 0, 0.4, 2, 5, 5], 0, id="comes to rest and starts again"),
+        pytest.param([13, 11, 9.8, 7.5, 5, 2.7, 0.05, 0.04, 0.1], 0, id="a fast pan slows to a halt"),
+        pytest.param([0.1, 0.1, 0.1, 2, 2, 2, 5, 5, 5, 6.6], 0, id="a pan starts slowly"),
+        pytest.param([2.4, 3.2, 4.2, 5.4, 6.3, 6, 0, 0, 0], 3, id="held while it speeds up"),
         pytest.param([5, 5, 5, 0, 0, 5, 5, 5], 0, id="a stutter"),
         pytest.param([0, 0, 0, 0, 40, 0, 0, 0], 0, id="a light is switched on"),
     ],
