@@ -4,10 +4,13 @@ A table gives the same rows in UTF-8, UTF-16 and Windows-1252, with commas, semi
 empty rows and empty columns around them. What can be read in two ways is refused, with the file, the line and what to do.
 """
 
+import ast
+import contextlib
 import csv
 import io
 import itertools
 import json
+import math
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -48,6 +51,8 @@ _NO_VALUE = frozenset(
     ("", "#N/A", "#NA", "<NA>", "N/A", "NA", "NULL", "NaN", "None", "n/a", "nan", "null", "\\N", "```")
 )
 """Cells that pandas, R, spreadsheets and databases write where there is no value, and the end of a table copied from a chat."""
+_LIST_TOKEN = re.compile(r"""'(?:[^'\\]|\\[\\'"nrtxuU])*'|"(?:[^"\\]|\\[\\'"nrtxuU])*"|[\[\]()]|[^\s,\[\]()]+""")
+"""Matches a quoted text, a bracket or a bare word of a list that was written into a cell."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -179,7 +184,7 @@ class Table:
                 )
             if not self.columns.keys() >= item.keys():
                 self._add_columns(where, list(item))
-            if values := {name: value for name, value in item.items() if value is not None and value != ""}:
+            if values := {name: value for name, value in item.items() if has_value(value)}:
                 yield Row(where=where, cells=_check_cells(where, values))
 
     def _rows_of_parts(self) -> Iterator[Row]:
@@ -207,7 +212,7 @@ class Table:
             batches = table.iter_batches(batch_size=4096, columns=known)
             for number, row in enumerate((row for batch in batches for row in batch.to_pylist()), 1):
                 where = f"{uri}, row {number}"
-                values = {name: value for name, value in {**partition, **row}.items() if value not in (None, "")}
+                values = {name: value for name, value in {**partition, **row}.items() if has_value(value)}
                 yield Row(where=where, cells=_check_cells(where, values))
 
 
@@ -303,6 +308,27 @@ def parse_json(content: str, where: str) -> Any:
         raise InputError(f"{where}: not JSON ({error.msg} at {location})") from None
     except RecursionError:
         raise InputError(f"{where}: nested too deeply for JSON that people write") from None
+
+
+def has_value(cell: Any) -> bool:
+    """False for an empty cell of JSON or Parquet. pandas writes NaN where a cell is empty."""
+    return cell not in (None, "") and not (isinstance(cell, float) and math.isnan(cell))
+
+
+def parse_list(cell: Any) -> list[Any] | None:
+    """The items of a cell that holds a list, even one that JSON, Python or NumPy wrote as text. None for other cells."""
+    if not isinstance(cell, str):
+        return cell if isinstance(cell, list) else None
+    if cell[:1] + cell[-1:] not in ("[]", "()"):
+        return None
+    tokens = ("None" if token in _NO_VALUE else token for token in _LIST_TOKEN.findall(cell))
+    with_commas = "".join(token if token in "[(" else f"{token}," for token in tokens)  # NumPy writes no commas
+    with contextlib.suppress(ValueError, RecursionError):
+        return json.loads(cell)
+    with contextlib.suppress(ValueError, TypeError, SyntaxError, RecursionError, MemoryError):
+        (items,) = ast.literal_eval(with_commas)
+        return list(items)
+    return None
 
 
 def column_name(name: str) -> str:

@@ -56,6 +56,8 @@ class Facts:
     shots: tuple[Int64[np.ndarray, " _"], ...]
     """Numbers of the existing frames, in ascending order. A clip lies within one shot; a missing number is a gap."""
     metric: bool = True
+    is_scale_guessed: bool = False
+    """True if the meters are a network's estimate, as in an export of estimated labels."""
     static: bool = False
     """True if nothing in the scene moves."""
     step: int = 1

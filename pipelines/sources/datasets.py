@@ -26,6 +26,7 @@ from ...annotate.datasets.synthetic.simulated import Mujoco, MujocoRgb
 from ...shared.config import Config, meanings
 from ...shared.errors import InputError
 from ...shared.plugins import Kinds, kinds
+from ...shared.process import messages
 
 Source = Annotated[
     PointOdyssey
@@ -61,7 +62,7 @@ _ALIASES = {
     "colmap": "capture",
     "nerfstudio": "capture",
 }
-_KINDS = {kind.replace("_", ""): kind for kind in DATASETS} | _ALIASES
+_KINDS = _ALIASES | {kind.replace("_", ""): kind for kind in DATASETS}
 
 
 def kind_of(name: str) -> str | None:
@@ -77,7 +78,7 @@ def with_options(kind: str, options: dict[str, Any] | None) -> Dataset | Footage
 
 def is_generated(kind: str) -> bool:
     """Whether scenes are generated instead of read. The name is then followed by a count: `rooms:100`."""
-    return kind in ("mujoco", "mujoco_rgb", "rooms")
+    return isinstance(DATASETS.get(kind), Mujoco | Rooms)
 
 
 def show(name: str | None = None) -> None:
@@ -94,12 +95,12 @@ def show(name: str | None = None) -> None:
         return
     for dataset in DATASETS.values():
         _show(dataset)
-    print("`worldreel tools datasets NAME` lists the options of one.")
+    messages.result("`worldreel tools datasets NAME` lists the options of one.")
 
 
 def _show(dataset: Dataset | Footage) -> None:
     about = dataset.about
-    print(f"{dataset.kind}: {about.title}")
+    messages.result(f"{dataset.kind}: {about.title}")
     rows = {
         "source": f"worldreel annotate {dataset.kind}:{'COUNT' if is_generated(dataset.kind) else 'FOLDER'} OUT",
         "download": about.where,
@@ -109,18 +110,18 @@ def _show(dataset: Dataset | Footage) -> None:
         "layout": about.layout,
     }
     for title, value in rows.items():
-        print(f"  {title:8} {value}")
+        messages.result(f"  {title:8} {value}")
 
 
 def _show_options(dataset: Dataset | Footage) -> None:
     """Print each option as it is set on the command line, with its default."""
     assert isinstance(dataset, Config)
     values = dataset.model_dump(mode="json")
-    print("  options    (besides the recipe's cut.fps, cut.height, cut.width and cut.max_clips_per_shot)")
+    messages.result("  options    (besides the recipe's cut.fps, cut.height, cut.width and cut.max_clips_per_shot)")
     descriptions = meanings(type(dataset))
     for name in type(dataset).model_fields:
         if name != "kind":
             value = yaml.safe_dump(values[name], default_flow_style=True, width=10_000).split("\n...")[0].strip()
-            print(f"    --set source.{name}={value}")
+            messages.result(f"    --set source.{name}={value}")
             if name in descriptions:
-                print(f"        {' '.join(descriptions[name].split())}")
+                messages.result(f"        {' '.join(descriptions[name].split())}")

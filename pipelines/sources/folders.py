@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from ...shared import files
 from ...shared.errors import InputError
 from ...shared.video import SUFFIXES as VIDEO_SUFFIXES
-from ...shared.video import frame_folder
+from ...shared.video import frame_folder, frame_names
 from . import captures
 from .left_out import LeftOut
 from .lists import Entry
@@ -38,6 +38,8 @@ def find_footage(found: Iterable[tuple[str, str]], root: str, left_out: LeftOut)
     """
     has_frames: dict[str, bool] = {}
     """For each folder with images, whether two of them belong to one sequence."""
+    with_several_numbers: set[str] = set()
+    """The folders of images whose frame number may not be the last number of their names."""
     with_videos: set[str] = set()
 
     def videos_and_texts() -> Iterator[tuple[str, str]]:
@@ -45,9 +47,11 @@ def find_footage(found: Iterable[tuple[str, str]], root: str, left_out: LeftOut)
         for uri, stamp in found:
             folder, _, name = uri.rpartition("/")
             if name.lower().endswith(frame_folder.SUFFIXES):
-                sequence = folder, frame_folder.prefix(name)
+                sequence = folder, frame_names.prefix(name)
                 has_frames[folder] = has_frames.get(folder) or (sequence == before and sequence[1] is not None)
                 before = sequence
+                if frame_names.template(name).count("*") > 1:
+                    with_several_numbers.add(folder)
             elif name.lower().endswith(captures.CAMERA_FILES):
                 left_out.add(uri, _CAMERAS)
             elif name.lower().endswith(VIDEO_SUFFIXES):
@@ -59,7 +63,11 @@ def find_footage(found: Iterable[tuple[str, str]], root: str, left_out: LeftOut)
                 left_out.add(uri, _TAR if name.lower().endswith(".tar") else _OTHER_FILE)
 
     yield from _pair_with_texts(videos_and_texts(), left_out)
-    may_be_video = [has_frames[folder] and folder not in with_videos for folder in has_frames]
+    may_be_video = [
+        folder not in with_videos
+        and (has_frames[folder] or (folder in with_several_numbers and _holds_sequence(folder)))
+        for folder in has_frames
+    ]
     by_uri: dict[str, Captioned] = {}
     examine = functools.partial(
         _examine_images, root=root, stills=Stills(with_videos), captioned=left_out.captioned_frames
@@ -89,6 +97,10 @@ def add_lost_scenes(root: str, scenes: Iterable[str], left_out: LeftOut) -> None
                 continue
             if stamp == files.NO_TARGET or (has_scene_folders and name.endswith("/")):
                 left_out.add(uri, _NO_TARGET if stamp == files.NO_TARGET else _NO_SCENE)
+
+
+def _holds_sequence(folder: str) -> bool:
+    return any(len(images) > 2 for images in frame_folder.find_sequences(files.list_folder(folder)).values())
 
 
 def _examine_images(

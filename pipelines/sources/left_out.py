@@ -23,6 +23,8 @@ class LeftOut:
     def __init__(self) -> None:
         self.used: set[str] = set()
         """Files and folders that proved to be read after all. Nothing in them counts as left out."""
+        self.read_tars: set[str] = set()
+        """Tars that proved to be read after all. Their members may still be left out."""
         self.captioned_frames: set[str] = set()
         """Folders that are read as a video although their images have a caption each, which is left out."""
         self._rows = tempfile.TemporaryFile("w+", encoding="utf-8", errors="surrogateescape", newline="")  # noqa: SIM115
@@ -36,6 +38,8 @@ class LeftOut:
         used = set(map(PurePosixPath, self.used))
         self._rows.seek(0)
         for uri, reason in csv.reader(self._rows):
+            if uri in self.read_tars:
+                continue
             if not used or used.isdisjoint((path := PurePosixPath(uri), *path.parents)):
                 yield files.printable(uri), reason
 

@@ -13,7 +13,7 @@ import os
 import re
 import tempfile
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 
 import numpy as np
@@ -25,9 +25,9 @@ from ...shared.process import terminal
 from ...shared.process.terminal import number
 from ...shared.video import SUFFIXES as VIDEO_SUFFIXES
 from ...shared.video import frame_folder, is_frame_folder
-from . import datasets, folders, lists, own_output, splits
+from . import datasets, folders, label_videos, lists, own_output, splits, tars
 from .left_out import LeftOut, describe
-from .lists import Entry
+from .lists import Entry, IsRecorded
 
 log = logging.getLogger(__name__)
 
@@ -44,7 +44,12 @@ _IF_STILLS = "to leave out stills, move their folder out of SOURCE, or name only
 _PREFIX = re.compile(r"^([A-Za-z][A-Za-z0-9_-]+):(?!//)(.*)$")
 
 
-def entries(source: str, config: Dataset | Footage | None = None, left_out: LeftOut | None = None) -> Iterator[Entry]:
+def entries(
+    source: str,
+    config: Dataset | Footage | None = None,
+    left_out: LeftOut | None = None,
+    is_recorded: IsRecorded = lambda key: False,
+) -> Iterator[Entry]:
     """The entries of SOURCE in a fixed order; `config` has the options of its dataset, None: the defaults.
 
     A list may name a video twice: the first row counts. Everything else under SOURCE is added to `left_out`, and is reported
@@ -58,7 +63,7 @@ def entries(source: str, config: Dataset | Footage | None = None, left_out: Left
         nothing = f"scene of {dataset.about.title}{asked}, expected {dataset.about.layout}"
     else:
         source = files.absolute(source)
-        listing = map(lists.with_signature, _with_splits(_videos_or_tars(source, left_out), source))
+        listing = map(lists.with_signature, _with_splits(_videos_or_tars(source, left_out, is_recorded), source))
         nothing = f"video, expected video files ({', '.join(VIDEO_SUFFIXES[:5])}, ...) or numbered images"
     listing = _then_report(listing, source, left_out)
     if (first := next(listing, None)) is None:
@@ -82,7 +87,7 @@ def _then_report(listing: Iterator[Entry], source: str, left_out: LeftOut) -> It
         log.warning(terminal.plain(f"{source}: {line}"))
 
 
-def _videos_or_tars(source: str, left_out: LeftOut) -> Iterator[Entry]:
+def _videos_or_tars(source: str, left_out: LeftOut, is_recorded: IsRecorded) -> Iterator[Entry]:
     """The rows of a folder's list, then the videos that it does not name, unless the list is `videos.txt`.
 
     If there are neither, the videos in its tars.
@@ -90,7 +95,7 @@ def _videos_or_tars(source: str, left_out: LeftOut) -> Iterator[Entry]:
     described = list_behind(source)
     named: set[str] = set()
     with_stills: set[str] = set()
-    for entry in lists.read(described) if described else ():
+    for entry in lists.read(described, is_recorded) if described else ():
         if entry.uri.lower().endswith(frame_folder.SUFFIXES):
             left_out.add(entry.uri, _STILL)
             with_stills.add(entry.uri.rpartition("/")[0])
@@ -103,7 +108,10 @@ def _videos_or_tars(source: str, left_out: LeftOut) -> Iterator[Entry]:
     has_videos = bool(named)
     frame_folders: list[str] = []
     names_all = described == files.join(source, "videos.txt")
-    for entry in _videos(source, left_out):
+    keep_footage = functools.partial(
+        label_videos.keep_footage, root=place(source), left_out=left_out, is_recorded=is_recorded
+    )
+    for entry in keep_footage(_videos(source, left_out)):
         has_videos |= entry.stamp != files.NO_TARGET
         if entry.uri in named:
             continue
@@ -117,9 +125,9 @@ def _videos_or_tars(source: str, left_out: LeftOut) -> Iterator[Entry]:
     _announce_frame_folders(frame_folders, left_out.captioned_frames)
     left_out.used |= named | set(lists.files_of(described) if described else ())
     if not has_videos:
-        tars = [uri for uri, stamp in files.list_stamped(source, (".tar",)) if stamp != files.NO_TARGET]
-        left_out.used.update(tars)
-        yield from lists.read_tars(tars, left_out)
+        uris = [uri for uri, stamp in files.list_stamped(source, (".tar",)) if stamp != files.NO_TARGET]
+        left_out.read_tars.update(uris)
+        yield from keep_footage(entry for uri in uris for entry in tars.read(uri, left_out, is_recorded))
 
 
 def _announce_frame_folders(uris: list[str], captioned: set[str]) -> None:
@@ -139,7 +147,11 @@ def _announce_frame_folders(uris: list[str], captioned: set[str]) -> None:
 class Listing:
     """The entries of a SOURCE for any number of readers. It is listed only once, which takes minutes for a large bucket."""
 
-    def __init__(self, source: str, config: Dataset | Footage | None = None) -> None:
+    def __init__(
+        self, source: str, config: Dataset | Footage | None = None, recorded_keys: Callable[[], Iterable[str]] = tuple
+    ) -> None:
+        """`recorded_keys` gives the keys of the entries that the dataset folder has. Those entries stay as they are listed."""
+        self._recorded = functools.cache(lambda: set(map(hash, recorded_keys())))
         self.source = source
         self.config = config
         self._known = tempfile.TemporaryFile()  # noqa: SIM115 - lives as long as we do
@@ -158,7 +170,9 @@ class Listing:
         """Iterates from the first entry. Errors of `entries` are raised by this call, not by the first `next`."""
         if self._rest is None:
             self._left_out = LeftOut()
-            self._rest = itertools.islice(entries(self.source, self.config, self._left_out), self._num_known, None)
+            recorded = self._recorded
+            listed = entries(self.source, self.config, self._left_out, lambda key: hash(key) in recorded())
+            self._rest = itertools.islice(listed, self._num_known, None)
         return self._read()
 
     def _read(self) -> Iterator[Entry]:

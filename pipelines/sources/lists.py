@@ -11,14 +11,14 @@ import logging
 import math
 import os
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from typing import Any
 
 from ...annotate.datasets.readers import capture
 from ...annotate.ingest.given import range_tag
-from ...shared import files, shards, tables
+from ...shared import files, tables
 from ...shared.errors import InputError
 from ...shared.files import addresses, stamps
 from ...shared.process import terminal
@@ -26,11 +26,12 @@ from ...shared.shards.index import SCORE
 from ...shared.video import SUFFIXES as VIDEO_SUFFIXES
 from ...shared.video import frame_folder, hash_content
 from . import columns as reading
-from . import own_output, splits
-from .left_out import LeftOut
+from . import own_output, row_parts, splits
 
 log = logging.getLogger(__name__)
 
+IsRecorded = Callable[[str], bool]
+"""Tells whether the dataset folder already has the entry with this key."""
 
 SUFFIXES = (".txt", ".csv", ".tsv", ".jsonl", ".ndjson", ".json", ".parquet", ".xlsx", ".xls", ".ods", ".numbers")
 """Suffixes of lists. Those of spreadsheet programs are included, so that they are refused with advice."""
@@ -41,6 +42,7 @@ _MEANINGS = {
     "licence": ("licence", "license"),
     "dataset": ("dataset",),
     "split": ("split",),
+    "ranges": row_parts.RANGE_COLUMNS,
     **reading.MEANINGS,
 }
 """Names of the columns that are read. If several of one kind hold a value, the first counts."""
@@ -56,7 +58,7 @@ _STAMPED_AT_ONCE = 10_000
 _HASHED_FILES = 64
 """A scene of a dataset may have many gigabytes, so its hash is that of its size and of this many of its files."""
 _reported: set[str] = set()
-"""The folders whose text files were reported not to be captions. Each is reported once."""
+"""The lists, columns and folders that a warning has been printed for."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -130,19 +132,36 @@ class Entry:
         return stated | scores | split
 
 
-def read(uri: str) -> Iterator[Entry]:
+def read(uri: str, is_recorded: IsRecorded = lambda key: False) -> Iterator[Entry]:
     """Entries of a list of videos. Relative paths start at the list's folder."""
     if _is_plain(uri):
         return _read_names(uri)
-    return (_entry(uri, row) for row in _open(uri))
+    return (entry for row in _open(uri) for entry in _entries(uri, row, is_recorded))
+
+
+def _entries(uri: str, row: tables.Row, is_recorded: IsRecorded) -> list[Entry]:
+    """The video of a row, or its parts. A video that the dataset folder has as a whole is not labeled again in parts."""
+    columns = _columns(tuple(row.cells))
+    if not (parts := row_parts.split(row, columns)):
+        return [_entry(uri, row)]
+    whole = _entry(uri, row_parts.whole(row, columns))
+    if not is_recorded(whole.key):
+        return [_entry(uri, part) for part in parts]
+    _warn_once(
+        uri,
+        f"{row.where}: the row describes parts of a video that this dataset folder already has as a whole. Such videos "
+        "keep their clips, but do not get the captions of the parts. To label the parts, annotate into a new folder.",
+    )
+    return [whole]
 
 
 def unused_columns(uri: str) -> list[str]:
     """Names of the columns of a list that are not read, as far as its first row shows them."""
     table = _open(uri)
-    if _is_plain(uri) or next(iter(table), None) is None:
+    if _is_plain(uri) or (row := next(iter(table), None)) is None:
         return []
-    return table.unused
+    unread = ("",) if row_parts.split(row, _columns(tuple(row.cells))) else ("", "ranges")
+    return [name for name in table.columns if name and _meaning(name)[0] in unread]
 
 
 def find(folder: str) -> str | None:
@@ -196,36 +215,10 @@ def with_signature(entry: Entry) -> Entry:
     return entry if signed == entry.uri else replace(entry, signed=signed)
 
 
-def read_tars(uris: Iterable[str], left_out: LeftOut) -> Iterator[Entry]:
-    """Videos in WebDataset tars. Captions are in a member .txt, the rest in .json, whose names are those of a table's columns."""
-    for uri in uris:
-        for sample in shards.index_plain_tar(uri):
-            members = {f".{part['name'].lower()}": part for part in sample["parts"]}
-            videos = [part for suffix, part in members.items() if suffix.endswith(VIDEO_SUFFIXES)]
-            if not videos:
-                left_out.add(f"{uri}#{sample['clip_id']}", "a sample of a tar without a video")
-                continue
-            video = min(videos, key=lambda part: part["name"].count("."))
-            for other in (part for part in videos if part is not video):
-                left_out.add(f"{uri}#{sample['clip_id']}.{other['name']}", "only one video of a tar's sample is read")
-            place = files.member(uri, f"{sample['clip_id']}.{video['name']}", video["offset"], video["size"])
-            yield _entry(uri, tables.Row(where=place, cells=_facts_in_tar(uri, place, members) | {"uri": place}))
-
-
-def _facts_in_tar(uri: str, place: str, members: Mapping[str, Mapping[str, Any]]) -> dict[str, Any]:
-    """The metadata in the members beside a video."""
-
-    def read(suffix: str) -> str:
-        part = members[suffix]
-        return tables.decode(files.read_range(uri, part["offset"], part["size"]), place)
-
-    facts = tables.parse_json(read(".json"), place) if ".json" in members else {}
-    if not isinstance(facts, dict):
-        facts = {}
-    text = next((suffix for suffix in (".txt", ".caption") if suffix in members), None)
-    if text is not None:
-        facts["caption"] = read(text)
-    return {name: value for name, value in facts.items() if _is_read_in_tar(name) and value not in (None, "")}
+def entry_in_tar(tar: str, video: str, metadata: Mapping[str, Any]) -> Entry:
+    """The entry of a video inside a tar. The keys of its metadata are read like the columns of a list."""
+    cells = {name: value for name, value in metadata.items() if _is_read_in_tar(name) and tables.has_value(value)}
+    return _entry(tar, tables.Row(where=video, cells=cells | {"uri": video}))
 
 
 def _is_read_in_tar(name: str) -> bool:
@@ -264,7 +257,7 @@ def _names_videos(uri: str) -> bool:
     """Whether a table in a folder of videos is a list of them: it may be about something else, or name pages on the web."""
     table = _open(uri)
     try:
-        first = [_entry(uri, row).uri for row in itertools.islice(table, _ROWS_CHECKED)]
+        first = [_entries(uri, row, lambda key: False)[0].uri for row in itertools.islice(table, _ROWS_CHECKED)]
     except InputError:  # if it is a list, it is refused with the wrong row when it is read
         return any(_meaning(column)[0] == "uri" for column in table.columns)
     return any(not files.is_web(name) and files.exists(name) for name in first)
@@ -280,7 +273,7 @@ def _entry(uri: str, row: tables.Row) -> Entry:
     columns = _columns(tuple(row.cells))
     if "uri" not in columns:
         raise InputError(f"{row.where}: names no video, expected one of the columns {', '.join(_MEANINGS['uri'])}")
-    name, caption, licence = (_text(row, columns.get(meaning)) for meaning in ("uri", "caption", "licence"))
+    name, caption, licence = (_text(uri, row, columns.get(meaning)) for meaning in ("uri", "caption", "licence"))
     start, end = reading.time_range(row, columns)
     may_be_folder = not name.lower().endswith(VIDEO_SUFFIXES) and not files.is_web(name) and "#" not in name
     scores = {meaning[len(SCORE) :]: row.number(name) for meaning, name in columns.items() if meaning.startswith(SCORE)}
@@ -292,17 +285,24 @@ def _entry(uri: str, row: tables.Row) -> Entry:
         camera=reading.camera(row, columns),
         caption=_checked_caption(row.where, caption),
         licence=licence,
-        dataset_name=_text(row, columns.get("dataset")).strip(),
+        dataset_name=_text(uri, row, columns.get("dataset")).strip(),
         split=splits.of_cell(uri, str(row.cells.get(columns.get("split", ""), ""))),
         scores={name: score for name, score in scores.items() if math.isfinite(score)},
     )
 
 
-def _text(row: tables.Row, column: str | None) -> str:
+def _text(uri: str, row: tables.Row, column: str | None) -> str:
     """A text, or the first of a list of texts: some datasets have several captions for a video."""
     value: Any = row.cells.get(column) if column else None
-    if isinstance(value, list):
-        value = value[0] if value else ""
+    items = tables.parse_list(value)
+    if items is not None and (items is value or not any(isinstance(item, int | float) for item in items)):
+        value = next(filter(tables.has_value, items), "")
+        if len(items) > 1:
+            _warn_once(
+                f"{uri} {column}",
+                f"{row.where}: the column {column} holds a list, of which only the first text is used. If the texts "
+                "describe different parts of the video, write one row for each part, with the columns start and end.",
+            )
     if isinstance(value, dict | list):
         raise InputError(f"{row.where}: column {column} holds {addresses.redact(str(value))[:80]}, expected a text")
     return "" if value is None else str(value)
@@ -357,10 +357,14 @@ def _read_caption(uri: str) -> str:
             raise InputError(f"{uri}: lists images, expected a caption")
         return _checked_caption(uri, text)
     except InputError as error:
-        if (folder := uri.rpartition("/")[0]) not in _reported:
-            _reported.add(folder)
-            log.warning(terminal.plain(f"{error}; such files are not used as captions"))
+        _warn_once(uri.rpartition("/")[0], f"{error}; such files are not used as captions")
         return ""
+
+
+def _warn_once(subject: str, message: str) -> None:
+    if subject not in _reported:
+        _reported.add(subject)
+        log.warning(terminal.plain(message))
 
 
 def _checked_caption(where: str, caption: str) -> str:

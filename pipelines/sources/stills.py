@@ -11,7 +11,7 @@ import numpy as np
 from ...shared import files, tables
 from ...shared.errors import InputError
 from ...shared.video import SUFFIXES as VIDEO_SUFFIXES
-from ...shared.video import frame_folder
+from ...shared.video import frame_folder, frame_names
 
 _SAMPLES = 5
 _THUMBNAIL = (16, 12)
@@ -93,7 +93,7 @@ def _compare_neighbors(folder: str, images: list[str], previews: dict[str, _Prev
     return [
         _mismatch(previews[name], _read_preview(folder, following))
         for name, following in itertools.pairwise(images)
-        if name in previews and frame_folder.pattern(name) == frame_folder.pattern(following)
+        if name in previews and frame_names.template(name) == frame_names.template(following)
     ]
 
 

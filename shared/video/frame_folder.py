@@ -1,11 +1,8 @@
 """A folder of numbered images, read as a video."""
 
-import contextlib
 import functools
 import re
-from collections import defaultdict
 from collections.abc import Iterable
-from datetime import datetime
 
 import numpy as np
 from jaxtyping import Float64, UInt8
@@ -13,16 +10,12 @@ from jaxtyping import Float64, UInt8
 from .. import files
 from ..errors import InputError
 from ..process import heartbeat
-from . import bit_depth
+from . import bit_depth, frame_names
 
 SUFFIXES = (".jpg", ".jpeg", ".png", ".webp", ".bmp", ".tif", ".tiff")
 JITTER = 1.6
 """Steps in time within this factor of the usual one are jitter of the clock. A dropped frame makes a step twice as long."""
-_CLOCK_TIME = re.compile(r"(?<!\d)(?P<date>(19|20)\d{6})[-_T]?(?P<time>\d{6})\D*$")
-"""Matches a date and time as in 20240131_235959.jpg, whose next second is not the next number."""
-_NUMBERED = re.compile(r"(?P<before>.*?)(?P<number>\d+(\.\d+)?)(?P<after>\D*)")
-"""Splits a name at its last number, which may be a time stamp, as in 1305031102.175304.png."""
-_LABEL_WORD = re.compile(
+LABEL_WORD = re.compile(
     r"(?<![a-z])(depth(map)?s?|disp|disparit(y|ies)|masks?|mattes?|alpha|seg|segmentations?|semantics?|instances?|labels?"
     r"|annotations?|normals?|flows?|conf|confidence)(?![a-z])"
 )
@@ -30,22 +23,13 @@ _LABEL_WORD = re.compile(
 
 def is_label_name(name: str) -> bool:
     """Whether the name of a file or folder has a word such as `depth` or `mask`."""
-    return _LABEL_WORD.search(name.lower()) is not None
+    return LABEL_WORD.search(name.lower()) is not None
 
 
-def pattern(name: str) -> str:
-    """The name that the images of one sequence share, such as `frame-*.color`; empty for other files."""
-    parts = _NUMBERED.fullmatch(name) if name.lower().endswith(SUFFIXES) else None
-    return "" if parts is None else f"{parts['before']}*{parts['after'].rpartition('.')[0]}"
-
-
-def number_in(name: str) -> float:
-    """The number by which an image is ordered, in seconds if it is a date with a time; 0 if its name has none."""
-    if clock := _CLOCK_TIME.search(name):
-        with contextlib.suppress(ValueError):
-            return datetime.fromisoformat(f"{clock['date']}T{clock['time']}Z").timestamp()
-    parts = _NUMBERED.fullmatch(name)
-    return 0.0 if parts is None else float(parts["number"])
+def find_sequences(names: Iterable[str]) -> dict[str, frame_names.Numbered]:
+    """The sequences of numbered images among the names in a folder, each in its order."""
+    sequences = frame_names.find_sequences(name for name in names if name.lower().endswith(SUFFIXES))
+    return {pattern: numbered for pattern, numbered in sequences.items() if pattern}
 
 
 def steps_between(names: Iterable[str]) -> Float64[np.ndarray, " S"]:
@@ -53,18 +37,13 @@ def steps_between(names: Iterable[str]) -> Float64[np.ndarray, " S"]:
 
     One frame is the usual difference of their numbers, so all steps of evenly thinned frames are exactly 1.
     """
-    steps = np.diff([number_in(name) for name in names])
+    (numbered,) = find_sequences(names).values()
+    steps = np.diff(list(numbered.values()))
     if not steps.any():
         return np.ones_like(steps)
     ratios = steps / np.quantile(steps[steps > 0], 0.5, method="lower")
     is_usual = (ratios <= JITTER) & (ratios >= 1 / JITTER)
     return np.where(is_usual | (steps == 0), 1.0, steps / steps[is_usual].mean())
-
-
-def prefix(name: str) -> str | None:
-    """Returns the text before the number in the name of a numbered image; None for other files."""
-    parts = _NUMBERED.fullmatch(name) if name.lower().endswith(SUFFIXES) else None
-    return None if parts is None else parts["before"]
 
 
 def list_frames(folder: str) -> dict[str, int]:
@@ -79,17 +58,14 @@ def choose_frames(folder: str, names: Iterable[str]) -> list[str]:
 
     Depth or mask images beside the frames are no frames. Raises InputError unless there is exactly one other sequence.
     """
-    by_pattern: dict[str, list[tuple[float, str]]] = defaultdict(list)
-    for name in names:
-        if sequence := pattern(name):
-            by_pattern[sequence].append((number_in(name), name))
+    by_pattern = find_sequences(names)
     if not by_pattern:
         raise InputError(f"{folder}: is a directory without numbered images, expected a video file or its frames")
     footage = [sequence for sequence in by_pattern if not is_label_name(sequence) and len(by_pattern[sequence]) > 1]
     first, *others = sorted(footage or by_pattern, key=lambda sequence: (-len(by_pattern[sequence]), sequence))
     if others and (len(by_pattern[others[0]]) > 1 or len(by_pattern[first]) == 1):
         raise InputError(f"{folder}: holds images named {first} and {others[0]}, expected one sequence in each folder")
-    return [name for _, name in sorted(by_pattern[first])]
+    return list(by_pattern[first])
 
 
 def read(folder: str, identity: str, number: int) -> UInt8[np.ndarray, "H W 3"]:

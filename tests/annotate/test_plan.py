@@ -119,7 +119,7 @@ def test_an_installed_stage_runs_after_its_inputs_and_before_its_readers(folder:
     options = ["--recipe=embedded", "--inline", *SMALL, KNOWN_FOCAL, *(f"--set={name}={{}}" for name in STAGES)]
     command = [sys.executable, "-m", "worldreel.pipelines.cli", "annotate", "video.mp4", "valid", *options]
     done = subprocess.run(command, cwd=folder, env=os.environ | {"PYTHONPATH": path}, capture_output=True, text=True)
-    assert done.stdout.startswith("1 clip annotated"), done.stderr
+    assert done.stdout.startswith("Labeled 1 clip"), done.stderr
     events = map(json.loads, (folder / "valid" / "journal.jsonl").read_text().splitlines())
     (order,) = (list(event["cpu"]) for event in events if "cpu" in event)
     assert order.index("boxes") < order.index("cameras") < order.index("alignment") < order.index("farthest")

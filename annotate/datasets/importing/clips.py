@@ -34,6 +34,8 @@ def spans(scene: Scene, cut: Cut, scores: Mapping[str, float], known_as: str = "
         seconds = numbers / (video.fps * facts.step)
         windows = sampling.windows(seconds, 0, len(numbers), cut)
         found += spans_of(video, windows, numbers, cut)
+    if scene.facts.is_scale_guessed:
+        scores = {**scores, "is_scale_guessed": 1.0}
     return [replace(span, scores={**span.scores, **scores}, **_hash_middle_frame(scene, span)) for span in found]
 
 

@@ -3,7 +3,7 @@
 import functools
 import hashlib
 import itertools
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
 from typing import Annotated, Any, ClassVar, Literal
 
@@ -102,6 +102,7 @@ class _Scene(Scene):
             width=width,
             shots=tuple(np.array(list(shot), np.int64) for shot in shots),
             metric=exported.get("metric", False) if config.metric is None else config.metric,
+            is_scale_guessed=config.metric is None and exported.get("scale_source") in ("network", "checked"),
             step=int(np.quantile(steps, 0.5, method="lower")) if len(steps) else 1,
             unused=reading.describe_unused(range(num_frames), [np.array(list(self._views))]),
         )
@@ -205,11 +206,7 @@ def _number_views(uri: str, views: list[View]) -> tuple[list[dict[int, View]], i
     by_image = {view.image: view for view in views}
     shots = dict[tuple[int, int], dict[int, View]]()
     first = 0
-    list_folder = functools.cache(reading.folder)
-    for (folder, *pattern), named in itertools.groupby(sorted(by_image, key=_sequence), key=_sequence):
-        there = (files.join(folder, name) for name in list_folder(folder))
-        existing = {image for image in there if _sequence(image) == (folder, *pattern)}
-        images = sorted(existing.union(named), key=_natural_order)
+    for images, existing in _find_sequences(by_image):
         for number, image in enumerate(images, first):
             if image in by_image and image in existing:
                 shots.setdefault((first, by_image[image].model), {})[number] = by_image[image]
@@ -219,21 +216,29 @@ def _number_views(uri: str, views: list[View]) -> tuple[list[dict[int, View]], i
     return list(shots.values()), first
 
 
-def _sequence(image: str) -> tuple[str, str]:
-    """The folder of an image, and its name without the number."""
-    folder, _, name = image.rpartition("/")
-    return folder, frame_folder.pattern(name)
-
-
-def _natural_order(image: str) -> tuple[float, str]:
-    return frame_folder.number_in(image.rpartition("/")[2]), image
+def _find_sequences(posed: Iterable[str]) -> Iterator[tuple[list[str], set[str]]]:
+    """Yields each ordered sequence of images that includes a posed image, with the files that exist in its folder."""
+    for folder, paths in itertools.groupby(sorted(uri.rpartition("/") for uri in posed), key=lambda path: path[0]):
+        posed_names = {name for _, _, name in paths}
+        present = set(reading.folder(folder))
+        existing = {files.join(folder, name) for name in present}
+        numbered = frame_folder.find_sequences(present | posed_names)
+        unnumbered = sorted((present | posed_names).difference(*numbered.values()))
+        for names in (unnumbered, *(numbered[pattern] for pattern in sorted(numbered))):
+            if not posed_names.isdisjoint(names):
+                yield [files.join(folder, name) for name in names], existing
 
 
 def _read_export_record(uri: str) -> dict[str, Any]:
-    """What `worldreel export` recorded of this folder: `fps`, `metric` and `caption`. Empty for other captures."""
+    """What `worldreel export` recorded of this folder: `fps`, `metric`, `scale_source` and `caption`. Empty for other captures."""
     parent, _, name = uri.rpartition("/")
     if not files.exists(record := files.join(parent, "exported", f"{name}.json")):
         return {}
     with reading.expect(record, "a record of `worldreel export`"):
         sequence = tables.read_json(record)["sequences"][0]
-        return {"fps": float(sequence["fps"]), "metric": bool(sequence["metric"]), "caption": str(sequence["caption"])}
+        return {
+            "fps": float(sequence["fps"]),
+            "metric": bool(sequence["metric"]),
+            "caption": str(sequence["caption"]),
+            "scale_source": sequence.get("scale_source"),
+        }

@@ -220,3 +220,27 @@ def test_colmap_without_points_and_with_dense_depth(tmp_path: Path) -> None:
     drawing.text(tmp_path / "sparse/images.txt", "# images\n" + "\n".join(lines))
     drawing.text(tmp_path / "sparse/cameras.txt", "1 SIMPLE_RADIAL 128 96 120 64 48 0\n")  # twice the images' size
     assert imported.point_error_mm(imported.clip(Capture(), tmp_path, 8), true) < 0.01
+
+
+def test_a_size_after_the_frame_number_does_not_split_a_capture(tmp_path: Path) -> None:
+    true = capture.write(tmp_path)
+    for image in list((tmp_path / "rgb").iterdir()):
+        image.rename(image.with_stem(f"{image.stem}_64x48"))
+    edit(
+        tmp_path,
+        lambda content: [
+            one.update(file_path=one["file_path"].replace(".png", "_64x48.png")) for one in content["frames"]
+        ],
+    )
+    assert (imported.clip(Capture(), tmp_path, 8).rgb == true.clip.rgb).all()
+
+
+@pytest.mark.parametrize(("source", "is_guessed"), [("network", 1.0), ("measured", None)])
+def test_a_guessed_scale_stays_a_guess_when_an_export_is_read_again(
+    tmp_path: Path, source: str, is_guessed: Any
+) -> None:
+    capture.write(tmp_path / "room")
+    (tmp_path / "exported").mkdir()
+    sequence = {"fps": 8, "metric": True, "caption": "", "scale_source": source}
+    (tmp_path / "exported" / "room.json").write_text(json.dumps({"sequences": [sequence]}))
+    assert imported.clip(Capture(), tmp_path, 8).scores.get("is_scale_guessed") == is_guessed

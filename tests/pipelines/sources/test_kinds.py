@@ -12,6 +12,7 @@ import numpy as np
 import pytest
 
 from tests.support import living, videos
+from tests.support.command import worldreel
 from tests.support.disturbances import panning
 from tests.support.workers import quick
 from tests.support.workers.threads import run_annotate
@@ -52,7 +53,7 @@ def test_each_row_of_one_video_gives_its_own_clips(tmp_path: Path, capsys: pytes
     listed.write_text(text.replace("two", "second"))
     run_annotate(listed, out)
     assert [caption for (caption,) in rows_of(out, "caption")] == ["one", "second", "rest", "rest", "rest", "late"]
-    assert "4 videos, 3 cut, 1 failed" in capsys.readouterr().err
+    assert "4 found, 3 cut into clips, 1 failed" in worldreel("status", out)
 
 
 def test_a_folders_list_of_ranges_does_not_add_the_whole_video(tmp_path: Path) -> None:

@@ -132,7 +132,7 @@ def test_every_path_is_used_or_named(tmp_path: Path, seed: int, capsys: pytest.C
     assert (used, failed) == (tree.used, tree.failed)
     assert sorted(Path(row["path"]) for row in rows if row["reason"]) == sorted(tree.left_out)
     counts = [
-        int(line.split(": ")[1].split()[0]) for line in capsys.readouterr().err.splitlines() if "left out" in line
+        int(line.split(": ")[2].split()[0]) for line in capsys.readouterr().err.splitlines() if "left out" in line
     ]
     assert sum(counts) == len(tree.left_out)
 

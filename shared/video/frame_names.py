@@ -1,0 +1,132 @@
+"""Groups the names of images into sequences, and finds the number or the time that orders each sequence.
+
+Usually the last number of a name counts, as in `cam1_0007.png`. Where that would tear a sequence apart, as with
+`0007_640x360.png` or `20240501_120010_125.png`, the names are compared to find the counter or the clock.
+"""
+
+import contextlib
+import os
+import re
+from collections import defaultdict
+from collections.abc import Callable, Iterable
+from datetime import datetime
+from itertools import pairwise
+from statistics import median
+
+Numbered = dict[str, float]
+"""The frame number or the time of each image, by its name."""
+
+_NUMBERED = re.compile(r"(?P<before>.*?)(?P<number>\d+(\.\d+)?)(?P<after>\D*)")
+"""Splits a name at its last number, which may be a time stamp, as in 1305031102.175304.png."""
+_NUMBER = re.compile(r"\d+(?:\.\d+)?")
+_DATE = r"(?P<date>(?:19|20)\d\d\D?\d\d\D?\d\d)\D{0,4}"
+_TIME = r"(?P<time>[0-2]\d\D?[0-5]\d\D?[0-5]\d)"
+_FINAL_CLOCK = re.compile(r"(?<!\d)(?P<date>(19|20)\d{6})[-_T]?(?P<time>\d{6})(?P<fraction>\.\d+|\d{3})?\D*$")
+"""Matches a date and time as in 20240131_235959.jpg, whose next second is not the next number."""
+_CLOCKS = (
+    re.compile(rf"(?<!\d){_DATE}{_TIME}(?:\D?(?P<fraction>\d+))?"),
+    re.compile(r"(?<!\d)(?P<epoch>1\d{9})\D(?P<fraction>\d+)"),
+    re.compile(rf"(?<!\d)(?!00\d){_TIME}\D(?P<fraction>\d+)"),
+)
+"""Times with a date, in Unix seconds, and without a date. Six digits that begin with 00 are a padded counter."""
+
+
+def template(name: str) -> str:
+    """The name without its suffix, and with `*` for each number."""
+    return _NUMBER.sub("*", os.path.splitext(name)[0])
+
+
+def prefix(name: str) -> str | None:
+    """The text before the last number of a name; None if the name has no number."""
+    parts = _NUMBERED.fullmatch(name)
+    return None if parts is None else parts["before"]
+
+
+def find_sequences(names: Iterable[str]) -> dict[str, Numbered]:
+    """The ordered sequences among these names, by a pattern such as `frame-*.color`. Names without a number get ""."""
+    sequences: dict[str, Numbered] = defaultdict(dict)
+    for shared, alike in _group(names, template).items():
+        by_pattern = _group(alike, _last_number_pattern)
+        sizes = sorted(map(len, by_pattern.values()))
+        is_torn = 2 * sizes[-1] <= len(alike) or max(sizes[:-1], default=0) > 1
+        if is_torn and (numbered := _number_by_clock(alike) or _number_by_counter(alike)):
+            sequences[shared] = numbered
+            continue
+        for pattern, members in by_pattern.items():
+            sequences[pattern] |= {name: _last_number(name) for name in members}
+    return {
+        pattern: dict(sorted(numbered.items(), key=lambda item: item[::-1])) for pattern, numbered in sequences.items()
+    }
+
+
+def _group(names: Iterable[str], key: Callable[[str], str]) -> dict[str, list[str]]:
+    groups = defaultdict(list)
+    for name in names:
+        groups[key(name)].append(name)
+    return groups
+
+
+def _last_number_pattern(name: str) -> str:
+    parts = _NUMBERED.fullmatch(name)
+    return "" if parts is None else f"{parts['before']}*{parts['after'].rpartition('.')[0]}"
+
+
+def _last_number(name: str) -> float:
+    """The last number of a name, in seconds if it is a date with a time; 0 if the name has no number."""
+    if clock := _FINAL_CLOCK.search(name):
+        with contextlib.suppress(ValueError):
+            return _whole_seconds(clock) + float(f"0.{(clock['fraction'] or '').lstrip('.')}")
+    parts = _NUMBERED.fullmatch(name)
+    return 0.0 if parts is None else float(parts["number"])
+
+
+def _number_by_counter(names: list[str]) -> Numbered | None:
+    """Numbers the images by the first number that varies, if no two images share it.
+
+    Returns None if a later number alternates among a few values, as the IDs of several cameras do.
+    """
+    rows = sorted((tuple(map(float, _NUMBER.findall(name))), name) for name in names)
+    varying = [column for column in zip(*(numbers for numbers, _ in rows)) if len(set(column)) > 1]
+    if not varying or len(set(varying[0])) < len(names):
+        return None
+    later = list(zip(*varying[1:]))
+    num_changes = sum(before != after for before, after in pairwise(later))
+    if num_changes > 2 * len(set(later)):
+        return None
+    return {name: number for (_, name), number in zip(rows, varying[0])}
+
+
+def _number_by_clock(names: list[str]) -> Numbered | None:
+    """Numbers the images by the time in their names, or by a counter that follows the time."""
+    for pattern in _CLOCKS:
+        clocks = [clock for name in names if (clock := pattern.search(name))]
+        if len(clocks) == len(names) and len({clock.string[: clock.start()] for clock in clocks}) == 1:
+            with contextlib.suppress(ValueError):  # the digits only look like a date
+                return _number_by_counter_after(clocks) or _number_by_time(clocks)
+    return None
+
+
+def _number_by_counter_after(clocks: list[re.Match[str]]) -> Numbered | None:
+    """Numbers the images by their last number, if it keeps rising from one second of a dated clock to the next."""
+    if "date" not in clocks[0].groupdict():
+        return None
+    rows = sorted((_whole_seconds(clock), _last_number(clock.string), clock.string) for clock in clocks)
+    is_rising = all(before[1] < after[1] for before, after in pairwise(rows))
+    return {name: number for _, number, name in rows} if is_rising else None
+
+
+def _number_by_time(clocks: list[re.Match[str]]) -> Numbered | None:
+    """Times in units of the clock's last digit. None if the digits after the seconds count cameras or frames instead."""
+    ticks_per_second = 10 ** max(len(clock["fraction"] or "") for clock in clocks)
+    fractions = [int(clock["fraction"] or 0) for clock in clocks]
+    ticks = [_whole_seconds(clock) * ticks_per_second + fraction for clock, fraction in zip(clocks, fractions)]
+    steps = [after - before for before, after in pairwise(sorted(ticks))]
+    is_fraction = len(set(fractions)) == 1 or (2 * max(fractions) >= ticks_per_second and median(steps) > 1)
+    return {clock.string: float(tick) for clock, tick in zip(clocks, ticks)} if is_fraction and all(steps) else None
+
+
+def _whole_seconds(clock: re.Match[str]) -> int:
+    digits = {name: re.sub(r"\D", "", text or "") for name, text in clock.groupdict().items()}
+    if "epoch" in digits:
+        return int(digits["epoch"])
+    return int(datetime.fromisoformat(f"{digits.get('date', '19700101')}T{digits['time']}Z").timestamp())

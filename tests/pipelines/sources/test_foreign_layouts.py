@@ -1,0 +1,190 @@
+"""Lists, tars, frame names and label videos as other tools write them."""
+
+import csv
+import io
+import itertools
+import json
+import tarfile
+from pathlib import Path
+from typing import Any
+
+import cv2
+import numpy as np
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+
+from tests.support import videos
+from tests.support.disturbances import panning
+from tests.support.miniatures import drawing
+from worldreel.pipelines import sources
+from worldreel.shared import video
+from worldreel.shared.errors import InputError
+from worldreel.shared.video import frame_folder
+
+FOOTAGE = panning(12, 48, 64, pace=(1, 0))
+PARTS = {
+    "timestamp": [["0:00:00.000", "0:00:01.300"], ["0:00:02.100", "0:00:03.400"]],
+    "caption": ["A sofa, by a window.", "The hall's door."],
+    "score.match": [0.5, 0.25],
+}
+
+
+def write_list(path: Path, **cells: Any) -> str:
+    row = {"video": "a.mp4", **cells}
+    if path.suffix == ".parquet":
+        pq.write_table(pa.Table.from_pylist([row]), path)
+    elif path.suffix == ".jsonl":
+        path.write_text(json.dumps(row))
+    else:
+        with path.open("w", newline="") as file:
+            csv.writer(file).writerows([row.keys(), row.values()])
+    return str(path)
+
+
+@pytest.mark.parametrize("name", ["list.csv", "list.jsonl", "list.parquet"])
+@pytest.mark.parametrize("times", [{}, {"timestamp": None, "start": [0, 2.1], "end": [1.3, 3.4]}])
+def test_each_part_of_a_row_gets_its_own_caption(tmp_path: Path, name: str, times: dict[str, Any]) -> None:
+    entries = sources.entries(write_list(tmp_path / name, **PARTS | times))
+    assert [(entry.start, entry.end, entry.caption, entry.scores) for entry in entries] == [
+        (0, 1.3, "A sofa, by a window.", {"match": 0.5}),
+        (2.1, 3.4, "The hall's door.", {"match": 0.25}),
+    ]
+
+
+@pytest.mark.parametrize("name", ["list.csv", "list.jsonl", "list.parquet"])
+@pytest.mark.parametrize(
+    ("cell", "text"),
+    [
+        (float("nan"), ""),
+        ([], ""),
+        (["A dog.", "A hound."], "A dog."),
+        ("['A dog.'\n 'A hound.']", "A dog."),
+        ("[Music] A band plays [live]", "[Music] A band plays [live]"),
+        ("[2024]", "[2024]"),
+        ('{"subject": "a dog"}', '{"subject": "a dog"}'),
+    ],
+)
+def test_only_text_becomes_a_caption(tmp_path: Path, name: str, cell: Any, text: str) -> None:
+    (entry,) = sources.entries(write_list(tmp_path / name, caption=cell, licence=cell, timestamp="2024-05-01"))
+    assert (entry.caption, entry.licence, entry.end) == (text, text, None)
+
+
+def test_lists_of_different_lengths_in_one_row_are_refused(tmp_path: Path) -> None:
+    with pytest.raises(InputError, match=r"line 2: .*2 time ranges, but .* caption has 3"):
+        sources.entries(write_list(tmp_path / "list.csv", **PARTS | {"caption": ["a", "b", "c"]}))
+
+
+def test_a_video_that_was_labeled_whole_is_not_labeled_again_in_parts(tmp_path: Path) -> None:
+    listing = sources.Listing(write_list(tmp_path / "list.csv", **PARTS), recorded_keys=lambda: [f"{tmp_path}/a.mp4"])
+    assert [(entry.key, entry.caption) for entry in listing] == [(f"{tmp_path}/a.mp4", "")]
+
+
+def write_tar(path: Path, members: Any) -> str:
+    with tarfile.open(path, "w") as tar:
+        for name, data in members:
+            info = tarfile.TarInfo(name)
+            info.size = len(data)
+            tar.addfile(info, io.BytesIO(data))
+    return str(path)
+
+
+def test_the_order_of_a_tars_members_does_not_matter(tmp_path: Path) -> None:
+    members = {"a.mp4": b"x", "./a.txt": b"A", "a.json": b'{"licence": "MIT"}', "b.v2.mp4": b"x", "b.v2.txt": b"B"}
+    for order in itertools.permutations(members.items()):
+        listing = sources.Listing(write_tar(tmp_path / "0.tar", order))
+        assert sorted((entry.caption, entry.licence) for entry in listing) == [("A", "MIT"), ("B", "")]
+        assert listing.left_out_table() == b""
+
+
+def test_samples_that_share_a_name_keep_their_own_captions(tmp_path: Path) -> None:
+    members = [("0.mp4", b"x"), ("0.txt", b"first"), ("1.mp4", b"x"), ("0.mp4", b"y")]
+    assert [entry.caption for entry in sources.entries(write_tar(tmp_path / "0.tar", members))] == ["first", "", ""]
+
+
+def test_the_footage_of_a_sample_is_preferred_to_its_depth(tmp_path: Path) -> None:
+    (entry,) = sources.entries(write_tar(tmp_path / "0.tar", [("0.depth.mp4", b"x"), ("0.rgb.mp4", b"x")]))
+    assert "0.rgb.mp4" in entry.uri
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "cam_20240501_12{minute:02d}{second:02d}_{ms:03d}.png",
+        "cam2_2024-05-01T12-{minute:02d}-{second:02d}.{ms:03d}_64x48.png",
+        "12h{minute:02d}m{second:02d}s{ms}.png",
+        "20240501_12{minute:02d}{second:02d}{ms:03d}.png",
+        "20240501_12{minute:02d}{second:02d}_{index:04d}.png",
+        "{epoch}_{ms:03d}000000.png",
+        "{index}_64x48.png",
+        "{index:04d}_{epoch}{ms:03d}.png",
+        "take3_{index}_{second}s_cam1.png",
+    ],
+)
+def test_frames_with_several_numbers_in_their_names_are_one_video(tmp_path: Path, name: str) -> None:
+    for index, frame in enumerate(FOOTAGE):
+        seconds, ms = divmod(59_000 + 125 * index, 1000)
+        clock = {"minute": seconds // 60, "second": seconds % 60, "ms": ms, "epoch": 1_700_000_000 + seconds}
+        if index != 4:
+            drawing.image(tmp_path / name.format(index=index, **clock), frame)
+    (entry,) = sources.entries(str(tmp_path))
+    found = video.probe(entry.uri, folder_fps=1.0)
+    assert found.seconds.tolist() == [0, 1, 2, 3, *range(5, 12)]
+    assert np.array_equal(video.read(found, np.arange(11)), np.delete(FOOTAGE, 4, 0))
+
+
+@pytest.mark.parametrize(
+    "name", ["cam{0}_{1:04d}", "{1:04d}_cam{0}", "{1}{0}_cam{0}", "scene{0}_{0}{1}", "00000{0}_{1:03d}"]
+)
+def test_the_frames_of_two_cameras_are_not_mixed(name: str) -> None:
+    names = [f"{name.format(camera, index)}.png" for camera in (1, 2) for index in range(10)]
+    with pytest.raises(InputError, match="one sequence"):
+        frame_folder.choose_frames("frames", names)
+
+
+def write_videos(folder: Path, **contents: str) -> None:
+    ramp = np.add.outer(np.arange(48), 2 * np.arange(64)).astype(np.uint8)
+    frames = {
+        "footage": FOOTAGE[0],
+        "gray": FOOTAGE[0][..., [0, 0, 0]],
+        "map": cv2.applyColorMap(ramp, cv2.COLORMAP_INFERNO),
+    }
+    for name, content in contents.items():
+        (folder / name).parent.mkdir(exist_ok=True)
+        videos.write(folder / f"{name}.mp4", [np.ascontiguousarray(frames[content])] * 2)
+
+
+@pytest.mark.parametrize(
+    ("footage", "labels", "content"),
+    [
+        ("walk", "walk_depth", "gray"),
+        ("walk_rgb", "walk.OpticalFlow", "map"),
+        ("videos/1", "masks/1", "gray"),
+        ("a/video", "a/flow", "map"),
+    ],
+)
+def test_videos_of_labels_are_left_out_and_reported(tmp_path: Path, footage: str, labels: str, content: str) -> None:
+    write_videos(tmp_path, **{footage: "footage", labels: content})
+    listing = sources.Listing(str(tmp_path))
+    assert [entry.uri for entry in listing] == [f"{tmp_path}/{footage}.mp4"]
+    assert f"{labels}.mp4".encode() in listing.left_out_table()
+
+
+def test_a_label_video_without_its_footage_gets_a_warning(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    write_videos(tmp_path, depth_0007="map", river_flow="footage")
+    assert len(list(sources.entries(str(tmp_path)))) == 2
+    assert "depth_0007.mp4" in caplog.text
+    assert "river_flow" not in caplog.text
+
+
+def test_footage_may_be_named_like_labels(tmp_path: Path) -> None:
+    write_videos(tmp_path / "depth", river="footage", river_flow="footage", traffic_flow="gray", fog="map")
+    assert len(list(sources.entries(str(tmp_path / "depth")))) == 4
+
+
+def test_a_label_video_stays_if_the_user_names_it_or_the_dataset_has_it(tmp_path: Path) -> None:
+    write_videos(tmp_path, walk="footage", walk_depth="map")
+    depth = f"{tmp_path}/walk_depth.mp4"
+    assert len(list(sources.Listing(str(tmp_path), recorded_keys=lambda: [depth]))) == 2
+    for source in (depth, write_list(tmp_path / "list.csv", video=depth)):
+        assert [entry.uri for entry in sources.entries(source)] == [depth]
