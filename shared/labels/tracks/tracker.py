@@ -4,9 +4,10 @@ import numpy as np
 from numpy.typing import ArrayLike
 
 from ...clip import AnnotatedClip, Tracks
+from . import resting
 from .moving import Follower
 from .queries import Queries, check_queries, choose_queries
-from .surfaces import OVERLAY, SAME_SURFACE, STATIC, Mask, Owners, Points, Surfaces, find_missing
+from .surfaces import OVERLAY, STATIC, UNNAMED, Mask, Owners, Points, Surfaces, find_missing
 
 SOURCE = "derived"
 TRAILS = 64
@@ -16,10 +17,14 @@ _AT_REST_PX = 4.0
 
 
 def track(clip: AnnotatedClip, queries: ArrayLike | None = None) -> Tracks:
-    """Follows surface points through all frames of a clip, forward and backward, in its world frame.
+    """Follows surface points through all frames of a clip, and returns their positions in world coordinates.
 
-    `queries` has N rows of frame, x and y, where the first pixel's center is (0.5, 0.5). The default covers the scene, and
-    dynamic objects more densely. A point is not `valid` after it is lost, and never if its query has no depth.
+    `queries` has one row of frame, x and y for each point. The center of the first pixel is (0.5, 0.5). By default, the
+    queries cover the whole scene, and dynamic objects more densely.
+
+    In the result, `valid` is False in the frames where a point is lost. A point whose query pixel has no depth is lost in
+    all frames. A point that is `valid` but not `visible` is occluded or outside the image.
+
     Raises InputError if a query is outside the clip, or if the clip lacks depth, cameras, motion masks or flow.
     """
     surfaces = Surfaces(clip)
@@ -36,15 +41,18 @@ def track(clip: AnnotatedClip, queries: ArrayLike | None = None) -> Tracks:
     at_query = first[is_known], np.flatnonzero(is_known)
     tracks.p_world[at_query] = p_world[is_known]
     tracks.valid[at_query] = tracks.visible[at_query] = True
+    colors = resting.read_colors(clip.rgb, queries)
+    at_rest = resting.observe(surfaces, p_world, colors)
+    # Without an instance mask, an object that rests in the query frame is labeled like the background.
+    is_suspect = (owners == STATIC) & at_rest.may_have_moved
     if clip.flow is not None:
-        follower = Follower(surfaces, tracks, first, owners)
+        follower = Follower(surfaces, tracks, first, np.where(is_suspect, UNNAMED, owners))
         follower.follow(1)
         follower.follow(-1)
-    static = np.flatnonzero(is_known & _is_static(surfaces, tracks, p_world, owners))
-    tracks.p_world[:, static] = p_world[static]
-    tracks.valid[:, static] = True
-    for t, visible in enumerate(tracks.visible):
-        visible[static] = _shows_static(surfaces, t, p_world[static])
+    static = np.flatnonzero(is_known & _is_static(surfaces, tracks, p_world, owners, colors))
+    tracks.valid[:, static] = at_rest.valid[:, static]
+    tracks.visible[:, static] = at_rest.visible[:, static]
+    tracks.p_world[:, static] = np.where(tracks.valid[:, static, None], p_world[static], 0)
     tracks.visible[at_query] = True
     return tracks
 
@@ -71,25 +79,20 @@ def _locate(surfaces: Surfaces, queries: Queries) -> tuple[Points, Owners, Mask]
     return p_world, owners, is_known
 
 
-def _is_static(surfaces: Surfaces, followed: Tracks, p_world: Points, owners: Owners) -> Mask:
-    """True for the background, and for the points of an instance that no frame calls dynamic, unless their flow has led away.
+def _is_static(surfaces: Surfaces, followed: Tracks, p_world: Points, owners: Owners, colors: resting.Colors) -> Mask:
+    """Decides which points stay where they were queried, given where flow has led them.
 
-    A small or far object that moves is often labeled as static, and only a long track tells.
+    A point of an instance moves if a frame calls it dynamic, or if flow has led it away, because a small or far object that
+    moves is often labeled as static. A point of the background needs both, and must keep its color, because the flow of a
+    passing object can drag it along.
     """
     is_static = owners >= STATIC
     for t, visible in enumerate(followed.visible):
-        points = np.flatnonzero(visible & is_static & (owners != STATIC))
+        points = np.flatnonzero(visible & is_static)
         uv, _ = surfaces.project(t, followed.p_world[t, points])
-        off_px = np.linalg.norm(uv - surfaces.project(t, p_world[points])[0], axis=-1)
-        is_static[points] = (off_px < _AT_REST_PX) & ~surfaces.motion.dynamic[t].take(surfaces.pixel_index(uv))
+        pixels = surfaces.pixel_index(uv)
+        is_away = np.linalg.norm(uv - surfaces.project(t, p_world[points])[0], axis=-1) >= _AT_REST_PX
+        is_dynamic = surfaces.motion.dynamic[t].take(pixels)
+        has_left = is_away & is_dynamic & resting.has_color(surfaces, t, pixels, colors[points])
+        is_static[points] = ~np.where(owners[points] == STATIC, has_left, is_away | is_dynamic)
     return is_static
-
-
-def _shows_static(surfaces: Surfaces, t: int, p_world: Points) -> Mask:
-    """True for the static points that are inside a frame, and behind no dynamic object, overlay or nearer surface."""
-    uv, z = surfaces.project(t, p_world)
-    pixel = surfaces.pixel_index(uv)
-    shown_z = surfaces.depth(t, pixel)
-    is_covered = surfaces.motion.dynamic[t].take(pixel) | (surfaces.owners[t].take(pixel) == OVERLAY)
-    is_behind = (shown_z > 0) & (shown_z < (1 - SAME_SURFACE) * z)
-    return surfaces.is_inside(uv) & (z > 0) & ~is_covered & ~is_behind
