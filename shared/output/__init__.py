@@ -10,7 +10,8 @@ never replaced by one that was made with fewer inputs (see `replacing`).
 """
 
 from .commits import Content, Output, staged_files
-from .folders import check, check_file, is_busy, is_settled, kind_of, read, write
+from .folders import check, check_file, is_busy, is_settled, read, write
+from .kinds import kind_of
 from .record import Result
 from .replacing import WorseResult, made_with
 

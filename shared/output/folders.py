@@ -7,11 +7,11 @@ from collections.abc import Collection, Iterable, Iterator
 
 from .. import files
 from ..errors import InputError
-from ..files import memo, mounts, paths
+from ..files import mounts, paths
 from ..files.lock import Lock, is_locked
 from . import kinds, record
 from .commits import Output
-from .kinds import Kind
+from .kinds import Kind, kind_of
 from .record import Record
 
 _OWN_SUBFOLDERS = (
@@ -72,18 +72,9 @@ def check(folder: files.Uri, kind: Kind, *, inputs: Iterable[files.Uri] = ()) ->
         raise InputError(f"{folder}: is a part of {parent}, which holds {outer.title}; choose another folder")
 
 
-def kind_of(folder: files.Uri) -> Kind | None:
-    """What a folder holds, by its record or else by the files of earlier releases; None if it is not worldreel's."""
-    folder = os.fspath(folder)
-    with memo.remembered(folder):
-        if not files.is_folder(folder):
-            return None
-        return _recorded_kind(folder) or next((kind for kind in kinds.ALL if kinds.has_mark(folder, kind)), None)
-
-
 def read(folder: files.Uri) -> Record | None:
     """The record of a folder, if it has one."""
-    kind = _recorded_kind(os.fspath(folder))
+    kind = kinds.recorded_kind(os.fspath(folder))
     return found if kind is not None and (found := Record(os.fspath(folder), kind)).load() else None
 
 
@@ -116,9 +107,3 @@ def check_file(uri: str, beginning: bytes) -> None:
         and not re.match(beginning, first)
     ):
         raise InputError(f"{uri}: exists and was not written by this command; move it away, or choose another name")
-
-
-def _recorded_kind(folder: str) -> Kind | None:
-    names = files.list_folder(place) if files.is_folder(place := files.join(folder, record.FOLDER)) else ()
-    recorded = (kind for kind in kinds.ALL if f"{kind.name}/" in names)
-    return next((kind for kind in recorded if files.exists(files.join(place, kind.name, record.SNAPSHOT))), None)

@@ -1,10 +1,16 @@
 """The kinds of output folders, and how those of earlier releases are recognized, which have no record."""
 
+import os
 from collections.abc import Iterator
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 
 from .. import files
+from ..files import memo
+
+FOLDER = ".worldreel"
+"""The subfolder in which an output folder has its records, one for each kind."""
+SNAPSHOT = "record.json"
 
 
 @dataclass(frozen=True)
@@ -68,14 +74,33 @@ WITH_CLIPS = (ANNOTATION, PUBLICATION, GENERATION, REPAIR, ROOMS, CLIPS)
 """The kinds that can be curated."""
 
 
+def kind_of(folder: files.Uri) -> Kind | None:
+    """What a folder holds, by its record or else by the files of earlier releases; None if it is not worldreel's."""
+    folder = os.fspath(folder)
+    with memo.remembered(folder):
+        if not files.is_folder(folder):
+            return None
+        return recorded_kind(folder) or next((kind for kind in ALL if has_mark(folder, kind)), None)
+
+
+def recorded_kind(folder: str) -> Kind | None:
+    names = files.list_folder(place) if files.is_folder(place := files.join(folder, FOLDER)) else ()
+    recorded = (kind for kind in ALL if f"{kind.name}/" in names)
+    return next((kind for kind in recorded if files.exists(files.join(place, kind.name, SNAPSHOT))), None)
+
+
 def has_mark(folder: str, kind: Kind) -> bool:
     """Whether a folder has the files that an earlier release wrote into folders of this kind."""
     return any(all(any(find(folder, pattern)) for pattern in mark.split()) for mark in kind.marks)
 
 
 def holds_model(folder: str) -> bool:
-    """Whether a folder is that of a trained model, such as RUN/model, a copy of it or a publication. It need not be whole."""
-    return any(files.exists(files.join(folder, name)) for name in ("model.yaml", "training.json"))
+    """Whether a folder holds a trained model, even an incomplete one.
+
+    In a folder of another kind, such as a dataset or a run, a file with the name of a model's file is the user's.
+    """
+    has_model_file = any(files.exists(files.join(folder, name)) for name in ("model.yaml", "training.json"))
+    return has_model_file and kind_of(folder) in (None, MODEL)
 
 
 def find(folder: str, pattern: str) -> Iterator[str]:

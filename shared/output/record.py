@@ -14,10 +14,8 @@ from typing import Any
 from .. import files
 from ..errors import InputError, NotFound
 from .checksums import of_bytes
-from .kinds import Kind
+from .kinds import FOLDER, SNAPSHOT, Kind
 
-FOLDER = ".worldreel"
-SNAPSHOT = "record.json"
 SHARD_SUFFIXES = (".tar", ".parquet")
 """Files with these suffixes get no checksum: nobody edits them by hand, and a damaged one must be replaceable."""
 _FORMAT = 2

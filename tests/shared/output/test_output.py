@@ -193,3 +193,11 @@ def test_a_users_file_under_the_name_of_a_deleted_one_stays(tmp_path: Path) -> N
         (tmp_path / "a").write_bytes(b"mine")
         with pytest.raises(InputError, match="is not worldreel's"):
             target.put("a", "2", {"a": b"ours"})
+
+
+@pytest.mark.parametrize("name", ["training.json", "model.yaml"])
+def test_the_record_decides_whether_a_folder_holds_a_model(tmp_path: Path, name: str) -> None:
+    (tmp_path / name).write_text("{}")
+    assert kinds.holds_model(str(tmp_path))
+    with output.write(tmp_path, kinds.TRAINING):
+        assert not kinds.holds_model(str(tmp_path))
