@@ -5,19 +5,31 @@ from typing import Annotated, Literal
 import typer
 
 from ...shared.errors import InputError
-from ...shared.process import terminal
-from .common import LOCAL, RESULTS, Clip, Out, app
+from ...shared.process import messages
+from ...shared.process.terminal import number
+from .common import LOCAL, RESULTS, Clip, Out, Verbose, app
 
-Kept = Annotated[bool, typer.Option("--kept", help="Only the clips and frames that curate kept.")]
-Commercial = Annotated[bool, typer.Option("--commercial", help="Only clips licensed for commercial use.")]
+Kept = Annotated[bool, typer.Option("--kept", help="Use only the clips and frames that `worldreel curate` kept.")]
+Commercial = Annotated[
+    bool,
+    typer.Option(
+        "--commercial", help="Use only clips whose video and labeling models are licensed for commercial use."
+    ),
+]
 Shot = Annotated[
-    bool, typer.Option("--shot", help="Join consecutive clips of a shot into one trajectory and one scale.")
+    bool,
+    typer.Option(
+        "--shot", help="Join consecutive clips of a video into one sequence, with one camera trajectory and one scale."
+    ),
 ]
 
 
 @app.command(rich_help_panel=RESULTS)
-def status(out: Out, json_: Annotated[bool, typer.Option("--json", help="Print JSON, for programs.")] = False) -> None:
-    """Show the progress of an annotation or a training, while it runs or afterwards."""
+def status(
+    out: Annotated[str, typer.Argument(help="A dataset folder or a run folder.")],
+    json_: Annotated[bool, typer.Option("--json", help="Print the status as JSON.")] = False,
+) -> None:
+    """Show the progress of `annotate` or `train`, while the command runs or afterwards."""
     from ...shared import output
     from ...shared.output import kinds
 
@@ -33,17 +45,22 @@ def status(out: Out, json_: Annotated[bool, typer.Option("--json", help="Print J
 def clips(
     out: Out,
     kept: Kept = False,
-    reason: Annotated[str | None, typer.Option(help="Only clips with this text in one of their reasons.")] = None,
-    search: Annotated[str | None, typer.Option(help="List the clips that best match this description.")] = None,
-    like: Annotated[
-        str | None, typer.Option(help="List the clips that are most similar to the one with this ID.")
+    reason: Annotated[
+        str | None,
+        typer.Option(metavar="TEXT", help="List only clips that were flagged or dropped for a reason with this text."),
     ] = None,
-    top: Annotated[int, typer.Option(min=1, help="How many clips --search and --like list.")] = 10,
+    search: Annotated[
+        str | None, typer.Option(metavar="TEXT", help="List the clips that best match this description.")
+    ] = None,
+    like: Annotated[
+        str | None, typer.Option(metavar="ID", help="List the clips that are most similar to the clip with this ID.")
+    ] = None,
+    top: Annotated[int, typer.Option(min=1, help="The number of clips that --search and --like list.")] = 10,
     json_: Annotated[bool, typer.Option("--json", help="Print one JSON object per line.")] = False,
 ) -> None:
-    """List the clips of OUT: ID, verdict, source, reasons.
+    """List the clips of a dataset, each with its ID, its source video, and what `curate` decided and why.
 
-    --search and --like need embeddings: see `worldreel tools embed`.
+    --search and --like need an embedding of each clip. Compute those with `worldreel tools embed`.
     """
     from ..curate.search import show, show_similar
 
@@ -57,17 +74,24 @@ def clips(
 def look(
     out: Out,
     clip: Clip = None,
-    to: Annotated[str, typer.Option(help="The folder to write.")] = "look",
+    to: Annotated[str, typer.Option(metavar="FOLDER", help="The folder to write the page to.")] = "look",
     shot: Shot = False,
     beside: Annotated[
-        str | None, typer.Option(help="Another annotated folder with the same clip, such as its ground truth.")
+        str | None,
+        typer.Option(
+            metavar="FOLDER", help="Also show the same clip from this dataset folder, for example its ground truth."
+        ),
     ] = None,
-    ply: Annotated[str | None, typer.Option(help="Also write the points to this .ply file.")] = None,
+    ply: Annotated[
+        str | None, typer.Option(metavar="FILE", help="Also write the point cloud to this .ply file.")
+    ] = None,
     rerun: Annotated[
-        str | None, LOCAL, typer.Option(help="Also write all labels to this .rrd file, for rerun.")
+        str | None,
+        LOCAL,
+        typer.Option(metavar="FILE", help="Also write all labels to this .rrd file, for the Rerun viewer."),
     ] = None,
 ) -> None:
-    """Write a web page that shows a clip or shot in 3-D, with its labels as videos and its verdict. It opens without a server."""
+    """Write a web page that shows a clip in 3-D, and its labels as videos. The page opens without a server."""
     from ..export import viewer
 
     viewer.look(out, clip, to, shot=shot, beside=beside, ply=ply, rerun=rerun)
@@ -79,16 +103,23 @@ def export(
     clip: Annotated[
         str | None,
         typer.Argument(
-            help="The ID of one clip. Default: all clips with --format, otherwise the one that `look` shows."
+            help="Export only the clip with this ID. By default, --format exports all clips. "
+            "Without --format, the default is the most reliable clip."
         ),
     ] = None,
-    to: Annotated[str, typer.Option(help="The folder to write. With --format it may be s3:// or gs://.")] = "export",
+    to: Annotated[
+        str,
+        typer.Option(
+            metavar="FOLDER", help="The folder to write to. With --format, it may be an s3:// or gs:// address."
+        ),
+    ] = "export",
     format_: Annotated[
         Literal["realestate10k", "vipe", "npz", "tapvid3d", "control", "colmap", "nerfstudio"] | None,
         typer.Option(
             "--format",
             metavar="NAME",
-            help="realestate10k (for CameraCtrl and VideoX-Fun), vipe (for GEN3C), npz (plain arrays), tapvid3d (point tracks), "
+            help="The format to write: "
+            "realestate10k (for CameraCtrl and VideoX-Fun), vipe (for GEN3C), npz (plain arrays), tapvid3d (point tracks), "
             "control (videos for VACE and Cosmos-Transfer), colmap, or nerfstudio.",
         ),
     ] = None,
@@ -98,14 +129,19 @@ def export(
     size: Annotated[
         str | None,
         typer.Option(
-            help="WIDTHxHEIGHT (resized, then cropped at the center), source (the resolution of the source video) or stored (the "
-            "frames in the shards). Default: source with --format, otherwise stored."
+            metavar="SIZE",
+            help="The resolution of the export. WIDTHxHEIGHT resizes and crops at the center, `source` is the "
+            "resolution of the source video, and `stored` is that of the shards. The default is `source` with --format, "
+            "and `stored` without it.",
         ),
     ] = None,
     no_motion: Annotated[
         bool, typer.Option("--no-motion", help="With --format npz, leave out flow, scene flow and tracks.")
     ] = False,
-    workers: Annotated[int | None, typer.Option(min=1, help="The number of processes. Default: one per CPU.")] = None,
+    workers: Annotated[
+        int | None, typer.Option(min=1, help="The number of worker processes. Default: one per CPU core.")
+    ] = None,
+    verbose: Verbose = False,
 ) -> None:
     """Write clips in the format of another tool. Run it again to resume.
 
@@ -113,7 +149,7 @@ def export(
     """
     if format_ is None and (kept or commercial):
         raise InputError(
-            "--kept and --commercial choose many clips, which need a --format; see `worldreel export --help`"
+            "--kept and --commercial filter many clips, so they need a --format. `worldreel export --help` lists the formats."
         )
     if no_motion and format_ != "npz":
         raise InputError("--no-motion leaves arrays out of an npz file, so it needs --format npz")
@@ -122,21 +158,27 @@ def export(
     if format_ is None:
         run.export(out, clip, to, size=size or "stored", shot=shot)
     else:
-        choice = {"kept": kept, "commercial": commercial, "shot": shot, "motion": not no_motion}
-        run.export_all(out, to, format_, clip_id=clip, size=size or "source", workers=workers, **choice)
+        options = {"kept": kept, "commercial": commercial, "shot": shot, "motion": not no_motion}
+        run.export_all(out, to, format_, clip_id=clip, size=size or "source", workers=workers, **options)
 
 
 @app.command(rich_help_panel=RESULTS)
 def publish(
-    out: Annotated[str, typer.Argument(help="An annotated folder, a training run, or its model.")],
+    out: Annotated[str, typer.Argument(help="What to publish: a dataset folder, a run folder, or a model's folder.")],
     dest: Annotated[
-        str, typer.Argument(help="A folder; hf://datasets/USER/NAME for clips, hf://USER/NAME for a model.")
+        str,
+        typer.Argument(
+            help="Where to publish: a folder, or a repository on the Hugging Face Hub. "
+            "Write hf://datasets/USER/NAME for a dataset, and hf://USER/NAME for a model."
+        ),
     ],
     kept: Kept = False,
     commercial: Commercial = False,
     codec: Annotated[
         Literal["compact", "plain"],
-        typer.Option(help="How labels are stored. plain writes NumPy arrays, which are ten times as large."),
+        typer.Option(
+            help="How labels are stored: `compact` is compressed; `plain` is NumPy arrays, about ten times as large."
+        ),
     ] = "compact",
     step: Annotated[
         int | None, typer.Option(min=1, help="For a training run, publish the checkpoint of this step.")
@@ -146,26 +188,40 @@ def publish(
     ] = False,
     dry_run: Annotated[
         bool,
-        typer.Option("--dry-run", help="Only print the card of what would be published. This needs no account."),
+        typer.Option("--dry-run", help="Only print the README that would be published. This needs no account."),
     ] = False,
 ) -> None:
-    """Write annotated clips as a dataset, or a trained model, with a card. Others can load it without worldreel."""
+    """Publish a dataset or a trained model, with a README that shows how to load it without worldreel."""
     from ...shared import output
     from ...shared.output import kinds
     from ..curate.kept import ClipFilter
+    from ..export import report
     from ..export.publish import clips
 
     if output.kind_of(out) is kinds.TRAINING or kinds.holds_model(out):
         from ..export.publish import model  # it imports torch
 
         card = model.publish(out, dest, step, private=private, dry_run=dry_run)
-        done = f"the model is published in {terminal.plain(dest)}"
+        _show_publication("the model", dest, card, dry_run=dry_run)
     else:
         which = ClipFilter(kept=kept, commercial=commercial)
         if dry_run:
             found = clips.describe(out, dest, which, codec)
         else:
             found = clips.publish(out, dest, which, codec=codec, private=private)
-        done = f"{found.clips} clips published in {terminal.plain(dest)}, {found.left_out.total()} left out"
-        card = found.card
-    print(f"{card}\ndry run, nothing is written: {done}" if dry_run else f"{done}; see its README.md")
+        _show_publication(number(found.clips, "clip"), dest, found.card, dry_run=dry_run)
+        report.show_filtered(found.left_out)
+        report.show_units(found.scale_sources)
+    if dry_run:
+        messages.next_step("repeat the command without `--dry-run` to publish.")
+    else:
+        messages.next_step(
+            f"check the licences in {dest.rstrip('/')}/README.md, which also shows how to load the files."
+        )
+
+
+def _show_publication(what: str, dest: str, card: str, *, dry_run: bool) -> None:
+    if dry_run:
+        messages.result(*card.splitlines(), "", f"Would publish {what} to {dest}. In a dry run, nothing is written.")
+    else:
+        messages.result(f"Published {what} to {dest}.")

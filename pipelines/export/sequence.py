@@ -21,6 +21,10 @@ SizeChoice = Size | Literal["source", "stored"]
 PARTS = ("rgb", "overlay", "cameras", "depth", "flow.forward", "motion.dynamic", "motion.sky", "motion.instances")
 
 
+class MissingLabels(InputError):
+    """A sequence lacks labels that a format needs. It is left out, because another attempt cannot help."""
+
+
 @dataclass(frozen=True, eq=False)
 class Frame:
     """One frame with its labels, which are resized when they are asked for."""
@@ -101,9 +105,9 @@ class Sequence:
         for row in shot.rows:
             if longest_kept_range(row):
                 frames = f"frames {row['first_frame']} to {row['last_frame']} of the source"
-                self.notes.append(f"of clip {row['clip_id']} it has only {frames}, because curate doubts the rest")
+                self.notes.append(f"clip {row['clip_id']} was cut to {frames}, because `curate` excluded the rest")
         if len({row["fps"] for row in shot.rows}) > 1:
-            self.notes.append(f"its clips differ in frame rate, and all are exported at {self.fps:g} frames per second")
+            self.notes.append(f"its clips differ in frame rate, and all are exported at {self.fps:g} fps")
         self._sources = None if size == "stored" else sources
         stored = full = first.shape[1:]
         try:
@@ -132,7 +136,7 @@ class Sequence:
             if clip.depth is None and (points := clip.points) is not None:
                 z = np.where(points.valid, points.p_cam[..., 2].clip(min=0), np.float32(0))
                 clip = clip.with_(depth=Depth(z=z, valid=z > 0, metric=points.metric, source=points.source))
-            yield clip
+            yield clip.with_scale_source(self.shot.scale_source)
 
     def frames(self, parts: Collection[str] = PARTS) -> Iterator[Frame]:
         start = 0
@@ -153,7 +157,10 @@ class Sequence:
 
     def _without_source(self, error: InputError) -> None:
         self._sources = None
-        self.notes.append(f"it has the stored frames, because its source cannot be read again ({error})")
+        self.notes.append(
+            f"the frames come from the shards, which may have a lower resolution, because its source cannot be read again "
+            f"({error}). Restore the video and repeat the command."
+        )
 
 
 @dataclass(frozen=True, kw_only=True)

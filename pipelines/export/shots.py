@@ -14,6 +14,7 @@ from ...shared.errors import InputError
 from ...shared.geometry.align import Similarity
 from ...shared.labels.tracks import tracker
 from ...shared.process import heartbeat
+from ...shared.scale import ScaleSource, least_reliable, source_of_row
 from ..curate.kept import Row
 from . import joining
 
@@ -48,13 +49,19 @@ class Shot:
     def metric(self) -> bool:
         return all(row["metric"] for row in self.rows)
 
+    @property
+    def scale_source(self) -> ScaleSource:
+        """Where the shot's scale comes from. The scale is a mean over its clips, so the least reliable clip decides."""
+        return least_reliable(map(source_of_row, self.rows))
+
     def clips(self, parts: Collection[str] | None = None) -> Iterator[AnnotatedClip]:
         """One clip at a time, in the shot's world. The instance IDs of a clip follow those of the clip before it."""
         classes: list[str] = []
         for row, world_from_clip in zip(self.rows, self.world_from_clip):
             heartbeat.move_on()
             clip = self.read(row, parts)
-            clip = _transform_clip(clip, world_from_clip, self.metric) if self.joins else clip
+            if self.joins:
+                clip = _transform_clip(clip, world_from_clip, self.metric).with_scale_source(self.scale_source)
             if (motion := clip.motion) is not None and (ids := motion.instances) is not None:
                 before = len(classes)
                 classes += [*motion.classes, *[""] * (int(ids.max(initial=0)) - len(motion.classes))]

@@ -5,8 +5,9 @@ import numpy as np
 from ...shared import camera
 from ...shared.clip import AnnotatedClip, Tracks
 from ...shared.geometry.resize import Resize
+from ...shared.labels.tracks import resting
 from ...shared.labels.tracks.queries import MOVING_QUERIES, SCENE_QUERIES, Queries, choose_queries
-from ...shared.labels.tracks.surfaces import find_missing
+from ...shared.labels.tracks.surfaces import Surfaces, find_missing
 from ...shared.labels.tracks.tracker import track
 from .sequence import Sequence
 from .shots import join_tracks
@@ -15,36 +16,56 @@ _PARTS = ("rgb", "overlay", "cameras", "depth", "flow.forward", "flow.backward",
 
 
 def track_sequence(sequence: Sequence) -> tuple[Queries, Tracks]:
-    """The queries, in the frames and pixels of the export, and their tracks. A track ends with its clip.
+    """Returns queries, in the frames and pixels of the export, and their tracks.
 
-    The clips share the number of queries, so that the size of the tracks grows with the length of a shot, not with its square.
+    A static point is tracked through the whole shot, and a moving point only through its own clip. The clips share the number
+    of queries, so that the size of the tracks grows with the length of a shot, not with its square.
     """
     num_clips = len(sequence.shot.rows)
     found: list[tuple[int, Tracks]] = []
     all_queries = [np.zeros((0, 3))]
+    colors = []
     start = 0
     for clip in sequence.clips(_PARTS):
         if missing := find_missing(clip):
             sequence.notes.append(f"clip {clip.id} has no tracks, because it has no {missing}")
         else:
             queries = choose_queries(clip, SCENE_QUERIES // num_clips + 1, MOVING_QUERIES // num_clips + 1)
-            uv = sequence.view.pixels(queries[:, 1:])
-            is_shown = _is_inside(uv, sequence.view)
-            found.append((start, _track_in_view(clip, queries[is_shown], sequence.view)))
-            all_queries.append(np.column_stack((start + queries[:, 0], uv))[is_shown])
+            queries = queries[is_inside(sequence.view.pixels(queries[:, 1:]), sequence.view)]
+            tracks = track(clip, queries)
+            tracks.visible[~_is_in_view(clip, tracks.p_world, sequence.view)] = False
+            found.append((start, tracks))
+            colors.append(resting.read_colors(clip.rgb, queries))
+            all_queries.append(np.column_stack((start + queries[:, 0], sequence.view.pixels(queries[:, 1:]))))
         start += len(clip.rgb)
-    return np.concatenate(all_queries), join_tracks(found, sequence.num_frames)
+    joined = join_tracks(found, sequence.num_frames)
+    if len(found) > 1:
+        is_static = np.concatenate([each.valid.all(0) & ~np.ptp(each.p_world, axis=0).any(-1) for _, each in found])
+        _continue_static_points(sequence, joined, is_static, np.concatenate(colors))
+    return np.concatenate(all_queries), joined
 
 
-def _track_in_view(clip: AnnotatedClip, queries: Queries, view: Resize) -> Tracks:
-    """Tracks that are not visible outside the crop."""
+def _continue_static_points(sequence: Sequence, tracks: Tracks, is_static: np.ndarray, colors: resting.Colors) -> None:
+    """Extends the tracks of static points, in place, into the other clips of the shot."""
+    p_world = tracks.p_world[tracks.valid.argmax(0), np.arange(len(is_static))]
+    frames = slice(0, 0)
+    for clip in sequence.clips(_PARTS):
+        frames = slice(frames.stop, frames.stop + len(clip.rgb))
+        if find_missing(clip):
+            continue
+        points = np.flatnonzero(is_static & ~tracks.valid[frames].any(0))
+        seen = resting.observe(Surfaces(clip), p_world[points], colors[points])
+        tracks.valid[frames, points] = seen.valid
+        tracks.p_world[frames, points] = np.where(seen.valid[..., None], p_world[points], 0)
+        tracks.visible[frames, points] = seen.visible & _is_in_view(clip, tracks.p_world[frames, points], sequence.view)
+
+
+def _is_in_view(clip: AnnotatedClip, p_world: np.ndarray, view: Resize) -> np.ndarray:
+    """For each frame and point, whether the point projects into the cropped frame."""
     assert clip.cameras is not None
-    tracks = track(clip, queries)
-    p_cam = camera.transform(camera.invert(clip.cameras.world_from_cam)[:, None], tracks.p_world)
-    uv = camera.project(p_cam, view.intrinsics(clip.cameras.intrinsics)[:, None], near=1e-6)
-    tracks.visible[~_is_inside(uv, view)] = False
-    return tracks
+    p_cam = camera.transform(camera.invert(clip.cameras.world_from_cam)[:, None], p_world)
+    return is_inside(camera.project(p_cam, view.intrinsics(clip.cameras.intrinsics)[:, None], near=1e-6), view)
 
 
-def _is_inside(uv: np.ndarray, view: Resize) -> np.ndarray:
+def is_inside(uv: np.ndarray, view: Resize) -> np.ndarray:
     return np.asarray(((uv >= 0) & (uv < view.size[::-1])).all(-1))

@@ -9,8 +9,7 @@ import numpy as np
 from jaxtyping import Bool, Float32, UInt8
 from scipy import ndimage
 
-from ....shared.errors import InputError
-from ..sequence import Format, Frame, Sequence
+from ..sequence import Format, Frame, MissingLabels, Sequence
 from . import writers
 
 _WHEEL_STEPS = (0, 15, 21, 25, 36, 49, 55)
@@ -56,7 +55,7 @@ def _inverse_depth_range(sequence: Sequence) -> tuple[float, float]:
         if clip.depth is not None and clip.depth.valid.any()
     ]
     if not ranges:
-        raise InputError("no pixel has depth, which a depth video needs; annotate with a depth network")
+        raise MissingLabels("no pixel has depth, which a depth video needs; annotate with a depth network")
     far = float(np.min(ranges))
     near = float(np.max(ranges))
     return min(far, 0.9 * near), near

@@ -42,6 +42,7 @@ def write_frames(sequence: Sequence, frames: Iterable[Frame], folder: Path) -> N
     if has_cameras:
         height, width = sequence.view.size
         about = {"camera_model": "OPENCV", "w": width, "h": height, "ply_file_path": colmap.POINT_CLOUD}
+        about["scale_source"] = sequence.shot.scale_source
         writers.write_json(folder / "transforms.json", about | {"frames": entries})
 
 

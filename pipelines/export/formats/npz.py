@@ -28,6 +28,7 @@ def write(sequence: Sequence, root: Path, *, with_motion: bool) -> None:
                 _append(arrays, _of_step(sequence, before, frame), sequence.num_frames - 1)
             before = frame
         whole: dict[str, Any] = {"prompt": sequence.caption, "fps": sequence.fps, "metric": sequence.shot.metric}
+        whole["scale_source"] = sequence.shot.scale_source
         if with_motion:
             _, tracks = track_sequence(sequence)
             whole |= {"tracks": tracks.p_world, "tracks_visible": tracks.visible, "tracks_valid": tracks.valid}
@@ -83,5 +84,5 @@ def _flow_across_join(last: Frame, first: Frame) -> Float32[np.ndarray, "H W 2"]
     return last.view.flow(found.flow[0])
 
 
-FORMAT = Format(write=functools.partial(write, with_motion=True), requires=("cameras",), has_video=False, version=3)
+FORMAT = Format(write=functools.partial(write, with_motion=True), requires=("cameras",), has_video=False, version=4)
 WITHOUT_MOTION = Format(write=functools.partial(write, with_motion=False), requires=("cameras",), has_video=False)

@@ -8,9 +8,8 @@ from jaxtyping import Float32
 
 from ....shared import camera
 from ....shared.clip import Tracks
-from ....shared.errors import InputError
-from ..sequence import Format, Sequence
-from ..tracks import track_sequence
+from ..sequence import Format, MissingLabels, Sequence
+from ..tracks import is_inside, track_sequence
 
 _JPEG_QUALITY = 95
 _NOTED_ZOOM = 0.01
@@ -20,7 +19,7 @@ _NOTED_ZOOM = 0.01
 def write(sequence: Sequence, root: Path) -> None:
     queries, tracks = track_sequence(sequence)
     if not len(queries):
-        raise InputError("has no tracks, which need pixels with depth and valid scene flow")
+        raise MissingLabels("it has no tracks, which need pixels with depth and valid scene flow")
     images = []
     poses = []
     of_frames = []
@@ -39,26 +38,37 @@ def write(sequence: Sequence, root: Path) -> None:
     p_cam[..., :2] = (p_cam[..., :2] * intrinsics[..., :2] + z * (intrinsics[..., 2:] - common[2:])) / common[:2]
     if (zoom := np.abs(intrinsics[..., 0] / common[0] - 1).max()) > _NOTED_ZOOM:
         sequence.notes.append(
-            f"the format has one focal length, so its tracks are stretched sideways by up to {zoom:.0%}"
+            f"the camera zooms, but TAPVid-3D stores one focal length. To keep each point on its pixel, "
+            f"its x and y were rescaled by up to {zoom:.0%}."
+        )
+    # TAPVid-3D cannot mark a position as unknown, so its readers would take a point that is lost in view for occluded.
+    is_in_view = (z[..., 0] > 0) & is_inside(camera.project(p_cam, common, near=1e-6), sequence.view)
+    kept = (tracks.valid | ~is_in_view).all(0)
+    if not kept.any():
+        raise MissingLabels("all its tracks are lost inside the image")
+    if sequence.shot.joins and not kept.all():
+        sequence.notes.append(
+            f"{(~kept).sum()} of {len(kept)} tracks were left out, because they end inside the image. "
+            "Tracks on moving objects end with their clip, so export without --shot to get them."
         )
     np.savez_compressed(
         root / f"{sequence.name}.npz",
         images_jpeg_bytes=np.array(images, np.bytes_),  # strings of one length need no pickle
-        queries_xyt=queries[:, (1, 2, 0)],
-        tracks_XYZ=p_cam.astype(np.float32),
-        visibility=tracks.visible,
+        queries_xyt=queries[kept][:, (1, 2, 0)],
+        tracks_XYZ=p_cam[:, kept].astype(np.float32),
+        visibility=tracks.visible[:, kept],
         fx_fy_cx_cy=common,
         extrinsics_w2c=cam_from_world,
-        valid=tracks.valid,
+        valid=tracks.valid[:, kept],
+        scale_source=sequence.shot.scale_source,
     )
 
 
 def _hold_lost(tracks: Tracks) -> Float32[np.ndarray, "T N 3"]:
     """World positions in which a lost point stays where it was last known, because readers project every point."""
     num_frames, num_points = tracks.valid.shape
-    first = tracks.valid.argmax(0)
-    last = num_frames - 1 - tracks.valid[::-1].argmax(0)
-    return tracks.p_world[np.arange(num_frames)[:, None].clip(first, last), np.arange(num_points)]
+    known_frames = np.where(tracks.valid, np.arange(num_frames)[:, None], tracks.valid.argmax(0))
+    return tracks.p_world[np.maximum.accumulate(known_frames), np.arange(num_points)]
 
 
-FORMAT = Format(write=write, requires=("cameras", "depth", "motion"), has_video=False)
+FORMAT = Format(write=write, requires=("cameras", "depth", "motion"), has_video=False, version=3)

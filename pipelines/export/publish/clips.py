@@ -4,7 +4,7 @@ import itertools
 import json
 import re
 from collections import Counter, defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -12,7 +12,7 @@ from typing import Any
 import cv2
 import numpy as np
 
-from ....shared import config, files, output, read_member, shards
+from ....shared import config, files, output, read_member, scale, shards
 from ....shared.clip import AnnotatedClip
 from ....shared.errors import InputError
 from ....shared.labels import visualize
@@ -25,11 +25,13 @@ from ....shared.shards.members import PUBLISHED_FACTS, PUBLISHED_NAMES, seal, un
 from ...curate.kept import ALL_CLIPS, ClipFilter, Row, why_none
 from ...engine import journal
 from .. import upgrade
-from ..origin import Origin
+from ..origin import Origin, find_inputs
 from . import hub
 from .data_card import PREVIEWS, READER, Codec, Published
 
 CLIPS_PER_SHARD = 256
+_VERSION = 2
+"""A part of each shard's fingerprint. `datasets` needs the same facts in all shards, so raise it if one is added."""
 _VERBATIM = ("clip_id", "caption", "licence", "embedding", "shard", "parts")
 """The fields of a clip that are published unchanged, even if they look like paths."""
 _FOLDERS = re.compile(r"""(?:file://|(?<![^\s(='":]))/(?=[^\s/])(?:[^(),]*/)?""")
@@ -70,6 +72,7 @@ def publish(
         target.check_names([hub.CARD, READER, PREVIEWS])
         if not repository:
             _check_same_clips(target, out)
+        _check_inputs(target, origin)
         journal.record(files.absolute(out), "published", to=files.absolute(dest))
         results: dict[str, Result | None] = dict.fromkeys(target.results)
         for stem, rows in planned:
@@ -104,7 +107,7 @@ def _plan_shards(origin: Origin, which: ClipFilter, published: Published) -> Ite
 
 def _write_shard(target: Output, origin: Origin, stem: str, rows: list[Row], codec: Codec) -> str:
     """Writes a shard unless it is up to date, and returns its key. Readers ignore a new shard until the last commit."""
-    fingerprint = origin.fingerprint(rows, codec)
+    fingerprint = origin.fingerprint(rows, codec, _VERSION)
     name = f"{stem}.{fingerprint[:8]}"
     before = target.results.get(key := f"shards/{name}", Result(is_current=False))
     if current.version(before) != fingerprint or not target.is_whole(before):
@@ -126,8 +129,7 @@ def _check_same_clips(target: Output, out: str) -> None:
         for table in shards.iter_index(uri, ["clip_id", "source", "source_sha256"]):
             yield from (value for row in table.to_pylist() for value in _without_paths(row).values() if value)
 
-    names = (current.name_of(result) for result in target.results.values() if target.is_whole(result))
-    there = {each for name in names if name for each in marks(target.uri("shards", f"{name}.tar"))}
+    there = {each for tar in _list_tars(target) for each in marks(tar)}
     if there and there.isdisjoint(marks(out)):
         raise InputError(f"{target.folder}: holds other clips, and none of {out}; choose another folder")
     if absent.is_partial(out) and not there.issubset(marks(out)):
@@ -135,6 +137,25 @@ def _check_same_clips(target: Output, out: str) -> None:
         raise InputError(
             f"{target.folder}: holds clips that the partial copy {out} lacks, and would lose them; {advice}"
         )
+
+
+def _check_inputs(target: Output, origin: Origin) -> None:
+    """Raises WorseResult if a published clip would lose its split, or what only the index of its shard knows."""
+
+    def read_rows(uris: Iterable[str]) -> Iterator[Row]:
+        columns = ["clip_id", "source", "split", "annotator_licences"]
+        return (row for uri in uris for table in shards.iter_index(uri, columns) for row in table.to_pylist())
+
+    before = {row["clip_id"]: tuple(find_inputs(row)) for row in read_rows(_list_tars(target))}
+    for row in map(origin.with_split, read_rows([origin.out] if before else [])):
+        if lost := set(before.get(row["clip_id"], ())) - find_inputs(row):
+            raise output.WorseResult(target.folder, lost)
+
+
+def _list_tars(target: Output) -> list[str]:
+    """The URIs of the published tars that have their index."""
+    names = (current.name_of(result) for result in target.results.values() if target.is_whole(result))
+    return [target.uri("shards", f"{name}.tar") for name in names if name]
 
 
 def _item(folder: str, row: Row, codec: Codec) -> tuple[str, dict[str, bytes], Row]:
@@ -151,6 +172,7 @@ def _item(folder: str, row: Row, codec: Codec) -> tuple[str, dict[str, bytes], R
     members["json"] = seal(_without_paths(unseal(members["json"]) | stated))  # the index has the corrections
     facts = {name: row[name] for name in ("clip_id", "dataset", "fps", "num_frames", "height", "width")}
     facts |= {"annotator_licences": list(row["annotator_licences"] or ()), "split": row["split"] or "train"}
+    facts["scale_source"] = scale.source_of_row(row)
     members[PUBLISHED_FACTS] = json.dumps(facts | stated).encode()
     columns = {name: value for name, value in row.items() if name in INDEX.names or name.startswith(SCORE)}
     return row["clip_id"], members, {name: value for name, value in columns.items() if value is not None}

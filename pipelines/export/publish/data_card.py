@@ -11,7 +11,7 @@ import yaml
 
 from ....curate.config import Licences
 from ....curate.verdicts.licences import refusal
-from ....shared import files
+from ....shared import files, scale
 from ....shared.process import terminal
 from ...curate.kept import Row
 from . import hub
@@ -44,6 +44,7 @@ class Published:
     left_out: Counter[str] = field(default_factory=Counter)
     licences: Counter[str] = field(default_factory=Counter)
     annotators: Counter[str] = field(default_factory=Counter)
+    scale_sources: Counter[scale.ScaleSource] = field(default_factory=Counter)
     restrictions: Counter[str] = field(default_factory=Counter)
     """Counts the clips by the reasons why they may not be used commercially."""
     tables: dict[tuple[str, ...], str] = field(default_factory=dict)
@@ -59,6 +60,7 @@ class Published:
         self.seconds += row["num_frames"] / row["fps"]
         self.licences[row["licence"] or "not stated"] += 1
         self.annotators.update(f"{slot}: {source}" for slot, source in dict(row["annotators"] or {}).items())
+        self.scale_sources[scale.source_of_row(row)] += 1
         rule = Licences(commercial_ok=True)
         reasons = refusal(rule, row["licence"], ()), refusal(rule, "own", row["annotator_licences"] or ())
         self.restrictions.update(reason.removeprefix("licences: ") for reason in reasons if reason)
@@ -88,6 +90,7 @@ class Published:
             for (other, split), count in sorted(self.splits.items())
             if other == name
         }
+        units = {f"{name}: {scale.describe_unit(name)}": count for name, count in self.scale_sources.most_common()}
         return f"""---
 {yaml.safe_dump(about, sort_keys=False)}---
 # {as_markdown(title)}
@@ -101,6 +104,13 @@ Plain arrays take about ten times as much.
 ## Load it
 
 {_usage(self, configs["clips"][0]["split"], repository)}
+
+## Units
+
+Within a clip, depth, camera positions and scene flow share one unit. The field `scale_source` in the clip's `facts.json`
+says where that unit comes from.
+
+{table("scale source and unit", "clips", units)}
 
 ## Licences
 

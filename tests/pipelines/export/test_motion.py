@@ -10,7 +10,7 @@ from PIL import Image
 
 from tests.pipelines.export.test_formats import NAME, Export, export  # noqa: F401
 from tests.support import scene, shot
-from tests.support.command import worldreel
+from tests.support.command import terminal_output, worldreel
 from worldreel.pipelines.export import shots
 from worldreel.shared.clip import Tracks
 
@@ -96,3 +96,32 @@ def test_tracks_keep_their_frames_in_an_overview_of_every_third() -> None:
     joined = shots.join_tracks(parts, 15, 3)
     assert joined.p_world[joined.valid][:, 0].tolist() == [0, 3, 6, 9, 12]
     assert joined.valid.argmax(1).tolist() == [0, 0, 1, 1, 2]
+
+
+@pytest.mark.slow
+def test_tapvid3d_of_a_shot_calls_only_hidden_points_occluded(export: Export) -> None:  # noqa: F811
+    arrays = load(export("tapvid3d") / f"{NAME}.npz")
+    pixels = project(arrays["tracks_XYZ"], arrays["fx_fy_cx_cy"])
+    query_frames = arrays["queries_xyt"][:, 2].astype(int)
+    assert set(query_frames // shot.CLIP_FRAMES) == {0, 1, 2}
+    np.testing.assert_allclose(
+        pixels[query_frames, np.arange(len(query_frames))], arrays["queries_xyt"][:, :2], atol=0.01
+    )
+    is_inside = ((pixels >= 0) & (pixels < shot.SIZE[::-1])).all(-1)
+    frames, points = np.nonzero(is_inside)
+    x, y = pixels[is_inside].astype(int).T
+    is_in_plain_view = shot.ground_truth().depth.z[frames, y, x] > 0.95 * arrays["tracks_XYZ"][frames, points, 2]
+    assert (arrays["visibility"][is_inside] == is_in_plain_view).mean() > 0.97
+    assert arrays["visibility"][is_inside][~is_in_plain_view].mean() < 0.3
+    assert arrays["valid"][is_inside].all()
+
+
+@pytest.mark.slow
+def test_a_clip_that_cannot_have_tracks_is_left_out(tmp_path: Path) -> None:
+    clip = scene.tiny("lateral")
+    flat = clip.with_(id="flat", depth=replace(clip.depth, z=0 * clip.depth.z, valid=np.zeros(clip.shape, bool)))
+    out = shot.store([clip, flat], tmp_path / "out")
+    options = ("--format=tapvid3d", "--size=stored", "--workers=1", "--to", tmp_path / "to")
+    assert "flat: it has no tracks" in terminal_output("export", out, *options)
+    assert [path.stem for path in (tmp_path / "to").glob("*.npz")] == [clip.id]
+    assert "no clip could be exported" in worldreel("export", out, "flat", *options, code=1)

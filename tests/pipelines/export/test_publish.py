@@ -282,3 +282,12 @@ def test_the_reader_of_one_file_agrees_with_the_codecs() -> None:
         encode = getattr(codecs, f"encode_{kind}")
         data = encode(array)
         np.testing.assert_array_equal(read_member.read_member(data), decoders[encode](data), kind)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["training.json", "model.yaml"])
+def test_a_file_of_the_users_does_not_turn_a_dataset_into_a_model(tmp_path: Path, name: str) -> None:
+    out = held_out_run(tmp_path / "out")
+    (out / name).write_text("{}")
+    worldreel("publish", out, tmp_path / "to")
+    assert len(list(shards.read_clips(tmp_path / "to", ()))) == 4

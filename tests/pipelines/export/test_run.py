@@ -11,7 +11,7 @@ import pycolmap
 import pytest
 
 from tests.support import living, scene, shot
-from tests.support.command import refusal, worldreel
+from tests.support.command import refusal, terminal_output, worldreel
 from tests.support.published import held_out_run, select, visible_files
 from worldreel.curate.config import Licences
 from worldreel.pipelines.export import run as exporting
@@ -100,14 +100,14 @@ def clips(tmp_path_factory: pytest.TempPathFactory) -> list[AnnotatedClip]:
 @pytest.fixture(scope="module")
 def run(clips: list[AnnotatedClip], tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Three clips, of which `curate` drops the one in the middle."""
-    doubtful = clips[1].with_(cameras=replace(clips[1].cameras, degenerate="poor_fit"))
-    out = shot.store([clips[0], doubtful, clips[2]], tmp_path_factory.mktemp("run"))
+    unreliable = clips[1].with_(cameras=replace(clips[1].cameras, degenerate="poor_fit"))
+    out = shot.store([clips[0], unreliable, clips[2]], tmp_path_factory.mktemp("run"))
     living.curate(out, min_frames=5)
     return out
 
 
 def export(out: Path, to: object, *options: str, code: int = 0) -> str:
-    return worldreel("export", out, "--format=realestate10k", "--workers=1", "--to", to, *options, code=code)
+    return terminal_output("export", out, "--format=realestate10k", "--workers=1", "--to", to, *options, code=code)
 
 
 def listed(to: object) -> dict[str, str]:
@@ -118,17 +118,17 @@ def listed(to: object) -> dict[str, str]:
 def test_an_export_resumes_and_follows_the_run(run: Path, tmp_path: Path) -> None:
     out = shutil.copytree(run, tmp_path / "out")
     to = tmp_path / "to"
-    assert export(out, to).startswith(f"3 clips exported to {to}, 0 there before, 0 failed")
+    assert f"Exported 3 clips to {to}." in export(out, to)
     whole = visible_files(to)
     (to / "exported" / "clip1.json").unlink()  # as if it had been interrupted
     (to / "pose_files" / "clip1.txt").unlink()
-    assert export(out, to).startswith(f"1 clip exported to {to}, 2 there before")
+    assert f"Exported 1 clip to {to}; 2 already there" in export(out, to)
     assert visible_files(to) == whole
     living.correct_index(out, "a-00", {"clip2": {"caption": "corrected"}})
     living.curate(out, min_frames=5)
     said = export(out, to, "--kept")
-    assert "1 there before, 0 failed, 1 left out (not kept by `worldreel curate`)" in said
-    assert "The files of 1 clip that this command did not choose remain" in said
+    assert "1 already there.\nLeft out 1 clip: not kept" in said
+    assert "also holds 1 clip from earlier exports" in said
     assert listed(to) == {"clip0": "a room, part 0", "clip2": "corrected"}
 
 
@@ -137,11 +137,11 @@ def test_a_command_deletes_only_what_it_chose_before(run: Path, tmp_path: Path) 
     out = shutil.copytree(run, tmp_path / "out")
     to = tmp_path / "to"
     export(out, to, "clip0")
-    assert "1 clip that this command did not choose remain" in export(out, to, "clip1")
+    assert "also holds 1 clip from earlier exports" in export(out, to, "clip1")
     export(out, to, "--kept")
     living.correct_index(out, "a-00", {"clip0": {"licence": "own"}})
     living.curate(out, min_frames=5, licences=Licences(allowed=("own",)))
-    assert "1 clip that this command no longer chooses were deleted" in export(out, to, "--kept")
+    assert "Deleted the files of 1 clip" in export(out, to, "--kept")
     assert {path.stem for path in to.rglob("clip*.*")} == {"clip0", "clip1"}
     assert list(listed(to)) == ["clip0"]
 
@@ -170,7 +170,7 @@ def test_an_export_of_an_earlier_release_is_resumed(run: Path, tmp_path: Path) -
     export(run, tmp_path, "clip0", "--size=64x48", code=1)
     export(run, tmp_path)
     assert visible_files(tmp_path) == whole | {"pose_files/clip0.mine.txt": b"mine"}
-    assert "3 there before" in export(run, tmp_path)
+    assert "3 already there" in export(run, tmp_path)
 
 
 @pytest.mark.slow
@@ -180,7 +180,7 @@ def test_workers_write_the_same_files_to_a_bucket(run: Path, tmp_path: Path, buc
     assert [
         path for path, data in visible_files(tmp_path).items() if files.read_bytes(f"{bucket}/poses/{path}") != data
     ] == []
-    assert "2 there before" in export(run, f"{bucket}/poses", "--kept")
+    assert "2 already there" in export(run, f"{bucket}/poses", "--kept")
 
 
 @pytest.mark.slow
@@ -206,17 +206,15 @@ def test_without_its_source_a_clip_has_its_stored_frames(
         (tmp_path / "a.mp4").write_bytes(codecs.encode_rgb(255 - shot.ground_truth().rgb, 8.0))
     out = shot.store([replace(clips[0], source=str(tmp_path / "a.mp4"))], tmp_path / "out")
     exporting.export_all(str(out), str(tmp_path / "to"), "npz", workers=1)
-    assert "clip0: it has the stored frames, because its source cannot be read again" in capsys.readouterr().err
+    assert "clip0: the frames come from the shards" in capsys.readouterr().err
     with np.load(tmp_path / "to" / "clip0.npz") as arrays:
         assert (arrays["video"] == next(shards.read_clips(out)).rgb).all()
         assert arrays["intrinsics"] == pytest.approx(clips[0].cameras.intrinsics)
 
 
-def test_a_clip_that_cannot_be_exported_costs_only_itself(clips: list[AnnotatedClip], tmp_path: Path) -> None:
+def test_a_clip_without_the_needed_labels_is_left_out(clips: list[AnnotatedClip], tmp_path: Path) -> None:
     out = shot.store([clips[0].with_(cameras=None), clips[1]], tmp_path / "out")
-    assert "1 clip could not be exported (has no cameras, which this format needs)" in export(
-        out, tmp_path / "to", code=1
-    )
+    assert "clip0: it has no cameras, which this format needs" in export(out, tmp_path / "to")
     assert list(listed(tmp_path / "to")) == ["clip1"]
 
 
@@ -231,3 +229,12 @@ def test_wrong_options_are_refused(run: Path, tmp_path: Path) -> None:
     export(run, tmp_path, "clip1")
     assert list(listed(tmp_path)) == ["clip1"]
     assert "holds an export with other options" in export(run, tmp_path, "--size=64x48", code=1)
+
+
+def test_a_damaged_clip_costs_only_itself(clips: list[AnnotatedClip], tmp_path: Path) -> None:
+    out = shot.store(clips[:2], tmp_path / "out")
+    with open(out / "shards/a-00.tar", "r+b") as tar:
+        tar.seek(shards.read_index(out)["parts"][0][0]["offset"].as_py())
+        tar.write(b"damage")
+    assert "1 clip could not be exported" in export(out, tmp_path / "to", code=1)
+    assert list(listed(tmp_path / "to")) == ["clip1"]

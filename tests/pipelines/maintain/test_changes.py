@@ -125,7 +125,7 @@ def test_export_finds_a_moved_video(source: Path, out: Path, tmp_path: Path, cap
 
     elsewhere = source.rename(tmp_path / "elsewhere")
     assert "no such file" in export()
-    assert "4 there before" in export()
+    assert "4 already there" in export()
     elsewhere.rename(source)
     assert "4 clips exported" in export()
     resume_without_labels(source.rename(elsewhere), out)

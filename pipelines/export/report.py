@@ -1,0 +1,121 @@
+"""Counts what became of the clips of an export, and tells the user."""
+
+from collections import Counter
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from ...shared import files, scale
+from ...shared.errors import InputError
+from ...shared.process import messages
+from ...shared.process.terminal import number
+from ..curate.kept import Row
+from .folder import DESCRIPTIONS, SPLITS
+
+_MAX_SHOWN = 10
+"""The number of clips that are named for each kind of problem."""
+
+
+@dataclass(kw_only=True)
+class Report:
+    """The outcomes of one command. All counts are numbers of clips."""
+
+    filtered: Counter[str]
+    """The clips that `--kept` or `--commercial` left out, by reason."""
+    captions: dict[str, str] = field(default_factory=dict)
+    """The caption of each sequence that the format's lists name."""
+    new: int = 0
+    old: int = 0
+    held_out: int = 0
+    deleted: int = 0
+    remaining: int = 0
+    notes: list[str] = field(default_factory=list)
+    scale_sources: Counter[scale.ScaleSource] = field(default_factory=Counter)
+    not_updated: Counter[str] = field(default_factory=Counter)
+    """The clips whose existing files were kept, by what their replacements lacked."""
+    unsuitable: dict[str, str] = field(default_factory=dict)
+    """Why each clip that lacks labels was left out, by its ID."""
+    failures: dict[str, str] = field(default_factory=dict)
+    """Why each clip failed, by its ID."""
+
+    def list_sequences(self, description: Row) -> None:
+        """Enters the described sequences in the format's lists."""
+        self.captions |= {sequence["name"]: sequence["caption"] for sequence in description["sequences"]}
+
+    def add(self, description: Row, *, is_new: bool) -> None:
+        """Counts and lists the described sequences."""
+        self.list_sequences(description)
+        self.unsuitable |= description.get("left_out", {})
+        for sequence in description["sequences"]:
+            count = len(sequence["clips"])
+            self.held_out += count * (sequence["split"] not in (None, "train"))
+            self.scale_sources[sequence["scale_source"]] += count
+            if is_new:
+                self.new += count
+            else:
+                self.old += count
+            if len(self.notes) <= _MAX_SHOWN:
+                self.notes += (f"{sequence['name']}: {note}" for note in sequence["notes"])
+
+    def show(self, to: str) -> None:
+        """Prints the result and the warnings. Raises InputError if a clip failed, or if no clip suits the format."""
+        existing = f"; {self.old:,} already there" if self.old else ""
+        messages.result(f"Exported {number(self.new, 'clip')} to {to}{existing}.")
+        if len(self.captions) < self.new + self.old:
+            messages.result(f"The clips are joined into {number(len(self.captions), 'shot')}.")
+        show_filtered(self.filtered)
+        if self.deleted:
+            messages.result(f"Deleted the files of {number(self.deleted, 'clip')} that this export no longer includes.")
+        if self.remaining:
+            messages.result(f"The folder also holds {number(self.remaining, 'clip')} from earlier exports.")
+        self._warn(to)
+        show_units(self.scale_sources)
+        if self.held_out:
+            messages.note(
+                f"{files.join(to, SPLITS)} marks {number(self.held_out, 'clip')} as held out for validation or testing. "
+                "Do not train on those clips."
+            )
+        if self.failures:
+            ((reason, _),) = Counter(self.failures.values()).most_common(1)
+            raise InputError(
+                f"{to}: {number(len(self.failures), 'clip')} could not be exported ({reason}). "
+                "Fix the cause, and repeat the command to export the rest."
+            )
+        if not self.new + self.old:
+            raise InputError(f"{to}: no clip could be exported, because all lack labels that this format needs")
+
+    def _warn(self, to: str) -> None:
+        for note in self.notes[:_MAX_SHOWN]:
+            messages.warning(note)
+        if len(self.notes) > _MAX_SHOWN:
+            messages.warning(
+                f"More clips have such warnings. See `notes` in the files in {files.join(to, DESCRIPTIONS)}."
+            )
+        for lost, count in self.not_updated.items():
+            messages.warning(
+                f"Kept the earlier export of {number(count, 'clip')}, because a new one would lack {lost}. "
+                "Restore what is missing and repeat the command, or export to another folder."
+            )
+        if self.unsuitable:
+            count = number(len(self.unsuitable), "clip")
+            messages.warning(f"Left out {count} without the labels that this format needs:", *_name(self.unsuitable))
+        if self.failures:
+            messages.warning("These clips failed:", *_name(self.failures))
+
+
+def show_filtered(reasons: Counter[str]) -> None:
+    """Prints how many clips the user's filters left out, for each reason."""
+    messages.result(*(f"Left out {number(count, 'clip')}: {reason}." for reason, count in reasons.most_common()))
+
+
+def show_units(counts: Mapping[scale.ScaleSource, int]) -> None:
+    """Prints the units of the written clips. Meters that are only a guess get a warning."""
+    for source in sorted(counts, key=lambda source: source != "network"):
+        say = messages.warning if source == "network" else messages.note
+        say(f"Lengths in {number(counts[source], 'clip')} are in {scale.describe_unit(source)}.")
+
+
+def _name(reasons: Mapping[str, str]) -> list[str]:
+    lines = [f"{clip_id}: {reason}" for clip_id, reason in reasons.items()]
+    if len(lines) <= _MAX_SHOWN or messages.is_verbose():
+        return lines
+    return [*lines[:_MAX_SHOWN], f"and {len(lines) - _MAX_SHOWN:,} more; add --verbose to list all"]
