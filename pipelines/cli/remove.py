@@ -11,14 +11,19 @@ from .common import RESULTS, Out, app
 def remove(
     out: Out,
     names: Annotated[
-        list[str] | None, typer.Argument(help="Videos, by their path or address, and clips, by their ID.")
+        list[str] | None, typer.Argument(help="What to remove: the paths or URLs of videos, or the IDs of clips.")
     ] = None,
     list_: Annotated[
-        str | None, typer.Option("--list", help="A text with a video or a clip on each line, such as OUT/missing.txt.")
+        str | None,
+        typer.Option(
+            "--list",
+            metavar="FILE",
+            help="A text file with one video or clip ID per line, such as the dataset's missing.txt.",
+        ),
     ] = None,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Print what would be removed and remove nothing.")] = False,
 ) -> None:
-    """Remove videos or clips from OUT for good: from its shards, its selection and its report. Source files stay."""
+    """Permanently delete clips and their labels from a dataset. The source videos are not touched."""
     from ..maintain import remove as removal
 
     removal.remove(out, names or (), listed=list_, dry_run=dry_run)

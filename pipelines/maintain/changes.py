@@ -6,7 +6,6 @@
 """
 
 import functools
-import logging
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -15,7 +14,7 @@ from dataclasses import dataclass, field, replace
 from ...shared import files
 from ...shared.files import addresses, stamps
 from ...shared.output import Output
-from ...shared.process import terminal
+from ...shared.process import messages
 from ...shared.process.terminal import number
 from ...shared.shards.selection import has_selection
 from .. import upgrade
@@ -27,9 +26,6 @@ from .edit import Edit
 from .hashes import READERS, Hashes
 from .removed import Removed
 from .stored import Recorded, Stored
-
-log = logging.getLogger(__name__)
-
 
 MISSING = "missing.txt"
 """This file in OUT names the videos that the last listing lacked."""
@@ -66,39 +62,53 @@ class Changes:
         left_out = {entry.key for entry in (*self.copies, *self.removed)}
         return (entry for entry in entries if entry.key not in left_out)
 
-    def lines(self, source: str, out: str) -> Iterator[str]:
-        """A sentence for each kind of change."""
-        remove = terminal.command("worldreel", "remove", out, "--list", files.join(out, MISSING))
-        copies, removed = ([entry.uri for entry in entries] for entries in (self.copies, self.removed))
-        by_kind = {
-            "changed since labeling{}; the old clips stay until the new ones are finished": self.changed,
-            "missing{}; the clips are kept": self.missing,
-            "deleted before labeling{}": self.withdrawn,
-            "out of reach, and not checked for changes{}; the clips are kept": self.unreachable,
-            "not labeled again, because the folder has the same bytes from another file{}": copies,
-            "removed earlier, and left out{}": removed,
-        }
-        if self.num_new:
-            yield f"{source}: {number(self.num_new, 'new video')}"
-        for sentence, uris in by_kind.items():
-            if uris:
-                advice = f", unless you run `{remove}`" if uris is self.missing else ""
-                yield f"{source}: {number(len(uris), 'video')} {sentence.format(_examples(uris))}{advice}"
-        for (before, now), count in self.moved.most_common(_MAX_NAMED):
-            yield f"{now}: {number(count, 'video')} moved here from {before}; their clips are kept"
-        if more := sum(count for _, count in self.moved.most_common()[_MAX_NAMED:]):
-            yield f"{source}: {number(more, 'more video')} moved; their clips are kept"
+    def show(self, source: str, out: str) -> None:
+        """Reports each kind of change: as a note if it was handled, and as a warning if the user has to act."""
+        self._show_notes(source)
+        if self.missing:
+            remove = messages.command("remove", out, "--list", files.join(out, MISSING))
+            messages.warning(
+                f"{source}: {_count(self.missing, 'missing')}; the clips are kept. To delete them, run {remove}."
+            )
+        if self.unreachable:
+            messages.warning(
+                f"{source}: {_count(self.unreachable, 'could not be reached')}, so changes were not checked. "
+                "The clips are kept. Check your permissions, or renew expired URLs."
+            )
         if self.unproven is not None:
-            same = f"has videos with the same names as those in {self.unproven.before}"
-            yield f"{self.unproven.now}: {same}; no clip proves a match, so they count as new"
-        if self.corrected:
-            yield f"{source}: updated the captions, licences, datasets, splits or scores of {number(len(self.corrected), 'video')}"
+            messages.warning(
+                f"{self.unproven.now}: has videos with the same names as those in {self.unproven.before}. "
+                "Their content could not be matched with the stored clips, so they count as new videos."
+            )
         if self.other_cameras:
-            changed = f"gives other intrinsics or another fps for {number(len(self.other_cameras), 'video')}"
-            advice = "this folder keeps the old values; annotate into a new folder to use the new ones"
-            yield f"{source}: {changed} than when they were listed: {advice}"
+            messages.warning(
+                f"{source}: now gives other intrinsics or another fps for {number(len(self.other_cameras), 'video')}. "
+                "This dataset keeps the old values. To use the new values, annotate into a new folder."
+            )
         if (self.changed or self.corrected) and has_selection(out):
-            yield f"{out}: its selection is out of date; run `worldreel curate` again"
+            messages.warning(
+                f"{out}: clips have changed, so its selection is out of date; run `worldreel curate` again."
+            )
+
+    def _show_notes(self, source: str) -> None:
+        if self.num_new:
+            messages.note(f"{source}: {number(self.num_new, 'new video')}")
+        duplicates, removed = ([entry.uri for entry in entries] for entries in (self.copies, self.removed))
+        for uris, what, effect in (
+            (self.changed, "changed since labeling", "The old clips stay until the new clips are finished."),
+            (self.withdrawn, "deleted before labeling", "No clips are affected."),
+            (duplicates, "skipped", "The dataset already has an identical file under another name."),
+            (removed, "skipped", "A video stays out of the dataset after `worldreel remove`."),
+        ):
+            if uris:
+                messages.note(f"{source}: {_count(uris, what)}. {effect}")
+        for (before, now), count in self.moved.most_common(_MAX_NAMED):
+            messages.note(f"{now}: {number(count, 'video')} moved here from {before}; their clips are kept")
+        if more := sum(count for _, count in self.moved.most_common()[_MAX_NAMED:]):
+            messages.note(f"{source}: {number(more, 'more video')} moved; their clips are kept")
+        if self.corrected:
+            count = number(len(self.corrected), "video")
+            messages.note(f"{source}: updated the captions, licences, datasets, splits or scores of {count}")
 
 
 def follow(listing: Listing, target: Output) -> Changes:
@@ -117,8 +127,7 @@ def follow(listing: Listing, target: Output) -> Changes:
         files.write_whole(files.join(out, MISSING), names.encode(errors="surrogateescape"))
     else:
         files.remove(files.join(out, MISSING))
-    for line in changes.lines(listing.source, out):
-        log.warning(terminal.plain(line))
+    changes.show(listing.source, out)
     return changes
 
 
@@ -425,7 +434,8 @@ def _pair_by_stamp(arrivals: list[Entry], vacated: list[Recorded]) -> dict[Recor
     return {by_stamp.pop(identify(entry)): entry for entry in exact if identify(entry) in by_stamp}
 
 
-def _examples(uris: list[str]) -> str:
+def _count(uris: list[str], what: str) -> str:
+    """Counts videos and gives examples, as in `2 videos missing (a.mp4, b.mp4)`."""
     distinct = list(dict.fromkeys(uris))
     more = f" and {len(distinct) - _MAX_NAMED} more" if len(distinct) > _MAX_NAMED else ""
-    return f" ({', '.join(map(files.printable, distinct[:_MAX_NAMED]))}{more})"
+    return f"{number(len(uris), 'video')} {what} ({', '.join(map(files.printable, distinct[:_MAX_NAMED]))}{more})"

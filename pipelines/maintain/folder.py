@@ -1,22 +1,18 @@
 """Opens an OUT for the commands that change it: `annotate` and `remove`."""
 
 import contextlib
-import logging
 from collections.abc import Iterator
 
 from ...shared import output
 from ...shared.errors import InputError
 from ...shared.output import Output, kinds
-from ...shared.process import terminal
+from ...shared.process import messages
 from ...shared.process.terminal import number
 from ..engine import manifest
 from ..engine.tars import Tars
 from ..sources import left_out
 from . import upgrade
 from .changes import MISSING
-
-log = logging.getLogger(__name__)
-
 
 _WORKING = (
     *("recipe.yaml", "manifest", "artifacts", "failures", "removed.jsonl", MISSING, left_out.FILE_NAME),
@@ -31,8 +27,10 @@ def write(out: str) -> Iterator[Output]:
         upgrade.upgrade_run(target)
         _check_manifest(target)
         if moved := target.set_aside_superseded("shards"):
-            found = f"has {number(len(moved), 'file')} whose clips were replaced or removed since"
-            log.warning(terminal.plain(f"{out}: {found}; they are set aside, as in {moved[0]}, and may be deleted"))
+            messages.warning(
+                f"{out}: has {number(len(moved), 'outdated shard file')} with clips that were replaced or removed. "
+                f"Such files are renamed so that no reader uses them, for example to {moved[0]}. You may delete them."
+            )
         yield target
 
 

@@ -53,9 +53,9 @@ def label_again(stored: Stored, edit: Edit, located: Collection[str]) -> list[in
         else:
             raise InputError(stored.describe_incomplete(batch))
     if reopened:
-        _warn(stored, reopened, "their clips are labeled again")
+        _warn(stored, reopened, "Their videos will be labeled again.")
     if kept:
-        _warn(stored, kept, "they stay as they are until these files or all their videos are back")
+        _warn(stored, kept, "Some of their videos are missing too. Restore the files, or the videos to label again.")
     return kept
 
 
@@ -111,8 +111,8 @@ def drop_replaced(stored: Stored, edit: Edit, batch: int, new: list[Row]) -> Non
     num_new = sum(row["status"] == "annotated" for row in new)
     if keys and any(troubles) and num_new < sum(_count_clips(stored, key) for key in keys):
         found = f"its clips could not be labeled again ({next(filter(None, troubles))}), so its tar is kept"
-        advice = "restore the index, or add --retry failed"
-        raise InputError(f"{stored.find_missing_file(batch)}: is missing, and {found}; {advice}")
+        advice = "Restore this index, or add `--retry failed` to try again."
+        raise InputError(f"{stored.find_missing_file(batch)}: is missing, and {found}. {advice}")
     edit.results |= dict.fromkeys(keys)
 
 
@@ -130,5 +130,5 @@ def _reopen(stored: Stored, edit: Edit, batch: int) -> None:
 
 def _warn(stored: Stored, batches: list[int], effect: str) -> None:
     num_tars = sum(len(stored.find_incomplete(batch)) for batch in batches)
-    found = f"lacks files of {number(num_tars, 'shard')}, such as {stored.find_missing_file(batches[0])}"
-    log.warning(terminal.plain(f"{stored.out}: {found}; {effect}"))
+    found = f"lacks the tar or the index of {number(num_tars, 'shard')}, such as {stored.find_missing_file(batches[0])}"
+    log.warning(terminal.plain(f"{stored.out}: {found}. {effect}"))

@@ -10,7 +10,7 @@ from ...shared import files, output, shards
 from ...shared.errors import InputError
 from ...shared.files import addresses, stamps
 from ...shared.output import kinds
-from ...shared.process import terminal
+from ...shared.process import messages, terminal
 from ...shared.process.terminal import number
 from ...shared.shards import absent, current, selection
 from ..engine import journal
@@ -23,6 +23,9 @@ from .edit import Edit
 from .hashes import Hashes
 from .removed import Removal, Removed
 from .stored import Recorded, Stored
+
+_MAX_SHOWN = 20
+"""The number of removed videos that the command lists."""
 
 
 @dataclass(kw_only=True)
@@ -41,12 +44,13 @@ def remove(out: str, names: Collection[str] = (), *, listed: str | None = None, 
 
     `listed` is a text with a name on each line. Raises InputError, and removes nothing, if OUT never had one of the names.
     """
+    given = out
     out = files.absolute(out)
     names = [addresses.remember(name) for name in (*names, *(_read_names(listed) if listed else ()))]
     if not names:
-        raise InputError(f"{listed or out}: nothing to remove is named, expected videos or the IDs of clips")
+        raise InputError(f"{listed or out}: there is nothing to remove. Give the paths of videos or the IDs of clips.")
     if output.kind_of(out) is not kinds.ANNOTATION:
-        raise InputError(f"{out}: was not written by worldreel annotate")
+        raise InputError(f"{out}: was not written by worldreel annotate, so no clips can be removed from it")
     with folder.write(out) as target:
         stored = Stored(target)
         found = _find(stored, names)
@@ -68,14 +72,19 @@ def remove(out: str, names: Collection[str] = (), *, listed: str | None = None, 
                 Stored(target).count_again()  # an unfinished OUT is counted when it resumes
             journal.record(out, "removed", videos=len(videos), clips=num_clips)
     counts = f"{number(len(videos), 'video')} and {number(num_clips, 'clip')}"
-    lines = [f"{out}: {counts} {'would be removed' if dry_run else 'removed'}", *(f"  {uri}" for uri in videos[:20])]
-    if has_incomplete_tars:
-        lines.append("Some shards lack a file. Run `worldreel annotate` to label their other videos again.")
+    messages.result(f"{counts} {'would be removed' if dry_run else 'removed'} from {given}.")
+    messages.result(*(f"  {uri}" for uri in videos[:_MAX_SHOWN]))
+    if len(videos) > _MAX_SHOWN:
+        messages.result(f"  and {len(videos) - _MAX_SHOWN:,} more")
     if earlier:
-        lines.append(f"{number(earlier, 'name')} had been removed before.")
-    if selection.has_selection(out) and not dry_run:
-        lines.append(f"Run `{terminal.command('worldreel', 'curate', out)}` to renew the weights and the report.")
-    print("\n".join(map(terminal.plain, [*lines, *_out_of_reach(out)])))
+        messages.result(f"{earlier:,} of the given videos and clips had already been removed.")
+    if has_incomplete_tars:
+        messages.warning("Some shards lack a file. Run `worldreel annotate` to label their other videos again.")
+    _warn_of_copies(out)
+    if dry_run:
+        messages.next_step("repeat the command without `--dry-run` to remove them.")
+    elif selection.has_selection(out):
+        messages.next_step(f"{messages.command('curate', given)} to update the sampling weights and the report")
 
 
 def _read_names(uri: str) -> list[str]:
@@ -118,7 +127,7 @@ def _removed_earlier(out: str, names: list[str]) -> int:
         if name not in clip_ids and files.absolute(name) not in places:
             listing = terminal.command("worldreel", "clips", out)
             raise InputError(
-                f"{name}: is neither a video nor a clip of {out}, so nothing was removed; `{listing}` lists both"
+                f"{name}: is neither a video nor a clip of {out}, so nothing was removed. `{listing}` lists them."
             )
     return len(names)
 
@@ -190,16 +199,15 @@ def _remove_staged(out: str, clip_ids: set[str]) -> None:
                     target.keep_only(())
 
 
-def _out_of_reach(out: str) -> Iterator[str]:
-    """Lines that name the copies which were made of OUT."""
+def _warn_of_copies(out: str) -> None:
+    """Tells the user where the removed clips may still exist outside the dataset folder."""
     copies = {event["to"]: event["event"] for event in journal.read(out, "exported", "published")}
     if copies:
-        yield "These copies are out of reach, and may still hold the clips. Delete them, and make them again:"
-        yield from (f"  {how} to {to}" for to, how in copies.items())
-    yield (
-        "Not known to this folder, and not changed: pages of `look`, models that were trained on the clips, "
-        "tars that were set aside, and exports and publications of earlier releases."
-    )
+        places = (f"{how} to {to}" for to, how in copies.items())
+        messages.warning(
+            "These copies of the dataset may still hold the clips. Delete them and make them again:", *places
+        )
+    messages.note("Backups, exports, pages of `worldreel look` and trained models are not changed.")
 
 
 def _size(entry: Entry) -> int | None:

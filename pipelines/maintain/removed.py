@@ -93,4 +93,6 @@ def _read(uri: str) -> Iterable[Removal]:
         try:
             yield from [Removal.from_json(json.loads(line))] if line.strip() else []
         except (ValueError, TypeError, AttributeError, KeyError):
-            raise InputError(f"{uri}, line {number}: is damaged, expected what `worldreel remove` wrote") from None
+            raise InputError(
+                f"{uri}, line {number}: is damaged, expected a JSON object. Restore or delete that line."
+            ) from None

@@ -39,7 +39,7 @@ def begin_retry(target: Output, retry: str) -> None:
         if (failed or retry == "failed") and any(row["unused"] for row in rows):
             failed = rows
         if failed and _find_irreplaceable(stored, [video]):
-            why = "cannot be read, so it is not retried; restore it, or take it out with `worldreel remove`"
+            why = "cannot be read, so it is not retried; restore it, or delete its clips with `worldreel remove`"
             log.warning(terminal.plain(f"{video.entry.uri}: {why}"))
         elif failed:
             edit.mark(failed, is_replaced=True)
@@ -78,7 +78,7 @@ def refuse_losing_clips(target: Output, run: Run) -> None:
     if gone := _find_irreplaceable(stored, to_cut):
         raise InputError(
             f"{files.printable(gone.entry.uri)}: cannot be read, so --redo would lose its clips; restore it, "
-            "or take it out with `worldreel remove`"
+            "or delete its clips with `worldreel remove`"
         )
 
 
@@ -101,7 +101,7 @@ def commit(target: Output, changed: Mapping[str, Entry]) -> list[str]:
             if video_key(video.entry) in stored.changed and (why := _why_unsound(old, new)):
                 edit.cancel_change(video)  # it may be a copy in progress, so the next command looks at it again
                 edit.correct(_annotated(old) if stored.is_redo else (), {"reason": f"refused: {why}"})
-                advice = "so it counts as out of reach, and its old clips are kept; restore it, or give it another name"
+                advice = "so its old clips are kept; restore the earlier file, or give the new file another name"
                 troubles.append(f"{video.entry.uri}: has changed and cannot be labeled ({why}), {advice}")
                 continue
             if video_key(video.entry) in stored.changed:

@@ -93,8 +93,8 @@ class Stored(Tars):
     def describe_incomplete(self, batch: int) -> str:
         """The sentence that refuses work on a batch whose incomplete tar cannot be labeled again."""
         return (
-            f"{self.find_missing_file(batch)}: is missing, and so are videos that it was made of; restore that file or those "
-            "videos, or take them out with `worldreel remove`"
+            f"{self.find_missing_file(batch)}: is missing, and cannot be made again because some of its source "
+            "videos are missing too. Either restore that file or those videos, or delete them with `worldreel remove`."
         )
 
     def artifact_folders(self, batch: int) -> list[str]:

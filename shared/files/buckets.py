@@ -87,7 +87,7 @@ def resolve(uri: Uri) -> "tuple[FileSystem, str]":
     scheme, path = split(uri)
     if is_web(uri):
         raise InputError(
-            f"{os.fspath(uri)}: an address can only be read, expected a local path, file://, s3:// or gs://"
+            f"{os.fspath(uri)}: a web address can only be read, expected a local path, file://, s3:// or gs://"
         )
     if scheme != "file" and "//" in path:
         raise InputError(f"{os.fspath(uri)}: has an empty name between two slashes, which cannot be read: rename it")
@@ -114,7 +114,7 @@ def split(uri: Uri) -> tuple[str, str]:
             f"{addresses.public(text)}: expected a local path, file://, s3:// or gs://, or https:// for a video"
         )
     if not rest.strip("/"):
-        raise InputError(f"{text}: names no bucket")
+        raise InputError(f"{text}: names no bucket, expected an address such as s3://BUCKET/FOLDER")
     return scheme, rest.rstrip("/")
 
 

@@ -180,7 +180,9 @@ class _HeartbeatLock:
     def check(self) -> None:
         if time.monotonic() - self._last_heartbeat > LATE_SECONDS:
             if not files.exists(self._uri):
-                raise InputError(f"{self._folder}: this command stops, another has taken over")
+                raise InputError(
+                    f"{self._folder}: this command has lost the folder's lock and stops, because another has taken over"
+                )
             self._send_heartbeat()
 
     def release(self) -> None:

@@ -82,7 +82,9 @@ def read_range(uri: Uri, offset: int, length: int) -> bytes:
     """
     data = read_up_to(uri, offset, length)
     if len(data) != length:
-        raise InputError(f"{os.fspath(uri)}: ends after {len(data)} of {length} bytes at {offset}")
+        raise InputError(
+            f"{os.fspath(uri)}: ends after {len(data)} of {length} bytes at {offset}, so it is truncated. Copy it again."
+        )
     return data
 
 

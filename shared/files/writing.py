@@ -139,8 +139,8 @@ def check_writable(folder: Uri) -> None:
         raise type(error)(str(error).replace(os.fspath(probe), os.fspath(folder), 1)) from None
     if content_read != content:
         raise InputError(
-            f"{os.fspath(folder)}: returned other bytes than were written; "
-            "some servers need AWS_REQUEST_CHECKSUM_CALCULATION=when_required"
+            f"{os.fspath(folder)}: a test file came back with other bytes than were written; "
+            "some S3 servers need the environment variable AWS_REQUEST_CHECKSUM_CALCULATION=when_required"
         )
 
 

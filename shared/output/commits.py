@@ -75,7 +75,11 @@ class Output:
         foreign = [name for name in names if not self._is_ours(name)]
         for name, exists in zip(foreign, files.for_each(files.exists, list(map(self.uri, foreign)))):
             if exists:
-                how = "was changed after worldreel wrote it" if name in self._record.uses else "is not worldreel's"
+                how = (
+                    "was changed after worldreel wrote it"
+                    if name in self._record.uses
+                    else "was not written by worldreel"
+                )
                 raise InputError(
                     f"{self.uri(name)}: {how}, and would be replaced; move it away, or choose another folder"
                 )

@@ -167,7 +167,9 @@ def _read(uri: str) -> tuple[int, Commit]:
         names = [name for result in results.values() if result for name in result.files]
         for name in (*names, *commit.working, *commit.reserved, *commit.moves, *commit.moves.values()):
             if name.startswith("/") or "://" in name or ".." in name.split("/"):  # a folder may come from anybody
-                raise InputError(f"{uri}: names {name!r}, which leads out of its folder: damaged or forged")
+                raise InputError(
+                    f"{uri}: names {name!r}, which leads out of its folder. The file is damaged or forged."
+                )
     except InputError:
         raise
     except (ValueError, TypeError, KeyError, AttributeError):

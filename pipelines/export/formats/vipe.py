@@ -22,8 +22,8 @@ def write(sequence: Sequence, root: Path) -> None:
 
     if sequence.num_frames < GEN3C_FRAMES:
         sequence.notes.append(
-            f"it has {sequence.num_frames} frames, and GEN3C repeats the last one up to {GEN3C_FRAMES}; "
-            "--shot joins consecutive clips"
+            f"it has {sequence.num_frames} frames, but GEN3C needs {GEN3C_FRAMES} and will repeat the last frame. "
+            "For longer sequences, export with --shot."
         )
     poses = []
     intrinsics = []

@@ -131,7 +131,7 @@ def _check_same_clips(target: Output, out: str) -> None:
 
     there = {each for tar in _list_tars(target) for each in marks(tar)}
     if there and there.isdisjoint(marks(out)):
-        raise InputError(f"{target.folder}: holds other clips, and none of {out}; choose another folder")
+        raise InputError(f"{target.folder}: holds other clips, which do not come from {out}; choose another folder")
     if absent.is_partial(out) and not there.issubset(marks(out)):
         advice = "fetch its absent shards, or choose another folder"
         raise InputError(
@@ -230,8 +230,11 @@ def _local_folder(out: str, dest: str) -> str:
     if (repository := hub.repository(dest, "dataset")) is None:
         return dest
     if files.is_remote(out):
-        raise InputError(f"{out}: publish clips in a bucket to a local folder first, and that folder to {repository}")
+        raise InputError(
+            f"{out}: a bucket cannot be uploaded directly. Publish it to a local folder first, "
+            f"and then publish that folder to {repository}."
+        )
     if absent.is_partial(out):
         advice = "fetch its absent files, or publish it to a local folder first"
-        raise InputError(f"{out}: is a partial copy, which would replace all clips of {repository}; {advice}")
+        raise InputError(f"{out}: is a partial copy, so publishing it would delete clips from {repository}; {advice}")
     return files.join(out, "published", repository.replace("/", "--"))

@@ -31,7 +31,7 @@ class Licence:
 
     def describe(self) -> str:
         if self.name is None:
-            return "Its first run began with random weights, so no base model's licence applies. Its owner has not chosen one."
+            return "Training began with random weights, so no base model's licence applies. The owner has not chosen a licence."
         files = ", ".join(f"[{name}]({name})" for name in self.texts) or "see the base's own page"
         return (
             f"The licence of its base model applies to these weights ({self.name}): {files}. {self.restriction}".strip()

@@ -169,7 +169,7 @@ def test_files_of_others_are_never_replaced(run: Path, out: str, tmp_path: Path)
 
     (dest := tmp_path / "project").mkdir()
     (dest / "README.md").write_text("my project")
-    assert "README.md: is not worldreel's" in refused(run, dest)
+    assert "README.md: was not written by worldreel" in refused(run, dest)
     (dest / "README.md").rename(dest / "notes.md")
     worldreel("publish", run, dest)
     assert (dest / "notes.md").read_text() == "my project"

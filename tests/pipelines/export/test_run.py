@@ -81,7 +81,7 @@ def test_depth_and_flow_are_those_of_the_clip(truth: AnnotatedClip, folder: Path
 
 def test_a_file_of_the_user_is_not_overwritten(folder: Path, tmp_path: Path) -> None:
     (tmp_path / "transforms.json").write_text("mine")
-    with pytest.raises(InputError, match=r"transforms\.json: is not worldreel's"):
+    with pytest.raises(InputError, match=r"transforms\.json: was not written by worldreel"):
         exporting.export(str(folder.parent), None, str(tmp_path))
     assert [(path.name, path.read_text()) for path in tmp_path.iterdir()] == [("transforms.json", "mine")]
 

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from tests.support import living
-from tests.support.command import refusal, worldreel
+from tests.support.command import refusal, terminal_output, worldreel
 from tests.support.workers import quick
 from tests.support.workers.threads import run_annotate
 from worldreel.pipelines.export.publish.clips import publish
@@ -45,7 +45,7 @@ def test_nothing_of_a_removed_video_is_left(source: Path, out: Path, tmp_path: P
 
     assert "1 video and 2 clips would be removed" in worldreel("remove", out, source / "a.mp4", "--dry-run")
     assert living.clips(out) == clips
-    said = worldreel("remove", out, source / "a.mp4")
+    said = terminal_output("remove", out, source / "a.mp4")
     assert "1 video and 2 clips removed" in said
     assert f"exported to {tmp_path}/x" in said
     assert living.files_with(clip_id, out) == {"removed.jsonl", "journal.jsonl"}
@@ -96,7 +96,7 @@ def test_missing_videos_are_removed_by_their_list(source: Path, out: Path, is_ea
 def test_a_name_that_the_run_never_had_removes_nothing(source: Path, out: Path, tmp_path: Path) -> None:
     clips = living.clips(out)
     assert "d.mp4: is neither a video nor a clip" in refusal("remove", out, source / "a.mp4", source / "d.mp4")
-    assert "nothing to remove is named" in refusal("remove", out)
+    assert "there is nothing to remove" in refusal("remove", out)
     assert "was not written by worldreel annotate" in refusal("remove", tmp_path / "nowhere", "a.mp4")
     assert living.clips(out) == clips
 

@@ -99,7 +99,7 @@ def test_a_signature_is_only_in_the_manifest_and_may_be_renewed(
     publish(str(out), str(made / "set"))
     living.curate(out)
     said = "".join(capsys.readouterr())
-    assert "3 videos out of reach" in said
+    assert "3 videos could not be reached" in said
     assert "cannot be read again" not in said
     assert "SECRET" not in said + worldreel("status", out)
     assert {Path(name).parent.name for name in living.files_with("SECRET", made)} == {"manifest"}

@@ -45,13 +45,13 @@ def test_a_result_replaces_all_its_files_and_no_others(folder: str) -> None:
 def test_a_file_that_somebody_has_written_or_changed_stays(tmp_path: Path) -> None:
     (tmp_path / "README.md").write_text("mine")
     with (
-        pytest.raises(InputError, match=r"README\.md: is not worldreel's"),
+        pytest.raises(InputError, match=r"README\.md: was not written by worldreel"),
         output.write(tmp_path, kinds.MODEL) as target,
     ):
         target.put("card", "1", {"other": b"", "README.md": b"ours"})
     assert os.listdir(tmp_path) == ["README.md"]
     with (
-        pytest.raises(InputError, match="is not worldreel's"),
+        pytest.raises(InputError, match="was not written by worldreel"),
         output.write(tmp_path, kinds.DEMO, working=["README.md"]),
     ):
         pass
@@ -191,7 +191,7 @@ def test_a_users_file_under_the_name_of_a_deleted_one_stays(tmp_path: Path) -> N
         target.put("a", "1", {"a": b"ours"})
         target.keep_only([])
         (tmp_path / "a").write_bytes(b"mine")
-        with pytest.raises(InputError, match="is not worldreel's"):
+        with pytest.raises(InputError, match="was not written by worldreel"):
             target.put("a", "2", {"a": b"ours"})
 
 
