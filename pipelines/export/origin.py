@@ -24,7 +24,7 @@ def find_inputs(row: Row) -> set[str]:
 
 
 class Origin:
-    """A folder with clips, such as an annotated folder."""
+    """A folder with clips, such as a dataset folder."""
 
     def __init__(self, out: str) -> None:
         self.out = out

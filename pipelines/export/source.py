@@ -22,7 +22,7 @@ class SourceReader:
     """Reads source frames, and caches the last probe: probing reads the whole file, and a long video has many clips."""
 
     def __init__(self, out: str) -> None:
-        """`out` is the annotated folder whose manifest has the signed addresses of the videos."""
+        """`out` is the dataset folder whose manifest has the signed addresses of the videos."""
         self._probe = functools.lru_cache(maxsize=1)(video.probe)
         self._signed = functools.cache(functools.partial(manifest.signed_addresses, out))
 

@@ -1,4 +1,4 @@
-"""Compares an OUT with its source, and brings it up to date. A video is read only if its stamp or its place is new.
+"""Compares a dataset with its source, and brings it up to date. A video is read only if its stamp or its place is new.
 
 * A video with the same bytes keeps its clips, wherever it is now. Its index rows get its place, caption, licence and scores.
 * A video with other bytes is labeled again. Its old clips stay until the new ones are sound (`replacement`).
@@ -28,7 +28,7 @@ from .removed import Removed
 from .stored import Recorded, Stored
 
 MISSING = "missing.txt"
-"""This file in OUT names the videos that the last listing lacked."""
+"""This file in the dataset names the videos that the last listing lacked."""
 _MAX_NAMED = 3
 """A message names at most this many videos."""
 _MAX_PAIRS = 100
@@ -37,7 +37,7 @@ _MAX_PAIRS = 100
 
 @dataclass(kw_only=True)
 class Changes:
-    """How the source differed from OUT. Lists hold URIs."""
+    """How the source differed from the dataset. Lists hold URIs."""
 
     num_new: int = 0
     changed: list[str] = field(default_factory=list)
@@ -53,13 +53,13 @@ class Changes:
     unreachable: list[str] = field(default_factory=list)
     corrected: list[str] = field(default_factory=list)
     other_cameras: list[str] = field(default_factory=list)
-    copies: list[Entry] = field(default_factory=list)
+    duplicates: list[Entry] = field(default_factory=list)
     removed: list[Entry] = field(default_factory=list)
     unproven: moves.Move | None = None
 
     def without_left_out(self, entries: Iterator[Entry]) -> Iterator[Entry]:
-        """The entries that are neither copies of labeled videos nor removed."""
-        left_out = {entry.key for entry in (*self.copies, *self.removed)}
+        """The entries that are neither duplicates of labeled videos nor removed."""
+        left_out = {entry.key for entry in (*self.duplicates, *self.removed)}
         return (entry for entry in entries if entry.key not in left_out)
 
     def show(self, source: str, out: str) -> None:
@@ -93,7 +93,7 @@ class Changes:
     def _show_notes(self, source: str) -> None:
         if self.num_new:
             messages.note(f"{source}: {number(self.num_new, 'new video')}")
-        duplicates, removed = ([entry.uri for entry in entries] for entries in (self.copies, self.removed))
+        duplicates, removed = ([entry.uri for entry in entries] for entries in (self.duplicates, self.removed))
         for uris, what, effect in (
             (self.changed, "changed since labeling", "The old clips stay until the new clips are finished."),
             (self.withdrawn, "deleted before labeling", "No clips are affected."),
@@ -112,7 +112,7 @@ class Changes:
 
 
 def follow(listing: Listing, target: Output) -> Changes:
-    """Brings OUT up to date with its source, and says what changed."""
+    """Brings the dataset up to date with its source, and says what changed."""
     stored = Stored(target)
     out = target.folder
     if stored.current_run is None:
@@ -271,7 +271,7 @@ class _Comparison:
         return upgrade.start_time(self._stored.out)
 
     def _match(self, arrivals: list[Entry], vacated: list[Recorded]) -> dict[Recorded, Entry]:
-        """Pairs videos that left their place with the files that have their bytes. The cheapest proof comes first."""
+        """Pairs videos that left their place with the files that have their bytes. The cheapest comparison comes first."""
         moved: dict[Recorded, Entry] = {}
         for pair in (_pair_by_stamp, self._pair_by_hash, self._pair_by_clips, self._pair_by_name):
             taken = {entry.key for entry in moved.values()}
@@ -330,17 +330,17 @@ class _Comparison:
         return [entry for entry, sha256 in hashed if self._removed.has_video(entry.uri, sha256)]
 
     def _count_new(self, replaced: list[Recorded], moved: dict[Recorded, Entry], taken: set[str]) -> None:
-        """Sorts the files that are neither moved nor removed videos into copies and new videos."""
+        """Sorts the files that are neither moved nor removed videos into duplicates and new videos."""
         changes = self._changes
-        changes.copies = self._find_copies([entry for entry in self._unknown if entry.key not in taken])
-        changes.num_new -= len(changes.copies) + sum(entry.key in taken for entry in self._unknown)
+        changes.duplicates = self._find_duplicates([entry for entry in self._unknown if entry.key not in taken])
+        changes.num_new -= len(changes.duplicates) + sum(entry.key in taken for entry in self._unknown)
         changes.num_new += sum(each in moved and self._listed[each.entry.key].key not in taken for each in replaced)
-        self._hashes.save([*changes.copies, *changes.removed])
+        self._hashes.save([*changes.duplicates, *changes.removed])
 
-    def _find_copies(self, entries: list[Entry]) -> list[Entry]:
-        """The new files that have the bytes of a video which stays in OUT.
+    def _find_duplicates(self, entries: list[Entry]) -> list[Entry]:
+        """The new files that have the bytes of a video which stays in the dataset.
 
-        While batches are unfinished, no new file counts as a copy: an uninterrupted `annotate` would have labeled it.
+        While batches are unfinished, no new file counts as a duplicate: an uninterrupted `annotate` would have labeled it.
         """
         entries = [entry for entry in entries if self._is_finished or self._hashes.was_left_out(entry)]
         sizes = {_size(entry) for entry in entries if stamps.size(entry.stamp)}

@@ -1,4 +1,4 @@
-"""Changes the videos, rows and clips that an OUT has stored, in one commit. A tar that loses a clip is written anew beside it.
+"""Changes the videos, rows and clips that a dataset has stored, in one commit. A tar that loses a clip is written anew beside it.
 
 Waiting clips and failed attempts are changed before that commit. They are work in progress, which can be done again.
 """

@@ -1,4 +1,4 @@
-"""Opens an OUT for the commands that change it: `annotate` and `remove`."""
+"""Opens a dataset for the commands that change it: `annotate` and `remove`."""
 
 import contextlib
 from collections.abc import Iterator
@@ -22,7 +22,7 @@ _WORKING = (
 
 @contextlib.contextmanager
 def write(out: str) -> Iterator[Output]:
-    """Locks OUT and upgrades its layout. Tars and indexes that were replaced, and have come back, are set aside."""
+    """Locks the dataset and upgrades its layout. Tars and indexes that were replaced, and have come back, are set aside."""
     with output.write(out, kinds.ANNOTATION, working=_WORKING) as target:
         upgrade.upgrade_run(target)
         _check_manifest(target)

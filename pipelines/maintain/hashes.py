@@ -14,7 +14,7 @@ READERS = 8
 
 
 class Hashes:
-    """The hashes of files in the source. Those of files that are left out are kept in OUT, because no index has them."""
+    """The hashes of files in the source. Those of files that are left out are kept in the dataset, because no index has them."""
 
     def __init__(self, out: str) -> None:
         self._uri = files.join(out, "manifest", "left_out.json")

@@ -1,6 +1,6 @@
-"""Recognizes videos, and scenes of datasets, that were moved to another folder, if OUT has no hash of them.
+"""Recognizes videos, and scenes of datasets, that were moved to another folder, if the dataset has no hash of them.
 
-That holds for datasets, and for videos that earlier releases labeled. The IDs of their clips serve as proof.
+That holds for datasets, and for videos that earlier releases labeled. The IDs of their clips confirm a match.
 """
 
 import itertools
@@ -53,8 +53,8 @@ def find(unknown: list[str], known: Iterable[Recorded], stored: Stored) -> Move 
         return None
     clips = ((stored.find_clip(each), each.entry, uri) for each, uri in moved)
     compared = itertools.islice(((clip, entry, uri) for clip, entry, uri in clips if clip is not None), _NUM_COMPARED)
-    proofs = [is_from(clip, entry, uri, stored.recipes) for clip, entry, uri in compared]
-    return Move(before=before, now=now, is_proven=bool(proofs) and all(proofs))
+    matches = [is_from(clip, entry, uri, stored.recipes) for clip, entry, uri in compared]
+    return Move(before=before, now=now, is_proven=bool(matches) and all(matches))
 
 
 def is_from(clip: dict[str, Any], entry: Entry, uri: str, recipes: list[dict[str, Any]]) -> bool:

@@ -1,4 +1,4 @@
-"""The options of a recipe that decide its labels, which an OUT stores with each run."""
+"""The options of a recipe that decide its labels, which a dataset stores with each run."""
 
 from typing import TYPE_CHECKING, Any
 

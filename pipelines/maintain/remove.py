@@ -1,4 +1,4 @@
-"""`worldreel remove`: takes videos and clips out of an annotated folder for good."""
+"""`worldreel remove`: takes videos and clips out of a dataset folder for good."""
 
 import contextlib
 import os
@@ -40,9 +40,10 @@ class _Found:
 
 
 def remove(out: str, names: Collection[str] = (), *, listed: str | None = None, dry_run: bool = False) -> None:
-    """Removes videos (by path or address) and clips (by ID) from OUT, and prints what it did and what it cannot reach.
+    """Removes videos (by path or URL) and clips (by ID) from a dataset, and prints the result.
 
-    `listed` is a text with a name on each line. Raises InputError, and removes nothing, if OUT never had one of the names.
+    `listed` is a text file with further names, one per line. Raises InputError, and removes nothing, if the dataset never had
+    one of the names.
     """
     given = out
     out = files.absolute(out)
@@ -69,7 +70,7 @@ def remove(out: str, names: Collection[str] = (), *, listed: str | None = None, 
                 _remove_staged(out, {row["clip_id"] for row in rows})
                 edit.apply()
             if files.exists(files.join(out, "progress.json")) and Progress.read(out).complete:
-                Stored(target).count_again()  # an unfinished OUT is counted when it resumes
+                Stored(target).count_again()  # an unfinished dataset is counted when it resumes
             journal.record(out, "removed", videos=len(videos), clips=num_clips)
     counts = f"{number(len(videos), 'video')} and {number(num_clips, 'clip')}"
     messages.result(f"{counts} {'would be removed' if dry_run else 'removed'} from {given}.")
@@ -119,7 +120,7 @@ def _find(stored: Stored, names: list[str]) -> _Found:
 
 
 def _removed_earlier(out: str, names: list[str]) -> int:
-    """Counts names that OUT no longer has. Raises InputError for one that it never had."""
+    """Counts names that the dataset no longer has. Raises InputError for one that it never had."""
     earlier = Removed(out)
     clip_ids = {clip_id for removal in earlier.all for clip_id in (removal.clip, *removal.clips)}
     places = set(map(files.absolute, earlier.places))
@@ -166,7 +167,7 @@ def _plan(plan: Edit, stored: Stored, found: _Found) -> None:
 
 @contextlib.contextmanager
 def _leaving_selection(out: str, clip_ids: set[str]) -> Iterator[None]:
-    """First takes the clips out of the selection and the report, so that no training draws them. In the end, the selection
+    """First takes the clips out of the selection and the report, so that no training samples them. In the end, the selection
     follows the other clips into their new tars."""
     if not selection.has_selection(out):
         yield

@@ -1,4 +1,4 @@
-"""OUT/removed.jsonl: the videos and clips that were removed for good, one on each line. Deleting a line revokes it."""
+"""The file removed.jsonl: the videos and clips that were removed for good, one on each line. Deleting a line revokes it."""
 
 import json
 from collections import defaultdict
@@ -51,7 +51,7 @@ def removed_uri(out: str) -> str:
 
 
 class Removed:
-    """What was removed from OUT; nothing if `out` is None. Raises InputError for a line that is no removal."""
+    """What was removed from the dataset; nothing if `out` is None. Raises InputError for a line that is no removal."""
 
     def __init__(self, out: str | None) -> None:
         self.all = list(_read(removed_uri(out))) if out and files.exists(removed_uri(out)) else []

@@ -1,4 +1,4 @@
-"""Replaces rows of an OUT, for `--retry`, `--redo` and changed videos. No clip is deleted before its replacement is sound.
+"""Replaces rows of a dataset, for `--retry`, `--redo` and changed videos. No clip is deleted before its replacement is sound.
 
 All three take one path. Rows are marked as replaced, and stay current. The scheduler labels their videos into staged tars. Then
 `commit` makes those current in one step, and drops the marked rows, except clips whose replacement has failed.

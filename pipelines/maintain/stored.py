@@ -1,4 +1,4 @@
-"""Finds what an OUT holds of each video: rows in committed tars, and finished clips that wait for their tar."""
+"""Finds what a dataset holds of each video: rows in committed tars, and finished clips that wait for their tar."""
 
 import contextlib
 import functools
@@ -41,7 +41,7 @@ class Recorded:
 
 
 class Stored(Tars):
-    """A snapshot of the videos, rows and artifacts of a locked OUT."""
+    """A snapshot of the videos, rows and artifacts of a locked dataset."""
 
     def __init__(self, target: Output) -> None:
         super().__init__(target)
@@ -75,7 +75,7 @@ class Stored(Tars):
         return row.get("is_current", False)
 
     def is_untouched(self, video: Recorded) -> bool:
-        """Whether OUT holds no row of a video yet, and its batch was never finished."""
+        """Whether the dataset holds no row of a video yet, and its batch was never finished."""
         return not self.is_committed(video.batch) and not self.rows(video)
 
     def find_incomplete(self, batch: int) -> list[str]:
@@ -187,7 +187,7 @@ class Stored(Tars):
         self.target.commit(lacking)
 
     def count_again(self) -> Progress:
-        """Corrects the counts that `status` shows of a complete OUT."""
+        """Corrects the counts that `status` shows of a complete dataset."""
         progress = self.count()
         progress.videos, progress.shards, progress.complete = (
             sum(1 for _ in self.videos()),

@@ -1,4 +1,4 @@
-"""Enters an OUT that an earlier release began into the record, and finishes the changes that were under way in it."""
+"""Enters a dataset that an earlier release started into the record, and finishes the changes that were under way in it."""
 
 import itertools
 import json
@@ -22,7 +22,7 @@ _UNUSED = "unused"
 
 
 def upgrade_run(target: Output) -> None:
-    """Enters what an earlier release left in OUT into the record, and ends the replacements that it had begun."""
+    """Enters what an earlier release left in the dataset into the record, and ends the replacements that it had started."""
     if tars.RUN not in target.results:
         if files.exists(target.uri("recipe.yaml")):
             _write_manifest(target.folder)

@@ -40,7 +40,7 @@ def public(uri: str) -> str:
     """The URI without a login, with its harmless parameters, and with a digest in place of the unknown ones."""
     if "://" not in uri or not re.search("[@?#]", uri):
         return uri
-    login, address = split_login(uri, if_in_doubt=True)
+    login, address = split_login(uri, if_ambiguous=True)
     if (parts := _PARTS.fullmatch(address)) is None:
         return uri
     if address.startswith(("s3://", "gs://", "file://")):  # there, a question mark is part of the name
@@ -59,18 +59,18 @@ def public(uri: str) -> str:
     return f"{parts['start']}{'?' if kept else ''}{'&'.join(kept)}{fragment}"
 
 
-def split_login(uri: str, *, if_in_doubt: bool = False) -> tuple[str, str]:
+def split_login(uri: str, *, if_ambiguous: bool = False) -> tuple[str, str]:
     """The `user:password` of an address, which is empty if there is none, and the address without it.
 
     People paste passwords with `/`, `?` or `#` in them. Most such addresses have no valid host, so the login goes on to a later
-    `@`. Some also read as a host and a path, such as `me:12/34@host/a.mp4`: they have a login only `if_in_doubt`.
+    `@`. Some also read as a host and a path, such as `me:12/34@host/a.mp4`: they have a login only `if_ambiguous`.
     """
     scheme, _, rest = uri.partition("://")
     authority = re.split("[/?#]", rest, maxsplit=1)[0]
     end = authority.rfind("@")
     host = authority[end + 1 :]
     before_query = re.split(r"\?[\w.-]+=", rest, maxsplit=1)[0]
-    if ":" in authority and not re.fullmatch(_PLAIN_HOST if if_in_doubt else _HOST, host):
+    if ":" in authority and not re.fullmatch(_PLAIN_HOST if if_ambiguous else _HOST, host):
         any_host = [] if re.fullmatch(_HOST, host) else [f"@{_HOST}(/|$)"]
         for pattern in (*any_host, f"@{_PLAIN_HOST}/"):  # a plain host wins
             if later := re.compile(pattern).search(before_query, len(authority)):

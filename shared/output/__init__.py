@@ -1,4 +1,4 @@
-"""Output folders: whose a folder is, which of its files are current, whether a result is up to date, and what may be deleted.
+"""Output folders: which command owns each, which files are current, and what may be replaced or deleted.
 
 Every command writes through `write`. It changes a folder in one way: it writes new files, commits them in one atomic step, and
 then deletes what they supersede. A file that worldreel did not write is never replaced or deleted, and a result is

@@ -1,4 +1,4 @@
-"""Tells whose a folder or file is, and locks a folder for the command that writes it."""
+"""Checks that a command may write to a folder or a file, and locks a folder for the command that writes it."""
 
 import contextlib
 import os
@@ -43,7 +43,7 @@ def write(
     is_new = not files.exists(folder)
     try:
         with Lock(folder, record.place(folder, kind)) as lock:
-            check(folder, kind)  # another command may have begun in the meantime
+            check(folder, kind)  # another command may have started in the meantime
             output = Output(Record(folder, kind), lock, working)
             try:
                 yield output

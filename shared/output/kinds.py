@@ -51,7 +51,7 @@ AUDIT = Kind(
     "shards/audit-*.parquet selection.parquet report/index.html report/clips/*-????????.*",
 )
 REPAIR = Kind("repair", "repaired clips", ("shards/audit-*.parquet",), "shards/audit-*.parquet")
-ROOMS = Kind("rooms", "rendered rooms", ("rendering shards/rooms-*.parquet",), "shards/rooms-*.parquet")
+ROOMS = Kind("rooms", "synthetic rooms", ("rendering shards/rooms-*.parquet",), "shards/rooms-*.parquet")
 CLIPS = Kind("clips", "shards", ("shards/*.parquet",))
 ROOM_SCORES = Kind(
     "room-scores", "an evaluation on rooms", ("scores.json clips.png clips.webp",), "scores.json clips.png clips.webp"

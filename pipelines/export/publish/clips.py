@@ -226,7 +226,7 @@ def _previews(origin: Origin, rows: list[Row]) -> bytes:
 
 
 def _local_folder(out: str, dest: str) -> str:
-    """The folder that is written: DEST itself, or one in OUT from which the hub gets its files."""
+    """The folder that is written: DEST itself, or one in the dataset from which the hub gets its files."""
     if (repository := hub.repository(dest, "dataset")) is None:
         return dest
     if files.is_remote(out):

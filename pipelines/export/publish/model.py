@@ -36,7 +36,7 @@ log = logging.getLogger(__name__)
 
 
 _IMAGE = "first.png"
-"""An image that is published with the model, for the example in its card. It is rendered, so it may be redistributed."""
+"""An image that is published with the model, for the example in its card. It is synthetic, so it may be redistributed."""
 _CHECKED = (*integrity.LOADED, "model_index.json", "pipeline.py")
 _PROMPT = "a red ball rolls to the left, the camera pans right"
 

@@ -57,9 +57,9 @@ class Comparison:
         scale = 1 / (2 * self.zoom[:, None, None])
         weighted = gradients * self.weights[:, None]
         noise = np.vecdot(self.weights, self._errors**2) + _NOISE**2
-        trust = (_INDEPENDENT_SAMPLES * variance / noise)[:, None, None]
-        remaining = np.linalg.inv(trust * scale**2 * (weighted @ gradients.mT) + np.eye(2, dtype=np.float32))
-        shift = remaining @ (trust * scale * (weighted @ self._errors[..., None]))
+        gain = (_INDEPENDENT_SAMPLES * variance / noise)[:, None, None]
+        remaining = np.linalg.inv(gain * scale**2 * (weighted @ gradients.mT) + np.eye(2, dtype=np.float32))
+        shift = remaining @ (gain * scale * (weighted @ self._errors[..., None]))
         return shift[..., 0], variance * np.trace(remaining, axis1=1, axis2=2) / 2
 
 

@@ -21,7 +21,7 @@ _PIXELS_PER_QUERY = 16
 def choose_queries(clip: AnnotatedClip, scene: int = SCENE_QUERIES, moving: int = MOVING_QUERIES) -> Queries:
     """Up to this many random pixel centers of the latent frames; the same at every call.
 
-    They lie where scene flow is valid, so none is on an overlay, or on an object whose motion `curate` doubts.
+    They lie where scene flow is valid, so none is on an overlay, or on an object whose motion `curate` has excluded.
     """
     assert clip.motion is not None
     usable = clip.motion.scene_flow_valid[::KEY_STRIDE]

@@ -1,4 +1,4 @@
-"""A law: every argument and every option of a recipe that names a path takes an address, or refuses it before any work.
+"""A property: every argument and every option of a recipe that names a path takes an address, or refuses it before any work.
 
 An address counts as taken once the command turns to the bucket for it. The tests of each command show what it then does there.
 """
@@ -87,7 +87,9 @@ def command_lines(group: Any, above: str = "") -> Iterator[str]:
                 continue
             if parameter.opts[0].startswith("--"):
                 others = words[:-1] if parameter.name == "table" else words  # it replaces the image
-                if parameter.name == "camera":  # without RUN, the shipped model generates, which follows cameras
+                if (
+                    parameter.name == "camera"
+                ):  # without a run folder, the shipped model generates, which follows cameras
                     others = words[1:]
                 yield shlex.join([*name.split(), *others, parameter.opts[0], ADDRESS])
                 continue

@@ -1,4 +1,4 @@
-"""A law: after one input has changed, a command gives in its own folder what it gives in a new one, or refuses and changes nothing.
+"""After an input has changed, a command gives the same result in its own folder as in a new one, or changes nothing.
 
 A refusal is right only where the tables here expect it.
 """

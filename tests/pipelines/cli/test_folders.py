@@ -1,4 +1,4 @@
-"""A law: any command into any folder changes no file that is not its own.
+"""A property: any command into any folder changes no file that is not its own.
 
 The tables here say whose a folder is. They know nothing of the record.
 """
@@ -127,7 +127,7 @@ class World:
 def state(folder: Path) -> dict[str, tuple[int, int, int]]:
     """What changes when a file is written, also with the same bytes. A folder may get a record and a lock.
 
-    The journal of an OUT is left out, because it lists the copies that were made, for `remove`.
+    The journal of a dataset is left out, because it lists the copies that were made, for `remove`.
     """
     found = {str(path.relative_to(folder)): path.lstat() for path in folder.rglob("*") if not path.is_dir()}
     kept = {name: stat for name, stat in found.items() if ".worldreel/" not in name and name != "journal.jsonl"}

@@ -1,4 +1,4 @@
-"""A law: no label of an OUT is lost because a file goes away for a while. What comes back is used or set aside."""
+"""A property: no label of a dataset is lost because a file goes away for a while. What comes back is used or set aside."""
 
 import contextlib
 import os

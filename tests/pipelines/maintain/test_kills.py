@@ -1,4 +1,4 @@
-"""A law: if a change of an OUT is killed at any write, every reader gets each clip exactly once, and the command then finishes.
+"""If a change of a dataset is killed at any write, every reader gets each clip exactly once, and the command then finishes.
 
 Each case states the clips before and after it from the videos alone. `test_output.py` kills the record alone at every write.
 """

@@ -1,4 +1,4 @@
-"""A mirror of OUT that deletes nothing, as `rsync -a` and `aws s3 sync` keep one."""
+"""A mirror of the dataset that deletes nothing, as `rsync -a` and `aws s3 sync` keep one."""
 
 import shutil
 from pathlib import Path
