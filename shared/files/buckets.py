@@ -87,7 +87,7 @@ def resolve(uri: Uri) -> "tuple[FileSystem, str]":
     scheme, path = split(uri)
     if is_web(uri):
         raise InputError(
-            f"{os.fspath(uri)}: a web address can only be read, expected a local path, file://, s3:// or gs://"
+            f"{os.fspath(uri)}: such an address can only be read, expected a local path, file://, s3:// or gs://"
         )
     if scheme != "file" and "//" in path:
         raise InputError(f"{os.fspath(uri)}: has an empty name between two slashes, which cannot be read: rename it")
