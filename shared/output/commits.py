@@ -85,10 +85,10 @@ class Output:
                 )
 
     def check_replacement(self, key: str, replacement: Result) -> None:
-        """Raises WorseResult if the replacement lacks an input of the existing result, and a file of that result is left."""
+        """Raises WorseResult if the replacement lacks an input of the existing result, unless all its files were deleted."""
         existing = self.results.get(key, Result())
         lost = replacing.find_lost_inputs(existing, replacement)
-        if lost and any(files.exists(self.uri(name)) for name in existing.files):
+        if lost and (not existing.files or any(files.exists(self.uri(name)) for name in existing.files)):
             raise replacing.WorseResult(self.folder, lost)
 
     def reserve(self, names: Collection[str]) -> None:

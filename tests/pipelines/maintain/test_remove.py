@@ -51,7 +51,7 @@ def test_nothing_of_a_removed_video_is_left(source: Path, out: Path, tmp_path: P
     assert living.files_with(clip_id, out) == {"removed.jsonl", "journal.jsonl"}
     assert living.clips(out) == without(clips, ("a", 0), ("a", 5))
     assert living.selected(out) == without(selected, ("a", 0), ("a", 5))
-    assert "2 videos" in worldreel("status", out)
+    assert "2 found" in worldreel("status", out)
     assert (source / "a.mp4").exists()
 
 
