@@ -89,11 +89,6 @@ class Table:
         self.columns: dict[str, bool] = {}
         """All columns found so far, and whether they are known."""
 
-    @property
-    def unused(self) -> list[str]:
-        """Names of the columns that the caller does not read."""
-        return [name for name, known in self.columns.items() if name and not known]
-
     def __iter__(self) -> Iterator[Row]:
         if files.is_folder(self.uri):
             return self._rows_of_parts()

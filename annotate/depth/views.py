@@ -3,7 +3,7 @@
 Depth is ln z, NaN where it is not known. Coordinates are array indices, as in `annotate.flow.warping`.
 """
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import cached_property
 
 import cv2
@@ -31,7 +31,6 @@ class PosedFrames:
     rgb: UInt8[np.ndarray, "T h w 3"]
     world_from_cam: Float64[np.ndarray, "T 4 4"]
     intrinsics: Float64[np.ndarray, "T 4"]
-    _homographies: dict[int, np.ndarray] = field(default_factory=dict, init=False, repr=False)
 
     @classmethod
     def of(cls, clip: AnnotatedClip) -> "PosedFrames":
@@ -47,15 +46,11 @@ class PosedFrames:
         u, v = warping.pixel_grid(self.size)
         return np.stack((u, v, np.ones_like(u))).reshape(3, -1)
 
-    def _homographies_from(self, t: int) -> Float32[np.ndarray, "T 2 3 3"]:
-        """The plane homographies from frame t to all frames. Computing all takes hardly longer than computing one."""
-        if t not in self._homographies:
-            intrinsics = self.intrinsics - (0, 0, camera.CENTER, camera.CENTER)
-            others_from_t = camera.invert(self.world_from_cam) @ self.world_from_cam[t]
-            self._homographies[t] = camera.plane_homographies(others_from_t, intrinsics[t], intrinsics).astype(
-                np.float32
-            )
-        return self._homographies[t]
+    def _homographies(self, t: int, other: int) -> Float32[np.ndarray, "2 3 3"]:
+        """The plane homographies from frame t to another frame."""
+        intrinsics = self.intrinsics[[t, other]] - (0, 0, camera.CENTER, camera.CENTER)
+        other_from_t = camera.invert(self.world_from_cam[[other]]) @ self.world_from_cam[t]
+        return camera.plane_homographies(other_from_t, intrinsics[0], intrinsics[1:])[0].astype(np.float32)
 
     def resize(self, size: tuple[int, int]) -> "PosedFrames":
         intrinsics = camera.resized(self.intrinsics, self.size, size)
@@ -65,7 +60,7 @@ class PosedFrames:
 
     def project(self, log_z: Map, t: int, other: int) -> tuple[warping.Coordinates, Map]:
         """Projects the pixels of frame t into another frame. Returns their coordinates and their ln z there, NaN outside it."""
-        far, by_depth = self._homographies_from(t)[other]
+        far, by_depth = self._homographies(t, other)
         x, y, growth = (far @ self._pixels + by_depth[:, 2:] * np.exp(-log_z).ravel()).reshape(3, *self.size)
         growth = np.where(growth > NEAR_Z, growth, np.float32(np.nan))
         u, v = x / growth, y / growth

@@ -99,6 +99,26 @@ class PairFlows:
             return self._ask_model(wanted)  # without a copy: a clip's flow labels are hundreds of megabytes
         return np.stack([self._field(pair) for pair in wanted]) if wanted else np.zeros((0, *self.size, 2), np.float32)
 
+    def with_stride(self, stride: int) -> Flow:
+        """The forward and backward flow between every `stride`-th frame and the next such frame."""
+        starts = np.arange(0, max(len(self.rgb) - stride, 0), stride, dtype=np.int64)
+        ahead = np.stack((starts, starts + stride), axis=1)
+        both = self(self.rgb, np.concatenate((ahead, ahead[:, ::-1])))
+        return Flow(
+            forward=both.flow[: len(ahead)],
+            backward=both.flow[len(ahead) :],
+            stride=stride,
+            uncertainty=None if both.uncertainty is None else both.uncertainty[: len(ahead)],
+            source=self.source,
+        )
+
+    @cached_property
+    def adjacent(self) -> Flow:
+        """The flow between adjacent frames. All stages get the same object, so `warping.reduced` reduces it only once."""
+        flow = self.with_stride(1)
+        self.remember(flow)  # the cache then holds views of it instead of a second copy
+        return flow
+
     def _field(self, pair: Pair) -> Field:
         if pair not in self._known:
             self._compute(min(pair), max(pair))

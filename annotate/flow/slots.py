@@ -1,7 +1,5 @@
 """Computes a clip's flow labels, forward and backward: between adjacent frames and between adjacent latent frames."""
 
-import numpy as np
-
 from ...shared.clip import KEY_STRIDE, AnnotatedClip, Flow
 from ..annotator import FlowModel
 from ..labels import Labels
@@ -13,8 +11,8 @@ def compute_flow(clip: AnnotatedClip, flow: FlowModel) -> Labels:
     """`flow` (stride 1) and `key_flow` (stride `KEY_STRIDE`), unless the clip came with them."""
     pairs = PairFlows.of(clip.rgb, flow)
     return Labels(
-        flow=None if clip.flow else _with_stride(pairs, 1),
-        key_flow=None if clip.key_flow else _with_stride(pairs, KEY_STRIDE),
+        flow=None if clip.flow else pairs.with_stride(1),
+        key_flow=None if clip.key_flow else pairs.with_stride(KEY_STRIDE),
     )
 
 
@@ -26,17 +24,4 @@ def refined_flow(clip: AnnotatedClip, flow: FlowModel, long_side: int) -> Flow:
     assert clip.flow is not None
     if clip.flow.source != flow.source or flow.source == DisFlow.source:
         return clip.flow
-    return _with_stride(PairFlows.of(clip.rgb, flow).at_most(long_side), 1)
-
-
-def _with_stride(pairs: PairFlows, stride: int) -> Flow:
-    starts = np.arange(0, max(len(pairs.rgb) - stride, 0), stride, dtype=np.int64)
-    ahead = np.stack((starts, starts + stride), axis=1)
-    both = pairs(pairs.rgb, np.concatenate((ahead, ahead[:, ::-1])))
-    return Flow(
-        forward=both.flow[: len(ahead)],
-        backward=both.flow[len(ahead) :],
-        stride=stride,
-        uncertainty=None if both.uncertainty is None else both.uncertainty[: len(ahead)],
-        source=pairs.source,
-    )
+    return PairFlows.of(clip.rgb, flow).at_most(long_side).adjacent

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
-from jaxtyping import Float32, UInt8
+from jaxtyping import Float32
 
 from ...shared.errors import InputError
 from ..networks.batches import in_batches
@@ -15,6 +15,7 @@ from ..networks.cpu.idle_cores import map_frames
 from ..networks.sharing import shareable
 from ..networks.weights import Network, get, load_pretrained
 from .classes import MOVABLE
+from .segmenter import FRAMES_AT_ONCE, Frames
 
 if TYPE_CHECKING:  # torch loads with the first clip, not with the recipe
     from ..networks.detr import Detr
@@ -23,8 +24,6 @@ DEFAULT = "facebook/detr-resnet-50"
 SHORT_SIDE_PX, SHORT_SIDE_ON_CPU_PX = 800, 400
 """The short side of the default model's input. The smaller one takes a quarter of the time, and misses only small objects."""
 MIN_SCORE = 0.5
-FRAMES_AT_ONCE = 4
-"""The batch size on a GPU. A CPU takes one frame, which fits its cache."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -35,7 +34,6 @@ class Detection:
     score: float
 
 
-Frames = UInt8[np.ndarray, "K H W 3"]
 Detect = Callable[[Frames], list[list[Detection]]]
 """For each of some frames of one clip, the objects that can move, the most certain first."""
 
@@ -75,15 +73,11 @@ def load(model: str, device: str) -> Detect:
 
 def _load_default(device: str) -> tuple[Any, Any]:
     """The processor and the network."""
-    import torch
     from transformers import DetrImageProcessor
 
-    path = get(default_weights())
-    with torch.device("meta"):  # random weights would take longer than the real ones
-        net = _build()
-    net.load_checkpoint(path)
-    if device == "cpu":
-        net.tune_for_cpu()
+    from ..networks.loading import load_tuned
+
+    net = load_tuned(_build, get(default_weights()), device)
     side = SHORT_SIDE_ON_CPU_PX if device == "cpu" else SHORT_SIDE_PX
     return DetrImageProcessor(size={"shortest_edge": side, "longest_edge": 2 * side}), net.model
 

@@ -32,7 +32,7 @@ SIZE_PX, SIZE_ON_CPU_PX = 1024, 448
 windows fill it exactly, while those of 512 px need padding."""
 PROMPTS_AT_ONCE = 64
 FRAMES_AT_ONCE = 4
-"""The batch size of the encoder on a GPU. A CPU takes one frame, which fits its cache."""
+"""The batch size of SAM's encoder and of the detector on a GPU. A CPU takes one frame, which fits its cache."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -69,19 +69,14 @@ def weights_of(variant: Variant) -> Network:
 @shareable
 def load(variant: Variant, device: str) -> Segment:
     """SAM 2.1. Raises InputError if its weights cannot be had."""
-    import torch
-
     from ..networks.cpu import int8
+    from ..networks.loading import load_tuned
 
     try:
         path = get(weights_of(variant))
     except InputError as error:
         raise InputError(f"{error}; motion.objects=none does without it") from None
-    with torch.device("meta"):  # random weights would take longer than the real ones
-        net = _build(variant, SIZE_ON_CPU_PX if device == "cpu" else SIZE_PX)
-    net.load_checkpoint(path)
-    if device == "cpu":
-        net.tune_for_cpu()
+    net = load_tuned(lambda: _build(variant, SIZE_ON_CPU_PX if device == "cpu" else SIZE_PX), path, device)
     return Segmenter(f"SAM 2.1 {variant} {net.size_px} {int8.precision_on(device)}", net, device)
 
 

@@ -1,6 +1,6 @@
 """Loads published weights into networks. No code is unpickled, and keys and shapes must match exactly."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -59,6 +59,16 @@ def load_strictly(net: Net, state: Mapping[str, Tensor], name: str) -> Net:
         net.load_state_dict({key: tensor.to(own[key].dtype) for key, tensor in state.items()}, assign=True)
     else:
         net.load_state_dict(dict(state))
+    return net
+
+
+def load_tuned(build: Callable[[], Any], path: Path, device: str) -> Any:
+    """Builds a network, loads its checkpoint, and tunes the network for speed if it will run on a CPU."""
+    with torch.device("meta"):  # random weights would take longer than the real ones
+        net = build()
+    net.load_checkpoint(path)
+    if device == "cpu":
+        net.tune_for_cpu()
     return net
 
 

@@ -15,7 +15,7 @@ from worldreel.annotate.annotator import PairFlow
 from worldreel.annotate.cameras import keyframes
 from worldreel.annotate.cameras.bundle import Problem
 from worldreel.annotate.datasets.importing.flows import UNKNOWN_FLOW_PX
-from worldreel.annotate.flow import slots
+from worldreel.annotate.flow import slots, warping
 from worldreel.annotate.flow.pairs import PairFlows
 from worldreel.shared.clip import AnnotatedClip, Cameras, Flow
 from worldreel.shared.geometry import warp
@@ -147,3 +147,10 @@ def test_the_drift_of_large_frames_is_removed_at_half_their_size(error_px: float
     model = Model(lambda first, last: exact(first, last) + error_px)
     (found,) = PairFlows(rgb, model).get(np.array([(0, 4)]))
     assert np.abs(found - exact(0, 4))[8:-8, 16:-16].mean() < left_px
+
+
+def test_both_mask_stages_share_one_reduction_of_the_refined_flow() -> None:
+    clip, model = with_lost_object()
+    pairs = PairFlows.of(clip.rgb, model)
+    first, second = (warping.reduced(slots.refined_flow(clip, pairs, 384), (16, 24)) for _ in range(2))
+    assert first is second
