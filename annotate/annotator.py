@@ -86,9 +86,9 @@ class Annotator(Config):
     """Advice for out-of-memory errors: the options that lower the annotator's GPU memory. Batches shrink by themselves."""
 
     cpus: Annotated[float, RECORDED] = 1.0
-    """CPU cores that a worker reserves for this annotator."""
+    """Number of CPU cores that a worker reserves for this annotator."""
     gpus: float = 0.0
-    """Share of a GPU that is reserved for this annotator; 0 runs it on the CPU."""
+    """Share of a GPU that a worker reserves for this annotator. With 0, the annotator runs on the CPU."""
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
@@ -105,7 +105,9 @@ class Annotator(Config):
 
     def load(self) -> Any:
         """The loaded model. Raises InputError, one sentence, if it cannot be loaded."""
-        raise InputError(f"{type(self).__name__} has no load(), which every annotator needs")
+        raise InputError(
+            f"The annotator class {type(self).__name__} has no load() method. Add one that returns the loaded model."
+        )
 
     def label_options(self) -> dict[str, Any]:
         """The options that its labels depend on. Those marked FREE are given at their defaults, as in the keys of earlier

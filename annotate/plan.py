@@ -92,7 +92,10 @@ class Plan:
         for stage in self.stages:
             for label in stage.requires:
                 if not any(label in other.provides for other in givers(label, stage)):
-                    raise InputError(f"{stage} requires {label}, which no stage provides; add one that does")
+                    raise InputError(
+                        f"The stage {stage} requires {label}, which no stage provides. Add an annotator for that label to the "
+                        "recipe."
+                    )
                 after[stage] += givers(label, stage)
         for stage in self.stages:
             for label in (*stage.uses, *(stage.provides if stage.is_fallback else ())):
@@ -110,7 +113,8 @@ def _without_replaced(stages: list[Stage]) -> Iterator[Stage]:
         for name in (*stage.provides, *(f"the score {score}" for score in stage.scores or ())):
             if (other := owners.setdefault(name, stage)) is not stage:
                 raise InputError(
-                    f"{other} and {stage} both provide {name}, expected one; choose another kind for one of them"
+                    f"The stages {other} and {stage} both provide {name}, but a label can have only one source. Change the"
+                    " option `kind` of one of them."
                 )
         yield stage
 
@@ -131,6 +135,9 @@ def _ordered(after: dict[Stage, list[Stage]]) -> tuple[Stage, ...]:
         ready = next((stage for stage in waiting if all(other in order for other in after[stage])), None)
         if ready is None:
             cycle = " and ".join(str(stage) for stage in waiting if stage in _ancestors(stage, after))
-            raise InputError(f"{cycle} require each other's labels; choose another kind for one of them")
+            raise InputError(
+                f"The stages {cycle} require each other's labels, so none of them can run first. Change the option "
+                "`kind` of one of them."
+            )
         order.append(ready)
     return tuple(order)

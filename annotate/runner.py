@@ -63,7 +63,10 @@ class Runner:
         whole = brought
         for stage, result in work.results.items():
             for name in result.labels.scores.keys() & whole.scores.keys():
-                raise InputError(f"{clip.id}: {stage} gave the score {name}, which exists already; rename it")
+                raise InputError(
+                    f"{clip.id}: {stage} gave the score {name}, which exists already. Give the score another name in your "
+                    "annotator."
+                )
             whole |= result.labels
         return replace(labels.compose(clip, whole), provenance=provenance.record(work.results, keys))
 
@@ -91,7 +94,10 @@ class Runner:
         undeclared |= {f"the score {name}" for name in given.scores if name not in (stage.scores or ())}
         if undeclared:
             names = ", ".join(sorted(undeclared))
-            raise InputError(f"{inputs.id}: {stage} returned {names}, expected only what its class declares")
+            raise InputError(
+                f"{inputs.id}: {stage} returned {names}, expected only the labels and scores that its class declares "
+                "in `provides`, `offers` and `scores`"
+            )
         return given
 
 
@@ -129,7 +135,9 @@ class _Work:
         given = self._runner.call(stage, Inputs.of_labels(self._clip, known), self._flow)
         taken = set(self._plan.outputs(stage)) - self.present(before=stage)
         for name in taken.intersection(stage.provides, LABELS) - (known | given).by_name().keys():
-            raise InputError(f"{self._clip.id}: {stage} gave no {name}, which it is chosen for")
+            raise InputError(
+                f"{self._clip.id}: {stage} gave no {name}, although the recipe relies on this stage for that label"
+            )
         owned = _map_arrays(partial(np.require, requirements="W"), given.only(fields_of(taken)))
         self.keep(stage, Result(owned))
         self._clock.lap(stage.name)

@@ -18,7 +18,11 @@ def declared_labels(stage: Stage, clip: AnnotatedClip, done: AnnotatedClip) -> L
     changed = {f.name for f in fields(AnnotatedClip) if getattr(done, f.name) is not getattr(clip, f.name)}
     replaced = {name for name, score in clip.scores.items() if done.scores.get(name, score) != score}
     if ignored := sorted(changed - allowed | replaced):
-        log.warning("%s does not provide %s, so its changes to that are not stored", stage, ", ".join(ignored))
+        log.warning(
+            "%s does not provide %s according to its class, so its changes to that label are not stored",
+            stage,
+            ", ".join(ignored),
+        )
     scores = {name: score for name, score in done.scores.items() if name not in clip.scores}
     found = replace(Labels.of(done), caption=done.caption, scores=scores)
     if found.scene_flow is not None and found.scene_flow.valid.any():

@@ -196,7 +196,9 @@ def load_frames(
     """
     mapping = clip.source_map
     if mapping is None and videos.is_frame_folder(clip.source):
-        raise InputError(f"{clip.source}: a scene of a dataset, expected a video to read frames from again")
+        raise InputError(
+            f"{clip.source}: is a scene of a dataset, but the original frames can be read again only from a video"
+        )
     video = probe(clip.source)
     if mapping is None:  # earlier releases stored no map, and cropped only at the center
         mapping = SourceMap.centered((video.height, video.width), clip.shape[1:], pixel_aspect=video.pixel_aspect)
@@ -207,6 +209,9 @@ def load_frames(
         if video.pts[first : first + 1].tolist() != [mapping.first_pts]:
             video = video.without_lost()  # as a clip of an earlier release counts
         if video.pts[first : first + 1].tolist() != [mapping.first_pts]:
-            raise InputError(f"{clip.source}: is another video now, expected the one that clip {clip.id} was cut from")
+            raise InputError(
+                f"{clip.source}: is another video now than when clip {clip.id} was cut from it. Restore the original "
+                "file."
+            )
     video = replace(video, height=mapping.source_size[0], width=mapping.source_size[1])
     return videos.read(video, clip.frames, mapping.resampler(size or mapping.full_size))

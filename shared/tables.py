@@ -149,7 +149,7 @@ class Table:
                 yield f"{self.uri}, {location}", [cell.strip() for cell in cells]
         except csv.Error as error:
             if "field limit" in str(error):
-                reason = f"holds a longer text than {MAX_CELL:,} characters, the most in a cell"
+                reason = f"a cell holds a longer text than the limit of {MAX_CELL:,} characters"
             else:
                 reason = f"{error}; close every quote, and write a quote within a text twice"
             raise InputError(f"{self.uri}, line {above + rows.line_num}: {reason}") from None
@@ -228,7 +228,8 @@ def lines(uri: str) -> Iterator[str]:
         start = stream.peek(4)[:4]
         if start in _SPREADSHEETS:
             raise InputError(
-                f"{uri}: a spreadsheet program's own file; save the sheet as CSV, and name that file instead"
+                f"{uri}: the file formats of spreadsheet programs are not supported; save the sheet as CSV, and pass "
+                "that file instead"
             )
         encoding = _unicode_encoding(start)
         # Latin-1 keeps every byte as it is, so that line ends are found before the encoding of a line is known
@@ -240,7 +241,7 @@ def lines(uri: str) -> Iterator[str]:
             except UnicodeError as error:
                 raise InputError(f"{where}: not valid {encoding} ({error}); save the file as UTF-8") from None
             if len(line) > MAX_LINE:
-                raise InputError(f"{where}: is longer than {MAX_LINE:,} characters, the most that is read")
+                raise InputError(f"{where}: is longer than {MAX_LINE:,} characters, which is the limit for one line")
             if not line:
                 return
             yield line if encoding else decode(line.encode("latin-1"), where)
@@ -302,7 +303,7 @@ def parse_json(content: str, where: str) -> Any:
         location = f"line {error.lineno}, character {error.colno}" if error.lineno > 1 else f"character {error.colno}"
         raise InputError(f"{where}: not JSON ({error.msg} at {location})") from None
     except RecursionError:
-        raise InputError(f"{where}: nested too deeply for JSON that people write") from None
+        raise InputError(f"{where}: the JSON is nested too deeply to be read") from None
 
 
 def has_value(cell: Any) -> bool:
@@ -339,7 +340,9 @@ def parse_number(text: str, decimal_comma: bool = False) -> float:
     if not re.fullmatch(r"[-+]?\d+,\d+([eE][-+]?\d+)?", text):
         raise InputError("expected a number")
     if not decimal_comma and re.fullmatch(r"[-+]?[1-9]\d{0,2},\d{3}", text):
-        raise InputError("which can be a thousand or a decimal comma; write it with a decimal point")
+        raise InputError(
+            "which is ambiguous, because the comma could separate thousands or decimals; write it with a decimal point"
+        )
     return float(text.replace(",", "."))
 
 
@@ -387,7 +390,9 @@ def decode(data: bytes, where: str) -> str:
     except UnicodeDecodeError:
         decoded = data.decode("cp1252", errors="replace")
     if _NOT_WESTERN.search(decoded):
-        raise InputError(f"{where}: not UTF-8, and hardly Windows-1252; save the file as UTF-8")
+        raise InputError(
+            f"{where}: the text is not UTF-8, and does not look like Windows-1252 either; save the file as UTF-8"
+        )
     return decoded
 
 

@@ -14,7 +14,8 @@ from ..networks.weights import device_of
 
 
 class FlowBA(Annotator):
-    """Dense bundle adjustment on optical flow. It uses a network's depth if the recipe has one, and needs no weights."""
+    """Estimates cameras by dense bundle adjustment on optical flow. It needs no weights, and starts from a depth
+    network's output if the recipe has one."""
 
     provides: ClassVar = ("cameras",)
     requires: ClassVar = ("flow", "attached")
@@ -26,9 +27,10 @@ class FlowBA(Annotator):
 
     kind: Literal["flow_ba"] = "flow_ba"
     long_side_px: Annotated[int, Field(ge=160, le=640)] = 384
-    """Larger clips are reduced to this long side."""
+    """Cameras are estimated on frames that are downscaled to at most this many pixels on their long side."""
     horizontal_fov_deg: Annotated[float, Field(gt=5, lt=150)] | None = None
-    """The known field of view of the source's frames; None: self-calibrated. Intrinsics in a list of videos win over it."""
+    """Horizontal field of view of all source videos in degrees, if you know it. With null, it is estimated for each
+    clip. Intrinsics in a list of videos take precedence."""
 
     def load(self) -> Annotate:
         return _FlowBA(self)

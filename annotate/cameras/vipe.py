@@ -22,7 +22,8 @@ from ..stage import Stage
 
 
 class Vipe(Annotator):
-    """ViPE 1.2 (nv-tlabs/vipe) in a Python of its own, which needs CUDA. It gives cameras, depth, instances and sky."""
+    """Estimates cameras, depth, object instances and the sky with ViPE 1.2 (nv-tlabs/vipe). ViPE needs CUDA and its
+    own Python environment."""
 
     licence: ClassVar[str] = "AGPL-3.0 AND CC-BY-NC-4.0"
     provides: ClassVar = ("cameras",)
@@ -34,25 +35,30 @@ class Vipe(Annotator):
     gpus: float = 1.0
     """The share of a GPU that a worker reserves for ViPE."""
     accept_licence: bool = False
-    """Set it when you have read the notice and may use ViPE for what you do."""
+    """Set this to true to confirm that ViPE's licence terms allow your use. Its weights are for non-commercial use
+    only."""
     python: str = "python"
     """The interpreter of ViPE's environment, such as /opt/vipe/bin/python."""
     preset: Literal["default", "no_vda", "static_vda", "lyra", "dav3", "wide_angle"] = "default"
-    """The name of one of ViPE's own pipelines."""
+    """Which of ViPE's pipelines to run. docs/external-models.md compares them."""
     dense_depth: bool = True
-    """Whether ViPE gives depth too. False saves time and downloads when the recipe's `depth` is another network."""
+    """Whether ViPE also estimates depth. If the recipe has another depth network, set this to false to save time and
+    downloads."""
     semantic_masks: bool = False
-    """Mark all of ViPE's people, animals and vehicles as dynamic, as the paper does. False: only those that are seen to move."""
+    """If true, every person, animal and vehicle that ViPE finds is labeled as dynamic, as in the paper. If false,
+    only those that actually move are."""
     overrides: tuple[str, ...] = ()
     """Overrides of ViPE's configuration, such as pipeline.slam.ba.dense_disp_alpha=0.01."""
     weights_dir: str | None = None
-    """A folder for ViPE's weights, with its TORCH_HOME as torch/ and its HF_HOME as hf/. `tools weights fetch` fills it."""
+    """Folder that holds ViPE's weights, for machines without internet access. `worldreel tools weights fetch` fills
+    it. With null, the usual caches of torch and Hugging Face are used."""
     timeout_s: Annotated[float, Field(gt=0)] | None = None
-    """Seconds that one clip may take; None: 120, and 2 for each frame."""
+    """Time limit for one clip, in seconds. With null, the limit is 120 seconds plus 2 seconds per frame."""
     clips_per_process: Annotated[int, Field(ge=1)] = 200
     """ViPE is restarted after this many clips, because it leaks memory."""
     command: tuple[str, ...] | None = None
-    """A command that starts another driver of ViPE in place of worldreel's. That driver provides its own weights."""
+    """Command that starts your own script for running ViPE, which must then find its own weights. With null,
+    worldreel's script is used."""
 
     @field_validator("preset", mode="before")
     @classmethod
@@ -77,7 +83,7 @@ class Vipe(Annotator):
 
     def check(self) -> None:
         if not self.accept_licence:
-            raise InputError(f"{NOTICE} Set cameras.accept_licence=true if that suits you.")
+            raise InputError(f"{NOTICE} Set cameras.accept_licence=true if these terms allow your use.")
 
     @shareable
     def load(self) -> Annotate:
@@ -126,6 +132,7 @@ def _mark_instances(clip: AnnotatedClip, flow: FlowModel) -> Labels:
     """Labels every instance as dynamic. Raises InputError if ViPE gave no instances."""
     if (found := clip.instances) is None:
         raise InputError(
-            f"{clip.id}: ViPE gave no instances, which cameras.semantic_masks needs; use the preset default"
+            f"{clip.id}: ViPE gave no instances (object masks), but cameras.semantic_masks needs them. Set "
+            "cameras.preset=default."
         )
     return Labels(dynamic=Dynamic(mask=found.ids > 0, instances=found, sky=found.sky, source=found.source))

@@ -38,7 +38,8 @@ class Exclusion(Config):
     """Scenes to exclude, and the reason."""
 
     scenes: tuple[str, ...] = ()
-    """Folder names below SOURCE, `a` or `a/b`; * matches any characters within a name."""
+    """Folders of the scenes to exclude, relative to the dataset's root, such as `a` or `a/b`. A `*` matches any
+    characters within a name."""
     why: str
     """The reason, which the index records for these scenes."""
 
@@ -208,7 +209,8 @@ class Choice(Config):
     """Options that select scenes of a dataset."""
 
     only: tuple[str, ...] = ()
-    """Folders or scenes below SOURCE to use, written like exclusions: train, train/a*. If empty, all scenes are used."""
+    """Use only these folders or scenes, given relative to the dataset's root, such as `train` or `train/a*`. If the
+    list is empty, all scenes are used."""
     exclude: tuple[Exclusion, ...] = ()
     """Scenes to exclude, with the reason. Setting this replaces the dataset's default list."""
     exclude_list: str | None = None

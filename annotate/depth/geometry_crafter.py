@@ -44,7 +44,7 @@ SVD_FILES: dict[str, Any] = {
 
 
 class GeometryCrafter(Annotator):
-    """Depth of a whole clip at once (arXiv 2504.01016), official weights."""
+    """Estimates the depth of a whole clip at once with GeometryCrafter (arXiv 2504.01016)."""
 
     licence: ClassVar[str] = f"{ACADEMIC}; {STABILITY}; prior: MIT AND Apache-2.0"
     provides: ClassVar = ("raw_depth",)
@@ -55,42 +55,49 @@ class GeometryCrafter(Annotator):
     gpus: float = 1.0
     """Share of a GPU that a worker reserves for GeometryCrafter."""
     accept_licence: bool = False
-    """Set it when you have read the notice and may use GeometryCrafter for what you do."""
+    """Set this to true to confirm that GeometryCrafter's licence allows your use. It permits only academic, research
+    and educational use."""
     variant: Literal["determ", "diff"] = "determ"
     """`determ` makes one deterministic pass, and `diff` denoises in five steps. They are about equally accurate."""
     max_side_px: Annotated[int, Field(ge=64)] = 1024
-    """Clips are processed with sides rounded up to multiples of 64, and reduced if one is longer than this."""
+    """Longest side, in pixels, at which the network processes a clip. Larger clips are downscaled. Both sides are
+    rounded up to multiples of 64."""
     window: Annotated[int, Field(ge=1), RECORDED] = 110
-    """Frames in one call of the UNet."""
+    """Number of frames that the UNet processes at once. Longer clips are divided into overlapping windows of this
+    length."""
     overlap: Annotated[int, Field(ge=0), RECORDED] = 25
-    """Frames that neighboring windows share."""
+    """Number of frames by which consecutive windows of a long clip overlap."""
     decode_chunk: Annotated[int, Field(ge=1), RECORDED] = 8
-    """Frames that are decoded together. They see each other, so the result depends on this number. If memory runs
-    out it is halved, and the clip's `depth.source` says so."""
+    """Number of frames that the VAE decodes together, which affects the result. If GPU memory runs out, the number
+    is halved, and the clip's `depth.source` records that."""
     frames_at_once: Annotated[int, Field(ge=1), FREE] = 4
-    """Frames in one call of the encoders, which take each frame on its own: more use a large GPU better."""
+    """Batch size of the image encoders, in frames. A larger batch is faster on a large GPU."""
     steps: Annotated[int, Field(ge=2)] = 5
-    """Steps from noise to latents (`diff` only)."""
+    """Number of denoising steps. Only the variant `diff` uses it."""
     guidance: Annotated[float, Field(ge=1)] = 1.0
-    """Classifier-free guidance (`diff` only); 1 is off."""
+    """Scale of classifier-free guidance; 1 turns guidance off. Only the variant `diff` uses it."""
     seed: int = 42
-    """Seed of the noise (`diff` only), which is drawn on the CPU to be the same on every device."""
+    """Seed of the initial noise, which is the same on every device. Only the variant `diff` uses it."""
     fixed_focal: bool = True
-    """One focal length for the whole clip; set it to false for zooms."""
+    """Whether the whole clip has one focal length. Set this to false for footage that zooms."""
     refine: bool = True
-    """Correct the depth by the cameras' geometry, in layers. False: it keeps its shape, and only gets the cameras' scale."""
+    """Whether to correct the network's depth with triangulation from the cameras. If false, the depth is only
+    rescaled to match the cameras."""
     low_memory: Annotated[bool, FREE] = False
-    """Keep one network in memory at a time, and load it again for each clip."""
+    """If true, only one of GeometryCrafter's networks is in memory at a time. This is slower, because each network
+    is loaded again for every clip."""
     precision: Annotated[Literal["float32", "float16"], RECORDED] = "float16"
     """Precision of the UNet and of CLIP; the VAEs and the prior are float32."""
     moge_weights: str | None = None
-    """Weights of the prior, MoGe version 1: a hub id or a file; None: the published ViT-L."""
+    """Hugging Face ID or file with the weights of MoGe-1, which GeometryCrafter uses as a prior. With null, the
+    published ViT-L weights are used."""
 
     @model_validator(mode="after")
     def _windows_end(self) -> "GeometryCrafter":
         if self.overlap >= self.window:
             raise InputError(
-                f"windows of {self.window} frames overlap by {self.overlap}, expected less than their length"
+                f"windows of {self.window} frames overlap by {self.overlap}; depth.overlap must be smaller than "
+                "depth.window"
             )
         return self
 
@@ -145,7 +152,7 @@ class GeometryCrafter(Annotator):
 
     def check(self) -> None:
         if not self.accept_licence:
-            raise InputError(f"{NOTICE} Set depth.accept_licence=true if that suits you.")
+            raise InputError(f"{NOTICE} Set depth.accept_licence=true if these terms allow your use.")
 
     @shareable
     def load(self) -> Annotate:

@@ -35,7 +35,8 @@ PUBLISHED = {
 
 
 class MoGe2(Annotator):
-    """Metric depth from single frames (arXiv 2507.02546): S for a CPU, L for a GPU. Code and weights MIT."""
+    """Estimates depth in meters from single frames with MoGe-2 (arXiv 2507.02546). Its code and weights have the MIT
+    licence."""
 
     licence: ClassVar[str] = "MIT"
     accept_licence: ClassVar[bool] = True
@@ -48,20 +49,22 @@ class MoGe2(Annotator):
 
     kind: Literal["moge2"] = "moge2"
     variant: Literal["S", "B", "L"] = "S"
-    """Size of the network: small, base, large."""
+    """Size of the network: S (small, suited to a CPU), B (base) or L (large, suited to a GPU)."""
     weights: str | None = None
-    """A hub id or a file of your own; None: the published weights."""
+    """Hugging Face ID or file of your own weights. With null, the published weights are used."""
     weights_licence: str = "unknown"
-    """The licence of your own weights, by which `curate` decides."""
+    """Licence of your own weights, if you set `weights`. `curate` can filter clips by this licence."""
     num_tokens: Annotated[int, Field(ge=400, le=3600)] = 1200
-    """Patches of 14 x 14 pixels that a frame is resized to: more is finer and slower. Trained for 1200 to 3600."""
+    """Resolution at which the network sees a frame, as a number of 14 x 14 patches. More patches give finer depth,
+    but take longer. The network was trained on 1200 to 3600."""
     every: Annotated[int, Field(ge=1)] | None = None
-    """The network sees every n-th frame, and flow carries depth to those between. None: all on a GPU, every sixteenth on a CPU."""
+    """Run the network on every n-th frame; depth is propagated to the frames in between. With null, n is 1 on a GPU
+    and at most 16 on a CPU."""
     frames_at_once: Annotated[int, Field(ge=1), FREE] = 1
-    """Frames in one call of the network on a GPU: more use a large one better."""
+    """Batch size on a GPU, in frames. A larger batch is faster on a large GPU. A CPU ignores this option."""
     precision: Annotated[Literal["float32", "bfloat16", "float16"] | None, RECORDED] = None
-    """Precision of all but the last layers, which stay float32: a rounded log z turns surfaces into stairs. None: float16 on a
-    GPU, as its authors run it, and float32 on a CPU."""
+    """Floating-point precision of the network; its last layers always use float32. With null, it is float16 on a GPU
+    and float32 on a CPU."""
 
     @property
     def dtype(self) -> str:

@@ -13,7 +13,8 @@ from ..labels import Labels
 
 
 class Multiview(Annotator):
-    """Depth of static pixels from the clip's cameras and flow. It needs no weights."""
+    """Triangulates the depth of static pixels from the clip's cameras and optical flow. It needs no weights, but the
+    camera must travel."""
 
     provides: ClassVar = ("raw_depth",)
     requires: ClassVar = ("flow", "cameras", "camera_flags", "dynamic")
@@ -24,9 +25,10 @@ class Multiview(Annotator):
 
     kind: Literal["multiview"] = "multiview"
     long_side_px: Annotated[int, Field(ge=160, le=640)] = 384
-    """Larger clips are reduced to this long side. With the value of `cameras`, both share the same flow."""
+    """Depth is triangulated on frames that are downscaled to at most this many pixels on their long side. Keep it
+    equal to `cameras.long_side_px`, so that optical flow is computed only once."""
     max_rel_sigma: Annotated[float, Field(gt=0)] = 0.15
-    """Depth is valid where its relative standard deviation is below this."""
+    """Largest uncertainty at which a triangulated depth is kept, as its standard deviation divided by the depth."""
 
     def load(self) -> Annotate:
         return partial(_with_depth, self)

@@ -23,7 +23,8 @@ from ..stage import Stage
 
 
 class Transformers(Annotator):
-    """A model of `AutoModelForDepthEstimation`, one frame at a time."""
+    """Estimates the depth of single frames with any model that `AutoModelForDepthEstimation` of transformers can
+    load."""
 
     provides: ClassVar = ("raw_depth",)
     uses: ClassVar = ("flow",)
@@ -32,18 +33,20 @@ class Transformers(Annotator):
 
     kind: Literal["transformers"] = "transformers"
     model: str = "depth-anything/Depth-Anything-V2-Small-hf"
-    """A hub id, or a folder that holds what `save_pretrained` wrote."""
+    """Hugging Face ID of the model, or a folder that `save_pretrained` wrote."""
     revision: str | None = None
-    """The model's commit on the hub. Pin it for labels that must be repeatable."""
+    """Commit of the model on the Hugging Face Hub. Set it to make the results reproducible. With null, a new dataset
+    folder uses the latest commit."""
     weights_licence: str = "unknown"
-    """The licence on the model's card, by which `curate` decides."""
+    """Licence of the model's weights, as its model card states it. `curate` can filter clips by this licence."""
     relative: bool | None = None
-    """Whether the model gives inverse depth of unknown scale and shift. Both are found by triangulation, so clips of a static
-    camera get no depth. None: as the model's own configuration says."""
+    """Whether the model predicts relative inverse depth instead of meters. Its scale and shift are then found by
+    triangulation, so clips from a fixed camera get no depth. With null, the model's configuration decides."""
     every: Annotated[int, Field(ge=1)] | None = None
-    """The network sees every n-th frame, and flow carries depth to those between. None: all on a GPU, every sixteenth on a CPU."""
+    """Run the network on every n-th frame; depth is propagated to the frames in between. With null, n is 1 on a GPU
+    and at most 16 on a CPU."""
     frames_at_once: Annotated[int, Field(ge=1), FREE] = 1
-    """Frames in one call of the network: more use a large GPU better."""
+    """Batch size of the network, in frames. A larger batch is faster on a large GPU."""
 
     def terms(self) -> str:
         return self.weights_licence

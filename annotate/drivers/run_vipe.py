@@ -22,7 +22,7 @@ def load():
     preset, *overrides = sys.argv[1:]
     config = parse_typed_config("default", hydra_args=[f"pipeline={preset}", *FIXED, *overrides]).pipeline
     if not torch.cuda.is_available():
-        raise RuntimeError("ViPE needs a CUDA device, and its torch sees none")
+        raise RuntimeError("ViPE needs a CUDA device, but the torch in its environment finds no GPU")
     from vipe.pipeline import make_pipeline
 
     pipeline = make_pipeline(config)

@@ -56,12 +56,12 @@ class _ExternalModel(Annotator):
 
     kind: Literal["external"] = "external"
     command: Annotated[tuple[str, ...], Field(min_length=1)]
-    """Starts the driver: a Python, and a script with its arguments. The name is enough for scripts of worldreel:
-    depth_anything_3.py."""
+    """Command that starts the model, as a list: the Python of its environment, a script, and the script's arguments.
+    For a script that comes with worldreel, such as depth_anything_3.py, the name is enough."""
     weights_licence: str = "unknown"
-    """The licence of the model's weights, by which `curate` decides."""
+    """Licence of the model's weights, as its model card states it. `curate` can filter clips by this licence."""
     timeout_s: Annotated[float, Field(gt=0)] | None = None
-    """Seconds that one clip may take; None: 120, and 2 for each frame."""
+    """Time limit for one clip, in seconds. With null, the limit is 120 seconds plus 2 seconds per frame."""
 
     def terms(self) -> str:
         return self.weights_licence
@@ -79,10 +79,8 @@ class _ExternalModel(Annotator):
 
 
 class External(_ExternalModel):
-    """Depth, cameras, masks and scene flow of an external model.
-
-    It must give what its key in the recipe names. The rest is taken where the recipe has no other network for it.
-    """
+    """Gets depth or cameras from a model that runs in its own Python environment. Any other labels that the model
+    writes are used too, unless the recipe has another network for them."""
 
     provides: ClassVar = tuple(_MAIN_ARRAYS)
 
@@ -100,7 +98,7 @@ class External(_ExternalModel):
 
 
 class ExternalFlow(_ExternalModel):
-    """Flow of an external model."""
+    """Gets optical flow from a model that runs in its own Python environment."""
 
     def load(self) -> FlowModel:
         """Raises InputError if the driver cannot load its model."""
@@ -121,7 +119,7 @@ def _run(driver: "Driver", clip: Clip, timeout_s: float | None, more: dict[str, 
 def _warn_of_unread(source: str, names: list[str]) -> None:
     if names:
         found = f"{source} wrote arrays that are not read: {', '.join(sorted(names))}"
-        report_unread(f"{found}; docs/drivers.md lists the names, and which need others")
+        report_unread(f"{found}; docs/external-models.md lists the accepted array names and their requirements")
 
 
 @dataclass

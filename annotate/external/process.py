@@ -142,7 +142,13 @@ class _Process:
             )
         except OSError as error:
             self._log.close()
-            raise DriverError("load", f"{name}: {command[0]}: {error.strerror}, expected the model's Python") from None
+            raise DriverError(
+                "load",
+                (
+                    f"{name}: cannot start {command[0]}: {error.strerror}. The command must begin with the Python of the "
+                    "model's environment."
+                ),
+            ) from None
         self._lines: queue.Queue[str | None] = queue.Queue()
         """The lines of the driver's standard output; None marks its end."""
         threading.Thread(target=self._read_lines, daemon=True).start()
@@ -160,7 +166,9 @@ class _Process:
         try:
             line = self._lines.get(timeout=timeout_s)
         except queue.Empty:
-            raise DriverError("timeout", f"{self._name} gave no answer within {timeout_s:g} s and was ended") from None
+            raise DriverError(
+                "timeout", f"{self._name} gave no answer within {timeout_s:g} s and was stopped"
+            ) from None
         if line is None:
             raise self._death()
         try:

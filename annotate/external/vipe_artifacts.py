@@ -66,7 +66,7 @@ def _read_poses(path: Path, frames: int) -> Float64[np.ndarray, "T 4 4"]:
     rotation = poses[:, :3, :3]
     off = np.abs(rotation @ rotation.transpose(0, 2, 1) - np.eye(3)).max()
     if off > 1e-3 or (np.linalg.det(rotation) <= 0).any():
-        raise InputError(f"{path}: holds no rotations, R Rᵀ is {off:.2g} away from the identity")
+        raise InputError(f"{path}: ViPE wrote invalid camera rotations (R Rᵀ differs from the identity by {off:.2g})")
     return world_from_cam(np.linalg.inv(poses))
 
 
@@ -89,7 +89,10 @@ def _read_intrinsics(
     focal = intrinsics[:, :2] / max(height, width)
     if focal.min() < 0.2 or focal.max() > 10:
         worst = intrinsics[:, :2].flat[int(np.abs(np.log(np.maximum(focal, 1e-9))).argmax())]
-        raise InputError(f"{path}: a focal length of {worst:g} px is implausible for {width}x{height}")
+        raise InputError(
+            f"{path}: ViPE estimated a focal length of {worst:g} px, which is implausible for frames of "
+            f"{width}x{height} pixels"
+        )
     return intrinsics, scores
 
 
@@ -115,9 +118,11 @@ def _read_array(path: Path, shape: tuple[int, ...]) -> np.ndarray:
             data = file["data"].astype(np.float64)
             numbers = file["inds"].tolist()
     except (OSError, KeyError, ValueError, zipfile.BadZipFile) as error:
-        raise InputError(f"{path}: not what ViPE writes ({error})") from None
+        raise InputError(f"{path}: this output file of ViPE cannot be read ({error})") from None
     if data.shape != shape or numbers != list(range(shape[0])):
-        raise InputError(f"{path}: holds {data.shape} of {len(numbers)} frames, expected {shape}")
+        raise InputError(
+            f"{path}: ViPE wrote an array of shape {data.shape} for {len(numbers)} frames, expected the shape {shape}"
+        )
     if not np.isfinite(data).all():
         raise InputError(f"{path}: holds values that are not finite")
     return data
@@ -130,7 +135,7 @@ def _read_frames(
         with zipfile.ZipFile(path) as file:
             frames = [decode(file.read(f"{i:05d}.{suffix}")) for i in range(shape[0])]
     except (OSError, KeyError, ValueError, IndexError, struct.error, zlib.error, zipfile.BadZipFile) as error:
-        raise InputError(f"{path}: not {shape[0]} frames as ViPE writes them ({error})") from None
+        raise InputError(f"{path}: ViPE's output is damaged, or is not {shape[0]} frames long ({error})") from None
     sizes = {frame.shape for frame in frames}
     if sizes != {shape[1:]}:
         raise InputError(f"{path}: frames of {sorted(sizes)}, expected {shape[1:]}")

@@ -60,9 +60,15 @@ def _check_size(clip: AnnotatedClip) -> None:
     """Raises InputError for a clip that ViPE can never take, and MemoryError if too little memory is free now."""
     frames, height, width = clip.shape
     if not 3 <= frames <= MAX_FRAMES:
-        raise InputError(f"{clip.id}: {frames} frames, ViPE takes 3 to {MAX_FRAMES}")
+        raise InputError(
+            f"{clip.id}: the clip has {frames} frames, but ViPE takes 3 to {MAX_FRAMES}. Change cut.frames or "
+            "cut.min_frames."
+        )
     if height % 2 or width % 2:
-        raise InputError(f"{clip.id}: {width}x{height}, ViPE takes even sides only")
+        raise InputError(
+            f"{clip.id}: the clip has {width}x{height} pixels, but ViPE needs even sides. Set cut.width and "
+            "cut.height to even numbers."
+        )
     needed = clip.rgb.size // 3 * HOST_BYTES_PER_PIXEL
     free = _free_bytes()
     if needed > free:

@@ -19,8 +19,8 @@ class Dis(Annotator):
     version: ClassVar[int] = 2
     skip_smoke_test: ClassVar[bool] = True
     finest_scale: Annotated[int, Field(ge=0, le=5)] = 0
-    """The finest pyramid level searched; flow is upsampled from 1/2^this of the size. 1 takes half the time, with a third
-    more error. Small frames use a finer level."""
+    """Finest pyramid level that is searched: 0 is full resolution, 1 is half resolution, and so on. Level 1 takes
+    half the time of level 0, with a third more error. Small frames use a finer level."""
     patch_stride: Annotated[int, Field(ge=1, le=8)] = 5
     """Distance in pixels between adjacent 8 x 8 patches, at each pyramid level."""
     descents: Annotated[int, Field(ge=1)] = 16
@@ -66,7 +66,10 @@ class Search:
         """
         height, width = first.shape
         if min(height, width) < MIN_SIDE_PX:
-            raise InputError(f"frames of {width} x {height}, expected at least {MIN_SIDE_PX} px per side for flow")
+            raise InputError(
+                f"the clip has frames of {width} x {height} pixels, expected at least {MIN_SIDE_PX} px per side to "
+                "compute optical flow"
+            )
         has_start = start is not None
         if self._shapes.get(has_start) != first.shape:
             self._dis[has_start] = self._create()

@@ -30,20 +30,22 @@ class SeaRaft(Annotator):
 
     kind: Literal["sea_raft"] = "sea_raft"
     variant: Literal["S", "M", "L"] = "M"
-    """S is 1.7 times as fast as M; L is M's weights with 12 iterations instead of 4."""
+    """Size of the network. S is 1.7 times as fast as M. L uses the weights of M, with 12 iterations instead of 4."""
     weights: str | None = None
     """A Hugging Face ID or a file (.safetensors or .pth). If unset, the variant's general-purpose weights are used."""
     revision: str | None = None
-    """The commit of the weights on the hub. If unset, an OUT keeps the one that it first used."""
+    """Commit of the weights on the Hugging Face Hub. With null, a dataset folder keeps using the commit that it
+    started with."""
     weights_licence: str = "unknown"
-    """The licence of your own weights, which `curate` checks."""
+    """Licence of your own weights, if you set `weights`. `curate` can filter clips by this licence."""
     scale: Annotated[int, Field(ge=-3, le=3)] = 0
-    """Frames are resized by 2^scale first; use -1 with the Spring weights at 1080p. It is raised for frames that are too
-    small."""
+    """Frames are resized by 2 to the power of this number before the network sees them, so -1 halves their size. Use
+    -1 with the Spring weights at 1080p. The value is raised automatically for frames that are too small."""
     pairs_at_once: Annotated[int, Field(ge=1), FREE] = 4
     """Number of frame pairs per batch. Larger batches use a large GPU better."""
     max_volume_mib: Annotated[int, Field(ge=1), FREE] = 4096
-    """Memory limit of the correlation volume. A pair that needs more is computed in chunks of rows, with the same result."""
+    """Memory limit of the correlation volume, in MiB. A pair of frames that needs more is processed in chunks, with
+    the same result."""
     precision: Annotated[Literal["float32", "bfloat16"], RECORDED] = "float32"
     """Precision of the convolutions. Correlation, coordinates and upsampling always use float32."""
     channels_last: Annotated[bool, FREE] = True

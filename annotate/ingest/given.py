@@ -65,7 +65,10 @@ class KnownCamera:
         cx, cy = (left + right) / 2 if self.cx is None else self.cx, (top + bottom) / 2 if self.cy is None else self.cy
         if not (0.2 < (cx - left) / (right - left) < 0.8 and 0.2 < (cy - top) / (bottom - top) < 0.8):
             middle = f"({(left + right) / 2:g}, {(top + bottom) / 2:g})"
-            raise InputError(f"cx, cy is ({cx:g}, {cy:g}), expected pixels of the video as it is stored, near {middle}")
+            raise InputError(
+                f"cx, cy is ({cx:g}, {cy:g}), expected the principal point in pixels of the stored video, near its "
+                f"center at {middle}"
+            )
         mapping = replace(mapping, intrinsics=(fx, self.fy or fx * mapping.pixel_aspect, cx, cy))
         return mapping if self.model is None else mapping.undistorted(self.model, self.distortion, size)
 

@@ -37,18 +37,21 @@ SPLIT_SCREEN = f"split screen: several videos in one frame, {_EXPECTED}"
 
 
 class LayoutOptions(Config):
-    """What is done about video that was edited or packaged after it was filmed."""
+    """How to handle black bars, overlays, repeated frames and other changes that were made to a video after it was
+    recorded."""
 
     crop: bool = True
-    """Crops black bars and blurred padding, and takes the first eye of stereo video."""
+    """Whether to crop black bars and blurred padding, and to keep only the first view of a stereo video."""
     drop_repeats: bool = True
-    """Drops frames that only repeat the one before, as in 24 frames a second stored as 30."""
+    """Whether to drop frames that repeat the previous frame, as when 24 fps footage is stored at 30 fps."""
     mask_overlays: bool = True
-    """Masks logos, subtitles, strips, a hood and picture in picture, which then get no labels."""
+    """Whether to mask logos, subtitles, tickers, inset videos and the hood of a car. Masked pixels get no depth or
+    motion labels."""
     undistort: bool = True
-    """Estimates the distortion of a wide lens in each clip without known intrinsics, and removes it if it is strong."""
+    """Whether to detect and remove the strong distortion of wide-angle lenses in videos whose intrinsics are
+    unknown."""
     screen_unsupported: bool = True
-    """Screens out 360° video and split screens, which no single pinhole camera explains."""
+    """Whether to skip 360° video, 180° video and split screens, which a single pinhole camera cannot describe."""
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -10,46 +10,56 @@ from .layout import LayoutOptions
 
 
 class Cut(Config):
-    """How long, how fast and how large clips are, and where shots end."""
+    """How videos are divided into shots, and the length, frame rate and size of the clips that are cut from each
+    shot."""
 
     frames: Annotated[int, Field(ge=1)] = 49
-    """Length of a clip. The video encoder of the model needs 4k + 1."""
+    """Number of frames in a clip. For training, it must have the form 4k + 1, such as 17, 49 or 81."""
     min_frames: Annotated[int, Field(ge=1)] = 17
-    """A shot with fewer frames than `frames`, even at its own rate, gives a clip of 4k + 1 frames, down to this many."""
+    """Smallest number of frames in a clip. A shot that is too short for `frames` gives a shorter clip, and a shot
+    with fewer frames than this is skipped."""
     keep_rest: bool = False
-    """Also make a shorter clip of the frames after a shot's last full clip, if they are at least `min_frames`. It is off because
-    a training on samples of `frames` frames cannot use such clips."""
+    """Whether to make a shorter clip from the leftover frames at the end of a shot, if there are at least
+    `min_frames` of them. Training can use such a clip only if its samples are no longer than the clip."""
     fps: Annotated[float, Field(gt=0)] = 8.0
-    """The lowest rate. Clips take every n-th frame, so that their steps are even: a source of 30 frames/s gives 10. A shot that is
-    short or moves fast is sampled faster; each clip has its rate. A slower source keeps its own, because no frame is used twice."""
+    """Lowest frame rate to which videos are subsampled, in fps. Clips take every n-th frame, so with a value of 8, a
+    30 fps video gives 10 fps clips. Short or fast-moving shots get a higher rate. A slower video keeps its own rate."""
     max_fps: Annotated[float, Field(gt=0)] | None = None
-    """The highest rate; None: the source's. If it equals `fps`, every clip has that rate, with uneven steps if need be,
-    and slower sources are screened out."""
+    """Highest frame rate of a clip, in fps. With null, the video's own rate is the limit. Set it equal to `fps` to
+    give every clip exactly that rate; slower videos are then skipped."""
     height: Annotated[int, Field(ge=16)] = 240
     """Height of a landscape clip in pixels."""
     width: Annotated[int, Field(ge=16)] = 368
-    """Width of a landscape clip. Portrait video gives portrait clips, and a source of a very different shape gives clips of its own
-    shape with the same area. If the size is square or portrait, every clip has it."""
+    """Width of a landscape clip in pixels. Width and height are swapped for portrait videos, and a video of a very
+    different shape keeps its aspect ratio. If you set a square or portrait size, every clip gets exactly that size."""
     detector: Literal["adaptive", "content"] = "adaptive"
-    """PySceneDetect's detector: `adaptive` compares a change with those around it, `content` with a fixed threshold."""
+    """How PySceneDetect finds cuts. `adaptive` compares the change between two frames with the changes around them,
+    and `content` compares it with a fixed threshold."""
     threshold: Annotated[float, Field(gt=0)] = 3.0
-    """The change that is a cut: as a multiple of the changes around it (adaptive), or as it is (content; 27 is usual)."""
+    """How large a change between two frames counts as a cut. For the `adaptive` detector, it is a multiple of the
+    surrounding changes. For `content`, it is an absolute value, usually 27."""
     min_content: Annotated[float, Field(ge=0)] = 15.0
-    """Smallest change of hue, saturation and brightness that can be a cut (adaptive only). Gray or dim footage needs less."""
+    """Smallest change of hue, saturation and brightness (0 to 255) that the `adaptive` detector accepts as a cut.
+    Lower it for gray or dim footage."""
     min_shot_frames: Annotated[int, Field(ge=1)] = 5
-    """Shortest shot: a cut that follows another within fewer frames is ignored."""
+    """Minimum length of a shot, in frames. A cut that follows the previous cut sooner is ignored."""
     transitions: bool | None = None
-    """End shots at dissolves, fades and wipes too, and leave their frames out. None: yes, unless OUT was begun without."""
+    """Whether dissolves, fades and wipes also end a shot; their frames are then skipped. With null, this is on for a
+    new dataset folder, and an existing folder keeps its setting."""
     edits: bool | None = None
-    """Find split screens, changes of rate and webcam insets within a video. None: yes, unless OUT was begun without."""
+    """Whether to look for split screens, changes of frame rate and webcam insets that affect only a part of a video.
+    With null, this is on for a new dataset folder, and an existing folder keeps its setting."""
     trim_frames: Annotated[int, Field(ge=0)] = 1
-    """Source frames left out on both sides of a cut, except where a shot would be too short without them."""
+    """Number of frames to drop on each side of a cut. They are kept if the shot would otherwise be too short for a
+    clip."""
     max_clips_per_shot: Annotated[int, Field(ge=1)] | None = None
-    """At most this many clips, spread over the shot; None: as many as fit."""
+    """Largest number of clips to take from one shot; they are spread evenly over it. With null, a shot gives as many
+    clips as fit."""
     decoder: Decoder = "pyav"
-    """`decord` is faster on some files, but contains an ffmpeg of 2021: use it only for files that you trust."""
+    """Library that decodes videos. `decord` is faster than `pyav` on some files, but contains an FFmpeg from 2021,
+    so use it only for files that you trust."""
     folder_fps: Annotated[float, Field(gt=0)] = FOLDER_FPS
-    """The rate of a folder of numbered frames, unless a list gives it in a column `fps`."""
+    """Frame rate of folders of numbered images, in fps. The column `fps` in a list of videos takes precedence."""
     layout: LayoutOptions = LayoutOptions()
 
     @property

@@ -21,39 +21,47 @@ from ..flow.dis import Search
 
 
 class Range(Config):
-    """The values that a score may have, both ends included; None: unbounded."""
+    """The range of values that a clip may have for one measurement. Both ends are included."""
 
     min: float | None = None
+    """Clips with a lower value are skipped. With null, there is no lower limit."""
     max: float | None = None
+    """Clips with a higher value are skipped. With null, there is no upper limit."""
 
 
 class Screen(Config):
-    """Thresholds on scores: other clips are not annotated. The defaults refuse only black, white, blank or frozen clips."""
+    """Quick measurements that decide whether a clip is worth labeling. A clip outside one of these ranges is
+    skipped, and null turns a range off. The defaults skip only black, white, blank or frozen clips."""
 
     luminance: Range | None = Range(min=4, max=251)
-    """Mean of 0.2126 R + 0.7152 G + 0.0722 B."""
+    """Allowed mean brightness of a clip, from 0 (black) to 255 (white)."""
     contrast: Range | None = Range(min=1)
-    """Standard deviation of luma within a frame, the clip's median."""
+    """Allowed contrast, measured as the standard deviation of brightness (0 to 255) within a typical frame."""
     frozen: Range | None = Range(max=0.98)
-    """Share of steps from frame to frame that change nothing."""
+    """Allowed share of frames that do not differ from the previous frame, from 0 to 1."""
     blur: Range | None = None
-    """Variance of the Laplacian, the clip's median; blurred clips have a *low* one."""
+    """Allowed sharpness, measured as the variance of the Laplacian in a typical frame. Blurry clips have low values,
+    so set `min` to skip them."""
     motion: Range | None = None
-    """Mean length of optical flow over half a second, in pixels at 640 x 360."""
+    """Allowed amount of motion, measured as the mean optical flow over half a second, in pixels of a 640 x 360
+    frame."""
     motion2: Range | None = None
-    """libvmaf's `integer_motion2`, mean over the clip's source frames, at 640 x 360 at most."""
+    """Allowed value of VMAF's motion score (`integer_motion2`), averaged over the clip at a resolution of at most
+    640 x 360."""
     letterbox: Range | None = None
-    """Share of the frame that black borders cover, after bars were cropped."""
+    """Allowed share of the frame that black borders still cover after cropping, from 0 to 1."""
     cut: Range | None = None
-    """The largest change between two frames, relative to the changes around it: above 3 it may be a cut."""
+    """Allowed ratio of the largest change between two frames to the changes around it. A value above 3 suggests a
+    missed cut."""
     aspect: Range | None = None
-    """Width over height of the frame as it is shown."""
+    """Allowed aspect ratio of the video, as width divided by height."""
     bitrate: Range | None = None
-    """Bits of the video stream for each pixel of each frame."""
+    """Allowed bit rate of the video, in bits per pixel and frame."""
     upscale: Range | None = None
-    """The factor by which the clip was enlarged; 1 if it was not."""
+    """Allowed factor by which the video is enlarged to reach the clip size. It is 1 for a video that needs no
+    enlarging."""
     sample_seconds: Annotated[float, Field(gt=0)] = 0.5
-    """Time between the frames on which flow, blur, contrast and borders are measured."""
+    """Interval, in seconds, between the frames on which motion, sharpness, contrast and borders are measured."""
 
     def reason(self, scores: dict[str, float]) -> str:
         """Why a clip with these scores is refused: names of scores, their values and thresholds; empty if it passes."""

@@ -65,7 +65,8 @@ def load(model: str, device: str) -> Detect:
     except (OSError, ValueError, ImportError) as error:
         reason = " ".join(str(error).split())[:400]
         raise InputError(
-            f"motion.detector={model}: cannot be loaded ({reason}); null does without a detector"
+            f"motion.detector={model}: cannot be loaded ({reason}). To run without an object detector, set "
+            "motion.detector=null."
         ) from None
     precision = int8.precision_on(device) if model == DEFAULT else "float32"
     return _Detector(f"{model} {processor.size} {precision}", processor, net, device)
@@ -97,7 +98,10 @@ class _Detector:
         self._classes = {int(number): text.lower() for number, text in net.config.id2label.items()}
         self._input_size = functools.cache(self._ask_input_size)
         if MOVABLE.isdisjoint(self._classes.values()):
-            raise InputError(f"motion.detector={net.name_or_path}: knows no class that can move, such as person or car")
+            raise InputError(
+                f"motion.detector={net.name_or_path}: this model knows no class that can move, such as person or car. "
+                "Choose a detector that does."
+            )
 
     def __call__(self, rgb: Frames) -> list[list[Detection]]:
         if self._device == "cpu":

@@ -75,7 +75,7 @@ def load(variant: Variant, device: str) -> Segment:
     try:
         path = get(weights_of(variant))
     except InputError as error:
-        raise InputError(f"{error}; motion.objects=none does without it") from None
+        raise InputError(f"{error}. To run without SAM, set motion.objects=none.") from None
     net = load_tuned(lambda: _build(variant, SIZE_ON_CPU_PX if device == "cpu" else SIZE_PX), path, device)
     return Segmenter(f"SAM 2.1 {variant} {net.size_px} {int8.precision_on(device)}", net, device)
 

@@ -30,36 +30,38 @@ _TESTS = [
 
 
 class Motion(Annotator):
-    """Instances, which pixels are dynamic, and their scene flow."""
+    """How object instances, motion masks and scene flow are estimated."""
 
     kind: Literal["motion"] = "motion"
     long_side_px: Annotated[int, Field(ge=160, le=640)] = 384
-    """The long side at which flow is compared with a static scene. With the value of `cameras`, both share the same flow."""
+    """Motion is detected on frames that are downscaled to at most this many pixels on their long side. Keep it equal
+    to `cameras.long_side_px`, so that optical flow is computed only once."""
     still_instance_px: Annotated[float, Field(ge=0)] = 1.5
-    """An instance is at rest if it moves by fewer pixels than this in four frames, measured at `long_side_px`."""
+    """An object counts as static if it moves by fewer than this many pixels in four frames, at the resolution
+    `long_side_px`."""
     max_depth_ratio: Annotated[float, Field(gt=1)] = 1.05
-    """The ratio of the depths around a point, at either end of its flow, above which it lies on a depth edge."""
+    """A pixel gets no scene flow if the depths around it differ by more than this factor, because it then lies on a
+    depth edge."""
     max_uncertainty: Annotated[float, Field(gt=0)] = 1.0
-    """The highest uncertainty of flow that gives scene flow, if the flow network estimates one."""
+    """A pixel gets no scene flow if the flow network's uncertainty (the natural logarithm of its expected error in
+    pixels) is above this value."""
     max_speed_ratio: Annotated[float, Field(gt=1)] = 2.0
-    """Scene flow that is faster than this many times the clip's 99.5th percentile is an outlier."""
+    """Scene flow is discarded as an outlier where its speed exceeds this multiple of the clip's 99.5th percentile."""
 
     objects: Literal["none", "sam2"] = "none"
-    """`sam2`: objects get a mask and one instance ID through the clip, and move or rest as a whole. `none`: each pixel is judged
-    by itself, unless a dataset or ViPE gives instances.
-    """
+    """How moving objects are segmented. With `sam2`, each object gets a mask and an ID, and is dynamic or static as
+    a whole. With `none`, each pixel is classified separately, unless a dataset or ViPE provides object masks."""
     detector: str | None = detectors.DEFAULT
-    """With `sam2`: a detection model of transformers, by hub id or folder, that finds people, animals and vehicles before the
-    cameras are solved. None: only motion finds instances, and they have no class.
-    """
+    """Hugging Face ID or folder of the object detector that finds people, animals and vehicles when `objects` is
+    `sam2`. With null, objects are found only by their motion, and have no class name."""
     detector_licence: str = "unknown"
-    """The licence of a detector other than the default, by which `curate` decides."""
+    """Licence of the detector's weights, if you use another detector than the default. `curate` can filter clips by
+    this licence."""
     variant: segmenter.Variant = "tiny"
-    """The size of the SAM 2.1 network: tiny for a CPU, the others for a GPU."""
+    """Size of the SAM 2.1 network. Use `tiny` on a CPU; the larger sizes suit a GPU."""
     every: Annotated[int, Field(ge=1)] | None = None
-    """The detector and SAM see every n-th frame, and flow carries masks to those between. None: all on a GPU, every fourth on a
-    CPU. The recipe `open` sets 4.
-    """
+    """Run the detector and SAM on every n-th frame; optical flow propagates the masks to the frames in between. With
+    null, n is 1 on a GPU and 4 on a CPU."""
     accept_licence: ClassVar[bool] = True
     skip_smoke_test: ClassVar[bool] = True
 

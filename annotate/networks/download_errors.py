@@ -52,10 +52,12 @@ def explain(what: str, error: BaseException) -> InputError:
     offline = "or set HF_HUB_OFFLINE=1 to use only the weights that this machine has"
     for cause in _causes(error):
         if isinstance(cause, RevisionNotFoundError):
-            return InputError(f"{what}: the hub has no such revision; update worldreel or your mirror, {offline}")
+            return InputError(
+                f"{what}: the Hugging Face Hub has no such revision; update worldreel or your mirror, {offline}"
+            )
         if isinstance(cause, ssl.SSLCertVerificationError):
             fault = f"the hub's certificate is not trusted ({cause.verify_message})"
-            return InputError(f"{what}: {fault}; name the file that certifies it in SSL_CERT_FILE, {offline}")
+            return InputError(f"{what}: {fault}; set SSL_CERT_FILE to the file with your CA certificates, {offline}")
         if status := _status(cause):
             return NotFound(f"the hub does not offer them (HTTP status {status})")
     return NotFound(f"the hub cannot be reached ({' '.join(str(error).split())[:160]})")

@@ -35,7 +35,10 @@ def read_state_dict(weights: Weights, device: str = "cpu") -> tuple[dict[str, An
         return content, str(path)
     except Exception as error:  # zip, tar, pickle and safetensors readers each raise their own
         reason = str(error).split("\n")[0][:200]
-        raise InputError(f"{path}: not readable as weights ({reason}), expected tensors without code") from None
+        raise InputError(
+            f"{path}: not readable as weights ({reason}). For safety, a checkpoint may contain only tensors, and "
+            "no pickled code."
+        ) from None
 
 
 def read_shapes(path: Path) -> dict[str, Any]:
@@ -45,7 +48,9 @@ def read_shapes(path: Path) -> dict[str, Any]:
     try:
         return {key: tensor.to("meta") for key, tensor in load_file(path).items()}  # the file is only mapped, not read
     except SafetensorError as error:
-        raise InputError(f"{path}: no safetensors ({error}), expected weights") from None
+        raise InputError(
+            f"{path}: is not a valid safetensors file ({error}). Delete it and download the weights again."
+        ) from None
 
 
 def load_strictly(net: Net, state: Mapping[str, Tensor], name: str) -> Net:
@@ -93,7 +98,9 @@ def _check_keys(net: nn.Module, state: Mapping[str, Tensor], name: str) -> None:
     }
     sentences = [f"{verb} {_first_three(keys)}" for verb, keys in problems.items() if keys]
     if sentences:
-        raise InputError(f"{name}: {' and '.join(sentences)}, expected exactly the keys of {type(net).__name__}")
+        raise InputError(
+            f"{name}: the checkpoint {' and '.join(sentences)}, expected exactly the keys of {type(net).__name__}"
+        )
 
 
 def _first_three(keys: list[str]) -> str:

@@ -88,7 +88,7 @@ class SeaRAFT(nn.Module):
         if min(height, width) < SMALLEST_SIDE:
             raise InputError(
                 f"SEA-RAFT was given {height}×{width} pixels (after scaling by 2^{scale}), expected at least "
-                f"{SMALLEST_SIDE} a side: raise the scale"
+                f"{SMALLEST_SIDE} per side. Raise flow.scale."
             )
         return F.pad(2 * (image / 255) - 1, _padding(height, width), mode="replicate")
 

@@ -45,8 +45,8 @@ class SVDUNet(UNetSpatioTemporalConditionModel):
         first = state.get("conv_in.weight")
         if first is not None and first.shape[1] != self.conv_in.in_channels:
             raise InputError(
-                f"{name}: holds a UNet of {first.shape[1]} input channels, expected {self.conv_in.in_channels} "
-                "(8 is determ, 12 is diff)"
+                f"{name}: holds a UNet of {first.shape[1]} input channels, expected {self.conv_in.in_channels}. The "
+                "weights must match depth.variant: `determ` has 8 channels, and `diff` has 12."
             )
         return load_strictly(self, state, name)
 

@@ -256,7 +256,7 @@ def get(network: Network) -> Path:
     if (path := find(network)) is not None:
         return path
     if network.is_file:
-        raise InputError(f"{network.name}: {network.source} does not exist, expected the weights there")
+        raise InputError(f"{network.name}: the weights file {network.source} does not exist")
     download = _from_url if network.is_url else _from_hub
     try:
         with _reporting_progress():
@@ -417,7 +417,10 @@ def device_of(gpus: float) -> str:
     if gpus <= 0:
         return "cpu"
     if device.default().type != "cuda":
-        none = f"the annotator asks for {gpus:g} GPUs, this process sees none: set its gpus=0 to run it on the CPU"
+        none = (
+            f"an annotator asks for {gpus:g} GPUs, but this process sees none. To run it on the CPU, set its "
+            "option gpus=0, as in --set depth.gpus=0."
+        )
         raise InputError(device.why_unusable() or none)
     return "cuda"
 

@@ -37,7 +37,7 @@ LICENCES = {
 
 
 class Off(Annotator):
-    """No model."""
+    """Turns this step off."""
 
     skip_smoke_test: ClassVar[bool] = True
 
@@ -59,7 +59,8 @@ class Describer(Annotator):
     frames: Annotated[int, Field(ge=1)] = 3
     """How many frames of a clip the model sees, evenly spaced."""
     weights_licence: str | None = None
-    """The licence on the model's card, by which `curate` decides. None: unknown, except for the models that the manual names."""
+    """Licence of the model's weights, as its model card states it. `curate` can filter clips by this licence. With
+    null, it is recorded as unknown, unless worldreel knows the model."""
 
     @abstractmethod
     def model_name(self) -> str:
@@ -101,7 +102,7 @@ class Describer(Annotator):
         try:
             describe = self.load_model()
         except InputError as error:
-            raise InputError(f"{error}; {label}.kind=none does without it") from None
+            raise InputError(f"{error}. To run without this model, set {label}.kind=none.") from None
 
         def annotate(clip: AnnotatedClip, flow: FlowModel) -> Labels:
             try:

@@ -22,9 +22,10 @@ class Captioner(Describer):
     prompt: Annotated[str, Field(min_length=1)] = (
         "These are frames of one video. Describe the video in one sentence: the subject, what it does, and the setting."
     )
-    """The text that follows the frames. It need not ask for camera motion, which `camera_motion` has from the poses."""
+    """Instruction that the model gets with the frames. It need not ask for the camera's motion, which worldreel
+    derives from the camera poses."""
     max_tokens: Annotated[int, Field(ge=1)] = 96
-    """The most tokens of an answer. A longer one is cut off after its last whole sentence."""
+    """Maximum length of a caption, in tokens. A longer caption is cut after its last complete sentence."""
 
     @abstractmethod
     def load_answer(self) -> Answer:
@@ -39,7 +40,9 @@ class Captioner(Describer):
         def describe(frames: Frames) -> dict[str, Any]:
             caption = _as_caption(*answer(frames))
             if not caption:
-                raise InputError(f"{self.model_name()} answered with no text; try another prompt, or more max_tokens")
+                raise InputError(
+                    f"{self.model_name()} answered with no text. Change caption.prompt, or raise caption.max_tokens."
+                )
             return {"caption": caption, "caption_source": f"{self.model_name()} (licence: {self.terms()})"}
 
         return describe

@@ -15,16 +15,18 @@ Vector = Float32[np.ndarray, " E"]
 
 
 class Embedding(Describer):
-    """The mean embedding of a few frames, by a model of transformers that embeds images and text, such as SigLIP 2 or CLIP."""
+    """Computes an embedding of each clip by averaging the embeddings of a few frames. It takes an image-text model
+    of transformers, such as SigLIP 2 or CLIP."""
 
     provides: ClassVar = ("embedding",)
     is_shareable: ClassVar[bool] = True
 
     kind: Literal["transformers"] = "transformers"
     model: str = "google/siglip2-base-patch16-224"
-    """A hub id, or a folder that holds what `save_pretrained` wrote."""
+    """Hugging Face ID of the model, or a folder that `save_pretrained` wrote."""
     revision: str | None = None
-    """The model's commit on the hub. Pin it for embeddings that must be repeatable."""
+    """Commit of the model on the Hugging Face Hub. Set it to make the results reproducible. With null, a new dataset
+    folder uses the latest commit."""
 
     def model_name(self) -> str:
         return self.model

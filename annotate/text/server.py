@@ -31,19 +31,20 @@ REASONING_TOKENS = 4096
 
 
 class ServerCaptioner(Captioner):
-    """Sends frames as JPEG images. If the server needs a key, it is read from the environment variable OPENAI_API_KEY."""
+    """Gets captions from a server with an OpenAI-compatible API, to which frames are sent as JPEG images. An API key
+    is read from the environment variable OPENAI_API_KEY."""
 
     incidental: ClassVar = (*Captioner.incidental, "url", "timeout_s", "patience_s")
 
     kind: Literal["server"] = "server"
     url: Annotated[str, RECORDED]
-    """The address before `/chat/completions`, for example http://localhost:8000/v1."""
+    """Base URL of the server's API, such as http://localhost:8000/v1."""
     model: str
     """The name under which the server offers the model."""
     timeout_s: Annotated[float, Field(gt=0), FREE] = 120.0
-    """The time limit of one request."""
+    """Time limit for one request, in seconds."""
     patience_s: Annotated[float, Field(ge=0), FREE] = 120.0
-    """How long a worker keeps retrying one caption while the server is busy (429), failing (5xx) or unreachable."""
+    """How many seconds to keep retrying a caption while the server is busy (HTTP 429), failing (5xx) or unreachable."""
 
     @field_validator("url")
     @classmethod
@@ -52,7 +53,10 @@ class ServerCaptioner(Captioner):
         if parts.scheme not in ("http", "https") or not parts.hostname:
             raise InputError("expected an address that begins with http:// or https://")
         if parts.username or parts.password or parts.query:
-            raise InputError(f"expected no password or query, because recipes are stored; put a key in {KEY_VARIABLE}")
+            raise InputError(
+                "expected no password or query in the URL, because it is saved with the dataset. Put an API key in "
+                f"the environment variable {KEY_VARIABLE}."
+            )
         return url
 
     def model_name(self) -> str:

@@ -14,16 +14,18 @@ ON_GPU = "HuggingFaceTB/SmolVLM2-2.2B-Instruct"
 
 
 class TransformersCaptioner(Captioner):
-    """A model of `AutoModelForImageTextToText` with a chat template, run by worldreel itself."""
+    """Writes captions with a local vision-language model, which `AutoModelForImageTextToText` of transformers must
+    be able to load."""
 
     is_shareable: ClassVar[bool] = True
 
     kind: Literal["transformers"] = "transformers"
     model: str | None = None
-    """A hub id, or a folder that holds what `save_pretrained` wrote. None: SmolVLM2, with 256M parameters on a CPU and 2.2B on a
-    GPU."""
+    """Hugging Face ID of the model, or a folder that `save_pretrained` wrote. With null, SmolVLM2 is used: the 256M
+    model on a CPU, and the 2.2B model on a GPU."""
     revision: str | None = None
-    """The model's commit on the hub. Pin it for captions that must be repeatable."""
+    """Commit of the model on the Hugging Face Hub. Set it to make the results reproducible. With null, a new dataset
+    folder uses the latest commit."""
 
     def model_name(self) -> str:
         return self.model or (ON_GPU if self.gpus else ON_CPU)

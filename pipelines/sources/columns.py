@@ -38,7 +38,10 @@ def time_range(row: tables.Row, columns: Mapping[str, str]) -> tuple[float, floa
     start = start or 0.0
     if start < 0 or (end is not None and end <= start):
         found = f"starts at {start:g} s" + ("" if end is None else f" and ends at {end:g} s")
-        raise InputError(f"{row.where}: {found}, expected 0 <= start < end; an empty end is the end of the video")
+        raise InputError(
+            f"{row.where}: the time range {found}, expected 0 <= start < end. Leave `end` empty to use the video "
+            "up to its end."
+        )
     return start, end
 
 
@@ -69,7 +72,10 @@ def camera(row: tables.Row, columns: Mapping[str, str]) -> dict[str, Any]:
         raise InputError(f"{row.where}: fov is {values['fov']:g}, expected degrees between 3.2 and {widest}")
     for name in ("fx", "fy"):
         if values.get(name, math.inf) < _MIN_FOCAL_PX:
-            raise InputError(f"{row.where}: {name} is {values[name]:g}, expected pixels of the video's frames")
+            raise InputError(
+                f"{row.where}: {name} is {values[name]:g}, expected pixels of the video's frames. Convert a focal "
+                "length in millimeters to pixels, or give `fov` instead."
+            )
     return values | ({"model": model, "distortion": coefficients} if coefficients or model == "fisheye" else {})
 
 
@@ -92,7 +98,10 @@ def _coefficients(row: tables.Row, columns: Mapping[str, str], model: Model, nam
         if not all(map(math.isfinite, values)) or any(values[len(names) :]):
             raise InputError(f"{row.where}: distortion is {cell!r}, expected the numbers {' '.join(names)} or fewer")
     elif foreign := [name for name, value in named.items() if value and name not in names]:
-        raise InputError(f"{row.where}: gives {foreign[0]} for a fisheye, expected only {', '.join(names)}")
+        raise InputError(
+            f"{row.where}: gives {foreign[0]} for a fisheye lens, whose only distortion coefficients are "
+            f"{', '.join(names)}"
+        )
     else:
         values = [named.get(name, 0.0) for name in names]
     while values and not values[-1]:

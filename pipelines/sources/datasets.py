@@ -95,7 +95,7 @@ def show(name: str | None = None) -> None:
         return
     for dataset in DATASETS.values():
         _show(dataset)
-    messages.result("`worldreel tools datasets NAME` lists the options of one.")
+    messages.result("To see the options of a dataset, run `worldreel tools datasets NAME`.")
 
 
 def _show(dataset: Dataset | Footage) -> None:

@@ -21,12 +21,12 @@ Captioned = tuple[Entry, str | None]
 
 _EXAMINED_AT_ONCE = 16
 """The number of folders of images that are examined in parallel."""
-_OTHER_FILE = "not a video by its suffix; if it is one, name it in a list"
-_TAR = "tars are read only if SOURCE holds no other video"
+_OTHER_FILE = "not a video by its file extension; to read it as a video anyway, name it in a list of videos"
+_TAR = "tars are read only if the source has no videos outside of tars"
 _CAMERAS = "cameras are read only from transforms.json or a COLMAP model in sparse/, beside a folder of numbered images"
-_TEXT = "a text without a video of the same name"
-_IMAGE = "an image that is not one of the numbered frames of a folder without videos"
-_LABELS = "depth or mask images; to label them, name their folder in a list"
+_TEXT = "a text file without a video of the same name, so it is not used as a caption"
+_IMAGE = "an image that is not a video frame; frames must be numbered, and in a folder without video files"
+_LABELS = "depth or mask images; if they are footage, name their folder in a list of videos"
 _NO_SCENE = "holds no scene of this dataset, unlike the folders beside it; its download may be incomplete"
 _NO_TARGET = "a link without a target; mount its disk or finish its download"
 

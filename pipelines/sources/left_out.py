@@ -70,4 +70,7 @@ def describe_saved(out: str) -> list[str]:
     if not files.exists(uri := files.join(out, FILE_NAME)):
         return []
     rows = csv.DictReader(io.StringIO(files.read_bytes(uri).decode(errors="replace"), newline=""))
-    return [*describe((row.get("path", ""), row.get("reason", "")) for row in rows), f"{uri} names all of them."]
+    return [
+        *describe((row.get("path", ""), row.get("reason", "")) for row in rows),
+        f"All paths that were left out are listed in {uri}.",
+    ]

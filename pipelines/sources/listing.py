@@ -21,7 +21,7 @@ import numpy as np
 from ...annotate.datasets.dataset import Dataset, Footage, place_below
 from ...shared import files
 from ...shared.errors import InputError
-from ...shared.process import terminal
+from ...shared.process import messages, terminal
 from ...shared.process.terminal import number
 from ...shared.video import SUFFIXES as VIDEO_SUFFIXES
 from ...shared.video import frame_folder, is_frame_folder
@@ -35,12 +35,12 @@ log = logging.getLogger(__name__)
 NUM_CHECKED_VIDEOS = 1000
 """This many videos of a folder are checked for captions before annotation starts."""
 _NO_CAPTION = (
-    "no video has a caption, which training needs for prompts; `worldreel tools caption OUT` writes them afterwards"
+    "No video has a caption. Training uses captions as prompts; you can add them later with `worldreel tools caption`."
 )
 _STILL = "a still image, which cannot be labeled; a list names videos or folders of frames"
-_LISTED_STILLS = "stills, which the folder's list names one by one"
-_NOT_LISTED = "not named in videos.txt; add it there, and its caption to the prompts"
-_IF_STILLS = "to leave out stills, move their folder out of SOURCE, or name only the videos in a list"
+_LISTED_STILLS = "still images, because the folder's metadata has a separate row for each of them"
+_NOT_LISTED = "not named in videos.txt; to use it, add it there, and add its caption to prompts.txt"
+_IF_STILLS = "if they are unrelated photos, move their folder out of the source, or name only the videos in a list"
 _PREFIX = re.compile(r"^([A-Za-z][A-Za-z0-9_-]+):(?!//)(.*)$")
 
 
@@ -223,24 +223,27 @@ def check(listing: Listing, *, writes_captions: bool) -> None:
         num_videos += 1
         num_captions += entry.caption != ""
     which = "" if is_list or num_videos < NUM_CHECKED_VIDEOS else "the first "
-    found = f"{number(num_captions, 'caption')} for {which}{number(num_videos, 'video')}"
-    if not num_captions:
-        found = (
-            f"the recipe writes the captions of {which}{number(num_videos, 'video')}"
-            if writes_captions
-            else _NO_CAPTION
-        )
+    videos = f"{which}{number(num_videos, 'video')}"
+    if num_captions:
+        log.info(terminal.plain(f"{source}: {number(num_captions, 'caption')} for {videos}"))
+    elif writes_captions:
+        log.info(terminal.plain(f"{source}: the recipe writes the captions of {videos}"))
+    else:
+        messages.note(_NO_CAPTION)
     if described and (unused := lists.unused_columns(described)):
-        found += f"; columns that are not read: {', '.join(unused)}"
-    log.info(terminal.plain(f"{source}: {found}"))
+        messages.note(f"{described}: these columns are not read: {', '.join(unused)}")
     if described and (repeated := _repeated_rows(listing.__iter__ if is_list else lambda: lists.read(described))):
         log.warning(terminal.plain(f"{described}: {repeated}"))
 
 
 def _describe_sampling(dataset: Dataset) -> str:
-    checked = "labels are checked in a few frames of each scene, and `worldreel evaluate audit` examines all"
+    checked = (
+        "the dataset's labels are checked in a few frames of each scene (`worldreel evaluate audit` checks all frames)"
+    )
     max_tracks = getattr(dataset, "max_tracks", 0)
-    return f"{checked}; a clip keeps at most {max_tracks} of its tracks (source.max_tracks)" if max_tracks else checked
+    return (
+        f"{checked}; each clip keeps at most {max_tracks} point tracks (source.max_tracks)" if max_tracks else checked
+    )
 
 
 def _repeated_rows(rows: Callable[[], Iterator[Entry]]) -> str:

@@ -326,7 +326,10 @@ def _read_names(uri: str) -> Iterator[Entry]:
         if video.strip():
             yield Entry(uri=_locate(uri, f"{uri}, line {number}", video), caption=_checked_caption(prompts, caption))
         elif caption.strip():
-            raise InputError(f"{prompts}, line {number}: has no video on the same line of {name}")
+            raise InputError(
+                f"{prompts}, line {number}: has no video on the same line of {name}. Each caption must have the same "
+                "line number as its video."
+            )
 
 
 def _without_comment(name: str) -> str:

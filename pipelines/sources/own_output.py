@@ -20,7 +20,10 @@ def choose_footage(
         return names  # known from the listing alone, which spares a bucket many requests for each folder
     kind = output.kind_of(folder)
     if kind not in (None, kinds.ANNOTATION, kinds.CLIPS) and folder != source.rstrip("/"):
-        on_skip(folder, f"holds {kind.title}, which worldreel wrote; to label it, name it as SOURCE")
+        on_skip(
+            folder,
+            f"holds {kind.title}, which worldreel wrote; to label it anyway, pass this folder itself as the source",
+        )
         return ()
     own = {record.FOLDER}
     if kind is kinds.ANNOTATION or kinds.has_mark(folder, kinds.CURATION):  # tars with an index alone may be a user's

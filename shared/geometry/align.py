@@ -115,4 +115,4 @@ def _best_rotation(
 
 def _check_not_empty(values: Tensor) -> None:
     if not len(values):
-        raise InputError("nothing to align: no value is valid in both")
+        raise InputError("the estimate cannot be aligned with its reference, because no value is valid in both")

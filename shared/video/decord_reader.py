@@ -31,7 +31,8 @@ def read(
         import decord
     except ImportError:
         raise InputError(
-            "decoder: decord requires the package decord (Linux on x86-64 only): pip install decord, or decoder: pyav"
+            "cut.decoder=decord requires the package decord (Linux on x86-64 only). Run `pip install decord`, or "
+            "set cut.decoder=pyav."
         ) from None
     source = buckets.split(uri)[1] if files.has_path(uri) else files.open_input(uri)
     try:
@@ -42,16 +43,20 @@ def read(
             batch = reader.get_batch(wanted[start : start + _AT_ONCE].tolist()).asnumpy()
             frames += [fit(rgb) if fit else rgb for rgb in batch]
     except (decord.DECORDError, RuntimeError) as error:
-        raise InputError(f"{uri}: decord fails ({str(error).splitlines()[-1].strip()}): use decoder: pyav") from None
+        raise InputError(
+            f"{uri}: decord fails on this video ({str(error).splitlines()[-1].strip()}). Set cut.decoder=pyav."
+        ) from None
     return np.stack(frames)
 
 
 def _check_times(uri: str, seconds: Float64[np.ndarray, " T"], reader: Any, wanted: Int64[np.ndarray, " N"]) -> None:
     if len(reader) != len(seconds):
         raise InputError(
-            f"{uri}: decord counts {len(reader)} frames, expected the {len(seconds)} that are shown: use decoder: pyav"
+            f"{uri}: decord counts {len(reader)} frames, but the video has {len(seconds)}. Set cut.decoder=pyav."
         )
     times = reader.get_frame_timestamp(np.append(wanted, 0).tolist())[:, 0].astype(np.float64)
     off = np.abs((times[:-1] - times[-1]) - seconds[wanted]).max()
     if off > _SAME_SECONDS:
-        raise InputError(f"{uri}: decord's frames are {off:.3f} s off, expected the packets' times: use decoder: pyav")
+        raise InputError(
+            f"{uri}: decord's frames are {off:.3f} s off from the time stamps in the file. Set cut.decoder=pyav."
+        )

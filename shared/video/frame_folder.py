@@ -64,7 +64,10 @@ def choose_frames(folder: str, names: Iterable[str]) -> list[str]:
     footage = [sequence for sequence in by_pattern if not is_label_name(sequence) and len(by_pattern[sequence]) > 1]
     first, *others = sorted(footage or by_pattern, key=lambda sequence: (-len(by_pattern[sequence]), sequence))
     if others and (len(by_pattern[others[0]]) > 1 or len(by_pattern[first]) == 1):
-        raise InputError(f"{folder}: holds images named {first} and {others[0]}, expected one sequence in each folder")
+        raise InputError(
+            f"{folder}: holds images named {first} and {others[0]}, expected one sequence in each folder. Move "
+            "each sequence into its own folder."
+        )
     return list(by_pattern[first])
 
 

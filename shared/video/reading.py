@@ -33,7 +33,9 @@ def read(video: Video, wanted: Int64[np.ndarray, " N"], fit: Fit | None = None) 
     """
     if len(wanted) == 0 or wanted.min() < 0 or wanted.max() >= video.num_frames:
         asked = f"{wanted.min()} to {wanted.max()}" if len(wanted) else "none"
-        raise InputError(f"{video.uri}: asked for frames {asked}, expected some of 0 to {video.num_frames - 1}")
+        raise InputError(
+            f"{video.uri}: asked for frames {asked}, but the video has only the frames 0 to {video.num_frames - 1}"
+        )
     if len(lost := np.intersect1d(wanted, video.lost)):
         raise InputError(f"{video.uri}: frame {lost[0]} is damaged")
     from . import colors, decoding
@@ -43,7 +45,9 @@ def read(video: Video, wanted: Int64[np.ndarray, " N"], fit: Fit | None = None) 
 
         if video.sequential or not video.plain_seeks:
             why = "not seekable" if video.sequential else "a container without an index or open GOPs"
-            raise InputError(f"{video.uri}: {why}, where decord gives wrong frames: use decoder: pyav")
+            raise InputError(
+                f"{video.uri}: decord would return wrong frames for this video ({why}). Set cut.decoder=pyav."
+            )
         return decord_reader.read(video.uri, video.seconds, wanted, fit)
     images: dict[int, np.ndarray] = {}
     needed = set(wanted.tolist())
@@ -115,7 +119,10 @@ def _decode_up_to(video: Video, first: int, last: int, take: Callable[[int, Any]
 
     for number, frame in zip(_readable(video), decoding.decode_all(video.uri)):
         if not video.sequential and number >= first and frame.pts != video.pts[number]:
-            raise InputError(f"{video.uri}: frame {number} is decoded out of order, expected the order of its packets")
+            raise InputError(
+                f"{video.uri}: frame {number} is decoded out of order, so frames cannot be read reliably. Encode the "
+                "video again."
+            )
         take(number, frame)
         if number == last:
             return

@@ -68,7 +68,7 @@ def scan(video: Video, show: Callable[[Thumbnail], Any]) -> Video:
         show(Thumbnail(number, seconds, size, is_first, *shrink(frame), as_announced))
         plain = plain and colors.is_plain(frame)
     if not shown:
-        raise InputError(f"{video.uri}: not one frame can be decoded, expected a video")
+        raise InputError(f"{video.uri}: not one frame can be decoded. The file is damaged, or is not a video.")
     seen = replace(_with_times(video, shown), lost=tuple(lost), num_leading=0)
     begins_late = not video.sequential and bool(shown[0] != video.pts[0])
     unused = _describe_loss(seen, begins_late, damaged)

@@ -75,7 +75,7 @@ def test_a_field_of_view_is_that_of_the_source_and_not_of_the_cropped_clip(tmp_p
 
 def test_a_camera_that_does_not_fit_the_video_is_refused(tmp_path: Path) -> None:
     uri = videos.write(tmp_path / "a.mp4", panning(5))
-    with pytest.raises(InputError, match=r"a\.mp4: cx, cy is \(960, 540\), expected pixels of the video"):
+    with pytest.raises(InputError, match=r"a\.mp4: cx, cy is \(960, 540\), expected the principal point"):
         clips_of(uri, KnownCamera(fx=1000.0, cx=960.0, cy=540.0))
     with pytest.raises(InputError, match=r"a\.mp4: undistorted frames would show less than 25%"):
         clips_of(uri, KnownCamera(fx=100.0, model="radial_tangential", distortion=(-3.0,)))

@@ -91,13 +91,13 @@ def test_a_table_is_the_same_however_it_was_saved(table: str, tmp_path: Path) ->
         (b"", "is empty, expected the columns"),
         (
             "name,caption\na.mp4,Человек идёт\n".encode("cp1251"),
-            "line 2: not UTF-8, and hardly Windows-1252; save the file as",
+            "line 2: the text is not UTF-8, .* Windows-1252 either; save the file as",
         ),
-        ("name,caption\na.mp4,Ksi\xb9\xbfka\n".encode("latin-1"), "line 2: not UTF-8, and hardly"),
-        ("name,caption\na.mp4,人走路\n".encode("gbk"), "line 2: not UTF-8, and hardly"),
-        ("name,caption\na.mp4,男が歩く\n".encode("shift-jis"), "line 2: not UTF-8, and hardly"),
-        ("name,caption\na.mp4,Bir adam ışık\n".encode("cp1254"), "line 2: not UTF-8, and hardly"),
-        ("name,caption\na.mp4,Der Bär läuft \xc3".encode()[:-1], "line 2: not UTF-8, and hardly"),
+        ("name,caption\na.mp4,Ksi\xb9\xbfka\n".encode("latin-1"), "line 2: the text is not UTF-8"),
+        ("name,caption\na.mp4,人走路\n".encode("gbk"), "line 2: the text is not UTF-8"),
+        ("name,caption\na.mp4,男が歩く\n".encode("shift-jis"), "line 2: the text is not UTF-8"),
+        ("name,caption\na.mp4,Bir adam ışık\n".encode("cp1254"), "line 2: the text is not UTF-8"),
+        ("name,caption\na.mp4,Der Bär läuft \xc3".encode()[:-1], "line 2: the text is not UTF-8"),
         (b"name,caption\na.mp4,\0\0\0\n", "line 2: holds a zero byte"),
         (b"PK\x03\x04rest of a workbook", "save the sheet as CSV"),
         (b"name,caption\na.mp4," + b"word " * 28_000 + b"\n", "holds a longer text than 100,000 characters"),
@@ -129,7 +129,7 @@ def test_a_thousand_is_not_taken_for_a_decimal_comma(tmp_path: Path) -> None:
     path.write_text('name,aesthetic\na.mp4,"5,25"\nb.mp4,"5,250"\n')
     first, second = tables.rows(str(path), ("name", "aesthetic"))
     assert first.number("aesthetic") == 5.25
-    with pytest.raises(InputError, match=r"line 3: column aesthetic holds '5,250', which can be a thousand"):
+    with pytest.raises(InputError, match=r"line 3: column aesthetic holds '5,250', which is ambiguous"):
         second.number("aesthetic")
 
 

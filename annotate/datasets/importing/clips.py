@@ -152,7 +152,7 @@ def _read_frames(scene: Scene, numbers: Int64[np.ndarray, " T"], cut: Cut) -> tu
         has_label["flow"] = [flow is not None for flow, step in steps if step == facts.step]
     for name in (name for name, has in has_label.items() if any(has) and not all(has)):
         found = f"{facts.uri}: only some frames have the label `{name}`"
-        report_unread(f"{found}, so clips with other frames are imported without it")
+        report_unread(f"{found}, so a clip that includes any other frame is imported without this label")
     return arrays, flows
 
 

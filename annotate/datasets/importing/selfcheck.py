@@ -62,7 +62,8 @@ def check(scene: Scene) -> dict[str, float]:
         scores["selfcheck_tracks"] = error
         if error > MAX_TRACK_ERROR:
             raise InputError(
-                f"{uri}: its depth is {error:.1%} away from its tracks (median), expected {MAX_TRACK_ERROR:.0%} at most"
+                f"{uri}: its depth is {error:.1%} away from its tracks (median), expected {MAX_TRACK_ERROR:.0%} at "
+                "most. The depth maps and the 3-D point tracks disagree, so the scene is not imported."
             )
     error_px = _check_flow(scene)
     if error_px is not None:

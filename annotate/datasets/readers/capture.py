@@ -38,13 +38,16 @@ class Capture(Choice):
         brings="cameras; depth if the capture has it",
     )
     fps: Annotated[float, Option(gt=0)] | None = None
-    """Frame rate of the images. If unset, that of worldreel's export; else every image is used at the recipe's frame rate."""
+    """Frame rate of the images, in fps. With null, an export of worldreel keeps its recorded rate, and other
+    captures are assumed to have the rate `cut.fps`."""
     metric: bool | None = None
-    """Whether the poses are in meters. If unset, only those of worldreel's exports that say so."""
+    """Whether the camera poses are in meters. With null, they are assumed not to be, unless worldreel exported the
+    capture in meters."""
     depth: bool = True
-    """Use the capture's depth. Without it, the recipe estimates depth."""
+    """Whether to use the capture's depth maps. If false, depth is estimated as for a video."""
     depth_unit: Annotated[float, Option(gt=0)] | None = None
-    """One step of the depth files in the unit of the poses. If unset, what the capture says; else 0.001 for integers, or 1."""
+    """Factor that converts the values in the depth files to the unit of the poses. With null, the capture's own
+    factor is used; if it has none, the factor is 0.001 for integer files and 1 for float files."""
 
     def scenes(self, root: str) -> Iterator[str]:
         return _captures_below(root.rstrip("/"), _DEEPEST)
@@ -194,7 +197,10 @@ def _read_rgb(uri: str) -> UInt8[np.ndarray, "H W 3"]:
 
 def _check_shape(uri: str, size: Size, camera: Camera) -> None:
     if abs(size[1] / size[0] / camera.aspect - 1) > _SAME_ASPECT:
-        raise InputError(f"{uri}: is {size[1]} x {size[0]}, expected the shape of its camera, {camera.aspect:.3g} : 1")
+        raise InputError(
+            f"{uri}: is {size[1]} x {size[0]} pixels, but its camera has the aspect ratio {camera.aspect:.3g} : 1."
+            " Use the images that the camera was calibrated for."
+        )
 
 
 def _number_views(uri: str, views: list[View]) -> tuple[list[dict[int, View]], int]:
@@ -212,7 +218,10 @@ def _number_views(uri: str, views: list[View]) -> tuple[list[dict[int, View]], i
                 shots.setdefault((first, by_image[image].model), {})[number] = by_image[image]
         first += len(images)
     if not shots:
-        raise InputError(f"{uri}: none of its {len(views)} images exists, expected for example {views[0].image}")
+        raise InputError(
+            f"{uri}: none of its {len(views)} images exists, for example {views[0].image}. Check the image paths "
+            "in the camera file."
+        )
     return list(shots.values()), first
 
 

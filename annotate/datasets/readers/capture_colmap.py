@@ -81,7 +81,7 @@ def _read_model(folder: str, model: tuple[str, str], number: int) -> list[View]:
     views = []
     for image in images:
         if image.camera_id not in cameras:
-            raise InputError(f"{image.where}: has camera {image.camera_id}, which {model[0]} does not list")
+            raise InputError(f"{image.where}: this image has camera {image.camera_id}, which {model[0]} does not list")
         pose = np.array(image.pose)
         cam_from_world = poses.checked(image.where, poses.from_quaternions(image.where, pose[:4], pose[4:]))
         views.append(
@@ -127,7 +127,10 @@ def _find_depths(folder: str) -> dict[str, str]:
 
 def _parameter_names(where: str, model: str) -> list[str]:
     if not _MODELS.get(model):
-        raise InputError(f"{where}: has the camera model {model}; run `colmap image_undistorter`, which gives PINHOLE")
+        raise InputError(
+            f"{where}: has the camera model {model}, which is not supported; run `colmap image_undistorter` to "
+            "convert it to PINHOLE"
+        )
     return _MODELS[model].split()
 
 

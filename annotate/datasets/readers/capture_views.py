@@ -40,8 +40,8 @@ class Camera:
         is_finite = all(map(math.isfinite, (*size, *intrinsics, *distortion)))
         if not (is_finite and min(fx, fy) > 0 and 0 < cx < width and 0 < cy < height):
             raise InputError(
-                f"{where}: has the focal length ({fx:g}, {fy:g}) and the center ({cx:g}, {cy:g}), "
-                f"expected finite, positive pixels of an image of {width:g} x {height:g}"
+                f"{where}: has the focal length ({fx:g}, {fy:g}) and the principal point ({cx:g}, {cy:g}), expected "
+                f"finite, positive values in pixels of a {width:g} x {height:g} image"
             )
         return cls(
             intrinsics=(fx / width, fy / height, cx / width, cy / height),

@@ -47,8 +47,8 @@ class OmniWorld(Choice):
     max_reprojection_error: Annotated[float, Field(gt=0)] | None = None
     """Splits with a larger `reproj_error_after_refine` are excluded. The dataset does not document its unit."""
     scale_translations: bool = True
-    """Whether `Metric Scale` also applies to camera translations. The self-check rejects scenes where this setting is
-    wrong."""
+    """Whether the dataset's `Metric Scale` also applies to camera translations. If this setting is wrong for a
+    scene, its depth and cameras disagree, and the scene is rejected."""
     exclude: tuple[Exclusion, ...] = (Exclusion(scenes=("05017c153ac9", "05346c2f4648"), why="reported as broken"),)
 
     def scenes(self, root: str) -> Iterator[str]:
@@ -143,7 +143,10 @@ class _Scene(Scene):
                 np.broadcast_to(np.array(split[name], np.float64), len(numbers)) for name in ("focals", "cx", "cy")
             )
             if len(quats) != len(numbers) or len(trans) != len(numbers):
-                raise InputError(f"{uri}: holds {len(quats)} cameras, split {k} has {len(numbers)} frames")
+                raise InputError(
+                    f"{uri}: holds {len(quats)} cameras, but split {k} has {len(numbers)} frames; expected one camera for "
+                    "each frame"
+                )
         good = np.abs(np.linalg.norm(quats, axis=1) - 1) < MAX_NORM_ERROR
         unit = (self._scale or 1.0) if self._config.scale_translations else 1.0
         for i in np.flatnonzero(good & np.isfinite(trans).all(1)):
@@ -173,7 +176,8 @@ class _Scene(Scene):
             return None
         if any(masks and number not in masks for masks in (self._subjects, self._detections)):
             report_unread(
-                f"{self.facts.uri}: some frames lack a mask, so the objects that it would mark count as static"
+                f"{self.facts.uri}: some frames lack a mask of moving objects, so those objects are labeled as static "
+                "there"
             )
         ids = np.zeros(shape, np.int32)
         if number in self._detections:
@@ -188,7 +192,10 @@ class _Scene(Scene):
             mask = self._subjects[number]["mask_rle"]
             height, width = mask["size"]
             if (height, width) != shape:
-                raise InputError(f"{uri}: a mask of {height} x {width}, the depth is {shape[0]} x {shape[1]}")
+                raise InputError(
+                    f"{uri}: has a mask of {height} x {width} pixels, expected the size of the depth map, {shape[0]} x "
+                    f"{shape[1]}"
+                )
             return reading.coco_mask(mask["counts"], height, width)
 
     def caption(self, numbers: Int64[np.ndarray, " T"]) -> str:

@@ -51,14 +51,20 @@ class Panda70M(Choice):
             raise InputError(f"{uri}: its download ended with {status} ({why})")
         category = _first(entry.get("desirable_filtering", ""))
         if category and category not in self.filters:
-            raise InputError(f"{uri}: the dataset's filter says {category}, expected {' or '.join(self.filters)}")
+            raise InputError(
+                f"{uri}: the dataset's filter says {category}, expected {' or '.join(self.filters)}. To use such "
+                "videos, add the value to source.filters."
+            )
         with reading.expect(uri, "a matching_score and a list of shots"):
             score = float(_first(entry.get("matching_score", 1.0)))
             shots = _count_shots(entry.get("shot_boundary_detection"))
         if score < self.min_matching_score:
-            raise InputError(f"{uri}: its matching score is {score:.2f}, expected at least {self.min_matching_score:g}")
+            raise InputError(
+                f"{uri}: its matching score is {score:.2f}, expected at least {self.min_matching_score:g} "
+                "(source.min_matching_score)"
+            )
         if shots > self.max_shots:
-            raise InputError(f"{uri}: holds {shots} shots, expected {self.max_shots} at most")
+            raise InputError(f"{uri}: holds {shots} shots, expected {self.max_shots} at most (source.max_shots)")
         return Note(caption=str(_first(entry.get("caption")) or ""), scores={"panda_matching": score})
 
     def complete(self, clip: AnnotatedClip, video: Video) -> AnnotatedClip:

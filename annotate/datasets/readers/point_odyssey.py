@@ -68,7 +68,8 @@ class _Scene(Scene):
         self._names = reading.npz_names(self._anno)
         if "visibilities" in self._names:
             raise InputError(
-                f"{self._anno}: is from v1.0 (it holds visibilities), whose axes are flipped; expected v1.2"
+                f"{self._anno}: is from v1.0 of PointOdyssey, whose axes are flipped; expected v1.2. Download that "
+                "version."
             )
         tracks = reading.npz_shape(self._anno, "trajs_3d") if "trajs_3d" in self._names else None
         if tracks is None or len(tracks) != 3 or 0 in tracks:

@@ -47,7 +47,10 @@ class Sintel(Choice):
             names = reading.folders_in(files.join(split, "camdata_left"))
             if lacking := [name for name in names if not reading.frame_files(files.join(split, self.rendering, name))]:
                 found = f"lacks the {self.rendering} pass of {', '.join(lacking)}"
-                log.warning(f"{split}: {found}, so the other pass is read; see source.rendering")
+                log.warning(
+                    f"{split}: {found}, so the other render pass is read instead. The option source.rendering chooses the "
+                    "pass."
+                )
             yield from (files.join(split, name) for name in names)
 
     def open(self, uri: str) -> Scene:
@@ -92,7 +95,10 @@ class _Scene(Scene):
         if number in self._files[kind]:
             return reading.mask(self._files[kind][number], above=127)
         if self._files[kind]:
-            report_unread(f"{self.facts.uri}: some frames lack their mask in {kind}/, so all of their flow is used")
+            report_unread(
+                f"{self.facts.uri}: some frames lack their mask in {kind}/, so their optical flow is treated as valid "
+                "at every pixel"
+            )
         return None
 
 
@@ -109,7 +115,9 @@ def _read_floats(uri: str, channels: int) -> np.ndarray:
 def _read_camera(uri: str) -> tuple[Float64[np.ndarray, " 4"], Float64[np.ndarray, "4 4"]]:
     data = files.read_bytes(uri)
     if len(data) != 4 + 8 * 21 or struct.unpack_from("<f", data)[0] != TAG:
-        raise InputError(f"{uri}: {len(data)} bytes, expected the tag {TAG} and 21 doubles")
+        raise InputError(
+            f"{uri}: is not a Sintel camera file. It has {len(data)} bytes, expected the tag {TAG} and 21 doubles."
+        )
     numbers = np.frombuffer(data, "<f8", offset=4)
     k = numbers[:9].reshape(3, 3)
     cam_from_world = numbers[9:].reshape(3, 4)

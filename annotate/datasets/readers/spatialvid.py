@@ -44,8 +44,8 @@ class SpatialVID(Choice):
 
     kind: Literal["spatialvid"] = "spatialvid"
     labels: bool | None = None
-    """Use the dataset's cameras, depth and masks. None: only if the recipe's cameras are not ViPE's, with which the paper labels
-    these videos anew. Captions and scores are always used."""
+    """Whether to use the dataset's own cameras, depth and masks. With null, they are used unless the recipe runs
+    ViPE, which then labels the videos again as in the paper. The dataset's captions and scores are always used."""
     licence: ClassVar[str] = "CC-BY-NC-SA-4.0"
     about: ClassVar[About] = About(
         title="SpatialVID and SpatialVID-HQ",
@@ -137,7 +137,7 @@ class _AnnotatedFrames:
 def _read_frame_numbers(paths: _Paths, video: Video, num_poses: int) -> Int64[np.ndarray, " N"]:
     """The annotated frames: those of `indexes.txt`, or else every int(fps / 5)-th, which is the dataset's rule."""
     if files.exists(uri := files.join(paths.annotations, "indexes.txt")):
-        with reading.expect(uri, "a pose's number and its frame's in each line"):
+        with reading.expect(uri, "a pose number and a frame number in each line"):
             return tables.numbers(uri)[:, 1].astype(np.int64)
     step = max(int(video.fps / _ANNOTATED_FPS), 1)
     expected = video.num_frames // step
@@ -148,15 +148,18 @@ def _read_frame_numbers(paths: _Paths, video: Video, num_poses: int) -> Int64[np
         )
     if num_poses > expected + 1:
         report_unread(
-            f"{paths.root}: videos without an indexes.txt end before their poses do; "
-            "if their start or frame rate was changed, their cameras are wrong: --set source.labels=false"
+            f"{paths.root}: videos without an indexes.txt end before their poses do. If you trimmed the videos or "
+            "changed their frame rate, the dataset's cameras no longer match. Then add --set source.labels=false "
+            "to estimate new ones."
         )
     return step * np.arange(num_poses, dtype=np.int64)
 
 
 def _without(labels: str, which: str, clip: AnnotatedClip) -> AnnotatedClip:
     """Reports labels that a clip does not get. The message names no video, because millions may share it."""
-    report_unread(f"{_Paths.of(clip.source).root}: {which} get their {labels} from the recipe, not from the dataset")
+    report_unread(
+        f"{_Paths.of(clip.source).root}: for {which}, the {labels} are estimated instead of taken from the dataset"
+    )
     return clip
 
 
@@ -186,7 +189,7 @@ def _with_depth(
             raise InputError(f"{paths.depth}: holds {len(names)} depth maps, expected {num_annotated}")
         maps = [_read_depth(archive, names[index]) for index in indices]
     if any(z is None for z in maps):
-        report_unread(f"{paths.depth}: has damaged maps, whose frames get no depth from it")
+        report_unread(f"{paths.depth}: has damaged maps, so the affected frames get no depth from the dataset")
     size = next((z.shape for z in maps if z is not None), None)
     if size is None:
         return clip

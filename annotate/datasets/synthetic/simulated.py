@@ -288,7 +288,9 @@ def import_mujoco() -> Any:
     if "MUJOCO_GL" not in os.environ and not os.environ.get("DISPLAY"):
         os.environ["MUJOCO_GL"] = "osmesa" if ctypes.util.find_library("OSMesa") else "egl"
     if importlib.util.find_spec("mujoco") is None:
-        raise InputError("mujoco: is not installed: pip install mujoco")
+        raise InputError(
+            "The package mujoco is not installed, but is needed to generate these scenes. Run `pip install mujoco`."
+        )
     try:
         import mujoco
     except (AttributeError, ImportError, OSError, RuntimeError) as error:

@@ -88,7 +88,7 @@ def test_sintel_says_when_it_reads_the_other_pass(tmp_path: Path, capsys: pytest
     imported.only_scene(Sintel(), tmp_path)
     assert not capsys.readouterr().err
     imported.only_scene(Sintel(rendering="clean"), tmp_path)
-    assert "lacks the clean pass of alley_1, so the other pass is read" in capsys.readouterr().err
+    assert "lacks the clean pass of alley_1, so the other render pass is read" in capsys.readouterr().err
 
 
 def test_tartanair(tmp_path: Path) -> None:

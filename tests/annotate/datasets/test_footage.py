@@ -56,7 +56,7 @@ def test_depth_of_another_size_is_aligned_with_the_image(tmp_path: Path) -> None
 def test_cameras_are_interpolated_between_annotated_frames(tmp_path: Path) -> None:
     uri = str(miniature.write(tmp_path, every=6))
     true = drawing.true(frames=25, height=96, width=128).clip
-    with pytest.warns(UnreadInput, match="between the annotated ones .* get their depth and masks from the recipe"):
+    with pytest.warns(UnreadInput, match="between the annotated ones .* the depth and masks are estimated"):
         clip = _clip(uri, 30.0, 25)
     assert clip.depth is None, "most frames have none of their own"
     assert clip.motion is None

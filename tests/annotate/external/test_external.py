@@ -270,7 +270,7 @@ def test_the_driver_of_a_worker_sees_the_users_path_and_not_worldreels(command, 
 
 
 def test_a_model_that_cannot_start_is_one_sentence():
-    with pytest.raises(InputError, match="/nowhere/python: No such file or directory, expected the model's Python"):
+    with pytest.raises(InputError, match=r"/nowhere/python: No such file or directory.*the Python of the model's"):
         External(command=("/nowhere/python", "x.py")).load()
 
 

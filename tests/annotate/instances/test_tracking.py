@@ -104,9 +104,9 @@ def test_a_detection_that_is_missed_is_bridged_and_a_doubtful_one_begins_nothing
 
 
 def test_missing_weights_are_one_sentence_with_the_way_without_them() -> None:
-    with pytest.raises(InputError, match=r"SAM 2.1 tiny: not on this machine.*; motion.objects=none does without it"):
+    with pytest.raises(InputError, match=r"SAM 2.1 tiny: not on this machine.*set motion.objects=none"):
         runner("motion.objects=sam2")
-    with pytest.raises(InputError, match=r"motion.detector=\S+: cannot be loaded .*; null does without a detector"):
+    with pytest.raises(InputError, match=r"motion.detector=\S+: cannot be loaded .*set motion.detector=null"):
         detector.load(detector.DEFAULT, "cpu")
 
 

@@ -131,7 +131,7 @@ def test_missing_weights_are_one_sentence_with_the_command_and_the_path(offline)
 
 def test_ones_own_file_is_never_looked_for_on_the_hub(offline, tmp_path):
     annotator = SeaRaft(weights=str(tmp_path / "mine.safetensors"))
-    with pytest.raises(InputError, match=r"mine\.safetensors does not exist, expected the weights there"):
+    with pytest.raises(InputError, match=r"mine\.safetensors does not exist"):
         annotator.load()
 
 
@@ -139,12 +139,14 @@ def test_ones_own_file_is_never_looked_for_on_the_hub(offline, tmp_path):
 def test_check_names_what_differs():
     network = SeaRaft(variant="S").networks()[0]
     path = put(network, {key: t for key, t in official_state().items() if key != "flow_head.0.bias"})
-    with pytest.raises(InputError, match=r"model\.safetensors: lacks flow_head\.0\.bias, expected exactly the keys"):
+    with pytest.raises(
+        InputError, match=r"model\.safetensors: the checkpoint lacks flow_head\.0\.bias, expected exactly the keys"
+    ):
         weights.check(network, path)
     with pytest.raises(InputError, match="holds SEA-RAFT S, expected weights of M"):
         weights.check(SeaRaft(variant="M").networks()[0], path)
     path.write_bytes(b"torn")
-    with pytest.raises(InputError, match=r"model\.safetensors: no safetensors"):
+    with pytest.raises(InputError, match=r"model\.safetensors: is not a valid safetensors"):
         weights.check(network, path)
 
 
@@ -220,7 +222,7 @@ def test_a_model_of_transformers_is_fetched_in_one_format_and_keeps_its_worker_a
 def test_a_gpu_that_is_not_there_is_refused(monkeypatch):
     monkeypatch.setattr(torch.cuda, "is_available", lambda: False)
     assert weights.device_of(0.0) == "cpu"
-    with pytest.raises(InputError, match=r"asks for 0\.5 GPUs, this process sees none"):
+    with pytest.raises(InputError, match=r"asks for 0\.5 GPUs, but this process sees none"):
         weights.device_of(0.5)
 
 

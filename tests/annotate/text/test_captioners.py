@@ -117,7 +117,7 @@ def test_the_users_caption_wins(server: ChatServer) -> None:
 
 @pytest.mark.parametrize("key", ["caption", "embedding"])
 def test_a_model_that_cannot_be_loaded_stops_the_start(tmp_path: Path, key: str) -> None:
-    with pytest.raises(InputError, match=f"transformers cannot load it .*; {key}.kind=none does without it"):
+    with pytest.raises(InputError, match=f"transformers cannot load it .*set {key}.kind=none"):
         labeling.runner(f"{key}={{kind: transformers, model: {tmp_path}}}")
     with pytest.raises(InputError, match=r"not on this machine, .* run `worldreel tools weights fetch`"):
         labeling.runner(f"{key}.kind=transformers")

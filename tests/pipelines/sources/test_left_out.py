@@ -203,7 +203,7 @@ def test_what_is_sampled_of_a_dataset_is_announced(tmp_path: Path, capsys: pytes
     sources.check(sources.Listing(f"pointodyssey:{tmp_path}", PointOdyssey(max_tracks=7)), writes_captions=False)
     said = capsys.readouterr().err
     assert "checked in a few frames of each scene" in said
-    assert "at most 7 of its tracks" in said
+    assert "at most 7 point tracks" in said
 
 
 @pytest.mark.parametrize(

@@ -35,7 +35,7 @@ def listed(root: Path, texts: dict[str, str]) -> dict[str, str]:
     [
         ({"videos.txt": "walk.mp4", "prompts.txt": "A walk"}, "not named in videos.txt"),
         ({f"videos/{number}.mp4": "" for number in NUMBERS}, "stills, each named like a video"),
-        ({"metadata.csv": "file_name,text\nimages/0.png,A cat\n"}, "stills, which the folder's list names"),
+        ({"metadata.csv": "file_name,text\nimages/0.png,A cat\n"}, "metadata has a separate row"),
     ],
 )
 def test_stills_are_left_out_with_their_reason(texts: dict[str, str], reason: str, root: Path, caplog) -> None:
@@ -108,5 +108,5 @@ def test_captioned_photos_of_one_place_are_a_video_with_a_warning(
 ) -> None:
     assert "images" in listed(root, {f"images/{number}.txt": text.format(number) for number in NUMBERS})
     (said,) = (record for record in caplog.records if "read as one video" in record.message)
-    assert "move their folder out of SOURCE" in said.message
+    assert "move their folder out of the source" in said.message
     assert ("captions are not read" in said.message) == (said.levelname == "WARNING") == is_warned

@@ -182,7 +182,7 @@ def test_flipped_bits_end_the_video_where_they_are_noticed(write: Write) -> None
     assert " of 3.00 s: " in found.unused
     assert 0 < found.num_frames < COUNT
     assert len(list(video.frames(found))) == found.num_frames - len(found.lost)
-    with pytest.raises(InputError, match="expected some of 0 to"):
+    with pytest.raises(InputError, match="has only the frames 0 to"):
         video.read(found, np.array([found.num_frames]))
 
 
@@ -402,7 +402,7 @@ def test_decord_is_refused_where_an_edit_list_hides_frames(write: Write) -> None
     pytest.importorskip("decord", reason="decord is not installed (it has wheels for Linux on x86-64 only)")
     path = write("h264_b_frames.mp4")
     videos.edit(path, skip_seconds=1.0, show_seconds=1.5)
-    with pytest.raises(InputError, match="expected the 36 that are shown"):
+    with pytest.raises(InputError, match="but the video has 36"):
         video.read(video.probe(str(path), decoder="decord"), np.arange(4))
 
 
