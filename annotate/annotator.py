@@ -101,10 +101,10 @@ class Annotator(Config):
         return self.licence
 
     def check(self) -> None:
-        """Raises InputError, one sentence, if the terms are not accepted. Called before any worker starts."""
+        """Raises InputError if the terms are not accepted. Called before any worker starts."""
 
     def load(self) -> Any:
-        """The loaded model. Raises InputError, one sentence, if it cannot be loaded."""
+        """The loaded model. Raises InputError if it cannot be loaded."""
         raise InputError(
             f"The annotator class {type(self).__name__} has no load() method. Add one that returns the loaded model."
         )

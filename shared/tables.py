@@ -382,7 +382,7 @@ def _unicode_encoding(start: bytes) -> str | None:
 
 
 def decode(data: bytes, where: str) -> str:
-    """Text in UTF-8, else in Windows-1252, in which older spreadsheets save. `where` is named if it is neither."""
+    """Text in UTF-8, else in Windows-1252, in which older spreadsheets save. Other bytes raise InputError."""
     if b"\0" in data:
         raise InputError(f"{where}: holds a zero byte, expected a text")
     try:

@@ -1,1 +1,1 @@
-"""Estimates camera poses and intrinsics, and flags those that cannot be trusted."""
+"""Estimates camera poses and intrinsics, and flags those that are unreliable."""

@@ -38,7 +38,7 @@ class Agreement:
     inlier_separation: float
     """Inliers within max(1, 4σ) pixels over those within twice that. Near 1, inliers and outliers are well separated."""
 
-    def is_doubtful(self, least: float) -> bool:
+    def is_unreliable(self, least: float) -> bool:
         """Whether the solution may fit an object rather than the background: it explains less than `least` of the flow.
 
         A background behind large objects is exempt: it still covers most of the border, and its outliers are far off.

@@ -33,7 +33,7 @@ def find_flags(clip: Inputs, flow: FlowModel) -> Labels:
     scores = {}
     may_be_invented = clip.raw_depth is None or clip.raw_depth.from_network
     if len(clip.rgb) > 1:
-        # An uncertain attached region is left out too: cameras that do not explain the rest are then in doubt.
+        # An uncertain attached region is left out too: cameras that do not explain the rest are then unreliable.
         views = attached.without_attached(Views.of(clip, flow, LONG_SIDE_PX), clip.attached)
         intrinsics = camera.resized(cameras.intrinsics, clip.shape[1:], views.pairs.size)
         views = replace(views, known_intrinsics=intrinsics)
@@ -71,7 +71,7 @@ def _diagnose(views: Views, cameras: Cameras, focal_px: float, *, carried: bool)
         "ground": degenerate.ground_cue(far, state, epipolar.static_by_residual(far, state, fit.sigma_px)),
     }
     if not cameras.world_from_cam[:, :3, 3].any():
-        misses_scene = carried and degenerate.agreement(far, state, COMMON_NOISE_PX).is_doubtful(MIN_EXPLAINED)
+        misses_scene = carried and degenerate.agreement(far, state, COMMON_NOISE_PX).is_unreliable(MIN_EXPLAINED)
         return ["rotation_only", "dynamic_dominated"] if misses_scene else ["rotation_only"], scores
     rotating, _ = start.rotating(views.coarse, len(views.keys), state.focal)
     only_rotates = degenerate.only_rotates(far, rotating, state, fit.sigma_px)
@@ -79,7 +79,7 @@ def _diagnose(views: Views, cameras: Cameras, focal_px: float, *, carried: bool)
         "rotation_only": only_rotates,
         "low_parallax": not only_rotates and scores["spread_px"] < degenerate.LOW_PARALLAX_PX,
         "poor_fit": fit.sigma_px > max(POOR_FIT_PX, POOR_FIT_CYCLES * scores["cycle_px"]),
-        "dynamic_dominated": agreement.is_doubtful(MIN_EXPLAINED),
+        "dynamic_dominated": agreement.is_unreliable(MIN_EXPLAINED),
         "flow_unreliable": scores["confident"] < MIN_CONFIDENT,
     }
     return [flag for flag, fires in tests.items() if fires], scores

@@ -8,11 +8,11 @@ from .bundle import CONFIDENT, Problem
 from .epipolar import FEWEST_POINTS
 
 FIELDS_OF_VIEW_DEG = np.geomspace(20, 110, 9)
-"""The fields of view of plausible lenses. Below 14°, where `curate` doubts a lens too, a pan looks more like a sliding image."""
+"""The fields of view of plausible lenses. Below 14°, where `curate` flags a lens too, a pan looks more like a sliding image."""
 MAX_RELIEF_PX, MIN_BEND_PX = 1.0, 0.07
 """The largest residual of a homography on a planar scene, and the precision of a fitted homography, in pixels."""
 MIN_FILLED = 0.4
-"""The share of flat colors in a drawing. Screens and drawings have 0.5 to 0.8; of 78 filmed videos only a dark one had as much."""
+"""The share of flat colors in a drawing. Screens and drawings have 0.5 to 0.8; of 78 real videos only a dark one had as much."""
 
 Points = Float64[np.ndarray, "N 2"]
 

@@ -50,7 +50,7 @@ def search(views: Views, focal: Focal) -> Solution:
     best = refit_on_inliers(problem, best_of(problem, _starts(views, focal)), focal)
     if _agreement(views, best).agreeing < MIN_EXPLAINED:
         best = _refit_at_fixed_noise(problem, best, focal)
-    if _agreement(views, best).is_doubtful(MIN_EXPLAINED):
+    if _agreement(views, best).is_unreliable(MIN_EXPLAINED):
         best = best_of(problem, [best, *solve_parts(problem, best, focal)])
     return best
 
@@ -127,7 +127,7 @@ def _starts(views: Views, focal: Focal) -> Iterator[Solution]:
         yield found
         static = epipolar.static_by_residual(problem, found.state, COMMON_NOISE_PX)
         is_repeated = any(torch.mean((static - other).abs()) < SAME_SOLUTION for other in seen)
-        if is_repeated and not _agreement(views, found).is_doubtful(MIN_EXPLAINED):
+        if is_repeated and not _agreement(views, found).is_unreliable(MIN_EXPLAINED):
             return
         seen.append(static)
 

@@ -1,4 +1,4 @@
-"""The options of ViPE, which gives cameras, near-metric depth and movable instances of a clip (docs/vipe.md).
+"""The options of ViPE, which gives cameras, near-metric depth and movable instances of a clip (docs/external-models.md).
 
 ViPE runs in an environment of its own: it compiles CUDA code, pins other versions, and has AGPL and non-commercial parts.
 """
@@ -110,8 +110,8 @@ class Vipe(Annotator):
         """The commands to try, with their presets: first the configured one, then lighter ones that need no other weights."""
         without_video_model = self.changed(preset="no_vda") if self.preset == "default" and self.dense_depth else self
         attempts = (self, without_video_model, self.changed(dense_depth=False))
-        driver = self.command or (self.python, drivers.SCRIPTS["vipe.py"])
-        return {(*driver, options.preset, *options._overrides()): options.preset for options in attempts}
+        script = self.command or (self.python, drivers.SCRIPTS["vipe.py"])
+        return {(*script, options.preset, *options._overrides()): options.preset for options in attempts}
 
     def _overrides(self) -> tuple[str, ...]:
         return self.overrides if self.dense_depth else (*self.overrides, f"{vipe_weights.DENSE_DEPTH}=null")

@@ -177,7 +177,7 @@ class Dataset(Listed, Protocol):
     """A dataset whose scenes have labels."""
 
     def open(self, uri: str) -> Scene:
-        """Raises InputError with the reason for a scene that is incomplete or cannot be trusted."""
+        """Raises InputError with the reason for a scene that is incomplete or unreliable."""
         ...
 
 

@@ -51,7 +51,7 @@ def align(clip: AnnotatedClip, flow: FlowModel) -> Labels:
         scores |= more
         if raw.from_network and flags.WITHOUT_PARALLAX.isdisjoint(cameras.flags):
             scores |= witness.compare_order(raw, found, certain(clip, found))
-    depth = _doubt_unknown(depth if clip.overlay is None else _masked(depth, clip.overlay), clip)
+    depth = _down_weight_unknown(depth if clip.overlay is None else _masked(depth, clip.overlay), clip)
     if not flags.FLAT.isdisjoint(cameras.flags):
         depth = replace(depth, metric=False)
         unit = replace(unit, metric=False)
@@ -71,7 +71,7 @@ def _masked(depth: Depth, invalid: Bool[np.ndarray, "T H W"]) -> Depth:
     return replace(depth, z=depth.z * valid, valid=valid, confidence=confidence)
 
 
-def _doubt_unknown(depth: Depth, clip: AnnotatedClip) -> Depth:
+def _down_weight_unknown(depth: Depth, clip: AnnotatedClip) -> Depth:
     """Lowers the confidence of unknown pixels. They got the depth of the static scene, but may show a limb in front of it."""
     if depth.confidence is None or clip.motion is None or (unknown := clip.motion.unknown) is None:
         return depth
@@ -148,7 +148,7 @@ def _corrected(clip: AnnotatedClip, raw: RawDepth, found: Triangulation) -> tupl
     layered = assemble.build(clip, seen, found)
     valid = layered.z > 0
     assert clip.motion is not None
-    may_be_sky = warping.resized_mask(sky.find_doubtful(clip, raw) & ~clip.motion.dynamic, layered.sigma.shape[1:])
+    may_be_sky = warping.resized_mask(sky.find_uncertain(clip, raw) & ~clip.motion.dynamic, layered.sigma.shape[1:])
     sigma = np.maximum(layered.sigma, may_be_sky * np.float32(witness.MAX_ERROR))
     facts = {"metric": raw.metric, "source": raw.source, "confidence": confidence(sigma, valid)}
     scores = layered.scores | {"depth_gap_frames": (len(valid) - 1) / max(len(seen) - 1, 1)}

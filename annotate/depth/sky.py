@@ -2,7 +2,7 @@
 
 MoGe-2 marks the sky itself. Other networks give it a finite depth, often that of a ceiling. For them, smooth regions of its colors
 at the top of the frames are candidates, and those with parallax are surfaces. The others are sky only with evidence from both depth
-and color: the network puts them beyond any room, and they are blue or outshine the scene. With less, they are in doubt.
+and color: the network puts them beyond any room, and they are blue or outshine the scene. With less, they are uncertain.
 """
 
 from dataclasses import dataclass
@@ -37,7 +37,7 @@ MAX_OCCLUDER_PX = 8
 """A white sky continues behind wires and branches up to this width, in grid points. Its color is too common for more."""
 
 Mask = Bool[np.ndarray, "h w"]
-Verdict = Literal["sky", "doubtful", "surface"]
+Verdict = Literal["sky", "uncertain", "surface"]
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -67,10 +67,10 @@ def find_sky(clip: AnnotatedClip) -> Bool[np.ndarray, "T H W"] | None:
     return sky if instances is None else sky & (instances.ids == 0)  # a white shirt has the colors of a cloud
 
 
-def find_doubtful(clip: AnnotatedClip, raw: RawDepth) -> Bool[np.ndarray, "T H W"]:
+def find_uncertain(clip: AnnotatedClip, raw: RawDepth) -> Bool[np.ndarray, "T H W"]:
     """The regions that may be sky or a surface, in a clip without a sky. They keep the network's depth."""
     has_sky = clip.motion is not None and clip.motion.sky is not None and clip.motion.sky.any()
-    return np.zeros(clip.shape, bool) if has_sky or raw.marks_sky else _find_regions(clip, raw, "doubtful")
+    return np.zeros(clip.shape, bool) if has_sky or raw.marks_sky else _find_regions(clip, raw, "uncertain")
 
 
 def _reduce(clip: AnnotatedClip, raw: RawDepth) -> tuple[Flow, PosedFrames, list[int]]:
@@ -175,10 +175,10 @@ def _judge(frames: list[_Candidates], raw: RawDepth) -> Verdict:
     room = OUTDOORS_M / np.median([frame.unit for frame in frames]) if raw.metric else OUTDOORS_RATIO
     if z <= room:
         is_behind_scene = z > 1
-        return "doubtful" if is_blue and is_behind_scene else "surface"
+        return "uncertain" if is_blue and is_behind_scene else "surface"
     blue = rgb[..., 2]
     is_outshone = blue[~at_top] <= np.median(blue[at_top]) + COLOR_NOISE
-    return "sky" if is_blue or is_outshone.sum() >= OUTSHONE_SHARE * is_outshone.size else "doubtful"
+    return "sky" if is_blue or is_outshone.sum() >= OUTSHONE_SHARE * is_outshone.size else "uncertain"
 
 
 def _grow(frame: _Candidates, min_blue: float) -> Mask:

@@ -19,7 +19,7 @@ from ..networks.weights import cannot_load, device_of, get_pretrained, hub_weigh
 from ..stage import Stage
 
 (ZOE_DEPTH,) = hub_weights("Intel/zoedepth-nyu-kitti", None, "MIT")
-"""The model that the benchmark on filmed footage used."""
+"""The model that the benchmark on real footage used."""
 
 
 class Transformers(Annotator):

@@ -1,1 +1,1 @@
-"""Runs external models, each in a Python of its own. The scripts that run on their side are in `annotate.drivers`."""
+"""Runs external models, each in its own Python environment. The scripts that run on their side are in `annotate.drivers`."""

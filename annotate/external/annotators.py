@@ -1,4 +1,4 @@
-"""Models that run in a Python of their own: a driver process reads frames and writes labels. The protocol: docs/drivers.md."""
+"""Annotators that get their labels from a script in another Python environment; see docs/external-models.md."""
 
 import zipfile
 from collections.abc import Callable, Mapping
@@ -21,11 +21,11 @@ from ..networks.sharing import shareable
 from ..stage import Stage
 
 if TYPE_CHECKING:  # it imports OpenCV, which a recipe does not need
-    from .process import Driver
+    from .process import ModelProcess
 
 Arrays = Mapping[str, np.ndarray]
 _Model = Callable[[Clip, float | None, dict[str, Any]], Arrays]
-"""Returns the arrays of a driver for a clip, a timeout in seconds, and further fields of the request."""
+"""Returns the arrays of a script for a clip, a timeout in seconds, and further fields of the request."""
 
 _MAIN_ARRAYS = {
     "raw_depth": "z",
@@ -42,9 +42,9 @@ _READ_WITH = {
     "sky": ("instances", "dynamic"),
     "classes": ("instances",),
 }
-"""The optional arrays. Each is read only if the driver also wrote one of the arrays that are listed for it."""
-_DRIVER_REVISIONS = {"depth_anything_3": 1}
-"""How often the labels of a driver that comes with worldreel have changed. It raises the version of only that driver's stage."""
+"""The optional arrays. Each is read only if the script also wrote one of the arrays that are listed for it."""
+_SCRIPT_REVISIONS = {"depth_anything_3": 1}
+"""How often the labels of a script that comes with worldreel have changed. It raises the version of only that script's stage."""
 
 
 class _ExternalModel(Annotator):
@@ -67,15 +67,15 @@ class _ExternalModel(Annotator):
         return self.weights_licence
 
     def name(self) -> str:
-        """The name of the driver's script, which messages and labels show."""
+        """The name of the model's script, which messages and labels show."""
         return Path(next((part for part in self.command if part.endswith(".py")), self.command[0])).stem
 
     @shareable
-    def start_driver(self) -> _Model:
-        """Raises InputError if the driver cannot load its model."""
-        from .process import Driver
+    def start_model(self) -> _Model:
+        """Raises InputError if the script cannot load its model."""
+        from .process import ModelProcess
 
-        return partial(_run, Driver([drivers.SCRIPTS.get(part, part) for part in self.command], self.name()))
+        return partial(_run, ModelProcess([drivers.SCRIPTS.get(part, part) for part in self.command], self.name()))
 
 
 class External(_ExternalModel):
@@ -88,32 +88,32 @@ class External(_ExternalModel):
         chosen = "raw_depth" if key == "depth" else key
         offers = tuple(label for label in self.provides if label != chosen)
         load = partial(self.load, _MAIN_ARRAYS[chosen])
-        version = self.version + _DRIVER_REVISIONS.get(self.name().removeprefix("run_"), 0)
+        version = self.version + _SCRIPT_REVISIONS.get(self.name().removeprefix("run_"), 0)
         stages = super().stages(key)
         return tuple(replace(stage, load=load, provides=(chosen,), offers=offers, version=version) for stage in stages)
 
     def load(self, needed: str | None = None) -> Annotate:
-        """Starts the driver, whose answers must all have the array `needed`. Raises InputError if it cannot load its model."""
-        return _Labeler(self.start_driver(), self.name(), self.timeout_s, needed)
+        """Starts the script, whose answers must all have the array `needed`. Raises InputError if it cannot load its model."""
+        return _Labeler(self.start_model(), self.name(), self.timeout_s, needed)
 
 
 class ExternalFlow(_ExternalModel):
     """Gets optical flow from a model that runs in its own Python environment."""
 
     def load(self) -> FlowModel:
-        """Raises InputError if the driver cannot load its model."""
-        return _Flow(self.start_driver(), self.name(), self.timeout_s)
+        """Raises InputError if the script cannot load its model."""
+        return _Flow(self.start_model(), self.name(), self.timeout_s)
 
 
-def _run(driver: "Driver", clip: Clip, timeout_s: float | None, more: dict[str, Any]) -> Arrays:
-    """Sends a clip to the driver, and returns the arrays of its `labels.npz`. Raises the errors of `Driver.run`."""
+def _run(process: "ModelProcess", clip: Clip, timeout_s: float | None, more: dict[str, Any]) -> Arrays:
+    """Sends a clip to the script, and returns the arrays of its `labels.npz`. Raises the errors of `ModelProcess.run`."""
     with files.scratch_folder() as folder:
-        out = driver.run(clip, Path(folder), timeout_s, **more)
+        out = process.run(clip, Path(folder), timeout_s, **more)
         try:
             with np.load(out / "labels.npz", allow_pickle=False) as file:
                 return dict(file)
         except (OSError, ValueError, zipfile.BadZipFile) as error:
-            raise InputError(f"{clip.id}: {driver.name} wrote no labels.npz that can be read ({error})") from None
+            raise InputError(f"{clip.id}: {process.name} wrote no labels.npz that can be read ({error})") from None
 
 
 def _warn_of_unread(source: str, names: list[str]) -> None:
@@ -124,7 +124,7 @@ def _warn_of_unread(source: str, names: list[str]) -> None:
 
 @dataclass
 class _Labeler:
-    """Turns the arrays of a driver into labels. It runs in the worker, also where several workers share the driver."""
+    """Turns the arrays of a script into labels. It runs in the worker, also where several workers share the script."""
 
     model: _Model
     source: str
@@ -152,7 +152,7 @@ class _Labeler:
 
 @dataclass
 class _Answer:
-    """The arrays of a driver as labels of the whole frames. Its methods raise InputError for arrays of a wrong shape."""
+    """The arrays of a script as labels of the whole frames. Its methods raise InputError for arrays of a wrong shape."""
 
     clip: Clip
     arrays: Arrays

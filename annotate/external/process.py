@@ -24,12 +24,12 @@ from ..drivers.protocol import find_gpu_failure
 from ..networks.weights import release_gpu_memory
 
 START_SECONDS = 900.0
-"""The time limit for a driver to load its networks, enough for a cold disk."""
+"""The time limit for a script to load its networks, enough for a cold disk."""
 
 TAIL_BYTES = 2000
 
 
-class DriverError(InputError):
+class ModelError(InputError):
     """The external model reported an error, or did not answer.
 
     `kind` is what the model reported (oom, cuda, weights, load, or the name of an exception), or else timeout, died
@@ -44,7 +44,7 @@ class DriverError(InputError):
     def convert(self, error_class: type[Exception] | None, prefix: str = "") -> Exception:
         """Returns this failure, with its log, as an instance of `error_class`. None keeps the class."""
         message = f"{prefix}{self}"
-        converted = error_class(message) if error_class else DriverError(self.kind, message)
+        converted = error_class(message) if error_class else ModelError(self.kind, message)
         converted.__notes__ = self.__notes__
         return converted
 
@@ -66,7 +66,7 @@ _WHAT_HAPPENED = {
 }
 
 
-class Driver:
+class ModelProcess:
     """An external model that keeps running between clips. After any failure, the next clip gets a new process."""
 
     def __init__(self, command: Sequence[str], name: str, environment: Mapping[str, str] | None = None) -> None:
@@ -77,15 +77,15 @@ class Driver:
         self._start()
 
     def run(self, clip: Clip, folder: Path, timeout_s: float | None, **more: Any) -> Path:
-        """Sends a clip to the driver, and returns the folder of its answer. `more` is added to the request.
+        """Sends a clip to the script, and returns the folder of its answer. `more` is added to the request.
 
-        Raises DriverError if the model cannot label this clip, and an error of `_RETRIED` if another attempt may succeed.
+        Raises ModelError if the model cannot label this clip, and an error of `_RETRIED` if another attempt may succeed.
         """
         if not self._process.is_running():
             self.close()
             try:
                 self._start()
-            except DriverError as error:  # it has loaded before, and the clip is not at fault
+            except ModelError as error:  # it has loaded before, and the clip is not at fault
                 raise error.convert(RuntimeError) from None
         images = folder / "frames"
         out = folder / "out"
@@ -98,7 +98,7 @@ class Driver:
         try:
             self._process.send({"id": clip.id, "image_dir": str(images), "out": str(out), "fps": clip.fps, **more})
             self._process.wait_for("done", timeout_s or 120 + 2.0 * len(clip.rgb))
-        except DriverError as error:
+        except ModelError as error:
             self.close()  # even an error that it survived may have left CUDA unusable
             raise error.convert(_RETRIED.get(error.kind), f"{clip.id}: ") from None
         return out
@@ -114,7 +114,7 @@ class Driver:
         self._close = weakref.finalize(self, self._process.close)
         try:
             self._process.wait_for("ready", START_SECONDS)
-        except DriverError as error:
+        except ModelError as error:
             self.close()
             raise error.convert(_GPU_FAILURES.get(error.kind)) from None
 
@@ -125,7 +125,7 @@ def users_environment() -> dict[str, str]:
 
 
 class _Process:
-    """One start of a driver. Its standard error goes to a temporary file, whose last lines explain a death."""
+    """One start of a script. Its standard error goes to a temporary file, whose last lines explain a death."""
 
     def __init__(self, command: Sequence[str], name: str, environment: dict[str, str]) -> None:
         self._name = name
@@ -142,7 +142,7 @@ class _Process:
             )
         except OSError as error:
             self._log.close()
-            raise DriverError(
+            raise ModelError(
                 "load",
                 (
                     f"{name}: cannot start {command[0]}: {error.strerror}. The command must begin with the Python of the "
@@ -150,7 +150,7 @@ class _Process:
                 ),
             ) from None
         self._lines: queue.Queue[str | None] = queue.Queue()
-        """The lines of the driver's standard output; None marks its end."""
+        """The lines of the script's standard output; None marks its end."""
         threading.Thread(target=self._read_lines, daemon=True).start()
 
     def is_running(self) -> bool:
@@ -166,19 +166,17 @@ class _Process:
         try:
             line = self._lines.get(timeout=timeout_s)
         except queue.Empty:
-            raise DriverError(
-                "timeout", f"{self._name} gave no answer within {timeout_s:g} s and was stopped"
-            ) from None
+            raise ModelError("timeout", f"{self._name} gave no answer within {timeout_s:g} s and was stopped") from None
         if line is None:
             raise self._death()
         try:
             answer = dict(json.loads(line))
         except (TypeError, ValueError):
-            raise DriverError("protocol", f"{self._name} wrote {line[:200]!r}, expected a JSON object") from None
+            raise ModelError("protocol", f"{self._name} wrote {line[:200]!r}, expected a JSON object") from None
         if answer.get("event") != event:
             raise self._reported_error(answer)
 
-    def _reported_error(self, answer: dict[str, Any]) -> DriverError:
+    def _reported_error(self, answer: dict[str, Any]) -> ModelError:
         trace = str(answer.get("trace") or "")
         # Users keep their own copy of protocol.py, which may not search the chain of causes.
         errors = [line for line in trace.splitlines() if not line.startswith(" ")]
@@ -186,7 +184,7 @@ class _Process:
         if kind not in _RETRIED:
             kind = find_gpu_failure(f"{kind} {answer.get('msg')} {errors}") or kind
         happened = _WHAT_HAPPENED.get(kind, f"failed: {kind}")
-        return DriverError(kind, f"{self._name} {happened}: {answer.get('msg')}", trace)
+        return ModelError(kind, f"{self._name} {happened}: {answer.get('msg')}", trace)
 
     def close(self) -> None:
         if self.is_running():
@@ -204,13 +202,13 @@ class _Process:
                 self._lines.put(line)
         self._lines.put(None)
 
-    def _death(self) -> DriverError:
+    def _death(self) -> ModelError:
         status = self._child.wait()
         log = self._log.fileno()
         how = f"signal {signal.Signals(-status).name}" if status < 0 else f"status {status}"
         end = os.pread(log, TAIL_BYTES, max(0, os.fstat(log).st_size - TAIL_BYTES)).decode(errors="replace")
         output = " / ".join(end.strip().splitlines()[-4:]) or "none"
-        return DriverError("died", f"{self._name} ended with {how}; its last output: {output}", end)
+        return ModelError("died", f"{self._name} ended with {how}; its last output: {output}", end)
 
 
 def _write_frames(clip: Clip, folder: Path) -> None:

@@ -10,7 +10,7 @@ from ...shared.process import limits
 from ..annotator import FlowModel
 from ..labels import Labels
 from . import vipe_artifacts
-from .process import Driver, DriverError
+from .process import ModelError, ModelProcess
 
 MAX_FRAMES = 1000
 HOST_BYTES_PER_PIXEL = 36
@@ -31,7 +31,7 @@ class Session:
         self._attempts = attempts
         self._timeout_s = timeout_s
         self._clips_per_process = clips_per_process
-        self._driver = Driver(next(iter(attempts)), "ViPE", environment)
+        self._process = ModelProcess(next(iter(attempts)), "ViPE", environment)
 
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> Labels:
         _check_size(clip)
@@ -42,17 +42,17 @@ class Session:
                     return self._label(clip, Path(folder), command)
                 except MemoryError:
                     continue
-                except DriverError as error:
+                except ModelError as error:
                     if error.kind != "RuntimeError":  # which is what ViPE's depth alignment raises
                         raise
             return self._label(clip, Path(folder), last)
 
     def _label(self, clip: AnnotatedClip, folder: Path, command: tuple[str, ...]) -> Labels:
-        driver = self._driver
-        if command != driver.command or driver.num_clips >= self._clips_per_process:
-            driver.close()  # it starts again with the next clip
-            driver.command = command
-        out = driver.run(clip, folder, self._timeout_s)
+        process = self._process
+        if command != process.command or process.num_clips >= self._clips_per_process:
+            process.close()  # it starts again with the next clip
+            process.command = command
+        out = process.run(clip, folder, self._timeout_s)
         return vipe_artifacts.read_labels(clip, out, f"vipe-{self._attempts[command]}")
 
 

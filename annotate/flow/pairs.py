@@ -59,7 +59,7 @@ class PairFlows:
         self._search = model if isinstance(model, DisFlow) else DisFlow(Dis())
         self._known: dict[Pair, Field] = {}
         self._uncertainty: dict[Pair, Map] = {}
-        self._trusted: dict[Pair, Map] = {}
+        self._agreement: dict[Pair, Map] = {}
         self._smaller: dict[tuple[int, int], PairFlows] = {}
 
     @classmethod
@@ -256,10 +256,10 @@ class PairFlows:
     def _trust(self, first: int, last: int) -> Map:
         """How far the frames confirm each vector of a forward pair; from 0 to 1."""
         pair = first, last
-        if pair not in self._trusted:
+        if pair not in self._agreement:
             agreement = photometric.agreement(self._gray[first], self._gray[last], self._field(pair))
-            self._trusted[pair] = agreement * (self._uncertainty.get(pair, np.float32(0)) < MAX_UNCERTAINTY)
-        return self._trusted[pair]
+            self._agreement[pair] = agreement * (self._uncertainty.get(pair, np.float32(0)) < MAX_UNCERTAINTY)
+        return self._agreement[pair]
 
     @cached_property
     def _gray(self) -> list[np.ndarray]:

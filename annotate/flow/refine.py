@@ -13,7 +13,7 @@ from .fields import Field, read_along, resized_field
 
 MAX_CHANGE = 20
 """The largest change of a vector, in multiples of its forward-backward error. On a repeated pattern, a jump to the next
-repetition raises no error, so only this bound keeps precise flow in place."""
+repetition raises no error, so only this threshold keeps precise flow in place."""
 MAX_ERROR_RATIO = 1.5
 """The ratio of photometric errors that decides between two vectors. A smaller one says little: the error also depends
 on how much interpolation blurs a window."""

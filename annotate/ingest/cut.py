@@ -48,7 +48,7 @@ class Span:
     """The clip ID in hex digits. It is the same on any machine for the same bytes under the same URI, cut the same way."""
     video: Video
     frames: Int64[np.ndarray, " T"]
-    """Numbers of source frames; all those of a stretch if no clip fits into it."""
+    """Numbers of source frames; all those of a frame range if no clip fits into it."""
     fps: float
     scores: Mapping[str, float] = field(default_factory=dict)
     source_map: SourceMap | None = None
@@ -60,7 +60,7 @@ class Span:
 
 
 def screen_and_cut(video: Video, cut: Cut, screen: Screen) -> list[Span]:
-    """All clips of a video in order, and one refused span for each stretch without a clip: see `find_clips`."""
+    """All clips of a video in order, and one refused span for each frame range without a clip: see `find_clips`."""
     spans: list[Span] = []
     seen = find_clips(video, cut, screen, spans.extend)
     return [replace(span, video=replace(span.video, unused=seen.unused)) for span in spans]
@@ -178,10 +178,10 @@ class _Part:
         self._split_screens = SplitScreens()
         self._numbers: list[int] = []
         self._shifts: list[float] = []
-        """When each frame was filmed, minus when the file shows it. They differ where repeats were dropped."""
+        """When each frame was recorded, minus when the file shows it. They differ where repeats were dropped."""
         self._cuts: list[int] = []
         """The first frames of the shots and transitions after the current one."""
-        self._start, self._is_begun = 0, False
+        self._start, self._has_clips = 0, False
         """The current shot's first frame after the clips that were found in it, and whether there are any."""
         self._look_at = thumbnail.seconds + _LONG_SHOT_S
         """The time at which a shot that has not ended is cut as far as it is known."""
@@ -226,7 +226,7 @@ class _Part:
         if len(spans) < 2:
             return []
         self._start = bisect_left(self._numbers, spans[-1].frames[0])
-        self._is_begun = True
+        self._has_clips = True
         return spans[:-1]
 
     def rest(self, video: Video, seconds: Float64[np.ndarray, " N"]) -> list[Span]:
@@ -244,7 +244,7 @@ class _Part:
     def _next_shot(self, video: Video, seconds: Float64[np.ndarray, " N"], end: int, *, is_cut: bool) -> list[Span]:
         spans = self._cut_shot(video, seconds, range(self._start, end), is_cut=is_cut)
         self._start = end
-        self._is_begun = False
+        self._has_clips = False
         self._look_at = self._seconds + _LONG_SHOT_S
         return spans
 
@@ -259,7 +259,7 @@ class _Part:
         if self._split_screens.is_split(shot.stop):
             return spans_of(video, sampling.refuse(times, self._cut, SPLIT_SCREEN), numbers, self._cut)
         least_fps = self._meter.least_fps(shot.start, shot.stop)
-        first = self._cut.trim_frames if shot.start > 0 and not self._is_begun else 0
+        first = self._cut.trim_frames if shot.start > 0 and not self._has_clips else 0
         end = len(shot) - (self._cut.trim_frames if is_cut else 0)
         clips = sampling.windows(times, first, end, self._cut, least_fps) if first < end else None
         if clips is None or not clips.frames:

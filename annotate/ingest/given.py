@@ -40,7 +40,7 @@ def frames_between(video: Video, start: float, end: float | None) -> range:
 
 @dataclass(frozen=True, kw_only=True)
 class KnownCamera:
-    """The camera that filmed a video, in pixels of the video's upright frames."""
+    """The camera that recorded a video, in pixels of the video's upright frames."""
 
     fov: float | None = None
     """The horizontal field of view in degrees. It is used if `fx` is not given."""

@@ -1,4 +1,4 @@
-"""Finds frames that only repeat the one before: video that was stored at a higher rate than it was filmed at."""
+"""Finds frames that only repeat the one before: video that was stored at a higher rate than it was recorded at."""
 
 import itertools
 from collections.abc import Sequence
@@ -46,7 +46,7 @@ def find_rate_changes(seconds: Float64[np.ndarray, " N"]) -> list[int]:
 
 
 def step_seconds(seconds: Float64[np.ndarray, " N"], before: float | None) -> float:
-    """The time between two distinct frames when they were filmed, from the times at which they are first shown.
+    """The time between two distinct frames when they were recorded, from the times at which they are first shown.
 
     `before` is the step of the frames before these. It is kept if it fits, so that a video has one rate.
     """

@@ -7,9 +7,9 @@ from itertools import groupby
 import numpy as np
 from jaxtyping import Int64
 
-from . import stretches
+from . import frame_ranges
+from .frame_ranges import FrameRange, Seconds
 from .options import Cut
-from .stretches import Seconds, Stretch
 
 SOURCE, LEFTOVER, GAP, SKIPPED, UNREAD = TIME_SCORES = (
     "source_seconds",
@@ -36,7 +36,7 @@ Frames = Int64[np.ndarray, " T"]
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Window:
-    """The frames of one clip, or those of a stretch that gives none."""
+    """The frames of one clip, or those of a frame range that gives none."""
 
     frames: Frames
     fps: float
@@ -47,7 +47,7 @@ class Window:
 
 @dataclass(frozen=True)
 class Windows:
-    """The clips and unused stretches of a shot, in order."""
+    """The clips and unused frame ranges of a shot, in order."""
 
     parts: list[Window]
 
@@ -58,15 +58,18 @@ class Windows:
 
 
 def windows(seconds: Seconds, first: int, end: int, cut: Cut, least_fps: float = 0.0) -> Windows:
-    """Clips in frames `first` to `end - 1` of a shot, one after the other, and the stretches without one. None crosses a gap.
+    """Clips in frames `first` to `end - 1` of a shot, one after the other, and the frame ranges without one. None crosses a gap.
 
-    Each stretch is sampled at the lowest rate at which `cut.frames` frames fit into it; one that is too short at every rate gives a
-    shorter clip. If a shot has several stretches, the rest of each also does: otherwise every break could cost a clip's length.
+    Each frame range is sampled at the lowest rate at which `cut.frames` frames fit into it. A range that is too short
+    at every rate gives a shorter clip. If a shot has several ranges, their leftover frames give shorter clips too,
+    because every gap could otherwise cost the length of a clip.
     `least_fps` is the lowest rate at which flow between frames can be followed.
     """
     needed = min(cut.min_frames, cut.frames)
-    relative = stretches.split(seconds[first:end], needed, (1 + _SAME_RATE) / cut.fps)
-    pieces = [replace(stretch, first=first + stretch.first, end=first + stretch.end) for stretch in relative]
+    relative = frame_ranges.split(seconds[first:end], needed, (1 + _SAME_RATE) / cut.fps)
+    pieces = [
+        replace(frame_range, first=first + frame_range.first, end=first + frame_range.end) for frame_range in relative
+    ]
     is_broken = sum(piece.end - piece.first >= needed for piece in pieces) > 1
     with_rest = cut.keep_rest or is_broken
     found = [window for piece in pieces for window in _sample(seconds, piece, cut, least_fps, with_rest=with_rest)]
@@ -88,30 +91,30 @@ def refuse(seconds: Seconds, cut: Cut, reason: str) -> Windows:
     return _with_times(seconds, [Window(frames=np.arange(len(seconds)), fps=cut.fps, reason=reason)], set(), cut)
 
 
-def _sample(seconds: Seconds, stretch: Stretch, cut: Cut, least_fps: float, *, with_rest: bool) -> list[Window]:
-    """The clips of one stretch; if there are none, the stretch with the reason. `with_rest` adds a shorter clip at its end."""
-    times = seconds[stretch.first : stretch.end]
-    whole = np.arange(stretch.first, stretch.end)
+def _sample(seconds: Seconds, frame_range: FrameRange, cut: Cut, least_fps: float, *, with_rest: bool) -> list[Window]:
+    """The clips of one frame range, or the reason why it has none. `with_rest` adds a clip of the leftover frames."""
+    times = seconds[frame_range.first : frame_range.end]
+    whole = np.arange(frame_range.first, frame_range.end)
     steps = np.diff(times) if len(times) > 1 else np.array([1 / cut.fps])
     if len(times) < min(cut.min_frames, cut.frames):
         return [Window(frames=whole, fps=cut.fps, reason=_TOO_SHORT)]
-    source_fps = 1 / float(steps.mean() if stretch.is_constant else np.median(steps))
-    gapless_fps = source_fps if stretch.is_constant else 1 / float(steps.max())
+    source_fps = 1 / float(steps.mean() if frame_range.is_constant else np.median(steps))
+    gapless_fps = source_fps if frame_range.is_constant else 1 / float(steps.max())
     if gapless_fps < cut.fps * (1 - _SAME_RATE) and cut.max_fps == cut.fps:
         reason = f"too slow: {gapless_fps:.4g} frames/s, expected at least {cut.fps:g} (cut.fps and cut.max_fps)"
         return [Window(frames=whole, fps=cut.fps, reason=reason)]
     rates = [fps for fps in _rates(source_fps, cut) if fps <= gapless_fps * (1 + 2 * _SAME_RATE)]
     rates = rates or _rates(gapless_fps, cut)
-    if stretch.is_constant:
+    if frame_range.is_constant:
         times = np.arange(len(times)) / source_fps  # without the jitter of the clock
     for fps in [fps for fps in rates if fps >= least_fps] or rates[-1:]:
         if clips := _pick_clips(times, cut.frames, fps, source_fps):
             rest = int(clips[-1][-1]) + 1
             if with_rest and (short := _pick_short_clip(times[rest:], cut, fps, source_fps)) is not None:
                 clips.append(rest + short)
-            return [Window(frames=stretch.first + frames, fps=fps) for frames in clips]
+            return [Window(frames=frame_range.first + frames, fps=fps) for frames in clips]
     if (short := _pick_short_clip(times, cut, rates[-1], source_fps)) is not None:
-        return [Window(frames=stretch.first + short, fps=rates[-1])]
+        return [Window(frames=frame_range.first + short, fps=rates[-1])]
     return [Window(frames=whole, fps=cut.fps, reason=_TOO_SHORT)]
 
 
@@ -159,9 +162,9 @@ def _pick_short_clip(times: Seconds, cut: Cut, fps: float, source_fps: float) ->
 
 
 def _join_short(seconds: Seconds, short: list[Window], cut: Cut) -> Window:
-    """One window for consecutive stretches that are too short, with the whole reason."""
+    """One window for consecutive frame ranges that are too short, with the whole reason."""
     frames = np.concatenate([window.frames for window in short])
-    duration = sum(part.sum() for part in stretches.durations(seconds[frames], 1 / cut.fps))
+    duration = sum(part.sum() for part in frame_ranges.durations(seconds[frames], 1 / cut.fps))
     expected = f"expected at least {min(cut.min_frames, cut.frames)} without a gap (cut.min_frames)"
     return Window(
         frames=frames, fps=cut.fps, reason=f"{_TOO_SHORT}: {len(frames)} frames in {duration:.2f} s, {expected}"
@@ -170,7 +173,7 @@ def _join_short(seconds: Seconds, short: list[Window], cut: Cut) -> Window:
 
 def _with_times(seconds: Seconds, parts: list[Window], skipped: set[Window], cut: Cut) -> Windows:
     """The windows with `TIME_SCORES`. Each counts the time up to the next one, and the first also the time before it."""
-    shown, gaps = stretches.durations(seconds, 1 / cut.fps)
+    shown, gaps = frame_ranges.durations(seconds, 1 / cut.fps)
     by_frame = {LEFTOVER: shown.copy(), GAP: gaps, SKIPPED: np.zeros_like(shown), SOURCE: np.zeros_like(shown)}
     for name, some in ((SKIPPED, skipped), (SOURCE, parts)):
         for window in some:

@@ -1,4 +1,4 @@
-"""Between the decoder and the cut detector: the frames of a video as they were filmed, without padding and without repeats."""
+"""Between the decoder and the cut detector: the frames of a video as they were recorded, without padding and without repeats."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -15,7 +15,7 @@ from .layout import Layout
 from .options import Cut
 
 _BLOCK_FRAMES = 80
-"""The number of frames that are analyzed together: enough for three repeats of 24 frames a second stored as 25."""
+"""The number of frames that are analyzed together: enough for three repeats of 24 fps stored as 25."""
 _LAYOUT_FRAMES = 8
 _FRAMES_PER_GLIMPSE, _MAX_GLIMPSES = 100, 16
 """The layout of a long video is also looked for in frames from all over it, because it may begin with a title."""
@@ -25,7 +25,7 @@ class SceneFrames:
     """Takes the thumbnails of `shared.video.scan`, and passes them on a block later."""
 
     def __init__(self, video: Video, wanted: range, cut: Cut, show: Callable[[Thumbnail, Layout, float], Any]) -> None:
-        """`show` gets each distinct frame, cropped and with the time at which it was filmed; the layout; and that time minus the
+        """`show` gets each distinct frame, cropped and with the time at which it was recorded; the layout; and that time minus the
         one in the file."""
         self._video = video
         self._wanted = wanted
@@ -35,7 +35,7 @@ class SceneFrames:
         self._layouts: dict[tuple[int, int], Layout] = {}
         """The layout for each frame size, which may change within a file."""
         self._step: float | None = None
-        """Seconds between the distinct frames of the last stretch; None if it had no repeats."""
+        """Seconds between the distinct frames of the last frame range; None if it had no repeats."""
         self._shift = self._last_seconds = 0.0
         self._last: Thumbnail | None = None
 
@@ -67,10 +67,10 @@ class SceneFrames:
             if changes:
                 has_repeats = distinct[last].number - distinct[first].number > last - first
             self._step = repeats.step_seconds(seconds[first : last + 1], self._step) if has_repeats else None
-            self._show_stretch(distinct[first + 1 if first else 0 : last + 1], layout)
+            self._show_range(distinct[first + 1 if first else 0 : last + 1], layout)
         self._last = block[-1]
 
-    def _show_stretch(self, distinct: list[Thumbnail], layout: Layout) -> None:
+    def _show_range(self, distinct: list[Thumbnail], layout: Layout) -> None:
         for thumbnail in distinct:
             if self._step is not None and not thumbnail.is_first:
                 self._shift = self._last_seconds + self._step - thumbnail.seconds

@@ -65,7 +65,9 @@ class Screen(Config):
 
     def reason(self, scores: dict[str, float]) -> str:
         """Why a clip with these scores is refused: names of scores, their values and thresholds; empty if it passes."""
-        complaints = (_complaint(name, scores.get(name), bounds) for name, bounds in self if isinstance(bounds, Range))
+        complaints = (
+            _complaint(name, scores.get(name), allowed) for name, allowed in self if isinstance(allowed, Range)
+        )
         return "; ".join(filter(None, complaints))
 
 
@@ -87,7 +89,7 @@ class _Sample:
     motion: float | None
     """The mean flow since the previous sample, in pixels per half second; None for the first."""
     least_fps: float
-    """The lowest rate at which flow from an earlier frame to this one can be trusted; 0: the lowest that was tried."""
+    """The lowest rate at which flow from an earlier frame to this one is reliable; 0: the lowest that was tried."""
 
 
 class Meter:
@@ -141,7 +143,7 @@ class Meter:
         return scores
 
     def least_fps(self, first: int, end: int) -> float:
-        """The rate at which flow between most neighbors of the frames `first` to `end - 1` can be trusted; 0: any rate."""
+        """The rate at which flow between most neighbors of the frames `first` to `end - 1` is reliable; 0: any rate."""
         rates = [sample.least_fps for sample in self._samples_in(first + 1, end)]
         return float(np.quantile(rates, 0.75, method="lower")) if rates else 0.0
 
@@ -212,7 +214,7 @@ _VMAF_BLUR = np.array((3571, 16004, 26386, 16004, 3571)) / 65536
 """libvmaf's Gaussian of five taps."""
 _MOTION_SECONDS = 0.5
 _CONSISTENT = 0.75
-"""Flow is trusted if forward and backward flow agree at this share of the pixels; `curate` flags clips below it."""
+"""Flow is reliable if forward and backward flow agree at this share of the pixels; `curate` flags clips below it."""
 _NO_CHANGE = 0.02
 """Mean change of luma between two frames: encoding noise of a still frame is below it, any motion above."""
 _HELD_CHANGE = 0.2
@@ -314,12 +316,12 @@ def _deviation(image: np.ndarray) -> float:
     return float(cv2.meanStdDev(image)[1][0, 0])
 
 
-def _complaint(name: str, score: float | None, bounds: Range) -> str:
+def _complaint(name: str, score: float | None, allowed: Range) -> str:
     """Says that a score is out of its range; empty if it is within."""
     if score is None or math.isnan(score):
         return f"{name} is not known"
-    if bounds.min is not None and score < bounds.min:
-        return f"{name} {score:.4g} is below {bounds.min:g}"
-    if bounds.max is not None and score > bounds.max:
-        return f"{name} {score:.4g} is above {bounds.max:g}"
+    if allowed.min is not None and score < allowed.min:
+        return f"{name} {score:.4g} is below {allowed.min:g}"
+    if allowed.max is not None and score > allowed.max:
+        return f"{name} {score:.4g} is above {allowed.max:g}"
     return ""

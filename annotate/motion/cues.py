@@ -1,6 +1,6 @@
 """The inputs of the motion network: how far the flow and the frames around a frame are from those of a static scene.
 
-No single depth can be trusted: flow is led astray by repeated texture, and a plain object fits at some depth. So three are tried:
+No single depth is reliable: flow is led astray by repeated texture, and a plain object fits at some depth. So three are tried:
 that of the flow, the one at which the frames agree best, and that of the surroundings. Whoever changes a cue must train the network
 again. Everything is on a small grid, on the network's device, and batched as in `neighbors`.
 """

@@ -143,7 +143,7 @@ def _find_unknown(dynamic: Masks, instances: Instances | None, odds: Odds) -> Ma
 
 
 def _has_parallax(clip: AnnotatedClip) -> bool:
-    """Whether the cameras translate, and are not in doubt."""
+    """Whether the cameras translate, and are reliable."""
     assert clip.cameras is not None
     return (flags.WITHOUT_PARALLAX | flags.UNRELIABLE | {"dynamic_dominated"}).isdisjoint(clip.cameras.flags)
 

@@ -22,7 +22,7 @@ NUM_PIXELS = 120 * 160
 MAX_LOGIT = 6.0
 """The largest log odds that one frame may give."""
 DYNAMIC_LOGIT = 1.5
-"""The log odds above which a pixel is dynamic. The network learned from rendered clips, and is overconfident on filmed ones."""
+"""The log odds above which a pixel is dynamic. The network learned from synthetic clips, and is overconfident on real ones."""
 DECAY = 0.6
 """The weight of a frame's log odds in the next frame, where flow is consistent."""
 BATCH = 8

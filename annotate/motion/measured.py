@@ -1,4 +1,4 @@
-"""Evidence of motion from depth and cameras that were measured or rendered, which can be trusted at every pixel."""
+"""Evidence of motion from depth and cameras that were measured or rendered, which are reliable at every pixel."""
 
 import cv2
 import numpy as np

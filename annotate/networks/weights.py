@@ -243,7 +243,7 @@ def load_pretrained(auto_class: Any, folder: str, **options: Any) -> Any:
 
 
 def cannot_load(option: str, model: str, error: Exception) -> InputError:
-    """One sentence for any error with which transformers refuses a model."""
+    """Returns the InputError for any error with which transformers refuses a model."""
     return InputError(f"{option}={model}: transformers cannot load it ({' '.join(str(error).split())[:400]})")
 
 

@@ -68,7 +68,7 @@ class Describer(Annotator):
 
     @abstractmethod
     def load_model(self) -> Describe:
-        """Loads the model. Raises InputError, one sentence, if that fails."""
+        """Loads the model. Raises InputError if that fails."""
 
     @abstractmethod
     def failed(self) -> dict[str, Any]:

@@ -94,7 +94,7 @@ class _Client:
         """True once `patience_s` has run out. Each clip then gets one attempt until the server is back, so labeling continues."""
 
     def __call__(self, frames: Frames) -> tuple[str, bool]:
-        """Asks the server for a caption. Raises InputError, one sentence without the API key, if it gives no answer."""
+        """Asks the server for a caption. Raises InputError, which never quotes the API key, if it gives no answer."""
         images = [{"type": "image_url", "image_url": {"url": _data_url(frame)}} for frame in frames]
         message = {"role": "user", "content": [*images, {"type": "text", "text": self._config.prompt}]}
         data = self._complete({"model": self._config.model, "messages": [message]})

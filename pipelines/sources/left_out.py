@@ -12,7 +12,7 @@ from ...shared import files
 from ...shared.process.terminal import number
 
 FILE_NAME = "left_out.csv"
-"""The table in OUT that names every path that is left out, with the columns `path` and `reason`."""
+"""The table in the dataset folder that names every path that is left out, with the columns `path` and `reason`."""
 _NAMED = 3
 """A message names at most this many paths for each reason."""
 
@@ -66,7 +66,7 @@ def describe(rows: Iterable[tuple[str, str]]) -> list[str]:
 
 
 def describe_saved(out: str) -> list[str]:
-    """Sentences on the paths that the last `annotate` into this OUT left out."""
+    """Sentences on the paths that the last `annotate` into this dataset folder left out."""
     if not files.exists(uri := files.join(out, FILE_NAME)):
         return []
     rows = csv.DictReader(io.StringIO(files.read_bytes(uri).decode(errors="replace"), newline=""))

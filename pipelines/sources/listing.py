@@ -53,7 +53,7 @@ def entries(
     """The entries of SOURCE in a fixed order; `config` has the options of its dataset, None: the defaults.
 
     A list may name a video twice: the first row counts. Everything else under SOURCE is added to `left_out`, and is reported
-    after the last entry. Raises InputError, one sentence, if there are no entries.
+    after the last entry. Raises InputError if there are no entries.
     """
     left_out = left_out or LeftOut()
     if (named := parse_dataset(source)) is not None:

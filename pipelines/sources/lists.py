@@ -73,7 +73,7 @@ class Entry:
     dataset_name: str = ""
     """The dataset that a list puts a video into. The index has it in place of `video`, so a mixture can give it a share."""
     split: str = ""
-    """The split that a list or the name of a folder gives the video; empty if `curate` draws one."""
+    """The split that a list or the name of a folder gives the video; empty if `curate` assigns one."""
     scores: Mapping[str, float] = field(default_factory=dict)
     """Scores from the list, for every clip of the video. `curate` treats them like measured ones."""
     place: str = ""

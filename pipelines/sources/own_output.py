@@ -12,7 +12,7 @@ def choose_footage(
 ) -> Collection[str]:
     """The names in a folder that may be footage. An output folder that is SOURCE itself was asked for, and is read.
 
-    Other files in an annotated folder are searched, because OUT may be the folder of the videos.
+    Other files in an annotated folder are searched, because the dataset folder may be the folder of the videos.
     """
     present = {name.rstrip("/") for name in names}
     marks = (mark for kind in (*kinds.ALL, kinds.CURATION) for mark in kind.marks)

@@ -15,8 +15,8 @@ from ...shared.video import frame_folder, frame_names
 
 _SAMPLES = 5
 _THUMBNAIL = (16, 12)
-_FILMED_MISMATCH = 0.25
-"""Neighboring frames of a filmed video have a lower mismatch than this."""
+_VIDEO_MISMATCH = 0.25
+"""Neighboring frames of a real video have a lower mismatch than this."""
 _UNRELATED_MISMATCH = 0.65
 """Above this mismatch, neighboring images show other scenes. Unrelated photographs have about 1."""
 _NOISE = 200.0
@@ -49,8 +49,8 @@ class Stills:
         try:
             previews = {name: _read_preview(folder, name) for name in _sample(images)}
             mismatches = _compare_neighbors(folder, images, previews)
-            look_filmed = bool(mismatches) and np.median(mismatches) < _FILMED_MISMATCH
-            if not look_filmed and have_caption_files(folder, images, names):
+            look_like_video = bool(mismatches) and np.median(mismatches) < _VIDEO_MISMATCH
+            if not look_like_video and have_caption_files(folder, images, names):
                 return f"stills with a caption each, which cannot be labeled; {_ADVICE}"
             if _differ_in_size(list(previews.values())):
                 return f"stills of different sizes, which cannot be labeled; {_ADVICE}"

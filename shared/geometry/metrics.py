@@ -18,36 +18,36 @@ MAX_STILL_PATH = 1e-3
 """The trajectory length, as a share of the scene's depth, below which a camera is static: a similarity would fit noise."""
 
 
-def psnr(predicted: UInt8[Tensor, "T H W 3"], truth: UInt8[Tensor, "T H W 3"]) -> float:
+def psnr(predicted: UInt8[Tensor, "T H W 3"], ground_truth: UInt8[Tensor, "T H W 3"]) -> float:
     """Returns the mean PSNR over frames in decibels. Identical frames count as an error of a tenth of a gray level."""
-    errors = (predicted.double() - truth).square().mean((1, 2, 3))
+    errors = (predicted.double() - ground_truth).square().mean((1, 2, 3))
     return float((10 * (255**2 / errors.clamp_min(1e-2)).log10()).mean())
 
 
-def depth(predicted: Float[Tensor, " N"], truth: Float[Tensor, " N"]) -> dict[str, float]:
+def depth(predicted: Float[Tensor, " N"], ground_truth: Float[Tensor, " N"]) -> dict[str, float]:
     """AbsRel, SqRel, RMSE, log-RMSE (of at least 1e-5) and δ < 1.25, 1.25², 1.25³ over the given (valid) pixels."""
     predicted = predicted.double()
-    truth = truth.double()
-    error = predicted - truth
-    log_error = predicted.clamp(min=1e-5).log() - truth.log()
-    ratio = torch.maximum(predicted / truth, truth / predicted)
+    ground_truth = ground_truth.double()
+    error = predicted - ground_truth
+    log_error = predicted.clamp(min=1e-5).log() - ground_truth.log()
+    ratio = torch.maximum(predicted / ground_truth, ground_truth / predicted)
     ratio = torch.where(predicted > 0, ratio, torch.inf)
     return {
-        "abs_rel": _mean(error.abs() / truth),
-        "sq_rel": _mean(error.square() / truth),
+        "abs_rel": _mean(error.abs() / ground_truth),
+        "sq_rel": _mean(error.square() / ground_truth),
         "rmse": _mean(error.square()) ** 0.5,
         "log_rmse": _mean(log_error.square()) ** 0.5,
         **{f"delta_{k}": _fraction(ratio < 1.25**k) for k in (1, 2, 3)},
     }
 
 
-def scaled_depth(predicted: Float[Tensor, " N"], truth: Float[Tensor, " N"]) -> dict[str, float]:
+def scaled_depth(predicted: Float[Tensor, " N"], ground_truth: Float[Tensor, " N"]) -> dict[str, float]:
     """The errors of `depth` after the prediction is aligned by its median scale."""
-    return depth(align.median_scale(predicted, truth) * predicted, truth)
+    return depth(align.median_scale(predicted, ground_truth) * predicted, ground_truth)
 
 
 def cameras(
-    predicted: Float64[Tensor, "T 4 4"], truth: Float64[Tensor, "T 4 4"], *, scene_depth: float
+    predicted: Float64[Tensor, "T 4 4"], ground_truth: Float64[Tensor, "T 4 4"], *, scene_depth: float
 ) -> dict[str, float]:
     """ATE and relative pose errors over one frame, of world_from_cam, after aligning the centers.
 
@@ -55,36 +55,36 @@ def cameras(
     `rpe_rotation_deg` the RMS over i of E's translation and angle. P is moved by a Sim(3), or, where the reference's path is
     below `MAX_STILL_PATH` median depths, by an SE(3): then `near_still` is 1 and percentages of the path are left out.
     """
-    centers = truth[:, :3, 3]
-    path = path_length(truth)
+    centers = ground_truth[:, :3, 3]
+    path = path_length(ground_truth)
     still = path <= MAX_STILL_PATH * scene_depth  # `<=`, so that a path of 0 is still even without depth
     fit = align.se3 if still else align.sim3
     moved = fit(predicted[:, :3, 3], centers).poses(predicted)
     ate = _rms((moved[:, :3, 3] - centers).norm(dim=-1))
-    residual = torch.linalg.inv(_steps(truth)) @ _steps(moved)
+    residual = torch.linalg.inv(_steps(ground_truth)) @ _steps(moved)
     errors = {
         "ate": ate,
         "rpe_translation": _rms(residual[:, :3, 3].norm(dim=-1)),
         "rpe_rotation_deg": _rms(angle_deg(residual[:, :3, :3])),
         "path": path,
-        "rotation_deg": float(angle_deg(_steps(truth)[:, :3, :3]).sum()),
+        "rotation_deg": float(angle_deg(_steps(ground_truth)[:, :3, :3]).sum()),
         "near_still": float(still),
     }
     return errors if still else {**errors, "ate_percent": 100 * ate / path}
 
 
-def trajectory(predicted: Float64[Tensor, "T 4 4"], truth: Float64[Tensor, "T 4 4"]) -> dict[str, float]:
+def trajectory(predicted: Float64[Tensor, "T 4 4"], ground_truth: Float64[Tensor, "T 4 4"]) -> dict[str, float]:
     """The errors of a whole trajectory of world_from_cam, absolute and relative to the true motion.
 
-    `ate_cm` is the ATE after a Sim(3), if the truth is in meters. `ate_of_spread` divides it by the RMS distance of the true
+    `ate_cm` is the ATE after a Sim(3), if the ground truth is in meters. `ate_of_spread` divides it by the RMS distance of the true
     centers from their mean, so a camera that stands still has 1. `drift_deg` is the largest error of a rotation relative to the
     first frame, and `drift_of_rotation` divides it by `largest_rotation_deg`, the largest true one.
     """
     centers = predicted[:, :3, 3]
-    true_centers = truth[:, :3, 3]
+    true_centers = ground_truth[:, :3, 3]
     ate = _rms((align.sim3(centers, true_centers).points(centers) - true_centers).norm(dim=-1))
     spread = _rms((true_centers - true_centers.mean(0)).norm(dim=-1))
-    rotations, true_rotations = (poses[0, :3, :3].T @ poses[:, :3, :3] for poses in (predicted, truth))
+    rotations, true_rotations = (poses[0, :3, :3].T @ poses[:, :3, :3] for poses in (predicted, ground_truth))
     drift = float(angle_deg(rotations.mT @ true_rotations).max())
     largest = float(angle_deg(true_rotations).max())
     return {
@@ -97,15 +97,19 @@ def trajectory(predicted: Float64[Tensor, "T 4 4"], truth: Float64[Tensor, "T 4 
 
 
 def pairwise_auc(
-    predicted: Float64[Tensor, "T 4 4"], truth: Float64[Tensor, "T 4 4"], limit_deg: int = 30, *, fold: bool = False
+    predicted: Float64[Tensor, "T 4 4"],
+    ground_truth: Float64[Tensor, "T 4 4"],
+    limit_deg: int = 30,
+    *,
+    fold: bool = False,
 ) -> float:
     """Area under the fraction of camera pairs whose rotation and translation direction are both within τ = 1..`limit_deg` degrees.
 
     Directions are those of second_from_first, as in VGGT. `fold`: opposite directions count as equal, also as in VGGT; a mirrored
     path then scores as well as the true one.
     """
-    first, second = torch.triu_indices(len(truth), len(truth), offset=1)
-    estimated, true = (torch.linalg.inv(poses[second]) @ poses[first] for poses in (predicted, truth))
+    first, second = torch.triu_indices(len(ground_truth), len(ground_truth), offset=1)
+    estimated, true = (torch.linalg.inv(poses[second]) @ poses[first] for poses in (predicted, ground_truth))
     rotation_error = angle_deg(estimated[:, :3, :3].transpose(1, 2) @ true[:, :3, :3])
     cosine = torch.cosine_similarity(estimated[:, :3, 3], true[:, :3, 3], dim=-1, eps=1e-12)
     direction_error = (cosine.abs() if fold else cosine).clamp(-1, 1).acos().rad2deg()
@@ -126,10 +130,10 @@ def angle_deg(rotation: Float64[Tensor, "*batch 3 3"]) -> Float64[Tensor, "*batc
     return torch.atan2(sine, cosine).rad2deg()
 
 
-def flow(predicted: Float[Tensor, "N 2"], truth: Float[Tensor, "N 2"]) -> dict[str, float]:
+def flow(predicted: Float[Tensor, "N 2"], ground_truth: Float[Tensor, "N 2"]) -> dict[str, float]:
     """EPE, the fraction of errors above 1 px (`px1`), KITTI's Fl (> 3 px and > 5 %), and Spring's WAUC in percent."""
-    error = (predicted - truth).norm(dim=-1).double()
-    length = truth.norm(dim=-1).double()
+    error = (predicted - ground_truth).norm(dim=-1).double()
+    length = ground_truth.norm(dim=-1).double()
     steps = torch.arange(1, 101, dtype=torch.float64)
     weights = 1 - (steps - 1) / 100
     sorted_error = error.sort().values
@@ -166,24 +170,25 @@ class SceneFlowError:
 
 
 def scene_flow_error(
-    predicted: Float[Tensor, "N 3"] | Float[np.ndarray, "N 3"], truth: Float[Tensor, "N 3"] | Float[np.ndarray, "N 3"]
+    predicted: Float[Tensor, "N 3"] | Float[np.ndarray, "N 3"],
+    ground_truth: Float[Tensor, "N 3"] | Float[np.ndarray, "N 3"],
 ) -> SceneFlowError:
     """The end-point error of scene flow. Choose the points by the ground truth: a prediction must not choose where it is scored."""
-    true = torch.as_tensor(truth).double()
+    true = torch.as_tensor(ground_truth).double()
     error = (torch.as_tensor(predicted).double() - true).norm(dim=-1)
     return SceneFlowError(float(error.sum()), float(true.norm(dim=-1).sum()), len(true))
 
 
-def scene_flow(predicted: Float[Tensor, "N 3"], truth: Float[Tensor, "N 3"]) -> dict[str, float]:
+def scene_flow(predicted: Float[Tensor, "N 3"], ground_truth: Float[Tensor, "N 3"]) -> dict[str, float]:
     """EPE3D, Acc3DS (< 0.05 m or 5 %), Acc3DR (< 0.1 m or 10 %), outliers (> 0.3 m or 10 %), and APD at 0.03, 0.05, 0.1, 0.3 m.
 
     `of_length` is EPE3D as a fraction of the mean length. Pass dynamic points only: static ones have no relative error, and would
     dominate the mean.
     """
-    error = (predicted - truth).norm(dim=-1).double()
-    length = truth.norm(dim=-1).double()
+    error = (predicted - ground_truth).norm(dim=-1).double()
+    length = ground_truth.norm(dim=-1).double()
     relative = error / length.clamp(min=1e-12)
-    total = scene_flow_error(predicted, truth)
+    total = scene_flow_error(predicted, ground_truth)
     return {
         "epe3d": total.mean,
         "of_length": total.relative,
@@ -194,12 +199,12 @@ def scene_flow(predicted: Float[Tensor, "N 3"], truth: Float[Tensor, "N 3"]) -> 
     }
 
 
-def mask(predicted: Bool[Tensor, "*any"], truth: Bool[Tensor, "*any"]) -> dict[str, float]:
+def mask(predicted: Bool[Tensor, "*any"], ground_truth: Bool[Tensor, "*any"]) -> dict[str, float]:
     """IoU, precision and recall of a mask; all 1 if both masks are empty."""
-    both = int((predicted & truth).sum())
-    either = int((predicted | truth).sum())
+    both = int((predicted & ground_truth).sum())
+    either = int((predicted | ground_truth).sum())
     num_predicted = int(predicted.sum())
-    num_true = int(truth.sum())
+    num_true = int(ground_truth.sum())
     return {
         "iou": both / either if either else 1.0,
         "precision": both / num_predicted if num_predicted else float(not num_true),
@@ -207,9 +212,9 @@ def mask(predicted: Bool[Tensor, "*any"], truth: Bool[Tensor, "*any"]) -> dict[s
     }
 
 
-def points(predicted: Float[Tensor, "N 3"], truth: Float[Tensor, "N 3"]) -> dict[str, float]:
+def points(predicted: Float[Tensor, "N 3"], ground_truth: Float[Tensor, "N 3"]) -> dict[str, float]:
     """GeometryCrafter's relative point error, the mean of |p - g| / max(|g|, 0.01), and the fraction of points below 0.25."""
-    relative = (predicted - truth).norm(dim=-1).double() / truth.norm(dim=-1).double().clamp(min=0.01)
+    relative = (predicted - ground_truth).norm(dim=-1).double() / ground_truth.norm(dim=-1).double().clamp(min=0.01)
     return {"rel": _mean(relative), "delta": _fraction(relative < 0.25)}
 
 

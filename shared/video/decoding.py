@@ -47,7 +47,7 @@ _LOCAL_BUFFER_BYTES = 1 << 15
 def open_video(uri: str) -> Iterator[tuple[av.container.InputContainer, av.VideoStream]]:
     """Opens the container and the video stream that ffmpeg would choose, for strict decoding in one thread.
 
-    Raises InputError, one sentence, if the file is not a video, and StorageError if it cannot be read.
+    Raises InputError if the file is not a video, and StorageError if it cannot be read.
     """
     with contextlib.ExitStack() as stack:
         try:
@@ -82,7 +82,7 @@ def _priority(stream: av.VideoStream) -> int:
 
 
 def inspect(uri: str, known_as: str, decoder: Decoder) -> Video:
-    """Reads every packet of the file and decodes its first frame. Raises InputError, one sentence, if it is not a video."""
+    """Reads every packet of the file and decodes its first frame. Raises InputError if it is not a video."""
     with open_video(uri) as (container, stream):
         packets = _Packets(container, stream)
         first = None
@@ -142,7 +142,7 @@ def decode_all(
 ) -> Iterator[av.VideoFrame]:
     """Yields every frame that can be decoded exactly, in the decoder's order. The frame size may change mid-stream.
 
-    At damaged data it calls `on_damage` and resumes at the next key frame. `rough` skips deblocking of non-reference
+    At damaged data it calls `on_damage` and resumes at the next keyframe. `rough` skips deblocking of non-reference
     frames, which is invisible in thumbnails.
     """
     with open_video(uri) as (container, stream):
@@ -154,19 +154,19 @@ def decode_all(
 def _decode(
     container: av.container.InputContainer, stream: av.VideoStream, on_damage: Callable[[], Any]
 ) -> Iterator[av.VideoFrame]:
-    """Decodes frames, and resumes at the next key frame after damage.
+    """Decodes frames, and resumes at the next keyframe after damage.
 
-    The leading frames of a key frame are stored after it and shown before it, and may depend on earlier frames. So they do
+    The leading frames of a keyframe are stored after it and shown before it, and may depend on earlier frames. So they do
     not count as damage if they fail where decoding begins, and they are skipped after damage.
     """
     stated = colors.tags(stream.codec_context)
     key_pts: int | None = None
-    has_started = is_resumed = needs_key_frame = False
+    has_started = is_resumed = needs_keyframe = False
     for packet in _demux(container, stream, on_damage):
         if packet.is_keyframe:
             key_pts = packet.pts
-            needs_key_frame = False
-        elif needs_key_frame:
+            needs_keyframe = False
+        elif needs_keyframe:
             continue
         try:
             decoded = packet.decode()
@@ -176,7 +176,7 @@ def _decode(
                 stream.codec_context.flush_buffers()
                 has_started = False
                 is_resumed = True
-                needs_key_frame = True
+                needs_keyframe = True
             continue
         for frame in decoded:
             if has_started or not is_resumed or None in (frame.pts, key_pts) or frame.pts >= key_pts:
@@ -204,7 +204,7 @@ def decode_window(
 
 
 def decode_keyframes(uri: str, earliest: int, times: list[int]) -> Iterator[av.VideoFrame]:
-    """Yields the last key frame before each of these increasing times, each once, and none before `earliest`. Skips damaged
+    """Yields the last keyframe before each of these increasing times, each once, and none before `earliest`. Skips damaged
     ones."""
     with open_video(uri) as (container, stream):
         stated = colors.tags(stream.codec_context)
@@ -340,7 +340,7 @@ def _first_frame(packet: av.Packet) -> av.VideoFrame | None:
     try:
         frames = packet.decode()
     except av.FFmpegError:
-        return None  # a recording may start between two key frames
+        return None  # a recording may start between two keyframes
     return frames[0] if frames else None
 
 

@@ -46,7 +46,7 @@ class Video:
     is_folder: bool = False
     """Whether the video is a folder of numbered images."""
     num_leading: int = 0
-    """The number of frames before the first key frame. No decoder shows them, so `scan` takes them out."""
+    """The number of frames before the first keyframe. No decoder shows them, so `scan` takes them out."""
     lost: Sequence[int] = ()
     """The frames that `scan` found lost to damage, in order. They keep their numbers and times, but cannot be read."""
     time_base: Fraction = Fraction(1, 1_000_000)

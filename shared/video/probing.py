@@ -38,7 +38,7 @@ def probe(
     """Reads every packet of a file and decodes its first frame.
 
     `known_as` is the URI that a video had before it was moved; it keeps its identity.
-    Raises InputError, one sentence, if the file is missing, is not a video, or has no frame.
+    Raises InputError if the file is missing, is not a video, or has no frame.
     """
     from . import decoding
 

@@ -23,7 +23,7 @@ _NOISE = 1.0
 _SAME_SCENE = 0.5
 """The similarity of details above which two frames show one scene."""
 _MAX_BLEND_ERROR = 1.35
-"""The middle of an exact dissolve has 0.5, and filmed motion rarely less than 1.6."""
+"""The middle of an exact dissolve has 0.5, and real motion rarely less than 1.6."""
 _MIN_WIPE_SCORE = 0.9
 """Most wipes have more than 1.2, and a near object that crosses the whole frame can have about as much as this."""
 _STRIPS = 32

@@ -25,7 +25,7 @@ Arrays = dict[str, np.ndarray | None]
 
 
 def spans(scene: Scene, cut: Cut, scores: Mapping[str, float], known_as: str = "") -> list[Span]:
-    """Returns all clips of a scene in order, each with the scene's `scores`. A stretch without a clip yields a rejected
+    """Returns all clips of a scene in order, each with the scene's `scores`. A frame range without a clip yields a rejected
     span."""
     facts = scene.facts
     found = []

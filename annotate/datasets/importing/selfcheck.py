@@ -1,4 +1,4 @@
-"""Checks that the depth, cameras, tracks and flow of a scene are consistent before any of them is trusted.
+"""Checks that the depth, cameras, tracks and flow of a scene are consistent before any of them is imported.
 
 A few frames are enough to detect depth in another unit, inverted poses, ray lengths instead of z, or swapped flow channels.
 The errors become scores of every clip. A scene that fails is rejected with a message that gives its error.

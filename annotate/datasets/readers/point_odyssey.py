@@ -1,4 +1,4 @@
-"""PointOdyssey v1.2: long rendered scenes with depth, cameras, object masks and ten thousand tracks.
+"""PointOdyssey v1.2: long synthetic scenes with depth, cameras, object masks and ten thousand tracks.
 
 Depth is a 16-bit number: z = raw / 65535 * 1000 m along the optical axis, rounded down; 0 and 65535 are sky, smoke or nothing.
 `extrinsics` are cam_from_world. 2-D tracks are half floats that were snapped to masks, so the 3-D ones are projected instead.

@@ -1,4 +1,4 @@
-"""SpatialVID: real videos with captions, and with cameras, depth and masks that MegaSaM estimated at five frames a second.
+"""SpatialVID: real videos with captions, and with cameras, depth and masks that MegaSaM estimated at five fps.
 
 Poses are cam_from_world in MegaSaM's own unit; intrinsics are fractions of width and height; depth is inverse, at its own size.
 Cameras are interpolated between the annotated frames. Depth and masks are used only if all frames of a clip are annotated.

@@ -43,7 +43,7 @@ class _Shot:
     def frames(self) -> int:
         return len(self.stage_from_cam)
 
-    def draw_point(self, rng: Rng, z: float, reach: float) -> np.ndarray:
+    def sample_point(self, rng: Rng, z: float, reach: float) -> np.ndarray:
         """A point at depth z in every frame's camera, as T 3 in the stage. With a `reach` of 1, it may lie anywhere in view."""
         x, y = rng.uniform(-reach, reach, 2) * self.half_view * z
         return (self.stage_from_cam @ (x, y, z, 1))[:, :3]
@@ -62,14 +62,14 @@ def clip(number: int, *, frames: int = 9, height: int = 64, width: int = 96) -> 
 def build(number: int, *, frames: int, height: int, width: int) -> tuple[World, str]:
     """Builds the world and its caption. Speeds are drawn per frame, so a longer clip goes farther."""
     rng = np.random.default_rng((number, _STREAM))
-    shot = _draw_shot(rng, frames, height / width)
-    low, high = _draw_walls(rng, shot)
-    bodies = _draw_clutter(rng, shot)
+    shot = _sample_shot(rng, frames, height / width)
+    low, high = _sample_walls(rng, shot)
+    bodies = _sample_clutter(rng, shot)
     if not shot.is_indoors:
-        bodies += _draw_landscape(rng, shot)
+        bodies += _sample_landscape(rng, shot)
     fewest = 1 if shot.motion == "stands still" else 0
     for instance in range(1, 1 + rng.choice((fewest, 1, 1, 1, 2, 3))):
-        bodies += _draw_object(rng, shot, instance)
+        bodies += _sample_object(rng, shot, instance)
     bodies = [replace(body, color=tuple(rng.uniform(0.2, 0.95, 3))) for body in bodies if _spares_camera(body, shot)]
     focal = width / 2 / shot.half_view[0]
     world = World(
@@ -83,7 +83,7 @@ def build(number: int, *, frames: int, height: int, width: int) -> tuple[World, 
     return world, f"boxes and rounded bodies {place}, the camera {shot.motion}"
 
 
-def _draw_shot(rng: Rng, frames: int, aspect: float) -> _Shot:
+def _sample_shot(rng: Rng, frames: int, aspect: float) -> _Shot:
     motion = str(rng.choice(list(CAMERAS), p=list(CAMERAS.values())))
     is_driving = motion == "drives"
     is_indoors = rng.random() < (0.15 if is_driving else 0.5)
@@ -93,7 +93,7 @@ def _draw_shot(rng: Rng, frames: int, aspect: float) -> _Shot:
         eye_m = distance_m * rng.uniform(0.2, 0.6)
     yaw_deg = rng.normal(0, 5 if is_driving else 35)
     pitch_deg = np.degrees(np.arctan2(rng.uniform(0.3, 1.6) - eye_m, distance_m)) + rng.normal(0, 4)
-    positions, angles_deg = _draw_camera_motion(rng, motion, frames, yaw_deg)
+    positions, angles_deg = _sample_camera_motion(rng, motion, frames, yaw_deg)
     positions = positions * distance_m - (0, eye_m, 0)
     positions[:, 1] = np.minimum(positions[:, 1], -0.4)
     fov_deg = np.clip(rng.normal(57, 15), 25, 100)
@@ -106,7 +106,7 @@ def _draw_shot(rng: Rng, frames: int, aspect: float) -> _Shot:
     )
 
 
-def _draw_camera_motion(rng: Rng, motion: str, frames: int, yaw_deg: float) -> tuple[np.ndarray, np.ndarray]:
+def _sample_camera_motion(rng: Rng, motion: str, frames: int, yaw_deg: float) -> tuple[np.ndarray, np.ndarray]:
     """The camera's positions, in units of the subject's distance, and the changes of its yaw, pitch and roll. Both are T 3."""
     rest = np.zeros((frames, 3))
     if motion == "pans":
@@ -127,7 +127,7 @@ def _draw_camera_motion(rng: Rng, motion: str, frames: int, yaw_deg: float) -> t
     return rest, rest
 
 
-def _draw_walls(rng: Rng, shot: _Shot) -> tuple[np.ndarray, np.ndarray]:
+def _sample_walls(rng: Rng, shot: _Shot) -> tuple[np.ndarray, np.ndarray]:
     """The two corners of the room. Outdoors there is only the ground, and perhaps a wall far ahead."""
     positions = shot.stage_from_cam[:, :3, 3]
     before = np.full(3, OPEN_M)
@@ -142,13 +142,13 @@ def _draw_walls(rng: Rng, shot: _Shot) -> tuple[np.ndarray, np.ndarray]:
     return positions.min(0) - before, high
 
 
-def _draw_clutter(rng: Rng, shot: _Shot) -> list[Body]:
+def _sample_clutter(rng: Rng, shot: _Shot) -> list[Body]:
     """Static bodies of all sizes. Most stand on the ground."""
     bodies = []
     for _ in range(rng.integers(2, 12)):
         z = shot.distance_m * _spread(rng, 0.7, 2.5 if shot.is_indoors else 6)
         half_m = z * np.array([_spread(rng, 0.02, 0.3) for _ in range(3)])
-        position = shot.draw_point(rng, z, 1.4)[shot.frames // 2]
+        position = shot.sample_point(rng, z, 1.4)[shot.frames // 2]
         if rng.random() < 0.75:
             position[1] = -half_m[1] * rng.uniform(0.2, 1)
         if shot.motion == "drives":  # off the road
@@ -159,7 +159,7 @@ def _draw_clutter(rng: Rng, shot: _Shot) -> list[Body]:
     return bodies
 
 
-def _draw_landscape(rng: Rng, shot: _Shot) -> list[Body]:
+def _sample_landscape(rng: Rng, shot: _Shot) -> list[Body]:
     """Houses, trees and hills on both sides of a street."""
     bodies = []
     for _ in range(rng.choice((0, 3, 6))):
@@ -170,10 +170,10 @@ def _draw_landscape(rng: Rng, shot: _Shot) -> list[Body]:
     return bodies
 
 
-def _draw_object(rng: Rng, shot: _Shot, instance: int) -> list[Body]:
+def _sample_object(rng: Rng, shot: _Shot, instance: int) -> list[Body]:
     """The parts of a dynamic object. The camera may follow it, travel with it or meet it."""
     z = shot.distance_m * _spread(rng, 0.6, 1.4)
-    in_view = shot.draw_point(rng, z, 0.65)
+    in_view = shot.sample_point(rng, z, 0.65)
     path = _wander(rng, shot.frames, z * _spread(rng, 0.002, 0.025), rng.random())
     if shot.motion == "drives" and rng.random() < 0.65:
         path = 0.3 * path + shot.stage_from_cam[:, :3, 3] * rng.choice((rng.normal(1, 0.3), -1), p=(0.85, 0.15))
@@ -184,15 +184,15 @@ def _draw_object(rng: Rng, shot: _Shot, instance: int) -> list[Body]:
     kind = rng.random()
     half_view_m = z * shot.half_view[0]
     if kind < 0.35 and half_view_m > 3:  # in a narrower view, it would hide the static scene
-        parts = [_draw_vehicle(rng, path)]
+        parts = [_sample_vehicle(rng, path)]
     elif kind < 0.8 and half_view_m > 0.9:
-        parts = _draw_person(rng, path)
+        parts = _sample_person(rng, path)
     else:
-        parts = [_draw_loose_object(rng, path, half_view_m)]
+        parts = [_sample_loose_object(rng, path, half_view_m)]
     return [replace(part, instance=instance) for part in parts]
 
 
-def _draw_person(rng: Rng, path: np.ndarray) -> list[Body]:
+def _sample_person(rng: Rng, path: np.ndarray) -> list[Body]:
     """A trunk, a head, and arms and legs that swing about their joints."""
     frames = len(path)
     scale = rng.uniform(0.7, 1.2)
@@ -220,7 +220,7 @@ def _draw_person(rng: Rng, path: np.ndarray) -> list[Body]:
     return parts
 
 
-def _draw_vehicle(rng: Rng, path: np.ndarray) -> Body:
+def _sample_vehicle(rng: Rng, path: np.ndarray) -> Body:
     half_m = _spread(rng, 0.6, 1.4) * np.array([side * _spread(rng, 0.7, 1.4) for side in (0.9, 0.8, 2)])
     positions = path * (1, 0, 1) - (0, half_m[1], 0)
     return Body(
@@ -228,7 +228,7 @@ def _draw_vehicle(rng: Rng, path: np.ndarray) -> Body:
     )
 
 
-def _draw_loose_object(rng: Rng, path: np.ndarray, half_view_m: float) -> Body:
+def _sample_loose_object(rng: Rng, path: np.ndarray, half_view_m: float) -> Body:
     """A ball, a box or a board that tumbles through the air."""
     shape = np.array((_spread(rng, 0.6, 1.5), _spread(rng, 0.6, 1.5), _spread(rng, 0.05, 1.2)))
     angles_deg = rng.normal(0, 25, 3) + _wander(rng, len(path), _spread(rng, 0.2, 3), 1)

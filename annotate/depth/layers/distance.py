@@ -135,7 +135,7 @@ class _MotionPrior:
         self._fps = fps
 
     def linearize(self, unknowns: np.ndarray) -> tuple[_Rows, ...]:
-        # White noise: the steps of one correlated stretch add up to the variance of one.
+        # White noise: the steps of one correlated frame range add up to the variance of one.
         acceleration = ACCELERATION_SIGMA * np.sqrt(max(1, CORRELATED_S * self._fps)) / self._fps**2
         return (
             self._difference(unknowns, 2, acceleration, 1.0),

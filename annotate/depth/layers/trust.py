@@ -1,4 +1,4 @@
-"""Measures on one clip, without ground truth, how far a depth network can be trusted. That decides how much is smoothed.
+"""Measures on one clip, without ground truth, how reliable a depth network is. That decides how much is smoothed.
 
 Depth is ln z, NaN where it is not known.
 """

@@ -15,7 +15,7 @@ _MARGIN_PX = 2
 
 
 def find(rgb: UInt8[np.ndarray, "T H W 3"], fps: float, *, webcams: bool = True) -> Bool[np.ndarray, "T H W"] | None:
-    """The overlay of each frame; None if the clip has none. `webcams` also looks for inset pictures that hardly change."""
+    """The overlay of each frame; None if the clip has none. `webcams` also looks for inset videos that hardly change."""
     import cv2
 
     from .. import layout

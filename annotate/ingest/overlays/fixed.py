@@ -22,7 +22,7 @@ _MAX_AREA = 0.4
 _ACTIVITY_GAIN = 40.0
 """The factor on the logarithm of a pixel's change that makes its steps comparable with steps of luma."""
 _WEBCAM_EDGES = 0.2
-"""The least share of fixed edges in a webcam's picture. A plain sky or wall does not change either, but has none."""
+"""The least share of fixed edges in a webcam's image. A plain sky or wall does not change either, but has none."""
 
 
 def find(gray: UInt8[np.ndarray, "T H W"], *, webcams: bool) -> Mask:

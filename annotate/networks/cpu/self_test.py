@@ -14,12 +14,12 @@ def agrees(convert: Callable[[Any], nn.Module], layer: nn.Module, shape: tuple[i
     """
     generator = torch.Generator().manual_seed(0)
 
-    def draw(size: tuple[int, ...]) -> Tensor:
+    def sample(size: tuple[int, ...]) -> Tensor:
         return torch.randn(size, generator=generator, dtype=torch.float32)
 
     with torch.device("cpu"), torch.no_grad(), torch.autocast("cpu", enabled=False):
-        layer.load_state_dict({name: draw(weight.shape) for name, weight in layer.named_parameters()}, assign=True)
-        example = draw(shape)
+        layer.load_state_dict({name: sample(weight.shape) for name, weight in layer.named_parameters()}, assign=True)
+        example = sample(shape)
         expected = layer(example)
         try:
             error = convert(layer)(example) - expected

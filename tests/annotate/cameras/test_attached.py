@@ -90,7 +90,7 @@ def test_a_rigid_object_before_a_fixed_camera_does_not_move_it(objects: str, has
 
 
 @pytest.mark.parametrize("objects", ["train", "turntable"])
-def test_a_camera_that_may_be_fixed_or_not_is_in_doubt(objects: str) -> None:
+def test_a_camera_that_may_be_fixed_or_not_is_unreliable(objects: str) -> None:
     """The train passes above the ground as a wall would above a dashboard, and the turntable could be seen through a porthole."""
     assert cameras_of(rendered(objects, "static"), has_network=False).flags == (
         "static_camera",
@@ -100,7 +100,7 @@ def test_a_camera_that_may_be_fixed_or_not_is_in_doubt(objects: str) -> None:
 
 
 @pytest.mark.parametrize("tremor_deg", [0.0, 0.01])
-def test_cameras_of_another_model_that_follow_the_hood_are_in_doubt(tremor_deg: float) -> None:
+def test_cameras_of_another_model_that_follow_the_hood_are_unreliable(tremor_deg: float) -> None:
     clip = rendered("hood", "orbit")
     zero = np.zeros(FRAMES)
     theirs = replace(clip.cameras, world_from_cam=poses(zero, zero, zero, yaw_deg=tremor_deg * np.arange(FRAMES)))

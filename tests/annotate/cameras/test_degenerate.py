@@ -53,7 +53,7 @@ def test_what_keeps_pace_does_not_make_the_camera_still() -> None:
 
 
 @pytest.mark.parametrize(
-    ("agreeing", "border", "inlier_separation", "doubtful"),
+    ("agreeing", "border", "inlier_separation", "unreliable"),
     [
         (0.9, 0.6, 0.85, False),
         (0.56, 0.84, 0.998, False),  # a room behind large dynamic objects
@@ -62,10 +62,10 @@ def test_what_keeps_pace_does_not_make_the_camera_still() -> None:
     ],
 )
 def test_little_is_enough_if_it_is_the_border_and_apart(
-    agreeing: float, border: float, inlier_separation: float, doubtful: bool
+    agreeing: float, border: float, inlier_separation: float, unreliable: bool
 ) -> None:
     found = Agreement(agreeing=agreeing, agreeing_border=border, inlier_separation=inlier_separation)
-    assert found.is_doubtful(0.65) is doubtful
+    assert found.is_unreliable(0.65) is unreliable
 
 
 def test_agreement_counts_what_is_near_what_is_said() -> None:

@@ -58,7 +58,7 @@ def annotate(rgb: np.ndarray, z: np.ndarray) -> AnnotatedClip:
     ],
     ids=["fields below a drone", "a slanted wall", "a page that scrolls", "a slide"],
 )
-def test_invented_depth_is_not_trusted(flag: str, plane, motion: tuple) -> None:
+def test_invented_depth_is_unreliable(flag: str, plane, motion: tuple) -> None:
     relief = np.tile(np.linspace(3, 2, HEIGHT, dtype=np.float32)[:, None], (FRAMES, 1, WIDTH))
     clip = annotate(film(plane(), *motion), relief)
     assert flag in clip.cameras.flags
@@ -68,7 +68,7 @@ def test_invented_depth_is_not_trusted(flag: str, plane, motion: tuple) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("camera", jointed.CAMERAS)
-def test_a_room_is_not_flat_and_a_guessed_focal_length_is_named(camera: str) -> None:
+def test_a_room_is_not_flat_and_a_guessed_focal_length_is_reported(camera: str) -> None:
     truth = jointed.scene(0, camera=camera, frames=FRAMES, height=HEIGHT, width=WIDTH).clip
     clip = annotate(truth.rgb, truth.depth.z)
     assert not {"planar", "drawn"} & set(clip.cameras.flags)

@@ -1,4 +1,4 @@
-"""worldreel's real driver of ViPE, in an environment of its own with a stand-in for what needs a GPU."""
+"""worldreel's real script of ViPE, in an environment of its own with a stand-in for what needs a GPU."""
 
 import os
 import shutil
@@ -70,7 +70,7 @@ def test_one_process_serves_so_many_clips(options):
 
 
 @pytest.mark.slow
-def test_a_failure_is_a_sentence_and_the_next_clip_is_labeled(options):
+def test_a_failure_is_reported_and_the_next_clip_is_labeled(options):
     session = options.load()
     for name, kind, words in (
         ("missing", ValueError, "not 5 frames"),

@@ -118,7 +118,7 @@ def test_half_a_quantization_step_compensates_for_truncated_depth(tmp_path: Path
         ({"extrinsics": np.tile(np.eye(4), (5, 1, 1)) * 2}, "not a rotation"),
     ],
 )
-def test_a_scene_that_cannot_be_trusted_is_refused(tmp_path: Path, changes: dict[str, object], message: str) -> None:
+def test_a_scene_that_is_unreliable_is_refused(tmp_path: Path, changes: dict[str, object], message: str) -> None:
     miniature.write(tmp_path, **changes)
     with pytest.raises(InputError, match=message) as refusal:
         imported.only_scene(PointOdyssey(), tmp_path)

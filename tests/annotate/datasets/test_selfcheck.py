@@ -90,7 +90,7 @@ def test_a_true_scene_passes(kind: str) -> None:
         (_inverted, "poses are inverted"),
     ],
 )
-def test_another_interpretation_that_fits_is_named(change: Callable[[Frame], Frame], said: str) -> None:
+def test_another_interpretation_that_fits_is_reported(change: Callable[[Frame], Frame], said: str) -> None:
     with pytest.raises(InputError, match=said) as refusal:
         selfcheck.check(Untracked(change=change))
     figures = [float(figure) for figure in re.findall(r"(\d+\.\d+)%", str(refusal.value))]

@@ -118,7 +118,7 @@ def test_scene_flow_is_what_flow_and_depth_say(clip: AnnotatedClip) -> None:
 
 @pytest.mark.slow
 def test_cloth_and_jelly_bend_and_their_flow_leads_to_the_same_color(clip: AnnotatedClip) -> None:
-    """No rigid motion explains what deforms; the triangle that a ray meets is where the driver drew it; colors ride along."""
+    """No rigid motion explains what deforms; the triangle that a ray meets is where OpenGL drew it; colors ride along."""
     scene = SMALL.open("mujoco://000005")
     bent = []
     drawn = []

@@ -1,4 +1,4 @@
-"""The driver of Depth Anything 3 says whether its depth is in meters."""
+"""The script of Depth Anything 3 says whether its depth is in meters."""
 
 import sys
 from pathlib import Path
@@ -31,6 +31,6 @@ def test_depth_is_metric_if_the_model_says_so(
     assert annotate(scene.tiny("orbit"), Dis().load()).raw_depth.metric is expected
 
 
-def test_only_the_changed_driver_is_redone() -> None:
+def test_only_the_changed_model_script_is_redone() -> None:
     changed, other = (External(command=("python", script)) for script in ("depth_anything_3.py", "map_anything.py"))
     assert changed.stages("depth")[0].version > other.stages("depth")[0].version

@@ -26,7 +26,7 @@ from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.errors import InputError, UnreadInput
 
 FLOW = Dis().load()
-DRIVER = """
+SCRIPT = """
 import json, os, pathlib, sys, time, urllib.error
 import numpy as np
 from protocol import serve
@@ -71,8 +71,8 @@ serve(load, annotate)
 
 @pytest.fixture
 def command(tmp_path):
-    """The command of a driver that writes the arrays which its arguments name, or all."""
-    (tmp_path / "my_model.py").write_text(DRIVER)
+    """The command of a script that writes the arrays which its arguments name, or all."""
+    (tmp_path / "my_model.py").write_text(SCRIPT)
     shutil.copy(Path(drivers.__file__).with_name("protocol.py"), tmp_path)
     return lambda *arrays: (sys.executable, str(tmp_path / "my_model.py"), *arrays)
 
@@ -155,7 +155,7 @@ def test_a_model_must_give_what_its_key_names(command, clip):
         labeling.label(clip, f"depth={{kind: external, command: {list(command('depth'))}}}")
 
 
-def test_arrays_that_are_not_read_are_named(command, clip):
+def test_arrays_that_are_not_read_are_reported(command, clip):
     with pytest.warns(UnreadInput, match="my_model wrote arrays that are not read: classes, confidence, intrinsics;"):
         External(command=command("z", "metric", "confidence", "intrinsics", "classes")).load()(clip, FLOW)
 
@@ -227,7 +227,7 @@ def test_a_script_with_an_earlier_protocol_module_is_retried_by_its_traceback(cl
 
 
 @pytest.mark.slow
-def test_a_driver_that_was_killed_between_clips_costs_no_clip(command, clip, tmp_path):
+def test_a_model_script_that_was_killed_between_clips_costs_no_clip(command, clip, tmp_path):
     model = External(command=command()).load()
     model(clip, FLOW)
     model(clip, FLOW)
@@ -238,8 +238,8 @@ def test_a_driver_that_was_killed_between_clips_costs_no_clip(command, clip, tmp
 
 
 @pytest.mark.slow
-def test_a_driver_ends_when_its_owner_is_killed(command, tmp_path):
-    code = f"from worldreel.annotate.external.process import Driver; d = Driver({command()}, 'm'); print(flush=True); input()"
+def test_a_model_script_ends_when_its_owner_is_killed(command, tmp_path):
+    code = f"from worldreel.annotate.external.process import ModelProcess as P; d = P({command()}, 'm'); print(flush=True); input()"
     with subprocess.Popen([sys.executable, "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as owner:
         owner.stdout.readline()
         owner.kill()
@@ -255,11 +255,13 @@ def is_running(pid):
 
 
 @pytest.mark.slow
-def test_the_driver_of_a_worker_sees_the_users_path_and_not_worldreels(command, tmp_path, monkeypatch):
+def test_the_model_script_of_a_worker_sees_the_users_path_and_not_worldreels(command, tmp_path, monkeypatch):
     monkeypatch.setenv("PYTHONPATH", os.pathsep.join(("/of/the/user", "/ray/_ray_pkg_0123/train")))
     monkeypatch.setenv("PYTHONSAFEPATH", "1")
     guard = Guard(
-        Worker(factory="worldreel.annotate.external.process:Driver", arguments={"command": command(), "name": "m"})
+        Worker(
+            factory="worldreel.annotate.external.process:ModelProcess", arguments={"command": command(), "name": "m"}
+        )
     )
     try:
         assert isinstance(guard.start(), Done)
@@ -269,14 +271,14 @@ def test_the_driver_of_a_worker_sees_the_users_path_and_not_worldreels(command, 
     assert starts(tmp_path)[0]["path"] == [str(tmp_path), "/of/the/user", *alone]
 
 
-def test_a_model_that_cannot_start_is_one_sentence():
+def test_a_model_that_cannot_start_is_reported():
     with pytest.raises(InputError, match=r"/nowhere/python: No such file or directory.*the Python of the model's"):
         External(command=("/nowhere/python", "x.py")).load()
 
 
 @pytest.fixture
 def package(tmp_path, monkeypatch):
-    """Writes a module of a model's package, where its driver finds it. A stand-in for torch spares the seconds of its import."""
+    """Writes a module of a model's package, where its script finds it. A stand-in for torch spares the seconds of its import."""
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
 
     def write(name, source):

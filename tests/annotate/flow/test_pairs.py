@@ -84,7 +84,7 @@ def test_imprecise_flow_is_refined_for_geometry_and_stored_as_it_came() -> None:
 
 
 @pytest.mark.parametrize("pair", [(0, 1), (2, 0)])
-def test_flow_that_is_consistent_but_wrong_is_not_trusted(pair: tuple[int, int]) -> None:
+def test_flow_that_is_consistent_but_wrong_gets_no_weight(pair: tuple[int, int]) -> None:
     assert measure(Model(exact), *pair)[1].min() > 0.9
     assert np.median(measure(Model(lambda i, j: -1.5 * exact(i, j)), *pair)[1]) < 0.4
 

@@ -259,7 +259,7 @@ def test_images_cover_the_clip_and_are_cut_at_the_center() -> None:
     ("source", "size"),
     [
         ((1080, 1920), (480, 720)),
-        ((1280, 720), (720, 480)),  # filmed upright
+        ((1280, 720), (720, 480)),  # recorded upright
         ((480, 640), (480, 720)),
         ((1000, 1000), (592, 592)),
         ((272, 640), (384, 896)),  # wide screen

@@ -81,7 +81,7 @@ def test_a_long_shot_is_judged_by_a_few_frames_from_all_over_it() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("later_fps", "count"), [(7.5, 15), (24, 48)])
-def test_each_stretch_has_its_own_frame_rate(later_fps: float, count: int, tmp_path: Path) -> None:
+def test_each_frame_range_has_its_own_frame_rate(later_fps: float, count: int, tmp_path: Path) -> None:
     shown = np.concatenate((np.arange(30), 30 + at_rate(np.arange(count), later_fps, 30)))
     cut = Cut(frames=13, min_frames=13, fps=30, height=48, width=64)
     frames = panning(30 + count, 48, 64)[shown]

@@ -120,7 +120,7 @@ def changing(*parts: tuple[float, float]) -> np.ndarray:
         np.arange(300) / 30 + np.arange(300) // 45 * 2.0,
     ],
 )
-def test_every_stretch_of_one_rate_gives_even_clips(seconds: np.ndarray, fps: int) -> None:
+def test_every_frame_range_of_one_rate_gives_even_clips(seconds: np.ndarray, fps: int) -> None:
     found = windows(seconds, 0, len(seconds), Cut(fps=fps))
     for window in found.parts:
         assert window.reason or np.diff(seconds[window.frames]) == pytest.approx(1 / window.fps, rel=1e-3)
@@ -143,7 +143,7 @@ def test_clips_with_uneven_steps_say_so() -> None:
     assert all(UNEVEN in window.scores for window in dropping.parts)
 
 
-def test_a_stretch_that_is_too_short_has_a_reason_between_the_clips() -> None:
+def test_a_frame_range_that_is_too_short_has_a_reason_between_the_clips() -> None:
     seconds = np.r_[0:50, 70:80, 100:150] / 24
     found = windows(seconds, 0, 110, Cut())
     assert [(window.frames[0], window.reason[:20]) for window in found.parts] == [

@@ -89,7 +89,7 @@ def test_instances_keep_their_ids_where_flow_loses_them_and_while_they_are_hidde
     assert (found.ids[::4] == true[::4]).all()
 
 
-def test_a_detection_that_is_missed_is_bridged_and_a_doubtful_one_begins_nothing() -> None:
+def test_a_detection_that_is_missed_is_bridged_and_an_uncertain_one_begins_nothing() -> None:
     clip = scene.clip("lateral", frames=13, height=96, width=128, focal=120.0)
     masks = TrueMasks(clip, {1: "person"})
 
@@ -103,7 +103,7 @@ def test_a_detection_that_is_missed_is_bridged_and_a_doubtful_one_begins_nothing
     assert not detected(clip, masks, lambda frames: [only_once(rgb, 0.6) for rgb in frames]).ids.any()
 
 
-def test_missing_weights_are_one_sentence_with_the_way_without_them() -> None:
+def test_missing_weights_are_reported_with_the_way_without_them() -> None:
     with pytest.raises(InputError, match=r"SAM 2.1 tiny: not on this machine.*set motion.objects=none"):
         runner("motion.objects=sam2")
     with pytest.raises(InputError, match=r"motion.detector=\S+: cannot be loaded .*set motion.detector=null"):

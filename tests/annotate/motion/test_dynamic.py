@@ -177,7 +177,7 @@ def test_sam_takes_nothing_from_a_cloth_that_waves_by_less_than_a_pixel(seed: in
 
 
 @pytest.mark.slow
-def test_motion_without_an_instance_is_unknown_and_is_not_taught_as_rest() -> None:
+def test_motion_without_an_instance_is_unknown_and_is_not_labeled_static() -> None:
     """The evidence points at a region that SAM does not accept as an object, as happens with a blurred arm."""
     ground_truth = scene.clip("lateral", **SIZE)
     box = ground_truth.motion.dynamic

@@ -11,7 +11,7 @@ import torch
 
 from tests.support import labeling, scene
 from tests.support.networks import tiny_networks
-from worldreel.annotate.external.process import DriverError
+from worldreel.annotate.external.process import ModelError
 from worldreel.annotate.networks import sharing
 from worldreel.annotate.networks.sharing import Client, Host, Remote, shareable
 from worldreel.annotate.runner import Runner
@@ -88,7 +88,7 @@ def test_the_arguments_of_a_returned_function_travel_again_only_to_a_new_host() 
 
 @pytest.mark.parametrize(
     ("error", "kind"),
-    [(torch.OutOfMemoryError("too much"), torch.OutOfMemoryError), (DriverError("load", "too much"), ValueError)],
+    [(torch.OutOfMemoryError("too much"), torch.OutOfMemoryError), (ModelError("load", "too much"), ValueError)],
 )
 def test_errors_reach_the_worker_even_if_they_cannot_be_pickled(error: Exception, kind: type[Exception]) -> None:
     def fail() -> None:

@@ -116,7 +116,7 @@ def test_weights_that_were_fetched_by_their_commit_are_found_offline(tmp_path, o
     assert weights.find(replace(network, revision="d" * 40)) is None
 
 
-def test_missing_weights_are_one_sentence_with_the_command_and_the_path(offline):
+def test_missing_weights_are_reported_with_the_command_and_the_path(offline):
     with pytest.raises(InputError, match="SEA-RAFT S: not on this machine") as refused:
         SeaRaft(variant="S").load()
     sentence = str(refused.value)

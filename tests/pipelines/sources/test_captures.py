@@ -67,7 +67,7 @@ def test_the_folders_of_a_capture_give_one_entry(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["transforms_train.json", "model/cameras.bin", "calibration/points3D.txt"])
-def test_cameras_in_another_layout_are_named(tmp_path: Path, name: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_cameras_in_another_layout_are_reported(tmp_path: Path, name: str, capsys: pytest.CaptureFixture[str]) -> None:
     capture.write(tmp_path / "read")
     write(tmp_path, "other/images/{}.png", RGB)
     drawing.text(tmp_path / "other" / name, "")

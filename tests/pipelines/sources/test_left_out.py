@@ -116,7 +116,7 @@ class Tree:
 
 
 @pytest.mark.parametrize("seed", slow_except(range(12), 0, 1, 2))
-def test_every_path_is_used_or_named(tmp_path: Path, seed: int, capsys: pytest.CaptureFixture[str]) -> None:
+def test_every_path_is_used_or_reported(tmp_path: Path, seed: int, capsys: pytest.CaptureFixture[str]) -> None:
     tree = Tree(tmp_path / "in", seed)
     listing = sources.Listing(str(tmp_path / "in"))
     used = {}
@@ -161,7 +161,7 @@ def test_a_pattern_names_the_broken_links_that_it_would_enter(
     assert f"1 path left out ({tmp_path}/disk2): a link without a target" in line
 
 
-def test_what_a_tar_holds_besides_videos_is_named(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_what_a_tar_holds_besides_videos_is_reported(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     with tarfile.open(tmp_path / "a.tar", "w") as tar:
         for name in ("1.mp4", "1.side.mp4", "2.gif"):
             tar.addfile(tarfile.TarInfo(name))
@@ -172,7 +172,7 @@ def test_what_a_tar_holds_besides_videos_is_named(tmp_path: Path, capsys: pytest
     ]
 
 
-def test_lost_scenes_of_a_dataset_are_named(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_lost_scenes_of_a_dataset_are_reported(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     extra_sets.spring(tmp_path, world.World(num_frames=2, width=32, height=24))
     (scene,) = (Path(entry.uri) for entry in sources.entries(f"spring:{tmp_path}"))
     assert not capsys.readouterr().err

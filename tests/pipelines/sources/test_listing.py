@@ -86,7 +86,7 @@ def test_lists_carry_scores_of_other_models(folder: Path) -> None:
         ("x/*.mp4", None, "no such folder"),
     ],
 )
-def test_what_holds_nothing_is_refused_in_a_sentence(
+def test_what_holds_nothing_is_refused_with_a_message(
     tmp_path: Path, name: str, content: str | None, message: str
 ) -> None:
     if content == "folder":

@@ -74,7 +74,7 @@ def test_the_color_profile_is_applied(mode: str, tmp_path: Path) -> None:
         assert np.abs(photo.read(str(tmp_path / "x.png")).astype(int) - expected).max() <= 1
 
 
-def test_what_is_not_an_image_or_too_large_is_refused_in_one_sentence(tmp_path: Path) -> None:
+def test_what_is_not_an_image_or_too_large_is_refused_with_a_message(tmp_path: Path) -> None:
     def chunk(name: bytes, data: bytes) -> bytes:
         return struct.pack(">I", len(data)) + name + data + struct.pack(">I", zlib.crc32(name + data))
 

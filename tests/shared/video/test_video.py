@@ -216,7 +216,7 @@ def test_a_recording_that_begins_between_key_frames_begins_at_the_next(write: Wr
 
 
 def test_a_video_that_was_cut_without_encoding_keeps_its_frames(write: Write) -> None:
-    """Its first frames are shown before its first key frame, and depend on frames that were cut off."""
+    """Its first frames are shown before its first keyframe, and depend on frames that were cut off."""
     path = write("open_gop.mp4")
     trimmed = path.with_name("trimmed.mkv")
     with av.open(str(path)) as whole, av.open(str(trimmed), "w") as out:
@@ -264,7 +264,7 @@ def test_a_file_shorter_than_its_header_states_is_reported(kind: str, how: dict,
     assert 0 < found.num_frames < COUNT
 
 
-def test_what_is_no_video_is_refused_in_one_sentence(tmp_path: Path, write: Write) -> None:
+def test_what_is_no_video_is_refused_with_a_message(tmp_path: Path, write: Write) -> None:
     (tmp_path / "empty.mp4").touch()
     (tmp_path / "text.txt").write_text("hello\n" * 100)
     (tmp_path / "list.mp4").write_text("#EXTM3U\n#EXTINF:10,\nh264_b_frames.mp4\n")
@@ -414,7 +414,7 @@ def test_missing_decord_names_the_command(write: Write, monkeypatch: pytest.Monk
 
 
 @pytest.mark.parametrize("kind", ["h264_b_frames.mp4", "vp9.webm", "stream.ts", "msmpeg4.avi"])
-def test_mutated_files_end_in_frames_or_in_one_sentence(kind: str, write: Write) -> None:
+def test_mutated_files_end_in_frames_or_with_a_message(kind: str, write: Write) -> None:
     sound = write(kind, count=24)
     data = sound.read_bytes()
     mutant = sound.with_name(f"mutant{sound.suffix}")

@@ -41,7 +41,7 @@ MODULES = {
     "vipe.streams.base": "ProcessedVideoStream",
     "vipe.streams.frame_dir_stream": "FrameDirStream",
 }
-"""What the driver imports, apart from ViPE's configuration."""
+"""What the script imports, apart from ViPE's configuration."""
 
 
 def install(folder, real_python=None):

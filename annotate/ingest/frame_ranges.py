@@ -20,7 +20,7 @@ _GAP_RATIO = 2.5
 
 
 @dataclass(frozen=True, kw_only=True)
-class Stretch:
+class FrameRange:
     """Frames `first` to `end - 1`, without a gap in time."""
 
     first: int
@@ -29,24 +29,24 @@ class Stretch:
     """Whether the frames have one rate."""
 
 
-def split(seconds: Seconds, min_frames: int, longest_step: float) -> list[Stretch]:
-    """All frames in order: stretches of one rate with at least `min_frames`, and what lies between them, divided at its gaps."""
+def split(seconds: Seconds, min_frames: int, longest_step: float) -> list[FrameRange]:
+    """All frames in order: frame ranges of one rate with at least `min_frames`, and what lies between them, divided at its gaps."""
     steps = np.diff(seconds)
     usual = _usual_steps(seconds)
     is_odd = (steps > JITTER * usual) | (steps < usual / JITTER)
     edges = [0, *(np.flatnonzero(is_odd) + 1).tolist(), len(seconds)]
     runs = [run for first, end in pairwise(edges) for run in _constant_runs(seconds, first, end)]
     is_gap = steps > np.maximum(_GAP_RATIO * usual, longest_step)
-    stretches: list[Stretch] = []
+    frame_ranges: list[FrameRange] = []
     follows_short = False
     for first, end in runs:
         is_short = end - first < min_frames
         if is_short and follows_short and not is_gap[first - 1]:
-            stretches[-1] = Stretch(first=stretches[-1].first, end=end, is_constant=False)
+            frame_ranges[-1] = FrameRange(first=frame_ranges[-1].first, end=end, is_constant=False)
         else:
-            stretches.append(Stretch(first=first, end=end, is_constant=True))
+            frame_ranges.append(FrameRange(first=first, end=end, is_constant=True))
         follows_short = is_short
-    return stretches
+    return frame_ranges
 
 
 def durations(seconds: Seconds, default: float) -> tuple[Seconds, Seconds]:
