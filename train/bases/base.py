@@ -92,7 +92,7 @@ class Base(ABC):
         if found not in known.get(transformer.config.out_channels, ()):
             raise InputError(
                 f"the transformer has {found} input and {transformer.config.out_channels} output channels, expected "
-                f"{published} and {self.channels}: worldreel does not know their order; use the base's image-to-video model"
+                f"{published} and {self.channels}: this variant is not supported. Use the original image-to-video model."
             )
 
     def negative_prompt(self) -> str:
@@ -206,7 +206,7 @@ def check_schedule(transformer: Any, known: Mapping[str, tuple[Any, ...]]) -> No
         if found not in known.get(name, (found,)):
             raise InputError(
                 f"the base's {snapshot.SCHEDULER} has {name}={found}, expected {' or '.join(map(str, known[name]))}: "
-                "worldreel would train it with other noise than it has learned; use a base with the published scheduler"
+                "worldreel does not support this noise schedule. Use a base model with its original scheduler."
             )
 
 

@@ -54,7 +54,7 @@ def find(name: str | Path) -> Base:
     for part, kind in index.items():
         if isinstance(kind, list) and any(kind) and part not in (*snapshot.PARTS, "scheduler", "_class_name"):
             raise InputError(
-                f"{name}: has a part `{part}`, which worldreel cannot load, so the model would not be whole; "
+                f"{name}: has a part `{part}`, which worldreel cannot load, so the model would be incomplete; "
                 "use a base with one transformer, such as Wan-AI/Wan2.2-TI2V-5B-Diffusers"
             )
     if all(base.transformer.__name__ != config["_class_name"] for base in _known()):

@@ -25,7 +25,8 @@ def divide_tokens(transformer: nn.Module, group: Any, ranks: int) -> None:
     heads = transformer.config.num_attention_heads  # pyright: ignore[reportAttributeAccessIssue]
     if heads % ranks:  # pyright: ignore[reportOperatorIssue]
         raise InputError(
-            f"parallel.sequence_parallel={ranks}: the transformer's {heads} heads do not divide among so many ranks"
+            f"parallel.sequence_parallel={ranks}: the transformer's {heads} heads do not divide among so many ranks. "
+            f"Choose a divisor of {heads}."
         )
     attention = _UlyssesAttention(group, ranks)
     transformer.set_attn_processor(attention)  # pyright: ignore[reportCallIssue]

@@ -23,11 +23,13 @@ class PointsTerm(SceneTerm):
 
 
 class CamerasTerm(SceneTerm):
+    """A loss of the camera poses and fields of view."""
+
     normalize: bool = True
-    """Divide the error of each camera parameter by its usual spread (`train.models.pose.SPREAD`). Otherwise the errors are so small
-    that a short training ignores them."""
+    """Divide the error of each camera parameter by that parameter's typical range. Otherwise, camera errors are so small
+    compared with the other losses that a short training ignores them."""
     huber_delta: Annotated[float, Field(gt=0)] = 1.0
-    """The threshold of the Huber loss on the error of each camera parameter."""
+    """The error of a camera parameter above which the Huber loss changes from quadratic to linear."""
 
     labels: ClassVar[tuple[str, ...]] = ("cameras",)
 
@@ -40,11 +42,14 @@ class MaskTerm(Term):
 
 
 class SceneFlowTerm(Term):
+    """A loss of the scene flow."""
+
     weight: Weight = 5.0
-    """The weight of this loss in the total."""
+    """The factor by which the scene flow loss is multiplied before the losses are summed."""
     foreground: Weight | None = None
-    """The extra weight of dynamic pixels in one mean over all pixels; static ones have the weight 1. With null, both
-    kinds have a mean of their own, relative to the speed of the sample's objects, so that small and slow ones count."""
+    """The extra weight of moving pixels in the scene flow loss: with 9, a moving pixel counts 10 times as much as a static
+    one. With null, moving and static pixels are averaged separately, and errors are divided by the objects' speed, so that
+    small or slow objects still matter."""
 
     labels: ClassVar[tuple[str, ...]] = ("dynamic",)
 
@@ -62,14 +67,17 @@ as large (`tests/benchmarks/bench_joint.py`). docs/paper.md gives the options th
 
 
 class DepthConsistencyTerm(Term):
+    """A loss that compares the depth of static surfaces between frames."""
+
     weight: Weight = 12 * L2_OVER_L1
-    """The weight of this loss in the total. The default matches the paper's sum over 12 pairs for each latent frame. A weight of 1
-    flattens the scene."""
+    """The factor by which the depth consistency loss is multiplied before the losses are summed. The default reproduces the
+    paper's balance of losses. A weight near 1 makes the predicted scenes flat."""
     num_random_pairs: Annotated[int, Field(ge=0)] | None = 8
-    """The number of random pairs of latent frames for each clip, in addition to all neighboring pairs. With null, all pairs."""
+    """The number of random pairs of frames whose depth is compared in each sample, in addition to all neighboring pairs. With
+    null, all pairs are compared."""
     max_depth_gap: Annotated[float, Field(gt=0)] | None = 0.05
-    """A point counts as occluded if its labeled depths in the two frames differ by more than this fraction. With null, occluded
-    points count too."""
+    """The depth consistency loss skips a point as occluded if its depth labels in the two frames disagree by more than this
+    fraction. With null, no point is skipped as occluded."""
 
     parts: ClassVar[frozenset[str]] = SCENE | {"motion.dynamic"}
     labels: ClassVar[tuple[str, ...]] = ("depth", "cameras", "dynamic")
@@ -102,42 +110,62 @@ class AgreementTerm(FlowTerm):
 
 
 class ReprojectionTerm(CorrespondenceTerm):
+    """A loss that compares projected points with optical flow."""
+
     huber_delta_diagonals: Annotated[float, Field(gt=0)] = 0.005
-    """The threshold of the Huber loss on the flow error, as a fraction of the image diagonal."""
+    """The reprojection error above which the Huber loss changes from quadratic to linear, as a fraction of the image
+    diagonal."""
 
 
 @with_installed("losses", switched_on=False)
 class Decoding(Config):
-    """L_dpt = L_depth + L_pc + L_cam + L_mask + 5 L_flow (equation 2). A loss that is set to null is left out."""
+    """The losses that compare the decoder's predictions with the labels (L_dpt, equation 2 of the paper)."""
 
     depth: SceneTerm | None = SceneTerm()
+    """The loss on the predicted depth maps. With null, this loss is off."""
     points: PointsTerm | None = PointsTerm()
+    """The loss on the predicted pointmaps, which hold a 3-D point for each pixel. With null, this loss is off."""
     cameras: CamerasTerm | None = CamerasTerm()
+    """The loss on the predicted camera poses and fields of view. With null, this loss is off."""
     mask: MaskTerm | None = MaskTerm()
+    """The loss on the predicted mask of moving objects. With null, this loss is off."""
     scene_flow: SceneFlowTerm | None = SceneFlowTerm()
+    """The loss on the predicted scene flow, which is the 3-D motion of each pixel. With null, this loss is off."""
     sky: SceneTerm | None = SceneTerm()
-    """The cross entropy of the sky mask, which the paper does not have. Without it, generated sky is a surface in the scene."""
+    """The loss on the predicted sky mask, which keeps generated sky from becoming a surface. The paper does not have it. With
+    null, this loss is off."""
     flow: BranchFlowTerm | None = None
-    """The error of the optical flow of a motion branch, which learns much faster with it. Other decoders have no such loss."""
+    """The loss on the optical flow that the decoder predicts if `model.decoder.motion_branch` is above 0. It speeds up the
+    training of that branch. With null, this loss is off."""
 
 
 class Regularizing(Config):
-    """L_reg = L_reg(depth) + L_reg(flow) (equation 3)."""
+    """The losses that make the decoder's predictions consistent in space and time (L_reg, equation 3 of the paper)."""
 
     depth_consistency: DepthConsistencyTerm | None = DepthConsistencyTerm()
+    """A loss that makes the predicted depth of static surfaces agree between frames. With null, this loss is off."""
     smooth_flow: SmoothFlowTerm | None = SmoothFlowTerm(weight=L2_OVER_L1)
+    """A loss that makes the predicted scene flow of moving objects vary smoothly between neighboring pixels. With null, this
+    loss is off."""
     reduction: Literal["mean", "sum"] = "mean"
-    """How pixels, frames and pairs of frames are combined. Equation 3 has sums; means do not depend on the size of a clip."""
+    """Whether the regularizing losses are averaged or summed over pixels and frames. The paper sums them, but a mean lets the
+    same weights suit every sample size."""
 
 
 class SelfSupervision(Config):
-    """Losses without labels of depth, points or scene flow: they need only optical flow and the motion mask found with it."""
+    """Losses that need only optical flow and motion masks, and no labels of depth, cameras or scene flow."""
 
     reprojection: ReprojectionTerm | None = ReprojectionTerm()
-    """Optical flow must equal the motion of the projected points, which includes scene flow at dynamic pixels."""
+    """A loss that makes the predicted 3-D points, projected into a later frame, agree with the optical flow. With null, this
+    loss is off."""
     static_depth: CorrespondenceTerm | None = CorrespondenceTerm()
-    """Static pixels that optical flow matches must have the same position in the world."""
+    """A loss that gives a static point the same predicted 3-D position in two frames. Optical flow matches the pixels. With
+    null, this loss is off."""
     agreement: AgreementTerm | None = AgreementTerm()
-    """Points must equal the unprojected depth, static pixels must have no scene flow, and the mean distance must be 1."""
+    """A loss that makes the decoder's outputs agree: points match the unprojected depth, static pixels have no scene flow,
+    and the scene's mean distance is 1. With null, this loss is off."""
     mask: MaskTerm | None = MaskTerm()
+    """The loss on the predicted mask of moving objects. With null, this loss is off."""
     smooth_flow: FlowTerm | None = FlowTerm()
+    """A loss that makes the predicted scene flow of moving objects vary smoothly between neighboring pixels. With null, this
+    loss is off."""

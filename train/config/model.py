@@ -33,11 +33,14 @@ def nearest_size(frames: int, height: int, width: int, side: int = 16, detail: i
 
 
 class Size(Config):
-    """The size of a training sample. The video VAE needs 8N+1 frames, and its patches need sides that are multiples of 16."""
+    """The size of a training sample. A clip is resized to cover it, and then cropped at its center."""
 
     frames: Annotated[int, Field(ge=9)] = 49
+    """The number of frames of a sample. It must be 1 more than a multiple of 8, such as 17, 49 or 81."""
     height: Annotated[int, Field(ge=16)] = 480
+    """The height of a sample in pixels. It must be a multiple of 16, or of 32 for Wan 2.2."""
     width: Annotated[int, Field(ge=16)] = 720
+    """The width of a sample in pixels. It must be a multiple of 16, or of 32 for Wan 2.2."""
 
     @model_validator(mode="after")
     def _legal(self) -> "Size":
@@ -54,38 +57,44 @@ class Size(Config):
 
 
 class DecoderConfig(Config):
-    """The size of the temporal DPT decoder. The defaults suit a model of the paper's size."""
+    """The size of the decoder: a temporal DPT that predicts depth, points, cameras, masks and scene flow from a latent."""
 
     width: Count = 768
-    """The number of channels of a token."""
+    """The number of channels of each token in the decoder's transformer."""
     depth: Count = 12
-    """The number of transformer blocks. They alternate between attention within a frame and attention over all frames."""
+    """The number of transformer blocks in the decoder. They alternate between attention within a frame and across all
+    frames."""
     num_heads: Count = 12
-    """The number of attention heads of the transformer."""
+    """The number of attention heads in each of the decoder's transformer blocks. It must divide `width`."""
     taps: tuple[int, int, int, int] = (2, 5, 8, 11)
-    """The blocks whose output feeds the feature pyramid, from its finest level to its coarsest."""
+    """The four transformer blocks, counted from 0, whose outputs feed the decoder's feature pyramid, from fine to coarse."""
     features: Count = 256
-    """The number of channels of the fused feature maps."""
+    """The number of channels of the feature maps into which the decoder fuses its pyramid."""
     levels: tuple[int, int, int, int] = (256, 512, 1024, 1024)
-    """The number of channels of each level of the pyramid, from the finest to the coarsest."""
+    """The number of channels at each of the four levels of the decoder's feature pyramid, from fine to coarse."""
     temporal_heads: Count = 8
-    """The number of heads of the temporal attention."""
+    """The number of heads of the attention across frames in the decoder's feature maps. It must divide `features`."""
     head_features: Count = 32
-    """The number of channels within each output head."""
+    """The number of hidden channels in each of the decoder's output heads, such as the depth head."""
     patch: Literal[1, 2] = 2
-    """The side of a token's patch, in latent cells. With 1, edges are twice as sharp, and decoding takes four times as long."""
+    """The decoder's patch size, in pixels of the latent. With 1 instead of 2, edges are sharper, but decoding takes four
+    times as long."""
     reads: Literal["geometry", "rgb"] = "geometry"
-    """The latent that the decoder reads. Models without a geometry latent need `rgb`."""
+    """The decoder's input: the latent of depth and optical flow (`geometry`), or the latent of the video (`rgb`). With
+    `model.geometry_latent=false`, it is always `rgb`."""
     motion_branch: Annotated[int, Field(ge=0, multiple_of=4)] = 0
-    """The number of channels of a small network beside the DPT, which reads flow from the latent and solves for the cameras and the
-    scene flow. A small decoder needs it to read motions that it was not trained on. With 0 there is none, as in the paper."""
+    """The number of channels of an extra network in the decoder, which predicts optical flow and computes cameras and scene
+    flow from it. It helps a small decoder with motions that it was not trained on. With 0, there is no such network, as in
+    the paper."""
 
     @model_validator(mode="after")
     def _agree(self) -> "DecoderConfig":
         if self.width % self.num_heads or self.features % self.temporal_heads:
-            raise InputError("width must be divisible by num_heads, and features by temporal_heads")
+            raise InputError("the decoder's width must be divisible by num_heads, and its features by temporal_heads")
         if max(self.taps) >= self.depth:
-            raise InputError(f"taps {self.taps} need {max(self.taps) + 1} blocks, there are {self.depth}")
+            raise InputError(
+                f"`taps` includes block {max(self.taps)}, so the decoder's `depth` must be larger than that, not {self.depth}"
+            )
         return self
 
 
@@ -125,95 +134,109 @@ SIZES = {
 
 
 class LatentConfig(Config):
-    """How depth and flow of a clip become a video in -1..1."""
+    """How a clip's depth and optical flow are normalized to the range -1 to 1, so that the video VAE can encode them."""
 
     depth_low: Annotated[float, Field(ge=0, le=1)] = 0.02
-    """The quantile of valid depth that is mapped to -1. The limit is nearer if moving objects need that."""
+    """The quantile of a sample's depth that becomes -1 in the VAE's input. Nearer depth is clipped, but the range is extended
+    to include moving objects."""
     depth_high: Annotated[float, Field(ge=0, le=1)] = 0.98
-    """The quantile of valid depth that is mapped to 1."""
+    """The quantile of a sample's depth that becomes 1 in the VAE's input. Farther depth is clipped."""
     flow_high: Annotated[float, Field(gt=0, le=1)] = 0.999
-    """The quantile of the larger flow component that is mapped to 1."""
+    """The quantile of a sample's optical flow that becomes 1 in the VAE's input. Faster flow is clipped."""
     min_flow_diagonals: Annotated[float, Field(gt=0)] = 0.01
-    """The smallest range of flow, as a fraction of the image diagonal. It keeps the noise of static clips from being amplified."""
+    """The smallest optical flow that may be normalized to 1, as a fraction of the image diagonal. It keeps the noise in the
+    flow of a motionless clip from being amplified."""
     rigid_flow: bool = True
-    """Give confirmed static pixels the flow that depth and cameras imply. Estimated flow contradicts them beside moving objects."""
+    """For static pixels, train on the optical flow that follows from depth and cameras, instead of the estimated flow.
+    Estimated flow is often wrong next to moving objects."""
 
 
 class TextConfig(Config):
-    """The encoder of captions."""
+    """The text encoder, which turns a prompt into embeddings for the transformer."""
 
     kind: Literal["t5", "bytes", "cached"] = "t5"
-    """`t5` is the base model's own encoder. `bytes` is a small byte-level encoder that needs no download. `cached` reads embeddings
-    from `folder` during training; the trained model has the encoder that wrote them."""
+    """Which text encoder to use. `t5` is the base model's own encoder. `bytes` is a small encoder with random weights that
+    needs no download. `cached` saves GPU memory during training, by reading precomputed embeddings from `folder`."""
     length: Count = 226
-    """The number of tokens. Padding is part of the input and is never masked."""
+    """The number of tokens to which every prompt is truncated or padded. Wan always uses 512."""
     width: Count = 32
-    """The number of channels of the `bytes` encoder, and of the encoder of the models of rooms."""
+    """The embedding size of a text encoder that starts from random weights. It does not affect a pretrained encoder."""
     skipped: tuple[str, ...] = ()
-    """Words that a new encoder of a model of rooms ignores. It reads each word with the four before it, and these must reach
-    from a direction back to the color of the object that moves that way."""
+    """Words that the text encoder drops from prompts, such as "the". It applies only to the bases `rooms` and `rooms2`, whose
+    small encoder sees five words at a time."""
     folder: str = ""
-    """The folder of the `cached` embeddings, which `worldreel tools cache-text` writes."""
+    """The folder of precomputed text embeddings for `kind=cached`. Create it with `worldreel tools cache-text`."""
     dtype: Literal["float32", "bfloat16"] = "bfloat16"
-    """The precision of the text encoder."""
+    """The floating-point type of the text encoder's weights."""
 
 
 class ModelConfig(Config):
-    """A WorldReel model: a published video model as its base, a second latent for geometry and motion, and a decoder."""
+    """The model: a video diffusion transformer that also generates a latent of depth and optical flow, and that latent's
+    decoder."""
 
     base: str = "tiny"
-    """The base model: a folder or a name on the Hugging Face hub, in the diffusers layout, such as THUDM/CogVideoX-5b-I2V.
-    `NAME@REVISION` chooses a revision on the hub. `tiny`, `small`, `medium`, `rooms` and `rooms2` need no download, because they
-    start from random weights. `rooms2` is `rooms` with absolute positions, and learns faster."""
+    """The model to start from: a folder in the diffusers layout, or a name on the Hugging Face Hub such as
+    THUDM/CogVideoX-5b-I2V. Write `NAME@REVISION` to choose a revision. The names `tiny`, `small`, `medium`, `rooms` and
+    `rooms2` build small networks with random weights, and need no download."""
     vae: str = ""
-    """The video VAE of a model of rooms: the folder of a model with a trained one, or `dct` for a new one that starts as a
-    cosine transform. If it is empty, the VAE has random weights, from which it learns far more slowly."""
+    """The initial weights of the video VAE, for the bases `rooms` and `rooms2` only. Give the folder of a trained model, or
+    `dct` to start from a discrete cosine transform. If it is empty, the VAE starts from random weights, and learns far more
+    slowly."""
     geometry_latent: bool = True
-    """Denoise a latent of depth and flow together with the RGB latent."""
+    """Generate a latent of depth and optical flow together with the video's latent. With false, the transformer generates
+    only video, and the decoder predicts geometry from the video's latent."""
     geometry_rows: Literal["zero", "copy"] = "zero"
-    """The initial weights of the output layer for the geometry latent: zeros, or a copy of the weights for RGB."""
+    """How the transformer's new output channels, which predict the latent of depth and flow, are initialized: with zeros
+    (`zero`), or with the weights of the video's channels (`copy`)."""
     conditions: Conditions = Conditions()
     lora_rank: Annotated[int, Field(ge=0)] = 0
-    """The rank of LoRA adapters on the transformer's attention. Only they and the widened layers are trained. With 0, all weights
-    are trained."""
+    """The rank of LoRA adapters on the transformer's attention layers. Of the transformer, only the adapters and the first
+    and last layers are then trained, which saves memory. With 0, all weights are trained."""
     decoder: DecoderConfig | Literal["tiny", "small", "medium", "paper"] = "tiny"
+    """The size of the decoder that predicts depth, cameras and motion from the generated latent. Give the name of a preset,
+    or a mapping of the decoder's options."""
     warp: bool = False
-    """Sharpen generated videos by warping the given image through their depth, cameras and scene flow. This needs no training and
-    changes no label. It is not part of the paper's model."""
+    """Sharpen generated videos by warping the input image into every frame, using the predicted depth, cameras and scene
+    flow. This post-processing needs no training, and is not part of the paper's model."""
     upscale: Literal[1, 2] = 1
-    """With 2, generated clips are interpolated to twice the frame rate, height and width of `sizes`. `warp` adds the details."""
+    """With 2, generated clips are interpolated to twice the frame rate, height and width of the training samples. Combine it
+    with `warp`, which restores the details of the input image."""
     object_paths: Literal["straight", "flow"] = "straight"
-    """How objects move between the latent frames of an upscaled clip. With `flow`, their scene flow follows the generated optical
-    flow, as a bounce needs; with `straight`, it is constant."""
+    """How moving objects are interpolated when `upscale` is 2. With `straight`, they move at a constant velocity between the
+    decoder's predictions. With `flow`, they follow the generated optical flow, which keeps curves and bounces."""
     renderer: bool = False
-    """Add a renderer, which warps the first frame through the generated geometry, so that videos are as sharp as that frame. It is
-    not part of the paper's model. The stage `renderer` trains it last."""
+    """Add a learned renderer, which sharpens generated videos by warping the input image with the predicted geometry. Train
+    it in a last phase with the stage `renderer`. It is not part of the paper's model."""
     detail: Literal[1, 2] = 1
-    """With 2, the renderer makes twice the frames, height and width that the transformer generates. `sizes` are those of the
-    renderer."""
+    """The factor by which the learned renderer increases the frame rate, height and width of the transformer's video. The
+    value 2 needs `renderer=true`, and `sizes` then gives the size of the renderer's output."""
     text: TextConfig = TextConfig(kind="bytes", length=16, dtype="float32")
     latent: LatentConfig = LatentConfig()
     dtype: Literal["float32", "bfloat16"] = "float32"
-    """The precision of the weights of the transformer and the decoder. `parallel.precision` sets that of the computation."""
+    """The floating-point type of the weights of the transformer and the decoder. For mixed precision, leave it at float32 and
+    set `parallel.precision`."""
     seed: int = 0
-    """The seed of all random weights."""
+    """The random seed for the weights that are not loaded from the base model."""
     export_dtype: Literal["float32", "float16"] = "float32"
-    """The precision of the weights in the exported model."""
+    """The floating-point type in which the finished model is saved. float16 halves its size on disk."""
     sampling_steps: Annotated[Count, FREE] = 50
-    """The default number of denoising steps for a generated clip."""
+    """The number of denoising steps that `generate` uses by default with this model."""
     guidance: Annotated[Annotated[float, Field(ge=1)] | None, FREE] = None
-    """The default scale of classifier-free guidance; 1 turns it off. With null it is the base's own: 6, or 5 for Wan."""
+    """The scale of classifier-free guidance that `generate` uses by default; 1 turns guidance off. With null, the base
+    model's scale is used: 6 for CogVideoX, and 5 for Wan."""
     gate_scene_flow: Annotated[bool, FREE] = True
-    """Post-process generated scene flow: set it to 0 where the generated mask is static. The paper does not."""
+    """In generated clips, set the scene flow to 0 wherever the predicted motion mask says that a pixel is static. The paper
+    does not do this."""
     fps: Annotated[float, Field(gt=0)] | None = None
-    """The default frame rate of a generated clip. With null, the exported model stores the rate of most training samples."""
+    """The frame rate that `generate` uses by default with this model. With null, it is the most common frame rate of the
+    training samples."""
 
     old_options: ClassVar[OldOptions] = OLD_MODEL_OPTIONS
 
     @model_validator(mode="after")
     def _agree(self) -> "ModelConfig":
         if self.detail > 1 and not self.renderer:
-            raise InputError(f"detail={self.detail}: only a renderer adds detail, set renderer=true")
+            raise InputError(f"detail={self.detail}: this option needs the learned renderer. Also set renderer=true")
         if (self.warp or self.upscale > 1) and (self.renderer or not self.geometry_latent):
             raise InputError(
                 "warp and upscale need geometry_latent=true and renderer=false: set warp=false and upscale=1"

@@ -14,6 +14,7 @@ from jaxtyping import Bool, Float32, Int32, Int64
 
 from ...shared import files
 from ...shared.errors import InputError
+from ...shared.process import terminal
 from ...shared.shards import selection as selections
 from ...shared.shards.index import check_paths
 from ...shared.shards.kept import (
@@ -219,7 +220,7 @@ def load_clips(
             found = f"`curate` kept 0 of {num_rows} clips."
             remedy = "Run `worldreel clips` on the dataset folder to see why."
         if num_partial:
-            remedy = f"Add `--set partial_clips=true` to use the partly usable clips ({num_partial})."
+            remedy = f"You can set partial_clips=true to use {terminal.number(num_partial, 'partly usable clip')}."
         raise InputError(f"{selection.uri or 'the selection'}: has no clip to train on. {found} {remedy}")
     row, dataset, shape, weights, fps = (np.concatenate(column) for column in zip(*columns))
     return Clips(

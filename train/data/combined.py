@@ -36,12 +36,18 @@ class CombinedSelection(Selection):
         self.metadata = self._parts[0].metadata
         for out, part, name in zip(outs, self._parts, self._names):
             if PixelFilter.of(part.metadata) != PixelFilter.of(self.metadata):
-                raise InputError(f"{out}: was curated with other `pixels` than {outs[0]}; curate both with the same")
+                raise InputError(
+                    f"{out}: was curated with other `pixels` options than {outs[0]}, but a run can have only one pixel filter. "
+                    "Run `worldreel curate` on both with the same `pixels` options."
+                )
             datasets = (
                 dataset for batch in part.batches(["dataset"]) for dataset in batch["dataset"].unique().to_pylist()
             )
             if mixture and name is None and not any(dataset in mixture for dataset in datasets):
-                raise InputError(f"{out}: mixture names neither it nor a dataset of it; add {Path(out).name}: SHARE")
+                raise InputError(
+                    f"{out}: this folder would not be sampled, because the option mixture names neither it nor a dataset of it. "
+                    f"Add an entry such as `{Path(out).name}: 0.5` to `mixture`."
+                )
 
     def batches(self, columns: Sequence[str] = SUMMARY) -> Iterator[pa.RecordBatch]:
         for part, name in zip(self._parts, self._names):

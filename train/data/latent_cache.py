@@ -129,7 +129,9 @@ class LatentWriter:
         try:
             self._written_bytes += self.cache.write(name, clip_id, window)
         except (InputError, StorageError) as error:
-            log.warning("nothing more is written to latent_cache: %s", error)
+            log.warning(
+                "Training continues, but nothing more is written to latent_cache, because a write failed: %s", error
+            )
             self._folder_bytes = self._max_bytes
         if self._written_bytes > self._max_bytes // 64:
             self._measure_folder()  # other processes write there, too
@@ -138,7 +140,11 @@ class LatentWriter:
         self._folder_bytes = self.cache.num_bytes()
         self._written_bytes = 0
         if self._folder_bytes >= self._max_bytes:
-            log.warning("latent_cache=%s is full: %.1f GB", self.cache.folder, self._folder_bytes / 2**30)
+            log.warning(
+                "The latent cache %s is full (%.1f GB), so further samples are encoded each time. Raise `latent_cache_gb`.",
+                self.cache.folder,
+                self._folder_bytes / 2**30,
+            )
 
 
 def identity(vae: nn.Module, config: str, pixel_filter: str) -> str:

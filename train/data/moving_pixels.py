@@ -96,17 +96,21 @@ def fates(name: str, counts: ClipCounts, row: Mapping[str, Any], windows: list[F
     """How many moving pixels reach a target that is taught in these windows, and how many are lost to each cause."""
     exclusions = kept_exclusions(row)
     check = (row["reasons"] or ["the selection"])[0].partition(":")[0]
-    not_sampled = "in no window with these labels" if row["keep"] else f"rejected by {check}"
+    not_sampled = (
+        "their frames are not sampled, or lack a label"
+        if row["keep"]
+        else f"their clips were rejected by the check {check}"
+    )
     if row["keep"] and TARGETS[name].loss == "scene_flow" and exclusions.of_all_objects:
-        not_sampled = "doubted instances"
+        not_sampled = "curate excluded the motion of their objects"
     found = Counter[str]()
     for one in counts[name]:
         if not any(window.first <= one.frame < window.last for window in windows):
             found[not_sampled] += one.moving
         elif name == ALONG and one.instance in exclusions.instances:
-            found["doubted instances"] += one.moving
+            found["curate excluded the motion of their objects"] += one.moving
         else:
-            found["not valid, or of low confidence"] += one.moving - one.weighted
-            found["the pixel filter"] += one.weighted - one.filtered
+            found["their labels are missing or have low confidence"] += one.moving - one.weighted
+            found["the pixel filter removes them"] += one.weighted - one.filtered
             found[REACHED] += one.filtered
     return found

@@ -103,4 +103,4 @@ def describe_long(texts: Collection[str], fits: Fits) -> str:
     count = sum(not fits(text) for text in texts)
     if not count:
         return ""
-    return f"{count} of {len(texts)} prompts are too long for the text encoder, so a part of each is not read"
+    return f"{count} of {len(texts)} prompts are too long for the text encoder, so they are truncated."

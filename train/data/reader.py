@@ -464,8 +464,8 @@ def check_shared_memory(config: Reading, sizes: Sequence[Size], micro_batch: int
     free = shutil.disk_usage(SHARED_MEMORY).free
     if needed > free:
         raise InputError(
-            f"{SHARED_MEMORY} has {free / 1e6:.0f} MB free, {workers} reading.workers take {needed / 1e6:.0f}: "
-            "start the container with more (docker run --shm-size=8g), or set reading.workers=0"
+            f"{SHARED_MEMORY} has {free / 1e6:.0f} MB free, but {workers} data loading workers need {needed / 1e6:.0f} MB. "
+            f"Start the container with more (docker run --shm-size={max(8, math.ceil(needed / 1e9))}g), or lower reading.workers."
         )
 
 

@@ -24,6 +24,7 @@ from torch import Tensor
 from ...shared.errors import InputError
 from ...shared.labels.exclusions import LABELS
 from ...shared.labels.pixel_filter import PixelFilter
+from ...shared.process import terminal
 from ...shared.shards.enlarged import Enlarged
 from ...shared.shards.kept import GEOMETRY_IF_POSSIBLE, NAMED_CLIPS, Needs, exclusions_in, usable_ranges, windows
 from ...shared.shards.selection import Frames
@@ -268,18 +269,20 @@ class Stream:
         names = ", ".join(self._selection.row(number)["clip_id"] for number in self._too_short)
         return (
             f"{self.num_too_short} of {self.num_clips + self.num_too_short} kept clips are not used, because the shortest size "
-            f"has {fewest} frames and they have fewer: add a shorter size to `sizes` (for example for {names})"
+            f"has {fewest} frames and these clips have fewer (for example {names}). To use them, add a shorter size to `sizes`."
         )
 
     def describe_partial(self) -> str:
         """A sentence about the clips that were not kept but have some trusted labels; empty if there are none."""
         if not self.num_partial:
             return ""
-        clips = "1 clip" if self.num_partial == 1 else f"{self.num_partial} clips"
-        found = f"curate trusts some labels of {clips} that it did not keep"
+        clips = terminal.number(self.num_partial, "partly usable clip")
         if self._partial_clips:
-            return f"{found}: those labels are trained on too, and the others are masked"
-        return f"{found}: set partial_clips=true to train on those labels too (for example of {', '.join(self._partial_ids)})"
+            return f"Training also uses {clips}. The losses ignore the labels that `curate` excluded."
+        return (
+            f"Training skips {clips} (for example {', '.join(self._partial_ids)}), because some labels failed a check. "
+            "To train on the remaining labels, add `--set partial_clips=true`."
+        )
 
     def row(self, draw: SampledWindow) -> dict[str, Any]:
         """The selection's row of a draw: its shard, its parts, its caption."""
@@ -288,7 +291,9 @@ class Stream:
     def positions(self, step: int, rank: int = 0, world: int = 1) -> range:
         """This rank's slice of the step's global batch."""
         if self.batch % world:
-            raise InputError(f"a global batch of {self.batch} does not divide among {world} ranks")
+            raise InputError(
+                f"a global batch of {self.batch} does not divide among {world} ranks. Set `batch` to a multiple of {world}."
+            )
         per_rank = self.batch // world
         return range(step * self.batch + rank * per_rank, step * self.batch + (rank + 1) * per_rank)
 
@@ -328,7 +333,8 @@ def _clips_by_source(clips: Clips, sizes: Sequence[Size]) -> dict[tuple[str, str
     if not sources:
         fewest = min(size.frames for size in sizes)
         raise InputError(
-            f"no clip has {fewest} frames, which the shortest entry of `sizes` needs: annotate longer clips, or set sizes"
+            f"no clip has {fewest} frames, which the shortest entry of `sizes` needs: "
+            "annotate longer clips, or add a shorter size to that option"
         )
     return sources
 
@@ -422,7 +428,8 @@ def _schedules(
     total = _by_dataset(weights)
     if missing := set(mixture or {}) - set(total):
         raise InputError(
-            f"mixture names {', '.join(sorted(missing))}, but the selection has clips of {', '.join(sorted(total))}"
+            f"The option mixture names {', '.join(sorted(missing))}, but the selection has clips of "
+            f"{', '.join(sorted(total))} only. Use those dataset names."
         )
     share = mixture or total
     by_size: dict[str, dict[str, float]] = defaultdict(dict)

@@ -14,7 +14,6 @@ import pyarrow as pa
 
 from ...shared.errors import InputError
 from ...shared.labels.pixel_filter import PixelFilter
-from ...shared.process.terminal import number
 from ...shared.shards.kept import exclusions_in, sampling_weights
 from ...shared.shards.trust_columns import map_untrusted
 from ..config import Generator, Joint, Stage, TrainRecipe
@@ -48,14 +47,6 @@ def describe(recipe: TrainRecipe, selection: Selection, stream: Stream, counts: 
     return _tabulate(recipe, selection, stream, counts)[1]
 
 
-def describe_with_limit(
-    recipe: TrainRecipe, selection: Selection, stream: Stream, counts: Mapping[str, ClipCounts]
-) -> tuple[str, list[str]]:
-    """Returns a sentence about the loss that gets the fewest moving pixels, and the table of `describe`."""
-    pixels, table = _tabulate(recipe, selection, stream, counts)
-    return _describe_limit(pixels), table
-
-
 def describe_with_warning(
     recipe: TrainRecipe, selection: Selection, stream: Stream, counts: Mapping[str, ClipCounts]
 ) -> tuple[str, list[str]]:
@@ -73,15 +64,15 @@ def _tabulate(
     pixels = _fates_of_pixels(recipe, selection, stream, stages, counts)
     streams = {stage.kind: stream.with_labels(stage.needs(recipe.model)) for stage in stages.values()}
     draws = {kind: [one[position].untrusted for position in range(NUM_DRAWS)] for kind, one in streams.items()}
-    lines = [f"{'loss':26}{'stage':17}{'draws':>6}{'moving pixels':>15}  largest cause of the rest"]
+    lines = [f"{'loss':26}{'stage':17}{'samples':>7}{'moving pixels':>15}  main reason why the others are left out"]
     for loss, stage in stages.items():
         labels = stage.labels_of(loss, recipe.model)
         of_draws = Counter(_fate_of_draw(labels, labels if recipe.unlabeled else lacks) for lacks in draws[stage.kind])
         for name in (loss, ALONG) if loss == "scene_flow" else (loss,):
             cause = _largest_cause(pixels[name]) or _largest_cause(of_draws)
-            lines.append(f"{name:26}{stage.kind:17}{_share(of_draws):>6}{_share(pixels[name]):>15}  {cause}".rstrip())
+            lines.append(f"{name:26}{stage.kind:17}{_share(of_draws):>7}{_share(pixels[name]):>15}  {cause}".rstrip())
     if len(counts) == NUM_CLIPS:
-        lines.append(f"moving pixels were counted in {NUM_CLIPS} clips")
+        lines.append(f"Moving pixels were counted in a sample of {NUM_CLIPS} clips.")
     return pixels, [*lines, *_describe_captions(selection, recipe)]
 
 
@@ -92,7 +83,7 @@ def _describe_limit(pixels: Mapping[str, Counter[str]]) -> str:
         return ""
     loss = min(reversed(losses), key=lambda name: pixels[name][REACHED])
     cause = _largest_cause(pixels[loss])
-    return f"{_share(pixels[loss])} of the moving pixels reach the {loss} loss; largest cause: {cause}"
+    return f"The {loss} loss uses {_share(pixels[loss])} of the pixels of moving objects, mainly because {cause}"
 
 
 def _first_stages(recipe: TrainRecipe) -> dict[str, Stage]:
@@ -112,11 +103,11 @@ def _losses(stage: Stage, recipe: TrainRecipe) -> Iterator[str]:
 
 
 def _fate_of_draw(needed: Sequence[str], untrusted: Sequence[str] | frozenset[str]) -> str:
-    return next((f"no trusted {label}" for label in needed if label in untrusted), REACHED)
+    return next((f"the label {label} is missing or excluded" for label in needed if label in untrusted), REACHED)
 
 
 def _share(counts: Counter[str], fate: str = REACHED) -> str:
-    return f"{100 * counts[fate] / counts.total():.0f} %" if counts.total() else "–"
+    return f"{100 * counts[fate] / counts.total():.0f}%" if counts.total() else "–"
 
 
 def _largest_cause(counts: Counter[str]) -> str:
@@ -134,7 +125,7 @@ def _describe_captions(selection: Selection, recipe: TrainRecipe) -> list[str]:
         has_caption.update(map(bool, drawn["caption"].to_pylist()))
     if not has_caption[False]:
         return []
-    return [f"without a caption: {has_caption[False]} of {number(has_caption.total(), 'clip')} to train on"]
+    return [f"Training clips without a caption: {has_caption[False]} of {has_caption.total()}"]
 
 
 def _in_splits(batch: pa.RecordBatch, recipe: TrainRecipe) -> np.ndarray:

@@ -49,7 +49,7 @@ TINY = TrainRecipe(
     checkpoints=Saving(every=25, keep=2),
     logging=Logging(every=1, validate_every=0, tensorboard=False),
 )
-"""A few steps of every stage on a CPU, from random weights. It shows that all parts work, and learns nothing."""
+"""A quick test on a CPU: 50 steps of tiny networks with random weights. It checks your data and setup, and learns nothing."""
 
 _SMALL_MOTION = Decoding(
     cameras=CamerasTerm(weight=300.0, huber_delta=0.02),
@@ -73,7 +73,7 @@ DECODER = TINY.changed(
     checkpoints=Saving(every=200, keep=1),
     logging=Logging(every=10, validate_every=0, tensorboard=False),
 )
-"""Only a tiny decoder, which visibly fits a few clips on a CPU. Its model generates nothing."""
+"""Fits a tiny decoder to a few clips on a CPU, to show that their labels can be learned. The model cannot generate videos."""
 
 _WITH_FLOW = Decoder(decoding=Decoding(flow=BranchFlowTerm()))
 _WHOLE_CAPTIONS = TextConfig(kind="bytes", length=160, dtype="float32")
@@ -94,7 +94,7 @@ SMALL = TrainRecipe(
     checkpoints=Saving(every=250, keep=1),
     logging=Logging(every=50, validate_every=0, tensorboard=False),
 )
-"""Small models that do learn from random weights on a CPU: to compare ways of training, not to generate clips."""
+"""Trains small networks from random weights on a CPU. It is for comparing training options, and too small for useful videos."""
 
 MEDIUM = TrainRecipe(
     batch=16,
@@ -111,7 +111,7 @@ MEDIUM = TrainRecipe(
     checkpoints=Saving(every=1000, keep=1),
     logging=Logging(every=20, validate_every=0, tensorboard=False, bar=False),
 )
-"""Random weights for one GPU and a few hundred clips that fit in its memory."""
+"""Trains medium-sized networks from random weights on one GPU, with a few hundred clips that fit in its memory."""
 
 ROOMS_TEXT = TextConfig(length=16, width=160, skipped=("a", "an", "the", "to", "and"), dtype="float32")
 
@@ -166,7 +166,7 @@ SHIPPED = TrainRecipe(
     logging=Logging(every=25, validate_every=0, tensorboard=False),
     latent_cache="latents",
 )
-"""The model that ships, from random weights: its VAE, then the paper's three stages."""
+"""Trains the included demonstration model from random weights on synthetic rooms: first its VAE, then the paper's stages."""
 
 _READ_MOTION = Decoding(
     depth=SceneTerm(weight=2.0),
@@ -196,7 +196,7 @@ SHIPPED_MOTION = TrainRecipe(
     checkpoints=Saving(every=250, keep=2),
     logging=Logging(every=50, validate_every=0, tensorboard=False),
 )
-"""Gives the decoder of a `SHIPPED` model a motion branch, on rendered worlds, tours and rooms. All other weights stay."""
+"""Adds a network for camera and object motion to the included model's decoder, and trains only that on synthetic clips."""
 
 SHIPPED_CAMERA = TrainRecipe(
     batch=24,
@@ -217,7 +217,7 @@ SHIPPED_CAMERA = TrainRecipe(
     logging=SHIPPED.logging,
     latent_cache="latents",
 )
-"""Teaches the transformer of a `SHIPPED` model to follow camera paths, on rendered tours and rooms. All other weights stay."""
+"""Trains the transformer of the included model to follow camera paths, on synthetic clips."""
 
 ROOMS_VAE = TrainRecipe(
     batch=8,
@@ -230,7 +230,7 @@ ROOMS_VAE = TrainRecipe(
     checkpoints=Saving(every=500, keep=2),
     logging=Logging(every=20, validate_every=0, tensorboard=False, bar=False),
 )
-"""A video VAE for rooms, small enough for one CPU core."""
+"""Trains a small video VAE on synthetic rooms, on one CPU core."""
 
 ROOMS = TrainRecipe(
     batch=32,
@@ -249,14 +249,14 @@ ROOMS = TrainRecipe(
     checkpoints=Saving(every=500, keep=2),
     logging=Logging(every=50, validate_every=0, tensorboard=False, bar=False),
 )
-"""A generator of rooms, with the VAE of a `ROOMS_VAE` run."""
+"""Trains a small transformer that generates synthetic rooms. Set `model.vae` to a model of the recipe `rooms-vae`."""
 
 ROOMS_DECODER = ROOMS.changed(
     batch=4,
     phases=(Phase(stage=Decoder(), steps=1300, learning_rate=1e-3, cooldown=0.6),),
     parallel=Parallel(micro_batch=4, activation_checkpointing="none"),
 )
-"""The decoder of `ROOMS`. It learns from clean latents, so it can be trained beside the generator, in more and smaller steps."""
+"""Trains the decoder for the recipe `rooms`. It does not need the transformer, so both recipes can run at the same time."""
 
 ROOMS_RENDERER = ROOMS.changed(
     batch=16,
@@ -265,7 +265,7 @@ ROOMS_RENDERER = ROOMS.changed(
     phases=(Phase(stage=Rendering(latent_weight=2.0), steps=5000, learning_rate=1e-3, cooldown=0.6),),
     parallel=Parallel(micro_batch=4, activation_checkpointing="none"),
 )
-"""The renderer of `ROOMS`, behind the trained model that `model.base` names, whose transformer learns with it."""
+"""Adds a learned renderer, which sharpens videos, to a model of the recipe `rooms`. Set `model.base` to that model."""
 
 ROOMS_ARMS = ROOMS.changed(
     batch=8,
@@ -279,4 +279,4 @@ ROOMS_ARMS = ROOMS.changed(
     adam=Adam(warmup_steps=30),
     parallel=Parallel(micro_batch=8, precision="bfloat16", activation_checkpointing="none"),
 )
-"""All stages, for the arms of `evaluate ablate`: a quarter of an hour each on one core, from a model that knows video alone."""
+"""Trains every stage briefly on synthetic rooms, for `evaluate ablate`. Set `model.base` to a model without geometry."""

@@ -54,7 +54,7 @@ def check(model: Path, entries: Collection[str] = LOADED) -> None:
     record = _read_json(model / TRAINING) if (model / TRAINING).exists() else {}
     for pattern in itertools.chain(record.get("files", ()), _list_needed(model)):
         if pattern.partition("/")[0] in entries and not any(path.is_file() for path in model.glob(pattern)):
-            raise InputError(f"{model / pattern}: is missing, so the model is not whole; {_ADVICE}")
+            raise InputError(f"{model / pattern}: is missing, so the model is incomplete; {_ADVICE}")
     for entry in entries:
         for path in sorted([model / entry, *model.glob(f"{entry}/[!.]*")]):
             if path.is_file():
@@ -99,7 +99,7 @@ def _check_file(path: Path, checksum: str | None, *, is_strict: bool) -> None:
     if is_strict and path.suffix == ".safetensors":
         purpose = f"if you have replaced it yourself, delete its line among the checksums in {TRAINING}"
         raise InputError(f"{path}: is not as training wrote it, and may be damaged; {_ADVICE}; {purpose}")
-    log.warning(f"{path}: was changed after training, and is used as it is now")
+    log.warning(f"{path}: was changed after training. The changed file is used.")
 
 
 def _read_json(path: Path) -> Any:

@@ -57,8 +57,9 @@ def inherit(recipe: TrainRecipe, place: str = "", begun: ModelConfig | None = No
     model = recipe.model
     if has_decoder and not loads_decoder(model, found):
         raise InputError(
-            f"{model.base}: its decoder is not that of model.decoder; add --set 'model.decoder="
-            f"{config.to_inline_yaml(base.decoder)}', or remove the folder `decoder` from a copy of it to train a new one"
+            f"{model.base}: its decoder is not that of model.decoder, so the trained decoder would be lost. To keep it, add "
+            f"--set 'model.decoder={config.to_inline_yaml(base.decoder)}'. To train a new decoder instead, start from a copy "
+            "of the model without its folder `decoder`."
         )
     return recipe
 

@@ -127,7 +127,7 @@ class Models:
             loaded.append("adapters (merged into the transformer)")
         new = [part for part in self.new_parts if not absent.get(part)]
         source = self.config.base if bases.is_published(self.config.base) else self.config.vae
-        was_loaded = f"loaded from {source}: {', '.join(loaded)}" if loaded else "nothing is loaded"
+        was_loaded = f"loaded from {source}: {', '.join(loaded)}" if loaded else "no pretrained weights"
         return f"model: {was_loaded}; new: {', '.join(new) or 'nothing'}"
 
     def check_size(self, frames: int, height: int, width: int) -> None:
@@ -271,7 +271,10 @@ def _build(config: ModelConfig, source: str | Path, trained: tuple[Path, ModelCo
         if has_decoder := trained is not None and origin.loads_decoder(config, trained):
             dpt = _load_decoder(folder, base, config.decoder_config if adds_branch else None)
     if text.width != (expected := base.text_width(transformer)):
-        raise InputError(f"text embeddings are {text.width} wide, the transformer expects {expected}")
+        raise InputError(
+            f"The text embeddings are {text.width} wide, the transformer expects {expected}. "
+            "Set model.text.kind=t5 to use the base model's own text encoder."
+        )
     with torch.device("cpu"):  # the networks can be on `meta`
         alpha_bar = base.alpha_bar(transformer)
     dtype = getattr(torch, config.dtype)

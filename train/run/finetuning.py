@@ -31,7 +31,7 @@ def derive_recipe(overrides: Sequence[str]) -> TrainRecipe:
     if not trained or not done:
         raise InputError(
             f"{base}: is not a model that worldreel trained, which the recipe finetune needs; "
-            "set model.base=RUN/model, or start from a published video model with --recipe paper"
+            "set model.base to the folder `model` of a run, or start from a published video model with --recipe paper"
         )
     before = done.recipe
     phases = {phase.stage.kind: phase for phase in before.phases if not isinstance(phase.stage, Autoencoder)}

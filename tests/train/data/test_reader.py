@@ -362,7 +362,7 @@ def test_too_little_shared_memory_is_refused_before_the_first_step(monkeypatch):
     monkeypatch.setattr(shutil, "disk_usage", lambda _: free)
     reader.check_shared_memory(Reading(workers=2), [SHORT], 1)
     reader.check_shared_memory(Reading(workers=0), [Size()], 1)
-    with pytest.raises(InputError, match=r"has 64 MB free, 2 reading.workers take \d{4}: .*--shm-size=8g"):
+    with pytest.raises(InputError, match=r"has 64 MB free, but 2 data loading workers need \d{4} MB.*--shm-size=8g"):
         reader.check_shared_memory(Reading(workers=2), [SHORT, Size()], 1)
 
 

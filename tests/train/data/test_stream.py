@@ -170,7 +170,7 @@ def test_refusals_are_one_sentence(tmp_path):
     pq.write_table(pa.table({"clip_id": ["a"]}), tmp_path / "selection.parquet")
     with pytest.raises(InputError, match="no column caption, dataset"):
         Stream(tmp_path)
-    with pytest.raises(InputError, match="no clip to train on; 2 listed, 0 kept"):
+    with pytest.raises(InputError, match=r"no clip to train on.*kept 0 of 2"):
         Stream(selection({"a": 2}, keep=False))
     with pytest.raises(InputError, match="no clip has 49 frames"):
         Stream(selection({"a": 2}), sizes=[Size()])

@@ -105,23 +105,26 @@ def table(said: str) -> dict[str, list[str]]:
 @pytest.mark.parametrize("command", ["curate", "train"])
 def test_the_user_is_told_what_reaches_each_loss(out, command, tmp_path):
     options = (
-        [tmp_path / "run", "--dry-run", "--set=partial_clips=true"]
+        [tmp_path / "run", "--dry-run", "--verbose", "--set=partial_clips=true"]
         if command == "train"
         else ["--verbose", *(f"--set={one}" for one in OPTIONS)]
     )
     said = worldreel(command, out, *options)
-    assert table(said)["diffusion_rgb"] == ["generator", "100 %", "100 %"]
-    assert table(said)["diffusion_geometry"] == ["generator", "66 %", "50 %", "rejected by degenerate (50 %)"]
-    assert table(said)["scene_flow"][:3] == ["decoder", "100 %", "50 %"]
-    assert table(said)["scene_flow along the ray"][2] == "25 %"
-    assert "without a caption: 3 of 4 clips" in said
+    assert table(said)["diffusion_rgb"] == ["generator", "100%", "100%"]
+    assert table(said)["diffusion_geometry"] == [
+        "generator",
+        "66%",
+        "50%",
+        "their clips were rejected by the check degenerate (50%)",
+    ]
+    assert table(said)["scene_flow"][:3] == ["decoder", "100%", "50%"]
+    assert table(said)["scene_flow along the ray"][2] == "25%"
+    assert "without a caption: 3 of 4" in said
 
 
 @pytest.mark.slow
-def test_curate_names_the_limit_and_leaves_the_table_to_the_report(out):
+def test_curate_leaves_the_table_to_the_report(out):
     said = worldreel("curate", out, "--set=report.previews=1")
-    assert "what limits training most: 50 % of the moving pixels reach the scene_flow loss" in said
-    assert said.splitlines()[-1].startswith("next: worldreel train")
     assert "diffusion_rgb" not in said
     assert "diffusion_rgb" in Path(out, "report", "index.html").read_text()
 
@@ -129,7 +132,9 @@ def test_curate_names_the_limit_and_leaves_the_table_to_the_report(out):
 @pytest.mark.slow
 def test_the_user_is_told_what_a_pixel_filter_costs(tmp_path):
     out = curated(tmp_path / "out", [unreliable.make().clip], "pixels.min_confidence=0.9")
-    assert table(worldreel("train", out, tmp_path / "run", "--dry-run"))["depth"][3].startswith("the pixel filter")
+    assert table(worldreel("train", out, tmp_path / "run", "--dry-run", "--verbose"))["depth"][3].startswith(
+        "the pixel filter"
+    )
 
 
 def test_a_training_draws_its_first_samples(trained):

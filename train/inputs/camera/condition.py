@@ -17,10 +17,11 @@ MAX_ROUNDING_ERROR = 1e-9
 
 
 class Camera(Condition):
-    """Shows the transformer the rays of each latent frame's camera, so that `generate --camera` can steer it."""
+    """Gives the transformer the camera path of each sample, so that `generate --camera` can steer the trained model."""
 
     dropout_with_words: Annotated[float, Field(ge=0, le=1)] = 0.5
-    """Replaces `dropout` for prompts with the word "camera". A model that always gets the rays learns to ignore such words."""
+    """The fraction of samples that are trained without their camera path if their prompt contains the word "camera". It is
+    higher than `dropout`, so that the model also learns to follow prompts such as "the camera pans left"."""
 
     channels: ClassVar[int] = 15
     labels: ClassVar[tuple[str, ...]] = ("cameras",)

@@ -65,7 +65,9 @@ def _of_checkpoint(run: AnyPath, step: int | None) -> Path:
         advice = "".join(
             f", such as the last healthy one: --step {n}" for n in checkpoints.kept(checkpoint.parent)[-1:]
         )
-        raise InputError(f"{run}: had diverged at its newest checkpoint, that of step {done.step}; name a step{advice}")
+        raise InputError(
+            f"{run}: had diverged at its newest checkpoint, that of step {done.step}. Choose an earlier step{advice}"
+        )
     if not (path / TRAINING).exists() or json.loads((path / TRAINING).read_text()).get("checkpoint") != checksum:
         recipe = done.recipe
         if known := pins.read(run) | done.pins:
@@ -114,7 +116,7 @@ def set_aside_abandoned(run: AnyPath, target: Output | None) -> None:
         for name in sorted(names, key=lambda name: name == TRAINING):  # after a kill, the next start moves the rest
             files.move(model / name, place / name)
         target.commit({"model": None})
-    log.warning(f"{model}: is a model that the run has left behind; it is moved to {place}")
+    log.warning(f"{model}: comes from training steps that this run has discarded or replaced. It was moved to {place}.")
 
 
 def settle(run: AnyPath) -> None:
