@@ -1,4 +1,4 @@
-"""A condition: worldreel train OUT RUN --set 'model.conditions.activity={}'
+"""A condition: worldreel train out run --set 'model.conditions.activity={}'
 
 Then a table for `worldreel generate --list` may have the column `activity`, with a number from 0 to 1.
 """
@@ -13,7 +13,6 @@ class Activity(Condition):
     """The share of the image that shows dynamic objects."""
 
     channels = 2
-    parts = frozenset({"motion.dynamic"})
     labels = ("dynamic",)
 
     def from_batch(self, batch):
@@ -29,7 +28,7 @@ class Activity(Condition):
         return np.full(frames, share)
 
     def maps(self, values, rows, columns):
-        """The second channel tells an activity of 0 from no request."""
+        """The second channel is always 1, so that the model can tell an activity of 0 from no request."""
         maps = values.new_ones(*values.shape, 2, 1, 1)
         maps[:, :, 0, 0, 0] = values
         return maps

@@ -1,4 +1,4 @@
-"""A depth network as an annotator: worldreel annotate VIDEOS OUT --set depth.kind=my_depth"""
+"""A depth network as an annotator: worldreel annotate videos out --set depth.kind=my_depth"""
 
 from typing import ClassVar, Literal
 
@@ -15,7 +15,7 @@ class MyDepth(Annotator):
 
     provides: ClassVar = ("raw_depth",)
     scores: ClassVar = ()
-    licence: ClassVar = "unknown"  # write that of your weights: `curate` and `export --commercial` decide by it
+    licence: ClassVar = "unknown"  # replace this with the licence of your weights
 
     kind: Literal["my_depth"] = "my_depth"
     model: str = "depth-anything/Depth-Anything-V2-Metric-Indoor-Small-hf"

@@ -1,4 +1,4 @@
-"""A check: worldreel curate OUT --set checks.exposure.overexposed.fail_above=0.3"""
+"""A check: worldreel curate out --set checks.exposure.overexposed.fail_above=0.3"""
 
 from typing import ClassVar
 

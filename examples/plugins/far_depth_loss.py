@@ -1,10 +1,10 @@
-"""A loss: worldreel train OUT RUN --set phases.1.stage.decoding.far_depth.weight=0.5"""
+"""A loss: worldreel train out run --set phases.1.stage.decoding.far_depth.weight=0.5"""
 
 from worldreel.train.loss import Term
 
 
 class FarDepth(Term):
-    """Errors of far depth count more. Gives one number for each sample of the batch."""
+    """A depth loss in which distant pixels count more than near ones."""
 
     labels = ("depth",)
 

@@ -1,4 +1,4 @@
-"""An augmentation: worldreel train OUT RUN --set augmentations.gamma.probability=0.6"""
+"""An augmentation: worldreel train out run --set augmentations.gamma.probability=0.6"""
 
 import numpy as np
 

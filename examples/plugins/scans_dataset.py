@@ -1,4 +1,4 @@
-"""A dataset: worldreel annotate my_scans:FOLDER OUT"""
+"""A dataset: worldreel annotate my_scans:FOLDER out"""
 
 from typing import ClassVar, Literal
 

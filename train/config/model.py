@@ -18,7 +18,7 @@ Share = Annotated[float, Field(ge=0, le=1)]
 NEW_BASES = ("tiny", "small", "medium", "rooms", "rooms2")
 """The values of `model.base` that stand for random weights."""
 SHIPPED = Path(__file__).parents[1] / "weights" / "rooms"
-"""The small model that ships with worldreel. It was trained on rendered clips only: see its README.md."""
+"""The small model that ships with worldreel. It was trained on synthetic clips only: see its README.md."""
 
 
 def nearest_size(frames: int, height: int, width: int, side: int = 16, detail: int = 1) -> tuple[int, int, int]:

@@ -1,4 +1,4 @@
-"""The clips of a selection: a few numbers of each stay in memory, the rest is read when a clip is drawn."""
+"""The clips of a selection: a few numbers of each stay in memory, the rest is read when a clip is sampled."""
 
 import hashlib
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -40,7 +40,7 @@ MAX_CACHED_ROWS = 1000
 
 
 def find(folder: str) -> str:
-    """The URI of an OUT's selection, or `folder` itself if it names a Parquet file. Raises InputError if there is none."""
+    """Returns the URI of a folder's selection, or `folder` if that is a Parquet file. Raises InputError if it is missing."""
     uri = folder if folder.endswith(".parquet") else selection_uri(folder)
     if not files.exists(uri):
         raise InputError(f"{uri} does not exist: run `worldreel curate {folder}` first")
@@ -48,7 +48,7 @@ def find(folder: str) -> str:
 
 
 def check_current(out: str) -> frozenset[str]:
-    """Raises InputError if the selection of an OUT is outdated, and returns its absent shards.
+    """Raises InputError if the selection of a dataset folder is outdated, and returns its absent shards.
 
     A Parquet file that is named directly is not checked.
     """
@@ -59,7 +59,7 @@ class Selection:
     """The rows of a selection (a table, or the one that `curate` wrote) by number. It can be sent to other processes.
 
     Raises InputError for shards outside its folder, unless `shards_elsewhere` allows them. The clips of the shards `absent`
-    keep their numbers, but are never drawn.
+    keep their numbers, but are never sampled.
     """
 
     def __init__(
@@ -104,7 +104,7 @@ class Selection:
             yield _without_weight(batch, selections.in_shards(batch, self._absent)) if self._absent else batch
 
     def has(self, column: str, partial_clips: bool = False) -> bool:
-        """Whether any clip that can be drawn has a value in this column that is not empty."""
+        """Whether any clip that can be sampled has a value in this column that is not empty."""
         return column in self._schema.names and any(
             any(batch[column].filter(sampling_weights(batch, partial_clips) > 0).to_pylist())
             for batch in self.batches([column])
@@ -148,7 +148,7 @@ def _without_weight(batch: pa.RecordBatch, rows: Bool[np.ndarray, " n"]) -> pa.R
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Clips:
-    """The clips that may be drawn, in the order of the selection (which does not depend on how its index is cut into files)."""
+    """The clips that may be sampled, in the order of the selection (which does not depend on how its index is cut into files)."""
 
     row: Int32[np.ndarray, " n"]
     """Row number in the selection."""
@@ -160,15 +160,15 @@ class Clips:
     fps: Float32[np.ndarray, " n"]
     datasets: tuple[str, ...]
     shapes: tuple[tuple[int, int, int], ...]
-    """Frames, height and width. The frames are those of a clip's longest usable stretch; 0 if it has none."""
+    """Frames, height and width. The frames are those of a clip's longest usable frame range; 0 if it has none."""
     digest: bytes
     """A hash of the clips, their weights and their labels. It does not depend on how the selection is cut into batches."""
     num_partial: int
-    """The number of clips that only `partial_clips` draws, whether it is set or not."""
+    """The number of clips that only `partial_clips` uses, whether it is set or not."""
     partial_ids: tuple[str, ...]
-    """The IDs of the first few clips that only `partial_clips` draws."""
+    """The IDs of the first few clips that only `partial_clips` uses."""
     lacks_labels: bool
-    """Whether any clip has a label that is missing, or not trusted in all its frames."""
+    """Whether any clip has a label that is missing, or excluded in some of its frames."""
 
 
 def load_clips(
@@ -180,7 +180,7 @@ def load_clips(
 ) -> Clips:
     """The clips of these splits that `curate` kept, as a whole or for `min_frames` consecutive frames.
 
-    `partial_clips` adds those that have only some trusted labels. `needs` decides their usable frames.
+    `partial_clips` adds those that have some excluded labels. `needs` decides their usable frames.
     Raises InputError if there is none.
     """
     digest = hashlib.blake2b(digest_size=16)
@@ -241,13 +241,13 @@ def load_clips(
 def _usable_lengths(
     clips: pa.RecordBatch, needs: Needs, min_frames: int, partial_clips: bool
 ) -> Int64[np.ndarray, " n"]:
-    """The length of each clip's longest usable stretch. Only the clips that are not kept whole are looked at one by one."""
+    """The length of each clip's longest usable frame range. Only the clips that are not kept whole are looked at one by one."""
     lengths = clips["num_frames"].to_numpy().astype(np.int64)
     lengths *= map_untrusted(clips, lambda labels: any(map(labels.isdisjoint, needs)))
     partial = np.flatnonzero(~clips["keep"].to_numpy(zero_copy_only=False))
     for number, row in zip(partial, clips.take(partial).to_pylist()):
-        stretches = usable_ranges(row, needs, min_frames, partial_clips=partial_clips)
-        lengths[number] = max((stretch.length for stretch in stretches), default=0)
+        ranges = usable_ranges(row, needs, min_frames, partial_clips=partial_clips)
+        lengths[number] = max((frames.length for frames in ranges), default=0)
     return lengths
 
 

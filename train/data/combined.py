@@ -1,4 +1,4 @@
-"""The selections of several OUTs as one."""
+"""The selections of several dataset folders as one."""
 
 import bisect
 import itertools
@@ -16,9 +16,9 @@ from .clips import SUMMARY, Selection
 
 
 class CombinedSelection(Selection):
-    """Concatenates the selections of several OUTs. An OUT that `mixture` names counts as one dataset of that name.
+    """Concatenates the selections of several folders. A folder that `mixture` names counts as one dataset of that name.
 
-    Raises InputError if the OUTs filter pixels differently, or if a mixture gives one of them no share.
+    Raises InputError if the dataset folders filter pixels differently, or if a mixture gives one of them no share.
     """
 
     def __init__(self, selections: Mapping[str, Selection], mixture: Collection[str]) -> None:
@@ -28,7 +28,7 @@ class CombinedSelection(Selection):
         self._roots = [files.absolute(out) for out in outs]
         self._names = [next((n for n in (out.rstrip("/"), Path(out).name) if n in mixture), None) for out in outs]
         for index, out in enumerate(outs):
-            # Rooms are rendered into RUN/data. If an OUT has that name too, it is the one that the mixture means.
+            # Rooms are rendered into run/data. If a dataset folder has that name too, it is the one that the mixture means.
             if self._names.count(self._names[index]) > 1 and output.kind_of(out) is kinds.ROOMS:
                 self._names[index] = None
         self._firsts = [0, *itertools.accumulate(part.num_rows for part in self._parts)]

@@ -20,7 +20,7 @@ from ...shared.shards.selection import Frames
 from . import targets
 
 MIN_WEIGHT = 0.25
-"""A pixel with a lower weight does not count as taught."""
+"""A pixel with a lower weight does not count as supervised."""
 REACHED = "reached"
 ALONG = "scene_flow along the ray"
 
@@ -93,7 +93,7 @@ def count(root: str, row: Mapping[str, Any], pixels: PixelFilter) -> ClipCounts:
 
 
 def fates(name: str, counts: ClipCounts, row: Mapping[str, Any], windows: list[Frames]) -> Counter[str]:
-    """How many moving pixels reach a target that is taught in these windows, and how many are lost to each cause."""
+    """How many moving pixels reach a target that is supervised in these windows, and how many are lost to each cause."""
     exclusions = kept_exclusions(row)
     check = (row["reasons"] or ["the selection"])[0].partition(":")[0]
     not_sampled = (

@@ -28,15 +28,15 @@ def plain(row: Mapping[str, Any]) -> str:
 
 
 def with_motion(row: Mapping[str, Any]) -> str | None:
-    """The prompt of a row of the selection with its motion words; None if it has none that come from trusted labels.
+    """The prompt of a row of the selection with its motion words; None if it has none, or their labels are excluded.
 
     For example: "A park. Camera: truck left, slow, steady. Objects: dog moves left, person moves closer."
     """
     sentences = []
-    doubtful = untrusted(row)
-    if row.get("camera_motion") and "cameras" not in doubtful:
+    excluded = untrusted(row)
+    if row.get("camera_motion") and "cameras" not in excluded:
         sentences.append(f"Camera: {', '.join(row['camera_motion']).replace('_', ' ')}.")
-    if row.get("object_motion") and doubtful.isdisjoint({"cameras", "depth", "dynamic"}):
+    if row.get("object_motion") and excluded.isdisjoint({"cameras", "depth", "dynamic"}):
         phrases = dict.fromkeys(map(_object_phrase, row["object_motion"][:MAX_OBJECTS]))
         sentences.append(f"Objects: {', '.join(phrases)}.")
     if not sentences:
@@ -52,7 +52,7 @@ def _object_phrase(instance: Mapping[str, Any]) -> str:
 
 
 def of_selection(selection: Selection, recipe: TrainRecipe) -> Iterator[str]:
-    """Yields every prompt that training or validation can draw with this recipe, once for each clip that has it."""
+    """Yields every prompt that training or validation can sample with this recipe, once for each clip that has it."""
     columns = ("caption", "fps", "camera_motion", "object_motion")
     augmentations = recipe.augmentations.active.values()
     for batch in selection.batches(columns):

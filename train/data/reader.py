@@ -155,17 +155,17 @@ class Fetcher:
         self.latents = latents
         self.cache = Cache(Path(config.cache), int(config.cache_gb * 2**30)) if config.cache else None
 
-    def __call__(self, draw: SampledWindow, row: Mapping[str, Any], use_latents: bool = True) -> Fetched:
+    def __call__(self, sampled: SampledWindow, row: Mapping[str, Any], use_latents: bool = True) -> Fetched:
         """The members that the sample needs, and its latents if they are cached and used."""
         try:
             if self.latents is None:
                 return Fetched(members=self._read(row, self.parts))
             # From a shard this reads the overlay and `json`, which has the checksums of all members; from other tars, everything.
             members = self._read(row, frozenset())
-            name = self.latents.name(members, draw.window)
+            name = self.latents.name(members, sampled.window)
             cached = self.latents.read(name) if use_latents else None
             parts = self.parts if cached is None else self.parts_beside_latents
-            if parts and not draw.unlabeled:
+            if parts and not sampled.unlabeled:
                 members = self._read(row, parts)
             first_frame = None if cached is None or "rgb" in parts else cached.first_frame
             return Fetched(members=members, cached=cached, first_frame=first_frame, cache_name=name)
@@ -227,36 +227,38 @@ class Samples(Dataset):
         return self.length
 
     def __getitem__(self, item: int) -> Loaded:
-        draws = self._draws(item)
+        sampled_windows = self._sampled_windows(item)
         if self.config.keep:
-            draws = [self.stream.at_each_window(draw)[0] for draw in draws]
+            sampled_windows = [self.stream.at_each_window(sampled)[0] for sampled in sampled_windows]
         if self._free_bytes > 0:
-            loaded = _collate(draws, [self._remembered(draw) for draw in draws])
-            windows = () if loaded.failures else tuple(draw.window for draw in draws)
+            loaded = _collate(sampled_windows, [self._remembered(sampled) for sampled in sampled_windows])
+            windows = () if loaded.failures else tuple(sampled.window for sampled in sampled_windows)
         else:
             self._fetch_ahead(item)
-            loaded = _load(self.stream, draws, [future.result() for future in self._pending.pop(item)], self._fetcher)
+            loaded = _load(
+                self.stream, sampled_windows, [future.result() for future in self._pending.pop(item)], self._fetcher
+            )
             windows = ()
-        untrusted = self.stream.untrusted_in_step(draws[0].step)
+        untrusted = self.stream.untrusted_in_step(sampled_windows[0].step)
         return replace(loaded, batch=replace(loaded.batch, untrusted_in_step=untrusted, windows=windows))
 
-    def _remembered(self, draw: SampledWindow) -> tuple[Sample, Failure | None]:
+    def _remembered(self, sampled: SampledWindow) -> tuple[Sample, Failure | None]:
         """The sample from memory. Decoding costs most, so all windows of a clip are cut at once. Failures are not kept."""
-        if draw.window not in self._memory:
-            fetched = self._fetcher(draw, self.stream.row(draw))
-            draws = [draw] if self.config.keep else self.stream.at_each_window(draw)
-            frames = range(draws[0].start, draws[-1].start + draw.size.frames)
+        if sampled.window not in self._memory:
+            fetched = self._fetcher(sampled, self.stream.row(sampled))
+            sampled_windows = [sampled] if self.config.keep else self.stream.at_each_window(sampled)
+            frames = range(sampled_windows[0].start, sampled_windows[-1].start + sampled.size.frames)
             try:
-                clip = _decode_clip(self.stream, draw, fetched, frames)
-                samples = {one.window: _cut(self.stream, one, clip).to(self.device) for one in draws}
+                clip = _decode_clip(self.stream, sampled, fetched, frames)
+                samples = {one.window: _cut(self.stream, one, clip).to(self.device) for one in sampled_windows}
             except DATA_ERRORS:
-                sample, failure = _decode(self.stream, draw, fetched)
+                sample, failure = _decode(self.stream, sampled, fetched)
                 return sample.to(self.device), failure
             self._memory.update(samples)
             self._free_bytes -= sum(sample.num_bytes for sample in samples.values())
-        return self._memory[draw.window], None
+        return self._memory[sampled.window], None
 
-    def _draws(self, item: int) -> list[SampledWindow]:
+    def _sampled_windows(self, item: int) -> list[SampledWindow]:
         step, micro = divmod(item, self.per_step)
         positions = self.stream.positions(self.first_step + step, self.rank, self.world)
         return [self.stream[p] for p in positions[micro * self.micro_batch : (micro + 1) * self.micro_batch]]
@@ -269,40 +271,42 @@ class Samples(Dataset):
         stride = worker.num_workers if worker else 1
         for later in range(item, min(item + (self.config.ahead + 1) * stride, self.length), stride):
             if later not in self._pending:
-                rows = [(draw, self.stream.row(draw)) for draw in self._draws(later)]
-                self._pending[later] = [self._pool.submit(self._fetcher, draw, row) for draw, row in rows]
+                rows = [(sampled, self.stream.row(sampled)) for sampled in self._sampled_windows(later)]
+                self._pending[later] = [self._pool.submit(self._fetcher, sampled, row) for sampled, row in rows]
 
 
 def read(stream: Stream, root: str, parts: Collection[str], config: Reading, positions: Collection[int]) -> Loaded:
     """The samples at these positions, read now and without cached latents."""
     fetcher = Fetcher(root, config, stream.pixel_filter.parts.union(stream.input_parts, parts))
-    draws = [stream[position] for position in positions]
-    return _load(stream, draws, [fetcher(draw, stream.row(draw)) for draw in draws], fetcher)
+    sampled_windows = [stream[position] for position in positions]
+    return _load(
+        stream, sampled_windows, [fetcher(sampled, stream.row(sampled)) for sampled in sampled_windows], fetcher
+    )
 
 
-def read_for_conditions(stream: Stream, root: str, draw: SampledWindow) -> Batch:
+def read_for_conditions(stream: Stream, root: str, sampled: SampledWindow) -> Batch:
     """Reads only as much of a sample as the conditions need. A sample that cannot be read has no labels."""
-    fetched = Fetcher(root, Reading(), stream.input_parts | stream.pixel_filter.parts)(draw, stream.row(draw))
-    fetched = replace(fetched, first_frame=_blank_first_frame(draw, stream.input_parts))
-    return _collate([draw], [_decode(stream, draw, fetched)]).batch
+    fetched = Fetcher(root, Reading(), stream.input_parts | stream.pixel_filter.parts)(sampled, stream.row(sampled))
+    fetched = replace(fetched, first_frame=_blank_first_frame(sampled, stream.input_parts))
+    return _collate([sampled], [_decode(stream, sampled, fetched)]).batch
 
 
-def _blank_first_frame(draw: SampledWindow, parts: frozenset[str]) -> Tensor | None:
+def _blank_first_frame(sampled: SampledWindow, parts: frozenset[str]) -> Tensor | None:
     """Returns a stand-in for `Fetched.first_frame`, to decode a sample as if its latents were cached."""
-    return None if "rgb" in parts else torch.zeros(draw.size.height, draw.size.width, 3, dtype=torch.uint8)
+    return None if "rgb" in parts else torch.zeros(sampled.size.height, sampled.size.width, 3, dtype=torch.uint8)
 
 
 def time_sample(stream: Stream, root: str, stage: Stage, position: int, *, is_cached: bool) -> float | None:
     """The CPU seconds that a worker needs for a sample, with or without cached latents; None if it cannot be read."""
-    draw = stream[position]
+    sampled = stream[position]
     parts, beside_latents = _parts_of(stream, [stage])
     fetcher = Fetcher(root, Reading(), beside_latents if is_cached else parts)
-    first_frame = _blank_first_frame(draw, beside_latents) if is_cached else None
+    first_frame = _blank_first_frame(sampled, beside_latents) if is_cached else None
     num_threads = torch.get_num_threads()
     torch.set_num_threads(1)  # as in a worker
     started = time.process_time()
     try:
-        _decode_window(stream, draw, fetcher(draw, stream.row(draw)), first_frame)
+        _decode_window(stream, sampled, fetcher(sampled, stream.row(sampled)), first_frame)
     except DATA_ERRORS:
         return None
     finally:
@@ -318,17 +322,17 @@ def _parts_of(stream: Stream, stages: Sequence[Stage]) -> tuple[frozenset[str], 
     return parts, beside_latents | filtered if beside_latents else beside_latents
 
 
-def _load(stream: Stream, draws: list[SampledWindow], fetched: list[Fetched], fetcher: Fetcher) -> Loaded:
+def _load(stream: Stream, sampled_windows: list[SampledWindow], fetched: list[Fetched], fetcher: Fetcher) -> Loaded:
     """Decodes a batch. It uses cached latents only if all its samples have them, because a batch has one shape."""
     cached = [one.cached for one in fetched if one.cached is not None]
     if 0 < len(cached) < len(fetched):
         fetched = [
-            one if one.error else fetcher(draw, stream.row(draw), use_latents=False)
-            for draw, one in zip(draws, fetched)
+            one if one.error else fetcher(sampled, stream.row(sampled), use_latents=False)
+            for sampled, one in zip(sampled_windows, fetched)
         ]
         cached = []
-    samples = [_decode(stream, draw, one) for draw, one in zip(draws, fetched, strict=True)]
-    loaded = _collate(draws, samples)
+    samples = [_decode(stream, sampled, one) for sampled, one in zip(sampled_windows, fetched, strict=True)]
+    loaded = _collate(sampled_windows, samples)
     if cached:
         encoded = Encoded.cat([window.encoded for window in cached])
         return replace(loaded, batch=replace(loaded.batch, encoded=encoded))
@@ -338,64 +342,68 @@ def _load(stream: Stream, draws: list[SampledWindow], fetched: list[Fetched], fe
     return replace(loaded, batch=replace(loaded.batch, cache_names=names))
 
 
-def _collate(draws: list[SampledWindow], samples: list[tuple[Sample, Failure | None]]) -> Loaded:
-    """Stacks samples into a batch. Motion words are added only here, because a sample in memory gets them only in some draws."""
+def _collate(sampled_windows: list[SampledWindow], samples: list[tuple[Sample, Failure | None]]) -> Loaded:
+    """Stacks samples into a batch. Motion words are added only here, because a sample in memory gets them only in some samples."""
     prompted = [
-        replace(sample, caption=augmentation.reword(draw.motion_prompt or sample.caption, draw.variants))
-        for draw, (sample, _) in zip(draws, samples)
+        replace(sample, caption=augmentation.reword(sampled.motion_prompt or sample.caption, sampled.variants))
+        for sampled, (sample, _) in zip(sampled_windows, samples)
     ]
     return Loaded(
         batch=collate(prompted),
-        positions=tuple(draw.position for draw in draws),
+        positions=tuple(sampled.position for sampled in sampled_windows),
         failures=tuple(failure for _, failure in samples if failure is not None),
     )
 
 
-def _decode(stream: Stream, draw: SampledWindow, fetched: Fetched) -> tuple[Sample, Failure | None]:
+def _decode(stream: Stream, sampled: SampledWindow, fetched: Fetched) -> tuple[Sample, Failure | None]:
     """The sample; if that fails, a placeholder at the same position, because skipping it would shift all later samples."""
-    size = (draw.size.frames, draw.size.height, draw.size.width)
+    size = (sampled.size.frames, sampled.size.height, sampled.size.width)
     cached = fetched.cached
     first_frame = fetched.first_frame
     try:
-        sample = _decode_window(stream, draw, fetched, first_frame)
+        sample = _decode_window(stream, sampled, fetched, first_frame)
         if cached is not None:
             sample = replace(sample, has_depth=cached.has_depth, has_flow=cached.has_flow)
         return sample, None
     except DATA_ERRORS as error:
-        failure = Failure(position=draw.position, clip_id=draw.clip_id, reason=str(error))
-        return placeholder(*size, id=draw.clip_id, first_frame=first_frame), failure
+        failure = Failure(position=sampled.position, clip_id=sampled.clip_id, reason=str(error))
+        return placeholder(*size, id=sampled.clip_id, first_frame=first_frame), failure
 
 
-def _decode_window(stream: Stream, draw: SampledWindow, fetched: Fetched, first_frame: Tensor | None) -> Sample:
-    """Decodes only the draw's window; beside cached latents, which bring `first_frame`, only its latent frames."""
-    frames = range(draw.start, draw.start + draw.size.frames, 1 if first_frame is None else KEY_STRIDE)
-    return _cut(stream, draw, _decode_clip(stream, draw, fetched, frames), first_frame)
+def _decode_window(stream: Stream, sampled: SampledWindow, fetched: Fetched, first_frame: Tensor | None) -> Sample:
+    """Decodes only the sample's window; beside cached latents, which bring `first_frame`, only its latent frames."""
+    frames = range(sampled.start, sampled.start + sampled.size.frames, 1 if first_frame is None else KEY_STRIDE)
+    return _cut(stream, sampled, _decode_clip(stream, sampled, fetched, frames), first_frame)
 
 
-def _cut(stream: Stream, draw: SampledWindow, clip: AnnotatedClip, first_frame: Tensor | None = None) -> Sample:
-    """The draw's window of a decoded clip."""
-    size = draw.size
-    exclusions = exclusions_in(stream.row(draw), Frames(draw.start, draw.start + size.frames - 1), stream.pixel_filter)
+def _cut(stream: Stream, sampled: SampledWindow, clip: AnnotatedClip, first_frame: Tensor | None = None) -> Sample:
+    """The sample's window of a decoded clip."""
+    size = sampled.size
+    exclusions = exclusions_in(
+        stream.row(sampled), Frames(sampled.start, sampled.start + size.frames - 1), stream.pixel_filter
+    )
     return from_clip(
         clip,
         size.frames,
         size.height,
         size.width,
-        start=draw.start,
+        start=sampled.start,
         exclusions=exclusions,
-        variants=draw.variants,
+        variants=sampled.variants,
         first_frame=first_frame,
     )
 
 
-def _decode_clip(stream: Stream, draw: SampledWindow, fetched: Fetched, frames: range | None = None) -> AnnotatedClip:
+def _decode_clip(
+    stream: Stream, sampled: SampledWindow, fetched: Fetched, frames: range | None = None
+) -> AnnotatedClip:
     """The clip with the caption of the selection, which may have been corrected since the tar was written."""
     if fetched.error is not None:
         raise fetched.error
-    if draw.unlabeled:
-        return unlabeled.decode(draw.clip_id, fetched.members, pixels=frames is None or frames.step == 1)
-    clip = shards.decode(draw.clip_id, fetched.members, frames)
-    caption = stream.row(draw)["caption"]
+    if sampled.unlabeled:
+        return unlabeled.decode(sampled.clip_id, fetched.members, pixels=frames is None or frames.step == 1)
+    clip = shards.decode(sampled.clip_id, fetched.members, frames)
+    caption = stream.row(sampled)["caption"]
     return clip if caption is None else clip.with_(caption=caption)
 
 

@@ -1,6 +1,6 @@
 """The training stream: a pure function of (seed, position). Its whole state is one integer, the step.
 
-    position -> step -> size (one per step, so that ranks do equal work) -> dataset -> number of the draw -> epoch -> clip
+    position -> step -> size (one per step, so that ranks do equal work) -> dataset -> number of the sample -> epoch -> clip
 
 Every arrow is closed form. So a run can start at any step at no cost, and the samples of a step do not depend on the number of
 ranks or workers.
@@ -53,7 +53,7 @@ class SampledWindow(Window):
     clip_id: str
     dataset: str
     epoch: int
-    """How many times all clips of the dataset were drawn at this size before."""
+    """How many times all clips of the dataset were sampled at this size before."""
     unlabeled: bool
     """Whether the clip is in a tar that worldreel did not write."""
     motion_prompt: str | None = None
@@ -63,7 +63,7 @@ class SampledWindow(Window):
 
     @property
     def window(self) -> Window:
-        """The draw without its place in the stream."""
+        """The sample without its place in the stream."""
         return Window(**{field.name: getattr(self, field.name) for field in fields(Window)})
 
 
@@ -72,7 +72,7 @@ class Stream:
 
     `batch` is the global batch: step s holds the positions s * batch to (s + 1) * batch - 1. Datasets that `mixture` does not name
     are left out. Without `sizes`, a clip is trained at the largest legal size within it. The other arguments are options of
-    `TrainRecipe`. Raises InputError if nothing can be drawn.
+    `TrainRecipe`. Raises InputError if nothing can be sampled.
     """
 
     def __init__(
@@ -115,8 +115,8 @@ class Stream:
         self.num_too_short = len(clips.row) - self.num_clips
         self._too_short = np.delete(clips.row, np.concatenate(list(sources.values())))[:NAMED_CLIPS].tolist()
         self.enlarged = _count_enlarged(clips, {source: sources[source] for source in self._rows}, self._sizes)
-        self.fps = _most_drawn_fps(clips, mixture, sources)
-        """The frame rate that is drawn most often."""
+        self.fps = _most_sampled_fps(clips, mixture, sources)
+        """The frame rate that is sampled most often."""
         filtered = repr(self.pixel_filter).encode() if self.pixel_filter != PixelFilter() else b""
         self.hash = hashlib.blake2b(clips.digest + filtered, digest_size=16).hexdigest()
         """A hash of the clips, their weights, their labels and the pixel filter."""
@@ -127,7 +127,7 @@ class Stream:
         sources: Mapping[tuple[str, str], Int64[np.ndarray, " _"]],
         mixture: Mapping[str, float] | None,
     ) -> None:
-        """Decides the order in which the clips of these datasets and sizes are drawn."""
+        """Decides the order in which the clips of these datasets and sizes are sampled."""
         self.num_clips = sum(len(indices) for indices in sources.values())
         weights = {source: float(clips.weight[i].astype(np.float64).sum()) for source, i in sources.items()}
         self._counts = {source: len(indices) for source, indices in sources.items()}
@@ -170,7 +170,7 @@ class Stream:
         return stream
 
     def of_phase(self, recipe: TrainRecipe, phase: Phase) -> "Stream":
-        """The samples of a phase: those that can teach its stage something, in batches of its size."""
+        """The samples of a phase: those that have the labels for its stage, in batches of its size."""
         return self.with_labels(phase.stage.needs(recipe.model)).with_batch(recipe.of_phase(phase).batch)
 
     def with_batch(self, batch: int) -> "Stream":
@@ -205,7 +205,7 @@ class Stream:
             start=window.first,
             row=row_number,
             unlabeled=row["work_key"] == WORK_KEY,
-            untrusted=self._untrusted(row, window),
+            untrusted=self._excluded_labels(row, window),
             motion_prompt=motion_prompt,
             variants=variants,
             skipped_augmentations=tuple(variant.name for variant in due if variant not in variants),
@@ -221,13 +221,15 @@ class Stream:
             if next_count > count:
                 yield Variant(name=name, augmentation=augmentation, number=count % augmentation.variants)
 
-    def at_each_window(self, draw: SampledWindow) -> list[SampledWindow]:
-        """The draw with each window that its clip can have, in their order."""
-        row = self.row(draw)
-        windows = self._windows(row, draw.size)
-        return [replace(draw, start=window.first, untrusted=self._untrusted(row, window)) for window in windows]
+    def at_each_window(self, sampled: SampledWindow) -> list[SampledWindow]:
+        """The sample with each window that its clip can have, in their order."""
+        row = self.row(sampled)
+        windows = self._windows(row, sampled.size)
+        return [
+            replace(sampled, start=window.first, untrusted=self._excluded_labels(row, window)) for window in windows
+        ]
 
-    def _untrusted(self, row: Mapping[str, Any], window: Frames) -> frozenset[str]:
+    def _excluded_labels(self, row: Mapping[str, Any], window: Frames) -> frozenset[str]:
         exclusions = exclusions_in(row, window)
         # The set also names a window in the latent cache, so it must hold all that changes the weights of its latents.
         changes_weights = exclusions.unsure_depth and not self.pixel_filter.soft_weights
@@ -238,9 +240,9 @@ class Stream:
 
     def windows_of(self, row: Mapping[str, Any]) -> list[Frames]:
         """The windows that a clip with a sampling weight can have; none if it fits no size."""
-        stretches = usable_ranges(row, self._needs, self._min_frames, partial_clips=self._partial_clips)
+        ranges = usable_ranges(row, self._needs, self._min_frames, partial_clips=self._partial_clips)
         sizes = list(self._sizes.values())
-        number = _nearest(max((stretch.length for stretch in stretches), default=0), row["height"], row["width"], sizes)
+        number = _nearest(max((frames.length for frames in ranges), default=0), row["height"], row["width"], sizes)
         return [] if number < 0 else self._windows(row, sizes[number])
 
     def untrusted_in_step(self, step: int) -> tuple[frozenset[str], ...]:
@@ -273,7 +275,7 @@ class Stream:
         )
 
     def describe_partial(self) -> str:
-        """A sentence about the clips that were not kept but have some trusted labels; empty if there are none."""
+        """A sentence about the clips that were not kept but have some usable labels; empty if there are none."""
         if not self.num_partial:
             return ""
         clips = terminal.number(self.num_partial, "partly usable clip")
@@ -284,9 +286,9 @@ class Stream:
             "To train on the remaining labels, add `--set partial_clips=true`."
         )
 
-    def row(self, draw: SampledWindow) -> dict[str, Any]:
-        """The selection's row of a draw: its shard, its parts, its caption."""
-        return self._selection.row(draw.row)
+    def row(self, sampled: SampledWindow) -> dict[str, Any]:
+        """The selection's row of a sample: its shard, its parts, its caption."""
+        return self._selection.row(sampled.row)
 
     def positions(self, step: int, rank: int = 0, world: int = 1) -> range:
         """This rank's slice of the step's global batch."""
@@ -302,7 +304,7 @@ class Stream:
         return [(dataset, self._sizes[size]) for dataset, size in sorted(self._rows)]
 
     def position_of(self, dataset: str, size: Size, number: int) -> int:
-        """The position at which a dataset is drawn for the `number`-th time (from 0) at this size."""
+        """The position at which a dataset is sampled for the `number`-th time (from 0) at this size."""
         nth_step, place = divmod(self._dataset_schedules[str(size)].turn(dataset, number), self.batch)
         return self._size_schedule.turn(str(size), nth_step) * self.batch + place
 
@@ -350,10 +352,10 @@ def _count_enlarged(
     return enlarged
 
 
-def _most_drawn_fps(
+def _most_sampled_fps(
     clips: Clips, mixture: Mapping[str, float] | None, sources: Mapping[tuple[str, str], Int64[np.ndarray, " _"]]
 ) -> float:
-    """The frame rate that is drawn most often: the median among the clips whose rounded rate has the most weight."""
+    """The frame rate that is sampled most often: the median among the clips whose rounded rate has the most weight."""
     used = np.concatenate(list(sources.values()))
     dataset = clips.dataset[used]
     weight = clips.weight[used]

@@ -1,6 +1,6 @@
-"""Says what a training will be taught: the share of the draws, and of the moving pixels, that reaches each loss.
+"""Describes the supervision of a run: the share of the samples, and of the moving pixels, that reaches each loss.
 
-Draws come from the trainer's own stream, and pixels from its own weights. Both are counted on a sample, so that the time does not
+Samples come from the trainer's own stream, and pixels from its own weights. Both are counted on a sample, so that the time does not
 grow with the dataset.
 """
 
@@ -22,7 +22,7 @@ from .clips import Selection
 from .moving_pixels import ALONG, REACHED, TARGETS, ClipCounts
 from .stream import Stream
 
-NUM_DRAWS = 200
+NUM_SAMPLES = 200
 NUM_CLIPS = 48
 """The number of clips whose masks and depth are read."""
 LOW_SHARE = 0.1
@@ -63,14 +63,16 @@ def _tabulate(
     stages = _first_stages(recipe)
     pixels = _fates_of_pixels(recipe, selection, stream, stages, counts)
     streams = {stage.kind: stream.with_labels(stage.needs(recipe.model)) for stage in stages.values()}
-    draws = {kind: [one[position].untrusted for position in range(NUM_DRAWS)] for kind, one in streams.items()}
+    exclusions = {kind: [one[position].untrusted for position in range(NUM_SAMPLES)] for kind, one in streams.items()}
     lines = [f"{'loss':26}{'stage':17}{'samples':>7}{'moving pixels':>15}  main reason why the others are left out"]
     for loss, stage in stages.items():
         labels = stage.labels_of(loss, recipe.model)
-        of_draws = Counter(_fate_of_draw(labels, labels if recipe.unlabeled else lacks) for lacks in draws[stage.kind])
+        of_samples = Counter(
+            _fate_of_sample(labels, labels if recipe.unlabeled else lacks) for lacks in exclusions[stage.kind]
+        )
         for name in (loss, ALONG) if loss == "scene_flow" else (loss,):
-            cause = _largest_cause(pixels[name]) or _largest_cause(of_draws)
-            lines.append(f"{name:26}{stage.kind:17}{_share(of_draws):>7}{_share(pixels[name]):>15}  {cause}".rstrip())
+            cause = _largest_cause(pixels[name]) or _largest_cause(of_samples)
+            lines.append(f"{name:26}{stage.kind:17}{_share(of_samples):>7}{_share(pixels[name]):>15}  {cause}".rstrip())
     if len(counts) == NUM_CLIPS:
         lines.append(f"Moving pixels were counted in a sample of {NUM_CLIPS} clips.")
     return pixels, [*lines, *_describe_captions(selection, recipe)]
@@ -102,7 +104,7 @@ def _losses(stage: Stage, recipe: TrainRecipe) -> Iterator[str]:
     yield from stage.terms
 
 
-def _fate_of_draw(needed: Sequence[str], untrusted: Sequence[str] | frozenset[str]) -> str:
+def _fate_of_sample(needed: Sequence[str], untrusted: Sequence[str] | frozenset[str]) -> str:
     return next((f"the label {label} is missing or excluded" for label in needed if label in untrusted), REACHED)
 
 
@@ -121,8 +123,8 @@ def _describe_captions(selection: Selection, recipe: TrainRecipe) -> list[str]:
         return []
     has_caption = Counter[bool]()
     for batch in selection.batches(["split", "caption"]):
-        drawn = batch.filter((sampling_weights(batch, recipe.partial_clips) > 0) & _in_splits(batch, recipe))
-        has_caption.update(map(bool, drawn["caption"].to_pylist()))
+        sampled = batch.filter((sampling_weights(batch, recipe.partial_clips) > 0) & _in_splits(batch, recipe))
+        has_caption.update(map(bool, sampled["caption"].to_pylist()))
     if not has_caption[False]:
         return []
     return [f"Training clips without a caption: {has_caption[False]} of {has_caption.total()}"]
@@ -133,19 +135,20 @@ def _in_splits(batch: pa.RecordBatch, recipe: TrainRecipe) -> np.ndarray:
 
 
 def _sample_rows(selection: Selection, recipe: TrainRecipe) -> list[dict[str, Any]]:
-    """Rows of annotated clips from all over the selection, each with `is_drawn`."""
+    """Rows of annotated clips from all over the selection, each with `is_sampled`."""
     is_candidate = []
-    is_drawn = []
+    is_sampled = []
     for batch in selection.batches(["split", "work_key"]):
-        drawn = sampling_weights(batch, recipe.partial_clips) > 0
+        sampled = sampling_weights(batch, recipe.partial_clips) > 0
         is_annotated = batch["work_key"].is_valid().to_numpy(zero_copy_only=False)
         has_labels = is_annotated & map_untrusted(batch, lambda labels: "video" not in labels)
         is_candidate.append(has_labels & _in_splits(batch, recipe))
-        is_drawn.append(drawn)
+        is_sampled.append(sampled)
     candidates = np.flatnonzero(np.concatenate(is_candidate))
     chosen = np.random.default_rng(0).choice(candidates, min(NUM_CLIPS, len(candidates)), replace=False)
     return [
-        selection.row(int(row)) | {"is_drawn": drawn} for row, drawn in zip(chosen, np.concatenate(is_drawn)[chosen])
+        selection.row(int(row)) | {"is_sampled": sampled}
+        for row, sampled in zip(chosen, np.concatenate(is_sampled)[chosen])
     ]
 
 
@@ -158,15 +161,15 @@ def _fates_of_pixels(
 ) -> dict[str, Counter[str]]:
     """For each target, how many of the counted pixels reach it, and how many are lost to each cause."""
     fates = defaultdict[str, Counter[str]](Counter)
-    taught = {name: target for name, target in TARGETS.items() if target.loss in stages}
+    supervised = {name: target for name, target in TARGETS.items() if target.loss in stages}
     for row in _sample_rows(selection, recipe) if counts else ():
         of_clip = counts.get(moving_pixels.fingerprint(row, stream.pixel_filter))
         if of_clip is None:
             continue
-        for name, target in taught.items():
+        for name, target in supervised.items():
             stage = stages[target.loss]
             labels = (*stage.labels_of(target.loss, recipe.model), *target.labels)
-            windows = stream.with_labels(stage.needs(recipe.model)).windows_of(row) if row["is_drawn"] else []
+            windows = stream.with_labels(stage.needs(recipe.model)).windows_of(row) if row["is_sampled"] else []
             windows = [window for window in windows if exclusions_in(row, window).labels.isdisjoint(labels)]
             fates[name].update(moving_pixels.fates(name, of_clip, row, windows))
     return fates

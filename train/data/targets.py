@@ -1,6 +1,6 @@
 """Turns a window of a clip into a sample: the value of every target at training size, and its weight.
 
-A value is the best estimate, whatever is doubted. So no pixel filter changes a value, or the unit of length.
+A value is the best estimate, however uncertain it is. So no pixel filter changes a value, or the unit of length.
 """
 
 from collections.abc import Iterable

@@ -1,4 +1,4 @@
-"""The geometry video: depth and flow as three channels that a video VAE can encode. It holds values only, and no doubt."""
+"""The geometry video: depth and flow as three channels that a video VAE can encode. It holds values only, and no weights."""
 
 import math
 from dataclasses import dataclass

@@ -206,7 +206,7 @@ SHIPPED_CAMERA = TrainRecipe(
     model=ModelConfig(
         base=str(SHIPPED_FOLDER / "model"),
         export_dtype="float16",
-        # Without its path, a tour would teach that a camera moves at random unless the caption names it.
+        # Without its path, the model would learn from a tour that a camera moves at random unless the caption names it.
         conditions=Conditions(camera=Camera(dropout=0.0, dropout_with_words=0.9)),
     ),
     phases=(_muon(stage=Generator(**_ONE_STEP), steps=600, learning_rate=2.5e-3),),

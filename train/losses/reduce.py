@@ -19,7 +19,7 @@ def masked_mean(
 
 
 def weighted_mean(errors: Float[Tensor, " B *map"], weight: Float[Tensor, " B *map"]) -> Float[Tensor, " B"]:
-    """The mean of w x over the values that have a weight. Dividing by Σ w instead would undo a doubt about a whole sample."""
+    """The mean of w x over the values that have a weight. Dividing by Σ w instead would undo a whole sample's low weight."""
     return masked_mean(errors * weight, weight > 0)
 
 

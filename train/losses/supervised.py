@@ -109,8 +109,8 @@ def balanced_scene_flow(predicted: Predicted, batch: Batch) -> Float[Tensor, " B
     """
     moving = batch.moving
     weigh = partial(weigh_by_ray, rays=viewing_rays(batch), across=batch.across_weight, along=batch.along_weight)
-    trusted_speeds = weigh(batch.scene_flow).norm(dim=-1) / batch.across_weight
-    speed = torch.where(moving.flatten(1).any(1), masked_mean(trusted_speeds, moving), USUAL_SPEED)
+    speeds = weigh(batch.scene_flow).norm(dim=-1) / batch.across_weight
+    speed = torch.where(moving.flatten(1).any(1), masked_mean(speeds, moving), USUAL_SPEED)
     error = (predicted.scene_flow - batch.scene_flow) / speed.clamp_min(MIN_SPEED)[:, None, None, None, None]
     huber = F.smooth_l1_loss(error, torch.zeros_like(error), reduction="none", beta=NEARLY_STILL)
     of_moving = masked_mean(weigh(error).abs().sum(-1), moving)
@@ -132,8 +132,8 @@ def flow(predicted: Float[Tensor, "B Q H W 2"], batch: Batch) -> Float[Tensor, "
     stays_in_front = (depth > 0) & (
         z.view_as(depth) > depth / 2
     )  # the flow of a point that passes the camera is boundless
-    trust = torch.minimum(batch.depth_weight[some], batch.along_weight[some])
-    weight = stays_in_front * trust * (1 + FLOW_FOREGROUND * batch.dynamic[some])
+    label_weight = torch.minimum(batch.depth_weight[some], batch.along_weight[some])
+    weight = stays_in_front * label_weight * (1 + FLOW_FOREGROUND * batch.dynamic[some])
     true = true * stays_in_front[..., None]
     predicted = predicted[:, :, *some[2:]]
     floor = MIN_FLOW_DIAGONALS * math.hypot(*batch.key_depth.shape[2:])

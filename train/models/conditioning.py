@@ -32,7 +32,7 @@ class Inputs:
 def from_batch(
     models: Models, batch: Batch, noise: Noise, *, caption_dropout: float = 0.0, image_dropout: float = 0.0
 ) -> Inputs:
-    """The inputs of a training batch. Each is dropped at random, and a condition also if its labels are not trusted."""
+    """The inputs of a training batch. Each is dropped at random, and a condition also if its labels are excluded."""
     first = unit(batch.rgb[:, 0])
     host = torch.empty(0)  # a draw that decides about text must not wait for a device
     draws = noise.uniform("caption_dropout", host).tolist()

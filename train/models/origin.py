@@ -29,10 +29,10 @@ def find(base: str) -> tuple[Path, ModelConfig] | None:
     return folder, config.load(ModelConfig, folder / "model.yaml")
 
 
-def inherit(recipe: TrainRecipe, place: str = "", begun: ModelConfig | None = None) -> TrainRecipe:
+def inherit(recipe: TrainRecipe, place: str = "", resumed: ModelConfig | None = None) -> TrainRecipe:
     """The recipe with its base's values for the options of `INHERITED`, `SAMPLING` and `WARPING` that it does not set.
 
-    `place` is a copy of the base to read. `begun` is the model of a run that has begun, whose values come before the base's.
+    `place` is a copy of the base to read. `resumed` is the model of a resumed run, whose values come before the base's.
     Raises InputError if it asks for another decoder than the base has.
     """
     if (found := find(place or recipe.model.base)) is None:
@@ -48,10 +48,10 @@ def inherit(recipe: TrainRecipe, place: str = "", begun: ModelConfig | None = No
     for name in (*INHERITED, *SAMPLING, *(WARPING if can_warp else ())):
         if getattr(model, name) == getattr(ModelConfig(), name):
             names.add(name)
-    if begun is None and adds_motion_branch(model, base) and _trains_branch_alone(recipe):
+    if resumed is None and adds_motion_branch(model, base) and _trains_branch_alone(recipe):
         names.discard("decoder")
-    values = {name: getattr(begun or base, name) for name in names}
-    conditions = begun.conditions if begun else with_dropout(base.conditions)
+    values = {name: getattr(resumed or base, name) for name in names}
+    conditions = resumed.conditions if resumed else with_dropout(base.conditions)
     values["conditions"] = {name: one for name, one in conditions.active.items() if name not in model.conditions.active}
     recipe = order.fill(recipe, {"model": values})
     model = recipe.model

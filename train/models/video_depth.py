@@ -1,4 +1,4 @@
-"""Corrects depth by a decoded geometry video, as far as that video can be trusted.
+"""Corrects depth by a decoded geometry video, as far as that video is reliable.
 
 The video is linear in depth, so in a deep scene a little noise is meters even at near objects. Its error is measured at
 the latent frames, against the decoder. An exact video then decides every pixel, and a noisy one only gross errors.

@@ -1,4 +1,4 @@
-"""Labels that are not trusted, and pixels under an overlay, reach no gradient. Motion words reach the prompt."""
+"""Labels that are excluded, and pixels under an overlay, reach no gradient. Motion words reach the prompt."""
 
 from dataclasses import replace
 from functools import cache
@@ -81,8 +81,8 @@ def _write(root: Path, clip: AnnotatedClip, *rows: dict, pixels: PixelFilter | N
     return str(root)
 
 
-def _partial(*doubtful: str) -> dict:
-    trusted = [label for label in LABELS if label not in doubtful]
+def _partial(*excluded: str) -> dict:
+    trusted = [label for label in LABELS if label not in excluded]
     return {"keep": False, "weight": 0.0, "partial_weight": 0.5, "trusted": trusted}
 
 
@@ -129,7 +129,7 @@ def _corrupted(clip: AnnotatedClip, label: str, where: np.ndarray) -> AnnotatedC
 
 @pytest.mark.slow
 @pytest.mark.parametrize("label", LABELS[1:])
-def test_an_untrusted_label_changes_no_gradient(label, tmp_path):
+def test_an_excluded_label_changes_no_gradient(label, tmp_path):
     """The pixel filter is on, because it compares labels with each other."""
     pair = (_clip(), _corrupted(_clip(), label, np.ones(_clip().shape, bool)))
     pixels = PixelFilter(residual_px=5)
@@ -156,8 +156,8 @@ def test_an_untrusted_label_changes_no_gradient(label, tmp_path):
     ],
 )
 @torch.no_grad()
-def test_exactly_the_losses_that_need_an_untrusted_label_are_zero(doubtful, masked, tmp_path):
-    batch = _batch(_write(tmp_path, _clip(), _partial(doubtful)))
+def test_exactly_the_losses_that_need_an_excluded_label_are_zero(excluded, masked, tmp_path):
+    batch = _batch(_write(tmp_path, _clip(), _partial(excluded)))
     noise = Noise(seed=0, positions=(0,))
     losses = stages.loss(Joint(), _models(), batch, noise) | stages.loss(SelfSupervised(), _models(), batch, noise)
     assert {name for name, loss in losses.items() if loss == 0} - {"smooth_flow"} == masked
@@ -216,7 +216,7 @@ def test_the_latent_cache_knows_of_overlays_and_verdicts(tmp_path):
 
 
 @pytest.mark.parametrize("rows_in_memory", [100, 0])
-def test_partial_clips_are_drawn_by_their_weight_if_asked_for(rows_in_memory, tmp_path, monkeypatch):
+def test_partial_clips_are_sampled_by_their_weight_if_asked_for(rows_in_memory, tmp_path, monkeypatch):
     monkeypatch.setattr(clips, "MAX_ROWS_IN_MEMORY", rows_in_memory)
     rejected = _partial() | {"partial_weight": 0.0, "trusted": []}
     root = _write(tmp_path / "new", _clip(), {"trusted": LABELS[:3]}, _partial("depth"), _partial("video"), rejected)
@@ -234,13 +234,13 @@ def test_partial_clips_are_drawn_by_their_weight_if_asked_for(rows_in_memory, tm
 def test_motion_words_follow_the_caption_with_their_probability(keep, tmp_path):
     root = _write(tmp_path, _clip(), MOTION)
 
-    def drawn(**options) -> list[bool]:
+    def sampled(**options) -> list[bool]:
         stream = Stream(root, sizes=[SIZE], **options)
         return [stream[position].motion_prompt is not None for position in range(200)]
 
-    assert not any(drawn())
-    assert 40 < sum(drawn(motion_words=0.3)) < 80
-    assert drawn(motion_words=0.3) == drawn(motion_words=0.3) != drawn(motion_words=0.3, seed=1)
+    assert not any(sampled())
+    assert 40 < sum(sampled(motion_words=0.3)) < 80
+    assert sampled(motion_words=0.3) == sampled(motion_words=0.3) != sampled(motion_words=0.3, seed=1)
     stream = Stream(root, sizes=[SIZE], motion_words=0.5)
     config = HERE.changed(keep=keep)
     samples = reader.Samples(stream, root, [Generator()], config, first_step=0, last_step=6, micro_batch=1)
@@ -282,11 +282,11 @@ def test_a_run_says_which_text_is_missing(tmp_path):
 
 
 @pytest.mark.parametrize("doubtful", [(), ("scene_flow",)])
-def test_unknown_pixels_are_stored_and_reach_the_batch(doubtful, tmp_path):
+def test_unknown_pixels_are_stored_and_reach_the_batch(excluded, tmp_path):
     unknown = np.zeros(_clip().shape, bool)
     unknown[4] = ~_clip().motion.dynamic[4]
     clip = _clip().with_(motion=replace(_clip().motion, unknown=unknown))
-    root = _write(tmp_path, clip, _partial(*doubtful))
+    root = _write(tmp_path, clip, _partial(*excluded))
     batch = _batch(root)
     assert torch.equal(batch.unknown[0, 1], ~batch.dynamic[0, 1])
     assert not batch.unknown[0, ::2].any()

@@ -59,7 +59,7 @@ def test_points_cameras_flow_and_scene_flow_agree_at_any_size(height, width, sta
         assert np.quantile(error, 0.9) < limit
 
 
-def test_a_resized_picture_shows_the_same():
+def test_a_resized_image_shows_the_same():
     clip = scene.tiny("static")
     small = targets.from_clip(clip, 9, 32, 64).rgb
     assert torch.equal(small, torch.tensor(clip.rgb)[:, 8:40])

@@ -89,10 +89,10 @@ def test_every_clip_once_an_epoch_and_no_duplicate_across_ranks(world):
     orders = []
     for epoch in range(3):
         steps = range(epoch * 5, epoch * 5 + 5)
-        drawn = [stream[p] for step in steps for rank in range(world) for p in stream.positions(step, rank, world)]
-        assert [draw.position for draw in drawn] == list(range(epoch * 40, epoch * 40 + 40))
-        assert {draw.epoch for draw in drawn} == {epoch}
-        orders.append([draw.clip_id for draw in drawn])
+        sampled = [stream[p] for step in steps for rank in range(world) for p in stream.positions(step, rank, world)]
+        assert [draw.position for draw in sampled] == list(range(epoch * 40, epoch * 40 + 40))
+        assert {draw.epoch for draw in sampled} == {epoch}
+        orders.append([draw.clip_id for draw in sampled])
         assert sorted(orders[-1]) == [f"a{i:05d}" for i in range(40)]
     assert orders[0] != orders[1] != orders[2]
 
@@ -131,7 +131,7 @@ def test_a_heavy_clip_stands_more_often_in_an_epoch():
     assert len(seen) == 6
 
 
-def test_what_curate_left_out_is_never_drawn():
+def test_what_curate_left_out_is_never_sampled():
     table = selection(
         {"a": 12}, keep=lambda i: i != 1, weight=lambda i: float(i != 2), split=lambda i: "test" if i == 3 else "train"
     )
@@ -221,7 +221,7 @@ def test_a_selection_may_not_name_files_outside_its_folder(tmp_path, shard):
     assert Stream(clips.Selection(tmp_path, shards_elsewhere=True), sizes=[SMALL]).num_clips == 2
 
 
-def test_the_frame_rate_is_the_one_that_is_drawn_most():
+def test_the_frame_rate_is_the_one_that_is_sampled_most():
     """Clips that are too short do not count, and a mixture decides instead of the numbers of clips."""
     many = selection({"many": 5}, fps=23.976)
     few = selection({"few": 2}, fps=16.0)

@@ -53,16 +53,16 @@ def out(tmp_path_factory) -> str:
         clip.with_(id=name, scores=scores, caption="A room" if name == "good" else "")
         for name, scores in SCORES.items()
     ]
-    return curated(tmp_path_factory.mktemp("taught"), clips)
+    return curated(tmp_path_factory.mktemp("supervision"), clips)
 
 
 @pytest.mark.parametrize(
     ("stage", "geometry_latent", "drawn"),
     [(Generator(), True, set(SCORES)), (Decoder(), True, {"good", "dancer"}), (Decoder(), False, set(SCORES))],
 )
-def test_a_stage_draws_the_clips_that_can_teach_it(out, stage, geometry_latent, drawn):
+def test_a_stage_samples_the_clips_that_have_its_labels(out, stage, geometry_latent, sampled):
     stream = Stream(out, partial_clips=True).with_labels(stage.needs(ModelConfig(geometry_latent=geometry_latent)))
-    assert {stream[position].clip_id for position in range(10)} == drawn
+    assert {stream[position].clip_id for position in range(10)} == sampled
 
 
 def test_windows_seek_the_geometry_even_if_no_frame_has_all_labels(tmp_path):

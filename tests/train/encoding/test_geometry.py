@@ -1,4 +1,4 @@
-"""The geometry video holds the best estimate, whatever is doubted."""
+"""The geometry video holds the best estimate, however uncertain it is."""
 
 from dataclasses import replace
 

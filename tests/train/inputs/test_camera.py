@@ -113,7 +113,7 @@ def test_the_distance_from_the_request_is_measured(tour, tmp_path):
     assert "up to 2.0° and 0.50 of the scene's distance" in sentence
 
 
-def test_only_trusted_cameras_are_shown_and_words_drop_them_more_often():
+def test_excluded_cameras_are_not_given_and_words_drop_them_more_often():
     models = examples.built(conditions=Conditions(camera=Camera(dropout=0, dropout_with_words=1)))
     batch = replace(
         examples.batch("orbit", "orbit", "orbit", "orbit"),

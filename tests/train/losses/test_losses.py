@@ -115,7 +115,7 @@ def test_smoothness_counts_inner_neighbors_only():
 
 
 @pytest.mark.parametrize("kind", ["orbit", "lateral", "many_moving", "handheld", "pure_rotation", "static"])
-def test_every_loss_is_least_at_the_truth(kind):
+def test_every_loss_is_least_at_the_ground_truth(kind):
     batch = examples.batch(kind)
     truth = examples.truth(batch)
     decoded = terms.decoding(Decoding(), truth, batch)

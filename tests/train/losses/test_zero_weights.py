@@ -115,6 +115,8 @@ def test_the_diffusion_loss_ignores_geometry_cells_without_weight(monkeypatch):
 def test_a_weight_scales_its_own_loss_and_no_other(weights, loss):
     batch = examples.batch("orbit")
     predicted = Predicted(**{name: torch.ones_like(value) for name, value in examples.truth(batch).tensors().items()})
-    doubted = replace(batch, **{f"{name}_weight": getattr(batch, f"{name}_weight") / 4 for name in weights.split()})
+    down_weighted = replace(
+        batch, **{f"{name}_weight": getattr(batch, f"{name}_weight") / 4 for name in weights.split()}
+    )
     full = terms.decoding(Decoding(), predicted, batch)
-    torch.testing.assert_close(terms.decoding(Decoding(), predicted, doubted), full | {loss: full[loss] / 4})
+    torch.testing.assert_close(terms.decoding(Decoding(), predicted, down_weighted), full | {loss: full[loss] / 4})

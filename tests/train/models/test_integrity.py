@@ -1,4 +1,4 @@
-"""A model's folder is all that is needed, and a file of it that is missing or damaged is named before any work."""
+"""A model's folder is all that is needed, and a file of it that is missing or damaged is reported before any work."""
 
 import json
 import shutil

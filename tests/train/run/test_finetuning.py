@@ -59,9 +59,9 @@ def test_a_base_with_random_weights_is_refused(root, tmp_path):
         ),  # a run of a release that inherited none of them
     ],
 )
-def test_the_sampler_is_inherited_unless_another_was_chosen(options, begun, expected):
-    begun = begun and config.load(ModelConfig, SHIPPED / "model" / "model.yaml").changed(**begun)
-    model = origin.inherit(recipes.train_recipe("tiny", [BASE, *options]), begun=begun).model
+def test_the_sampler_is_inherited_unless_another_was_chosen(options, resumed, expected):
+    resumed = resumed and config.load(ModelConfig, SHIPPED / "model" / "model.yaml").changed(**resumed)
+    model = origin.inherit(recipes.train_recipe("tiny", [BASE, *options]), resumed=resumed).model
     assert (model.sampling_steps, model.warp, model.upscale) == expected
 
 

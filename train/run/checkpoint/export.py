@@ -1,7 +1,7 @@
-"""Writes the trained model as RUN/model, and those of checkpoints as RUN/model-STEP, in the folder layout of diffusers.
+"""Writes the trained model as run/model, and those of checkpoints as run/model-STEP, in the folder layout of diffusers.
 
-In a bucket, RUN/model is a result of the folder's record, and the models of checkpoints stay on the machine that asks for them.
-Before a model is replaced or deleted, the files that the user has added or edited move to RUN/from-model-STEP.
+In a bucket, run/model is a result of the folder's record, and the models of checkpoints stay on the machine that asks for them.
+Before a model is replaced or deleted, the files that the user has added or edited move to run/from-model-STEP.
 """
 
 import functools
@@ -88,7 +88,7 @@ def build(run: AnyPath, done: Record) -> Models:
 
 
 def abandon_after(run: AnyPath, step: int, target: Output | None) -> None:
-    """For going back: deletes the models of later steps. `target` is the locked RUN."""
+    """For going back: deletes the models of later steps. `target` is the locked run folder."""
     if target is not None:
         history.abandon_after(target, TRAINING, step, [run / "model"])
     if isinstance(run, Path):
@@ -103,7 +103,7 @@ def abandon_after(run: AnyPath, step: int, target: Output | None) -> None:
 
 
 def set_aside_abandoned(run: AnyPath, target: Output | None) -> None:
-    """Renames a RUN/model that the run has left behind, and that a mirror has kept or the user has put back."""
+    """Renames a run/model that the run has left behind, and that a mirror has kept or the user has put back."""
     model = run / "model"
     if not record.is_abandoned(model):
         return
@@ -137,7 +137,7 @@ def save(
     """Writes the whole model or nothing, with averaged weights if there are any. Every rank must call it.
 
     The first rank gathers sharded weights in its CPU memory, one module after the other, never on a device. It alone has
-    `target`, the locked RUN.
+    `target`, the locked run folder.
     """
     path = run / "model"
     exported = build(run, done) if world.is_first else None

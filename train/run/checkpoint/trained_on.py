@@ -1,4 +1,4 @@
-"""RUN/trained-on.parquet: the clips that a run could draw, and those of the runs that made its base.
+"""run/trained-on.parquet: the clips that a run could sample, and those of the runs that made its base.
 
 With this list, a licence that is corrected later is found even if the clip has left the selection. It names private paths, so it
 is no part of a model.
@@ -27,7 +27,7 @@ from .record import Record
 FILE_NAME = "trained-on.parquet"
 _TEXTS = ("selection", "out", "shards", "clip_id")
 SCHEMA = pa.schema([("run", pa.int32()), *((name, pa.string()) for name in _TEXTS)])
-"""`run` is the number of runs before the one that drew the clip, and `shards` is the folder of the clip's tar."""
+"""`run` is the number of runs before the one that sampled the clip, and `shards` is the folder of the clip's tar."""
 
 
 def read(run: AnyPath) -> pa.Table:
@@ -59,7 +59,7 @@ def list_sampled(
     partial_clips: bool,
     splits: Sequence[str] = ("train", "validation", "test"),
 ) -> pa.Table:
-    """The clips that training can draw from these OUTs today; none if one of them has no selection."""
+    """The clips that training can sample from these dataset folders today; none if one of them has no selection."""
     if not all(map(has_selection, outs)):
         return SCHEMA.empty_table()
     tables = [SCHEMA.empty_table()]
@@ -74,14 +74,14 @@ def list_sampled(
 
 
 def find_places(run: AnyPath) -> dict[str | None, list[str]]:
-    """The OUTs in which each selection of a run was last. The first releases named only one OUT."""
+    """The dataset folders in which each selection of a run was last. The first releases named only one dataset folder."""
     events: list[Any] = log.read(run / "events.jsonl")
     starts = (event for event in events if event["event"] == "start")
     return {event["selection"]: event.get("outs") or [event.get("data") or ""] for event in starts}
 
 
 def is_unchanged(selection: str, outs: Sequence[str], done: Record) -> bool:
-    """Whether these OUTs still have the selection with this hash."""
+    """Whether these dataset folders still have the selection with this hash."""
     recipe = done.recipe
     with suppress(InputError):
         parts = {out: Selection(out, shards_elsewhere=True) for out in outs}
