@@ -1,0 +1,49 @@
+"""The code in the README beside saved adapters loads them."""
+
+import re
+
+import diffusers
+import pytest
+import torch
+from PIL import Image
+
+from tests.support import manual
+from tests.support.training import tiny_bases
+from worldreel.train.config import Conditions, ModelConfig, TextConfig
+from worldreel.train.config.recipes import WAN_2_2
+from worldreel.train.models import lora, parts
+
+
+def generate(pipeline):
+    options = {"height": 32, "width": 64, "num_frames": 9, "num_inference_steps": 1, "output_type": "latent"}
+    image = Image.new("RGB", (64, 32), "red")
+    made = pipeline(image=image, prompt="a red ball", generator=torch.Generator().manual_seed(0), **options)
+    return torch.cat((made.frames, made.geometry))
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("default")  # those of diffusers
+@pytest.mark.parametrize("camera", [None, {}], ids=["plain", "camera"])
+@pytest.mark.parametrize("base", [*tiny_bases.PARTS, "tiny"])
+def test_the_code_gives_the_merged_model(tmp_path, monkeypatch, base, camera):
+    config = ModelConfig(lora_rank=2, conditions=Conditions(camera=camera))
+    if base != "tiny":
+        config = config.changed(base=str(tiny_bases.write(base, tmp_path / "base")), text=TextConfig(dtype="float32"))
+    models = parts.build(config)
+    for weight in lora.trainable(models.dit).parameters():
+        torch.nn.init.normal_(weight, std=0.2)
+    models.save(tmp_path / "model")
+    (code,) = re.findall(r"```python\n(.*?)```", (tmp_path / "model/adapters/README.md").read_text(), re.DOTALL)
+    if (base, camera) == ("wan-2.2", None):
+        assert code.replace(repr(config.base), f'"{WAN_2_2.model.base}"') in (manual.ROOT / "docs/wan.md").read_text()
+    monkeypatch.chdir(tmp_path / "model")
+    variables = {}
+    exec(code, variables)
+    adapted = variables["pipeline"]
+    merged = diffusers.DiffusionPipeline.from_pretrained(".", trust_remote_code=True)
+    first_layers = (one.transformer.get_submodule(models.base.input_layer).weight for one in (adapted, merged))
+    assert torch.equal(*first_layers)  # also the camera's channels, which the pipeline fills with zeros
+    expected = generate(merged)
+    assert torch.allclose(generate(adapted), expected, atol=1e-3)
+    adapted.disable_lora()
+    assert (generate(adapted) - expected).abs().max() > 0.01
