@@ -27,7 +27,7 @@ from .model import (
     TextConfig,
     nearest_size,
 )
-from .run import Adam, Change, Logging, Parallel, Phase, Reading, Saving, TrainRecipe
+from .run import Adam, Change, Logging, Parallel, Phase, Reading, Saving, ScheduledPhase, TrainRecipe
 from .stages import (
     ARMS,
     LABELS,

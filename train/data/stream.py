@@ -29,7 +29,7 @@ from ...shared.shards.enlarged import Enlarged
 from ...shared.shards.kept import GEOMETRY_IF_POSSIBLE, NAMED_CLIPS, Needs, exclusions_in, usable_ranges, windows
 from ...shared.shards.selection import Frames
 from ...shared.shards.trust_columns import untrusted
-from ..config import Augmentations, Conditions, Phase, Size, TrainRecipe
+from ..config import Augmentations, Conditions, Size
 from ..inputs.augmentation import Augmentation, Variant, reword
 from . import prompts
 from .clips import Clips, Selection, load_clips
@@ -168,10 +168,6 @@ class Stream:
         stream._needs = needs
         stream._schedule(clips, sources, mixture)
         return stream
-
-    def of_phase(self, recipe: TrainRecipe, phase: Phase) -> "Stream":
-        """The samples of a phase: those that have the labels for its stage, in batches of its size."""
-        return self.with_labels(phase.stage.needs(recipe.model)).with_batch(recipe.of_phase(phase).batch)
 
     def with_batch(self, batch: int) -> "Stream":
         """A stream of the same clips, with another global batch size."""

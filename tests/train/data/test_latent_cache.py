@@ -70,7 +70,8 @@ def test_all_stages_train_the_same_bits_from_kept_latents(root, tmp_path, decode
     assert train(root, tmp_path / "filling", tmp_path / "cache") == live
     assert {"rgb", "flow.forward"} < set(decoded)
     decoded.clear()
-    monkeypatch.setattr(loop._Trainer, "_judge_outputs", lambda _: None)  # it decodes a few clips after the last step
+    # validation decodes a few clips after the last step
+    monkeypatch.setattr("worldreel.train.run.callbacks.validation.Validation.on_run_end", lambda _: None)
     assert train(root, tmp_path / "kept", tmp_path / "cache") == live
     assert len(live) == 3
     assert not {"rgb", "flow.forward"} & set(decoded)

@@ -57,7 +57,7 @@ def list_sampled(
     selection: str,
     outs: Sequence[str],
     partial_clips: bool,
-    splits: Sequence[str] = ("train", "validation", "test"),
+    splits: Sequence[str],
 ) -> pa.Table:
     """The clips that training can sample from these dataset folders today; none if one of them has no selection."""
     if not all(map(has_selection, outs)):
