@@ -131,3 +131,30 @@ def write(name: str, folder: Path) -> Path:
         diffusers.UniPCMultistepScheduler(**flow).save_pretrained(folder / "scheduler")
     assert (folder / "transformer" / "diffusion_pytorch_model.safetensors.index.json").exists()
     return folder
+
+
+_WAN_SHAPE = {"attention_head_dim": 128, "text_dim": 4096, "freq_dim": 256, "rope_max_seq_len": 1024}
+_UMT5_XXL = {"vocab_size": 256384, "d_model": 4096, "d_kv": 64, "d_ff": 10240, "num_layers": 24, "num_heads": 64}
+_PUBLISHED_SHAPES = {
+    "wan-2.1": {
+        "transformer": _WAN_SHAPE
+        | {"num_attention_heads": 40, "num_layers": 40, "ffn_dim": 13824, "image_dim": 1280, "added_kv_proj_dim": 5120},
+        "vae": {"base_dim": 96, "num_res_blocks": 2},
+        "text_encoder": _UMT5_XXL,
+        "image_encoder": {"hidden_size": 1280, "intermediate_size": 5120, "num_hidden_layers": 32},
+    },
+    "wan-2.2": {
+        "transformer": _WAN_SHAPE | {"num_attention_heads": 24, "num_layers": 30, "ffn_dim": 14336},
+        "vae": {"base_dim": 160, "decoder_base_dim": 256, "num_res_blocks": 2},
+        "text_encoder": _UMT5_XXL,
+    },
+}
+
+
+def write_published_configs(name: str, folder: Path) -> Path:
+    """Writes a Wan whose configs have the published widths and depths. It suits only dry runs, which read no weights."""
+    write(name, folder)
+    for part, shape in _PUBLISHED_SHAPES[name].items():
+        path = folder / part / "config.json"
+        path.write_text(json.dumps(json.loads(path.read_text()) | shape))
+    return folder

@@ -1,0 +1,84 @@
+"""The recipes `wan-2.1` and `wan-2.2`, on networks with Wan's architecture: tiny ones train, and full-size ones are counted."""
+
+import re
+import threading
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+
+from tests.support.command import worldreel
+from tests.support.training import corpus, runs, tiny_bases
+from worldreel.pipelines import recipes
+from worldreel.shared import shards
+from worldreel.train import bases, loop
+from worldreel.train.config.model import SHIPPED
+from worldreel.train.data.stream import Stream
+from worldreel.train.run.preflight import dry_run
+
+PUBLISHED = {"wan-2.1": (81, 480, 832), "wan-2.2": (121, 704, 1280)}
+OPEN = recipes.ANNOTATE["open"].cut
+
+pytestmark = pytest.mark.parametrize("name", PUBLISHED)
+
+
+def selection_of_shape(root, frames, height, width):
+    table = pq.read_table(root / "selection.parquet")
+    shape = {"num_frames": frames, "height": height, "width": width}
+    return pa.Table.from_pylist([row | shape for row in table.to_pylist()], schema=table.schema)
+
+
+def test_every_size_is_valid_for_the_base(name):
+    side = {"wan-2.1": bases.Wan(), "wan-2.2": bases.Wan22()}[name].side
+    assert all(size.height % side == size.width % side == 0 for size in recipes.TRAIN[name].sizes)
+
+
+def test_usual_clips_keep_their_frames_and_nearly_all_pixels(small, name):
+    default = [(frames, OPEN.height, OPEN.width) for frames in (OPEN.frames, OPEN.min_frames)]
+    for frames, *sides in PUBLISHED[name], (49, 480, 832), *default:
+        for height, width in sides, sides[::-1]:
+            size = Stream(selection_of_shape(small, frames, height, width), sizes=recipes.TRAIN[name].sizes).size(0)
+            assert size.frames == frames
+            assert height - size.height in (0, 16)
+            assert width - size.width in (0, 16)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("at_full_size", [False, pytest.param(True, marks=pytest.mark.release)])
+def test_it_trains_every_phase_resumes_and_generates(tmp_path, name, at_full_size):
+    """The clip has the frames and the aspect ratio of `open`. At full size, the recipe's own sizes enlarge it to 480 rows."""
+    out = corpus.write(
+        tmp_path / "out",
+        frames=OPEN.frames,
+        height=OPEN.height // 15,
+        width=OPEN.width // 15,
+        weight=lambda n: n * (n < 2),
+    )
+    options = [
+        f"model.base={tiny_bases.write(name, tmp_path / 'base')}",
+        "model.decoder=tiny",
+        "model.sampling_steps=1",
+    ]
+    options += [f"phases.{index}.steps=1" for index in range(3)]
+    options += ["batch=1", "reading.workers=0", "preflight=false", "logging.every=1"]
+    options += [] if at_full_size else ["sizes=[{frames: 49, height: 32, width: 64}]"]
+    run = tmp_path / "run"
+    stop = threading.Event()
+    stop.set()
+    assert loop.train(recipes.train_recipe(name, options), str(out), str(run), stop).step == 1
+    worldreel("train", out, run, "--recipe", name)
+    assert [step for step, _ in runs.losses(run)] == [1, 2, 3]
+    worldreel("generate", run, tmp_path / "new", "--image", SHIPPED / "room.png", "--prompt", "a red ball")
+    (clip,) = shards.read_clips(tmp_path / "new")
+    assert clip.depth.z.shape[:2] == (49, 480 if at_full_size else 32)
+
+
+@pytest.mark.slow
+def test_the_dry_run_forecasts_memory_at_the_published_size(small, tmp_path, name):
+    """Weights, gradients and AdamW take 16 bytes for each parameter, divided among 8 GPUs. The text encoder takes 10.6 GiB."""
+    base = tiny_bases.write_published_configs(name, tmp_path / "base")
+    recipe = recipes.train_recipe(name, [f"model.base={base}", "reading.workers=0"])
+    report = dry_run.report(recipe, str(small), str(tmp_path / "run"), 8, selection_of_shape(small, *PUBLISHED[name]))
+    num_parameters = {"wan-2.1": 16.4e9, "wan-2.2": 5.0e9}[name]
+    gib = int(re.findall(r"(?i)memory\D+(\d+) GiB", str(report))[0])
+    assert 16 * num_parameters / 8 / 2**30 + 10.6 < gib < 80
