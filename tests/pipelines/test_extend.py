@@ -12,7 +12,7 @@ import numpy as np
 import pytest
 
 from tests.annotate.depth.test_transformers_depth import dinov2, save
-from tests.support import scene
+from tests.support import manual, scene
 from worldreel.shared.shards import read_clips, read_index
 
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "extend.md"
@@ -84,6 +84,8 @@ def test_the_page_is_true(place):
     }
     lines = [[name, *short.get(name, []), *rest] for name, *rest in map(shlex.split, commands)]
     lines[1].append("--set=depth.model=network")
+    (dry_run,) = (example for example in manual.find_examples(PAGE) if example.output)
+    lines.append(shlex.split(dry_run.command)[1:])
     flat = ["--set=depth.kind=flat", "--set=depth.distance_m=3", "--set=cut.frames=9"]
     lines.append(["annotate", "my_scans:scans", "flat", *short["annotate"], *flat])
     code = "from worldreel.pipelines import cli\n"
@@ -91,6 +93,7 @@ def test_the_page_is_true(place):
     env = os.environ | {"PYTHONPATH": os.pathsep.join(map(str, (place / "site", PLUGINS, PAGE.parents[1])))}
     done = subprocess.run([sys.executable, "-c", code], cwd=place, env=env, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
+    assert manual.matches(dry_run.output, done.stdout), done.stdout
     assert "CC-BY-4.0" in done.stdout
     (clip,) = read_clips(str(place / "out" / "shards"))
     assert "my_depth" in clip.depth.source
