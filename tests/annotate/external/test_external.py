@@ -160,6 +160,11 @@ def test_arrays_that_are_not_read_are_reported(command, clip):
         External(command=command("z", "metric", "confidence", "intrinsics", "classes")).load()(clip, FLOW)
 
 
+def test_the_example_of_the_manual_gives_depth(command, clip, tmp_path):
+    shutil.copy(Path(__file__).parents[3] / "examples" / "constant_depth.py", tmp_path / "my_model.py")
+    assert (External(command=command()).load()(clip, FLOW).raw_depth.z == 1).all()
+
+
 def test_flow_is_that_of_the_pairs_asked_for(command, clip):
     filled = flow_slots.compute_flow(clip, ExternalFlow(command=command()).load())
     assert filled.flow.forward[2, 0, 0].tolist() == [2, 3]
