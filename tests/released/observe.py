@@ -235,6 +235,9 @@ def observe_train(name_or_file: str, overrides: list[str]) -> dict[str, Any]:
     recipe = origin.inherit(recipes.train_recipe(name_or_file, overrides), **typed)
     options = recipe.model_dump(mode="json")
     options["model"]["decoder"] = recipe.model.decoder_config.model_dump(mode="json")  # also if it is given by name
+    options["model"]["base"] = options["model"]["base"].rpartition("/train/weights/")[
+        2
+    ]  # each version has its own folder
     return {"recipe": options}
 
 

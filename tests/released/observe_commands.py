@@ -10,6 +10,7 @@ the release's results, in `begin`. The plug-ins are installed throughout, so the
 import hashlib
 import json
 import os
+import re
 import shutil
 import sys
 from pathlib import Path
@@ -17,12 +18,13 @@ from typing import Any
 
 import numpy as np
 import typer
-from observe import hash_labels, read, read_verdicts, run
+from observe import hash_labels, prepare, read, read_verdicts, run
 
 from worldreel.pipelines import cli
 from worldreel.shared import shards
 
 FORMATS = ("realestate10k", "vipe", "npz", "tapvid3d", "control", "colmap", "nerfstudio")
+PLUGIN_DEPTH = ("--set=depth.kind=my_depth", "--set=depth.model=network")
 PROSE = (".md", ".html", ".py")
 """Files whose wording may change. Only their presence is compared."""
 
@@ -32,11 +34,10 @@ def digest(data: bytes) -> str:
 
 
 def describe_files(folder: str) -> dict[str, Any]:
-    """The content of each visible file in a folder, by path. Clip IDs become `CLIP`, so that paths are the same in every run."""
-    (clip_id,) = read_verdicts("data")
+    """The content of each visible file in a folder, by path. Clip IDs and hashes in the paths become `ID`."""
     found = {}
     for path in sorted(Path(folder).rglob("*")):
-        name = str(path.relative_to(folder)).replace(clip_id, "CLIP")
+        name = re.sub("[0-9a-f]{8,}", "ID", str(path.relative_to(folder)))
         if path.is_dir() or name.startswith("."):
             continue
         if path.suffix == ".npz":
@@ -50,14 +51,16 @@ def describe_files(folder: str) -> dict[str, Any]:
 
 def observe_export(role: str) -> dict[str, Any]:
     """Exports in every format, and then repeats the release's exports while their source videos are away."""
+    if role == "begin":
+        prepare("annotate", "videos", "with_depth", "--recipe=annotate.yaml", "--inline", "--limit=1", *PLUGIN_DEPTH)
     seen = {}
     options = {name: [f"--format={name}", "--workers=1"] for name in FORMATS} | {"single": []}
     for name, arguments in options.items():
-        status = run("export", "data", f"--to={role}/{name}", *arguments)
+        status = run("export", "with_depth", f"--to={role}/{name}", *arguments)
         seen[f"export {name}"] = {"status": status, "files": describe_files(f"{role}/{name}")}
     os.rename("videos", "videos-away")
     for name, arguments in options.items():
-        run("export", "data", f"--to=begin/{name}", *arguments)
+        run("export", "with_depth", f"--to=begin/{name}", *arguments)
         seen[f"export {name} again"] = {"files": describe_files(f"begin/{name}")}
     os.rename("videos-away", "videos")
     return seen
@@ -65,8 +68,8 @@ def observe_export(role: str) -> dict[str, Any]:
 
 def observe_generate(role: str) -> dict[str, Any]:
     """Generates from an image, and continues a list whose own columns have the names of newer options."""
-    model = read("tuned.yaml")["model"]["base"]
-    image = Path(model).with_name("room.png")
+    model = Path(read("tuned.yaml")["model"]["base"]).parent
+    image = model / "room.png"
     status = run("generate", model, f"{role}/generated", f"--image={image}", "--prompt=the camera pans right")
     seen = {"generate": {"status": status, "labels": hash_labels(f"{role}/generated") if status == 0 else None}}
     row = {"image": image, "prompt": "the camera pans left"} | dict.fromkeys(
@@ -116,8 +119,7 @@ def observe_cuts(role: str) -> dict[str, Any]:
 def observe_plugins(role: str) -> dict[str, Any]:
     """Annotates and trains with the release's example plug-ins, and with copies that have our newer names."""
     folder = f"{role}/scans"
-    depth = ["--set=depth.kind=my_depth", "--set=depth.model=network"]
-    status = run("annotate", "my_scans:scans", folder, "--recipe=annotate.yaml", "--inline", *depth)
+    status = run("annotate", "my_scans:scans", folder, "--recipe=annotate.yaml", "--inline", *PLUGIN_DEPTH)
     (clip,) = shards.read_clips(folder)
     seen = {
         "annotate with plug-ins": {"status": status, "labels": hash_labels(folder), "score": clip.scores["overexposed"]}
