@@ -21,9 +21,9 @@ from worldreel.curate.config import CurateRecipe
 from worldreel.curate.verdicts import rules
 from worldreel.pipelines import recipes
 from worldreel.pipelines.evaluate import tables
-from worldreel.pipelines.evaluate.curation.errors import LABELS, measure_errors
-from worldreel.pipelines.evaluate.curation.weights import Verdicts, weigh_pixels
 from worldreel.pipelines.evaluate.ground_truth import sources
+from worldreel.pipelines.evaluate.labels.curation.errors import LABELS, measure_errors
+from worldreel.pipelines.evaluate.labels.curation.weights import Verdicts, weigh_pixels
 from worldreel.shared import shards
 from worldreel.shared.config import load
 

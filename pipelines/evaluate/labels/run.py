@@ -12,12 +12,12 @@ from ....shared.process import messages
 from ....shared.process.terminal import number
 from ....shared.shards import selection
 from .. import tables
-from ..curation import report
-from ..curation.gain import CurationGain
 from ..ground_truth import sources
 from ..ground_truth.truth import GroundTruth
 from . import by_protocol
 from .compare import compare
+from .curation import report
+from .curation.gain import CurationGain
 
 COLUMNS = {
     "ATE %": "cameras.ate_percent",

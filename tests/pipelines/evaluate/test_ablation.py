@@ -111,7 +111,7 @@ def test_the_recipe_small_reads_whole_synthetic_captions():
 
 def test_an_existing_ablation_keeps_its_text_length_and_splits(tmp_path):
     earlier = load(TrainRecipe, SMALL, ["model.text.length=16", "splits=[train, validation, test]"])
-    (tmp_path / "full-0").mkdir()
+    (tmp_path / "full-0" / "checkpoints").mkdir(parents=True)
     (tmp_path / "full-0" / "recipe.yaml").write_text(dump(arms.recipe_of(earlier, "full", 0)))
     assert ablation._with_saved_options(tmp_path, recipes.train_recipe("small", [])) == earlier
 

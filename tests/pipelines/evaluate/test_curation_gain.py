@@ -12,10 +12,10 @@ from tests.support.command import worldreel
 from tests.support.wrong_labels import write_run
 from worldreel.curate import select
 from worldreel.curate.config import CurateRecipe
-from worldreel.pipelines.evaluate.curation.errors import measure_errors
-from worldreel.pipelines.evaluate.curation.gain import LabelGain
-from worldreel.pipelines.evaluate.curation.weights import Verdicts, weigh_pixels
 from worldreel.pipelines.evaluate.ground_truth.truth import GroundTruth
+from worldreel.pipelines.evaluate.labels.curation.errors import measure_errors
+from worldreel.pipelines.evaluate.labels.curation.gain import LabelGain
+from worldreel.pipelines.evaluate.labels.curation.weights import Verdicts, weigh_pixels
 from worldreel.pipelines.evaluate.labels.run import print_labels
 from worldreel.shared import shards
 from worldreel.shared.config import load

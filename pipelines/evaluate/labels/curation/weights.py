@@ -6,11 +6,11 @@ from typing import NamedTuple
 import numpy as np
 from jaxtyping import Float
 
-from ....shared.clip import AnnotatedClip
-from ....shared.labels.exclusions import Frames
-from ....shared.labels.pixel_filter import PixelFilter
-from ....shared.labels.weights import Weights, WindowExclusions
-from ....shared.shards import kept, selection
+from .....shared.clip import AnnotatedClip
+from .....shared.labels.exclusions import Frames
+from .....shared.labels.pixel_filter import PixelFilter
+from .....shared.labels.weights import Weights, WindowExclusions
+from .....shared.shards import kept, selection
 from .errors import LABELS, PixelErrors
 
 WINDOW_FRAMES = 9

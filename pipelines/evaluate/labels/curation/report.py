@@ -5,10 +5,10 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
-from ....shared import files, output
-from ....shared.errors import InputError
-from ....shared.process import messages
-from .. import tables
+from .....shared import files, output
+from .....shared.errors import InputError
+from .....shared.process import messages
+from ... import tables
 from .errors import LABELS
 from .gain import MIN_CLIPS_FOR_INTERVALS
 

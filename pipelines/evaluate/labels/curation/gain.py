@@ -8,8 +8,8 @@ from typing import Any
 import numpy as np
 from jaxtyping import Float
 
-from ....shared.clip import AnnotatedClip
-from ..ground_truth.truth import GroundTruth
+from .....shared.clip import AnnotatedClip
+from ...ground_truth.truth import GroundTruth
 from .errors import LABELS, measure_errors
 from .weights import Verdicts, weigh_pixels
 

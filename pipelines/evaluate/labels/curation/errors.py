@@ -7,12 +7,12 @@ import numpy as np
 import torch
 from jaxtyping import Bool, Float, Int
 
-from ....shared import camera
-from ....shared.clip import KEY_STRIDE, AnnotatedClip
-from ....shared.geometry import metrics
-from ....shared.labels.weights import Weights
-from ..ground_truth.truth import GroundTruth, stack
-from ..labels.tracks import TruePoints, find_static_scale
+from .....shared import camera
+from .....shared.clip import KEY_STRIDE, AnnotatedClip
+from .....shared.geometry import metrics
+from .....shared.labels.weights import Weights
+from ...ground_truth.truth import GroundTruth, stack
+from ..tracks import TruePoints, find_static_scale
 
 MAX_PIXELS = 200_000
 """A label with more pixels in one clip is measured on a random sample of this size."""
