@@ -12,7 +12,7 @@ from ....shared import files, output, shards
 from ....shared.errors import InputError
 from ....shared.output import Output, kinds
 from ....shared.process import limits, messages
-from ....shared.shards import current, selection
+from ....shared.shards import absent, current, selection
 from ... import sources
 from ...engine import parallel
 from . import parts, report, worker
@@ -48,6 +48,8 @@ def audit(
         findings = stack.enter_context(output.write(to, kinds.AUDIT))
         findings.check_names((selection.FILE_NAME, report.PAGE))
         repaired = None if repair is None else stack.enter_context(output.write(repair, kinds.REPAIR))
+        if repaired is not None:
+            _check_repaired_clips_stay(repaired, wanted, source, is_sample=sample is not None)
         _audit_parts(wanted, findings, repaired, workers, address)
         summary, verdicts = report.write(findings, wanted, extent)
     messages.result(*report.describe(summary, verdicts, extent))
@@ -69,6 +71,23 @@ def _check_folders(source: str, to: str, repair: str | None) -> None:
     output.check(to, kinds.AUDIT, inputs=inputs)
     if repair is not None:
         output.check(repair, kinds.REPAIR, inputs=[*inputs, to])
+
+
+def _check_repaired_clips_stay(repaired: Output, wanted: Sequence[Part], source: str, *, is_sample: bool) -> None:
+    """Raises InputError if auditing only some of the source would delete or impoverish clips that were repaired earlier."""
+    unchanged = {part.key for part in wanted if repaired.is_up_to_date(part.key, part.fingerprint)}
+    whole = (key for key, result in repaired.results.items() if key.startswith("shards/") and repaired.is_whole(result))
+    replaced = [repaired.uri(f"{key}.tar") for key in whole if key not in unchanged]
+    if replaced and sources.parse_dataset(source) is None and absent.is_partial(source):
+        raise output.WorseResult(repaired.folder, ["complete shards of the dataset"])
+    if is_sample:
+        sampled = {name for part in wanted for name in (part.place, *part.clip_ids)}
+        rows = (row for tar in replaced for row in shards.read_index(tar).to_pylist())
+        if any(sampled.isdisjoint((row["clip_id"], row["source"])) for row in rows):
+            raise InputError(
+                f"{repaired.folder}: holds clips outside this sample, which would be deleted. "
+                "Leave out --sample, or choose another folder for --repair."
+            )
 
 
 def _audit_parts(

@@ -187,6 +187,18 @@ def test_changed_labels_are_audited_again(tmp_path: Path) -> None:
     assert len(list(Path(report, "shards").iterdir())) == 2
 
 
+@pytest.mark.slow
+def test_a_sample_of_repaired_clips_may_grow_but_not_shrink(tmp_path: Path) -> None:
+    clip = scene.tiny("lateral", frames=5)
+    out = write_run(tmp_path / "out", *(replace(clip, id=name) for name in "abc"))
+    report, repaired = str(tmp_path / "report"), str(tmp_path / "repaired")
+    for sample in (1, 2):
+        run.audit(out, report, sample=sample, repair=repaired, workers=1)
+    with pytest.raises(InputError, match="holds clips outside this sample"):
+        run.audit(out, report, sample=1, repair=repaired, workers=1)
+    assert len(shards.read_index(repaired)) == 2
+
+
 def test_a_sample_says_how_much_it_examined(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     clip = scene.tiny("lateral", frames=5)
     out = write_run(tmp_path / "out", *(replace(clip, id=name) for name in "abc"))
