@@ -43,10 +43,8 @@ def test_a_corrected_list_corrects_the_index_and_leaves_the_labels(
     run_annotate(listed, out)
     assert facts(out) == [("a", "", "CC0-1.0", 5.5)] * 2 + [("b", "", "MIT", None)] * 2
     said = capsys.readouterr().err
-    assert (
-        f"{listed}: no video has a caption, which training needs for prompts; `worldreel tools caption OUT` writes them "
-        "afterwards; columns that are not read: says" in said
-    )
+    assert "No video has a caption" in said
+    assert "columns are not read: says" in said
     tars = {path.name: path.read_bytes() for path in (out / "shards").glob("*.tar")}
 
     listed.write_text("path,caption,licence,clip_score\na.mp4,A man walks,CC0-1.0,0.25\nb.mp4,,CC-BY-4.0,\n")
