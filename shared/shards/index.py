@@ -144,7 +144,7 @@ def check_paths(table: pa.Table, uri: str, tar_bytes: int | None = None) -> pa.T
             outside = table[column].filter(pc.match_substring_regex(table[column], _OUTSIDE))  # pyright: ignore
             if len(outside):
                 raise InputError(
-                    f"{uri}: {column} {outside[0].as_py()!r} leads out of the folder, so this table is damaged or forged. Download it again."
+                    f"{uri}: {column} {outside[0].as_py()!r} leads out of the folder, so this table is damaged or forged."
                 )
     if "parts" in table.column_names and tar_bytes is not None:
         parts = table["parts"].combine_chunks().flatten()
