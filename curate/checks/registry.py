@@ -10,6 +10,7 @@ from pydantic import model_validator
 
 from ...shared.config import Config
 from ...shared.plugins import with_installed
+from ..check import Check
 from ..upgrade import Sampson, rename_checks
 
 _FIRST = (
@@ -48,12 +49,30 @@ def _found() -> dict[str, type[Config]]:
     return dict(sorted(classes.items(), key=lambda item: ranks.get(item[0], len(ranks))))
 
 
-@with_installed("checks", switched_on=True, ours=_found())
+_BUILT_IN = _found()
+
+
+def _yield_to_plug_ins(checks: dict[str, type[Config]], options: dict[str, Any]) -> dict[str, Any]:
+    """Switches off the default thresholds of built-in scores that a plug-in measures too, because its value replaces ours."""
+    plug_ins = [check for check in checks.values() if not issubclass(check, tuple(_BUILT_IN.values()))]
+    measuring = [check for check in plug_ins if getattr(check, "measure", None) is not Check.measure]
+    taken = {score for check in measuring for score in check.model_fields}
+    for name, check in _BUILT_IN.items():
+        given = options.get(name, {})
+        if checks[name] is check and isinstance(given, dict) and (scores := taken & check.model_fields.keys()):
+            options = options | {name: dict.fromkeys(scores) | given}
+    return options
+
+
+@with_installed("checks", switched_on=True, ours=_BUILT_IN)
 class Checks(Config):
     """The checks, each of which compares some of a clip's quality scores with thresholds. Set a check or a score to
     null to switch it off."""
 
     @model_validator(mode="before")
     @classmethod
-    def _with_former_names(cls, options: Any) -> Any:
-        return rename_checks(options)
+    def _resolve_names(cls, options: Any) -> Any:
+        if not isinstance(options, dict):
+            return options
+        checks = {name: type(field.default) for name, field in cls.model_fields.items()}
+        return _yield_to_plug_ins(checks, rename_checks(options))
