@@ -1,6 +1,8 @@
 """Released thresholds, recipes and selections keep their meaning."""
 
+import re
 import tarfile
+from copy import deepcopy
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -10,9 +12,10 @@ import pytest
 import yaml
 from pyarrow import parquet
 
-from tests.support.curation import curate_recipe, printed, row, write
+from tests.support.curation import curate_recipe, printed, row, selected, write
 from worldreel.curate import select
 from worldreel.pipelines import recipes
+from worldreel.pipelines.curate import decisions
 from worldreel.shared.labels.exclusions import ACROSS, LABELS, Frames
 from worldreel.shared.shards import kept, trust_columns
 
@@ -114,3 +117,33 @@ def test_a_selection_of_30c196c_keeps_its_stretches_and_its_hash() -> None:
     assert kept.exclusions_in(selected, Frames(4, 12)).labels == {"scene_flow", ACROSS}
     (text,) = trust_columns.fingerprints(pa.RecordBatch.from_pylist([selected])).to_pylist()
     assert text == "scene_flow{'scene_flow': [{'first': 0, 'last': 8}]}1,2"
+
+
+def test_a_selection_keeps_its_thresholds_until_the_defaults_are_asked_for(tmp_path: Path) -> None:
+    """One clip lies just beyond each threshold that the release stored, so any default that leaks in changes a verdict."""
+    stored = deepcopy(stored_recipe("27e8fa2"))
+    stored["checks"]["image"]["upscale"]["flag_above"] = 1.5
+    clips = []
+    expected = {}
+    for check, scores in stored["checks"].items():
+        for score in scores.keys() - {"large_size_error", "depth_held_out_alone"}:  # these two are derived
+            for name, threshold in (scores[score] or {}).items():
+                if threshold is not None:
+                    side = name.partition("_")[2]
+                    value = threshold + (0.0001 if side == "above" else -0.0001)
+                    clips.append(row(f"{score}-{name}", **{f"score_{score}": value}))
+                    expected[f"{score}-{name}"] = rf"{check}: {score} is \S+, {side} {threshold:g}"
+    out = write(tmp_path, clips)
+    select.curate(out, curate_recipe({}))
+    (tmp_path / "selection.yaml").write_text(yaml.safe_dump(stored))
+
+    def curate(recipe: str | None, *options: str) -> dict[str, dict[str, Any]]:
+        select.curate(out, decisions.resolve(out, recipe, options, None).recipe)
+        return selected(out)
+
+    for options in ([], ["min_frames=5"], []):
+        for clip_id, clip in curate(None, *options).items():
+            assert any(re.fullmatch(expected[clip_id], reason) for reason in clip["reasons"]), clip_id
+            assert clip["weight"] <= (0 if "-fail" in clip_id else 0.5 if "-flag" in clip_id else 1), clip_id
+        assert yaml.safe_load((tmp_path / "selection.yaml").read_text())["checks"] == stored["checks"]
+    assert curate("default")["upscale-flag_above"]["weight"] == 1
