@@ -3,7 +3,7 @@
 import logging
 import unicodedata
 from collections import defaultdict
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import replace
 from typing import NamedTuple
 
@@ -14,7 +14,7 @@ from ...shared import files, shards, tables
 from ...shared.errors import InputError
 from ...shared.files import addresses
 from ...shared.process import messages, terminal
-from ...shared.shards import absent
+from ...shared.shards import absent, removals
 from ...shared.shards.selection import selection_uri
 from ..config import CurateRecipe
 
@@ -65,7 +65,7 @@ def _read_list(out_uri: str, option: str, uri: str) -> ClipList:
     )
     if not ids and option == "keep_list":
         raise InputError(f"{uri}: keeps no clip of {out_uri}{example}. {expected}")
-    if not ids and unknown and not absent.is_partial(out_uri):
+    if unknown and unknown == names and not absent.is_partial(out_uri):
         raise InputError(f"{uri}: names only clips or videos that {out_uri} does not have{example}. {expected}")
     if not names:
         log.warning(terminal.plain(f"{uri}: drops no clip, because it lists none."))
@@ -76,25 +76,33 @@ def _read_list(out_uri: str, option: str, uri: str) -> ClipList:
 
 
 def _find(out_uri: str, uri: str, names: frozenset[str]) -> tuple[set[str], set[str]]:
-    """The IDs of the clips that the names stand for, and the names that stand for none."""
+    """Returns the IDs of the clips that the names match, and the names that match neither a present nor a removed
+    clip."""
     ids = set[str]()
     for table in shards.iter_index(out_uri, ["clip_id"]):
         ids.update(names.intersection(table["clip_id"].to_pylist()))
     if not (others := names - ids):
         return ids, set()
-    videos = _find_videos(out_uri, uri, others)
+    indexes = shards.iter_index(out_uri, ["source"])
+    present = (source for table in indexes for source in table["source"].drop_null().unique().to_pylist())
+    videos = {}
+    for name, fitting in _find_videos(present, uri, others).items():
+        if len(fitting) > 1:
+            raise InputError(
+                f"{uri}: {name} fits both {fitting[0]} and {fitting[1]}. Give a longer path to tell the videos apart."
+            )
+        videos[name] = fitting[0]
     sources = set(videos.values())
     for table in shards.iter_index(out_uri, ["clip_id", "source"]) if videos else ():
         ids.update(row["clip_id"] for row in table.to_pylist() if row["source"] in sources)
-    return ids, set(others - videos.keys())
+    unknown = set(others) - videos.keys() - removals.clip_ids(out_uri)
+    return ids, unknown - _find_videos(removals.videos(out_uri), uri, unknown).keys()
 
 
-def _find_videos(out_uri: str, uri: str, names: Collection[str]) -> dict[str, str]:
-    """Name -> source. A name is a path from the list's folder, or the end of a path. Raises InputError if it fits several."""
+def _find_videos(candidates: Iterable[str], uri: str, names: Collection[str]) -> dict[str, list[str]]:
+    """Maps each name that fits some videos to those videos. A name is a path from the list's folder, or the end of a path."""
     folder = files.absolute(uri).rpartition("/")[0]
-    sources = dict[str, str]()
-    for table in shards.iter_index(out_uri, ["source"]):
-        sources.update((_composed(source), source) for source in table["source"].drop_null().unique().to_pylist())
+    sources = {_composed(source): source for source in candidates}
     by_file_name = defaultdict[str, list[str]](list)
     for path in sorted(sources):
         by_file_name[path.rpartition("/")[2]].append(path)
@@ -103,12 +111,8 @@ def _find_videos(out_uri: str, uri: str, names: Collection[str]) -> dict[str, st
         whole = _composed(files.absolute(files.join(folder, name)))
         namesakes = by_file_name.get(whole.rpartition("/")[2], ())
         fitting = [whole] if whole in sources else [path for path in namesakes if path.endswith(_composed(f"/{name}"))]
-        if len(fitting) > 1:
-            raise InputError(
-                f"{uri}: {name} fits both {fitting[0]} and {fitting[1]}. Give a longer path to tell the videos apart."
-            )
         if fitting:
-            videos[name] = sources[fitting[0]]
+            videos[name] = [sources[path] for path in fitting]
     return videos
 
 

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from ...shared import files, shards, tables
 from ...shared.errors import InputError
 from ...shared.process import terminal
-from ...shared.shards import absent
+from ...shared.shards import absent, removals
 from ..check import DEPTH, GEOMETRY, MASKS, WHOLE_CLIP
 
 log = logging.getLogger(__name__)
@@ -56,7 +56,7 @@ def check_new(out_uri: str, marks: Mapping[str, str], uri: str | None) -> None:
     stored = read_stored(out_uri) or {}
     if not uri or marks.keys() <= stored.keys():
         return
-    unknown = set(marks) - stored.keys()
+    unknown = set(marks) - stored.keys() - removals.clip_ids(out_uri)
     for table in shards.iter_index(out_uri, ["clip_id"]):
         unknown.difference_update(table["clip_id"].to_pylist())
     if not unknown:

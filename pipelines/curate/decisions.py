@@ -1,13 +1,14 @@
 """The options and marks that `worldreel curate` works with: what was decided for OUT holds until it is revoked."""
 
 import json
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 import yaml
 
 from ...curate import upgrade
+from ...curate.check import RegionThresholds, thresholds_of
 from ...curate.config import CurateRecipe
 from ...curate.verdicts import clip_lists, reviews
 from ...shared import files
@@ -64,6 +65,7 @@ def resolve(
             notes.append(f"`--recipe` replaces the options of the previous run ({dropped}).")
 
     _check_addresses(recipe)
+    notes += _describe_implied_exclusions(recipe)
     revokes_all = recipe.reviews is None and any(override.startswith("reviews=") for override in overrides)
     earlier = {} if fresh or revokes_all else _read_marks(out, saved, notes)
     file = files.absolute(reviews_file) if reviews_file else recipe.reviews
@@ -73,6 +75,20 @@ def resolve(
         clips = "1 clip" if held == 1 else f"{held} clips"
         notes.append(f"Using your earlier reviews of {clips}. To forget them, add `--set reviews=null`.")
     return Decisions(recipe=recipe.changed(reviews=file), marks=marks, notes=notes)
+
+
+def _describe_implied_exclusions(recipe: CurateRecipe) -> Iterator[str]:
+    """Yields a note for each score of which the user set `flag_above`, but not the `exclude_above` that comes with it."""
+    for name, check in recipe.checks:
+        for score, thresholds in thresholds_of(check).items():
+            if not isinstance(thresholds, RegionThresholds) or thresholds.exclude_above is None:
+                continue
+            if thresholds.model_fields_set & {"flag_above", "exclude_above"} == {"flag_above"}:
+                yield (
+                    f"You set only flag_above for {score}, but exclude_above={thresholds.exclude_above:g} applies too, and "
+                    "excludes the affected labels from training. "
+                    f"To only flag clips, add `--set checks.{name}.{score}.exclude_above=null`."
+                )
 
 
 def _check_addresses(recipe: CurateRecipe) -> None:

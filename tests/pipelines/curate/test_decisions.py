@@ -1,17 +1,19 @@
 """What was decided for a run holds until it is revoked."""
 
 import json
+import shutil
 import threading
 from http.server import ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
 
-from tests.support.command import refusal, worldreel
+from tests.support.command import refusal, terminal_output, worldreel
 from tests.support.curation import row, selected, write
 from tests.support.servers.http_handler import Handler
 from worldreel.curate.verdicts import reviews
 from worldreel.pipelines.curate import decisions
+from worldreel.shared import shards
 from worldreel.shared.files import addresses, web
 
 
@@ -123,3 +125,33 @@ def test_a_bound_that_has_lost_its_effect_is_named(
     Path(out, "selection.yaml").write_text(stored)
     decisions.resolve(out, None, overrides, None)
     assert "without effect since: checks.network_depth.depth_agreement" in caplog.text
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("listed", ["clip_id", "source"])
+@pytest.mark.parametrize("removed", ["clip_id", "source"])
+def test_a_drop_list_still_matches_what_was_removed(listed: str, removed: str, annotated: Path, tmp_path: Path) -> None:
+    folder = shutil.copytree(annotated / "data", tmp_path / "out")
+    clips = [clip for clip in shards.read_index(folder).to_pylist() if clip["source"].endswith("good.mp4")]
+    write(folder, [row("other")])
+    drop_list = tmp_path / "drop.txt"
+    drop_list.write_text("\n".join(Path(clip[listed]).name for clip in clips))
+    before = kept(str(folder), f"--set=drop_list={drop_list}")
+    worldreel("remove", folder, *{clip[removed] for clip in clips})
+
+    assert "does not have" not in terminal_output("curate", folder)
+    assert kept(str(folder)) == before
+    drop_list.write_text("misspelled.mp4")
+    assert "misspelled.mp4" in refusal("curate", folder)
+
+
+@pytest.mark.parametrize(
+    ("thresholds", "is_announced"),
+    [("{flag_above: 0.3}", True), ("{flag_above: 0.3, exclude_above: 0.5}", False), ("{fail_above: 2}", False)],
+)
+@pytest.mark.parametrize("in_file", [True, False])
+def test_an_implied_exclusion_is_announced(out: str, thresholds: str, is_announced: bool, in_file: bool) -> None:
+    Path("mine.yaml").write_text(f"checks: {{body_size: {{size_error: {thresholds}}}}}")
+    option = "--recipe=mine.yaml" if in_file else f"--set=checks.body_size.size_error={thresholds}"
+    said = terminal_output("curate", out, "--dry-run", option)
+    assert ("--set checks.body_size.size_error.exclude_above=null" in said) == is_announced
