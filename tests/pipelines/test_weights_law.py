@@ -1,6 +1,6 @@
 """A law: for any scores, bounds and reviews, every consumer gets the weights that the manual promises.
 
-`judge` and `weigh` are a model of docs/curate.md and docs/targets.md that uses no code of the product.
+`judge` and `weigh` are a model of docs/curate.md and docs/training-targets.md that uses no code of the product.
 """
 
 import random

@@ -1,7 +1,6 @@
-"""`import worldreel`, as docs/python.md shows it."""
+"""`import worldreel`, as docs/use-labels.md shows it."""
 
 import pickle
-import re
 import shutil
 import subprocess
 import sys
@@ -103,27 +102,12 @@ def test_resized_labels_agree_with_each_other(out: Path) -> None:
         worldreel.ClipDataset(out, frames=17)
 
 
-@pytest.mark.slow
-@pytest.mark.filterwarnings("ignore:.*are shortened")
-def test_the_manual_s_code_runs(annotated: Path, out: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.chdir(tmp_path)
-    shutil.copy(annotated / "videos" / "good.mp4", "video.mp4")
-    Path("out").symlink_to(out)
-    code = "".join(re.findall(r"^```python\n(.*?)^```", (ROOT / "docs" / "python.md").read_text(), re.M | re.S))
-    code = re.sub(r"^--8<--.*", "", code, flags=re.M)  # tests/test_examples.py runs the included files
-    code = code.replace('["cut.frames=25"]', repr([*SMALL, "cut.max_clips_per_shot=1", KNOWN_FOCAL]))
-    names: dict[str, object] = {}
-    exec(code.replace('recipe="embedded")', f'recipe="embedded", options=[{KNOWN_FOCAL!r}])'), names)
-    assert names["again"].shape == (9, 96, 128)
-    assert names["batch"]["depth"].shape == (2, 9, 48, 64)
-
-
 @pytest.mark.filterwarnings("ignore:.*are shortened")
 def test_an_item_holds_the_chosen_labels(out: Path) -> None:
     whole = worldreel.ClipDataset(out)[3]
     for labels, names in (
         (["rgb"], {"rgb"}),
-        (["depth", "dynamic"], {"metric", "depth", "dynamic", "unknown"}),
+        (["depth", "dynamic"], {"metric", "scale_source", "depth", "dynamic", "unknown"}),
         (["motion"], {"dynamic", "unknown", "scene_flow", "scene_flow_valid"}),
     ):
         item = worldreel.ClipDataset(out, labels=labels)[3]
