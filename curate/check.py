@@ -23,7 +23,7 @@ OUTCOMES: tuple[Outcome, ...] = ("pass", "flag", "fail")
 """The outcomes of a check, from best to worst."""
 
 EFFECTS = ("fail", "exclude", "flag", "note")
-"""What a bound can do, the strongest first: reject the clip, exclude a region, draw it less often, or only report."""
+"""What a threshold can do, the strongest first: reject the clip, exclude a region, sample it less often, or only report."""
 
 WHOLE_CLIP = with_dependents("video")
 FLOW = with_dependents("flow")
@@ -32,7 +32,8 @@ DEPTH = with_dependents("depth")
 MASKS = with_dependents("dynamic")
 SCENE_FLOW = ("scene_flow",)
 ALONG_RAY = ("scene_flow_along",)
-"""Values for `Check.doubts`. `WHOLE_CLIP` leaves nothing of a clip. `ALONG_RAY` leaves scene flow across the ray."""
+"""Values for `Check.doubts`. `WHOLE_CLIP` drops the clip. `ALONG_RAY` excludes only the scene flow along the viewing
+ray."""
 
 INSTANCE_SEPARATOR = "#"
 """The separator in `NAME#ID`, under which the score of one instance is stored. The threshold of `NAME` judges it."""
@@ -40,7 +41,7 @@ MAX_INSTANCES = 256
 """The number of instance IDs with scores of their own, each a column of the index. Higher IDs count only for the whole clip."""
 
 FAST_PX = 20.0
-"""The flow, in px a frame at 720 wide, above which errors are judged relative to the flow. Chosen on `mujoco:100-111`: with 20,
+"""The flow, in px per frame at 720 wide, above which errors are judged relative to the flow. Chosen on `mujoco:100-111`: with 20,
 scene flow that is 5 % off stays below 1.2 px, and scene flow that is 100 % off above 3.7."""
 
 
@@ -69,14 +70,15 @@ class Thresholds(Config):
     """A clip fails the check if its score is above this value."""
 
     follower: ClassVar[str] = ""
-    """The bound that is loosened along with `flag_above`, which had its effect in an earlier release."""
+    """The name of the threshold that rises with `flag_above`. In an earlier release, `flag_above` had that
+    threshold's effect."""
 
     def follow(self, flag: float | None) -> float | None:
         """The value of the `follower` of these default thresholds, if a user sets only `flag_above`."""
         return None if flag is None else max(flag, getattr(self, self.follower))
 
     def bounds(self) -> list[Threshold]:
-        """The bounds that are set, the strongest first."""
+        """The thresholds that are set, the strongest first."""
         return [
             Threshold(effect, side, value)
             for effect in EFFECTS
@@ -107,9 +109,9 @@ class NoteThresholds(Thresholds):
     always_shown: ClassVar = (follower,)
 
 
-def error_above(bound: float) -> Thresholds:
-    """The thresholds of a score that measures an error: it rejects above the bound, and flags above two thirds of it."""
-    return Thresholds(flag_above=float(f"{bound * 2 / 3:.2g}"), fail_above=bound)
+def error_above(threshold: float) -> Thresholds:
+    """The thresholds of a score that measures an error: it rejects above the threshold, and flags above two thirds of it."""
+    return Thresholds(flag_above=float(f"{threshold * 2 / 3:.2g}"), fail_above=threshold)
 
 
 class Check(Config):
@@ -141,24 +143,24 @@ class Check(Config):
     @model_validator(mode="before")
     @classmethod
     def _complete_scores(cls, options: Any) -> Any:
-        """Completes the scores whose bounds are given together, as in a file, as `implied_by` does for `--set`."""
+        """Completes the scores whose thresholds are given together, as in a file, as `implied_by` does for `--set`."""
         if not isinstance(options, dict):
             return options
         completed = {exception: None for score, exception in cls.exceptions.items() if score in options} | options
         for score, given in options.items():
             default = cls._with_follower(score)
-            bounds = given.model_dump(exclude_defaults=True) if type(given) is Thresholds else given
-            if default and isinstance(bounds, dict) and _sets_flag_alone(bounds):
-                completed[score] = {default.follower: default.follow(bounds["flag_above"])} | bounds
+            values = given.model_dump(exclude_defaults=True) if type(given) is Thresholds else given
+            if default and isinstance(values, dict) and _sets_flag_alone(values):
+                completed[score] = {default.follower: default.follow(values["flag_above"])} | values
         return completed
 
     def implied_by(self, path: str, value: Any) -> dict[str, Any]:
-        score, _, bound = path.partition(".")
-        if score in self.exceptions and bound in ("", "fail_above"):
+        score, _, threshold = path.partition(".")
+        if score in self.exceptions and threshold in ("", "fail_above"):
             return {self.exceptions[score]: None}
         default = self._with_follower(score)
         before = dict(self).get(score)
-        if bound != "flag_above" or not default or not before or not isinstance(value, int | float | None):
+        if threshold != "flag_above" or not default or not before or not isinstance(value, int | float | None):
             return {}
         follower = getattr(before, default.follower)
         was_chosen = follower not in (getattr(default, default.follower), default.follow(before.flag_above))
@@ -181,14 +183,14 @@ class Check(Config):
         return {}
 
 
-def _sets_flag_alone(bounds: dict[str, Any]) -> bool:
-    """Whether the bounds have a number for `flag_above`. Stored recipes name every bound, and mean just what they say."""
-    return isinstance(bounds.get("flag_above"), int | float) and not bounds.keys() >= Thresholds.model_fields.keys()
+def _sets_flag_alone(values: dict[str, Any]) -> bool:
+    """Whether the thresholds have a number for `flag_above`. Stored recipes name every threshold, and mean just what they say."""
+    return isinstance(values.get("flag_above"), int | float) and not values.keys() >= Thresholds.model_fields.keys()
 
 
-def is_beyond(scores: Float[np.ndarray, " N"], side: Side, bound: float) -> Bool[np.ndarray, " N"]:
-    """True where a score violates the bound; False for NaN, which means not measured."""
-    return scores < bound if side == "below" else scores > bound
+def is_beyond(scores: Float[np.ndarray, " N"], side: Side, threshold: float) -> Bool[np.ndarray, " N"]:
+    """True where a score violates the threshold; False for NaN, which means not measured."""
+    return scores < threshold if side == "below" else scores > threshold
 
 
 def thresholds_of(check: Config | None) -> dict[str, Thresholds]:
@@ -204,7 +206,9 @@ def meaning(check: Config, score: str, side: Side) -> tuple[tuple[str, ...], str
         return WHOLE_CLIP, check.content[score][side == "above"]
     field = type(check).model_fields.get(score)
     bad_sides = (
-        {bound.side for bound in field.default.bounds()} if field and isinstance(field.default, Thresholds) else set()
+        {threshold.side for threshold in field.default.bounds()}
+        if field and isinstance(field.default, Thresholds)
+        else set()
     )
     if field is None or (bad_sides and side not in bad_sides):  # a score of the user's, or a small error
         return WHOLE_CLIP, f"the score {score} is {side} its threshold"
@@ -217,7 +221,7 @@ def meaning(check: Config, score: str, side: Side) -> tuple[tuple[str, ...], str
 
 
 def describe_thresholds(check: Config, score: str, *, all_fail: bool) -> list[str]:
-    """A line for each effect that the bounds of a score have, set or not. `all_fail` stands for `keep=pass`."""
+    """A line for each effect that the thresholds of a score have, set or not. `all_fail` stands for `keep=pass`."""
     thresholds = dict(check).get(score)
     if not isinstance(thresholds, Thresholds):
         return []
@@ -250,9 +254,9 @@ def _describe_effect(effect: str, labels: tuple[str, ...]) -> str:
 
 
 def rejecting_thresholds(checks: Config) -> Iterator[tuple[str, str, Side, float]]:
-    """(Check, score, side, bound) of every bound that rejects clips."""
+    """(Check, score, side, threshold) of every threshold that rejects clips."""
     for name, check in checks:
         for score, thresholds in thresholds_of(check).items():
-            for effect, side, bound in thresholds.bounds():
+            for effect, side, threshold in thresholds.bounds():
                 if effect == "fail":
-                    yield name, score, side, bound
+                    yield name, score, side, threshold

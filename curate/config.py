@@ -187,5 +187,5 @@ class CurateRecipe(Config):
 
 def checks_for(checks: Checks, entry: PerSource) -> Checks:
     """The checks with the entry's thresholds. Raises InputError for one that does not exist."""
-    overrides = [f"{path}={'null' if bound is None else bound}" for path, bound in entry.set.items()]
+    overrides = [f"{path}={'null' if threshold is None else threshold}" for path, threshold in entry.set.items()]
     return load(Checks, checks, overrides)

@@ -1,7 +1,7 @@
-"""Stretches: the parts of a clip that get verdicts of their own, so that one bad frame does not cost the whole clip.
+"""Divides a clip into frame ranges that are judged separately, so that one bad frame does not cost the whole clip.
 
-A score that is measured for each stretch is stored as `NAME@0`, `NAME@1`, ..., and `NAME` is the worst of these. Neighboring
-stretches share a frame, so every step from one frame to the next belongs to exactly one.
+A score that is measured for each range is stored as `NAME@0`, `NAME@1` and so on, and `NAME` is the worst of these.
+Neighboring ranges share a frame, so each step from one frame to the next belongs to exactly one range.
 """
 
 import functools
@@ -14,18 +14,18 @@ from jaxtyping import Float
 from ..shared.labels.exclusions import Frames, other_frames
 
 STEPS = 8
-"""The length of a stretch in steps between frames. It then has 9 frames, the fewest that can be trained on."""
+"""The length of a frame range in steps between frames. It then has 9 frames, the fewest that can be trained on."""
 MAX_RANGES = 12
-"""The most stretches of a clip, because each is a column of the index. Long clips get longer stretches."""
+"""The maximum number of ranges in a clip, because each is a column of the index. Long clips get longer ranges."""
 SEPARATOR = "@"
 ALL = 2**MAX_RANGES - 1
-"""The set of all stretches of a clip. A set of stretches is an integer with one bit for each."""
+"""The set of all frame ranges of a clip. A set of frame ranges is an integer with one bit for each."""
 ABSENT = -1
-"""In place of a set of stretches: the clip does not have the label."""
+"""In place of a set of frame ranges: the clip does not have the label."""
 
 
 def split(num_frames: int) -> list[Frames]:
-    """The stretches of a clip. The last one also takes the steps that are left over."""
+    """The frame ranges of a clip. The last one also takes the steps that are left over."""
     steps = max(num_frames - 1, 0)
     length = STEPS * max(1, math.ceil(steps // STEPS / MAX_RANGES))
     firsts = [length * number for number in range(max(1, steps // length))]
@@ -39,7 +39,7 @@ def score_names(score: str) -> list[str]:
 def worst_steps(
     score: str, of_steps: Float[np.ndarray, " P"], worst: Callable[[Iterable[float]], float] = max
 ) -> dict[str, float]:
-    """The scores to store for a value of each step: the worst of each stretch, and of the clip. NaN is not measured."""
+    """The scores to store for a value of each step: the worst of each frame range, and of the clip. NaN is not measured."""
     scores = {}
     for name, (first, last) in zip(score_names(score), split(len(of_steps) + 1)):
         if measured := [value for value in of_steps[first:last].tolist() if math.isfinite(value)]:
@@ -49,7 +49,8 @@ def worst_steps(
 
 @functools.lru_cache(maxsize=1 << 16)
 def lost_frames(failed: int, num_frames: int) -> tuple[Frames, ...]:
-    """The frames that are in no passing stretch; all if most stretches fail, because the rest may pass by luck."""
-    stretches = split(num_frames)
-    good = [stretch for number, stretch in enumerate(stretches) if not failed >> number & 1]
-    return tuple(other_frames(good if 2 * len(good) >= len(stretches) else (), num_frames))
+    """Returns the frames that are in no passing range. If most ranges fail, all frames are lost: the rest may pass
+    by luck."""
+    ranges = split(num_frames)
+    good = [frame_range for number, frame_range in enumerate(ranges) if not failed >> number & 1]
+    return tuple(other_frames(good if 2 * len(good) >= len(ranges) else (), num_frames))

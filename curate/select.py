@@ -1,7 +1,7 @@
-"""From scores and thresholds to a selection: which clips are kept, how often they are drawn, and why the others are not.
+"""From scores and thresholds to a selection: which clips are kept, how often they are sampled, and why the others are not.
 
 One pass over the indexes judges every clip by its own row, and gives the rows to a sort by the clip's hash. Then follows what
-depends on all clips (duplicates, splits, mixture), and the sorted rows are written. Shards are opened only to verify copies.
+depends on all clips (duplicates, splits, mixture), and the sorted rows are written. Shards are opened only to verify duplicates.
 Memory stays bounded: some 150 bytes a clip, 1.5 kB to search its sketch, and the sort's share. The same clips give the same
 selection, whatever files and order they come in.
 """
@@ -28,12 +28,12 @@ from . import frame_ranges
 from .check import OUTCOMES
 from .config import Best, CurateRecipe
 from .corpus import facets
-from .corpus.copies import stored
+from .corpus.duplicates import stored
 from .corpus.ranking import Corpus
 from .corpus.sorted_rows import Hashes, SortedRows, hash_texts
 from .corpus.splits import Splitter
 from .report.summary import Evaluation, Sample, Summary
-from .verdicts import clip_lists, quality, removed_copies, reviews, rules, unjudged
+from .verdicts import clip_lists, quality, removed_duplicates, reviews, rules, unjudged
 from .verdicts.rules import FAIL, JUDGED, JudgedTable
 
 BATCH = 50_000
@@ -49,7 +49,7 @@ _COMPLEXITY = {"parallax": 1.0, "rot_angle_rad": 1.0, "motion_strength": 30.0}
 
 
 class _Used(NamedTuple):
-    """The sorted hashes of the clips that a selection keeps, and of those that are usable in part."""
+    """The sorted hashes of the clips that a selection keeps, and of those that are partly usable."""
 
     kept: UInt64[np.ndarray, " K"]
     partial: UInt64[np.ndarray, " P"]
@@ -62,9 +62,10 @@ def curate(
     to: str | None = None,
     marks: Mapping[str, str] | None = None,
 ) -> Summary:
-    """Write the selection, its options and its marks into OUT, or into the folder `to`; return the statistics.
+    """Write the selection, its options and its marks into the dataset folder, or into the folder `to`; return the statistics.
 
-    `dry_run` writes nothing. `marks` are all that people said of clips; None: those of OUT and of the recipe's reviews.
+    `dry_run` writes nothing. `marks` are all that people said of clips; None: those of the dataset folder and of the
+    recipe's reviews.
 
     Raises InputError if there is no annotated clip, or a dataset of the mixture has no clip that is kept.
     """
@@ -102,7 +103,7 @@ def _select(out_uri: str, recipe: CurateRecipe, marks: Mapping[str, str], target
             )
         unjudged.check_names(out_uri, summary.not_judged_by, summary.status["annotated"])
         corpus.decide()
-        splitter.decide(corpus.copies)
+        splitter.decide(corpus.duplicates)
         summary.failed_by.update(corpus.rejected_by)
         decided = _decided_tables(rows, corpus, splitter, recipe, summary, _used_before(target))
         if dry_run:
@@ -134,7 +135,7 @@ def _judged_tables(out_uri: str, recipe: CurateRecipe, marks: Mapping[str, str])
         *(SCORE + score for score in _COMPLEXITY),
     }
     lists = clip_lists.read(out_uri, recipe)
-    removed_originals = removed_copies.read(out_uri)
+    removed_originals = removed_duplicates.read(out_uri)
     for index in _batches(shards.iter_index(out_uri, columns)):
         yield rules.judge(index, recipe, marks, lists, removed_originals)
 
@@ -177,7 +178,7 @@ def _selection_rows(
         table,
         shard=pc.binary_join_element_wise(prefix, judged.table["shard"], ""),  # pyright: ignore[reportAttributeAccessIssue]
         level=judged.levels(),
-        weight=judged.draw_weights(recipe.flagged_weight),
+        weight=judged.sampling_weights(recipe.flagged_weight),
         reasons=judged.reasons(),
         **_per_case(_kept_frames, [CURATED.field("kept_frames")], num_frames, failed),
         **_per_case(_encode_labels, trust_columns.OF_LABELS, num_frames, judged.excluded()),
@@ -292,7 +293,7 @@ def _decide(clip: UInt64[np.ndarray, " N"], table: pa.Table, corpus: Corpus, rec
 
 
 def _long_enough(kept: pa.ListArray, is_used: Bool[np.ndarray, " N"], min_frames: int) -> pa.ListArray:
-    """The stretches of kept frames that are long enough, of the clips that are used."""
+    """The ranges of kept frames that are long enough, of the clips that are used."""
     flat = kept.flatten()
     row = kept.value_parent_indices().to_numpy()
     stays = is_used[row] & (flat.field("last").to_numpy() - flat.field("first").to_numpy() + 1 >= min_frames)

@@ -15,7 +15,7 @@ _FLAGS_OF_0AA322A = {
     ("held_out", "depth_held_out"): ("flag_above", "exclude_above"),
     ("body_size", "size_error"): ("flag_above", "exclude_above"),
 }
-"""The bounds that `flag_above` of these scores stood for in that release."""
+"""The thresholds that `flag_above` of these scores stood for in that release."""
 
 
 class Sampson(Check):
@@ -32,7 +32,7 @@ class Sampson(Check):
 
 
 class FormerRigidFlow(Check):
-    """Scores of `rigid_flow` that did not predict the errors of filmed clips. Clips that have them are still judged by them."""
+    """Scores of `rigid_flow` that did not predict the errors of real clips. Clips that have them are still judged by them."""
 
     rigid_flow_p90_px: Thresholds | None = Thresholds(flag_above=10.0)
     """The 90th percentile of the reprojection error between consecutive frames. Only clips labeled by older versions
@@ -74,21 +74,21 @@ class FormerHeldOut(Check):
 
 
 def convert_recipe(options: Any) -> Any:
-    """Gives a recipe that 0aa322a wrote the bounds with which it has the same effects today.
+    """Gives a recipe that 0aa322a wrote the thresholds with which it has the same effects today.
 
-    Only that release wrote `pixels.soft_weights` together with exactly four bounds for these scores.
+    Only that release wrote `pixels.soft_weights` together with exactly four thresholds for these scores.
     """
     if _find(options, "pixels", "soft_weights") is None:
         return options
     for (check, score), names in _FLAGS_OF_0AA322A.items():
-        bounds = _find(options, "checks", check, score)
-        if not isinstance(bounds, dict) or bounds.keys() != Thresholds.model_fields.keys():
+        thresholds = _find(options, "checks", check, score)
+        if not isinstance(thresholds, dict) or thresholds.keys() != Thresholds.model_fields.keys():
             continue
-        changes: dict[str, Any] = {score: {"flag_above": None} | dict.fromkeys(names, bounds["flag_above"])}
-        if (score, bounds["fail_above"]) == ("depth_held_out", 0.16):
+        changes: dict[str, Any] = {score: {"flag_above": None} | dict.fromkeys(names, thresholds["flag_above"])}
+        if (score, thresholds["fail_above"]) == ("depth_held_out", 0.16):
             changes["depth_held_out_alone"] = {"fail_above": 0.105}
-        if (score, bounds["fail_above"]) == ("size_error", 1.4):
-            flag = 1.4 if bounds["flag_above"] is None else min(bounds["flag_above"], 1.4)
+        if (score, thresholds["fail_above"]) == ("size_error", 1.4):
+            flag = 1.4 if thresholds["flag_above"] is None else min(thresholds["flag_above"], 1.4)
             changes = {
                 score: {"fail_above": None} | dict.fromkeys(names, flag),
                 "large_size_error": {"fail_above": 1.4},
@@ -100,11 +100,11 @@ def convert_recipe(options: Any) -> Any:
 
 
 def _convert_source(entry: Any, gate: str, names: tuple[str, ...]) -> Any:
-    bounds = _find(entry, "set")
+    thresholds = _find(entry, "set")
     flag = f"{gate}.flag_above"
-    if not isinstance(bounds, dict) or flag not in bounds:
+    if not isinstance(thresholds, dict) or flag not in thresholds:
         return entry
-    return _merge(entry, {"set": {flag: None} | {f"{gate}.{name}": bounds[flag] for name in names}})
+    return _merge(entry, {"set": {flag: None} | {f"{gate}.{name}": thresholds[flag] for name in names}})
 
 
 def rename_checks(options: Any) -> Any:

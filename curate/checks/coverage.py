@@ -53,8 +53,8 @@ class Coverage(Check):
         depth = view.clip.depth
         is_of_network = "depth_gap_frames" in view.clip.scores
         if is_of_network and depth is not None and depth.confidence is not None and view.clip.motion is not None:
-            is_doubted = depth.valid & (depth.confidence < LOW_CONFIDENCE) & view.clip.motion.static()
-            scores["doubted_cover"] = float(is_doubted.mean())
+            is_unreliable = depth.valid & (depth.confidence < LOW_CONFIDENCE) & view.clip.motion.static()
+            scores["doubted_cover"] = float(is_unreliable.mean())
         if view.clip.flow is not None and view.clip.flow.uncertainty is not None:
             uncertainty = view.grid(view.clip.flow.uncertainty)
             scores["uncertainty"] = float(uncertainty.mean())

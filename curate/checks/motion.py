@@ -19,7 +19,7 @@ STRAY_SHARE = MIN_MASK / 4
 DERIVED_MASKS = ("motion_unet(", "rigid(")
 """The beginnings of the sources of masks that mark what the cameras do not explain."""
 MIN_DETECTED = 0.6
-"""The least `mask_detected` at which derived masks are trusted although their cameras are not."""
+"""The least `mask_detected` at which derived masks are usable although their cameras are not."""
 GAP_FRAMES = 4
 """The radius, in frames, of the test for lost masks: a mask is lost if it is larger both before and after."""
 

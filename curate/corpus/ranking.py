@@ -14,13 +14,14 @@ from ...shared.errors import InputError
 from ...shared.process.terminal import number
 from ...shared.shards.index import distinct_texts
 from ...shared.shards.kept import NAMED_CLIPS
-from ...shared.shards.selection import COPY_OF
+from ...shared.shards.selection import DUPLICATE_OF
 from ..check import OUTCOMES
 from ..config import Best, CurateRecipe, Duplicates
 from ..verdicts.rules import JudgedTable, column
-from . import balance, duplicates, facets, search, withheld
-from .copies import proposals, stored
-from .copies.finder import Finder
+from . import balance, facets, search, withheld
+from .duplicates import proposals, stored
+from .duplicates.finder import Finder
+from .duplicates.hashes import follow_to_roots, group_alike
 from .similar import Embeddings
 from .sorted_rows import Hashes, hash_texts
 
@@ -35,7 +36,7 @@ class Corpus:
     """The decisions that need all clips. Call `add` for every table, then `decide` once, and `close` to free temporary files."""
 
     def __init__(self, out_uri: str, recipe: CurateRecipe, *, may_write: bool = False) -> None:
-        """With `may_write`, comparisons of frames are remembered in OUT."""
+        """With `may_write`, comparisons of frames are remembered in the dataset folder."""
         self._stored = stored.StoredClips(out_uri, may_write=may_write)
         self._recipe = recipe
         self._columns: dict[str, list[np.ndarray]] = {}
@@ -48,7 +49,7 @@ class Corpus:
         """Sorted hashes of the kept clips, and their factors."""
         self._mixture_factors: dict[str, float] = {}
         self.rejected_by: Counter[str] = Counter()
-        self.copies = np.zeros((0, 2), np.uint64)
+        self.duplicates = np.zeros((0, 2), np.uint64)
         """The hashes of the pairs of sources that share footage."""
 
     def close(self) -> None:
@@ -91,7 +92,7 @@ class Corpus:
             "has_phash": phash.is_valid().to_numpy(zero_copy_only=False),
             "embedding": position[alive].astype(np.int32),
             "level": level[alive],
-            "weight": judged.draw_weights(self._recipe.flagged_weight)[alive],
+            "weight": judged.sampling_weights(self._recipe.flagged_weight)[alive],
             "quality": quality[alive],
             "seconds": (table["num_frames"].to_numpy() / table["fps"].to_numpy()).astype(np.float32),
             "fps": table["fps"].to_numpy(),
@@ -131,16 +132,18 @@ class Corpus:
             factors = balance.factors(weight[rows], groups, recipe.balance.max_factor)
             self._balanced = columns["clip"][rows], factors.astype(np.float32)
             weight[rows] *= factors
-        drawn = {name: float(weight[columns["dataset"] == code].sum()) for name, code in self._dataset_codes.items()}
+        weight_of = {
+            name: float(weight[columns["dataset"] == code].sum()) for name, code in self._dataset_codes.items()
+        }
         for name in recipe.mixture:
-            if not drawn.get(name):
-                there = ", ".join(sorted(name for name, number in drawn.items() if number)) or "none at all"
+            if not weight_of.get(name):
+                there = ", ".join(sorted(name for name, number in weight_of.items() if number)) or "none at all"
                 raise InputError(
                     f"mixture: asks for {name}, but no clip of that dataset is kept. Datasets with kept clips: {there}."
                 )
         shares = sum(recipe.mixture.values())
-        total = sum(drawn.values())
-        self._mixture_factors = {n: share / shares * total / drawn[n] for n, share in recipe.mixture.items()}
+        total = sum(weight_of.values())
+        self._mixture_factors = {n: share / shares * total / weight_of[n] for n, share in recipe.mixture.items()}
 
     def rejections(self, clip: Hashes) -> Iterator[tuple[int, str]]:
         """Row and reason of each of these clips that is a duplicate, or beyond a cap."""
@@ -165,16 +168,16 @@ class Corpus:
                 self._reject(columns, kept, rows[total > amount], f"best: not among the best {amount:.10g} {unit}")
 
     def _reject_duplicates(self, columns: Columns, kept: np.ndarray, config: Duplicates) -> None:
-        """Perceptual hashes propose copies, then the sketches and embeddings of the clips that are left. The frames decide."""
+        """Perceptual hashes propose duplicates, then the sketches and embeddings of the clips that are left. The frames decide."""
         source = columns["clip" if config.within_source else "source"]
         takes_part = (kept | ~columns["is_chosen"]) & (columns["has_phash"] | (columns["embedding"] >= 0))
         if len(np.unique(source[takes_part])) < 2:
             return
         self._stored.finish(takes_part)
-        order_by = partial(_rank_copies, columns, takes_part)
+        order_by = partial(_rank_duplicates, columns, takes_part)
         finder = Finder(self._stored, order_by, source, columns["fps"], columns["withheld"], columns["barred_by"])
         rows = finder.remaining(columns["has_phash"])
-        group = duplicates.group_alike(columns["phash"][rows], config.max_distance_bits)
+        group = group_alike(columns["phash"][rows], config.max_distance_bits)
         finder.examine_withheld(rows, group)
         is_free = finder.barred[rows] == 0
         finder.examine(rows[is_free][proposals.with_leaders(group[is_free], 1)])
@@ -184,7 +187,7 @@ class Corpus:
             positions = columns["embedding"][rows].astype(np.int64)
             alike = self._embeddings.originals(positions, source[rows], config.min_similarity)
             parent = np.where(alike >= 0, alike, np.arange(len(rows)))
-            group = duplicates.follow_to_roots(parent)
+            group = follow_to_roots(parent)
             finder.examine_withheld(rows, group, may_be_cropped=True)
             leaders = proposals.with_leaders(group, _EMBEDDING_CANDIDATES)
             finder.examine(np.r_[rows[leaders], np.c_[rows, rows[parent]]], may_be_cropped=True)
@@ -194,16 +197,16 @@ class Corpus:
                 f"The first error was: {errors[min(errors)]}"
             )
         # Two dropped clips relate no videos: they may be a title that a whole channel shares.
-        self.copies = columns["source"][finder.overlaps[kept[finder.overlaps].any(axis=1)]]
+        self.duplicates = columns["source"][finder.overlaps[kept[finder.overlaps].any(axis=1)]]
         self._reject_found(columns, kept, finder)
 
     def _reject_found(self, columns: Columns, kept: np.ndarray, finder: Finder) -> None:
-        """Rejects barred clips and copies, and names the clips that show dropped footage."""
+        """Rejects barred clips and duplicates, and warns about the clips that show dropped footage."""
         shows_dropped = np.flatnonzero(finder.barred & withheld.DROPPED)
         for is_found, reason in (
             (finder.barred & withheld.DROPPED, "dropped: shows footage of "),
             (finder.barred, "splits: shows held-out footage of "),
-            (finder.original >= 0, COPY_OF),
+            (finder.original >= 0, DUPLICATE_OF),
         ):
             rows = np.flatnonzero(kept & (is_found > 0))
             self._reject(columns, kept, rows, reason, finder.original[rows])
@@ -223,7 +226,8 @@ class Corpus:
         )
 
     def _warn(self, pairs: proposals.Pairs, finding: str, advice: str) -> None:
-        """Counts the first clips of these pairs, and names some pairs."""
+        """Warns about the first clips of these pairs, with some examples. `finding` has a placeholder for their
+        number."""
         if not len(pairs):
             return
         ids = pa.chunked_array(self._ids, pa.string())
@@ -260,10 +264,10 @@ def _find(hashes: UInt64[np.ndarray, " K"], clip: Hashes) -> tuple[Int64[np.ndar
     return rows, indices[rows]
 
 
-def _rank_copies(
+def _rank_duplicates(
     columns: Columns, takes_part: Bool[np.ndarray, " N"], source_pixels: np.ndarray
 ) -> Int64[np.ndarray, " M"]:
-    """These rows in the order in which copies are preferred; see `Duplicates`. A dropped clip displaces no other."""
+    """These rows in the order in which duplicates are preferred; see `Duplicates`. A dropped clip displaces no other."""
     is_chosen = takes_part & columns["is_chosen"]
     source = np.unique(columns["source"], return_inverse=True)[1]
     source_seconds = np.bincount(source, columns["seconds"] * is_chosen).astype(np.float32)[source]
@@ -281,7 +285,7 @@ def _rank_copies(
 
 
 def _faults(table: pa.Table, is_partial: np.ndarray) -> Int8[np.ndarray, " N"]:
-    """A sort key, smaller for the better copy. Worst first: doubtful labels, no caption, a model's caption."""
+    """A sort key, smaller for the better duplicate. Worst first: unreliable labels, no caption, a model's caption."""
     has_caption, is_by_model = (
         pc.greater(pc.utf8_length(table[name]), 0).fill_null(False).to_numpy()  # pyright: ignore[reportAttributeAccessIssue]
         for name in ("caption", "caption_source")

@@ -1,4 +1,4 @@
-"""Near-duplicates by embedding: copies that were re-encoded, cropped or mirrored, which a perceptual hash misses.
+"""Near-duplicates by embedding: duplicates that were re-encoded, cropped or mirrored, which a perceptual hash misses.
 
 Embeddings wait in a temporary file. FAISS proposes neighbors from short codes, and the whole embeddings confirm them. Its cells
 grow in number with the clips and are themselves found through a graph, so the time per clip stays about the same.
@@ -26,7 +26,7 @@ Rows = Int64[np.ndarray, " N"]
 
 
 class Embeddings:
-    """Takes the embeddings of any number of clips, and finds those that are copies of others. `close` removes its file."""
+    """Takes the embeddings of any number of clips, and finds those that are duplicates of others. `close` removes its file."""
 
     def __init__(self) -> None:
         self._file = tempfile.TemporaryFile(prefix="worldreel-curate-")  # noqa: SIM115
@@ -42,7 +42,7 @@ class Embeddings:
         return np.arange(self._count - len(vectors), self._count)
 
     def originals(self, ranked: Rows, groups: UInt64[np.ndarray, " N"], min_similarity: float) -> Rows:
-        """The index of the best earlier clip that each one is a copy of, or -1. `ranked` has their positions, best clip first.
+        """The index of the best earlier clip that each one is a duplicate of, or -1. `ranked` has their positions, best clip first.
 
         Clips of one group are not compared. Raises InputError if FAISS is not installed.
         """
@@ -60,9 +60,9 @@ class Embeddings:
                 is_apart = groups[begin + own] != groups[other]
                 own = own[is_apart]
                 other = other[is_apart]
-                is_copy = np.einsum("ne,ne->n", queries[own], vectors[ranked[other]]) >= min_similarity
-                own = begin + own[is_copy]
-                other = other[is_copy]
+                is_duplicate = np.einsum("ne,ne->n", queries[own], vectors[ranked[other]]) >= min_similarity
+                own = begin + own[is_duplicate]
+                other = other[is_duplicate]
                 np.minimum.at(original, np.maximum(own, other), np.minimum(own, other))
         return np.where(original < len(ranked), original, -1)
 

@@ -1,10 +1,13 @@
-"""Which videos are held out. Each video has a key, and the key, the seed and the shares give its split.
+"""Assigns videos to splits. Each video has a key, which determines its split together with the seed and the split
+fractions.
 
-A video keeps the key that it has in the present selection, also if its file changes: held-out footage that was encoded again must
-not enter training. A new one takes that of its copies and its group, or else a hash of its content, so its path does not matter.
-The scenes of datasets have no such hash, and use the path at which they were first seen.
-A split that a folder, a list or a publication gives goes before the key. With `given=auto`, a given `train` does not
-prevent a held-out split that no video is given, nor one that the video already has by its key.
+A video keeps the key that it has in the current selection, even if its file changes, so that re-encoded held-out
+footage cannot enter training. A new video takes the key of its duplicates or its group, or else a hash of its
+content. A scene of a dataset has no such hash, and uses the path at which it was first seen.
+
+A split that comes from a folder name, a list or a publication takes precedence over the key. With `given=auto`, a
+video that was given `train` can still be held out: if no video was given that held-out split, or if it was held out
+before.
 """
 
 import logging
@@ -33,9 +36,9 @@ log = logging.getLogger(__name__)
 _NONE = np.uint64(2**64 - 1)
 """The key of a video that has none. It is above all others, so a minimum ignores it."""
 _SPLITS = ("test", "validation", "train")
-"""The order in which splits win if the copies of a video were given several."""
+"""The order in which splits win if the duplicates of a video were given several."""
 TEST, VALIDATION, TRAIN = range(len(_SPLITS))
-_TRAIN_UNLESS_DRAWN = TRAIN + 1
+_TRAIN_UNLESS_SAMPLED = TRAIN + 1
 NOT_GIVEN = _NONE
 
 
@@ -72,7 +75,7 @@ class Splitter:
             return np.full(len(table), NOT_GIVEN)
         given = _to_indices(table["split"])
         if self._config.given == "auto" and (given == TRAIN).any():
-            given = np.where((given == TRAIN) & ~_is_published(table), _TRAIN_UNLESS_DRAWN, given)
+            given = np.where((given == TRAIN) & ~_is_published(table), _TRAIN_UNLESS_SAMPLED, given)
         # A tar does not know a split that was given after it was written.
         names, index = distinct_texts(table["shard"])
         return np.where(np.isin(names, self._lone_tars)[index], np.minimum(given, self._held_out(clip)), given)
@@ -90,8 +93,8 @@ class Splitter:
         columns = source, group, content, self._by_clip(clip), self._by_source(source), given, before
         self._parts.append(np.unique(np.stack(columns, 1), axis=0))
 
-    def decide(self, copies: UInt64[np.ndarray, "M 2"]) -> None:
-        """Gives copies and groups of videos one key. `copies` are pairs of sources that share footage.
+    def decide(self, duplicates: UInt64[np.ndarray, "M 2"]) -> None:
+        """Gives duplicates and groups of videos one key. `duplicates` are pairs of sources that share footage.
 
         Raises InputError if the pattern of groups matches nothing.
         """
@@ -102,7 +105,7 @@ class Splitter:
             raise InputError(
                 f"splits.group: {self._config.group} matches no video's path. Correct the regular expression."
             )
-        edges = np.concatenate([np.c_[source, group], np.c_[source, content], copies])
+        edges = np.concatenate([np.c_[source, group], np.c_[source, content], duplicates])
         nodes, ends = np.unique(edges.ravel(), return_inverse=True)
         graph = coo_array((np.ones(len(edges), bool), (ends[::2], ends[1::2])), shape=(len(nodes),) * 2)
         related = csgraph.connected_components(graph, directed=False)[1][ends[: 2 * len(source) : 2]].astype(np.uint64)
@@ -110,36 +113,36 @@ class Splitter:
         for owner, key in ((group, by_clip), (group, by_source), (related, by_clip), (related, content)):
             keys = np.where(keys == _NONE, _Lookup(owner, key)(owner), keys)
         self.keys = _Lookup(source, keys)
-        self._of_copies = _Lookup(source, _Lookup(related, given)(related))
-        drawn = self._draw(keys)
-        may_be_drawn = ~np.isin(drawn, given) | (drawn == _Lookup(related, before)(related))
-        self._instead_of_train = _Lookup(source, np.where(may_be_drawn, drawn, TRAIN))
+        self._of_duplicates = _Lookup(source, _Lookup(related, given)(related))
+        sampled = self._random_split(keys)
+        may_be_random = ~np.isin(sampled, given) | (sampled == _Lookup(related, before)(related))
+        self._instead_of_train = _Lookup(source, np.where(may_be_random, sampled, TRAIN))
         splits = self._choose(source, given)
         self._report_given(source, given, splits)
-        if moved := len(set(source[(by_clip != _NONE) & (self._draw(by_clip) != drawn)])):
+        if moved := len(set(source[(by_clip != _NONE) & (self._random_split(by_clip) != sampled)])):
             log.warning(
                 f"Moved {number(moved, 'video')} to another split, so that videos grouped by `splits.group` stay together."
             )
-        self._report_leaks(source, related, splits, is_given=self._of_copies(source) < TRAIN)
+        self._report_leaks(source, related, splits, is_given=self._of_duplicates(source) < TRAIN)
 
     def assign(self, source: Hashes, given: Hashes) -> np.ndarray:
         """The name of each clip's split."""
         return np.take(_SPLITS, self._choose(source, given).astype(np.int64))
 
     def _choose(self, source: Hashes, given: Hashes) -> Hashes:
-        """The split that each clip was given, else one given to a copy, else that of its key."""
-        given = np.where(given == NOT_GIVEN, self._of_copies(source), given)
-        given = np.where(given == _TRAIN_UNLESS_DRAWN, self._instead_of_train(source), given)
-        return np.where(given == NOT_GIVEN, self._draw(self.keys(source)), given)
+        """The split that each clip was given, else one given to a duplicate, else that of its key."""
+        given = np.where(given == NOT_GIVEN, self._of_duplicates(source), given)
+        given = np.where(given == _TRAIN_UNLESS_SAMPLED, self._instead_of_train(source), given)
+        return np.where(given == NOT_GIVEN, self._random_split(self.keys(source)), given)
 
-    def _draw(self, keys: Hashes) -> Hashes:
+    def _random_split(self, keys: Hashes) -> Hashes:
         """The split of each key. Its permutation is read as a number from 0 to 1: first comes test, then validation, then train."""
         ends = np.cumsum([self._config.test, self._config.validation])
         return np.searchsorted(ends, keys * self._factor / 2.0**64, "right").astype(np.uint64)
 
     def _report_given(self, source: Hashes, given: Hashes, splits: Hashes) -> None:
-        is_drawn = (given == _TRAIN_UNLESS_DRAWN) & (splits != TRAIN)
-        if decided := len(np.unique(source[(given != NOT_GIVEN) & ~is_drawn])):
+        is_sampled = (given == _TRAIN_UNLESS_SAMPLED) & (splits != TRAIN)
+        if decided := len(np.unique(source[(given != NOT_GIVEN) & ~is_sampled])):
             is_default = self._config.changed(given=Splits().given) == Splits()
             message = (
                 f"The split of {number(decided, 'video')} comes from your folder names or metadata. "
@@ -148,14 +151,14 @@ class Splitter:
             if self._config.given is True:
                 message += " To fill only a missing validation or test split, add `--set splits.given=auto`."
             (messages.note if is_default else messages.warning)(message)
-        if drawn := len(np.unique(source[is_drawn])):
+        if sampled := len(np.unique(source[is_sampled])):
             messages.note(
-                f"Held out {number(drawn, 'video')} from your training videos for validation or testing. "
+                f"Held out {number(sampled, 'video')} from your training videos for validation or testing. "
                 "To train on all of them, add `--set splits.given=true`."
             )
 
     def _report_leaks(self, source: Hashes, related: Hashes, splits: Hashes, is_given: Bool[np.ndarray, " N"]) -> None:
-        """Names the videos whose copy or group is in a split that wins over theirs."""
+        """Warns about the videos whose duplicate or group is in a split that takes precedence over theirs."""
         winning = _Lookup(related, splits)(related)
         other = _Lookup(related[splits == winning], source[splits == winning])(related)
         for is_meant, message in (

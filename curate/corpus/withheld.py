@@ -15,7 +15,7 @@ IN_TEST = 2
 IN_VALIDATION = 4
 HELD_OUT = IN_TEST | IN_VALIDATION
 UNLICENSED = 8
-"""The clip's licence is refused. That bars no copy, because the copy has a licence of its own, but the copy is named."""
+"""The clip's licence is not allowed. Its duplicates have their own licences, so they are only reported."""
 
 
 def reasons(judged: JudgedTable, given: Hashes) -> UInt8[np.ndarray, " N"]:
@@ -27,7 +27,8 @@ def reasons(judged: JudgedTable, given: Hashes) -> UInt8[np.ndarray, " N"]:
 
 
 def barred_by(judged: JudgedTable, given: Hashes) -> UInt8[np.ndarray, " N"]:
-    """The reasons for which each clip must not show another's footage. A video without a given split joins its copy instead."""
+    """The reasons for which each clip must not show another's footage. A video without a given split joins its
+    duplicate instead."""
     mask = DROPPED * (judged.marks != "keep")
     mask += IN_TEST * (given > TEST) * (given != NOT_GIVEN)
     mask += IN_VALIDATION * (given > VALIDATION) * (given != NOT_GIVEN)

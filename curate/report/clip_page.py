@@ -25,7 +25,7 @@ from ..verdicts.explain import (
     object_words,
     plain_reasons,
     plain_verdict,
-    trust_rows,
+    usability_rows,
 )
 from .scene import Scene, build_scene
 
@@ -80,7 +80,7 @@ def page(
         }
         for check in explained_checks(row, recipe)
     ]
-    label_rows = [*trust_rows(selected or {}), *_label_table(row, scale_source)]
+    label_rows = [*usability_rows(selected or {}), *_label_table(row, scale_source)]
     return pages.get_template("clip.html").render(
         title=f"{row['source'].rpartition('/')[2] or row['clip_id']}, frames {row['first_frame']} to {row['last_frame']}",
         verdict=selected

@@ -17,11 +17,11 @@ from ...shared.shards.index import VERSION, WORDS
 from ...shared.shards.selection import TRUST, iter_selection
 from ..config import CurateRecipe
 from ..find import index_rows
-from ..verdicts.explain import object_words, plain_reasons, plain_verdict, trust_words
+from ..verdicts.explain import describe_usable_labels, object_words, plain_reasons, plain_verdict
 from . import clip_page
 
 MOST_ROWS = 20_000
-"""The number of rows of the selection that the gallery is drawn from. Rows are in hash order, so the first are a fair sample."""
+"""The number of rows of the selection that the gallery is sampled from. Rows are in hash order, so the first are a fair sample."""
 THUMBNAIL_PX = 224
 """Pixels of the longer side of one label's panel."""
 PAGE_VERSION = 5
@@ -46,8 +46,8 @@ class Card:
     reasons: Mapping[str, str]
     """The reasons in plain words, the main one first, each with the scores that cause it."""
     quality: float | None
-    trusted: str
-    """The labels that may be used of a clip that is usable in part, or kept without some motion; otherwise empty."""
+    usable_labels: str
+    """The labels that may be used of a clip that is partly usable, or kept without some motion; otherwise empty."""
     caption: str
     camera_motion: list[str]
     object_motion: list[str]
@@ -90,7 +90,9 @@ def _card(row: Mapping[str, Any], preview: str | None, damage: str) -> Card:
         gates=tuple(dict.fromkeys(reason.partition(":")[0] for reason in row["reasons"])),
         reasons=plain_reasons(row["reasons"]),
         quality=row["quality"],
-        trusted=trust_words(row) if row["partial_weight"] or (row["keep"] and trust_columns.decode(row)) else "",
+        usable_labels=describe_usable_labels(row)
+        if row["partial_weight"] or (row["keep"] and trust_columns.decode(row))
+        else "",
         caption=row["caption"] or "",
         camera_motion=row["camera_motion"] or [],
         object_motion=object_words(instances),

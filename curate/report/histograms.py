@@ -42,8 +42,8 @@ class Histogram:
 def histograms(sample: pa.Table, recipe: CurateRecipe) -> list[Histogram]:
     """A histogram for each score of a check that is not the same in all clips."""
     num_rejecting = np.zeros(len(sample), int)
-    for _, score, side, bound in rejecting_thresholds(recipe.checks):
-        num_rejecting += is_beyond(rules.column(sample, score), side, bound)
+    for _, score, side, threshold in rejecting_thresholds(recipe.checks):
+        num_rejecting += is_beyond(rules.column(sample, score), side, threshold)
     otherwise_rejected = (sample["level"].to_numpy() == FAIL) & (
         num_rejecting == 0
     )  # licences, thresholds of one source
@@ -55,12 +55,12 @@ def histograms(sample: pa.Table, recipe: CurateRecipe) -> list[Histogram]:
             if not len(measured) or measured.min() == measured.max():
                 continue
             moves = []
-            for effect, side, bound in thresholds.bounds():
-                if effect == "fail" and bound:
-                    candidates = ~otherwise_rejected & (num_rejecting - is_beyond(values, side, bound) == 0)
-                    bounds = [factor * bound for factor in THRESHOLD_FACTORS]
+            for effect, side, threshold in thresholds.bounds():
+                if effect == "fail" and threshold:
+                    candidates = ~otherwise_rejected & (num_rejecting - is_beyond(values, side, threshold) == 0)
+                    bounds = [factor * threshold for factor in THRESHOLD_FACTORS]
                     kept = [float((candidates & ~is_beyond(values, side, moved)).mean()) for moved in bounds]
-                    moves.append((f"{side} {bound:g}", list(zip(bounds, kept))))
+                    moves.append((f"{side} {threshold:g}", list(zip(bounds, kept))))
             svg = _svg(measured, thresholds)
             histograms.append(Histogram(check=name, score=score, measured=len(measured), svg=svg, moves=moves))
     return histograms
@@ -71,9 +71,12 @@ def _svg(values: np.ndarray, thresholds: Thresholds) -> str:
     import matplotlib as mpl
     from matplotlib.figure import Figure
 
-    bounds = [(bound.outcome, bound.value) for bound in thresholds.bounds()]
+    bounds = [(threshold.outcome, threshold.value) for threshold in thresholds.bounds()]
     low, high = np.quantile(values, (0.005, 0.995))
-    low, high = min([low, *(bound for _, bound in bounds)]), max([high, *(bound for _, bound in bounds)])
+    low, high = (
+        min([low, *(threshold for _, threshold in bounds)]),
+        max([high, *(threshold for _, threshold in bounds)]),
+    )
     levels = np.zeros(len(values), int)
     for one in reversed(thresholds.bounds()):
         levels[is_beyond(values, one.side, one.value)] = OUTCOMES.index(one.outcome)
@@ -88,8 +91,8 @@ def _svg(values: np.ndarray, thresholds: Thresholds) -> str:
             histtype="stepfilled",
             color=[COLORS[outcome] for outcome in OUTCOMES],
         )
-        for outcome, bound in bounds:
-            axes.axvline(bound, color=COLORS[outcome], linestyle="--", linewidth=1)
+        for outcome, threshold in bounds:
+            axes.axvline(threshold, color=COLORS[outcome], linestyle="--", linewidth=1)
         axes.spines[["top", "right", "left"]].set_visible(False)
         axes.set_yticks([])
         file = io.StringIO()

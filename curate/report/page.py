@@ -88,7 +88,8 @@ def page(
 
 
 def _shares(groups: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
-    """The groups of a facet with their percentages of the annotated clips (`before`) and of what is drawn in training (`after`)."""
+    """The groups of a facet with their percentages of the annotated clips (`before`) and of what is sampled in training
+    (`after`)."""
     annotated, weight = (sum(group[name] for group in groups) or 1 for name in ("annotated", "weight"))
     return [
         {**group, "before": 100 * group["annotated"] / annotated, "after": 100 * group["weight"] / weight}

@@ -42,9 +42,9 @@ class Summary:
     """The number of clips with each final outcome: pass, flag or fail."""
     kept: int = 0
     partial: int = 0
-    """Clips that are not kept, but whose trusted labels a trainer may use."""
+    """Clips that are not kept, but whose usable labels a trainer may use."""
     with_kept_frames: int = 0
-    """The number of clips that are usable in part and have a stretch in which no check fails."""
+    """The number of clips that are partly usable and have a frame range in which no check fails."""
     main_reasons: Counter[str] = field(default_factory=Counter)
     """Check or other gate -> annotated clips that are not kept, and whose first reason it is."""
     main_complaints: Counter[str] = field(default_factory=Counter)
@@ -74,11 +74,11 @@ class Summary:
     newly_kept: int | None = None
     """The number of kept clips that the previous selection did not keep; None if there was none."""
     newly_dropped: int | None = None
-    """The number of clips that are no longer kept, or no longer usable in part."""
+    """The number of clips that are no longer kept, or no longer partly usable."""
     newly_partial: int = 0
-    """The number of clips that are usable in part, and that the previous selection dropped."""
+    """The number of clips that are partly usable, and that the previous selection dropped."""
     sample: pa.Table | None = None
-    """Scores, level (0 pass, 1 flag, 2 fail) and reasons of some clips, drawn by hash whatever the order of the index."""
+    """Scores, level (0 pass, 1 flag, 2 fail) and reasons of some clips, sampled by hash whatever the order of the index."""
 
     def count(self, judged: JudgedTable) -> None:
         """Count a table of clips that were judged by their own rows."""
@@ -211,7 +211,7 @@ class Evaluation:
         self._complex: list[tuple[float, str]] = []
 
     def add(self, table: pa.Table) -> None:
-        """Draws from a table. Rows must come in the order of their hashes, so that the first ones are a fair sample."""
+        """Samples from a table. Rows must come in the order of their hashes, so that the first ones are a fair sample."""
         held_out = pc.and_(table["keep"], pc.equal(table["split"], "validation"))  # pyright: ignore[reportAttributeAccessIssue]
         table = table.select(["clip_id", "complexity"]).filter(held_out)
         ids = table["clip_id"].to_pylist()

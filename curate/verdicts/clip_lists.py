@@ -44,7 +44,7 @@ class ClipList(NamedTuple):
 
 
 def read(out_uri: str, recipe: CurateRecipe) -> list[ClipList]:
-    """Reads the recipe's lists, and warns of names that OUT lacks. Raises InputError if a list cannot be used."""
+    """Reads the recipe's lists, and warns of names that the dataset folder lacks. Raises InputError if a list cannot be used."""
     return [_read_list(out_uri, option, uri) for option in OPTIONS if (uri := getattr(recipe, option))]
 
 

@@ -66,7 +66,7 @@ class ExplainedCheck:
 def explain(out_uri: str, clip_id: str, recipe: CurateRecipe) -> str:
     """Every score, threshold and verdict of a clip under this recipe, and its row of the present selection.
 
-    Raises InputError if OUT has no such clip.
+    Raises InputError if the dataset folder has no such clip.
     """
     row = find_row(out_uri, clip_id)
     lines = [f"{clip_id}: frames {row['first_frame']} to {row['last_frame']} of {row['source']}"]
@@ -85,7 +85,7 @@ def explain(out_uri: str, clip_id: str, recipe: CurateRecipe) -> str:
     else:
         kept = f"kept, weight {selected['weight']:g}, split {selected['split']}" if selected["keep"] else "not kept"
         lines += [f"selection: {selected['outcome']}, {kept}", *(f"  {reason}" for reason in selected["reasons"])]
-        lines += [f"{name}: {value}" for name, value in trust_rows(selected)]
+        lines += [f"{name}: {value}" for name, value in usability_rows(selected)]
     return "\n".join(map(terminal.plain, lines))
 
 
@@ -113,7 +113,9 @@ def explained_checks(row: Mapping[str, Any], recipe: CurateRecipe) -> Iterator[E
                 name=score,
                 value=scores.get(score),
                 outcome=beyond.get(f"{name}.{score}", "pass") if score in scores else None,
-                thresholds=", ".join(f"{effect} {side} {bound:g}" for effect, side, bound in thresholds.bounds()),
+                thresholds=", ".join(
+                    f"{effect} {side} {threshold:g}" for effect, side, threshold in thresholds.bounds()
+                ),
                 about=meanings(type(check)).get(score, ""),
             )
             for score, thresholds in thresholds_of(check).items()
@@ -135,34 +137,34 @@ def plain_verdict(selected: Mapping[str, Any]) -> str:
     return "Kept" if selected["outcome"] == "pass" else "Kept, flagged"
 
 
-def trust_rows(selected: Mapping[str, Any]) -> list[tuple[str, str]]:
-    """The quality and the trusted labels of a row of the selection, as names and values; none for an older selection."""
+def usability_rows(selected: Mapping[str, Any]) -> list[tuple[str, str]]:
+    """The quality and the usable labels of a row of the selection, as names and values; none for an older selection."""
     if selected.get("quality") is None:
         return []
-    return [("quality", f"{selected['quality']:.2f}"), ("usable labels", trust_words(selected))]
+    return [("quality", f"{selected['quality']:.2f}"), ("usable labels", describe_usable_labels(selected))]
 
 
-def trust_words(selected: Mapping[str, Any]) -> str:
-    """Says what is trusted of a row of the selection: `video, flow; cameras, depth in frames 0 to 16 and 24 to 48`."""
+def describe_usable_labels(selected: Mapping[str, Any]) -> str:
+    """Lists the usable labels of a row of the selection, as in `video, flow; cameras, depth in frames 0 to 16`."""
     exclusions = trust_columns.decode(selected)
-    untrusted = trust_columns.untrusted(selected)
-    trusted = {label: frames_with(exclusions, (label,), selected["num_frames"] or 0) for label in (*LABELS, ACROSS)}
+    incomplete = trust_columns.untrusted(selected)
+    usable = {label: frames_with(exclusions, (label,), selected["num_frames"] or 0) for label in (*LABELS, ACROSS)}
     labels_by_frames: dict[str, list[str]] = {}
     for label in LABELS:
-        if trusted[label] and label in untrusted:
-            frames = " and ".join(f"{first} to {last}" for first, last in trusted[label])
+        if usable[label] and label in incomplete:
+            frames = " and ".join(f"{first} to {last}" for first, last in usable[label])
             labels_by_frames.setdefault(frames, []).append(label)
     in_part = [f"{label_words(labels)} in frames {frames}" for frames, labels in labels_by_frames.items()]
     classes = {one["instance"]: one["class"] for one in selected.get("object_motion") or ()}
-    doubted = [one.region for one in exclusions if isinstance(one.region, int)]
-    if doubted and trusted["scene_flow"]:
-        names = ", ".join(name_instance(instance_id, classes) for instance_id in doubted)
+    excluded = [one.region for one in exclusions if isinstance(one.region, int)]
+    if excluded and usable["scene_flow"]:
+        names = ", ".join(name_instance(instance_id, classes) for instance_id in excluded)
         in_part.append(f"scene flow of {names} without its motion in depth")
-    if trusted[ACROSS] and not trusted["scene_flow"]:
+    if usable[ACROSS] and not usable["scene_flow"]:
         in_part.append("scene flow without its motion in depth")
-    if UNSURE_DEPTH in exclusions and trusted["depth"]:
+    if UNSURE_DEPTH in exclusions and usable["depth"]:
         in_part.append("without low-confidence depth")
-    return "; ".join([label_words(label for label in LABELS if label not in untrusted), *in_part])
+    return "; ".join([label_words(label for label in LABELS if label not in incomplete), *in_part])
 
 
 def name_instance(instance_id: int, classes: Mapping[int, str]) -> str:

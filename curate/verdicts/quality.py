@@ -20,7 +20,7 @@ FACTORS = {"flag": 0.85, "fail": 0.3}
 """The factor on the quality of a clip that fails, or has a flag that is no measured error, such as a guessed focal length.
 A clip that is kept without the motion of its objects ranks as one that fails."""
 USUAL_FLOW_PX = 4.0
-"""The mean flow of a usual clip, in px a frame at 720 wide. Faster clips may err more, or static ones would always rank first."""
+"""The mean flow of a usual clip, in px per frame at 720 wide. Faster clips may err more, or static ones would always rank first."""
 COLUMNS = (f"{SCORE}flow_px", f"{SCORE}motion")
 """The columns of an index that the quality reads beside those of the checks."""
 

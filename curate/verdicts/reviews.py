@@ -1,4 +1,4 @@
-"""What a person said of clips in the report's gallery. `curate` obeys it, and OUT keeps it until it is revoked."""
+"""The marks that a reviewer gave to clips in the report. The dataset folder keeps each mark until it is revoked."""
 
 import json
 import logging
@@ -15,11 +15,11 @@ log = logging.getLogger(__name__)
 EXCLUDED_BY_MARK = {"drop": WHOLE_CLIP, "wrong depth": DEPTH, "wrong camera": GEOMETRY, "wrong mask": MASKS}
 """The labels that each mark rejects."""
 MARKS = ("keep", *EXCLUDED_BY_MARK)
-"""What a person can say of a clip; all but the first drop it."""
+"""The marks that a reviewer can give. All but the first reject the clip or some of its labels."""
 REVOKED = "none"
 """The mark that revokes an earlier one in a file of reviews. An empty text or null does too."""
 STORED = "selection.reviews.json"
-"""The name of the file in OUT that holds the current marks. It has the format of any file of reviews."""
+"""The name of the file in the dataset folder that holds the current marks. It has the format of any file of reviews."""
 
 
 def read(uri: str) -> dict[str, str]:
@@ -46,13 +46,14 @@ def update(marks: Mapping[str, str], uri: str | None) -> dict[str, str]:
 
 
 def read_stored(out_uri: str) -> dict[str, str] | None:
-    """The marks that OUT keeps; None if it has no file of them."""
+    """The marks that the dataset folder keeps; None if it has no file of them."""
     uri = files.join(out_uri, STORED)
     return read(uri) if files.exists(uri) else None
 
 
 def check_new(out_uri: str, marks: Mapping[str, str], uri: str | None) -> None:
-    """Warns of the marks from the file `uri` that name no clip of OUT. Raises InputError if OUT keeps none, and none fits."""
+    """Warns about new marks in the file `uri` that match no clip. Raises InputError if no mark at all matches a
+    clip."""
     stored = read_stored(out_uri) or {}
     if not uri or marks.keys() <= stored.keys():
         return
@@ -68,7 +69,7 @@ def check_new(out_uri: str, marks: Mapping[str, str], uri: str | None) -> None:
 
 
 def store(out_uri: str, marks: Mapping[str, str]) -> None:
-    """Replaces the marks that OUT keeps. A folder that never had any gets no file."""
+    """Replaces the marks that the dataset folder keeps. A folder that never had any gets no file."""
     uri = files.join(out_uri, STORED)
     if marks or files.exists(uri):
         files.write_whole(uri, json.dumps(dict(marks), indent=1, sort_keys=True).encode())

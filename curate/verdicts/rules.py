@@ -1,6 +1,7 @@
 """Judges the rows of an index. All verdicts come from here.
 
-A *choice* drops a clip for every consumer. An *exclusion* takes an unreliable part out of a clip that is chosen.
+A *filter* drops a clip for every consumer. An *exclusion* removes an unreliable part from a clip that passed the
+filters. A *gate* is anything that can give a reason against a clip: a score with its thresholds, or a filter.
 """
 
 from collections import defaultdict
@@ -17,7 +18,7 @@ from jaxtyping import Bool, Float32, Int8, Int32, Int64
 from ...shared.config import Config
 from ...shared.labels.exclusions import ACROSS, LABELS, UNSURE_DEPTH, Exclusion
 from ...shared.shards.index import SCORE, distinct_texts
-from ...shared.shards.selection import COPY_OF_REMOVED
+from ...shared.shards.selection import DUPLICATE_OF_REMOVED
 from .. import frame_ranges
 from ..check import (
     INSTANCE_SEPARATOR,
@@ -96,23 +97,23 @@ class JudgedTable:
                 self._apply_thresholds(name, check, score, thresholds, rows)
 
     def _apply_thresholds(self, name: str, check: Config, score: str, thresholds: Thresholds, rows: Rows) -> None:
-        """Every bound has its effect, but only the strongest that a clip is beyond gives a reason."""
+        """Every threshold has its effect, but only the strongest that a clip is beyond gives a reason."""
         values = column(self.table, score)
         has_reason = np.zeros(len(values), bool)
-        for bound in thresholds.bounds():
-            labels, _ = meaning(check, score, bound.side)
-            beyond = rows[self._is_beyond(score, bound)[rows]]
-            effect = "fail" if self._keep == "pass" else bound.effect
+        for threshold in thresholds.bounds():
+            labels, _ = meaning(check, score, threshold.side)
+            beyond = rows[self._is_beyond(score, threshold)[rows]]
+            effect = "fail" if self._keep == "pass" else threshold.effect
             if effect == "fail" and len(beyond):
-                self._fail(beyond, labels, self._ranges_beyond(score, bound, beyond))
+                self._fail(beyond, labels, self._ranges_beyond(score, threshold, beyond))
             if effect in ("fail", "exclude") and isinstance(thresholds, RegionThresholds) and "video" not in labels:
                 for exclusion, of_region in self._regions_of(score, labels):
-                    self.regions[exclusion][rows] |= self._is_beyond(of_region, bound)[rows]
+                    self.regions[exclusion][rows] |= self._is_beyond(of_region, threshold)[rows]
             self._is_flagged[beyond] |= effect == "flag"
             if len(new := beyond[~has_reason[beyond]]):
-                limit = f"{bound.side} {bound.value:g}"
+                limit = f"{threshold.side} {threshold.value:g}"
                 reasons = [f"{name}: {score} is {value:.3g}, {limit}" for value in values[new].tolist()]
-                self.findings.append(Finding(f"{name}.{score}", new, reasons, bound.outcome, labels))
+                self.findings.append(Finding(f"{name}.{score}", new, reasons, threshold.outcome, labels))
             has_reason[beyond] = True
 
     def _fail(self, rows: Rows, labels: tuple[str, ...], where: np.ndarray | int) -> None:
@@ -131,18 +132,18 @@ class JudgedTable:
         ]
         return [*((Exclusion(label), score) for label in labels), *of_instances]
 
-    def _is_beyond(self, score: str, bound: Threshold) -> Bool[np.ndarray, " N"]:
-        return is_beyond(column(self.table, score), bound.side, bound.value)
+    def _is_beyond(self, score: str, threshold: Threshold) -> Bool[np.ndarray, " N"]:
+        return is_beyond(column(self.table, score), threshold.side, threshold.value)
 
-    def _ranges_beyond(self, score: str, bound: Threshold, rows: Rows) -> Int64[np.ndarray, " N"]:
-        """The set of stretches that are beyond the bound; all of a clip that has the score only as a whole."""
+    def _ranges_beyond(self, score: str, threshold: Threshold, rows: Rows) -> Int64[np.ndarray, " N"]:
+        """The set of frame ranges that are beyond the threshold; all of a clip that has the score only as a whole."""
         names = enumerate(frame_ranges.score_names(score))
-        where = sum(self._is_beyond(name, bound)[rows] * 2**number for number, name in names)
+        where = sum(self._is_beyond(name, threshold)[rows] * 2**number for number, name in names)
         return np.where(where == 0, frame_ranges.ALL, where)
 
     @cached_property
     def failed(self) -> Int32[np.ndarray, "N L"]:
-        """For each label, the set of stretches in which it fails, or `frame_ranges.ABSENT`."""
+        """For each label, the set of frame ranges in which it fails, or `frame_ranges.ABSENT`."""
         failed = self._failed.copy()
         failed[:, JUDGED.index("dynamic")] |= failed[:, JUDGED.index("cameras")] * _masks_need_cameras(self.table)
         for label, slots in _SLOTS.items():
@@ -187,11 +188,11 @@ class JudgedTable:
         return pa.ListArray.from_arrays(pa.array(ends, pa.int32()), by_row)
 
     def trusted(self) -> Bool[np.ndarray, "N K"]:
-        """True for each of `LABELS` that a clip has and that is excluded in no stretch."""
+        """True for each of `LABELS` that a clip has and that is excluded in no frame range."""
         return self.excluded()[:, : len(LABELS)] == 0
 
-    def draw_weights(self, flagged_weight: float) -> Float32[np.ndarray, " N"]:
-        """How often each clip is drawn if it is kept."""
+    def sampling_weights(self, flagged_weight: float) -> Float32[np.ndarray, " N"]:
+        """How often each clip is sampled if it is kept."""
         return np.where(self._is_flagged, np.float32(flagged_weight), np.float32(1))
 
 
@@ -204,7 +205,7 @@ def judge(
 ) -> JudgedTable:
     """Judges every clip by its own row. `reviews` maps clip IDs to a person's marks, which overrule the thresholds.
 
-    `removed_originals` maps the IDs of copies to those of their originals.
+    `removed_originals` maps the IDs of duplicates to those of their originals.
     """
     judged = JudgedTable(table, recipe.keep)
     if reviews:
@@ -215,7 +216,9 @@ def judge(
     if removed_originals:
         originals = np.array([removed_originals.get(clip_id, "") for clip_id in table["clip_id"].to_pylist()], str)
         rows = np.flatnonzero((originals != "") & (judged.marks != "keep"))
-        judged.reject(Finding("removed", rows, [COPY_OF_REMOVED + original for original in originals[rows].tolist()]))
+        judged.reject(
+            Finding("removed", rows, [DUPLICATE_OF_REMOVED + original for original in originals[rows].tolist()])
+        )
     for finding in _judge_facts(table, recipe, lists):
         judged.reject(finding)
     for checks, rows in checks_of_rows(table, recipe):
@@ -281,7 +284,7 @@ def annotator(table: pa.Table, slot: str) -> pa.ChunkedArray:
 
 
 def _judge_facts(table: pa.Table, recipe: CurateRecipe, lists: Sequence[ClipList]) -> Iterator[Finding]:
-    """Choices that need no score: annotation, lists of clips, length, frame rate, mixture and licence."""
+    """Filters that need no score: annotation, lists of clips, length, frame rate, mixture and licence."""
     annotated = _annotated(table)
     missing = np.flatnonzero(~annotated)
     causes = table.select(["status", "reason"]).take(pa.array(missing)).to_pylist()

@@ -46,7 +46,8 @@ _COLUMNS = ("clip_id", "split", "height", "width", "caption", "shard", "parts", 
 
 
 class Items:
-    """The kept clips of an OUT that can be items of one shape. It holds no rows, so it is cheap to send to a loader's workers.
+    """The kept clips of a dataset folder that can be items of one shape. It holds no rows, so it is cheap to send to a
+    loader's workers.
 
     A clip that is not kept as a whole is an item if it has enough consecutive kept frames. Warns if clips are left out,
     enlarged, or shortened by default. Raises InputError if the selection is missing or out of date, or if no clip is left.
@@ -116,7 +117,7 @@ class Items:
         return item | {name: torch.tensor(array) for name, array in arrays.items()}
 
     def _shortest(self) -> int:
-        """The length of the shortest clip that is kept whole; if there is none, that of the shortest kept stretch."""
+        """The length of the shortest clip that is kept whole; if there is none, that of the shortest kept frame range."""
         lengths = {True: set[int](), False: set[int]()}
         for kept in self._kept_rows():
             rows = kept.filter((kept_lengths(kept) >= 2) & self._is_labeled(kept))

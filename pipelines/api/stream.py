@@ -1,4 +1,5 @@
-"""`worldreel.stream_clips`: the kept clips of an OUT as a `webdataset` pipeline, whose memory does not grow with their number."""
+"""`worldreel.stream_clips`: the kept clips of a dataset folder as a `webdataset` pipeline, whose memory does not grow
+with their number."""
 
 import logging
 import math

@@ -1,4 +1,4 @@
-"""The options and marks that `worldreel curate` works with: what was decided for OUT holds until it is revoked."""
+"""Finds the options and reviews for `worldreel curate`. Those of the previous run apply until the user changes them."""
 
 import json
 from collections.abc import Iterator, Sequence
@@ -37,7 +37,7 @@ def resolve(
     fresh: bool = False,
     writes: bool = True,
 ) -> Decisions:
-    """Combines what OUT was last curated with and the arguments `--recipe`, `--set`, `--reviews` and `--fresh`.
+    """Combines what the dataset folder was last curated with and the arguments `--recipe`, `--set`, `--reviews` and `--fresh`.
 
     Raises InputError if an option is wrong, a file cannot be read, or a command that `writes` would undo an edit.
     """
@@ -113,13 +113,13 @@ def _is_gone(file: str) -> bool:
 
 
 def _with_absolute_files(recipe: CurateRecipe) -> CurateRecipe:
-    """The next command may run in another folder, and the stored options may be shared, so an address loses its secrets."""
+    """Makes the recipe's paths absolute, because the next command may run elsewhere. URLs lose their signatures."""
     named = {option: getattr(recipe, option) for option in ("reviews", *clip_lists.OPTIONS)}
     return recipe.changed(**{option: files.absolute(file) for option, file in named.items() if file})
 
 
 def read_options(out: str) -> CurateRecipe | None:
-    """The options that OUT was last curated with; None if it has none. Raises InputError if they cannot be read."""
+    """The options that the dataset folder was last curated with; None if it has none. Raises InputError if they cannot be read."""
     uri = files.join(out, selection.OPTIONS)
     if not files.exists(uri):
         return None
@@ -137,7 +137,7 @@ def read_options(out: str) -> CurateRecipe | None:
 
 
 def _read_marks(out: str, saved: CurateRecipe | None, notes: list[str]) -> dict[str, str]:
-    """The marks that OUT has. An earlier release stored only the name of their file."""
+    """The marks that the dataset folder has. An earlier release stored only the name of their file."""
     if (stored := reviews.read_stored(out)) is not None:
         return stored
     if saved is None or not saved.reviews:

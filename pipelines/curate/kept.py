@@ -1,4 +1,5 @@
-"""The clips of an OUT that are published, exported or read from Python: all annotated ones, or those that `curate` kept."""
+"""The clips of a dataset folder that are published, exported or read from Python: all annotated ones, or those that
+`curate` kept."""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -37,17 +38,16 @@ class ClipFilter:
         pixels = PixelFilter.of(read_schema(out).metadata)
         folder = shards.folder_of(out)
         hashes = [np.zeros(0, np.uint64)]
-        stretches = dict[str, Frames | None]()
-        doubted: dict[str, Row] = {}
+        ranges = dict[str, Frames | None]()
+        excluded: dict[str, Row] = {}
         for batch in iter_row_groups(out, ["clip_id", *EXCLUSION_COLUMNS, *WEIGHTING]):
             used = batch.filter(sampling_weights(batch) > 0)
             hashes.append(hash_texts(used["clip_id"]))
-            stretches |= {row["clip_id"]: longest_kept_range(row) for row in used.filter(~pc.field("keep")).to_pylist()}
-            doubted |= {row["clip_id"]: exclusions for row in used.to_pylist() if (exclusions := _exclusions_of(row))}
+            ranges |= {row["clip_id"]: longest_kept_range(row) for row in used.filter(~pc.field("keep")).to_pylist()}
+            excluded |= {row["clip_id"]: exclusions for row in used.to_pylist() if (exclusions := _exclusions_of(row))}
         rows = clips_of(out, np.concatenate(hashes), left_out, commercial=self.commercial)
         return (
-            _kept_row(folder, row, stretches.get(row["clip_id"]), doubted.get(row["clip_id"], {}), pixels)
-            for row in rows
+            _kept_row(folder, row, ranges.get(row["clip_id"]), excluded.get(row["clip_id"], {}), pixels) for row in rows
         )
 
 
@@ -55,27 +55,27 @@ ALL_CLIPS = ClipFilter()
 
 
 def _exclusions_of(selected: Row) -> Row:
-    """The columns that make `read_kept` mark the doubted pixels of a row of the selection."""
+    """The columns that make `read_kept` mark the excluded pixels of a row of the selection."""
     return trust_columns.for_index_row(selected, all_instances=kept_exclusions(selected).of_all_objects)
 
 
-def _kept_row(folder: str, row: Row, run: Frames | None, exclusions: Row, pixels: PixelFilter) -> Row:
+def _kept_row(folder: str, row: Row, frames: Frames | None, exclusions: Row, pixels: PixelFilter) -> Row:
     """The index row of what is kept of a clip. Its `work_key` differs if these are other labels than the stored ones."""
     if pixels.parts:
         options = pixels.model_dump(exclude={"soft_weights"})
         row = row | {"pixels": options, "work_key": f"{row['work_key']}:{config.digest(options)}"}
-    for column, doubted in exclusions.items():
-        row = row | {column: doubted, "work_key": f"{row['work_key']}:{doubted}"}
-    if run is None:
+    for column, excluded in exclusions.items():
+        row = row | {column: excluded, "work_key": f"{row['work_key']}:{excluded}"}
+    if frames is None:
         return row
     numbers = shards.read_clip(folder, row, ()).frames
     return row | {
         "keep": False,
-        "kept_frames": [run._asdict()],
-        "first_frame": int(numbers[run.first]),
-        "last_frame": int(numbers[run.last]),
-        "num_frames": run.length,
-        "work_key": f"{row['work_key']}:{run.first}-{run.last}",
+        "kept_frames": [frames._asdict()],
+        "first_frame": int(numbers[frames.first]),
+        "last_frame": int(numbers[frames.last]),
+        "num_frames": frames.length,
+        "work_key": f"{row['work_key']}:{frames.first}-{frames.last}",
     }
 
 

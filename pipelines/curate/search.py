@@ -1,4 +1,4 @@
-"""`worldreel clips`: prints one line for each clip of OUT, or for each that a search finds."""
+"""`worldreel clips`: prints one line for each clip of the dataset folder, or for each that a search finds."""
 
 import json
 import logging

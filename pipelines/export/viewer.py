@@ -53,10 +53,10 @@ def look(
     ply: str | None = None,
     rerun: str | None = None,
 ) -> paths.AnyPath:
-    """Write a clip of OUT, or with `shot` its whole shot, as `to`/index.html, and return the path of the page.
+    """Write a clip of the dataset folder, or with `shot` its whole shot, as `to`/index.html, and return the path of the page.
 
-    `beside` is another OUT that has the same clip, such as its ground truth. `ply` and `rerun` are files for other viewers.
-    Raises InputError if either does not have the clip, or if a file of the user's would be replaced.
+    `beside` is another dataset folder that has the same clip, such as its ground truth. `ply` and `rerun` are files for
+    other viewers. Raises InputError if either does not have the clip, or if a file of the user's would be replaced.
     """
     output.check(to, kinds.PAGE, inputs=filter(None, (out, beside)))
     for uri, beginning in ((ply, ply_files.BEGINNING), (rerun, _RECORDING)):

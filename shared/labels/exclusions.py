@@ -24,7 +24,7 @@ LOW_CONFIDENCE = 0.25
 
 
 class Frames(NamedTuple):
-    """A stretch of a clip's frames, with both ends."""
+    """A range of a clip's frames, with both ends."""
 
     first: int
     last: int
@@ -55,11 +55,11 @@ def with_dependents(label: str) -> tuple[str, ...]:
     return (label, *dict.fromkeys(each for dependent in DEPENDENTS[label] for each in with_dependents(dependent)))
 
 
-def other_frames(stretches: Iterable[Frames | None], num_frames: int) -> list[Frames]:
-    """The frames of a clip that are in none of these stretches. None stands for all frames."""
+def other_frames(ranges: Iterable[Frames | None], num_frames: int) -> list[Frames]:
+    """The frames of a clip that are in none of these frame ranges. None stands for all frames."""
     gaps = []
     start = 0
-    for first, last in sorted(stretch or (0, num_frames) for stretch in stretches):
+    for first, last in sorted(frame_range or (0, num_frames) for frame_range in ranges):
         gaps.append(Frames(start, first - 1))
         start = max(start, last + 1)
     return [gap for gap in (*gaps, Frames(start, num_frames - 1)) if gap.length > 0]

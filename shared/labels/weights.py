@@ -61,7 +61,7 @@ class WindowExclusions:
 
     @property
     def of_all_objects(self) -> bool:
-        """Whether the masks are trusted, but the scene flow of all their objects is excluded."""
+        """Whether the masks are usable, but the scene flow of all their objects is excluded."""
         return "scene_flow" in self.labels and "dynamic" not in self.labels
 
     def excluded_motion(self, motion: Motion, frames: slice) -> Mask:
@@ -76,10 +76,10 @@ NO_EXCLUSIONS = WindowExclusions()
 def mark_invalid(clip: AnnotatedClip, exclusions: WindowExclusions) -> AnnotatedClip:
     """The clip for a consumer that takes no weights: excluded and filtered pixels are marked as not valid."""
     if (motion := clip.motion) is not None and (exclusions.of_all_objects or exclusions.instances):
-        trusted = ~exclusions.excluded_motion(motion, slice(None))
+        usable = ~exclusions.excluded_motion(motion, slice(None))
         key_valid = motion.key_scene_flow_valid
-        key_valid = None if key_valid is None else key_valid & trusted[::KEY_STRIDE][:-1]
-        valid = motion.scene_flow_valid & trusted[:-1]
+        key_valid = None if key_valid is None else key_valid & usable[::KEY_STRIDE][:-1]
+        valid = motion.scene_flow_valid & usable[:-1]
         clip = clip.with_(motion=replace(motion, scene_flow_valid=valid, key_scene_flow_valid=key_valid))
     return pixel_filter.apply(clip, exclusions.hard_filter)
 
@@ -106,7 +106,7 @@ class Weights:
     """
 
     def __init__(self, clip: AnnotatedClip, exclusions: WindowExclusions = NO_EXCLUSIONS) -> None:
-        self.clip = _without_untrusted(clip, exclusions.labels)
+        self.clip = _without_excluded(clip, exclusions.labels)
         """The clip without the labels that are rejected as a whole, so that nothing can be derived from them."""
         self._exclusions = exclusions
         self._nowhere = np.zeros(clip.shape, bool)
@@ -123,7 +123,7 @@ class Weights:
 
     @cached_property
     def has_depth(self) -> Mask:
-        """True where the clip has an estimate of depth, however doubtful. The sky has none."""
+        """True where the clip has an estimate of depth, however unreliable. The sky has none."""
         if self.clip.depth is None:
             return self._nowhere
         return self.clip.depth.valid & self._is_scene & ~self.is_sky
@@ -252,11 +252,11 @@ class Weights:
         return np.minimum(self._confidence[frames] / np.float32(FULL_CONFIDENCE), counts)
 
 
-def _without_untrusted(clip: AnnotatedClip, untrusted: frozenset[str]) -> AnnotatedClip:
+def _without_excluded(clip: AnnotatedClip, excluded: frozenset[str]) -> AnnotatedClip:
     slots = {
         "flow": ("flow", "key_flow"),
         "cameras": ("cameras",),
         "depth": ("depth", "points"),
         "dynamic": ("motion",),
     }
-    return clip.with_(**{slot: None for label in untrusted for slot in slots.get(label, ())})
+    return clip.with_(**{slot: None for label in excluded for slot in slots.get(label, ())})

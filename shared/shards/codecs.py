@@ -60,7 +60,7 @@ def encode_depth(z: Float32[np.ndarray, "T H W"], *, fine: bool = False) -> byte
 
     The relative error is at most 5.1e-4 (half a log step and f32 rounding), or 1.4e-3 if the farthest depth is more than e^65.5
     times the nearest. `fine` spreads the codes over the range of the clip: the error is ln(farthest / nearest) / 131,000 and f32
-    rounding, which is 3e-5 from 3 to 150 m. That costs almost nothing for rendered depth, but doubles the size of estimated depth,
+    rounding, which is 3e-5 from 3 to 150 m. That costs almost nothing for synthetic depth, but doubles the size of estimated depth,
     whose noise it keeps. Raises InputError if z is negative or not finite.
     """
     if not (np.isfinite(z).all() and z.min(initial=0) >= 0):

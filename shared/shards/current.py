@@ -113,7 +113,7 @@ def _recorded(record: Record, prefix: str, listed: Collection[str]) -> dict[str,
 
 
 def folder_of(shards_uri: files.Uri) -> str:
-    """The folder of shards, given that folder itself, an annotated folder, or one tar. `read_clip` needs it for index rows."""
+    """The folder of shards, given that folder itself, a dataset folder, or one tar. `read_clip` needs it for index rows."""
     return split_uri(shards_uri)[0]
 
 

@@ -52,7 +52,7 @@ def read_table(uri: str, columns: Collection[str] | None = None) -> pa.Table:
         names = None if columns is None else [*dict.fromkeys([*columns, *former_names(columns), "source"])]
         table = file.read(names, use_threads=file.metadata.num_rows > MANY_ROWS).replace_schema_metadata()
     except (pa.ArrowException, OSError) as error:
-        raise _torn(uri, error) from None
+        raise _damaged(uri, error) from None
     there = set(table.column_names)
     for place, name in enumerate(name for name in INDEX.names if columns is None or name in columns):
         if name not in there:  # the index is older than this column
@@ -75,7 +75,7 @@ def _open_index(uri: str) -> "tuple[ParquetFile, dict[bytes, bytes]]":
     try:
         file = ParquetFile(pa.BufferReader(files.read_bytes(uri)), page_checksum_verification=True)
     except (pa.ArrowException, OSError) as error:
-        raise _torn(uri, error) from None
+        raise _damaged(uri, error) from None
     facts = file.metadata.metadata or {}
     if not {FORMAT_KEY, SHA256_KEY, BYTES_KEY} <= set(facts):
         raise InputError(f"{uri}: is not the index of a shard. Move other Parquet files out of the folder of shards.")
@@ -86,5 +86,5 @@ def _open_index(uri: str) -> "tuple[ParquetFile, dict[bytes, bytes]]":
     return file, facts
 
 
-def _torn(uri: str, error: Exception) -> InputError:
+def _damaged(uri: str, error: Exception) -> InputError:
     return InputError(f"{uri}: a truncated or corrupt index: {' '.join(str(error).split())}")

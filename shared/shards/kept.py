@@ -1,7 +1,7 @@
 """What "kept" means: which clips, frames and labels of a selection its consumers get.
 
-A consumer gets all frames of a kept clip, and the `kept_frames` of a clip that is usable in part. The trainer draws windows from
-them. All others need one sequence of each clip, and take the longest stretch. The pixel filter applies to all.
+A consumer gets all frames of a kept clip, and the `kept_frames` of a clip that is partly usable. The trainer samples windows from
+them. All others need one sequence of each clip, and take the longest frame range. The pixel filter applies to all.
 With `partial_clips`, the trainer takes the frames that have the labels which its stage needs.
 """
 
@@ -22,7 +22,7 @@ from ..labels.weights import NO_EXCLUSIONS, Weights, WindowExclusions
 from . import trust_columns
 
 WEIGHTING = ("keep", "weight", "partial_weight", "num_frames", "kept_frames", trust_columns.SUMMARY)
-"""The columns that decide whether a clip is used, and how often it is drawn."""
+"""The columns that decide whether a clip is used, and how often it is sampled."""
 EXCLUSION_COLUMNS = tuple(name for name in trust_columns.NAMES if name not in WEIGHTING)
 """The further columns that hold a clip's exclusions."""
 NAMED_CLIPS = 3
@@ -34,7 +34,7 @@ GEOMETRY_IF_POSSIBLE: Needs = (("depth", "flow"), ())
 
 
 def kept_lengths(rows: pa.Table | pa.RecordBatch) -> Int32[np.ndarray, " N"]:
-    """The most consecutive kept frames of each clip: all of a kept clip, otherwise its longest stretch of `kept_frames`."""
+    """The most consecutive kept frames of each clip: all of a kept clip, otherwise its longest frame range of `kept_frames`."""
     keep, num_frames = (rows[name].to_numpy(zero_copy_only=False) for name in ("keep", "num_frames"))
     lengths = np.where(keep, num_frames, 0).astype(np.int32)
     if "kept_frames" in rows.schema.names:
@@ -53,7 +53,7 @@ def exclusions_in(
 
 
 def usable_ranges(row: Mapping[str, Any], needs: Needs, min_frames: int, *, partial_clips: bool) -> list[Frames]:
-    """The stretches of at least `min_frames` that have the best possible set of `needs`; none if no set is possible.
+    """The frame ranges of at least `min_frames` that have the best possible set of `needs`; none if no set is possible.
 
     Without `partial_clips`, they lie within the kept frames.
     """
@@ -61,8 +61,8 @@ def usable_ranges(row: Mapping[str, Any], needs: Needs, min_frames: int, *, part
     if not partial_clips and not row["keep"]:
         exclusions += [Exclusion("video", frames) for frames in other_frames(_kept_ranges(row), row["num_frames"])]
     for labels in needs:
-        stretches = frames_with(exclusions, ("video", *labels), row["num_frames"])
-        if long_enough := [stretch for stretch in stretches if stretch.length >= min_frames]:
+        ranges = frames_with(exclusions, ("video", *labels), row["num_frames"])
+        if long_enough := [frame_range for frame_range in ranges if frame_range.length >= min_frames]:
             return long_enough
     return []
 
@@ -71,20 +71,20 @@ def windows(row: Mapping[str, Any], needs: Needs, frames: int, *, partial_clips:
     """The windows of this length that begin at a latent frame, are usable, and lack the fewest labels."""
     found = [
         Frames(start, start + frames - 1)
-        for stretch in usable_ranges(row, needs, frames, partial_clips=partial_clips)
-        for start in range(stretch.first, stretch.last - frames + 2, KEY_STRIDE)
+        for frame_range in usable_ranges(row, needs, frames, partial_clips=partial_clips)
+        for start in range(frame_range.first, frame_range.last - frames + 2, KEY_STRIDE)
     ]
-    num_untrusted = [len(exclusions_in(row, window).labels) for window in found]
-    fewest = min(num_untrusted, default=0)
-    return [window for window, count in zip(found, num_untrusted) if count == fewest]
+    num_excluded = [len(exclusions_in(row, window).labels) for window in found]
+    fewest = min(num_excluded, default=0)
+    return [window for window, count in zip(found, num_excluded) if count == fewest]
 
 
 def sampling_weights(
     batch: pa.RecordBatch, partial_clips: bool = False, min_frames: int = 1
 ) -> Float32[np.ndarray, " n"]:
-    """How often each row is drawn: `weight` if it is kept, otherwise `partial_weight` or 0. A clip needs a trusted video.
+    """How often each row is sampled: `weight` if it is kept, otherwise `partial_weight` or 0. A clip needs a usable video.
 
-    Without `partial_clips`, a clip that is not kept is drawn only if `min_frames` consecutive frames of it are.
+    Without `partial_clips`, a clip that is not kept is sampled only if `min_frames` consecutive frames of it are.
     """
     keep, weight = (batch[name].to_numpy(zero_copy_only=False) for name in ("keep", "weight"))
     otherwise = batch["partial_weight"].fill_null(0.0).to_numpy() if "partial_weight" in batch.schema.names else 0.0
@@ -95,7 +95,7 @@ def sampling_weights(
 
 
 def longest_kept_range(row: Mapping[str, Any]) -> Frames | None:
-    """The longest stretch of kept frames of a clip that is usable in part; None for any other row."""
+    """The longest range of kept frames of a clip that is partly usable; None for any other row."""
     return None if row.get("keep", True) else max(_kept_ranges(row), key=lambda one: one.length, default=None)
 
 
@@ -104,19 +104,20 @@ def _kept_ranges(row: Mapping[str, Any]) -> list[Frames]:
 
 
 def kept_exclusions(row: Mapping[str, Any]) -> WindowExclusions:
-    """Returns what to exclude in a row's longest stretch of kept frames. The row's `pixels` is the pixel filter."""
+    """Returns what to exclude in a row's longest range of kept frames. The row's `pixels` is the pixel filter."""
     frames = longest_kept_range(row) or Frames(0, row["num_frames"] - 1)
     return exclusions_in(row, frames, PixelFilter.model_validate(row.get("pixels", {})))
 
 
-def instance_parts(doubted: Sequence[int] | bool | None, parts: Collection[str]) -> set[str]:
-    """What must be read beside these parts to take the doubted instances out of their scene flow."""
-    is_needed = doubted and any(part == "motion" or part.endswith("scene_flow_valid") for part in parts)
+def instance_parts(excluded: Sequence[int] | bool | None, parts: Collection[str]) -> set[str]:
+    """Returns the members that must be read in addition to `parts`, to remove excluded instances from the scene
+    flow."""
+    is_needed = excluded and any(part == "motion" or part.endswith("scene_flow_valid") for part in parts)
     return {"motion.dynamic", "motion.instances"} if is_needed else set()
 
 
 def read_kept(root: str, row: Mapping[str, Any], parts: Collection[str] | None = None) -> AnnotatedClip:
-    """Reads a row's longest stretch of kept frames, as `shards.read_clip` does. Excluded pixels are not valid."""
+    """Reads a row's longest range of kept frames, as `shards.read_clip` does. Excluded pixels are not valid."""
     exclusions = kept_exclusions(row)
     needed = exclusions.hard_filter.parts | instance_parts(
         exclusions.instances or exclusions.of_all_objects, parts or ()
@@ -131,15 +132,15 @@ def read_kept(root: str, row: Mapping[str, Any], parts: Collection[str] | None =
 
 
 def read_weighted(root: str, row: Mapping[str, Any], parts: Collection[str]) -> Weights:
-    """Reads the same frames as `read_kept`, for a consumer that takes weights. No doubt changes a value of their `clip`."""
+    """Reads the same frames as `read_kept`, for a consumer that takes weights. Excluded values stay unchanged."""
     exclusions = kept_exclusions(row)
     needed = weights.PARTS | exclusions.pixels.parts | instance_parts(exclusions.instances, weights.PARTS)
     return Weights(_cut_to_kept(shards.read_clip(root, row, {*parts, *needed}), row), exclusions)
 
 
 def _cut_to_kept(clip: AnnotatedClip, row: Mapping[str, Any]) -> AnnotatedClip:
-    stretch = longest_kept_range(row)
-    return start_at_origin(clip.cut(*stretch)) if stretch else clip
+    frame_range = longest_kept_range(row)
+    return start_at_origin(clip.cut(*frame_range)) if frame_range else clip
 
 
 def start_at_origin(clip: AnnotatedClip) -> AnnotatedClip:

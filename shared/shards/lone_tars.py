@@ -21,7 +21,7 @@ from .tars import index_plain_tar, iter_tar
 UNKNOWN_LICENCE = "unknown (the shard's index is absent)"
 """Stands for the licences of the annotators, so that the clip does not pass as free for commercial use."""
 PACKED = ("split", "source_sha256", "phash")
-"""The columns that `json` gets when a tar is packed, so that a clip has the same split and copies without the index."""
+"""The columns that `json` gets when a tar is packed, so that a clip has the same split and duplicates without the index."""
 _SUFFIXES = {published: suffix for suffix, published in PUBLISHED_NAMES.items()}
 _STATED = ("source", "caption", "caption_source", "licence", "fps")
 _PUBLISHED = ("dataset", "annotator_licences", "split")
@@ -41,7 +41,7 @@ def is_shard(tar: str) -> bool:
 
 
 def rebuild_index(tar: str) -> pa.Table:
-    """The index rows of the clips in a tar. Raises InputError if it is torn, or not written by worldreel."""
+    """The index rows of the clips in a tar. Raises InputError if it is truncated, or not written by worldreel."""
     return _rebuild_index(tar, stamps.read(tar))
 
 

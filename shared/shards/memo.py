@@ -1,4 +1,5 @@
-"""Remembers in OUT what the search for copies had to decode. It is a cache: a lost or damaged file only costs time."""
+"""Remembers in the dataset folder what the search for duplicates had to decode. It is a cache: a lost or damaged file
+only costs time."""
 
 import itertools
 from collections.abc import Callable, Collection, Iterator, Mapping

@@ -35,7 +35,7 @@ def iter_index(shards_uri: files.Uri, columns: Collection[str] | None = None) ->
 
     `columns`: read only these, which is much faster; scores that a shard does not have are left out. None: all.
 
-    `shards_uri` is a folder of shards, an annotated folder, or one tar. Of a partial copy it yields the shards whose tars are
+    `shards_uri` is a folder of shards, a dataset folder, or one tar. Of a partial copy it yields the shards whose tars are
     there, after a warning. Raises InputError if all tars are absent, for a folder that has no shard and that worldreel did not
     write, and for an index of a newer format.
     """
@@ -64,7 +64,7 @@ def _read_rows(shard: Current, columns: Collection[str] | None) -> pa.Table:
 
 
 def read_clips(shards_uri: files.Uri, parts: Collection[str] | None = None) -> Iterator[AnnotatedClip]:
-    """Every annotated clip of a folder of shards, of an annotated folder or of one tar; see `iter_index` and `read_clip`."""
+    """Every annotated clip of a folder of shards, of a dataset folder or of one tar; see `iter_index` and `read_clip`."""
     folder = folder_of(shards_uri)
     for table in iter_index(shards_uri):
         for row in table.select(["clip_id", "status", "shard", "parts", "embedding", *_STATED]).to_pylist():

@@ -1,4 +1,5 @@
-"""The selection: the table that says which clips of an OUT are kept, how often they are drawn, and why the others are not.
+"""The selection: the table that says which clips of a dataset folder are kept, how often they are sampled, and why the
+others are not.
 
 This module alone knows its file name, and reads and writes it. Parquet is imported where it is used, so that
 commands and workers that need no selection start faster.
@@ -38,15 +39,15 @@ log = logging.getLogger(__name__)
 
 FILE_NAME = current.SELECTION_FILE
 OPTIONS = "selection.yaml"
-"""The name of the file in OUT that holds the recipe of the present selection."""
+"""The name of the file in the dataset folder that holds the recipe of the present selection."""
 _WRITER = b"worldreel.writer"
 """A key of the metadata. The footer says `worldreel`, but the schema, which other programs copy, says `other`."""
 _CHECKSUM = b"worldreel.crc32"
 """A key of the footer, with the number of the bytes before the footer and their checksum. An edit may keep all metadata."""
 _OPTION_OF_MARKED = "keep_list"
 """An option that came with the key `_WRITER`. If `OPTIONS` has it, `curate` has marked the selection."""
-COPY_OF = "duplicates: looks like "
-COPY_OF_REMOVED = "removed: looks like "
+DUPLICATE_OF = "duplicates: looks like "
+DUPLICATE_OF_REMOVED = "removed: looks like "
 """The beginnings of the reasons that end with the ID of a clip's original."""
 MAX_VERIFIED_BYTES = 256 << 20
 """Of a larger selection, consumers check only the footer, because each rank would read all of it."""
@@ -67,7 +68,7 @@ SELECTION = pa.schema(
         ("fps", pa.float32()),
         ("caption", pa.string()),
         ("work_key", pa.string()),
-        ("shard", pa.string()),  # path of the tar, relative to OUT: "shards/x.tar"; or a whole uri
+        ("shard", pa.string()),  # path of the tar, relative to the dataset folder: "shards/x.tar"; or a whole uri
         ("parts", PARTS),
     ]
 )
@@ -75,8 +76,8 @@ SELECTION = pa.schema(
 
 TRUST = pa.schema(
     [
-        ("partial_weight", pa.float32()),  # `weight` of a clip that is not kept only for doubtful labels; otherwise 0
-        ("kept_frames", trust_columns.FRAMES),  # where it fails no check; none if a choice drops it
+        ("partial_weight", pa.float32()),  # `weight` of a clip that is not kept only for unreliable labels; otherwise 0
+        ("kept_frames", trust_columns.FRAMES),  # where it fails no check; none if a filter drops it
         ("quality", pa.float32()),  # from 0 to 1, higher is better
         *trust_columns.OF_LABELS,
         *trust_columns.OF_REGIONS,
@@ -321,20 +322,24 @@ def write_selection(
 
 
 def drop_clips(out: str, clip_ids: Collection[str]) -> None:
-    """Takes these clips out of the selection, if the folder has one, and out of what `curate` remembers.
+    """Removes these clips from the selection, if the folder has one, and from the cache of the search for
+    duplicates.
 
-    Their copies get a reason that keeps them out. If they are copies themselves, their originals stay, and are named.
+    Their duplicates get a reason that keeps them dropped. If a removed clip is itself a duplicate, its original
+    stays and is reported.
     """
     import pyarrow.compute as pc
 
     memo.forget(out, clip_ids)
     is_dropped = pc.field("clip_id").isin(pa.array(list(clip_ids), pa.string()))
-    new_reasons = {COPY_OF + clip_id: COPY_OF_REMOVED + clip_id for clip_id in clip_ids}
+    new_reasons = {DUPLICATE_OF + clip_id: DUPLICATE_OF_REMOVED + clip_id for clip_id in clip_ids}
     originals = set[str]()
 
     def drop(table: pa.Table) -> pa.Table:
         for reasons in table.filter(is_dropped)["reasons"].to_pylist():
-            originals.update(reason.removeprefix(COPY_OF) for reason in reasons or () if reason.startswith(COPY_OF))
+            originals.update(
+                reason.removeprefix(DUPLICATE_OF) for reason in reasons or () if reason.startswith(DUPLICATE_OF)
+            )
         table = table.filter(~is_dropped)
         renewed = [[new_reasons.get(one, one) for one in reasons or ()] for reasons in table["reasons"].to_pylist()]
         field = table.field("reasons")

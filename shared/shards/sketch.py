@@ -16,7 +16,7 @@ Sketch = UInt8[np.ndarray, "_ 48"]
 
 
 def columns(clip: Clip) -> dict[str, Any]:
-    """The columns of the index by which the copies of a clip are found and ranked."""
+    """The columns of the index by which the duplicates of a clip are found and ranked."""
     import cv2
 
     gray = (cv2.cvtColor(frame, cv2.COLOR_RGB2GRAY) for frame in clip.rgb)
@@ -26,7 +26,7 @@ def columns(clip: Clip) -> dict[str, Any]:
 
 
 def parse(text: str | None, num_frames: int) -> Sketch | None:
-    """The sketch in a cell of the index; None unless it has so many frames, as for a stretch that was published alone."""
+    """The sketch in a cell of the index; None unless it has so many frames, as for a frame range that was published alone."""
     try:
         return np.frombuffer(base64.b64decode(text or ""), np.uint8).reshape(num_frames, CELLS)
     except ValueError:

@@ -24,7 +24,8 @@ def add_member(tar: tarfile.TarFile, name: str, data: bytes) -> int:
 
 
 def iter_tar(uri: str, file: Any) -> Iterator[tarfile.TarInfo]:
-    """Every regular file of a tar. Raises InputError where tarfile ends silently: at a damaged header and at a torn last member."""
+    """Every regular file of a tar. Raises InputError where tarfile ends silently: at a damaged header and at a
+    truncated last member."""
     length = file.seek(0, os.SEEK_END)
     file.seek(0)
     try:
@@ -46,7 +47,7 @@ def iter_tar(uri: str, file: Any) -> Iterator[tarfile.TarInfo]:
 def index_plain_tar(tar_uri: files.Uri) -> list[dict[str, Any]]:
     """Index rows of any WebDataset tar, from its headers: with id, status, shard and parts only.
 
-    Raises InputError if it is no tar, or torn.
+    Raises InputError if it is no tar, or truncated.
     """
     uri = os.fspath(tar_uri)
     rows: list[dict[str, Any]] = []

@@ -14,12 +14,12 @@ from ..labels.exclusions import ACROSS, LABELS, UNSURE_DEPTH, Exclusion, Frames,
 Row = Mapping[str, Any]
 
 FRAMES = pa.list_(pa.struct([("first", pa.int32()), ("last", pa.int32())]))
-"""Stretches of a clip's frames, counted from 0 and in order. Both ends belong to a stretch."""
+"""A sorted list of frame ranges. Frames are counted from 0, and both ends belong to a range."""
 OF_LABELS = pa.schema(
     [
         ("trusted", pa.list_(pa.string())),  # the labels that the clip has, and that are excluded in no frame
         ("trusted_frames", pa.struct([(label, FRAMES) for label in LABELS])),  # null for a label that the clip lacks
-        ("across_frames", FRAMES),  # where scene flow is trusted at least across the viewing ray
+        ("across_frames", FRAMES),  # where scene flow is usable at least across the viewing ray
     ]
 )
 OF_REGIONS = pa.schema(
@@ -52,12 +52,12 @@ def encode_regions(exclusions: Collection[Exclusion]) -> dict[str, Any]:
 
 def decode(row: Row) -> list[Exclusion]:
     """The exclusions of a row. A label that the clip lacks is excluded in all frames."""
-    trusted = {label: (row.get("trusted_frames") or {}).get(label) for label in untrusted(row)}
-    if "scene_flow" in trusted:
-        trusted[ACROSS] = row.get("across_frames") or trusted["scene_flow"]
+    usable = {label: (row.get("trusted_frames") or {}).get(label) for label in untrusted(row)}
+    if "scene_flow" in usable:
+        usable[ACROSS] = row.get("across_frames") or usable["scene_flow"]
     exclusions = [UNSURE_DEPTH] if row.get("doubted_depth") else []
-    for label, stretches in trusted.items():
-        excluded = other_frames((Frames(**one) for one in stretches), row["num_frames"]) if stretches else [None]
+    for label, ranges in usable.items():
+        excluded = other_frames((Frames(**one) for one in ranges), row["num_frames"]) if ranges else [None]
         exclusions += [Exclusion(label, frames) for frames in excluded]
     for instance in row.get("doubted_instances") or ():
         exclusions.append(Exclusion("scene_flow", region="all" if instance == _EVERY_INSTANCE else instance))

@@ -1,4 +1,4 @@
-"""A clip with one bad stretch keeps the rest: in the selection and in training."""
+"""A clip with one bad frame range keeps the rest: in the selection and in training."""
 
 from dataclasses import replace
 from itertools import pairwise
@@ -48,14 +48,14 @@ def out(truth: AnnotatedClip, tmp_path_factory: pytest.TempPathFactory) -> str:
 
 
 @pytest.mark.parametrize("num_frames", [1, 5, 9, 24, 49, 104, 105, 1000])
-def test_every_step_is_in_one_stretch(num_frames: int) -> None:
+def test_every_step_is_in_one_frame_range(num_frames: int) -> None:
     found = frame_ranges.split(num_frames)
     assert (found[0].first, found[-1].last) == (0, num_frames - 1)
     assert all(one.last == other.first and other.first % 4 == 0 for one, other in pairwise(found))
     assert len(found) <= frame_ranges.MAX_RANGES
 
 
-def test_one_wrong_camera_costs_its_stretch(out: str, truth: AnnotatedClip) -> None:
+def test_one_wrong_camera_costs_its_frame_range(out: str, truth: AnnotatedClip) -> None:
     (clip,) = parquet.read_table(f"{out}/selection.parquet").to_pylist()
     assert (clip["keep"], clip["trusted"]) == (False, ["video", "flow", "dynamic"])
     assert clip["trusted_frames"]["cameras"] == clip["kept_frames"] == runs((8, 24))
@@ -81,12 +81,12 @@ def test_kept_frames_follow_the_recipe(turns: tuple, options: list[str], kept: l
     assert curated(out, *options)["a"]["kept_frames"] == kept
 
 
-def test_a_clip_without_scores_of_stretches_loses_all_frames(tmp_path: Path) -> None:
+def test_a_clip_without_scores_of_frame_ranges_loses_all_frames(tmp_path: Path) -> None:
     clip = curated(write(tmp_path, [row("a", annotators={"cameras": "x"}, score_pose_turn_deg=20.0)]))["a"]
     assert (clip["kept_frames"], clip["trusted_frames"]["cameras"], clip["trusted_frames"]["depth"]) == ([], [], None)
 
 
-def test_training_draws_windows_of_the_kept_frames(out: str) -> None:
+def test_training_samples_windows_of_the_kept_frames(out: str) -> None:
     short, whole = (Size(frames=frames, height=48, width=64) for frames in (9, 25))
     stream = Stream(out, sizes=[short, whole])
     draws = [stream[position] for position in range(40)]
@@ -105,5 +105,5 @@ def test_training_draws_windows_of_the_kept_frames(out: str) -> None:
 
 
 @pytest.mark.parametrize(("failed", "lost"), [(0b1100, (17, 32)), (0b1110, (0, 32))])
-def test_good_stretches_stay_if_they_are_at_least_half(failed: int, lost: tuple) -> None:
+def test_good_frame_ranges_stay_if_they_are_at_least_half(failed: int, lost: tuple) -> None:
     assert frame_ranges.lost_frames(failed, 33) == (lost,)

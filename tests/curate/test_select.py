@@ -141,7 +141,7 @@ def test_the_gallery_holds_kept_and_dropped_however_rare(tmp_path: Path) -> None
 
 
 def test_half_real_half_synthetic_at_8_fps(tmp_path: Path) -> None:
-    """The paper's mixture: two synthetic sets share their half as told, and clips of other rates are not drawn."""
+    """The paper's mixture: two synthetic sets share their half as told, and clips of other rates are not sampled."""
     rows = [row(f"r{i}", fps=8.0) for i in range(5)] + [row("fast", fps=24.0), row("unknown", fps=None)]
     rows += [row(f"k{i}", dataset="kubric", fps=7.9) for i in range(3)] + [row("k24", dataset="kubric", fps=24.0)]
     rows += [row("p0", dataset="point_odyssey", fps=8.0)]
@@ -164,8 +164,8 @@ def test_half_real_half_synthetic_at_8_fps(tmp_path: Path) -> None:
         ({"height": 480, "width": 640}, {"height": 240, "width": 320}),
     ],
 )
-def test_the_better_copy_stays(better: dict[str, Any], worse: dict[str, Any], tmp_path: Path) -> None:
-    """A caption is worth most, then a clip without doubts, then the larger frames; names of files decide nothing."""
+def test_the_better_duplicate_stays(better: dict[str, Any], worse: dict[str, Any], tmp_path: Path) -> None:
+    """A caption is worth most, then a clip without flags, then the larger frames; names of files decide nothing."""
     names = ("bay", "bridge", "cat", "dog")
     rows = [row(f"{n}-better", source=f"/old/{n}.mp4", phash=place << 20, **better) for place, n in enumerate(names)]
     rows += [row(f"{n}-worse", source=f"/new/{n}.mp4", phash=place << 20, **worse) for place, n in enumerate(names)]
@@ -174,7 +174,7 @@ def test_the_better_copy_stays(better: dict[str, Any], worse: dict[str, Any], tm
     assert {clip for clip, r in selected(out).items() if r["keep"]} == {f"{name}-better" for name in names}
 
 
-def test_missing_captions_are_said_once(tmp_path: Path) -> None:
+def test_missing_captions_are_reported_once(tmp_path: Path) -> None:
     out = write(tmp_path, [row("a"), row("b", caption=None)])
     assert sum("no caption for the 2 kept clips" in line for line in printed(select.curate(out, ALL))) == 1
     out = write(tmp_path, [row("a"), row("b", caption="a street")])

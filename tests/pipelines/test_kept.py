@@ -41,7 +41,7 @@ WRONG_CAMERAS = {
 }
 """For each clip, the frames whose camera looks aside."""
 KEPT = {"whole": (0, 32), "late": (8, 32), "early": (0, 24), "twice": (16, 32), "middle": (8, 24), "short": (0, 8)}
-"""The longest run of frames without a stretch that has such a camera."""
+"""The longest run of frames without a frame range that has such a camera."""
 
 
 @pytest.fixture(scope="module")
@@ -190,7 +190,7 @@ def test_trainers_get_the_frames_of_the_reader_and_name_the_clips_that_are_too_s
 
 
 @pytest.mark.slow
-def test_publish_takes_out_the_scene_flow_of_doubted_instances(truth: AnnotatedClip, tmp_path: Path) -> None:
+def test_publish_takes_out_the_scene_flow_of_excluded_instances(truth: AnnotatedClip, tmp_path: Path) -> None:
     assert truth.motion.dynamic.any()
     motion = replace(truth.motion, instances=truth.motion.dynamic.astype(np.int32), classes=("box",))
     out = shot.store([truth.with_(id="whole", motion=motion)], tmp_path / "out")
@@ -207,7 +207,7 @@ def test_publish_takes_out_the_scene_flow_of_doubted_instances(truth: AnnotatedC
 
 @pytest.fixture(scope="module")
 def unseen(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A kept clip whose motion in depth is doubted as a whole, though no single instance is."""
+    """A kept clip whose motion in depth is excluded as a whole, though no single instance is."""
     out = shot.store(
         [scene.tiny("orbit", frames=9).with_(scores={"unseen_share": 0.9})], tmp_path_factory.mktemp("unseen")
     )
@@ -233,7 +233,7 @@ def test_withheld_motion_keeps_its_weight_across_the_ray(unseen: Path) -> None:
     assert item["along_weight"][:8][moving].max() == 0
 
 
-def test_a_doubted_region_has_a_low_weight_or_no_valid_depth(tmp_path: Path) -> None:
+def test_an_excluded_region_has_a_low_weight_or_no_valid_depth(tmp_path: Path) -> None:
     clip = scene.tiny("orbit", frames=9)
     window = np.broadcast_to(np.arange(SIZE[1]) < 16, clip.shape)
     depth = replace(clip.depth, confidence=np.where(window, 0.125, 0.5).astype(np.float32))

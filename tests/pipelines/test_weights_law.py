@@ -1,4 +1,4 @@
-"""A law: for any scores, bounds and reviews, every consumer gets the weights that the manual promises.
+"""A law: for any scores, thresholds and reviews, every consumer gets the weights that the manual promises.
 
 `judge` and `weigh` are a model of docs/curate.md and docs/training-targets.md that uses no code of the product.
 """
@@ -44,7 +44,7 @@ COSTS = {
     "body_size.large_size_error": MOTION,
     "unseen_motion.unseen_share": {"along"},
 }
-"""What a failure excludes; None for a choice."""
+"""What a failure excludes; None for a filter."""
 MARKS = {"drop": None, "wrong camera": GEOMETRY, "wrong depth": {"depth", *MOTION}, "wrong mask": {"masks", *MOTION}}
 THIRD_BOUND = {"is_focal_weak": "note", **dict.fromkeys(("doubted_cover", "size_error", "unseen_share"), "exclude")}
 
@@ -127,9 +127,9 @@ def random_scores(rng: random.Random) -> dict[str, float]:
 class Verdict:
     weight: float = 1.0
     failed: set[int] = field(default_factory=set)
-    """The stretches in which a check fails."""
+    """The frame ranges in which a check fails."""
     lost: dict[str, set[int]] = field(default_factory=lambda: defaultdict(set))
-    """For each label, the stretches in which it is excluded."""
+    """For each label, the frame ranges in which it is excluded."""
     instances: set[int] = field(default_factory=set)
     unsure_depth: bool = False
 

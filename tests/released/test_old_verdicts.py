@@ -37,7 +37,7 @@ def stored_recipe(release: str) -> dict[str, Any]:
 
 
 def verdicts(folder: Path, recipe: Any) -> dict[str, tuple[float, bool]]:
-    """For each clip its weight, and whether its scene flow is trusted."""
+    """For each clip its weight, and whether its scene flow is usable."""
     annotators = dict.fromkeys(("flow", "cameras", "depth", "motion"), "x")
     select.curate(write(folder, [row(name, annotators=annotators, **scores) for name, scores in CLIPS.items()]), recipe)
     rows = parquet.read_table(folder / "selection.parquet").to_pylist()
@@ -57,7 +57,7 @@ def verdicts(folder: Path, recipe: Any) -> dict[str, tuple[float, bool]]:
         ("checks.held_out.depth_held_out={fail_above: 0.2}", "old", (1, True)),
     ],
 )
-def test_a_bound_means_what_it_says(option: str, clip: str, verdict: tuple, tmp_path: Path) -> None:
+def test_a_threshold_means_what_it_says(option: str, clip: str, verdict: tuple, tmp_path: Path) -> None:
     assert verdicts(tmp_path, recipes.curate_recipe("default", [option]))[clip] == verdict
 
 
@@ -81,7 +81,7 @@ def test_a_stored_recipe_gives_its_verdicts(release: str, weights: tuple, tmp_pa
     ],
     ids=["default", "option", "former option", "stored recipe"],
 )
-def test_weak_agreement_costs_geometry_only_by_a_released_bound(
+def test_weak_agreement_costs_geometry_only_by_a_released_threshold(
     options: list[str] | None, trusted: set[str], tmp_path: Path
 ) -> None:
     recipe = curate_recipe(stored_recipe("0aa322a")) if options is None else recipes.curate_recipe("default", options)
@@ -105,7 +105,7 @@ def test_curate_counts_the_clips_that_were_never_checked_for_transitions(tmp_pat
     assert select.curate(write(tmp_path, rows), curate_recipe({})).outdated == 1
 
 
-def test_a_selection_of_30c196c_keeps_its_stretches_and_its_hash() -> None:
+def test_a_selection_of_30c196c_keeps_its_frame_ranges_and_its_hash() -> None:
     selected = {
         "keep": False,
         "num_frames": 17,

@@ -367,7 +367,7 @@ def test_judge_takes_the_worst_and_tells_why() -> None:
     assert verdict == ("fail", "rigid_flow: rigid_flow_px is 2.5, above 2")
 
 
-def test_a_doubtful_mask_is_flagged_and_one_of_an_earlier_run_is_not_judged() -> None:
+def test_an_unreliable_mask_is_flagged_and_one_of_an_earlier_run_is_not_judged() -> None:
     name = "motion_mask_stability"
     assert [judge(scores).get("mask", ("pass",))[0] for scores in ({name: 0.4}, {name: 0.8}, {})] == [
         "flag",

@@ -78,7 +78,7 @@ def test_a_small_wrong_instance_costs_only_its_own_scene_flow(tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("camera", jointed.CAMERAS)
-def test_scene_flow_that_is_mostly_wrong_is_not_trusted(camera: str, tmp_path: Path) -> None:
+def test_scene_flow_that_is_mostly_wrong_is_excluded(camera: str, tmp_path: Path) -> None:
     row = curated(tmp_path, receding(estimated(jointed.scene(1, camera=camera, frames=9).clip), 1))
     assert row["trusted"] == ["video", "flow", "cameras", "depth", "dynamic"]
     assert row["reasons"][0].startswith("body_size: size_error is ")
@@ -86,7 +86,7 @@ def test_scene_flow_that_is_mostly_wrong_is_not_trusted(camera: str, tmp_path: P
 
 
 @pytest.mark.parametrize(("gap", "is_steady", "doubted"), [(16, False, [1]), (16, True, []), (1, False, [])])
-def test_motion_in_depth_that_no_network_saw_is_not_trusted(
+def test_motion_in_depth_that_no_network_saw_is_excluded(
     gap: int, is_steady: bool, doubted: list[int], tmp_path: Path
 ) -> None:
     """A person boxes on the spot, or glides sideways as a whole."""

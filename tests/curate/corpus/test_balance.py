@@ -1,4 +1,4 @@
-"""Balance, copies by embedding, and what the report says of a dataset."""
+"""Balance, duplicates by embedding, and what the report says of a dataset."""
 
 import sys
 from collections import Counter
@@ -55,7 +55,7 @@ def test_caps_drop_clips_with_a_reason(out: str) -> None:
     assert "10 not kept: There are enough clips of its kind" in said
 
 
-def test_a_cap_keeps_clips_without_doubts_in_any_order(tmp_path: Path) -> None:
+def test_a_cap_keeps_clips_without_flags_in_any_order(tmp_path: Path) -> None:
     rows = [row(f"c{i}", source="one.mp4", score_dyn_ratio=0.9 if i > 3 else 0.1) for i in range(20)]
     first = kept(write(tmp_path / "a", rows), "balance.max_clips.source=3")
     assert first == kept(write(tmp_path / "b", rows[:2:-1], rows[:3]), "balance.max_clips.source=3")
@@ -73,7 +73,7 @@ def unit(vectors: np.ndarray) -> np.ndarray:
     return (vectors / np.linalg.norm(vectors, axis=-1, keepdims=True)).astype(np.float32)
 
 
-def test_a_copy_with_another_hash_yields_to_the_clip_with_the_users_caption(
+def test_a_duplicate_with_another_hash_yields_to_the_clip_with_the_users_caption(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     a, near, far = unit(np.array([[1, 0, 0], [1, 0.2, 0], [1, 0, 0.7]])).tolist()
@@ -93,7 +93,7 @@ def test_a_copy_with_another_hash_yields_to_the_clip_with_the_users_caption(
     assert len(kept(out, "duplicates.min_similarity=null")) == 4
 
 
-def test_the_approximate_index_finds_copies_and_nothing_else(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_approximate_index_finds_duplicates_and_nothing_else(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(similar, "EXACT_UP_TO", 1000)
     rng = np.random.default_rng(0)
     vectors = unit(rng.normal(size=(30, 64))[rng.integers(0, 30, 3000)] + 0.6 * rng.normal(size=(3000, 64)))

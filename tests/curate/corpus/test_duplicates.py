@@ -1,28 +1,276 @@
-"""Near neighbors among perceptual hashes, against comparing all with all."""
+"""Clips that look alike are duplicates only if their frames show the same recording."""
 
+from pathlib import Path
+
+import cv2
 import numpy as np
 import pytest
+from pyarrow import parquet
 
-from worldreel.curate.corpus.duplicates import group_alike
+from tests.support.curation import ALL, row, selected
+from worldreel.curate import select
+from worldreel.curate.corpus.duplicates import proposals
+from worldreel.curate.corpus.duplicates.same_footage import Footage, find_overlap
+from worldreel.shared import shards
+from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.shards import codecs, sketch
+from worldreel.shared.shards.selection import drop_clips, read_split_keys
+from worldreel.shared.source_map import SourceMap
+
+HEIGHT, WIDTH = 96, 144
+_NOISE = np.random.default_rng(0).integers(30, 220, (16, 24, 3), np.uint8)
+ROOM = cv2.resize(_NOISE, (WIDTH, HEIGHT), interpolation=cv2.INTER_CUBIC)
 
 
-@pytest.mark.parametrize("distance", [0, 1, 2, 3])
-def test_equals_comparing_all_with_all(distance: int) -> None:
-    rng = np.random.default_rng(distance)
-    base = rng.integers(0, 2**63, 12, dtype=np.uint64)
-    phash = base[rng.integers(0, 12, 240)]
-    for _ in range(3):  # up to three bits off, anywhere
-        phash = phash ^ np.where(
-            rng.random(240) < 0.5, np.uint64(1) << rng.integers(0, 64, 240, dtype=np.uint64), np.uint64(0)
+def take(angle: float, count: int = 9, still: int = 0) -> np.ndarray:
+    """A fixed camera sees a box, a hundredth of the frame, rest for `still` frames and then leave the center in one direction."""
+    frames = np.repeat(ROOM[None], count, axis=0)
+    for number, frame in enumerate(frames):
+        distance = 4 * max(number - still, 0)
+        x, y = round(66 + distance * np.cos(angle)), round(42 + distance * np.sin(angle))
+        frame[y : y + 12, x : x + 12] = (200, 60, 50)
+    return frames
+
+
+def resized(frames: np.ndarray, height: int = HEIGHT, width: int = WIDTH) -> np.ndarray:
+    return np.stack([cv2.resize(frame, (width, height), interpolation=cv2.INTER_AREA) for frame in frames])
+
+
+def reencoded(frames: np.ndarray) -> np.ndarray:
+    return codecs.decode_rgb(codecs.encode_rgb(frames, 8, crf=26))
+
+
+def write(out: Path, clips: dict[str, np.ndarray], **columns: object) -> str:
+    items = []
+    for name, rgb in clips.items():
+        clip = AnnotatedClip(id=name, rgb=rgb, fps=8, source=name, frames=np.arange(len(rgb)))
+        items.append(
+            (
+                name,
+                shards.encode(clip, shards.Store()),
+                row(name, num_frames=len(rgb), height=rgb.shape[1], width=rgb.shape[2], **columns),
+            )
         )
-    connected = np.bitwise_count(phash[:, None] ^ phash) <= distance
-    for _ in range(8):
-        connected = connected @ connected
-    group = group_alike(phash, distance)
-    assert ((group[:, None] == group) == connected).all()
-    assert 12 <= len(set(group)) < 240
+    shards.write_shard(str(out / "shards"), next(iter(clips)), items)
+    return str(out)
 
 
-def test_few_clips() -> None:
-    assert group_alike(np.zeros(0, np.uint64), 3).tolist() == []
-    assert group_alike(np.ones(1, np.uint64), 3).tolist() == [0]
+def dropped(out: str) -> dict[str, list[str]]:
+    select.curate(out, ALL)
+    return {name: clip["reasons"] for name, clip in selected(out).items() if not clip["keep"]}
+
+
+@pytest.mark.slow
+def test_takes_of_one_camera_stay_and_a_duplicate_of_any_of_them_goes(tmp_path: Path) -> None:
+    clips = {f"take{number}": take(number * np.pi / 4) for number in range(8)}
+    clips |= {f"copy{number}": reencoded(resized(clips[f"take{number}"], 80, 120)) for number in (1, 4, 6)}
+    expected = {f"copy{number}": [f"duplicates: looks like take{number}"] for number in (1, 4, 6)}
+    assert dropped(write(tmp_path, clips, phash=7)) == expected
+    assert len(set(split_keys(tmp_path).values())) == 8
+
+
+def flight(seed: int, count: int = 36) -> np.ndarray:
+    """A camera pans over a landscape of its own."""
+    noise = np.random.default_rng(seed).integers(30, 220, (6, 24, 3), np.uint8)
+    landscape = cv2.resize(noise, (4 * HEIGHT, HEIGHT), interpolation=cv2.INTER_CUBIC)
+    return np.stack([landscape[:, 5 * number : 5 * number + WIDTH] for number in range(count)])
+
+
+def write_video(out: Path, name: str, frames: np.ndarray, *, scale: int = 1, has_sketch: bool = True) -> None:
+    """Cuts clips of 12 frames from a source that is `scale` times as large. Their perceptual hashes are unrelated."""
+    mapping = SourceMap.centered((scale * HEIGHT, scale * WIDTH), (HEIGHT, WIDTH))
+    hashes = np.random.default_rng(list(name.encode()))
+    items = []
+    for first in range(0, len(frames) - 11, 12):
+        numbers = np.arange(first, first + 12)
+        clip = AnnotatedClip(
+            id=f"{name}-{first}", rgb=frames[numbers], fps=8, source=name, frames=numbers, source_map=mapping
+        )
+        columns = row(clip.id, source=name, num_frames=12, phash=int(hashes.integers(2**63)))
+        items.append(
+            (clip.id, shards.encode(clip, shards.Store()), columns | (sketch.columns(clip) if has_sketch else {}))
+        )
+    shards.write_shard(str(out / "shards"), name, items)
+
+
+def split_keys(out: Path) -> dict[str, int]:
+    return {clip["source"]: clip["split_key"] for clip in read_split_keys(str(out)).to_pylist()}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("start", "has_sketch"), [(1, True), (6, True), (8, False)])
+def test_a_duplicate_goes_wherever_it_begins(start: int, has_sketch: bool, tmp_path: Path) -> None:
+    for name, frames in (("original", flight(0)), ("copy", reencoded(flight(0)[start:])), ("other", flight(1, 12))):
+        write_video(tmp_path, name, frames, has_sketch=has_sketch)
+    assert set(dropped(str(tmp_path))) == {"copy-0", "copy-12"}
+    keys = split_keys(tmp_path)
+    assert keys["original"] == keys["copy"] != keys["other"]
+
+
+def test_videos_that_share_a_few_frames_both_stay_in_one_split(tmp_path: Path) -> None:
+    write_video(tmp_path, "early", flight(0)[:12])
+    write_video(tmp_path, "late", flight(0)[8:20])
+    assert dropped(str(tmp_path)) == {}
+    assert len(set(split_keys(tmp_path).values())) == 1
+
+
+def with_logo(frames: np.ndarray) -> np.ndarray:
+    marked = frames.copy()
+    marked[:, 4:10, 128:138] = 255
+    return marked
+
+
+def graded(frames: np.ndarray) -> np.ndarray:
+    """Tints the top of each frame."""
+    tint = np.where(np.arange(HEIGHT)[:, None, None] < HEIGHT // 4, (60, -20, -60), 0)
+    return (frames + tint).clip(0, 255).astype(np.uint8)
+
+
+@pytest.mark.parametrize("edit", [with_logo, graded])
+def test_an_edited_duplicate_stays_in_the_split_of_its_original(edit, tmp_path: Path) -> None:
+    write_video(tmp_path, "original", take(0, 12))
+    write_video(tmp_path, "edited", edit(take(0, 14)[2:]))
+    write_video(tmp_path, "other take", edit(take(3, 12)))
+    assert dropped(str(tmp_path)) == {}
+    keys = split_keys(tmp_path)
+    assert keys["original"] == keys["edited"] != keys["other take"]
+
+
+def test_takes_under_the_same_changing_light_do_not_share_a_split(tmp_path: Path) -> None:
+    light = np.linspace(0, 1, 12)[:, None, None, None] * np.linspace(-100, 100, WIDTH)[:, None]
+    for name, angle in (("right", 0), ("left", 3)):
+        write_video(tmp_path, name, (take(angle, 12) / 4 + 96 + light * 0.9).astype(np.uint8))
+    dropped(str(tmp_path))
+    assert len(set(split_keys(tmp_path).values())) == 2
+
+
+@pytest.mark.parametrize(("large", "small"), ["ab", "ba"])
+def test_the_larger_source_stays_though_both_are_stored_at_one_size(large: str, small: str, tmp_path: Path) -> None:
+    write_video(tmp_path, large, flight(0, 12), scale=2)
+    write_video(tmp_path, small, flight(0, 12))
+    assert set(dropped(str(tmp_path))) == {f"{small}-0"}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("original", "enlarged"), ["ab", "ba"])
+def test_an_enlarged_duplicate_does_not_displace_its_original(original: str, enlarged: str, tmp_path: Path) -> None:
+    grain = np.random.default_rng(0).integers(0, 30, (HEIGHT, WIDTH, 1), np.uint8)
+    frames = take(0, 12) // 2 + grain
+    write_video(tmp_path, original, frames)
+    write_video(tmp_path, enlarged, resized(resized(frames, 64, 96)), scale=2)
+    assert dropped(str(tmp_path)) == {f"{enlarged}-0": [f"duplicates: looks like {original}-0"]}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("amount", [0.3, 1.0])
+def test_a_smaller_sharpened_duplicate_does_not_displace_its_original(amount: float, tmp_path: Path) -> None:
+    tiles = np.random.default_rng(0).integers(0, 50, (12, 18, 1), np.uint8).repeat(3, axis=2)
+    frames = flight(0, 12) // 4 * 3 + cv2.resize(tiles, (WIDTH, HEIGHT), interpolation=cv2.INTER_NEAREST)
+    blurred = (cv2.GaussianBlur(frame, (0, 0), 0.6) for frame in frames)
+    sharpened = np.stack([cv2.addWeighted(frame, 1 + amount, soft, -amount, 0) for frame, soft in zip(frames, blurred)])
+    write_video(tmp_path, "original", frames, scale=2)
+    write_video(tmp_path, "sharpened", sharpened)
+    assert set(dropped(str(tmp_path))) == {"sharpened-0"}
+
+
+@pytest.mark.slow
+def test_the_blocks_of_a_smaller_compressed_duplicate_are_no_detail(tmp_path: Path) -> None:
+    write_video(tmp_path, "original", flight(0, 12), scale=2)
+    write_video(tmp_path, "compressed", reencoded(flight(0, 12)))
+    assert set(dropped(str(tmp_path))) == {"compressed-0"}
+
+
+@pytest.mark.slow
+def test_one_of_many_duplicates_stays(tmp_path: Path) -> None:
+    for number in range(16):
+        write_video(tmp_path, f"upload{number}", flight(0, 12 + number % 3)[number % 3 :])
+    assert len(dropped(str(tmp_path))) == 15
+
+
+@pytest.mark.slow
+def test_a_second_selection_reads_no_frames_unless_its_cache_is_damaged(tmp_path: Path) -> None:
+    write_video(tmp_path, "original", flight(0, 24), has_sketch=False)
+    write_video(tmp_path, "copy", flight(0, 24)[5:], has_sketch=False)
+    assert set(dropped(str(tmp_path))) == {"copy-0"}
+    for path in tmp_path.glob(".worldreel/copies/*/*"):
+        path.write_bytes(b"torn")
+    assert set(dropped(str(tmp_path))) == {"copy-0"}
+    for tar in tmp_path.glob("shards/*.tar"):
+        tar.write_bytes(bytes(tar.stat().st_size))
+    assert set(dropped(str(tmp_path))) == {"copy-0"}
+
+
+@pytest.mark.slow
+def test_few_pairs_are_proposed_among_many_takes_and_the_duplicates_are_among_them() -> None:
+    random = np.random.default_rng(0)
+    takes = random.uniform(50, 200, 48) + random.normal(0, 1, (200, 18, 48)).cumsum(1)
+    sketches = np.concatenate([takes[:, :12], takes[:20, 6:] * 0.9 + 10]).round().astype(np.uint8)
+    pairs = proposals.by_sketches(lambda clip: sketches[clip], np.full(220, 8.0), np.arange(220))
+    assert {(number, 200 + number) for number in range(20)} <= set(map(tuple, np.sort(pairs).tolist()))
+    assert len(pairs) < 2 * len(sketches)
+
+
+def test_nothing_is_remembered_of_a_removed_clip(tmp_path: Path) -> None:
+    for name in ("stays", "removed"):
+        write_video(tmp_path, name, flight(0, 12), has_sketch=False)
+    dropped(str(tmp_path))
+    drop_clips(str(tmp_path), ["removed-0"])
+    remembered = str([parquet.read_table(path).to_pylist() for path in tmp_path.glob(".worldreel/copies/*/*")])
+    assert "stays-0" in remembered
+    assert "removed-0" not in remembered
+
+
+def test_a_duplicate_may_be_sampled_at_other_moments() -> None:
+    overlap = find_overlap(Footage.of(flight(0)[:24:2], 8), Footage.of(flight(0)[13::2], 8))
+    assert np.allclose(overlap, [(0.54, 1), (0, 0.46)], atol=0.05)
+
+
+def test_takes_along_one_camera_path_differ_by_a_small_object() -> None:
+    with_box = flight(0, 12)
+    with_box[:, 40:50, 60:70] = 255
+    assert not find_overlap(Footage.of(flight(0, 12), 8), Footage.of(with_box, 8))
+
+
+def slider_take(row: int, start: int) -> Footage:
+    """Every second frame of a pan, in which a pale box crosses the frame, partly before a pale wall."""
+    noise = np.random.default_rng(0).integers(30, 220, (12, 30, 3), np.uint8)
+    room = cv2.resize(noise, (240, HEIGHT), interpolation=cv2.INTER_CUBIC)
+    room[:, 90:130] = 200
+    frames = np.stack([room[:, 2 * number : 2 * number + WIDTH] for number in range(24)])
+    for number, frame in enumerate(frames):
+        frame[row : row + 12, 20 + 3 * number : 32 + 3 * number] = 210
+    return Footage.of(reencoded(frames[start::2]), 8)
+
+
+@pytest.mark.slow
+def test_takes_from_a_slider_differ_by_the_path_of_a_pale_box() -> None:
+    first = slider_take(row=20, start=0)
+    assert find_overlap(first, slider_take(row=20, start=1))
+    assert not find_overlap(first, slider_take(row=60, start=1))
+
+
+def test_embeddings_propose_mirrored_and_cropped_duplicates_but_do_not_decide(tmp_path: Path) -> None:
+    clips = {"left": take(3), "right": take(0), "copy": resized(take(0)[:, 6:-6, -10:8:-1], 84, 126)}
+    assert dropped(write(tmp_path, clips, embedding=[1.0, 0.0])) == {"copy": ["duplicates: looks like right"]}
+
+
+def test_duplicates_may_be_trimmed_brightened_or_of_another_rate() -> None:
+    whole = take(0, 13)
+    original = Footage.of(whole[:11], 8)
+    assert find_overlap(original, Footage.of(whole[2:], 8))
+    assert find_overlap(original, Footage.of((whole[:11] * 0.8 + 30).astype(np.uint8), 8))
+    assert find_overlap(original, Footage.of(whole[:11:2], 4))
+
+
+@pytest.mark.parametrize("other", [take(3, still=5), take(0, still=5)[::-1], take(0, still=9)])
+def test_takes_that_share_a_still_beginning_differ(other: np.ndarray) -> None:
+    assert not find_overlap(Footage.of(take(0, still=5), 8), Footage.of(other, 8))
+
+
+def test_clips_that_cannot_be_read_are_no_duplicates(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    out = write(tmp_path, {"a": take(0), "b": take(0)}, phash=7)
+    assert select.curate(out, ALL, dry_run=True).kept == 1
+    tar = tmp_path / "shards" / "a.tar"
+    tar.write_bytes(bytes(tar.stat().st_size))
+    assert dropped(out) == {}
+    assert "2 clips may be copies, but stay because they cannot be read" in caplog.text

@@ -1,4 +1,4 @@
-"""Validation is held out: a video keeps its split, and shares it with its copies and its group."""
+"""Validation is held out: a video keeps its split, and shares it with its duplicates and its group."""
 
 import hashlib
 import random
@@ -30,12 +30,12 @@ def splits(folder: Path, videos: list[list[dict[str, Any]]], *options: str) -> d
     return dict(found)
 
 
-def test_videos_keep_their_splits_and_copies_join_them_through_any_history(tmp_path: Path) -> None:
+def test_videos_keep_their_splits_and_duplicates_join_them_through_any_history(tmp_path: Path) -> None:
     rng = random.Random(0)
     phash = dict[str, int]()
     before = dict[str, str]()
     for step in range(5):
-        for number in range(15):  # new videos, and copies of old and new ones
+        for number in range(15):  # new videos, and duplicates of old and new ones
             is_copy = phash and rng.random() < 0.5
             phash[f"{step}-{number}"] = rng.choice(list(phash.values())) if is_copy else rng.getrandbits(63)
         videos = [
@@ -98,7 +98,7 @@ def test_a_pattern_groups_the_parts_of_a_recording(tmp_path: Path, caplog: pytes
             splits(tmp_path, parts(1, "/a"), f"splits.group={pattern}")
 
 
-def test_copies_follow_a_given_split_or_are_counted(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_duplicates_follow_a_given_split_or_are_counted(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     videos = [video("held", split="test", phash=1), video("copy", phash=1), video("leak", split="train", phash=1)]
     no_shares = ["splits.validation=0", "splits.test=0"]
     assert splits(tmp_path, videos, *no_shares) == {"held": "test", "copy": "test", "leak": "train"}
@@ -110,7 +110,7 @@ def given(split: str | None, count: int = 40) -> list[list[dict[str, Any]]]:
     return [video(str(name), split=split) for name in range(count)]
 
 
-def test_a_split_that_no_video_is_given_is_drawn_from_train(tmp_path: Path) -> None:
+def test_a_split_that_no_video_is_given_is_sampled_from_train(tmp_path: Path) -> None:
     drawn = splits(tmp_path / "plain", given(None))
     assert splits(tmp_path / "only train", given("train")) == drawn
     found = splits(tmp_path / "with test", [*given("train"), video("own", split="test")])
@@ -118,10 +118,10 @@ def test_a_split_that_no_video_is_given_is_drawn_from_train(tmp_path: Path) -> N
     assert set(splits(tmp_path / "strict", given("train"), "splits.given=true").values()) == {"train"}
 
 
-def test_what_was_held_out_stays_so_when_it_or_its_copy_is_given_train(tmp_path: Path) -> None:
+def test_what_was_held_out_stays_so_when_it_or_its_duplicate_is_given_train(tmp_path: Path) -> None:
     before = splits(tmp_path, [video(str(name), phash=255 << name) for name in range(0, 56, 4)])
     assert len(set(before.values())) == 3
     videos = [video(name, phash=255 << int(name), split="train") for name in before]
-    copies = [video(f"copy of {name}", phash=255 << int(name), split="train") for name in before]
-    found = splits(tmp_path, [*videos, *copies, video("v", split="validation"), video("t", split="test")])
+    duplicates = [video(f"copy of {name}", phash=255 << int(name), split="train") for name in before]
+    found = splits(tmp_path, [*videos, *duplicates, video("v", split="validation"), video("t", split="test")])
     assert all(found[name] == found[f"copy of {name}"] == split for name, split in before.items())

@@ -7,7 +7,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from tests.curate.corpus.test_copies import flight, with_logo
+from tests.curate.corpus.test_duplicates import flight, with_logo
 from tests.support.curation import ALL, curate_recipe, row, selected, write
 from worldreel.curate import select
 from worldreel.shared import shards
@@ -23,7 +23,7 @@ def used(out: Path | str, *options: str, **marks: str) -> set[str]:
 
 @pytest.mark.parametrize("seed", range(4))
 def test_withheld_footage_is_never_trained_on_and_other_footage_always(seed: int, tmp_path: Path) -> None:
-    """Clips without frames are copies if their hashes are equal."""
+    """Clips without frames are duplicates if their hashes are equal."""
     rng = random.Random(seed)
     hashes = [rng.getrandbits(63) for _ in range(30)]
     footage = {f"clip{number}": rng.choice(hashes) for number in range(90)}
@@ -49,7 +49,7 @@ def test_withheld_footage_is_never_trained_on_and_other_footage_always(seed: int
 
 
 def write_video(out: Path, name: str, frames: np.ndarray, split: str | None = None) -> None:
-    """Clips of 12 frames, which only their sketches propose as copies."""
+    """Clips of 12 frames, which only their sketches propose as duplicates."""
     hashes = np.random.default_rng(list(name.encode()))
     items = []
     for first in range(0, len(frames) - 11, 12):
@@ -61,7 +61,9 @@ def write_video(out: Path, name: str, frames: np.ndarray, split: str | None = No
 
 
 @pytest.mark.slow
-def test_a_dropped_clip_takes_trimmed_and_marked_copies_along(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_dropped_clip_takes_trimmed_and_marked_duplicates_along(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     write_video(tmp_path, "original", flight(0)[12:24])
     write_video(tmp_path, "trimmed", flight(0)[6:30])
     write_video(tmp_path, "marked", with_logo(flight(0)[12:24]))
@@ -81,19 +83,21 @@ def test_a_training_video_loses_only_the_held_out_footage(tmp_path: Path, caplog
     assert "long in train, like short in test" in caplog.text
 
 
-def test_wrong_labels_and_a_keep_list_say_nothing_of_a_copy(tmp_path: Path) -> None:
+def test_wrong_labels_and_a_keep_list_say_nothing_of_a_duplicate(tmp_path: Path) -> None:
     out = write(tmp_path, [row("large", phash=1, height=480), row("small", phash=1)])
     (tmp_path / "keep.json").write_text(json.dumps({"clip_id": "small"}))
     assert used(out, large="wrong depth") == used(out, f"keep_list={tmp_path}/keep.json") == {"small"}
 
 
-def test_the_copy_of_a_clip_with_a_refused_licence_is_named(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_the_duplicate_of_a_clip_with_a_refused_licence_is_reported(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     out = write(tmp_path, [row("closed", phash=1, licence="CC-BY-NC-4.0"), row("repost", phash=1)])
     assert used(out, "licences.commercial_ok=true") == {"repost"}
     assert "such as repost with closed" in caplog.text
 
 
-def test_the_copy_of_a_removed_clip_stays_out_until_that_returns(
+def test_the_duplicate_of_a_removed_clip_stays_out_until_that_returns(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     rows = [row("large", phash=1, height=480), row("small", phash=1), row("tiny", phash=1, height=48)]

@@ -192,7 +192,7 @@ def test_an_item_says_which_pixels_are_not_known_to_be_static(tmp_path: Path) ->
 
 
 @pytest.mark.slow
-def test_a_selection_that_is_out_of_date_is_named(annotated: Path, tmp_path: Path) -> None:
+def test_a_selection_that_is_out_of_date_is_reported(annotated: Path, tmp_path: Path) -> None:
     folder = shutil.copytree(annotated / "data", tmp_path / "out")
     command.worldreel("curate", folder)
     dataset = worldreel.ClipDataset(folder)

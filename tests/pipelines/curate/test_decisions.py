@@ -119,7 +119,7 @@ def test_the_signature_of_an_address_is_not_stored(out: str, monkeypatch: pytest
     ],
     ids=["option", "stored"],
 )
-def test_a_bound_that_has_lost_its_effect_is_named(
+def test_a_threshold_that_has_lost_its_effect_is_reported(
     stored: str, overrides: list[str], out: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     Path(out, "selection.yaml").write_text(stored)

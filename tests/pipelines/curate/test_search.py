@@ -1,4 +1,4 @@
-"""`worldreel clips`: the clips of an OUT, by verdict and by reason."""
+"""`worldreel clips`: the clips of a dataset folder, by verdict and by reason."""
 
 import json
 from dataclasses import replace

@@ -68,7 +68,7 @@ def test_rerun_is_asked_for_by_name(truth: AnnotatedClip, monkeypatch: pytest.Mo
 
 
 @pytest.mark.slow
-def test_without_an_id_the_least_doubtful_clip_is_shown(truth: AnnotatedClip, tmp_path: Path) -> None:
+def test_without_an_id_the_least_unreliable_clip_is_shown(truth: AnnotatedClip, tmp_path: Path) -> None:
     folder = str(tmp_path)
     ids = ("one", "two")
     assert truth.cameras is not None

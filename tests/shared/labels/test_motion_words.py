@@ -80,7 +80,7 @@ def test_there_and_back_is_not_static_but_shake_is() -> None:
     ("kind", "word"),
     [("lateral", "truck_right"), ("dolly", "dolly_in"), ("orbit", "orbit_left"), ("static", "static")],
 )
-def test_the_index_has_the_words_of_rendered_scenes(kind: str, word: str) -> None:
+def test_the_index_has_the_words_of_synthetic_scenes(kind: str, word: str) -> None:
     assert shards.index_row(scene.tiny(kind, frames=25))["camera_motion"][0] == word
 
 

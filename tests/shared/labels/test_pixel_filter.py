@@ -26,7 +26,7 @@ def test_without_options_nothing_changes(clip: AnnotatedClip) -> None:
     assert PixelFilter.of(None) == PixelFilter.of({}) == PixelFilter()
 
 
-def test_depth_that_does_not_explain_its_flow_is_not_trusted(clip: AnnotatedClip) -> None:
+def test_depth_that_does_not_explain_its_flow_is_excluded(clip: AnnotatedClip) -> None:
     options = PixelFilter(residual_px=1.5)  # depth twice as far is off by 1.9 px here
     kept = pixel_filter.apply(clip, options).depth
     assert kept.valid.sum() > 0.99 * clip.depth.valid.sum()  # truth explains it
@@ -39,7 +39,7 @@ def test_depth_that_does_not_explain_its_flow_is_not_trusted(clip: AnnotatedClip
     assert (wrong.z[~wrong.valid] == 0).all()
 
 
-def test_depth_beside_a_step_is_not_trusted(clip: AnnotatedClip) -> None:
+def test_depth_beside_a_step_is_excluded(clip: AnnotatedClip) -> None:
     z = np.ones_like(clip.depth.z)
     z[:, :, 64:] = 2
     flat = clip.with_(depth=replace(clip.depth, z=z, valid=np.ones_like(clip.depth.valid)))
@@ -49,7 +49,7 @@ def test_depth_beside_a_step_is_not_trusted(clip: AnnotatedClip) -> None:
     )  # 5 px on either side of the step's two
 
 
-def test_scene_flow_where_flow_is_doubtful_is_not_trusted(clip: AnnotatedClip) -> None:
+def test_scene_flow_where_flow_is_unreliable_is_excluded(clip: AnnotatedClip) -> None:
     assert clip.motion.scene_flow_valid.any()
     backward = clip.flow.backward.copy()
     backward[2] += 9

@@ -1,4 +1,4 @@
-"""A doubt costs only what is doubted."""
+"""An exclusion lowers only the weights of what is excluded."""
 
 from dataclasses import replace
 
@@ -42,7 +42,7 @@ def test_a_verdict_on_scene_flow_leaves_the_static_zeros(untrusted, across):
     assert np.array_equal(weights.across, valid * np.where(dynamic, across, 1))
 
 
-def test_a_doubted_instance_loses_only_its_motion_along_the_ray():
+def test_an_excluded_instance_loses_only_its_motion_along_the_ray():
     clip = scene.tiny("many_moving")
     weights = Weights(clip, WindowExclusions(instances=(1,))).scene_flow()
     is_doubted = (clip.motion.dynamic & (clip.motion.instances == 1))[:-1]
@@ -62,6 +62,6 @@ def test_a_guessed_focal_length_costs_only_what_depends_on_it(flags, pose):
         assert np.array_equal(weight, clip.motion.scene_flow_valid * np.where(clip.motion.dynamic[:-1], 0.5, 1))
 
 
-def test_the_sky_is_taught_to_stand_still():
+def test_the_sky_is_supervised_to_stand_still():
     made = unreliable.make()
     assert (Weights(made.clip).scene_flow().along[made.sky[:-1]] == 1).all()

@@ -284,7 +284,7 @@ def test_labels_belong_to_their_frames(make_clip: MakeClip) -> None:
         shards.decode("a1b2c3d4", mine | {"rgb.mp4": others["rgb.mp4"]})
 
 
-def test_every_damaged_member_is_named(make_clip: MakeClip, tmp_path: Path) -> None:
+def test_every_damaged_member_is_reported(make_clip: MakeClip, tmp_path: Path) -> None:
     shards.write_shard(tmp_path, "s-000000", [item(make_clip())])
     tar = tmp_path / "s-000000.tar"
     (row,) = shards.read_index(tmp_path).to_pylist()
@@ -388,7 +388,7 @@ def test_foreign_tars_are_indexed_by_their_headers(make_clip: MakeClip, tmp_path
     assert [row["parts"] for row in shards.index_plain_tar(tmp_path / "ours.tar")] == index.column("parts").to_pylist()
 
 
-def test_a_torn_foreign_tar_is_refused(make_clip: MakeClip, tmp_path: Path) -> None:
+def test_a_truncated_foreign_tar_is_refused(make_clip: MakeClip, tmp_path: Path) -> None:
     shards.write_shard(tmp_path, "s", [item(make_clip("b0")), item(make_clip("a0"))])
     whole = (tmp_path / "s.tar").read_bytes()
     second = [row["parts"][0]["offset"] for row in shards.read_index(tmp_path).to_pylist()][1] - 512
@@ -415,7 +415,7 @@ def test_an_artifact_comes_back_whole(make_clip: MakeClip, tmp_path: Path) -> No
     assert shards.read_artifact(tmp_path / "bad") == ("f00", {}, {"status": "failed", "reason": "café"})
 
 
-def test_a_torn_artifact_is_detected(make_clip: MakeClip, tmp_path: Path) -> None:
+def test_a_truncated_artifact_is_detected(make_clip: MakeClip, tmp_path: Path) -> None:
     path = tmp_path / "a.tar"
     shards.write_artifact(path, *item(make_clip()))
     whole = path.read_bytes()

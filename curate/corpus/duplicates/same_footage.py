@@ -15,9 +15,9 @@ from .alignment import align_motion, match_frames
 SIZE = (96, 64)
 """Width and height at which frames are compared, whatever their shape."""
 NOISE_LEVELS = 8.0
-"""The difference, in levels of 255, that a region of a copy may have from the original."""
+"""The difference, in levels of 255, that a region of a duplicate may have from the original."""
 _MOTION_SIZE = (12, 8)
-"""Width and height at which motion is compared. It is coarse, because a copy may be sampled at other moments."""
+"""Width and height at which motion is compared. It is coarse, because a duplicate may be sampled at other moments."""
 _MAX_MISMATCH = 0.2
 _UNSTEADY_SHARE = 0.02
 """The share of the moving pixels that may differ where the motion as a whole is the same: between two frames, fine texture and
@@ -29,8 +29,8 @@ _CAMERA_WINDOW_PX = 25
 _OTHER_MOMENTS = 0.1
 """Clips were sampled at other moments if their moving pixels differ by more than this share of the change from frame to frame."""
 _MIN_DETAIL_CORRELATION = 0.7
-"""Between the moving details of one recording. Filmed copies with a logo or subtitles have over 0.8. Other takes reach it only
-if a machine repeats its motion."""
+"""The lowest correlation between the moving details of two clips that show the same recording. Real duplicates with
+a logo or subtitles exceed 0.8. Different takes reach it only if a machine repeats its motion."""
 _DETAIL_NOISE = 0.05
 """The variance of details, in squared gray levels, that is no evidence of motion."""
 _ENCODING_LAPLACIAN = 12.0
@@ -59,7 +59,7 @@ class Footage:
     """Frames in luma and chroma: encoders keep colors less exactly, and in RGB that would count as a difference."""
     fps: float
     middle: UInt8[np.ndarray, "H W"]
-    """The middle frame, gray and larger, by which cropped and mirrored copies are aligned."""
+    """The middle frame, gray and larger, by which cropped and mirrored duplicates are aligned."""
     detail: Float64[np.ndarray, "T 3"]
     """Of each frame at its stored size: its fine detail as far as encoding cannot explain it, all of that, and its strong edges."""
 
@@ -72,14 +72,15 @@ class Footage:
         middle = cv2.resize(gray[len(gray) // 2], size, interpolation=cv2.INTER_AREA)
         return cls(frames, fps, middle, np.array([_measure_detail(frame) for frame in gray]))
 
-    def detail_in(self, stretch: tuple[float, float]) -> list[float]:
-        """The mean detail of the frames in a stretch of an `Overlap`."""
-        first, end = (round(share * len(self.detail)) for share in stretch)
+    def detail_in(self, span: tuple[float, float]) -> list[float]:
+        """The mean detail of the frames in a frame range of an `Overlap`."""
+        first, end = (round(share * len(self.detail)) for share in span)
         return self.detail[first:end].mean(axis=0).tolist()
 
 
 def _measure_detail(gray: UInt8[np.ndarray, "H W"]) -> Float64[np.ndarray, " 3"]:
-    """Norms of the Laplacian in units of the frame's size and contrast, so that resized and brightened copies are comparable."""
+    """Norms of the Laplacian in units of the frame's size and contrast, so that resized and brightened duplicates are
+    comparable."""
     laplacian = cv2.Laplacian(gray, cv2.CV_32F)
     fine = float(laplacian.std())
     coarser = cv2.GaussianBlur(laplacian, (0, 0), _EDGE_SIGMA)
@@ -109,9 +110,9 @@ def find_overlap(one: Footage, other: Footage, *, may_be_cropped: bool = False) 
 
 
 def have_same_motion(one: Footage, other: Footage) -> bool:
-    """Whether the same details move in the same way in a stretch of both clips, even under a logo, subtitles or other colors.
+    """Whether the same details move in the same way in a frame range of both clips, even under a logo, subtitles or other colors.
 
-    That does not make one a copy: two renderings of one scene may differ only by a small object.
+    That does not make one a duplicate: two renderings of one scene may differ only by a small object.
     """
     slow, fast = sorted((one, other), key=lambda footage: footage.fps)
     frames = slow.frames.astype(np.float32)
@@ -141,10 +142,10 @@ def _overlap(frames: Frames, other: OtherFrames, step: float, inside: Mask) -> O
     )
     moving = align_motion(_cells(frames, inside), _cells(other, inside), step, _MAX_MISMATCH)
     if moving and _agree(frames[moving.own], other[moving.matched], inside, _UNSTEADY_SHARE):
-        return [_stretch(moving.own, len(frames)), _stretch(moving.matched, len(other))]
+        return [_span(moving.own, len(frames)), _span(moving.matched, len(other))]
     own, matched = _align_in_time(frames, other, step, inside)
     if _holds_motion(frames, own) and _holds_motion(other, matched) and _agree(frames[own], other[matched], inside):
-        return [_stretch(own, len(frames)), _stretch(matched, len(other))]
+        return [_span(own, len(frames)), _span(matched, len(other))]
     return None
 
 
@@ -154,7 +155,7 @@ def _cells(frames: Frames, inside: Mask) -> Float32[np.ndarray, "T D"]:
     )
 
 
-def _stretch(indices: np.ndarray, count: int) -> tuple[float, float]:
+def _span(indices: np.ndarray, count: int) -> tuple[float, float]:
     return int(indices[0]) / count, int(indices[-1] + 1) / count
 
 

@@ -21,7 +21,8 @@ _NEIGHBORS = _PROBES + 7
 _CLIPS_PER_PROBE = 3
 _PAIRS_PER_CLIP = 4
 _MAX_DISTANCE = 0.3
-"""Between the descriptors of frames that may show nearly the same moment. Those of unrelated frames are about 1.4 apart."""
+"""The largest distance between the descriptors of frames that may show the same moment. Unrelated frames are about
+1.4 apart."""
 _STILL_DISTANCE = 0.05
 """A clip is compared with the nearest one within this distance even if their sketches show no common motion."""
 _MAX_MISMATCH = 0.4

@@ -1,4 +1,8 @@
-"""Decides which clips are copies: those of which better clips show more than half, and those that show withheld footage."""
+"""Decides which clips are duplicates.
+
+A clip is a duplicate if better clips show more than half of it. A clip is *barred* if it shows any footage that the
+user has dropped or held out.
+"""
 
 import itertools
 from collections.abc import Callable
@@ -14,8 +18,8 @@ Indices = Int64[np.ndarray, " _"]
 
 _MAX_ROUNDS = 8
 _ENLARGED_DETAIL = 0.98
-"""A copy was enlarged if its source is larger, but it has less than this share of the detail. Filmed copies of twice the size
-have 0.89 to 0.95, and about 0.5 if they were shrunk to a third first."""
+"""A duplicate was enlarged if its source is larger, but it has less than this share of the detail. Real duplicates of
+twice the size have 0.89 to 0.95, and about 0.5 if they were shrunk to a third first."""
 _ENLARGED_EDGE_LOSS = 0.2
 """Enlarging and encoding leave strong edges as they are, and sharpening does not. So if the larger source loses more than this
 share as much in edges as in detail, the smaller one was sharpened."""
@@ -24,7 +28,7 @@ _BLURRED_DETAIL = 0.55
 
 
 class Finder:
-    """Collects the copies and the shared footage among clips. Clips of one `source` are not compared."""
+    """Collects the duplicates and the shared footage among clips. Clips of one `source` are not compared."""
 
     def __init__(
         self,
@@ -52,19 +56,21 @@ class Finder:
         self.overlaps = np.zeros((0, 2), np.int64)
         """The pairs of clips that share footage."""
         self.original = np.full(len(source), -1, np.int32)
-        """For each copy the clip that shows most of it, which is never a copy itself, or the clip that bars it; otherwise -1."""
+        """For each duplicate the clip that shows most of it, which is never a duplicate itself, or the clip that bars
+        it; otherwise -1."""
         self.barred = np.zeros(len(source), np.uint8)
         """For each clip, the bits for which its `original` bars it."""
 
     def remaining(self, is_chosen: np.ndarray) -> Indices:
-        """Those of the chosen clips that are not known to be copies, or that may bar others; the best first."""
+        """Those of the chosen clips that are not known to be duplicates, or that may bar others; the best first."""
         may_bar = self._withheld & np.bitwise_or.reduce(self._barred_by) > 0
         return self._ranked[(is_chosen & ((self.original < 0) | may_bar))[self._ranked]]
 
     def search_sketches(self) -> None:
         """Examines the clips whose sketches overlap.
 
-        A clip is paired with a few others only. So of many copies of one video several may remain, which meet in the next round.
+        A clip is paired with a few others only. So of many duplicates of one video several may remain, which meet in
+        the next round.
         """
         clips = self.remaining(self._stored.has_sketch)
         for _ in range(_MAX_ROUNDS):
@@ -88,7 +94,7 @@ class Finder:
             self.examine(pairs[may_bar], may_be_cropped=may_be_cropped)
 
     def examine(self, pairs: Pairs, *, may_be_cropped: bool = False) -> None:
-        """Compares the frames of these pairs, and decides anew which clips are copies."""
+        """Compares the frames of these pairs, and decides anew which clips are duplicates."""
         pairs = pairs[self._source[pairs[:, 0]] != self._source[pairs[:, 1]]]
         ranks = np.unique(np.sort(self._rank[pairs]), axis=0)  # pairs with a common clip follow each other
         pairs = self._ranked[ranks[:, ::-1]]
@@ -103,7 +109,7 @@ class Finder:
         self._rank[self._ranked] = np.arange(len(self._ranked))
 
     def _demote_enlarged(self) -> None:
-        """Ranks each enlarged copy as if its source were just smaller than that of its original."""
+        """Ranks each enlarged duplicate as if its source were just smaller than that of its original."""
         pixels = self._stored.source_pixels[self.overlaps]
         is_enlarged = (pixels > pixels[:, ::-1]) & _lacks_detail(self._comparisons["details"])
         if is_enlarged.any():
@@ -123,15 +129,15 @@ class Finder:
         is_worse = self._rank[self.overlaps] > self._rank[self.overlaps[:, ::-1]]
         worse = self.overlaps[is_worse]
         better = self.overlaps[~is_worse]
-        of_worse = self._comparisons["stretches"][is_worse]
+        of_worse = self._comparisons["spans"][is_worse]
         order = np.lexsort((self._rank[better], self._rank[worse]))
         for clip, indices in itertools.groupby(order, key=lambda index: worse[index]):
             if self.barred[clip]:
                 continue
             staying = [index for index in indices if self.original[better[index]] < 0]
-            stretches = of_worse[staying]
-            if _covered_share(stretches) > 0.5:
-                self.original[clip] = better[staying[np.diff(stretches).argmax()]]
+            spans = of_worse[staying]
+            if _covered_share(spans) > 0.5:
+                self.original[clip] = better[staying[np.diff(spans).argmax()]]
 
     def _bar(self) -> None:
         """Marks the clips that show withheld footage. Of several clips that bar one, the best is its `original`."""
@@ -150,10 +156,10 @@ def _lacks_detail(details: Float64[np.ndarray, "P 2 3"]) -> Bool[np.ndarray, "P 
     return (above_noise < _ENLARGED_DETAIL) & ~is_other_sharpened
 
 
-def _covered_share(stretches: Float64[np.ndarray, "P 2"]) -> float:
-    """The length of the union of stretches."""
+def _covered_share(spans: Float64[np.ndarray, "P 2"]) -> float:
+    """The length of the union of frame ranges."""
     covered = reached = 0.0
-    for start, end in sorted(stretches.tolist()):
+    for start, end in sorted(spans.tolist()):
         covered += max(end - max(start, reached), 0)
         reached = max(reached, end)
     return covered

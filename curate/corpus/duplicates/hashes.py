@@ -9,7 +9,7 @@ from itertools import combinations, pairwise
 import numpy as np
 from jaxtyping import Int32, Int64
 
-from .sorted_rows import Hashes
+from ..sorted_rows import Hashes
 
 _INDEX = np.int32
 """The dtype of row indices. It takes half the memory of NumPy's default, and suffices for 2^31 clips."""

@@ -57,12 +57,12 @@ def test_flags_and_reviews_cost_their_labels(tmp_path: Path) -> None:
     assert (strict["keep"], "depth" in strict["trusted"], strict["partial_weight"]) == (False, False, 0.25)
 
 
-def test_copies_and_caps_reach_partial_clips_first(tmp_path: Path) -> None:
+def test_duplicates_and_caps_reach_partial_clips_first(tmp_path: Path) -> None:
     doubtful = {"score_scale_drift": 1.0, "caption": "a street"}
-    copies = [row("whole", phash=1), row("copy", phash=1, **doubtful)]
+    duplicates = [row("whole", phash=1), row("copy", phash=1, **doubtful)]
     crowd = [row("first", source="v"), row("second", source="v", **doubtful)]
     clips = curated(
-        write(tmp_path, [*copies, *crowd, row("alone", phash=-1, **doubtful)]), "balance.max_clips.source=1"
+        write(tmp_path, [*duplicates, *crowd, row("alone", phash=-1, **doubtful)]), "balance.max_clips.source=1"
     )
     assert {name for name, clip in clips.items() if clip["keep"]} == {"whole", "first"}
     assert {name for name, clip in clips.items() if clip["partial_weight"]} == {"alone"}
@@ -128,7 +128,7 @@ def test_options_and_reasons_of_earlier_releases_keep_their_meaning() -> None:
 
 
 @pytest.mark.parametrize(("score", "across"), [("unseen_share", True), ("size_error", False), ("sf_reproj_px", False)])
-def test_a_doubt_about_motion_in_depth_leaves_the_motion_across_the_ray(
+def test_an_exclusion_of_motion_in_depth_leaves_the_motion_across_the_ray(
     score: str, across: bool, tmp_path: Path
 ) -> None:
     clip = curated(write(tmp_path, [row("clip", **{f"score_{score}": 9.0})]))["clip"]
@@ -153,7 +153,7 @@ def test_a_guessed_focal_length_does_not_make_a_clip_rarer(tmp_path: Path) -> No
         ({"score_size_error": 9.0}, 0.2, 0),
     ],
 )
-def test_doubted_motion_rejects_a_clip_only_if_large_objects_are_far_off(
+def test_excluded_motion_rejects_a_clip_only_if_large_objects_are_far_off(
     scores: dict, dynamic_share: float, weight: float, tmp_path: Path
 ) -> None:
     clip = curated(write(tmp_path, [row("clip", score_dyn_ratio=dynamic_share, **scores)]))["clip"]

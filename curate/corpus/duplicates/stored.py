@@ -1,4 +1,4 @@
-"""The stored frames of the clips that may be copies: their sketches, and comparisons between them."""
+"""The stored frames of the clips that may be duplicates: their sketches, and comparisons between them."""
 
 import logging
 import tempfile
@@ -27,10 +27,12 @@ _CACHED_CLIPS = 64
 _ANNOUNCED_FROM = 100
 """The number of clips or pairs from which the user is told what takes the time."""
 _FACTS = np.dtype([("row", np.int32), ("frames", np.int32), ("pixels", np.int32), ("sketch", np.int64)])
-"""Of a clip: its row among those with frames, their number, the source's pixels, and its sketch's offset. -1 stands for none."""
-COMPARISON = np.dtype([("is_shared", bool), ("stretches", np.float64, (2, 2)), ("details", np.float64, (2, 3))])
-"""Of a pair of clips: whether they share footage, and for each the stretch that the other shows unedited, and its `detail` there.
-A stretch is its start and end as shares of the clip. Stretches and details are 0 if there are none."""
+"""What is known of each clip: its row among the clips that have frames, its number of frames, the pixel count of its
+source, and the offset of its sketch. -1 means unknown."""
+COMPARISON = np.dtype([("is_shared", bool), ("spans", np.float64, (2, 2)), ("details", np.float64, (2, 3))])
+"""The result for a pair of clips: whether they share footage, the span of each clip that the other shows unedited,
+and the image detail in that span. A span is a start and an end, as fractions of the clip. Both are 0 if there is
+none."""
 
 
 class StoredClips:
@@ -102,7 +104,7 @@ class StoredClips:
         is_comparable = self.has_frames[pairs[:, 0]] & self.has_frames[pairs[:, 1]]
         found = np.zeros(len(pairs), COMPARISON)
         found["is_shared"] = ~is_comparable
-        found["stretches"][~is_comparable] = 0, 1
+        found["spans"][~is_comparable] = 0, 1
         # The order within a pair follows the thresholds, and must not change the question.
         ordered = {
             index: sorted(pairs[index].tolist(), key=self._key) for index in np.flatnonzero(is_comparable).tolist()
@@ -125,7 +127,7 @@ class StoredClips:
             found["is_shared"][index] = answer["is_shared"]
             if answer["stretches"]:
                 step = 1 if ordered[index][0] == pairs[index, 0] else -1
-                found["stretches"][index] = answer["stretches"][::step]
+                found["spans"][index] = answer["stretches"][::step]
                 found["details"][index] = answer["details"][::step]
         return found
 

@@ -18,7 +18,7 @@ from worldreel.shared.shards import selection
 
 @pytest.fixture
 def out(tmp_path: Path) -> str:
-    """Three clips. The third is usable in part."""
+    """Three clips. The third is partly usable."""
     turns = {"a": 1.0, "b": 2.0, "c": 99.0}
     rows = [
         row(name, annotators={"cameras": "x"}, score_pose_turn_deg=turn, score_parallax=turn)
@@ -45,7 +45,7 @@ def used(out: str) -> set[str]:
         ("pose_turn_deg.fail_above", "The camera rotates too fast to be tracked", "abc"),
     ],
 )
-def test_only_an_error_leaves_a_clip_usable_in_part(out: str, bound: str, words: str, left: str) -> None:
+def test_only_an_error_leaves_a_clip_partly_usable(out: str, bound: str, words: str, left: str) -> None:
     assert f"not kept: {words}" in curate(out, f"checks.camera_path.{bound}=1.5")
     assert used(out) == set(left)
 
@@ -106,7 +106,7 @@ def test_a_name_that_fits_two_videos_is_refused(tmp_path: Path) -> None:
     assert used(out) == {"b"}
 
 
-def test_the_column_keep_of_a_drop_list_is_named(out: str, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_the_column_keep_of_a_drop_list_is_reported(out: str, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     (tmp_path / "list.csv").write_text("clip_id,keep\na,true\n")
     curate(out, f"drop_list={tmp_path}/list.csv")
     assert "drops 1 row whose column keep is true" in caplog.text
@@ -137,14 +137,14 @@ def test_the_comparison_counts_clips_in_part(out: str) -> None:
     assert "0 newly dropped, 1 newly partly usable." in curate(out, "partial_weight=0.5")
 
 
-def test_unknown_ids_are_named(out: str, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_unknown_ids_are_reported(out: str, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     (tmp_path / "list.txt").write_text("a\ntypo\n")
     curate(out, f"drop_list={tmp_path}/list.txt")
     assert "does not have, such as typo" in caplog.text
 
 
 @pytest.mark.parametrize("program", ["pandas", "arrow"])
-def test_an_edit_is_named_and_never_undone(
+def test_an_edit_is_reported_and_never_undone(
     out: str, program: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     curate(out, "pixels.min_confidence=0.5")
