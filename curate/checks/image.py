@@ -35,8 +35,8 @@ class Image(Check):
     frozen: Thresholds | None = Thresholds(flag_above=0.5)
     """The fraction of frames that are practically identical to the previous frame."""
     freeze: Thresholds | None = Thresholds(flag_above=0.0)
-    """The fraction of frames that belong to a freeze frame, in which the video stands still right before or after
-    clear motion."""
+    """The fraction of the clip in which one frame is held, right before or after motion at full speed. A camera that
+    slows to a halt does not count."""
     letterbox: Thresholds | None = Thresholds(flag_above=0.1)
     """The fraction of the image that black borders cover."""
     cut: Thresholds | None = Thresholds(flag_above=5.0)

@@ -142,7 +142,7 @@ class Summary:
         if self.newly_kept is None:
             return ""
         in_part = f", {self.newly_partial} newly partly usable" if self.newly_partial else ""
-        return f"{self.newly_kept} newly kept, {self.newly_dropped} newly dropped{in_part}"
+        return f"{self.newly_kept} newly kept, {self.newly_dropped} newly rejected{in_part}"
 
     @property
     def kept_hours(self) -> float:

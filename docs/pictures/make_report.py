@@ -1,4 +1,4 @@
-"""Takes the screenshots of docs/curate.md: the report, and the 3-D view of its first clip.
+"""Takes the screenshot of the report for docs/curate.md.
 
 make docs-check PAGES=docs/curate.md
 cd build/docs-inputs && python ../../docs/pictures/make_report.py out
@@ -21,19 +21,9 @@ def main(dataset: str) -> None:
     with tempfile.TemporaryDirectory() as profile, Browser(Path(profile), width=1100, height=760) as browser:
         browser.open(Path(dataset, "report", "index.html").resolve().as_uri())
         browser.wait(VIDEOS_ARE_SHOWN)
-        save(browser, "report", "#gallery")
-
-        browser.open(browser.run("document.querySelector('#gallery a').href") + "#8")
-        browser.wait(VIDEOS_ARE_SHOWN)
-        browser.run("Object.assign(view, { yaw: -0.35, pitch: 0.25, zoom: 1.2 }); stages[0].draw(true)")
-        save(browser, "viewer", "#layers")
-
-
-def save(browser: Browser, name: str, last_element: str) -> None:
-    """Saves the page from its top to the end of an element."""
-    bottom = browser.run(f"document.querySelector('{last_element}').getBoundingClientRect().bottom")
-    image = Image.open(io.BytesIO(browser.screenshot(whole=True))).convert("RGB")
-    image.crop((0, 0, image.width, round(bottom) + 12)).save(Path(__file__).with_name(f"{name}.webp"), quality=75)
+        bottom = browser.run("document.querySelector('#gallery').getBoundingClientRect().bottom")
+        image = Image.open(io.BytesIO(browser.screenshot(whole=True))).convert("RGB")
+    image.crop((0, 0, image.width, round(bottom) + 12)).save(Path(__file__).with_name("report.webp"), quality=75)
 
 
 if __name__ == "__main__":

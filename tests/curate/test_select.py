@@ -354,7 +354,7 @@ def test_dry_run_tells_and_writes_nothing(tmp_path: Path) -> None:
     summary = select.curate(out, loose, dry_run=True)
     assert (summary.newly_kept, summary.newly_dropped) == (1, 0)
     assert (tmp_path / "selection.parquet").read_bytes() == before
-    assert "1 newly kept, 0 newly dropped" in list(result_lines(summary))[-1]
+    assert "1 newly kept, 0 newly rejected" in list(result_lines(summary))[-1]
 
 
 def test_a_clip_in_two_shards_is_there_once(tmp_path: Path) -> None:

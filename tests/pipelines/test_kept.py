@@ -129,9 +129,9 @@ def test_a_reader_gets_the_kept_frames_in_the_world_of_their_first_camera(out: s
 def test_export_publish_and_the_list_of_clips_agree_with_the_reader(out: str, tmp_path: Path) -> None:
     clips = {clip.id: clip for clip in worldreel.read_clips(out, kept=True)}
     exported = command("export", out, "--kept", "--format", "npz", "--workers", "1", "--to", tmp_path / "npz")
-    assert "1 left out (not kept" in exported
+    assert "Left out 1 clip: not kept" in exported
     (sequence,) = json.loads((tmp_path / "npz/exported/middle.json").read_text())["sequences"]
-    assert "of clip middle it has only frames 11 to 27 of the source" in sequence["notes"][0]
+    assert "clip middle was cut to frames 11 to 27 of the source" in sequence["notes"][0]
     assert "1 left out" in command("publish", out, tmp_path / "set", "--kept", "--codec", "plain")
     published = {clip.id: clip for clip in worldreel.read_clips(tmp_path / "set")}
     listed = {json.loads(line)["clip_id"] for line in command("clips", out, "--kept", "--json").splitlines()}

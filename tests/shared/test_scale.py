@@ -9,7 +9,6 @@ import worldreel
 from tests.support import scene
 from worldreel.curate import select
 from worldreel.curate.config import CurateRecipe
-from worldreel.pipelines.api.decoding import decode
 from worldreel.shared import scale, shards
 
 SOLVED = "flow_ba(dis)"
@@ -48,6 +47,6 @@ def test_all_readers_agree(depth: str, cameras: str, scores: dict[str, float], e
     assert whole.depth.scale_source == whole.cameras.scale_source == expected
     assert only_depth.cut(1, 4).depth.scale_source == expected
     assert worldreel.ClipDataset(tmp_path, frames=5, labels=["cameras"])[0]["scale_source"] == expected
-    assert decode(".json", members["json"])["scale_source"] == expected
+    assert worldreel.decode(".json", members["json"])["scale_source"] == expected
     assert scale.source_of_row(row) == expected
     assert b"meters_from" not in shards.encode(whole, shards.Store())["json"]

@@ -10,7 +10,7 @@ from webdataset import autodecode, tariterators
 
 import worldreel
 from tests.support import scene
-from worldreel.pipelines.api.decoding import decode
+from worldreel import decode
 from worldreel.shared import shards
 from worldreel.shared.errors import InputError
 from worldreel.shared.shards.members import PUBLISHED_NAMES

@@ -133,8 +133,8 @@ def test_an_unchanged_copy_of_the_selection_changes_nothing(
 
 def test_the_comparison_counts_clips_in_part(out: str) -> None:
     curate(out)
-    assert "0 newly kept, 1 newly dropped." in curate(out, "partial_weight=0")
-    assert "0 newly dropped, 1 newly partly usable." in curate(out, "partial_weight=0.5")
+    assert "0 newly kept, 1 newly rejected." in curate(out, "partial_weight=0")
+    assert "0 newly rejected, 1 newly partly usable." in curate(out, "partial_weight=0.5")
 
 
 def test_unknown_ids_are_reported(out: str, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
