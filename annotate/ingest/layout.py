@@ -111,9 +111,7 @@ def find_seams(frames: Frames) -> dict[Seam, bool]:
     """
     if not (shown := _without_blank(frames)):
         return {}
-    lumas = np.stack(shown).astype(np.int16)
-    left, top, right, bottom = scene_box(lumas)
-    scene = lumas[:, top:bottom, left:right]
+    scene = _without_padding(shown)
     if min(scene.shape[1:]) < 96:
         return {}
     return {
@@ -122,6 +120,23 @@ def find_seams(frames: Frames) -> dict[Seam, bool]:
         for share in _SPLITS
         if _has_seam(turned, row := round(share * turned.shape[1]))
     }
+
+
+def is_cut_in_one_pane(across_cut: Frames, seam: Seam) -> bool:
+    """Whether, between these two frames, the scene continues on one side of the seam and is replaced on the other."""
+    direction, share = seam
+    scene = _without_padding(across_cut).astype(np.float32)
+    scene = scene if direction == "horizontal" else scene.swapaxes(1, 2)
+    scene -= scene.mean(2, keepdims=True)  # two plain skies above a horizon are not the same scene
+    panes = np.split(scene, [round(share * scene.shape[1])], axis=1)
+    replaced, continued = sorted(_correlation(*pane) for pane in panes)
+    return replaced < 0.3 and continued > 0.8 and all(pane.std() > 2 * _FLAT for pane in panes)
+
+
+def _without_padding(frames: Frames) -> Lumas:
+    lumas = np.stack(frames).astype(np.int16)
+    left, top, right, bottom = scene_box(lumas)
+    return lumas[:, top:bottom, left:right]
 
 
 def _without_blank(frames: Frames) -> Frames:

@@ -63,13 +63,16 @@ class SplitScreens:
     def _follow_seams(self, end: int) -> tuple[dict[layout.Seam, _SeamRun], layout.Frames]:
         """Adds the evidence of the current shot to the runs of its seams. Returns those runs and some of their frames."""
         frames = [self._lumas[index] for index in _spread(self._before(end), _FRAMES)]
-        alone = together = layout.find_seams(frames)
-        if alone.keys() & self._open.keys():
-            frames = [*self._earlier[::2], *frames[::2]]
+        seams = layout.find_seams(frames)
+        if continued := seams.keys() & self._open.keys():
+            across_cut = self._earlier[-1], frames[0]
+            frames = [*self._earlier[::2], *frames[:-2:2], frames[-1]]
             together = layout.find_seams(frames)
-        runs = {seam: self._open.get(seam, _SeamRun()) for seam in alone}
+            for seam in continued:
+                seams[seam] |= together.get(seam, False) or layout.is_cut_in_one_pane(across_cut, seam)
+        runs = {seam: self._open.get(seam, _SeamRun()) for seam in seams}
         for seam, run in runs.items():
-            run.is_split |= alone[seam] or (seam in self._open and together.get(seam, False))
+            run.is_split |= seams[seam]
         return runs, frames
 
     def _before(self, end: int) -> list[int]:

@@ -57,6 +57,20 @@ def test_a_seam_that_continues_across_cuts_is_a_split_screen(resting: tuple[int,
 
 
 @pytest.mark.slow
+def test_cuts_beside_a_pane_that_never_moves_are_a_split_screen(tmp_path: Path) -> None:
+    frames = with_cuts_in_one_pane(resting=())
+    frames[:, :, 80:] = frames[0, :, 80:]
+    assert used_frames(spans_of(tmp_path, frames)) == set()
+
+
+@pytest.mark.slow
+def test_two_landscapes_with_the_same_horizon_are_no_split_screen(tmp_path: Path) -> None:
+    frames = np.concatenate([panning(11, 120, 160, seed=seed, pace=(1, 0)) // 3 + 80 * seed for seed in (0, 1)])
+    frames[:, :60] = 220
+    assert used_frames(spans_of(tmp_path, frames)) == {*range(9), *range(12, 21)}
+
+
+@pytest.mark.slow
 def test_a_horizon_in_the_middle_is_no_split_screen_even_beside_one(tmp_path: Path) -> None:
     landscape = panning(11, 120, 160, seed=2, pace=(1, 0)) // 2
     landscape[:, :60] = 220
@@ -64,8 +78,8 @@ def test_a_horizon_in_the_middle_is_no_split_screen_even_beside_one(tmp_path: Pa
 
 
 def test_a_camera_that_slows_to_a_halt_has_no_freeze_frame(tmp_path: Path) -> None:
-    positions = np.cumsum([4] * 8 + [3, 3, 2, 2, 1, 1] + [0] * 11)
-    frames = panning(45, 48, 64, pace=(1, 0))[positions] + np.random.default_rng(0).normal(0, 0.5, (25, 48, 64, 1))
+    positions = np.cumsum([10] * 11 + [8, 5, 3] + [0] * 11)
+    frames = panning(127, 96, 128, pace=(1, 0))[positions] + np.random.default_rng(0).normal(0, 0.5, (25, 96, 128, 1))
     (span,) = spans_of(tmp_path, frames.clip(0, 255).astype(np.uint8), Cut(frames=25, fps=24, height=48, width=64))
     assert span.scores["freeze"] == 0
 
