@@ -295,7 +295,7 @@ def _text(uri: str, row: tables.Row, column: str | None) -> str:
     """A text, or the first of a list of texts: some datasets have several captions for a video."""
     value: Any = row.cells.get(column) if column else None
     items = tables.parse_list(value)
-    if items is not None and (items is value or not any(isinstance(item, int | float) for item in items)):
+    if items is not None and (items is value or all(isinstance(item, str | list | None) for item in items)):
         value = next(filter(tables.has_value, items), "")
         if len(items) > 1:
             _warn_once(
@@ -303,6 +303,8 @@ def _text(uri: str, row: tables.Row, column: str | None) -> str:
                 f"{row.where}: the column {column} holds a list, of which only the first text is used. If the texts "
                 "describe different parts of the video, write one row for each part, with the columns start and end.",
             )
+    if isinstance(value, bytes):  # a binary column of Parquet
+        return tables.decode(value, row.where)
     if isinstance(value, dict | list):
         raise InputError(f"{row.where}: column {column} holds {addresses.redact(str(value))[:80]}, expected a text")
     return "" if value is None else str(value)

@@ -17,6 +17,8 @@ import pytest
 from tests.support import videos
 from tests.support.disturbances import panning
 from tests.support.miniatures import drawing
+from tests.support.workers import quick
+from tests.support.workers.threads import run_annotate
 from worldreel.pipelines import sources
 from worldreel.shared import video
 from worldreel.shared.errors import InputError
@@ -62,12 +64,18 @@ def test_each_part_of_a_row_gets_its_own_caption(tmp_path: Path, name: str, time
         ("['A dog.'\n 'A hound.']", "A dog."),
         ("[Music] A band plays [live]", "[Music] A band plays [live]"),
         ("[2024]", "[2024]"),
+        ("[...]", "[...]"),
         ('{"subject": "a dog"}', '{"subject": "a dog"}'),
     ],
 )
 def test_only_text_becomes_a_caption(tmp_path: Path, name: str, cell: Any, text: str) -> None:
     (entry,) = sources.entries(write_list(tmp_path / name, caption=cell, licence=cell, timestamp="2024-05-01"))
     assert (entry.caption, entry.licence, entry.end) == (text, text, None)
+
+
+def test_a_binary_caption_is_decoded(tmp_path: Path) -> None:
+    (entry,) = sources.entries(write_list(tmp_path / "list.parquet", caption="A café".encode()))
+    assert entry.caption == "A café"
 
 
 def test_lists_of_different_lengths_in_one_row_are_refused(tmp_path: Path) -> None:
@@ -188,3 +196,13 @@ def test_a_label_video_stays_if_the_user_names_it_or_the_dataset_has_it(tmp_path
     assert len(list(sources.Listing(str(tmp_path), recorded_keys=lambda: [depth]))) == 2
     for source in (depth, write_list(tmp_path / "list.csv", video=depth)):
         assert [entry.uri for entry in sources.entries(source)] == [depth]
+
+
+@pytest.mark.slow
+def test_annotate_does_not_report_the_label_video_of_an_existing_dataset_as_missing(tmp_path: Path) -> None:
+    write_videos(tmp_path / "in", walk_depth="map")
+    quick.video(tmp_path / "in" / "other.mp4", 0)
+    run_annotate(tmp_path / "in", tmp_path / "out")
+    quick.video(tmp_path / "in" / "walk.mp4", 1)
+    assert run_annotate(tmp_path / "in", tmp_path / "out").videos == 3
+    assert not (tmp_path / "out" / "missing.txt").exists()
