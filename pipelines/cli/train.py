@@ -1,10 +1,12 @@
 """`worldreel train`."""
 
+import os
 from typing import Annotated
 
 import typer
 
-from .common import SetTrain, UsageError, app
+from ...shared.process import messages
+from .common import SetTrain, UsageError, Verbose, app
 
 
 @app.command()
@@ -13,29 +15,46 @@ def train(
         list[str],
         typer.Argument(
             metavar="OUT... RUN",
-            help="One or more annotated folders, and the folder of the training run: paths, s3:// or gs://.",
+            help="One or more curated dataset folders, followed by the run folder, which receives the checkpoints and "
+            "the model. Each is a local path, or an s3:// or gs:// address.",
         ),
     ],
     recipe: Annotated[
         str,
         typer.Option(
-            help="tiny, decoder, small, medium, paper, finetune, shipped (the shipped model's own), or a .yaml file."
+            help="The set of training options: a .yaml file, or a built-in recipe. `tiny` is a quick test. `paper`, "
+            "`wan-2.1` and `wan-2.2` fine-tune a published video model. `finetune` continues a model that worldreel "
+            "trained. `decoder`, `small`, `medium` and `shipped` train small models from random weights."
         ),
     ] = "tiny",
     set_: SetTrain = [],  # noqa: B006
-    address: Annotated[str | None, typer.Option(help="The Ray cluster to train on. Default: this machine.")] = None,
+    address: Annotated[
+        str | None,
+        typer.Option(help="The address of a Ray cluster to train on. By default, only this machine is used."),
+    ] = None,
     ranks: Annotated[
-        int | None, typer.Option(min=1, help="The number of processes, one per GPU. Default: all GPUs of the cluster.")
+        int | None,
+        typer.Option(
+            min=1,
+            help="The number of training processes, one per GPU. The default is 1, or with --address all GPUs of the cluster.",
+        ),
     ] = None,
     back_to: Annotated[
-        int | None, typer.Option(min=0, help="Resume from the checkpoint of this step, and delete all that came after.")
+        int | None,
+        typer.Option(
+            min=0,
+            help="Resume from the checkpoint of this step, and delete all later checkpoints, models and previews.",
+        ),
     ] = None,
-    dry_run: Annotated[bool, typer.Option(help="Only print the data, memory and time it would take.")] = False,
+    dry_run: Annotated[
+        bool, typer.Option(help="Do not train. Show the data, and estimate memory, disk space and time.")
+    ] = False,
+    verbose: Verbose = False,
 ) -> None:
-    """Train the video generator and the geometry decoder on the kept clips. Run it again to resume.
+    """Train the video generator and the geometry decoder on the clips that `curate` selected.
 
-    For several GPUs use torchrun, --ranks or --address. OUT may be rooms:COUNT, to train on synthetic rooms.
-    Several OUTs get their shares by --set 'mixture={NAME: SHARE, ...}'.
+    Repeat the command to resume a run. To use several GPUs, add --ranks or --address, or start it with torchrun.
+    In place of a dataset folder, `rooms:64` trains on 64 synthetic clips of rooms.
     """
     from ...train.data import clips
     from .. import recipes
@@ -48,13 +67,15 @@ def train(
     for out in outs:
         if not (rooms.source_of(out) or config.unlabeled):
             clips.find(out)
-    # imported late: it takes seconds to load, and an OUT without a selection is refused at once
+    # imported late: it takes seconds to load, and a dataset folder without a selection is refused at once
     from ...train.run.request import Command
     from ..train import run as training
 
     launch = [f"--{name}={value}" for name, value in (("ranks", ranks), ("address", address)) if value]
     typed = Command.typed(outs, run, recipe, set_, back_to, launch)
+    if os.environ.get("RANK", "0") == "0":
+        messages.result(training.describe_recipe(recipe, run))
     if dry_run:
-        print(training.plan(outs, run, config, ranks or 1, typed))
+        training.show_forecast(outs, run, config, ranks or 1, typed)
     else:
         training.train(outs, run, config, address=address, ranks=ranks, back_to=back_to, typed=typed, is_last_work=True)

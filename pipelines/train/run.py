@@ -1,15 +1,16 @@
 """`worldreel train` and `worldreel tools cache-text`."""
 
+import os
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
 
-from ...shared import output
+from ...shared import config, output
 from ...shared.errors import InputError
 from ...shared.files import paths
 from ...shared.output import kinds
-from ...shared.process import device
+from ...shared.process import device, messages
 from ...shared.process.terminal import number
 from ...train import bases, loop
 from ...train.bases import snapshot
@@ -17,11 +18,12 @@ from ...train.config import TrainRecipe
 from ...train.data import clips, prompts
 from ...train.encoding import text_encoders
 from ...train.models import origin, parts, text_cache
+from ...train.run import saved_options
 from ...train.run.preflight import checks, dry_run
 from ...train.run.request import Command
 from ..engine.cluster.ranks import run_here, run_on_cluster
 from ..export import viewer
-from . import rooms
+from . import rooms, status
 
 PAPER_BASE_BYTES = 21_400_000_000
 """The size that is shown for a base model before it is downloaded."""
@@ -48,23 +50,55 @@ def train(
     """
     output.check(run, kinds.TRAINING)  # before rooms are rendered into it
     outs = [rooms.prepare_data(one, paths.of(run), recipe.sizes[0]) for one in ([out] if isinstance(out, str) else out)]
-    train_rank = partial(loop.train, recipe, outs, run, show=viewer.show, back_to=back_to, typed=typed)
+    train_rank = partial(
+        _train_rank, messages.is_verbose(), recipe, outs, run, show=viewer.show, back_to=back_to, typed=typed
+    )
     if address is not None:
         outcome = run_on_cluster(train_rank, address, ranks)
     else:
         outcome = train_rank() if ranks is None else run_here(train_rank, ranks)
-    print(outcome.message)
+    if os.environ.get("RANK", "0") == "0":
+        _show_outcome(outcome, run)
+        if outcome.finished and is_last_work:
+            status.suggest_generating(run, recipe)
     if not outcome.finished or (outcome.was_asked_to_stop and not is_last_work):
         raise SystemExit(STOPPED_STATUS)
 
 
-def plan(outs: Sequence[str], run: str, recipe: TrainRecipe, ranks: int, typed: Command | None = None) -> str:
-    """Describes what `train` would read and take. Rooms are rendered only if they are mixed with another OUT."""
+def _train_rank(is_verbose: bool, *arguments: Any, **named: Any) -> loop.Outcome:
+    """Calls `loop.train`. A rank in another process does not know of `--verbose` by itself."""
+    if is_verbose:
+        messages.show_details()
+    return loop.train(*arguments, **named)
+
+
+def _show_outcome(outcome: loop.Outcome, run: str) -> None:
+    messages.result(outcome.message, *status.describe_decoder(outcome.decoder_errors))
+    if (curves := paths.of(run) / "loss.png").exists():
+        messages.result(f"Loss curves: {curves}")
+    status.warn_about_decoder(outcome.decoder_errors)
+
+
+def describe_recipe(name_or_file: str, run: str) -> str:
+    """Returns the line that says where the options of a command come from."""
+    if not config.is_file_name(name_or_file) and (saved := saved_options.find_recipe(run)):
+        return f"Recipe: {saved}"
+    return f"Recipe: {name_or_file}" + (", a quick test that learns nothing useful" if name_or_file == "tiny" else "")
+
+
+def show_forecast(outs: Sequence[str], run: str, recipe: TrainRecipe, ranks: int, typed: Command | None = None) -> None:
+    """Prints what `train` would read and need. Synthetic clips are rendered only if they are mixed with other data."""
     checks.check_folders([out for out in outs if rooms.source_of(out) is None], run, unlabeled=recipe.unlabeled)
     table = rooms.planned(outs[0], paths.of(run), recipe.sizes[0]) if len(outs) == 1 else None
     if table is None:
         outs = [rooms.prepare_data(out, paths.of(run), recipe.sizes[0]) for out in outs]
-    return dry_run.report(recipe, outs, run, ranks, table, typed)
+    with messages.warnings_last():
+        forecast = dry_run.report(recipe, outs, run, ranks, table, typed)
+        messages.result(*messages.table(forecast.rows), *(forecast.details if messages.is_verbose() else ()))
+        for finding in forecast.findings:
+            report = messages.warning if finding.is_warning else messages.note
+            report(finding.text)
+        messages.next_step("repeat the command without `--dry-run` to train.")
 
 
 def base_model(recipe: TrainRecipe, fetched: bool = False) -> list[dict[str, Any]]:
@@ -89,7 +123,7 @@ def base_model(recipe: TrainRecipe, fetched: bool = False) -> list[dict[str, Any
             "megabytes": round((sum(file.stat().st_size for file in files) or PAPER_BASE_BYTES) / 1e6, 1),
             "licence": "see its page on the hub",
             "path": str(path) if path else None,
-            "place": "the hub's cache: `worldreel tools weights fetch --training`, or the first `worldreel train`",
+            "place": "the Hugging Face cache; the first `worldreel train` downloads it",
         }
     ]
 
@@ -105,12 +139,11 @@ def cache_text(out: str, folder: str, recipe: TrainRecipe) -> None:
     assert isinstance(encoder, text_encoders.T5)
     encoder.encoder.to(device.announce(is_large=bases.is_published(recipe.model.base)))
     if too_long := prompts.describe_long(captions, encoder.fits):
-        print(too_long)
+        messages.warning(too_long)
     if unknown := prompts.describe_unknown(captions, encoder.unknown_words):
-        print(unknown)
+        messages.warning(unknown)
     with output.write(folder, kinds.TEXT_CACHE, working=["encoder.yaml"]):
         text_cache.claim(Path(folder), encoder, model)
         text_encoders.cache_text(encoder, captions, Path(folder))
-    print(
-        f"{number(len(captions), 'caption')} in {folder}; train with --set model.text.kind=cached --set model.text.folder={folder}"
-    )
+    messages.result(f"Cached the embeddings of {number(len(captions), 'caption')} in {folder}.")
+    messages.next_step(f"add `--set model.text.kind=cached --set model.text.folder={folder}` to `worldreel train`.")

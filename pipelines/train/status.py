@@ -1,7 +1,8 @@
-"""`worldreel status RUN`: how far a training is, by what it last wrote to its folder."""
+"""`worldreel status RUN`: reports the progress of a training run from the files in its run folder."""
 
 import json
 from collections import Counter
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -11,13 +12,21 @@ from ...shared.errors import InputError
 from ...shared.files import paths
 from ...shared.files.paths import AnyPath
 from ...shared.output import is_busy, kinds
-from ...train.config import TrainRecipe
+from ...shared.process import messages
+from ...train.config import Generator, Joint, TrainRecipe
 from ...train.run.checkpoint import record
 from ...train.run.checkpoint.checkpoints import committed, kept, release_command
-from ...train.run.monitoring import log
-from ..engine.progress import left
+from ...train.run.monitoring import baseline, log
 
 _ORDINARY = ("start", "stopped", "finished")
+_PROBLEMS = {
+    "corrupt": "Clips that could not be read",
+    "spike_skipped": "Steps that were skipped because of a gradient spike",
+    "no_sample": "Previews that ran out of memory",
+    "not_saved": "Checkpoints that could not be saved",
+    "diverged": "Divergences",
+}
+"""The events that `status` warns about. `--verbose` counts all others too."""
 
 
 def show(run: str, *, as_json: bool = False) -> None:
@@ -26,7 +35,32 @@ def show(run: str, *, as_json: bool = False) -> None:
     if isinstance(folder, Path) and (folder / "metrics.jsonl").exists():
         log.plot(folder / "metrics.jsonl", folder / "loss.png")
     found = facts(folder)
-    print(json.dumps(found, indent=1) if as_json else "\n".join(lines(folder, found)))
+    if as_json:
+        messages.result(*json.dumps(found, indent=1).splitlines())
+        return
+    messages.result(_describe_state(found), *messages.table(_rows(folder, found)), *describe_decoder(found["outputs"]))
+    _warn(folder, found)
+    if found["complete"]:
+        suggest_generating(run, load(TrainRecipe, folder / "recipe.yaml"))
+    elif not found["at_work"] and not found["failure"]:
+        messages.next_step("repeat the `worldreel train` command to resume.")
+
+
+def suggest_generating(run: str, recipe: TrainRecipe) -> None:
+    """Prints the next step after a finished run, if the run has trained the generator."""
+    if any(isinstance(phase.stage, Generator | Joint) for phase in recipe.phases):
+        messages.next_step(messages.command("generate", run, "new", "--image", "IMAGE", "--prompt", "TEXT"))
+
+
+def describe_decoder(lines: Sequence[str]) -> list[str]:
+    """Picks the decoder's errors from the lines of `baseline.describe`."""
+    return [line.capitalize() for line in lines if baseline.NOT_LEARNED not in line]
+
+
+def warn_about_decoder(lines: Sequence[str]) -> None:
+    """Warns about the outputs that the decoder has not learned, given the lines of `baseline.describe`."""
+    if problems := [f"{line.capitalize()}." for line in lines if baseline.NOT_LEARNED in line]:
+        messages.warning(f"{' '.join(problems)} It needs more steps or more data to learn these outputs.")
 
 
 def facts(run: AnyPath) -> dict[str, Any]:
@@ -72,47 +106,53 @@ def facts(run: AnyPath) -> dict[str, Any]:
     }
 
 
-def lines(run: AnyPath, found: dict[str, Any]) -> list[str]:
-    """The result of `facts` as lines of text."""
-    if found["steps"] is None and found["at_work"]:
-        return ["running: it is loading the model and checking the setup"]
+def _describe_state(found: dict[str, Any]) -> str:
     if found["steps"] is None:
-        return ["stopped before its first step"]
-    if found["step"] == 0:
-        return [f"0 of {found['steps']} steps, " + ("running" if found["at_work"] else "stopped before its first step")]
-    state = "stopped before its end: run the same command again to resume"
+        return (
+            "Training is loading the model and checking the setup."
+            if found["at_work"]
+            else "Training stopped before its first step."
+        )
+    progress = f"{found['step']:,} of {found['steps']:,} steps"
     if found["complete"]:
-        state = f"complete; the model is {run}/model"
-    elif found["failure"] and not found["at_work"]:
-        state = f"failed: {found['failure']}"
-    elif found["at_work"]:
-        state = "running"
-        if found["seconds_left"] is not None:
-            state += f", {found['samples_per_second']:.2g} samples/s, {left(found['seconds_left'])}"
-    if found["diverged"] and "has diverged" not in state:
-        state += "; it had diverged at its newest checkpoint"
-    if found["model_step"] and not found["complete"]:
-        state += f"; {run}/model is still that of step {found['model_step']}"
-    progress = f"{found['step']} of {found['steps']} steps"
+        return f"Training is complete: {progress} are done."
+    if found["at_work"]:
+        return f"Training is running: {progress} are done."
+    return (
+        f"Training failed after {progress}: {found['failure']}"
+        if found["failure"]
+        else f"Training stopped after {progress}."
+    )
+
+
+def _rows(run: AnyPath, found: dict[str, Any]) -> Iterator[tuple[str, str]]:
     if found["loss"] is not None:
-        progress += f", {found['phase']} loss {found['loss']:.4g}"
+        yield "Loss", f"{found['loss']:.4g} in the {found['phase']} phase"
+    if found["at_work"] and found["seconds_left"]:
+        left = messages.duration(found["seconds_left"])
+        yield "Speed", f"{found['samples_per_second']:.3g} samples per second; {left} left at this speed"
     if (run / "loss.png").exists():
-        progress += f"; curves: {run}/loss.png"
-    shown = [progress, state, *found["record"], *found["outputs"]]
+        yield "Loss curves", f"{run}/loss.png"
     if found["checkpoints"]:
-        steps = ", ".join(map(str, found["checkpoints"]))
-        shown.append(f"checkpoints of steps {steps}: worldreel generate {run} NEW --step N makes a video with one")
-    for step in found["kept"]:
-        release = release_command(run / "checkpoints", step)
-        shown.append(
-            f"the checkpoint of step {step} is kept, because the run diverged after it; `{release}` releases it"
-        )
+        yield "Saved steps", ", ".join(map(str, found["checkpoints"]))
+    if found["model_step"]:
+        yield "Model", f"{run}/model" + ("" if found["complete"] else f" (still that of step {found['model_step']})")
     if found["samples"]:
-        shown.append(f"last video: {found['samples'][-1]}")
-    if found["events"]:
-        names = (
-            kind.replace("_", " ") + (f" ({times} times)" if times > 1 else "")
-            for kind, times in found["events"].items()
+        yield "Last preview", found["samples"][-1]
+    for index, line in enumerate(found["record"]):
+        yield "" if index else "History", line
+    if found["events"] and messages.is_verbose():
+        yield "Events", ", ".join(f"{kind} ({count})" for kind, count in found["events"].items())
+
+
+def _warn(run: AnyPath, found: dict[str, Any]) -> None:
+    if found["diverged"] and not found["failure"]:
+        messages.warning("Training had diverged at its newest checkpoint. Use `--back-to` to return to an earlier one.")
+    if problems := [f"{text}: {found['events'][kind]}" for kind, text in _PROBLEMS.items() if kind in found["events"]]:
+        messages.warning(f"The run has had these problems, which {run}/events.jsonl describes:", *problems)
+    warn_about_decoder(found["outputs"])
+    for step in found["kept"]:
+        messages.note(
+            f"The checkpoint of step {step} is kept, because the run diverged after it. "
+            f"To allow its deletion, run `{release_command(run / 'checkpoints', step)}`."
         )
-        shown.append(f"unusual: {', '.join(names)}; see {run}/events.jsonl")
-    return shown

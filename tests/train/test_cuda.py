@@ -133,7 +133,7 @@ def test_the_forecast_of_the_vaes_memory_holds_under_autocast():
     recipe = ranks.BASE
     device = torch.device("cuda")
     forecast = memory._vae_peak(recipe, models, device, decodes=False)
-    size = memory._largest_size(recipe)
+    size = memory.largest_size(recipe.sizes)
     parallel.freeze(models.vae, recipe.parallel, device)
     vae = models.vae.to(device)
     video = torch.zeros(1, size.frames, size.height, size.width, 3, device=device)

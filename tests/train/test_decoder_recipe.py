@@ -8,7 +8,7 @@ import cv2
 import pytest
 from pyarrow import parquet
 
-from tests.support.command import worldreel
+from tests.support.command import terminal_output
 from worldreel.pipelines import recipes
 from worldreel.pipelines.train import rooms
 from worldreel.train import loop
@@ -66,11 +66,11 @@ def test_the_image_says_which_clips_were_held_out(out: str, splits: str, origin:
 
 
 @pytest.mark.slow
-def test_a_training_that_learned_no_motion_says_so(out: str, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_training_that_learned_no_motion_says_so(out: str, tmp_path: Path) -> None:
     logging = ["logging.validate_every=1", "logging.num_validation=1", "logging.sample_every=1"]
     options = [*SMALL, *logging, "phases.0.steps=1", "phases.0.learning_rate=1.0e-6", "model.sampling_steps=1"]
-    loop.train(recipes.train_recipe("decoder", options), out, str(tmp_path))
-    for said in caplog.text, worldreel("status", tmp_path), (tmp_path / "samples" / "index.html").read_text():
+    printed = terminal_output("train", out, tmp_path, "--recipe=decoder", *(f"--set={option}" for option in options))
+    for said in printed, terminal_output("status", tmp_path), (tmp_path / "samples" / "index.html").read_text():
         assert re.search(r"no better than a trivial prediction on held-out clips: .*scene flow \(no motion\)", said)
     (line,) = log.read(tmp_path / "metrics.jsonl")
     assert line["validation.error.scene_flow"] == pytest.approx(line["validation.trivial.scene_flow"], rel=0.05)

@@ -188,7 +188,7 @@ def interrupt_once(root, run, stderr):
 def test_ctrl_c_saves_the_current_step(root, tmp_path):
     forked.run(interrupt_once, root, tmp_path / "run", tmp_path / "stderr")
     assert os.listdir(tmp_path / "run" / "checkpoints") == ["00000001"]
-    assert "Ctrl-C again stops without saving" in (tmp_path / "stderr").read_text()
+    assert "Ctrl-C again to stop without saving" in (tmp_path / "stderr").read_text()
 
 
 def interrupt_twice(root, run):
@@ -222,7 +222,7 @@ def test_kept_clips_that_fit_no_size_are_counted_on_the_terminal(root, tmp_path,
     rows = [row | {"num_frames": 5} if number < 2 else row for number, row in enumerate(table.to_pylist())]
     pq.write_table(table.from_pylist(rows, schema=table.schema), short / "selection.parquet")
     sentence = "2 of 6 kept clips are not used, because the shortest size has 9 frames"
-    assert sentence in dry_run.report(ranks.generator(1), str(short), str(tmp_path / "run"), 1)
+    assert sentence in str(dry_run.report(ranks.generator(1), str(short), str(tmp_path / "run"), 1))
     train(ranks.generator(1), short, tmp_path / "run")
     assert sentence in capfd.readouterr().err
 
@@ -234,7 +234,7 @@ def test_without_a_selection_the_command_to_run_is_named(tmp_path):
 
 def test_a_gradient_that_is_not_finite_names_its_samples(root, tmp_path, monkeypatch):
     monkeypatch.setattr(parallel, "clip", lambda *_: torch.tensor(float("nan")))
-    with pytest.raises(InputError, match="step 0: the gradient is not finite; its samples are") as refusal:
+    with pytest.raises(InputError, match="At step 0, the gradient is not finite for the clips") as refusal:
         train(ranks.generator(2), root, tmp_path)
     (event,) = events(tmp_path, "gradient_not_finite")
     assert len(event["samples"]) == 2
@@ -254,13 +254,14 @@ def test_a_loss_that_is_not_finite_names_its_terms_and_its_sample(root, tmp_path
 
     monkeypatch.setattr(reader.Samples, "__getitem__", torn)
     decoder = [{**phase, "steps": 1} for phase in ranks.BASE.model_dump()["phases"][1:2]]
-    with pytest.raises(InputError, match="step 0: scene_flow, total not finite in ") as refusal:
+    with pytest.raises(InputError, match="At step 0, the losses scene_flow, total are not finite") as refusal:
         train(ranks.recipe(phases=decoder), root, tmp_path)
     (event,) = events(tmp_path, "gradient_not_finite")
     assert event["losses"] == ["scene_flow", "total"]
     assert len(event["samples"]) == 1
-    assert f"in {event['samples'][0]}; unless a label is damaged, the run has diverged; go back with" in str(
-        refusal.value
+    assert (
+        f"clips {event['samples'][0]}. Either a label of these clips is damaged, or training has diverged. To go back"
+        in str(refusal.value)
     )
 
 

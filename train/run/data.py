@@ -8,6 +8,7 @@ from pathlib import Path
 
 import torch
 
+from ...shared.errors import InputError
 from ..config import LABELS, ModelConfig, Reading, Rendering, Size, Stage
 from ..config.run import ScheduledPhase
 from ..data import latent_cache, reader
@@ -37,6 +38,13 @@ class Data:
     def stream_of(self, phase: ScheduledPhase, stream: Stream | None = None) -> Stream:
         """Narrows a stream, by default the training stream, to the samples that have the labels that a phase needs."""
         return (stream or self.stream).with_labels(phase.stage.needs(self.model)).with_batch(phase.batch)
+
+    def open_validation_stream(self, sizes: Sequence[Size]) -> Stream | None:
+        """Returns the samples of the validation split, or None if it has no clip that fits one of the sizes."""
+        try:
+            return Stream(self.selection, sizes=sizes, splits=("validation",), conditions=self.model.conditions)
+        except InputError:
+            return None
 
     def read(self, stream: Stream, positions: Collection[int], parts: Collection[str] = LABELS) -> reader.Loaded:
         """Reads the samples at these positions of a stream, in this process and without the latent cache."""

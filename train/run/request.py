@@ -135,8 +135,8 @@ class Request:
     def describe_repetition(self) -> str:
         """The sentence for a request whose `--back-to` was carried out before."""
         return (
-            f"this command has gone back to step {self.back_to} before, so it keeps the steps since; "
-            f"to go back again, change it, for example by adding `{terminal.command(*self._no_change())}`"
+            f"The same command has gone back to step {self.back_to} before, so `--back-to` is ignored this time. "
+            f"To go back again, change the command, for example by adding `{terminal.command(*self._no_change())}`."
         )
 
     def is_done(self) -> bool:
@@ -146,7 +146,7 @@ class Request:
             return False
         self._check(model)
         if model.step < self.recipe.num_steps and not any(self.run.glob(f"checkpoints/*/{checkpoints.STATE}")):
-            raise InputError(f"{self.run}: has no checkpoint to continue from; {self._advise_new_run(model)}")
+            raise InputError(f"{self.run}: this run has no checkpoint to continue from. {self._advise_new_run(model)}")
         return model.step == self.recipe.num_steps
 
     def start(self, world: World | None = None) -> Start:
@@ -190,7 +190,7 @@ class Request:
             if self._changes_data(record.of_checkpoint(self.run / "checkpoints" / f"{step:08d}")):
                 options.append("allow_other_selection=true")
         words = *self._back_to_words(step, options), *(word for option in options for word in ("--set", option))
-        return f"go back with `{self._command(str(self.run), *words)}`"
+        return f"To go back to step {step} with a tenth of the learning rate, run `{self._command(str(self.run), *words)}`."
 
     def _find_checkpoint(self, goes_back: bool, world: World | None) -> AnyPath | None:
         if not (self.back_to if goes_back else self._steps()):
@@ -199,7 +199,7 @@ class Request:
             return checkpoints.find(self.run / "checkpoints", self.back_to if goes_back else None, world)
         except checkpoints.AllDamaged as error:
             words = self._back_to_words(0, self.command.options)
-            raise InputError(f"{error}: add `{terminal.command(*words)}` to start again") from None
+            raise InputError(f"{error}. To train again from the start, add `{terminal.command(*words)}`.") from None
 
     def _steps(self) -> list[int]:
         return [int(path.name) for path in checkpoints.committed(self.run / "checkpoints")]
@@ -279,17 +279,17 @@ class Request:
                 old = done.recipe.phases[index]
                 new = self.recipe.phases[index]
                 if change is Change.FIXED or old.stage.kind != new.stage.kind or new.steps < steps:
-                    yield option, f"{steps} steps of that phase are done"
+                    yield option, f"that phase has already run for {terminal.number(steps, 'step')}"
                 elif old.cooling(steps - 1) != new.cooling(steps - 1):
-                    yield option, f"the {steps} steps that are done would have had other learning rates"
+                    yield option, "it would change the learning rate cooldown of steps that are already done"
                 elif new.steps == steps and not option.endswith(".steps"):
                     yield option, "no step of that phase remains"
             elif change is Change.FIXED:
-                yield option, "a run keeps that option"
+                yield option, "that option is fixed once a run has started"
             elif self.recipe.num_steps <= done.step:
                 yield option, "no step remains"
             elif change is Change.DATA and not self.recipe.allow_other_selection:
-                yield option, "a run keeps its data unless it is told otherwise"
+                yield option, "a run keeps its data unless you set allow_other_selection=true"
 
     def _check(self, done: Record) -> None:
         """Raises InputError for the first conflict, with the command that does what was probably meant."""
@@ -301,11 +301,13 @@ class Request:
         ]
         option = (fixed or list(conflicts))[0]
         old, new = self._changes(done)[option]
-        found = f"with {option}={to_inline_yaml(old)}, now it is {to_inline_yaml(new)}"
+        found = f"with {option}={to_inline_yaml(old)}, and the command asks for {to_inline_yaml(new)}"
         if option == "the selection":
-            found = f"on another selection ({old}) than that of {', '.join(self.outs)} ({new})"
+            found = f"on another selection of clips than the one that is now in {', '.join(self.outs)}"
         advice = self._advise_new_run(done) if fixed else self._advise_in_place(done, option)
-        raise InputError(f"{self.run}: was trained {found}, but {conflicts[option]}; {advice}")
+        raise InputError(
+            f"{self.run}: this run was trained {found}. The change cannot be applied, because {conflicts[option]}. {advice}"
+        )
 
     def _advise_in_place(self, done: Record, option: str) -> str:
         recipe = self.recipe
@@ -327,14 +329,15 @@ class Request:
         if _declared(option) is Change.DATA:
             if saved.num_steps <= max(done.step, *self._steps(), 0):
                 options += append
-            return f"to continue on the new data, run `{self._command(str(self.run), *options)}`"
+            return f"To continue on the new data, run `{self._command(str(self.run), *options)}`."
         step = 0
         for path in checkpoints.committed(self.run / "checkpoints"):
             with suppress(InputError):  # it is damaged
                 step = step if any(self._conflicts(record.of_checkpoint(path))) else int(path.name)
         return (
-            f"append a phase with `{self._command(str(self.run), *options, *append)}`, or add "
-            f"`{terminal.command(*self._back_to_words(step, self.command.options))}` to give up the steps after that one"
+            f"To train further, append a phase with `{self._command(str(self.run), *options, *append)}`. "
+            f"To discard the steps after step {step} instead, add "
+            f"`{terminal.command(*self._back_to_words(step, self.command.options))}` to your command."
         )
 
     def _advise_new_run(self, done: Record) -> str:
@@ -346,7 +349,9 @@ class Request:
             words = "publish", str(self.run), model, *(f"--step={number}" for number in step)
             before = f"`{terminal.command('worldreel', *words)}`, then "
         options = "--recipe", f"{self.run}/recipe.yaml", "--set", f"model.base={model}", *self._as_options(done)
-        return f"start a new run from its model with {before}`{self._command(_unused(str(self.run)), *options)}`"
+        return (
+            f"You can start a new run from its model with {before}`{self._command(_unused(str(self.run)), *options)}`."
+        )
 
     def _as_options(self, done: Record, saved: TrainRecipe | None = None) -> list[str]:
         """The changes outside the phases, as a command takes them: those to the `saved` options, by default the record's."""

@@ -1,5 +1,6 @@
 """Starts or resumes a run. This module reads the whole recipe, and gives each part of the trainer its own section."""
 
+import logging
 import os
 import signal
 import threading
@@ -13,10 +14,11 @@ import torch
 from ...shared import files, output
 from ...shared.files import buckets, local_copy, paths
 from ...shared.output import kinds
-from ...shared.process import signals, spawning
+from ...shared.process import messages, signals, spawning
+from .. import bases
 from ..config import TrainRecipe
-from ..data import coverage
 from ..models import camera_range
+from ..models.parts import Models
 from ..step import parallel, stages
 from ..step.networks import Networks
 from . import saved_options
@@ -35,10 +37,12 @@ from .checkpoint import checkpoints, export, lineage, pins, trained_on
 from .checkpoint.record import Record
 from .data import Data, Loader
 from .monitoring import first_samples, predictions
-from .preflight import checks
+from .preflight import checks, overview
 from .request import WENT_BACK, Command, Request, Start
 from .state import RunState
 from .trainer import Outcome, Trainer
+
+log = logging.getLogger(__name__)
 
 WORKING = (
     *("recipe.yaml", "metrics.jsonl", "events.jsonl", "wandb-run", WENT_BACK, trained_on.FILE_NAME),
@@ -80,8 +84,10 @@ def start_run(
             recipe=recipe, outs=outs, selection=data.stream.hash, run=folder, back_to=back_to, typed=typed
         )
         if request.is_done():
-            repeated = "" if back_to is None else f"; {request.describe_repetition()}"
-            message = f"{run} is finished; its model is {run}/model{repeated}"
+            repeated = "" if back_to is None else f" {request.describe_repetition()}"
+            message = (
+                f"The run in {run} is finished, so there is nothing to train. Its model is in {run}/model.{repeated}"
+            )
             yield Outcome(step=recipe.num_steps, finished=True, message=message)
             return
 
@@ -127,7 +133,7 @@ def _build_trainer(
         cache_gb=recipe.latent_cache_gb,
     )
     trainer = Trainer(state, networks, loader, recipe.adam)
-    validation_stream = checks.open_validation_stream(data, recipe.sizes)
+    validation_stream = data.open_validation_stream(recipe.sizes)
     held_out = None if "validation" in recipe.splits else validation_stream
     check_folders = partial(checks.check_folders, data.folders, str(state.folder), unlabeled=recipe.unlabeled)
     # The order matters. A step is saved only if it has not diverged, and before validation and previews take minutes.
@@ -144,13 +150,7 @@ def _build_trainer(
         pictures.PredictionsPicture(state, networks, data, held_out),
         checkpointing.CheckpointCommit(state),
     )
-    _announce(state, data, networks.models.describe_origin())
-    warnings = checks.describe_left_out(recipe, data.selection, data.stream, networks.models)
-    warnings |= coverage.measure(
-        data.stream, data.folders[0], recipe.model, recipe.phases, networks.models.new_conditions
-    ).warnings
-    for kind, sentence in (*warnings.items(), *checks.describe_missing(recipe, data, validation_stream)):
-        state.log.tell(kind, sentence)
+    world.on_first(lambda: _announce(state, data, networks.models))
     return trainer
 
 
@@ -192,30 +192,40 @@ def _complete_record(record: Record, folder: paths.AnyPath, data: Data, world: p
         record.camera_range = camera_range.inherit(pins.locate(record.recipe, folder, record.pins).model.base)
 
 
-def _announce(state: RunState, data: Data, origin: str) -> None:
-    """Writes the event `start`, and reports where the run starts. `origin` describes the weights of a new run."""
+def _announce(state: RunState, data: Data, models: Models) -> None:
+    """Writes the event `start`, describes the run, and warns about its data."""
     step, request = state.step, state.request
-    state.log.tell(
+    origin = f"resuming at step {step}" if step else models.describe_origin()
+    state.log.event(
         "start",
-        f"{f'resuming at step {step}' if step else origin}\ndata: {data.describe()}",
         step=step,
         ranks=state.world.size,
         outs=list(map(files.absolute, data.folders)),
         selection=data.stream.hash,
         request=request.command.model_dump(),
         pins=state.record.pins,
+        message=f"{origin}\ndata: {data.describe()}",
     )
+    rows, findings = overview.describe(state.record.recipe, data, models)
+    base = models.config.base if bases.is_published(models.config.base) else "random weights"
+    log.info("\n".join([f"Resuming at step {step}:" if step else f"Training from {base}:", *messages.table(rows)]))
+    log.debug(models.describe_origin())
+    for finding in findings:
+        report = state.log.warn if finding.is_warning else state.log.note
+        report(finding.event, finding.text)
     if state.start.goes_back:
-        state.log.tell("went_back", f"the steps after {step} are given up", step=step)
+        state.log.note("went_back", f"The run went back to step {step}, and all later steps were discarded.", step=step)
     elif request.back_to is not None:
-        state.log.tell("repeated_command", request.describe_repetition(), step=step)
+        state.log.note("repeated_command", request.describe_repetition(), step=step)
     if state.start.changes:
-        state.log.tell("options_changed", f"changed options: {state.start.changes}", step=step)
+        state.log.note("options_changed", f"These options have changed: {state.start.changes}.", step=step)
 
 
 def _save_or_end(stop: threading.Event) -> None:
     """Handles Ctrl-C. The first one lets the run save before it ends, and a second one interrupts it at once."""
     if stop.is_set():
         raise KeyboardInterrupt
-    os.write(2, b"\nsaving after this step; Ctrl-C again stops without saving\n")  # print is not safe in a handler
+    os.write(
+        2, b"\nSaving after this step. Press Ctrl-C again to stop without saving.\n"
+    )  # print is not safe in a handler
     stop.set()

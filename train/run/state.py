@@ -128,17 +128,18 @@ class RunState:
 
     def _warn_missing(self, step: int) -> None:
         sentence = (
-            f"{self.checkpoints.folder}: lacks an intact checkpoint of step {step}, so training starts at step {self.step}; "
-            f"to resume from step {step}, stop the run before it gets there, and put that checkpoint back"
+            f"{self.checkpoints.folder}: the checkpoint of step {step} is missing or damaged, so training starts at "
+            f"step {self.step}. "
+            f"If you have a backup of that checkpoint, stop the run before step {step} and restore it."
         )
-        self.log.tell("checkpoint_missing", sentence, step=self.step)
+        self.log.warn("checkpoint_missing", sentence, step=self.step)
 
     def _begin_corrected_targets(self) -> None:
         """Says that a run of an earlier release resumes with today's targets, and measures its loss level anew."""
         kind = self.phase_of_last_step.stage.kind
         self.record.health = self.record.health.for_other_loss(kind, kind)
         sentence = (
-            f"{self.folder} was begun by an earlier release, and resumes with corrected targets: missing depth is no longer "
-            "taught as sky, doubts are weights, and the decoder learns the sky; its losses may jump"
+            f"{self.folder} was started by an earlier release, and resumes with corrected targets, so its losses may jump. "
+            "Missing depth is no longer treated as sky, unreliable labels are down-weighted, and the decoder learns a sky mask."
         )
-        self.log.tell("targets_corrected", sentence, step=self.step)
+        self.log.warn("targets_corrected", sentence, step=self.step)

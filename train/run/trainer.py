@@ -5,6 +5,7 @@ from dataclasses import dataclass, replace
 
 import torch
 
+from ...shared.process.terminal import number
 from ..config import Adam, Autoencoder
 from ..config.run import ScheduledPhase
 from ..step import parallel, stages
@@ -25,6 +26,8 @@ class Outcome:
     """The number of optimizer steps done."""
     finished: bool
     message: str
+    decoder_errors: tuple[str, ...] = ()
+    """Lines that compare the trained decoder with trivial predictions."""
     was_asked_to_stop: bool = False
     """Whether a signal came or `stop` was set, even after the last step. The caller must then start no further work."""
 
@@ -75,18 +78,16 @@ class Trainer:
         state.checkpoints.finish()
         if state.step < state.num_steps:
             state.log.event("stopped", step=state.step)
-            message = (
-                f"stopped at step {state.step} of {state.num_steps} and saved; run the same command again to resume"
-            )
+            message = f"Saved a checkpoint and stopped at step {state.step} of {state.num_steps}. To resume, run the same command again."
             return Outcome(step=state.step, finished=False, message=message)
         self.callbacks.on_run_end()
         networks = self.networks
         path = export.save(networks.trained, networks.ema, state.folder, state.record, state.world, state.target)
         state.log.event("finished", step=state.step, model=str(path))
         skipped = sum(span.skipped for span in state.record.spans)
-        steps = f"{state.step} steps" + (f", of which {skipped} were skipped" if skipped else "")
-        message = "; ".join([f"trained {steps}", f"the model is {path}", *state.results])
-        return Outcome(step=state.step, finished=True, message=message)
+        steps = number(state.step, "step") + (f" ({skipped} skipped)" if skipped else "")
+        message = " ".join([f"Trained {steps}. The model is in {path}.", *state.results])
+        return Outcome(step=state.step, finished=True, message=message, decoder_errors=tuple(state.record.outputs))
 
     def _prepare_models(self, phase: ScheduledPhase) -> list[torch.nn.Parameter]:
         """Sets `models` for a phase, and returns the parameters that the phase trains."""

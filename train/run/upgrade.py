@@ -128,7 +128,9 @@ class _Reader(dcp.FileSystemReader):
             with path.open("rb") as file:
                 metadata = _Harmless(file).load()
         except Exception as error:  # damaged bytes can raise nearly everything
-            raise InputError(f"{path}: is not a checkpoint of an earlier release ({error})") from None
+            raise InputError(
+                f"{path}: this checkpoint metadata is damaged, or was not written by worldreel ({error})."
+            ) from None
         metadata.storage_meta = StorageMeta(load_id=self.load_id)
         return metadata
 
@@ -136,5 +138,5 @@ class _Reader(dcp.FileSystemReader):
 class _Harmless(pickle.Unpickler):
     def find_class(self, module: str, name: str) -> Any:
         if (module, name) not in _ALLOWED_GLOBALS:
-            raise InputError(f"it names {module}.{name}, which does not belong there")
+            raise InputError(f"it refers to the Python object {module}.{name}, which does not belong there")
         return super().find_class(module, name)

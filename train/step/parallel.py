@@ -162,17 +162,20 @@ def check(schedule: Iterable[ScheduledPhase], config: Parallel, world_size: int)
     """Raises InputError for a batch that ranks cannot share evenly: unequal work would hang collectives."""
     sequence = config.sequence_parallel
     if world_size % sequence:
-        raise InputError(f"parallel.sequence_parallel is {sequence}, which does not divide {world_size} ranks")
+        raise InputError(
+            f"parallel.sequence_parallel is {sequence}, which does not divide {world_size} ranks. Set it to a divisor of the number of GPUs."
+        )
     shares = world_size // sequence
     for phase in schedule:
         share, remainder = divmod(phase.batch, shares)
         if remainder:
             raise InputError(
-                f"batch is {phase.batch}, which does not divide among {shares} ranks: set batch={(share + 1) * shares}"
+                f"batch is {phase.batch}, which does not divide among {shares} ranks. Every GPU needs equally many samples, "
+                f"so set batch={(share + 1) * shares}."
             )
         if share % phase.micro_batch:
             raise InputError(
-                f"a rank's share of the batch is {share}, not a multiple of parallel.micro_batch={phase.micro_batch}: "
+                f"Each GPU's share of the batch is {share}, not a multiple of parallel.micro_batch={phase.micro_batch}: "
                 f"set parallel.micro_batch={math.gcd(share, phase.micro_batch)}"
             )
 
@@ -217,7 +220,9 @@ def place(module: nn.Module, config: Parallel, world: World) -> None:
     """
     for name, parameter in module.named_parameters():
         if parameter.dtype != torch.float32:
-            raise InputError(f"{name} is {parameter.dtype}, trained weights must be float32: set model.dtype=float32")
+            raise InputError(
+                f"{name} is {parameter.dtype}, but trained weights must be float32: set model.dtype=float32"
+            )
     if world.sequence > 1 and bases.is_transformer(module):
         bases.of(module).divide_tokens(module, world.sequence_group, world.sequence)
     checkpoint_activations(module, config.activation_checkpointing)
@@ -237,7 +242,9 @@ def _convert_to_float8(transformer: nn.Module, device: torch.device) -> None:
     Raises InputError for a device that cannot, and without the package torchao.
     """
     if device.type != "cuda" or torch.cuda.get_device_capability(device) < (8, 9):
-        raise InputError(f"parallel.precision=float8 needs an H100 or newer GPU, found {device}: use bfloat16")
+        raise InputError(
+            f"parallel.precision=float8 needs an H100 or newer GPU, but the device is {device}. Set parallel.precision=bfloat16."
+        )
     try:
         from torchao import float8  # pyright: ignore[reportMissingImports]
     except ImportError:

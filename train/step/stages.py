@@ -34,7 +34,8 @@ def trainable(stage: Stage, models: Models) -> dict[str, nn.Module]:
     if isinstance(stage, Decoder) and stage.trains != "all":
         if not models.dpt.config.motion_branch:
             raise InputError(
-                f"trains={stage.trains}: the decoder has no motion branch; set trains=all, or give model.decoder a motion_branch"
+                f"A phase has trains={stage.trains}, but the decoder has no motion branch. "
+                "Set trains=all, or add a branch by setting model.decoder.motion_branch to its width."
             )
         return {f"dpt.{stage.trains}": models.dpt.get_submodule(stage.trains)}
     if isinstance(stage, Decoder | SelfSupervised):
@@ -43,7 +44,9 @@ def trainable(stage: Stage, models: Models) -> dict[str, nn.Module]:
         return {"vae": models.vae}
     if isinstance(stage, Rendering):
         if models.renderer is None:
-            raise InputError("the stage `renderer` has nothing to train: set model.renderer=true")
+            raise InputError(
+                "The stage `renderer` has nothing to train, because the model has no renderer: set model.renderer=true"
+            )
         renderer: dict[str, nn.Module] = {"renderer": models.renderer}
         return renderer | ({"dit": lora.trainable(models.dit)} if stage.latent_weight else {})
     transformer: dict[str, nn.Module] = {"dit": lora.trainable(models.dit)}

@@ -54,8 +54,8 @@ class UpdateCheck:
         missed = [name for name in expected if name not in self._changed]
         if names := sorted({name for of_rank in self._world.gather(missed) for name in of_rank}):
             raise InputError(
-                f"{description} did not change {len(names)} of the tensors that it trains, such as {names[0]}: "
-                "they would never learn, so please report this with the run's recipe.yaml and your version of torch"
+                f"{description} did not change {len(names)} of the tensors that it trains, such as {names[0]}. "
+                "This is a bug. Please report it with the run's recipe.yaml and your version of torch."
             )
 
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.command import worldreel
+from tests.support.command import terminal_output, worldreel
 from worldreel.pipelines.train import status
 from worldreel.shared import config
 from worldreel.shared.output import kinds, write
@@ -14,9 +14,10 @@ from worldreel.train.experiments.recipes import TINY
 SPEED = {"phase": "generator", "samples_per_second": 2.0}
 
 
-def told(
+def status_lines(
     run: Path, *records: dict[str, object], checkpoint: int | None = None, events: tuple[str, ...] = ("start",)
 ) -> list[str]:
+    (run / "checkpoints").mkdir(exist_ok=True)
     (run / "recipe.yaml").write_bytes(config.save(TINY))
     (run / "events.jsonl").write_text("".join(f"{json.dumps({'event': kind})}\n" for kind in events))
     (run / "metrics.jsonl").write_text("".join(f"{json.dumps(record)}\n" for record in records))
@@ -24,13 +25,13 @@ def told(
         folder = run / "checkpoints" / f"{checkpoint:08d}"
         folder.mkdir(parents=True)
         (folder / "state.json.sha256").touch()
-    return status.lines(run, status.facts(run))
+    return terminal_output("status", run).splitlines()
 
 
 def test_steps_whose_samples_could_not_be_read_have_no_loss(tmp_path: Path) -> None:
-    assert told(tmp_path, {"step": 1, **SPEED})[0] == "1 of 50 steps"
+    assert status_lines(tmp_path, {"step": 1, **SPEED})[:-1] == ["Training stopped after 1 of 50 steps."]
     measured = {"step": 1, "loss.total": 0.5, **SPEED}
-    assert told(tmp_path, measured, {"step": 2, **SPEED})[0] == "2 of 50 steps, generator loss 0.5"
+    assert status_lines(tmp_path, measured, {"step": 2, **SPEED})[1] == "  Loss  0.5 in the generator phase"
 
 
 @pytest.mark.parametrize("locked", [True, False])
@@ -38,20 +39,21 @@ def test_a_run_can_be_saved_before_it_is_measured(
     tmp_path: Path, locked: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(status, "is_busy", lambda *_: locked)
-    found = told(tmp_path, checkpoint=3)
-    assert found[:2] == [
-        "3 of 50 steps",
-        "running" if locked else "stopped before its end: run the same command again to resume",
-    ]
+    found = status_lines(tmp_path, checkpoint=3)
+    assert found[0] == (
+        "Training is running: 3 of 50 steps are done." if locked else "Training stopped after 3 of 50 steps."
+    )
+    assert found[-1].startswith("Next: repeat") != locked
 
 
-def test_what_was_unusual_is_counted(tmp_path: Path) -> None:
-    found = told(tmp_path, {"step": 1, **SPEED}, events=("start", "corrupt", "corrupt", "no_captions"))
-    assert "unusual: corrupt (2 times), no captions; see" in found[-1]
+def test_problems_are_counted(tmp_path: Path) -> None:
+    found = status_lines(tmp_path, {"step": 1, **SPEED}, events=("start", "corrupt", "corrupt", "no_captions"))
+    assert found[1].startswith("warning: ")
+    assert found[2:-1] == ["  Clips that could not be read: 2"]
 
 
 def test_a_run_that_still_loads_its_model_is_a_training(tmp_path: Path) -> None:
     (tmp_path / "checkpoints").mkdir()
     with write(tmp_path, kinds.TRAINING):
-        assert worldreel("status", tmp_path) == "running: it is loading the model and checking the setup\n"
-    assert worldreel("status", tmp_path) == "stopped before its first step\n"
+        assert worldreel("status", tmp_path) == "Training is loading the model and checking the setup.\n"
+    assert worldreel("status", tmp_path) == "Training stopped before its first step.\n"

@@ -81,7 +81,7 @@ def test_a_mirror_resumes_from_the_current_checkpoint(small, tmp_path, before_st
     shutil.copytree(run, mirror, dirs_exist_ok=True)
     assert export.folder(mirror).name == "model-3"
     before_step.clear()
-    assert "trained 4 steps" in train(recipe, small, mirror).message
+    assert "Trained 4 steps" in train(recipe, small, mirror).message
     assert events(mirror, "start")[-1]["step"] == 3
     assert saved_steps(mirror) == [2, 3, 4]
     assert export.folder(mirror).name == "model"

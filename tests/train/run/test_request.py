@@ -55,14 +55,14 @@ def test_every_option_declares_what_a_change_of_it_means():
 @pytest.mark.parametrize(
     ("option", "said"),
     [
-        ("seed=4", "with seed=3, now it is 4, but a run keeps that option; start a new run"),
-        ("batch=4", "with batch=1, now it is 4"),
+        ("seed=4", "with seed=3, and the command asks for 4.*that option is fixed.*start a new run"),
+        ("batch=4", "with batch=1, and the command asks for 4"),
         ("model.lora_rank=2", "with model.lora_rank=0"),
         ("mixture={a: 1}", "with mixture=null"),
-        ("adam.weight_decay=0.5", "no step remains; append a phase"),
+        ("adam.weight_decay=0.5", "no step remains. To train further, append a phase"),
         ("phases.0.learning_rate=0.5", "past that phase.*add `--back-to 1`"),
         ("phases.1.learning_rate=0.5", "no step of that phase remains.*add `--back-to 2`"),
-        ("phases.1.stage.kind=joint", "1 steps of that phase are done"),
+        ("phases.1.stage.kind=joint", "that phase has already run for 1 step"),
         ("phases=[{stage: {kind: generator}, steps: 2, learning_rate: 0.001}]", "past that phase.*--back-to 2"),
     ],
 )
@@ -74,7 +74,7 @@ def test_steps_that_are_done_keep_their_meaning(small, finished, option, said):
 
 @pytest.mark.slow
 def test_more_steps_for_a_phase_that_is_over_go_to_that_stage(small, run):
-    assert "trained 5 steps" in follow(refusal("train", small, run, "--set", "phases.0.steps=4"))
+    assert "Trained 5 steps" in follow(refusal("train", small, run, "--set", "phases.0.steps=4"))
     shown = re.findall(r"steps (\d) to (\d): (\w+)", worldreel("status", run))
     assert shown == [("1", "2", "generator"), ("3", "3", "decoder"), ("4", "5", "generator")]
 
@@ -84,7 +84,10 @@ def test_options_that_change_on_the_way_are_said_and_recorded(small, run):
         "train", small, run, "--set=phases.1.steps=2", "--set=phases.1.learning_rate=0.01", "--set=logging.every=2"
     )
     changes = "phases.1.steps was 1, is 2; phases.1.learning_rate was 0.001, is 0.01"
-    assert events(run, "options_changed")[0]["message"] == f"changed options: {changes}; logging.every was 1, is 2"
+    assert (
+        events(run, "options_changed")[0]["message"]
+        == f"These options have changed: {changes}; logging.every was 1, is 2."
+    )
     spans = [(span.first, span.learning_rate, span.changes) for span in record.of_model(run / "model").spans]
     assert spans == [(0, 0.001, ""), (2, 0.001, ""), (3, 0.01, changes)]
 
@@ -95,7 +98,7 @@ def test_a_finished_run_takes_new_data_only_in_new_steps(small, root, run, tmp_p
     assert "keeps its data unless" in refusal("train", root, run, "--set", "phases.1.steps=2")
     said = refusal("train", root, run, "--set", "allow_other_selection=true")
     assert "was trained on another selection" in said
-    assert "trained 4 steps" in follow(said)
+    assert "Trained 4 steps" in follow(said)
     card = publishing.publish(str(run), "card", dry_run=True)
     assert f"steps 3 to 3: decoder at learning rate 0.001 on {small.name} (50 % from 3 clips of a" in card
     assert f"steps 4 to 4: decoder at learning rate 0.001 on {root.name} (" in card
@@ -116,7 +119,7 @@ def test_the_model_of_a_step_is_never_that_of_abandoned_weights(small, run):
     assert_equal(of_step(2), weights(run))
     file = run / "model-2" / "transformer" / parts.WEIGHTS
     assert file.stat().st_mode & 0o777 == file.parent.stat().st_mode & 0o666  # colleagues can read it
-    with pytest.raises(InputError, match="expected a checkpoint of step 4, found those of 1, 2, 3"):
+    with pytest.raises(InputError, match="expected a checkpoint of step 4, but the saved steps are: 1, 2, 3"):
         of_step(4)
     for name in ("checkpoints", "model"):
         shutil.rmtree(run / name)
@@ -135,7 +138,7 @@ def test_a_run_that_diverges_keeps_its_last_healthy_checkpoint_and_goes_back_to_
         train(ranks.DIVERGING.changed(batch=1), small, tmp_path)
     assert [event["step"] < 7 for event in events(tmp_path, "diverged")] == [True]
     assert saved_steps(tmp_path) == [2, 6]
-    assert "failed: " in worldreel("status", tmp_path)
+    assert "Training failed after " in worldreel("status", tmp_path)
     assert not (tmp_path / "model").exists()
 
     derived = export.folder(tmp_path, 6), tmp_path / "samples" / "00000006-0"
@@ -145,7 +148,7 @@ def test_a_run_that_diverges_keeps_its_last_healthy_checkpoint_and_goes_back_to_
     before_step[3] = lambda _, stop: stop.set()
     worldreel(*words, code=143)
     assert not any(path.exists() for path in derived)
-    assert "trained 7 steps" in worldreel(*words)  # as a cluster repeats the command of a job
+    assert "Trained 7 steps" in worldreel(*words)  # as a cluster repeats the command of a job
     assert [event["step"] for event in events(tmp_path, "start")] == [0, 2, 4]
     assert max(loss for _, loss in losses(tmp_path)) < 5
 
@@ -165,7 +168,7 @@ def test_each_phase_has_its_own_spikes(small, tmp_path, monkeypatch):
     monkeypatch.setattr(parallel, "clip", lambda *given: plain(*given) * 0 + next(norms))
     monkeypatch.setattr(health, "WINDOW", 2)
     outcome = train(quick(("generator", 3), ("decoder", 3), adam={"skip_spikes": 4.0}), small, tmp_path)
-    assert "6 steps, of which 1 were skipped" in outcome.message
+    assert "6 steps (1 skipped)" in outcome.message
     assert [span.skipped for span in record.of_model(tmp_path / "model").spans] == [1, 0]
     (event,) = events(tmp_path, "spike_skipped")
     assert (event["step"], event["norm"], len(event["samples"])) == (2, 10.0, 1)
@@ -181,7 +184,7 @@ def test_a_damaged_clip_is_named_once_and_moves_nothing(small, tmp_path, monkeyp
     monkeypatch.setattr(damaged_clips, "NUM_TOLERATED", 1)
     train(recipe, out, run)
     assert_equal(weights(run), dict(parts.build(recipe.model).dit.state_dict()))
-    assert "of which 2 were skipped" in train(quick(("generator", 6), mixture={"a": 1}), out, run).message
+    assert "(2 skipped)" in train(quick(("generator", 6), mixture={"a": 1}), out, run).message
     (event,) = events(run, "corrupt")
     assert event["clip"] == clip
     assert "checksum" in event["reason"]
@@ -194,12 +197,12 @@ def test_many_damaged_clips_stop_a_run_after_it_has_saved(small, tmp_path):
     run = tmp_path / "run"
     for number in range(6):
         corpus.damage(out, number)
-    with pytest.raises(InputError, match=r"no clip of a at 9x16x16 can be read: .*checksum"):
+    with pytest.raises(InputError, match=r"samples of the dataset `a` \(size 9x16x16\) can be read.*checksum"):
         train(quick(("generator", 5), preflight=True), out, run)
     with pytest.raises(InputError, match=r"4 of 4 clips could not be read, more than reading.max_corrupt=0.01"):
         train(quick(("generator", 5)), out, run)
     assert saved_steps(run) == [4]
-    assert "of which 4 were skipped" in train(quick(("generator", 5)), small, run).message
+    assert "(4 skipped)" in train(quick(("generator", 5)), small, run).message
 
 
 @pytest.mark.slow

@@ -370,7 +370,7 @@ def test_half_precision_masters_are_refused():
     """Small updates would be rounded away."""
     with (
         parallel.join() as world,
-        pytest.raises(InputError, match=r"weight is torch.bfloat16, trained weights must be float32"),
+        pytest.raises(InputError, match=r"weight is torch.bfloat16, but trained weights must be float32"),
     ):
         parallel.place(nn.Linear(2, 2).bfloat16(), Parallel(), world)
 

@@ -55,10 +55,10 @@ class Checkpointing(Callback):
                 self._save(wait=False)
                 is_uploaded = state.checkpoints.finish_or_keep()
             if not is_uploaded:
-                where = f"step {self._saved_step} is saved in {state.checkpoints.unsent}"
-                state.log.tell("saved_locally", f"{where}; the same command on the same machines resumes from it")
+                where = f"The upload failed, but step {self._saved_step} is saved in {state.checkpoints.unsent}"
+                state.log.warn("saved_locally", f"{where}. To resume from it, repeat the command on the same machines.")
         except Exception as second:  # the first error is the one to report
-            state.log.tell("not_saved", f"step {state.step} could not be saved: {second}")
+            state.log.warn("not_saved", f"The checkpoint of step {state.step} could not be saved: {second}")
 
     def _save(self, *, wait: bool) -> None:
         record = self.state.record.model_dump(mode="json")

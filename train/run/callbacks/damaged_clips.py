@@ -24,8 +24,8 @@ class DamagedClips(Callback):
         for failure in step.failures:
             if failure.clip_id not in damaged:
                 damaged[failure.clip_id] = self.state.step
-                sentence = f"clip {failure.clip_id} is damaged, and left out from now on: {failure.reason}"
-                self.state.log.tell(
+                sentence = f"Training cannot read the clip {failure.clip_id}, and skips it from now on. The error was: {failure.reason}"
+                self.state.log.warn(
                     "corrupt", sentence, position=failure.position, clip=failure.clip_id, reason=failure.reason
                 )
                 self._check_count(len(damaged), failure.reason)
@@ -39,5 +39,5 @@ class DamagedClips(Callback):
             self.check_folders()
             raise InputError(
                 f"{num_damaged} of {num_read} clips could not be read, more than reading.max_corrupt={max_corrupt} "
-                f"allows: repair them, or raise that option; the last: {last_reason}"
+                f"allows. Restore their shards, or raise that option. The last error was: {last_reason}"
             )

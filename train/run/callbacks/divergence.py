@@ -87,21 +87,24 @@ class Divergence(Callback):
 
     def _warn_diverged(self) -> None:
         folder = self.state.checkpoints.folder
-        sentence = f"{self._describe_divergence()} unless it recovers"
+        sentence = (
+            f"{self._describe_divergence()} Training continues for up to {health.PATIENCE} steps, in case it recovers."
+        )
         for step in checkpoints.kept(folder)[-1:]:
-            sentence += f"; the checkpoint of step {step} stays until then, or until `{checkpoints.release_command(folder, step)}`"
-        self.state.log.tell("diverged", sentence, step=self.state.step)
+            release = checkpoints.release_command(folder, step)
+            sentence += f" The checkpoint of step {step} is kept until you go back to it, or run `{release}`."
+        self.state.log.warn("diverged", sentence, step=self.state.step)
 
     def _stop_diverged(self) -> NoReturn:
-        raise Diverged(f"{self._describe_divergence()}, or accept it with a larger value of the option `divergence`")
+        raise Diverged(f"{self._describe_divergence()} To continue anyway, raise the option `divergence`.")
 
     def _stop_not_finite(self, step: Step) -> NoReturn:
         """Ends the run. After healthy steps, a damaged label is as likely a cause as a divergence."""
-        problem = f"step {step.number}: {self._report_not_finite(step)}"
+        problem = f"At step {step.number}, {self._report_not_finite(step)}."
         advice = self._advise_going_back(step.phase)
         if self.state.record.health.is_suspect:
-            raise Diverged(f"{self.state.folder}: has diverged, {problem}; {advice}")
-        raise InputError(f"{problem}; unless a label is damaged, the run has diverged; {advice}")
+            raise Diverged(f"{self.state.folder}: training has diverged. {problem} {advice}")
+        raise InputError(f"{problem} Either a label of these clips is damaged, or training has diverged. {advice}")
 
     def _report_not_finite(self, step: Step) -> str:
         """Logs and describes the losses that are not finite and their clips, or else all clips of the step."""
@@ -112,14 +115,14 @@ class Divergence(Callback):
         clips = world.gather_samples([clip for _, ids in bad for clip in ids]) or step.gather_clip_ids(world)
         self.state.log.event("gradient_not_finite", step=step.number, samples=clips, losses=names)
         if names:
-            return f"{', '.join(names)} not finite in {', '.join(clips)}"
-        return f"the gradient is not finite; its samples are {', '.join(clips)}"
+            return f"the losses {', '.join(names)} are not finite for the clips {', '.join(clips)}"
+        return f"the gradient is not finite for the clips {', '.join(clips)}"
 
     def _describe_divergence(self) -> str:
         state = self.state
         return (
-            f"{state.folder}: has diverged, its loss or its gradient is far larger at step {state.step} than at step "
-            f"{state.record.healthy_step + 1}; {self._advise_going_back(state.phase_of_last_step)}"
+            f"{state.folder}: training has diverged. The loss or the gradient is far larger at step {state.step} than at step "
+            f"{state.record.healthy_step + 1}. {self._advise_going_back(state.phase_of_last_step)}"
         )
 
     def _advise_going_back(self, phase: ScheduledPhase) -> str:

@@ -1,9 +1,13 @@
 """Logs the training losses and the speed."""
 
+import logging
+import time
+from collections import deque
 from dataclasses import dataclass
 
 from torch import Tensor
 
+from ....shared.process import messages
 from ...config import Generator, Joint
 from ...config.run import ScheduledPhase
 from ...models.parts import Models
@@ -13,6 +17,10 @@ from ...step.sums import Sums
 from ..data import Data
 from . import Callback, MicroBatch, Optimizer, Step
 
+log = logging.getLogger(__name__)
+
+NUM_TIMED_STEPS = 1000
+"""The time left is estimated from up to this many recent steps."""
 NUM_TIME_RANGES = 4
 """The number of equal ranges of timesteps for which the diffusion loss is logged separately."""
 
@@ -28,6 +36,7 @@ class Metrics(Callback):
     def on_phase_start(self, phase: ScheduledPhase, optimizer: Optimizer) -> None:
         world = self.state.world
         self._sums = Sums()
+        self._step_ends = deque[float](maxlen=NUM_TIMED_STEPS)
         self._meter = Meter(self.models, stages.networks([phase.options], self.models), world.device, world.size)
 
     def after_backward(self, step: Step, micro: MicroBatch, losses: stages.Losses) -> None:
@@ -52,7 +61,21 @@ class Metrics(Callback):
                 **self._meter.read(),
             }
             state.log.metrics(state.step, line)
-            state.log.step(state.step, f"{step.phase.stage.kind} loss {losses.get('total', float('nan')):.4g}")
+            log.debug(
+                f"Losses at step {state.step}: " + ", ".join(f"{name} {loss:.4g}" for name, loss in losses.items())
+            )
+        self._show_progress(step)
+
+    def _show_progress(self, step: Step) -> None:
+        """The time left covers only this phase, because a step of another phase may take many times as long."""
+        kind = step.phase.stage.kind
+        text = f"{kind} loss {step.loss:.4g}" if step.weight else f"{kind} step without a readable sample"
+        self._step_ends.append(time.monotonic())
+        num_left = step.phase.steps.stop - self.state.step
+        if len(self._step_ends) > 1 and num_left:
+            step_seconds = (self._step_ends[-1] - self._step_ends[0]) / (len(self._step_ends) - 1)
+            text += f", {messages.duration(num_left * step_seconds)} left in this phase"
+        self.state.log.show_progress(self.state.step, text)
 
     def _add_by_timestep(self, loss: Tensor, micro: MicroBatch, least_time: float) -> None:
         """Adds the loss of a single sample to the range of its timestep. The other ranges get zeros."""

@@ -51,7 +51,7 @@ class PredictionsPicture(Callback):
                 rows = [row for origin, stream in streams.items() if stream for row in self._draw(stream, origin)]
             path = self.state.folder / predictions.FILE_NAME
             self.state.world.on_first(lambda: sheet.write(path, rows))
-            self.state.results.append(f"{path} shows its predictions")
+            self.state.results.append(f"{path} shows its predictions.")
 
     def _draw(self, stream: Stream, origin: str) -> Iterator[np.ndarray]:
         models = self.networks.models

@@ -62,8 +62,10 @@ class Previews(Callback):
                 with self.networks.using_ema():
                     self._write_previews()
             except torch.OutOfMemoryError as error:
-                sentence = f"step {state.step}: no clip was generated, because memory ran out ({error})"
-                state.log.tell("no_sample", sentence, step=state.step)
+                sentence = (
+                    f"A preview at step {state.step} ran out of memory, so training continues without it ({error})."
+                )
+                state.log.warn("no_sample", sentence, step=state.step)
 
     def on_run_end(self) -> None:
         if self.examples:
@@ -130,7 +132,9 @@ def read_examples(table: str, sizes: Sequence[Size], data: Data) -> list[Example
     examples = []
     for number, row in enumerate(tables.rows(table, ("image", "prompt", *registered_conditions()))):
         if "image" not in row.cells:
-            raise InputError(f"{row.where}: names no image, expected the image that the video starts with")
+            raise InputError(
+                f"{row.where}: this row has no `image`. Give the path of the video's first frame in that column."
+            )
         image = photo.read(os.path.join(os.path.dirname(table), str(row.cells["image"])))
         size = size_for(image.shape, sizes)
         conditions = {

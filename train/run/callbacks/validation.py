@@ -45,7 +45,6 @@ class Validation(Callback):
                     num_samples = min(self.config.num_validation, len(phase.steps))  # so that a short run stays short
                     lines += baseline.describe(self._relative_errors(stream, phase.stage, num_samples), clips)
         self.state.record.outputs = lines
-        self.state.log.say(lines)
 
     @torch.no_grad()
     def _validate(self, stream: Stream, stage: Stage) -> dict[str, float]:

@@ -114,7 +114,10 @@ class Checkpoints:
                     _remove(path)
                 elif path in abandoned:
                     place = _set_aside(path, "aside")
-                    log.warning(f"{path}: is a checkpoint that the run has left behind; it is moved to {place}")
+                    log.warning(
+                        f"{path}: this checkpoint belongs to steps that the run has since discarded or repeated. "
+                        f"It was moved to {place}."
+                    )
         self.world.wait()
 
     def confirm(self, step: int) -> None:
@@ -187,7 +190,7 @@ class Checkpoints:
         except StorageError as error:
             if self.unsent is None:
                 raise
-            log.warning(f"{error}; training saves its next step and stops")
+            log.warning(f"The bucket cannot be reached, so training saves its next step and stops: {error}")
             self.is_cut_off = True
 
     def finish(self) -> None:
@@ -200,8 +203,8 @@ class Checkpoints:
         with self.world.together():
             self._commit()
             if self.world.is_first and not self._is_committed:
-                advice = "RUN must be in a bucket, or in a folder that all ranks share"
-                raise InputError(f"{partial}: lacks files of other ranks; {advice}")
+                advice = "The run folder must be in a bucket, or on a file system that all machines share."
+                raise InputError(f"{partial}: this checkpoint lacks files of other ranks. {advice}")
         self._last_step = state["step"]
         self._pending = None
 
@@ -283,7 +286,7 @@ class Checkpoints:
         self._is_committed = True
         self._newest_step = state["step"]
         self._prune()
-        log.debug("checkpoint step=%d folder=%s", state["step"], self.folder)
+        log.debug("Saved the checkpoint of step %d in %s.", state["step"], self.folder)
 
     def _list_reached(self) -> list[AnyPath]:
         """The checkpoints that lead to the present weights. Others may have come back while the run trains."""
@@ -314,14 +317,15 @@ def find(folder: AnyPath, step: int | None, world: World | None = None) -> AnyPa
         found = world.gather(_find_damage(path, world.rank, world.size)) if world else [_find_damage(path)]
         if not any(found):
             if damage and (world is None or world.is_first):
-                log.warning("event=checkpoint_damaged %s; using %s", "; ".join(damage), path.name)
+                log.warning("%s, so the older checkpoint %s is used.", "; ".join(damage), path.name)
             return path
         damage.append(next(filter(None, found)))
     if damage and step is None:
         raise AllDamaged(f"{damage[0]}, and no older checkpoint is intact")
     steps = ", ".join(str(int(path.name)) for path in paths) or "none"
+    found_instead = damage[0] if damage else f"the saved steps are: {steps}"
     asked = "a complete checkpoint" if step is None else f"a checkpoint of step {step}"
-    raise InputError(f"{folder}: expected {asked}, found {f'that {damage[0]}' if damage else f'those of {steps}'}")
+    raise InputError(f"{folder}: expected {asked}, but {found_instead}.")
 
 
 def read_state(path: AnyPath) -> dict[str, Any]:
@@ -389,7 +393,10 @@ def send_unsent(folder: AnyPath, world: World) -> None:
     with world.together():
         for step in (name.parent.name for name in own if name.name == STATE):
             if len(list((folder / step).glob("rank-*.sha256"))) < read_state(unsent / step)["ranks"]:
-                log.warning(f"{unsent / step}: is given up, because these machines lack its other parts")
+                log.warning(
+                    f"{unsent / step}: this checkpoint was never uploaded completely, and these machines lack "
+                    "some of its files, so it is not used."
+                )
                 continue
             local_copy.send(folder.parent, ("metrics.jsonl", "events.jsonl"))
             _send(unsent / step / STATE, folder / step)
@@ -402,7 +409,10 @@ def upgrade_all(folder: AnyPath) -> None:
             continue
         if isinstance(path, BucketPath):
             if (path / ".metadata").exists():
-                raise InputError(f"{path}: is a checkpoint of an early release; resume its run once on a disk")
+                raise InputError(
+                    f"{path}: this checkpoint has the format of an early release, which cannot be converted in a bucket. "
+                    "Copy the run folder to a disk, and resume it there once."
+                )
             continue
         if (old := upgrade.read_checkpoint(path)) is None:
             continue
@@ -471,7 +481,10 @@ def _read_rows(tensor: Tensor, name: str, pieces: Pieces, path: AnyPath) -> None
             if rows is not local and same_rows and f"{stored}/scale" in file.keys():  # noqa: SIM118
                 scale = file.get_tensor(f"{stored}/scale")
     if missing:
-        raise InputError(f"{path}: lacks {missing} of {len(rows)} rows of {name}; was it saved with a different model?")
+        raise InputError(
+            f"{path}: this checkpoint lacks {missing} of {len(rows)} rows of the tensor {name}. "
+            "Was it saved with a different model?"
+        )
     if scale is not None:
         restore_quantized(local, rows, scale)
     elif rows is not local:

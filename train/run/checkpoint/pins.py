@@ -82,8 +82,8 @@ def secure(model: ModelConfig, run: AnyPath, known: Pins) -> Pins:
         pins[name] = known.get(name) or json.dumps(now.tolist())
         if not text_encoders.is_same_embedding(now, torch.tensor(json.loads(pins[name]))):
             raise InputError(
-                f"{name}: holds the embeddings of another text encoder than the one that {run} began with; "
-                "write them again with that one, or start a new run"
+                f"{name}: this cache holds the embeddings of another text encoder than the one that {run} started with. "
+                "Write the cache again with the original encoder, or start a new run."
             )
         if pins != known:
             _check_cache(model, _locate_model(model, run, pins))
@@ -95,11 +95,13 @@ def _check_cache(model: ModelConfig, located: ModelConfig) -> None:
     folder = Path(model.text.folder)
     encoder = parts.encoder_behind_cache(located)
     if encoder is None and bases.is_published(model.base):
-        log.warning(f"{model.base}: has no text encoder, so the trained model will take only the prompts in {folder}")
+        log.warning(
+            f"{model.base} has no text encoder, so the trained model will take only the prompts that are cached in {folder}."
+        )
     elif encoder is None or not text_cache.is_written_by(folder, encoder):
         raise InputError(
             f"{text_cache.describe_mismatch(folder, model)}; "
-            "run `worldreel tools cache-text` with this run's options and another folder"
+            "to write a matching cache, run `worldreel tools cache-text` with this run's options and a new folder."
         )
 
 
@@ -129,15 +131,15 @@ def _copy(source: Path, patterns: tuple[str, ...], folder: Path, expected: str |
     before = _stamp(source, patterns)
     if expected and _fingerprint(source, patterns) != expected:
         raise InputError(
-            f"{folder / expected}: the run's copy of {source} is missing or damaged, and {source} no longer holds that model; "
-            "put one of them back, or start a new run"
+            f"{folder / expected}: the run's copy of {source} is missing or damaged, and {source} no longer holds that model. "
+            "Restore one of the two folders, or start a new run."
         )
     shutil.rmtree(copy, ignore_errors=True)
     for name, path in _list(source, patterns).items():
         with files.explain_errors(path, "read"), path.open("rb") as file:
             files.write_whole(copy / name, partial(shutil.copyfileobj, file))
     if _stamp(source, patterns) != before:
-        raise InputError(f"{source}: changed while it was copied into {folder}; run the same command again")
+        raise InputError(f"{source} changed while it was copied into {folder}. Run the same command again.")
     fingerprint = expected or _fingerprint(copy, patterns)
     (copy / ".stamp").write_text(_stamp(copy, patterns))
     shutil.rmtree(folder / fingerprint, ignore_errors=True)

@@ -25,6 +25,8 @@ MIN_TRIVIAL_ERROR = 1e-4
 MIN_CAMERA_MOTION = 0.01
 """Camera labels are no more exact than this: a shift by a hundredth of the scene, or a turn by 0.3°. An error is divided by at
 least this much, so that a decoder which moves a fixed camera is reported."""
+NOT_LEARNED = "no better than a trivial prediction"
+"""The words by which a stored line of `describe` is recognized as a warning."""
 NO_BETTER = 0.95
 """The share of the trivial prediction's error from which an output counts as not learned."""
 
@@ -53,9 +55,9 @@ def describe(errors: Mapping[str, float], clips: str) -> list[str]:
     if not errors:
         return []
     listed = ", ".join(f"{name} {error:.2f}" for name, error in errors.items())
-    lines = [f"errors on {clips} clips (1: a trivial prediction): {listed}"]
+    lines = [f"decoder errors on {clips} clips, where a trivial prediction has 1: {listed}"]
     if dead := [f"{name} ({TRIVIAL[name]})" for name, error in errors.items() if error >= NO_BETTER]:
-        lines.append(f"no better than a trivial prediction on {clips} clips: {', '.join(dead)}")
+        lines.append(f"the decoder is {NOT_LEARNED} on {clips} clips: {', '.join(dead)}")
     return [line.replace("_", " ") for line in lines]
 
 

@@ -2,7 +2,6 @@
 
 import io
 import json
-import logging
 import os
 import time
 import uuid
@@ -12,23 +11,17 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
-from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn, TimeRemainingColumn
-
 from ....shared import files, video
 from ....shared.errors import InputError
 from ....shared.files import local_copy
 from ....shared.files.paths import AnyPath
+from ....shared.process import messages
 from ....shared.shards import codecs
 from ...config import Logging
-
-logger = logging.getLogger(__name__)
-
 
 Record = dict[str, float | int | str]
 UPLOAD_SECONDS = 30.0
 """How often the logs of a run in a bucket are uploaded between checkpoints."""
-LINE_SECONDS = 60.0
-"""How often progress is printed where no bar can be redrawn, as in the log of a Slurm job."""
 _FILES = ("metrics.jsonl", "events.jsonl", "loss.png", "wandb-run", "tensorboard/*")
 SMOOTHING = 0.9
 GIF_PX = 640
@@ -40,12 +33,12 @@ def check(config: Logging) -> None:
     if not config.wandb:
         return
     if find_spec("wandb") is None:
-        raise InputError("logging.wandb names a project, but W&B is not installed: pip install 'worldreel[wandb]'")
+        raise InputError("logging.wandb is set, but W&B is not installed: pip install 'worldreel[wandb]'")
     import wandb  # pyright: ignore[reportMissingImports]
 
     if os.environ.get("WANDB_MODE", "online") == "online" and not wandb.login(prompt=False):
         raise InputError(
-            "logging.wandb names a project, but you are not logged in to W&B: run `wandb login`, or set WANDB_MODE=offline"
+            "logging.wandb is set, but you are not logged in to W&B: run `wandb login`, or set WANDB_MODE=offline"
         )
 
 
@@ -73,8 +66,8 @@ class Log:
         self.writes = writes
         self._drawn_bytes = -1
         self._trackers: list[_TensorBoard | _WandB] = []
-        self._bar: Progress | None = None
-        self._line_due = time.monotonic() + LINE_SECONDS
+        self._bar = messages.ProgressBar() if writes and config.bar else None
+        self._last_step = last_step
         if not writes:
             return
         self._local = local_copy.fetch(run, _FILES)
@@ -84,24 +77,14 @@ class Log:
         self._events = (self._local / "events.jsonl").open("a")
         if config.tensorboard:
             if find_spec("tensorboard") is None:
-                self.tell(
-                    "no_tensorboard", f"TensorBoard is not installed: {run}/loss.png has the curves, at each checkpoint"
+                self.note(
+                    "no_tensorboard",
+                    f"TensorBoard is not installed. The losses are plotted in {run}/loss.png at each checkpoint.",
                 )
             else:
                 self._trackers.append(_TensorBoard(self._local, first_step))
         if config.wandb:
             self._trackers.append(_WandB(self._local, config.wandb))
-        if config.bar:
-            self._bar = Progress(
-                TextColumn("{task.description}"),
-                BarColumn(),
-                MofNCompleteColumn(),
-                TimeElapsedColumn(),
-                TextColumn("ETA"),
-                TimeRemainingColumn(),
-            )
-            self._bar.start()
-            self._task = self._bar.add_task("training", total=last_step, completed=first_step)
 
     def metrics(self, step: int, record: Record) -> None:
         """Writes one line of metrics; `step` is the number of optimizer steps done."""
@@ -126,15 +109,17 @@ class Log:
         for tracker in self._trackers:
             tracker.videos(step, clips)
 
-    def tell(self, kind: str, sentence: str, **facts: Any) -> None:
-        """Writes an event, and logs its sentence."""
-        self.event(kind, **facts, message=sentence)
-        self.say([sentence])
+    def warn(self, kind: str, text: str, **facts: Any) -> None:
+        """Writes an event, and shows its text as a warning."""
+        self.event(kind, **facts, message=text)
+        if self.writes:
+            messages.warning(text)
 
-    def say(self, sentences: Sequence[str]) -> None:
-        """Logs sentences without an event."""
-        if self.writes and sentences:
-            logger.warning("\n".join(sentences))
+    def note(self, kind: str, text: str, **facts: Any) -> None:
+        """Writes an event, and shows its text as a note."""
+        self.event(kind, **facts, message=text)
+        if self.writes:
+            messages.note(text)
 
     def event(self, kind: str, **facts: Any) -> None:
         """Writes an event that a person may look for later: a corrupt sample, a checkpoint, a skipped step."""
@@ -143,13 +128,9 @@ class Log:
         self._events.write(json.dumps({"time": round(time.time(), 3), "event": kind, **facts}) + "\n")
         self._events.flush()
 
-    def step(self, step: int, text: str) -> None:
-        if self._bar is None:
-            return
-        self._bar.update(self._task, completed=step, description=text)
-        if not self._bar.console.is_interactive and time.monotonic() >= self._line_due:
-            self._line_due = time.monotonic() + LINE_SECONDS
-            self._bar.console.print(self._bar)
+    def show_progress(self, step: int, text: str) -> None:
+        if self._bar is not None:
+            self._bar.update(f"Step {step:,} of {self._last_step:,}: {text}", float(step), float(self._last_step))
 
     def draw(self) -> None:
         """Draws the losses so far, if there are new ones."""
@@ -165,7 +146,7 @@ class Log:
         if not self.writes:
             return
         if self._bar is not None:
-            self._bar.stop()
+            self._bar.close()
         for tracker in self._trackers:
             tracker.close()
         self._metrics.close()

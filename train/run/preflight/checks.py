@@ -5,12 +5,11 @@ checkpoint.
 """
 
 import io
-import itertools
 import logging
 import math
 import os
 import shutil
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from importlib.util import find_spec
 from pathlib import Path
 
@@ -23,18 +22,16 @@ from ....shared.files import local_copy
 from ....shared.files.paths import AnyPath, BucketPath
 from ....shared.output import kinds
 from ....shared.process import device, limits
-from ....shared.shards.index import WORDS
 from ... import bases
-from ...config import Size, TrainRecipe
+from ...config import TrainRecipe
 from ...config.run import ScheduledPhase
-from ...data import prompts, unlabeled
+from ...data import unlabeled
 from ...data.clips import Selection, check_current
 from ...data.combined import CombinedSelection
 from ...data.noise import Noise
 from ...data.reader import check_shared_memory
 from ...data.sample import check_size
 from ...data.stream import Stream
-from ...encoding import text_encoders
 from ...models.parts import Models
 from ...step import parallel, stages
 from ...step.costs import memory
@@ -46,7 +43,6 @@ from ..monitoring.log import check as check_trackers
 
 log = logging.getLogger(__name__)
 
-COUNTED_PROMPTS = 10_000
 ROWS_PER_GROUP = 2_000
 """Rows of a selection that are read at once when a clip of a large one is drawn."""
 MAX_READ_ATTEMPTS = 3
@@ -55,10 +51,15 @@ LARGE_RUN_PIXELS = 1e9
 """The total pixels of all samples above which a run takes hours on a CPU. The recipe `small` has a fifth of this."""
 
 
+def is_long(recipe: TrainRecipe) -> bool:
+    """Whether a run has so many pixels to process that even a small model would take hours on a CPU."""
+    largest = max(size.frames * size.height * size.width for size in recipe.sizes)
+    return recipe.num_samples(recipe.num_steps) * largest > LARGE_RUN_PIXELS
+
+
 def check_device(recipe: TrainRecipe) -> None:
-    """Names the device. Raises InputError if a large run would take the CPU because torch cannot use the GPU."""
-    pixels = recipe.num_samples(recipe.num_steps) * max(size.frames * size.height * size.width for size in recipe.sizes)
-    device.announce(is_large=pixels > LARGE_RUN_PIXELS or bases.is_published(recipe.model.base))
+    """Reports the device. Raises InputError if a large run would use the CPU only because torch cannot use the GPU."""
+    device.announce(is_large=is_long(recipe) or bases.is_published(recipe.model.base))
 
 
 def check_machine(recipe: TrainRecipe, num_ranks: int) -> None:
@@ -73,8 +74,8 @@ def check_folders(outs: Sequence[str], run: str, *, unlabeled: bool) -> None:
     """Raises InputError if `run` holds something other than a training run, or if a selection is older than its labels."""
     output.check(run, kinds.TRAINING, inputs=outs)
     if files.is_remote(run) and Path(run, "recipe.yaml").exists() and not files.exists(files.join(run, "recipe.yaml")):
-        advice = "copy that folder to the bucket to resume it, or rename it to begin anew"
-        raise InputError(f"{run}: an earlier release wrote this run to the local folder {Path(run)}; {advice}")
+        advice = "To resume the run, copy that folder to the bucket. To start a new run, rename that folder."
+        raise InputError(f"{run}: an earlier release wrote this run to the local folder {Path(run)}. {advice}")
     for out in () if unlabeled else outs:
         check_current(out)
 
@@ -89,7 +90,9 @@ def open_selection(
         ]
         return selections[0] if len(outs) == 1 else CombinedSelection(dict(zip(outs, selections)), recipe.mixture or {})
     if len(outs) > 1:
-        raise InputError(f"unlabeled=true: expected one folder of tars, found {len(outs)}; name a folder above them")
+        raise InputError(
+            f"unlabeled=true reads only one folder of tars, but {len(outs)} were given. Pass a folder that contains them all."
+        )
     if run is None or world is None:
         return Selection(unlabeled.selection(outs[0]))
     path = run / "tars.parquet"
@@ -125,14 +128,6 @@ def open_data(recipe: TrainRecipe, outs: tuple[str, ...], selection: Selection) 
     return Data(folders=outs, selection=selection, stream=stream, reading=recipe.reading, model=recipe.model)
 
 
-def open_validation_stream(data: Data, sizes: Sequence[Size]) -> Stream | None:
-    """Returns the samples of the validation split, or None if it has no clip that fits a size."""
-    try:
-        return Stream(data.selection, sizes=sizes, splits=("validation",), conditions=data.model.conditions)
-    except InputError:
-        return None
-
-
 def check_sizes(recipe: TrainRecipe) -> None:
     """Raises InputError for a size that the base would silently crop."""
     side = bases.find(recipe.model.base).side
@@ -140,58 +135,13 @@ def check_sizes(recipe: TrainRecipe) -> None:
         check_size(size.frames, size.height, size.width, side, recipe.model.detail)
 
 
-def describe_left_out(recipe: TrainRecipe, selection: Selection, stream: Stream, models: Models) -> dict[str, str]:
-    """Sentences about unused, masked and enlarged clips, and about prompts that are not read whole, by their events' names."""
-    sentences = {"unused_clips": stream.describe_unused(), "partial_clips": stream.describe_partial()}
-    sentences["enlarged_clips"] = stream.enlarged.describe("sizes", is_annotated=not recipe.unlabeled)
-    reads_prompts = "dit" in stages.networks(recipe.phases, models)
-    if reads_prompts and isinstance(models.text, text_encoders.T5):  # `cache-text` counts those of a cache
-        first = list(itertools.islice(prompts.of_selection(selection, recipe), COUNTED_PROMPTS))
-        note = " (only the first clips were counted)" if len(first) == COUNTED_PROMPTS else ""
-        if said := prompts.describe_long(set(first), models.text.fits):
-            sentences["long_prompts"] = said + note
-        if said := prompts.describe_unknown(set(first), models.text.unknown_words):
-            sentences["unknown_words"] = said + note
-    return {kind: sentence for kind, sentence in sentences.items() if sentence}
-
-
-def describe_missing(recipe: TrainRecipe, data: Data, validation: Stream | None) -> Iterator[tuple[str, str]]:
-    """Yields an event name and a warning for each kind of text, label or clip that the selection lacks."""
-    if not recipe.unlabeled and not data.selection.has("caption", recipe.partial_clips):
-        yield (
-            "no_captions",
-            (
-                "no clip has a caption, so the model will not learn to follow descriptions of a scene: "
-                f"run `worldreel tools caption {data.folders[0]}`, then `worldreel curate {data.folders[0]}`"
-            ),
-        )
-    for phase in recipe.phases:
-        if not data.stream.has_labels(phase.stage.needs(recipe.model)):
-            yield (
-                "no_labels",
-                (
-                    f"the stage `{phase.stage.kind}` will learn nothing, because no clip has the labels that it needs; "
-                    "--dry-run names them"
-                ),
-            )
-    if recipe.motion_words and not any(data.selection.has(name, recipe.partial_clips) for name in WORDS.names):
-        yield (
-            "no_motion_words",
-            f"motion_words={recipe.motion_words:g} has no effect, because no clip of the selection has motion words",
-        )
-    if recipe.logging.validate_every and validation is None:
-        yield (
-            "no_validation",
-            "no validation losses are logged, because the validation split has no clip that is long enough",
-        )
-
-
 def check_disk(recipe: TrainRecipe, models: Models, folder: AnyPath) -> None:
     """Raises InputError if the checkpoints and the model have no room in the folder."""
     needed, free = disk_gib(recipe, models, folder)
     if needed > free:
         raise InputError(
-            f"{folder}: {free:.1f} GiB are free, checkpoints and model take {needed:.1f}: use a larger disk, or checkpoints.keep=1"
+            f"{folder}: the checkpoints and the model need {needed:.1f} GiB, but only {free:.1f} GiB are free. "
+            "Use a larger disk, or keep fewer checkpoints with `--set checkpoints.keep=1`."
         )
 
 
@@ -213,7 +163,10 @@ def check_data(schedule: Sequence[ScheduledPhase], data: Data, world: World) -> 
             if not failures:
                 break
         else:
-            raise InputError(f"no clip of {dataset} at {size} can be read: {failures[0].reason}")
+            raise InputError(
+                f"None of the first {MAX_READ_ATTEMPTS} samples of the dataset `{dataset}` (size {size}) can be read. "
+                f"The last error was: {failures[0].reason}"
+            )
 
 
 def check_memory(recipe: TrainRecipe, models: Models, world: World) -> None:
@@ -222,20 +175,20 @@ def check_memory(recipe: TrainRecipe, models: Models, world: World) -> None:
         return
     needed = memory.of_step(recipe, models, world) / 2**30
     available = torch.cuda.get_device_properties(world.device).total_memory / 2**30
-    log.debug("event=memory needs_gib=%.1f has_gib=%.1f", needed, available)
+    log.debug("A step needs about %.1f GiB of the GPU's %.1f GiB.", needed, available)
     if needed > available:
         raise InputError(
-            f"weights, gradients, optimizer and activations take {needed:.0f} GiB on each GPU, which has {available:.0f}: "
-            "use more ranks with parallel.mode=fsdp, adam.bits=8, parallel.offload, model.lora_rank, "
-            "parallel.activation_checkpointing=full or parallel.sequence_parallel"
+            f"Weights, gradients, optimizer and activations take about {needed:.0f} GiB on each GPU, which has only {available:.0f} GiB. "
+            "Use more GPUs, or set one of parallel.activation_checkpointing=full, adam.bits=8, model.lora_rank=64 and "
+            "parallel.offload=true. docs/train.md explains these options."
         )
     share = int(os.environ.get("LOCAL_WORLD_SIZE", 1)) / world.size
     on_host = share * memory.of_host(recipe, models) / 2**30
     has = limits.memory_gib()
     if on_host > has:
         raise InputError(
-            f"with parallel.offload, weights, gradients and optimizer take {on_host:.0f} GiB of this machine's memory, "
-            f"which has {has:.0f}: use adam.bits=8, model.lora_rank or more machines"
+            f"With parallel.offload, weights, gradients and optimizer take {on_host:.0f} GiB of this machine's memory, "
+            f"which has only {has:.0f} GiB. Use more machines, or set adam.bits=8 or model.lora_rank=64."
         )
 
 
@@ -255,7 +208,10 @@ def check_gradients(schedule: Sequence[ScheduledPhase], data: Data, networks: Ne
                     losses = stages.loss(phase.stage, networks.models, loaded.batch.to(world.device), noise)
                 losses["total"].backward()
         if not parallel.clip(parameters, 1.0).isfinite():
-            raise InputError(f"{phase.stage.kind}: the gradient of {', '.join(loaded.batch.ids)} is not finite")
+            raise InputError(
+                f"In a trial step of the stage `{phase.stage.kind}`, the gradient is not finite. Inspect the labels of "
+                f"these clips with `worldreel look`: {', '.join(loaded.batch.ids)}"
+            )
         networks.zero_grad()
 
 
@@ -272,7 +228,10 @@ def check_checkpoint(networks: Networks, folder: AnyPath) -> None:
     checkpoints.restore(find(folder, 0, world), trained, None, {})
     for name, parameter in parameters.items():
         if not torch.equal(parallel.local(parameter), parallel.local(originals[name])):
-            raise InputError(f"{folder}: {name} did not come back from a checkpoint as it was saved")
+            raise InputError(
+                f"{folder}: a test checkpoint was saved and loaded again, and the tensor {name} had changed. "
+                "Check this storage, or put the run folder elsewhere."
+            )
     world.wait()
     if world.is_first:
         files.remove_folder(folder)

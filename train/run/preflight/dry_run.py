@@ -3,15 +3,17 @@
 import math
 import statistics
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import pyarrow as pa
 import torch
-from huggingface_hub import try_to_load_from_cache
 
 from ....shared import files
 from ....shared.files import paths
+from ....shared.process import device, messages
+from ....shared.process.terminal import number
 from ...config import Autoencoder, Rendering, TrainRecipe
 from ...config.run import ScheduledPhase
 from ...data import reader, supervision
@@ -24,13 +26,30 @@ from ..callbacks import previews
 from ..checkpoint import pins
 from ..data import Data
 from ..request import Command, Request
-from . import checks
+from . import checks, overview
 
 TFLOPS = 384.0
 """TFLOP/s that one H200 reached on the 5B transformer (tests/benchmarks/bench_step.py)."""
 TIMED_SAMPLES = 3
 MAX_ADVISED_WORKERS = 32
 """Few machines have more cores for each GPU."""
+MAX_CPU_PARAMETERS = 100_000_000
+"""A larger transformer is forecast for GPUs, even if the dry run is made on a machine without one."""
+NUM_COUNTED_STEPS = 1000
+"""The number of steps in which the share of each size is counted."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Forecast:
+    """The result of a dry run."""
+
+    rows: list[tuple[str, str]]
+    details: list[str]
+    """Further lines, for `--verbose`."""
+    findings: list[overview.Finding]
+
+    def __str__(self) -> str:
+        return "\n".join([*messages.table(self.rows), *self.details, *(finding.text for finding in self.findings)])
 
 
 def report(
@@ -40,65 +59,116 @@ def report(
     gpus: int,
     table: pa.Table | None = None,
     typed: Command | None = None,
-) -> str:
-    """Lines about data, base model, memory, disk and the time of each stage. Raises InputError for what a run would refuse.
+) -> Forecast:
+    """Forecasts a run on so many ranks. Raises InputError for anything that the run itself would refuse.
 
-    `table` is the selection, if there is none in `root` yet.
+    `table` is the selection of synthetic clips that have not been rendered into `root` yet.
     """
     checks.check_machine(recipe, gpus)
     outs = (root,) if isinstance(root, str) else tuple(root)
-    selection = checks.open_selection(recipe, outs) if table is None else Selection(table)
-    stream = checks.open_stream(recipe, selection)
+    has_shards = table is None
+    data = checks.open_data(recipe, outs, checks.open_selection(recipe, outs) if table is None else Selection(table))
     back_to = typed.back_to if typed else None
-    request = Request(recipe=recipe, outs=outs, selection=stream.hash, run=paths.of(run), back_to=back_to, typed=typed)
-    if not request.is_done():
-        recipe = request.start().record.recipe
-    pinned = pins.read(paths.of(run))
-    if recipe.model.base not in pinned and Path(recipe.model.base).is_dir():  # other bases would have to be downloaded
-        integrity.check_base(recipe.model)
-    recipe = pins.locate(recipe, paths.of(run), pinned)
-    data = Data(folders=outs, selection=selection, stream=stream, reading=recipe.reading, model=recipe.model)
+    recipe = _resolve(
+        Request(recipe=recipe, outs=outs, selection=data.stream.hash, run=paths.of(run), back_to=back_to, typed=typed)
+    )
+    data = replace(data, model=recipe.model)
     if recipe.validation.prompts:
         previews.read_examples(recipe.validation.prompts, recipe.clip_sizes, data)
     checks.check_sizes(recipe)
-    steps_by_size = Counter(stream.size(step) for step in range(1000))
-    sizes = ", ".join(f"{size} in {count / 10:.0f} % of the steps" for size, count in steps_by_size.most_common())
-    lines = [f"data    {', '.join(outs)}: {stream.num_clips} clips; {sizes}; {stream.describe_shares()}"]
     with torch.device("meta"):
         models = parts.build(recipe.model)
-    lines += [f"        {note}" for note in checks.describe_left_out(recipe, selection, stream, models).values()]
-    counts = supervision.count_pixels(recipe, outs[0], selection) if table is None else {}
-    heading, *losses = supervision.describe(recipe, selection, stream, counts)
-    lines += [f"taught  {heading}", *(f"        {line}" for line in losses)]
-    lines.append(_describe_base(recipe.model.base))
-    world = World(rank=0, size=gpus, device=torch.device("cuda"), group=None)
-    needed = f"memory  about {memory.of_step(recipe, models, world) / 2**30:.0f} GiB on each of {gpus} GPUs"
-    if recipe.parallel.offload:
-        needed += f", {memory.of_host(recipe, models) / 2**30:.0f} on their hosts together"
-    if recipe.validation.prompts or recipe.logging.sample_every:
-        needed += f"; {memory.of_video(recipe, models, world) / 2**30:.0f} while it makes a video"
-    lines.append(needed)
+
+    rows, findings = overview.describe(recipe, data, models, has_shards=has_shards)
+    counts = supervision.count_pixels(recipe, outs[0], data.selection) if has_shards else {}
+    warning, losses = supervision.describe_with_warning(recipe, data.selection, data.stream, counts)
+    if warning:
+        findings.insert(0, overview.Finding("few_moving_pixels", warning))
+    details = ["How much of the data each loss uses:", *(f"  {line}" for line in losses)]
+
+    uses_gpus = _uses_gpus(recipe, models, typed)
+    world = World(rank=0, size=gpus, device=torch.device("cuda" if uses_gpus else "cpu"), group=None)
     disk, free = checks.disk_gib(recipe, models, paths.of(run))
-    room = "" if files.is_remote(run) else f"; {free:.0f} are free"
-    lines.append(
-        f"disk    about {disk:.0f} GiB in {run}, for {recipe.checkpoints.keep} checkpoints and the model{room}"
-    )
-    num_uncached = stream.num_clips
+    rows += [
+        ("Model", _describe_base(recipe.model.base)),
+        *_describe_memory(recipe, data, models, world),
+        (
+            "Disk",
+            f"{_gib(disk * 2**30)} for checkpoints and the model"
+            + ("" if files.is_remote(run) else f" ({free:,.0f} GiB free)"),
+        ),
+        *(
+            _describe_time(recipe, data, models, gpus, has_shards)
+            if uses_gpus
+            else [("Time", "not estimated for a CPU")]
+        ),
+    ]
+    return Forecast(rows=rows, details=details, findings=findings)
+
+
+def _resolve(request: Request) -> TrainRecipe:
+    """Returns the recipe that the run would use, with its inherited options and the place of its base model."""
+    recipe = request.recipe if request.is_done() else request.start().record.recipe
+    pinned = pins.read(request.run)
+    if recipe.model.base not in pinned and Path(recipe.model.base).is_dir():  # other bases would have to be downloaded
+        integrity.check_base(recipe.model)
+    return pins.locate(recipe, request.run, pinned)
+
+
+def _uses_gpus(recipe: TrainRecipe, models: parts.Models, typed: Command | None) -> bool:
+    """People plan large runs on machines without a GPU, so a run that is too large for a CPU counts too."""
+    is_on_cluster = typed is not None and any(word.startswith("--address") for word in typed.launch)
+    is_large = sum(parameter.numel() for parameter in models.dit.parameters()) > MAX_CPU_PARAMETERS
+    return is_on_cluster or is_large or checks.is_long(recipe) or device.default().type == "cuda"
+
+
+def _describe_memory(recipe: TrainRecipe, data: Data, models: parts.Models, world: World) -> Iterator[tuple[str, str]]:
+    used = recipe.changed(sizes=data.sizes)
+    where = "for weights, optimizer and activations"
+    if world.device.type == "cuda":
+        where = "on one GPU" if world.size == 1 else f"on each of {world.size} GPUs"
+    yield "Memory", f"{_gib(memory.of_step(used, models, world))} {where}"
+    largest = memory.largest_size(recipe.sizes)
+    if memory.largest_size((*data.sizes, largest)) not in data.sizes:
+        needed = _gib(memory.of_step(recipe, models, world))
+        yield "", f"{needed} with clips of the recipe's largest size, {overview.describe_size(largest)}"
+    if recipe.validation.prompts or recipe.logging.sample_every:
+        yield "", f"{_gib(memory.of_video(recipe, models, world))} while generating a preview"
+    if recipe.parallel.offload:
+        yield "", f"{_gib(memory.of_host(recipe, models))} of host memory, over all machines"
+
+
+def _gib(num_bytes: float) -> str:
+    return "under 1 GiB" if num_bytes < 2**30 else f"about {num_bytes / 2**30:,.0f} GiB"
+
+
+def _describe_time(
+    recipe: TrainRecipe, data: Data, models: parts.Models, gpus: int, has_shards: bool
+) -> list[tuple[str, str]]:
+    """Computes each phase's time from its FLOPs, or from the time that this machine takes to read a sample if that is longer."""
+    steps_by_size = Counter(map(data.stream.size, range(NUM_COUNTED_STEPS)))
+    num_uncached = data.stream.num_clips
+    total_seconds = 0.0
+    rows = []
     for phase in recipe.schedule:
         trained = stages.networks([phase.options], models)
-        samples = len(phase.steps) * phase.batch
-        per_sample = sum(flops.per_sample(models, trained, size) * n for size, n in steps_by_size.items()) / 1000
-        gpu_seconds = per_sample / (TFLOPS * 1e12)
+        num_samples = len(phase.steps) * phase.batch
+        operations = sum(flops.per_sample(models, trained, size) * count for size, count in steps_by_size.items())
+        gpu_seconds = operations / NUM_COUNTED_STEPS / (TFLOPS * 1e12)
         num_cached = 0
         if recipe.latent_cache and not recipe.reading.keep and not isinstance(phase.stage, Autoencoder | Rendering):
-            num_cached = max(0, samples - num_uncached)
-            num_uncached = max(0, num_uncached - samples)
-        cpu_seconds = _time_reader(recipe, data, phase, num_cached / samples) if table is None else None
-        seconds, limit = _find_limit(gpu_seconds, cpu_seconds, recipe.reading.workers)
-        hours = seconds * samples / gpus / 3600
-        lines.append(f"stage   {phase.stage.kind}: {len(phase.steps)} steps, {samples} samples, {hours:.1f} h on H200s")
-        lines.append(f"        {limit}")
-    return "\n".join(lines)
+            num_cached = max(0, num_samples - num_uncached)
+            num_uncached = max(0, num_uncached - num_samples)
+        cpu_seconds = _time_reader(recipe, data, phase, num_cached / num_samples) if has_shards else None
+        sample_seconds, limit = _find_limit(gpu_seconds, cpu_seconds, recipe.reading.workers)
+        seconds = sample_seconds * num_samples / gpus
+        total_seconds += seconds
+        rows.append(
+            ("", f"{phase.stage.kind}: {messages.duration(seconds) if seconds >= 60 else 'under a minute'}, {limit}")
+        )
+    if total_seconds < 60:
+        return [("Time", "too short to estimate")]
+    return [("Time", f"about {messages.duration(total_seconds)} on {number(gpus, 'H200 GPU')}"), *rows]
 
 
 def _time_reader(recipe: TrainRecipe, data: Data, phase: ScheduledPhase, cached_share: float) -> float | None:
@@ -123,24 +193,22 @@ def _time_reader(recipe: TrainRecipe, data: Data, phase: ScheduledPhase, cached_
 def _find_limit(gpu_seconds: float, cpu_seconds: float | None, workers: int) -> tuple[float, str]:
     """The seconds that a rank needs for a sample, and a sentence that says whether its GPU or its reader limits it."""
     if cpu_seconds is None:
-        return gpu_seconds, "without the reader's time, because no sample can be read yet"
+        return gpu_seconds, "not counting data loading"
     reader_seconds = cpu_seconds / max(workers, 1)
     seconds = max(gpu_seconds, reader_seconds) if workers else gpu_seconds + reader_seconds
-    times = f"a sample takes {gpu_seconds:.2g} s on the GPU, and {cpu_seconds:.2g} CPU s to read on this machine"
     if reader_seconds <= gpu_seconds:
-        return seconds, f"the GPU is the limit: {times}"
+        return seconds, "limited by the GPU"
     needed = math.ceil(cpu_seconds / gpu_seconds) if gpu_seconds else math.inf
     advice = f"; reading.workers={needed} would keep up" if needed <= MAX_ADVISED_WORKERS else ""
-    return seconds, f"the reader is the limit: {times}{advice}"
+    return seconds, f"limited by data loading ({cpu_seconds:.2g} CPU seconds a sample on this machine){advice}"
 
 
 def _describe_base(base: str) -> str:
     if Path(base).is_dir():
-        size = sum(path.stat().st_size for path in Path(base).rglob("*.safetensors")) / 1e9
-        return f"model   {base}: {size:.1f} GB of weights in this folder"
+        size = sum(path.stat().st_size for path in Path(base).rglob("*.safetensors")) / 1e6
+        return f"{base} ({size:,.0f} MB of weights)"
     if files.is_remote(base):
-        return f"model   {base}: is read from its bucket"
+        return f"{base} (will be copied from its bucket)"
     if "/" not in base:
-        return f"model   {base}: random weights, nothing to load"
-    is_cached = isinstance(try_to_load_from_cache(base, "transformer/config.json"), str)
-    return f"model   {base}: {'in the cache of the hub' if is_cached else 'will be downloaded from the hub'}"
+        return f"{base}, with random weights"
+    return f"{base} (from the Hugging Face Hub; missing files will be downloaded)"

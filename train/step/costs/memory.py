@@ -1,6 +1,7 @@
 """Estimates the memory of a training run before it starts. The networks only propagate shapes, and compute nothing."""
 
 import weakref
+from collections.abc import Iterable
 from typing import Any
 
 import torch
@@ -69,7 +70,7 @@ def on_disk(recipe: TrainRecipe, models: Models) -> float:
 
 def activation_bytes(recipe: TrainRecipe, models: Models) -> float:
     """Bytes of activations in the costliest phase: a rank's micro-batch at the largest size, in half precision."""
-    size = _largest_size(recipe)
+    size = largest_size(recipe.sizes)
     checkpointing = recipe.parallel.activation_checkpointing
     shape = flops.transformer(models)
     tokens = shape.tokens(size) / recipe.parallel.sequence_parallel
@@ -137,13 +138,14 @@ def _size(module: nn.Module) -> int:
     return sum(parameter.numel() for parameter in module.parameters())
 
 
-def _largest_size(recipe: TrainRecipe) -> Size:
-    return max(recipe.sizes, key=lambda size: size.frames * size.height * size.width)
+def largest_size(sizes: Iterable[Size]) -> Size:
+    """Returns the first of the sizes that have the most pixels."""
+    return max(sizes, key=lambda size: size.frames * size.height * size.width)
 
 
 def _vae_peak(recipe: TrainRecipe, models: Models, device: torch.device, *, decodes: bool = True) -> float:
     """Peak bytes that the video VAE needs beside its weights, to encode or decode a video of the largest size."""
-    size = _largest_size(recipe)
+    size = largest_size(recipe.sizes)
     with torch.device("meta"), torch.no_grad():
         vae: Any = type(models.vae).from_config(models.vae.config)
         nn.Module.to(vae, parallel.computes_in(recipe.parallel, device))  # the `to` of diffusers warns

@@ -2,10 +2,8 @@
 
 import io
 import json
-import re
 from contextlib import closing
 from importlib.util import find_spec
-from types import SimpleNamespace
 
 import cv2
 import numpy as np
@@ -165,11 +163,10 @@ def test_a_smoothed_curve_does_not_hang_on_its_first_value():
     assert _smooth(ripple)[-1] == pytest.approx(1, abs=0.05)
 
 
-def test_progress_reaches_a_log_file_once_a_minute(tmp_path, monkeypatch, capsys):
-    clock = SimpleNamespace(monotonic=lambda: 25.0 * step)
-    monkeypatch.setattr("worldreel.train.run.monitoring.log.time", clock)
-    step = 0
-    with closing(Log(tmp_path, QUIET.changed(bar=True), first_step=0, last_step=9, writes=True)) as log:
-        for step in range(1, 8):
-            log.step(step, "decoder")
-        assert re.findall(r"decoder .* (\d)/9", capsys.readouterr().out) == ["3", "6"]
+@pytest.mark.parametrize(
+    ("bar", "writes", "expected"), [(True, True, "Step 3 of 9: decoder\n"), (False, True, ""), (True, False, "")]
+)
+def test_a_log_file_gets_plain_progress_lines_from_the_first_rank(tmp_path, capsys, bar, writes, expected):
+    with closing(Log(tmp_path, QUIET.changed(bar=bar), first_step=0, last_step=9, writes=writes)) as log:
+        log.show_progress(3, "decoder")
+    assert capsys.readouterr().err == expected

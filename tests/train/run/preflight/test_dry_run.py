@@ -1,4 +1,4 @@
-"""What a run will take, said without loading it."""
+"""The dry run forecasts a training run without loading its weights."""
 
 import re
 
@@ -6,7 +6,7 @@ import pytest
 import torch
 
 from tests.support import living, scene, shot
-from tests.support.command import refusal, worldreel
+from tests.support.command import refusal, terminal_output, worldreel
 from tests.support.training import ranks
 from tests.support.training.runs import events, train
 from worldreel.shared.errors import InputError
@@ -16,25 +16,39 @@ from worldreel.train.run.preflight import dry_run
 
 
 @pytest.mark.slow
-def test_it_names_data_model_memory_and_time(root):
-    logging = ranks.BASE.logging.model_copy(update={"sample_every": 1})
-    lines = dry_run.report(ranks.recipe(logging=logging), str(root), "run", 2).splitlines()
-    assert "prompts are too long for the text encoder" in lines.pop(1)
-    assert lines.pop(1).startswith("taught")
-    assert "CPU s to read on this machine" in lines[-1]
-    lines = [line for line in lines if not line.startswith(" ")]  # the rows of that table
-    assert [line.split()[0] for line in lines] == ["data", "model", "memory", "disk", "stage", "stage", "stage"]
-    assert "9x16x48 in 100 % of the steps" in lines[0]
-    assert re.fullmatch(r"memory  about 0 GiB on each of 2 GPUs; 0 while it makes a video", lines[2])
-    assert "in run, for 3 checkpoints and the model" in lines[3]
-    assert "decoder: 1 steps, 2 samples" in lines[5]
+def test_a_cpu_run_gets_its_result_then_warnings_then_the_next_step_and_no_gpu_figures(small, tmp_path, monkeypatch):
+    monkeypatch.setattr(dry_run.device, "default", lambda: torch.device("cpu"))
+    options = (
+        "--set=augmentations.mirror={}",
+        "--set=splits=[train,test]",
+        "--set=sizes=[{frames: 9, height: 16, width: 32}]",
+    )
+    printed = terminal_output("train", small, tmp_path / "run", "--dry-run", *options)
+    titles = " ".join(line.split()[0] for line in printed.splitlines())
+    assert re.fullmatch(
+        "Recipe: Data Mixture Augmentation Steps Model Memory Disk Time (warning: )+(note: )*Next:", titles
+    )
+    assert "6 clips, sampled as 9 frames of 16x32 pixels" in printed
+    assert "held-out clips" in printed
+    assert not re.search("GPU|H200|diffusion_rgb", printed)
+    assert "diffusion_rgb" in worldreel("train", small, tmp_path / "run", "--dry-run", "--verbose", *options)
     assert torch.get_default_device().type == "cpu"
+
+
+@pytest.mark.slow
+def test_a_large_model_is_forecast_for_gpus_at_the_used_size_and_at_the_largest(small, monkeypatch):
+    monkeypatch.setattr(dry_run, "MAX_CPU_PARAMETERS", 0)
+    sizes = Size(frames=9, height=16, width=32), Size(frames=17, height=2880, width=4320)
+    printed = str(dry_run.report(ranks.generator(1, sizes=sizes, logging={"sample_every": 1}), str(small), "run", 2))
+    assert "under 1 GiB on each of 2 GPUs" in printed
+    assert re.search(r"about \d+ GiB with clips of the recipe's largest size, 17 frames of 2880x4320", printed)
+    assert "while generating a preview" in printed
 
 
 @pytest.mark.slow
 def test_enlarged_clips_are_counted(root):
     recipe = ranks.recipe(sizes=(Size(frames=9, height=160, width=480),), phases=ranks.BASE.phases[:1])
-    said = dry_run.report(recipe, str(root), "run", 1)
+    said = str(dry_run.report(recipe, str(root), "run", 1))
     assert re.search(r"(\d+) of \1 clips are enlarged .*to 160x480.*cut.height=160 --set cut.width=480", said)
 
 
@@ -44,7 +58,7 @@ def test_a_missing_selection_is_one_sentence(tmp_path):
 
 
 def test_what_the_run_would_refuse_is_refused(root):
-    with pytest.raises(InputError, match="does not divide among 32 ranks: set batch=32"):
+    with pytest.raises(InputError, match=r"does not divide among 32 ranks.*set batch=32"):
         dry_run.report(ranks.BASE, str(root), "run", 32)
     with pytest.raises(InputError, match="nowhere"):
         dry_run.report(ranks.recipe(validation={"prompts": "nowhere.csv"}), str(root), "run", 1)
@@ -52,24 +66,24 @@ def test_what_the_run_would_refuse_is_refused(root):
 
 @pytest.mark.slow
 def test_rooms_are_counted_before_they_are_rendered(tmp_path):
-    assert "rooms:3: 3 clips" in worldreel("train", "rooms:3", tmp_path / "run", "--dry-run")
+    assert "3 clips, sampled as" in worldreel("train", "rooms:3", tmp_path / "run", "--dry-run")
     assert not any(tmp_path.iterdir())
 
 
-def test_a_run_that_was_begun_is_looked_at(trained):
+def test_the_options_of_an_existing_run_are_checked(trained):
     said = refusal("train", trained / "data", trained / "run", "--dry-run", "--set", "batch=6")
     assert "was trained with batch=" in said
 
 
 @pytest.mark.slow
-def test_words_that_the_text_encoder_cannot_read_are_named_before_the_first_step(tmp_path, before_step):
+def test_words_that_the_text_encoder_cannot_read_are_reported_before_the_first_step(tmp_path, before_step):
     clip = scene.tiny("orbit", frames=9).with_(fps=8.0)
     captions = ("a red ball", "a red sofa", "a sofa, a lamp")
     shot.store([clip.with_(id=f"clip{number}", caption=each) for number, each in enumerate(captions)], tmp_path / "out")
     living.curate(tmp_path / "out", min_frames=5, duplicates=None, splits={"validation": 0})
     recipe = ranks.quick(("generator", 1), model={"base": str(SHIPPED / "model")})
     said = "2 of 3 prompts have words that the text encoder cannot read, so the model will not learn them: sofa, lamp"
-    assert said in dry_run.report(recipe, str(tmp_path / "out"), "run", 1)
+    assert said in str(dry_run.report(recipe, str(tmp_path / "out"), "run", 1))
 
     def interrupt(*_):
         raise KeyboardInterrupt
@@ -82,17 +96,20 @@ def test_words_that_the_text_encoder_cannot_read_are_named_before_the_first_step
 
 @pytest.mark.slow
 def test_long_prompts_do_not_concern_a_decoder(root):
-    assert "too long" not in dry_run.report(ranks.recipe(phases=ranks.BASE.phases[1:2]), str(root), "run", 1)
+    assert "too long" not in str(dry_run.report(ranks.recipe(phases=ranks.BASE.phases[1:2]), str(root), "run", 1))
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("cache", "hours", "limit"),
-    [("", "20.0", "reader is the limit: .*workers=8 "), ("latents", "5.0", "GPU is the limit")],
+    [("", "20.0", "data loading .*workers=8 "), ("latents", "5.0", "the GPU")],
 )
 def test_the_slower_of_reader_and_gpu_decides_the_time(root, monkeypatch, cache, hours, limit):
     monkeypatch.setattr(dry_run.flops, "per_sample", lambda *_: 0.5 * dry_run.TFLOPS * 1e12)
     monkeypatch.setattr(dry_run.reader, "time_sample", lambda *_, is_cached: 0.5 if is_cached else 4.0)
+    monkeypatch.setattr(dry_run.checks, "LARGE_RUN_PIXELS", 1e6)
     phase = ranks.BASE.phases[1].changed(steps=36_000)
     recipe = ranks.recipe(phases=[phase], batch=2, reading={"workers": 2}, latent_cache=cache)
-    assert re.search(rf" {hours} h on H200s\n +the {limit}", dry_run.report(recipe, str(root), "run", 2))
+    assert re.search(
+        rf" {hours} hours on 2 H200 GPUs\n.*limited by {limit}", str(dry_run.report(recipe, str(root), "run", 2))
+    )

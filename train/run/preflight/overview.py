@@ -1,0 +1,92 @@
+"""What `train` and its dry run tell the user before the first step: a few rows about the run, and warnings about its data."""
+
+import itertools
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from ....shared.process import messages
+from ....shared.process.terminal import number
+from ....shared.shards.index import WORDS
+from ...config import Size, TrainRecipe
+from ...data import coverage, prompts
+from ...encoding import text_encoders
+from ...models.parts import Models
+from ...step import stages
+from ..data import Data
+
+MAX_COUNTED_PROMPTS = 10_000
+
+
+class Finding(NamedTuple):
+    """Something about a run's data that the user should know."""
+
+    event: str
+    """The name under which it is written to events.jsonl."""
+    text: str
+    is_warning: bool = True
+    """False for a note, on which the user need not act."""
+
+
+class Overview(NamedTuple):
+    rows: list[tuple[str, str]]
+    findings: list[Finding]
+
+
+def describe(recipe: TrainRecipe, data: Data, models: Models, *, has_shards: bool = True) -> Overview:
+    """Describes a run. `has_shards` is false in the dry run of synthetic clips that have not been rendered yet."""
+    stream = data.stream
+    root = data.folders[0] if has_shards else None
+    inputs = coverage.measure(stream, root, recipe.model, recipe.phases, models.new_conditions)
+    rows = [("Data", f"{number(stream.num_clips, 'clip')}, sampled as {' or '.join(map(describe_size, data.sizes))}")]
+    if recipe.mixture or len({dataset for dataset, _ in stream.sources()}) > 1:
+        rows.append(("Mixture", stream.describe_shares()))
+    rows += inputs.rows.items()
+    rows.append(("Steps", ", ".join(f"{phase.steps:,} {phase.stage.kind}" for phase in recipe.phases)))
+    findings = [*itertools.starmap(Finding, inputs.warnings.items()), *_inspect_clips(recipe, data)]
+    if has_shards and "dit" in stages.networks(recipe.phases, models):
+        findings += _inspect_prompts(recipe, data, models)
+    findings.sort(key=lambda finding: not finding.is_warning)
+    return Overview(rows, [finding for finding in findings if finding.text])
+
+
+def describe_size(size: Size) -> str:
+    return f"{size.frames} frames of {size.height}x{size.width} pixels"
+
+
+def _inspect_clips(recipe: TrainRecipe, data: Data) -> Iterator[Finding]:
+    stream = data.stream
+    yield Finding("unused_clips", stream.describe_unused())
+    yield Finding("partial_clips", stream.describe_partial(), is_warning=False)
+    yield Finding("enlarged_clips", stream.enlarged.describe("sizes", is_annotated=not recipe.unlabeled))
+    for phase in recipe.phases:
+        if not stream.has_labels(phase.stage.needs(recipe.model)):
+            yield Finding(
+                "no_labels",
+                f"The stage `{phase.stage.kind}` will learn nothing, because no clip has the labels that it needs. "
+                "Add `--dry-run --verbose` to see which labels are missing.",
+            )
+    if recipe.logging.validate_every and data.open_validation_stream(recipe.sizes) is None:
+        text = "No validation losses will be logged, because the validation split has no clip that is long enough."
+        yield Finding("no_validation", text, is_warning=False)
+
+
+def _inspect_prompts(recipe: TrainRecipe, data: Data, models: Models) -> Iterator[Finding]:
+    selection, folder = data.selection, data.folders[0]
+    if not recipe.unlabeled and not selection.has("caption", recipe.partial_clips):
+        yield Finding(
+            "no_captions",
+            "No clip has a caption, so the model will not learn to follow descriptions of a scene. "
+            f"To add captions, run {messages.command('tools', 'caption', folder)}, then {messages.command('curate', folder)}.",
+        )
+    if recipe.motion_words and not any(selection.has(name, recipe.partial_clips) for name in WORDS.names):
+        yield Finding(
+            "no_motion_words",
+            f"motion_words={recipe.motion_words:g} has no effect, because no selected clip has a description of its motion.",
+        )
+    if isinstance(models.text, text_encoders.T5):  # `worldreel tools cache-text` has checked the prompts of a cache
+        first = list(itertools.islice(prompts.of_selection(selection, recipe), MAX_COUNTED_PROMPTS))
+        limit = f" Only the first {len(first):,} prompts were checked." if len(first) == MAX_COUNTED_PROMPTS else ""
+        if text := prompts.describe_long(set(first), models.text.fits):
+            yield Finding("long_prompts", text + limit, is_warning=False)
+        if text := prompts.describe_unknown(set(first), models.text.unknown_words):
+            yield Finding("unknown_words", text + limit)
