@@ -97,7 +97,7 @@ class Chaos:
             if launcher.poll() is not None:
                 return False
             if kind_of(self.run) is kinds.TRAINING:
-                training_status.lines(self.run, training_status.facts(self.run))
+                training_status.facts(self.run)
             time.sleep(0.1)
         return True
 

@@ -18,23 +18,27 @@ from .stages import Rendering, Stage
 
 
 class Phase(Config):
-    """One stage for a number of optimizer steps."""
+    """One part of a training run: a stage, which says what is trained, and a number of steps."""
 
     stage: Annotated[Stage, LATER]
+    """What this phase trains, and with which losses. Choose it by `kind`; the paper uses `generator`, `decoder` and
+    `joint`."""
     steps: Annotated[Count, LATER]
-    """The number of optimizer steps."""
+    """The number of optimizer steps in this phase."""
     learning_rate: Annotated[float, Field(gt=0), LATER] = 2e-5
     """The learning rate after the warm-up."""
     cooldown: Annotated[Share, LATER] = 0.0
-    """The fraction of the steps, at the end, in which the learning rate falls to zero."""
+    """The fraction of this phase's steps, at its end, in which the learning rate falls linearly to zero. With 0, it
+    stays constant."""
     optimizer: Annotated[Literal["adamw", "muon"], FIXED] = "adamw"
-    """`muon` orthogonalizes the updates of matrices and convolution kernels. Models with random weights learn in fewer steps with
-    it. It takes its other options from `adam`."""
+    """The optimizer of this phase. `muon` uses Muon for the hidden layers and AdamW for the rest, which needs fewer
+    steps for a model with random weights. Both read their settings from the section `adam`."""
     batch: Annotated[Count | None, FIXED] = None
     """The number of samples in an optimizer step of this phase. With null, it is the recipe's `batch`."""
 
     def cooling(self, step: int) -> float:
-        """The factor of the cooldown on the learning rate, in this step of the phase (from 0)."""
+        """Returns the factor by which the cooldown multiplies the learning rate in a step of this phase, counted from
+        0."""
         return min(1.0, (self.steps - step) / (self.cooldown * self.steps)) if self.cooldown else 1.0
 
 
@@ -63,69 +67,76 @@ class ScheduledPhase:
 
 
 class Adam(Config):
-    """AdamW with the base model's settings. Every phase starts with a linear warm-up; then the rate is constant."""
+    """The settings of the optimizer. Every phase starts with a new optimizer and a linear warm-up of the learning
+    rate."""
 
     betas: tuple[Share, Share] = (0.9, 0.95)
     """The decay rates of the running means of the gradients and of their squares."""
     weight_decay: Annotated[float, Field(ge=0)] = 1e-4
-    """The decay of all weights in each step, relative to the learning rate."""
+    """AdamW's weight decay. It applies to all trained weights, and 0 turns it off."""
     max_norm: Annotated[float, Field(gt=0)] = 1.0
     """Gradients are clipped to this norm."""
     warmup_steps: Annotated[int, Field(ge=0)] = 100
-    """The number of steps until the full learning rate is reached."""
+    """The number of steps, at the start of each phase, in which the learning rate rises to its full value. 0 means no
+    warm-up."""
     skip_spikes: Annotated[float, Field(gt=1)] | None = None
     """Skip a step if its gradient norm is this many times the median of the last 64 steps of its phase. After 4 such steps in a
     row, the larger norm is accepted. With null, no step is skipped."""
     bits: Literal[8, 32] = 32
-    """The precision of the optimizer's state. 8 takes a quarter of the memory, and needs the package torchao."""
+    """The number of bits of each value in the optimizer's state. 8 takes a quarter of the memory of 32, and needs the
+    package torchao."""
     ema_decay: Share | None = None
-    """The decay of an exponential moving average (EMA) of the weights, which is exported in their place. It is lower in the first
-    steps of a phase, so that untrained weights do not dominate a short run. With null, there is no EMA."""
+    """The decay of an exponential moving average (EMA) of the weights, such as 0.999. The exported model then has the
+    averaged weights. The decay is lower in the first steps of each phase. With null, there is no EMA."""
 
 
 class Reading(Config):
-    """How samples are read ahead."""
+    """The settings of the data loader."""
 
     workers: Annotated[int, Field(ge=0)] = 2
-    """The number of decoding processes of each rank. With 0, the training process decodes."""
+    """The number of data loader processes for each GPU. With 0, the training process decodes the clips itself."""
     threads: Count = 8
-    """The number of threads with which each worker fetches bytes."""
+    """The number of threads with which each data loader process reads from the disk or the bucket."""
     prefetch: Count = 2
-    """The number of micro-batches that each worker decodes ahead."""
+    """The number of micro-batches that each data loader process decodes in advance."""
     ahead: Count = 8
-    """The number of further micro-batches that each worker fetches ahead."""
+    """The number of micro-batches whose bytes each data loader process reads in advance, before it decodes them.
+    Raise it for a bucket with a high latency."""
     cache: str = ""
-    """A local folder that caches what was fetched from a bucket. If it is empty, nothing is cached."""
+    """A local folder that caches the clips that are read from a bucket. With an empty value, nothing is cached."""
     cache_gb: Annotated[float, Field(gt=0)] = 100.0
-    """The size limit of `cache`. The least recently used files are deleted first."""
+    """The size limit of the folder `reading.cache`, in GiB. The least recently used clips are deleted first."""
     memory_gb: Annotated[float, Field(ge=0)] = 0.0
-    """The memory in which each decoding process caches resized samples, so that a clip is decoded once in a phase. It changes no
-    sample. The decoder's stages also encode these samples only once. It is not used with a latent cache, or once the
-    selection turns out to be larger."""
+    """The RAM, in GiB, in which each data loader process keeps decoded samples for later epochs. It speeds up
+    training on a small dataset, and 0 turns it off. It has no effect with `latent_cache`, or if the samples do not
+    fit."""
     max_corrupt: Share = 0.01
-    """Training stops if more than this fraction of the clips that it drew is damaged. Up to 8 damaged clips do not stop it,
-    unless they are most of the selection."""
+    """Training stops if more than this fraction of the sampled clips are unreadable. Up to 8 unreadable clips are
+    always tolerated, unless they are most of the dataset."""
     keep: bool = False
-    """Keep every decoded sample in the memory of the training device. This suits small selections that are read many times. Only
-    the first frames of a long clip are then used."""
+    """Keep all decoded samples in the memory of the training device, which suits a small dataset with many epochs.
+    Only the first frames of a long clip are then used. It requires `reading.workers=0`."""
 
     @model_validator(mode="after")
-    def _one_memory(self) -> "Reading":
+    def _check_keep(self) -> "Reading":
         if self.keep and self.workers:
             raise InputError(
-                f"keep=true with workers={self.workers}: other processes cannot keep samples there; set workers=0"
+                f"keep=true with workers={self.workers} cannot work, because only the training process can keep samples "
+                "on its device. Set reading.workers=0."
             )
         return self
 
 
 class Parallel(Config):
-    """How ranks share the model, and the precision of its arithmetic."""
+    """How the model is distributed over GPUs, and in which precision it computes. A rank is one training process with
+    one GPU."""
 
     mode: Literal["auto", "ddp", "fsdp"] = "auto"
-    """With ddp, every rank holds the whole model; with fsdp, it is sharded over the ranks. auto chooses fsdp on GPUs and for
-    several ranks. fsdp saves memory on a single GPU too; ddp is faster for small models."""
+    """With `ddp`, every GPU holds the whole model, which is faster for small models. With `fsdp`, the model is
+    sharded over the GPUs, which saves memory. `auto` chooses `fsdp`, except for a single process on a CPU."""
     micro_batch: Count = 1
-    """The number of samples that a rank processes at once. Gradients are accumulated until its part of the batch is done."""
+    """The number of samples that each GPU processes at once. Gradients are accumulated until the GPU's share of
+    `batch` is done."""
     offload: bool = False
     """Keep weights, gradients and optimizer state in host memory, and run the optimizer there. A GPU holds only the blocks that it
     is computing."""
@@ -133,22 +144,24 @@ class Parallel(Config):
     """The precision of the computation; weights and gradients are always float32. auto is bfloat16 on GPUs. float8 is bfloat16 with
     8-bit matrix products in the transformer, and needs torchao and an H100 or newer GPU."""
     activation_checkpointing: Literal["none", "full", "selective"] = "selective"
-    """What the backward pass recomputes: nothing (none), whole blocks (full), or blocks except for attention and the last product
-    of the MLP (selective)."""
+    """How much the backward pass recomputes to save memory. `none` is fastest. `full` recomputes whole blocks, and
+    needs the least memory. `selective` recomputes everything but attention and the last matrix product of each MLP."""
     compile: bool = False
-    """Use torch.compile on the transformer's blocks. On an H200 this is 1.3 times as fast, after about 20 s of compiling for each
-    size."""
+    """Use torch.compile on the transformer's blocks. Steps get faster on a GPU, but the first step at each sample
+    size takes longer."""
     sequence_parallel: Count = 1
     """The number of ranks that share the tokens of one sample, for clips that are too long for one GPU. It must divide the number
     of attention heads."""
 
     @model_validator(mode="after")
-    def _agree(self) -> "Parallel":
+    def _check_combinations(self) -> "Parallel":
         if self.offload and self.mode == "ddp":
-            raise InputError("offload=true with mode=ddp: replicas stay on their GPUs, set parallel.mode=fsdp")
+            raise InputError(
+                "offload=true with mode=ddp cannot work, because only FSDP offloads weights. Set parallel.mode=fsdp."
+            )
         if self.sequence_parallel > 1 and self.compile:
             raise InputError(
-                f"sequence_parallel={self.sequence_parallel} with compile=true was never tried: set parallel.compile=false"
+                f"sequence_parallel={self.sequence_parallel} with compile=true is not supported: set parallel.compile=false"
             )
         return self
 
@@ -157,103 +170,116 @@ class Saving(Config):
     """How often checkpoints are saved, and how many are kept."""
 
     every: Count = 500
-    """The number of steps between checkpoints."""
+    """The number of steps between checkpoints. A checkpoint is also saved at the end of each phase, and when training
+    is stopped."""
     keep: Count = 3
-    """The number of checkpoints that are kept; older ones are deleted, except for the last healthy one, and the last
-    before each divergence."""
+    """The number of newest checkpoints that are kept. If training diverges, the last checkpoint before that is kept
+    as well."""
 
 
 class Logging(Config):
-    """What is measured, and how often."""
+    """How often losses are logged, and where they are shown."""
 
     every: Count = 10
-    """The number of steps between lines of metrics.jsonl."""
+    """The number of steps between entries in the run folder's metrics.jsonl. Each entry has the mean losses of those
+    steps."""
     validate_every: Annotated[int, Field(ge=0)] = 500
     """The number of steps between evaluations on the validation split, which use fixed timesteps and noise; 0 turns them off."""
     num_validation: Count = 16
-    """The number of validation samples."""
+    """The number of samples in each evaluation on the validation split."""
     sample_every: Annotated[int, Field(ge=0)] = 0
-    """The number of steps between generated clips in RUN/samples. With 0, clips are generated only at checkpoints, and only if
-    `validation.prompts` is set."""
+    """The number of steps between preview videos, which are written to `samples` in the run folder. With 0, previews
+    are generated every `checkpoints.every` steps if `validation.prompts` is set, and otherwise never."""
     tensorboard: bool = True
     """Log to TensorBoard, if it is installed."""
     wandb: str = ""
     """The Weights & Biases project to log to. If it is empty, W&B is not used."""
     bar: bool = True
-    """Show a progress bar; without a terminal, print it once a minute."""
+    """Show the progress: as a bar on a terminal, and as occasional plain lines in a log."""
 
 
 class Validating(Config):
-    """Videos that are generated during training, with the weights that would be exported."""
+    """The preview videos that are generated during training."""
 
     prompts: str = ""
-    """A table with the columns `image` and `prompt`, and those of conditions. A video is generated from each row at every
-    checkpoint, or every `logging.sample_every` steps, and RUN/samples/index.html shows them."""
+    """The path of a table, such as a CSV file, with the columns `image` and `prompt`. Training generates a preview
+    video from each row at regular intervals (see `logging.sample_every`). `samples/index.html` in the run folder
+    shows them."""
 
 
 class TrainRecipe(Config):
-    """One training run, from the selection to the exported model."""
+    """The options of a training run."""
 
     seed: Annotated[int, FIXED] = 0
-    """The seed of the order of samples and of all noise."""
+    """The random seed for the order of the samples and for the diffusion noise."""
     batch: Annotated[Count, FIXED] = 8
-    """The number of samples in an optimizer step, over all ranks."""
+    """The global batch size: the number of samples in one optimizer step, over all GPUs."""
     sizes: Annotated[tuple[Size, ...], FIXED] = (
         Size(frames=17, height=720, width=480),
         Size(frames=17),
         Size(height=720, width=480),
         Size(),
     )
-    """The sizes of training samples. A clip gets the size with the nearest aspect ratio, and among those the one with the most
-    frames. All samples of a step have one size. `generate` chooses a size for its image in the same way."""
+    """The sizes to which clips are resized and cropped for training. Each clip gets the size with the nearest aspect
+    ratio, and among those the longest that it has enough frames for. All samples of a step have the same size."""
     mixture: Annotated[dict[str, Annotated[float, Field(gt=0)]] | None, DATA] = None
-    """The share of each dataset, or of each of several OUTs by the name of its folder. With null, it is the sum of the weights that
-    `curate` gave its clips."""
+    """The relative share of the samples that comes from each dataset, such as `{real: 1, rooms: 3}`. A key is the
+    name of a dataset folder, or of a dataset inside one. With null, all clips are sampled by the weights that
+    `curate` gave them."""
     unlabeled: Annotated[bool, DATA] = False
-    """Train on plain WebDataset tars of videos and captions, without labels, instead of a selection."""
+    """Train on a folder of plain WebDataset tars with videos and captions, instead of a dataset that worldreel has
+    labeled. Only the RGB video is then learned."""
     splits: Annotated[tuple[Literal["train", "validation", "test"], ...], DATA] = ("train",)
-    """The splits of the selection that are trained on."""
+    """The splits of the dataset that are used for training. If you add `validation` or `test`, those clips can no
+    longer measure the model, and `train` warns about that."""
     partial_clips: Annotated[bool, LATER] = False
-    """Also train on clips that `curate` did not keep only because some of their labels are in doubt. Those labels get no loss."""
+    """Also train on partly usable clips, in which some labels failed a check of `curate`. The losses ignore the
+    labels that failed."""
     motion_words: Annotated[Share, LATER] = 0.0
     """The probability that a sample's caption is followed by its camera motion and object motion in words, such as "Camera: truck
     left, slow, steady. Objects: dog moves left." A prompt can then ask for them."""
     augmentations: Annotated[Augmentations, LATER] = Augmentations()
     model: Annotated[ModelConfig, FIXED] = ModelConfig()
     phases: Annotated[tuple[Phase, ...], LATER]
+    """The phases of the run, in their order. `--set phases.0.steps=100` changes an option of the first one."""
     adam: Annotated[Adam, LATER] = Adam()
     divergence: Annotated[float, Field(gt=1), FREE] = 3.0
-    """A run has diverged if the loss of its last 16 steps is this many times the lowest mean of 64 steps of its stage, or its
-    gradient norm 30 times as far above the median."""
+    """Training counts as diverged if its recent loss is this many times the lowest loss so far in the same stage
+    (both averaged over several steps). A far larger gradient norm counts too. A run that does not recover within 100
+    steps ends with an error."""
     reading: Annotated[Reading, FREE] = Reading()
     parallel: Annotated[Parallel, FREE] = Parallel()
     checkpoints: Annotated[Saving, FREE] = Saving()
     logging: Annotated[Logging, FREE] = Logging()
     validation: Annotated[Validating, FREE] = Validating()
     latent_cache: Annotated[str, FREE] = ""
-    """A folder that caches latents, so that each window of a clip is encoded only once. It is best shared by all machines. A
-    relative path is below RUN. If it is empty, nothing is cached."""
+    """A folder that caches VAE latents, so that each sample is encoded only once. A relative path is inside the run
+    folder. With several machines, use a folder that they share. With an empty value, nothing is cached."""
     latent_cache_gb: Annotated[float, Field(gt=0), FREE] = 1000.0
-    """The size limit of the latent cache. Once it is full, further windows are encoded every time. A window of 49x480x720 takes
-    0.01 GB."""
+    """The size limit of the latent cache, in GiB. Once the cache is full, other samples are encoded each time they
+    are used. A sample of 49 frames at 480x720 takes about 0.01 GiB."""
     preflight: Annotated[bool, FREE] = True
-    """Before the first step, try one sample of every source and size, one step of every phase, and one checkpoint."""
+    """Test a new run before its first step: read a sample of every dataset, check memory and disk space, compute a
+    gradient for every phase, and save and load a checkpoint."""
     shards_elsewhere: Annotated[bool, FREE] = False
-    """Allow a selection to name shards outside OUT, as those of `sweep` do. Use this only for selections that you made yourself."""
+    """Allow the dataset's selection.parquet to refer to shards outside its folder, as the selections of `evaluate
+    sweep` do. Enable this only for a selection that you made yourself."""
     allow_other_selection: Annotated[bool, FREE] = False
-    """Resume although the selection or the mixture is not the one that the checkpoint was trained on."""
+    """Allow a run to resume on other data than it was trained on so far, for example after you have run `curate`
+    again or changed `mixture`."""
 
     old_options: ClassVar[OldOptions] = {**below("model", ModelConfig.old_options), **OLD_RECIPE_OPTIONS}
 
     @model_validator(mode="after")
-    def _whole(self) -> "TrainRecipe":
+    def _check_combinations(self) -> "TrainRecipe":
         if not self.phases or not self.sizes:
-            raise InputError("expected at least one phase and one size")
+            raise InputError("A training recipe needs at least one phase and one size.")
         if len({str(size) for size in self.sizes}) < len(self.sizes):
             raise InputError(f"sizes {', '.join(map(str, self.sizes))}: a size is listed twice")
         if self.model.detail > 1 and not all(isinstance(phase.stage, Rendering) for phase in self.phases):
             raise InputError(
-                f"model.detail={self.model.detail}: only the stage `renderer` trains at that size; train the others first, with 1"
+                f"model.detail={self.model.detail}: only the stage `renderer` can be trained with a value above 1. "
+                "Train the other stages first, in a run with model.detail=1."
             )
         if any(phase.optimizer == "muon" for phase in self.phases) and (self.adam.bits == 8 or self.parallel.offload):
             raise InputError("optimizer=muon works neither with adam.bits=8 nor with parallel.offload: use adamw")
@@ -279,7 +305,7 @@ class TrainRecipe(Config):
         for phase in self.schedule:
             if step < phase.steps.stop:
                 return phase
-        raise InputError(f"step {step}: the run has {self.num_steps}")
+        raise InputError(f"There is no step {step}, because the run has only {self.num_steps} steps.")
 
     @property
     def largest_micro_batch(self) -> int:

@@ -15,7 +15,8 @@ LABELS = LATENT | MOTION
 
 class _Stage(Config):
     own_losses: ClassVar[dict[str, tuple[str, ...]]] = {"diffusion_geometry": GEOMETRY}
-    """The labels that the stage's losses need, apart from its `terms`. Every sample has the losses that are not named."""
+    """The labels that each loss needs, for the losses that are not in `terms`. A loss that is not listed needs no
+    label."""
 
     @property
     def terms(self) -> dict[str, Term]:
@@ -36,12 +37,13 @@ class _Stage(Config):
         return GEOMETRY
 
     def needs(self, model: ModelConfig) -> tuple[tuple[str, ...], ...]:
-        """The sets of labels with which a window teaches the stage something, the best first; see `shared.shards.kept.Needs`."""
+        """Returns the sets of labels with which a sample is useful for this stage, the best first. See
+        `shared.shards.kept.Needs`."""
         return GEOMETRY, ()
 
     @property
     def parts_beside_latents(self) -> frozenset[str]:
-        """Parts of a clip that are read even if its latents are cached: what the losses of the decoder name."""
+        """The parts of a clip that are read even if its latents are cached, because the decoder's losses need them."""
         return frozenset[str]().union(*(term.needed_parts() for term in self.terms.values()))
 
     @property
@@ -51,11 +53,13 @@ class _Stage(Config):
 
 
 class Autoencoder(_Stage):
-    """Stage 0. The video VAE of a model of rooms learns to reconstruct RGB videos and geometry videos."""
+    """Trains a small model's own VAE to reconstruct RGB videos and geometry videos, which show depth and optical
+    flow."""
 
     kind: Literal["autoencoder"] = "autoencoder"
     geometry_share: Share = 0.35
-    """The fraction of samples that train the VAE on their geometry video. The others train it on their RGB frames."""
+    """The fraction of the samples in which the VAE reconstructs depth and optical flow. In the others, it
+    reconstructs RGB frames."""
 
 
 class _Denoising(_Stage):
@@ -66,11 +70,11 @@ class _Denoising(_Stage):
     image_dropout: Share = 0.05
     """The fraction of samples that are trained without their first frame."""
     least_time: Share = 0.0
-    """The lowest diffusion timestep that is trained, as a fraction of all. With 1, only pure noise is trained, for a model that
-    samples in one step."""
+    """The lowest diffusion timestep that is used for training, from 0 (no noise) to 1 (pure noise). Set it to 1 for a
+    model that generates in a single step."""
     foreground: Weight = 0.0
-    """The extra weight of the geometry latent's cells that show a dynamic object; all others have the weight 1. The paper has
-    none."""
+    """The extra weight of moving objects in the diffusion loss of the geometry latent, where everything else has the
+    weight 1. The paper uses 0."""
 
     @property
     def parts_beside_latents(self) -> frozenset[str]:
@@ -78,7 +82,7 @@ class _Denoising(_Stage):
 
 
 class Generator(_Denoising):
-    """Stage 1a. The transformer learns to denoise both latents: L_diff (equation 1)."""
+    """Trains the video transformer to denoise the RGB latent and the geometry latent (equation 1 of the paper)."""
 
     kind: Literal["generator"] = "generator"
 
@@ -91,28 +95,31 @@ class _DecoderOnly(_Stage):
 
 
 class Decoder(_DecoderOnly):
-    """Stage 1b. The decoder learns geometry and motion from clean latents: L_dpt (equation 2)."""
+    """Trains the decoder to predict depth, points, cameras, masks and scene flow from noise-free latents (equation 2
+    of the paper)."""
 
     kind: Literal["decoder"] = "decoder"
     decoding: Decoding = Decoding()
     trains: Literal["all", "motion_branch", "motion_blend"] = "all"
-    """The part of the decoder that learns. `motion_branch` learns alone, without running the DPT, and so several times as fast.
-    `motion_blend` learns how to mix the two."""
+    """Which part of the decoder is trained. `motion_branch` trains only its optional small network for motion, which
+    is several times as fast as `all`. `motion_blend` trains only the layer that mixes that network's output with the
+    main output."""
 
 
 class Joint(_Denoising):
-    """Stage 2. Transformer and decoder are trained end to end: L = L_diff + 0.1 L_dpt + 0.5 L_reg (equation 4)."""
+    """Trains the transformer and the decoder end to end, with the diffusion loss, the decoder's losses and the
+    regularizers (equation 4 of the paper)."""
 
     kind: Literal["joint"] = "joint"
     decoding: Decoding = Decoding()
     regularizing: Regularizing = Regularizing()
     dpt_weight: Weight = 0.1
-    """The weight of the decoder's losses."""
+    """The weight of the decoder's losses, relative to the diffusion loss."""
     reg_weight: Weight = 0.5
-    """The weight of the regularizers."""
+    """The weight of the regularizers, which keep depth and motion consistent, relative to the diffusion loss."""
     weigh_by_signal: bool = True
-    """Multiply the decoder's losses and the regularizers by alpha_bar. At high noise the predicted latent is a blurred mean, and
-    its geometry is meaningless."""
+    """Down-weight the decoder's losses and the regularizers at noisy timesteps, by multiplying them with alpha_bar.
+    At high noise, the predicted latent is too blurred to have a meaningful geometry."""
     freeze_backbone: bool = False
     """Freeze the decoder except for its heads, as one arm of the paper's ablation does. Gradients still reach the transformer."""
 
@@ -129,15 +136,17 @@ class SelfSupervised(_DecoderOnly):
 
 
 class Rendering(_Stage):
-    """An optional last stage. The renderer learns from generated latents, and so learns how far they can be trusted."""
+    """Trains the renderer, an optional network that turns generated latents into the final frames. The paper has no
+    such stage."""
 
     kind: Literal["renderer"] = "renderer"
     track_weight: Weight = 0.04
-    """The weight of the error of point tracks, in pixels, relative to the color error."""
+    """The weight of the renderer's loss on point tracks, which is measured in pixels, relative to its loss on colors."""
     mask_weight: Weight = 2.0
-    """The weight of the error of the dynamic mask."""
+    """The weight of the renderer's loss on the mask of moving objects, relative to its loss on colors."""
     latent_weight: Weight = 0.0
-    """The weight of the mean squared error of the latents. Above 0, the transformer is fine-tuned as well."""
+    """The weight of the mean squared error of the generated latents. With 0, the transformer is frozen in this stage;
+    with a larger value, it is fine-tuned too."""
 
     own_losses: ClassVar[dict[str, tuple[str, ...]]] = {"depth": ("depth",), "mask": ("dynamic",)}
 

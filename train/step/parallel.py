@@ -163,7 +163,8 @@ def check(schedule: Iterable[ScheduledPhase], config: Parallel, world_size: int)
     sequence = config.sequence_parallel
     if world_size % sequence:
         raise InputError(
-            f"parallel.sequence_parallel is {sequence}, which does not divide {world_size} ranks. Set it to a divisor of the number of GPUs."
+            f"parallel.sequence_parallel is {sequence}, which does not divide {world_size} ranks. "
+            "Set it to a divisor of the number of GPUs."
         )
     shares = world_size // sequence
     for phase in schedule:

@@ -384,7 +384,7 @@ def test_batches_that_ranks_cannot_share_are_refused():
         checks.check_machine(ranks.recipe(batch=12, parallel=Parallel(micro_batch=4)), 2)
     with pytest.raises(InputError, match=r"parallel\.sequence_parallel is 2, which does not divide 3 ranks"):
         checks.check_machine(ranks.recipe(parallel=Parallel(sequence_parallel=2)), 3)
-    with pytest.raises(ValueError, match=r"with compile=true was never tried: set parallel\.compile=false"):
+    with pytest.raises(ValueError, match=r"with compile=true is not supported: set parallel\.compile=false"):
         Parallel(sequence_parallel=2, compile=True)
 
 

@@ -24,7 +24,10 @@ class DamagedClips(Callback):
         for failure in step.failures:
             if failure.clip_id not in damaged:
                 damaged[failure.clip_id] = self.state.step
-                sentence = f"Training cannot read the clip {failure.clip_id}, and skips it from now on. The error was: {failure.reason}"
+                sentence = (
+                    f"Training cannot read the clip {failure.clip_id}, and skips it from now on. "
+                    f"The error was: {failure.reason}"
+                )
                 self.state.log.warn(
                     "corrupt", sentence, position=failure.position, clip=failure.clip_id, reason=failure.reason
                 )

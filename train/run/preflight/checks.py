@@ -178,7 +178,8 @@ def check_memory(recipe: TrainRecipe, models: Models, world: World) -> None:
     log.debug("A step needs about %.1f GiB of the GPU's %.1f GiB.", needed, available)
     if needed > available:
         raise InputError(
-            f"Weights, gradients, optimizer and activations take about {needed:.0f} GiB on each GPU, which has only {available:.0f} GiB. "
+            f"Weights, gradients, optimizer and activations take about {needed:.0f} GiB on each GPU, "
+            f"which has only {available:.0f} GiB. "
             "Use more GPUs, or set one of parallel.activation_checkpointing=full, adam.bits=8, model.lora_rank=64 and "
             "parallel.offload=true. docs/train.md explains these options."
         )
