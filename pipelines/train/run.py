@@ -129,7 +129,7 @@ def base_model(recipe: TrainRecipe, fetched: bool = False) -> list[dict[str, Any
 
 
 def cache_text(out: str, folder: str, recipe: TrainRecipe) -> None:
-    """Write the text embedding of every prompt that training with this recipe can draw, and of the empty prompt."""
+    """Writes the text embedding of every prompt that this recipe can sample, and of the empty prompt."""
     output.check(folder, kinds.TEXT_CACHE, inputs=[out])
     clips.check_current(out)
     selection = clips.Selection(out, shards_elsewhere=True)  # no shard is read

@@ -1,10 +1,10 @@
-"""The marks by which an option declares whether it may change in a run that has begun."""
+"""The marks by which an option declares whether it may change in an existing run."""
 
 from enum import Enum
 
 
 class Change(Enum):
-    """What another value of an option means for a run that has begun. `train.run.request` decides by it."""
+    """What a new value of an option means for an existing run. `train.run.request` applies these rules."""
 
     FREE = "It says how the run is carried out, and may change at any time."
     LATER = "It applies to the steps that remain, and the run's record says so."

@@ -122,7 +122,7 @@ class Reading(Config):
         if self.keep and self.workers:
             raise InputError(
                 f"keep=true with workers={self.workers} cannot work, because only the training process can keep samples "
-                "on its device. Set reading.workers=0."
+                "on its device. In the section `reading`, set workers=0."
             )
         return self
 
@@ -278,7 +278,7 @@ class TrainRecipe(Config):
             raise InputError(f"sizes {', '.join(map(str, self.sizes))}: a size is listed twice")
         if self.model.detail > 1 and not all(isinstance(phase.stage, Rendering) for phase in self.phases):
             raise InputError(
-                f"model.detail={self.model.detail}: only the stage `renderer` can be trained with a value above 1. "
+                f"model.detail={self.model.detail}: only the stage `renderer` trains at that size. "
                 "Train the other stages first, in a run with model.detail=1."
             )
         if any(phase.optimizer == "muon" for phase in self.phases) and (self.adam.bits == 8 or self.parallel.offload):

@@ -1,1 +1,1 @@
-"""Manages a RUN: what a request means for it, the checks before its first step, its checkpoints and its logs."""
+"""Manages a run folder: what a request means for it, the checks before its first step, its checkpoints and its logs."""

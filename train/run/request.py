@@ -1,7 +1,8 @@
-"""What a request means for a RUN: begin it, resume it, extend it or take it back; or refuse, with the command that is meant.
+"""Decides whether a command starts, resumes, extends or rewinds a run. A refusal advises the command that was
+probably meant.
 
-The law: steps that are done keep their meaning. Each option declares by a `Change` whether it may have another value in those that
-remain. No decision writes to RUN, so a refusal changes nothing.
+A change must not alter the meaning of the steps that are done. Each option declares with a `Change` whether it may
+have another value in the remaining steps. No decision writes to the run folder, so a refusal changes nothing.
 """
 
 import os
@@ -30,15 +31,16 @@ from .checkpoint import checkpoints, pins, record
 from .checkpoint.record import Record
 
 WENT_BACK = "went-back.json"
-"""The file in RUN with the last `Command` that had `--back-to`."""
+"""The file in the run folder with the last `Command` that had `--back-to`."""
 
 
 class Command(BaseModel):
-    """A request as it was given. It holds nothing that RUN or the data decide, so it is equal when a job is requeued."""
+    """A command as the user gave it. Nothing in it depends on the run folder or the data, so a requeued job has an
+    equal one."""
 
     outs: list[str]
     places: list[str] = []
-    """The OUTs as absolute paths without links. Release 30c196c stored none."""
+    """The dataset folders as absolute paths without links. Release 30c196c stored none."""
     recipe: str
     """The name of a built-in recipe, or a hash of the options in a file or in a Python object."""
     options: list[str] = []
@@ -57,7 +59,8 @@ class Command(BaseModel):
         back_to: int | None,
         launch: Sequence[str] = (),
     ) -> "Command":
-        """The command with these arguments. A recipe file counts by its content, except RUN's own, which training rewrites."""
+        """Builds the command from its arguments. A recipe file is identified by its content, except for the run's own
+        recipe.yaml, which training rewrites."""
         if config.is_file_name(recipe) and not paths.is_same(recipe, files.join(run, "recipe.yaml")):
             recipe = config.digest(yaml.safe_dump(yaml.safe_load(tables.read_text(recipe))))
         return cls(
@@ -81,7 +84,8 @@ class Command(BaseModel):
         )
 
     def _has_outs_of(self, earlier: "Command") -> bool:
-        """Equal spellings count too, because a job may be requeued on a machine that mounts its folder elsewhere."""
+        """Whether both commands name the same dataset folders. Equal spellings count too, because a job may be
+        requeued on a machine that mounts them elsewhere."""
         if self.outs == earlier.outs or self.places == (earlier.places or _places(earlier.outs)):
             return True
         if earlier.places or len(self.outs) != len(earlier.outs):
@@ -128,7 +132,7 @@ class Request:
         )
 
     def remember(self) -> None:
-        """Records a request with `--back-to`, once RUN is back at that step."""
+        """Records a command with `--back-to`, once the run has gone back to that step."""
         if self.back_to is not None:
             files.write_whole(self.run / WENT_BACK, self.command.model_dump_json(indent=1).encode())
 
@@ -140,7 +144,8 @@ class Request:
         )
 
     def is_done(self) -> bool:
-        """Whether RUN/model is what is asked for. Raises InputError if the request contradicts that model."""
+        """Whether the run's exported model is the one that is asked for. Raises InputError if the request contradicts
+        that model."""
         model = record.of_model(self.run / "model")
         if model is None or max(self._steps(), default=0) > model.step or self._goes_back():
             return False
@@ -354,7 +359,8 @@ class Request:
         )
 
     def _as_options(self, done: Record, saved: TrainRecipe | None = None) -> list[str]:
-        """The changes outside the phases, as a command takes them: those to the `saved` options, by default the record's."""
+        """Returns the `--set` arguments for the changes outside the phases, relative to `saved` or else to the
+        record."""
         options = _options(self._recipe_for(done))
         changes = config.differences(_options(saved or done.recipe), options)
         names = {option.partition(".")[0] for option in changes} - {"phases", "model", "allow_other_selection"}
@@ -367,7 +373,8 @@ class Request:
 
 
 def _names(outs: Sequence[str]) -> list[str]:
-    """The OUTs of a command as they were given, sorted. An address loses its secrets, which may be renewed."""
+    """Normalizes and sorts the dataset folders of a command. Credentials are removed from addresses, because they may
+    be renewed."""
     return sorted(files.absolute(out).rstrip("/") if "://" in out else os.path.normpath(out) for out in outs)
 
 

@@ -1,4 +1,4 @@
-"""The options that a RUN began with. They hold wherever a later request sets no other."""
+"""Reads the options that an existing run has saved. They apply wherever a later command sets no other value."""
 
 import logging
 import os
@@ -30,7 +30,7 @@ def read_recipe(run: str | AnyPath) -> TrainRecipe | None:
 
 
 def fill(recipe: TrainRecipe, run: str) -> TrainRecipe:
-    """The recipe with the run's own values for the options that it does not set, if the run has begun."""
+    """Returns the recipe with an existing run's saved values for all options that the recipe does not set."""
     saved = read_recipe(run)
     if saved is None:
         return recipe

@@ -135,7 +135,7 @@ class RunState:
         self.log.warn("checkpoint_missing", sentence, step=self.step)
 
     def _begin_corrected_targets(self) -> None:
-        """Says that a run of an earlier release resumes with today's targets, and measures its loss level anew."""
+        """Warns that a run of an earlier release resumes with the current targets, and resets its loss level."""
         kind = self.phase_of_last_step.stage.kind
         self.record.health = self.record.health.for_other_loss(kind, kind)
         sentence = (

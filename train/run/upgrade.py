@@ -64,7 +64,7 @@ def fill_missing(name: str, tensor: Tensor) -> None:
 
 
 def add_record(state: dict[str, Any], run: AnyPath) -> dict[str, Any]:
-    """The state of a checkpoint of the releases up to 53f2311, with the spans that its recipe and the run's events tell of."""
+    """The state of a checkpoint of the releases up to 53f2311, with the spans that its recipe and the run's events describe."""
     events = log.read(run / "events.jsonl")
     skipped = {int(event["step"]) for event in events if event["event"] == "spike_skipped"}
     data = next((Path(str(event["data"])).name for event in reversed(events) if "data" in event), "unknown data")

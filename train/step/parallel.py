@@ -55,7 +55,7 @@ RESCUE_TIMEOUT = timedelta(seconds=30)
 
 @dataclass(frozen=True, kw_only=True)
 class World:
-    """This process among all ranks."""
+    """Identifies this process among all ranks, and exchanges small values with them."""
 
     rank: int
     size: int

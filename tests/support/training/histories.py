@@ -98,7 +98,7 @@ class Options:
 
 @dataclass
 class Model:
-    """What must be in a RUN."""
+    """What must be in a run folder."""
 
     options: Options
     data: int = 0
@@ -219,7 +219,7 @@ def random_command(rng: random.Random, model: Model, diverges: bool) -> Command:
 
 
 def advised_commands(command: Command, message: str) -> list[Command]:
-    """The commands for this RUN that a message recommends: whole ones, and words to add to the refused one."""
+    """The commands for this run folder that a message recommends: whole ones, and words to add to the refused one."""
     if "start a new run" in message:
         return []
     whole = [Command().extended(text) for text in re.findall(r"`(worldreel train [^`]+)`", message)]

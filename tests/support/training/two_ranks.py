@@ -2,7 +2,7 @@
 
 FOLDER/NAME is the recipe of that name in `ranks.RECIPES`. FOLDER/full is `paper` at a tiny size, with an interruption in the second
 stage, and FOLDER/plain the same without validation, previews, latent cache, preflight and interruption. Runs that must fail leave
-what each rank was told in FOLDER/NAME-RANK.txt.
+what each rank reported in FOLDER/NAME-RANK.txt.
 """
 
 import os
@@ -52,7 +52,7 @@ OWN_VAE = ranks.quick(("autoencoder", 1), ("decoder", 11), batch=2, reading=rank
 
 
 def launch(root: Path, damaged: Path, folder: Path) -> None:
-    """By `accelerate launch`, as many scripts do it. `damaged` is an OUT with a damaged clip."""
+    """By `accelerate launch`, as many scripts do it. `damaged` is a dataset folder with a damaged clip."""
     options = f"--multi_gpu --num_processes={NUM_RANKS} --num_machines=1 --mixed_precision=no --dynamo_backend=no"
     launcher = [str(Path(sys.executable).with_name("accelerate")), "launch", *options.split(), "--main_process_port=0"]
     path = os.pathsep.join((str(Path(__file__).parents[3]), os.environ["PYTHONPATH"]))

@@ -1,4 +1,4 @@
-"""A rendered clip with all that makes filmed labels doubtful, at known pixels."""
+"""A synthetic clip with everything that makes the labels of real footage unreliable, at known pixels."""
 
 from dataclasses import dataclass, replace
 from functools import cache
@@ -12,7 +12,7 @@ from worldreel.train.data import sample, targets
 
 
 @dataclass(frozen=True)
-class Doubtful:
+class UnreliableClip:
     clip: AnnotatedClip
     sky: np.ndarray
     holes: np.ndarray
@@ -21,7 +21,7 @@ class Doubtful:
 
 
 @cache
-def make(seed: int = 0) -> Doubtful:
+def make(seed: int = 0) -> UnreliableClip:
     """Sky at the top, an overlay at the bottom, and random blocks of holes, unknown pixels, low confidence and wrong flow."""
     clip = scene.tiny("many_moving")
     random = np.random.default_rng(seed)
@@ -52,7 +52,7 @@ def make(seed: int = 0) -> Doubtful:
         key_flow=replace(clip.key_flow, uncertainty=blocks()[:-1:4]),
         motion=motion,
     )
-    return Doubtful(clip, sky, holes, unknown)
+    return UnreliableClip(clip, sky, holes, unknown)
 
 
 def batch(clip: AnnotatedClip, exclusions: WindowExclusions = NO_EXCLUSIONS) -> sample.Batch:

@@ -1,4 +1,4 @@
-"""A RUN in a bucket behaves as one on a disk, and needs nothing of the machine that began it."""
+"""A run folder in a bucket behaves as one on a disk, and needs nothing of the machine that began it."""
 
 import json
 import os
@@ -218,7 +218,7 @@ def test_a_trainer_that_has_lost_the_lock_commits_nothing(small, run, before_ste
     assert saved_steps(run) == []
 
 
-def test_a_run_that_an_earlier_release_left_on_the_disk_is_not_begun_anew(small, bucket, tmp_path, monkeypatch):
+def test_a_run_that_an_earlier_release_left_on_the_disk_is_not_started_again(small, bucket, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     files.write_whole(Path(bucket, "run", "recipe.yaml"), b"")
     assert "copy that folder to the bucket" in refusal("train", small, f"{bucket}/run")

@@ -1,4 +1,4 @@
-"""The law of a RUN: any history of commands, kills and changes around it ends as an independent model predicts.
+"""A property test of training runs: any history of commands, kills and changes around it ends as an independent model predicts.
 
 Most histories run the trainer's decisions and bookkeeping on real folders, with scripted losses in place of weights. A few train.
 """
@@ -137,7 +137,7 @@ class Scripted:
 
 
 class Mirrored(Scripted):
-    """After every command, its owner adds and edits files, and copies RUN to a mirror that deletes nothing."""
+    """After every command, its owner adds and edits files, and copies the run folder to a mirror that deletes nothing."""
 
     def __init__(self, *given, **named) -> None:
         super().__init__(*given, **named)
@@ -169,7 +169,7 @@ class Mirrored(Scripted):
 
 
 class Real:
-    """The trainer itself, started from a model that worldreel saved. It mixes rooms with an OUT that is named like their folder."""
+    """The real trainer, started from a saved model. It mixes rooms with a dataset whose folder has the same name as theirs."""
 
     diverges = False
 
@@ -217,7 +217,7 @@ def recipe_of(options: histories.Options, base: Path):
 
 
 def live(seed: int, trainer, num_commands: int, monkeypatch) -> Counter:
-    """Runs one history, and compares RUN with the model after every command. Returns how often each case occurred."""
+    """Runs one history, and compares the run folder with the model after every command. Returns how often each case occurred."""
     rng = random.Random(seed)
     run = trainer.run
     seen = Counter()
@@ -372,11 +372,11 @@ AWAY = {
     "the recipe": (["recipe.yaml"], 7),
     "the record": ([".worldreel"], 7),
 }
-"""What goes away from a RUN at step 6, and where the run resumes if it is back after one more step."""
+"""What goes away from a run folder at step 6, and where the run resumes if it is back after one more step."""
 
 
 class Interrupted:
-    """A RUN with a model of step 4 and a checkpoint of step 6. It keeps all checkpoints, so none is ever replaced."""
+    """A run folder with a model of step 4 and a checkpoint of step 6. It keeps all checkpoints, so none is ever replaced."""
 
     def __init__(self, trainer: Mirrored) -> None:
         self.trainer = trainer

@@ -79,7 +79,7 @@ def test_more_steps_for_a_phase_that_is_over_go_to_that_stage(small, run):
     assert shown == [("1", "2", "generator"), ("3", "3", "decoder"), ("4", "5", "generator")]
 
 
-def test_options_that_change_on_the_way_are_said_and_recorded(small, run):
+def test_options_that_change_on_the_way_are_reported_and_recorded(small, run):
     worldreel(
         "train", small, run, "--set=phases.1.steps=2", "--set=phases.1.learning_rate=0.01", "--set=logging.every=2"
     )
@@ -175,7 +175,7 @@ def test_each_phase_has_its_own_spikes(small, tmp_path, monkeypatch):
 
 
 @pytest.mark.slow
-def test_a_damaged_clip_is_named_once_and_moves_nothing(small, tmp_path, monkeypatch):
+def test_a_damaged_clip_is_reported_once_and_moves_nothing(small, tmp_path, monkeypatch):
     out = shutil.copytree(small, tmp_path / "out")
     run = tmp_path / "run"
     recipe = quick(("generator", 1), mixture={"a": 1})
@@ -281,7 +281,7 @@ def test_captions_are_cached_with_the_text_options_of_a_trained_base(small, tmp_
         train(quick(("joint", 1)), small, tmp_path / "text")
 
 
-def test_an_out_named_data_mixes_with_rooms(small, tmp_path, monkeypatch):
+def test_a_dataset_folder_named_data_mixes_with_rooms(small, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     shutil.copytree(small, "data")
     Path("my.yaml").write_bytes(config.save(quick(("generator", 1), mixture={"data": 1, "rooms": 3})))
@@ -290,7 +290,7 @@ def test_an_out_named_data_mixes_with_rooms(small, tmp_path, monkeypatch):
     assert "75 % from 1 clip of rooms" in said
 
 
-def test_several_outs_get_their_shares(small, root, tmp_path):
+def test_several_dataset_folders_get_their_shares(small, root, tmp_path):
     """Both have the datasets `a` and `b`, with shards of the same names."""
     outs = [str(root), str(small)]
     shares = {root.name: 1, small.name: 3}

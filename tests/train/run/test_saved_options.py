@@ -1,4 +1,4 @@
-"""A begun run keeps the options that a later request leaves out, also in Python, in a sweep and in an ablation."""
+"""An existing run keeps the options that a later request leaves out, also in Python, in a sweep and in an ablation."""
 
 import json
 
@@ -39,7 +39,7 @@ def test_a_sweep_keeps_what_is_not_set(tmp_path):
 
 
 @pytest.mark.parametrize("arm", ["frozen_backbone", "without_geometry_latent", "without_joint_equal_steps"])
-def test_later_arms_get_the_options_of_a_begun_one_but_not_what_defines_it(tmp_path, arm):
+def test_later_arms_get_the_options_of_an_existing_one_but_not_what_defines_it(tmp_path, arm):
     phases = [{"stage": {"kind": kind}, "steps": 1} for kind in ("generator", "decoder", "joint")]
     asked = config.load(TrainRecipe, {"phases": phases})
     began = config.load(TrainRecipe, asked, [f"phases.1.{FOREGROUND}=9", "model.decoder=small"])

@@ -133,7 +133,7 @@ def test_geometry_losses_reach_the_transformer_also_with_a_frozen_backbone():
     assert any(name.startswith("dpt.heads") for name in with_geometry)
 
 
-def test_clips_without_geometry_still_teach_rgb():
+def test_clips_without_geometry_still_supervise_rgb():
     of = _models()
     batch = _batch("orbit")
     bare = replace(batch, has_depth=torch.tensor([False]))

@@ -1,6 +1,6 @@
 """Checkpoints: every rank writes its part while training continues, and any number of ranks can load them.
 
-RUN/checkpoints/{step:08d}/ holds one safetensors file for each rank, with that rank's rows of each tensor, and `state.json`: the
+run/checkpoints/{step:08d}/ holds one safetensors file for each rank, with that rank's rows of each tensor, and `state.json`: the
 run's `Record`. Beside each file lies its checksum, as `sha256sum -c` reads it; that of `state.json` is written last and makes the
 checkpoint whole. A checkpoint with a file named `keep` is deleted only by going back. Nothing is ever unpickled.
 Other files in a checkpoint's folder are the user's, and stay there when the checkpoint is deleted.
@@ -66,7 +66,7 @@ class Checkpoints:
         target: Output | None = None,
         before_commit: Callable[[], None] = lambda: None,
     ) -> None:
-        """`target` is the locked RUN, which the first rank has, and in whose record it enters the checkpoints.
+        """`target` is the locked run folder, which the first rank has, and in whose record it enters the checkpoints.
 
         `before_commit` is called on the first rank. If it raises an error, the checkpoint does not count.
         """
@@ -99,7 +99,7 @@ class Checkpoints:
     def start_at(self, step: int, *, goes_back: bool = False) -> None:
         """Clears the way for the steps after this one. Going back deletes their checkpoints, the newest first.
 
-        Checkpoints that the run has left behind are renamed, and so are damaged ones after this step.
+        Checkpoints that the run has abandoned are renamed, and so are damaged ones after this step.
         """
         self._newest_step = step
         if self.world.is_first:
@@ -341,7 +341,7 @@ def checksum(path: AnyPath) -> str:
 
 
 def committed(folder: AnyPath) -> list[AnyPath]:
-    """Checkpoints that were written completely and not left behind, oldest first."""
+    """Checkpoints that were written completely and not abandoned, oldest first."""
     sealed = _list_sealed(folder)
     abandoned = history.find_abandoned(folder.parent, STATE, sealed)
     return [path for path in sealed if path not in abandoned]

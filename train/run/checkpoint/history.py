@@ -1,9 +1,11 @@
-"""Enters a run's checkpoints and models into the record of its folder, and tells which of them the run has left behind.
+"""Tracks which checkpoints and models of a run are current, and which are abandoned.
 
-A run leaves a checkpoint behind by going back, or by training past its step while it is missing. A mirror that deletes nothing
-still has it, and the user may put it back. So the record keeps every entry, and marks those that are no longer current.
-An entry is known by the checksum of its JSON file. What the record does not know counts as current: earlier releases entered
-nothing, and a mirror may have copied the record before the newest checkpoint.
+A run abandons a checkpoint by going back to an earlier step, or by training past its step while it is missing. Such a
+checkpoint may return, from a backup or from a mirror that deletes nothing. The folder's record therefore keeps an
+entry for every checkpoint and model, under the checksum of its JSON file, and marks the abandoned ones.
+
+A checkpoint without an entry counts as current. Earlier releases made no entries, and a mirror may have copied the
+record before the newest checkpoint.
 """
 
 import json
@@ -20,7 +22,7 @@ from ....shared.output import Output, Result, checksums
 def enter(target: Output, name: str, content: bytes, passed: range = range(0)) -> None:
     """Makes a checkpoint or a model current. Its JSON file has this name and this content, and is written afterwards.
 
-    `passed` are the steps that were trained since the last one. Their entries belong to an earlier attempt, and are left behind.
+    `passed` are the steps that were trained since the last one. Their entries belong to an earlier attempt, and are abandoned.
     """
     entries = _read_entries(target, name)
     left = {key: replace(each, is_current=False) for key, each in entries.items() if each.facts["step"] in passed}
@@ -29,7 +31,8 @@ def enter(target: Output, name: str, content: bytes, passed: range = range(0)) -
 
 
 def abandon_after(target: Output, name: str, step: int, folders: Iterable[AnyPath]) -> None:
-    """Gives up all entries after a step whose JSON file has this name, and those of these folders that come after it."""
+    """Marks the checkpoints or models after a step as abandoned. `name` is the name of their JSON file. Those of the
+    `folders` that have no entry get one first."""
     entries = _read_entries(target, name)
     for folder in folders:
         with suppress(NotFound, FileNotFoundError, ValueError, KeyError):  # a damaged one is never used
@@ -47,7 +50,7 @@ def list_steps(target: Output | None, name: str, *, with_abandoned: bool = False
 
 
 def find_abandoned(run: AnyPath, name: str, folders: Iterable[AnyPath]) -> list[AnyPath]:
-    """Those of these checkpoints or models that the run has left behind. `name` is that of their JSON file."""
+    """Returns the abandoned ones among these checkpoints or models. `name` is the name of their JSON file."""
     state = output.read(run)
     keys = {key for key, result in state.results.items() if not result.is_current} if state else set()
     found = []

@@ -35,7 +35,7 @@ _INDEXES_AT_ONCE = 256
 
 
 def ancestry_of(done: Record) -> Ancestry:
-    """What the run started from. If the record does not say it, its base is asked."""
+    """Returns the origin of a run's first weights, from its record or else from its base model."""
     return done.ancestry or _trace(done.recipe.model, frozenset())
 
 
@@ -70,7 +70,9 @@ def find_licences(done: Record, run: AnyPath) -> tuple[Ancestry, Licensed]:
         found += _count_selection(done, clips, selection)
         if not len(clips) and _has_other_terms(places.get(selection, ()), found):
             found.append(None)  # any clip there may have been in the selection
-    most: dict[tuple[str, Terms], LicensedClips] = {}  # selections of one OUT have most of their clips in common
+    most: dict[
+        tuple[str, Terms], LicensedClips
+    ] = {}  # selections of one dataset folder have most of their clips in common
     for each in sorted(filter(None, found), key=lambda each: each.count):
         most[each.out, _terms(each)] = each
     unknown = [None] if None in found or not found else []
@@ -78,7 +80,8 @@ def find_licences(done: Record, run: AnyPath) -> tuple[Ancestry, Licensed]:
 
 
 def _stamp_folders(listed: pa.Table) -> dict[str, str]:
-    """The stamps of the folders of these clips. Each costs one listing, where its indexes cost a request each."""
+    """Returns a stamp that shows changes for each folder of these clips. That costs one listing, instead of a request
+    for each index."""
     return {folder: stamps.read(folder) for folder in sorted(listed["shards"].unique().to_pylist())}
 
 
@@ -99,7 +102,8 @@ def _selections(done: Record, places: Collection[str | None]) -> list[str | None
 
 
 def _list_clips(done: Record, run: AnyPath, ancestry: Ancestry) -> pa.Table:
-    """The run's list of clips. What it lacks is taken from unchanged selections, and from the RUN of its base."""
+    """Returns the run's list of clips. Missing entries are restored from unchanged selections, and from the run of
+    its base model."""
     number = len(ancestry.runs)
     stored = trained_on.read(run) if done.step else trained_on.SCHEMA.empty_table()  # at step 0 the base may be new
     tables = [stored]
@@ -122,7 +126,7 @@ def _list_clips(done: Record, run: AnyPath, ancestry: Ancestry) -> pa.Table:
 
 
 def find_run(model: str) -> AnyPath:
-    """The folder that is the RUN of a model, unless the model was copied elsewhere."""
+    """Returns the run folder of a model, assuming that the model has not been moved."""
     return paths.of(paths.canonical(model)).parent
 
 
@@ -150,7 +154,7 @@ def _read_record(model: str) -> Record | None:
     path = snapshot.find_file(model, record.TRAINING)
     try:
         return path and record.of_model(path.parent)
-    except InputError:  # the record of an early release needs its RUN
+    except InputError:  # the record of an early release needs its run folder
         return None
 
 

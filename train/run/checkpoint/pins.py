@@ -1,6 +1,6 @@
 """Pins the pretrained weights of a run, so that its frozen networks stay those of its first start.
 
-A base or a VAE in a folder or a bucket is copied into RUN/pinned. One on the hub is held at its revision. Cached text embeddings
+A base or a VAE in a folder or a bucket is copied into run/pinned. One on the hub is held at its revision. Cached text embeddings
 may grow, so only their encoder is compared.
 """
 

@@ -1,4 +1,5 @@
-"""What a run really did, up to some step. A checkpoint holds it as `state.json`, and an exported model as `training.json`."""
+"""The record of what a run has done. A checkpoint stores it as `state.json`, and an exported model as
+`training.json`."""
 
 from contextlib import suppress
 from typing import Any
@@ -42,10 +43,10 @@ class Span(BaseModel):
 
 
 class LicensedClips(BaseModel):
-    """The clips of one OUT that have the same licences."""
+    """The clips of one dataset folder that have the same licences."""
 
     out: str
-    """A hash of the OUT's path, which is private."""
+    """A hash of the dataset folder's path, which is private."""
     licence: str
     """The licence of the pixels; empty if none is stated."""
     annotators: tuple[str, ...]
@@ -110,7 +111,8 @@ class Record(BaseModel):
     back_to: int | None = None
     """The step that a run of release 2dfab80 last went back to. Later releases record the whole request."""
     base_replaces_defaults: bool = True
-    """True for the runs that the releases up to 27e8fa2 began: their base replaced options that were set to the default."""
+    """True for a run that a release up to 27e8fa2 started. There, the base model replaced options that were set to
+    their default."""
 
     def begin_span(self, phase: Phase, data: str, changes: str) -> None:
         """Begins a span at this step. `data` and `changes` are those of `Span`."""
@@ -124,12 +126,12 @@ class Record(BaseModel):
 
 
 def of_checkpoint(path: AnyPath) -> Record:
-    """The record of one of RUN/checkpoints. Raises InputError if it is damaged."""
+    """Reads the record of a checkpoint. Raises InputError if it is damaged."""
     return _parse(read_state(path), path.parent.parent)
 
 
 def of_model(folder: AnyPath) -> Record | None:
-    """The record of RUN/model or RUN/model-STEP; None if there is no such model, or if the run has left it behind."""
+    """Reads the record of a run's `model` or `model-STEP`. Returns None if that model is missing or abandoned."""
     if not (folder / TRAINING).exists() or is_abandoned(folder):
         return None
     return read_model(folder)
@@ -147,7 +149,7 @@ def read_model(folder: AnyPath) -> Record:
 
 
 def is_abandoned(model: AnyPath) -> bool:
-    """Whether this is a RUN/model that the run has left behind. Copies under other names are the user's."""
+    """Whether this is a run's `model` whose steps were later discarded. Copies under other names belong to the user."""
     return model.name == "model" and bool(history.find_abandoned(model.parent, TRAINING, [model]))
 
 

@@ -1,4 +1,5 @@
-"""Compares each output of the decoder with a trivial prediction. A dead output can have a small and falling loss."""
+"""Compares each output of the decoder with a trivial prediction, because a useless output can still have a small and
+falling loss."""
 
 from collections.abc import Collection, Mapping
 
@@ -62,7 +63,8 @@ def describe(errors: Mapping[str, float], clips: str) -> list[str]:
 
 
 def _trivial(like: Predicted, batch: Batch) -> Predicted:
-    """Depth and points are each clip's median, which no output that ignores its input can beat."""
+    """Returns the trivial predictions. Depth and points are each clip's median, which no output that ignores its
+    input can beat."""
 
     def median(values: Tensor, weight: Tensor) -> Tensor:
         known = values.masked_fill(weight[..., None] == 0, torch.nan).flatten(1, 3)

@@ -234,7 +234,7 @@ def _record(line: str) -> Record | None:
 
 
 class _TensorBoard:
-    """Writes to RUN/tensorboard. What an earlier process logged there after `first_step` is hidden, because it is done again."""
+    """Writes to run/tensorboard. What an earlier process logged there after `first_step` is hidden, because it is done again."""
 
     def __init__(self, run: Path, first_step: int) -> None:
         from torch.utils.tensorboard import SummaryWriter
@@ -279,7 +279,7 @@ def _gif(mp4: AnyPath) -> tuple[bytes, int, int]:
 
 
 class _WandB:
-    """Writes to W&B. The ID of the W&B run is kept in RUN, so that a resumed training continues there.
+    """Writes to W&B. The ID of the W&B run is kept in the run folder, so that a resumed training continues there.
 
     The step is logged as a metric and used as the x axis. W&B's own step cannot go back to a checkpoint: it would drop everything
     up to the step of the crash.

@@ -1,4 +1,5 @@
-"""How well a decoder reads the motion of clips from the latent of their labels, beside a fixed camera and a static world."""
+"""Measures how well a decoder recovers motion from the geometry latent, compared with a fixed camera and a static
+scene."""
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass

@@ -44,7 +44,7 @@ from ..monitoring.log import check as check_trackers
 log = logging.getLogger(__name__)
 
 ROWS_PER_GROUP = 2_000
-"""Rows of a selection that are read at once when a clip of a large one is drawn."""
+"""Rows of a selection that are read at once when a clip of a large one is sampled."""
 MAX_READ_ATTEMPTS = 3
 """The number of a source's first clips that must all be unreadable for the source to count as unreadable."""
 LARGE_RUN_PIXELS = 1e9
@@ -83,7 +83,7 @@ def check_folders(outs: Sequence[str], run: str, *, unlabeled: bool) -> None:
 def open_selection(
     recipe: TrainRecipe, outs: Sequence[str], run: AnyPath | None = None, world: World | None = None
 ) -> Selection:
-    """The clips of all OUTs. Plain tars are listed into `run` by the first rank for all, because that opens every video."""
+    """Opens the clips of all dataset folders. Listing plain tars opens every video, so only the first rank does it."""
     if not recipe.unlabeled:
         selections = [
             Selection(out, shards_elsewhere=recipe.shards_elsewhere, absent=check_current(out)) for out in outs

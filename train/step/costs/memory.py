@@ -60,7 +60,7 @@ def of_host(recipe: TrainRecipe, models: Models) -> float:
 
 
 def on_disk(recipe: TrainRecipe, models: Models) -> float:
-    """Room for the checkpoints that are kept, the one being written, and the exported model."""
+    """Returns the bytes of the checkpoints that are kept, of the one being written, and of the exported model."""
     trained = _largest_phase(recipe, models)  # its two running means are saved in float32, its gradient is not
     copies = 1 if recipe.adam.ema_decay is None else 2
     checkpoint = 4.0 * (copies * _trained(recipe, models) + 2 * trained)

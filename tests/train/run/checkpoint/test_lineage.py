@@ -75,7 +75,7 @@ def test_the_run_of_an_earlier_release_is_asked_for_its_data(tmp_path):
 
 @pytest.fixture(scope="module")
 def free_run(tmp_path_factory):
-    """A run on two free clips, in an OUT whose third clip is non-commercial and not selected."""
+    """A run on two free clips, in a dataset folder whose third clip is non-commercial and not selected."""
     folder = tmp_path_factory.mktemp("free")
     store(folder / "out", "MIT", "MIT", NC, commercial_ok=True)
     train(quick(("generator", 1)), folder / "out", folder / "run")

@@ -1,4 +1,4 @@
-"""An output that is no better than a trivial prediction is named, and no other."""
+"""An output that is no better than a trivial prediction is reported, and no other."""
 
 from dataclasses import replace
 
@@ -17,7 +17,7 @@ def relative_errors(predicted, batch):
 
 
 @pytest.mark.parametrize("name", baseline.TRIVIAL)
-def test_a_constant_output_is_named(name):
+def test_a_constant_output_is_reported(name):
     batch = unreliable.batch(unreliable.make().clip)
     true = examples.truth(batch)
     field = FIELDS.get(name, name)
@@ -44,8 +44,8 @@ def test_a_trivial_prediction_that_is_right_need_not_be_beaten():
     assert len(baseline.describe(errors, "training")) == 1
 
 
-@pytest.mark.parametrize(("error", "is_named"), [(0.005, False), (1.9, True)])
+@pytest.mark.parametrize(("error", "is_reported"), [(0.005, False), (1.9, True)])
 @pytest.mark.parametrize("motion", [0.0, 0.004, 0.04])
-def test_a_wrong_camera_is_named_however_little_the_true_one_moves(motion, error, is_named):
+def test_a_wrong_camera_is_reported_however_little_the_true_one_moves(motion, error, is_reported):
     errors = baseline.relative_errors({"error.cameras": error, "trivial.cameras": motion})
-    assert ("cameras (a fixed camera)" in baseline.describe(errors, "training")[-1]) == is_named
+    assert ("cameras (a fixed camera)" in baseline.describe(errors, "training")[-1]) == is_reported
