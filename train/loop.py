@@ -15,8 +15,8 @@ from collections.abc import Iterable, Sequence
 from contextlib import closing
 from dataclasses import replace
 
+from .config import ScheduledPhase, TrainRecipe
 from .config.recipes import PAPER
-from .config.run import ScheduledPhase, TrainRecipe
 from .run.callbacks.previews import Show
 from .run.request import Command
 from .run.start import start_run

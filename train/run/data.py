@@ -9,8 +9,7 @@ from pathlib import Path
 import torch
 
 from ...shared.errors import InputError
-from ..config import LABELS, ModelConfig, Reading, Rendering, Size, Stage
-from ..config.run import ScheduledPhase
+from ..config import LABELS, ModelConfig, Reading, Rendering, ScheduledPhase, Size, Stage
 from ..data import latent_cache, reader
 from ..data.clips import Selection
 from ..data.noise import Noise

@@ -22,8 +22,7 @@ from ...shared.errors import InputError
 from ...shared.files import paths
 from ...shared.files.paths import AnyPath
 from ...shared.process import terminal
-from ..config import Change, ModelConfig, Phase, TrainRecipe
-from ..config.run import ScheduledPhase
+from ..config import Change, ModelConfig, Phase, ScheduledPhase, TrainRecipe
 from ..models import origin
 from ..step.parallel import World
 from . import saved_options

@@ -95,8 +95,7 @@ def start_run(
         world.on_first(lambda: checkpoints.upgrade_all(folder / "checkpoints"))
         checkpoints.send_unsent(folder / "checkpoints", world)
         trainer = _build_trainer(request, data, world, target, stop, show)
-        stack.callback(trainer.state.log.close)
-        stack.callback(trainer.loader.close_cache)
+        stack.callback(trainer.close)
         try:
             # Until now, Ctrl-C has ended the process at once, because there was nothing to save.
             with signals.handled(signal.SIGINT, lambda: _save_or_end(stop)), buckets.waiting_for_access():

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 from ...shared import config, files
 from ...shared.output import Output
-from ..config.run import ScheduledPhase
+from ..config import ScheduledPhase
 from ..data import targets
 from ..step.parallel import World
 from ..step.step import Step

@@ -6,8 +6,7 @@ from dataclasses import dataclass, replace
 import torch
 
 from ...shared.process.terminal import number
-from ..config import Adam, Autoencoder
-from ..config.run import ScheduledPhase
+from ..config import Adam, Autoencoder, ScheduledPhase
 from ..step import parallel, stages
 from ..step.networks import Networks
 from ..step.optimizer import Optimizer
@@ -91,6 +90,11 @@ class Trainer:
         steps = number(state.step, "step") + (f" ({skipped} skipped)" if skipped else "")
         message = " ".join([f"Trained {steps}. The model is in {path}.", *state.results])
         return Outcome(step=state.step, finished=True, message=message, decoder_errors=tuple(state.record.outputs))
+
+    def close(self) -> None:
+        self.callbacks = Callbacks()  # some refer to this trainer, and that cycle would keep the networks on the GPU
+        self.loader.close_cache()
+        self.state.log.close()
 
     def _prepare_models(self, phase: ScheduledPhase) -> list[torch.nn.Parameter]:
         """Sets `models` for a phase, and returns the parameters that the phase trains."""

@@ -7,7 +7,7 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
-from ..config.run import Adam, Phase, ScheduledPhase
+from ..config import Adam, Phase, ScheduledPhase
 from . import parallel, stages, update_check
 from .muon import Muon
 from .networks import Networks

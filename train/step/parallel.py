@@ -34,7 +34,7 @@ from torch.utils import checkpoint as recomputation
 from ...shared.errors import InputError, StorageError
 from ...shared.process.device import default as default_device
 from .. import bases
-from ..config.run import Parallel, ScheduledPhase
+from ..config import Parallel, ScheduledPhase
 
 T = TypeVar("T")
 

@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 
 from torch import Tensor
 
-from ..config.run import ScheduledPhase
+from ..config import ScheduledPhase
 from ..data.noise import Noise
 from ..data.reader import Failure
 from ..data.sample import Batch

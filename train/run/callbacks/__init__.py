@@ -3,11 +3,14 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from ...config.run import ScheduledPhase
+from ...config import ScheduledPhase
 from ...step.optimizer import Optimizer
 from ...step.stages import Losses
 from ...step.step import MicroBatch, Step
 from ..state import RunState
+
+__all__ = ["Callback", "Callbacks", "MicroBatch", "Optimizer", "RunState", "ScheduledPhase", "Step"]
+"""The interface, and the types of its arguments."""
 
 
 @dataclass

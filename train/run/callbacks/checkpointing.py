@@ -1,7 +1,6 @@
 """Decides when a checkpoint is saved. `run/checkpoint/checkpoints.py` writes the files."""
 
-from ...config import Autoencoder
-from ...config.run import ScheduledPhase
+from ...config import Autoencoder, ScheduledPhase
 from ...step import parallel
 from ...step.networks import Networks
 from . import Callback, Optimizer, RunState, Step

@@ -8,8 +8,7 @@ from dataclasses import dataclass
 from torch import Tensor
 
 from ....shared.process import messages
-from ...config import Generator, Joint
-from ...config.run import ScheduledPhase
+from ...config import Generator, Joint, ScheduledPhase
 from ...models.parts import Models
 from ...step import stages
 from ...step.costs.flops import Meter

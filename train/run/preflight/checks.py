@@ -23,8 +23,7 @@ from ....shared.files.paths import AnyPath, BucketPath
 from ....shared.output import kinds
 from ....shared.process import device, limits
 from ... import bases
-from ...config import TrainRecipe
-from ...config.run import ScheduledPhase
+from ...config import ScheduledPhase, TrainRecipe
 from ...data import unlabeled
 from ...data.clips import Selection, check_current
 from ...data.combined import CombinedSelection

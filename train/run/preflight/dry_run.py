@@ -14,8 +14,7 @@ from ....shared import files
 from ....shared.files import paths
 from ....shared.process import device, messages
 from ....shared.process.terminal import number
-from ...config import Autoencoder, Rendering, TrainRecipe
-from ...config.run import ScheduledPhase
+from ...config import Autoencoder, Rendering, ScheduledPhase, TrainRecipe
 from ...data import reader, supervision
 from ...data.clips import Selection
 from ...models import integrity, parts
