@@ -102,6 +102,8 @@ class Failure:
     """What went wrong, in one sentence."""
     log: str = ""
     """The worker's last output, or the traceback."""
+    is_fatal: bool = False
+    """Whether the process that reported the failure must be replaced, for example because CUDA no longer works in it."""
     starting: bool = False
     """Whether the worker failed while it loaded its models, so that the task was not tried."""
     node: str = ""

@@ -297,7 +297,7 @@ class Scheduler:
             self._use_up_attempt(pending, failure)
         else:
             facts = {**device._asdict(), "kind": failure.kind, "message": failure.message}
-            self._journal.write("tried elsewhere", task=task.kind, key=task.key, **facts)
+            self._journal.write("tried elsewhere", task=task.kind, key=task.key, **facts, log=failure.log)
             self._placement.add(pending)
 
     def _finish(self, pending: Pending, outcome: Done) -> None:
@@ -438,7 +438,7 @@ class Scheduler:
             return
         rule = RULES[outcome.kind]
         facts = {"node": outcome.node, "gpu": outcome.gpu, "kind": outcome.kind, "message": outcome.message}
-        self._journal.write("worker not started", worker=worker, **facts)
+        self._journal.write("worker not started", worker=worker, **facts, log=outcome.log)
         is_one_gpu = bool(outcome.gpu) and self._placement.has_several_gpus and outcome.kind != "storage"
         may_be_device = bool(outcome.node) or is_one_gpu
         cause = outcome.kind, None if rule.blames and not may_be_device else worker

@@ -25,6 +25,7 @@ from typing import Any
 import worldreel_old_imports
 
 from ....shared import files
+from ....shared.files import addresses
 from ....shared.process import heartbeat, system
 from ....shared.process.limits import memory_gib
 from ..tasks import LOG_BYTES, TIME_LIMITS, Call, Done, Failure, Outcome, Task, Worker
@@ -228,6 +229,8 @@ class Guard:
                 if self._signs[heartbeat.MOVES] != step:
                     attempt.worked_s = 0.0
                     step = self._signs[heartbeat.MOVES]
+                if isinstance(answer, Failure) and answer.is_fatal:
+                    self._kill()
                 if isinstance(answer, Done | Failure):
                     return answer
                 if failure := self._check_limits(attempt, waited_s) or (answer and self._forward(answer, attempt)):
@@ -287,7 +290,7 @@ class Guard:
         log = _MODULE_LIST.sub(b"", self._log.read())[-LOG_BYTES:].decode(errors="replace").strip()
         if end > 1 << 20:
             self._log.truncate(0)
-        return log
+        return addresses.redact(log)
 
     def _kill_with_stack(self) -> None:
         """Kills a process that hangs. SIGABRT makes it write its stack to the log first."""

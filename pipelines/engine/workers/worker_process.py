@@ -1,30 +1,23 @@
 """The worker process: runs tasks for its guard until the pipe closes. An exception becomes an answer and does not end it."""
 
 import contextlib
-import errno
 import gc
 import importlib
 import mmap
 import os
 import sys
-import traceback
 from collections.abc import Callable
 from dataclasses import replace
 from multiprocessing import connection
 from typing import Any
 
-from ....shared.errors import StorageError, is_refusal
 from ....shared.files import buckets
 from ....shared.process import heartbeat, system
-from ..tasks import LOG_BYTES, Call, Done, Failure, Outcome, Task, Worker
-from . import calls, heap
+from ..tasks import Call, Done, Outcome, Task, Worker
+from . import calls, failures, heap
 
 _IDLE_S = 2.0
 """The idle time, in seconds, after which the process gives its free memory back to the system."""
-_BROKEN_DEVICE = "AcceleratorError"
-"""Torch's exception after which no CUDA kernel runs in this process any more."""
-_STORAGE_ERRORS = {errno.ENOSPC, errno.EDQUOT, errno.EIO, errno.ESTALE, errno.ETIMEDOUT, errno.EROFS, errno.ENOTCONN}
-"""Errors of storage, as libraries that write files themselves raise them."""
 
 
 def main(pipe: connection.Connection) -> None:
@@ -39,10 +32,11 @@ def main(pipe: connection.Connection) -> None:
             if isinstance(message, Worker):
                 with heap.lasting():
                     worker, outcome = load(message)
-            elif isinstance(message, Call):
-                outcome = answer(worker, message)
             else:
-                outcome = attempt(worker, message)
+                try:
+                    outcome = answer(worker, message) if isinstance(message, Call) else attempt(worker, message)
+                except Exception as error:  # both raise only if this process cannot continue
+                    outcome = failures.explain(error, is_fatal=True)
             pipe.send(outcome)
             if isinstance(message, Task):
                 gc.collect()  # it counts objects, not bytes, and would let reference cycles hold the arrays of many clips
@@ -54,7 +48,7 @@ def load(description: Worker) -> tuple[Callable[[Task], dict[str, Any]] | None, 
     try:
         return getattr(importlib.import_module(module), name)(**description.arguments), Done()
     except Exception as error:
-        return None, replace(_explain(error), starting=True)
+        return None, replace(failures.explain(error), starting=True)
 
 
 def attempt(worker: Callable[[Task], dict[str, Any]], task: Task) -> Outcome:
@@ -62,22 +56,9 @@ def attempt(worker: Callable[[Task], dict[str, Any]], task: Task) -> Outcome:
     try:
         return Done(value=worker(task))
     except Exception as error:
-        if type(error).__name__ == _BROKEN_DEVICE:
+        if failures.breaks_gpu(error):
             raise
-        return _explain(error)
-
-
-def _explain(error: Exception) -> Failure:
-    """Tells trouble with storage from bad input and from bugs."""
-    text = " ".join(str(error).split())
-    log = "".join(traceback.format_exception(error))[-LOG_BYTES:]
-    if isinstance(error, StorageError) or (isinstance(error, OSError) and error.errno in _STORAGE_ERRORS):
-        return Failure(kind="storage", message=text)
-    if is_refusal(error):
-        return Failure(kind="refused", message=text, log=log)
-    out_of_memory = isinstance(error, MemoryError) or type(error).__name__ == "OutOfMemoryError"
-    kind = "out of memory" if out_of_memory else "exception"
-    return Failure(kind=kind, message=f"{type(error).__name__}: {text}", log=log)
+        return failures.explain(error)
 
 
 if __name__ == "__main__":

@@ -16,7 +16,7 @@ from tests.support.command import worldreel
 from tests.support.tiers import slow_except
 from tests.support.workers import quick
 from tests.support.workers.threads import run_annotate
-from worldreel.pipelines.engine import tasks
+from worldreel.pipelines.engine import journal, tasks
 from worldreel.pipelines.engine.progress import Progress
 from worldreel.pipelines.engine.scheduling import scheduler
 from worldreel.pipelines.engine.scheduling.scheduler import Scheduler
@@ -81,7 +81,9 @@ class Gpus:
     def _fail(self, number: int, kind: Any, *, starting: bool) -> Future[Outcome]:
         node, gpu = self._places[number]
         return completed_future(
-            Failure(kind=kind, message="Xid 79", starting=starting, node=node * self.is_cluster, gpu=gpu)
+            Failure(
+                kind=kind, message="Xid 79", log="Traceback", starting=starting, node=node * self.is_cluster, gpu=gpu
+            )
         )
 
     def start(self, number: int) -> Future[Outcome]:
@@ -177,6 +179,8 @@ def test_a_bad_gpu_is_named(calm: Path, tmp_path: Path, num_machines: int, what:
         (line,) = (line for line in said.splitlines() if "gets no more tasks" in line)
         assert line.removeprefix("warning: ").startswith(name)
         assert line.endswith("Xid 79")
+    events = journal.read(str(tmp_path), "tried elsewhere", "worker not started")
+    assert {event.get("log") for event in events if event["message"] == "Xid 79"} == {"Traceback"}
 
 
 @pytest.mark.slow

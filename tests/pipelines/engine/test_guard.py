@@ -57,7 +57,7 @@ def guard() -> Iterator[Guard]:
             "misbehave",
         ),  # the stack of a process that hangs
         ("memory_a", 60.0, "out of memory", "more than 1536 MiB", ""),
-        ("device_a", 60.0, "crash", "exit status 1", "illegal memory access"),
+        ("device_a", 60.0, "crash", "AcceleratorError: an illegal memory access", "misbehave"),
     ],
 )
 @pytest.mark.slow
@@ -72,6 +72,30 @@ def test_a_clip_is_blamed_for_errors_crashes_hangs_and_memory(
     after = guard.run(_task("fine"))
     assert isinstance(after, Done)
     assert after.value["threads"] == "3"
+
+
+@pytest.mark.parametrize(
+    ("name", "kind", "cause", "is_replaced"),
+    [
+        ("wrapped_full", "out of memory", "CUDA out of memory", False),
+        ("wrapped_cublas", "out of memory", "CUBLAS_STATUS_ALLOC_FAILED", False),
+        ("wrapped_device", "crash", "uncorrectable ECC error", True),
+        ("wrapped_address", "exception", "cannot open https://videos.invalid/a.mp4", False),
+        ("corrupt_a", "refused", "a corrupt member", False),
+    ],
+)
+def test_a_failure_is_judged_and_reported_by_its_root_cause(
+    guard: Guard, name: str, kind: str, cause: str, is_replaced: bool
+) -> None:
+    before, failure, after = (guard.run(_task(each)) for each in ("fine", name, "fine"))
+    assert isinstance(failure, Failure)
+    assert failure.kind == kind
+    assert cause in failure.message
+    assert cause in failure.log
+    assert "sesame" not in failure.message + failure.log
+    assert isinstance(before, Done)
+    assert isinstance(after, Done)
+    assert (before.value["pid"] != after.value["pid"]) == is_replaced
 
 
 def test_a_clip_is_not_blamed_for_a_kill_or_a_full_disk(guard: Guard) -> None:

@@ -63,6 +63,14 @@ def _queue_behind(pool: LocalPool, key: str, folder: Path) -> tuple[Future[Outco
 
 
 @pytest.mark.slow
+def test_a_broken_gpu_is_reported_with_its_error_and_gets_a_new_network_process(pool: LocalPool) -> None:
+    before = _value(pool.submit(1, task("neighbor")))["network_pid"]
+    failure = _failure(pool.submit(0, task("kernel")))
+    assert (failure.kind, failure.message) == ("crash", "AcceleratorError: an illegal memory access")
+    assert _value(pool.submit(1, task("neighbor")))["network_pid"] != before
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("key", "kind", "log", "survives"),
     [

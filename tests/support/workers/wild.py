@@ -39,6 +39,10 @@ class AcceleratorError(RuntimeError):
     """As torch names what breaks the device for the whole process."""
 
 
+class OutOfMemoryError(RuntimeError):
+    """As torch names a full GPU."""
+
+
 def misbehave(video: Path) -> None:
     """`segv_a.mp4` ends its worker by a segmentation fault, `once_kill_a.mp4` does so the first time only."""
     what, *rest = video.stem.split("_")
@@ -55,6 +59,21 @@ def misbehave(video: Path) -> None:
             (_,) = 1, 2
         case "device":
             raise AcceleratorError("an illegal memory access")
+        case "wrapped":  # as a library reports the error of one of its threads
+            causes = {
+                "full": OutOfMemoryError("CUDA out of memory"),
+                "cublas": RuntimeError("CUBLAS_STATUS_ALLOC_FAILED"),
+                "device": AcceleratorError("uncorrectable ECC error"),
+                "address": OSError("cannot open https://me:sesame@videos.invalid/a.mp4"),
+            }
+            error = RuntimeError("the producer failed")
+            error.add_note("a long traceback\n" * 5000)
+            raise error from causes[rest[0]]
+        case "corrupt":  # a header that claims a huge size
+            try:
+                raise MemoryError
+            except MemoryError:
+                raise InputError("a corrupt member") from None
         case "refuse":
             raise InputError(f"{video}: its flow is flat")
         case "full":

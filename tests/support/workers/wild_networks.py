@@ -37,6 +37,8 @@ def load_model() -> Callable[[str], Callable[[str], tuple[str, int]]]:
             if folder:
                 meet(folder, "in_network")
             misbehave(Path(key))
+            if key == "kernel":  # CUDA reports the error of a kernel only at the next synchronization
+                sharing._check_gpu = lambda: misbehave(Path("device"))
             with in_network():
                 began = time.process_time()
                 while key == "work" and time.process_time() < began + 0.2:

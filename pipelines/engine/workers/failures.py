@@ -1,0 +1,53 @@
+"""Turns an exception in a worker into a `Failure`, whose kind decides whether the task is tried again.
+
+Libraries often wrap the error of a GPU in one of their own, so the whole chain of causes counts.
+"""
+
+import errno
+import traceback
+
+from ....annotate.drivers import protocol
+from ....shared.errors import InputError, StorageError, is_refusal
+from ....shared.files import addresses
+from ..tasks import LOG_BYTES, Failure, FailureKind
+
+_STORAGE_ERRORS = {errno.ENOSPC, errno.EDQUOT, errno.EIO, errno.ESTALE, errno.ETIMEDOUT, errno.EROFS, errno.ENOTCONN}
+"""Errors of storage, as libraries that write files themselves raise them."""
+
+
+def breaks_gpu(error: Exception) -> bool:
+    """Whether no CUDA kernel can run in this process after this error."""
+    return any(type(cause).__name__ == "AcceleratorError" for cause in protocol.causes(error))
+
+
+def explain(error: Exception, *, is_fatal: bool = False) -> Failure:
+    """Describes an exception by its kind, its root cause and its traceback. `is_fatal` asks for a new process."""
+    kind = _classify(error, is_fatal)
+    message = str(error) if kind in ("storage", "refused") else _with_root_cause(error)
+    log = "" if kind == "storage" else _format_traceback(error)
+    return Failure(kind=kind, message=" ".join(message.split()), log=log, is_fatal=is_fatal)
+
+
+def _classify(error: Exception, is_fatal: bool) -> FailureKind:
+    if isinstance(error, StorageError) or (isinstance(error, OSError) and error.errno in _STORAGE_ERRORS):
+        return "storage"
+    if isinstance(error, InputError) and not is_fatal:  # whoever raised it has already judged its cause
+        return "refused"
+    gpu_failure = protocol.failure_kind(error)
+    if gpu_failure == "oom":
+        return "out of memory"
+    if is_fatal:
+        return "crash"
+    return "refused" if is_refusal(error) and gpu_failure != "cuda" else "exception"
+
+
+def _with_root_cause(error: Exception) -> str:
+    is_quoted = str(protocol.causes(error)[-1]) in str(error)
+    return addresses.redact(f"{type(error).__name__}: {error if is_quoted else protocol.describe(error)}")
+
+
+def _format_traceback(error: Exception) -> str:
+    """A long traceback loses its middle, because the root cause comes first and the final error last."""
+    text = addresses.redact("".join(traceback.format_exception(error)))
+    kept = 2 * LOG_BYTES
+    return text if len(text) <= 2 * kept else f"{text[:kept]}\n[...]\n{text[-kept:]}"
