@@ -1,0 +1,33 @@
+"""A dataset folder of an earlier release goes on cutting videos as that release did."""
+
+import tarfile
+from pathlib import Path
+
+import numpy as np
+import pytest
+import yaml
+
+from tests.annotate.ingest.test_layout import CUT, spans_of
+from tests.support.disturbances import panning
+from worldreel.pipelines import recipes
+
+BEFORE_EDITS = Path(__file__).parents[1] / "released" / "27e8fa2.tar.xz"
+"""The last release that did not look for split screens within a video."""
+
+
+@pytest.mark.slow
+def test_an_earlier_dataset_keeps_the_clips_that_a_new_one_would_skip(tmp_path: Path) -> None:
+    with tarfile.open(BEFORE_EDITS) as tar:
+        tar.extractall(tmp_path, filter="data")
+    earlier = tmp_path / "27e8fa2" / "out"
+    assert "edits" not in yaml.safe_load((earlier / "recipe.yaml").read_text())["cut"]
+    split_screen = np.concatenate((panning(14, 120, 80), 255 - panning(14, 120, 80, seed=1, pace=(1, 2))), 2)
+    frames = np.concatenate((panning(48, 120, 160, seed=2) // 2, split_screen))
+
+    def skips_split_screen(out: Path, **options: bool) -> bool:
+        recipe = recipes.for_out(recipes.AnnotateRecipe(cut=CUT.changed(**options)), str(out))
+        return spans_of(tmp_path, frames, recipe.cut)[-1].reason.startswith("split screen")
+
+    assert not skips_split_screen(earlier)
+    assert skips_split_screen(earlier, edits=True)
+    assert skips_split_screen(tmp_path / "new")
