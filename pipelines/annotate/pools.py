@@ -1,12 +1,13 @@
 """The workers that a recipe needs, and the pool that runs them: in this process, on this machine or on a cluster."""
 
-import logging
 from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from ...shared import files
 from ...shared.files import addresses
+from ...shared.process import messages
+from ...shared.process.terminal import number
 from .. import sources
 from ..engine.batch import Folders
 from ..engine.manifest import Run
@@ -17,12 +18,16 @@ from ..engine.workers.sizing import Machine, count_gpus, fit_workers
 if TYPE_CHECKING:
     from ..recipes import AnnotateRecipe
 
-log = logging.getLogger(__name__)
-
 _BYTES_PER_PIXEL = 150
 """Memory per pixel of every frame while a clip is annotated: frames, labels and intermediate results."""
 _PROCESS_BYTES = 2 << 30
 """The memory of a process with torch and the other libraries, before it gets a clip."""
+_WORKERS_TO_FILL_A_GPU = 4
+"""A clip of the recipe `open` spends about 30 % of its time on the GPU, so fewer workers leave the GPU waiting."""
+_SIZING_OPTIONS = ("workers", "workers_per_gpu", "share_networks", "cpus")
+"""The options of `fleet` that decide how many workers label clips."""
+_TYPICAL_MACHINE: Machine = {"CPU": 8.0, "GPU": 1.0}
+"""What a cluster that has no GPU yet is assumed to add."""
 _WORKER = "worldreel.pipelines.annotate.worker:TaskRunner"
 _NETWORKS = "worldreel.pipelines.annotate.worker:load_networks"
 
@@ -61,15 +66,51 @@ def starter(
 
 def workers(recipe: "AnnotateRecipe", cluster: list[Machine] | None, **arguments: Any) -> list[Worker]:
     """The workers for the machines of a cluster, or without one for this machine. Raises InputError if they do not fit."""
-    annotator, assistant = (worker(recipe, annotates=annotates, **arguments) for annotates in (True, False))
-    machines = [this_machine(with_gpus=annotator.gpus > 0)] if cluster is None else cluster
-    annotator = _with_network_process(annotator, recipe)
-    fitted = fit_workers(annotator, assistant, recipe.fleet, machines, grows=cluster is not None)
-    used = count_gpus(fitted)
-    available = int(sum(machine.get("GPU", 0) for machine in machines))
-    if recipe.fleet.workers and 0 < used < available:
-        log.warning(f"Only {used} of {available} GPUs get workers; add `--set fleet.workers=null` to use all.")
+    needs_gpus = any(annotator.gpus for annotator in recipe.annotators)
+    machines = [this_machine(with_gpus=needs_gpus)] if cluster is None else cluster
+    fitted = _fit(recipe, machines, grows=cluster is not None, **arguments)
+    if count_gpus(fitted):
+        _warn_of_unused_gpus(recipe, fitted, machines)
     return fitted
+
+
+def _fit(recipe: "AnnotateRecipe", machines: list[Machine], *, grows: bool, **arguments: Any) -> list[Worker]:
+    annotator, assistant = (worker(recipe, annotates=annotates, **arguments) for annotates in (True, False))
+    return fit_workers(_with_network_process(annotator, recipe), assistant, recipe.fleet, machines, grows=grows)
+
+
+def _warn_of_unused_gpus(recipe: "AnnotateRecipe", fitted: list[Worker], machines: list[Machine]) -> None:
+    """Warns if the user's options leave GPUs without workers, or give each GPU at most half of the workers that it needs."""
+    chosen = [name for name in _SIZING_OPTIONS if getattr(recipe.fleet, name) is not None]
+    if not chosen:
+        return
+    available = int(sum(machine.get("GPU", 0) for machine in machines))
+    by_default = recipe.changed(fleet=recipe.fleet.changed(**dict.fromkeys(chosen)))
+    default = _fit(by_default, machines if available else [_TYPICAL_MACHINE], grows=True)
+    used = count_gpus(fitted)
+    per_gpu = _count_annotators(fitted) / used
+    needed_per_gpu = min(_count_annotators(default) / count_gpus(default), _WORKERS_TO_FILL_A_GPU)
+    if used < count_gpus(default):
+        problem = f"Only {used} of {available} GPUs get workers."
+    elif per_gpu <= needed_per_gpu / 2:
+        problem = f"Each GPU gets only {number(round(per_gpu), 'worker')}, which is too few to keep it busy."
+    else:
+        return
+    remedies = []
+    if available:
+        options = " ".join(f"--set fleet.{name}=null" for name in chosen)
+        remedies.append(f"To start the {_count_annotators(default)} workers that fit, add `{options}`.")
+    if used > available:
+        size = 2 * _WORKERS_TO_FILL_A_GPU
+        options = f"--set fleet.workers={size * used} --set fleet.workers_per_gpu={size}"
+        if recipe.fleet.share_networks is False:
+            options += " --set fleet.share_networks=null"
+        remedies.append(f"To fill {number(used, 'GPU')} of a cluster that scales automatically, add `{options}`.")
+    messages.warning(problem, *remedies)
+
+
+def _count_annotators(workers: list[Worker]) -> int:
+    return sum("annotate" in worker.kinds for worker in workers)
 
 
 def worker(recipe: "AnnotateRecipe", *, annotates: bool, **arguments: Any) -> Worker:

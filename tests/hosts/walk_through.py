@@ -1,42 +1,66 @@
-"""The commands of docs/bucket-to-model.md on Ray and MinIO, with the policy of docs/buckets.md: `make walk-through`.
+"""Runs the two examples of docs/clusters.md on Ray and MinIO: `make walk-through`.
 
-One of two machines breaks after the check, and the key expires. The tars must be those of an undisturbed run. Recipes
-and sizes are those that a CPU can run. It takes over 15 minutes, which is the shortest life of a key.
+Each command runs as the page has it, followed by options that make it small enough for a CPU. The Slurm example runs
+first, undisturbed, and writes to other folders. During the Ray example, one of two machines breaks and the credentials
+expire. Both examples must give the same shards. The test takes over 15 minutes, which is the shortest life of credentials.
 """
 
 import os
 import re
 import shlex
+import shutil
 import subprocess
+import sys
 import time
 from pathlib import Path
 
-from tests.hosts import hosts
+from tests.hosts import example, hosts
 from tests.hosts.hosts import DISK, ROOT, Host
 from tests.support import scene
-from tests.support.command import KNOWN_FOCAL, ONE_STEP_EACH, SMALL
+from tests.support.command import KNOWN_FOCAL, SMALL
 from tests.support.servers import minio
 from worldreel.shared import files
 from worldreel.shared.shards import codecs
 
 KEY_SECONDS = 900
+WITHOUT_NETWORKS = (
+    "--set flow.kind=dis --set depth.kind=multiview --set motion.objects=none --set motion.gpus=0 "
+    "--set caption.kind=none"
+)
+TINY_WAN = (
+    f"--set model.base={DISK}/wan --set model.decoder=tiny --set 'sizes=[{{frames: 9, height: 32, width: 64}}]' "
+    "--set phases.0.steps=1 --set phases.1.steps=1 --set phases.2.steps=1 --set batch=2 --set reading.workers=0"
+)
 SMALLER = {
-    "out --recipe open": f"out --recipe embedded {shlex.join((*SMALL, KNOWN_FOCAL))}",
-    "--recipe open": "--recipe embedded",
-    "--limit 20": "--limit 1",
-    "fleet.workers=32": "fleet.workers=2 --set fleet.storage_patience_s=10",
-    "curate s3://bucket/out": "curate s3://bucket/out --set keep=flag",
-    "--recipe paper": f"--recipe tiny {shlex.join(ONE_STEP_EACH)} --set batch=2 --set parallel.micro_batch=1",
-    "--ranks 8": "--ranks 2",
-    "first_frame.png": f"{ROOT}/train/weights/rooms/room.png --steps 1",
+    "--recipe open": f"{WITHOUT_NETWORKS} --set fleet.storage_patience_s=10",
+    "--limit": f"--limit 1 {shlex.join((*SMALL, KNOWN_FOCAL))}",
+    "--recipe wan-2.2": TINY_WAN,
+    "--ranks": "--ranks 2",
+    "worldreel generate": "--steps 1",
+}
+"""The options that are appended to each command which contains the key."""
+
+_RUN_AFTER_OPTIONS = 'while [[ $1 == --* ]]; do shift; done; exec {}"$@"'
+SLURM_PROGRAMS = {
+    "sbatch": _RUN_AFTER_OPTIONS.format(f"bash {ROOT}/"),
+    "srun": _RUN_AFTER_OPTIONS.format(""),
+    "scontrol": "echo 127.0.0.1",
+    "ray": '[[ $1 == symmetric-run ]] || exit 0; unset RAY_AUTH_MODE; while [[ $1 != -- ]]; do shift; done; "${@:2}"',
+}
+"""Scripts that run a job on the calling host. The job's `ray symmetric-run` uses the cluster that is running already."""
+SLURM_JOB = {
+    "SLURM_JOB_NODELIST": "head",
+    "SLURM_JOB_NUM_NODES": "1",
+    "SLURM_JOB_ID": "1",
+    "PET_LOCAL_ADDR": "127.0.0.1",
 }
 
 
-def read_commands() -> list[str]:
-    page = (ROOT / "docs" / "bucket-to-model.md").read_text()
-    for written, smaller in SMALLER.items():
-        page = page.replace(written, smaller)
-    return [line.partition(" #")[0].strip() for line in re.findall(r"^worldreel .*", page, re.MULTILINE)]
+def read_commands(heading: str) -> list[str]:
+    return [
+        " ".join([command, *(options for words, options in SMALLER.items() if words in command)])
+        for command in example.read_commands(heading)
+    ]
 
 
 def call(host: Host, key: dict[str, str], command: str, status: int = 0) -> str:
@@ -54,44 +78,70 @@ def read_shards(out: str) -> dict[str, bytes]:
     return {uri.rpartition("/")[2]: files.read_bytes(uri) for uri in files.list_files(f"s3://bucket/{out}/shards")}
 
 
-def walk(endpoint: str) -> None:
-    bucket = minio.create_bucket(endpoint, "bucket")
-    key = minio.limited_key(endpoint, bucket, 7200)
-    expiring = minio.limited_key(endpoint, bucket, KEY_SECONDS)
-    expires = time.monotonic() + KEY_SECONDS
+def write_inputs(bucket: str) -> None:
+    from tests.support.training import tiny_bases
+
     for seed in range(4):
         clip = scene.clip("follow", frames=27, height=96, width=128, focal=120.0, seed=seed)
         files.write_whole(f"{bucket}/videos/{seed}.mp4", codecs.encode_rgb(clip.rgb[::3].copy(), 24.0, crf=14))
-    fetch, trial, check, status, look, forecast, everything, *rest = read_commands()
-    desk = Host("desk", 21)
-    call(desk, key, fetch)
-    for command in (trial, everything):
-        call(
-            desk, minio.CREDENTIALS, command.replace("bucket/out", "bucket/calm").replace("--address auto", "--inline")
-        )
+    shutil.copy(ROOT / "train" / "weights" / "rooms" / "room.png", Path(DISK, "first_frame.png"))
+    tiny_bases.write("wan-2.2", Path(DISK, "wan"))
 
-    head = hosts.start_head()
-    good = Host("good", 12)
-    bad = Host("bad", 13)
-    good.join(head)
-    bad.join(head, PYTHONPATH=f"{DISK}/libraries")
-    began = time.monotonic()
+
+def take_generated_clip() -> None:
+    """Checks that a video was generated, and frees its folder for the next example."""
+    assert list(Path(DISK, "new").rglob("*.mp4"))
+    shutil.rmtree(Path(DISK, "new"))
+
+
+def run_slurm_example(head: Host) -> None:
+    programs = Path(DISK, "slurm")
+    for name, code in SLURM_PROGRAMS.items():
+        files.write_whole(programs / name, f"#!/bin/bash\n{code}\n".encode())
+        (programs / name).chmod(0o755)
+    path = f"{programs}:{Path(sys.executable).parent}:{os.environ['PATH']}"
+    for command in read_commands(example.SLURM):
+        elsewhere = re.sub("bucket/(out|run)", r"bucket/slurm-\1", command)
+        call(head, minio.CREDENTIALS | SLURM_JOB | {"PATH": path}, elsewhere)
+    take_generated_clip()
+
+
+def run_ray_example(head: Host, key: dict[str, str], expiring_key: dict[str, str], expires_at: float) -> None:
+    fetch, check, trial, status, look, forecast, everything, *rest = read_commands(example.RAY)
+    call(head, key, fetch)
+    assert call(head, key, check).count(": ready") == 2
+    started_at = time.monotonic()
     call(head, key, trial)
-    trial_s = time.monotonic() - began
-    for command in (check, status, look, forecast):
-        call(head, key, command)
+    trial_s = time.monotonic() - started_at
+    call(head, key, status)
+    call(head, key, look)
+    assert "with 2 workers" in call(head, key, forecast)
 
-    files.write_whole(Path(DISK, "libraries", "cv2.py"), b"raise ImportError('libGL.so.1: cannot open it')")
-    time.sleep(max(expires - time.monotonic() - trial_s / 2, 0.0))
-    assert "the key in AWS_ACCESS_KEY_ID has expired" in call(head, expiring, everything, status=1)
-    assert "the machine bad is left out" in call(head, key, everything)
-    for host in (good, bad, head):
-        host.die()
-    assert read_shards("out") == read_shards("calm")
-    assert not files.exists(f"{bucket}/out/failures")
-    print("the tars have the bytes of an undisturbed run", flush=True)
+    broken_library = Path(DISK, "libraries", "cv2.py")
+    files.write_whole(broken_library, b"raise ImportError('libGL.so.1: cannot open it')")
+    time.sleep(max(expires_at - time.monotonic() - trial_s / 2, 0.0))
+    assert "has expired" in call(head, expiring_key, everything, status=1)
+    assert "The machine bad gets no more tasks" in call(head, key, everything)
+    broken_library.unlink()
     for command in rest:
-        call(desk, key, command)
+        call(head, key, command)
+    take_generated_clip()
+
+
+def walk(endpoint: str) -> None:
+    bucket = minio.create_bucket(endpoint, "bucket")
+    key = minio.limited_key(endpoint, bucket, 7200)
+    expiring_key = minio.limited_key(endpoint, bucket, KEY_SECONDS)
+    expires_at = time.monotonic() + KEY_SECONDS
+    write_inputs(bucket)
+    head = hosts.start_head()
+    Host("good", 12).join(head)
+    Host("bad", 13).join(head, PYTHONPATH=f"{DISK}/libraries")
+    run_slurm_example(head)
+    run_ray_example(head, key, expiring_key, expires_at)
+    assert read_shards("out") == read_shards("slurm-out")
+    assert not files.exists(f"{bucket}/out/failures")
+    print("Both examples generated a clip, and their shards have the same bytes.", flush=True)
 
 
 def run(_: hosts.BucketServer) -> None:

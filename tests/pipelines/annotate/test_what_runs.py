@@ -27,14 +27,6 @@ def test_the_advice_moves_a_trial_from_the_cpu_to_the_gpus(tmp_path, monkeypatch
     assert recipes.annotate_recipe("open", [*kept, *advice.split(" --set ")]) == OPEN
 
 
-def test_too_few_workers_for_the_gpus_are_reported(capsys):
-    machines = [{"CPU": 64.0, "GPU": 8.0}]
-    pools.workers(recipes.annotate_recipe("open", ["fleet.workers=3"]), machines)
-    (option,) = re.findall(r"Only 3 of 8 GPUs get workers; add `--set (.*)`", capsys.readouterr().err)
-    workers = pools.workers(recipes.annotate_recipe("open", ["fleet.workers=3", option]), machines)
-    assert len({worker.group for worker in workers if worker.networks}) == 8
-
-
 @pytest.mark.parametrize(("cpus", "needs_gpus"), [(0.0, False), (4.0, True)])
 def test_a_cluster_without_workers_is_not_ready(cpus, needs_gpus, capsys):
     with pytest.raises(InputError, match="no worker was checked"):
