@@ -142,15 +142,15 @@ captions."""
 
 
 def without_gpu(name: str, out: str = "", *, on_cluster: bool = False) -> list[str]:
-    """Options that put the networks on the CPU: for `open` on a machine without a GPU, and for an OUT that began on the CPU.
+    """Options that move networks to the CPU, if `open` finds no GPU or if the dataset folder was created on a CPU.
 
     They come before those of `--set`. On a cluster, other machines have the GPUs.
     """
     if name not in ("open", "paper"):
         return []
-    if out and (began := saved_recipe(out)):
-        on_cpu = [f"{part}.gpus=0" for part in _NETWORKS if not began.get(part, {}).get("gpus")]
-        return [*on_cpu, *upgrade.caption_options(began)]
+    if out and (saved := saved_recipe(out)):
+        on_cpu = [f"{part}.gpus=0" for part in _NETWORKS if not saved.get(part, {}).get("gpus")]
+        return [*on_cpu, *upgrade.caption_options(saved)]
     if name == "paper" or on_cluster or this_machine(with_gpus=True)["GPU"]:
         return []
     log.warning("This machine has no GPU: the networks run on its CPU, slowly.")
@@ -210,7 +210,8 @@ def choose_and_fetch(out: str, *, fetch: bool = True) -> tuple[AnnotateRecipe | 
 def _fetch_weights(network: weights.Network, *, dry_run: bool) -> str | None:
     """Downloads the network's weights unless they are here. Returns why they cannot be had, or None.
 
-    A fault that may pass is raised, because OUT would keep the lesser recipe for good. `dry_run` only asks the hub.
+    A temporary error is raised, because the dataset would otherwise keep a weaker recipe permanently. `dry_run` only
+    asks the hub whether it offers the weights.
     """
     if weights.find(network) is not None:
         return None
@@ -247,7 +248,7 @@ def annotate_recipe(
 
 
 def with_saved_options(recipe: AnnotateRecipe, out: str) -> AnnotateRecipe:
-    """The recipe with OUT's own values for the options that it does not set, except `fleet`, which describes this start."""
+    """Fills the options that the user did not set with the dataset folder's saved values, except those of `fleet`."""
     if not (manifest.list_files(out) and (saved := saved_recipe(out))):
         return recipe
     values = dict(load(AnnotateRecipe, saved))
@@ -259,10 +260,10 @@ def with_saved_options(recipe: AnnotateRecipe, out: str) -> AnnotateRecipe:
 
 
 def for_out(recipe: AnnotateRecipe, out: str) -> AnnotateRecipe:
-    """The recipe with OUT's `upgrade.cut_options` unless it sets its own, so that OUT keeps its clips and their IDs."""
-    if not (began := saved_recipe(out)):
+    """Fills unset `upgrade.cut_options` from the dataset folder, so that its clips and their IDs stay the same."""
+    if not (saved := saved_recipe(out)):
         return recipe
-    kept = {name: value for name, value in upgrade.cut_options(began).items() if getattr(recipe.cut, name) is None}
+    kept = {name: value for name, value in upgrade.cut_options(saved).items() if getattr(recipe.cut, name) is None}
     return recipe.changed(cut=recipe.cut.changed(**kept))
 
 
@@ -323,7 +324,7 @@ def train_recipe(name_or_file: str, overrides: Sequence[str]) -> TrainRecipe:
 
 
 def recipe_of_run(run: str, name_or_file: str, overrides: Sequence[str]) -> TrainRecipe:
-    """The recipe for training in the folder `run`. If it was begun, it keeps its options; `--set` or a YAML file changes them."""
+    """The recipe for training in the folder `run`. An existing run keeps the options that the user does not set."""
     if name_or_file in (*TRAIN, FINETUNE) and (saved := saved_options.find_recipe(run)):
         base = order.as_defaults(load(TrainRecipe, saved))
         saved_options.say(f"{run} resumes with the options that it began with ({saved}), and those of --set")

@@ -1,9 +1,10 @@
 #!/bin/bash
 # `worldreel annotate` on several machines of a Slurm cluster. Submit it where worldreel's environment is active:
 #
-#     sbatch --nodes=4 --gpus-per-node=1 pipelines/slurm.sh videos out --recipe open
+#     sbatch --nodes=4 --gpus-per-node=8 pipelines/slurm.sh videos out --recipe open
 #
-# OUT is on a disk that all machines share, or in a bucket. If the job ends before the work, submit it again: it resumes.
+# The videos and the dataset folder must be in a bucket, or on a disk that all machines share. If the job reaches its time
+# limit, submit it again to resume. docs/clusters.md has a complete example.
 
 #SBATCH --job-name=worldreel
 #SBATCH --ntasks-per-node=1

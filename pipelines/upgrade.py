@@ -1,6 +1,6 @@
-"""What exists only for earlier releases: their names of options, recipes and folders, and the OUTs that they began.
+"""What exists only for earlier releases: their names of options and recipes, and their dataset folders.
 
-The first release had OUT/plan for OUT/manifest, with blocks for batches, and OUT/spool for OUT/artifacts; it kept no progress.
+The first release called the manifest `plan`, the artifacts `spool`, and a batch a block. It stored no progress.
 """
 
 import json
@@ -34,12 +34,12 @@ TRAIN_RECIPES = {"rooms-painter": "rooms-renderer"}
 
 def finished_batches(names: Collection[str]) -> set[str]:
     """The batches that had all their tars, by the names of the files. The first releases wrote a batch's first tar last."""
-    begun = {name.rpartition("-")[0] for name in names if re.search(r"(-00|_0000)(\.\d+)?\.parquet$", name)}
-    return begun - {name.removesuffix(".open") for name in names}
+    started = {name.rpartition("-")[0] for name in names if re.search(r"(-00|_0000)(\.\d+)?\.parquet$", name)}
+    return started - {name.removesuffix(".open") for name in names}
 
 
 def upgrade_options(options: Mapping[str, Any]) -> dict[str, Any]:
-    """The stored options of an OUT with its `cut_options`, and without `after`: stages now declare their order."""
+    """Adds `cut_options` to a dataset's stored options, and removes `after`, because stages now declare their order."""
     slots = {
         slot: {name: value for name, value in options[slot].items() if name != "after"} for slot in ("cameras", "depth")
     }
@@ -47,22 +47,22 @@ def upgrade_options(options: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def cut_options(options: Mapping[str, Any]) -> dict[str, bool | None]:
-    """The options of `cut` that an OUT keeps. A release without one of them did not look for what it finds."""
+    """Whether a dataset is cut at transitions and at edits. A release that lacked such an option did not detect them."""
     return {name: options.get("cut", {}).get(name, False) for name in ("transitions", "edits")}
 
 
 def start_time(out: str) -> float:
-    """When OUT was begun, or 0. Earlier releases stored no stamps, but a file that is older than this is unchanged."""
+    """When the dataset folder was created, or 0. A video that is older than this has not changed since it was labeled."""
     return next((event["time"] for event in journal.read(out, "run")), 0.0)
 
 
 def caption_options(saved_recipe: Mapping[str, Any]) -> list[str]:
-    """The options that keep a resumed OUT without captions if it began so: `open` and `paper` wrote none at first."""
+    """The options that resume a dataset without captions if it has none. Early versions of `open` and `paper` wrote none."""
     return ["caption.kind=none"] if saved_recipe.get("caption", {}).get("kind", "none") == "none" else []
 
 
 def count_progress(out: str) -> Progress | None:
-    """The progress of an OUT of the first release, counted from its shards; None for any other."""
+    """The progress of a dataset folder of the first release, counted from its shards; None for any other."""
     blocks = [json.loads(line)["block"] for uri in plan_files(out) for line in files.read_bytes(uri).splitlines()[1:]]
     if not blocks:
         return None

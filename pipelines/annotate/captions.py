@@ -1,4 +1,4 @@
-"""`worldreel tools caption` and `embed`: add captions or embeddings to the index of an OUT. No tar and no other label changes.
+"""`worldreel tools caption` and `embed`: add captions or embeddings to the index of a dataset. No tar changes.
 
 Workers look at one clip at a time, and the main process alone writes the indexes. A clip that has the label is skipped, so the same
 command resumes.
@@ -113,7 +113,7 @@ def report_missing(out: str, plan: Plan) -> None:
 
 
 def model_of_run(out: str, label: Label) -> Describer | None:
-    """The model that made the captions or embeddings of OUT, as far as it was recorded."""
+    """The model that made the captions or embeddings of the dataset folder, as far as it was recorded."""
     for uri in (files.join(out, "recipe.yaml"), files.join(out, _EMBEDDING_FILE)):
         saved = config.read_yaml(uri) if files.exists(uri) else {}
         if label in saved and isinstance(
@@ -126,7 +126,7 @@ def model_of_run(out: str, label: Label) -> Describer | None:
 def _start(
     out: str, label: Label, overrides: Sequence[str], *, address: str | None, inline: bool
 ) -> tuple[WorkerPool, Options]:
-    """The worker pool and the options: OUT's own model or else the default, on GPUs if there are any, with the overrides."""
+    """The worker pool and the options: the dataset's model or else the default, on GPUs if there are any, with the overrides."""
     from ..engine.ray_pool import RayPool
 
     cluster = RayPool(address) if address is not None and not inline else None

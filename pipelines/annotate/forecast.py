@@ -1,4 +1,4 @@
-"""Estimates the clips, hours and disk space of an annotation before it starts. It writes nothing to OUT."""
+"""Estimates the clips, hours and disk space of an annotation before it starts. It writes nothing to the dataset folder."""
 
 import array
 import contextlib
@@ -99,7 +99,7 @@ def _count_and_sample(entries: Iterator[Entry]) -> tuple[int, list[Entry]]:
 
 
 def _progress_of_recipe(out: str, recipe: AnnotateRecipe) -> Progress:
-    """The progress of OUT if it has this recipe, and otherwise an empty one."""
+    """The progress of the dataset folder if it has this recipe, and otherwise an empty one."""
     if [redo.conflicts(run.recipe, recipe) for run in manifest.runs(out).values()] == [{}]:
         with contextlib.suppress(ValueError):
             return Progress.read(out)

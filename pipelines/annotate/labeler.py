@@ -25,12 +25,12 @@ _TRIAL_SHAPE = (5, 128, 192)
 
 
 class Labeler:
-    """The loaded annotators of a recipe. Raises InputError if they cannot fit or be loaded, or one fails its proof."""
+    """The loaded annotators of a recipe. Raises InputError if they cannot fit or be loaded, or one fails its self-test."""
 
     def __init__(self, recipe: AnnotateRecipe, threads: int) -> None:
         torch.set_num_threads(threads)
         gpu_memory.check(recipe)
-        # a stage that a proof has loaded is not loaded again
+        # a stage that a self-test has loaded is not loaded again
         plan = Plan(tuple(replace(stage, load=functools.cache(stage.load)) for stage in recipe.plan.stages))
         if not verdicts.is_switched_off():
             for subject in verdicts.subjects(plan, recipe.motion):

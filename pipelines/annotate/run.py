@@ -59,10 +59,10 @@ def annotate(
     console: "Console | None" = None,
     start_pool: Callable[[], WorkerPool] | None = None,
 ) -> Summary:
-    """Cut, screen and annotate every video of SOURCE into shards under OUT, or resume doing so.
+    """Cuts and labels every video of `source`, and writes shards to the dataset folder `out`. It resumes earlier work.
 
-    `retry` (`failed`, `quarantined`) repeats such clips. `redo` allows a recipe that differs from OUT's. `start_pool`
-    replaces the recipe's workers. Raises InputError or StorageError, one sentence, if annotation cannot start or continue,
+    `retry` (`failed`, `quarantined`) repeats such clips. `redo` allows a recipe that differs from the saved one. `start_pool`
+    replaces the recipe's workers. Raises InputError or StorageError if annotation cannot start or continue,
     has labeled no clip, or could not replace a finished one.
     """
     from ..recipes import for_out, for_source
@@ -138,13 +138,13 @@ def _without_secrets(recipe: "AnnotateRecipe") -> "AnnotateRecipe":
 
 
 def _check_before_writing(listing: sources.Listing, out: str, recipe: "AnnotateRecipe", *, on_cluster: bool) -> None:
-    """Raises InputError if the source, an annotator, OUT or this machine cannot be used."""
+    """Raises InputError if the source, an annotator, the dataset folder or this machine cannot be used."""
     try:
         is_bucket_folder = listing.source.startswith("s3://") and files.is_folder(listing.source)
         with memo.remembered(listing.source) if is_bucket_folder else nullcontext():
             sources.check(listing, writes_captions=any("caption" in stage.provides for stage in recipe.plan.stages))
     except files.NotFound:
-        if not files.exists(files.join(out, "recipe.yaml")):  # an OUT whose videos are all done needs no source
+        if not files.exists(files.join(out, "recipe.yaml")):  # a finished dataset needs no source
             raise
     for annotator in recipe.annotators:
         annotator.check()
@@ -154,7 +154,7 @@ def _check_before_writing(listing: sources.Listing, out: str, recipe: "AnnotateR
 
 
 def _refuse_other_recipe(out: str, recipe: "AnnotateRecipe") -> None:
-    """Raises InputError with the first option that affects labels and differs from OUT's recipe."""
+    """Raises InputError with the first option that affects labels and differs from the dataset folder's recipe."""
     if not (manifest.list_files(out) and (saved := manifest.saved_recipe(out))):
         return
     options = config.load(type(recipe), saved).model_dump(mode="json")
@@ -172,11 +172,11 @@ def _choose_run(target: Output, source: str, recipe: "AnnotateRecipe", *, redo: 
     current = tars.current_run
     if current is None:
         return Run.of(source, options, versions, label_keys(recipe)), None
-    begun = [run for run in (tars.run, current) if run is not None]
-    resumable = [run for run in begun if stored_options(run.recipe) == options and run.versions == versions]
+    existing = [run for run in (tars.run, current) if run is not None]
+    resumable = [run for run in existing if stored_options(run.recipe) == options and run.versions == versions]
     if not resumable and not redo:
-        resumable = [run for run in begun if not conflicts(run.recipe, recipe)]
-    run = resumable[0] if resumable else Run.of(begun[0].source, options, versions, label_keys(recipe))
+        resumable = [run for run in existing if not conflicts(run.recipe, recipe)]
+    run = resumable[0] if resumable else Run.of(existing[0].source, options, versions, label_keys(recipe))
     changed = ", ".join(name for name, version in versions.items() if run.versions.get(name) != version)
     if changed:
         advice = "Finished clips keep their labels. To update them, add `--redo`."
@@ -222,7 +222,7 @@ def _label_batches(
         remove_leftovers(place, keep=batches.is_open)
 
     def start() -> WorkerPool:
-        memo.stop()  # workers write to OUT
+        memo.stop()  # workers write to the dataset folder
         pool = start_pool()
         preflight.check_room(folders.artifacts, clip_bytes, len(pool.workers))
         return pool

@@ -1,4 +1,4 @@
-"""`worldreel status`: the progress of an annotation, as it was last written to OUT."""
+"""`worldreel status`: the progress of an annotation, as it was last written to the dataset folder."""
 
 import json
 from collections import Counter

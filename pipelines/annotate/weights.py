@@ -69,8 +69,8 @@ def check(recipe: Config, name: str) -> list[dict[str, Any]]:
     return rows
 
 
-def prove(recipe: AnnotateRecipe) -> None:
-    """Runs the proof of each network anew, and prints its result. Raises InputError for the first that fails."""
+def run_self_tests(recipe: AnnotateRecipe) -> None:
+    """Runs the self-test of each network anew, and prints its result. Raises InputError for the first that fails."""
     if verdicts.is_switched_off():
         return
     for subject in verdicts.subjects(recipe.plan, recipe.motion):

@@ -171,4 +171,4 @@ def weights_check(recipe: WeightsRecipe = "paper", set_: SetAnnotate = []) -> No
         return
     config = recipes.annotate_recipe(recipe, [*recipes.without_gpu(recipe), *set_])
     weights.show(weights.check(config, recipe))
-    weights.prove(config)
+    weights.run_self_tests(config)

@@ -1,4 +1,4 @@
-"""The engine: it schedules clips, commits shards, and resumes after any interruption. See `docs/engine.md`.
+"""The engine: it schedules clips, commits shards, and resumes after interruptions. See `docs/contributing/engine.md`.
 
 It rests on two rules. Clips are scheduled one by one and committed in shards of fixed contents, so a small source keeps all workers
 busy, and the bytes of a shard depend only on the manifest and the artifacts. A failure counts against a clip only if the worker's

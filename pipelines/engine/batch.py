@@ -55,7 +55,7 @@ class Folders:
 
 
 def artifacts_folder(out: str, scratch: str | None, *, on_cluster: bool) -> str:
-    """The folder where finished clips of OUT wait for their shard. `scratch` is the recipe's `fleet.scratch`."""
+    """The folder where finished clips of the dataset folder wait for their shard. `scratch` is the recipe's `fleet.scratch`."""
     if scratch is not None:
         return files.join(scratch, digest(out))
     if on_cluster or not files.is_remote(out):
@@ -64,7 +64,7 @@ def artifacts_folder(out: str, scratch: str | None, *, on_cluster: bool) -> str:
 
 
 def artifacts_folders(out: str) -> list[str]:
-    """The folders in which `annotate` may have left artifacts of OUT, on one machine or on a cluster."""
+    """The folders in which `annotate` may have left artifacts of the dataset folder, on one machine or on a cluster."""
     scratch = saved_recipe(out).get("fleet", {}).get("scratch")
     return sorted({artifacts_folder(out, scratch, on_cluster=False), files.join(out, "artifacts")})
 
@@ -158,7 +158,7 @@ class OpenBatch:
         lists = dict(zip(complete, files.for_each(cut_list.read, complete.values())))
         given_up = {key for key in uris if is_given_up(failures.get(key, []), self._fleet)}
         lists |= {key: list(cut_list.read_unfinished(uris[key])) for key in given_up}
-        for name in sizes:  # lists that were begun: the videos may have been replaced since
+        for name in sizes:  # incomplete lists are deleted, because their videos may have been replaced since
             if (key := name.partition(".cut.json.")[0]) != name and key not in lists:
                 files.remove(files.join(self.folder, name))
         rows = {key: find_rows(self._batch, entry) for key, entry in self.entries.items()}
@@ -191,11 +191,11 @@ class OpenBatch:
     def find_first_clips(self, keys: list[str]) -> list[FirstClips]:
         """Reads the new clips of videos that are still being cut. After an error, the next search finds them."""
         try:
-            return self._read_begun(keys)
+            return self._read_first_clips(keys)
         except (files.StorageError, files.NotFound):  # the batch may have been finished meanwhile
             return []
 
-    def _read_begun(self, keys: list[str]) -> list[FirstClips]:
+    def _read_first_clips(self, keys: list[str]) -> list[FirstClips]:
         names = set(files.sizes(self.folder))
         found = []
         for key in keys:
@@ -376,7 +376,7 @@ class OpenBatch:
         attempts = [{"kind": each.kind, "message": each.message, "log": each.log} for each in pending.failures]
         content = {"video": files.printable(pending.uri), "attempts": attempts}
         files.write_whole(uri, json.dumps(content, indent=1).encode())
-        return self._read_begun([pending.task.key]) if pending.task.kind == "cut" else []
+        return self._read_first_clips([pending.task.key]) if pending.task.kind == "cut" else []
 
     def give_up(self, pending: Pending) -> bool:
         """Gives up a video or clip that has no attempt left. False if it may be tried again."""

@@ -1,4 +1,4 @@
-"""OUT/journal.jsonl: every event as a line of JSON, for people and dashboards. No result depends on it.
+"""The journal of a dataset folder has every event as a line of JSON, for people and dashboards. No result depends on it.
 
 Objects in a bucket, mounted or not, cannot be appended to, so there the journal is a folder with a new object every few seconds.
 """
@@ -57,7 +57,7 @@ class Journal:
 
 
 def record(out: str, event: str, **facts: Any) -> None:
-    """Adds one event to the journal of OUT, if that is an annotated folder and can be written."""
+    """Adds one event to the journal of `out`, if that is a dataset folder and can be written."""
     if files.exists(files.join(out, "recipe.yaml")):
         journal = Journal(out)
         journal.write(event, **facts)

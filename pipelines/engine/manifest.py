@@ -1,6 +1,6 @@
 """The manifest: which videos are in which batch. It is written before the work, so that batches stay when the source changes.
 
-`OUT/manifest/HASH-000000.jsonl` and so on: a header, then one line for each video. The source is listed on demand, with one
+`manifest/HASH-000000.jsonl` and so on: a header, then one line for each video. The source is listed on demand, with one
 file for every 10,000 videos. A resumed `annotate` finishes the recorded videos, then lists the source again for new ones. A
 file changes only if its videos change or are removed (`pipelines/maintain/`). It alone has the secrets of signed addresses.
 
@@ -46,7 +46,7 @@ class Batch:
 
 @dataclass(frozen=True, kw_only=True)
 class Run:
-    """The setup of an annotated folder: its source, recipe and stage versions."""
+    """The setup of a dataset folder: its source, recipe and stage versions."""
 
     name: str
     """A hash of source, recipe and stage versions. Equal names mean equal bytes."""
@@ -65,7 +65,7 @@ class Run:
 
 
 class Manifest:
-    """The unfinished batches of OUT: first those that are recorded, then the rest of the source, which is listed on demand.
+    """The unfinished batches of the dataset folder: first those that are recorded, then the rest of the source, which is listed on demand.
 
     Memory holds one file of the manifest at a time, and 8 bytes for each video.
     """
@@ -175,17 +175,17 @@ def batch_name(run: str, number: int) -> str:
 
 
 def signed_addresses(out: str) -> dict[str, str]:
-    """The signed address of each video of OUT that has one, by its public address."""
+    """The signed address of each video of the dataset folder that has one, by its public address."""
     return {entry.uri: entry.signed for uri in list_files(out) for _, entry in read(uri) if entry.signed}
 
 
 def remembered(out: str) -> AbstractContextManager[None]:
-    """Within it, the manifest and the other small files of an OUT in a bucket are read once; see `shared.files.memo`."""
+    """Within this context, a dataset's manifest and other small files are read from its bucket only once."""
     return memo.remembered(out, "manifest", record.FOLDER)
 
 
 def saved_recipe(out: str) -> dict[str, Any]:
-    """The options that `annotate` was last started with on OUT; empty if it never was."""
+    """The options that `annotate` was last started with in this folder; empty if it never was."""
     uri = files.join(out, "recipe.yaml")
     saved = read_yaml(uri) if files.exists(uri) else None
     return saved if isinstance(saved, dict) else {}  # a user's file of this name is refused before the first write

@@ -91,7 +91,7 @@ class Progress:
             examples.append(message if source in message else f"{source}: {message}")
 
     def add_unused(self, source: str, what: str) -> None:
-        """Counts and names a video that is used only in part."""
+        """Records a video that could be read only in part."""
         self.videos_partly_used += 1
         if len(self.unused) < _MAX_UNUSED:
             self.unused[source] = what
@@ -155,7 +155,7 @@ class Progress:
 
     @classmethod
     def read(cls, out: str) -> "Progress":
-        """Reads what `write` wrote last. Raises InputError if OUT is not an annotated folder."""
+        """Reads what `write` wrote last. Raises InputError if `out` is not a dataset folder."""
         uri = files.join(out, "progress.json")
         try:
             values = json.loads(files.read_bytes(uri))

@@ -50,7 +50,7 @@ def read(tar: str) -> Sums:
 
 
 def of_tars(out: str, results: Sequence[Result]) -> list[Sums]:
-    """The sums of these tars of OUT."""
+    """The sums of these tars of the dataset folder."""
     uris = [files.join(out, result.files[1]) for result in results if FACT not in result.facts]
     missing = iter(files.for_each(read, uris))
     return [result.facts.get(FACT) or next(missing) for result in results]

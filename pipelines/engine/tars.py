@@ -1,4 +1,4 @@
-"""What the record of an OUT (`shared.output`) says of its tars and batches.
+"""What the record of a dataset folder (`shared.output`) says of its tars and batches.
 
 A tar is a result. One that replaces clips is staged: it is not current until `pipelines.maintain.replacement` commits it, and its
 fact `replaced` lists the rows that are waiting for that. A batch is a result without files once all its tars are written.
@@ -21,7 +21,7 @@ NAME = re.compile(r"(?P<run>[0-9a-f]+)-(?P<batch>\d{6,})(-[0-9a-f_]+(\.\d+)?)?")
 
 
 class Tars:
-    """The tars of a locked OUT. `by_batch` is not updated by later commits."""
+    """The tars of a locked dataset folder. `by_batch` is not updated by later commits."""
 
     def __init__(self, target: Output) -> None:
         self.target = target

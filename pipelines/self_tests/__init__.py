@@ -1,5 +1,5 @@
-"""Tests each network before its first use, on a rendered scene with known answers.
+"""Tests each network before its first use, on a synthetic scene with known answers.
 
-External models, plug-ins without published weights, other detectors, captioners and embedders have no proof, because the scene has
-no answer that all good ones give.
+External models, plug-ins without published weights, other detectors, captioners and embedders have no self-test, because good
+models of these kinds do not agree on one answer for the scene.
 """

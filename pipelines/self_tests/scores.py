@@ -1,6 +1,6 @@
-"""One proof for each kind of network: what it is asked about the scene, and how good its answer must be.
+"""One self-test for each kind of network: what it is asked about the scene, and how good its answer must be.
 
-The bounds are wide. They catch wrong weights and wrong preprocessing, not a weak model.
+The thresholds are wide. They catch wrong weights and wrong preprocessing, not a weak model.
 """
 
 import math
@@ -35,8 +35,8 @@ class SelfTest:
         return self.at_least <= score <= self.at_most
 
     def describe(self, score: float) -> str:
-        bound = f"at least {self.at_least:g}" if math.isfinite(self.at_least) else f"at most {self.at_most:g}"
-        return f"{self.name} is {score:.2f}, expected {bound}"
+        threshold = f"at least {self.at_least:g}" if math.isfinite(self.at_least) else f"at most {self.at_most:g}"
+        return f"{self.name} is {score:.2f}, expected {threshold}"
 
 
 def _flow_error(model: FlowModel) -> float:
@@ -79,6 +79,6 @@ def _box_iou(detect: Detect) -> float:
 
 
 FLOW = SelfTest(score=_flow_error, name="the median error of its flow in pixels", at_most=1.0)
-DEPTH = SelfTest(score=_depth_order, name="the rank correlation of its depth with the true one", at_least=0.5)
+DEPTH = SelfTest(score=_depth_order, name="the rank correlation of its depth with the true depth", at_least=0.5)
 MASK = SelfTest(score=_mask_iou, name="the IoU of its mask of a ball", at_least=0.5)
 BOX = SelfTest(score=_box_iou, name="the IoU of its box of a person", at_least=0.5)

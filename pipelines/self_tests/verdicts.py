@@ -1,4 +1,4 @@
-"""Which networks of a recipe have a proof, and the verdicts, which are remembered for those weights and that device."""
+"""Runs the self-tests of a recipe's networks, and remembers each verdict for those weights and that device."""
 
 import contextlib
 import fcntl
@@ -32,12 +32,12 @@ log = logging.getLogger(__name__)
 
 
 SKIP_VARIABLE = "WORLDREEL_SKIP_PROOFS"
-"""With this environment variable set to 1, networks are used without a proof. Tests with random weights need it."""
+"""With this environment variable set to 1, networks are used without a self-test. Tests with random weights need it."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Subject:
-    """A network that has a proof."""
+    """A network that has a self-test."""
 
     name: str
     label: Literal["flow", "depth", "mask", "box"]
@@ -54,7 +54,7 @@ class Subject:
 class Verdict:
     is_right: bool
     finding: str
-    """The score and its bound, as a clause."""
+    """The score and its threshold, as a clause."""
 
 
 def is_switched_off() -> bool:
@@ -62,7 +62,7 @@ def is_switched_off() -> bool:
 
 
 def subjects(plan: Plan, motion: Motion) -> list[Subject]:
-    """The networks for flow, depth from single frames, masks and boxes. Plug-ins without published weights have no proof."""
+    """The networks for flow, depth from single frames, masks and boxes. Plug-ins without published weights have no self-test."""
     found = [subject for stage in plan.stages if (subject := _of_stage(stage))]
     used = {network.source: network for stage in plan.stages for network in stage.networks}
 
@@ -96,8 +96,8 @@ def _of_stage(stage: Stage) -> Subject | None:
 
 
 def require(subject: Subject, *, again: bool = False) -> Verdict:
-    """Raises InputError, one sentence, unless the network has passed its proof. One that has failed before is tried again."""
-    verdict = prove(subject, trusts=lambda earlier: earlier.is_right and not again)
+    """Raises InputError unless the network has passed its self-test. A network that failed earlier is tested again."""
+    verdict = run_self_test(subject, can_reuse=lambda earlier: earlier.is_right and not again)
     if not verdict.is_right:
         raise InputError(
             f"{subject.name}: {_describe_failure(subject, verdict)}; fetch its weights again or choose another network "
@@ -112,10 +112,10 @@ def why_unusable(subject: Subject, *, dry_run: bool) -> str | None:
         return None
     verdict = _recall(subject)
     if verdict is None and not dry_run:
-        log.info(f"Checking {subject.name} on a rendered scene, once.")
+        log.info(f"Testing {subject.name} on a synthetic scene before its first use")
         try:
             with _quiet_transformers():
-                verdict = prove(subject)
+                verdict = run_self_test(subject)
         except InputError as error:
             return f"it does not run ({error})"
         finally:
@@ -141,11 +141,11 @@ def _quiet_transformers() -> Iterator[None]:
 
 
 def _describe_failure(subject: Subject, verdict: Verdict) -> str:
-    return f"gives wrong answers about a rendered scene on the {'GPU' if subject.gpus else 'CPU'} ({verdict.finding})"
+    return f"gives wrong answers about a synthetic scene on the {'GPU' if subject.gpus else 'CPU'} ({verdict.finding})"
 
 
-def prove(subject: Subject, *, trusts: Callable[[Verdict], bool] = lambda earlier: True) -> Verdict:
-    """The remembered verdict if there is one that is trusted, and otherwise a new one.
+def run_self_test(subject: Subject, *, can_reuse: Callable[[Verdict], bool] = lambda earlier: True) -> Verdict:
+    """Tests a network, unless `can_reuse` accepts a remembered verdict.
 
     Raises InputError if the network cannot be loaded or raises an error. That is not remembered, because the cause may pass.
     """
@@ -153,17 +153,17 @@ def prove(subject: Subject, *, trusts: Callable[[Verdict], bool] = lambda earlie
     if not all(map(weights.find, subject.networks)):
         model = subject.load()  # it downloads the files by which the verdict is remembered
     with _open_record(subject) as record:
-        if (earlier := _read(record)) and trusts(earlier):
+        if (earlier := _read(record)) and can_reuse(earlier):
             return earlier
-        proof = _proof_of(subject)
+        self_test = _self_test_of(subject)
         model = model or subject.load()
         try:
-            score = proof.score(model)
+            score = self_test.score(model)
         except Exception as error:
-            raise InputError(f"{subject.name}: fails on a rendered scene: {type(error).__name__}: {error}") from error
-        verdict = Verdict(is_right=proof.accepts(score), finding=proof.describe(score))
+            raise InputError(f"{subject.name}: fails on a synthetic scene: {type(error).__name__}: {error}") from error
+        verdict = Verdict(is_right=self_test.accepts(score), finding=self_test.describe(score))
         if record is not None:
-            with contextlib.suppress(OSError):  # the disk is full: the next command proves it again
+            with contextlib.suppress(OSError):  # the disk is full: the next command tests it again
                 record.truncate(0)
                 record.write(json.dumps(vars(verdict) | {"name": subject.name, "version": version()}))
                 record.flush()
@@ -177,7 +177,7 @@ def _recall(subject: Subject) -> Verdict | None:
     return None
 
 
-def _proof_of(subject: Subject) -> "SelfTest":
+def _self_test_of(subject: Subject) -> "SelfTest":
     from . import scores  # not at the top: a remembered verdict needs none of its imports
 
     return {"flow": scores.FLOW, "depth": scores.DEPTH, "mask": scores.MASK, "box": scores.BOX}[subject.label]

@@ -164,7 +164,7 @@ def measure_dispatch(root: Path) -> None:
 
 @contextlib.contextmanager
 def far_bucket() -> Iterator[tuple[str, Callable[[], int]]]:
-    """Yields an OUT behind 25 ms of latency, and a function that counts the requests."""
+    """Yields a dataset folder behind 25 ms of latency, and a function that counts the requests."""
     with minio.serve() as endpoint, latency.delayed(endpoint, 0.025) as (slow, num_requests):
         os.environ |= minio.CREDENTIALS | {"AWS_ENDPOINT_URL": slow}
         yield f"{minio.create_bucket(endpoint, 'bench')}/out", num_requests

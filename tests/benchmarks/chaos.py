@@ -1,18 +1,18 @@
-"""Kills drivers and workers and takes storage away, with the options that ship, and checks that nothing was lost. `make chaos`.
+"""Kills schedulers and workers and takes storage away, with the options that ship, and checks that nothing was lost. `make chaos`.
 
 Real cutting, encoding and packing; labels that cost nothing. Each disturbed run must end with the bytes of an undisturbed one, no
 clip marked failed, no clip finished twice, nothing left behind:
 
-* drivers: killed while clips are being annotated, again and again, until one gets through
-* workers: killed under a driver that lives
+* schedulers: killed while clips are being annotated, again and again, until one gets through
+* workers: killed under a scheduler that lives
 * networks: the same, with a network process that the workers share and that is killed too
-* two drivers: the second is refused, the first continues
+* two schedulers: the second is refused, the first continues
 * bucket: source and output on a loopback S3 server that for a while denies, has lost its bucket, is busy, or answers slowly
 * training: the same server is busy in the middle of a training
 * full disk: of the output, and of the folder where finished clips wait
 * mutants: damaged video files among good ones cost only themselves
 
-    python tests/benchmarks/chaos.py [--only drivers workers ...]     # --help names the options
+    python tests/benchmarks/chaos.py [--only schedulers workers ...]     # --help names the options
 
 Exit status 0 only if nothing was wrong.
 """
@@ -56,23 +56,23 @@ class Chaos:
         self.calm = folder / "calm"
         assert drive(self.videos, self.calm).wait() == 0, (folder / "calm.log").read_text()
 
-    def drivers(self) -> Iterator[str]:
-        """Ends when a driver gets through; the kills come while clips are being annotated."""
-        out = self.folder / "drivers"
+    def schedulers(self) -> Iterator[str]:
+        """Ends when a scheduler gets through; the kills come while clips are being annotated."""
+        out = self.folder / "schedulers"
         kills = 0
         while kills < self.options.kills:
-            driver = drive(self.videos, out)
-            if not _worker_started(out, driver):
+            scheduler = drive(self.videos, out)
+            if not _worker_started(out, scheduler):
                 break
             time.sleep(self.random.uniform(0.0, 1.0))
-            if driver.poll() is not None:
+            if scheduler.poll() is not None:
                 break
-            driver.send_signal(self.random.choice([signal.SIGKILL, signal.SIGKILL, signal.SIGTERM]))
-            driver.wait()
+            scheduler.send_signal(self.random.choice([signal.SIGKILL, signal.SIGKILL, signal.SIGTERM]))
+            scheduler.wait()
             kills += 1
-        print(f"drivers: {kills} killed")
+        print(f"schedulers: {kills} killed")
         if drive(self.videos, out).wait() != 0:
-            yield "the last driver failed"
+            yield "the last scheduler failed"
         yield from self.compare(out)
 
     def workers(self) -> Iterator[str]:
@@ -86,11 +86,11 @@ class Chaos:
         out = self.folder / name
         kills = 0
         finished = 0
-        driver = drive(self.videos, out, fleet=fleet)
-        while driver.poll() is None:
+        scheduler = drive(self.videos, out, fleet=fleet)
+        while scheduler.poll() is None:
             time.sleep(self.random.uniform(0.2, 1.0))
-            found = _workers_of(driver.pid)
-            if found and kills < self.options.kills and _worker_started(out, driver):
+            found = _workers_of(scheduler.pid)
+            if found and kills < self.options.kills and _worker_started(out, scheduler):
                 before = finished
                 finished = (out / "journal.jsonl").read_text().count('"done"')
                 if finished > before:
@@ -99,16 +99,16 @@ class Chaos:
         print(f"{name}: {kills} processes killed")
         yield from self.compare(out)
 
-    def two_drivers(self) -> Iterator[str]:
-        out = self.folder / "two_drivers"
+    def two_schedulers(self) -> Iterator[str]:
+        out = self.folder / "two_schedulers"
         first = drive(self.videos, out)
         _worker_started(out, first)
         second = subprocess.run(command(self.videos, out), env=environment(), capture_output=True, text=True)
-        print(f"two drivers: {second.stderr.strip().splitlines()[-1]}")
+        print(f"two schedulers: {second.stderr.strip().splitlines()[-1]}")
         if second.returncode == 0 or "another command is at work here" not in second.stderr:
-            yield "the second driver was not refused"
+            yield "the second scheduler was not refused"
         if first.wait() != 0:
-            yield "the first driver failed"
+            yield "the first scheduler failed"
         yield from self.compare(out)
 
     def bucket(self) -> Iterator[str]:
@@ -119,14 +119,14 @@ class Chaos:
                 files.write_whole(f"s3://chaos/videos/{video.name}", video.read_bytes())
             for kind in self.options.trouble:
                 out = f"s3://chaos/{kind}"
-                driver = drive("s3://chaos/videos", out, log=self.folder / f"{kind}.log")
+                scheduler = drive("s3://chaos/videos", out, log=self.folder / f"{kind}.log")
                 while not files.exists(f"{out}/manifest"):
                     time.sleep(0.2)
                 time.sleep(self.random.uniform(2.0, 4.0))
                 server.trouble = lambda kind=kind: kind
                 time.sleep(self.options.outage)
                 server.trouble = lambda: ""
-                status = driver.wait()
+                status = scheduler.wait()
                 clips = [clip.id for clip in shards.read_clips(out)]
                 rows = Counter(row["status"] for row in shards.read_index(out).to_pylist())
                 print(f"bucket {kind} for {self.options.outage:g} s: exit status {status}, {dict(rows)}")
@@ -227,29 +227,29 @@ def environment() -> dict[str, str]:
 
 
 def drive(source: Path | str, out: Path | str, log: Path | None = None, fleet: str = "{}") -> "subprocess.Popen[bytes]":
-    """A driver in a process of its own."""
+    """A scheduler in a process of its own."""
     with open(log or f"{out}.log", "ab") as file:
         return subprocess.Popen(command(source, out, fleet), env=environment(), stdout=file, stderr=file)
 
 
-def _worker_started(out: Path, driver: "subprocess.Popen[bytes]") -> bool:
-    """Waits until this driver has a worker that takes clips; False: it ended before."""
-    while driver.poll() is None:
+def _worker_started(out: Path, scheduler: "subprocess.Popen[bytes]") -> bool:
+    """Waits until this scheduler has a worker that takes clips; False: it ended before."""
+    while scheduler.poll() is None:
         lines = (out / "journal.jsonl").read_text().splitlines() if (out / "journal.jsonl").exists() else []
         events = [json.loads(line)["event"] for line in lines if line.endswith("}")]
         last = len(events) - events[::-1].index("run") if "run" in events else len(events)
-        if "worker started" in events[last:] and _workers_of(driver.pid):
+        if "worker started" in events[last:] and _workers_of(scheduler.pid):
             return True
         time.sleep(0.1)
     return False
 
 
-def _workers_of(driver: int) -> list[int]:
+def _workers_of(scheduler: int) -> list[int]:
     found = []
     for entry in Path("/proc").glob("[0-9]*"):
         try:
             parent = int((entry / "stat").read_text().rpartition(")")[2].split()[1])
-            if parent == driver and b"worker_process" in (entry / "cmdline").read_bytes():
+            if parent == scheduler and b"worker_process" in (entry / "cmdline").read_bytes():
                 found.append(int(entry.name))
         except OSError:
             continue
@@ -262,7 +262,7 @@ def _bytes(out: Path) -> dict[str, bytes]:
 
 def main() -> int:
     """Runs all and prints a summary."""
-    names = ("drivers", "workers", "networks", "two_drivers", "bucket", "training", "full_disk", "mutants")
+    names = ("schedulers", "workers", "networks", "two_schedulers", "bucket", "training", "full_disk", "mutants")
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--kills", type=int, default=20)
     parser.add_argument("--mutants", type=int, default=60)

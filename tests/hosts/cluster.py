@@ -1,7 +1,7 @@
 """Annotates on a small cluster to which everything happens that happens to clusters: `make chaos`.
 
-The driver is elsewhere and works from bucket to bucket, while a worker host dies, another joins late, one loses its network for a
-moment and for a minute, the head is started anew, and at last the driver's own host dies and the same command resumes from another.
+The scheduler is elsewhere and works from bucket to bucket, while a worker host dies, another joins late, one loses its network for a
+moment and for a minute, the head is started anew, and at last the scheduler's own host dies and the same command resumes from another.
 Nothing may be lost, no clip blamed, and the bytes are those of one machine.
 
     python tests/hosts/cluster.py [VIDEOS]      # as root; exit status 0 only if all of that holds
@@ -33,7 +33,7 @@ class Annotation:
         self.num_batches = -(-num_videos // videos_per_shard)
         self._store = store
         self._options = {"videos_per_shard": videos_per_shard}
-        self._driver: subprocess.Popen[bytes]
+        self._scheduler: subprocess.Popen[bytes]
         with tempfile.TemporaryDirectory() as folder:
             for seed in range(num_videos):
                 video = quick.video(Path(folder) / f"nap_{seed:03d}.mp4", seed)
@@ -42,15 +42,15 @@ class Annotation:
     def on_one_machine(self, host: Host, workers: int) -> "subprocess.Popen[bytes]":
         return self._start(host, "calm", workers)
 
-    def on_cluster(self, driver: Host, head: Host) -> None:
+    def on_cluster(self, scheduler: Host, head: Host) -> None:
         """Starts it, or resumes it from another host."""
-        self._driver = self._start(driver, "out", 2, f"ray://{head.address}:10001")
+        self._scheduler = self._start(scheduler, "out", 2, f"ray://{head.address}:10001")
 
     def begins(self) -> None:
         """Waits until clips are being annotated."""
         from worldreel.shared import files
 
-        wait_until(lambda: files.exists("s3://store/out/artifacts") or self._driver.poll() is not None)
+        wait_until(lambda: files.exists("s3://store/out/artifacts") or self._scheduler.poll() is not None)
 
     def reaches(self, share: float) -> None:
         """Waits until this share of the shards is committed."""
@@ -61,7 +61,7 @@ class Annotation:
         """Raises AssertionError if anything is lost or blamed, or differs from what one machine made."""
         from worldreel.shared import files, shards
 
-        assert self._driver.wait(hosts.PATIENCE_S) == 0, "the run failed"
+        assert self._scheduler.wait(hosts.PATIENCE_S) == 0, "the run failed"
         rows = shards.read_index("s3://store/out").to_pylist()
         assert Counter(row["status"] for row in rows) == {"annotated": 2 * self.num_videos}
         assert not files.exists("s3://store/out/failures"), "a clip was blamed"
@@ -80,7 +80,7 @@ class Annotation:
     def _committed(self) -> int:
         from worldreel.shared import files
 
-        assert self._driver.poll() is None, f"the run ended early, with exit status {self._driver.poll()}"
+        assert self._scheduler.poll() is None, f"the run ended early, with exit status {self._scheduler.poll()}"
         if not files.exists("s3://store/out/shards"):
             return 0
         return len(list(files.list_files("s3://store/out/shards", ("-00.parquet",))))
@@ -89,13 +89,13 @@ class Annotation:
 def short(store: BucketServer) -> None:
     """A host dies, and the head does the rest."""
     run = Annotation(store, 2, videos_per_shard=1)
-    driver = Host("driver", 21)
+    scheduler = Host("scheduler", 21)
     worker = Host("worker", 12)
-    alone = run.on_one_machine(driver, workers=1)
+    alone = run.on_one_machine(scheduler, workers=1)
     head = hosts.start_head(cpus=1)
     worker.join(head)
     assert alone.wait(hosts.PATIENCE_S) == 0, "one machine alone failed"
-    run.on_cluster(driver, head)
+    run.on_cluster(scheduler, head)
     run.begins()
     worker.die()
     run.ends_well()
@@ -103,14 +103,14 @@ def short(store: BucketServer) -> None:
 
 def through_everything(store: BucketServer, num_videos: int) -> None:
     run = Annotation(store, num_videos, videos_per_shard=4)
-    driver = Host("driver", 21)
-    assert run.on_one_machine(driver, workers=8).wait() == 0, "one machine alone failed"
+    scheduler = Host("scheduler", 21)
+    assert run.on_one_machine(scheduler, workers=8).wait() == 0, "one machine alone failed"
     print("one machine is done", flush=True)
     head = hosts.start_head()
     first, second, late = (Host(name, number) for number, name in enumerate(("first", "second", "late"), 12))
     first.join(head)
     second.join(head)
-    run.on_cluster(driver, head)
+    run.on_cluster(scheduler, head)
     run.reaches(0.1)
     first.die()
     late.join(head)
@@ -126,9 +126,9 @@ def through_everything(store: BucketServer, num_videos: int) -> None:
     head = hosts.start_head()
     print("the head was started anew", flush=True)
     run.reaches(0.8)
-    driver.die()
+    scheduler.die()
     run.on_cluster(Host("elsewhere", 22), head)
-    print("the driver's host has died, another resumes", flush=True)
+    print("the scheduler's host has died, another resumes", flush=True)
     run.ends_well()
 
 

@@ -74,7 +74,7 @@ def test_a_printed_recipe_is_the_one_that_trains_and_takes_another_base(tmp_path
 
 @pytest.fixture
 def run(tmp_path: Path) -> str:
-    """A RUN that began with other values than today's defaults."""
+    """A training run that started with other values than today's defaults."""
     folder = tmp_path / "run"
     (folder / "checkpoints").mkdir(parents=True)
     options = [f"{FOREGROUND}=9", "phases.0.cooldown=0.5", "logging.every=3", "allow_other_selection=true"]

@@ -1,4 +1,4 @@
-"""Networks prove themselves on a rendered scene. Tiny ones with random weights stand for wrong weights."""
+"""Networks are tested on a synthetic scene. Tiny ones with random weights stand for wrong weights."""
 
 import os
 from pathlib import Path
@@ -27,7 +27,7 @@ USERS_HUB = Path(os.environ.get("HF_HOME", Path.home() / ".cache" / "huggingface
 
 
 @pytest.fixture(autouse=True)
-def _with_proofs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def _with_self_tests(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv(verdicts.SKIP_VARIABLE)
     monkeypatch.setenv("HOME", str(tmp_path))
 
@@ -76,7 +76,7 @@ def test_weak_depth_passes_and_wrong_conventions_do_not(change, inverse: bool, i
 
 
 @pytest.mark.slow
-def test_wrong_weights_stop_a_named_recipe_unless_proofs_are_off(
+def test_wrong_weights_stop_a_named_recipe_unless_self_tests_are_off(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     recipe = recipes.annotate_recipe("embedded", [SEA_RAFT])
@@ -98,9 +98,9 @@ def test_the_automatic_choice_takes_the_next_network_and_says_why(
     tiny_networks.install(light, tmp_path / "weights", monkeypatch)
     recipe, why = recipes.choose_and_fetch(str(tmp_path / "out"))
     assert recipe == recipes.ANNOTATE["embedded"]
-    assert why.count("because it gives wrong answers about a rendered scene on the CPU") == 2
+    assert why.count("because it gives wrong answers about a synthetic scene on the CPU") == 2
     assert "the weights are not on this machine" in why
-    assert not verdicts.prove(verdicts.subjects(light.plan, light.motion)[-1]).is_right, "the detector"
+    assert not verdicts.run_self_test(verdicts.subjects(light.plan, light.motion)[-1]).is_right, "the detector"
     monkeypatch.setattr(scene, "render", None)  # the verdicts are remembered
     assert recipes.choose_and_fetch(str(tmp_path / "out")) == (recipe, why)
     assert recipes.choose_and_fetch(str(tmp_path / "out"), fetch=False) == (recipe, why)
@@ -108,7 +108,7 @@ def test_the_automatic_choice_takes_the_next_network_and_says_why(
     assert "MoGe-2 S" not in recipes.choose_and_fetch(str(tmp_path / "out"), fetch=False)[1]
 
 
-def test_a_proof_holds_for_its_weights_and_its_device(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_self_test_holds_for_its_weights_and_its_device(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (file := tmp_path / "mine.safetensors").write_bytes(b"weights")
     loads = []
     monkeypatch.setattr(SeaRaft, "load", lambda self: loads.append(1) or Dis().load())
@@ -128,7 +128,7 @@ def test_a_proof_holds_for_its_weights_and_its_device(tmp_path: Path, monkeypatc
     assert [count_loads(), count_loads()] == [4, 5]
 
 
-def test_each_published_network_for_flow_depth_and_instances_has_a_proof() -> None:
+def test_each_published_network_for_flow_depth_and_instances_has_a_self_test() -> None:
     found = {name: [one.label for one in verdicts.subjects(r.plan, r.motion)] for name, r in recipes.ANNOTATE.items()}
     assert found == {
         "embedded": [],
@@ -165,6 +165,6 @@ def test_published_weights_pass_and_shuffled_ones_do_not(
         if tensor.ndim > 1 and tensor.is_floating_point():
             state[name] = tensor[torch.from_numpy(random.permutation(len(tensor)))]
     save_file(state, folder / path.name, {"format": "pt"})
-    verdict = verdicts.prove(subject_with(folder))
+    verdict = verdicts.run_self_test(subject_with(folder))
     (folder / path.name).unlink()
     assert not verdict.is_right

@@ -83,7 +83,7 @@ class Background:
             pause = min(2 * pause, MAX_WAIT_S)
 
     def close(self, timeout_s: float | None) -> None:
-        """Waits for the jobs that have begun, so that none writes after the folder is unlocked."""
+        """Waits for the running jobs, so that none writes after the folder is unlocked."""
         self._is_closed.set()
         began = time.monotonic()
         for thread in self._running:

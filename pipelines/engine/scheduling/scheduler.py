@@ -44,7 +44,7 @@ _CLIP_SEARCH_S = 2.0
 _MAX_SEARCHES = 8
 """The number of batches in which first clips are searched at once."""
 _REPORT_S = 15.0
-"""The interval between updates of the progress in OUT."""
+"""The interval between updates of the progress in the dataset folder."""
 _LEFT_OUT_S = 600.0
 """The workers of a device that is left out are started again after this long, because it may have been repaired."""
 _INTERRUPTED_S = 5.0

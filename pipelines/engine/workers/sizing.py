@@ -11,7 +11,7 @@ Machine = dict[str, float]
 """The resources of a machine under Ray's names: `CPU`, `GPU`, and `memory` in bytes. Without Ray there is also `processes`:
 how many the limit of open files allows."""
 
-_COPIES_PER_GPU = 2
+_UNSHARED_WORKERS_PER_GPU = 2
 """The workers on a GPU if each loads its own networks: one uses the GPU while the other does its CPU work."""
 _WAITING_WORKERS = 2
 """A group has this many workers more than cores, because a worker that waits for the network process uses no core."""
@@ -35,7 +35,7 @@ def fit_workers(
     than `fleet.workers`.
     """
     annotator = replace(annotator, cpus=fleet.cpus or annotator.cpus)
-    fit = _fit_groups if annotator.networks else _fit_copies
+    fit = _fit_groups if annotator.networks else _fit_unshared
     workers, cpus, all_fit = fit(annotator, fleet, machines, grows)
     uses_gpus = (annotator.networks or annotator).gpus
     num_assistants = (fleet.cpu_workers or _count_assistants(workers, cpus, machines)) if uses_gpus else 0
@@ -61,18 +61,20 @@ def _count_assistants(workers: list[Worker], cpus: float, machines: list[Machine
     return max(int(min(cpus_left, processes_left, _MAX_ASSISTANTS_PER_GPU * count_gpus(workers))), 0)
 
 
-def _fit_copies(worker: Worker, fleet: Fleet, machines: list[Machine], grows: bool) -> tuple[list[Worker], float, bool]:
+def _fit_unshared(
+    worker: Worker, fleet: Fleet, machines: list[Machine], grows: bool
+) -> tuple[list[Worker], float, bool]:
     """Workers with their own networks, the cores that they reserve, and whether all of them fit now."""
-    per_gpu = fleet.workers_per_gpu or _COPIES_PER_GPU
+    per_gpu = fleet.workers_per_gpu or _UNSHARED_WORKERS_PER_GPU
     worker = replace(worker, gpus=worker.gpus / per_gpu)
     fit = sum(_count_fitting(machine, worker.cpus, worker.gpus) for machine in machines)
     if not grows:
         _check_fit(fit, worker.cpus, worker.gpus, per_gpu if worker.gpus else None, fleet, machines)
-    count = fleet.workers or max(sum(_count_copies(machine, worker) for machine in machines), 1)
+    count = fleet.workers or max(sum(_count_unshared(machine, worker) for machine in machines), 1)
     return [worker] * count, count * worker.cpus, count <= fit
 
 
-def _count_copies(machine: Machine, worker: Worker) -> int:
+def _count_unshared(machine: Machine, worker: Worker) -> int:
     """The default number of workers on a machine. `fleet.workers` may exceed what memory seems to allow."""
     by_memory = _USABLE_MEMORY * machine.get("memory", math.inf) / max(_MEAN_MEMORY * worker.memory_bytes, 1)
     by_cores = _count_fitting(machine, worker.cpus, worker.gpus)
@@ -92,7 +94,7 @@ def _fit_groups(worker: Worker, fleet: Fleet, machines: list[Machine], grows: bo
     memory = min((machine.get("memory", math.inf) / count for machine, count in places), default=math.inf)
     # on a cluster, `fleet.workers` has always asked for GPUs
     if worker.gpus or not places or (grows and fleet.workers):
-        size = fleet.workers_per_gpu or _COPIES_PER_GPU
+        size = fleet.workers_per_gpu or _UNSHARED_WORKERS_PER_GPU
     else:
         by_memory = (_USABLE_MEMORY * memory - networks.memory_bytes) / worker.memory_bytes
         by_cores = min(cores, _MAX_CORES_PER_GROUP * worker.cpus) / worker.cpus + _WAITING_WORKERS

@@ -610,7 +610,7 @@ def test_an_artifact_that_is_damaged_is_made_again(one_video: Path, tmp_path: Pa
     assert stored_bytes(out) == stored_bytes(whole)
 
 
-# Drivers
+# Schedulers
 
 
 def _drive(source: Path, out: Path) -> "subprocess.Popen[str]":
@@ -620,16 +620,16 @@ def _drive(source: Path, out: Path) -> "subprocess.Popen[str]":
 
 
 @pytest.mark.slow
-def test_the_death_of_drivers_costs_nothing(one_video: Path, tmp_path: Path) -> None:
-    """A clip that was under work when two drivers died is not to blame, and does not hold up the others."""
-    quick.video(one_video / "driver_g.mp4", 7)
+def test_the_death_of_schedulers_costs_nothing(one_video: Path, tmp_path: Path) -> None:
+    """A clip that was under work when two schedulers died is not to blame, and does not hold up the others."""
+    quick.video(one_video / "scheduler_g.mp4", 7)
     out = tmp_path / "out"
     deaths = 0
-    while (driver := _drive(one_video, out)).wait() != 0:
-        error = driver.communicate()[1]
-        assert driver.returncode == -9, error
+    while (scheduler := _drive(one_video, out)).wait() != 0:
+        error = scheduler.communicate()[1]
+        assert scheduler.returncode == -9, error
         deaths += 1
-    driver.communicate()
+    scheduler.communicate()
     assert deaths == 2
     assert _status(out) == {"annotated": 4}
     assert not (out / "failures").exists()
@@ -639,7 +639,7 @@ def test_the_death_of_drivers_costs_nothing(one_video: Path, tmp_path: Path) -> 
     assert stored_bytes(out) == stored_bytes(tmp_path / "calm")
 
 
-def test_a_second_driver_is_refused(videos: Path, tmp_path: Path) -> None:
+def test_a_second_scheduler_is_refused(videos: Path, tmp_path: Path) -> None:
     with (
         output.write(tmp_path / "out", kinds.ANNOTATION),
         pytest.raises(InputError, match=r"another command is at work here \(process \d+\)"),

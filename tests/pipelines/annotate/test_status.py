@@ -197,7 +197,7 @@ def test_totals_are_lower_bounds_until_the_source_is_listed(
 
 
 @pytest.mark.parametrize(("age_s", "said"), [(0, "is in progress"), (3600, "stopped before it was complete")])
-def test_a_driver_elsewhere_is_judged_by_its_heartbeat(
+def test_a_scheduler_elsewhere_is_judged_by_its_heartbeat(
     tmp_path: Path, age_s: int, said: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     Progress(videos=4).write(str(tmp_path))

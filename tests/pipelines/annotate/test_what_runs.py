@@ -35,7 +35,7 @@ def test_a_cluster_without_workers_is_not_ready(cpus, needs_gpus, capsys):
 
 
 @pytest.mark.slow
-def test_workers_keep_the_revision_that_an_out_began_with(tmp_path, monkeypatch, capsys):
+def test_workers_keep_the_revision_that_a_dataset_first_used(tmp_path, monkeypatch, capsys):
     monkeypatch.setattr(pools, "_WORKER", "tests.support.workers.quick:QuickWorker")
     monkeypatch.setattr("huggingface_hub.constants.HF_HUB_CACHE", str(tmp_path))
     recipe = quick.recipe().changed(flow=SeaRaft(gpus=0))

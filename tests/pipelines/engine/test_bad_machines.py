@@ -138,12 +138,12 @@ def calm(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.mark.parametrize("seed", slow_except(list(range(28)), 0))
 def test_a_machines_fault_is_never_a_clips(calm: Path, tmp_path: Path, seed: int, monkeypatch: Any) -> None:
     monkeypatch.setattr(tasks, "MAX_WAIT_S", 0.01)
-    draw = random.Random(seed)
-    num_machines = draw.choice((2, 3, 8))
+    rng = random.Random(seed)
+    num_machines = rng.choice((2, 3, 8))
     faults = {}
-    for index, number in enumerate(draw.sample(range(num_machines), draw.randint(1, min(num_machines - 1, 3)))):
-        what = draw.choice(("all", "annotate", "annotate", "cut", "pack", "start"))
-        faults[f"gpu-{number}"] = what, KINDS[(seed + index) % len(KINDS)], 0 if index else draw.choice((0, 5))
+    for index, number in enumerate(rng.sample(range(num_machines), rng.randint(1, min(num_machines - 1, 3)))):
+        what = rng.choice(("all", "annotate", "annotate", "cut", "pack", "start"))
+        faults[f"gpu-{number}"] = what, KINDS[(seed + index) % len(KINDS)], 0 if index else rng.choice((0, 5))
     annotate(calm, tmp_path, Cluster(num_machines, faults))
     assert living.stored_bytes(tmp_path) == living.stored_bytes(calm), faults
     assert len(list(tmp_path.glob("failures/*/*.json"))) == 2, faults
@@ -153,14 +153,14 @@ def test_a_machines_fault_is_never_a_clips(calm: Path, tmp_path: Path, seed: int
 @pytest.mark.parametrize("seed", slow_except(list(range(20)), 0))
 def test_the_fault_of_a_gpu_is_never_a_clips(calm: Path, tmp_path: Path, seed: int, monkeypatch: Any) -> None:
     monkeypatch.setattr(tasks, "MAX_WAIT_S", 0.01)
-    draw = random.Random(seed)
+    rng = random.Random(seed)
     num_machines, num_gpus = ((1, 8), (1, 2), (2, 8), (3, 2))[seed % 4]
     node = socket.gethostname() if num_machines == 1 else "node-0"
     most = num_gpus - (num_machines == 1)  # on a cluster, a whole machine may be bad
     faults = {}
-    for gpu in draw.sample(range(num_gpus), draw.choice((1, most))):
-        what = draw.choice(("annotate", "annotate", "start", "restart"))
-        faults[f"GPU {gpu} of {node}"] = what, draw.choice(KINDS[:5]), 0
+    for gpu in rng.sample(range(num_gpus), rng.choice((1, most))):
+        what = rng.choice(("annotate", "annotate", "start", "restart"))
+        faults[f"GPU {gpu} of {node}"] = what, rng.choice(KINDS[:5]), 0
     gpus = Gpus(num_machines, num_gpus, faults)
     annotate(calm, tmp_path, gpus, "simulated" if gpus.is_cluster else None)
     assert living.stored_bytes(tmp_path) == living.stored_bytes(calm), faults
@@ -171,7 +171,7 @@ def test_the_fault_of_a_gpu_is_never_a_clips(calm: Path, tmp_path: Path, seed: i
 @pytest.mark.slow
 @pytest.mark.parametrize("num_machines", [1, 2])
 @pytest.mark.parametrize("what", ["annotate", "start", "restart"])
-def test_a_bad_gpu_is_named(calm: Path, tmp_path: Path, num_machines: int, what: str, capsys: Any) -> None:
+def test_a_bad_gpu_is_reported(calm: Path, tmp_path: Path, num_machines: int, what: str, capsys: Any) -> None:
     name = f"GPU 1 of {socket.gethostname() if num_machines == 1 else 'node-1'}"
     gpus = Gpus(num_machines, 2, {name: (what, "exception", 2)})
     annotate(calm, tmp_path, gpus, "simulated" if gpus.is_cluster else None)
@@ -206,7 +206,7 @@ def test_only_a_disk_limits_the_waiting_clips_and_says_so(
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("what", "why"), [("start", "cannot start: no weights"), ("all", "elsewhere: ECC error")])
-def test_a_bad_machine_is_named(calm: Path, tmp_path: Path, what: str, why: str, capsys: Any) -> None:
+def test_a_bad_machine_is_reported(calm: Path, tmp_path: Path, what: str, why: str, capsys: Any) -> None:
     annotate(calm, tmp_path, Cluster(2, {"gpu-0": (what, "refused", 0)}))
     for said in (capsys.readouterr().err, worldreel("status", tmp_path)):
         (line,) = (line for line in said.splitlines() if "The machine gpu-0 gets no more tasks" in line)

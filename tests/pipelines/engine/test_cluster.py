@@ -1,4 +1,4 @@
-"""A Ray cluster as it really is: its processes have the environment of `ray start`, not that of the driver."""
+"""A Ray cluster as it really is: its processes have the environment of `ray start`, not that of the scheduler."""
 
 import os
 import re
@@ -46,7 +46,7 @@ def cluster() -> Iterator[tuple[str, str]]:
 
 
 @pytest.mark.slow
-def test_code_keys_and_folders_of_the_driver_reach_every_worker(
+def test_code_keys_and_folders_of_the_scheduler_reach_every_worker(
     cluster: tuple[str, str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sent = {
@@ -90,7 +90,7 @@ def test_a_cluster_is_checked_before_a_run(
     assert not list(tmp_path.iterdir())
 
 
-def test_a_driver_elsewhere_annotates_from_bucket_to_bucket(
+def test_a_scheduler_elsewhere_annotates_from_bucket_to_bucket(
     cluster: tuple[str, str], bucket: str, tmp_path: Path
 ) -> None:
     video = quick.video(tmp_path / "a.mp4", 1)

@@ -144,17 +144,17 @@ def test_child_processes_and_scratch_folders_end_with_their_worker(guard: Guard,
 
 
 @pytest.mark.slow
-def test_a_worker_dies_with_its_driver() -> None:
+def test_a_worker_dies_with_its_scheduler() -> None:
     code = (
         "from worldreel.pipelines.engine.workers.guard import Guard; from worldreel.pipelines.engine.tasks import Task, Worker;"
         f"guard = Guard(Worker(factory='tests.support.workers.wild:Wild', path=({ROOT!r},)));"
         "task = lambda name: Task(kind='annotate', key=name, batch='s', timeout_s=100);"
         "print(guard.run(task('fine.mp4')).value['pid'], flush=True); guard.run(task('gil_a.mp4'))"
     )
-    with subprocess.Popen([sys.executable, "-c", code], stdout=subprocess.PIPE, text=True) as driver:
-        assert driver.stdout is not None
-        worker = int(driver.stdout.readline())
-        driver.send_signal(signal.SIGKILL)
+    with subprocess.Popen([sys.executable, "-c", code], stdout=subprocess.PIPE, text=True) as scheduler:
+        assert scheduler.stdout is not None
+        worker = int(scheduler.stdout.readline())
+        scheduler.send_signal(signal.SIGKILL)
     _until_gone(worker)
 
 

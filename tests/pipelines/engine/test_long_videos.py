@@ -85,8 +85,8 @@ def test_the_estimate_follows_the_length_of_the_uncut_videos(tmp_path: Path, mon
 
 
 @pytest.fixture
-def begun(tmp_path: Path) -> tuple[OpenBatch, Progress]:
-    """A shard of two videos that are being cut. Each has listed the first of its six clips."""
+def being_cut(tmp_path: Path) -> tuple[OpenBatch, Progress]:
+    """A batch of two videos that are being cut. Each has listed the first of its six clips."""
     entries = tuple(Entry(uri=str(quick.video(tmp_path / f"{seed}.mp4", seed, frames=32))) for seed in (0, 1))
     folders = Folders(out=str(tmp_path), artifacts=str(tmp_path / "artifacts"))
     progress = Progress(open_bytes=2)
@@ -101,16 +101,16 @@ def begun(tmp_path: Path) -> tuple[OpenBatch, Progress]:
     return batch, progress
 
 
-def test_the_estimate_follows_the_duration_of_a_video_that_is_being_cut(begun: tuple[OpenBatch, Progress]) -> None:
-    batch, progress = begun
+def test_the_estimate_follows_the_duration_of_a_video_that_is_being_cut(being_cut: tuple[OpenBatch, Progress]) -> None:
+    batch, progress = being_cut
     batch.add_first_clips(batch.find_first_clips(list(batch.entries)))
     assert (progress.clips_found, progress.clips_expected) == (2, 12)
 
 
 def test_trouble_with_storage_loses_no_first_clip(
-    begun: tuple[OpenBatch, Progress], monkeypatch: pytest.MonkeyPatch
+    being_cut: tuple[OpenBatch, Progress], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    batch = begun[0]
+    batch = being_cut[0]
     read = cut_list.read_unfinished
     first, second = batch.entries
 

@@ -165,15 +165,17 @@ def test_a_run_ends_while_a_call_hangs_and_another_waits(tmp_path: Path) -> None
 
 
 @pytest.mark.slow
-def test_the_network_process_dies_with_its_driver(tmp_path: Path) -> None:
+def test_the_network_process_dies_with_its_scheduler(tmp_path: Path) -> None:
     code = (
         "from tests.support.workers.wild_networks import group, task;"
         "from worldreel.pipelines.engine.workers.pool import LocalPool;"
         f"LocalPool(group(1)).submit(0, task('hangs', inside={str(tmp_path)!r})).result()"
     )
-    with subprocess.Popen([sys.executable, "-c", code], env=os.environ | {"PYTHONPATH": ":".join(sys.path)}) as driver:
+    with subprocess.Popen(
+        [sys.executable, "-c", code], env=os.environ | {"PYTHONPATH": ":".join(sys.path)}
+    ) as scheduler:
         wait_for((tmp_path / "in_network").exists)
-        driver.kill()
+        scheduler.kill()
     wait_for(lambda: _has_ended(int((tmp_path / "in_network").read_text())))
 
 

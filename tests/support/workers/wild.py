@@ -93,14 +93,14 @@ def misbehave(video: Path) -> None:
             for _ in range(8):
                 time.sleep(0.25)
                 heartbeat.move_on()
-        case "driver":  # takes its driver along, twice
-            driver = os.getppid()
+        case "scheduler":  # takes its scheduler along, twice
+            scheduler = os.getppid()
             dead = video.with_suffix(
-                f".{driver}.dead"
+                f".{scheduler}.dead"
             )  # counts once, though two clips of this video may be in progress
             if len({dead, *video.parent.glob(f"{video.stem}.*.dead")}) <= 2:
                 dead.touch()
-                os.kill(driver, signal.SIGKILL)
+                os.kill(scheduler, signal.SIGKILL)
                 time.sleep(10)
         case "cycle":  # as a clip's flow cache refers to its smaller copies, and they to it
             cycle: list[Any] = [b"x" * (200 << 20)]
