@@ -79,17 +79,23 @@ class AnnotateRecipe(Config):
     """Options of `worldreel annotate`."""
 
     source: datasets.Source | None = None
-    """Options of the dataset that SOURCE names; None: videos, or the dataset's defaults."""
+    """Options for reading a public dataset, such as `sintel:FOLDER`. `worldreel tools datasets NAME` lists them. Leave
+    this null for ordinary videos, or to use the dataset's defaults."""
     cut: Cut = Cut()
     screen: Screen = Screen()
     flow: FlowChoice = Dis()
+    """The method that estimates optical flow. Choose it with `flow.kind`."""
     cameras: CamerasChoice = FlowBA()
+    """The method that estimates camera poses and intrinsics. Choose it with `cameras.kind`."""
     depth: DepthChoice = Multiview()
+    """The method that estimates depth. Choose it with `depth.kind`."""
     motion: Motion = Motion()
     caption: CaptionChoice = Off()
-    """Writes a caption for each clip that has none: `none`, `transformers` or `server`."""
+    """The model that writes a caption for each clip without one. `caption.kind` is `none`, `transformers` (a local
+    model) or `server` (an OpenAI-compatible server)."""
     embedding: EmbeddingChoice = Off()
-    """Gives each clip an embedding, for `worldreel clips --search` and to find copies: `none` or `transformers`."""
+    """The model that computes an image embedding of each clip, for `worldreel clips --search` and for finding
+    duplicates. `embedding.kind` is `none` or `transformers`."""
     store: Store = Store()
     fleet: Fleet = Fleet()
 
@@ -116,6 +122,7 @@ _ZOE_DEPTH = Transformers(model=ZOE_DEPTH.source, weights_licence=ZOE_DEPTH.lice
 _METHODS = ("flow", "cameras", "depth", "caption", "motion", "motion.objects")
 """What a user chooses by naming a built-in recipe: the methods, without their options."""
 _NETWORKS = ("flow", "depth", "motion", "caption")
+_ON_CPU = tuple(f"{part}.gpus=0" for part in _NETWORKS)
 
 ANNOTATE = {
     "embedded": AnnotateRecipe(),
@@ -154,12 +161,13 @@ def without_gpu(name: str, out: str = "", *, on_cluster: bool = False) -> list[s
     if name == "paper" or on_cluster or this_machine(with_gpus=True)["GPU"]:
         return []
     log.warning("This machine has no GPU: the networks run on its CPU, slowly.")
-    return [f"{part}.gpus=0" for part in _NETWORKS]
+    return [*_ON_CPU]
 
 
 def for_cluster_and_here(name_or_file: str, overrides: Sequence[str]) -> list[AnnotateRecipe]:
     """The recipe as a cluster runs it, and as this machine does: without a GPU, `open` has another captioner."""
-    return [annotate_recipe(name_or_file, [*options, *overrides]) for options in ([], without_gpu(name_or_file))]
+    here = _ON_CPU if name_or_file == "open" and not this_machine(with_gpus=True)["GPU"] else ()
+    return [annotate_recipe(name_or_file, [*options, *overrides]) for options in ((), here)]
 
 
 def choose_and_fetch(out: str, *, fetch: bool = True) -> tuple[AnnotateRecipe | dict[str, Any], str]:

@@ -27,11 +27,11 @@ def check(recipe: AnnotateRecipe) -> None:
     if not (parts := needed(recipe)) or (gpu := device.default()).type != "cuda":
         return
     if sum(parts.values()) > (total := torch.cuda.get_device_properties(gpu).total_memory):
-        terms = ", ".join(f"{num_bytes / 2**30:.1f} for {name}" for name, num_bytes in parts.items())
+        terms = ", ".join(f"{num_bytes / 2**30:.1f} GiB for {name}" for name, num_bytes in parts.items())
         work, key = _largest_work(recipe)
         advice = getattr(recipe, key).saves_memory if work else "choose smaller networks"
         raise InputError(
-            f"the GPU has {total / 2**30:.1f} GiB, but the recipe needs at least {sum(parts.values()) / 2**30:.1f} ({terms}); "
+            f"the GPU has {total / 2**30:.1f} GiB, but the recipe needs at least {sum(parts.values()) / 2**30:.1f} GiB ({terms}); "
             f"{advice} or set gpus=0 for one of these stages"
         )
 

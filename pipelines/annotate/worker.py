@@ -197,7 +197,7 @@ class TaskRunner:
         """List the clips of a video, except those that were removed from `out`."""
         listed = Entry(**entry)
         if (name := files.printable(listed.uri)) != listed.uri:
-            raise InputError(f"{name}: its name is not UTF-8, as every reader of the index expects; rename it")
+            raise InputError(f"{name}: its name is not UTF-8, so it cannot be stored in the dataset; rename the file")
         addresses.remember(listed.signed)
         if sha256 := listed.hash_content():
             write_source_hash(to.rpartition("/")[0], listed, sha256)

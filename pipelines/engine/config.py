@@ -9,48 +9,60 @@ from ...shared.files.buckets import PATIENCE_SECONDS
 
 
 class Fleet(Config):
-    """Workers, their limits, and when annotation stops."""
+    """The number of worker processes, their limits on time and memory, and retries. These options do not change any label."""
 
     videos_per_shard: Annotated[int, Field(ge=1)] = 64
-    """The number of videos whose clips may share a shard."""
+    """Videos are processed in batches of this size. Only clips from the same batch are stored in the same shard (tar
+    file)."""
     clips_per_shard: Annotated[int, Field(ge=1)] = 64
-    """The most clips in a shard. A video with more gets shards of its own. A shard is committed once its clips are finished."""
+    """The largest number of clips in one shard (tar file). A video with more clips than this gets its own shards."""
 
     workers: Annotated[int, Field(ge=1)] | None = None
-    """The number of processes that annotate clips. None: as many as fit and help."""
+    """The total number of worker processes that label clips, on all machines together. With null, worldreel starts as
+    many as the cores, memory and GPUs allow. If you set this on a GPU cluster, set `workers_per_gpu` too."""
     workers_per_gpu: Annotated[int, Field(ge=1)] | None = None
-    """How many workers share a GPU, and one copy of the networks on it. None: as many as the GPU's part of the machine's cores and
-    memory allows, at most 18; two if each worker must load networks of its own, and on a cluster if `workers` is set."""
+    """How many workers share each GPU. A GPU needs about four to stay busy. With null, it gets as many as the machine's
+    cores and memory allow, up to 18. However, null means two if you set `workers` on a cluster, or if the workers do
+    not share their networks."""
     share_networks: bool | None = None
-    """Whether one process holds the networks for several workers. None: the networks on a GPU. True: also those on the CPU, which
-    saves memory, but runs only one of them at a time. False: each worker loads its own."""
+    """Whether several workers use the same loaded networks, which saves memory. With null, only networks on a GPU are
+    shared. With true, networks on the CPU are shared too, but only one of them runs at a time. With false, each worker
+    loads its own networks."""
     cpu_workers: Annotated[int, Field(ge=1)] | None = None
-    """The number of further processes that cut videos and pack shards when the workers use GPUs. None: one for each free core,
-    at most four for each GPU."""
+    """The number of extra processes that only cut videos and write shards. They are started only if the recipe uses
+    GPUs. With null, each free core gets one such process, up to four per GPU."""
     cpus: Annotated[float, Field(gt=0)] | None = None
-    """The cores that each worker reserves. None: as many as its stages ask for."""
+    """The number of CPU cores that each worker reserves. With null, it is the largest `cpus` value of the recipe's
+    stages."""
     recycle_after: Annotated[int, Field(ge=1)] = 500
-    """A worker process is restarted after this many tasks, because libraries leak memory."""
+    """A worker process is restarted after this many tasks, to free memory that libraries have leaked."""
 
     clip_timeout_s: Annotated[float, Field(gt=0)] = 1800.0
-    """The time limit for annotating one clip. After it, the worker is killed and the attempt has failed."""
+    """The time limit for labeling one clip, in seconds. If it is exceeded, the worker is killed and the attempt counts
+    as failed."""
     video_timeout_s: Annotated[float, Field(gt=0)] = 3600.0
-    """How long cutting a video or packing a shard may make no progress. The whole task may take longer."""
+    """Cutting a video or writing a shard is aborted if it makes no progress for this many seconds."""
     start_timeout_s: Annotated[float, Field(gt=0)] = 900.0
-    """The time limit for a worker to load its models."""
+    """The time limit for a worker to load its networks, in seconds."""
     worker_gib: Annotated[float, Field(gt=0)] = 32.0
-    """A worker that uses more memory than this, or more than 80 % of its machine's, is killed, and the attempt has failed."""
+    """The memory limit of one worker, in GiB. A worker that exceeds this limit, or 80 % of its machine's memory, is
+    killed, and the attempt counts as failed."""
     in_flight_gib: Annotated[float, Field(gt=0)] | None = None
-    """The limit on the estimated memory of a machine's concurrent tasks. None: half of its memory. One task always runs."""
+    """The estimated memory, in GiB, that all clips in progress on one machine may use together. Further clips wait, but
+    at least one clip always runs. With null, the limit is half of the machine's memory."""
     scratch: str | None = None
-    """The folder in which finished clips wait until their shard is packed. None: OUT/artifacts, or `~/.cache/worldreel` if OUT is
-    a bucket and there is no cluster."""
+    """The folder in which labeled clips wait until they are packed into a shard. With null, it is `artifacts` in the
+    dataset folder, or `~/.cache/worldreel` if a single machine writes to a bucket."""
     scratch_gib: Annotated[float, Field(gt=0)] = 200.0
-    """No further videos are started while finished clips take more than this in the scratch folder, unless that is a bucket."""
+    """No new videos are started while the clips in the `scratch` folder take more than this many GiB. The limit does
+    not apply if that folder is in a bucket."""
 
     attempts: Annotated[int, Field(ge=1)] = 3
-    """A clip is quarantined after this many crashes, timeouts or errors. Invalid input, such as a corrupt file, is not retried."""
+    """How often a clip is tried before it is recorded as failed. This covers errors, crashes, timeouts and lack of
+    memory. Invalid input, such as a corrupt file, is not retried."""
     storage_patience_s: Annotated[float, Field(ge=0)] = PATIENCE_SECONDS
-    """How long `annotate` waits for storage that denies access or is full, busy or unreachable. Then it stops, and can resume."""
+    """For how many seconds `annotate` retries storage that is full, unreachable or denies access. It then stops, and
+    you can resume it later."""
     max_failure_share: Annotated[float, Field(gt=0, le=1)] = 0.5
-    """If more than this share of the last 50 tasks fail in the same way, `annotate` stops and names the failure."""
+    """`annotate` stops if more than this fraction of the last 50 tasks failed in the same way, because that suggests a
+    problem with the setup. With 1, it never stops for this reason."""

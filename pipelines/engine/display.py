@@ -66,7 +66,7 @@ class Display:
 
 def _describe_counts(progress: Progress) -> str:
     text = f"Labeling {progress.describe_videos()}"
-    if progress.clips_expected:
+    if progress.cut_clips or progress.is_cut:  # before that, nothing is known about the remaining videos
         about = "" if progress.is_cut else "about "
         text += f": {progress.clips_settled} of {about}{number(progress.clips_expected, 'clip')} done"
     if progress.failed:

@@ -70,7 +70,7 @@ class _Map:
         """Makes the worker available again after a failure. Returns whether its task gets another attempt."""
         rule = RULES[failure.kind]
         if failure.kind == "storage":
-            raise StorageError(f"{failure.message}; the same command resumes")
+            raise StorageError(f"{failure.message}; run the same command again to resume")
         if task is None or failure.starting:
             self._failed_starts += 1
             if self._failed_starts >= rule.starts:

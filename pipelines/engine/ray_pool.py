@@ -294,8 +294,8 @@ def check_code() -> None:
     sent = os.environ.get(_CODE_HASH)
     if sent and sent != _hash_code(_ROOT):
         raise InputError(
-            f"{_ROOT} on {socket.gethostname()}: differs from the code of this command, and is imported in its "
-            "place; update or remove it"
+            f"{_ROOT} on {socket.gethostname()}: differs from the code of this command, but the workers import "
+            "it. Update or remove that installation of worldreel."
         )
 
 

@@ -164,7 +164,7 @@ def test_curate_loosens_a_flag_and_keeps_an_exclusion_that_was_set(tmp_path: Pat
     assert selected(out)["a"]["keep"]
 
 
-def test_config_prints_the_effect_of_each_bound(tmp_path: Path) -> None:
+def test_config_prints_the_effect_of_each_threshold(tmp_path: Path) -> None:
     options = ["checks.body_size.size_error.exclude_above=null", "checks.image.nsfw.fail_above=0.5"]
     text = worldreel("config", "curate", *(f"--set={option}" for option in options))
 
@@ -174,9 +174,9 @@ def test_config_prints_the_effect_of_each_bound(tmp_path: Path) -> None:
     assert "fail_above: excludes cameras, depth" in above("rigid_flow_px")
     assert "fail_below: drops the clip" in above("rigid_flow_px")
     assert "fail_below, fail_above: drops the clip" in above("dyn_ratio")
-    assert "exclude_above: keeps the clip, and excludes depth of low confidence" in above("doubted_cover")
-    assert "note_above: only adds a reason" in above("is_focal_weak")
-    assert "lowers the clip's weight" not in worldreel("config", "curate", "--set=keep=pass")
+    assert "exclude_above: keeps the clip, and excludes its low-confidence depth" in above("doubted_cover")
+    assert "note_above: reports the clip as flagged" in above("is_focal_weak")
+    assert "training samples it less often" not in worldreel("config", "curate", "--set=keep=pass")
     (tmp_path / "my.yaml").write_text(text)
     assert recipes.curate_recipe(str(tmp_path / "my.yaml"), []) == recipes.curate_recipe("default", options)
 

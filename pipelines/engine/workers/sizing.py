@@ -130,7 +130,7 @@ def _check_fit(fit: int, cpus: float, gpus: float, per_gpu: int | None, fleet: F
             "--address of a cluster"
         )
     if fleet.workers and fleet.workers > fit:
-        advice = f"raise fleet.workers_per_gpu (now {per_gpu}) if there is the memory, " if per_gpu else ""
+        advice = f"raise fleet.workers_per_gpu (now {per_gpu}) if the machine has enough memory, " if per_gpu else ""
         raise InputError(
             f"fleet.workers is {fleet.workers}, but only {fit} fit on {available}; "
             f"{advice}lower fleet.workers, or lower fleet.cpus"

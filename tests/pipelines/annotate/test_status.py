@@ -168,8 +168,8 @@ def test_a_log_gets_a_line_when_the_progress_changes(
     monkeypatch.setattr("worldreel.pipelines.engine.display._LONG_JOB_S", -1.0)
     display = Display("out")
     for progress, doing in (
-        (Progress(videos=2), []),
-        (Progress(videos=2, clips_found=4), ["cutting film.mp4"]),
+        (Progress(videos=2, clips_found=1), []),
+        (Progress(videos=2, clips_found=2, listed_clips=2, cut_clips=4), ["cutting film.mp4"]),
         (Progress(videos=2, videos_cut=2, clips_found=4, annotated=1), ["labeling film.mp4"] * 3),
     ):
         display.update(progress, doing, 3)

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.hosts import example
 from worldreel import pipelines
 
 FOLDER = Path(pipelines.__file__).parent
@@ -48,9 +49,7 @@ def test_the_installed_torchrun_takes_the_options_of_the_training_script(tmp_pat
 
 
 @pytest.mark.parametrize("script", sorted(FOLDER.glob("slurm*.sh")), ids=lambda script: script.name)
-def test_a_script_asks_for_whole_machines_and_is_included_in_the_docs(script: Path) -> None:
+def test_a_script_asks_for_whole_machines_and_is_used_in_the_manual(script: Path) -> None:
     header = script.read_text().partition("\nset ")[0]  # sbatch reads no option after the first command
     assert {"--exclusive", "--mem=0"} <= set(" ".join(re.findall(r"^#SBATCH ([^#\n]*)", header, re.MULTILINE)).split())
-    docs = "".join(page.read_text() for page in (Path(__file__).parents[3] / "docs").glob("*.md"))
-    assert f'--8<-- "pipelines/{script.name}"' in docs
-    assert "#SBATCH" not in docs
+    assert any(f" pipelines/{script.name} " in command for command in example.read_commands(example.SLURM))
