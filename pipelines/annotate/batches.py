@@ -19,7 +19,7 @@ log = logging.getLogger(__name__)
 
 
 class OpenBatches:
-    """The batches of a dataset folder that are not committed: those of its manifest, then new ones with the source's other videos."""
+    """A dataset's uncommitted batches: those of its manifest, then new ones with the source's other videos."""
 
     def __init__(
         self, stored: Stored, listing: sources.Listing, changed: Changes, *, size: int, limit: int | None

@@ -74,7 +74,7 @@ def annotate(
     out_as_given = out
     out = files.absolute(out)
     recipe = for_source(recipe, source)
-    listing = sources.Listing(source, recipe.source)
+    listing = sources.Listing(source, recipe.source, lambda: manifest.recorded_keys(out))
     _check_before_writing(listing, out, recipe, on_cluster=address is not None)
     recipe = for_out(recipe, out)
     if not redo:

@@ -65,7 +65,7 @@ class Run:
 
 
 class Manifest:
-    """The unfinished batches of the dataset folder: first those that are recorded, then the rest of the source, which is listed on demand.
+    """A dataset's unfinished batches: first those that are recorded, then the rest of the source, which is listed on demand.
 
     Memory holds one file of the manifest at a time, and 8 bytes for each video.
     """
@@ -172,6 +172,11 @@ def estimate_bytes(entry: Entry) -> int:
 
 def batch_name(run: str, number: int) -> str:
     return f"{run}-{number:06d}"
+
+
+def recorded_keys(out: str) -> Iterator[str]:
+    """The key of each video and time range in a dataset's manifest."""
+    return (entry.key for uri in list_files(out) for _, entry in read(uri))
 
 
 def signed_addresses(out: str) -> dict[str, str]:

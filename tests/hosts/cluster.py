@@ -1,7 +1,7 @@
 """Annotates on a small cluster to which everything happens that happens to clusters: `make chaos`.
 
-The scheduler is elsewhere and works from bucket to bucket, while a worker host dies, another joins late, one loses its network for a
-moment and for a minute, the head is started anew, and at last the scheduler's own host dies and the same command resumes from another.
+The scheduler runs outside the cluster, and works from bucket to bucket. Meanwhile a worker host dies, another joins late,
+a third loses its network twice, and the head is restarted. Finally the scheduler's host dies, and the job resumes on another.
 Nothing may be lost, no clip blamed, and the bytes are those of one machine.
 
     python tests/hosts/cluster.py [VIDEOS]      # as root; exit status 0 only if all of that holds

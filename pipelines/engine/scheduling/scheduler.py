@@ -230,7 +230,8 @@ class Scheduler:
             assert self._pool is not None
             task = pending.task
             pending.began = time.monotonic()
-            self._doing[worker] = f"{_ACTIVITY[task.kind]} {pending.uri.rpartition('/')[2] or task.batch}"
+            subject = "a shard" if task.kind == "pack" else pending.uri.rpartition("/")[2] or "a video"
+            self._doing[worker] = f"{_ACTIVITY[task.kind]} {subject}"
             if task.kind == "cut":
                 self._cutting.add(pending)
             self.background.watch(self._pool.submit(worker, task), partial(self._handle, worker, pending))

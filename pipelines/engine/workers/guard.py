@@ -244,7 +244,7 @@ class Guard:
         self._held_mib = self._used_mib()
         if self._held_mib > self._max_mib:
             self._kill()
-            reason = f"{attempt.name} took more than {self._max_mib} MiB of memory, which is the limit of one worker (fleet.worker_gib)"
+            reason = f"{attempt.name} took more than {self._max_mib} MiB of memory (see fleet.worker_gib)"
             return Failure(kind="out of memory", message=reason, log=self._read_log())
         if attempt.worked_s > attempt.timeout_s:
             self._kill_with_stack()

@@ -372,7 +372,7 @@ def test_missing_captions_are_reported_unless_the_recipe_writes_them(
 ) -> None:
     run_annotate(film, tmp_path / "out", quick.recipe().changed(caption={"kind": kind}))
     said = capsys.readouterr().err
-    assert ("no video has a caption" in said) == ("`worldreel tools caption OUT`" in said) == (kind == "none")
+    assert ("No video has a caption" in said) == ("`worldreel tools caption`" in said) == (kind == "none")
 
 
 @pytest.mark.parametrize(
