@@ -3,6 +3,7 @@
 import json
 import re
 import shutil
+import socket
 from pathlib import Path
 
 import pytest
@@ -99,6 +100,28 @@ def test_networks_are_not_loaded_and_the_forecast_says_so(videos: Path, tmp_path
     assert "plus the time of the networks" in said
     assert "without the recipe's networks" in said
     assert [path.name for path in tmp_path.iterdir()] == ["in"]
+
+
+@pytest.mark.slow
+def test_the_forecast_counts_the_clusters_workers_and_does_not_need_the_cluster(
+    annotated: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with socket.socket() as not_listening:
+        not_listening.bind(("127.0.0.1", 0))
+        address = f"--address=127.0.0.1:{not_listening.getsockname()[1]}"
+        command = (
+            "annotate",
+            annotated / "videos",
+            annotated / "data",
+            address,
+            "--set=fleet.workers=null",
+            "--dry-run",
+        )
+        said = terminal_output(*command)
+    assert "with 1 worker\n" in said
+    assert "warning: The forecast does not know the size of the cluster" in said
+    monkeypatch.setattr("worldreel.pipelines.engine.ray_pool.list_machines", lambda address: [{"CPU": 16.0}] * 4)
+    assert "with 64 workers" in worldreel(*command)
 
 
 @pytest.mark.slow
