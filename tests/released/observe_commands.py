@@ -142,7 +142,7 @@ def observe_command_line(command: Any) -> dict[str, Any]:
 
 
 def main(role: str, result: str) -> None:
-    seen = {"command line": observe_command_line(typer.main.get_command(cli.app))}
+    seen = {"options": {"worldreel": observe_command_line(typer.main.get_command(cli.app))}}
     for observe in (observe_export, observe_generate, observe_remove, observe_publish, observe_cuts, observe_plugins):
         seen |= observe(role)
     Path(result).write_text(json.dumps({"code": str(Path(cli.__file__).parents[2]), "commands": seen}))

@@ -88,7 +88,7 @@ def test_a_training_resumes(release: Path, tmp_path: Path) -> None:
     worldreel("publish", run, tmp_path / "published")
     assert (tmp_path / "published" / "model_index.json").exists()
     said = worldreel("train", release / "out", run, "--recipe", recipe, "--set", "phases.0.steps=3")
-    assert "trained 3 steps" in said
+    assert "Trained 3 steps" in said
     steps = [yaml.safe_load(line)["step"] for line in (run / "metrics.jsonl").read_text().splitlines()]
     assert steps[-1] == 3
     has_other_targets = release.name in OLDER[: OLDER.index("0aa322a")]
