@@ -126,7 +126,7 @@ def test_mixture_sets_how_often(tmp_path: Path) -> None:
     assert weights["video"] == pytest.approx(weights["kubric"])
     assert clips["m0"]["weight"] == pytest.approx(clips["m1"]["weight"] / 2)
     assert clips["other"]["reasons"] == ["mixture: names no share of else"]
-    with pytest.raises(InputError, match="asks for spring, of which no clip is kept"):
+    with pytest.raises(InputError, match="asks for spring, but no clip of that dataset is kept"):
         select.curate(out, curate_recipe(ALL, ["mixture={spring: 1}"]))
 
 

@@ -145,5 +145,7 @@ def test_a_selection_keeps_its_thresholds_until_the_defaults_are_asked_for(tmp_p
         for clip_id, clip in curate(None, *options).items():
             assert any(re.fullmatch(expected[clip_id], reason) for reason in clip["reasons"]), clip_id
             assert clip["weight"] <= (0 if "-fail" in clip_id else 0.5 if "-flag" in clip_id else 1), clip_id
-        assert yaml.safe_load((tmp_path / "selection.yaml").read_text())["checks"] == stored["checks"]
+        saved = yaml.safe_load((tmp_path / "selection.yaml").read_text())["checks"]
+        for check, scores in stored["checks"].items():
+            assert {score: saved[check][score] for score in scores} == scores
     assert curate("default")["upscale-flag_above"]["weight"] == 1

@@ -1,12 +1,17 @@
 """Every reader of a clip reports the same origin of its scale."""
 
+import json
+import shutil
+import sys
 from dataclasses import replace
 from pathlib import Path
 
+import numpy as np
 import pytest
 
 import worldreel
 from tests.support import scene
+from worldreel.annotate.drivers import protocol
 from worldreel.curate import select
 from worldreel.curate.config import CurateRecipe
 from worldreel.shared import scale, shards
@@ -50,3 +55,21 @@ def test_all_readers_agree(depth: str, cameras: str, scores: dict[str, float], e
     assert worldreel.decode(".json", members["json"])["scale_source"] == expected
     assert scale.source_of_row(row) == expected
     assert b"meters_from" not in shards.encode(whole, shards.Store())["json"]
+
+
+@pytest.mark.slow
+def test_the_meters_of_an_external_model_are_a_guess(tmp_path: Path) -> None:
+    truth = scene.tiny("lateral")
+    cameras = {"world_from_cam": truth.cameras.world_from_cam, "intrinsics": truth.cameras.intrinsics}
+    np.savez(tmp_path / "labels.npz", z=truth.depth.z, metric=True, **cameras)
+    script = tmp_path / "mine.py"
+    script.write_text(
+        "import shutil, sys, protocol\n"
+        "def annotate(model, request): shutil.copy(sys.argv[1], request['out'])\n"
+        "protocol.serve(lambda: None, annotate)\n"
+    )
+    shutil.copy(protocol.__file__, tmp_path)
+    model = {"kind": "external", "command": [sys.executable, str(script), str(tmp_path / "labels.npz")]}
+    (clip,) = worldreel.label(truth.rgb, recipe="embedded", options=[f"cameras={json.dumps(model)}"])
+    assert clip.depth.metric
+    assert clip.depth.scale_source == clip.cameras.scale_source == "network"

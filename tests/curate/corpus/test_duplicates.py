@@ -273,4 +273,4 @@ def test_clips_that_cannot_be_read_are_no_duplicates(tmp_path: Path, caplog: pyt
     tar = tmp_path / "shards" / "a.tar"
     tar.write_bytes(bytes(tar.stat().st_size))
     assert dropped(out) == {}
-    assert "2 clips may be copies, but stay because they cannot be read" in caplog.text
+    assert "Could not check 2 unreadable clips for duplicates" in caplog.text

@@ -93,7 +93,7 @@ def test_a_pattern_groups_the_parts_of_a_recording(tmp_path: Path, caplog: pytes
     assert later.items() >= grouped.items()
     assert len({(name.partition("_")[0], split) for name, split in later.items()}) == 21
     assert len(set(later.values())) == 3
-    for pattern, said in (("take", "matches no video's path"), ("(", "no regular expression")):
+    for pattern, said in (("take", "matches no video's path"), ("(", "not a valid regular expression")):
         with pytest.raises(InputError, match=said):
             splits(tmp_path, parts(1, "/a"), f"splits.group={pattern}")
 

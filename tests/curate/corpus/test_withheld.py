@@ -72,7 +72,7 @@ def test_a_dropped_clip_takes_trimmed_and_marked_duplicates_along(
     assert "Also dropped 3 clips" in caplog.text
     assert selected(str(tmp_path))["marked-0"]["reasons"] == ["dropped: shows footage of original-0"]
     assert used(tmp_path, **{"original-0": "drop", "marked-0": "keep"}) == {"other-0", "marked-0"}
-    assert "1 clip used, but sharing footage" in caplog.text
+    assert "Kept 1 clip with the same footage" in caplog.text
 
 
 @pytest.mark.slow
@@ -94,7 +94,7 @@ def test_the_duplicate_of_a_clip_with_a_refused_licence_is_reported(
 ) -> None:
     out = write(tmp_path, [row("closed", phash=1, licence="CC-BY-NC-4.0"), row("repost", phash=1)])
     assert used(out, "licences.commercial_ok=true") == {"repost"}
-    assert "such as repost with closed" in caplog.text
+    assert "such as repost (matches closed)" in caplog.text
 
 
 def test_the_duplicate_of_a_removed_clip_stays_out_until_that_returns(

@@ -114,7 +114,7 @@ def test_damaged_clips_cost_their_previews(out: str, tmp_path: Path, capsys: pyt
         tar.write(bytes([byte ^ 255]))
     (tmp_path / "shards" / "a-000001.tar").write_bytes(b"")
     assert curation.curate(str(tmp_path), ALL).kept == 3
-    assert "lacks previews of 3 of its clips: " in capsys.readouterr().err
+    assert "lacks previews of 3 clips that could not be read" in capsys.readouterr().err
     page = Path(tmp_path, "report", "index.html").read_text()
     assert page.count("<video") == 1
     assert re.search(rf"cannot be read: [^<]*a-000000.tar: clip {whole['clip_id']}: flow.forward.\w+ is corrupt", page)
@@ -145,7 +145,7 @@ def test_explain_names_every_verdict(out: str, capsys: pytest.CaptureFixture[str
     text = capsys.readouterr().out
     assert "scale_drift: fail" in text
     assert "flow_cycle: pass" in text
-    assert "    Standard deviation over frames of the log scale" in text
+    assert "    The standard deviation of the depth's log scale" in text
     assert "not judged: not measured" not in text
     assert "image: not measured" in text
     assert "selection: fail, not kept" in text
@@ -160,7 +160,7 @@ def test_explain_names_every_verdict(out: str, capsys: pytest.CaptureFixture[str
 
 @pytest.mark.slow
 def test_a_run_of_which_nothing_is_kept_fails_and_has_its_page(out: str) -> None:
-    with pytest.raises(InputError, match=r"none of \d+ annotated clips is kept; .*index\.html says why"):
+    with pytest.raises(InputError, match=r"none of \d+ annotated clips is kept. Open .*index\.html to see why"):
         curation.curate(out, curate_recipe(ALL, ["min_frames=1000", "report.previews=0"]))
     assert "min_frames" in Path(out, "report", "index.html").read_text()
     assert curation.curate(out, curate_recipe(ALL, ["min_frames=1000"]), dry_run=True).kept == 0

@@ -159,7 +159,7 @@ def test_an_edit_is_reported_and_never_undone(
     selection.check_current(out)
     assert "was edited" in caplog.text
     assert ("dropped its pixel filter" in caplog.text) == (program == "pandas")
-    with pytest.raises(InputError, match="would undo that"):
+    with pytest.raises(InputError, match="would overwrite the edit"):
         curate(out)
     with pytest.raises(InputError, match="copy it"):
         curate(out, f"keep_list={file}")
@@ -188,7 +188,7 @@ def test_an_edit_is_noticed_whatever_it_does_to_the_metadata(
     table = table.set_column(table.column_names.index(column), column, values)
     parquet.write_table(restore(table, parquet.read_metadata(file).metadata), file, compression="zstd")
     for _ in range(2):
-        with pytest.raises(InputError, match="would undo that"):
+        with pytest.raises(InputError, match="would overwrite the edit"):
             curate(out)
         selection.drop_clips(out, ["other"])
     selection.check_current(out)
