@@ -1,11 +1,11 @@
-"""Generates a clip for each prompt, with its page in 3-D: python examples/generate_and_view.py IMAGE OUT PROMPT..."""
+"""Generates a clip for each prompt, with a 3-D view: python examples/generate_and_view.py IMAGE OUT PROMPT..."""
 
 import sys
 
 import worldreel
 
 image, out, *prompts = sys.argv[1:]
-# this uses the small model that ships; pass run="FOLDER" for your own
+# This uses the small included model. Pass run="FOLDER" to use your own.
 clips = worldreel.generate([(image, prompt) for prompt in prompts], out, pages=True)
 
 for number, clip in enumerate(clips):

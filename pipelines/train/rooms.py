@@ -1,4 +1,4 @@
-"""Rendered training data: `worldreel train rooms:4000 RUN` first renders 4000 rooms into RUN/data, at its size."""
+"""Synthetic training data: `worldreel train rooms:4000 run` first renders 4000 rooms into run/data, at the training size."""
 
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -30,12 +30,12 @@ _KEPT = {"keep": True, "weight": 1.0, "outcome": "pass", "reasons": []}
 
 @dataclass(frozen=True, kw_only=True)
 class Source:
-    """Clips that are rendered from their numbers."""
+    """A kind of synthetic clip. Each clip is determined by its number."""
 
     noun: str
     """What one clip is called. Its ID is this word and its number."""
     folder: str
-    """The folder of RUN that the clips are rendered into."""
+    """The subfolder of the run folder that the clips are rendered into."""
     clip: Callable[..., AnnotatedClip]
     """Takes a number, and `frames`, `height` and `width`."""
 
@@ -64,7 +64,7 @@ def source_of(out: str) -> Source | None:
 
 
 def prepare_data(out: str, folder: AnyPath, size: Size, *, held_out: int = 0) -> str:
-    """The annotated folder to train on: `out` itself or, for `rooms:4000`, `folder`/data with 4000 rooms rendered there."""
+    """The dataset folder to train on: `out` itself or, for `rooms:4000`, `folder`/data with 4000 rooms rendered there."""
     source = source_of(out)
     if source is None:
         return out
@@ -82,7 +82,7 @@ def planned(out: str, folder: AnyPath, size: Size) -> pa.Table | None:
 
 
 def render(numbers: str, out: AnyPath, size: Size = SMALL, *, held_out: int = 0, source: Source = ROOMS) -> str:
-    """Writes clips (COUNT or FIRST-LAST) as an annotated folder with all of them selected. Finished shards are kept.
+    """Writes clips (COUNT or FIRST-LAST) as a dataset folder with all of them selected. Finished shards are kept.
 
     The first `held_out` clips of `HELD_OUT` are added as the test split. Of several ranks, one renders and the others wait.
     """
@@ -100,7 +100,7 @@ def render(numbers: str, out: AnyPath, size: Size = SMALL, *, held_out: int = 0,
     rows = (row for batch in iter_selection(str(out), [*columns, "split"]) for row in batch)
     rendered = {tuple(row[name] for name in columns) for row in rows if row["split"] == "train"}
     if rendered != {(source.clip_id(number), size.frames, size.height, size.width) for number in for_training}:
-        advice = "use a new folder, or annotate these into an OUT"
+        advice = "use a new run folder, or make a dataset of the new clips with `worldreel annotate`"
         raise InputError(
             f"{out}: holds {len(rendered)} other {source.name} than {source.name}:{numbers} at {size}; {advice}"
         )

@@ -138,7 +138,7 @@ def test_rotations_between_key_frames_take_the_shorter_arc():
 @pytest.mark.parametrize(
     ("shape", "expected"), [((96, 64), (17, 96, 64)), ((90, 160), (17, 64, 96)), ((50, 50), (9, 64, 64))]
 )
-def test_a_picture_gets_the_trained_size_of_its_shape(shape, expected):
+def test_an_image_gets_the_trained_size_of_its_shape(shape, expected):
     """Upright images stay upright; of two lengths the longer one is made."""
     sizes = [(17, 96, 64), (9, 64, 96), (17, 64, 96), (9, 64, 64)]
     recipe = TINY.changed(sizes=[{"frames": t, "height": h, "width": w} for t, h, w in sizes])

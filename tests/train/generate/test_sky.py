@@ -17,7 +17,7 @@ from worldreel.train.models import parts
 
 
 @pytest.fixture(scope="module")
-def taught():
+def fitted():
     """A model whose decoder has seen one clip with sky, and the latents of that clip."""
     models = parts.build(ModelConfig())
     batch = unreliable.batch(unreliable.make().clip)
@@ -32,8 +32,8 @@ def taught():
 
 @pytest.mark.parametrize("warp", [False, True])
 @torch.no_grad()
-def test_a_generated_clip_marks_the_sky_that_was_taught(taught, warp):
-    models, z0 = taught
+def test_a_generated_clip_marks_the_sky_that_it_was_trained_on(fitted, warp):
+    models, z0 = fitted
     models = replace(models, config=models.config.changed(warp=warp))
     clip = sampling.decode(models, z0, torch.zeros(48, 64, 3), "", sampling.Sampler())
     sky = clip.motion.sky

@@ -1,4 +1,4 @@
-"""A law: if the networks give the ground truth, exactly or with slight noise, every generated frame has true labels.
+"""A property test: if the networks give the ground truth, exactly or with slight noise, every generated frame has true labels.
 
 The expected labels come from ray casting, which shares no code with generation.
 """
