@@ -1,4 +1,4 @@
-"""The motion that the shipped decoder reads from the labels of a filmed clip. It was trained on rendered clips only."""
+"""The motion that the included decoder reads from the labels of a real clip. It was trained on synthetic clips only."""
 
 from pathlib import Path
 
@@ -31,12 +31,8 @@ def read_motion(root: Path, clip_id: str) -> Motion | None:
     predicted = [models.dpt(stages.clean(models, window)) for window in windows]
     rows = []
     for index in sorted({len(windows) * (2 * part + 1) // (2 * NUM_SHOWN) for part in range(NUM_SHOWN)}):
-        title = f"from frame {index * (size.frames - 1)}: labels above the shipped decoder's predictions"
+        title = f"from frame {index * (size.frames - 1)}: labels above the included decoder's predictions"
         rows.append(sheet.row(title, predictions.draw(windows[index], predicted[index], models.config.latent)))
     sheet.write(root / MOTION, rows)
-    errors = motion.measure_motion(predicted, windows)
-    return Motion(
-        rotation_deg=errors.rotation_deg,
-        true_rotation_deg=errors.true_rotation_deg,
-        scene_flow=errors.relative().get("scene_flow"),
-    )
+    errors = motion.measure_motion(predicted, windows).relative()
+    return Motion(rotation=errors.get("rotation"), scene_flow=errors.get("scene_flow"))

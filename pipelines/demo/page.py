@@ -1,4 +1,4 @@
-"""The page that leads through the results of the demo. It exists from the first labeled clip on, and fills while it is open."""
+"""The page that leads through the results of the demo. It exists from the first labeled clip on, and updates while it is open."""
 
 import json
 from collections.abc import Sequence
@@ -10,6 +10,7 @@ import jinja2
 from ...curate.report.clip_page import pages
 from ...curate.report.gallery import Card
 from ...shared import files
+from . import footage
 
 INDEX = "index.html"
 ROOM = "generated"
@@ -34,12 +35,19 @@ class Training:
 
 @dataclass(frozen=True, kw_only=True)
 class Motion:
-    """The errors of the shipped decoder on a filmed clip, against its labels."""
+    """The errors of the included decoder on a real clip, measured against the clip's labels."""
 
-    rotation_deg: float
-    true_rotation_deg: float
+    rotation: float | None
+    """The error as a share of the camera's rotation; None if the camera does not turn."""
     scene_flow: float | None
     """The error as a share of the objects' motion; None if nothing moves."""
+
+
+def describe_clip(card: Card) -> str:
+    """Says what a clip shows."""
+    if Path(card.source).name == footage.DUPLICATE:
+        return "A compressed excerpt of the lawn video, which the demo adds to show a duplicate"
+    return card.caption or card.clip_id
 
 
 @dataclass(kw_only=True)
@@ -60,8 +68,15 @@ class Page:
     def write(self) -> None:
         """Writes the page, which shows and links the other results below `root`."""
         has_room = (self.root / ROOM / INDEX).exists()
+        traveling = next((card for card in self.cards if card.caption == footage.TRAVELING.caption), None)
         html = _pages.get_template(INDEX).render(
-            vars(self), has_room=has_room, motion_image=MOTION, paths_image=PATHS, update=UPDATE
+            vars(self),
+            has_room=has_room,
+            traveling=traveling,
+            describe_clip=describe_clip,
+            motion_image=MOTION,
+            paths_image=PATHS,
+            update=UPDATE,
         )
         files.write_whole(str(self.path), html.encode())
         files.write_whole(str(self.root / UPDATE), f"update({json.dumps(html)});\n".encode())

@@ -1,4 +1,4 @@
-"""One image of a held-out room along two camera paths, by the model that ships."""
+"""Generates two videos from one image of a held-out room, each along another camera path."""
 
 from pathlib import Path
 
@@ -27,9 +27,7 @@ def generate_room(root: Path) -> None:
         clip = make(true.rgb[0], true.caption, request)
         pairs.append((clip, true))
         columns = [sheet.column(f"frame {t}", clip.rgb[t], true.rgb[t]) for t in range(0, size.frames, KEY_STRIDE)]
-        rows.append(
-            sheet.row(f"path {number}: generated frames above the room that is rendered along that path", columns)
-        )
+        rows.append(sheet.row(f"path {number}: generated frames above the ground truth", columns))
     sheet.write(root / PATHS, rows)
     clip, true = pairs[0]
     viewer.show(clip, str(root / ROOM), truth=true)

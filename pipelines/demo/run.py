@@ -1,14 +1,11 @@
-"""Annotates, curates and trains on three filmed clips, without a GPU, and generates a synthetic room."""
+"""Annotates, curates and trains on a few real clips, without a GPU, and generates a synthetic room."""
 
 import contextlib
-import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-
-from rich.console import Console
 
 from ...annotate.depth.multiview import Multiview
 from ...curate import select
@@ -16,14 +13,15 @@ from ...curate.report import gallery
 from ...shared import output
 from ...shared.errors import InputError
 from ...shared.output import kinds
-from ...shared.process import terminal
+from ...shared.process import messages
 from ...shared.shards import selection
 from .. import recipes
+from ..annotate import overview
 from ..annotate.run import annotate
 from ..curate.run import report
 from ..export import viewer
 from . import footage, training
-from .page import INDEX, MOTION, PATHS, UPDATE, Page, Training
+from .page import INDEX, MOTION, PATHS, UPDATE, Page, Training, describe_clip
 
 POLL_S = 1.0
 """How often the demo looks for its first labeled clip."""
@@ -36,44 +34,52 @@ def run_demo(folder: str) -> None:
     run = root / training.FOLDER
     log = root / "log.txt"
     with (
-        output.write(folder, kinds.DEMO, working=("videos.csv", log.name, INDEX, MOTION, PATHS, UPDATE)),
+        output.write(
+            folder, kinds.DEMO, working=(footage.LIST, footage.DUPLICATE, log.name, INDEX, MOTION, PATHS, UPDATE)
+        ),
         training.prepared(root / "data", run, log) as trainer,
     ):
         page = _annotate(root, log)
         page.cards = _curate(root, log, when_selected=trainer.begin)
         page.write()
-        print("3/4 train: a tiny decoder learns the geometry and motion of these clips, in the background")
+        messages.result("Step 3 of 4, train: fitting a small geometry decoder to the labels, in the background")
         _show_motion(page)
         _generate_room(root, log)
         page.write()
-        print("Waiting for the training to end.", flush=True)
+        messages.result("Waiting for the training to finish")
         trainer.wait()
         page.training = _describe_training(run)
         page.is_finished = True
         page.write()
-    print(terminal.plain(f"Done in {time.monotonic() - started:.0f} s. Open {page.path}"))
+    messages.result(f"Finished the demo in {messages.duration(time.monotonic() - started)}.")
+    messages.next_step(
+        f"open {page.path} in a browser, then label your own video with {messages.command('annotate', 'video.mp4', 'out')}"
+    )
 
 
 def _annotate(root: Path, log: Path) -> Page:
-    """Labels the footage. The page is written, and named in the terminal, as soon as one clip has its labels."""
+    """Labels the footage. As soon as one clip has its labels, the page is written and its path is printed."""
     data = str(root / "data")
-    videos = root / "videos.csv"
+    videos = root / footage.LIST
+    messages.result("Step 1 of 4, annotate: estimating the depth, cameras and motion of short real videos")
     footage.write_list(videos)
     chosen, why = recipes.choose_and_fetch(data)
     recipe = recipes.annotate_recipe(chosen, [])
-    print(why)
+    overview.announce(recipe, "auto", data)
+    if why:
+        messages.warning(why)
     page = Page(root=root, has_depth_network=not isinstance(recipe.depth, Multiview))
-    progress = Console(file=sys.stderr) if sys.stderr.isatty() else None
-    console = progress or Console(file=sys.stdout)  # only its own console can print beside a progress display
 
     def show_first_clip() -> None:
-        viewer.look(data, None, str(root / "look"))
+        _, clip = viewer.find_clip(data, None)
+        viewer.show(clip, str(root / "look"))
         page.write()
-        console.out(terminal.plain(f"    Open {page.path} now: it shows a clip in 3-D, and fills as the demo goes on."))
+        messages.result(f"You can open {page.path} now. It shows the first clip in 3-D, and updates as the demo runs.")
 
-    title = f"1/4 annotate: depth, cameras, flow and masks of {len(footage.SHOTS)} filmed clips"
-    with _step(title, log), _as_soon_as_possible(show_first_clip):
-        print(annotate(str(videos), data, recipe, console=progress))
+    with _as_soon_as_possible(show_first_clip):
+        summary = annotate(str(videos), data, recipe)
+    with _step(str(summary), log):
+        summary.report()
     return page
 
 
@@ -102,46 +108,49 @@ def _as_soon_as_possible(action: Callable[[], None]) -> Iterator[None]:
 def _curate(root: Path, log: Path, when_selected: Callable[[], None]) -> list[gallery.Card]:
     data = str(root / "data")
     recipe = recipes.curate_recipe("default", [])
-    with _step("2/4 curate: which labels can be trusted", log):
+    with _step("Step 2 of 4, curate: checking which clips and labels are reliable enough for training", log):
         summary = select.curate(data, recipe)
         when_selected()
         report(data, summary, recipe)
         with selection.write(data) as target:
             cards = sorted(gallery.cards(target, recipe), key=_showing_order)
         viewer.look(data, cards[0].clip_id, str(root / "look"))
+    rows = []
     for card in cards:
-        print(terminal.plain(f"    {card.verdict}: {card.caption or card.clip_id}"))
+        rows.append((card.verdict, describe_clip(card)))
+        rows += [("", f"Reason: {reason}") for reason in list(card.reasons)[:1]]
+    messages.result(*messages.table(rows))
     return cards
 
 
-def _showing_order(card: gallery.Card) -> tuple[bool, bool, bool]:
-    """The sort key that puts the page's opening clip first: the people in the park, unless another clip has better labels."""
-    return not card.keep, not card.labels, card.caption != footage.SHOTS[0].caption
+def _showing_order(card: gallery.Card) -> tuple[bool, bool, int]:
+    """Sorts kept clips first, and otherwise in the order of the shots. The page opens with the first clip."""
+    captions = [*(shot.caption for shot in footage.SHOTS), card.caption]
+    return not card.keep, not card.labels, captions.index(card.caption)
 
 
 def _show_motion(page: Page) -> None:
-    from . import motion  # it takes seconds, for which the first clip must not wait
+    from . import motion  # a slow import, which must not delay the first clip
 
     page.motion = motion.read_motion(page.root, page.cards[0].clip_id)
     page.write()
 
 
 def _generate_room(root: Path, log: Path) -> None:
-    with _step("4/4 generate: a synthetic room along two camera paths, by the model that ships with worldreel", log):
-        from . import room  # it takes seconds, for which the first clip must not wait
+    with _step("Step 4 of 4, generate: making two videos of a synthetic room with the included model", log):
+        from . import room  # a slow import, which must not delay the first clip
 
         room.generate_room(root)
 
 
 def _describe_training(run: Path) -> Training:
-    # These imports take seconds, for which the first clip must not wait.
+    # These imports are slow, and must not delay the first clip.
     from ...train.run.checkpoint import record
     from ...train.run.monitoring import predictions
 
     done = record.of_model(run / "model")
     outputs = done.outputs if done else []
-    for line in outputs:
-        print(f"    {line}")
+    messages.result(*outputs)
     return Training(
         num_steps=sum(phase.steps for phase in training.recipe().phases),
         outputs=outputs,
@@ -152,8 +161,8 @@ def _describe_training(run: Path) -> Training:
 @contextlib.contextmanager
 def _step(title: str, log: Path) -> Iterator[None]:
     """Prints the title, and appends what the step itself prints to the log."""
-    print(title, flush=True)
+    messages.result(title)
     with log.open("a", encoding="utf-8", buffering=1) as file:
-        print(f"\n{title}", file=file)
+        file.write(f"\n{title}\n")
         with contextlib.redirect_stdout(file), contextlib.redirect_stderr(file):
             yield

@@ -14,7 +14,7 @@ from .. import recipes
 
 FOLDER = "run"
 OPTIONS = ("splits=[train,validation,test]", "model.text.length=96", "logging.bar=false")
-"""Trains on all three clips, whichever split their paths fall into. The longer text spares a warning about their captions."""
+"""Trains on all clips, whichever split they fall into. The text length is raised so that no caption is truncated."""
 NICENESS = 10
 """The process imports the trainer while clips are labeled, and must not delay the first of them."""
 
@@ -39,7 +39,7 @@ class Trainer:
     def wait(self) -> None:
         """Raises InputError if the training has failed."""
         if status := self._process.wait():
-            raise InputError(f"the training ended with the status {status}; {self._log} says why")
+            raise InputError(f"The demo's training failed with exit status {status}; {self._log} says why.")
 
 
 @contextlib.contextmanager

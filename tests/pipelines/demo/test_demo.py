@@ -24,13 +24,34 @@ from worldreel.shared.errors import InputError
 
 
 def test_a_missing_video_names_the_command_that_installs_it() -> None:
-    with pytest.raises(InputError, match=r"pip install --no-deps sports2d=="):
-        replace(footage.PARK, module="not_installed").locate()
+    with pytest.raises(InputError, match=r"pip install --no-deps not-installed=="):
+        replace(footage.PARK, requirement="not-installed==1").locate()
 
 
 def test_the_makefile_installs_the_packages_of_all_shots() -> None:
     makefile = (Path(__file__).parents[3] / "Makefile").read_text()
     assert all(one.video.requirement in makefile for one in footage.SHOTS)
+
+
+@pytest.mark.slow
+def test_the_list_has_a_duplicate_and_goes_on_without_a_missing_video(tmp_path: Path, monkeypatch, caplog) -> None:
+    missing = replace(footage.TRAVELING, video=replace(footage.CITY, requirement="not-installed==1"))
+    monkeypatch.setattr(footage, "SHOTS", (footage.PEOPLE, missing))
+    footage.write_list(tmp_path / "videos.csv")
+    videos = [tmp_path / line.partition(",")[0] for line in (tmp_path / "videos.csv").read_text().splitlines()[1:]]
+    assert [path.name for path in videos if path.is_file()] == ["demo.mp4", "reupload.mp4"]
+    assert "pip install --no-deps not-installed==1" in caplog.text
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("turns", [False, True])
+def test_a_fixed_camera_is_a_baseline_only_if_the_real_camera_turns(tmp_path: Path, turns: bool) -> None:
+    clip = scene.tiny("orbit")
+    if not turns:
+        clip = clip.with_(cameras=replace(clip.cameras, world_from_cam=np.tile(np.eye(4), (len(clip.rgb), 1, 1))))
+    shot.store([clip], tmp_path / "data")
+    html = read(Page(root=tmp_path, has_depth_network=True, motion=motion.read_motion(tmp_path, clip.id)))
+    assert ("a fixed" in html) == turns
 
 
 def read(page: Page) -> str:
@@ -69,20 +90,21 @@ def test_the_page_shows_the_shipped_decoder_beside_the_labels(tmp_path: Path) ->
 
 
 @pytest.mark.slow
-def test_the_page_is_named_while_annotate_still_works(
+def test_the_page_is_announced_while_annotate_still_works(
     annotated: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    is_named = threading.Event()
+    is_announced = threading.Event()
 
     class Terminal(io.StringIO):
         def write(self, text: str) -> int:
             if str(tmp_path / "index.html") in text:
-                is_named.set()
+                is_announced.set()
             return super().write(text)
 
-    def annotate_and_wait(*arguments: object, **options: object) -> None:
-        annotate(*arguments, **options, inline=True)
-        assert is_named.wait(120)
+    def annotate_and_wait(*arguments: object, **options: object) -> object:
+        summary = annotate(*arguments, **options, inline=True)
+        assert is_announced.wait(120)
+        return summary
 
     recipe = recipes.annotate_recipe("embedded", [option.removeprefix("--set=") for option in (*SMALL, KNOWN_FOCAL)])
     monkeypatch.setattr(recipes, "choose_and_fetch", lambda out: (recipe, ""))
