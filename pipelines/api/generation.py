@@ -14,7 +14,7 @@ from ...train.config.inputs import registered_conditions
 from ...train.generate.sampling import Sampler
 from ..export import viewer
 from ..train import generate as command
-from ..train import test_sets
+from ..train import lists, test_sets
 
 PathLike = str | os.PathLike[str]
 
@@ -30,22 +30,38 @@ def generate(
     pages: bool = False,
     **options: Any,
 ) -> Iterator[AnnotatedClip]:
-    """Generates clips into `out` as `worldreel generate` does. When all are written, it returns an iterator that reads them.
+    """Generates clips into the folder `out`, as `worldreel generate` does, and returns an iterator over the finished clips.
 
-    `inputs` is what `--list` takes, or pairs of an image (a file, or uint8 RGB) and a prompt. Without `run` the shipped model is
-    used. `pages` also writes the 3-D page of each clip to `out`/0, `out`/1, ... The `options` are `seed`, `steps`, `guidance`,
-    `negative_prompt`, `fps`, `method`, `gate_scene_flow`, `match_objects` and `render`. An option with the name of a condition,
-    such as `camera`, holds for all inputs that do not give it themselves.
+    `inputs` is a table of images and prompts, a curated dataset folder, or a list of (image, prompt) pairs. In a pair, the
+    image is a file name or a uint8 RGB array. For a dataset folder, `test_set` chooses `"general"` or `"complex"`.
+
+    `run` is a run folder or a model. By default, the small model that is included with worldreel is used. `step` selects a
+    checkpoint of the run, and `frames` sets the length of the videos. With `pages=True`, a 3-D view of each clip is written to
+    the subfolders `0`, `1`, ... of `out`.
+
+    The keywords `seed`, `steps`, `guidance`, `negative_prompt`, `fps`, `match_objects`, `render`, `camera` and `camera_scale`
+    work like the command's options with the same names. `method` is the option `--sampler`, and `gate_scene_flow` is `--gate`.
+    A plug-in's condition is passed as a keyword with the condition's name.
     """
     if isinstance(inputs, str | os.PathLike):
         items = test_sets.read(os.fspath(inputs), test_set)
     else:
-        items = [test_sets.Item(read_image=partial(_read, image), prompt=prompt) for image, prompt in inputs]
+        items = [lists.Item(read_image=partial(_read, image), prompt=prompt) for image, prompt in inputs]
     given = {name: options.pop(name, None) for name in registered_conditions()}
     texts = {name: str(value) for name, value in given.items() if value is not None}
+    scale = options.pop(lists.CAMERA_SCALE, None)
     out = os.fspath(out)
     run = None if run is None else os.fspath(run)
-    ids = command.generate(run, out, items, Sampler(**options), step=step, frames=frames, conditions=texts)
+    ids = command.generate(
+        run,
+        out,
+        items,
+        Sampler(**options),
+        step=step,
+        frames=frames,
+        conditions=texts,
+        camera_scale=1.0 if scale is None else scale,
+    )
     for number, clip in enumerate(command.read(out, ids) if pages and command.is_first_rank() else ()):
         viewer.show(clip, f"{out}/{number}")
     return command.read(out, ids)

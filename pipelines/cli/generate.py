@@ -1,11 +1,12 @@
 """The commands that run a model: `generate` and `demo`."""
 
+from contextlib import nullcontext
 from typing import Annotated, Literal
 
 import typer
 
-from ...shared.process import terminal
-from .common import LOCAL, RESULTS, app
+from ...shared.process import messages, terminal
+from .common import LOCAL, RESULTS, Verbose, app
 
 
 @app.command(rich_help_panel=RESULTS)
@@ -14,81 +15,122 @@ def generate(
         list[str],
         typer.Argument(
             metavar="[RUN] OUT",
-            help="The folder of a training run, or USER/NAME on the hub (default: the small model that ships), and the folder to "
-            "write.",
+            help="RUN is a run folder, a model folder, or USER/NAME on the Hugging Face Hub. Without RUN, the small included "
+            "model is used. OUT is the folder that the videos are written to.",
         ),
     ],
-    image: Annotated[str | None, LOCAL, typer.Option(help="The image that the video starts with.")] = None,
-    prompt: Annotated[str, typer.Option(help="What happens in the video.")] = "",
+    image: Annotated[
+        str | None, LOCAL, typer.Option(metavar="FILE", help="The image that the video starts with.")
+    ] = None,
+    prompt: Annotated[str, typer.Option(help="A description of what happens in the video.")] = "",
     camera: Annotated[
         str | None,
         typer.Option(
-            metavar="PATH",
+            metavar="FILE",
             help="The path that the camera follows: a RealEstate10K pose file, or an npz that `worldreel export` wrote.",
         ),
     ] = None,
+    camera_scale: Annotated[
+        float,
+        typer.Option(
+            metavar="FACTOR",
+            help="Multiply the translations of the camera path by this factor. Rotations do not change. With 0, the camera "
+            "only rotates.",
+        ),
+    ] = 1.0,
     table: Annotated[
         str | None,
         typer.Option(
             "--list",
-            help="Instead of one image: a table with the columns image, prompt and perhaps camera, or a curated OUT.",
+            metavar="FILE",
+            help="Generate one video for each row of this table, which has the columns image and prompt, and optionally name, "
+            "camera and camera_scale. Pass a curated dataset folder instead to generate its test set.",
         ),
     ] = None,
     test_set: Annotated[
         Literal["general", "complex"] | None,
-        typer.Option(help="The test set of the OUT that --list names. Default: general."),
+        typer.Option(
+            help="Which test set to generate if --list is a dataset folder: a random sample of its validation clips (general, "
+            "the default), or those with the most motion (complex)."
+        ),
     ] = None,
     negative_prompt: Annotated[
-        str | None, typer.Option(help="What guidance leads away from. Default: that of the base model.")
+        str | None, typer.Option(help="What the video should not show. Default: the base model's negative prompt.")
     ] = None,
     then: Annotated[
-        list[str] | None, typer.Option(help="What happens next, in further frames (experimental). Can be repeated.")
+        list[str] | None,
+        typer.Option(
+            help="Extend the video with further frames that follow this prompt (experimental). May be repeated."
+        ),
     ] = None,
     step: Annotated[
         int | None,
-        typer.Option(min=1, help="Use the checkpoint of this step. Default: the finished model, or the newest."),
+        typer.Option(
+            min=1,
+            help="Use the checkpoint of this training step. Default: the finished model, or else the newest checkpoint.",
+        ),
     ] = None,
-    seed: Annotated[int, typer.Option(help="The same seed gives the same video.")] = 0,
+    seed: Annotated[int, typer.Option(help="The random seed. The same seed gives the same video.")] = 0,
     steps: Annotated[
-        int | None, typer.Option(min=1, help="The number of denoising steps. Default: the model's own.")
+        int | None, typer.Option(min=1, help="The number of denoising steps. Default: the value stored with the model.")
     ] = None,
     sampler: Annotated[
         Literal["ddim", "dpm"] | None,
-        typer.Option(help="ddim is deterministic; dpm adds noise at every step. Default: the base model's scheduler."),
+        typer.Option(
+            help="The diffusion sampler: ddim (deterministic) or dpm (stochastic). Default: the base model's scheduler."
+        ),
     ] = None,
     guidance: Annotated[
         float | None,
-        typer.Option(min=1.0, help="The scale of classifier-free guidance; 1 turns it off. Default: the model's own."),
+        typer.Option(
+            min=1.0,
+            help="The scale of classifier-free guidance; 1 turns it off. Default: the value stored with the model.",
+        ),
     ] = None,
     frames: Annotated[
         int | None,
-        typer.Option(help="The number of frames, 4N + 1. More than the model was trained on is experimental."),
+        typer.Option(
+            help="The length of the video in frames: 5, 9, 13, and so on. Default: the length that the model was trained on. "
+            "Longer videos are experimental."
+        ),
     ] = None,
     fps: Annotated[
         float | None,
         typer.Option(
-            min=1.0, help="The frame rate to ask the model for and to write. Default: that of most training clips."
+            min=1.0,
+            help="The video's frame rate, which the model is told in the prompt. Default: the rate of most training clips.",
         ),
     ] = None,
     overlap: Annotated[
-        int | None, typer.Option(help="The number of frames that consecutive windows of a long video share, 4N + 1.")
+        int | None,
+        typer.Option(
+            help="A long video is generated in several windows. This is the number of frames that neighboring windows share: "
+            "1, 5, 9, and so on. Default: up to 9."
+        ),
     ] = None,
     gate: Annotated[
         bool | None,
         typer.Option(help="Set scene flow to 0 outside the motion mask. Default: the model's `gate_scene_flow`."),
     ] = None,
     match_objects: Annotated[
-        bool, typer.Option(help="Move dynamic objects without predicted motion to the nearest object (a heuristic).")
+        bool,
+        typer.Option(
+            help="If the model predicts no motion for a moving object, estimate it from the nearest object in a later frame."
+        ),
     ] = False,
     render: Annotated[
         bool,
-        typer.Option(help="Warp the image through the generated geometry for a sharper video, if the model is set to."),
+        typer.Option(
+            help="Sharpen the video by warping the input image into every frame. This affects only models with `model.warp` "
+            "or `model.renderer`, such as the included model."
+        ),
     ] = True,
+    verbose: Verbose = False,
 ) -> None:
     """Generate a video with depth, pointmaps, cameras, scene flow and motion masks from an image and a prompt."""
     from ...shared.video import photo
     from ..export.publish import hub
-    from ..train import test_sets
+    from ..train import lists, test_sets
 
     *run, out = run_and_out
     if len(run) > 1:
@@ -97,7 +139,7 @@ def generate(
         items = test_sets.read(table, test_set)
     elif image is not None and table is None and test_set is None:
         first_frame = photo.read(image)
-        items = [test_sets.Item(read_image=lambda: first_frame, prompt=prompt)]
+        items = [lists.Item(read_image=lambda: first_frame, prompt=prompt)]
     else:
         raise typer.BadParameter("expected either --image with its --prompt, or --list")
     conditions = {} if camera is None else {"camera": camera}
@@ -120,17 +162,34 @@ def generate(
     )
     if table is None and command.is_first_rank():
         viewer.check_page(f"{out}/look")
-    ids = command.generate(
-        model, out, items, options, step=step, then=then or (), frames=frames, overlap=overlap, conditions=conditions
-    )
-    if command.is_first_rank():
-        place = f"{out}/videos" if table else viewer.show(next(command.read(out, ids)), f"{out}/look")
-        print(terminal.plain(str(place)))
+    is_quick = model is None and table is None
+    with messages.warnings_last() if is_quick else nullcontext():
+        ids = command.generate(
+            model,
+            out,
+            items,
+            options,
+            step=step,
+            then=then or (),
+            frames=frames,
+            overlap=overlap,
+            conditions=conditions,
+            camera_scale=camera_scale,
+        )
+        if not command.is_first_rank():
+            return
+        if table is None:
+            page = viewer.show(next(command.read(out, ids)), f"{out}/look")
+            messages.result(f"Generated {out}/videos/{ids[0]}.mp4", f"3-D view: {page}")
+            messages.next_step("open the 3-D view in a browser to see the video with its depth, cameras and motion")
+        else:
+            messages.result(f"Generated {terminal.number(len(ids), 'video')} in {out}/videos")
+            messages.next_step(f"{messages.command('look', out)} to view a clip in 3-D")
 
 
 @app.command(rich_help_panel=RESULTS)
-def demo(folder: Annotated[str, LOCAL, typer.Argument(help="The folder to write.")] = "demo") -> None:
-    """Annotate, curate, train and generate once, on three filmed clips that ship with packages. Needs no GPU."""
+def demo(folder: Annotated[str, LOCAL, typer.Argument(help="The folder for the demo's results.")] = "demo") -> None:
+    """Try every step on a few short videos, and show the results on a web page. Needs no GPU."""
     from ..demo.run import run_demo
 
     run_demo(folder)

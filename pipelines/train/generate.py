@@ -1,9 +1,8 @@
-"""`worldreel generate`: clips with all labels from images and prompts, by a trained model or the shipped one.
+"""`worldreel generate`: clips with all labels from images and prompts, by a trained model or the included one.
 
-Each clip is one result of OUT: a shard, `videos/NAME.mp4`, and the image that it starts with as `images/NAME.png`.
+Each clip is one result of the output folder: a shard, `videos/NAME.mp4`, and the image that it starts with as `images/NAME.png`.
 """
 
-import logging
 import os
 import time
 from collections.abc import Iterator, Sequence
@@ -13,55 +12,61 @@ from typing import Any
 from ...shared import files, output, shards
 from ...shared.clip import AnnotatedClip
 from ...shared.config import digest
+from ...shared.errors import InputError
 from ...shared.output import Output, kinds
-from ...shared.process import terminal
+from ...shared.process import messages
+from ...shared.process.terminal import number
 from ...train.config import Size
 from ...train.config.model import SHIPPED as SHIPPED
 from ...train.generate.sampling import Sampler
 from ...train.step import parallel
-from ..engine.progress import left
-from . import resuming
+from . import resuming, steering
 from .generator import ClipGenerator, locate, read_recipe
-from .test_sets import Item
-
-log = logging.getLogger(__name__)
-
+from .lists import ImageList, Item
 
 _NOTABLE_CROP = 0.2
-"""The share of an image from which its loss is named. Between 16:9, 3:2 and 4:3, one step loses less."""
-_MAX_NAMED = 5
+"""A crop that removes more than this share of an image gets a warning. Cropping 16:9 to 3:2, or 3:2 to 4:3, removes less."""
+_MAX_LISTED = 5
 _Encoded = tuple[str, dict[str, bytes], dict[str, Any]]
-"""The ID, the members and the index row of a clip. A rank sends them to the first one, which alone writes OUT."""
+"""The ID, the members and the index row of a clip. A rank sends them to the first rank, which alone writes files."""
 
 
 def generate(
-    run: str | None, out: str, items: Sequence[Item], sampler: Sampler, *, step: int | None = None, **options: Any
+    run: str | None,
+    out: str,
+    inputs: ImageList | Sequence[Item],
+    sampler: Sampler,
+    *,
+    step: int | None = None,
+    **options: Any,
 ) -> list[str]:
-    """Generates the clips that OUT lacks, and returns the IDs of all. Under torchrun, the ranks share the work.
+    """Generates the clips that `out` lacks, and returns the IDs of all clips. Under torchrun, the ranks share the work.
 
-    `step` names a checkpoint of the run, and `options` are those of `ClipGenerator`. Raises InputError before
-    any clip is generated if an image cannot be read, or if one of the names belongs to a clip of another model or other options.
+    `step` selects a checkpoint of the run, and `options` are those of `ClipGenerator`. Raises InputError before any clip is
+    generated if an input cannot be read, or if a clip would replace one that another model or other options made.
     """
     with parallel.join() as world, ExitStack() as stack:
         target = None
-        ids = []
-        missing = []
         planned = []
+        missing = []
         with world.together():
             if world.is_first:
                 output.check(out, kinds.GENERATION)
                 locate(run, step)  # one rank exports the checkpoint
         with world.together():
             make = ClipGenerator(run, sampler, step=step, **options)
+            items = inputs.items(resuming.find_unread_columns(out, make)) if isinstance(inputs, ImageList) else inputs
+        with world.together():
             if world.is_first:
                 planned = _inspect(make, items)
-                ids = [clip.id for clip in planned]
-                make.warn([(item.name, item.prompt) for item in items])
                 target = stack.enter_context(output.write(out, kinds.GENERATION))
                 missing = resuming.find_missing(target, planned, make)
-        ids, missing = world.gather((ids, missing))[0]
+        ids, missing = world.gather(([clip.id for clip in planned], missing))[0]
+        bar = stack.enter_context(messages.ProgressBar())
         started = time.monotonic()
         for first in range(0, len(missing), world.size):
+            if world.is_first and len(items) > 1:
+                _show_progress(bar, first, len(missing), time.monotonic() - started)
             batch = missing[first : first + world.size]
             made = None
             with world.together():
@@ -71,12 +76,7 @@ def generate(
             with world.together():
                 for index, clip in zip(batch, clips):
                     if target is not None:
-                        _commit(target, planned[index].name, clip[0], clip, planned[index].facts)
-            if world.is_first and len(items) > 1:
-                done = first + len(batch)
-                rest = len(missing) - first - len(batch)
-                wait = f", {left((time.monotonic() - started) * rest / done)}" if rest else ""
-                log.info(f"{len(items) - rest} of {len(items)} clips{wait}")
+                        _commit(target, planned[index].name, ids[index], clip, planned[index].facts)
     return ids
 
 
@@ -91,27 +91,47 @@ def is_first_rank() -> bool:
 
 
 def _inspect(make: ClipGenerator, items: Sequence[Item]) -> list[resuming.PlannedClip]:
-    """Reads every image, names those that lose much to the crop, and identifies the clips."""
+    """Reads every input, warns about those that the model will handle badly, and identifies the clips."""
     planned = []
     cropped = []
+    paths = []
     for item in items:
         image = item.read_image()
         planned.append(resuming.plan_clip(make, item, image))
         if (lost := make.measure_crop(image)) > _NOTABLE_CROP:
-            cropped.append(f"{100 * lost:.0f} % of {item.name or 'the image'}")
+            cropped.append(f"{lost:.0%} of {item.name or 'the image'}")
+        if path := steering.measure_request(make, item, image):
+            paths.append(path)
+    if make.camera_scale != 1 and not paths:
+        raise InputError("--camera-scale needs a camera path. Add --camera FILE, or a column `camera` to the list.")
+    if make.camera_range is not None:
+        steering.warn_beyond_range(paths, make.camera_range)
     if cropped:
-        more = f", and much of {len(cropped) - _MAX_NAMED} more" if len(cropped) > _MAX_NAMED else ""
-        log.warning(f"the crop to the shape of the model's frames cuts off {', '.join(cropped[:_MAX_NAMED])}{more}")
+        more = f", and much of {len(cropped) - _MAX_LISTED} more images" if len(cropped) > _MAX_LISTED else ""
+        messages.warning(
+            f"Cropping to the model's aspect ratio cuts off {', '.join(cropped[:_MAX_LISTED])}{more}. "
+            "To choose what stays in view, crop your images first."
+        )
+    make.warn([(item.name, item.prompt) for item in items])
+    if make.is_shipped:
+        messages.note(
+            "The included model is a demonstration that only knows synthetic rooms. Photographs will dissolve into fog."
+        )
     return planned
 
 
+def _show_progress(bar: messages.ProgressBar, done: int, total: int, seconds: float) -> None:
+    remaining = f", about {messages.duration(seconds * (total - done) / done)} left" if done else ""
+    bar.update(f"Generating: {done} of {number(total, 'clip')} done{remaining}", done, total)
+
+
 def _make(make: ClipGenerator, item: Item) -> AnnotatedClip:
-    """Generates a clip, and says how well it follows its conditions."""
+    """Generates a clip, and reports how well it follows its conditions."""
     image = item.read_image()
-    conditions = make.request(image, item.conditions)
+    conditions = make.request(image, item.conditions, item.camera_scale)
     clip = make(image, item.prompt, conditions, **item.provenance)
     for sentence in make.describe(clip, conditions):
-        print(terminal.plain(f"{item.name}: {sentence}" if item.name else sentence))
+        messages.result(f"{item.name}: {sentence}" if item.name else sentence)
     return clip
 
 
@@ -119,12 +139,12 @@ def _encode(clip: AnnotatedClip) -> _Encoded:
     return clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip)
 
 
-def _commit(target: Output, name: str, fingerprint: str, clip: _Encoded, settings: dict[str, Any]) -> None:
+def _commit(target: Output, name: str, fingerprint: str, clip: _Encoded, facts: dict[str, Any]) -> None:
     staging = target.staging()
     shards.write_shard(f"{staging}/shards", f"generated-{fingerprint}", [clip])
     copies = {f"videos/{name}.mp4": "rgb.mp4", f"images/{name}.png": "input_image.png"}
     contents = {path: clip[1][member] for path, member in copies.items() if member in clip[1]}
-    target.put(f"videos/{name}", fingerprint, {**output.staged_files(staging), **contents}, settings)
+    target.put(f"videos/{name}", fingerprint, {**output.staged_files(staging), **contents}, facts)
 
 
 def generator(run: str | None, *, render: bool = True, match_objects: bool = False) -> ClipGenerator:

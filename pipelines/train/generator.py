@@ -1,7 +1,6 @@
 """A loaded model with the options of one command. It generates clips whose ID and record say what made them."""
 
 import hashlib
-import json
 import logging
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
@@ -10,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
+import torch
 from jaxtyping import UInt8
 
 from ...shared.clip import AnnotatedClip
@@ -18,6 +18,7 @@ from ...shared.errors import InputError
 from ...shared.files.paths import AnyPath
 from ...shared.geometry.resize import covering_size
 from ...shared.process import device
+from ...train.bases import snapshot
 from ...train.config import Generator, Joint, Size, TrainRecipe
 from ...train.config.model import SHIPPED
 from ...train.data import stream
@@ -25,7 +26,9 @@ from ...train.encoding import text_encoders
 from ...train.experiments import windows
 from ...train.generate import placement, requests, sampling
 from ...train.generate.sampling import NOTHING, Requested, Sampler
-from ...train.models import integrity, parts
+from ...train.inputs.camera import paths as camera_paths
+from ...train.inputs.camera.condition import Camera
+from ...train.models import camera_range, integrity, parts
 from ...train.run.checkpoint import export, record
 from ...train.step import parallel
 from ..export.publish import hub
@@ -37,6 +40,8 @@ VERSION = 2
 """A part of every clip's fingerprint. Raise it if the same model and options give another clip than before."""
 LARGE_MODEL_BYTES = 1 << 30
 """A model with larger files would take hours on a CPU."""
+SCALE_OPTION = "--camera-scale"
+"""The key of that option in a folder's record. No condition of a plug-in can have this name."""
 
 Image = UInt8[np.ndarray, "H W 3"]
 
@@ -54,14 +59,23 @@ class ClipGenerator:
         frames: int | None = None,
         overlap: int | None = None,
         conditions: Mapping[str, str] | None = None,
+        camera_scale: float = 1.0,
     ) -> None:
-        """`then` are the prompts of further windows. More `frames` than the model makes at once are made in windows too."""
+        """Loads the model. A clip is made in several windows if `then` has further prompts, or if `frames` exceeds one window.
+
+        `conditions` and `camera_scale` apply to every clip that does not give its own.
+        """
+        requests.check_camera_scale(camera_scale, "the camera scale")
         root, folder = locate(run, step)
         found = (path for entry in integrity.LOADED for path in (folder / entry, *folder.glob(f"{entry}/*")))
         paths = sorted(path for path in found if path.is_file())
         self._device = device.announce(is_large=sum(path.stat().st_size for path in paths) > LARGE_MODEL_BYTES)
         models = parts.load(folder)
-        self._recipe = read_recipe(root)
+        trained = snapshot.read_json(folder, record.TRAINING)
+        self._recipe = _with_used_sizes(read_recipe(root), trained)
+        self.is_shipped = folder.resolve().is_relative_to(SHIPPED.resolve())
+        self.camera_range = camera_range.read(folder)
+        self.camera_scale = float(camera_scale)
         self._parallel = self._recipe.parallel.changed(
             **({"precision": "float32"} if self._device.type == "cpu" else {})
         )
@@ -71,30 +85,42 @@ class ClipGenerator:
         self._frames = frames
         self._overlap = overlap
         self.conditions = models.config.conditions.active
+        self.takes_camera_paths = isinstance(self.conditions.get("camera"), Camera)
         # rows of a list often share a file, which is then read and commented on once
         self._read = lru_cache(maxsize=1024)(partial(requests.read, models.config.conditions))
-        trained = folder / record.TRAINING
         self.settings: dict[str, Any] = {
             "model": digest({path.relative_to(folder).as_posix(): _hash_file(path) for path in paths}, 12),
-            "step": json.loads(trained.read_text())["step"] if trained.exists() else None,
+            "step": trained.get("step"),
             **vars(self._sampler),
             "then": self._then,
             "frames": frames,
             "overlap": overlap,
             "version": VERSION,
         }
-        """All that decides a clip except its image and prompt. `model` is a hash of the model's files."""
+        """What decides a clip besides its image, prompt and conditions. `model` is a hash of the model's files."""
         self._default_texts = dict(conditions or {})
         self.options = self.settings | dict.fromkeys(self.conditions) | requests.identify(self._default_texts)
         """The settings, and the conditions that the command gives to every clip that does not have its own."""
+        self.options[SCALE_OPTION] = None if camera_scale == 1 else self.camera_scale
 
-    def request(self, image: Image, texts: Mapping[str, str]) -> Requested:
-        """The values of the conditions that these texts ask for. Raises InputError for one that the model cannot follow."""
+    def request(self, image: Image, texts: Mapping[str, str], camera_scale: float | None = None) -> Requested:
+        """Reads the values of a clip's conditions. Raises InputError for a condition that the model cannot follow."""
         size = stream.size_for(image.shape, self._recipe.clip_sizes)
         overlap, count = self._windows(size)
         frames = self._frames or overlap + count * (size.frames - overlap)
         texts = {**self._default_texts, **texts}
-        return {name: self._read(name, text, frames, size.height, size.width) for name, text in texts.items()}
+        values = {name: self._read(name, text, frames, size.height, size.width) for name, text in texts.items()}
+        if self.takes_camera_paths and "camera" in values:
+            scale = self.camera_scale if camera_scale is None else camera_scale
+            values["camera"] = camera_paths.scale_translations(values["camera"], scale)
+        return values
+
+    def measure_path(self, image: Image, values: np.ndarray) -> camera_range.Extent:
+        """Measures how far a camera path goes within one window, which is all that the model sees at a time."""
+        size = stream.size_for(image.shape, self._recipe.clip_sizes)
+        overlap, count = self._windows(size)
+        pieces = (windows.cut_values(values, index, size.frames, overlap) for index in range(count))
+        return camera_range.cover([camera_range.measure_path(torch.from_numpy(piece)) for piece in pieces])
 
     def describe(self, clip: AnnotatedClip, conditions: Requested) -> list[str]:
         """Sentences that say how well a clip follows its conditions."""
@@ -115,7 +141,8 @@ class ClipGenerator:
         count = num_prompts if self._frames is None else windows.count(self._frames, size.frames, overlap)
         if count < num_prompts:
             raise InputError(
-                f"{self._frames} frames are {count} windows, too few for {num_prompts} prompts: leave out --frames"
+                f"{self._frames} frames are too few for {num_prompts} prompts: each prompt needs its own window of "
+                f"{size.frames} frames. Raise --frames, or leave it out."
             )
         return overlap, count
 
@@ -141,9 +168,8 @@ class ClipGenerator:
                 conditions=conditions,
             )
         for seam, drift in enumerate(drifts, 1):
-            print(
-                f"seam {seam} (experimental): {', '.join(f'{name} {value:.3g}' for name, value in vars(drift).items())}"
-            )
+            differences = ", ".join(f"{name} {value:.3g}" for name, value in vars(drift).items())
+            log.debug(f"Windows {seam} and {seam + 1} differ in their shared frames by: {differences}")
         if self._frames is not None and self._frames < len(clip.rgb):
             clip = windows.shorten(clip, self._frames)
         made = clip.provenance["generate"] | self.settings | more
@@ -153,18 +179,20 @@ class ClipGenerator:
         return replace(clip, id=self.clip_id(image, prompt, conditions, **more), provenance={"generate": made})
 
     def warn(self, prompts: Sequence[tuple[str | None, str]]) -> None:
-        """Says which options the model was not trained for, and what its text encoder does not get of these named prompts."""
+        """Warns about options that the model was not trained for, and about parts of prompts that it cannot read."""
         stages = [phase.stage for phase in self._recipe.phases if isinstance(phase.stage, Generator | Joint)]
         steps = self._sampler.steps
         notes = []
         if stages and steps != 1 and all(stage.least_time == 1 for stage in stages):
-            notes.append(f"this model was trained for one denoising step, so {steps} may give artifacts: use --steps 1")
+            notes.append(
+                f"This model was trained for one denoising step, so {steps} steps may give artifacts; use --steps 1."
+            )
         if stages and self._sampler.guidance != 1 and not any(stage.caption_dropout for stage in stages):
             notes.append(
-                "this model was never trained without a caption, so guidance may give artifacts: use --guidance 1"
+                "This model was not trained for classifier-free guidance, which may give artifacts; use --guidance 1."
             )
         if self._sampler.guidance == 1 and self._sampler.negative_prompt:
-            notes.append("the negative prompt has no effect, because guidance is 1")
+            notes.append("The negative prompt has no effect, because guidance is 1. Raise --guidance to use it.")
         for name, prompt in (*prompts, *((None, later) for later in self._then)):
             text, *negative = sampling.texts(self._models, prompt, self._sampler)
             notes += self._describe_unread(f"{name}: the prompt" if name else f"the prompt {_quote(prompt)}", text)
@@ -188,17 +216,23 @@ class ClipGenerator:
 
 
 def locate(run: str | None, step: int | None = None) -> tuple[AnyPath, Path]:
-    """The folder of a training run or of a model, by default of the shipped one, and the local folder of that model."""
+    """Returns the folder that `run` refers to (by default the included model), and the local folder of its weights."""
     if run is None and step is not None:
-        raise InputError("the shipped model: has no checkpoints; leave out --step, or name a training run")
+        raise InputError("The included model has no checkpoints. Leave out --step, or pass a run folder.")
     root = SHIPPED if run is None else hub.model_folder(run)
     return root, export.folder(root, step)
 
 
 def read_recipe(root: AnyPath) -> TrainRecipe:
-    """The recipe of a training run or a publication, or else the one in the record of a model."""
+    """Reads the recipe of a run folder, a published model or a bare model folder."""
     path = root / "recipe.yaml"
     return load(TrainRecipe, path) if path.exists() else record.read_model(root).recipe
+
+
+def _with_used_sizes(recipe: TrainRecipe, trained: Mapping[str, Any]) -> TrainRecipe:
+    """Removes the sizes that no training clip had, if the model's record lists the others."""
+    used = tuple(size for size in recipe.sizes if size.model_dump() in trained.get("used_sizes", ()))
+    return recipe.changed(sizes=used) if used else recipe
 
 
 def _hash_file(path: Path) -> str:

@@ -5,21 +5,20 @@ refused, even one that no recorded option explains. So a new option cannot overw
 """
 
 import hashlib
-import logging
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from ...shared import files, shards
+from ...shared import files, output, shards
 from ...shared.config import digest
 from ...shared.errors import InputError
 from ...shared.output import Output, Result
+from ...shared.process import messages
 from ...shared.process.terminal import number
+from ...train.config.inputs import registered_conditions
 from ...train.generate import requests
-from .generator import ClipGenerator, Image
-from .test_sets import Item, without_hash
-
-log = logging.getLogger(__name__)
+from .generator import SCALE_OPTION, ClipGenerator, Image
+from .lists import CAMERA_SCALE, Item, without_hash
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -41,19 +40,34 @@ class PlannedClip:
     @property
     def facts(self) -> dict[str, Any]:
         """What the folder's record stores with the clip."""
-        return {**self.options, "row": self.row}
+        return {**self.options, "row": self.row, "unread_columns": self.item.unread_columns}
 
 
 def plan_clip(generator: ClipGenerator, item: Item, image: Image) -> PlannedClip:
     """Identifies the clip of an item. Raises InputError if the model cannot follow one of its conditions."""
-    conditions = generator.request(image, item.conditions)
+    conditions = generator.request(image, item.conditions, item.camera_scale)
     pixels = hashlib.sha256(image.tobytes()).hexdigest()
     return PlannedClip(
         item=item,
         id=generator.clip_id(image, item.prompt, conditions, **item.provenance),
-        row=digest([pixels, image.shape, item.prompt, requests.identify(item.conditions)]),
+        row=digest([pixels, image.shape, item.prompt, requests.identify(item.conditions), item.camera_scale]),
         options={**generator.options, "test_set": item.test_set},
     )
+
+
+def find_unread_columns(out: str, generator: ClipGenerator) -> set[str]:
+    """Returns the columns that were ignored when the folder's clips were generated, so that a list continues as it began.
+
+    Earlier releases did not record them. Those releases read neither a camera scale nor a condition that the model lacks.
+    """
+    record = output.read(out)
+    unrecorded = {CAMERA_SCALE, *registered_conditions()} - generator.conditions.keys()
+    unread = set[str]()
+    for key, result in record.results.items() if record else ():
+        is_from_list = key != f"videos/{result.fingerprint}"
+        if is_from_list:
+            unread.update(result.facts.get("unread_columns", unrecorded))
+    return unread
 
 
 def find_missing(target: Output, clips: Sequence[PlannedClip], generator: ClipGenerator) -> list[int]:
@@ -75,20 +89,22 @@ def find_missing(target: Output, clips: Sequence[PlannedClip], generator: ClipGe
     others = {key.removeprefix("videos/") for key in target.results} - names
     stems = set(map(without_hash, names))
     outdated = sorted(name for name in others if without_hash(name) in stems)
-    for count, note in (
-        (len(clips) - len(missing), "already generated"),
-        (len(changed), f"to be replaced, for a new image, prompt or condition: {', '.join(changed)}"),
-        (len(outdated), f"of rows that have changed or are gone, kept: {', '.join(outdated)}"),
-        (len(others) - len(outdated), "of earlier commands, kept"),
+    for verb, count, which in (
+        ("Skipping", len(clips) - len(missing), "already generated."),
+        ("Replacing", len(changed), f"whose row has changed: {', '.join(changed)}"),
+        ("Keeping", len(outdated), f"whose row has changed or is gone: {', '.join(outdated)}"),
+        ("Keeping", len(others) - len(outdated), "that earlier commands wrote to this folder."),
     ):
         if count:
-            log.warning(f"{target.folder}: {number(count, 'clip')} {note}")
+            messages.note(f"{verb} {number(count, 'clip')} {which}")
     return missing
 
 
 def _describe_other_options(target: Output, earlier: Result, clip: PlannedClip, generator: ClipGenerator) -> str | None:
     """Says how the options of an earlier clip differ from the command's. Returns None if only the row has changed."""
     skipped = set(clip.item.conditions)  # the row overrides these options
+    if clip.item.camera_scale is not None:
+        skipped.add(SCALE_OPTION)
     if "row" not in earlier.facts:
         skipped |= set(generator.conditions)
     for name, value in clip.options.items():
@@ -106,7 +122,7 @@ def _compare_unrecorded_conditions(target: Output, earlier: Result, item: Item, 
     if names and all(files.exists(target.uri(shard + suffix)) for suffix in (".tar", ".parquet")):
         (stored,) = shards.read_clips(target.uri(f"{shard}.tar"), parts=())
         image = item.read_image()
-        conditions = generator.request(image, item.conditions)
+        conditions = generator.request(image, item.conditions, item.camera_scale)
         if generator.clip_id(image, stored.caption or "", conditions, **item.provenance) == earlier.fingerprint:
             return None  # only the prompt has changed
         names &= {*stored.provenance["generate"].get("conditions", ()), *conditions}

@@ -67,7 +67,7 @@ def generate_long(
     models.check_size(frames, height, width)
     if not 1 <= overlap < frames or (overlap - 1) % KEY_STRIDE:
         raise InputError(
-            f"windows of {frames} frames overlap by {overlap}, expected 4N + 1 frames, fewer than a window"
+            f"windows of {frames} frames overlap by {overlap}, but --overlap must be 1, 5, 9, ... and less than {frames}."
         )
     first = sample.image(image, height, width).to(models.device)
     clip = None
@@ -76,8 +76,7 @@ def generate_long(
     for number in range(num_windows):
         prompt = prompts[min(number, len(prompts) - 1)]
         window_sampler = replace(sampler, seed=sampler.seed + number)
-        numbers = number * (frames - overlap) + np.arange(frames)
-        of_window = {name: values.take(numbers, axis=0, mode="clip") for name, values in conditions.items()}
+        of_window = {name: cut_values(values, number, frames, overlap) for name, values in conditions.items()}
         z0 = denoise(models, first, prompt, frames, window_sampler, fixed, of_window)
         window = sampling.decode(models, z0, first, prompt, window_sampler)
         if clip is None:
@@ -97,6 +96,11 @@ def generate_long(
     return replace(clip, caption=", then ".join(prompts), scores={**clip.scores, **_worst(drifts)}), drifts
 
 
+def cut_values(values: np.ndarray, window: int, frames: int, overlap: int) -> np.ndarray:
+    """Returns a condition's values for the frames of one window. Frames beyond the end repeat the last value."""
+    return values.take(window * (frames - overlap) + np.arange(frames), axis=0, mode="clip")
+
+
 def _worst(drifts: list[Drift]) -> dict[str, float]:
     """The largest value of each measure over all seams, as scores. The worst scale is the one furthest from 1."""
     if not drifts:
@@ -110,7 +114,7 @@ def count(frames: int, window: int, overlap: int) -> int:
     """The number of windows that hold `frames`. Raises InputError, with the nearest length, unless the last is a latent frame."""
     if frames < 1 + KEY_STRIDE or (frames - 1) % KEY_STRIDE:
         nearest = 1 + KEY_STRIDE * max(1, round((frames - 1) / KEY_STRIDE))
-        raise InputError(f"{frames} frames: expected {KEY_STRIDE}N + 1, the nearest is {nearest}")
+        raise InputError(f"A video cannot have {frames} frames: expected {KEY_STRIDE}N + 1, the nearest is {nearest}")
     return max(1, math.ceil((frames - overlap) / max(window - overlap, 1)))
 
 

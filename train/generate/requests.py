@@ -1,21 +1,24 @@
-"""What users ask of a model's conditions: as texts in a table or in options, and as the values that those stand for."""
+"""Turns the texts that users give for a model's conditions, in a table or as options, into the model's input values."""
 
+import math
 import os
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
+from numbers import Real
 from typing import Any
 
 import numpy as np
 
-from ...shared import files
+from ...shared import files, tables
 from ...shared.config import digest
 from ...shared.errors import InputError
 from ...shared.output import checksums
 from ..config import Conditions
 from ..config.inputs import registered_conditions
+from ..inputs.camera.condition import Camera
 
 
 def texts_of_row(cells: Mapping[str, Any], table: str) -> dict[str, str]:
-    """The filled cells of a table's row that belong to conditions, by the names of those."""
+    """Returns the text that a table's row gives for each condition. File names are taken relative to the table."""
     texts = {}
     for name, condition in registered_conditions().items():
         text = str(cells.get(name, "")).strip()
@@ -24,6 +27,22 @@ def texts_of_row(cells: Mapping[str, Any], table: str) -> dict[str, str]:
         if text:
             texts[name] = text
     return texts
+
+
+def has_camera_paths(rows: Iterable[tables.Row], table: str) -> bool:
+    """Whether a table's column `camera` names files. Otherwise it holds the user's own notes, such as "pan left"."""
+    if registered_conditions()["camera"] is not Camera:
+        return True  # a plug-in with this name decides what its texts mean
+    texts = (texts_of_row(row.cells, table).get("camera", "") for row in rows)
+    return any(
+        text.lower().endswith((".npz", ".txt")) or files.is_remote(text) or os.path.isfile(text) for text in texts
+    )
+
+
+def check_camera_scale(scale: object, subject: str) -> None:
+    """Raises InputError unless the value can multiply the translations of a camera path."""
+    if not isinstance(scale, Real) or not 0 <= float(scale) < math.inf:
+        raise InputError(f"{subject} is {scale!r}, expected a number that is 0 or more, such as 0.1.")
 
 
 def identify(texts: Mapping[str, str]) -> dict[str, str]:
@@ -39,10 +58,10 @@ def _identify_file(uri: str) -> str:
 
 
 def read(conditions: Conditions, name: str, text: str, frames: int, height: int, width: int) -> np.ndarray:
-    """The values that a text asks for, in a clip of this size. Raises InputError if the model lacks the condition."""
+    """Reads a condition's values for a clip of this size. Raises InputError if the model lacks the condition."""
     if name not in conditions.active:
         raise InputError(
-            f"{files.printable(text)}: the model was trained without the condition `{name}`, so it cannot follow this; "
-            f"leave it out, or fine-tune the model with --set model.conditions.{name}={{}}"
+            f"{files.printable(text)}: the model was trained without the condition `{name}`, so it cannot use this input. "
+            f"Leave it out, or fine-tune the model with `--set 'model.conditions.{name}={{}}'`."
         )
     return conditions.active[name].read(text, frames, height, width)

@@ -19,10 +19,11 @@ from ..bases import snapshot
 from ..config import Conditions
 from ..data.sample import Batch
 from ..inputs.camera import rays
+from ..inputs.camera.condition import Camera
 from .integrity import TRAINING
 
-QUANTILE = 0.99
-"""The share of the samples that a range covers. A few clips with wrong cameras must not widen it."""
+QUANTILE = 0.95
+"""The share of the samples that a range covers. Longer paths are too rare to be learned, or come from wrong cameras."""
 
 
 class Extent(BaseModel, frozen=True):
@@ -74,9 +75,9 @@ def measure_path(values: Float[Tensor, "T 20"]) -> Extent:
 def measure_batch(conditions: Conditions, batch: Batch) -> list[Extent]:
     """Measures the samples of a batch that can receive the camera condition."""
     condition = conditions.active.get("camera")
-    if condition is None:
+    if not isinstance(condition, Camera):
         return []
-    is_counted = batch.has(condition.labels) & (batch.weight > 0)
+    is_counted = condition.is_available(batch) & (batch.weight > 0)
     paths = condition.from_batch(batch).cpu()[is_counted.cpu()]
     return [measure_path(values) for values in paths if values.isfinite().all()]
 

@@ -75,16 +75,16 @@ def test_a_list_resumes_and_follows_its_rows_but_keeps_the_videos_of_other_optio
 
 
 @pytest.mark.slow
-def test_a_large_crop_and_the_old_clip_of_a_shared_image_are_named(model, table, tmp_path, capsys):
+def test_a_large_crop_and_the_old_clip_of_a_shared_image_are_reported(model, table, tmp_path, capsys):
     Image.new("RGB", (32, 32)).save(tmp_path / "a.png")
     Image.new("RGB", (32, 18)).save(tmp_path / "b.png")
     table.write_text("image,prompt\na.png,one\nb.png,two\nb.png,three\n")
     api.generate(table, tmp_path / "out", run=model)
-    assert "cuts off 50 % of a\n" in capsys.readouterr().err
-    old = test_sets.read(str(table))[-1].name
+    assert "cuts off 50% of a." in capsys.readouterr().err
+    old = test_sets.read(str(table)).items()[-1].name
     table.write_text(table.read_text().replace("three", "four"))
     api.generate(table, tmp_path / "out", run=model)
-    assert f"1 clip of rows that have changed or are gone, kept: {old}\n" in capsys.readouterr().err
+    assert f"Keeping 1 clip whose row has changed or is gone: {old}\n" in capsys.readouterr().err
 
 
 @pytest.mark.slow
@@ -107,14 +107,14 @@ def test_a_bad_row_is_refused_before_any_work(model, table, tmp_path):
     assert not (tmp_path / "out").exists()
 
 
-def test_every_row_has_its_own_video_or_is_named(table, capsys):
+def test_every_row_has_its_own_video_or_is_reported(table, capsys):
     table.write_text("Image;Prompt;seed\na.png;one;1\na.png;two;1\nx/A.jpg;one;1\nb.png;;1\nb.png;;1\n")
-    assert len({item.name.lower() for item in test_sets.read(str(table))}) == 4
+    assert len({item.name.lower() for item in test_sets.read(str(table)).items()}) == 4
     notes = [line.rpartition(".csv: ")[2] for line in capsys.readouterr().err.splitlines()]
     assert [note.split()[:3] for note in notes] == [
         ["these", "columns", "are"],
-        ["1", "row", "repeating"],
-        ["1", "row", "without"],
+        ["skipping", "1", "row"],
+        ["the", "column", "`prompt`"],
     ]
 
 
@@ -164,8 +164,8 @@ def test_the_shipped_model_ignores_punctuation_and_says_what_it_does_not_read(ca
     capsys.readouterr()
     shipped.warn([(None, f"{plain}!"), ("a", "the camera turns right, 镜头"), ("b", "red " * 15 + "camera pans right")])
     assert capsys.readouterr().err.splitlines() == [
-        "a: the prompt has unknown words, which the text encoder cannot read: turns, 镜头",
-        "b: the prompt is too long for the text encoder's 16 tokens; cut off: 'pans right'",
+        "warning: a: the prompt has unknown words, which the text encoder cannot read: turns, 镜头",
+        "warning: b: the prompt is too long for the text encoder's 16 tokens; cut off: 'pans right'",
     ]
 
 

@@ -1,6 +1,7 @@
 """Repeating `worldreel generate --list`: only a changed row replaces its clip."""
 
 import json
+import shutil
 
 import numpy as np
 import pytest
@@ -51,7 +52,7 @@ def _record_as_earlier_release(out):
     (path,) = out.glob(".worldreel/*/record.json")
     record = json.loads(path.read_text())
     for result in record["results"].values():
-        for name in ("row", "camera"):
+        for name in ("row", "camera", "--camera-scale", "unread_columns"):
             result["facts"].pop(name, None)
     path.write_text(json.dumps(record))
 
@@ -90,3 +91,42 @@ def test_an_unchanged_row_keeps_its_clip_even_if_no_recorded_option_differs(mode
     monkeypatch.setattr(generator.ClipGenerator, "clip_id", lambda *_, **__: "of a future option")
     with pytest.raises(InputError, match="was generated with other settings"):
         api.generate("list.csv", "out", run=model)
+
+
+def test_another_camera_scale_is_refused_but_a_row_may_change_its_own(model, tmp_path):
+    command = ("generate", model, "out", "--list", "list.csv", "--camera=left.npz")
+    worldreel(*command, "--camera-scale=0.5")
+    assert "was generated with --camera-scale 0.5" in refusal(*command)
+    (tmp_path / "list.csv").write_text("image;prompt;Camera Scale\na.png;one;0,2\n")
+    assert "moves by 0.02 " in worldreel(*command)
+
+
+def test_columns_with_the_users_own_notes_are_not_read(model, tmp_path):
+    (tmp_path / "list.csv").write_text("image,prompt\na.png,one\na.png,two\n")
+    expected = [clip.id for clip in api.generate("list.csv", "plain", run=model)]
+    (tmp_path / "list.csv").write_text("image,prompt,camera,camera_scale\na.png,one,pan left,wide\na.png,two,f/2.8,\n")
+    assert [clip.id for clip in api.generate("list.csv", "out", run=model)] == expected
+
+
+@pytest.mark.parametrize(
+    ("cells", "complaint"), [("lefd.npz,1", "lefd.npz: no such file"), ("left.npz,-1", "line 2: camera_scale is -1")]
+)
+def test_a_mistake_in_a_camera_column_is_refused(model, tmp_path, cells, complaint):
+    (tmp_path / "list.csv").write_text(f"image,prompt,camera,camera_scale\na.png,one,{cells}\n")
+    assert complaint in refusal("generate", model, "out", "--list", "list.csv")
+
+
+@pytest.mark.parametrize(("column", "cell"), [("camera", "left.npz"), ("camera_scale", "3")])
+def test_a_column_that_an_earlier_release_ignored_stays_ignored(model, tmp_path, column, cell):
+    options = {"run": model, "camera": "left.npz"}
+    if column == "camera":  # the models of those releases lack the condition
+        examples.built(sampling_steps=1, guidance=1.0).save(tmp_path / "old")
+        shutil.copy(model / "recipe.yaml", "old")
+        options = {"run": "old"}
+    api.generate("list.csv", "out", **options)
+    _record_as_earlier_release(tmp_path / "out")
+    before = _clips()
+    for prompt in ("two", "one"):  # the second command finds no clip of the earlier release
+        (tmp_path / "list.csv").write_text(f"image,prompt,{column}\na.png,{prompt},{cell}\n")
+        api.generate("list.csv", "out", **options)
+    assert _clips() == before

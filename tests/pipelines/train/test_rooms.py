@@ -66,9 +66,9 @@ def test_the_shipped_model_was_trained_by_its_recipes():
 
 
 @pytest.mark.slow
-def test_sampling_options_that_a_model_was_not_trained_for_are_named(capsys):
+def test_sampling_options_that_a_model_was_not_trained_for_are_reported(capsys):
     ClipGenerator(None, Sampler(steps=20, guidance=6.0)).warn([])
-    assert re.search(r"use --steps 1\n.*use --guidance 1", capsys.readouterr().err)
+    assert re.search(r"use --steps 1\.\n.*use --guidance 1", capsys.readouterr().err)
 
 
 @pytest.mark.slow

@@ -1,14 +1,18 @@
 """`worldreel generate --camera`, from an exported clip to a generated one."""
 
+import json
+import re
 import shutil
 
 import numpy as np
 import pytest
+from scipy.spatial.transform import Rotation
 
 import worldreel as api
-from tests.support.command import refusal, worldreel
+from tests.support.command import refusal, terminal_output, worldreel
 from worldreel.shared.shards import read_clips
 from worldreel.train.config.model import SHIPPED
+from worldreel.train.models import camera_range
 
 pytestmark = pytest.mark.slow
 IMAGE = SHIPPED / "room.png"
@@ -51,10 +55,72 @@ def test_each_row_has_its_path_and_a_changed_file_replaces_its_clip(place, tmp_p
     np.savez(tmp_path / "own.npz", poses=np.eye(4)[None], intrinsics=[90, 90, 48, 32])
     (line,) = (line for line in worldreel(*command).splitlines() if "generated cameras" in line)
     assert line.startswith("a: ")
-    assert line.endswith("turn by 0.0° and move by 0.00")
+    assert "turns by 0.0° and moves by 0.00" in line
 
 
 def test_a_model_without_the_condition_refuses_before_any_work(place, trained, tmp_path):
     said = refusal("generate", trained / "run", tmp_path / "new", "--image", IMAGE, "--camera", place / "own.npz")
     assert "was trained without the condition `camera`" in said
     assert not (tmp_path / "new").exists()
+
+
+def _write_pose_file(path, move, turn_deg=0.0):
+    lines = [""]
+    for share in np.linspace(0, 1, 5):
+        rotation = Rotation.from_euler("y", share * turn_deg, degrees=True).as_matrix()
+        cam_from_world = np.column_stack((rotation, (share * move, 0, 0)))
+        lines.append(" ".join(map(str, (0, 0.9, 1.35, 0.5, 0.5, 0, 0, *cam_from_world.ravel()))))
+    path.write_text("\n".join(lines))
+    return path
+
+
+def test_a_long_path_gets_a_scale_with_which_the_included_model_follows_it(tmp_path):
+    command = ("generate", tmp_path / "new", "--image", IMAGE, "--camera", _write_pose_file(tmp_path / "a.txt", 1.5))
+    said = terminal_output(*command)
+    assert said.count("only knows synthetic rooms") == 1
+    (scale,) = re.findall(r"`--camera-scale ([\d.]+)`", said)
+    said = terminal_output(*command, "--camera-scale", scale)
+    assert "warning" not in said
+    assert f"moves by {1.5 * float(scale):.2f} " in said
+    assert float(re.findall(r"° and ([\d.]+) of", said)[0]) < 0.5 * 1.5 * float(scale)
+
+
+def test_a_list_reports_each_row_that_leaves_the_range_within_a_window(place, tmp_path, caplog):
+    model = shutil.copytree(place / "run" / "model", tmp_path / "model")
+    record = json.loads((model / "training.json").read_text())
+    record["camera_range"] = {"moves": {"0.2": 1}, "turns_deg": {"10": 1}}
+    (model / "training.json").write_text(json.dumps(record))
+    paths = {"fits": (0.7, 18), "far": (6, 0), "turning": (0, 60)}
+    rows = [f"{IMAGE},a,{name},{_write_pose_file(tmp_path / f'{name}.txt', *path)}" for name, path in paths.items()]
+    (tmp_path / "list.csv").write_text("\n".join(["image,prompt,name,camera", *rows]))
+    api.generate(tmp_path / "list.csv", tmp_path / "new", run=model, frames=17, camera_scale=0.5)  # two windows
+    assert re.findall(r"\n  (.*)", caplog.text) == [
+        "far: moves by 1.5; a camera_scale of 0.066 fits",
+        "turning: turns by 30°",
+    ]
+    assert "synthetic rooms" not in caplog.text
+
+
+@pytest.mark.parametrize(("scale", "complaint"), [("nan", "expected a number"), ("0.5", "needs a camera path")])
+def test_a_useless_camera_scale_is_refused(place, tmp_path, scale, complaint):
+    assert complaint in refusal("generate", place / "run", tmp_path / "new", "--image", IMAGE, "--camera-scale", scale)
+
+
+def test_training_stores_how_far_its_cameras_went(place):
+    expected = []
+    for clip in read_clips(place / "run" / "tours"):
+        poses = clip.cameras.world_from_cam[::4]
+        move = np.linalg.norm(poses[:, :3, 3], axis=1).max() / np.linalg.norm(clip.pointmap()[::4], axis=-1).mean()
+        turn_deg = np.degrees(Rotation.from_matrix(poses[:, :3, :3]).magnitude().max())
+        expected.append((pytest.approx(move, abs=0.01), pytest.approx(turn_deg, abs=0.5)))
+    stored = camera_range.read(place / "run" / "model")
+    assert (stored.move, stored.turn_deg) in expected  # the run had one sample
+
+
+def test_a_video_gets_a_size_that_the_training_data_had(place, tmp_path):
+    model = shutil.copytree(place / "run" / "model", tmp_path / "model")
+    record = json.loads((model / "training.json").read_text())
+    record["recipe"]["sizes"].append({"frames": 17, "height": 64, "width": 96})
+    (model / "training.json").write_text(json.dumps(record))
+    (clip,) = api.generate([(IMAGE, "")], tmp_path / "new", run=model)
+    assert clip.shape == (9, 64, 96)

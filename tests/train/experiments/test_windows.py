@@ -1,6 +1,7 @@
-"""Windows continue one another: joined truth is truth, and a seam that does not fit is measured."""
+"""Windows continue one another: pieces of a ground-truth clip join into that clip, and a seam that does not fit is measured."""
 
 from dataclasses import replace
+from unittest.mock import patch
 
 import numpy as np
 import pytest
@@ -8,8 +9,10 @@ import pytest
 from tests.support import scene
 from tests.support.training import examples
 from worldreel.shared.errors import InputError
+from worldreel.train.config import Conditions
 from worldreel.train.experiments import windows
 from worldreel.train.generate.sampling import Sampler
+from worldreel.train.inputs.camera.condition import Camera
 
 
 def _part(first: int, last: int):
@@ -89,7 +92,7 @@ def test_windows_follow_each_other():
     assert whole.scores["drift_scale"] > 0
 
 
-def test_what_left_the_picture_is_remembered():
+def test_what_left_the_view_is_remembered():
     before = _part(0, 13)
     back = replace(  # the camera goes the same way back
         before,
@@ -141,3 +144,22 @@ def test_overlay_and_depth_confidence_are_cut_and_joined_with_the_frames():
     joined = windows.join(clip, _part(12, 25), 5)
     assert np.array_equal(joined.overlay, np.concatenate((overlay, np.zeros_like(overlay[:8]))))
     assert joined.depth.confidence is None
+
+
+@pytest.mark.slow
+def test_each_window_continues_the_camera_path():
+    poses = np.tile(np.eye(4), (17, 1, 1))
+    poses[8:, 0, 3] = np.linspace(0, 0.1, 9)  # the camera rests during the first window
+    path = np.concatenate((poses.reshape(17, 16), np.tile((1, 2, 0.5, 0.5), (17, 1))), axis=1)
+    models = examples.built(conditions=Conditions(camera={}))
+    shown = []
+
+    def note_translations(self, values, *cells, maps=Camera.maps):
+        shown.append(values[0, :, 3].tolist())
+        return maps(self, values, *cells)
+
+    options = {"frames": 9, "height": 16, "width": 32, "sampler": Sampler(steps=1, guidance=1.0)}
+    image = np.zeros((16, 32, 3), np.uint8)
+    with patch.object(Camera, "maps", note_translations):
+        windows.generate_long(models, image, [""], num_windows=2, overlap=1, conditions={"camera": path}, **options)
+    np.testing.assert_allclose(shown, [[0, 0, 0], [0, 0.05, 0.1]], atol=1e-6)

@@ -15,6 +15,7 @@ from ....shared.clip import AnnotatedClip
 from ....shared.errors import InputError
 from ....shared.geometry import metrics, poses
 from ....shared.geometry.resize import Resize
+from ....shared.process import messages
 from . import rays
 
 log = logging.getLogger(__name__)
@@ -24,6 +25,9 @@ DEPTH_FRAMES = 13
 _POSE_FILE_COLUMNS = 19
 _NOMINAL_HEIGHT = 1080
 """A pose file gives only the shape of its images."""
+_PLAUSIBLE_FOV_DEG = (0.5, 160.0)
+_MAX_OFF_CENTER = 0.15
+"""How far from the image's center a principal point is expected to be at most, as a share of half a side."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -38,10 +42,6 @@ class CameraPath:
     """The height and width of the images that the intrinsics belong to."""
     depth: Float[np.ndarray, "T H W"] | None = None
     """The depth of those images in the unit of the translations; 0 where it is not known."""
-
-    def __post_init__(self) -> None:
-        if not np.isfinite(self.intrinsics).all() or (self.intrinsics <= 0).any():
-            raise InputError(f"{self.name}: has intrinsics that are not positive numbers, expected fx, fy, cx and cy")
 
     @classmethod
     def of(cls, clip: AnnotatedClip) -> "CameraPath":
@@ -58,6 +58,18 @@ class CameraPath:
 
 def read(uri: str) -> CameraPath:
     """Reads an `npz` as `export` writes it, or a pose file of RealEstate10K. Raises InputError for anything else."""
+    path = _read_file(uri)
+    fov_deg = np.degrees(2 * np.arctan(np.divide(path.size[::-1], 2 * path.intrinsics[:, :2])))
+    lowest, highest = _PLAUSIBLE_FOV_DEG
+    if len(implausible := fov_deg[(fov_deg < lowest) | (fov_deg > highest)]):
+        raise InputError(
+            f"{uri}: its intrinsics give a field of view of {implausible[0]:.3g}°, expected {lowest:g}° to {highest:g}°. "
+            "Check that the focal lengths fx and fy have the same unit as the principal point cx, cy."
+        )
+    return path
+
+
+def _read_file(uri: str) -> CameraPath:
     with files.open_input(uri) as file:
         if file.peek(2)[:2] == b"PK":
             try:
@@ -75,16 +87,13 @@ def _read_pose_file(uri: str) -> CameraPath:
     if rows.shape[1] != _POSE_FILE_COLUMNS:
         raise InputError(
             f"{uri}: has {rows.shape[1]} numbers in a line, expected the {_POSE_FILE_COLUMNS} of a RealEstate10K pose file; "
-            "`worldreel export --format npz` writes the path of a video"
+            "to use the camera path of a labeled video, run `worldreel export --format npz`"
         )
     world_from_cam = camera.invert(poses.checked(uri, rows[:, 7:].reshape(-1, 3, 4)))
-    fx, fy = rows[0, 1:3]
-    aspect = fy / fx if fx > 0 and 0.1 < fy / fx < 10 else 1.0  # pixels are square
-    width = round(_NOMINAL_HEIGHT * aspect)
     if (rows[:, 3:5] > 1).any():
         raise InputError(f"{uri}: has intrinsics in pixels; divide fx and cx by the width, and fy and cy by the height")
-    intrinsics = rows[:, 1:5] * np.tile((width, _NOMINAL_HEIGHT), 2)
-    return CameraPath(name=uri, world_from_cam=world_from_cam, intrinsics=intrinsics, size=(_NOMINAL_HEIGHT, width))
+    intrinsics, size = _convert_to_pixels(uri, rows[:, 1:5], None)
+    return CameraPath(name=uri, world_from_cam=world_from_cam, intrinsics=intrinsics, size=size)
 
 
 def _from_arrays(uri: str, arrays: Any) -> CameraPath:
@@ -107,21 +116,55 @@ def _from_arrays(uri: str, arrays: Any) -> CameraPath:
     depth = arrays["depth"].astype(np.float32) if "depth" in arrays else None
     if depth is not None and (depth.ndim != 3 or len(depth) != count or not depth.size):
         raise InputError(f"{uri}: `depth` has the shape {depth.shape}, expected one map for each of {count} poses")
-    centered = np.nan_to_num(2 * intrinsics[0, :1:-1], posinf=1).round().clip(min=1)
-    height, width = centered if depth is None else depth.shape[1:]
-    if (intrinsics[:, 2:] > (width, height)).any():
-        raise InputError(f"{uri}: the principal point lies outside the depth maps; give the intrinsics in their pixels")
+    intrinsics, size = _convert_to_pixels(uri, intrinsics, None if depth is None else depth.shape[1:])
     return CameraPath(
         name=uri,
         world_from_cam=poses.checked(uri, matrices),
         intrinsics=intrinsics,
-        size=(int(height), int(width)),
+        size=size,
         depth=depth,
     )
 
 
+def _convert_to_pixels(
+    uri: str, intrinsics: Float64[np.ndarray, "T 4"], depth_size: tuple[int, int] | None
+) -> tuple[Float64[np.ndarray, "T 4"], tuple[int, int]]:
+    """Returns the intrinsics in pixels, and the height and width of their images.
+
+    A file does not state the unit of its intrinsics. The principal point reveals it, because it lies near the image's center.
+    """
+    if not np.isfinite(intrinsics).all() or (intrinsics <= 0).any():
+        raise InputError(f"{uri}: has intrinsics that are not positive numbers, expected fx, fy, cx and cy")
+    fx, fy, cx, cy = intrinsics[0].tolist()
+    is_normalized = (intrinsics[:, 2:] <= 1).all()
+    if is_normalized:
+        aspect = fy / fx if 0.1 < fy / fx < 10 else 1.0  # pixels are square
+        height, width = depth_size or (_NOMINAL_HEIGHT, round(_NOMINAL_HEIGHT * aspect))
+        return intrinsics * (width, height, width, height), (height, width)
+    height, width = size = depth_size or (max(1, round(2 * cy)), max(1, round(2 * cx)))
+    if (intrinsics[:, 2:] > (width, height)).any():
+        raise InputError(
+            f"{uri}: the principal point lies outside the images of {height}x{width} pixels. "
+            "Give the intrinsics in pixels of the depth maps."
+        )
+    relative_size = np.array((2 * cx / width, 2 * cy / height))
+    if np.abs(relative_size - 1).max() <= _MAX_OFF_CENTER:
+        return intrinsics, size
+    found = (
+        f"{uri}: the principal point ({cx:.0f}, {cy:.0f}) is far from the center of the {height}x{width} depth maps."
+    )
+    if np.isclose(relative_size[0], relative_size[1], rtol=0.1):
+        factor = 1 / relative_size.mean()
+        log.warning(
+            f"{found} The intrinsics seem to be for another resolution, so they are multiplied by {factor:.3g}."
+        )
+        return intrinsics * factor, size
+    log.warning(f"{found} Unless the images were cropped, give the intrinsics in pixels of the depth maps.")
+    return intrinsics, size
+
+
 def fit(path: CameraPath, frames: int, height: int, width: int) -> Float64[np.ndarray, "T 20"]:
-    """The values of the condition for a clip that takes the whole path. It says what had to be fitted."""
+    """Returns the condition's values for a clip that follows the whole path, and reports how the path was adapted."""
     count = len(path.world_from_cam)
     crop = Resize.covering(path.size, (height, width))
     first_from_cam = camera.invert(path.world_from_cam[0]) @ path.world_from_cam
@@ -131,19 +174,27 @@ def fit(path: CameraPath, frames: int, height: int, width: int) -> Float64[np.nd
         notes.append(f"its {count} poses are resampled to {frames} frames")
     if crop.resized != crop.size:
         notes.append(f"its field of view is cropped to the clip's shape, {height}x{width}")
-    elif crop.source != crop.size and path.size[0] != _NOMINAL_HEIGHT:
-        notes.append(f"its intrinsics are scaled to {height}x{width}")
     if unit := _scene_distance(path, first_from_cam, intrinsics, crop):
         first_from_cam[:, :3, 3] /= unit
-    elif farthest := np.linalg.norm(first_from_cam[:, :3, 3], axis=1).max().round(6):
-        notes.append(f"it has no depth, so the camera moves by {farthest:.2g} times the scene's distance")
+    elif first_from_cam[:, :3, 3].round(6).any():
+        notes.append(
+            "it has no depth, so a translation of 1 is taken as the distance to the scene (see --camera-scale)"
+        )
     if notes:
-        log.warning(f"{path.name}: {'; '.join(notes)}")
+        messages.note(f"{path.name}: {'; '.join(notes)}.")
     known = np.arange(count)
     wanted = np.linspace(0, count - 1, frames)
     first_from_cam = poses.interpolate(known, first_from_cam, wanted)
     intrinsics = np.stack([np.interp(wanted, known, column) for column in intrinsics.T], axis=1)
     return rays.pack(torch.from_numpy(first_from_cam), torch.from_numpy(intrinsics), height, width).numpy()
+
+
+def scale_translations(values: Float64[np.ndarray, "T 20"], factor: float) -> Float64[np.ndarray, "T 20"]:
+    """Returns the values of a path whose camera moves `factor` times as far, and turns as before."""
+    scaled = torch.tensor(values)
+    world_from_cam, _ = rays.unpack(scaled)  # a view
+    world_from_cam[:, :3, 3] *= factor
+    return scaled.numpy()
 
 
 def _scene_distance(
@@ -166,6 +217,6 @@ def describe_distance(values: Float64[np.ndarray, "T 20"], generated: Float64[np
     angle, requested_angle = (float(metrics.angle_deg(one[:, :3, :3]).max()) for one in (errors, requested))
     distance, requested_distance = (float(one[:, :3, 3].norm(dim=-1).max()) for one in (errors, requested))
     return (
-        f"the generated cameras are up to {angle:.1f}° and {distance:.2f} of the scene's distance from the requested ones, "
-        f"which turn by {requested_angle:.1f}° and move by {requested_distance:.2f}"
+        f"The path turns by {requested_angle:.1f}° and moves by {requested_distance:.2f} of the scene's distance; "
+        f"the generated cameras are up to {angle:.1f}° and {distance:.2f} of the scene's distance away from it."
     )

@@ -1,0 +1,149 @@
+"""Reads the table of images and prompts that `generate --list` takes."""
+
+import logging
+import os
+import re
+from collections import Counter
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import Any
+
+import numpy as np
+from jaxtyping import UInt8
+
+from ...shared import tables
+from ...shared.config import digest
+from ...shared.errors import InputError
+from ...shared.process.terminal import number
+from ...shared.video import photo
+from ...train.config.inputs import registered_conditions
+from ...train.generate import requests
+
+log = logging.getLogger(__name__)
+
+CAMERA_SCALE = "camera_scale"
+"""The name of the column and of the Python keyword, unless a plug-in's condition has that name."""
+_BASIC_COLUMNS = ("image", "prompt", "name")
+_MAX_NAME_BYTES = 200
+
+
+@dataclass(frozen=True, kw_only=True)
+class Item:
+    """One clip to generate."""
+
+    read_image: Callable[[], UInt8[np.ndarray, "H W 3"]]
+    prompt: str
+    name: str | None = None
+    """The name of the video. With None, the clip's ID is used."""
+    test_set: str | None = None
+    conditions: Mapping[str, str] = field(default_factory=dict)
+    """The user's text for each condition that the row gives, such as the file name for `camera`."""
+    camera_scale: float | None = None
+    """The row's own factor for the translations of its camera path."""
+    unread_columns: tuple[str, ...] = ()
+    """The columns of the table that belong to the user."""
+
+    @property
+    def provenance(self) -> dict[str, Any]:
+        """The entries that the item adds to the provenance of its clip."""
+        return {} if self.name is None else {"name": self.name, "test_set": self.test_set}
+
+
+class ImageList:
+    """A table with one clip to generate in each row. Raises InputError at once if a row lacks an image or a usable name."""
+
+    def __init__(self, uri: str) -> None:
+        self._uri = uri
+        self._known = (*_BASIC_COLUMNS, *registered_conditions(), CAMERA_SCALE)
+        self._rows = list(tables.rows(uri, self._known))
+        self._names = list(map(_name_row, self._rows))
+        if not self._rows:
+            raise InputError(f"{uri}: has no rows. Expected one row with an image and a prompt for each video.")
+
+    def items(self, unread_before: Collection[str] = ()) -> list[Item]:
+        """Returns an item for each distinct row. Rows that would share a name get a hash of their cells appended to it.
+
+        `unread_before` are the columns that earlier commands ignored when they wrote the output folder. They stay ignored.
+        """
+        unread = self._find_unread_columns(unread_before)
+        by_cells: dict[tuple[str, ...], Item] = {}
+        for row, name in zip(self._rows, self._names):
+            item = self._read_row(row, name, unread)
+            given = [*item.conditions, *([] if item.camera_scale is None else [CAMERA_SCALE])]
+            cells = (name, _text(row, "image"), item.prompt, *(f"{column}={row.cells[column]}" for column in given))
+            by_cells.setdefault(cells, item)
+        if repeated := len(self._rows) - len(by_cells):
+            log.warning(f"{self._uri}: skipping {number(repeated, 'row')} with the same cells as an earlier row.")
+        if empty := sum(not item.prompt for item in by_cells.values()):
+            log.warning(f"{self._uri}: the column `prompt` is empty in {number(empty, 'row')}.")
+        uses = Counter(name.casefold() for name, *_ in by_cells)
+        return [
+            item if uses[cells[0].casefold()] == 1 else replace(item, name=f"{item.name}-{digest(cells, 4)}")
+            for cells, item in by_cells.items()
+        ]
+
+    def _find_unread_columns(self, unread_before: Collection[str]) -> tuple[str, ...]:
+        """Returns the columns that are ignored, and warns about them."""
+        present = {column for row in self._rows for column in row.cells if _text(row, column)}
+        unknown = present - set(self._known)
+        if unknown:
+            log.warning(f"{self._uri}: these columns are not read: {', '.join(sorted(unknown))}")
+        reasons = {}
+        for column in present - unknown - set(_BASIC_COLUMNS):
+            if tables.column_name(column) in map(tables.column_name, unread_before):
+                reasons[column] = "the output folder was started without it. To use it, generate into a new folder"
+        if "camera" in present and not requests.has_camera_paths(self._rows, self._uri):
+            reasons["camera"] = "none of its cells names a camera path (an .npz or .txt file)"
+        has_numbers = any(re.fullmatch(r"[-+\d.,e]+", _text(row, CAMERA_SCALE)) for row in self._rows)
+        if CAMERA_SCALE in present - registered_conditions().keys() and not has_numbers:
+            reasons[CAMERA_SCALE] = "none of its cells is a number"
+        for column, reason in sorted(reasons.items()):
+            log.warning(f"{self._uri}: the column `{column}` is not read, because {reason}.")
+        return tuple(sorted({*unknown, *reasons}))
+
+    def _read_row(self, row: tables.Row, name: str, unread: tuple[str, ...]) -> Item:
+        row = replace(row, cells={column: cell for column, cell in row.cells.items() if column not in unread})
+        conditions = requests.texts_of_row(row.cells, self._uri)
+        scale = None
+        if _text(row, CAMERA_SCALE) and CAMERA_SCALE not in conditions:
+            scale = row.number(CAMERA_SCALE)
+            requests.check_camera_scale(scale, f"{row.where}: {CAMERA_SCALE}")
+        path = os.path.join(os.path.dirname(self._uri), os.path.expanduser(_text(row, "image")))
+        return Item(
+            read_image=partial(_read_image, path, row.where),
+            prompt=_text(row, "prompt"),
+            name=name,
+            conditions=conditions,
+            camera_scale=scale,
+            unread_columns=unread,
+        )
+
+
+def without_hash(name: str) -> str:
+    """Returns the name that a row would have if no other row shared it."""
+    return re.sub(r"-[0-9a-f]{8}$", "", name)
+
+
+def _name_row(row: tables.Row) -> str:
+    if not (image := _text(row, "image")):
+        raise InputError(
+            f"{row.where}: has no column `image`. Expected the path of the image that the video starts with."
+        )
+    name = _text(row, "name") or os.path.splitext(os.path.basename(image))[0]
+    if not name.isprintable() or {"/", "\\"} & set(name) or not 0 < len(name.encode()) <= _MAX_NAME_BYTES:
+        raise InputError(
+            f"{row.where}: {name!r} cannot be a file name. Give the video another name in the column `name`."
+        )
+    return name
+
+
+def _text(row: tables.Row, column: str) -> str:
+    return str(row.cells.get(column, "")).strip()
+
+
+def _read_image(path: str, where: str) -> UInt8[np.ndarray, "H W 3"]:
+    try:
+        return photo.read(path)
+    except InputError as error:
+        raise InputError(f"{where}: {error}") from None

@@ -1,0 +1,34 @@
+"""The range of a model's training cameras."""
+
+from dataclasses import replace
+
+import pytest
+import torch
+
+from tests.support.training import examples
+from worldreel.train.config import Conditions
+from worldreel.train.config.model import SHIPPED
+from worldreel.train.models import camera_range
+from worldreel.train.models.camera_range import CameraRange, Extent
+
+
+def test_one_wild_camera_does_not_widen_the_range_but_the_base_does():
+    counted = CameraRange(base=Extent(move=0.05, turn_deg=30))
+    counted.add([Extent(move=0.1, turn_deg=5)] * 180 + [Extent(move=0.3, turn_deg=9)] * 19)
+    resumed = CameraRange.model_validate_json(counted.model_dump_json())
+    resumed.add([Extent(move=40, turn_deg=170)])
+    assert resumed.extent == Extent(move=0.3, turn_deg=30)
+
+
+def test_only_samples_that_can_get_the_condition_are_counted():
+    batch = examples.batch("orbit", "orbit", "orbit")
+    batch = replace(batch, has_cameras=torch.tensor([True, False, True]), weight=torch.tensor([1.0, 1.0, 0.0]))
+    (extent,) = camera_range.measure_batch(Conditions(camera={}), batch)
+    assert extent.move == pytest.approx(float(batch.world_from_cam[0, -1, :3, 3].norm()))
+    assert camera_range.measure_batch(Conditions(), batch) == []
+
+
+def test_a_run_inherits_the_range_of_its_base_if_that_has_one(tmp_path):
+    assert 0.15 < camera_range.inherit(str(SHIPPED / "model")).extent.move < 0.35
+    (tmp_path / "training.json").write_text('{"step": 4}')
+    assert camera_range.inherit(str(tmp_path)).extent is None
