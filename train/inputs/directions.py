@@ -55,7 +55,9 @@ _DIRECTION = re.compile("|".join(_DIRECTION_PHRASES))
 _QUANTITY = _one_of(r"there has have had only no few some several with two three four five \d+")
 _OTHER_MEANING = re.compile(
     rf"{_QUANTITY}[^.,;]* (?:pans|turns|rolls|moves|runs|slides|flies) left\b"  # "there are two rolls left"
-    r"|right[ -](?:side[ -](?:up|out|of history|of the law)|hand (?:wo)?man)\b|\boff on the right foot"
+    r"|\b(?:who|that|which|only)\b[^.,;]*(?:ing|ed) left\b"  # "the man who was driving left"
+    r"|\b(?:clock|engine|machine|everything|nothing|finally) \w+ right\b"
+    r"|right[ -](?:side[ -](?:up|out|of history|of the (?:law|argument|debate))|hand (?:wo)?man)\b|\boff on the right foot"
 )
 """Phrases that look like directions, but are none."""
 _DEPENDS_ON_SIDES = re.compile(

@@ -76,7 +76,7 @@ def test_a_pose_file_has_the_opposite_matrices_and_no_unit(tour, tmp_path, caplo
     np.testing.assert_allclose(poses[::2], tour.cameras.world_from_cam, atol=1e-6)
     np.testing.assert_allclose(poses[1, :3, 3], tour.cameras.world_from_cam[1, :3, 3] / 2, atol=1e-6)
     np.testing.assert_allclose(intrinsics[0], tour.cameras.intrinsics[0] / (48, 32, 48, 32), atol=1e-6)
-    assert "its 9 poses are resampled to 17 frames; it has no depth, so the camera moves by" in caplog.text
+    assert "its 9 poses are resampled to 17 frames; it has no depth, so a translation of 1" in caplog.text
 
 
 @pytest.mark.parametrize(

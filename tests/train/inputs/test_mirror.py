@@ -108,6 +108,8 @@ def prompts_in_training(root, caption):
         "The view rolls counter clockwise.",
         "The camera pans left after the truck left.",
         "There are two bread rolls left.",
+        "The man who was driving left.",
+        "The engine runs right.",
         "A dog walks right past the door.",
         "The roads meet at a right angle.",
         "She points to the right answer.",

@@ -29,7 +29,7 @@ def test_a_training_that_changes_no_weight_generates_what_its_base_does(root, tm
     empty = [f"phases.{index}.{option}" for index in range(3) for option in ("steps=1", "learning_rate=1.0e-20")]
     sets = [f"--set={option}" for option in (*options, *empty, "batch=1", "preflight=false")]
     command = "train", root, tmp_path / "run", "--recipe", recipe, *sets
-    assert "trained 3 steps" in worldreel(*command)
+    assert "Trained 3 steps" in worldreel(*command)
     assert "is finished" in worldreel(*command)
     for tuned, base in zip(generate(tmp_path / "tuned", tmp_path / "run"), generate(tmp_path / "base")):
         np.testing.assert_allclose(tuned, base, atol=1e-6)
