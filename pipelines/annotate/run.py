@@ -36,8 +36,6 @@ from .redo import conflicts, label_keys
 from .summary import RETRY_ADVICE, Summary, describe_leftover
 
 if TYPE_CHECKING:
-    from rich.console import Console
-
     from ..recipes import AnnotateRecipe
 
 log = logging.getLogger(__name__)
@@ -56,7 +54,6 @@ def annotate(
     retry: str | None = None,
     redo: bool = False,
     limit: int | None = None,
-    console: "Console | None" = None,
     start_pool: Callable[[], WorkerPool] | None = None,
 ) -> Summary:
     """Cuts and labels every video of `source`, and writes shards to the dataset folder `out`. It resumes earlier work.
