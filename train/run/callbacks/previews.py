@@ -130,7 +130,9 @@ def read_examples(table: str, sizes: Sequence[Size], data: Data) -> list[Example
             )
         ]
     examples = []
-    for number, row in enumerate(tables.rows(table, ("image", "prompt", *registered_conditions()))):
+    rows = list(tables.rows(table, ("image", "prompt", *registered_conditions())))
+    has_paths = requests.has_camera_paths(rows, table)
+    for number, row in enumerate(rows):
         if "image" not in row.cells:
             raise InputError(
                 f"{row.where}: this row has no `image`. Give the path of the video's first frame in that column."
@@ -140,6 +142,7 @@ def read_examples(table: str, sizes: Sequence[Size], data: Data) -> list[Example
         conditions = {
             name: requests.read(data.model.conditions, name, text, size.frames, size.height, size.width)
             for name, text in requests.texts_of_row(row.cells, table).items()
+            if name != "camera" or has_paths
         }
         prompt = str(row.cells.get("prompt", ""))
         examples.append(
