@@ -24,6 +24,8 @@ UPLOAD_SECONDS = 30.0
 """How often the logs of a run in a bucket are uploaded between checkpoints."""
 _FILES = ("metrics.jsonl", "events.jsonl", "loss.png", "wandb-run", "tensorboard/*")
 SMOOTHING = 0.9
+NEGLIGIBLE_LOSS = 1e-6
+"""A loss that stays below this is only listed in the legend. Its curve would flatten the others on a logarithmic axis."""
 GIF_PX = 640
 """The largest side of a video in TensorBoard, in pixels. Its videos are GIFs, which grow large."""
 
@@ -189,15 +191,19 @@ def plot(metrics: Path, png: Path) -> None:
     for panel, (phase, curves) in zip(panels, phases.items()):
         for number, (name, points) in enumerate(sorted(curves.items())):
             steps, values = zip(*points)
+            if max(values) < NEGLIGIBLE_LOSS and name != "total":
+                panel.plot([], [], linestyle="", label=f"{name} (about 0)")
+                continue
             color = "black" if name == "total" else f"C{number % 10}"
             panel.plot(steps, values, linewidth=0.6, alpha=0.4, color=color)
             panel.plot(steps, _smooth(values), linewidth=1.8, color=color, label=name)
-        panel.set(xlabel="step", ylabel="loss", yscale="log")
+        panel.set(xlabel="step", yscale="log")
         panel.minorticks_off()
         panel.yaxis.set_major_locator(LogLocator(subs=(1, 3)))
         panel.yaxis.set_major_formatter("{x:g}")  # typesetting powers of ten takes longer than all else
         panel.set_title(phase, y=1.0)  # a fixed height, which is slow to find
         panel.legend(fontsize="small")
+    panels[0].set_ylabel("loss")
     files.write_whole(png, FigureCanvasAgg(figure).print_png)
 
 
