@@ -8,8 +8,8 @@ from typing import Any
 
 from ...annotate.ingest.cut import Span
 from ...shared import files
-from ...shared.errors import InputError
 from ...shared.files import addresses
+from ...shared.shards.removals import read, removed_uri
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -46,15 +46,11 @@ class Removal:
         return span.id == self.clip or (span.id not in self.spared and self.overlaps(*span.frames[[0, -1]].tolist()))
 
 
-def removed_uri(out: str) -> str:
-    return files.join(out, "removed.jsonl")
-
-
 class Removed:
     """What was removed from the dataset; nothing if `out` is None. Raises InputError for a line that is no removal."""
 
     def __init__(self, out: str | None) -> None:
-        self.all = list(_read(removed_uri(out))) if out and files.exists(removed_uri(out)) else []
+        self.all = read(out, Removal.from_json) if out else []
         self._by_video: dict[str, list[Removal]] = defaultdict(list)
         for removal in self.all:
             self._by_video[removal.sha256 or removal.video].append(removal)
@@ -86,13 +82,3 @@ def add(out: str, removals: Iterable[Removal]) -> None:
         json.dumps({name: value for name, value in vars(each).items() if value not in (None, ())}) for each in every
     )
     files.write_whole(removed_uri(out), "".join(f"{line}\n" for line in lines).encode())
-
-
-def _read(uri: str) -> Iterable[Removal]:
-    for number, line in enumerate(files.read_bytes(uri).splitlines(), 1):
-        try:
-            yield from [Removal.from_json(json.loads(line))] if line.strip() else []
-        except (ValueError, TypeError, AttributeError, KeyError):
-            raise InputError(
-                f"{uri}, line {number}: is damaged, expected a JSON object. Restore or delete that line."
-            ) from None
