@@ -466,7 +466,9 @@ def check_shared_memory(config: Reading, sizes: Sequence[Size], micro_batch: int
         return
     largest = max(sizes, key=lambda size: size.frames * size.height * size.width)
     side = 64  # a sample of the full size can take gigabytes
-    sample_bytes = placeholder(largest.frames, side, side, id="").num_bytes * largest.height * largest.width / side**2
+    sample_bytes = (
+        placeholder(largest.frames, side, side, id="any").num_bytes * largest.height * largest.width / side**2
+    )
     workers = config.workers * int(os.environ.get("LOCAL_WORLD_SIZE", 1))
     needed = workers * config.prefetch * micro_batch * sample_bytes
     free = shutil.disk_usage(SHARED_MEMORY).free

@@ -146,7 +146,7 @@ def test_an_excluded_label_changes_no_gradient(label, tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("doubtful", "masked"),
+    ("excluded", "masked"),
     [
         ("flow", {"total", "diffusion_geometry", *Joint().terms, *SelfSupervised().terms} - {"smooth_flow"}),
         ("cameras", {"points", "cameras", "depth_consistency"}),
@@ -281,7 +281,7 @@ def test_a_run_says_which_text_is_missing(tmp_path):
     assert "no clip of the selection has motion words" in events
 
 
-@pytest.mark.parametrize("doubtful", [(), ("scene_flow",)])
+@pytest.mark.parametrize("excluded", [(), ("scene_flow",)])
 def test_unknown_pixels_are_stored_and_reach_the_batch(excluded, tmp_path):
     unknown = np.zeros(_clip().shape, bool)
     unknown[4] = ~_clip().motion.dynamic[4]

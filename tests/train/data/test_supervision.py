@@ -57,7 +57,7 @@ def out(tmp_path_factory) -> str:
 
 
 @pytest.mark.parametrize(
-    ("stage", "geometry_latent", "drawn"),
+    ("stage", "geometry_latent", "sampled"),
     [(Generator(), True, set(SCORES)), (Decoder(), True, {"good", "dancer"}), (Decoder(), False, set(SCORES))],
 )
 def test_a_stage_samples_the_clips_that_have_its_labels(out, stage, geometry_latent, sampled):

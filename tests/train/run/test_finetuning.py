@@ -47,7 +47,7 @@ def test_a_base_with_random_weights_is_refused(root, tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("options", "begun", "expected"),
+    ("options", "resumed", "expected"),
     [
         ([], None, (1, True, 2)),
         (["model.warp=false", "model.sampling_steps=50"], None, (50, False, 2)),
