@@ -230,10 +230,15 @@ def test_a_decoder_with_a_motion_branch_has_the_same_gradients_when_sharded(root
     ]
     recipe = ranks.recipe(batch=1, model=model, phases=phases)
     norms = {}
-    for name, config in (("whole", recipe.parallel), ("sharded", SHARDED)):
+    for name, config in (
+        ("whole", recipe.parallel),
+        ("sharded", SHARDED),
+        ("half", SHARDED.changed(precision="bfloat16")),
+    ):
         loop.train(recipe.changed(parallel=config), str(root), str(tmp_path / name))
         norms[name] = [record["grad_norm"] for record in read(tmp_path / name / "metrics.jsonl")]
     assert norms["sharded"] == pytest.approx(norms["whole"], rel=1e-4)
+    assert norms["half"] == pytest.approx(norms["whole"], rel=0.2)
 
 
 @pytest.mark.slow
