@@ -78,7 +78,8 @@ def _annotate(root: Path, log: Path) -> Page:
 
     with _as_soon_as_possible(show_first_clip):
         summary = annotate(str(videos), data, recipe)
-    with _step(str(summary), log):
+    messages.result(str(summary))
+    with _logged_to(log):
         summary.report()
     return page
 
@@ -162,7 +163,16 @@ def _describe_training(run: Path) -> Training:
 def _step(title: str, log: Path) -> Iterator[None]:
     """Prints the title, and appends what the step itself prints to the log."""
     messages.result(title)
-    with log.open("a", encoding="utf-8", buffering=1) as file:
-        file.write(f"\n{title}\n")
-        with contextlib.redirect_stdout(file), contextlib.redirect_stderr(file):
-            yield
+    with _logged_to(log):
+        messages.result("", title)
+        yield
+
+
+@contextlib.contextmanager
+def _logged_to(log: Path) -> Iterator[None]:
+    with (
+        log.open("a", encoding="utf-8", buffering=1) as file,
+        contextlib.redirect_stdout(file),
+        contextlib.redirect_stderr(file),
+    ):
+        yield
