@@ -95,7 +95,7 @@ class ImageList:
                 reasons[column] = "the output folder was started without it. To use it, generate into a new folder"
         if "camera" in present and not requests.has_camera_paths(self._rows, self._uri):
             reasons["camera"] = "none of its cells names a camera path (an .npz or .txt file)"
-        has_numbers = any(re.fullmatch(r"[-+\d.,e]+", _text(row, CAMERA_SCALE)) for row in self._rows)
+        has_numbers = any(re.fullmatch(r"[-+\d.,eE]+", _text(row, CAMERA_SCALE)) for row in self._rows)
         if CAMERA_SCALE in present - registered_conditions().keys() and not has_numbers:
             reasons[CAMERA_SCALE] = "none of its cells is a number"
         for column, reason in sorted(reasons.items()):

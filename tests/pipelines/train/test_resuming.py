@@ -97,7 +97,7 @@ def test_another_camera_scale_is_refused_but_a_row_may_change_its_own(model, tmp
     command = ("generate", model, "out", "--list", "list.csv", "--camera=left.npz")
     worldreel(*command, "--camera-scale=0.5")
     assert "was generated with --camera-scale 0.5" in refusal(*command)
-    (tmp_path / "list.csv").write_text("image;prompt;Camera Scale\na.png;one;0,2\n")
+    (tmp_path / "list.csv").write_text("image;prompt;Camera Scale\na.png;one;2,0E-01\n")
     assert "moves by 0.02 " in worldreel(*command)
 
 
