@@ -335,7 +335,7 @@ def recipe_of_run(run: str, name_or_file: str, overrides: Sequence[str]) -> Trai
     """The recipe for training in the folder `run`. An existing run keeps the options that the user does not set."""
     if name_or_file in (*TRAIN, FINETUNE) and (saved := saved_options.find_recipe(run)):
         base = order.as_defaults(load(TrainRecipe, saved))
-        saved_options.say(f"{run} resumes with the options that it began with ({saved}), and those of --set")
+        saved_options.say(f"Using the options that are saved in {saved}. Change them with `--set`.")
     else:
         base = _train_base(name_or_file, overrides)
     recipe = saved_options.fill(load(TrainRecipe, base, overrides), run)

@@ -59,7 +59,7 @@ def test_links_lead_somewhere(page: Path) -> None:
 def test_the_docs_include_or_link_every_example() -> None:
     text = "".join(page.read_text() for page in PAGES)
     examples = {str(path.relative_to(ROOT)) for path in (ROOT / "examples").rglob("*") if path.suffix in (".py", ".sh")}
-    assert {example for example in examples if example not in text} == set()
+    assert {example for example in examples if example.removeprefix("examples/") not in text} == set()
     assert "--8<--" not in text, "GitHub would show this line instead of the file"
 
 
