@@ -28,6 +28,7 @@ Shot = Annotated[
 def status(
     out: Annotated[str, typer.Argument(help="A dataset folder or a run folder.")],
     json_: Annotated[bool, typer.Option("--json", help="Print the status as JSON.")] = False,
+    verbose: Verbose = False,
 ) -> None:
     """Show the progress of `annotate` or `train`, while the command runs or afterwards."""
     from ...shared import output
