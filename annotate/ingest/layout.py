@@ -133,7 +133,7 @@ def is_cut_in_one_pane(across_cut: Frames, seam: Seam) -> bool:
     return replaced < 0.3 and continued > 0.8 and all(pane.std() > 2 * _FLAT for pane in panes)
 
 
-def _without_padding(frames: Frames) -> Lumas:
+def _without_padding(frames: Frames) -> Int16[np.ndarray, "N rows columns"]:
     lumas = np.stack(frames).astype(np.int16)
     left, top, right, bottom = scene_box(lumas)
     return lumas[:, top:bottom, left:right]
