@@ -112,6 +112,9 @@ def _describe_other_options(target: Output, earlier: Result, clip: PlannedClip, 
             return f"{name} {earlier.facts.get(name)!r}, now it is {value!r}"
     if "row" not in earlier.facts:
         return _compare_unrecorded_conditions(target, earlier, clip.item, generator)
+    newly_unread = set(clip.item.unread_columns) - set(earlier.facts["unread_columns"])
+    if lost := newly_unread & generator.conditions.keys():
+        return f"another column `{min(lost)}`, which now names no existing file"
     return "other settings, although its row is the same" if earlier.facts["row"] == clip.row else None
 
 

@@ -130,3 +130,14 @@ def test_a_column_that_an_earlier_release_ignored_stays_ignored(model, tmp_path,
         (tmp_path / "list.csv").write_text(f"image,prompt,{column}\na.png,{prompt},{cell}\n")
         api.generate("list.csv", "out", **options)
     assert _clips() == before
+
+
+def test_a_clip_survives_the_loss_of_its_camera_file(model, tmp_path):
+    path = (tmp_path / "left.npz").rename("left.pose")
+    (tmp_path / "list.csv").write_text("image,prompt,camera\na.png,one,left.pose\n")
+    command = ("generate", model, "out", "--list", "list.csv")
+    worldreel(*command)
+    before = _clips()
+    path.unlink()
+    assert "names no existing file" in refusal(*command)
+    assert _clips() == before
