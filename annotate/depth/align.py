@@ -34,7 +34,8 @@ def align(clip: AnnotatedClip, flow: FlowModel) -> Labels:
     assert cameras is not None
     scores = {} if raw.focal_px is None else {"depth_focal_px": raw.focal_px}
     unit = Unit(scale=1.0, metric=cameras.metric)
-    has_measured_scale = cameras.metric and cameras.source != raw.source  # one network may give both
+    is_from_network = cameras.source == raw.source or cameras.focal_source == "network"
+    has_measured_scale = cameras.metric and not is_from_network
     is_measured = raw.metric and cameras.metric and not raw.from_network
     if raw.in_unit_of_cameras or is_measured or len(clip.rgb) < 2 or not raw.valid.any():
         depth = _masked(raw.plain(), np.full(clip.shape, raw.inverse))

@@ -58,10 +58,11 @@ def test_all_readers_agree(depth: str, cameras: str, scores: dict[str, float], e
 
 
 @pytest.mark.slow
-def test_the_meters_of_an_external_model_are_a_guess(tmp_path: Path) -> None:
+@pytest.mark.parametrize("with_depth", [True, False])
+def test_the_meters_of_an_external_model_are_a_guess(tmp_path: Path, with_depth: bool) -> None:
     truth = scene.tiny("lateral")
     cameras = {"world_from_cam": truth.cameras.world_from_cam, "intrinsics": truth.cameras.intrinsics}
-    np.savez(tmp_path / "labels.npz", z=truth.depth.z, metric=True, **cameras)
+    np.savez(tmp_path / "labels.npz", metric=True, **cameras, **({"z": truth.depth.z} if with_depth else {}))
     script = tmp_path / "mine.py"
     script.write_text(
         "import shutil, sys, protocol\n"
