@@ -61,7 +61,7 @@ def align(clip: AnnotatedClip, flow: FlowModel) -> Labels:
         scores["depth_size_ratio"] = ratio
         depth = replace(depth, metric=metric)
         unit = replace(unit, metric=metric)
-    if depth.metric and raw.from_network:
+    if depth.metric and raw.from_network and "is_scale_guessed" not in clip.scores:  # an export brings its own
         scores["is_scale_guessed"] = float(not has_measured_scale and "depth_size_ratio" not in scores)
     return Labels(depth=depth, unit=unit, scores=scores)
 

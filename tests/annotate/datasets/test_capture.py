@@ -11,7 +11,7 @@ import numpy as np
 import pycolmap
 import pytest
 
-from tests.support import shot
+from tests.support import scene, shot
 from tests.support.command import worldreel
 from tests.support.miniatures import capture, drawing, imported
 from worldreel.annotate.datasets.readers.capture import Capture
@@ -244,3 +244,16 @@ def test_a_guessed_scale_stays_a_guess_when_an_export_is_read_again(
     sequence = {"fps": 8, "metric": True, "caption": "", "scale_source": source}
     (tmp_path / "exported" / "room.json").write_text(json.dumps({"sequences": [sequence]}))
     assert imported.clip(Capture(), tmp_path, 8).scores.get("is_scale_guessed") == is_guessed
+
+
+@pytest.mark.slow
+def test_the_cameras_of_an_export_do_not_confirm_their_own_guessed_scale(tmp_path: Path) -> None:
+    clip = scene.tiny("lateral").with_(scores={"is_scale_guessed": 1.0})
+    item = clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip)
+    shards.write_shard(tmp_path / "out/shards", "a", [item])
+    worldreel("export", tmp_path / "out", "--format=colmap", "--to", tmp_path / "to", "--workers=1", "--size=stored")
+    options = ("cut.frames=9", "cut.height=48", "cut.width=64", "source.depth=false", "fleet.workers=1")
+    settings = ("--recipe=embedded", *(f"--set={option}" for option in options))
+    worldreel("annotate", f"capture:{tmp_path}/to", tmp_path / "again", *settings)
+    (again,) = shards.read_clips(tmp_path / "again")
+    assert again.depth.scale_source == "network"
