@@ -249,5 +249,6 @@ def _read_export_record(uri: str) -> dict[str, Any]:
             "fps": float(sequence["fps"]),
             "metric": bool(sequence["metric"]),
             "caption": str(sequence["caption"]),
-            "scale_source": sequence.get("scale_source"),
+            # earlier releases did not record it, and most of their meters are a guess
+            "scale_source": sequence.get("scale_source") or ("network" if sequence["metric"] else "arbitrary"),
         }

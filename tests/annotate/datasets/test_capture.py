@@ -235,9 +235,9 @@ def test_a_size_after_the_frame_number_does_not_split_a_capture(tmp_path: Path) 
     assert (imported.clip(Capture(), tmp_path, 8).rgb == true.clip.rgb).all()
 
 
-@pytest.mark.parametrize(("source", "is_guessed"), [("network", 1.0), ("measured", None)])
+@pytest.mark.parametrize(("source", "is_guessed"), [("network", 1.0), ("measured", None), (None, 1.0)])
 def test_a_guessed_scale_stays_a_guess_when_an_export_is_read_again(
-    tmp_path: Path, source: str, is_guessed: Any
+    tmp_path: Path, source: str | None, is_guessed: Any
 ) -> None:
     capture.write(tmp_path / "room")
     (tmp_path / "exported").mkdir()
