@@ -56,7 +56,9 @@ def write(folder: Path, transformer: Transformer, model: ModelConfig, place: str
     """Writes README.md into the folder of the adapters. `place` is where `model.base` was read."""
     if bases.is_published(model.base):
         weights = f"the transformer of `{model.base}`.{_list_checksums(place)}"
-        load_base = _code_that_loads(model.base, type(transformer).__name__, folder.parent)
+        is_pinned_on_hub = place.startswith(f"{model.base.partition('@')[0]}@")
+        base = place if is_pinned_on_hub else model.base
+        load_base = _code_that_loads(base, type(transformer).__name__, folder.parent)
     else:
         weights = f"the random weights of `model.base={model.base}` with `model.seed={model.seed}`."
         load_base = _BUILD_RANDOM_BASE

@@ -11,7 +11,7 @@ from tests.support import manual
 from tests.support.training import tiny_bases
 from worldreel.train.config import Conditions, ModelConfig, TextConfig
 from worldreel.train.config.recipes import WAN_2_2
-from worldreel.train.models import lora, parts
+from worldreel.train.models import adapter_card, lora, parts
 
 
 def generate(pipeline):
@@ -47,3 +47,9 @@ def test_the_code_gives_the_merged_model(tmp_path, monkeypatch, base, camera):
     assert torch.allclose(generate(adapted), expected, atol=1e-3)
     adapted.disable_lora()
     assert (generate(adapted) - expected).abs().max() > 0.01
+
+
+def test_the_code_loads_the_revision_that_was_trained_on(tmp_path, monkeypatch):
+    monkeypatch.setattr(adapter_card, "_list_checksums", lambda _: "")
+    adapter_card.write(tmp_path, parts.build(ModelConfig()).dit, ModelConfig(base="maker/model"), "maker/model@abc")
+    assert "revision='abc'" in (tmp_path / "README.md").read_text()
