@@ -74,3 +74,7 @@ def test_the_meters_of_an_external_model_are_a_guess(tmp_path: Path, with_depth:
     (clip,) = worldreel.label(truth.rgb, recipe="embedded", options=[f"cameras={json.dumps(model)}"])
     assert clip.depth.metric
     assert clip.depth.scale_source == clip.cameras.scale_source == "network"
+
+
+def test_the_least_reliable_clip_decides_for_a_shot() -> None:
+    assert scale.least_reliable(["measured", "network", "checked"]) == "network"

@@ -10,6 +10,7 @@ from scipy.spatial.transform import Rotation
 
 import worldreel as api
 from tests.support.command import refusal, terminal_output, worldreel
+from worldreel.pipelines.train import steering
 from worldreel.shared.shards import read_clips
 from worldreel.train.config.model import SHIPPED
 from worldreel.train.models import camera_range
@@ -124,3 +125,10 @@ def test_a_video_gets_a_size_that_the_training_data_had(place, tmp_path):
     (model / "training.json").write_text(json.dumps(record))
     (clip,) = api.generate([(IMAGE, "")], tmp_path / "new", run=model)
     assert clip.shape == (9, 64, 96)
+
+
+def test_the_suggested_scale_fits_the_longest_path(caplog):
+    extents = [camera_range.Extent(move=move) for move in (1, 2)]
+    paths = [steering.RequestedPath(name="a", extent=one, scale=1, has_own_scale=False) for one in extents]
+    steering.warn_beyond_range(paths, camera_range.Extent(move=0.25))
+    assert "`--camera-scale 0.12` (in Python, `camera_scale=0.12`)" in caplog.text

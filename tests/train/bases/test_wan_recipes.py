@@ -82,3 +82,7 @@ def test_the_dry_run_forecasts_memory_at_the_published_size(small, tmp_path, nam
     num_parameters = {"wan-2.1": 16.4e9, "wan-2.2": 5.0e9}[name]
     gib = int(re.findall(r"(?i)memory\D+(\d+) GiB", str(report))[0])
     assert 16 * num_parameters / 8 / 2**30 + 10.6 < gib < 80
+
+
+def test_the_learning_rates_are_those_of_the_manual(name):
+    assert [phase.learning_rate for phase in recipes.TRAIN[name].phases] == [1e-5, 2e-5, 1e-5]
