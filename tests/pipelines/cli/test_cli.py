@@ -128,14 +128,14 @@ def test_a_refusal_is_one_sentence(arguments, words, annotated, tmp_path):
 @pytest.mark.parametrize(
     ("arguments", "said"),
     [
-        ("annotate", "annotate: missing argument 'source'; see `worldreel annotate --help`"),
+        ("annotate", "annotate: missing argument 'SOURCE'; see `worldreel annotate --help`"),
         ("annotate in out --limit many", "annotate: invalid value for '--limit': "),
         ("annotate in out --nope", "annotate: no such option: --nope; see"),
         ("curate out more", "curate: got unexpected extra argument(s) (more); see"),
         ("train out", "train: missing argument 'run'; see"),
         ("generate run out", "generate: invalid value: expected either --image with its --prompt, or --list; see"),
-        ("evaluate labels pred", "evaluate: labels: missing argument 'truth'; see `worldreel evaluate labels --help`"),
-        ("status", "status: missing argument 'out'; see"),
+        ("evaluate labels pred", "evaluate: labels: missing argument 'TRUTH'; see `worldreel evaluate labels --help`"),
+        ("status", "status: missing argument 'OUT'; see"),
         ("weights fetch --recipe", "option '--recipe' requires an argument; see `worldreel --help`"),
         ("anotate in out", "no such command 'anotate'"),
     ],

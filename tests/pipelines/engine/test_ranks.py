@@ -122,7 +122,7 @@ def test_a_run_that_began_on_two_ranks_resumes_on_one(root: str, stopped: Path, 
 @pytest.mark.slow
 def test_notes_and_warnings_of_the_first_rank_are_shown_once(stopped: Path) -> None:
     shown = stopped.with_suffix(".log").read_text()
-    assert (shown.count("Device: CPU"), shown.count("data: root")) == (1, 1), shown
+    assert (shown.count("Device: CPU"), shown.count("Training from random weights")) == (1, 1), shown
 
 
 @pytest.mark.slow
