@@ -22,7 +22,7 @@ ROOTS = {
     "evaluate sweep": SweepRecipe,
 }
 _INTRODUCTION = """\
-A *recipe* is the complete set of options for one command. Choose a built-in recipe or a YAML file with `--recipe`, and change
+A *recipe* is a named set of options for one command. Choose a built-in recipe or a YAML file with `--recipe`, and change
 single options with `--set NAME=VALUE`. [Concepts](../concepts.md#recipes-and-options) has examples.
 
 Some groups of options have a `kind`, which selects a method. Each method has its own section below. In an option's name, `N`
