@@ -395,7 +395,7 @@ class AnnotatedClip(Clip):
         changed = {
             slot: replace(one, _meters_from=source) for slot, one in labels.items() if one.scale_source != source
         }
-        return self.with_(**changed)
+        return replace(self, **changed)
 
     def cut(self, first: int, last: int) -> "AnnotatedClip":
         """Returns the frames `first` to `last`, both included, as a clip with labels.

@@ -43,7 +43,7 @@ def write(sequence: Sequence, root: Path) -> None:
         )
     # TAPVid-3D cannot mark a position as unknown, so its readers would take a point that is lost in view for occluded.
     is_in_view = (z[..., 0] > 0) & is_inside(camera.project(p_cam, common, near=1e-6), sequence.view)
-    kept = (tracks.valid | ~is_in_view).all(0)
+    kept = np.asarray((tracks.valid | ~is_in_view).all(0))
     if not kept.any():
         raise MissingLabels("all its tracks are lost inside the image")
     if sequence.shot.joins and not kept.all():

@@ -45,7 +45,8 @@ class Sightings:
     @property
     def may_have_moved(self) -> Bool[np.ndarray, " N"]:
         """True for the points whose position shows a dynamic object in one frame, and another surface in another."""
-        return self.is_dynamic.any(0) & (~self.is_dynamic & (self.is_farther | self.is_recolored)).any(0)
+        shows_other_surface = ~self.is_dynamic & (self.is_farther | self.is_recolored)
+        return np.asarray(self.is_dynamic.any(0) & shows_other_surface.any(0))
 
 
 def read_colors(rgb: UInt8[np.ndarray, "T H W 3"], queries: Queries) -> Colors:
