@@ -1,9 +1,11 @@
 """A whole run, alone: what it leaves, how it ends, how it resumes."""
 
+import gc
 import os
 import shutil
 import signal
 import threading
+import weakref
 from contextlib import contextmanager
 from dataclasses import replace
 
@@ -451,3 +453,35 @@ def test_a_request_to_stop_ends_the_run_after_its_step(root, tmp_path):
     stop.set()
     outcome = loop.train(ranks.generator(2), str(root), str(tmp_path), stop)
     assert (outcome.step, outcome.finished) == (1, False)
+
+
+def test_a_step_that_fails_during_its_update_is_not_saved(small, tmp_path, monkeypatch):
+    def fail(self, step):
+        if step == 1:
+            raise MemoryError
+
+    monkeypatch.setattr(optimizer.Optimizer, "update_ema", fail)
+    with pytest.raises(MemoryError):
+        train(ranks.quick(("generator", 3)), small, tmp_path)
+    assert not committed(tmp_path / "checkpoints")
+
+
+def test_the_optimizer_of_a_phase_is_freed_before_the_next_phase(small, tmp_path, monkeypatch):
+    build, alive = optimizer.build, weakref.WeakSet()
+
+    def build_alone(*arguments, **options):
+        gc.collect()
+        assert not alive
+        alive.add(built := build(*arguments, **options))
+        return built
+
+    monkeypatch.setattr(optimizer, "build", build_alone)
+    assert train(ranks.quick(("generator", 1), ("generator", 1)), small, tmp_path).finished
+
+
+def test_a_clip_that_was_damaged_has_no_weight_even_if_it_can_be_read(small, tmp_path, before_step):
+    def mark_damaged(trainer, _):
+        trainer.state.record.damaged[trainer.loader.data.stream[0].clip_id] = 0
+
+    before_step[0] = mark_damaged
+    assert "(1 skipped)" in train(ranks.quick(("generator", 1)), small, tmp_path).message

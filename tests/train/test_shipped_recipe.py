@@ -54,3 +54,14 @@ def test_latents_are_cached_under_the_trained_vae(root, whole, tmp_path):
     phases = (SHORT.phases[0].changed(steps=1), SHORT.phases[1].changed(steps=1))
     loop.train(SHORT.changed(phases=phases, latent_cache=str(whole / "latents")), str(root), str(tmp_path))
     assert len(list((whole / "latents").iterdir())) == 2
+
+
+def test_measuring_a_loss_changes_no_running_statistics(root, tmp_path, before_step):
+    def measure(trainer, stop):
+        before = [buffer.clone() for buffer in trainer.models.vae.buffers()]
+        next(trainer.measure_losses(trainer.state.schedule[0], 1))
+        assert all(map(torch.equal, before, trainer.models.vae.buffers()))
+        stop.set()
+
+    before_step[0] = measure
+    assert loop.train(SHORT, str(root), str(tmp_path)).step == 1
