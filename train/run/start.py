@@ -224,7 +224,6 @@ def _save_or_end(stop: threading.Event) -> None:
     """Handles Ctrl-C. The first one lets the run save before it ends, and a second one interrupts it at once."""
     if stop.is_set():
         raise KeyboardInterrupt
-    os.write(
-        2, b"\nSaving after this step. Press Ctrl-C again to stop without saving.\n"
-    )  # print is not safe in a handler
+    # print is not safe in a signal handler.
+    os.write(2, b"\nSaving after this step. Press Ctrl-C again to stop without saving.\n")
     stop.set()

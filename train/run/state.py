@@ -107,8 +107,9 @@ class RunState:
             export.set_aside_abandoned(self.folder, self.target)
         self.checkpoints.start_at(self.step, goes_back=goes_back)
         newest_step = max(history.list_steps(self.target, checkpoints.STATE), default=0)
-        if newest_step > self.step:
-            self._keep_metrics(newest_step)
+        metrics, copy = self.folder / "metrics.jsonl", self.folder / f"metrics-to-{newest_step}.jsonl"
+        if newest_step > self.step and metrics.exists() and not copy.exists():
+            files.write_whole(copy, metrics.read_bytes())  # the log drops the metrics of a checkpoint that is missing
         if self.world.is_first:
             pins.commit(self.folder, self.record.pins)
             if goes_back or not newest_step:  # otherwise, a checkpoint that is missing may need another copy
@@ -118,13 +119,6 @@ class RunState:
                 self.checkpoints.release(self.step)
             self.request.remember()  # last: if the process is killed before, the same command completes the way back
         return newest_step
-
-    def _keep_metrics(self, step: int) -> None:
-        """Copies the metrics up to a checkpoint that is missing, because the log drops those after the start."""
-        metrics = self.folder / "metrics.jsonl"
-        copy = self.folder / f"metrics-to-{step}.jsonl"
-        if metrics.exists() and not copy.exists():
-            files.write_whole(copy, metrics.read_bytes())
 
     def _warn_missing(self, step: int) -> None:
         sentence = (

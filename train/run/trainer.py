@@ -83,8 +83,9 @@ class Trainer:
             )
             return Outcome(step=state.step, finished=False, message=message)
         self.callbacks.on_run_end()
-        networks = self.networks
-        path = export.save(networks.trained, networks.ema, state.folder, state.record, state.world, state.target)
+        path = export.save(
+            self.networks.trained, self.networks.ema, state.folder, state.record, state.world, state.target
+        )
         state.log.event("finished", step=state.step, model=str(path))
         skipped = sum(span.skipped for span in state.record.spans)
         steps = number(state.step, "step") + (f" ({skipped} skipped)" if skipped else "")

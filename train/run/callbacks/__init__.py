@@ -51,10 +51,8 @@ class Callbacks:
         self._callbacks = callbacks
 
     def __getattr__(self, hook: str) -> Callable[..., None]:
-        methods = [getattr(callback, hook) for callback in self._callbacks]
-
         def call_all(*arguments: object) -> None:
-            for method in methods:
-                method(*arguments)
+            for callback in self._callbacks:
+                getattr(callback, hook)(*arguments)
 
         return call_all

@@ -32,9 +32,8 @@ class Validation(Callback):
 
     def on_step_end(self, step: Step) -> None:
         if self.config.validate_every and self.state.step % self.config.validate_every == 0:
-            stage = step.phase.stage
-            means = {} if self.stream is None else self._validate(self.stream, stage)
-            self.state.log.metrics(self.state.step, {"phase": stage.kind} | means)
+            means = {} if self.stream is None else self._validate(self.stream, step.phase.stage)
+            self.state.log.metrics(self.state.step, {"phase": step.phase.stage.kind} | means)
 
     def on_run_end(self) -> None:
         phase = next((phase for phase in reversed(self.state.schedule) if phase.stage.terms), None)
