@@ -82,7 +82,7 @@ def former_names(columns: Collection[str]) -> list[str]:
 
 
 def with_both_names(table: "Table", index: "Schema") -> "Table":
-    """The table with each renamed column under its former and its present name. A resumed OUT may have rows of both kinds."""
+    """The table with each renamed column under its former and its present name. A dataset may have rows of both kinds."""
     import pyarrow as pa
     import pyarrow.compute as pc
 

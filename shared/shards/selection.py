@@ -209,7 +209,7 @@ def in_shards(rows: pa.RecordBatch | pa.Table, shards: Collection[str]) -> Bool[
 
 
 def is_current(out: str | Path, *, warn: bool = True) -> bool:
-    """Whether the folder has a selection that is up to date. With `warn`, the user is told if it has an outdated one."""
+    """Whether the folder has a selection that is up to date. With `warn`, it warns about an outdated one."""
     if not has_selection(out):
         return False
     try:

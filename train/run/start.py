@@ -28,8 +28,8 @@ from .callbacks import (
     checkpointing,
     damaged_clips,
     divergence,
+    images,
     metrics,
-    pictures,
     previews,
     validation,
 )
@@ -137,7 +137,7 @@ def _build_trainer(
     check_folders = partial(checks.check_folders, data.folders, str(state.folder), unlabeled=recipe.unlabeled)
     # The order matters. A step is saved only if it has not diverged, and before validation and previews take minutes.
     trainer.callbacks = Callbacks(
-        pictures.TargetsPicture(state, data),
+        images.TargetsImage(state, data),
         divergence.LossLevel(state, trainer.measure_losses),
         cameras.CameraStatistics(state, networks.models),
         damaged_clips.DamagedClips(state, data, check_folders),
@@ -146,7 +146,7 @@ def _build_trainer(
         checkpointing.Checkpointing(state, networks, recipe.checkpoints.every),
         validation.Validation(state, networks, data, validation_stream, held_out, recipe.logging),
         previews.Previews(state, networks, examples, recipe.logging.sample_every or recipe.checkpoints.every, show),
-        pictures.PredictionsPicture(state, networks, data, held_out),
+        images.PredictionsImage(state, networks, data, held_out),
         checkpointing.CheckpointCommit(state),
     )
     world.on_first(lambda: _announce(state, data, networks.models))

@@ -25,7 +25,7 @@ COLUMNS = ("clip_id", "shard", "parts", "num_frames", "sketch", "source_pixels")
 _CACHED_CLIPS = 64
 """The least number of clips whose downscaled frames stay in memory, about 1 MB each."""
 _ANNOUNCED_FROM = 100
-"""The number of clips or pairs from which the user is told what takes the time."""
+"""The number of clips or pairs from which a message explains what takes the time."""
 _FACTS = np.dtype([("row", np.int32), ("frames", np.int32), ("pixels", np.int32), ("sketch", np.int64)])
 """What is known of each clip: its row among the clips that have frames, its number of frames, the pixel count of its
 source, and the offset of its sketch. -1 means unknown."""

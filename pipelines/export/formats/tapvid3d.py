@@ -13,7 +13,7 @@ from ..tracks import is_inside, track_sequence
 
 _JPEG_QUALITY = 95
 _NOTED_ZOOM = 0.01
-"""The relative change of the focal length from which the user is told that the layout cannot hold it."""
+"""The relative change of the focal length from which the export warns that the layout cannot hold it."""
 
 
 def write(sequence: Sequence, root: Path) -> None:

@@ -22,7 +22,7 @@ NUM_CANDIDATES = 32
 
 
 @dataclass
-class TargetsPicture(Callback):
+class TargetsImage(Callback):
     """Draws the targets and the loss weights of the first samples of a new run."""
 
     data: Data
@@ -37,7 +37,7 @@ class TargetsPicture(Callback):
 
 
 @dataclass
-class PredictionsPicture(Callback):
+class PredictionsImage(Callback):
     """Draws labels and predictions at the end of a run that trains only the decoder, and so has no video to show."""
 
     networks: Networks
