@@ -203,6 +203,7 @@ def test_many_damaged_clips_stop_a_run_after_it_has_saved(small, tmp_path):
         train(quick(("generator", 5)), out, run)
     assert saved_steps(run) == [4]
     assert "(4 skipped)" in train(quick(("generator", 5)), small, run).message
+    assert not record.of_model(run / "model").damaged
 
 
 @pytest.mark.slow
