@@ -1,5 +1,6 @@
 """Lays out the wheel. An editable installation gets no folder `worldreel`, which would hide the checkout's `worldreel.py`."""
 
+import tempfile
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -9,17 +10,43 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 STUBS = "build/editors/worldreel-stubs"
 """Type checkers take this folder for the package `worldreel`, and Python cannot import it. Its parent is in `dev-mode-dirs`."""
 PACKAGES = ("annotate", "curate", "pipelines", "shared", "train")
+ALIASES = "worldreel_aliases"
+"""The installed folder with one small module for each of the `PACKAGES`, which keeps imports such as `shared.shards` working."""
+ALIAS = """\
+import worldreel_old_imports
+
+if __name__ == "__main__":
+    worldreel_old_imports.run_as_main(__spec__.name)
+else:
+    worldreel_old_imports.redirect(__name__)
+"""
 
 
 class PackageRoot(BuildHookInterface):
-    """Makes `worldreel` a typed package, in a wheel and in an editable installation."""
+    """Makes `worldreel` a typed package and adds the aliases, in a wheel and in an editable installation."""
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         if version == "editable":
             self._link_stubs()
+            # Python reads .pth files in the order of their names, and the aliases must come before the checkout.
+            build_data["force_include"] |= self._write_aliases("_aliases_of_worldreel.pth")
         else:
+            build_data["force_include"] |= self._write_aliases("worldreel.pth")
             build_data["force_include"]["worldreel.py"] = "worldreel/__init__.py"
             build_data["force_include"]["pipelines/py.typed"] = "worldreel/py.typed"
+
+    def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:
+        self._generated.cleanup()
+
+    def _write_aliases(self, pth_name: str) -> dict[str, str]:
+        """Writes the aliases, and a .pth file that only adds their folder to the path. Returns their places in the wheel."""
+        self._generated = tempfile.TemporaryDirectory()
+        folder = Path(self._generated.name)
+        (folder / ALIASES).mkdir()
+        contents = {pth_name: f"{ALIASES}\n"} | {f"{ALIASES}/{name}.py": ALIAS for name in PACKAGES}
+        for name, text in contents.items():
+            (folder / name).write_text(text)
+        return {str(folder / name): name for name in contents}
 
     def _link_stubs(self) -> None:
         """Editors do not follow the `__path__` of `worldreel.py`, so they get links with the layout of a wheel."""

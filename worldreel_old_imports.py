@@ -1,11 +1,12 @@
 """Keeps the imports of earlier releases working: `shared.shards` is `worldreel.shared.shards`, unless the user has a `shared`.
 
-No code runs when Python starts. An installation only adds the folder of our five packages to the end of `sys.path`
-(pipelines/worldreel.pth). When a program imports one of them by its old name, the package's `__init__.py` calls `redirect`.
+No code runs when Python starts. An installation only adds a folder of five small modules with the old names to the end of
+`sys.path` (see hatch_build.py). When a program imports one of those modules, the module calls `redirect`.
 This module stands outside the package `worldreel`, so that `redirect` can return a user's package without importing ours.
 """
 
 import os
+import runpy
 import sys
 import warnings
 from collections.abc import Sequence
@@ -46,11 +47,17 @@ def install() -> None:
 def redirect(name: str) -> None:
     """Repeats the import of an old name that is under way, so that it gives the user's package or else `worldreel.NAME`.
 
-    Python prefers our package to a user's folder without `__init__.py`, even if that folder comes first in `sys.path`.
+    Python prefers our module to a user's folder without `__init__.py`, even if that folder comes first in `sys.path`.
     """
     install()
     del sys.modules[name]
     import_module(name)
+
+
+def run_as_main(name: str) -> None:
+    """Passes `python -m train` on to the user's own `train`, if Python has found our module of that name first."""
+    install()
+    runpy.run_module(name, run_name="__main__", alter_sys=True)
 
 
 class _Finder:
@@ -89,8 +96,9 @@ def _find_elsewhere(name: str, path: Sequence[str] | None) -> ModuleSpec | None:
 
 
 def _holds_our_packages(folder: str) -> bool:
-    """Whether a folder is a checkout of worldreel, or the package that a wheel has installed."""
-    return all(os.path.isfile(os.path.join(folder, "shared", name)) for name in ("old_names.py", "read_member.py"))
+    """Whether a folder is a checkout of worldreel, or holds the installed modules with the old names."""
+    is_checkout = all(os.path.isfile(os.path.join(folder, f"{name}.py")) for name in ("worldreel", __name__))
+    return is_checkout or os.path.basename(folder) == "worldreel_aliases"
 
 
 def _has_python_files(folder: str) -> bool:

@@ -19,7 +19,7 @@ These conventions hold everywhere:
 * Arrays that are stored or sent between processes are numpy; arithmetic on them is torch.
 """
 
-if __name__ == "shared":  # imported by the name that earlier releases documented
+if __name__ == "shared":  # imported by its old name, from the root of a checkout
     import worldreel_old_imports
 
     worldreel_old_imports.redirect(__name__)

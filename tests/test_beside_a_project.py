@@ -134,6 +134,16 @@ def test_a_users_package_wins_from_the_end_of_the_path(python: Path, project: Pa
     run(python.parent, python, "-c", f"import sys; sys.path.append({str(project)!r}){THEIRS}")
 
 
+def test_a_users_module_runs_from_the_end_of_the_path(python: Path, project: Path) -> None:
+    (project / "train.py").write_text("import sys; print(__name__, *sys.argv[1:])")
+    (site,) = python.parents[1].glob("lib/*/site-packages")
+    (site / "zoo.pth").write_text(str(project))
+    try:
+        assert run(python.parent, python, "-m", "train", "--fast").stdout == "__main__ --fast\n"
+    finally:
+        (site / "zoo.pth").unlink()
+
+
 def test_old_names_work_without_importing_worldreel_first(python: Path, tmp_path: Path) -> None:
     run(tmp_path, python, "-c", OLD_NAMES)
 

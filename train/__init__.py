@@ -11,7 +11,7 @@ Start with `loop`. The other entries are listed here in the order in which a run
     beside the paper    experiments, which fill the slots of extensions
 """
 
-if __name__ == "train":  # imported by the name that earlier releases documented
+if __name__ == "train":  # imported by its old name, from the root of a checkout
     import worldreel_old_imports
 
     worldreel_old_imports.redirect(__name__)

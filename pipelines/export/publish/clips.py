@@ -236,5 +236,7 @@ def _local_folder(out: str, dest: str) -> str:
         )
     if absent.is_partial(out):
         advice = "fetch its absent files, or publish it to a local folder first"
-        raise InputError(f"{out}: is a partial copy, so publishing it would replace all clips of {repository}; {advice}")
+        raise InputError(
+            f"{out}: is a partial copy, so publishing it would replace all clips of {repository}; {advice}"
+        )
     return files.join(out, "published", repository.replace("/", "--"))
