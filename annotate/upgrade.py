@@ -19,7 +19,8 @@ def declared_labels(stage: Stage, clip: AnnotatedClip, done: AnnotatedClip) -> L
     replaced = {name for name, score in clip.scores.items() if done.scores.get(name, score) != score}
     if ignored := sorted(changed - allowed | replaced):
         log.warning(
-            "%s does not provide %s according to its class, so its changes to that label are not stored",
+            "The annotator %s does not provide %s according to its class, "
+            "so its changes to that label are not stored. To store a label, add it to the class attribute `provides`.",
             stage,
             ", ".join(ignored),
         )

@@ -55,7 +55,7 @@ def _refuse_stored_address(value: object, option: str) -> None:
     for text in value if isinstance(value, tuple) else (value,):
         if isinstance(text, str) and re.search(rf"://\S*[?&]{addresses.DIGEST}=", text):
             raise InputError(
-                f"{option}: has an address whose parameters were not stored, because they may be secret ({text}); "
+                f"{option}: has a URL whose query parameters were not stored, because they may be secret ({text}); "
                 f"give it again with --set {option}=VALUE"
             )
 

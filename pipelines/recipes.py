@@ -245,7 +245,10 @@ def annotate_recipe(
     """A built-in recipe, a YAML file or a value, with `--set` overrides. `source.NAME=VALUE` sets an option of SOURCE's dataset."""
     named = sources.parse_dataset(source)
     if named is None and (wrong := next((o for o in overrides if o.startswith("source.")), "")):
-        raise InputError(f"--set {wrong}: SOURCE names no dataset, so it has no such option")
+        raise InputError(
+            f"--set {wrong}: SOURCE names no dataset, "
+            "and `source.*` options apply only to the datasets that `worldreel tools datasets` lists"
+        )
     kind = [f"source.kind={named[0]}"] if named else []
     base = _base(name_or_file, ANNOTATE) if isinstance(name_or_file, str) else name_or_file
     if isinstance(name_or_file, str) and isinstance(base, AnnotateRecipe):

@@ -210,7 +210,7 @@ def load_frames(
             video = video.without_lost()  # as a clip of an earlier release counts
         if video.pts[first : first + 1].tolist() != [mapping.first_pts]:
             raise InputError(
-                f"{clip.source}: is another video now than when clip {clip.id} was cut from it. Restore the original "
+                f"{clip.source}: this video has changed since clip {clip.id} was cut from it. Restore the original "
                 "file."
             )
     video = replace(video, height=mapping.source_size[0], width=mapping.source_size[1])

@@ -175,7 +175,8 @@ class Table:
         for where, item in items:
             if not isinstance(item, dict):
                 raise InputError(
-                    f"{where}: holds {_shorten(json.dumps(item))}, expected an object of columns and values"
+                    f"{where}: holds {_shorten(json.dumps(item))}, "
+                    "expected a JSON object that maps column names to values"
                 )
             if not self.columns.keys() >= item.keys():
                 self._add_columns(where, list(item))
@@ -362,7 +363,7 @@ def _split_numbers(line: str) -> list[str]:
 def _json_list(uri: str) -> Iterator[tuple[str, Any]]:
     items = read_json(uri)
     if not isinstance(items, list):
-        raise InputError(f"{uri}: expected a list of objects, or an object on each line")
+        raise InputError(f"{uri}: expected a JSON list of objects, or one JSON object on each line (JSON Lines)")
     yield from ((f"{uri}, entry {number}", item) for number, item in enumerate(items, 1))
 
 
@@ -384,7 +385,7 @@ def _unicode_encoding(start: bytes) -> str | None:
 def decode(data: bytes, where: str) -> str:
     """Text in UTF-8, else in Windows-1252, in which older spreadsheets save. Other bytes raise InputError."""
     if b"\0" in data:
-        raise InputError(f"{where}: holds a zero byte, expected a text")
+        raise InputError(f"{where}: holds a zero byte, expected a text file without binary data")
     try:
         return data.decode()
     except UnicodeDecodeError:

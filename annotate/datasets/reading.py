@@ -112,7 +112,9 @@ def coco_mask(counts: str | Sequence[int], height: int, width: int) -> Bool[np.n
     form."""
     runs = _decompress_runs(counts) if isinstance(counts, str) else np.asarray(counts, np.int64)
     if runs.sum() != height * width or (runs < 0).any():
-        raise InputError(f"a mask of {int(runs.sum())} pixels, expected {height} x {width}")
+        raise InputError(
+            f"the run-length encoding gives a mask of {int(runs.sum())} pixels, expected {height} x {width}"
+        )
     flat = np.repeat(np.arange(len(runs)) % 2 == 1, runs)
     return np.ascontiguousarray(flat.reshape(width, height).T)
 
@@ -182,9 +184,11 @@ def npz_rows(uri: str, name: str, rows: Int64[np.ndarray, " T"]) -> np.ndarray:
     with expect(uri, f"an array {name} with row {int(rows.max(initial=0))}"), _open_npz_member(uri, name) as stream:
         shape, by_columns, dtype = _read_npy_header(stream)
         if dtype.hasobject:
-            raise InputError(f"{uri}: array {name} holds objects, expected numbers")
+            raise InputError(f"{uri}: array {name} holds Python objects, expected numbers")
         if rows.min(initial=0) < 0 or rows.max(initial=-1) >= shape[0]:
-            raise InputError(f"{uri}: array {name} has {shape[0]} rows, expected one for frame {int(rows.max())}")
+            raise InputError(
+                f"{uri}: array {name} has {shape[0]} rows, so the row of frame {int(rows.max())} is missing"
+            )
         row_bytes = math.prod(shape[1:]) * dtype.itemsize
         if by_columns:
             data = read_exactly(stream, shape[0] * row_bytes)

@@ -152,7 +152,7 @@ def _decode_depth(data: bytes) -> np.ndarray:
 def _decode_mask(data: bytes) -> np.ndarray:
     image = cv2.imdecode(np.frombuffer(data, np.uint8), cv2.IMREAD_UNCHANGED)
     if image is None or image.ndim != 2:
-        raise InputError("a mask that is no gray PNG")
+        raise InputError("a mask is not a grayscale PNG image")
     return image.astype(np.int32)
 
 

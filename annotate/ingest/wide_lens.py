@@ -57,7 +57,7 @@ def undistorted(clip: Clip) -> SourceMap | None:
             return replace(mapping, intrinsics=intrinsics, is_estimated=True).undistorted("fisheye", (), size)
     raise InputError(
         f"{clip.source}: has a fisheye lens of about {np.degrees(angle):.0f}°, too wide to undistort without its calibration; "
-        "give its intrinsics and distortion in a list, or set cut.layout.undistort=false"
+        "give its intrinsics and distortion in a list of videos, or set cut.layout.undistort=false"
     )
 
 

@@ -59,8 +59,8 @@ def explain(what: str, error: BaseException) -> InputError:
             fault = f"the hub's certificate is not trusted ({cause.verify_message})"
             return InputError(f"{what}: {fault}; set SSL_CERT_FILE to the file with your CA certificates, {offline}")
         if status := _status(cause):
-            return NotFound(f"the hub does not offer them (HTTP status {status})")
-    return NotFound(f"the hub cannot be reached ({' '.join(str(error).split())[:160]})")
+            return NotFound(f"the Hugging Face Hub refused the download (HTTP status {status})")
+    return NotFound(f"the Hugging Face Hub cannot be reached ({' '.join(str(error).split())[:160]})")
 
 
 def _passing_fault(error: BaseException) -> str | None:

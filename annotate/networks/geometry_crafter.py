@@ -121,7 +121,9 @@ def spans(frames: int, window: int, overlap: int) -> list[tuple[int, int]]:
     if frames <= window:
         return [(0, frames)]
     if overlap >= window:
-        raise InputError(f"windows of {window} frames overlap by {overlap}, expected less than their length")
+        raise InputError(
+            f"windows of {window} frames overlap by {overlap}, but the overlap must be smaller than the window"
+        )
     return [(start, min(start + window, frames)) for start in range(0, frames - overlap, window - overlap)]
 
 

@@ -302,7 +302,7 @@ def _download_pretrained(network: Network) -> Path:
         )
         if files_at(path):
             return path
-    raise InputError("it has no weights for torch")
+    raise InputError("the model's repository has no PyTorch weights")
 
 
 def _from_hub(network: Network) -> Path:
@@ -329,10 +329,13 @@ def _from_url(network: Network) -> Path:
             if network.cache is not None or error.code not in (401, 403):
                 raise
             error.close()
-            raise InputError("it denies access; a signature is never stored, so give a valid one with --set") from None
+            raise InputError(
+                "the server denies access; the signature of a URL is never stored, "
+                "so pass a valid signed URL with --set"
+            ) from None
         with response:
             if response.headers.get_content_type() == "text/html":  # as Google Drive does when its quota is used up
-                raise InputError("it answered with a web page")
+                raise InputError("the server answered with a web page instead of the weights file")
             while chunk := response.read(1 << 20):
                 file.write(chunk)
             if response.length:

@@ -108,7 +108,7 @@ class Describer(Annotator):
             try:
                 return Labels(**describe(self.frames_of(clip)))
             except Exception as error:  # whatever a model raises, the other labels are worth keeping
-                log.warning("clip %s gets no %s: %s", clip.id, label, error)
+                log.warning("Clip %s is stored with no %s, because the model failed on it: %s", clip.id, label, error)
                 return Labels(**self.failed())
 
         return annotate

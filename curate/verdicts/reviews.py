@@ -38,7 +38,7 @@ def update(marks: Mapping[str, str], uri: str | None) -> dict[str, str]:
         )
     reviews = tables.read_json(uri)
     if not isinstance(reviews, dict) or not all(isinstance(mark, str | None) for mark in reviews.values()):
-        raise InputError(f"{uri}: expected an object that maps clip IDs to marks, such as `keep` or `drop`.")
+        raise InputError(f"{uri}: expected a JSON object that maps clip IDs to marks, such as `keep` or `drop`.")
     reviews = {clip.strip(): " ".join((mark or "").lower().split()) or REVOKED for clip, mark in reviews.items()}
     if unknown := sorted(set(reviews.values()) - {*MARKS, REVOKED}):
         raise InputError(f"{uri}: says {unknown[0]!r}, expected one of: {', '.join(MARKS)}, {REVOKED}")

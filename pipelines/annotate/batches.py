@@ -59,7 +59,10 @@ class OpenBatches:
         except files.NotFound:
             if not 0 < self._manifest.num_batches == self.progress.shards_committed:
                 raise
-            log.warning(f"{self.listing.source} no longer exists; all videos that were found in it are annotated")
+            log.warning(
+                f"The source {self.listing.source} no longer exists. "
+                "An earlier run has already processed all of its videos, so there is nothing new to label."
+            )
             return iter(())
 
     def _without_finished_videos(self, batch: Batch) -> Batch:

@@ -163,7 +163,7 @@ def _label_first_clip(worker: TaskRunner, entry: Entry, folder: str) -> tuple[in
     worker(Task(kind="cut", key="", batch="", arguments=arguments, timeout_s=np.inf))
     clip = next((clip for clip in cut_list.read(uri) if not clip.reason), None)
     if clip is None:
-        raise InputError(f"{entry.uri}: all of its first clips are unsuitable for labeling")
+        raise InputError(f"{entry.uri}: the clips at the start of this video are all unsuitable for labeling")
     arguments = {"entry": asdict(entry), "cut_uri": clip.uri, "number": clip.number, "to": files.join(folder, "clip")}
     done = worker(Task(kind="annotate", key="", batch="", arguments=arguments, timeout_s=np.inf))
     return clip.row["num_frames"], sum(done["wall"].values()), done["bytes"]

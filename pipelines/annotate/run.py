@@ -189,7 +189,10 @@ def _pin_revisions(target: Output, recipe: "AnnotateRecipe", *, on_cluster: bool
             advice = f"To use other weights, give their file in the options of `{option}`."
             if hasattr(annotator, "revision"):
                 advice = f"To use another revision, add `--set {option}.revision=COMMIT`."
-            log.warning(f"{network.name} keeps the revision {kept}, which {target.folder} first used. {advice}")
+            log.warning(
+                f"{network.name} keeps the revision {kept}, "
+                f"because {target.folder} was first labeled with those weights. {advice}"
+            )
         if not network.is_unpinned or network.source in revisions:
             continue
         if revision := weights.find_revision(network):

@@ -155,7 +155,8 @@ def _advise(out: str, progress: Progress, time: source_time.SourceTime, is_runni
     if time.uneven_clips:
         messages.note(
             f"The frames of {number(time.uneven_clips, 'clip')} are unevenly spaced in time.",
-            "Either the video has a variable frame rate, or `cut.max_fps` forces a rate that does not divide the video's.",
+            "Either the video has a variable frame rate, "
+            "or `cut.max_fps` forces a rate that is not a divisor of the video's frame rate.",
         )
     if is_running:
         return

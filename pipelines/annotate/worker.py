@@ -149,7 +149,8 @@ class TaskRunner:
 
         if missing := next(itertools.filterfalse(files.exists, shared), None):
             raise InputError(
-                f"{missing}: is not on {socket.gethostname()}; the machines of a cluster need a disk that all share, or a bucket"
+                f"{missing}: does not exist on the machine {socket.gethostname()}. "
+                "Every machine of the cluster must be able to read this path, so use a shared file system or a bucket."
             )
         weights.pin(revisions or {})
         cv2.setNumThreads(threads)

@@ -48,7 +48,7 @@ def read_clips(
     """
     out = os.fspath(out)
     if unknown := [name for name in labels or () if name.partition(".")[0] not in LABELS]:
-        raise InputError(f"labels has {unknown[0]!r}, expected a list with some of {', '.join(LABELS)}")
+        raise InputError(f"the argument labels has {unknown[0]!r}, expected a list with some of {', '.join(LABELS)}")
     folder = shards.folder_of(out)
     left_out = Counter[str]()
     rows = ClipFilter(kept=kept).rows(out, left_out)
@@ -148,7 +148,7 @@ def _clips_of_video(uri: str, fps: float | None, recipe: "AnnotateRecipe") -> It
     spans = cut.screen_and_cut(probed, recipe.cut, recipe.screen)
     screened = [f"frames {span.frames[0]} to {span.frames[-1]}: {span.reason}" for span in spans if span.reason]
     if len(screened) == len(spans):
-        raise InputError(f"{uri}: gives no clip ({'; '.join(screened[:3])})")
+        raise InputError(f"{uri}: no clip can be cut from this video ({'; '.join(screened[:3])})")
     if left_out := list(filter(None, [*screened, spans[0].video.unused])):
-        warnings.warn(f"{uri}: is not labeled in full ({'; '.join(left_out)})", stacklevel=3)
+        warnings.warn(f"{uri}: some frames of this video are not labeled ({'; '.join(left_out)})", stacklevel=3)
     return (AnnotatedClip.of(cut.load_clip(span, recipe.cut), scores=span.scores) for span in spans if not span.reason)

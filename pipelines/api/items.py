@@ -85,7 +85,7 @@ class Items:
             warnings.warn(f"{out}: {sentence}", stacklevel=3)
         if frames is None and longest > self.frames:
             cut = f"clips of up to {longest} frames are shortened to {self.frames}, the length of the shortest"
-            warnings.warn(f"{out}: {cut}; pass `frames` to choose the length", stacklevel=3)
+            warnings.warn(f"{out}: {cut}; pass `frames` to choose the number of frames per sample", stacklevel=3)
 
     def rows(self, groups: Sequence[int] | None = None) -> Iterator[pa.RecordBatch]:
         """Yields the rows of the items, for each of these row groups of the selection; by default for all."""
@@ -146,7 +146,7 @@ class Items:
         if self._required:
             why += f" and {num_unlabeled} lack {' or '.join(self._required)}"
         if not sizes:
-            raise InputError(f"{self._out}: has no clip for the dataset ({why})")
+            raise InputError(f"{self._out}: has no clip that fits the arguments of this ClipDataset ({why})")
         if names:
             warnings.warn(f"{self._out}: some clips are left out, such as {', '.join(names)} ({why})", stacklevel=4)
         return longest, sizes

@@ -186,8 +186,9 @@ class _Share:
         num_read = self._num_read[role.rank % MAX_LOCAL_RANKS, worker]
         if num_repeated and reader.number == 0 and not num_read:
             log.warning(
-                f"{self._num_items} clips do not divide among {role.num_ranks} ranks, so each pass repeats {num_repeated}: "
-                "otherwise the ranks with more steps would wait forever"
+                f"{self._num_items} clips do not divide among {role.num_ranks} ranks, "
+                f"so each pass repeats {num_repeated} of the clips. "
+                "This gives every rank the same number of steps, so that distributed training does not hang."
             )
         if (sought := self._sought[role.rank % MAX_LOCAL_RANKS, worker]) >= 0:
             num_read.fill_(int(sought) * (epoch_rows or length))
@@ -215,7 +216,8 @@ class _Share:
             return -self._num_items % role.num_ranks
         if role.num_ranks > self._num_items:
             raise InputError(
-                f"there are more readers than clips, {role.num_ranks} ranks for {self._num_items}, so some would take no step; "
+                f"there are more readers than clips, {role.num_ranks} ranks for {self._num_items} clips, "
+                "so some ranks would get no data; "
                 "use `.with_epoch(n)`, which repeats clips, or fewer ranks"
             )
         return 0

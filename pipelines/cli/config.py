@@ -5,6 +5,7 @@ from typing import Annotated, Literal
 import typer
 
 from ...shared.errors import InputError
+from ...shared.process import messages
 from .common import MORE, app, set_option
 
 SHORT_FORM = {
@@ -36,8 +37,10 @@ def config(
         return
     if recipe or set_:
         raise InputError("--recipe and --set need a command, as in `worldreel config annotate --recipe open`")
-    print("Change an option with --set, as in --set cut.fps=12. `worldreel config COMMAND` lists all its options.")
+    messages.result(
+        "Change an option with --set, as in --set cut.fps=12. `worldreel config COMMAND` lists all its options."
+    )
     shown = (recipes.ANNOTATE, "light"), (recipes.CURATE, "default"), (recipes.TRAIN, "small")
     for (name, options), (built_in, example) in zip(SHORT_FORM.items(), shown):
-        print(f"\n{name}, with the values of the recipe {example}:")
-        print("\n".join(summarize(built_in[example], path) for path in options.split()))
+        messages.result("", f"{name}, with the values of the recipe {example}:")
+        messages.result(*(line for path in options.split() for line in summarize(built_in[example], path).split("\n")))

@@ -134,7 +134,10 @@ def generate(
 
     *run, out = run_and_out
     if len(run) > 1:
-        raise typer.BadParameter(f"expected [RUN] OUT, found {len(run_and_out)} folders")
+        raise typer.BadParameter(
+            f"expected [RUN] OUT, found {len(run_and_out)} folders. Give an optional run folder, "
+            "then the output folder."
+        )
     if table is not None and image is None and not prompt:
         items = test_sets.read(table, test_set)
     elif image is not None and table is None and test_set is None:

@@ -50,7 +50,7 @@ def resolve(
                 f"{uri}: was edited by another program, and curate would overwrite the edit. To apply the edit, save the "
                 "table under another name and add `--set keep_list=FILE`. To discard the edit, add `--set keep_list=null`."
             )
-        notes.append(f"{uri} was edited by another program. The new selection replaces it.")
+        notes.append(f"{uri} was edited by another program. This run of `curate` overwrites the edited file.")
     if saved is not None and recipe_name is None:
         recipe = _with_absolute_files(load(CurateRecipe, saved, overrides, advise=True))
         if options := _name_changes(CurateRecipe(), recipe, only_from=saved):

@@ -294,7 +294,8 @@ def check_code() -> None:
     sent = os.environ.get(_CODE_HASH)
     if sent and sent != _hash_code(_ROOT):
         raise InputError(
-            f"{_ROOT} on {socket.gethostname()}: differs from the code of this command, but the workers import "
+            f"{_ROOT} on {socket.gethostname()}: this copy of worldreel differs from the code of this command, "
+            "but the workers import "
             "it. Update or remove that installation of worldreel."
         )
 
@@ -354,7 +355,7 @@ def _check_address(address: str) -> None:
             f"--address {address}: expected auto or HOST:6379 on a machine of the cluster, or ray://HOST:10001 from outside"
         )
     if from_elsewhere and importlib.util.find_spec("grpc") is None:
-        raise InputError(f"--address {address}: needs Ray's client: pip install 'worldreel[cluster]'")
+        raise InputError(f"--address {address}: this address needs Ray's client: pip install 'worldreel[cluster]'")
     try:
         socket.create_connection((host, int(port)), timeout=10).close()
     except OSError as error:

@@ -53,12 +53,12 @@ def join(earlier: AnnotatedClip, later: AnnotatedClip) -> Join:
             raise InputError(f"the cameras of clip {clip.id} are flagged as {', '.join(sorted(flags))}")
     assert earlier.cameras and earlier.depth and later.cameras and later.depth  # noqa: PT018
     if earlier.shape[1:] != later.shape[1:]:
-        raise InputError("their frames differ in size")
+        raise InputError("the two clips' frames differ in size")
     intrinsics = earlier.cameras.intrinsics[-1]
     focal_ratio = float(later.cameras.intrinsics[0, 0] / intrinsics[0])
     if max(focal_ratio, 1 / focal_ratio) > MAX_FOCAL_RATIO:
         found = f"{intrinsics[0]:.0f} and {later.cameras.intrinsics[0, 0]:.0f} px"
-        raise InputError(f"their focal lengths are {found}, expected a ratio of at most {MAX_FOCAL_RATIO}")
+        raise InputError(f"the two clips' focal lengths are {found}, expected a ratio of at most {MAX_FOCAL_RATIO}")
     uv, uv_later = _matches(earlier, later)
     p_last = camera.unproject(uv, at(earlier.depth.z[-1], uv).astype(np.float64), intrinsics)
     # With the later clip's intrinsics, PnP would explain the difference between the two estimates by a jump along the optical axis.
@@ -68,12 +68,15 @@ def join(earlier: AnnotatedClip, later: AnnotatedClip) -> Join:
     inlier = (error < INLIER_PX) & (p_first[:, 2] > 0)
     if inlier.mean() < MIN_INLIER_SHARE:
         raise InputError(
-            f"one camera motion explains {inlier.mean():.0%} of the matches, expected {MIN_INLIER_SHARE:.0%}"
+            f"the estimated camera motion explains {inlier.mean():.0%} of the point matches between the two clips, "
+            f"expected at least {MIN_INLIER_SHARE:.0%}"
         )
     log_ratio = np.log(p_first[inlier, 2] / at(later.depth.z[0], uv_later[inlier]))
     spread = float(np.median(np.abs(log_ratio - np.median(log_ratio))))
     if spread > MAX_DEPTH_SPREAD:
-        raise InputError(f"their depth differs by {spread:.0%} after scaling, expected at most {MAX_DEPTH_SPREAD:.0%}")
+        raise InputError(
+            f"the two clips' depth differs by {spread:.0%} after scaling, expected at most {MAX_DEPTH_SPREAD:.0%}"
+        )
     return Join(
         last_from_first=camera.invert(first_from_last),
         scale=float(np.exp(np.median(log_ratio))),
@@ -109,7 +112,8 @@ def _matches(
     matched = np.flatnonzero(at(static_with_depth(later, 0), uv_later))
     if (share := len(matched) / usable.size) < MIN_MATCHED_SHARE:
         raise InputError(
-            f"{share:.1%} of the pixels at their border are static, have depth and match, expected {MIN_MATCHED_SHARE:.0%}"
+            f"{share:.1%} of the pixels in one clip's last frame match a static point with depth in the next clip, "
+            f"expected at least {MIN_MATCHED_SHARE:.0%}"
         )
     matched = np.random.default_rng(0).permutation(matched)[:MAX_MATCHES]
     return uv[matched], uv_later[matched]

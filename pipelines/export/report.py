@@ -92,7 +92,7 @@ class Report:
             )
         for lost, count in self.not_updated.items():
             messages.warning(
-                f"Kept the earlier export of {number(count, 'clip')}, because a new one would lack {lost}. "
+                f"Kept the earlier export of {number(count, 'clip')}, because a new export would lack {lost}. "
                 "Restore what is missing and repeat the command, or export to another folder."
             )
         if self.unsuitable:

@@ -107,7 +107,9 @@ class Sequence:
                 frames = f"frames {row['first_frame']} to {row['last_frame']} of the source"
                 self.notes.append(f"clip {row['clip_id']} was cut to {frames}, because `curate` excluded the rest")
         if len({row["fps"] for row in shot.rows}) > 1:
-            self.notes.append(f"its clips differ in frame rate, and all are exported at {self.fps:g} fps")
+            self.notes.append(
+                f"this shot joins clips that have different frame rates; the whole shot is exported at {self.fps:g} fps"
+            )
         self._sources = None if size == "stored" else sources
         stored = full = first.shape[1:]
         try:

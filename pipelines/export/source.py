@@ -37,7 +37,7 @@ class SourceReader:
         rgb = source_map.load_frames(clip, size, probe=self._probe)
         read, stored = (cv2.resize(frames[0], _THUMBNAIL, interpolation=cv2.INTER_AREA) for frames in (rgb, clip.rgb))
         if cv2.absdiff(read, stored).mean() > _MAX_DIFFERENCE:
-            raise InputError(f"{clip.source}: is another video now, expected the one that clip {clip.id} was cut from")
+            raise InputError(f"{clip.source}: this video has changed since clip {clip.id} was cut from it")
         return rgb
 
     def _sign(self, source: str) -> None:

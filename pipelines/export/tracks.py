@@ -28,7 +28,9 @@ def track_sequence(sequence: Sequence) -> tuple[Queries, Tracks]:
     start = 0
     for clip in sequence.clips(_PARTS):
         if missing := find_missing(clip):
-            sequence.notes.append(f"clip {clip.id} has no tracks, because it has no {missing}")
+            sequence.notes.append(
+                f"clip {clip.id} has no tracks, because it has no {missing} to compute point tracks from"
+            )
         else:
             queries = choose_queries(clip, SCENE_QUERIES // num_clips + 1, MOVING_QUERIES // num_clips + 1)
             queries = queries[is_inside(sequence.view.pixels(queries[:, 1:]), sequence.view)]

@@ -35,7 +35,9 @@ def check_card(target: Output, name: str) -> None:
     """Raises InputError if the user has replaced or extended the card of a publication that had no record."""
     uri = target.uri(name)
     if name in target.results and files.exists(uri) and not re.fullmatch(_CARD, files.read_bytes(uri)):
-        raise InputError(f"{uri}: is not the card that worldreel wrote, and would be replaced; move it away")
+        raise InputError(
+            f"{uri}: is not the Hugging Face card that worldreel wrote, and would be replaced; move it away"
+        )
 
 
 def adopt_exported(target: Output, key: str, names: Iterable[str], *, marker: str) -> None:

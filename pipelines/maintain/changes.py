@@ -82,12 +82,13 @@ class Changes:
             )
         if self.other_cameras:
             messages.warning(
-                f"{source}: now gives other intrinsics or another fps for {number(len(self.other_cameras), 'video')}. "
+                f"{source}: now gives different intrinsics or a different frame rate for "
+                f"{number(len(self.other_cameras), 'video')}. "
                 "This dataset keeps the old values. To use the new values, annotate into a new folder."
             )
         if (self.changed or self.corrected) and has_selection(out):
             messages.warning(
-                f"{out}: clips have changed, so its selection is out of date; run `worldreel curate` again."
+                f"{out}: clips have changed, so the training selection is out of date; run `worldreel curate` again."
             )
 
     def _show_notes(self, source: str) -> None:

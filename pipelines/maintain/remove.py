@@ -80,7 +80,10 @@ def remove(out: str, names: Collection[str] = (), *, listed: str | None = None, 
     if earlier:
         messages.result(f"{earlier:,} of the given videos and clips had already been removed.")
     if has_incomplete_tars:
-        messages.warning("Some shards lack a file. Run `worldreel annotate` to label their other videos again.")
+        messages.warning(
+            "Some shards are incomplete, because one of their files is missing. "
+            "Run `worldreel annotate` to label the remaining videos of those shards again."
+        )
     _warn_of_copies(out)
     if dry_run:
         messages.next_step("repeat the command without `--dry-run` to remove them.")

@@ -73,7 +73,8 @@ def camera(row: tables.Row, columns: Mapping[str, str]) -> dict[str, Any]:
     for name in ("fx", "fy"):
         if values.get(name, math.inf) < _MIN_FOCAL_PX:
             raise InputError(
-                f"{row.where}: {name} is {values[name]:g}, expected pixels of the video's frames. Convert a focal "
+                f"{row.where}: {name} is {values[name]:g}, expected a value in pixels of the video's frames. "
+                "Convert a focal "
                 "length in millimeters to pixels, or give `fov` instead."
             )
     return values | ({"model": model, "distortion": coefficients} if coefficients or model == "fisheye" else {})

@@ -117,7 +117,7 @@ def _show_options(dataset: Dataset | Footage) -> None:
     """Print each option as it is set on the command line, with its default."""
     assert isinstance(dataset, Config)
     values = dataset.model_dump(mode="json")
-    messages.result("  options    (besides the recipe's cut.fps, cut.height, cut.width and cut.max_clips_per_shot)")
+    messages.result("  options    (the recipe's cut.fps, cut.height, cut.width and cut.max_clips_per_shot also apply)")
     descriptions = meanings(type(dataset))
     for name in type(dataset).model_fields:
         if name != "kind":

@@ -359,7 +359,7 @@ def _read_caption(uri: str) -> str:
     try:
         text = tables.read_text(uri)
         if sum(line.strip().lower().endswith(frame_folder.SUFFIXES) for line in text.splitlines()) > 1:
-            raise InputError(f"{uri}: lists images, expected a caption")
+            raise InputError(f"{uri}: this text file lists images, expected a caption for the video")
         return _checked_caption(uri, text)
     except InputError as error:
         _warn_once(uri.rpartition("/")[0], f"{error}; such files are not used as captions")
@@ -375,5 +375,5 @@ def _warn_once(subject: str, message: str) -> None:
 def _checked_caption(where: str, caption: str) -> str:
     caption = caption.strip()
     if len(caption) > tables.MAX_CELL:
-        raise InputError(f"{where}: a caption of {len(caption):,} characters, expected {tables.MAX_CELL:,} at most")
+        raise InputError(f"{where}: has a caption of {len(caption):,} characters, expected {tables.MAX_CELL:,} at most")
     return caption

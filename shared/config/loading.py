@@ -67,7 +67,7 @@ def _validate(model: type[R], name: str, tree: dict[str, Any], chosen: set[str],
     for path, (_, value) in differences(given, tree).items():
         chosen.update(_also_chosen(set(), path, value))
     if advise:
-        log.warning("%s: has options of an earlier release: %s", name, advice)
+        log.warning("%s: this recipe has options of an earlier release: %s", name, advice)
     return model.model_validate(tree)
 
 

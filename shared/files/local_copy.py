@@ -33,7 +33,7 @@ def place(path: AnyPath) -> Path:
         return path
     scheme, key = files.split(path)
     if ".." in key.split("/") or key.startswith("/"):
-        raise InputError(f"{path}: has a name that leads out of its folder; rename it")
+        raise InputError(f"{path}: has a name that leads out of its folder (with `..` or a leading slash); rename it")
     server = _hash(f"{scheme} {files.settings(scheme)[0]}")
     return cache_folder() / "buckets" / server / key
 

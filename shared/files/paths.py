@@ -106,4 +106,4 @@ def is_same(left: str, right: str) -> bool:
 def require_local(text: str, name: str) -> None:
     """Raises InputError if the value of the argument or option `name` is an address."""
     if "://" in text:
-        raise InputError(f"{addresses.public(text)}: is an address, but {name} must be on a disk; give a local path")
+        raise InputError(f"{addresses.public(text)}: is a URL, but {name} must be on a disk; give a local path")

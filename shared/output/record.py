@@ -160,7 +160,7 @@ def _read(uri: str) -> tuple[int, Commit]:
     try:
         content = json.loads(data)
         if (found := content.pop("format")) > _FORMAT:
-            raise InputError(f"{uri}: has format {found}, expected at most {_FORMAT}; update worldreel")
+            raise InputError(f"{uri}: has format version {found}, expected at most {_FORMAT}; update worldreel")
         results = {key: each and Result(**each) for key, each in content.pop("results", {}).items()}
         version = content.pop("version")
         commit = Commit(results=results, **content)
@@ -176,5 +176,7 @@ def _read(uri: str) -> tuple[int, Commit]:
         if files.read_bytes(uri) != data:  # an object that was rewritten while it was read
             return _read(uri)
         advice = f"restore it, or delete {FOLDER} to use the files of its folder as they are"
-        raise InputError(f"{uri}: is damaged, expected the record of a folder; {advice}") from None
+        raise InputError(
+            f"{uri}: is damaged, expected worldreel's record of the files in this folder; {advice}"
+        ) from None
     return version, commit

@@ -59,6 +59,6 @@ def pool(count: int) -> Iterator[ProcessPoolExecutor]:
             yield processes
     except BrokenProcessPool:
         raise InputError(
-            "a worker process died of the error above, or else was killed, as when memory is full: "
+            "a worker process died of the error above, or was killed, for example because memory ran out: "
             "run the same command again to resume, with fewer workers"
         ) from None

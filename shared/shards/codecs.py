@@ -64,7 +64,9 @@ def encode_depth(z: Float32[np.ndarray, "T H W"], *, fine: bool = False) -> byte
     whose noise it keeps. Raises InputError if z is negative or not finite.
     """
     if not (np.isfinite(z).all() and z.min(initial=0) >= 0):
-        raise InputError(f"holds {z[~np.isfinite(z) | (z < 0)][0]:g}, expected finite values of 0 (not valid) or more")
+        raise InputError(
+            f"a depth map holds {z[~np.isfinite(z) | (z < 0)][0]:g}, expected finite values of 0 (not valid) or more"
+        )
     valid = z > 0
     nearest = math.log(float(z.min(where=valid, initial=np.inf))) if valid.any() else 0.0
     farthest = math.log(float(z.max())) if valid.any() else 0.0
@@ -210,7 +212,7 @@ def decode_image(data: bytes) -> UInt8[np.ndarray, "H W 3"]:
     try:
         return np.array(Image.open(io.BytesIO(data), formats=["PNG"]).convert("RGB"))
     except (OSError, SyntaxError, Image.DecompressionBombError) as error:
-        raise InputError(f"is not a PNG image ({error})") from None
+        raise InputError(f"the stored data is not a PNG image ({error})") from None
 
 
 def encode_cameras(world_from_cam: Float64[np.ndarray, "T 4 4"], intrinsics: Float64[np.ndarray, "T 4"]) -> bytes:
@@ -225,7 +227,9 @@ def decode_cameras(data: bytes) -> tuple[Float64[np.ndarray, "T 4 4"], Float64[n
         arrays = _load_numpy(data)
         return arrays["world_from_cam"], arrays["intrinsics"]
     except Exception as error:  # zipfile, zlib and numpy each raise their own
-        raise InputError(f"is not an npz file with the arrays world_from_cam and intrinsics ({error})") from None
+        raise InputError(
+            f"the stored data is not an npz file with the arrays world_from_cam and intrinsics ({error})"
+        ) from None
 
 
 def encode_plain(array: np.ndarray) -> bytes:
@@ -239,7 +243,7 @@ def decode_plain(data: bytes) -> np.ndarray:
     try:
         return _load_numpy(data)
     except Exception as error:
-        raise InputError(f"is not a valid npy array ({error})") from None
+        raise InputError(f"the stored data is not a valid npy array ({error})") from None
 
 
 def _load_numpy(data: bytes, attempts: int = 10) -> Any:
@@ -407,7 +411,9 @@ class _Header:
                 offset=float(facts["offset"]),
             )
         except (KeyError, TypeError, AttributeError, UnicodeDecodeError, json.JSONDecodeError):
-            raise InputError(f"is not a .wrz array: it begins with {line[:20]!r}") from None
+            raise InputError(
+                f"the stored data is not a .wrz array (worldreel's compressed format): it begins with {line[:20]!r}"
+            ) from None
         if header.kind != kind or min(header.shape, default=0) < 0:
             raise InputError(
                 f"the stored array has the encoding {header.kind} and the shape {header.shape}, expected the encoding {kind}"

@@ -153,7 +153,10 @@ def check_paths(table: pa.Table, uri: str, tar_bytes: int | None = None) -> pa.T
         if wrong.any():
             first = wrong.argmax()
             place = f"{size[first]} bytes at the offset {offset[first]}"
-            raise InputError(f"{uri}: lists {place}, but its tar has only {tar_bytes} bytes: it is damaged or forged.")
+            raise InputError(
+                f"{uri}: this shard index lists {place}, but its tar has only {tar_bytes} bytes: "
+                "it is damaged or forged."
+            )
     return table
 
 

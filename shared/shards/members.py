@@ -248,7 +248,7 @@ def unseal(data: bytes) -> dict[str, Any]:
     except (ValueError, KeyError, AttributeError, TypeError):
         raise InputError("json is truncated, corrupt or not written by worldreel") from None
     if checksum(_canonical(facts)) != seal:
-        raise InputError("json is corrupt: its checksum differs")
+        raise InputError("json is corrupt: the clip's metadata does not match its checksum")
     return facts
 
 

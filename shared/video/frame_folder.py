@@ -60,7 +60,9 @@ def choose_frames(folder: str, names: Iterable[str]) -> list[str]:
     """
     by_pattern = find_sequences(names)
     if not by_pattern:
-        raise InputError(f"{folder}: is a directory without numbered images, expected a video file or its frames")
+        raise InputError(
+            f"{folder}: is a directory without numbered images, expected a video file or a folder of its frames"
+        )
     footage = [sequence for sequence in by_pattern if not is_label_name(sequence) and len(by_pattern[sequence]) > 1]
     first, *others = sorted(footage or by_pattern, key=lambda sequence: (-len(by_pattern[sequence]), sequence))
     if others and (len(by_pattern[others[0]]) > 1 or len(by_pattern[first]) == 1):

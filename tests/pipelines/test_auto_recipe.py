@@ -67,7 +67,7 @@ def test_weights_that_are_not_offered_are_left_out(hub, status, tmp_path):
     hub.faults = [status]
     recipe, why = recipes.choose_and_fetch(str(tmp_path / "out"))
     assert recipe == ANNOTATE["embedded"]
-    assert f"does not offer them (HTTP status {status})" in why
+    assert f"refused the download (HTTP status {status})" in why
 
 
 def test_a_missing_revision_stops_the_command(hub, network, tmp_path):

@@ -47,7 +47,7 @@ def test_a_default_that_is_set_holds_against_the_base(way: str, tmp_path: Path) 
     model = origin.inherit(with_model(way, tmp_path, base=BASE, sampling_steps=50, warp=False, upscale=1)).model
     assert (model.sampling_steps, model.warp, model.upscale) == (50, False, 1)
     assert (model.guidance, model.decoder, model.text) == (base.guidance, base.decoder, base.text)
-    with pytest.raises(InputError, match="its decoder is not that of"):
+    with pytest.raises(InputError, match="decoder does not match"):
         origin.inherit(with_model(way, tmp_path, base=BASE, decoder="tiny"))
 
 

@@ -136,7 +136,7 @@ def test_an_absent_clip_is_not_taken_for_a_removed_one(whole: Path, tmp_path: Pa
     delete(out, ["shards/b.*"])
     worldreel(*export)
     assert len(list((tmp_path / "e" / "exported").iterdir())) == 5
-    assert "would lose them" in refusal("publish", out, tmp_path / "p")
+    assert "would delete them" in refusal("publish", out, tmp_path / "p")
     assert "would replace all clips" in refusal("publish", out, "hf://datasets/a/b")
     assert "such as b.tar" in refusal("tools", "score", out)
 

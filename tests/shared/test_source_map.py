@@ -94,7 +94,7 @@ def test_a_stored_clip_is_read_again_from_its_source_at_any_size(codec: str, tmp
     assert np.array_equal(load_frames(stored), source[5:, 20:140, 20:180])
     assert load_frames(stored, (50, 70)).shape == (5, 50, 70, 3)
     videos.write(tmp_path / "a.mp4", panning(3))
-    with pytest.raises(InputError, match="is another video now"):
+    with pytest.raises(InputError, match="this video has changed"):
         load_frames(stored)
 
 

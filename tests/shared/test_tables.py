@@ -105,7 +105,7 @@ def test_a_table_is_the_same_however_it_was_saved(table: str, tmp_path: Path) ->
         (b"name,caption\na.mp4," + b"word " * 280_000 + b"\n", "line 2: is longer than 1,000,000 characters"),
         (b'{"name": "a.mp4"}\n{"name": \n', "line 2: not JSON"),
         (b'{"name": "a.mp4"}\n' + b"[" * 100_000 + b"\n", "line 2: nested too deeply"),
-        (b'{"name": "a.mp4"}\n7\n', "line 2: holds 7, expected an object"),
+        (b'{"name": "a.mp4"}\n7\n', "line 2: holds 7, expected a JSON object"),
     ],
 )
 def test_what_is_ambiguous_or_broken_is_refused_with_its_location(tmp_path: Path, content: bytes, message: str) -> None:

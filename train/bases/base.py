@@ -238,7 +238,8 @@ def _check_weights(part: str, report: Mapping[str, Any], *, may_have_more: bool)
     for kind, problem in (("missing_keys", "lacks"), *([] if may_have_more else [("unexpected_keys", "has unknown")])):
         if names := sorted(report[kind]):
             raise InputError(
-                f"{part}: {problem} weights ({len(names)}, such as {names[0]}); download it again, or use the published base"
+                f"{part}: {problem} weights ({len(names)}, such as {names[0]}); download it again, "
+                "or use the published base model"
             )
 
 
@@ -259,7 +260,8 @@ def _explain_missing(folder: str | Path, subfolder: str) -> Iterator[None]:
     except OSError as error:
         reason = str(error).splitlines()[0]
         raise InputError(
-            f"{folder}: no {subfolder} in the diffusers layout there ({reason}); name a folder that has it"
+            f"{folder}: no {subfolder} in the diffusers layout there ({reason}); "
+            "give the folder of a complete diffusers model"
         ) from None
     finally:
         client.setLevel(level)

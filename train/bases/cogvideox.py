@@ -47,10 +47,7 @@ class CogVideoX(Base):
 
     def check(self, transformer: Any, vae: Any = None) -> None:
         if transformer.config.patch_size_t or (vae and getattr(vae.config, "invert_scale_latents", False)):
-            raise InputError(
-                "this is CogVideoX 1.5 (patches of two latent frames, another image scaling), expected 1.0: "
-                "use CogVideoX-5b-I2V"
-            )
+            raise InputError("this is CogVideoX 1.5, but only version 1.0 is supported: use CogVideoX-5b-I2V")
         self._check_channels(transformer, self.channels)
         classes = {"_class_name": (CogVideoXDDIMScheduler.__name__, CogVideoXDPMScheduler.__name__)}
         expected = _SCHEDULE | {"prediction_type": self.prediction_type, "trained_betas": None}

@@ -64,7 +64,8 @@ def find(name: str | Path) -> Base:
             pipeline = index.get("_class_name")  # a list in the models that worldreel exports
             if isinstance(pipeline, str) and pipeline not in (base.pipeline, *base.other_pipelines):
                 raise InputError(
-                    f"{name}: is a model for {pipeline}, which has other inputs; use one for {base.pipeline}"
+                    f"{name}: is a model for {pipeline}, a pipeline that worldreel does not support; "
+                    f"use a model for {base.pipeline}"
                 )
             return base
     known = dict.fromkeys(base.transformer.__name__ for base in _known())

@@ -239,7 +239,8 @@ class ModelConfig(Config):
             raise InputError(f"detail={self.detail}: this option needs the learned renderer. Also set renderer=true")
         if (self.warp or self.upscale > 1) and (self.renderer or not self.geometry_latent):
             raise InputError(
-                "warp and upscale need geometry_latent=true and renderer=false: set warp=false and upscale=1"
+                "the model options warp and upscale need geometry_latent=true and renderer=false: "
+                "set warp=false and upscale=1"
             )
         return self
 

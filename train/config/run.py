@@ -278,7 +278,7 @@ class TrainRecipe(Config):
             raise InputError(f"sizes {', '.join(map(str, self.sizes))}: a size is listed twice")
         if self.model.detail > 1 and not all(isinstance(phase.stage, Rendering) for phase in self.phases):
             raise InputError(
-                f"model.detail={self.model.detail}: only the stage `renderer` trains at that size. "
+                f"model.detail={self.model.detail}: only the stage `renderer` can be trained with this setting. "
                 "Train the other stages first, in a run with model.detail=1."
             )
         if any(phase.optimizer == "muon" for phase in self.phases) and (self.adam.bits == 8 or self.parallel.offload):

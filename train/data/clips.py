@@ -130,7 +130,7 @@ class Selection:
     def _parquet(self) -> pq.ParquetFile:
         if self._file is None:
             if files.identity(self.uri) != self._identity:
-                raise InputError(f"{self.uri} has changed while it was trained on: run the same command again")
+                raise InputError(f"{self.uri} has changed during training: run the same command again")
             # Arrow's own reader of buckets does not wait for one that is busy
             self._file = pq.ParquetFile(
                 files.split(self.uri)[1] if files.has_path(self.uri) else files.open_input(self.uri)

@@ -29,7 +29,7 @@ class Schedule:
         if not len(weight) or not np.isfinite(weight).all() or (weight <= 0).any():
             raise InputError(f"mixture {dict(weights)}: expected at least one name, and every weight above 0")
         if len(weight) > PERIOD:
-            raise InputError(f"a mixture of {len(weight)} names: expected at most {PERIOD}")
+            raise InputError(f"the option mixture has {len(weight)} names: expected at most {PERIOD}")
         share = np.maximum(weight / weight.sum(), 1 / PERIOD)
         self.slot, self.before, self.count = _dealt(tuple(share / share.sum()))
 

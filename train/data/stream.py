@@ -177,7 +177,7 @@ class Stream:
 
     def __getitem__(self, position: int) -> SampledWindow:
         if position < 0:
-            raise InputError(f"position {position}: a stream begins at 0")
+            raise InputError(f"position {position}: a position in the stream of samples cannot be negative")
         step, place = divmod(position, self.batch)
         size, earlier_steps = self._size_schedule[step]
         dataset, number = self._dataset_schedules[size][earlier_steps * self.batch + place]
@@ -386,7 +386,7 @@ def _largest_sizes(clips: Clips) -> list[Size]:
         ((t - 1) // 8 * 8 + 1, h // 16 * 16, w // 16 * 16) for t, h, w in clips.shapes if t >= 9 and h >= 16 and w >= 16
     }
     if not legal:
-        raise InputError("no clip has the 9 frames and 16 pixels a side that the smallest size needs")
+        raise InputError("no clip is large enough to train on: a clip needs at least 9 frames and 16 pixels per side")
     return [Size(frames=t, height=h, width=w) for t, h, w in sorted(legal)]
 
 

@@ -49,7 +49,8 @@ def from_clip(
     check_size(frames, height, width)
     if start < 0 or start % KEY_STRIDE or start + frames > len(clip.rgb):
         raise InputError(
-            f"{clip.id}: a window of {frames} frames from frame {start} was asked for, of {len(clip.rgb)} frames;"
+            f"{clip.id}: a window of {frames} frames from frame {start} was asked for, "
+            f"but the clip has {len(clip.rgb)} frames;"
             f" windows start at multiples of {KEY_STRIDE}"
         )
     clip = clip.cut(start, start + frames - 1)

@@ -73,7 +73,7 @@ def decode(clip_id: str, members: dict[str, bytes], *, pixels: bool = True) -> A
     """
     data = next((members[suffix] for suffix in VIDEOS if suffix in members), None)
     if data is None:
-        raise InputError(f"clip {clip_id}: has no video among its members")
+        raise InputError(f"clip {clip_id}: has no video among its files in the tar")
     facts = _probe(io.BytesIO(data))
     black = np.broadcast_to(np.uint8(0), (facts["num_frames"], facts["height"], facts["width"], 3))
     rgb = codecs.decode_rgb(data) if pixels else black

@@ -39,7 +39,8 @@ def widen(
     base.check(transformer)
     if has_geometry(transformer):
         raise InputError(
-            f"the transformer has {transformer.config.out_channels} output channels, expected {base.channels}: is it widened?"
+            f"the transformer has {transformer.config.out_channels} output channels, expected {base.channels}. "
+            "It seems to have been widened with geometry channels already; use the original base model."
         )
     weight = _input_weight(transformer)
     wide = _with_input_weights(transformer, weight, _zeros_like(weight, extra_in))
@@ -61,7 +62,7 @@ def remove_conditions(transformer: Transformer, conditions: Conditions) -> tuple
     if weight.shape[1] != expected:
         raise InputError(
             f"the transformer has {weight.shape[1]} input channels, expected {expected} with the conditions "
-            f"{', '.join(sizes)}: install the version of their package that it was trained with"
+            f"{', '.join(sizes)}: install the version of their plug-in package that the model was trained with"
         )
     removed = dict(zip(sizes, weight[:, start:end].split(list(sizes.values()), dim=1)))
     return _with_input_weights(transformer, weight[:, :start], weight[:, end:]), removed

@@ -98,7 +98,7 @@ def _check_file(path: Path, checksum: str | None, *, is_strict: bool) -> None:
         return
     if is_strict and path.suffix == ".safetensors":
         purpose = f"if you have replaced it yourself, delete its line among the checksums in {TRAINING}"
-        raise InputError(f"{path}: is not as training wrote it, and may be damaged; {_ADVICE}; {purpose}")
+        raise InputError(f"{path}: has changed since training wrote it, and may be damaged; {_ADVICE}; {purpose}")
     log.warning(f"{path}: was changed after training. The changed file is used.")
 
 

@@ -162,7 +162,7 @@ class Models:
         encoder = encoder_behind_cache(located)
         if encoder is None or not text_cache.is_written_by(self.text.folder, encoder):
             log.warning(
-                f"{self.config.base}: lacks the text encoder that wrote {self.text.folder}, "
+                f"{self.config.base}: lacks the text encoder that wrote the embedding cache {self.text.folder}, "
                 "so the model takes only the prompts that are cached there"
             )
             return self
@@ -312,7 +312,7 @@ def text_encoder(config: ModelConfig) -> text_encoders.TextEncoder:
     Raises InputError if the config says that captions are cached already.
     """
     if config.text.kind == "cached":
-        raise InputError("model.text.kind is cached: set it to t5 or bytes to write the cache")
+        raise InputError("model.text.kind is cached, but writing the cache needs a text encoder: set it to t5 or bytes")
     if config.text.kind == "t5" and bases.is_published(config.base):
         return _text(config, bases.find(config.base), Path(snapshot.without_address(config.base)))
     return build(config).text  # random weights depend on all that is drawn before them

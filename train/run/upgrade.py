@@ -138,5 +138,5 @@ class _Reader(dcp.FileSystemReader):
 class _Harmless(pickle.Unpickler):
     def find_class(self, module: str, name: str) -> Any:
         if (module, name) not in _ALLOWED_GLOBALS:
-            raise InputError(f"it refers to the Python object {module}.{name}, which does not belong there")
+            raise InputError(f"the file refers to the Python object {module}.{name}, which does not belong there")
         return super().find_class(module, name)

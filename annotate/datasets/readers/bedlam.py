@@ -118,7 +118,7 @@ class Sequence(Scene):
         self._cameras = cameras
         self._rows = list(tables.rows(cameras, _COLUMNS))
         if numbers[-1] >= len(self._rows):
-            raise InputError(f"{cameras}: has {len(self._rows)} rows, expected one for frame {numbers[-1]}")
+            raise InputError(f"{cameras}: has {len(self._rows)} rows, so the camera of frame {numbers[-1]} is missing")
         self._camera(int(numbers[0]))
 
     def frame(self, number: int) -> Frame:

@@ -25,7 +25,7 @@ def read(folder: str) -> list[View]:
     content = tables.read_json(uri)
     frames = content.get("frames") if isinstance(content, dict) else None
     if not isinstance(frames, list) or not frames or not all(isinstance(frame, dict) for frame in frames):
-        raise InputError(f"{uri}: expected an object whose `frames` is a list of images with their poses")
+        raise InputError(f"{uri}: expected a JSON object whose `frames` is a list of images with their poses")
     reader = _Reader(folder)
     return [reader.view(f"{uri}, frame {number}", content | frame) for number, frame in enumerate(frames)]
 

@@ -79,5 +79,5 @@ def file_in(folder: str, path: str, where: str) -> str:
     if relative.startswith(f"{folder}/"):
         return relative
     if relative.startswith(("/", "../")) or ":/" in relative:
-        raise InputError(f"{where}: names {path!r}, expected a path below {folder}, relative to it")
+        raise InputError(f"{where}: names {path!r}, expected a relative path inside {folder}")
     return files.join(folder, relative)

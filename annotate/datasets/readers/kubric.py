@@ -128,7 +128,9 @@ class _Scene(Scene):
             self._world_from_body = [_poses(stored.name, body) for body in stored.bodies]
         num_cameras = len(self._world_from_cam)
         if numbers[-1] >= num_cameras:
-            raise InputError(f"{stored.name}: holds {num_cameras} cameras, expected one for frame {numbers[-1]}")
+            raise InputError(
+                f"{stored.name}: holds {num_cameras} cameras, so the camera of frame {numbers[-1]} is missing"
+            )
         fps = stored.fps or config.fps
         unused = reading.describe_unused(range(numbers[0], num_cameras), [numbers])
         self.facts = Facts(
@@ -156,7 +158,10 @@ class _Scene(Scene):
         low, high = self._stored.range("depth")
         if high - low > 65535 * MAX_DEPTH_STEP_M:
             found = f"its 16-bit depth ranges from {low:.3g} to {high:.3g} m"
-            raise InputError(f"{self.facts.uri}: {found}, expected steps of {MAX_DEPTH_STEP_M} m at most")
+            raise InputError(
+                f"{self.facts.uri}: {found}, so it is quantized too coarsely; "
+                f"expected steps of {MAX_DEPTH_STEP_M} m at most"
+            )
         return self._scale(raw, "depth")
 
     def _scale(self, raw: np.ndarray, kind: str) -> Float64[np.ndarray, "*shape"]:

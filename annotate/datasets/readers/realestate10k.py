@@ -48,7 +48,7 @@ class _Scene(Scene):
         table = f"{uri}.txt"
         rows = tables.numbers(table)
         if rows.shape[1] != 19:
-            raise InputError(f"{table}: rows of shape {rows.shape}, expected 19 numbers per line")
+            raise InputError(f"{table}: this camera file has rows of shape {rows.shape}, expected 19 numbers per line")
         self._images = _find_images(uri)
         listed = rows[:, 0].astype(np.int64).tolist()
         rows = rows[np.isin(listed, list(self._images))]

@@ -108,7 +108,9 @@ def _read_floats(uri: str, channels: int) -> np.ndarray:
     with reading.expect(uri, f"the tag {TAG} and {channels} floats per pixel"):
         tag, width, height = struct.unpack_from("<fii", data)
         if tag != TAG or len(data) != 12 + 4 * channels * width * height:
-            raise InputError(f"tag {tag}, {width} x {height} pixels in {len(data)} bytes")
+            raise InputError(
+                f"the header gives the tag {tag} and {width} x {height} pixels, and the file has {len(data)} bytes"
+            )
         return np.frombuffer(data, "<f4", offset=12).reshape(height, width, channels)
 
 

@@ -127,7 +127,10 @@ class _AnnotatedFrames:
         frames = _read_frame_numbers(paths, video, len(rows))
         if not len(rows) == len(intrinsics) == len(frames) or rows.shape[1:] != (7,) or intrinsics.shape[1:] != (4,):
             shapes = f"{rows.shape} poses, {intrinsics.shape} intrinsics and {len(frames)} indexes"
-            raise InputError(f"{folder}: holds {shapes}, expected as many of each")
+            raise InputError(
+                f"{folder}: holds {shapes}, "
+                "expected one pose (7 numbers) and one row of intrinsics (4 numbers) for each frame index"
+            )
         cam_from_world = poses.from_quaternions(f"{folder}/poses.npy", rows[:, [6, 3, 4, 5]], rows[:, :3])
         if (np.diff(frames) <= 0).any():
             raise InputError(f"{folder}/indexes.txt: frame numbers are not increasing")

@@ -73,11 +73,14 @@ class _Scene(Scene):
         rows = tables.numbers(extrinsics)
         if self._k.shape[1:] != (4,) or rows.shape[1:] != (16,) or len(self._k) != len(rows):
             raise InputError(
-                f"{uri}/cam_data: {self._k.shape} intrinsics and {rows.shape} extrinsics, expected 4 and 16 per row"
+                f"{uri}/cam_data: {self._k.shape} intrinsics and {rows.shape} extrinsics, "
+                "expected 4 numbers per row of intrinsics, and 16 per row of extrinsics"
             )
         self._world_from_cam = poses.inverse(poses.checked(extrinsics, rows.reshape(-1, 4, 4)))
         if numbers[-1] > len(rows):
-            raise InputError(f"{extrinsics}: holds {len(rows)} cameras, expected one for frame {numbers[-1]}")
+            raise InputError(
+                f"{extrinsics}: holds {len(rows)} cameras, so the camera of frame {numbers[-1]} is missing"
+            )
 
     def frame(self, number: int) -> Frame:
         """Reads a frame. Frame numbers count from 1, and the rows of the camera tables from 0."""
@@ -112,7 +115,9 @@ class _Scene(Scene):
             return stored.astype(np.float32), rounding
         if stored.shape[:2] != (2 * height, 2 * width):
             found = f"{stored.shape[1]} x {stored.shape[0]}"
-            raise InputError(f"{uri}: {key} of {found}, expected the image size, {width} x {height}, or twice that")
+            raise InputError(
+                f"{uri}: has a {key} map of {found}, expected the image size, {width} x {height}, or twice that"
+            )
         mean = 0.25 * sum(part.astype(np.float32) for part in _four_values(stored))
         first = stored[::2, ::2].astype(np.float32)
         smooth = self._one_surface(number, stored if uri == self._disparities[number] else None)

@@ -115,5 +115,5 @@ def _read_trajectory(uri: str) -> Float64[np.ndarray, "N 4 4"]:
     """world_from_cam, from lines tx ty tz qx qy qz qw of world_from_body."""
     rows = tables.numbers(uri)
     if rows.shape[1] != 7:
-        raise InputError(f"{uri}: rows of shape {rows.shape}, expected 7 numbers per line")
+        raise InputError(f"{uri}: this pose file has rows of shape {rows.shape}, expected 7 numbers per line")
     return poses.from_quaternions(uri, rows[:, [6, 3, 4, 5]], rows[:, :3]) @ CAM_FROM_BODY.T

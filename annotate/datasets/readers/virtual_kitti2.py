@@ -112,5 +112,8 @@ def _read_camera_rows(uri: str, camera: int, count: int) -> dict[int, Float64[np
     """Frame -> `count` numbers, from the rows of one camera."""
     table = tables.numbers(uri)
     if table.shape[1] != count + 2:
-        raise InputError(f"{uri}: rows of shape {table.shape}, expected frame, camera and {count} numbers")
+        raise InputError(
+            f"{uri}: this camera file has rows of shape {table.shape}, expected frame, "
+            f"camera and {count} numbers on each line"
+        )
     return {int(row[0]): row[2:] for row in table if int(row[1]) == camera}

@@ -129,7 +129,7 @@ def _fail(error: ValueError) -> NoReturn:
 
 def _load(scene: Scene, frames: np.ndarray, kind: str) -> AnnotatedClip:
     if len(frames) == 1:
-        raise InputError(f"{scene.facts.uri}: frame {frames[0]} has no neighbor to compare it with")
+        raise InputError(f"{scene.facts.uri}: frame {frames[0]} has no neighboring frame to compare it with")
     facts = scene.facts
     cut = Cut()
     if facts.height * facts.width <= cut.height * cut.width:  # enlarged frames would only look blurred

@@ -260,7 +260,8 @@ def _check_earlier_result(path: Path, recipe: TrainRecipe, setup: dict[str, Any]
         before = setup | json.loads(path.read_text())
         if before | setup != before or _recipe_of_result(path) != recipe:
             raise InputError(
-                f"{path}: this arm was measured with another recipe, other clips or other --steps. Use a new folder."
+                f"{path}: this variant of the ablation was measured with another recipe, other clips or other --steps. "
+                "Use a new folder."
             )
 
 

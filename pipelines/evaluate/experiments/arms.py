@@ -211,4 +211,7 @@ def _phases(base: TrainRecipe, stage: Stage, name: str) -> list[Phase]:
     decoders = [phase.changed(stage=stage) for phase in base.phases if phase.stage.kind == "decoder"]
     if stage.kind == "self_supervised" and decoders:  # it takes the decoder's place
         return decoders
-    raise InputError(f"arm {name}: the recipe has no phase of kind {stage.kind} to take its steps from")
+    raise InputError(
+        f"arm {name}: the recipe has no phase of kind {stage.kind}, which this variant of the ablation needs. "
+        "Add such a phase to the recipe."
+    )

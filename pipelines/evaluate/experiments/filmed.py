@@ -52,11 +52,11 @@ class RealWindows:
                 if true.depth or true.cameras or true.motion or steps:
                     self.by_clip[clip.id].append(_Window(labels, target, steps))
             if clip.id not in self.by_clip:
-                self.notes.append(f"Not scored: {name} has no {size.frames} frames with {_SCORED}")
+                self.notes.append(f"Not scored: {name} has no window of {size.frames} frames with {_SCORED}")
         if not self.by_clip:
             raise InputError(
                 f"{folder}: no held-out sequence has {size.frames} annotated frames with {_SCORED}; "
-                "name others in held_out_sequences"
+                "choose other sequences with the option held_out_sequences"
             )
 
     def measure(self, predict: Predict) -> Measures:

@@ -165,7 +165,8 @@ def _hold_out_annotated(out: str, root: Path, recipe: SweepRecipe) -> _HeldOut:
     kept = _with_split(rows.filter(rows["keep"]), "validation")
     if not len(kept):
         raise InputError(
-            f"{recipe.held_out or out}: no clip is held out to measure on. Raise curate.splits.validation, or set held_out."
+            f"{recipe.held_out or out}: no clip is held out for evaluation. Raise curate.splits.validation, "
+            "or set held_out."
         )
     # Without the pixel filter, all points are measured on the same pixels.
     stream = Stream(kept.replace_schema_metadata(), sizes=recipe.train.sizes, splits=("validation",))

@@ -67,15 +67,18 @@ class SweepRecipe(Config):
     def _points_exist(self) -> "SweepRecipe":
         if self.train.splits != ("train",):
             raise InputError(
-                f"train.splits is {self.train.splits}: a sweep trains on `train` alone and measures on the rest"
+                f"train.splits is {self.train.splits}: a sweep trains on `train` alone, "
+                "because it evaluates on the other splits. Set train.splits=[train]."
             )
         paths.require_local(self.filmed, "filmed")
         if self.filmed and self.held_out:
-            raise InputError("filmed and held_out both name what to measure on; set only one")
+            raise InputError("the options filmed and held_out both choose the evaluation data; set only one")
         if self.held_out_sequences and not self.filmed:
-            raise InputError("held_out_sequences needs a folder of real sequences; set filmed too")
+            raise InputError(
+                "held_out_sequences needs a folder of real sequences; set the option `filmed` to that folder"
+            )
         if self.rooms and self.worlds:
-            raise InputError("rooms and worlds both name the synthetic half of the samples; set only one")
+            raise InputError("the options rooms and worlds both choose the synthetic training data; set only one")
         points(self)
         return self
 

@@ -44,7 +44,9 @@ def match_rows(run: Path, sequences: Mapping[str, RealSequence]) -> tuple[list[t
         else:
             omitted.append(f"Not annotated: {name}, {row['status']}: {row['reason']}")
     if seen.isdisjoint(sequences):
-        raise InputError(f"{run}: has no clip of these sequences, expected videos named like {next(iter(sequences))}")
+        raise InputError(
+            f"{run}: has no clip of the ground-truth sequences, expected videos named like {next(iter(sequences))}"
+        )
     omitted += [f"Not annotated: {name}" for name in sequences if name not in seen]
     if others:
         omitted.append(f"Clips of other videos, which are not scored: {others}")

@@ -41,7 +41,9 @@ def find(folder: Path, only: Sequence[str] = ()) -> dict[str, RealSequence]:
     if not folder.is_dir():
         raise InputError(f"{folder}: is not a folder, expected one with videos or a dataset")
     if not (found := find_all(folder)):
-        raise InputError(f"{folder}: holds no video, and none of DAVIS, TUM RGB-D, 7-Scenes and KITTI odometry")
+        raise InputError(
+            f"{folder}: holds no video, and no dataset in the layout of DAVIS, TUM RGB-D, 7-Scenes or KITTI odometry"
+        )
     return {name: found[name] for name in match_names(list(found), only)} if only else found
 
 
@@ -51,7 +53,9 @@ def find_all(folder: Path) -> dict[str, RealSequence]:
     found = dict[str, RealSequence]()
     for sequence in _find_below(root, root):
         if found.setdefault(sequence.name, sequence) is not sequence:
-            raise InputError(f"{folder}: holds two sequences called {sequence.name}; name a folder with one of them")
+            raise InputError(
+                f"{folder}: holds two sequences called {sequence.name}; pass a folder that contains only one of them"
+            )
     return found
 
 

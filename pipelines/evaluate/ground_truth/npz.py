@@ -98,7 +98,7 @@ def _unpack(arrays: dict[str, np.ndarray]) -> GroundTruth:
     shape = tuple(arrays["shape"].tolist())
     starts = arrays["frames"].astype(int).tolist()
     if len(shape) != 3:
-        raise InputError(f"shape is {shape}, expected frames, height and width")
+        raise InputError(f"the array named shape is {shape}, expected frames, height and width")
     count, height, width = shape
 
     def read(name: str, *expected: int) -> np.ndarray:

@@ -109,7 +109,8 @@ def _by_name(found: Iterable[tuple[str, Callable[[], GroundTruth]]]) -> Readers:
     for uri, read in found:
         if (other := videos.setdefault(name := video_name(uri), uri)) != uri:
             raise InputError(
-                f"{uri}: has the same name as {other}, expected one video of each name; compare them apart"
+                f"{uri}: has the same name as {other}, but videos are matched with their ground truth by name. "
+                "Evaluate the two videos separately."
             )
         readers.setdefault(name, []).append(read)
     return readers
@@ -126,7 +127,10 @@ def _read_scene(dataset: Dataset, uri: str) -> GroundTruth:
 
     def read(part: str, number: int) -> np.ndarray:
         if (values := getattr(scene.frame(number), part)) is None:
-            raise InputError(f"{uri}: frame {number} has no {part}, expected it as in the first frame")
+            raise InputError(
+                f"{uri}: frame {number} has no {part}, although the first frame has this label. "
+                "All frames need the same labels."
+            )
         return values
 
     def label(part: str) -> PerFrame:
@@ -158,7 +162,10 @@ def _read_folder(folder: str, values_per_unit: float) -> GroundTruth:
         raise InputError(f"{folder}: holds no depth, masks or trajectory, expected files as in docs/evaluate.md")
     for kind, found in counts.items():
         if found not in (0, count):
-            raise InputError(f"{folder}: holds {found} {kind}, but {count} frames of the other labels")
+            raise InputError(
+                f"{folder}: holds {found} {kind}, but {count} frames of the other labels. "
+                "All labels must have the same number of frames."
+            )
     dynamic = OnDemand(lambda uri: reading.pixels(uri) > 0, dict(enumerate(masks)))
     return GroundTruth(frames=range(count), world_from_cam=poses, depth=depth, dynamic=dynamic)
 
@@ -178,5 +185,5 @@ def _read_depth(uri: str, values_per_unit: float) -> Float32[np.ndarray, "H W"]:
 def _squeeze(values: np.ndarray) -> Float32[np.ndarray, "H W"]:
     z = np.squeeze(values).astype(np.float32)
     if z.ndim != 2:
-        raise InputError(f"an array of {values.shape} is not the depth of a frame, expected height and width")
+        raise InputError(f"a depth map has the shape {values.shape}, expected (height, width)")
     return z

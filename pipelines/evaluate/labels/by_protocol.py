@@ -118,7 +118,9 @@ def _match_videos(
             left_out["not a sequence of the protocol" if name in readers else "no ground truth"].append(name)
         elif is_published or prediction.clip is None:
             if len(readers[name]) > 1:
-                raise InputError(f"{true}: has {len(readers[name])} clips of {name}, expected one with all its frames")
+                raise InputError(
+                    f"{true}: has {len(readers[name])} clips of {name}, expected one clip that covers the whole video"
+                )
             yield prediction, readers[name][0]()
         elif truth := sources.read_covering(readers, prediction.clip):
             yield prediction, truth.for_clip(prediction.clip)

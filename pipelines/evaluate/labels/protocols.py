@@ -253,7 +253,10 @@ def score_masks(
     pairs = [(_resize_mask(mask, true.shape), true) for mask, true in zip(predicted, truth)]
     pairs = pairs[1:-1] if rule.skip_ends else pairs
     if not pairs:
-        raise InputError(f"{len(truth)} masks, expected at least 3: the first and the last do not count")
+        raise InputError(
+            f"the ground truth has {len(truth)} masks, expected at least 3, "
+            "because the protocol ignores the first and the last frame"
+        )
     region = float(np.mean([metrics.mask(torch.from_numpy(p), torch.from_numpy(g))["iou"] for p, g in pairs]))
     boundary = float(np.mean([_boundary_score(p, g, rule.boundary) for p, g in pairs]))
     return {"J": region, "F": boundary, "J&F": (region + boundary) / 2}

@@ -56,7 +56,10 @@ def print_labels(
     if protocol is None and overrides:
         raise InputError(f"--set {overrides[0]}: --set changes the rules of a protocol, so choose one with --protocol")
     if protocol is not None and plot is not None:
-        raise InputError("--plot shows the gain of curation, which --protocol does not measure. Pass only one of them.")
+        raise InputError(
+            "--plot shows how curation changes the label errors, which --protocol does not measure. "
+            "Pass only one of them."
+        )
     if json_ is not None:
         output.check_file(json_, _JSON_BEGINNING)
     if plot is not None:
@@ -82,9 +85,15 @@ def _print_errors_and_gain(pred: str, truth: str, plot: str | None) -> dict[str,
         return result
     if gain.num_uncurated:
         left_out = number(gain.num_uncurated, "clip")
-        messages.warning(f"The gain of curation leaves out {left_out} that the selection lacks. Run {curate} again.")
+        messages.warning(
+            f"The comparison of errors before and after curation leaves out {left_out} that `curate` has not seen. "
+            f"Run {curate} again."
+        )
     if not (gains := gain.summarize()):
-        messages.warning("The gain of curation is not measured or plotted, because no curated label has ground truth.")
+        messages.warning(
+            "The effect of curation on the label errors is not measured or plotted, "
+            "because no curated label has ground truth."
+        )
         return result
     messages.result("", *report.format_table(gains))
     if plot is None:

@@ -57,7 +57,7 @@ def warn_of_defeats(model: str, defeats: Sequence[str]) -> None:
     """Warns if `find_defeats` found any measure for this model."""
     if defeats:
         messages.warning(
-            f"{model} is worse than a repeated first frame ({'; '.join(defeats)}). "
+            f"{model} is worse than a repeated first frame, the baseline without any motion ({'; '.join(defeats)}). "
             "Watch its videos before you rely on its other figures."
         )
 

@@ -38,7 +38,10 @@ def read_batches(
         positions.setdefault(stream[position].clip_id, position)
         if len(positions) == count:
             break
-    log.info(f"{root}: measuring one window in each of {count} of {stream.num_clips} clips")
+    log.info(
+        f"{root}: evaluating the decoder on {count} of {stream.num_clips} clips, "
+        "with one window of frames from each clip"
+    )
     if unused := stream.describe_unused():
         log.warning(f"{root}: {unused}")
     failures = []
@@ -49,9 +52,9 @@ def read_batches(
         else:
             yield loaded.batch
     if len(failures) == count:
-        raise InputError(f"{root}: none of the {count} clips to measure on could be read")
+        raise InputError(f"{root}: none of the {count} evaluation clips could be read")
     if failures:
-        log.warning(f"{root}: not measured, because they could not be read: {', '.join(failures)}")
+        log.warning(f"{root}: these clips were not measured, because they could not be read: {', '.join(failures)}")
 
 
 @contextmanager

@@ -95,7 +95,10 @@ def find_image(clip: AnnotatedClip, folder: str | None) -> UInt8[np.ndarray, "H 
         if path.stem == name and path.suffix.lower() in (*frame_folder.SUFFIXES, ".heic"):
             return photo.read(str(path))
     if clip.input_image is None:
-        raise InputError(f"{folder}: has no image {name}.png or .jpg, expected the one that {name} was made from")
+        raise InputError(
+            f"{folder}: has no image {name}.png or .jpg, "
+            f"expected the input image from which the video {name} was generated"
+        )
     return clip.input_image
 
 
@@ -118,5 +121,7 @@ def _read_video(uri: str, clip_id: str) -> AnnotatedClip:
     sizes = dict.fromkeys(f"{frame.shape[1]} x {frame.shape[0]}" for frame in frames)
     if len(frames) < 2 or len(sizes) > 1:
         found = f"{number(len(frames), 'frame')} of {' and '.join(sizes)}"
-        raise InputError(f"{uri}: holds {found}, expected at least 2 of one size; convert it, or remove it")
+        raise InputError(
+            f"{uri}: holds {found}, expected at least 2 frames, all of the same size; convert the video, or remove it"
+        )
     return AnnotatedClip(id=clip_id, rgb=np.stack(frames), fps=facts.fps, source=uri, frames=np.arange(len(frames)))

@@ -104,7 +104,10 @@ class Judge:
             refused["i2v scores"] = f"{clip.id}: the image that it was made from is unknown; give --images"
         try:
             if clip.depth is not None and reference.depth is not None and clip.depth.source == reference.depth.source:
-                raise InputError(f"{clip.id}: its depth comes from the annotator that would judge it")
+                raise InputError(
+                    f"{clip.id}: the clip's depth and the reference depth come from the same model, "
+                    "so comparing them is meaningless"
+                )
             values |= measures.measure_geometry(clip, reference)
         except InputError as error:
             refused["geometry"] = str(error)

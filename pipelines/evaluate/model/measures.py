@@ -168,7 +168,8 @@ def measure_geometry(clip: AnnotatedClip, reference: AnnotatedClip) -> dict[str,
     both = torch.from_numpy(clip.depth.valid & reference.depth.valid)
     if not reference.depth.valid.any() and reference.cameras.degenerate:
         raise InputError(
-            f"{clip.id}: depth cannot be estimated from its frames, whose cameras are flagged {reference.cameras.degenerate}"
+            f"{clip.id}: depth cannot be estimated from its frames, "
+            f"because the estimated cameras are flagged {reference.cameras.degenerate}"
         )
     if not both.any():
         raise InputError(f"{clip.id}: clip and reference share no pixel with valid depth")
@@ -202,9 +203,9 @@ def find_signatures(clip: AnnotatedClip) -> dict[str, float]:
     `length` the camera's path in median depths. Raises InputError if a label is missing.
     """
     if clip.depth is None or clip.cameras is None or clip.flow is None or clip.motion is None:
-        raise InputError(f"{clip.id}: the failure signatures need depth, cameras, flow and motion")
+        raise InputError(f"{clip.id}: the geometric consistency metrics need depth, cameras, flow and motion")
     if not clip.depth.valid.any():
-        raise InputError(f"{clip.id}: has no pixel with valid depth, expected some to measure lengths by")
+        raise InputError(f"{clip.id}: has no pixel with valid depth, so the scale of the scene is unknown")
     flow_gap, depth_gap = _key_gaps(clip)
     unit = float(np.median(clip.depth.z[clip.depth.valid]))
     dynamic = is_dynamic(sampled_flow(clip.flow.forward, clip.fps))
@@ -258,7 +259,10 @@ def _key_gaps(clip: AnnotatedClip) -> tuple[float, float]:
     assert clip.cameras is not None
     assert clip.motion is not None
     if clip.key_flow is None or clip.motion.key_scene_flow is None:
-        raise InputError(f"{clip.id}: geometric consistency needs key flow and key scene flow")
+        raise InputError(
+            f"{clip.id}: geometric consistency needs optical flow and scene flow between latent frames (every fourth "
+            "frame), which this clip lacks"
+        )
     keys = slice(None, None, KEY_STRIDE)
     world_from_cam = torch.tensor(clip.cameras.world_from_cam[keys])
     intrinsics = torch.tensor(clip.cameras.intrinsics[keys])

@@ -134,12 +134,14 @@ def _pixels(rgb: UInt8[np.ndarray, "T H W 3"]) -> Float[Tensor, "T 3 H W"]:
 
 def _script(path: str) -> Any:
     if not Path(path).is_file():
-        raise InputError(f"{path}: no such file, expected TorchScript or a folder of transformers with its config.json")
+        raise InputError(
+            f"{path}: no such file, expected TorchScript or a `transformers` model folder with its config.json"
+        )
     # The networks are published only in this format. torch 2.16 has no public function for it any more, but still a private one.
     load = getattr(torch.jit, "load", None) or getattr(getattr(torch.jit, "_serialization", None), "load", None)
     if load is None:
         raise InputError(
-            f"{path}: torch {torch.__version__} reads no TorchScript; install the version in constraints/cpu.txt"
+            f"{path}: torch {torch.__version__} cannot load TorchScript; install the version in constraints/cpu.txt"
         )
     try:
         with warnings.catch_warnings(action="ignore"):  # torch calls the format deprecated
@@ -163,7 +165,9 @@ def _transformer(folder: Path) -> _Embedder:
     try:
         network: Any = load_pretrained(AutoModel, str(folder), weights_only=True, local_files_only=True).to(DEVICE)
     except (OSError, ValueError, KeyError) as error:
-        raise InputError(f"{folder}: not a model of transformers ({str(error).splitlines()[0]})") from None
+        raise InputError(
+            f"{folder}: the `transformers` library cannot load this model ({str(error).splitlines()[0]})"
+        ) from None
     config_file = folder / "preprocessor_config.json"
     config = json.loads(config_file.read_text()) if config_file.is_file() else {}
     vision = getattr(network.config, "vision_config", network.config)

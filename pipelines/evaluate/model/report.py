@@ -45,13 +45,17 @@ def print_results(results: Results, references: Mapping[str, Results]) -> None:
         baselines.warn_of_defeats(folder, baselines.find_defeats(result["total"], repeated))
         if not repeated.keys() & {"PSNR", "FVD"}:
             messages.note(
-                f"These figures cannot tell whether {folder} beats a repeated first frame: noise counts as dynamic too. "
+                f"These figures cannot tell whether {folder} beats a repeated first frame, "
+                "because the metric `dynamic` also counts noise as motion. "
                 "To find out, pass --real with the true clips, named like the generated ones."
             )
     _report_missing_measures(results)
     rates = sorted({round(clip["fps"], 2) for result in results.values() for clip in result["clips"].values()})
     steps = ", ".join(f"{measures.frame_step(fps)} at {fps:g} fps" for fps in rates)
-    messages.note(f"Compare `dynamic` only at equal frame rates. The step between the frames that it uses is {steps}.")
+    messages.note(
+        "Compare the metric `dynamic` only between videos of the same frame rate. "
+        f"It measures motion with a frame stride of {steps}."
+    )
 
 
 def _name_baselines(references: Mapping[str, Results]) -> Results:
@@ -105,10 +109,12 @@ def print_setup(options: Networks, recipe: AnnotateRecipe) -> None:
         frames = f", on the first {options.fvd_frames} frames (--fvd-frames)" if option == "fvd" else ""
         used.append(f"{option}: {Path(getattr(options, option)).name}, weights {weights}{frames}")
     annotators = f"{kinds['cameras']} cameras, {kinds['raw_depth']} depth and {kinds['flow']} flow"
-    messages.note(f"The clips were judged with {annotators}.", *used)
+    messages.note(
+        f"The reference labels for these metrics were estimated from the clips' frames, with {annotators}.", *used
+    )
     if absent := [one for option, one in published.NETWORKS.items() if getattr(options, option) is None]:
         columns = (f"{network.columns}: {network.name}" for network in absent)
-        messages.note(f"These columns need networks that `{published.FETCH}` downloads:", *columns)
+        messages.note(f"These metrics need networks that `{published.FETCH}` downloads:", *columns)
     if missing := [name for name in ("fvd", "fid") if getattr(options, name) is None]:
         flags = ", ".join(f"--{name}" for name in missing)
         messages.note(f"To measure {' and '.join(map(str.upper, missing))}, pass {flags} and --real.")

@@ -92,9 +92,11 @@ def compare_with_reviews(clips: str, file: str, recipe: CurateRecipe, to: str | 
     marks = reviews.read(file)
     judged, ids = _judge(clips, marks, recipe)
     if not ids:
-        raise InputError(f"{clips}: holds none of the {len(marks)} clips of {file}")
+        raise InputError(f"{clips}: holds none of the {len(marks)} clips that are reviewed in {file}")
     if len(ids) < len(marks):
-        messages.warning(f"Reviews of clips that are not in the folder, which are not scored: {len(marks) - len(ids)}")
+        messages.warning(
+            f"Reviews that are ignored, because their clips are not in the dataset folder: {len(marks) - len(ids)}"
+        )
     reference = Reference(name="the person", marks=np.array([marks[clip_id] for clip_id in ids]))
     return _print_page(
         report.page(judged, reference, recipe, f"worldreel evaluate calibrate {clips} --reviews {file}"), to

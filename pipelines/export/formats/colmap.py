@@ -28,7 +28,7 @@ def note_fixed_camera(sequence: Sequence) -> None:
     centers = np.concatenate([one.world_from_cam[:, :3, 3] for one in cameras])
     if np.allclose(centers, centers[0]) or all(WITHOUT_PARALLAX.intersection(one.flags) for one in cameras):
         sequence.notes.append(
-            "its camera stays in one place, so it does not suit Gaussian splatting or NeRF; "
+            "the camera stays in one place, so this clip does not suit Gaussian splatting or NeRF; "
             "nerfstudio and gsplat fail when they scale the scene by the spread of the cameras"
         )
 

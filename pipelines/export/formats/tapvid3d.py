@@ -48,8 +48,9 @@ def write(sequence: Sequence, root: Path) -> None:
         raise MissingLabels("all its tracks are lost inside the image")
     if sequence.shot.joins and not kept.all():
         sequence.notes.append(
-            f"{(~kept).sum()} of {len(kept)} tracks were left out, because they end inside the image. "
-            "Tracks on moving objects end with their clip, so export without --shot to get them."
+            f"{(~kept).sum()} of {len(kept)} tracks were left out, because their points are lost while still in view, "
+            "which TAPVid-3D would treat as occlusion. "
+            "Moving objects are not tracked from one clip to the next. To keep their tracks, export without --shot."
         )
     np.savez_compressed(
         root / f"{sequence.name}.npz",

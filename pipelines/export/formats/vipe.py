@@ -22,7 +22,8 @@ def write(sequence: Sequence, root: Path) -> None:
 
     if sequence.num_frames < GEN3C_FRAMES:
         sequence.notes.append(
-            f"it has {sequence.num_frames} frames, but GEN3C needs {GEN3C_FRAMES} and will repeat the last frame. "
+            f"the exported sequence has {sequence.num_frames} frames, "
+            f"but GEN3C needs {GEN3C_FRAMES} and will repeat the last frame. "
             "For longer sequences, export with --shot."
         )
     poses = []

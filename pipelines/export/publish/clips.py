@@ -135,7 +135,8 @@ def _check_same_clips(target: Output, out: str) -> None:
     if absent.is_partial(out) and not there.issubset(marks(out)):
         advice = "fetch its absent shards, or choose another folder"
         raise InputError(
-            f"{target.folder}: holds clips that the partial copy {out} lacks, and would lose them; {advice}"
+            f"{target.folder}: holds clips that the partial copy {out} lacks, and publishing would delete them; "
+            f"{advice}"
         )
 
 

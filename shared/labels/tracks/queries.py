@@ -49,7 +49,7 @@ def check_queries(clip: AnnotatedClip, given: ArrayLike) -> Queries:
     try:
         queries = np.asarray(given, np.float64)
     except (TypeError, ValueError):
-        raise InputError(f"clip {clip.id}: the queries are no array of numbers, {expected}") from None
+        raise InputError(f"clip {clip.id}: the queries are not an array of numbers, {expected}") from None
     if queries.shape == (0,):
         return queries.reshape(0, 3)
     if queries.ndim != 2 or queries.shape[1] != 3:

@@ -163,7 +163,7 @@ def test_an_image_without_a_camera_leaves_a_gap(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("change", "said"),
     [
-        ({"file_path": "../other/1.png"}, "expected a path below"),
+        ({"file_path": "../other/1.png"}, "a relative path inside"),
         ({"transform_matrix": [1, 2]}, "4 x 4"),
         ({"fl_x": "wide"}, "`fl_x` is 'wide'"),
         ({"fl_x": -60}, "focal length"),

@@ -125,7 +125,7 @@ def test_lists_of_different_length_are_refused(tmp_path: Path) -> None:
     uri = miniature.write(tmp_path)
     indexes = tmp_path / f"annotations/group_0001/{miniature.UUID}/indexes.txt"
     indexes.write_text("0 0\n1 1\n")
-    with pytest.raises(InputError, match=r"5, 7\) poses, .* and 2 indexes, expected as many of each"):
+    with pytest.raises(InputError, match=r"5, 7\) poses, .* and 2 indexes, expected one pose"):
         _clip(str(uri), 30.0, drawing.FRAMES)
 
 

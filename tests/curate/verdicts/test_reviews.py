@@ -28,7 +28,7 @@ def test_a_person_goes_before_the_thresholds_of_scores(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "said"), [("{", "not JSON"), ("[]", "expected an object"), ('{"a": "nice"}', "'nice'")]
+    ("text", "said"), [("{", "not JSON"), ("[]", "expected a JSON object"), ('{"a": "nice"}', "'nice'")]
 )
 def test_a_file_that_is_no_reviews_is_refused(tmp_path: Path, text: str, said: str) -> None:
     (tmp_path / "reviews.json").write_text(text)

@@ -60,7 +60,7 @@ def test_a_video_gets_the_labels_of_the_command(annotated: Path) -> None:
     for clip, stored in zip(clips, worldreel.read_clips(annotated / "data"), strict=True):
         assert clip.id == stored.id
         np.testing.assert_allclose(clip.cameras.world_from_cam, stored.cameras.world_from_cam, atol=1e-6)
-    with pytest.raises(InputError, match=r"good.mp4: gives no clip \(frames 0 to 19: too short"):
+    with pytest.raises(InputError, match=r"good.mp4: no clip can be cut from this video \(frames 0 to 19: too short"):
         worldreel.label(annotated / "videos" / "good.mp4", recipe="embedded", options=["cut.min_frames=33"])
 
 
@@ -98,7 +98,7 @@ def test_resized_labels_agree_with_each_other(out: Path) -> None:
         item["depth"][:-1], camera.invert(poses[1:]) @ poses[:-1], intrinsics[:-1], intrinsics[1:]
     )
     assert torch.quantile((flow - item["flow"]).norm(dim=-1)[~item["dynamic"][:-1]], 0.8) < 0.05
-    with pytest.raises(InputError, match="has no clip for the dataset"):
+    with pytest.raises(InputError, match="has no clip that fits"):
         worldreel.ClipDataset(out, frames=17)
 
 

@@ -141,7 +141,7 @@ def test_a_group_shares_one_actor_which_is_replaced_only_if_it_is_lost(
 def test_a_machine_that_does_not_share_the_disk_is_refused(tmp_path: Path) -> None:
     """Otherwise its labels would lie where nobody looks for them."""
     missing = str(tmp_path / "out" / "recipe.yaml")
-    with pytest.raises(InputError, match=r"out/recipe\.yaml: is not on .*; the machines of a cluster need a disk"):
+    with pytest.raises(InputError, match=r"out/recipe\.yaml: does not exist on the machine .* shared file system"):
         worker.TaskRunner(recipe={}, annotates=False, threads=1, shared=(missing,))
 
 

@@ -101,7 +101,7 @@ def test_kitti_is_moved_to_the_camera_of_its_images(tmp_path: Path, camera: int,
 
 
 def test_plain_videos_and_refusals(tmp_path: Path) -> None:
-    with pytest.raises(InputError, match="holds no video, and none of DAVIS"):
+    with pytest.raises(InputError, match="holds no video, and no dataset"):
         layouts.find(tmp_path)
     for name in ("a/cat.mp4", "b/cat.MOV", "notes.txt"):
         put(tmp_path / name, "")

@@ -216,6 +216,6 @@ def test_a_video_of_two_sizes_is_refused_by_its_name(tmp_path):
     parts = ([videos.pattern(n, *size) for n in range(4)] for size in ((48, 64), (96, 128)))
     path = videos.write_sizes(tmp_path / "call.webm", parts)
     with pytest.raises(
-        InputError, match=rf"^{path}: holds 8 frames of 64 x 48 and 128 x 96, expected at least 2 of one"
+        InputError, match=rf"^{path}: holds 8 frames of 64 x 48 and 128 x 96, expected at least 2 frames"
     ):
         run.evaluate_model([str(tmp_path)], JUDGE)

@@ -247,7 +247,7 @@ def test_without_depth_objects_and_cameras_are_still_measured():
         measures.measure_camera_motion(blind.with_(cameras=replace(clip.cameras, source="flow_ba(dis)")))["length"] > 0
     )
     still = replace(clip.cameras, degenerate="static_camera")
-    with pytest.raises(InputError, match="its frames, whose cameras are flagged static_camera"):
+    with pytest.raises(InputError, match="the estimated cameras are flagged static_camera"):
         measures.measure_geometry(clip, blind.with_(cameras=still))
 
 

@@ -125,7 +125,7 @@ def test_what_is_no_network_is_refused(tmp_path):
     with pytest.raises(InputError, match="no such file"):
         networks.frame_features(str(tmp_path / "missing"))
     (tmp_path / "config.json").write_text("{}")
-    with pytest.raises(InputError, match="not a model of transformers"):
+    with pytest.raises(InputError, match="cannot load this model"):
         networks.backbone(str(tmp_path))
 
 
@@ -133,5 +133,5 @@ def test_a_torch_without_torchscript_is_named(saved, monkeypatch):
     path = saved(_Middle())
     monkeypatch.delattr(torch.jit, "load", raising=False)
     monkeypatch.delattr(torch.jit, "_serialization")
-    with pytest.raises(InputError, match="reads no TorchScript"):
+    with pytest.raises(InputError, match="cannot load TorchScript"):
         networks._script(path)

@@ -211,7 +211,7 @@ def test_a_control_is_drawn_by_its_seed_without_replacement() -> None:
 
 
 def test_a_sweep_is_refused_until_clips_are_held_out(out: str, tmp_path: Path) -> None:
-    with pytest.raises(InputError, match="no clip is held out to measure on"):
+    with pytest.raises(InputError, match="no clip is held out for evaluation"):
         sweep.sweep(out, str(tmp_path), sweep_recipe("default", [*FAST, "curate.splits.validation=0"]))
     advised = [*FAST, "strictness=[1000000]", f"held_out={Path(out).parent / 'true'}"]
     assert sweep.sweep(out, str(tmp_path), sweep_recipe("default", advised))

@@ -102,7 +102,7 @@ def test_vipe_as_gen3c_reads_it(export: Export) -> None:
         cameras = poses["data"], intrinsics["data"]
     with zipfile.ZipFile(root / "depth" / f"{NAME}.zip") as depths, depths.open("00000.exr") as file:
         depth = np.frombuffer(OpenEXR.InputFile(file).channel("Z"), np.float16).reshape(shot.SIZE).astype(np.float32)
-    assert "it has 15 frames, but GEN3C needs 121" in (root / "exported" / "clip0.json").read_text()
+    assert "has 15 frames, but GEN3C needs 121" in (root / "exported" / "clip0.json").read_text()
     blank = labeling.bare(shot.ground_truth()).with_(id=NAME)
     instances = vipe_artifacts.read_labels(blank, root, "vipe").instances
     assert instances.classes == ["box"] * 3

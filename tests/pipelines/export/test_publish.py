@@ -178,7 +178,7 @@ def test_files_of_others_are_never_replaced(run: Path, out: str, tmp_path: Path)
     (dest / "README.md").write_text((dest / "README.md").read_text() + "\nPlease cite us.\n")
     assert "README.md: " in refused(run, dest)
     shutil.rmtree(dest / ".worldreel")
-    assert "README.md: is not the card" in refused(run, dest)
+    assert "README.md: is not the Hugging Face card" in refused(run, dest)
 
 
 @pytest.mark.slow

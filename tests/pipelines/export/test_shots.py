@@ -55,8 +55,8 @@ def _other_focal_length(clip: AnnotatedClip) -> AnnotatedClip:
 @pytest.mark.parametrize(
     ("change", "reason"),
     [
-        (_cut, "of the matches|and match"),
-        (_bent_depth, "their depth differs"),
+        (_cut, "of the point matches|match a static point"),
+        (_bent_depth, "clips' depth differs"),
         (_other_focal_length, "focal lengths are 120 and 180 px"),
         (lambda clip: replace(clip, depth=None), "clip clip2 has no depth"),
         (lambda clip: replace(clip, depth=replace(clip.depth, valid=clip.depth.z < 0)), "0.0% of the pixels"),

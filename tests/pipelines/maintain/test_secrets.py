@@ -205,7 +205,7 @@ def test_signed_weights_are_fetched_once_and_named_without_their_secret(
         ((_, _, network),) = weights.needed(recipe)
         return weights.get(network)
 
-    with pytest.raises(InputError, match="a signature is never stored") as refused:
+    with pytest.raises(InputError, match="signature of a URL is never stored") as refused:
         get("?signature=SECRET0")
     assert "SECRET" not in str(refused.value)
     path = get("?signature=SECRET1")

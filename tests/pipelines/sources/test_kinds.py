@@ -105,7 +105,7 @@ def test_cameras_are_read(header: str, row: str, camera: dict, tmp_path: Path) -
         ("start,end", "5,2", "expected 0 <= start < end"),
         ("start", "soon", "expected seconds or h:mm:ss"),
         ("fov", "1.05", "expected degrees"),
-        ("fx", "0.8", "expected pixels"),
+        ("fx", "0.8", "a value in pixels"),
         ("k1", "0.1", "without a focal length"),
         ("fx,camera_model", "500,omni", "expected pinhole, opencv or fisheye"),
         ("fx,camera_model,p1", "500,fisheye,0.1", "gives p1 for a fisheye"),
@@ -126,7 +126,7 @@ def test_known_intrinsics_reach_the_clips_and_a_later_change_is_reported(
         run_annotate(tmp_path / "list.csv", tmp_path / "out")
         (clip,) = shards.read_clips(str(tmp_path / "out"))
         assert clip.known_intrinsics == pytest.approx((32, 32, 32, 24))
-        assert ("gives other intrinsics" in capsys.readouterr().err) == (fov == 60)
+        assert ("gives different intrinsics" in capsys.readouterr().err) == (fov == 60)
 
 
 def test_an_empty_caption_leaves_a_models_and_a_given_one_replaces_it(tmp_path: Path) -> None:

@@ -141,7 +141,7 @@ def test_a_stored_clip_is_tracked_and_a_query_without_depth_is_not_valid() -> No
         ([(0, 1, -1)], "y -1"),
         ([(0, np.nan, 1)], "x nan"),
         ([(1, 1)], r"the shape \(1, 2\), expected N rows of frame, x and y"),
-        ("all", "no array of numbers"),
+        ("all", "not an array of numbers"),
     ],
 )
 def test_a_wrong_query_is_named(queries: object, message: str) -> None:

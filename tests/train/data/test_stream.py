@@ -174,13 +174,13 @@ def test_refusals_are_one_sentence(tmp_path):
         Stream(selection({"a": 2}, keep=False))
     with pytest.raises(InputError, match="no clip has 49 frames"):
         Stream(selection({"a": 2}), sizes=[Size()])
-    with pytest.raises(InputError, match="no clip has the 9 frames and 16 pixels"):
+    with pytest.raises(InputError, match="at least 9 frames and 16 pixels"):
         Stream(selection({"a": 2}, num_frames=8))
     with pytest.raises(InputError, match="mixture names z, but the selection has clips of a"):
         Stream(selection({"a": 2}), sizes=[SMALL], mixture={"z": 1.0})
     with pytest.raises(InputError, match="batch of 6 does not divide among 4 ranks"):
         Stream(selection({"a": 2}), sizes=[SMALL], batch=6).positions(0, 0, 4)
-    with pytest.raises(InputError, match="begins at 0"):
+    with pytest.raises(InputError, match="cannot be negative"):
         Stream(selection({"a": 2}), sizes=[SMALL])[-1]
 
 
@@ -208,7 +208,7 @@ def test_a_selection_is_read_from_the_run_folder(tmp_path, monkeypatch, in_memor
         assert shipped.row(stream[position]) == whole.row(whole[position])
     pq.write_table(table.slice(1), tmp_path / "selection.parquet")
     if not in_memory:
-        with pytest.raises(InputError, match="has changed while it was trained on"):
+        with pytest.raises(InputError, match="has changed during training"):
             pickle.loads(pickle.dumps(stream))[0]
 
 

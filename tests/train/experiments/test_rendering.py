@@ -98,7 +98,7 @@ def test_a_renderer_adds_detail():
     assert clip.motion.key_scene_flow.shape == (4, 32, 64, 3)
     with pytest.raises(InputError, match=r"16N \+ 1 frames.* the nearest is 17x64x64"):
         generate(models, image, "a room", frames=9, height=48, width=64)
-    with pytest.raises(ValidationError, match="only the stage `renderer` trains at that size"):
+    with pytest.raises(ValidationError, match="only the stage `renderer` can be trained"):
         ROOMS_RENDERER.changed(phases=TINY.phases)
 
 

@@ -62,7 +62,7 @@ def test_a_file_asks_for_what_training_shows_in_any_frame_unit_and_size(tour, tm
     intrinsics = 2 * (tour.cameras.intrinsics + np.array((0, 0, 8, 0)))
     other = save(tmp_path / "other.npz", tour, poses=poses, intrinsics=intrinsics, depth=depth)
     np.testing.assert_allclose(Camera().read(other, *SIZE), plain, atol=1e-5)
-    assert "other.npz: its field of view is cropped to the clip's shape, 32x48" in caplog.text
+    assert "other.npz: the camera's field of view is cropped to the clip's shape, 32x48" in caplog.text
 
 
 def test_a_pose_file_has_the_opposite_matrices_and_no_unit(tour, tmp_path, caplog):
@@ -76,7 +76,7 @@ def test_a_pose_file_has_the_opposite_matrices_and_no_unit(tour, tmp_path, caplo
     np.testing.assert_allclose(poses[::2], tour.cameras.world_from_cam, atol=1e-6)
     np.testing.assert_allclose(poses[1, :3, 3], tour.cameras.world_from_cam[1, :3, 3] / 2, atol=1e-6)
     np.testing.assert_allclose(intrinsics[0], tour.cameras.intrinsics[0] / (48, 32, 48, 32), atol=1e-6)
-    assert "its 9 poses are resampled to 17 frames; it has no depth, so a translation of 1" in caplog.text
+    assert "9 poses are resampled to 17 frames; the camera path has no depth maps" in caplog.text
 
 
 @pytest.mark.parametrize(

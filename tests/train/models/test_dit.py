@@ -124,7 +124,7 @@ def test_the_full_size_model_widens():
 def test_other_generations_and_widened_models_are_refused():
     with pytest.raises(InputError, match=r"1\.5"):
         dit.widen(_base(patch_size_t=2, patch_bias=False))
-    with pytest.raises(InputError, match="is it widened"):
+    with pytest.raises(InputError, match="have been widened"):
         dit.widen(dit.widen(_base()))
 
 

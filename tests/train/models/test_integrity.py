@@ -93,7 +93,7 @@ def test_no_command_uses_a_model_that_is_not_whole(copied, small, tmp_path):
 
 def test_other_weights_are_refused_until_their_checksum_is_deleted(copied):
     flip_a_bit(copied / DECODER)
-    with pytest.raises(InputError, match=f"{DECODER}: is not as training wrote it"):
+    with pytest.raises(InputError, match=f"{DECODER}: has changed since training wrote it"):
         parts.load(copied)
     record = json.loads((copied / "training.json").read_text())
     del record["checksums"][DECODER]

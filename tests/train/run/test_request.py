@@ -267,7 +267,7 @@ def test_every_part_of_a_base_comes_along_with_its_options(tmp_path):
     for name in ("vae", "dpt", "renderer"):
         assert_equal(getattr(built, name).state_dict(), getattr(base, name).state_dict())
     (tmp_path / "model.yaml").write_bytes(config.save(base.config.changed(renderer=False)))
-    with pytest.raises(InputError, match=r"its decoder is not that of model\.decoder"):
+    with pytest.raises(InputError, match=r"does not match the option model\.decoder"):
         origin.inherit(quick(("joint", 1), model={"base": str(tmp_path), "decoder": "small"}))
 
 

@@ -171,14 +171,15 @@ def fit(path: CameraPath, frames: int, height: int, width: int) -> Float64[np.nd
     intrinsics = crop.intrinsics(path.intrinsics)
     notes = []
     if count != frames:
-        notes.append(f"its {count} poses are resampled to {frames} frames")
+        notes.append(f"the camera path's {count} poses are resampled to {frames} frames")
     if crop.resized != crop.size:
-        notes.append(f"its field of view is cropped to the clip's shape, {height}x{width}")
+        notes.append(f"the camera's field of view is cropped to the clip's shape, {height}x{width}")
     if unit := _scene_distance(path, first_from_cam, intrinsics, crop):
         first_from_cam[:, :3, 3] /= unit
     elif first_from_cam[:, :3, 3].round(6).any():
         notes.append(
-            "it has no depth, so a translation of 1 is taken as the distance to the scene (see --camera-scale)"
+            "the camera path has no depth maps to give it a scale, "
+            "so the scene is assumed to be 1 unit away (see --camera-scale)"
         )
     if notes:
         messages.note(f"{path.name}: {'; '.join(notes)}.")

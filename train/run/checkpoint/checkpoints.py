@@ -190,7 +190,10 @@ class Checkpoints:
         except StorageError as error:
             if self.unsent is None:
                 raise
-            log.warning(f"The bucket cannot be reached, so training saves its next step and stops: {error}")
+            log.warning(
+                "The bucket cannot be reached, so training saves a local checkpoint at its next step and stops: "
+                f"{error}"
+            )
             self.is_cut_off = True
 
     def finish(self) -> None:
