@@ -185,7 +185,7 @@ def test_the_weights_follow_the_preset_and_the_overrides():
 def test_the_commands_know_its_weights(options):
     recipe = ("--recipe=embedded", f"--set=cameras={options.model_dump_json()}")
     droid = options.networks()[0].place
-    assert f"here  {droid}" in worldreel("weights", "check", *recipe)
+    assert f"Path      {droid}" in worldreel("weights", "check", *recipe)
     droid.write_text("<html>")
     assert f"{droid}: is damaged" in refusal("weights", "check", *recipe)
     droid.unlink()

@@ -204,10 +204,10 @@ def test_a_control_trains_on_as_many_clips_drawn_from_all(resumed: Resumed) -> N
 
 def test_a_control_is_drawn_by_its_seed_without_replacement() -> None:
     numbers = pa.table({"n": range(30)})
-    drawn = [sweep._draw(numbers, 15, seed)["n"].to_pylist() for seed in (0, 0, 1)]
+    drawn = [sweep._sample_rows(numbers, 15, seed)["n"].to_pylist() for seed in (0, 0, 1)]
     assert drawn[0] == drawn[1] != drawn[2]
     assert len(set(drawn[0])) == 15
-    assert sweep._draw(numbers, 40, 0) == numbers
+    assert sweep._sample_rows(numbers, 40, 0) == numbers
 
 
 def test_a_sweep_is_refused_until_clips_are_held_out(out: str, tmp_path: Path) -> None:
