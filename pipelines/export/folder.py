@@ -11,6 +11,7 @@ from typing import Any
 from ...shared import config, files, output, scale
 from ...shared.errors import InputError
 from ...shared.output import Output, Result
+from ...shared.output.replacing import find_lost_inputs
 from ..curate.kept import Row
 from . import upgrade
 from .sequence import Format
@@ -62,6 +63,14 @@ class ExportFolder:
         if not any(files.exists(target.uri(name)) for name in existing.files if name != key):
             target.commit({key: None})  # only the description is left, so there is nothing to protect
         target.put(key, fingerprint, contents, {**facts, "splits": _splits_of(description)})
+
+    def find_lost_by_regrouping(self, key: str, new_keys: Mapping[str, str]) -> set[str]:
+        """The inputs of a result that its clips lack in the results which now hold them. `new_keys` is by clip ID."""
+        ids = (clip_id for ranges in _frame_ranges(self.read_description(key)) for clip_id, _, _ in ranges)
+        upgrade.record_inputs(self.target, key, self.settings["size"])
+        results = self.target.results
+        successors = (results.get(new_keys[clip_id], Result()) for clip_id in ids if clip_id in new_keys)
+        return {name for successor in successors for name in find_lost_inputs(results[key], successor)}
 
     def has_same_frames(self, key: str, description: Row) -> bool:
         """Whether an existing result is complete, and has the frame ranges of this description."""

@@ -124,6 +124,8 @@ class _Update:
         self._request = request
         self._has_motion = has_motion
         self._unrequested = folder.list_keys()
+        self._shot_keys: dict[str, str] = {}
+        """With `--shot`, the key of the result that holds each clip."""
 
     def plan(self, groups: Iterable[list[Row]]) -> Iterator[Task]:
         """Yields a task for each group of clips that is missing or outdated, and counts the other groups."""
@@ -135,6 +137,8 @@ class _Update:
             first = rows[0]
             fingerprint = self._origin.fingerprint(map(_without_ignored, rows), folder.settings, folder.format.version)
             self._unrequested.discard(key := key_of(first["clip_id"]))
+            if folder.settings["shot"]:
+                self._shot_keys |= {row["clip_id"]: key for row in rows}
             if folder.target.is_up_to_date(key, fingerprint):
                 description = folder.update_description(key, rows)
                 if "source_stamp" not in description or description["source_stamp"] == sources.stamp(first["source"]):
@@ -180,6 +184,10 @@ class _Update:
             for key in dropped:
                 self._report.list_sequences(self._folder.read_description(key))
             dropped.clear()
+        for key in sorted(dropped) if self._shot_keys else ():  # a shot gets a new key if its first clip changes
+            if lost := self._folder.find_lost_by_regrouping(key, self._shot_keys):
+                dropped.remove(key)
+                self._report.not_updated[WorseResult(self._folder.target.folder, lost).lost] += 1
         self._folder.commit_lists(self._report.captions, dropped)
         self._report.deleted = len(dropped)
         self._report.remaining = len(self._unrequested - dropped)

@@ -69,3 +69,19 @@ def test_the_export_of_one_clip_keeps_its_full_size_frames(out: Path, tmp_path: 
     (tmp_path / "video.mp4").unlink()
     assert "the source video" in worldreel(*command, "--size=source", code=1)
     assert (tmp_path / "to/images/00000.png").read_bytes() == first
+
+
+def test_a_shot_that_loses_its_first_clip_keeps_its_full_size_frames(tmp_path: Path) -> None:
+    clips = shot.clips(tmp_path / "video.mp4")
+
+    def export_shot(first: int) -> set[str]:
+        shutil.rmtree(tmp_path / "out", ignore_errors=True)
+        out = shot.store(clips[first:], tmp_path / "out")
+        export_all(str(out), str(tmp_path / "to"), "npz", shot=True, motion=False, workers=1)
+        return {path.stem for path in tmp_path.glob("to/*.npz")}
+
+    export_shot(0)
+    away = (tmp_path / "video.mp4").rename(tmp_path / "away")
+    assert export_shot(1) == {"clip0-3", "clip1-2"}
+    away.rename(tmp_path / "video.mp4")
+    assert export_shot(1) == {"clip1-2"}
