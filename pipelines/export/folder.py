@@ -55,6 +55,7 @@ class ExportFolder:
 
     def commit_clips(self, key: str, fingerprint: str, staging: str, description: Row, facts: Row) -> None:
         """Commits the files that a worker has staged. Raises WorseResult if the existing files are better."""
+        self.check_other_request(key, description, facts)
         target = self.target
         contents = output.staged_files(staging) | {key: _to_json(description)}
         upgrade.adopt_exported(target, key, contents, marker=_LISTS)
@@ -71,6 +72,17 @@ class ExportFolder:
         results = self.target.results
         successors = (results.get(new_keys[clip_id], Result()) for clip_id in ids if clip_id in new_keys)
         return {name for successor in successors for name in find_lost_inputs(results[key], successor)}
+
+    def check_other_request(self, key: str, description: Row, facts: Row) -> None:
+        """Raises WorseResult if an export of another dataset, or with other filters, would take away frames or labels."""
+        existing = self.target.results.get(key, Result())
+        if existing.facts.get("choice") in (None, facts["choice"]) or not self.target.is_whole(existing):
+            return
+        lost = set(existing.facts.get("labels", ())) - set(facts["labels"])
+        if _count_frames(description) < _count_frames(self.read_description(key)):
+            lost.add("frames that this command leaves out")
+        if lost:
+            raise output.WorseResult(self.target.folder, lost)
 
     def has_same_frames(self, key: str, description: Row) -> bool:
         """Whether an existing result is complete, and has the frame ranges of this description."""
@@ -120,6 +132,10 @@ def _frame_ranges(description: Row) -> list[list[tuple[str, int, int]]]:
     return [
         [(clip["clip_id"], clip["first_frame"], clip["last_frame"]) for clip in each["clips"]] for each in sequences
     ]
+
+
+def _count_frames(description: Row) -> int:
+    return sum(clip["num_frames"] for each in description["sequences"] for clip in each["clips"])
 
 
 def _splits_of(description: Row) -> dict[str, str | None]:

@@ -160,7 +160,7 @@ class _Update:
             inputs.add(MOTION)
         try:
             if description["sequences"]:
-                facts = {"choice": self._request, **output.made_with(inputs)}
+                facts = {"choice": self._request, "labels": _find_labels(rows), **output.made_with(inputs)}
                 self._folder.commit_clips(key, fingerprint, staging, description, facts)
             self._report.add(description, is_new=True)
         except WorseResult as worse:
@@ -195,6 +195,11 @@ class _Update:
 
 def _without_ignored(row: Row, needed: tuple[str, ...] = ()) -> Row:
     return {name: value for name, value in row.items() if name in needed or not name.startswith(_IGNORED_COLUMNS)}
+
+
+def _find_labels(rows: list[Row]) -> list[str]:
+    stored = {part["name"].partition(".")[0] for row in rows for part in row["parts"]}
+    return sorted(stored & {"cameras", "depth", "flow", "motion"})
 
 
 def _find_inputs(origin: Origin, rows: list[Row], *, shot: bool, has_source_frames: bool) -> set[str]:

@@ -85,3 +85,19 @@ def test_a_shot_that_loses_its_first_clip_keeps_its_full_size_frames(tmp_path: P
     assert export_shot(1) == {"clip0-3", "clip1-2"}
     away.rename(tmp_path / "video.mp4")
     assert export_shot(1) == {"clip1-2"}
+
+
+def test_another_dataset_with_the_same_clip_takes_no_label_away(out: Path, tmp_path: Path) -> None:
+    export(out)
+    blind = shot.clips(tmp_path / "video.mp4")[0].with_(depth=None, motion=None)
+    assert export(shot.store([blind], tmp_path / "other"))["depth"].any()
+
+
+def test_another_filter_takes_no_frames_away(tmp_path: Path) -> None:
+    out = shot.store(shot.clips(tmp_path / "video.mp4")[:2], tmp_path / "out")
+    (drop := tmp_path / "drop.txt").write_text("clip1")
+    worldreel("curate", out, "--set=min_frames=5", "--set=report.previews=0", f"--set=drop_list={drop}")
+    command = ("export", out, "--to", tmp_path / "to", "--format=npz", "--no-motion", "--shot", "--workers=1")
+    worldreel(*command)
+    assert "earlier export was kept" in worldreel(*command, "--kept", code=1)
+    assert (tmp_path / "to/clip0-2.npz").exists()
