@@ -101,3 +101,11 @@ def test_another_filter_takes_no_frames_away(tmp_path: Path) -> None:
     worldreel(*command)
     assert "earlier export was kept" in worldreel(*command, "--kept", code=1)
     assert (tmp_path / "to/clip0-2.npz").exists()
+
+
+def test_other_options_are_refused_without_the_file_of_settings(out: Path, tmp_path: Path) -> None:
+    export(out)
+    (tmp_path / "to/export.json").unlink()
+    options = ("--format=npz", "--no-motion", "--size=64x48", "--workers=1")
+    assert "other options" in worldreel("export", out, "--to", tmp_path / "to", *options, code=1)
+    assert export(out)["video"].shape[1:3] == shot.SIZE
