@@ -40,7 +40,8 @@ class PlannedClip:
     @property
     def facts(self) -> dict[str, Any]:
         """What the folder's record stores with the clip."""
-        return {**self.options, "row": self.row, "unread_columns": self.item.unread_columns}
+        columns = {"read_columns": sorted(self.item.conditions), "unread_columns": self.item.unread_columns}
+        return {**self.options, "row": self.row, **columns}
 
 
 def plan_clip(generator: ClipGenerator, item: Item, image: Image) -> PlannedClip:
@@ -102,6 +103,8 @@ def find_missing(target: Output, clips: Sequence[PlannedClip], generator: ClipGe
 
 def _describe_other_options(target: Output, earlier: Result, clip: PlannedClip, generator: ClipGenerator) -> str | None:
     """Says how the options of an earlier clip differ from the command's. Returns None if only the row has changed."""
+    if unread := set(earlier.facts.get("read_columns", ())) & set(clip.item.unread_columns):
+        return f"the column `{min(unread)}`, whose files cannot be found now"
     skipped = set(clip.item.conditions)  # the row overrides these options
     if clip.item.camera_scale is not None:
         skipped.add(SCALE_OPTION)
@@ -112,9 +115,6 @@ def _describe_other_options(target: Output, earlier: Result, clip: PlannedClip, 
             return f"{name} {earlier.facts.get(name)!r}, now it is {value!r}"
     if "row" not in earlier.facts:
         return _compare_unrecorded_conditions(target, earlier, clip.item, generator)
-    newly_unread = set(clip.item.unread_columns) - set(earlier.facts["unread_columns"])
-    if lost := newly_unread & generator.conditions.keys():
-        return f"another column `{min(lost)}`, which now names no existing file"
     return "other settings, although its row is the same" if earlier.facts["row"] == clip.row else None
 
 

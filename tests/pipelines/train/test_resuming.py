@@ -141,3 +141,12 @@ def test_a_clip_survives_the_loss_of_its_camera_file(model, tmp_path):
     path.unlink()
     assert "names no existing file" in refusal(*command)
     assert _clips() == before
+
+
+def test_a_clip_stays_while_its_camera_file_is_away(model, tmp_path):
+    path = (tmp_path / "left.npz").rename("left.cam")
+    (tmp_path / "list.csv").write_text("image,prompt,camera\na.png,one,left.cam\n")
+    command = ("generate", model, "out", "--list", "list.csv")
+    worldreel(*command)
+    path.unlink()
+    assert "the column `camera`" in refusal(*command)
