@@ -32,7 +32,7 @@ class SplitScreens:
         self._open: dict[layout.Seam, _SeamRun] = {}
         """The seams of the last finished shot, which the current shot may continue."""
         self._earlier: layout.Frames = []
-        """Some frames of the finished shots that have those seams."""
+        """Some frames of the last finished shot."""
 
     def add(self, index: int, luma: UInt8[np.ndarray, "h w"]) -> None:
         if index % 2 == 0:
@@ -61,15 +61,13 @@ class SplitScreens:
         return any(run.is_split for run in runs)
 
     def _follow_seams(self, end: int) -> tuple[dict[layout.Seam, _SeamRun], layout.Frames]:
-        """Adds the evidence of the current shot to the runs of its seams. Returns those runs and some of their frames."""
+        """Adds the evidence of the current shot to the runs of its seams. Returns those runs and frames of the shot."""
         frames = [self._lumas[index] for index in _spread(self._before(end), _FRAMES)]
         seams = layout.find_seams(frames)
         if continued := seams.keys() & self._open.keys():
             across_cut = self._earlier[-1], frames[0]
-            frames = [*self._earlier[::2], *frames[:-2:2], frames[-1]]
-            together = layout.find_seams(frames)
             for seam in continued:
-                seams[seam] |= together.get(seam, False) or layout.is_cut_in_one_pane(across_cut, seam)
+                seams[seam] |= layout.is_cut_in_one_pane(across_cut, seam)
         runs = {seam: self._open.get(seam, _SeamRun()) for seam in seams}
         for seam, run in runs.items():
             run.is_split |= seams[seam]

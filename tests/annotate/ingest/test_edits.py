@@ -137,3 +137,11 @@ def test_a_webcam_is_an_overlay_although_its_own_edges_hide_its_side() -> None:
     assert mask[:, *webcam].all()
     assert mask.mean() < 1.5 * 90 * 92 / (240 * 368)
     assert overlays.find(frames, 8.0, webcams=False) is None
+
+
+@pytest.mark.slow
+def test_landscapes_under_different_skies_are_no_split_screen(tmp_path: Path) -> None:
+    shots = [panning(12, 120, 160, seed=seed, pace=(1, 0)) // 3 + 40 * (seed % 2) for seed in range(3)]
+    for frames, slope in zip(shots, (25, -25, 10)):
+        frames[:, :60] = np.linspace(205 - slope, 205 + slope, 160)[:, None]
+    assert [span.reason for span in spans_of(tmp_path, np.concatenate(shots))] == ["", "", ""]
