@@ -45,11 +45,13 @@ def prefix(name: str) -> str | None:
 def find_sequences(names: Iterable[str]) -> dict[str, Numbered]:
     """The ordered sequences among these names, by a pattern such as `frame-*.color`. Names without a number get ""."""
     sequences: dict[str, Numbered] = defaultdict(dict)
-    for shared, alike in _group(names, template).items():
+    by_template = _group(names, template)
+    min_frames = max([3, *(len(alike) / 2 for alike in by_template.values())])  # fewer images are strays
+    for shared, alike in by_template.items():
         by_pattern = _group(alike, _last_number_pattern)
         sizes = sorted(map(len, by_pattern.values()))
         is_torn = 2 * sizes[-1] <= len(alike) or max(sizes[:-1], default=0) > 1
-        if is_torn and (numbered := _number_by_clock(alike) or _number_by_counter(alike)):
+        if is_torn and len(alike) >= min_frames and (numbered := _number_by_clock(alike) or _number_by_counter(alike)):
             sequences[shared] = numbered
             continue
         for pattern, members in by_pattern.items():
@@ -117,6 +119,9 @@ def _number_by_counter_after(clocks: list[re.Match[str]]) -> Numbered | None:
 
 def _number_by_time(clocks: list[re.Match[str]]) -> Numbered | None:
     """Times in units of the clock's last digit. None if the digits after the seconds count cameras or frames instead."""
+    endings = {os.path.splitext(clock.string)[0][clock.end() :] for clock in clocks}
+    if 1 < len(endings) <= len(clocks) / 2:  # the names of several cameras
+        return None
     ticks_per_second = 10 ** max(len(clock["fraction"] or "") for clock in clocks)
     fractions = [int(clock["fraction"] or 0) for clock in clocks]
     ticks = [_whole_seconds(clock) * ticks_per_second + fraction for clock, fraction in zip(clocks, fractions)]

@@ -206,3 +206,14 @@ def test_annotate_does_not_report_the_label_video_of_an_existing_dataset_as_miss
     quick.video(tmp_path / "in" / "walk.mp4", 1)
     assert run_annotate(tmp_path / "in", tmp_path / "out").videos == 3
     assert not (tmp_path / "out" / "missing.txt").exists()
+
+
+def test_stray_images_are_no_second_sequence() -> None:
+    frames = [f"{index:04d}.png" for index in range(20)]
+    assert frame_folder.choose_frames("frames", [*frames, "thumb_64x48.png", "thumb_128x96.png"]) == frames
+
+
+def test_two_cameras_with_their_own_clocks_are_not_mixed() -> None:
+    names = [f"20240501_120010_{125 * index + 40 * cam:03d}_cam{cam}.png" for index in range(8) for cam in (0, 1)]
+    with pytest.raises(InputError, match="one sequence"):
+        frame_folder.choose_frames("frames", names)
