@@ -297,7 +297,9 @@ def _text(uri: str, row: tables.Row, column: str | None) -> str:
     items = tables.parse_list(value)
     if items is not None and (items is value or all(isinstance(item, str | list | None) for item in items)):
         value = next(filter(tables.has_value, items), "")
-        if len(items) > 1:
+        if len(items) > 1 and column and _meaning(column)[0] == "licence":  # each of them may restrict the use
+            value = value if items.count(value) == len(items) else str(items)
+        elif len(items) > 1:
             _warn_once(
                 f"{uri} {column}",
                 f"{row.where}: the column {column} holds a list, of which only the first text is used. If the texts "

@@ -70,7 +70,8 @@ def test_each_part_of_a_row_gets_its_own_caption(tmp_path: Path, name: str, time
 )
 def test_only_text_becomes_a_caption(tmp_path: Path, name: str, cell: Any, text: str) -> None:
     (entry,) = sources.entries(write_list(tmp_path / name, caption=cell, licence=cell, timestamp="2024-05-01"))
-    assert (entry.caption, entry.licence, entry.end) == (text, text, None)
+    assert (entry.caption, entry.end) == (text, None)
+    assert entry.licence == ("['A dog.', 'A hound.']" if text == "A dog." else text)
 
 
 def test_a_binary_caption_is_decoded(tmp_path: Path) -> None:
@@ -217,3 +218,8 @@ def test_two_cameras_with_their_own_clocks_are_not_mixed() -> None:
     names = [f"20240501_120010_{125 * index + 40 * cam:03d}_cam{cam}.png" for index in range(8) for cam in (0, 1)]
     with pytest.raises(InputError, match="one sequence"):
         frame_folder.choose_frames("frames", names)
+
+
+def test_no_licence_of_a_list_is_lost(tmp_path: Path) -> None:
+    (entry,) = sources.entries(write_list(tmp_path / "list.csv", licence=["CC-BY-4.0", "CC-BY-NC-4.0"]))
+    assert entry.licence == "['CC-BY-4.0', 'CC-BY-NC-4.0']"
