@@ -45,7 +45,13 @@ def _read_ranges(row: tables.Row, columns: Mapping[str, str]) -> list[Any]:
         return list(zip(starts, ends))
     if not pairs or "start" in columns or "end" in columns:
         return []
-    return pairs if all(isinstance(pair, list | tuple) and len(pair) == 2 for pair in pairs) else []
+    return pairs if all(map(_is_range, pairs)) else []
+
+
+def _is_range(pair: Any) -> bool:
+    """False for the user's own notes, such as the title and the start of a chapter."""
+    is_pair = isinstance(pair, list | tuple) and len(pair) == 2
+    return is_pair and not any(isinstance(time, str) and time[:1].isalpha() for time in pair)
 
 
 def _read_lists(row: tables.Row, columns: Mapping[str, str]) -> dict[str, list[Any]]:

@@ -223,3 +223,8 @@ def test_two_cameras_with_their_own_clocks_are_not_mixed() -> None:
 def test_no_licence_of_a_list_is_lost(tmp_path: Path) -> None:
     (entry,) = sources.entries(write_list(tmp_path / "list.csv", licence=["CC-BY-4.0", "CC-BY-NC-4.0"]))
     assert entry.licence == "['CC-BY-4.0', 'CC-BY-NC-4.0']"
+
+
+def test_chapters_in_a_column_timestamps_are_not_read(tmp_path: Path) -> None:
+    (entry,) = sources.entries(write_list(tmp_path / "list.jsonl", timestamps=[["intro", 0], ["end", 5]]))
+    assert entry.end is None
