@@ -41,7 +41,7 @@ _NOUN_END = _CLAUSE_END + "| " + _one_of(r"of(?!\sway) is are a an the in on at 
 
 _DIRECTION_PHRASES = (
     r"\b(?:left|right)(?:wards?|most)\b",
-    r"(?<!counter )(?<!anti )(?<!-)\b(?:counter-?|anti-?)?clockwise\b",
+    r"(?<!counter )(?<!anti )(?<!contra )(?<!- )(?<!-)\b(?:counter-?|anti-?)?clockwise\b",
     rf"{_SIDE}[ -]to[ -]{_SIDE}",
     rf"{_SIDE} (?:and|or) {_SIDE}(?={_CLAUSE_END})",
     rf"{_PREPOSITION} (?:the )?{_DETERMINER} (?:far )?{_SIDE}(?={_NOUN_END})",
@@ -52,21 +52,23 @@ _DIRECTION_PHRASES = (
 )
 _DIRECTION = re.compile("|".join(_DIRECTION_PHRASES))
 
-_QUANTITY = _one_of(r"there has have had only no few some several with two three four five \d+")
+_QUANTITY = _one_of(r"there has have had only no few many couple just some several with two three four five \d+")
 _OTHER_MEANING = re.compile(
     rf"{_QUANTITY}[^.,;]* (?:pans|turns|rolls|moves|runs|slides|flies) left\b"  # "there are two rolls left"
     r"|\b(?:who|that|which|only)\b[^.,;]*(?:ing|ed) left\b"  # "the man who was driving left"
     r"|\b(?:clock|engine|machine|everything|nothing|finally) \w+ right\b"
-    r"|right[ -](?:side[ -](?:up|out|of history|of the (?:law|argument|debate))|hand (?:wo)?man)\b|\boff on the right foot"
+    r"|(?:\bnot|n't|\bnever) \w+ right\b|\bright\b.*\bwrong\b|\bwrong\b.*\bright\b"
+    r"|right[ -](?:side[ -](?:up|out|facing|of history|of the (?:law|argument|debate))|hand (?:wo)?man)\b|\boff on the right foot"
 )
 """Phrases that look like directions, but are none."""
 _DEPENDS_ON_SIDES = re.compile(
     _one_of(
         r"left(?!over)\w* right\w* \w*clock[\s-]?wise c?cw l\W*(?:to\W*)?r r\W*(?:to\W*)?l [lr]hs starboard port\W?side to\sport "
-        r"(?:north|south)?(?:east|west)(?:wards?|bound)? o'clock southpaw (?:driver|passenger)(?:'s)?\Wside"
+        r"(?!cleft)\w+left (?!(?:b|f|up|al|out|down|copy|\w*w)right)\w+right "  # "topleft", "PanRight"
+        r"(?:north|south)?(?:east|west)(?:wards?|bound|erly)? o'clock southpaw (?:driver|passenger)(?:'s)?\Wside"
     )
 )
-_WRITING = re.compile(r"""["<>]|(?<!\w)'\w|""" + _one_of("reads says written text words? letters subtitles?"))
+_WRITING = re.compile(r"""["<>]|(?<!\w)'\w|""" + _one_of("reads says saying spell(?:s|ing) written text words? letters subtitles?"))
 """Signs that a prompt quotes writing in the frames, which cannot be read in a mirror."""
 
 _ENGLISH = re.compile(
@@ -76,7 +78,8 @@ _ENGLISH = re.compile(
 _FOREIGN_SIDE = re.compile(
     _one_of(
         r"link(?:s|e[mnrs])\w* linke recht\w* gauche droite? izquierd\w+ derech\w+ esquer\w+ direit\w+ sinistr\w+ destr[aoei] "
-        r"\w*uhrzeiger\w* \w*orario \w*horaire venstre bal(?:ra)? jobb\w* lew[aoe]j? praw[aoe]j? kiri kanan kaliwa"
+        r"\w*uhrzeiger\w* \w*orario \w*horaire venstre bal(?:ra)? jobb\w* lew[aoe]j? praw[aoe]j? kaliwa "
+        r"(?:ke|di)?(?:kiri|kanan)"
     )
 )
 """Left and right in languages whose sentences can pass for English by `_ENGLISH`."""
