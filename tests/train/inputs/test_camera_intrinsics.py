@@ -36,3 +36,9 @@ def test_the_intrinsics_of_a_cropped_image_are_kept(tmp_path, caplog, center, wa
 def test_intrinsics_with_mixed_units_are_refused(tmp_path, intrinsics):
     with pytest.raises(InputError, match="give a field of view of"):
         _fit(tmp_path, intrinsics)
+
+
+@pytest.mark.parametrize("side", [128, 72])
+def test_intrinsics_that_are_divided_by_one_side_get_a_warning(tmp_path, caplog, side):
+    _fit(tmp_path, PIXELS / side)
+    assert "far from the center" in caplog.text

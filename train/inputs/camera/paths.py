@@ -138,6 +138,11 @@ def _convert_to_pixels(
     fx, fy, cx, cy = intrinsics[0].tolist()
     is_normalized = (intrinsics[:, 2:] <= 1).all()
     if is_normalized:
+        if max(abs(2 * cx - 1), abs(2 * cy - 1)) > _MAX_OFF_CENTER:
+            log.warning(
+                f"{uri}: the principal point ({cx:.2f}, {cy:.2f}) is far from the center (0.5, 0.5). Unless the images "
+                "were cropped, divide fx and cx by the width, and fy and cy by the height."
+            )
         aspect = fy / fx if 0.1 < fy / fx < 10 else 1.0  # pixels are square
         height, width = depth_size or (_NOMINAL_HEIGHT, round(_NOMINAL_HEIGHT * aspect))
         return intrinsics * (width, height, width, height), (height, width)
