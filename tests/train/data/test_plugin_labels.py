@@ -110,3 +110,13 @@ def test_an_unknown_label_is_refused(small):
 def test_a_model_asks_for_the_package_of_its_condition():
     with pytest.raises(InputError, match=r"first_depth.*install"):
         config.load(ModelConfig, {"conditions": {"first_depth": {}}})
+
+
+@pytest.mark.parametrize("trusted", [["video"], ["video", "flow"]])
+def test_an_augmentation_skips_a_clip_without_its_labels(small, trusted):
+    class NeedsFlow(SwapFlow):
+        labels = ("flow",)
+
+    table = pq.read_table(small / "selection.parquet").slice(3, 1).append_column("trusted", [[trusted]])
+    stream = Stream(table, sizes=[SIZE], augmentations=WithAugmentation(own=NeedsFlow(probability=1, names=[])))
+    assert bool(stream[0].variants) == ("flow" in trusted)
