@@ -13,7 +13,7 @@ from worldreel.train.config import Augmentations, Conditions, Decoder, Decoding,
 from worldreel.train.data import reader, sample, targets
 from worldreel.train.data.latent_cache import LatentCache, LatentWriter
 from worldreel.train.data.stream import Stream
-from worldreel.train.inputs.augmentation import Augmentation
+from worldreel.train.inputs.augmentation import Augmentation, Variant
 from worldreel.train.inputs.condition import Condition
 from worldreel.train.loss import Term
 
@@ -120,3 +120,8 @@ def test_an_augmentation_skips_a_clip_without_its_labels(small, trusted):
     table = pq.read_table(small / "selection.parquet").slice(3, 1).append_column("trusted", [[trusted]])
     stream = Stream(table, sizes=[SIZE], augmentations=WithAugmentation(own=NeedsFlow(probability=1, names=[])))
     assert bool(stream[0].variants) == ("flow" in trusted)
+
+
+def test_latents_that_were_cached_from_unread_labels_are_not_reused():
+    earlier_name = 'own/1/{"names":[]}/0'
+    assert str(Variant(name="own", augmentation=SwapFlow(names=[]), number=0)) != earlier_name
