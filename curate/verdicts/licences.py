@@ -1,5 +1,6 @@
 """Which licences are known to allow commercial use. Unknown ones count as not allowing it."""
 
+import re
 from collections.abc import Iterable
 from fnmatch import fnmatchcase
 
@@ -26,6 +27,8 @@ COMMERCIAL = (
     "pixabay*",
 )
 """Globs for lower-case names. `own` is for the user's own footage."""
+_NON_COMMERCIAL = re.compile(r"\bnc\b|non[- ]?commercial")
+"""Finds a restriction behind a name that matches a glob, as in `CC-BY-4.0 AND CC-BY-NC-4.0`."""
 
 
 def refusal(config: Licences, pixels: str | None, annotators: Iterable[str]) -> str:
@@ -35,12 +38,16 @@ def refusal(config: Licences, pixels: str | None, annotators: Iterable[str]) -> 
         return f"licences: {pixels or 'no licence'} of the pixels is not among those allowed"
     if not config.commercial_ok:
         return ""
-    if not _matches(name, COMMERCIAL):
+    if not _allows_commercial_use(name):
         return f"licences: {pixels or 'no licence'} of the pixels is not known to allow commercial use"
     for licence in annotators:
-        if not _matches(licence.strip().lower(), COMMERCIAL):
+        if not _allows_commercial_use(licence.strip().lower()):
             return f"licences: {licence} of an annotator is not known to allow commercial use"
     return ""
+
+
+def _allows_commercial_use(name: str) -> bool:
+    return _matches(name, COMMERCIAL) and not _NON_COMMERCIAL.search(name)
 
 
 def _matches(name: str, globs: Iterable[str]) -> bool:

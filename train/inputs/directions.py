@@ -68,7 +68,9 @@ _DEPENDS_ON_SIDES = re.compile(
         r"(?:north|south)?(?:east|west)(?:wards?|bound|erly)? o'clock southpaw (?:driver|passenger)(?:'s)?\Wside"
     )
 )
-_WRITING = re.compile(r"""["<>]|(?<!\w)'\w|""" + _one_of("reads says saying spell(?:s|ing) written text words? letters subtitles?"))
+_WRITING = re.compile(
+    r"""["<>]|(?<!\w)'\w|""" + _one_of("reads says saying spell(?:s|ing) written text words? letters subtitles?")
+)
 """Signs that a prompt quotes writing in the frames, which cannot be read in a mirror."""
 
 _ENGLISH = re.compile(
