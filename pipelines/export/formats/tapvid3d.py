@@ -46,11 +46,13 @@ def write(sequence: Sequence, root: Path) -> None:
     kept = np.asarray((tracks.valid | ~is_in_view).all(0))
     if not kept.any():
         raise MissingLabels("all its tracks are lost inside the image")
-    if sequence.shot.joins and not kept.all():
+    if not kept.all():
+        advice = (
+            " Moving objects are not tracked from one clip to the next. To keep their tracks, export without --shot."
+        )
         sequence.notes.append(
             f"{(~kept).sum()} of {len(kept)} tracks were left out, because their points are lost while still in view, "
-            "which TAPVid-3D would treat as occlusion. "
-            "Moving objects are not tracked from one clip to the next. To keep their tracks, export without --shot."
+            f"which TAPVid-3D would treat as occlusion.{advice if sequence.shot.joins else ''}"
         )
     np.savez_compressed(
         root / f"{sequence.name}.npz",
