@@ -22,7 +22,7 @@ class Attached:
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Dynamic:
-    """The dynamic masks, with the instances and the sky as the stage `dynamic` has updated them."""
+    """The motion masks, with the instances and the sky as the stage `dynamic` has updated them."""
 
     mask: Bool[np.ndarray, "T H W"]
     unknown: Bool[np.ndarray, "T H W"] | None = None

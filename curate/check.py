@@ -77,7 +77,7 @@ class Thresholds(Config):
         """The value of the `follower` of these default thresholds, if a user sets only `flag_above`."""
         return None if flag is None else max(flag, getattr(self, self.follower))
 
-    def bounds(self) -> list[Threshold]:
+    def active(self) -> list[Threshold]:
         """The thresholds that are set, the strongest first."""
         return [
             Threshold(effect, side, value)
@@ -206,7 +206,7 @@ def meaning(check: Config, score: str, side: Side) -> tuple[tuple[str, ...], str
         return WHOLE_CLIP, check.content[score][side == "above"]
     field = type(check).model_fields.get(score)
     bad_sides = (
-        {threshold.side for threshold in field.default.bounds()}
+        {threshold.side for threshold in field.default.active()}
         if field and isinstance(field.default, Thresholds)
         else set()
     )
@@ -257,6 +257,6 @@ def rejecting_thresholds(checks: Config) -> Iterator[tuple[str, str, Side, float
     """(Check, score, side, threshold) of every threshold that rejects clips."""
     for name, check in checks:
         for score, thresholds in thresholds_of(check).items():
-            for effect, side, threshold in thresholds.bounds():
+            for effect, side, threshold in thresholds.active():
                 if effect == "fail":
                     yield name, score, side, threshold

@@ -21,7 +21,7 @@ from ..shared import files, scale, shards
 from ..shared.config import save
 from ..shared.errors import InputError
 from ..shared.labels.exclusions import ACROSS, Exclusion, other_frames
-from ..shared.shards import selection, trust_columns
+from ..shared.shards import exclusion_columns, selection
 from ..shared.shards.index import INDEX, SCORE, VERSION, distinct_texts
 from ..shared.shards.selection import CURATED, OPTIONS, write_selection
 from . import frame_ranges
@@ -172,7 +172,7 @@ def _selection_rows(
     failed = np.bitwise_or.reduce(judged.failed.clip(min=0), axis=1)
 
     def encode_regions(*is_excluded: bool) -> dict[str, Any]:
-        return trust_columns.encode_regions(list(compress(judged.regions, is_excluded)))
+        return exclusion_columns.encode_regions(list(compress(judged.regions, is_excluded)))
 
     return _with_columns(
         table,
@@ -181,8 +181,8 @@ def _selection_rows(
         weight=judged.sampling_weights(recipe.flagged_weight),
         reasons=judged.reasons(),
         **_per_case(_kept_frames, [CURATED.field("kept_frames")], num_frames, failed),
-        **_per_case(_encode_labels, trust_columns.OF_LABELS, num_frames, judged.excluded()),
-        **_per_case(encode_regions, trust_columns.OF_REGIONS, *judged.regions.values()),
+        **_per_case(_encode_labels, exclusion_columns.OF_LABELS, num_frames, judged.excluded()),
+        **_per_case(encode_regions, exclusion_columns.OF_REGIONS, *judged.regions.values()),
         usable=judged.is_chosen,
         lacks_object_motion=judged.regions[Exclusion(ACROSS)],
         scale_source=_scale_sources(judged.table),
@@ -229,7 +229,7 @@ def _encode_labels(num_frames: int, *excluded: int) -> dict[str, Any]:
         if one != frame_ranges.ABSENT
     }
     exclusions = [Exclusion(label, frames) for label in lost for frames in lost[label]]
-    return trust_columns.encode_labels(exclusions, lost.keys(), num_frames)
+    return exclusion_columns.encode_labels(exclusions, lost.keys(), num_frames)
 
 
 def _complexity(table: pa.Table) -> Float32[np.ndarray, " N"]:

@@ -316,7 +316,7 @@ class AnnotatedClip(Clip):
     """The optical flow between frames 0 and 4, 4 and 8, and so on. These frames correspond to the video model's
     latent frames."""
     motion: Motion | None = None
-    """The dynamic masks, the instance masks and the scene flow."""
+    """The motion masks, the instance masks and the scene flow."""
     tracks: Tracks | None = None
     """Point tracks that came with a dataset. Call `worldreel.track` to compute tracks for any clip."""
     embedding: Float32[np.ndarray, " E"] | None = None

@@ -1,4 +1,4 @@
-"""The stage that finds regions attached to the camera. Cameras, their flags and the dynamic masks all read its result."""
+"""The stage that finds regions attached to the camera. Cameras, their flags and the motion masks all read its result."""
 
 from ..stage import Stage, late
 

@@ -29,14 +29,14 @@ from .evidence import DYNAMIC_LOGIT, MAX_LOGIT, Odds, Weigh
 from .limbs import add_limbs
 
 CONFIDENT_LOGIT = 4.0
-"""The log odds above which a pixel outside the dynamic mask counts against `motion_mask_stability`."""
+"""The log odds above which a pixel outside the motion mask counts against `motion_mask_stability`."""
 
 Masks = Bool[np.ndarray, "T H W"]
 
 
 @dataclass(frozen=True, kw_only=True)
 class FindDynamic:
-    """The loaded stage that finds the dynamic masks. `annotate.motion.options` explains its options."""
+    """The loaded stage that finds the motion masks. `annotate.motion.options` explains its options."""
 
     weigh: Weigh
     segment: Segment | None

@@ -1,4 +1,4 @@
-"""A small U-Net that predicts the dynamic mask of a frame from its motion cues (`annotate/motion/cues.py`).
+"""A small U-Net that predicts the motion mask of a frame from its motion cues (`annotate/motion/cues.py`).
 
 Its weights are beside this file. `python -m tests.benchmarks.motion_unet.train_motion_unet` trains them, on synthetic scenes only.
 """

@@ -49,7 +49,7 @@ class Motion(Check):
 class Mask(FormerMask):
     """Checks that the masks of moving objects follow the objects and do not flicker."""
 
-    complaint: ClassVar[str] = "the dynamic masks are unreliable"
+    complaint: ClassVar[str] = "the motion masks are unreliable"
     doubts: ClassVar = MASKS
     is_confidence: ClassVar[bool] = True
     motion_mask_stability: Thresholds | None = Thresholds(flag_below=0.6)

@@ -176,7 +176,7 @@ def mosaic(clip: AnnotatedClip, largest: int) -> tuple[UInt8[np.ndarray, "T H W 
         panels["No flow"] = blank
     if clip.motion is not None:
         masks = clip.motion
-        panels["Dynamic masks"] = (
+        panels["Motion masks"] = (
             visualize.marked(clip.rgb, masks.dynamic)
             if masks.instances is None
             else visualize.instances(clip.rgb, masks.instances, masks.dynamic)

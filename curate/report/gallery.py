@@ -12,9 +12,9 @@ from typing import Any
 from ...shared import shards
 from ...shared.errors import InputError
 from ...shared.output import Content, Output, Result
-from ...shared.shards import codecs, trust_columns
+from ...shared.shards import codecs, exclusion_columns
 from ...shared.shards.index import VERSION, WORDS
-from ...shared.shards.selection import TRUST, iter_selection
+from ...shared.shards.selection import USABILITY, iter_selection
 from ..config import CurateRecipe
 from ..find import index_rows
 from ..verdicts.explain import describe_usable_labels, object_words, plain_reasons, plain_verdict
@@ -91,7 +91,7 @@ def _card(row: Mapping[str, Any], preview: str | None, damage: str) -> Card:
         reasons=plain_reasons(row["reasons"]),
         quality=row["quality"],
         usable_labels=describe_usable_labels(row)
-        if row["partial_weight"] or (row["keep"] and trust_columns.decode(row))
+        if row["partial_weight"] or (row["keep"] and exclusion_columns.decode(row))
         else "",
         caption=row["caption"] or "",
         camera_motion=row["camera_motion"] or [],
@@ -108,7 +108,7 @@ def _sample(out_uri: str, number: int) -> list[dict[str, Any]]:
     """Samples rows of the selection, half kept and half dropped; if there are too few of one kind, more of the other."""
     rows: list[dict[str, Any]] = []
     columns = ["clip_id", "source", "keep", "outcome", "reasons", "width", "height", "work_key", "shard", "parts"]
-    columns += ["caption", "num_frames", VERSION, *WORDS.names, *TRUST.names]
+    columns += ["caption", "num_frames", VERSION, *WORDS.names, *USABILITY.names]
     for batch in iter_selection(out_uri, columns):
         rows += [dict.fromkeys(columns) | row for row in batch]  # the selection of an audit lacks some columns
         num_kept = sum(row["keep"] for row in rows)

@@ -55,7 +55,7 @@ def histograms(sample: pa.Table, recipe: CurateRecipe) -> list[Histogram]:
             if not len(measured) or measured.min() == measured.max():
                 continue
             moves = []
-            for effect, side, threshold in thresholds.bounds():
+            for effect, side, threshold in thresholds.active():
                 if effect == "fail" and threshold:
                     candidates = ~otherwise_rejected & (num_rejecting - is_beyond(values, side, threshold) == 0)
                     bounds = [factor * threshold for factor in THRESHOLD_FACTORS]
@@ -71,14 +71,14 @@ def _svg(values: np.ndarray, thresholds: Thresholds) -> str:
     import matplotlib as mpl
     from matplotlib.figure import Figure
 
-    bounds = [(threshold.outcome, threshold.value) for threshold in thresholds.bounds()]
+    bounds = [(threshold.outcome, threshold.value) for threshold in thresholds.active()]
     low, high = np.quantile(values, (0.005, 0.995))
     low, high = (
         min([low, *(threshold for _, threshold in bounds)]),
         max([high, *(threshold for _, threshold in bounds)]),
     )
     levels = np.zeros(len(values), int)
-    for one in reversed(thresholds.bounds()):
+    for one in reversed(thresholds.active()):
         levels[is_beyond(values, one.side, one.value)] = OUTCOMES.index(one.outcome)
     with mpl.rc_context(_STYLE):
         figure = Figure(figsize=(4.2, 1.5))

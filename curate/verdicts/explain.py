@@ -11,7 +11,7 @@ import pyarrow as pa
 from ...shared.config import meanings
 from ...shared.labels.exclusions import ACROSS, LABELS, UNSURE_DEPTH, frames_with
 from ...shared.process import terminal
-from ...shared.shards import trust_columns
+from ...shared.shards import exclusion_columns
 from ...shared.shards.index import SCORE
 from ...shared.shards.selection import find_selected, is_current
 from .. import frame_ranges
@@ -114,7 +114,7 @@ def explained_checks(row: Mapping[str, Any], recipe: CurateRecipe) -> Iterator[E
                 value=scores.get(score),
                 outcome=beyond.get(f"{name}.{score}", "pass") if score in scores else None,
                 thresholds=", ".join(
-                    f"{effect} {side} {threshold:g}" for effect, side, threshold in thresholds.bounds()
+                    f"{effect} {side} {threshold:g}" for effect, side, threshold in thresholds.active()
                 ),
                 about=meanings(type(check)).get(score, ""),
             )
@@ -146,8 +146,8 @@ def usability_rows(selected: Mapping[str, Any]) -> list[tuple[str, str]]:
 
 def describe_usable_labels(selected: Mapping[str, Any]) -> str:
     """Lists the usable labels of a row of the selection, as in `video, flow; cameras, depth in frames 0 to 16`."""
-    exclusions = trust_columns.decode(selected)
-    incomplete = trust_columns.untrusted(selected)
+    exclusions = exclusion_columns.decode(selected)
+    incomplete = exclusion_columns.unusable_labels(selected)
     usable = {label: frames_with(exclusions, (label,), selected["num_frames"] or 0) for label in (*LABELS, ACROSS)}
     labels_by_frames: dict[str, list[str]] = {}
     for label in LABELS:

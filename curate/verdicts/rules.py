@@ -100,7 +100,7 @@ class JudgedTable:
         """Every threshold has its effect, but only the strongest that a clip is beyond gives a reason."""
         values = column(self.table, score)
         has_reason = np.zeros(len(values), bool)
-        for threshold in thresholds.bounds():
+        for threshold in thresholds.active():
             labels, _ = meaning(check, score, threshold.side)
             beyond = rows[self._is_beyond(score, threshold)[rows]]
             effect = "fail" if self._keep == "pass" else threshold.effect
@@ -187,7 +187,7 @@ class JudgedTable:
         by_row = texts.take(pa.array(np.argsort(rows, kind="stable")))
         return pa.ListArray.from_arrays(pa.array(ends, pa.int32()), by_row)
 
-    def trusted(self) -> Bool[np.ndarray, "N K"]:
+    def is_usable(self) -> Bool[np.ndarray, "N K"]:
         """True for each of `LABELS` that a clip has and that is excluded in no frame range."""
         return self.excluded()[:, : len(LABELS)] == 0
 
@@ -272,7 +272,7 @@ def checks_of_rows(table: pa.Table, recipe: CurateRecipe) -> Iterator[tuple[Chec
 
 
 def _masks_need_cameras(table: pa.Table) -> Bool[np.ndarray, " N"]:
-    """True where the dynamic masks were derived from the cameras, and no detector confirms them."""
+    """True where the motion masks were derived from the cameras, and no detector confirms them."""
     texts, indices = distinct_texts(annotator(table, "motion"))
     is_derived = np.array([text.startswith(DERIVED_MASKS) for text in texts], bool)[indices]
     return is_derived & ~(column(table, "mask_detected") >= MIN_DETECTED)

@@ -38,7 +38,7 @@ def count(judged: JudgedTable, recipe: CurateRecipe) -> Counter[str]:
     for checks, rows in rules.checks_of_rows(judged.table, recipe):
         for name, check in checks:
             for score, thresholds in thresholds_of(check).items():
-                if thresholds.bounds() and thresholds != thresholds_of(defaults[name]).get(score):
+                if thresholds.active() and thresholds != thresholds_of(defaults[name]).get(score):
                     lacks = annotated & np.isnan(rules.column(judged.table, score))
                     counts[f"{name}.{score}"] += int(lacks[rows].sum())
     return +counts

@@ -14,7 +14,7 @@ from ...curate.corpus.sorted_rows import hash_texts
 from ...curate.verdicts import licences
 from ...shared import config, shards
 from ...shared.labels.pixel_filter import PixelFilter
-from ...shared.shards import trust_columns
+from ...shared.shards import exclusion_columns
 from ...shared.shards.kept import EXCLUSION_COLUMNS, WEIGHTING, kept_exclusions, longest_kept_range, sampling_weights
 from ...shared.shards.selection import Frames, check_current, iter_row_groups, read_schema
 
@@ -56,7 +56,7 @@ ALL_CLIPS = ClipFilter()
 
 def _exclusions_of(selected: Row) -> Row:
     """The columns that make `read_kept` mark the excluded pixels of a row of the selection."""
-    return trust_columns.for_index_row(selected, all_instances=kept_exclusions(selected).of_all_objects)
+    return exclusion_columns.for_index_row(selected, all_instances=kept_exclusions(selected).of_all_objects)
 
 
 def _kept_row(folder: str, row: Row, frames: Frames | None, exclusions: Row, pixels: PixelFilter) -> Row:

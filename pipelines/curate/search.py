@@ -14,7 +14,7 @@ from ...curate.verdicts.explain import plain_reasons, plain_verdict
 from ...shared import shards
 from ...shared.errors import InputError
 from ...shared.process import messages, terminal
-from ...shared.shards.selection import TRUST, check_current, is_current, iter_selection
+from ...shared.shards.selection import USABILITY, check_current, is_current, iter_selection
 
 log = logging.getLogger(__name__)
 
@@ -124,7 +124,7 @@ def _has_reason(reasons: list[str], text: str) -> bool:
 
 def _read_selection(out: str) -> Iterator[dict[str, Any]]:
     absent = check_current(out)
-    for rows in iter_selection(out, ["clip_id", "source", "keep", "reasons", "shard", *TRUST.names]):
+    for rows in iter_selection(out, ["clip_id", "source", "keep", "reasons", "shard", *USABILITY.names]):
         for row in rows:
             if row.pop("shard") not in absent:
                 yield {"verdict": "kept" if row.pop("keep") else "dropped", **row}

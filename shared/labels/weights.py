@@ -111,7 +111,7 @@ class Weights:
         self._exclusions = exclusions
         self._nowhere = np.zeros(clip.shape, bool)
         self._is_scene = np.ones(clip.shape, bool) if clip.overlay is None else ~clip.overlay
-        # Both are stored with the dynamic mask, but concern depth even if that mask is rejected.
+        # Both are stored with the motion mask, but concern depth even if that mask is rejected.
         self._sky = clip.motion and clip.motion.sky
         self._unknown = clip.motion and clip.motion.unknown
 
@@ -158,7 +158,7 @@ class Weights:
         return (self.is_sky[::stride] | self.has_depth[::stride]).astype(np.float32)
 
     def dynamic(self, stride: int = 1) -> Weight:
-        """The weight of the dynamic mask."""
+        """The weight of the motion mask."""
         return (self.is_dynamic[::stride] | self.is_static[::stride]).astype(np.float32)
 
     def flow(self) -> Weight:

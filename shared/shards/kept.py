@@ -19,11 +19,11 @@ from ..labels import weights
 from ..labels.exclusions import Exclusion, Frames, frames_with, other_frames
 from ..labels.pixel_filter import PixelFilter
 from ..labels.weights import NO_EXCLUSIONS, Weights, WindowExclusions
-from . import trust_columns
+from . import exclusion_columns
 
-WEIGHTING = ("keep", "weight", "partial_weight", "num_frames", "kept_frames", trust_columns.SUMMARY)
+WEIGHTING = ("keep", "weight", "partial_weight", "num_frames", "kept_frames", exclusion_columns.SUMMARY)
 """The columns that decide whether a clip is used, and how often it is sampled."""
-EXCLUSION_COLUMNS = tuple(name for name in trust_columns.NAMES if name not in WEIGHTING)
+EXCLUSION_COLUMNS = tuple(name for name in exclusion_columns.NAMES if name not in WEIGHTING)
 """The further columns that hold a clip's exclusions."""
 NAMED_CLIPS = 3
 """The number of clips that a message about unusable clips names."""
@@ -49,7 +49,7 @@ def exclusions_in(
     row: Mapping[str, Any], window: Frames, pixels: PixelFilter = NO_EXCLUSIONS.pixels
 ) -> WindowExclusions:
     """Returns what to exclude in this window of a row of the selection."""
-    return WindowExclusions.of([one for one in trust_columns.decode(row) if one.touches(window)], pixels)
+    return WindowExclusions.of([one for one in exclusion_columns.decode(row) if one.touches(window)], pixels)
 
 
 def usable_ranges(row: Mapping[str, Any], needs: Needs, min_frames: int, *, partial_clips: bool) -> list[Frames]:
@@ -57,7 +57,7 @@ def usable_ranges(row: Mapping[str, Any], needs: Needs, min_frames: int, *, part
 
     Without `partial_clips`, they lie within the kept frames.
     """
-    exclusions = trust_columns.decode(row)
+    exclusions = exclusion_columns.decode(row)
     if not partial_clips and not row["keep"]:
         exclusions += [Exclusion("video", frames) for frames in other_frames(_kept_ranges(row), row["num_frames"])]
     for labels in needs:
@@ -90,7 +90,7 @@ def sampling_weights(
     otherwise = batch["partial_weight"].fill_null(0.0).to_numpy() if "partial_weight" in batch.schema.names else 0.0
     if not partial_clips:
         otherwise = np.where(kept_lengths(batch) >= min_frames, otherwise, 0.0)
-    has_video = trust_columns.map_untrusted(batch, lambda labels: "video" not in labels)
+    has_video = exclusion_columns.map_unusable_labels(batch, lambda labels: "video" not in labels)
     return np.where(keep, weight, otherwise).astype(np.float32) * has_video
 
 

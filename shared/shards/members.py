@@ -70,7 +70,7 @@ _COMPACT: dict[str, tuple[Callable[..., bytes], Callable[..., np.ndarray]]] = {
 """The encoder and decoder of each array in the compact codec, by `slot.field`."""
 
 _ORDER = ("json", "cameras", "rgb", *_COMPACT)
-"""The order of members in the tar. What training reads (frames, overlay, forward flow, depth, dynamic masks, key scene
+"""The order of members in the tar. What training reads (frames, overlay, forward flow, depth, motion masks, key scene
 flow) comes first."""
 
 _FINE = {"flow.forward", "flow.backward", "depth.z"}

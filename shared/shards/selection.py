@@ -28,7 +28,7 @@ from ..labels.exclusions import Frames as Frames
 from ..labels.pixel_filter import PixelFilter
 from ..output import Output, kinds
 from ..process import terminal
-from . import absent, current, memo, trust_columns
+from . import absent, current, exclusion_columns, memo
 from .index import PARTS, VERSION, WORDS, distinct_texts, without_secrets
 
 if TYPE_CHECKING:
@@ -74,18 +74,18 @@ SELECTION = pa.schema(
 )
 """The columns that every selection has. With them alone the trainer can read the byte ranges of any kept clip."""
 
-TRUST = pa.schema(
+USABILITY = pa.schema(
     [
         ("partial_weight", pa.float32()),  # `weight` of a clip that is not kept only for unreliable labels; otherwise 0
-        ("kept_frames", trust_columns.FRAMES),  # where it fails no check; none if a filter drops it
+        ("kept_frames", exclusion_columns.FRAMES),  # where it fails no check; none if a filter drops it
         ("quality", pa.float32()),  # from 0 to 1, higher is better
-        *trust_columns.OF_LABELS,
-        *trust_columns.OF_REGIONS,
+        *exclusion_columns.OF_LABELS,
+        *exclusion_columns.OF_REGIONS,
     ]
 )
 """What can be used of each clip, and its quality."""
 
-CURATED = pa.schema([*SELECTION, *WORDS, *TRUST, ("split_key", pa.uint64()), (VERSION, pa.string())])
+CURATED = pa.schema([*SELECTION, *WORDS, *USABILITY, ("split_key", pa.uint64()), (VERSION, pa.string())])
 """The columns that `curate` writes. Selections of audits, of synthetic rooms and of earlier releases have only `SELECTION`.
 `split_key` lets a video keep its split."""
 
@@ -288,7 +288,7 @@ def read_schema(out: str) -> pa.Schema:
 def find_selected(out: str, clip_id: str) -> dict[str, Any] | None:
     """Reads the verdict of one clip. Returns None without a selection, or if the clip is newer than it."""
     columns = ["clip_id", "keep", "outcome", "reasons", "weight", "split", "shard", "num_frames"]
-    columns += ["object_motion", *TRUST.names]
+    columns += ["object_motion", *USABILITY.names]
     for group, ids in enumerate(iter_row_groups(out, ["clip_id"]) if has_selection(out) else ()):
         if (row := ids["clip_id"].index(clip_id).as_py()) >= 0:
             (rows,) = iter_row_groups(out, columns, [group])

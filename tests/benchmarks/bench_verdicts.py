@@ -283,7 +283,7 @@ def judge(cases: Sequence[Case], recipe: CurateRecipe) -> tuple[np.ndarray, np.n
     rows = [facts | {SCORE + name: value for name, value in case.scores.items()} for case in cases]
     table = pa.Table.from_pylist(rows, pa.schema([*INDEX, *((name, pa.float32()) for name in names)]))
     judged = rules.judge(table, recipe)
-    return judged.trusted(), quality(judged, recipe)
+    return judged.is_usable(), quality(judged, recipe)
 
 
 if __name__ == "__main__":

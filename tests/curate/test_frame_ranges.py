@@ -90,13 +90,13 @@ def test_training_samples_windows_of_the_kept_frames(out: str) -> None:
     short, whole = (Size(frames=frames, height=48, width=64) for frames in (9, 25))
     stream = Stream(out, sizes=[short, whole])
     draws = [stream[position] for position in range(40)]
-    assert {(draw.start, draw.size.frames, draw.untrusted) for draw in draws} == {
+    assert {(draw.start, draw.size.frames, draw.unusable_labels) for draw in draws} == {
         (n, 9, frozenset()) for n in (8, 12, 16)
     }
     assert stream.at_each_window(draws[0])[0].start == 8
     with pytest.raises(InputError, match="set partial_clips=true to use 1"):
         Stream(out, sizes=[whole])
-    assert Stream(out, sizes=[whole], partial_clips=True)[0].untrusted == {
+    assert Stream(out, sizes=[whole], partial_clips=True)[0].unusable_labels == {
         "cameras",
         "depth",
         "scene_flow",

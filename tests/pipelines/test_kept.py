@@ -172,7 +172,7 @@ def test_trainers_get_the_frames_of_the_reader_and_name_the_clips_that_are_too_s
     draws = [stream[position] for position in range(60)]
     assert {draw.clip_id for draw in draws} == usable
     for draw in draws:
-        assert not draw.untrusted
+        assert not draw.unusable_labels
         assert not any(draw.start <= wrong < draw.start + frames for wrong in WRONG_CAMERAS[draw.clip_id])
     for draw in {draw.clip_id: draw for draw in draws if draw.start >= KEPT[draw.clip_id][0]}.values():
         expected = clips[draw.clip_id].depth.z[draw.start - KEPT[draw.clip_id][0] :][:frames]

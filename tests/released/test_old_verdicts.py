@@ -17,7 +17,7 @@ from worldreel.curate import select
 from worldreel.pipelines import recipes
 from worldreel.pipelines.curate import decisions
 from worldreel.shared.labels.exclusions import ACROSS, LABELS, Frames
-from worldreel.shared.shards import kept, trust_columns
+from worldreel.shared.shards import exclusion_columns, kept
 
 CLIPS = {
     "small": {"score_size_error": 3.0, "score_dyn_ratio": 0.01},
@@ -115,7 +115,7 @@ def test_a_selection_of_30c196c_keeps_its_frame_ranges_and_its_hash() -> None:
     }
     assert kept.exclusions_in(selected, Frames(0, 8)).labels == set()
     assert kept.exclusions_in(selected, Frames(4, 12)).labels == {"scene_flow", ACROSS}
-    (text,) = trust_columns.fingerprints(pa.RecordBatch.from_pylist([selected])).to_pylist()
+    (text,) = exclusion_columns.fingerprints(pa.RecordBatch.from_pylist([selected])).to_pylist()
     assert text == "scene_flow{'scene_flow': [{'first': 0, 'last': 8}]}1,2"
 
 

@@ -16,6 +16,7 @@ from ...shared import files
 from ...shared.errors import InputError
 from ...shared.process import terminal
 from ...shared.shards import selection as selections
+from ...shared.shards.exclusion_columns import fingerprints, map_unusable_labels
 from ...shared.shards.index import check_paths
 from ...shared.shards.kept import (
     EXCLUSION_COLUMNS,
@@ -27,7 +28,6 @@ from ...shared.shards.kept import (
     usable_ranges,
 )
 from ...shared.shards.selection import selection_uri, stored_schema
-from ...shared.shards.trust_columns import fingerprints, map_untrusted
 
 MAX_ROWS_IN_MEMORY = 100_000
 """A selection with more rows stays on disk."""
@@ -204,7 +204,7 @@ def load_clips(
         codes = np.array([datasets.setdefault(name, len(datasets)) for name in names.dictionary.to_pylist()], np.int32)
         height, width = (clips[name].to_numpy().astype(np.int64) for name in ("height", "width"))
         frames = _usable_lengths(clips, needs, min_frames, partial_clips)
-        lacks_labels |= bool(map_untrusted(clips, bool).any())
+        lacks_labels |= bool(map_unusable_labels(clips, bool).any())
         packed, which = np.unique(frames << 40 | height << 20 | width, return_inverse=True)
         shape_codes = np.array([shapes.setdefault(int(shape), len(shapes)) for shape in packed], np.int32)
         rows = (chosen + num_rows).astype(np.int32)
@@ -243,7 +243,7 @@ def _usable_lengths(
 ) -> Int64[np.ndarray, " n"]:
     """The length of each clip's longest usable frame range. Only the clips that are not kept whole are looked at one by one."""
     lengths = clips["num_frames"].to_numpy().astype(np.int64)
-    lengths *= map_untrusted(clips, lambda labels: any(map(labels.isdisjoint, needs)))
+    lengths *= map_unusable_labels(clips, lambda labels: any(map(labels.isdisjoint, needs)))
     partial = np.flatnonzero(~clips["keep"].to_numpy(zero_copy_only=False))
     for number, row in zip(partial, clips.take(partial).to_pylist()):
         ranges = usable_ranges(row, needs, min_frames, partial_clips=partial_clips)

@@ -89,7 +89,7 @@ def _find_available(stream: Stream, root: str | None, model: ModelConfig, sample
     """Returns the names of the conditions whose labels a sample has."""
     conditions = model.conditions.active.items()
     if root is None:
-        return {name for name, condition in conditions if sampled.untrusted.isdisjoint(condition.labels)}
+        return {name for name, condition in conditions if sampled.unusable_labels.isdisjoint(condition.labels)}
     batch = reader.read_for_conditions(stream, root, sampled)
     return {name for name, condition in conditions if condition.is_available(batch).item()}
 

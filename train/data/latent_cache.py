@@ -59,7 +59,7 @@ class LatentCache:
         for suffix, data in sorted(record.items()):
             digest.update(f"/{suffix}/{len(data)}/".encode())
             digest.update(data)
-        digest.update(",".join(sorted(window.untrusted)).encode())
+        digest.update(",".join(sorted(window.unusable_labels)).encode())
         digest.update("".join(f"/{variant}" for variant in window.variants).encode())
         return digest.hexdigest()
 

@@ -6,8 +6,8 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any
 
+from ...shared.shards.exclusion_columns import unusable_labels
 from ...shared.shards.kept import sampling_weights
-from ...shared.shards.trust_columns import untrusted
 from ..config import TrainRecipe
 from .clips import Selection
 from .sample import prompt
@@ -33,7 +33,7 @@ def with_motion(row: Mapping[str, Any]) -> str | None:
     For example: "A park. Camera: truck left, slow, steady. Objects: dog moves left, person moves closer."
     """
     sentences = []
-    excluded = untrusted(row)
+    excluded = unusable_labels(row)
     if row.get("camera_motion") and "cameras" not in excluded:
         sentences.append(f"Camera: {', '.join(row['camera_motion']).replace('_', ' ')}.")
     if row.get("object_motion") and excluded.isdisjoint({"cameras", "depth", "dynamic"}):

@@ -239,8 +239,8 @@ class Samples(Dataset):
                 self.stream, sampled_windows, [future.result() for future in self._pending.pop(item)], self._fetcher
             )
             windows = ()
-        untrusted = self.stream.untrusted_in_step(sampled_windows[0].step)
-        return replace(loaded, batch=replace(loaded.batch, untrusted_in_step=untrusted, windows=windows))
+        unusable_labels = self.stream.unusable_in_step(sampled_windows[0].step)
+        return replace(loaded, batch=replace(loaded.batch, unusable_in_step=unusable_labels, windows=windows))
 
     def _remembered(self, sampled: SampledWindow) -> tuple[Sample, Failure | None]:
         """The sample from memory. Decoding costs most, so all windows of a clip are cut at once. Failures are not kept."""

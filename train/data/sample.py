@@ -215,7 +215,7 @@ class Batch(_Tensors):
     """For each sample the name under which the cache should store its latents; an empty name: do not store them."""
     windows: tuple[Window, ...] = ()
     """The key of each sample if the reader keeps them all in memory, and so returns them again unchanged; otherwise empty."""
-    untrusted_in_step: tuple[frozenset[str], ...] = ()
+    unusable_in_step: tuple[frozenset[str], ...] = ()
     """The labels that each sample of the whole step lacks, on all ranks; empty if this batch stands alone."""
 
 

@@ -26,9 +26,9 @@ from ...shared.labels.exclusions import LABELS
 from ...shared.labels.pixel_filter import PixelFilter
 from ...shared.process import terminal
 from ...shared.shards.enlarged import Enlarged
+from ...shared.shards.exclusion_columns import unusable_labels
 from ...shared.shards.kept import GEOMETRY_IF_POSSIBLE, NAMED_CLIPS, Needs, exclusions_in, usable_ranges, windows
 from ...shared.shards.selection import Frames
-from ...shared.shards.trust_columns import untrusted
 from ..config import Augmentations, Conditions, Size
 from ..inputs.augmentation import Augmentation, Variant, reword
 from . import prompts
@@ -201,7 +201,7 @@ class Stream:
             start=window.first,
             row=row_number,
             unlabeled=row["work_key"] == WORK_KEY,
-            untrusted=self._excluded_labels(row, window),
+            unusable_labels=self._excluded_labels(row, window),
             motion_prompt=motion_prompt,
             variants=variants,
             skipped_augmentations=tuple(variant.name for variant in due if variant not in variants),
@@ -222,7 +222,8 @@ class Stream:
         row = self.row(sampled)
         windows = self._windows(row, sampled.size)
         return [
-            replace(sampled, start=window.first, untrusted=self._excluded_labels(row, window)) for window in windows
+            replace(sampled, start=window.first, unusable_labels=self._excluded_labels(row, window))
+            for window in windows
         ]
 
     def _excluded_labels(self, row: Mapping[str, Any], window: Frames) -> frozenset[str]:
@@ -241,11 +242,11 @@ class Stream:
         number = _nearest(max((frames.length for frames in ranges), default=0), row["height"], row["width"], sizes)
         return [] if number < 0 else self._windows(row, sizes[number])
 
-    def untrusted_in_step(self, step: int) -> tuple[frozenset[str], ...]:
+    def unusable_in_step(self, step: int) -> tuple[frozenset[str], ...]:
         """The labels that each sample of a step lacks. Every rank knows them without asking the others."""
         if not self._lacks_labels:
             return (frozenset(),) * self.batch
-        return tuple(self[position].untrusted for position in self.positions(step))
+        return tuple(self[position].unusable_labels for position in self.positions(step))
 
     def size(self, step: int) -> Size:
         """The size of every sample of this step."""
@@ -310,7 +311,7 @@ def _applicable(variants: list[Variant], row: Mapping[str, Any], motion_prompt: 
     if not variants:
         return ()
     texts = [_UNKNOWN_PROMPT if row["caption"] is None else prompts.plain(row), *filter(None, [motion_prompt])]
-    missing = frozenset(LABELS) if row["work_key"] == WORK_KEY else untrusted(row)
+    missing = frozenset(LABELS) if row["work_key"] == WORK_KEY else unusable_labels(row)
     applied: list[Variant] = []
     for variant in variants:
         has_labels = missing.isdisjoint(variant.augmentation.declared("labels"))

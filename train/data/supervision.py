@@ -14,8 +14,8 @@ import pyarrow as pa
 
 from ...shared.errors import InputError
 from ...shared.labels.pixel_filter import PixelFilter
+from ...shared.shards.exclusion_columns import map_unusable_labels
 from ...shared.shards.kept import exclusions_in, sampling_weights
-from ...shared.shards.trust_columns import map_untrusted
 from ..config import Generator, Joint, Stage, TrainRecipe
 from . import moving_pixels
 from .clips import Selection
@@ -63,7 +63,9 @@ def _tabulate(
     stages = _first_stages(recipe)
     pixels = _fates_of_pixels(recipe, selection, stream, stages, counts)
     streams = {stage.kind: stream.with_labels(stage.needs(recipe.model)) for stage in stages.values()}
-    exclusions = {kind: [one[position].untrusted for position in range(NUM_SAMPLES)] for kind, one in streams.items()}
+    exclusions = {
+        kind: [one[position].unusable_labels for position in range(NUM_SAMPLES)] for kind, one in streams.items()
+    }
     lines = [f"{'loss':26}{'stage':17}{'samples':>7}{'moving pixels':>15}  main reason why the others are left out"]
     for loss, stage in stages.items():
         labels = stage.labels_of(loss, recipe.model)
@@ -104,8 +106,8 @@ def _losses(stage: Stage, recipe: TrainRecipe) -> Iterator[str]:
     yield from stage.terms
 
 
-def _fate_of_sample(needed: Sequence[str], untrusted: Sequence[str] | frozenset[str]) -> str:
-    return next((f"the label {label} is missing or excluded" for label in needed if label in untrusted), REACHED)
+def _fate_of_sample(needed: Sequence[str], unusable_labels: Sequence[str] | frozenset[str]) -> str:
+    return next((f"the label {label} is missing or excluded" for label in needed if label in unusable_labels), REACHED)
 
 
 def _share(counts: Counter[str], fate: str = REACHED) -> str:
@@ -141,7 +143,7 @@ def _sample_rows(selection: Selection, recipe: TrainRecipe) -> list[dict[str, An
     for batch in selection.batches(["split", "work_key"]):
         sampled = sampling_weights(batch, recipe.partial_clips) > 0
         is_annotated = batch["work_key"].is_valid().to_numpy(zero_copy_only=False)
-        has_labels = is_annotated & map_untrusted(batch, lambda labels: "video" not in labels)
+        has_labels = is_annotated & map_unusable_labels(batch, lambda labels: "video" not in labels)
         is_candidate.append(has_labels & _in_splits(batch, recipe))
         is_sampled.append(sampled)
     candidates = np.flatnonzero(np.concatenate(is_candidate))

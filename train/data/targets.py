@@ -180,7 +180,7 @@ def _scene(weights: Weights, crop: Resize) -> dict[str, Any]:
 
 
 def _motion(weights: Weights, crop: Resize, scale: Float32[Tensor, ""]) -> dict[str, Any]:
-    """The fields of a sample for the dynamic mask, the instances, scene flow and the flow between latent frames."""
+    """The fields of a sample for the motion mask, the instances, scene flow and the flow between latent frames."""
     clip = weights.clip
     dynamic = _resize(weights.is_dynamic[_KEYS], crop)
     ids = clip.motion and clip.motion.instances

@@ -15,7 +15,7 @@ class Window:
     start: int
     """The first frame: a latent frame, chosen among those of `shared.shards.kept.windows`."""
     size: Size
-    untrusted: frozenset[str] = frozenset()
+    unusable_labels: frozenset[str] = frozenset()
     """The labels that must not be trained on."""
     variants: tuple[Variant, ...] = ()
     """How the clip is augmented."""

@@ -5,7 +5,7 @@ A small DPT loses the flow before its heads, and recalls the speeds of its train
 1. A few blocks read depth and flow from each latent frame and the next one.
 2. The geometry video is normalized, so its flow lacks a scale. The right one carries the edges of depth onto the next ones.
 3. Weighted least squares gives the step of the camera that explains the flow.
-4. More blocks read the flow that it does not explain. They give the dynamic mask, the motion in depth, and correct the step.
+4. More blocks read the flow that it does not explain. They give the motion mask, the motion in depth, and correct the step.
 
 Axes: B batch, K latent frames, Q steps between them, h w latent cells, a b grid points, D width, S candidates for the scale.
 """
@@ -43,7 +43,7 @@ DAMPING = (1e-5, 1e-5, 1e-5, 3e-4, 3e-4, 3e-4)
 MIN_Z = 0.2
 """The least depth of a point in the next camera, as a share of its depth. It keeps points in front of the camera."""
 RARE_LOGIT = -2.0
-"""The logit of the sky and of the dynamic mask before training."""
+"""The logit of the sky and of the motion mask before training."""
 
 
 class _Fit(NamedTuple):

@@ -18,7 +18,7 @@ MAX_LEARNING_RATE = 5e-4
 
 
 def derive_recipe(overrides: Sequence[str]) -> TrainRecipe:
-    """The recipe for the `model.base` among these `--set` options, by default for the shipped model.
+    """The recipe for the `model.base` among these `--set` options, by default for the included model.
 
     It has the options and sizes of that model, and a short phase of each of its stages. The VAE stays as it is.
     Raises InputError if worldreel has not trained the base.

@@ -103,10 +103,10 @@ def _among_labeled(losses: Losses, stage: Stage, models: Models, batch: Batch) -
 def _factor(labels: tuple[str, ...], batch: Batch) -> Float[Tensor, " B"]:
     """0 for a sample that lacks one of the labels. For the others, the step's number of samples over the number that have them."""
     has_labels = batch.has(labels).float()
-    if not batch.untrusted_in_step:
+    if not batch.unusable_in_step:
         return has_labels * batch.weight.sum() / (has_labels * batch.weight).sum().clamp_min(1e-6)
-    num_labeled = sum(untrusted.isdisjoint(labels) for untrusted in batch.untrusted_in_step)
-    return has_labels * (len(batch.untrusted_in_step) / max(num_labeled, 1))
+    num_labeled = sum(unusable_labels.isdisjoint(labels) for unusable_labels in batch.unusable_in_step)
+    return has_labels * (len(batch.unusable_in_step) / max(num_labeled, 1))
 
 
 def _joint(stage: Joint, models: Models, batch: Batch, noise: Noise) -> tuple[Losses, Float[Tensor, " B"]]:

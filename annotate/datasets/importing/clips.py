@@ -179,7 +179,7 @@ def _store_frame(arrays: Arrays, frame: Frame, t: int, count: int) -> None:
 
 
 def _with_motion(clip: AnnotatedClip, arrays: Arrays, flows: Flows, scene: Scene, source: str) -> AnnotatedClip:
-    """Adds tracks, dynamic masks, and scene flow where it is exact. Annotators complete the rest.
+    """Adds tracks, motion masks, and scene flow where it is exact. Annotators complete the rest.
 
     A pixel is dynamic because it moves, never because of its semantic class.
     """

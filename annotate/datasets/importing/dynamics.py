@@ -84,7 +84,7 @@ def find_moving(
     *,
     static: bool,
 ) -> Bool[np.ndarray, "T H W"] | None:
-    """Returns the dynamic mask, or None if the labels do not determine it and annotators must estimate it."""
+    """Returns the motion mask, or None if the labels do not determine it and annotators must estimate it."""
     if static:
         return np.zeros(clip.shape, bool)
     if any(flows.scene_flow):
@@ -184,7 +184,7 @@ def _by_flow(clip: AnnotatedClip, forward: Fields) -> Bool[np.ndarray, "T H W"] 
 
 
 def _carry_to_last(clip: AnnotatedClip, flow: Field, dynamic: Bool[np.ndarray, "H W"]) -> Bool[np.ndarray, "H W"]:
-    """Propagates the dynamic mask of the second-to-last frame to the last frame by optical flow, and fills small gaps."""
+    """Propagates the motion mask of the second-to-last frame to the last frame by optical flow, and fills small gaps."""
     assert clip.depth is not None
     starts, ends = follow(flow, clip.depth.z[-2])
     carried = np.zeros(clip.shape[1:], bool)

@@ -51,7 +51,7 @@ class Bedlam(Choice):
         size="sequences at 1280 x 720; depth at 30 or 6 frames/s",
         layout="SCENE/: png/seq_000000/seq_000000_0000.png, depth/seq_000000/seq_000000_0000_depth.exr, masks/seq_000000/*.png, "
         "ground_truth/camera/seq_000000_camera.csv",
-        brings="metric depth, cameras, person masks, dynamic masks",
+        brings="metric depth, cameras, person masks, motion masks",
     )
     fps: Annotated[float, Field(gt=0)] = 30.0
     """Frame rate of the images."""

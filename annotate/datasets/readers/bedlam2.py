@@ -24,7 +24,7 @@ class Bedlam2(Choice):
         size="sequences at 1280 x 720 and 30 frames/s",
         layout="SCENE/exr_layers/{image,depth,masks}/seq_000000/seq_000000_0000_{image.png,depth.exr,env.png,00_body.png}, "
         "SCENE/ground_truth/meta_exr_depth_csv/seq_000000_camera.csv",
-        brings="metric depth, cameras, person masks, dynamic masks",
+        brings="metric depth, cameras, person masks, motion masks",
     )
     fps: Annotated[float, Field(gt=0)] = 30.0
     """Frame rate of the images."""

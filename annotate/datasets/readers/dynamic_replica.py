@@ -36,7 +36,7 @@ class DynamicReplica(Choice):
         where="https://dynamic-stereo.github.io",
         size="524 videos of 300 frames at 1280 x 720, 1.8 TB",
         layout="{train,valid,test,real}/frame_annotations_{split}.jgz, and the files that it lists",
-        brings="metric depth, cameras, flow, instances, dynamic masks, tracks, scene flow from tracks and flow",
+        brings="metric depth, cameras, flow, instances, motion masks, tracks, scene flow from tracks and flow",
     )
     fps: Annotated[float, Option(gt=0)] = 30.0
     """Frame rate to assume; the dataset does not document it."""

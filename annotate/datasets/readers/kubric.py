@@ -39,7 +39,7 @@ class Kubric(Choice):
         layout="movi_{a,b,c,d,e,f}/SIZE/1.0.0/movi_e-train.tfrecord-00000-of-01024 (any number of these files); or SCENE/: "
         "rgba_00000.png, depth_00000.{tiff,npy,png}, segmentation_00000.png, {forward,backward}_flow_00000.png, "
         "metadata.json, data_ranges.json",
-        brings="metric depth, cameras, flow, exact scene flow, instances, dynamic masks",
+        brings="metric depth, cameras, flow, exact scene flow, instances, motion masks",
     )
     fps: Annotated[float, Option(gt=0)] = 12.0
     """Frame rate to assume if metadata.json does not give one."""

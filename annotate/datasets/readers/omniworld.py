@@ -40,7 +40,7 @@ class OmniWorld(Choice):
         layout="{annotations,videos}/OmniWorld-Game/UID/, unpacked: color/000000.png, depth/000000.png, camera/split_0.json, "
         "subject_masks/split_0.json, gdino_mask/000000.png, text/*.json, fps.txt, split_info.json; "
         "metadata/OmniWorld-Game_metadata.csv",
-        brings="depth (metric if the metadata gives a scale), estimated cameras, instances, dynamic masks, captions",
+        brings="depth (metric if the metadata gives a scale), estimated cameras, instances, motion masks, captions",
     )
     fps: Annotated[float, Field(gt=0)] = 24.0
     """Frame rate to assume if fps.txt does not give one."""

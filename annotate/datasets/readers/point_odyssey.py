@@ -40,7 +40,7 @@ class PointOdyssey(Choice):
         where="https://pointodyssey.com",
         size="159 scenes of about 2,000 frames at 960 x 540",
         layout="{train,val,test}/SCENE/: rgbs/rgb_00000.jpg, depths/depth_00000.png, masks/mask_00000.png, anno.npz",
-        brings="metric depth, cameras, instances, dynamic masks, tracks, sparse scene flow from the tracks",
+        brings="metric depth, cameras, instances, motion masks, tracks, sparse scene flow from the tracks",
     )
     fps: Annotated[float, Field(gt=0)] = 30.0
     """Frame rate to assume; the dataset does not document it."""

@@ -31,7 +31,7 @@ class Sintel(Choice):
         where="http://sintel.is.tue.mpg.de",
         size="23 sequences at 1024 x 436",
         layout="training/{final,clean,depth,camdata_left,flow,occlusions,invalid}/alley_1/frame_0001.{png,dpt,cam,flo}",
-        brings="metric depth, cameras, forward flow, and the dynamic masks and scene flow derived from them",
+        brings="metric depth, cameras, forward flow, and the motion masks and scene flow derived from them",
     )
     fps: Annotated[float, Option(gt=0)] = 24.0
     """Frame rate of the film."""

@@ -53,7 +53,7 @@ class SpatialVID(Choice):
         size="2.7 million clips, 7,089 hours",
         layout="videos/group_0001/UUID.mp4, annotations/group_0001/UUID/{poses.npy,intrinsics.npy,indexes.txt,dyn_masks.npz,"
         "caption.json}, depths/group_0001/UUID.zip, data/train/*_metadata.csv",
-        brings="captions, scores, estimated cameras; depth and dynamic masks at 5 frames/s",
+        brings="captions, scores, estimated cameras; depth and motion masks at 5 frames/s",
     )
 
     def scenes(self, root: str) -> Iterator[str]:
@@ -215,7 +215,7 @@ def _read_depth(archive: zipfile.ZipFile, name: str) -> Float32[np.ndarray, "H W
 
 
 def _read_masks(uri: str, indices: Int64[np.ndarray, " T"]) -> list[Bool[np.ndarray, "H W"]]:
-    """Reads dynamic masks, which are stored as sparse matrices."""
+    """Reads motion masks, which are stored as sparse matrices."""
     from scipy.sparse import csr_array
 
     with reading.expect(uri, "sparse masks"), np.load(io.BytesIO(files.read_bytes(uri)), allow_pickle=False) as arrays:

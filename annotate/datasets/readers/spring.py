@@ -35,7 +35,7 @@ class Spring(Choice):
         size="37 training scenes at 1920 x 1080",
         layout="train/0001/{frame_left,disp1_left,disp2_FW_left,flow_FW_left,flow_BW_left}/KIND_0001.{png,dsp5,flo5}, "
         "train/0001/cam_data/{intrinsics,extrinsics}.txt",
-        brings="metric depth, cameras, flow, scene flow, dynamic masks",
+        brings="metric depth, cameras, flow, scene flow, motion masks",
     )
     fps: Annotated[float, Option(gt=0)] | None = None
     """Frame rate to assume; the dataset does not document it. If unset, every frame is used at the recipe's frame rate."""

@@ -31,7 +31,7 @@ class VirtualKitti2(Choice):
         size="5 scenes in 10 variations at 1242 x 375",
         layout="Scene01/clone/frames/{rgb,depth,instanceSegmentation,forwardFlow,backwardFlow,forwardSceneFlow}/Camera_0/, "
         "Scene01/clone/{intrinsic,extrinsic}.txt",
-        brings="metric depth, cameras, flow, scene flow, instances, dynamic masks",
+        brings="metric depth, cameras, flow, scene flow, instances, motion masks",
     )
     fps: Annotated[float, Option(gt=0)] = 10.0
     """Frame rate of the images."""

@@ -75,7 +75,7 @@ class Rooms(Choice):
         where="generated on the fly; nothing to download",
         size="unlimited: rooms:1000 generates rooms 0 to 999, rooms:1000-1999 the next thousand",
         layout="rooms:COUNT or rooms:FIRST-LAST",
-        brings="captions, metric depth, cameras, flow, exact scene flow, instances, dynamic masks",
+        brings="captions, metric depth, cameras, flow, exact scene flow, instances, motion masks",
     )
     height: Annotated[int, Option(ge=16)] = 64
     """Frame height in pixels."""

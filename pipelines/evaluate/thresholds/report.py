@@ -124,7 +124,7 @@ def _auc(of_right: np.ndarray, of_wrong: np.ndarray) -> float | None:
 def _count_labels(judged: JudgedTable, reference: Reference, recipe: CurateRecipe) -> Iterator[Sequence[str]]:
     assert reference.rule is not None
     clips = [reference.rule.labels(errors) for errors in reference.errors]
-    for label, trusted in zip(LABELS, judged.trusted().T):
+    for label, trusted in zip(LABELS, judged.is_usable().T):
         if any(measured := [label in clip for clip in clips]):
             right = np.array([clip[label] for clip in clips if label in clip])
             trusted = trusted[measured]

@@ -25,6 +25,6 @@ def tighten(checks: C, times: float) -> C:
 
 def _tighten_score(thresholds: Thresholds, times: float) -> Thresholds:
     tightened = {}
-    for effect, side, value in thresholds.bounds():
+    for effect, side, value in thresholds.active():
         tightened[f"{effect}_{side}"] = value / times if side == "above" else 1 - (1 - value) / times
     return thresholds.changed(**tightened)

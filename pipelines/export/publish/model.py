@@ -119,7 +119,7 @@ def _card(
 # {(repository or folder).rpartition("/")[2]}
 
 From one image and a prompt, this model generates a video of {recipe.clip_sizes[-1].frames} frames with depth, pointmaps, cameras,
-scene flow and a dynamic mask. It was trained with worldreel from `{base}`, for {done.step:,} steps;
+scene flow and a motion mask. It was trained with worldreel from `{base}`, for {done.step:,} steps;
 `recipe.yaml` holds every option.
 
 ## Use it

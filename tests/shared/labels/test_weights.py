@@ -32,10 +32,12 @@ def test_confidence_lowers_the_weight_of_depth(confidence, expected):
     assert (Weights(clip).depth() == expected).all()
 
 
-@pytest.mark.parametrize(("untrusted", "across"), [({"scene_flow"}, 1), ({"scene_flow", ACROSS}, 0), ({"depth"}, 0)])
-def test_a_verdict_on_scene_flow_leaves_the_static_zeros(untrusted, across):
+@pytest.mark.parametrize(
+    ("unusable_labels", "across"), [({"scene_flow"}, 1), ({"scene_flow", ACROSS}, 0), ({"depth"}, 0)]
+)
+def test_a_verdict_on_scene_flow_leaves_the_static_zeros(unusable_labels, across):
     clip = scene.tiny("many_moving")
-    weights = Weights(clip, WindowExclusions(labels=frozenset(untrusted))).scene_flow()
+    weights = Weights(clip, WindowExclusions(labels=frozenset(unusable_labels))).scene_flow()
     dynamic = clip.motion.dynamic[:-1]
     valid = clip.motion.scene_flow_valid
     assert np.array_equal(weights.along, valid & ~dynamic)

@@ -19,7 +19,7 @@ from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.errors import InputError
 from worldreel.shared.labels.pixel_filter import PixelFilter
 from worldreel.shared.shards.index import WORDS
-from worldreel.shared.shards.selection import LABELS, SELECTION, TRUST
+from worldreel.shared.shards.selection import LABELS, SELECTION, USABILITY
 from worldreel.train import loop
 from worldreel.train.config import (
     Autoencoder,
@@ -75,7 +75,7 @@ def _write(root: Path, clip: AnnotatedClip, *rows: dict, pixels: PixelFilter | N
     (row,) = shards.read_index(root / "shards").to_pylist()
     kept = {name: row.get(name) for name in SELECTION.names}
     kept |= {"keep": True, "weight": 1.0, "split": "train", "shard": f"shards/{row['shard']}"}
-    optional = [field for field in (*WORDS, *TRUST) if any(field.name in columns for columns in rows)]
+    optional = [field for field in (*WORDS, *USABILITY) if any(field.name in columns for columns in rows)]
     schema = pa.schema([*SELECTION, *optional], pixels and pixels.metadata())
     pq.write_table(pa.Table.from_pylist([kept | columns for columns in rows], schema), root / "selection.parquet")
     return str(root)

@@ -73,7 +73,7 @@ def test_windows_seek_the_geometry_even_if_no_frame_has_all_labels(tmp_path):
     stream = Stream(out, sizes=[SIZE.changed(frames=49), SIZE.changed(frames=25)], partial_clips=True)
     draws = [stream[position] for position in range(30)]
     assert {draw.start for draw in draws} == {16, 20, 24}
-    assert {draw.untrusted for draw in draws} == {frozenset({"scene_flow"})}
+    assert {draw.unusable_labels for draw in draws} == {frozenset({"scene_flow"})}
 
 
 @pytest.mark.parametrize("micro_batch", [1, 5])

@@ -44,12 +44,12 @@ def test_a_pixel_filter_changes_weights_and_nothing_else(option, seed):
 
 
 @pytest.mark.parametrize("seed", range(3))
-@pytest.mark.parametrize("untrusted", [(), ("dynamic",), ("cameras",)])
-def test_only_sky_or_distance_gives_the_far_value(seed, untrusted):
+@pytest.mark.parametrize("unusable_labels", [(), ("dynamic",), ("cameras",)])
+def test_only_sky_or_distance_gives_the_far_value(seed, unusable_labels):
     made = unreliable.make(seed)
     z = np.where(made.clip.overlay, 0, made.clip.depth.z)
     is_distant = z >= np.quantile(z[z > 0], 0.979)
-    is_far = video_of(unreliable.batch(made.clip, WindowExclusions(labels=frozenset(untrusted))))[..., 0] == 1
+    is_far = video_of(unreliable.batch(made.clip, WindowExclusions(labels=frozenset(unusable_labels))))[..., 0] == 1
     assert is_far[made.sky].all()
     assert not is_far[~made.sky & ~is_distant].any()
 

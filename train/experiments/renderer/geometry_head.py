@@ -1,4 +1,4 @@
-"""Predicts the depth and the dynamic mask of the first frame, the trajectories of its objects, and the cameras.
+"""Predicts the depth and the motion mask of the first frame, the trajectories of its objects, and the cameras.
 
 The temporal DPT reads only latents, so its edges are as coarse as their cells. The geometry head also sees the first frame.
 """

@@ -65,7 +65,7 @@ def write(clip: AnnotatedClip, path: AnyPath) -> None:
 
 
 def draw_labels(clip: AnnotatedClip) -> list[UInt8[np.ndarray, "T H W 3"]]:
-    """Videos of RGB, depth, flow, points, length of scene flow, and the dynamic mask. Labels of frame pairs repeat the last one."""
+    """Videos of RGB, depth, flow, points, length of scene flow, and the motion mask. Labels of frame pairs repeat the last one."""
     assert clip.depth is not None  # a generated clip has every label
     assert clip.motion is not None
     speed = np.linalg.norm(clip.motion.scene_flow, axis=-1).astype(np.float32)

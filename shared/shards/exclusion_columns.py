@@ -30,7 +30,7 @@ OF_REGIONS = pa.schema(
 )
 NAMES = (*OF_LABELS.names, *OF_REGIONS.names)
 SUMMARY = "trusted"
-"""The only column that `untrusted` and `map_untrusted` need."""
+"""The only column that `unusable_labels` and `map_unusable_labels` need."""
 _EVERY_INSTANCE = -1
 
 
@@ -52,7 +52,7 @@ def encode_regions(exclusions: Collection[Exclusion]) -> dict[str, Any]:
 
 def decode(row: Row) -> list[Exclusion]:
     """The exclusions of a row. A label that the clip lacks is excluded in all frames."""
-    usable = {label: (row.get("trusted_frames") or {}).get(label) for label in untrusted(row)}
+    usable = {label: (row.get("trusted_frames") or {}).get(label) for label in unusable_labels(row)}
     if "scene_flow" in usable:
         usable[ACROSS] = row.get("across_frames") or usable["scene_flow"]
     exclusions = [UNSURE_DEPTH] if row.get("doubted_depth") else []
@@ -64,20 +64,20 @@ def decode(row: Row) -> list[Exclusion]:
     return exclusions
 
 
-def untrusted(row: Row) -> frozenset[str]:
+def unusable_labels(row: Row) -> frozenset[str]:
     """Those of `LABELS` that a clip lacks, or that are excluded in some frame."""
     return frozenset() if row.get("trusted") is None else frozenset(LABELS).difference(row["trusted"])
 
 
-def map_untrusted(batch: pa.RecordBatch, function: Callable[[frozenset[str]], Any]) -> np.ndarray:
-    """A function of each row's `untrusted`. It is called once for each distinct value, of which there are few."""
+def map_unusable_labels(batch: pa.RecordBatch, function: Callable[[frozenset[str]], Any]) -> np.ndarray:
+    """A function of each row's `unusable_labels`. It is called once for each distinct value, of which there are few."""
     import pyarrow.compute as pc
 
     if "trusted" not in batch.schema.names or not len(batch):
         return np.full(len(batch), function(frozenset()))
     joined = pc.binary_join(batch["trusted"].cast(pa.list_(pa.string())), ",")  # pyright: ignore
     distinct = joined.fill_null(",".join(LABELS)).dictionary_encode()
-    values = [function(untrusted({"trusted": names.split(",")})) for names in distinct.dictionary.to_pylist()]
+    values = [function(unusable_labels({"trusted": names.split(",")})) for names in distinct.dictionary.to_pylist()]
     return np.array(values)[distinct.indices.to_numpy()]
 
 
@@ -97,7 +97,7 @@ def fingerprints(batch: pa.RecordBatch) -> pa.Array:
     partial = np.flatnonzero(~batch["keep"].to_numpy(zero_copy_only=False))
     stored = batch.select([name for name in OF_LABELS.names if name in batch.schema.names])
     for number, row in zip(partial, stored.take(partial).to_pylist()):
-        labels = sorted(untrusted(row))
+        labels = sorted(unusable_labels(row))
         frames = row.get("trusted_frames") or {}
         in_part = {label: frames[label] for label in labels if frames.get(label)}
         across = row.get("across_frames") != frames.get("scene_flow") and row.get("across_frames")
