@@ -39,7 +39,8 @@ class ExportFolder:
                 advice = "Use the same options again, or choose another folder with --to."
                 raise InputError(f"{target.folder}: holds an export with other options ({before[:200]}). {advice}")
         elif target.results.get(SETTINGS, Result()).fingerprint not in ("", config.digest(settings)):
-            if any(target.is_whole(target.results[key]) for key in self.list_keys()):
+            has_clips = any(target.is_whole(target.results[key]) for key in self.list_keys())
+            if has_clips:
                 raise InputError(f"{target.folder}: holds an export with other options. Choose another folder.")
         target.check_names([SPLITS])
         upgrade.adopt_exported(target, _LISTS, format_.lists, marker=SETTINGS)

@@ -52,7 +52,7 @@ def test_weights_balance_several_facets_at_once(out: str) -> None:
 def test_caps_drop_clips_with_a_reason(out: str) -> None:
     assert totals(kept(out, "balance.max_clips.object_motion=6"), 1) == {"dog": 6, "None": 5}
     said = worldreel("curate", out, "--fresh", "--set=balance.max_clips.source=2", "--dry-run")
-    assert "10 not kept: There are enough clips of its kind" in said
+    assert "10 not kept: Its group already has the maximum number of clips" in said
 
 
 def test_a_cap_keeps_clips_without_flags_in_any_order(tmp_path: Path) -> None:

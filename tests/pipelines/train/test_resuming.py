@@ -139,7 +139,7 @@ def test_a_clip_survives_the_loss_of_its_camera_file(model, tmp_path):
     worldreel(*command)
     before = _clips()
     path.unlink()
-    assert "names no existing file" in refusal(*command)
+    assert "whose files cannot be found now" in refusal(*command)
     assert _clips() == before
 
 
