@@ -112,7 +112,7 @@ def test_weights_commands_know_captioners_and_embedders(tmp_path: Path, monkeypa
     assert "lacks the weights of siglip" in refusal("tools", "weights", "check", *options)
     assert f"put the files of me/siglip at {tmp_path}/me/siglip" in refusal("tools", "weights", "fetch", *options)
     save_embedder(folder := tmp_path / "me" / "siglip")
-    assert f"here  {folder}" in worldreel("tools", "weights", "check", *options)
+    assert f"Path      {folder}" in worldreel("tools", "weights", "check", *options)
     assert Encoder(Embedding(model="me/siglip")).of_text("a dog").size
     (folder / "model.safetensors").rename(folder / "a.safetensors")
     (folder / "model.safetensors.index.json").write_text(
