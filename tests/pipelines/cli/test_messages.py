@@ -12,9 +12,9 @@ def without_gpu(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "-1")
 
 
-def test_a_note_is_a_plain_sentence_on_standard_error(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_warning_is_a_labeled_sentence_on_standard_error(capsys: pytest.CaptureFixture[str]) -> None:
     recipes.without_gpu("open")
-    assert capsys.readouterr() == ("", "This machine has no GPU: the networks run on its CPU, slowly.\n")
+    assert capsys.readouterr() == ("", "warning: This machine has no GPU: the networks run on its CPU, slowly.\n")
 
 
 def test_a_caller_can_silence_notes(caplog: pytest.LogCaptureFixture, capsys: pytest.CaptureFixture[str]) -> None:

@@ -161,7 +161,7 @@ def test_an_edit_is_reported_and_never_undone(
     assert ("dropped its pixel filter" in caplog.text) == (program == "pandas")
     with pytest.raises(InputError, match="would overwrite the edit"):
         curate(out)
-    with pytest.raises(InputError, match="copy it"):
+    with pytest.raises(InputError, match="Copy it"):
         curate(out, f"keep_list={file}")
     curate(out, f"keep_list={shutil.copy(file, tmp_path)}")
     assert used(out) == ({"a", "c"} if program == "pandas" else {"a"})  # the row of c was not touched

@@ -86,7 +86,7 @@ def test_the_same_bytes_are_not_labeled_again(source: Path, out: Path, capsys: C
     living.put(source, a=0, copy=1)
     resume_without_labels(source, out)
     assert living.clips(out) == before
-    assert f"the folder has the same bytes from another file ({source}/copy.mp4)" in capsys.readouterr().err
+    assert f"{source}/copy.mp4). The dataset already has an identical file" in capsys.readouterr().err
 
     (source / "b.mp4").unlink()
     resume_without_labels(source, out)
@@ -127,7 +127,7 @@ def test_export_finds_a_moved_video(source: Path, out: Path, tmp_path: Path, cap
     assert "no such file" in export()
     assert "4 already there" in export()
     elsewhere.rename(source)
-    assert "4 clips exported" in export()
+    assert "Exported 4 clips" in export()
     resume_without_labels(source.rename(elsewhere), out)
     assert "no such file" not in export()
     records = [json.loads(path.read_text())["sequences"][0] for path in (tmp_path / "x" / "exported").iterdir()]
