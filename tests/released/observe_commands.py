@@ -33,6 +33,11 @@ def digest(data: bytes) -> str:
     return hashlib.sha256(data).hexdigest()[:8]
 
 
+def without_notes(entry: dict[str, Any]) -> dict[str, Any]:
+    """The `notes` of an export are messages for people, whose wording may change."""
+    return {name: value for name, value in entry.items() if name != "notes"}
+
+
 def describe_files(folder: str) -> dict[str, Any]:
     """The content of each visible file in a folder, by path. Clip IDs and hashes in the paths become `ID`."""
     found = {}
@@ -43,7 +48,7 @@ def describe_files(folder: str) -> dict[str, Any]:
         if path.suffix == ".npz":
             found[name] = {key: digest(array.tobytes()) for key, array in np.load(path).items()}
         elif path.suffix == ".json":
-            found[name] = json.loads(path.read_text())
+            found[name] = json.loads(path.read_text(), object_hook=without_notes)
         else:
             found[name] = "present" if path.suffix in PROSE else digest(path.read_bytes())
     return found
