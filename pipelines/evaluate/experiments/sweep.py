@@ -255,7 +255,7 @@ def _weights(rows: pa.Table, recipe: TrainRecipe) -> np.ndarray:
 
 
 def _shares(rows: pa.Table, recipe: TrainRecipe) -> dict[str, float]:
-    """The share of each dataset among the samples that are sampled from these rows."""
+    """The share of each dataset among the training samples from these rows."""
     weights = _weights(rows, recipe)
     shares = defaultdict[str, float](float)
     for dataset, share in zip(rows["dataset"].to_pylist(), (weights / weights.sum()).tolist()):

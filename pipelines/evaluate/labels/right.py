@@ -78,7 +78,7 @@ class Usable(Config):
 
 
 EXACT = Usable().rule
-"""The rule for exact ground truth, as of synthetic clips and synthetic datasets."""
+"""The rule for exact ground truth, such as that of synthetic datasets."""
 
 REAL = Rule(
     (

@@ -64,7 +64,7 @@ class Score:
     still_camera_deg: float
     """The rotation error of a camera that does not rotate, which is the mean of the training data."""
     obeys: float
-    """1 if a prompt with the opposite camera motion gives a video closer to the room real that way; nan for a static camera."""
+    """1 if a prompt with the opposite camera motion gives a video closer to the true one of that motion; NaN for a fixed camera."""
     object_obeys: float = float("nan")
     """1 if an object reverses its direction when the caption says so: its flow is nearer to that of the room where it does."""
     others_px: float = float("nan")
@@ -190,7 +190,11 @@ def _score_rooms(
         scores.append(replace(score(generated, true, opposite), **of_object))
         if len(shown) < NUM_SHOWN:
             shown.append((generated, true))
-    return {f.name: float(np.nanmean([getattr(one, f.name) for one in scores])) for f in fields(Score)}, shown
+    return {f.name: _mean_of_known([getattr(one, f.name) for one in scores]) for f in fields(Score)}, shown
+
+
+def _mean_of_known(values: list[float]) -> float:
+    return float("nan") if np.isnan(values).all() else float(np.nanmean(values))
 
 
 def score_other_motion(run: str | None, count: int) -> dict[str, float]:

@@ -1,4 +1,4 @@
-"""Two versions of the real benchmark's results are compared in pairs, and recordings are the unit of chance."""
+"""Two versions of the label benchmark's results are compared in pairs, and recordings are the unit of chance."""
 
 from collections.abc import Sequence
 from pathlib import Path
