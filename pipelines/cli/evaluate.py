@@ -218,7 +218,7 @@ def evaluate_rooms(
     folder: Annotated[str, typer.Argument(help="The folder to write scores.json, clips.png and clips.webp to.")],
     run: Annotated[
         str | None,
-        typer.Option(metavar="FOLDER", help="A run folder trained on synthetic rooms. Default: the shipped model."),
+        typer.Option(metavar="FOLDER", help="A run folder trained on synthetic rooms. Default: the included model."),
     ] = None,
     count: Annotated[int, typer.Option(min=1, help="Number of held-out rooms to generate.")] = 50,
     render: Annotated[

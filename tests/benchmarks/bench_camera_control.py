@@ -205,7 +205,7 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("data", type=Path, help="a folder of sequences with true poses and intrinsics")
     parser.add_argument("--only", default="", help="patterns of the static sequences to use; default: all sequences")
-    parser.add_argument("--run", help="the run folder of a model with a camera condition; default: the shipped model")
+    parser.add_argument("--run", help="the run folder of a model with a camera condition; default: the included model")
     parser.add_argument("--max-turn", type=float, default=20.0, help="the largest rotation in a window, in degrees")
     parser.add_argument("--max-move", type=float, default=0.2, help="the largest translation over the scene's distance")
     parser.add_argument("--no-zoedepth", action="store_true", help="leave out the baseline that downloads 1.4 GB")

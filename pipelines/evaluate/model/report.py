@@ -89,7 +89,10 @@ def _print_counts(results: Results) -> None:
     for name, result in results.items():
         clips = [clip["measures"] for clip in result["clips"].values()]
         counts = count_measured(clips) | {"PSNR": sum("PSNR" in clip for clip in clips)}
-        rows.append((name, *(f"{kind} {count} of {len(clips)}" for kind, count in counts.items())))
+        cells = {kind: f"{kind} {count} of {len(clips)}" for kind, count in counts.items()}
+        if name.startswith(baselines.TRUE):  # a true clip has no PSNR against itself
+            cells["PSNR"] = ""
+        rows.append((name, *cells.values()))
     messages.result("Clips that could be measured:", *messages.table(rows))
 
 

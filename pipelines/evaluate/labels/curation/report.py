@@ -21,7 +21,7 @@ _PANELS_ACROSS = 3
 
 def format_table(gains: Gains) -> list[str]:
     """Returns the lines of the table, with a heading and an explanation."""
-    rows = [("label (error)", "clips", "all labels", "curated", "change", "weight that remains")]
+    rows: list[tuple[str, ...]] = [("label (error)", "clips", "all labels", "curated", "change", "weight that remains")]
     for name, gain in gains.items():
         label = LABELS[name]
         errors = tables.cells(gain, ("all", "curated"))
