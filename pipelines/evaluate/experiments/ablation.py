@@ -94,7 +94,8 @@ def ablate(
             if target.is_up_to_date(keys[run], judged_by):
                 tasks[run] = partial(json.loads, (place / RESULT).read_text())
         if not target.is_up_to_date(_BASELINES_KEY, of_baselines := digest([judged_by, data, clips])):
-            measured = ablation_baselines.measure(batches, Judge(annotators, options))
+            fps = recipe.model.fps or stream(splits=recipe.splits).fps
+            measured = ablation_baselines.measure(batches, Judge(annotators, options), fps)
             target.put(_BASELINES_KEY, of_baselines, {}, {"rows": measured})
         references = target.results[_BASELINES_KEY].facts["rows"]
         constant = metrics.average([arms.measure_baseline(batch) for batch in batches])

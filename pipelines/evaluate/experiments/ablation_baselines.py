@@ -8,7 +8,7 @@ import numpy as np
 
 from ....shared.clip import AnnotatedClip, Cameras, Depth
 from ....shared.geometry import metrics, poses
-from ....train.data.sample import FPS, Batch
+from ....train.data.sample import Batch
 from ..model import baselines
 from ..model.judge import Judge
 from ..model.measures import frechet
@@ -17,13 +17,14 @@ from ..model.report import count_measured
 _SOURCE = "held-out labels"
 
 
-def measure(batches: Sequence[Batch], judge: Judge) -> list[dict[str, Any]]:
-    """Returns a row of the ablation's results for each baseline. Each batch holds one clip."""
+def measure(batches: Sequence[Batch], judge: Judge, fps: float) -> list[dict[str, Any]]:
+    """Returns a row of the ablation's results for each baseline. Each batch holds one clip, played at `fps`."""
     of_repeated = []
     of_true = []
     repeated_features = judge.new_features()
     true_features = judge.new_features()
-    for true in map(_as_clip, batches):
+    for batch in batches:
+        true = _as_clip(batch, fps)
         image = true.rgb[0]
         repeated = baselines.repeat_frame(true, image)
         of_repeated.append(judge.measure_still(repeated, image)["measures"] | baselines.measure_psnr(repeated, true))
@@ -41,10 +42,10 @@ def measure(batches: Sequence[Batch], judge: Judge) -> list[dict[str, Any]]:
     ]
 
 
-def _as_clip(batch: Batch) -> AnnotatedClip:
+def _as_clip(batch: Batch, fps: float) -> AnnotatedClip:
     """Returns the clip that a perfect model would generate for this sample: its frames, depth and cameras."""
     rgb = batch.rgb[0].numpy()
-    clip = AnnotatedClip(id=batch.ids[0], rgb=rgb, fps=FPS, source=_SOURCE, frames=np.arange(len(rgb)))
+    clip = AnnotatedClip(id=batch.ids[0], rgb=rgb, fps=fps, source=_SOURCE, frames=np.arange(len(rgb)))
     if not (batch.has_depth and batch.has_cameras):
         return clip
     steps = poses.inverse(batch.next_from_cam[0].double().numpy())

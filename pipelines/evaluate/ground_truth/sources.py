@@ -6,6 +6,7 @@ by number.
 """
 
 import re
+import zipfile
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from pathlib import Path, PurePosixPath
@@ -36,7 +37,7 @@ def find_files_or_run(uri: str) -> Readers:
 
     Raises InputError if there is none of these.
     """
-    packed = (path for path in files.list_files(uri, (".npz",)) if not _is_beside_video(path))
+    packed = (path for path in files.list_files(uri, (".npz",)) if _is_packed(path))
     readers = _by_name((path, partial(npz.read_packed, path)) for path in packed)
     if not readers and any(files.list_files(uri, (".tar", ".parquet"))):
         readers = _by_name((row["source"], partial(_read_clip, uri, row)) for row in annotated_rows(uri))
@@ -97,9 +98,10 @@ def annotated_rows(run: str) -> Iterator[dict[str, Any]]:
                 yield row
 
 
-def _is_beside_video(uri: str) -> bool:
-    """Whether an .npz file lies in the folder of a real sequence, which holds `video.mp4` and `truth.npz`."""
-    return all(Path(uri).with_name(name).exists() for name in ("video.mp4", "truth.npz"))
+def _is_packed(uri: str) -> bool:
+    """Whether to read an .npz file as packed ground truth. In the folder of a real sequence, its arrays decide."""
+    is_in_sequence = all(Path(uri).with_name(name).exists() for name in ("video.mp4", "truth.npz"))
+    return not is_in_sequence or (zipfile.is_zipfile(uri) and zipfile.Path(uri, "depth_delta.npy").exists())
 
 
 def _by_name(found: Iterable[tuple[str, Callable[[], GroundTruth]]]) -> Readers:

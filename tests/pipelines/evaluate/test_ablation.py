@@ -98,7 +98,8 @@ def test_all_arms_one_table_nothing_twice(root, tmp_path, draw_plot, capsys):
 
 def test_the_true_clip_of_a_sample_has_its_cameras_and_depth():
     true = scene.tiny("orbit")
-    clip = ablation_baselines._as_clip(examples.batch("orbit"))
+    clip = ablation_baselines._as_clip(examples.batch("orbit"), fps=24.0)
+    assert clip.fps == 24
     assert clip.cameras.world_from_cam == pytest.approx(true.cameras.world_from_cam, abs=1e-5)
     assert (clip.depth.z == true.depth.z).all()
 

@@ -233,3 +233,10 @@ def test_a_ground_truth_file_agrees_with_itself(tmp_path: Path) -> None:
         still = (z > 0) & ~found.dynamic[a]
         error = np.hypot(fx * x / depth + cx - u - flow[..., 0], fy * y / depth + cy - v - flow[..., 1])
         assert np.percentile(error[still], 99) < 0.02
+
+
+def test_a_packed_file_may_be_called_truth_beside_its_video(tmp_path: Path) -> None:
+    clip = replace(scene.tiny("orbit"), source="video.mp4")
+    path = npz(tmp_path, clip).rename(tmp_path / "truth.npz")
+    (tmp_path / "video.mp4").touch()
+    assert evaluate_labels(write_run(tmp_path / "out", clip), str(path))[1]["total"]["dynamic.iou"] == 1
