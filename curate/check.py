@@ -69,6 +69,7 @@ class Thresholds(Config):
     fail_above: float | None = None
     """A clip fails the check if its score is above this value."""
 
+    fits_one_line: ClassVar[bool] = True
     follower: ClassVar[str] = ""
     """The name of the threshold that rises with `flag_above`. In an earlier release, `flag_above` had that
     threshold's effect."""

@@ -30,6 +30,8 @@ class Config(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid")
     old_options: ClassVar[OldOptions] = {}
     """The options of earlier releases that `load` replaces. Only whole recipes set this."""
+    fits_one_line: ClassVar[bool] = False
+    """Whether `worldreel config` prints this group on one line, without a comment for each of its options."""
     always_shown: ClassVar[tuple[str, ...]] = ()
     """The options that are printed even if they are None, because leaving them out would mean something else."""
 

@@ -94,8 +94,10 @@ def _help_lines(
 
 
 def _is_group(value: Any) -> bool:
-    """Whether a value takes several lines. Models without docstrings or groups, such as sizes, are written on one line."""
-    return isinstance(value, Config) and any(
+    """Whether a value takes several lines. Groups without any docstring or subgroup are written on one line."""
+    if not isinstance(value, Config) or value.fits_one_line:
+        return False
+    return any(
         name in meanings(type(value)) or isinstance(getattr(value, name), Config) for name in type(value).model_fields
     )
 
