@@ -45,6 +45,7 @@ def test_commands_and_options_exist(page: Path) -> None:
         if make := RECIPES.get(command.name):
             recipe = given["recipe"] or "default"
             recipe = "embedded" if recipe == "auto" else recipe
+            recipe = "tiny" if recipe == "finetune" else recipe  # it has the same options, and needs no trained model
             source = [given["source"]] if command.name == "annotate" else []
             if not recipe.endswith(".yaml"):
                 make(recipe, given["set_"], *source)

@@ -72,7 +72,7 @@ def test_weights_that_are_not_offered_are_left_out(hub, status, tmp_path):
 
 def test_a_missing_revision_stops_the_command(hub, network, tmp_path):
     hub.lacks_revisions = True
-    with pytest.raises(InputError, match=f"at {network.revision}: the hub has no such revision"):
+    with pytest.raises(InputError, match=f"at {network.revision}: the Hugging Face Hub has no such revision"):
         recipes.choose_and_fetch(str(tmp_path / "out"))
 
 

@@ -132,7 +132,7 @@ def test_export_publish_and_the_list_of_clips_agree_with_the_reader(out: str, tm
     assert "Left out 1 clip: not kept" in exported
     (sequence,) = json.loads((tmp_path / "npz/exported/middle.json").read_text())["sequences"]
     assert "clip middle was cut to frames 11 to 27 of the source" in sequence["notes"][0]
-    assert "1 left out" in command("publish", out, tmp_path / "set", "--kept", "--codec", "plain")
+    assert "Left out 1 clip" in command("publish", out, tmp_path / "set", "--kept", "--codec", "plain")
     published = {clip.id: clip for clip in worldreel.read_clips(tmp_path / "set")}
     listed = {json.loads(line)["clip_id"] for line in command("clips", out, "--kept", "--json").splitlines()}
     assert listed == published.keys() == {path.stem for path in (tmp_path / "npz").glob("*.npz")} == clips.keys()

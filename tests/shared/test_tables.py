@@ -91,7 +91,7 @@ def test_a_table_is_the_same_however_it_was_saved(table: str, tmp_path: Path) ->
         (b"", "is empty, expected the columns"),
         (
             "name,caption\na.mp4,Человек идёт\n".encode("cp1251"),
-            "line 2: the text is not UTF-8, .* Windows-1252 either; save the file as",
+            "line 2: the text is not UTF-8, and does not look like Windows-1252 either; save the file as",
         ),
         ("name,caption\na.mp4,Ksi\xb9\xbfka\n".encode("latin-1"), "line 2: the text is not UTF-8"),
         ("name,caption\na.mp4,人走路\n".encode("gbk"), "line 2: the text is not UTF-8"),
@@ -100,11 +100,14 @@ def test_a_table_is_the_same_however_it_was_saved(table: str, tmp_path: Path) ->
         ("name,caption\na.mp4,Der Bär läuft \xc3".encode()[:-1], "line 2: the text is not UTF-8"),
         (b"name,caption\na.mp4,\0\0\0\n", "line 2: holds a zero byte"),
         (b"PK\x03\x04rest of a workbook", "save the sheet as CSV"),
-        (b"name,caption\na.mp4," + b"word " * 28_000 + b"\n", "holds a longer text than 100,000 characters"),
+        (
+            b"name,caption\na.mp4," + b"word " * 28_000 + b"\n",
+            "holds a longer text than the limit of 100,000 characters",
+        ),
         (b"name,caption\na.mp4," + b"word " * 24_000 + b"\n", "caption holds a text of 119,999 characters"),
         (b"name,caption\na.mp4," + b"word " * 280_000 + b"\n", "line 2: is longer than 1,000,000 characters"),
         (b'{"name": "a.mp4"}\n{"name": \n', "line 2: not JSON"),
-        (b'{"name": "a.mp4"}\n' + b"[" * 100_000 + b"\n", "line 2: nested too deeply"),
+        (b'{"name": "a.mp4"}\n' + b"[" * 100_000 + b"\n", "line 2: the JSON is nested too deeply"),
         (b'{"name": "a.mp4"}\n7\n', "line 2: holds 7, expected a JSON object"),
     ],
 )

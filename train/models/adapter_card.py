@@ -36,7 +36,7 @@ for name, weight in load_file("adapters/{widened}").items():
 transformer.register_to_config(in_channels={config.in_channels}, out_channels={config.out_channels})
 
 pipeline = diffusers.DiffusionPipeline.from_pretrained(".", transformer=transformer, trust_remote_code=True)
-pipeline.transformer = transformer  # for Wan, diffusers ignores the argument above and loads the merged transformer
+pipeline.transformer = transformer  # some pipelines ignore the argument above and load the merged transformer
 pipeline.load_lora_weights("adapters", weight_name="pytorch_lora_weights.safetensors")
 ```
 """

@@ -200,4 +200,4 @@ def test_shards_are_the_same_with_and_without_sharing(tmp_path: Path, monkeypatc
     first, _ = (event for event in events if "wall" in event)
     assert first["network_wall"].keys() == {"cameras", "dynamic"}
     assert first["cpu"]["dynamic"] > first["network_cpu"]["dynamic"] > 0
-    assert "in the shared networks, which are busy" in worldreel("status", tmp_path / "shared")
+    assert "of that, and are busy" in worldreel("status", tmp_path / "shared")

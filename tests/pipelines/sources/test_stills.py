@@ -35,7 +35,10 @@ def listed(root: Path, texts: dict[str, str]) -> dict[str, str]:
     [
         ({"videos.txt": "walk.mp4", "prompts.txt": "A walk"}, "not named in videos.txt"),
         ({f"videos/{number}.mp4": "" for number in NUMBERS}, "stills, each named like a video"),
-        ({"metadata.csv": "file_name,text\nimages/0.png,A cat\n"}, "metadata has a separate row"),
+        (
+            {"metadata.csv": "file_name,text\nimages/0.png,A cat\n"},
+            "still images, because the folder's metadata has a separate row",
+        ),
     ],
 )
 def test_stills_are_left_out_with_their_reason(texts: dict[str, str], reason: str, root: Path, caplog) -> None:

@@ -225,7 +225,7 @@ def test_bytes_that_are_no_member_are_refused_in_a_sentence() -> None:
         (data[:-3], "truncated"),
         (b"", "not a .wrz array"),
         (b"\x89PNG\r\n\x1a\n", "not a .wrz array"),
-        (data.replace(b'"wrz":1', b'"wrz":2'), "version 2, this worldreel reads up to 1"),
+        (data.replace(b'"wrz":1', b'"wrz":2'), "version 2, but this worldreel reads up to 1"),
         (data.replace(b"[2,5,6]", b"[2,5,7]"), "truncated"),
         (data.replace(b"[2,5,6]", b"[2,5,-6]"), "shape"),
         (codecs.encode_mask(np.ones((2, 5, 6), bool)), "kind bits .*expected log"),

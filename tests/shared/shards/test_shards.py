@@ -250,7 +250,7 @@ def test_a_failing_write_leaves_nothing(make_clip: MakeClip, tmp_path: Path) -> 
     with pytest.raises(RuntimeError):
         shards.write_shard(tmp_path, "s-000000", items())
     assert list(tmp_path.iterdir()) == []
-    with pytest.raises(InputError, match="clip id 'a1b2c3d4' is there twice"):
+    with pytest.raises(InputError, match="clip id 'a1b2c3d4' appears twice"):
         shards.write_shard(tmp_path, "s-000000", [good, good])
     with pytest.raises(InputError, match="unknown index columns colour"):
         shards.write_shard(tmp_path, "s-000000", [(good[0], good[1], {"colour": 1})])
@@ -280,7 +280,7 @@ def test_labels_belong_to_their_frames(make_clip: MakeClip) -> None:
     """The facts of a clip hold checksums of its frames and of every label."""
     mine = shards.encode(make_clip(), COMPACT)
     others = shards.encode(make_clip().with_(rgb=255 - make_clip().rgb), COMPACT)
-    with pytest.raises(InputError, match=r"a1b2c3d4: rgb\.mp4 is corrupt, or of another clip"):
+    with pytest.raises(InputError, match=r"a1b2c3d4: rgb\.mp4 is corrupt or belongs to another clip"):
         shards.decode("a1b2c3d4", mine | {"rgb.mp4": others["rgb.mp4"]})
 
 
@@ -318,8 +318,8 @@ def test_every_damaged_member_is_reported(make_clip: MakeClip, tmp_path: Path) -
             [{"name": "json", "offset": 512, "size": 2**45}],
             f"{2**45} bytes at the offset 512, but its tar has",
         ),
-        ("parts", [{"name": "json", "offset": 2**63 - 1, "size": 9}], "a part of 9 bytes at"),
-        ("parts", [{"name": "json", "offset": -1, "size": 9}], "a part of 9 bytes at -1"),
+        ("parts", [{"name": "json", "offset": 2**63 - 1, "size": 9}], "lists 9 bytes at the offset"),
+        ("parts", [{"name": "json", "offset": -1, "size": 9}], "lists 9 bytes at the offset -1"),
     ],
 )
 def test_a_forged_index_is_refused(make_clip: MakeClip, tmp_path: Path, column: str, value: Any, words: str) -> None:
@@ -342,7 +342,9 @@ def test_an_index_of_another_tar_is_noticed(make_clip: MakeClip, tmp_path: Path)
     shards.write_shard(tmp_path, "s-000000", [item(make_clip())])
     (row,) = shards.read_index(tmp_path).to_pylist()
     shards.write_shard(tmp_path, "s-000000", [item(make_clip("b1b2c3d4"))])
-    with pytest.raises(InputError, match=r"s-000000.tar: clip a1b2c3d4: its json is of clip b1b2c3d4"):
+    with pytest.raises(
+        InputError, match=r"s-000000.tar: clip a1b2c3d4: its json metadata belongs to the clip b1b2c3d4"
+    ):
         shards.read_clip(tmp_path, row)
 
 

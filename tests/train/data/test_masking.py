@@ -222,7 +222,7 @@ def test_partial_clips_are_sampled_by_their_weight_if_asked_for(rows_in_memory, 
     root = _write(tmp_path / "new", _clip(), {"trusted": LABELS[:3]}, _partial("depth"), _partial("video"), rejected)
     off, on = (Stream(root, partial_clips=option) for option in (False, True))
     assert [off[position].row for position in range(3)] == [0, 0, 0]
-    assert "1 clip that it did not keep: set partial_clips=true" in off.describe_partial()
+    assert "Training skips 1 partly usable clip" in off.describe_partial()
     assert sorted(on[position].row for position in range(3)) == [0, 0, 1]
     old = _write(tmp_path / "old", _clip(), {})
     assert Stream(old).hash == Stream(old, partial_clips=True).hash == off.hash != on.hash
@@ -278,7 +278,7 @@ def test_a_run_says_which_text_is_missing(tmp_path):
     loop.train(ranks.generator(1, batch=1, motion_words=0.5), root, str(tmp_path / "run"))
     events = (tmp_path / "run" / "events.jsonl").read_text()
     assert f"worldreel tools caption {root}" in events
-    assert "no clip of the selection has motion words" in events
+    assert "no selected clip has a description of its motion" in events
 
 
 @pytest.mark.parametrize("excluded", [(), ("scene_flow",)])

@@ -104,7 +104,7 @@ def test_the_paper_size_is_what_is_written():
 def test_sizes_that_do_not_fit_together_are_refused():
     with pytest.raises(ValueError, match="width must be divisible"):
         DecoderConfig(width=100)
-    with pytest.raises(ValueError, match="need 12 blocks"):
+    with pytest.raises(ValueError, match="includes block 11"):
         DecoderConfig(depth=6)
 
 

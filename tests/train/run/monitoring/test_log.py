@@ -44,7 +44,7 @@ def test_only_the_first_rank_writes(tmp_path):
     log = Log(tmp_path / "run", QUIET, first_step=0, last_step=3, writes=False)
     log.metrics(1, {"loss.total": 1.0})
     log.event("anything")
-    log.step(1, "text")
+    log.show_progress(1, "text")
     log.close()
     assert not (tmp_path / "run").exists()
 
