@@ -8,6 +8,11 @@ from ..shared.shards.selection import has_selection, iter_selection
 from .check import GEOMETRY, Check, Thresholds, error_above
 
 FORMER_CHECKS = {"picture": "image", "things": "instances"}
+FORMER_DEFAULTS = {
+    "fb_ok": Thresholds(fail_below=0.5, flag_below=0.7),
+    "motion_mask_stability": Thresholds(flag_below=0.6),
+}
+"""The default thresholds that earlier releases stored with a selection. They still apply, but no user chose them."""
 _FLAGS_OF_0AA322A = {
     ("degenerate", "is_focal_weak"): ("note_above",),
     ("coverage", "doubted_cover"): ("exclude_above",),

@@ -17,7 +17,7 @@ class FlowCycle(Check):
     doubts: ClassVar = FLOW
     notices: ClassVar = {"fb_ok": ("flow_noise",), "fb_ok_worst": ("flow_noise",)}
     is_confidence: ClassVar[bool] = True
-    fb_ok: Thresholds | None = Thresholds(fail_below=0.5, flag_below=0.7)
+    fb_ok: Thresholds | None = Thresholds(fail_below=0.5)
     """The fraction of pixels that return to within about one pixel of their start when they follow the forward flow
     and then the backward flow."""
     fb_ok_worst: Thresholds | None = Thresholds(fail_below=0.25)

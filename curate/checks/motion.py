@@ -52,7 +52,7 @@ class Mask(FormerMask):
     complaint: ClassVar[str] = "the motion masks are unreliable"
     doubts: ClassVar = MASKS
     is_confidence: ClassVar[bool] = True
-    motion_mask_stability: Thresholds | None = Thresholds(flag_below=0.6)
+    motion_mask_stability: Thresholds | None = Thresholds(flag_below=0.3)
     """The IoU between the masks of moving objects and the individual pixels at which motion was detected."""
     mask_error: Thresholds | None = Thresholds(fail_above=0.15)
     """How much the masks flicker: 1 minus the IoU of consecutive masks, after aligning them with optical flow.

@@ -12,6 +12,7 @@ from ..check import thresholds_of
 from ..checks import Checks
 from ..checks.image import is_listed_score
 from ..config import CurateRecipe
+from ..upgrade import FORMER_DEFAULTS
 from . import rules
 from .rules import JudgedTable
 
@@ -38,7 +39,8 @@ def count(judged: JudgedTable, recipe: CurateRecipe) -> Counter[str]:
     for checks, rows in rules.checks_of_rows(judged.table, recipe):
         for name, check in checks:
             for score, thresholds in thresholds_of(check).items():
-                if thresholds.active() and thresholds != thresholds_of(defaults[name]).get(score):
+                is_default = thresholds in (thresholds_of(defaults[name]).get(score), FORMER_DEFAULTS.get(score))
+                if thresholds.active() and not is_default:
                     lacks = annotated & np.isnan(rules.column(judged.table, score))
                     counts[f"{name}.{score}"] += int(lacks[rows].sum())
     return +counts

@@ -27,7 +27,7 @@ def test_each_clip_has_its_reason(tmp_path: Path) -> None:
         tmp_path,
         [
             row("good", score_rigid_flow_px=0.3),
-            row("flagged", score_fb_ok=0.65),
+            row("flagged", score_depth_cover=0.4),
             row("wrong", score_rigid_flow_px=9.0, score_fb_ok=0.1),
             row("screened", status="screened", reason="luminance 1 below 4"),
             {"clip_id": "failed", "status": "failed", "reason": "it is no video"},
@@ -43,7 +43,7 @@ def test_each_clip_has_its_reason(tmp_path: Path) -> None:
     ]
     assert (clips["wrong"]["outcome"], clips["wrong"]["weight"]) == ("fail", 0.0)
     assert (clips["flagged"]["outcome"], clips["flagged"]["weight"]) == ("flag", 0.5)
-    assert clips["flagged"]["reasons"] == ["flow_cycle: fb_ok is 0.65, below 0.7"]
+    assert clips["flagged"]["reasons"] == ["coverage: depth_cover is 0.4, below 0.5"]
     assert (clips["good"]["outcome"], clips["good"]["weight"], clips["good"]["reasons"]) == ("pass", 1.0, [])
     assert clips["screened"]["reasons"] == ["screened: luminance 1 below 4"]
     assert clips["failed"]["reasons"] == ["failed: it is no video"]
@@ -72,7 +72,7 @@ def test_rows_that_know_nothing_but_their_failure(tmp_path: Path) -> None:
 
 
 def test_keep_pass_drops_what_is_flagged(tmp_path: Path) -> None:
-    out = write(tmp_path, [row("good"), row("flagged", score_fb_ok=0.65)])
+    out = write(tmp_path, [row("good"), row("flagged", score_depth_cover=0.4)])
     select.curate(out, curate_recipe(ALL, ["keep=pass"]))
     assert [name for name, r in selected(out).items() if r["keep"]] == ["good"]
 
@@ -118,7 +118,7 @@ def test_licences(tmp_path: Path) -> None:
 
 def test_mixture_sets_how_often(tmp_path: Path) -> None:
     real = [row(f"r{i}", dataset="video") for i in range(6)]
-    made = [row(f"m{i}", dataset="kubric", score_fb_ok=0.65 if i == 0 else 1.0) for i in range(3)]
+    made = [row(f"m{i}", dataset="kubric", score_depth_cover=0.4 if i == 0 else 1.0) for i in range(3)]
     out = write(tmp_path, real + made + [row("other", dataset="else")])
     select.curate(out, curate_recipe(ALL, ["mixture={video: 1, kubric: 1}"]))
     clips = selected(out)
@@ -159,8 +159,8 @@ def test_half_real_half_synthetic_at_8_fps(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("better", "worse"),
     [
-        ({"caption": "a street", "height": 60, "score_fb_ok": 0.6}, {"caption": ""}),
-        ({"height": 60, "width": 80}, {"score_fb_ok": 0.6}),
+        ({"caption": "a street", "height": 60, "score_depth_cover": 0.4}, {"caption": ""}),
+        ({"height": 60, "width": 80}, {"score_depth_cover": 0.4}),
         ({"height": 480, "width": 640}, {"height": 240, "width": 320}),
     ],
 )
@@ -219,7 +219,10 @@ def test_a_selection_without_training_clips_is_reported(split: str, tmp_path: Pa
 
 
 def test_many_small_indexes_are_as_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    rows = [row(f"c{n}", score_rigid_flow_px=n / 10, **({"score_fb_ok": 0.6} if n % 7 == 0 else {})) for n in range(40)]
+    rows = [
+        row(f"c{n}", score_rigid_flow_px=n / 10, **({"score_depth_cover": 0.4} if n % 7 == 0 else {}))
+        for n in range(40)
+    ]
     one = select.curate(write(tmp_path / "one", rows), ALL)
     monkeypatch.setattr(select, "BATCH", 9)
     many = select.curate(write(tmp_path / "many", *(rows[n : n + 3] for n in range(0, 40, 3))), ALL)
@@ -396,3 +399,11 @@ def test_gates_on_pixels_are_numbers_in_the_selection(tmp_path: Path) -> None:
     assert selection is not None
     assert PixelFilter.of(selection.schema.metadata) == PixelFilter(edge_px=6, uncertainty=1.5)
     assert selection.schema.remove_metadata().equals(SELECTION)
+
+
+def test_former_default_flags_still_apply_where_they_are_stored_and_raise_no_warning(tmp_path: Path) -> None:
+    out = write(tmp_path, [row("a", score_fb_ok=0.6), row("b", score_motion_mask_stability=0.4)])
+    former = ["checks.flow_cycle.fb_ok.flag_below=0.7", "checks.mask.motion_mask_stability.flag_below=0.6"]
+    for options, weight in ((former, 0.5), ([], 1.0)):
+        assert not select.curate(out, curate_recipe(ALL, options)).not_judged_by
+        assert [clip["weight"] for clip in selected(out).values()] == [weight, weight]

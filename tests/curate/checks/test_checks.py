@@ -369,7 +369,7 @@ def test_judge_takes_the_worst_and_tells_why() -> None:
 
 def test_an_unreliable_mask_is_flagged_and_one_of_an_earlier_run_is_not_judged() -> None:
     name = "motion_mask_stability"
-    assert [judge(scores).get("mask", ("pass",))[0] for scores in ({name: 0.4}, {name: 0.8}, {})] == [
+    assert [judge(scores).get("mask", ("pass",))[0] for scores in ({name: 0.2}, {name: 0.4}, {})] == [
         "flag",
         "pass",
         "pass",
