@@ -48,3 +48,22 @@ Exports say where their scale comes from.:
 A split screen is skipped even if one of its panes has cuts.:
   commands:
   - cuts.split_screen was ["HASH", "HASH"], is []
+
+New selections do not flag a low `fb_ok`, and flag only a lower `motion_mask_stability`.:
+  curate:
+  - recipe.checks.flow_cycle.fb_ok.flag_below was 0.7, is null
+  - recipe.checks.mask.motion_mask_stability.flag_below was 0.6, is 0.3
+  verdicts:
+  - fb_ok_0_515.weight was 0.5, is 1.0
+  - motion_mask_stability_0_44.weight was 0.5, is 1.0
+  - fb_ok_0_515.keep was false, is true
+  - fb_ok_0_515.weight was 0.0, is 1.0
+  - fb_ok_0_515.partial_weight was 0.5, is 0.0
+  - fb_ok_0_515.trusted was ["video"], is ["video", "flow", "cameras", "depth", "dynamic", "scene_flow"]
+  - motion_mask_stability_0_44.keep was false, is true
+  - motion_mask_stability_0_44.weight was 0.0, is 1.0
+  - motion_mask_stability_0_44.partial_weight was 0.5, is 0.0
+  - motion_mask_stability_0_44.trusted was ["video", "flow", "cameras", "depth"], is ["video", "flow", "cameras", "depth", "dynamic", "scene_flow"]
+  - fb_ok_0_365.weight was 0.5, is 1.0
+  - fb_ok_0_515.weight was 0.25, is 1.0
+  - motion_mask_stability_0_44.weight was 0.25, is 1.0

@@ -186,7 +186,7 @@ def test_constant_images_give_finite_flow_and_bad_ones_are_refused(net):
     gray[0, 0, 0, 0] = torch.nan
     with pytest.raises(InputError, match="values that are not finite"):
         net(gray, gray)
-    with pytest.raises(InputError, match=r"given 120×160 pixels .* at least 121 a side"):
+    with pytest.raises(InputError, match=r"given 120×160 pixels .* at least 121 per side"):
         net(torch.zeros(1, 3, 120, 160), torch.zeros(1, 3, 120, 160))
 
 

@@ -59,7 +59,7 @@ def test_a_small_wrong_instance_costs_only_its_own_scene_flow(tmp_path: Path) ->
     truth = truth.with_(motion=replace(truth.motion, classes=("", "person")))
     row = curated(tmp_path, receding(truth, 2))
     assert (row["keep"], row["doubted_instances"]) == (True, [2])
-    assert "scene flow of person 2 only across the viewing ray" in explain(str(tmp_path), truth.id, ALL)
+    assert "scene flow of person 2 without its motion in depth" in explain(str(tmp_path), truth.id, ALL)
 
     expected = truth.motion.instances != 2
     (clip,) = worldreel.read_clips(tmp_path, kept=True)

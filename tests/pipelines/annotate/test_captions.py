@@ -64,7 +64,7 @@ def test_caption_counts_failures_and_resumes(out: Path, server: ChatServer, monk
     assert [name for name, terms in column(out, "annotator_licences").items() if not terms] == ["red"]
     shards.verify(out / "shards", "a")
     assert not any(b"sesame" in path.read_bytes() for path in out.rglob("*") if path.is_file())
-    assert "3 captions added" in worldreel(*command, "--inline", "--redo")
+    assert "Added 3 captions" in worldreel(*command, "--inline", "--redo")
 
 
 def test_a_corrected_list_wins_over_a_model_unless_it_has_no_caption(out: Path, server: ChatServer) -> None:
@@ -126,7 +126,7 @@ def test_embed_then_search(out: Path, tmp_path: Path) -> None:
     assert "worldreel tools embed" in refusal("clips", out, "--search", "a dog")
     assert "worldreel tools embed" in refusal("clips", out, "--like", "red")
     save_embedder(model := tmp_path / "siglip")
-    assert "4 embeddings added" in worldreel("embed", out, "--inline", f"--set=embedding.model={model}")
+    assert "Added 4 embeddings" in worldreel("embed", out, "--inline", f"--set=embedding.model={model}")
     assert "cannot be mixed" in refusal("embed", out, "--set=embedding.model=other")
     alike = [line.split()[0] for line in worldreel("clips", out, "--like", "red").splitlines()]
     assert (alike[0], len(alike)) == ("pink", 3)

@@ -64,7 +64,7 @@ def test_every_column_of_the_papers_tables(network, tmp_path, capsys):
     assert "| method | log_rmse | delta_1.25 | ate | rte | rre_deg | length | rotation_deg |" in printed
     assert f"FVD and FID against 2 real clips, all in {made}" in notes
     assert "`worldreel tools weights fetch --recipe evaluate` downloads:\n  m.s.: AMT-S" in notes
-    assert "judged with flow_ba cameras, multiview depth and dis flow" in notes
+    assert "with flow_ba cameras, multiview depth and dis flow" in notes
     assert total["repeated_frame.FVD"] > total["FVD"]
     assert total["true_clips.log_rmse"] == pytest.approx(total["log_rmse"], rel=0.2)
     assert "geometry 2 of 2" in printed
