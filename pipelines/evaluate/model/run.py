@@ -98,7 +98,7 @@ class _Evaluation:
 
     def measure_folder(self, folder: str, readers: Sequence[inputs.Reader]) -> tuple[Result, dict[str, Result]]:
         """Returns the result of the folder, and the result of each baseline by its name."""
-        names = [inputs.name_of(read(())) for read in readers] if self._real else []
+        names = [inputs.name_of(read(("depth",))) for read in readers] if self._real else []
         which, real = inputs.list_real(self._real, set(names)) if self._real else ("", [])
         true_clips = _match_by_name(names, real)
         of_model = {}

@@ -158,3 +158,17 @@ def test_the_benchmark_gives_each_threshold_the_error_that_it_removes(tmp_path, 
     bench_curation.main(_curated(tmp_path, *clips))
     row = "| held_out.depth_error.fail_above | depth | 1 | 50.0% | 0.300 | 0.020 | 1 | 50.0% | 0.010 | 0.040 |"
     assert row in capsys.readouterr().out
+
+
+def test_balanced_weights_are_relative_to_the_largest(tmp_path):
+    clips = _clip("a"), *(replace(_clip(name), source="b.mp4") for name in "bc")
+    verdicts = Verdicts(_curated(tmp_path, *clips, options=["balance.by=[source]"])[0])
+    assert [verdicts[name].sampling_weight for name in "abc"] == pytest.approx([1, 0.5, 0.5])
+
+
+def test_true_rotations_have_no_error_and_missed_objects_count():
+    true = scene.tiny("orbit")
+    assert measure_errors(true, GroundTruth.from_clip(true))["rotation"].errors.max() < 0.05
+    everything_moves = replace(GroundTruth.from_clip(true), dynamic={0: np.ones(true.shape[1:], bool)})
+    errors = measure_errors(true, everything_moves)["masks"].errors
+    assert errors.mean() == pytest.approx(1 - true.motion.dynamic[0].mean())

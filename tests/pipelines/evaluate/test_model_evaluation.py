@@ -219,3 +219,15 @@ def test_a_video_of_two_sizes_is_refused_by_its_name(tmp_path):
         InputError, match=rf"^{path}: holds 8 frames of 64 x 48 and 128 x 96, expected at least 2 frames"
     ):
         run.evaluate_model([str(tmp_path)], JUDGE)
+
+
+def test_labeled_clips_of_videos_find_their_true_clips_by_id(tmp_path, monkeypatch):
+    clip = replace(scene.tiny("orbit"), id="a", source="walk.mp4")
+    shards.write_shard(str(tmp_path), "a", [("a", shards.encode(clip, shards.Store()), shards.index_row(clip))])
+    monkeypatch.setattr(Judge, "measure", lambda *_: {"measures": {}, "refused": {}, "fps": clip.fps})
+    assert "PSNR" in run.evaluate_model([str(tmp_path)], JUDGE, real=str(tmp_path))[str(tmp_path)]["total"]
+
+
+def test_only_a_higher_fvd_loses_to_the_repeated_frame():
+    assert baselines.find_defeats({"FVD": 2.0}, {"FVD": 1.0})
+    assert not baselines.find_defeats({"FVD": 1.0}, {"FVD": 2.0})
