@@ -91,7 +91,8 @@ def command_lines(group: Any, above: str = "") -> Iterator[str]:
                     parameter.name == "camera"
                 ):  # without a run folder, the shipped model generates, which follows cameras
                     others = words[1:]
-                yield shlex.join([*name.split(), *others, parameter.opts[0], ADDRESS])
+                address = f"{ADDRESS}.png" if parameter.name == "plot" else ADDRESS
+                yield shlex.join([*name.split(), *others, parameter.opts[0], address])
                 continue
             for position in positions if parameter.nargs == -1 else [number]:
                 yield shlex.join([*name.split(), *words[:position], ADDRESS, *words[position + 1 :]])

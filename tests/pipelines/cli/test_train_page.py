@@ -38,6 +38,8 @@ def test_every_command_runs(trained: Path, tmp_path: Path, monkeypatch: pytest.M
     for command, shown, _ in manual.find_examples(PAGE):
         if "weights fetch" in command:  # it downloads 21 GB; `export/test_hub` runs it on less
             continue
+        if "--back-to" in command:  # a run of one step has no earlier checkpoint; `test_histories` goes back
+            continue
         for text, substitute in SUBSTITUTES.items():
             command = command.replace(text, substitute)
         words = shlex.split(command)[1:]
