@@ -240,7 +240,13 @@ def _open(out: str | Path) -> Iterator["ParquetFile"]:
     from pyarrow import parquet
 
     with files.open_input(selection_uri(out)) as file:
-        yield parquet.ParquetFile(file)
+        try:
+            selection = parquet.ParquetFile(file)
+        except pa.ArrowInvalid as error:
+            raise InputError(
+                f"{selection_uri(out)}: is damaged ({error}). Restore it, or delete it and run `worldreel curate` again."
+            ) from None
+        yield selection
 
 
 def read_selection(out: str | Path, columns: list[str] | None = None) -> pa.Table | None:

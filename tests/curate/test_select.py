@@ -407,3 +407,9 @@ def test_former_default_flags_still_apply_where_they_are_stored_and_raise_no_war
     for options, weight in ((former, 0.5), ([], 1.0)):
         assert not select.curate(out, curate_recipe(ALL, options)).not_judged_by
         assert [clip["weight"] for clip in selected(out).values()] == [weight, weight]
+
+
+def test_a_truncated_selection_is_reported_with_a_remedy(tmp_path: Path) -> None:
+    (tmp_path / "selection.parquet").write_bytes(b"PAR1 and nothing more")
+    with pytest.raises(InputError, match=r"selection\.parquet: is damaged .* delete it"):
+        read_selection(tmp_path)
