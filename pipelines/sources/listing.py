@@ -225,7 +225,7 @@ def check(listing: Listing, *, writes_captions: bool) -> None:
     which = "" if is_list or num_videos < NUM_CHECKED_VIDEOS else "the first "
     videos = f"{which}{number(num_videos, 'video')}"
     if num_captions:
-        log.info(terminal.plain(f"{source}: {number(num_captions, 'caption')} for {videos}"))
+        log.info(terminal.plain(f"{source}: found {number(num_captions, 'caption')} for {videos}"))
     elif writes_captions:
         log.info(terminal.plain(f"{source}: the recipe writes the captions of {videos}"))
     else:

@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -62,7 +63,7 @@ def test_a_kill_at_any_point_leaves_usable_clips_and_changes_no_byte(videos: Pat
         if not kills:
             break
         usable.add(len(living.clips(out)) if (out / "shards").exists() else 0)
-        assert str(run_annotate(videos, out, RECIPE)) == str(calm)
+        assert run_annotate(videos, out, RECIPE) == replace(calm, out=str(out))
         assert living.stored_bytes(out) == living.stored_bytes(tmp_path / "calm"), changes
     assert len(usable) > 3
 

@@ -53,7 +53,7 @@ def test_a_corrected_list_corrects_the_index_and_leaves_the_labels(
     assert shards.read_index(str(out))["score.clip_score"].to_pylist().count(0.25) == 2
     said = capsys.readouterr().err
     assert "updated the captions, licences, datasets, splits or scores of 2 videos" in said
-    assert f"{listed}: 1 caption for 2 videos" in said
+    assert f"{listed}: found 1 caption for 2 videos" in said
     assert {path.name: path.read_bytes() for path in (out / "shards").glob("*.tar")} == tars
     assert sorted(clip.caption for clip in shards.read_clips(str(out))) == ["", "", "A man walks", "A man walks"]
 
