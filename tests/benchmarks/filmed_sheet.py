@@ -29,7 +29,7 @@ def draw_row(clip: AnnotatedClip, truth: GroundTruth | None, title: str, color: 
     true_masks = truth.for_clip(clip).dynamic if truth else {}
     group_px = 3 * PANEL[0] + GAP_PX
     image = Image.new("RGB", (len(times) * group_px - GAP_PX, TITLE_PX + PANEL[1]))
-    ImageDraw.SampledWindow(image).text((2, 5), title, color, font_size=15)
+    ImageDraw.Draw(image).text((2, 5), title, color, font_size=15)
     for group, t in enumerate(times):
         if t in true_masks:
             boundary, _ = cv2.findContours(true_masks[t].astype(np.uint8), cv2.RETR_LIST, cv2.CHAIN_APPROX_NONE)
