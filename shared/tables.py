@@ -401,7 +401,7 @@ def _check_cells(where: str, cells: dict[str, Any]) -> dict[str, Any]:
     for name, value in cells.items():
         if isinstance(value, str) and len(value) > MAX_CELL:
             found = f"a text of {len(value):,} characters"
-            raise InputError(f"{where}: column {name} holds {found}, expected {MAX_CELL:,} at most")
+            raise InputError(f"{where}: column {name} holds {found}, expected {MAX_CELL:,} characters at most")
     return cells
 
 

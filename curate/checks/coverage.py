@@ -29,8 +29,8 @@ class Coverage(Check):
     """The fraction of the static scene, without the sky, that has valid depth. It is not measured for ground-truth
     depth, which may be sparse."""
     doubted_cover: RegionThresholds | None = RegionThresholds(exclude_above=0.05)
-    """The fraction of the image that is static and has a depth confidence below 0.25. Windows and possible sky are
-    typical causes."""
+    """The fraction of the image that is static and has a depth confidence below 0.25. Typical causes are windows,
+    and regions that might be sky."""
     is_without_parallax: Thresholds | None = Thresholds(fail_above=0)
     """1 if no depth could be triangulated, because the camera is fixed or only rotates. Such a clip needs a depth
     network."""

@@ -148,7 +148,10 @@ class Items:
         if not sizes:
             raise InputError(f"{self._out}: has no clip that fits the arguments of this ClipDataset ({why})")
         if names:
-            warnings.warn(f"{self._out}: some clips are left out, such as {', '.join(names)} ({why})", stacklevel=4)
+            warnings.warn(
+                f"{self._out}: some clips are left out of this dataset, such as {', '.join(names)} ({why})",
+                stacklevel=4,
+            )
         return longest, sizes
 
     def _kept_rows(self, groups: Sequence[int] | None = None) -> Iterator[pa.RecordBatch]:

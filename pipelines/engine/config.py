@@ -32,8 +32,8 @@ class Fleet(Config):
     """The number of extra processes that only cut videos and write shards. They are started only if the recipe uses
     GPUs. With null, each free core gets one such process, up to four per GPU."""
     cpus: Annotated[float, Field(gt=0)] | None = None
-    """The number of CPU cores that each worker reserves. With null, it is the largest `cpus` value of the recipe's
-    stages."""
+    """The number of CPU cores that each worker reserves. With null, a worker reserves as many cores as the most
+    demanding labeling method asks for, in options such as `depth.cpus`."""
     recycle_after: Annotated[int, Field(ge=1)] = 500
     """A worker process is restarted after this many tasks, to free memory that libraries have leaked."""
 

@@ -50,7 +50,7 @@ def join(earlier: AnnotatedClip, later: AnnotatedClip) -> Join:
         if clip.cameras is None or clip.depth is None:
             raise InputError(f"clip {clip.id} has no {'cameras' if clip.cameras is None else 'depth'}")
         if flags := UNRELIABLE.intersection(clip.cameras.flags):
-            raise InputError(f"the cameras of clip {clip.id} are flagged as {', '.join(sorted(flags))}")
+            raise InputError(f"the cameras of clip {clip.id} are unreliable: {', '.join(sorted(flags))}")
     assert earlier.cameras and earlier.depth and later.cameras and later.depth  # noqa: PT018
     if earlier.shape[1:] != later.shape[1:]:
         raise InputError("the two clips' frames differ in size")

@@ -181,7 +181,7 @@ class _HeartbeatLock:
         if time.monotonic() - self._last_heartbeat > LATE_SECONDS:
             if not files.exists(self._uri):
                 raise InputError(
-                    f"{self._folder}: this command has lost the folder's lock and stops, because another has taken over"
+                    f"{self._folder}: this command has lost the folder's lock and stops, because another command has taken over"
                 )
             self._send_heartbeat()
 

@@ -110,7 +110,7 @@ def test_in_a_bucket_a_writer_that_was_taken_over_from_stops(bucket: str, monkey
         held.check()
         for uri in lock._list_locks(f"{bucket}/out"):
             files.remove(uri)
-        with pytest.raises(InputError, match="another has taken over"):
+        with pytest.raises(InputError, match="another command has taken over"):
             held.check()
 
 

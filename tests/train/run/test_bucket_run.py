@@ -213,7 +213,7 @@ def test_a_trainer_that_has_lost_the_lock_commits_nothing(small, run, before_ste
     monkeypatch.setattr(lock, "LATE_SECONDS", 0.0)
     monkeypatch.setattr(lock, "HEARTBEAT_SECONDS", 1e6)
     before_step[0] = lambda *_: files.remove(next((run / ".worldreel/training").glob("lock.*")))
-    with pytest.raises(InputError, match="another has taken over"):
+    with pytest.raises(InputError, match="another command has taken over"):
         train(recipe(2), small, run)
     assert saved_steps(run) == []
 
