@@ -60,7 +60,7 @@ def _other_focal_length(clip: AnnotatedClip) -> AnnotatedClip:
         (_other_focal_length, "focal lengths are 120 and 180 px"),
         (lambda clip: replace(clip, depth=None), "clip clip2 has no depth"),
         (lambda clip: replace(clip, depth=replace(clip.depth, valid=clip.depth.z < 0)), "0.0% of the pixels"),
-        (lambda clip: replace(clip, cameras=replace(clip.cameras, degenerate="poor_fit")), "flagged as poor_fit"),
+        (lambda clip: replace(clip, cameras=replace(clip.cameras, degenerate="poor_fit")), "unreliable: poor_fit"),
     ],
 )
 def test_an_uncertain_join_is_refused_by_name(clips: list[AnnotatedClip], change, reason: str) -> None:
