@@ -13,6 +13,8 @@ def tighten(checks: C, times: float) -> C:
 
     Upper thresholds are errors and are divided by `times`. Lower ones are shares of right pixels: their distance to 1 is divided.
     """
+    if times == 1:  # in floating point, 1 - (1 - x) is not always x
+        return checks
     changes = {}
     for name, check in checks:
         if isinstance(check, Check) and check.is_confidence:
