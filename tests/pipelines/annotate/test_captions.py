@@ -107,7 +107,8 @@ def test_weights_commands_know_captioners_and_embedders(tmp_path: Path, monkeypa
     monkeypatch.setenv("WORLDREEL_WEIGHTS", str(tmp_path))
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "-1")
     listed = worldreel("tools", "weights", "list", "--recipe=open")
-    assert [listed.count(f"{name} (") for name in ("2.2B-Instruct", "256M-Video-Instruct", "MoGe-2 L")] == [1, 1, 1]
+    headings = "\n".join(line for line in listed.splitlines() if not line.startswith(" "))
+    assert [headings.count(f"{name} (") for name in ("2.2B-Instruct", "256M-Video-Instruct", "MoGe-2 L")] == [1, 1, 1]
     options = ("--recipe=embedded", "--set=embedding={kind: transformers, model: me/siglip}")
     assert "lacks the weights of siglip" in refusal("tools", "weights", "check", *options)
     assert f"put the files of me/siglip at {tmp_path}/me/siglip" in refusal("tools", "weights", "fetch", *options)

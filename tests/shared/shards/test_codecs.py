@@ -228,7 +228,7 @@ def test_bytes_that_are_no_member_are_refused_in_a_sentence() -> None:
         (data.replace(b'"wrz":1', b'"wrz":2'), "version 2, but this worldreel reads up to 1"),
         (data.replace(b"[2,5,6]", b"[2,5,7]"), "truncated"),
         (data.replace(b"[2,5,6]", b"[2,5,-6]"), "shape"),
-        (codecs.encode_mask(np.ones((2, 5, 6), bool)), "kind bits .*expected log"),
+        (codecs.encode_mask(np.ones((2, 5, 6), bool)), "encoding bits .*expected the encoding log"),
     ):
         with pytest.raises(InputError, match=why):
             codecs.decode_depth(bad)

@@ -63,7 +63,7 @@ def test_a_run_is_lengthened_from_an_empty_disk(small, run, calm):
     files.write_whole(run / "model/pipeline.py", b"edited")
     files.write_whole(run / "checkpoints/00000001/.notes", b"mine")
     lose_the_disk()
-    assert train(recipe(2), small, run).message.endswith(f"the model is {run}/model")
+    assert train(recipe(2), small, run).message.endswith(f"The model is in {run}/model.")
     assert weights(run) == weights(calm)
     assert losses(run) == losses(calm)
     assert saved_steps(run) == [2]
