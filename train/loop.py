@@ -58,7 +58,8 @@ def train_phases(trainer: Trainer) -> Outcome:
 
 def train_phase(trainer: Trainer, phase: ScheduledPhase) -> None:
     """Takes optimizer steps until the phase ends, or until the run is asked to stop."""
-    state, callbacks = trainer.state, trainer.callbacks
+    state = trainer.state
+    callbacks = trainer.callbacks
     optimizer = trainer.prepare_phase(phase)  # unfreezes the networks that this phase trains
     callbacks.on_phase_start(phase, optimizer)
 

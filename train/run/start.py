@@ -193,7 +193,8 @@ def _complete_record(record: Record, folder: paths.AnyPath, data: Data, world: p
 
 def _announce(state: RunState, data: Data, models: Models) -> None:
     """Writes the event `start`, describes the run, and warns about its data."""
-    step, request = state.step, state.request
+    step = state.step
+    request = state.request
     origin = f"resuming at step {step}" if step else models.describe_origin()
     state.log.event(
         "start",

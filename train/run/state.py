@@ -107,7 +107,8 @@ class RunState:
             export.set_aside_abandoned(self.folder, self.target)
         self.checkpoints.start_at(self.step, goes_back=goes_back)
         newest_step = max(history.list_steps(self.target, checkpoints.STATE), default=0)
-        metrics, copy = self.folder / "metrics.jsonl", self.folder / f"metrics-to-{newest_step}.jsonl"
+        metrics = self.folder / "metrics.jsonl"
+        copy = self.folder / f"metrics-to-{newest_step}.jsonl"
         if newest_step > self.step and metrics.exists() and not copy.exists():
             files.write_whole(copy, metrics.read_bytes())  # the log drops the metrics of a checkpoint that is missing
         if self.world.is_first:

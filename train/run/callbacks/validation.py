@@ -75,7 +75,8 @@ class Validation(Callback):
 
     def _read(self, stream: Stream, stage: Stage, num_samples: int) -> Iterator[tuple[Batch, Noise]]:
         """Yields this rank's share of a stream's first samples. Samples of weight 0 give all ranks equally many."""
-        world, data = self.state.world, self.data
+        world = self.state.world
+        data = self.data
         num_padded = -(-num_samples // world.data_size) * world.data_size
         stream = stream.with_labels(stage.needs(data.model))
         samples = Samples(

@@ -217,7 +217,8 @@ def check_gradients(schedule: Sequence[ScheduledPhase], data: Data, networks: Ne
 
 def check_checkpoint(networks: Networks, folder: AnyPath) -> None:
     """Saves a checkpoint in a temporary folder and restores it. Raises InputError if a weight has changed."""
-    world, trained = networks.world, networks.trained
+    world = networks.world
+    trained = networks.trained
     parameters = networks.parameters()
     originals = networks.copy_parameters()
     checkpoints = Checkpoints(folder, world)

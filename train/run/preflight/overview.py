@@ -71,7 +71,8 @@ def _inspect_clips(recipe: TrainRecipe, data: Data) -> Iterator[Finding]:
 
 
 def _inspect_prompts(recipe: TrainRecipe, data: Data, models: Models) -> Iterator[Finding]:
-    selection, folder = data.selection, data.folders[0]
+    selection = data.selection
+    folder = data.folders[0]
     if not recipe.unlabeled and not selection.has("caption", recipe.partial_clips):
         yield Finding(
             "no_captions",
