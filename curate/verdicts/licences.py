@@ -4,6 +4,7 @@ import re
 from collections.abc import Iterable
 from fnmatch import fnmatchcase
 
+from ...shared import tables
 from ..config import Licences
 
 COMMERCIAL = (
@@ -28,26 +29,40 @@ COMMERCIAL = (
 )
 """Globs for lower-case names. `own` is for the user's own footage."""
 _NON_COMMERCIAL = re.compile(r"\bnc\b|non[- ]?commercial")
-"""Finds a restriction behind a name that matches a glob, as in `CC-BY-4.0 AND CC-BY-NC-4.0`."""
+"""Finds a restriction behind a name that matches a glob, as in `BSD-3-Clause, non-commercial use only`."""
 
 
 def refusal(config: Licences, pixels: str | None, annotators: Iterable[str]) -> str:
     """The reason why a clip with these licences is not kept; empty if it is."""
-    name = (pixels or "").strip().lower()
-    if config.allowed is not None and not _matches(name, [glob.lower() for glob in config.allowed]):
+    if config.allowed is not None and not _is_allowed(pixels or "", config.allowed):
         return f"licences: {pixels or 'no licence'} of the pixels is not among those allowed"
     if not config.commercial_ok:
         return ""
-    if not _allows_commercial_use(name):
+    if not _allows_commercial_use(pixels or ""):
         return f"licences: {pixels or 'no licence'} of the pixels is not known to allow commercial use"
     for licence in annotators:
-        if not _allows_commercial_use(licence.strip().lower()):
+        if not _allows_commercial_use(licence):
             return f"licences: {licence} of an annotator is not known to allow commercial use"
     return ""
 
 
-def _allows_commercial_use(name: str) -> bool:
-    return _matches(name, COMMERCIAL) and not _NON_COMMERCIAL.search(name)
+def _is_allowed(licence: str, allowed: Iterable[str]) -> bool:
+    """Checks that the user's globs allow each of the licences in a text, or name their combination."""
+    globs = [glob.lower() for glob in allowed]
+    combinations = [glob for glob in globs if " and " in glob]
+    if _matches(licence.strip().lower(), combinations):
+        return True
+    return all(_matches(name, globs) for name in _split_licences(licence))
+
+
+def _allows_commercial_use(licence: str) -> bool:
+    return all(_matches(name, COMMERCIAL) and not _NON_COMMERCIAL.search(name) for name in _split_licences(licence))
+
+
+def _split_licences(licence: str) -> list[str]:
+    """Returns the lower-case names in a text such as `MIT AND CC0-1.0`. Older datasets store them as a Python list."""
+    names = tables.parse_list(licence) or licence.split(" AND ")
+    return [str(name).strip().lower() for name in names]
 
 
 def _matches(name: str, globs: Iterable[str]) -> bool:

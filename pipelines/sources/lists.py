@@ -142,15 +142,15 @@ def read(uri: str, is_recorded: IsRecorded = lambda key: False) -> Iterator[Entr
 def _entries(uri: str, row: tables.Row, is_recorded: IsRecorded) -> list[Entry]:
     """The video of a row, or its parts. A video that the dataset folder has as a whole is not labeled again in parts."""
     columns = _columns(tuple(row.cells))
-    if not (parts := row_parts.split(row, columns)):
+    if not row_parts.read_ranges(row, columns):
         return [_entry(uri, row)]
     whole = _entry(uri, row_parts.whole(row, columns))
     if not is_recorded(whole.key):
-        return [_entry(uri, part) for part in parts]
+        return [_entry(uri, part) for part in row_parts.split(row, columns)]
     _warn_once(
         uri,
         f"{row.where}: the row describes parts of a video that this dataset folder already has as a whole. Such videos "
-        "keep their clips, but do not get the captions of the parts. To label the parts, annotate into a new folder.",
+        "keep their clips, which all have the first caption. To label the parts, annotate into a new folder.",
     )
     return [whole]
 
@@ -160,7 +160,7 @@ def unused_columns(uri: str) -> list[str]:
     table = _open(uri)
     if _is_plain(uri) or (row := next(iter(table), None)) is None:
         return []
-    unread = ("",) if row_parts.split(row, _columns(tuple(row.cells))) else ("", "ranges")
+    unread = ("",) if row_parts.read_ranges(row, _columns(tuple(row.cells))) else ("", "ranges")
     return [name for name in table.columns if name and _meaning(name)[0] in unread]
 
 
@@ -298,7 +298,7 @@ def _text(uri: str, row: tables.Row, column: str | None) -> str:
     if items is not None and (items is value or all(isinstance(item, str | list | None) for item in items)):
         value = next(filter(tables.has_value, items), "")
         if len(items) > 1 and column and _meaning(column)[0] == "licence":  # each of them may restrict the use
-            value = value if items.count(value) == len(items) else str(items)
+            value = " AND ".join(dict.fromkeys(str(item) for item in items if tables.has_value(item)))
         elif len(items) > 1:
             _warn_once(
                 f"{uri} {column}",

@@ -14,7 +14,7 @@ _TIMES = ("ranges", "start", "end")
 
 def split(row: tables.Row, columns: Mapping[str, str]) -> list[tables.Row]:
     """One row for each part of the video; empty if the row lists no parts. `columns` has the column of each meaning."""
-    if not (ranges := _read_ranges(row, columns)):
+    if not (ranges := read_ranges(row, columns)):
         return []
     lists = _read_lists(row, columns)
     for column, values in lists.items():
@@ -23,7 +23,7 @@ def split(row: tables.Row, columns: Mapping[str, str]) -> list[tables.Row]:
                 f"{row.where}: the row has {len(ranges)} time ranges, but its column {column} has {len(values)} values. "
                 "Give one value for each time range, or write one row for each."
             )
-    shared = whole(row, columns).cells
+    shared = _shared_cells(row, columns)
     parts = []
     for index, (start, end) in enumerate(ranges):
         own = {column: values[index] for column, values in lists.items() if index < len(values)}
@@ -33,13 +33,25 @@ def split(row: tables.Row, columns: Mapping[str, str]) -> list[tables.Row]:
 
 
 def whole(row: tables.Row, columns: Mapping[str, str]) -> tables.Row:
-    """The row with only the values that hold for all parts of its video."""
+    """Returns the row for the whole video, with the first caption and the licences of all parts."""
+    cells = _shared_cells(row, columns)
+    for column, values in _read_lists(row, columns).items():
+        if column == columns.get("licence"):
+            cells[column] = values
+        elif column in (columns.get("uri"), columns.get("caption"), columns.get("dataset")):
+            cells[column] = next(filter(tables.has_value, values), "")
+    return replace(row, cells=cells)
+
+
+def _shared_cells(row: tables.Row, columns: Mapping[str, str]) -> dict[str, Any]:
+    """Returns the cells that hold for all parts of the video."""
     lists = _read_lists(row, columns)
     shared = {name: row.cells[name] for meaning, name in columns.items() if meaning not in _TIMES and name not in lists}
-    return replace(row, cells=shared | {name: values[0] for name, values in lists.items() if len(values) == 1})
+    return shared | {name: values[0] for name, values in lists.items() if len(values) == 1}
 
 
-def _read_ranges(row: tables.Row, columns: Mapping[str, str]) -> list[Any]:
+def read_ranges(row: tables.Row, columns: Mapping[str, str]) -> list[Any]:
+    """Returns the start and the end of each part that the row lists."""
     pairs, starts, ends = (tables.parse_list(row.cells[columns[name]]) if name in columns else None for name in _TIMES)
     if starts and ends and len(starts) == len(ends):
         return list(zip(starts, ends))

@@ -11,9 +11,21 @@ from worldreel.curate.verdicts import licences
         ("BSD-3-Clause, non-commercial use only", True),
         ("CC-BY-4.0 AND CC0-1.0", False),
         ("Pexels Licence", False),
+        ("Pexels terms and conditions", False),
+        ("MIT AND CC0-1.0", False),
+        ("CC-BY-4.0 AND proprietary", True),
+        (str(["CC-BY-4.0", "CC0-1.0"]), False),
+        (str(["CC-BY-4.0", "proprietary"]), True),
     ],
 )
 def test_a_permissive_licence_does_not_hide_a_non_commercial_one(name, is_refused):
     config = Licences(commercial_ok=True)
     assert bool(licences.refusal(config, name, [])) == is_refused
     assert bool(licences.refusal(config, "own", [name])) == is_refused
+
+
+@pytest.mark.parametrize(
+    ("allowed", "is_refused"), [(["cc*"], True), (["cc*", "MIT"], False), (["CC0-1.0 AND MIT"], False)]
+)
+def test_each_of_several_licences_must_be_allowed(allowed, is_refused):
+    assert bool(licences.refusal(Licences(allowed=allowed), "CC0-1.0 AND MIT", [])) == is_refused

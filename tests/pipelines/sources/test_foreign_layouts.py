@@ -71,7 +71,7 @@ def test_each_part_of_a_row_gets_its_own_caption(tmp_path: Path, name: str, time
 def test_only_text_becomes_a_caption(tmp_path: Path, name: str, cell: Any, text: str) -> None:
     (entry,) = sources.entries(write_list(tmp_path / name, caption=cell, licence=cell, timestamp="2024-05-01"))
     assert (entry.caption, entry.end) == (text, None)
-    assert entry.licence == ("['A dog.', 'A hound.']" if text == "A dog." else text)
+    assert entry.licence == ("A dog. AND A hound." if text == "A dog." else text)
 
 
 def test_a_binary_caption_is_decoded(tmp_path: Path) -> None:
@@ -82,11 +82,6 @@ def test_a_binary_caption_is_decoded(tmp_path: Path) -> None:
 def test_lists_of_different_lengths_in_one_row_are_refused(tmp_path: Path) -> None:
     with pytest.raises(InputError, match=r"line 2: .*2 time ranges, but .* caption has 3"):
         sources.entries(write_list(tmp_path / "list.csv", **PARTS | {"caption": ["a", "b", "c"]}))
-
-
-def test_a_video_that_was_labeled_whole_is_not_labeled_again_in_parts(tmp_path: Path) -> None:
-    listing = sources.Listing(write_list(tmp_path / "list.csv", **PARTS), recorded_keys=lambda: [f"{tmp_path}/a.mp4"])
-    assert [(entry.key, entry.caption) for entry in listing] == [(f"{tmp_path}/a.mp4", "")]
 
 
 def write_tar(path: Path, members: Any) -> str:
@@ -222,7 +217,7 @@ def test_two_cameras_with_their_own_clocks_are_not_mixed() -> None:
 
 def test_no_licence_of_a_list_is_lost(tmp_path: Path) -> None:
     (entry,) = sources.entries(write_list(tmp_path / "list.csv", licence=["CC-BY-4.0", "CC-BY-NC-4.0"]))
-    assert entry.licence == "['CC-BY-4.0', 'CC-BY-NC-4.0']"
+    assert entry.licence == "CC-BY-4.0 AND CC-BY-NC-4.0"
 
 
 def test_chapters_in_a_column_timestamps_are_not_read(tmp_path: Path) -> None:

@@ -1,0 +1,36 @@
+"""A dataset folder continues as it began, although its list is now read differently than when it was labeled."""
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.workers import quick
+from tests.support.workers.threads import run_annotate
+from worldreel.shared import shards
+
+TWO_RANGES = [[0, 0.7], [0.75, 1.5]]
+
+
+def annotate_row(folder: Path, **cells: Any) -> list[tuple[str, str, str]]:
+    """Annotates a list with one row, and returns the ID, the caption and the licence of each clip."""
+    quick.video(folder / "a.mp4", 0)
+    (folder / "list.jsonl").write_text(json.dumps({"video": "a.mp4", **cells}))
+    run_annotate(folder / "list.jsonl", folder / "out")
+    return sorted((clip.id, clip.caption, clip.licence) for clip in shards.read_clips(str(folder / "out")))
+
+
+@pytest.mark.parametrize("captions", [["one", "two"], ["one", "two", "three"]])
+def test_a_video_that_was_labeled_whole_keeps_its_clips_and_caption(tmp_path: Path, captions: list[str]) -> None:
+    clips_before = annotate_row(tmp_path, caption="one")
+
+    assert annotate_row(tmp_path, caption=captions, timestamps=TWO_RANGES) == clips_before
+
+
+def test_annotate_restores_a_lost_caption_and_a_garbled_licence(tmp_path: Path) -> None:
+    damaged_clips = annotate_row(tmp_path, licence="garbled")
+
+    clips = annotate_row(tmp_path, caption=["one", "two"], licence=["MIT", "CC0-1.0"], timestamps=TWO_RANGES)
+
+    assert clips == [(clip_id, "one", "MIT AND CC0-1.0") for clip_id, _, _ in damaged_clips]
