@@ -47,8 +47,8 @@ def upgrade_options(options: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def cut_options(options: Mapping[str, Any]) -> dict[str, bool | None]:
-    """Whether a dataset is cut at transitions and at edits. A release that lacked such an option did not detect them."""
-    return {name: options.get("cut", {}).get(name, False) for name in ("transitions", "edits")}
+    """Returns the stored options of `cut` that later releases added. Each is off in a folder that is older than it."""
+    return {name: options.get("cut", {}).get(name, False) for name in ("transitions", "edits", "upright")}
 
 
 def start_time(out: str) -> float:

@@ -59,6 +59,8 @@ class Facts:
     metric: bool = True
     is_scale_guessed: bool = False
     """True if the meters are a network's estimate, as in an export of estimated labels."""
+    is_turned: bool = False
+    """True if the frames were turned upright. Their clips then have other IDs than those of the stored pixels."""
     static: bool = False
     """True if nothing in the scene moves."""
     step: int = 1

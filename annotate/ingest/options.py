@@ -49,6 +49,9 @@ class Cut(Config):
     edits: bool | None = None
     """Whether to look for split screens, changes of frame rate and webcam insets that affect only a part of a video.
     With null, this is on for a new dataset folder, and an existing folder keeps its setting."""
+    upright: bool | None = None
+    """Whether to turn the photographs of a capture upright as their EXIF tags say, together with their depth and
+    cameras. With null, this is on for a new dataset folder, and an existing folder keeps its setting."""
     trim_frames: Annotated[int, Field(ge=0)] = 1
     """Number of frames to drop on each side of a cut. They are kept if the shot would otherwise be too short for a
     clip."""

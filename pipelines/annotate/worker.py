@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 import cv2
 
 from ...annotate.datasets.dataset import Dataset, Footage
+from ...annotate.datasets.readers.capture import open_for_cutting
 from ...annotate.ingest import cut as cutting
 from ...annotate.ingest import cut_list
 from ...annotate.ingest.given import KnownCamera
@@ -94,7 +95,7 @@ class SceneClips:
         self._dataset = dataset
         self._cut = recipe.cut
         self.truth = dataset.kind
-        self._open = functools.lru_cache(maxsize=2)(self._dataset.open)
+        self._open = functools.lru_cache(maxsize=2)(functools.partial(open_for_cutting, dataset, cut=recipe.cut))
 
     def cut(self, entry: Entry, to: str, is_wanted: IsWanted) -> str:
         """Writes the list of the scene's wanted clips. Raises InputError if the scene is excluded, or its labels fail a check."""

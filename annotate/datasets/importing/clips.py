@@ -48,6 +48,8 @@ def as_video(facts: Facts, wanted_fps: float, known_as: str = "") -> Video:
     fps = facts.fps or wanted_fps
     seconds = numbers / (fps * facts.step)
     identity = f"{known_as or facts.uri} {len(numbers)} {facts.height} {facts.width}"
+    if facts.is_turned:
+        identity += " turned"
     return Video(
         uri=facts.uri,
         fps=fps,

@@ -3,6 +3,7 @@
 import functools
 import hashlib
 import itertools
+import statistics
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
 from typing import Annotated, Any, ClassVar, Literal
@@ -15,14 +16,17 @@ from ....shared import files, tables, video
 from ....shared.errors import InputError
 from ....shared.source_map import Size, SourceMap
 from ....shared.video import frame_folder
+from ...ingest.options import Cut
 from .. import reading
-from ..dataset import About, Choice, Facts, Frame, Scene
+from ..dataset import About, Choice, Dataset, Facts, Frame, Scene
 from . import capture_colmap, capture_transforms
+from .capture_orientation import AS_STORED, Orientation, decode_stored_pixels, read_orientation
 from .capture_views import Camera, View
 
 _MILLIMETER = 0.001
 _SAME_ASPECT = 0.02
 _DEEPEST = 4
+_ORIENTATION_SAMPLES = 5
 
 
 class Capture(Choice):
@@ -53,7 +57,14 @@ class Capture(Choice):
         return _captures_below(root.rstrip("/"), _DEEPEST)
 
     def open(self, uri: str) -> Scene:
-        return _Scene(uri, self, _read_views(uri))
+        return _Scene(uri, self, _read_views(uri), upright=True)
+
+
+def open_for_cutting(dataset: Dataset, uri: str, cut: Cut) -> Scene:
+    """Opens a scene of any dataset. Unlike `dataset.open`, this obeys `cut.upright` if the scene is a capture."""
+    if isinstance(dataset, Capture) and cut.upright is False:
+        return _Scene(uri, dataset, _read_views(uri), upright=False)
+    return dataset.open(uri)
 
 
 def is_capture(folder: str) -> bool:
@@ -85,8 +96,9 @@ def _captures_below(folder: str, depth: int) -> Iterator[str]:
 
 
 class _Scene(Scene):
-    def __init__(self, uri: str, config: Capture, views: list[View]) -> None:
+    def __init__(self, uri: str, config: Capture, views: list[View], *, upright: bool) -> None:
         self._config = config
+        self._upright = upright
         exported = _read_export_record(uri)
         shots, num_frames = _number_views(uri, views)
         self._views = {number: view for shot in shots for number, view in shot.items()}
@@ -94,8 +106,9 @@ class _Scene(Scene):
         self._pinhole = functools.lru_cache(maxsize=4)(_Pinhole.of)
         text = f"{uri}.txt"
         self._caption = tables.read_text(text).strip() if files.exists(text) else exported.get("caption", "")
-        typical = sorted(self._views.values(), key=lambda view: view.camera.aspect)[len(self._views) // 2]
-        height, width = _read_rgb(typical.image).shape[:2]
+
+        typical_rgb, self._usual_orientation = self._read_image(self._choose_typical_view())
+        height, width = self._usual_orientation.turn_size((typical_rgb.shape[0], typical_rgb.shape[1]))
         steps = np.concatenate([np.diff(list(shot)) for shot in shots])
         self.facts = Facts(
             uri=uri,
@@ -106,28 +119,60 @@ class _Scene(Scene):
             shots=tuple(np.array(list(shot), np.int64) for shot in shots),
             metric=exported.get("metric", False) if config.metric is None else config.metric,
             is_scale_guessed=config.metric is None and exported.get("scale_source") in ("network", "checked"),
+            is_turned=self._usual_orientation != AS_STORED,
             step=int(np.quantile(steps, 0.5, method="lower")) if len(steps) else 1,
             unused=reading.describe_unused(range(num_frames), [np.array(list(self._views))]),
         )
 
     def frame(self, number: int) -> Frame:
         view = self._views[number]
-        rgb = _read_rgb(view.image)
+        rgb, orientation = self._read_image(view)
         size = rgb.shape[0], rgb.shape[1]
         _check_shape(view.image, size, view.camera)
+
+        # All frames show one world, so either all of them are mirrored or none is.
+        orientation = orientation.with_handedness_of(self._usual_orientation)
+        size_before_turning = orientation.turn_size((self.facts.height, self.facts.width))
         try:
-            pinhole = self._pinhole(view.camera, size, (self.facts.height, self.facts.width))
+            pinhole = self._pinhole(view.camera, size, size_before_turning)
         except InputError as error:
             raise InputError(f"{view.image}: {error}") from None
-        return Frame(
+
+        frame = Frame(
             rgb=pinhole.resample_rgb(rgb),
             z=pinhole.resample_depth(self._read_depth(view)) if self._has_depth else None,
             world_from_cam=view.world_from_cam,
             intrinsics=pinhole.intrinsics,
         )
+        return orientation.turn_frame(frame)
 
     def caption(self, numbers: np.ndarray) -> str:
         return self._caption
+
+    def _choose_typical_view(self) -> View:
+        """Chooses the view whose size all frames get. It has the median aspect ratio and the usual orientation."""
+        views = sorted(self._views.values(), key=lambda view: view.camera.aspect)
+        median_view = views[len(views) // 2]
+        if not self._upright:
+            return median_view
+
+        candidates = [median_view, *views[:: max(len(views) // _ORIENTATION_SAMPLES, 1)]]
+        orientations = {view: read_orientation(files.read_bytes(view.image)) for view in candidates}
+        usual_orientation = statistics.mode(orientations.values())
+        return next(view for view in candidates if orientations[view] == usual_orientation)
+
+    def _read_image(self, view: View) -> tuple[UInt8[np.ndarray, "H W 3"], Orientation]:
+        """Returns the image as its camera was calibrated, and the orientation that makes both upright."""
+        if not self._upright:
+            return _to_rgb(reading.pixels(view.image), view.image), AS_STORED
+        pixels, orientation = decode_stored_pixels(files.read_bytes(view.image), view.image)
+        rgb = _to_rgb(pixels, view.image)
+
+        # COLMAP calibrates the stored pixels. If a tool has turned them first, the camera's aspect ratio shows it.
+        size = rgb.shape[0], rgb.shape[1]
+        if not _fits_camera(size, view.camera) and _fits_camera(orientation.turn_size(size), view.camera):
+            return orientation.turn_image(rgb), AS_STORED
+        return rgb, orientation
 
     def _read_depth(self, view: View) -> Float32[np.ndarray, "h w"]:
         """Depth at the resolution of its file, in the unit of the poses; 0 where it is unknown."""
@@ -186,17 +231,21 @@ class _Pinhole:
         return self.mapping.to_source(centers, self.size) / self.mapping.source_size[::-1]
 
 
-def _read_rgb(uri: str) -> UInt8[np.ndarray, "H W 3"]:
-    """Reads an image without its EXIF rotation, because cameras are calibrated on the stored pixels."""
-    image = np.atleast_3d(reading.pixels(uri))
+def _to_rgb(pixels: np.ndarray, uri: str) -> UInt8[np.ndarray, "H W 3"]:
+    """Converts the gray or color pixels of the file `uri` to RGB of 8 bits."""
+    image = np.atleast_3d(pixels)
     if image.dtype not in (np.uint8, np.uint16):
         raise InputError(f"{uri}: holds {image.dtype}, expected an image of 8 or 16 bits")
     rgb = image[..., :3] if image.shape[2] >= 3 else image[..., [0, 0, 0]]
     return np.ascontiguousarray(rgb >> 8 if rgb.dtype == np.uint16 else rgb, np.uint8)
 
 
+def _fits_camera(size: Size, camera: Camera) -> bool:
+    return abs(size[1] / size[0] / camera.aspect - 1) <= _SAME_ASPECT
+
+
 def _check_shape(uri: str, size: Size, camera: Camera) -> None:
-    if abs(size[1] / size[0] / camera.aspect - 1) > _SAME_ASPECT:
+    if not _fits_camera(size, camera):
         raise InputError(
             f"{uri}: is {size[1]} x {size[0]} pixels, but its camera has the aspect ratio {camera.aspect:.3g} : 1."
             " Use the images that the camera was calibrated for."

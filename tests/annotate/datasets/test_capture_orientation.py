@@ -1,0 +1,116 @@
+"""The photographs of a capture are turned upright as their EXIF tags say, together with their depth and cameras."""
+
+import json
+from collections.abc import Sequence
+from itertools import cycle
+from pathlib import Path
+
+import numpy as np
+import pytest
+from PIL import Image, ImageOps
+
+from tests.support.miniatures import capture, drawing, imported
+from worldreel.annotate.datasets.dataset import Frame
+from worldreel.annotate.datasets.readers.capture import Capture
+from worldreel.pipelines.annotate.worker import clip_source
+from worldreel.pipelines.recipes import AnnotateRecipe
+from worldreel.pipelines.sources import Entry
+from worldreel.shared.clip import AnnotatedClip
+
+ORIENTATION_TAG = 274
+MIRRORING_VALUES = (2, 4, 5, 7)
+
+
+def write_capture(folder: Path, values: Sequence[int], suffix: str = ".png", **camera: float) -> None:
+    """Writes the miniature capture, and tags its images with these orientations in turn."""
+    capture.write(folder)
+    transforms = json.loads((folder / "transforms.json").read_text()) | camera
+    for frame, value in zip(reversed(transforms["frames"]), cycle(values)):
+        with Image.open(folder / frame["file_path"]) as untagged:
+            image = untagged.copy()
+        exif = Image.Exif()
+        exif[ORIENTATION_TAG] = value
+        (folder / frame["file_path"]).unlink()
+        frame["file_path"] = frame["file_path"].replace(".png", suffix)
+        image.save(folder / frame["file_path"], exif=exif)
+    (folder / "transforms.json").write_text(json.dumps(transforms))
+
+
+def turn_with_pillow(array: np.ndarray, value: int) -> np.ndarray:
+    height, width = array.shape[:2]
+    indices = Image.fromarray(np.arange(height * width, dtype=np.int32).reshape(height, width))
+    indices.getexif()[ORIENTATION_TAG] = value
+    return array.reshape(height * width, -1)[np.array(ImageOps.exif_transpose(indices))]
+
+
+def read_frame(folder: Path, number: int) -> Frame:
+    return Capture().open(str(folder)).frame(number)
+
+
+def load_clip(folder: Path, **cut_options: bool) -> AnnotatedClip:
+    """Cuts and loads the capture as a worker of `annotate` does."""
+    source = clip_source("capture", AnnotateRecipe(cut=imported.cut(8).changed(**cut_options)))
+    cut_list = str(folder / f"cut-{len(list(folder.iterdir()))}")
+    source.cut(Entry(uri=str(folder), dataset="capture"), cut_list, lambda span: True)
+    return source.load(cut_list, 0)
+
+
+@pytest.mark.parametrize(
+    ("value", "suffix"), [*((value, ".png") for value in range(1, 10)), (6, ".jpg"), (8, ".webp"), (6, ".tif")]
+)
+def test_each_turned_pixel_keeps_its_color_and_its_point_in_the_world(value: int, suffix: str, tmp_path: Path) -> None:
+    camera = {"fl_x": 70, "fl_y": 85, "cx": 0.4 * drawing.WIDTH, "cy": 0.55 * drawing.HEIGHT, "k1": 0.1, "p1": 0.02}
+    write_capture(tmp_path / "stored", [1], suffix, **camera)
+    write_capture(tmp_path / "tagged", [value], suffix, **camera)
+    stored = read_frame(tmp_path / "stored", 3)
+    world_axes = (-1, 1, 1) if value in MIRRORING_VALUES else (1, 1, 1)
+
+    upright = read_frame(tmp_path / "tagged", 3)
+
+    np.testing.assert_array_equal(upright.rgb, turn_with_pillow(stored.rgb, value))
+    np.testing.assert_allclose(upright.pointmap(), turn_with_pillow(stored.pointmap(), value) * world_axes, atol=1e-5)
+    assert np.linalg.det(upright.world_from_cam) == pytest.approx(1)
+
+
+@pytest.mark.parametrize("stray_value", [1, 5, 8])
+def test_images_with_different_tags_share_one_size_and_one_world(stray_value: int, tmp_path: Path) -> None:
+    write_capture(tmp_path / "stored", [1])
+    write_capture(tmp_path / "tagged", [6, 6, 6, 6, stray_value])
+    stored = read_frame(tmp_path / "stored", 4)
+
+    stray = read_frame(tmp_path / "tagged", 4)
+
+    assert stray.rgb.shape[:2] == (drawing.WIDTH, drawing.HEIGHT)
+    np.testing.assert_allclose(stray.world_from_cam[:, 2:], stored.world_from_cam[:, 2:])
+
+
+def test_a_camera_that_was_calibrated_on_the_upright_image_is_not_turned(tmp_path: Path) -> None:
+    true = capture.write(tmp_path)
+    exif = Image.Exif()
+    exif[ORIENTATION_TAG] = 6
+    for number, rgb in enumerate(true.clip.rgb, 8):
+        Image.fromarray(np.rot90(rgb)).save(tmp_path / f"rgb/{number}.png", exif=exif)
+
+    clip = load_clip(tmp_path)
+
+    np.testing.assert_array_equal(clip.rgb, true.clip.rgb)
+    assert imported.point_error_mm(clip, true) < 1
+
+
+def test_turning_changes_the_clip_id_so_that_old_labels_are_not_reused(tmp_path: Path) -> None:
+    write_capture(tmp_path, [1])
+    stored = load_clip(tmp_path)
+    write_capture(tmp_path, [3])
+
+    assert load_clip(tmp_path).id != stored.id
+
+
+def test_tags_are_ignored_if_upright_is_off(tmp_path: Path) -> None:
+    write_capture(tmp_path, [1])
+    stored = load_clip(tmp_path)
+    write_capture(tmp_path, [6])
+
+    clip = load_clip(tmp_path, upright=False)
+
+    assert clip.id == stored.id
+    np.testing.assert_array_equal(clip.rgb, stored.rgb)
