@@ -139,6 +139,14 @@ def export(
     no_motion: Annotated[
         bool, typer.Option("--no-motion", help="With --format npz, leave out flow, scene flow and tracks.")
     ] = False,
+    redo: Annotated[
+        bool,
+        typer.Option(
+            "--redo",
+            help="Replace files that were exported with other options, from another dataset, "
+            "or from an input that is now missing, such as a source video.",
+        ),
+    ] = False,
     workers: Annotated[
         int | None, typer.Option(min=1, help="The number of worker processes. Default: one per CPU core.")
     ] = None,
@@ -157,9 +165,9 @@ def export(
     from ..export import run
 
     if format_ is None:
-        run.export(out, clip, to, size=size or "stored", shot=shot)
+        run.export(out, clip, to, size=size or "stored", shot=shot, redo=redo)
     else:
-        options = {"kept": kept, "commercial": commercial, "shot": shot, "motion": not no_motion}
+        options = {"kept": kept, "commercial": commercial, "shot": shot, "motion": not no_motion, "redo": redo}
         run.export_all(out, to, format_, clip_id=clip, size=size or "source", workers=workers, **options)
 
 

@@ -1,4 +1,6 @@
-"""The journal of a dataset folder has every event as a line of JSON, for people and dashboards. No result depends on it.
+"""The journal of a dataset folder has every event as a line of JSON, for people and dashboards.
+
+No label depends on the journal. Exports recognize a dataset that has moved by its first line.
 
 Objects in a bucket, mounted or not, cannot be appended to, so there the journal is a folder with a new object every few seconds.
 """
@@ -73,3 +75,15 @@ def read(out: str, *events: str) -> Iterator[dict[str, Any]]:
             for line in filter(lambda line: any(mark in line for mark in marks), file):
                 with suppress(ValueError):
                     yield json.loads(line)
+
+
+def read_first_line(out: str) -> str:
+    """Returns the oldest event as text, or "" if the folder has no journal."""
+    first_lines = []
+    for name in ("journal.jsonl", "journal"):  # a dataset that has moved between a disk and a bucket has both
+        place = files.join(out, name)
+        oldest_file = min(files.list_files(place), default=None) if files.exists(place) else None
+        if oldest_file is not None:
+            with files.open_input(oldest_file) as file:
+                first_lines.append(file.readline().decode(errors="replace"))
+    return min(first_lines, default="")  # each line begins with its time

@@ -4,16 +4,16 @@ The files of a clip, or of consecutive clips, are one result. It includes `expor
 """
 
 import json
-from collections.abc import Iterable, Mapping
-from dataclasses import replace
+from collections.abc import Mapping
 from typing import Any
 
-from ...shared import config, files, output, scale
+from ...shared import config, files, output
 from ...shared.errors import InputError
-from ...shared.output import Output, Result
-from ...shared.output.replacing import find_lost_inputs
+from ...shared.output import Content, Output, Result
 from ..curate.kept import Row
-from . import upgrade
+from . import descriptions, upgrade
+from .formats import realestate10k
+from .provenance import Provenance
 from .sequence import Format
 
 SETTINGS = "export.json"
@@ -21,96 +21,85 @@ DESCRIPTIONS = "exported"
 SPLITS = "splits.json"
 _LISTS = "lists"
 """The key of the result with the files that list many clips."""
-_OUTDATED = "outdated"
-"""A fingerprint that no request has."""
 
 
 class ExportFolder:
-    """A locked export. Raises InputError if it has other options, or a file of the user's under the name of a list."""
+    """A locked export.
 
-    def __init__(self, target: Output, settings: dict[str, Any], format_: Format) -> None:
+    Raises InputError if it has other settings and `redo` is not set, or a file of the user's under the name of a list.
+    """
+
+    def __init__(self, target: Output, settings: dict[str, Any], format_: Format, *, redo: bool = False) -> None:
         self.target = target
         self.settings = settings
         self.format = format_
-        text = json.dumps(settings)
-        if SETTINGS in target.results and files.exists(uri := target.uri(SETTINGS)):
-            before = files.read_bytes(uri).decode(errors="replace")
-            if before != text:
-                advice = "Use the same options again, or choose another folder with --to."
-                raise InputError(f"{target.folder}: holds an export with other options ({before[:200]}). {advice}")
-        elif target.results.get(SETTINGS, Result()).fingerprint not in ("", config.digest(settings)):
-            has_clips = any(target.is_whole(target.results[key]) for key in self.list_keys())
-            if has_clips:
-                raise InputError(f"{target.folder}: holds an export with other options. Choose another folder.")
+        other_settings = self._describe_other_settings()
+        self.has_other_settings = other_settings is not None
+        if self.has_other_settings and not redo:
+            raise InputError(
+                f"{target.folder}: holds an export with other options ({other_settings}). Use the same options again, "
+                "choose another folder with --to, or add --redo to replace the whole export."
+            )
+
         target.check_names([SPLITS])
         upgrade.adopt_exported(target, _LISTS, format_.lists, marker=SETTINGS)
         target.check_names(format_.lists)
-        target.put(SETTINGS, config.digest(settings), {SETTINGS: text.encode()})
+        if not self.has_other_settings:
+            self._commit_settings()
 
     def list_keys(self) -> set[str]:
-        """The keys of the results that hold clips."""
+        """Returns the keys of the results that hold clips."""
         return self.target.results.keys() - {SETTINGS, _LISTS}
 
-    def read_description(self, key: str) -> dict[str, Any]:
-        """The description of a result. It has no sequences if the folder lacks that file."""
-        uri = self.target.uri(key)
-        is_there = key in self.target.results and files.exists(uri)
-        return json.loads(files.read_bytes(uri)) if is_there else {"sequences": []}
+    def read_description(self, key: str) -> Row:
+        """Reads the description of a result. It has no sequences if the folder lacks that result."""
+        return descriptions.read(self.target.uri(key)) if key in self.target.results else {"sequences": []}
 
-    def commit_clips(self, key: str, fingerprint: str, staging: str, description: Row, facts: Row) -> None:
-        """Commits the files that a worker has staged. Raises WorseResult if the existing files are better."""
-        self.check_other_request(key, description, facts)
-        target = self.target
+    def read_listed_captions(self) -> dict[str, str]:
+        """Returns the caption of each sequence that the folder's lists name."""
+        return realestate10k.read_captions(self.target.folder) if self.format.lists else {}
+
+    def knows_files(self, key: str) -> bool:
+        """Returns whether the record names the files of a result. The first releases kept no record."""
+        return bool(self.target.results[key].fingerprint)
+
+    def has_files(self, key: str) -> bool:
+        """Returns False if the user has deleted all frames and labels of a result."""
+        names = (name for name in self.target.results[key].files if name != key)
+        return not self.knows_files(key) or any(files.exists(self.target.uri(name)) for name in names)
+
+    def find_files(self, key: str, sequence_name: str) -> list[str]:
+        """Returns the URIs of the existing files of one sequence of a result."""
+        if not self.knows_files(key):
+            uris = files.list_files(self.target.folder)
+        else:
+            uris = (self.target.uri(name) for name in self.target.results[key].files if name != key)
+        return [uri for uri in uris if sequence_name in uri.removeprefix(self.target.folder) and files.exists(uri)]
+
+    def replace(self, key: str, description: Row, provenance: Provenance, *, fingerprint: str, staging: str) -> None:
+        """Replaces all files of a result by those that a worker has written to the folder `staging`."""
         contents = output.staged_files(staging) | {key: _to_json(description)}
-        upgrade.adopt_exported(target, key, contents, marker=_LISTS)
-        upgrade.record_inputs(target, key, self.settings["size"])
-        existing = target.results.get(key, Result())
-        if not any(files.exists(target.uri(name)) for name in existing.files if name != key):
-            target.commit({key: None})  # only the description is left, so there is nothing to protect
-        target.put(key, fingerprint, contents, {**facts, "splits": _splits_of(description)})
+        upgrade.adopt_exported(self.target, key, contents, marker=_LISTS)
+        self.target.put(key, fingerprint, contents, _to_facts(provenance, description))
 
-    def find_lost_by_regrouping(self, key: str, new_keys: Mapping[str, str]) -> set[str]:
-        """The inputs of a result that its clips lack in the results which now hold them. `new_keys` is by clip ID."""
-        ids = (clip_id for ranges in _frame_ranges(self.read_description(key)) for clip_id, _, _ in ranges)
-        upgrade.record_inputs(self.target, key, self.settings["size"])
-        results = self.target.results
-        successors = (results.get(new_keys[clip_id], Result()) for clip_id in ids if clip_id in new_keys)
-        return {name for successor in successors for name in find_lost_inputs(results[key], successor)}
+    def amend(
+        self, key: str, description: Row, provenance: Provenance, *, fingerprint: str = "", staging: str = ""
+    ) -> None:
+        """Gives a result a new description, and the files in the folder `staging`, if any. Its other files stay."""
+        contents: dict[str, Content] = {**output.staged_files(staging)} if staging else {}
+        if not self.target.has_written(key, _to_json(description)) and description != self.read_description(key):
+            contents[key] = _to_json(description)
 
-    def check_other_request(self, key: str, description: Row, facts: Row) -> None:
-        """Raises WorseResult if an export of another dataset, or with other filters, would take away frames or labels."""
-        existing = self.target.results.get(key, Result())
-        if existing.facts.get("choice") in (None, facts["choice"]) or not self.target.is_whole(existing):
-            return
-        lost = set(existing.facts.get("labels", ())) - set(facts["labels"])
-        if _count_frames(description) < _count_frames(self.read_description(key)):
-            lost.add("frames that this command leaves out")
-        if lost:
-            raise output.WorseResult(self.target.folder, lost)
+        existing = self.target.results[key]
+        facts = _to_facts(provenance, description)
+        amended = Result(fingerprint=fingerprint or existing.fingerprint, files=existing.files, facts=facts)
+        self.target.commit({key: amended}, contents)
 
-    def has_same_frames(self, key: str, description: Row) -> bool:
-        """Whether an existing result is complete, and has the frame ranges of this description."""
-        is_whole = self.target.is_whole(self.target.results[key])
-        return is_whole and _frame_ranges(self.read_description(key)) == _frame_ranges(description)
+    def commit_lists(self, captions: Mapping[str, str], dropped: set[str], *, is_complete: bool) -> None:
+        """Drops these results, lists the sequences that `captions` names, and writes the splits of all sequences.
 
-    def update_description(self, key: str, rows: Iterable[Row]) -> dict[str, Any]:
-        """Gives an existing result the splits and scale sources of these index rows, and returns its description."""
-        by_id = {row["clip_id"]: row for row in rows}
-        description = self.read_description(key)
-        before = _to_json(description)
-        for sequence in description["sequences"]:
-            clips = [by_id[clip["clip_id"]] for clip in sequence["clips"]]
-            sequence["split"] = clips[0]["split"] or sequence.get("split")
-            sequence.setdefault("scale_source", scale.least_reliable(map(scale.source_of_row, clips)))
-        result = self.target.results[key]
-        if (splits := _splits_of(description)) != result.facts.get("splits"):
-            result = replace(result, fingerprint=_OUTDATED, facts={**result.facts, "splits": splits})
-        after = _to_json(description)
-        self.target.commit({key: result}, {} if after == before else {key: after})
-        return description
-
-    def commit_lists(self, captions: Mapping[str, str], dropped: set[str]) -> None:
-        """Drops these results, lists the sequences that `captions` names, and writes the splits of all sequences."""
+        New settings are recorded only if the export `is_complete`, so that a folder with mixed files still needs `--redo`.
+        """
         facts = (result.facts for key, result in self.target.results.items() if key not in dropped)
         splits = dict(sorted(pair for each in facts for pair in each.get("splits", {}).items() if pair[1]))
         contents = splits_file(splits)
@@ -119,6 +108,25 @@ class ExportFolder:
             contents[file] = _to_json([entry(name, captions[name]) | marks.get(name, {}) for name in sorted(captions)])
         lists = Result(fingerprint=config.digest([captions, splits]), files=sorted(contents))
         self.target.commit({**dict.fromkeys(dropped), _LISTS: lists}, contents)
+        if self.has_other_settings and is_complete:
+            self._commit_settings()
+
+    def _commit_settings(self) -> None:
+        self.target.put(SETTINGS, config.digest(self.settings), {SETTINGS: json.dumps(self.settings).encode()})
+
+    def _describe_other_settings(self) -> str | None:
+        """Returns the folder's settings as text for a message, or None if they are those of this command."""
+        target = self.target
+        if SETTINGS not in target.results:
+            return None
+        if files.exists(target.uri(SETTINGS)):
+            text = files.read_bytes(target.uri(SETTINGS)).decode(errors="replace")
+            return None if text == json.dumps(self.settings) else text[:200]
+
+        if target.results[SETTINGS].fingerprint in ("", config.digest(self.settings)):
+            return None
+        has_clips = any(target.is_whole(target.results[key]) for key in self.list_keys())
+        return "--format, --size or --shot" if has_clips else None
 
 
 def key_of(clip_id: str) -> str:
@@ -131,19 +139,8 @@ def splits_file(splits: Mapping[str, str | None]) -> dict[str, bytes]:
     return {SPLITS: _to_json(splits)} if any(splits.values()) else {}
 
 
-def _frame_ranges(description: Row) -> list[list[tuple[str, int, int]]]:
-    sequences = description["sequences"]
-    return [
-        [(clip["clip_id"], clip["first_frame"], clip["last_frame"]) for clip in each["clips"]] for each in sequences
-    ]
-
-
-def _count_frames(description: Row) -> int:
-    return sum(clip["num_frames"] for each in description["sequences"] for clip in each["clips"])
-
-
-def _splits_of(description: Row) -> dict[str, str | None]:
-    return {each["name"]: each["split"] for each in description["sequences"]}
+def _to_facts(provenance: Provenance, description: Row) -> Row:
+    return vars(provenance) | {"splits": descriptions.splits(description)}
 
 
 def _to_json(value: Any) -> bytes:

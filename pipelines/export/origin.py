@@ -5,22 +5,20 @@ import sys
 from collections.abc import Iterable
 from typing import Any
 
-from ...shared import config, shards
-from ...shared.shards import absent, current, lone_tars, selection
+from ...shared import config, files, shards
+from ...shared.output import kinds, record
+from ...shared.shards import absent, current, lone_tars, removals, selection
+from ...shared.shards.members import unseal
 from ..curate.kept import Row
+from ..engine import journal
 
-# The optional inputs of exports and publications. Their names are stored in records, and shown in messages.
-SOURCE_VIDEO = "source video"
-MOTION = "motion arrays"
-SPLIT = "split from `curate`"
-SHARD_INDEX = "shard index"
-ALL_SHARDS = "complete set of shards"
+_LABEL_FACTS = ("fps", "frames", "source_map", "slots", "crc32", "crc32_added")
+"""The entries of a clip's JSON member that determine its frames and labels."""
 
 
-def find_inputs(row: Row) -> set[str]:
-    """The optional inputs that have contributed to a clip's row."""
-    has_index = lone_tars.UNKNOWN_LICENCE not in (row.get("annotator_licences") or ())
-    return {name for name, is_used in ((SHARD_INDEX, has_index), (SPLIT, row.get("split"))) if is_used}
+def has_index(row: Row) -> bool:
+    """Returns False for a row that was rebuilt from a tar, and so lacks later corrections of captions and licences."""
+    return lone_tars.UNKNOWN_LICENCE not in (row.get("annotator_licences") or ())
 
 
 class Origin:
@@ -41,9 +39,54 @@ class Origin:
         """A hash of the options, of these index rows, and of the tars with their labels."""
         return config.digest([options, [row | {"shard": self._tar_sha256(row["shard"])} for row in rows]])
 
+    def hash_labels(self, row: Row) -> str:
+        """Returns a hash of a clip's frames and labels. It does not depend on the clip's caption, licence or shard."""
+        if not row.get("parts"):  # `annotate` has not packed the clip yet
+            return row["work_key"]
+        facts = unseal(shards.read_members(self.shards, row, ())["json"])
+        return config.digest([facts.get(name) for name in _LABEL_FACTS], 8)
+
+    def lacks_shard_of(self, clip_ids: Iterable[str]) -> bool:
+        """Returns whether one of these clips may be in a shard that is missing from the folder."""
+        if not self._is_partial:
+            return False
+        return any(clip_id not in self.clip_ids and clip_id not in self.removed_ids for clip_id in clip_ids)
+
     @functools.cached_property
-    def is_partial(self) -> bool:
-        """Whether the folder lacks a tar or an index."""
+    def identity(self) -> list[str]:
+        """Two hashes, either of which identifies the dataset. Nothing is stored, so the folder may be read-only.
+
+        The first is that of the path, which stays if the dataset is deleted and labeled again. The second survives a
+        move. It comes from the first event of the journal or, in a folder without a journal, from the tars.
+        """
+        beginning = journal.read_first_line(self.folder)
+        lasting_mark = beginning or [self._tar_sha256(f"{name}.tar") for name in current.list_current(self.shards)]
+        return [config.digest(self.folder, 8), config.digest(lasting_mark, 8)]
+
+    @functools.cached_property
+    def clip_ids(self) -> set[str]:
+        """The IDs of the clips in the shards that are present."""
+        tables = shards.iter_index(self.shards, ["clip_id"])
+        return {clip_id for table in tables for clip_id in table["clip_id"].to_pylist()}
+
+    @functools.cached_property
+    def removed_ids(self) -> set[str]:
+        """The IDs of the clips that `worldreel remove` has deleted."""
+        return removals.clip_ids(self.folder)
+
+    @functools.cached_property
+    def licences(self) -> dict[str, str | None]:
+        """The licence of each clip whose index is present, by its ID."""
+        tables = shards.iter_index(self.shards, ["clip_id", "licence", "annotator_licences"])
+        return {row["clip_id"]: row["licence"] for table in tables for row in table.to_pylist() if has_index(row)}
+
+    @functools.cached_property
+    def lacks_selection(self) -> bool:
+        """Whether the dataset was curated, but its selection is missing."""
+        return files.exists(record.place(self.folder, kinds.CURATION)) and not selection.has_selection(self.folder)
+
+    @functools.cached_property
+    def _is_partial(self) -> bool:
         return absent.is_partial(self.out)
 
     @functools.cached_property

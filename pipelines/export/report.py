@@ -1,7 +1,7 @@
 """Counts what became of the clips of an export, and tells the user."""
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
 from ...shared import files, scale
@@ -9,8 +9,10 @@ from ...shared.errors import InputError
 from ...shared.process import messages
 from ...shared.process.terminal import number
 from ..curate.kept import Row
+from . import descriptions
 from .folder import DESCRIPTIONS, SPLITS
 
+REDO_ADVICE = "or add --redo to replace the existing files"
 _MAX_SHOWN = 10
 """The number of clips that are named for each kind of problem."""
 
@@ -30,20 +32,26 @@ class Report:
     remaining: int = 0
     notes: list[str] = field(default_factory=list)
     scale_sources: Counter[scale.ScaleSource] = field(default_factory=Counter)
-    not_updated: Counter[str] = field(default_factory=Counter)
-    """The clips whose existing files were kept, by what their replacements lacked."""
+    outdated: dict[str, str] = field(default_factory=dict)
+    """Why the existing files of each clip were not replaced, by its ID."""
+    unwanted_files: list[str] = field(default_factory=list)
+    """The files that still show a removed or filtered clip, because they also hold other clips."""
     unsuitable: dict[str, str] = field(default_factory=dict)
     """Why each clip that lacks labels was left out, by its ID."""
     failures: dict[str, str] = field(default_factory=dict)
     """Why each clip failed, by its ID."""
 
-    def list_sequences(self, description: Row) -> None:
-        """Enters the described sequences in the format's lists."""
-        self.captions |= {sequence["name"]: sequence["caption"] for sequence in description["sequences"]}
+    def has_failed(self, clip_id: str) -> bool:
+        return clip_id in self.failures or clip_id in self.outdated
+
+    def unlist(self, names: Iterable[str]) -> None:
+        """Takes these sequences out of the format's lists."""
+        for name in names:
+            self.captions.pop(name, None)
 
     def add(self, description: Row, *, is_new: bool) -> None:
         """Counts and lists the described sequences."""
-        self.list_sequences(description)
+        self.captions |= descriptions.captions(description)
         self.unsuitable |= description.get("left_out", {})
         for sequence in description["sequences"]:
             count = len(sequence["clips"])
@@ -57,16 +65,15 @@ class Report:
                 self.notes += (f"{sequence['name']}: {note}" for note in sequence["notes"])
 
     def show(self, to: str) -> None:
-        """Prints the result and the warnings. Raises InputError if a clip failed, or if no clip suits the format."""
+        """Prints the result and the warnings. Raises InputError if the export is not up to date, or is empty."""
         existing = f"; {self.old:,} already there" if self.old else ""
         messages.result(f"Exported {number(self.new, 'clip')} to {to}{existing}.")
         if len(self.captions) < self.new + self.old:
             messages.result(f"The clips are joined into {number(len(self.captions), 'shot')}.")
         show_filtered(self.filtered)
-        if self.deleted:
-            messages.result(f"Deleted the files of {number(self.deleted, 'clip')} that this export no longer includes.")
         if self.remaining:
             messages.result(f"The folder also holds {number(self.remaining, 'clip')} from earlier exports.")
+        self.show_deletions()
         self._warn(to)
         show_units(self.scale_sources)
         if self.held_out:
@@ -74,11 +81,30 @@ class Report:
                 f"{files.join(to, SPLITS)} marks {number(self.held_out, 'clip')} as held out for validation or testing. "
                 "Do not train on those clips."
             )
+        self._raise_if_incomplete(to)
+
+    def show_deletions(self) -> None:
+        """Prints how many clips have left the export, and names every file that should have left it too."""
+        if self.deleted:
+            messages.result(f"Deleted the files of {number(self.deleted, 'clip')} that this export no longer includes.")
+        if self.unwanted_files:
+            messages.warning("These files still show clips that were removed or filtered out:", *self.unwanted_files)
+
+    def _raise_if_incomplete(self, to: str) -> None:
         if self.failures:
             ((reason, _),) = Counter(self.failures.values()).most_common(1)
             raise InputError(
                 f"{to}: {number(len(self.failures), 'clip')} could not be exported ({reason}). "
                 "Fix the cause, and repeat the command to export the rest."
+            )
+        if self.outdated:
+            ((reason, _),) = Counter(self.outdated.values()).most_common(1)
+            count = number(len(self.outdated), "clip")
+            raise InputError(f"{to}: {count} could not be updated, because {reason}, {REDO_ADVICE}.")
+        if self.unwanted_files:
+            raise InputError(
+                f"{to}: still shows removed clips, for example in {self.unwanted_files[0]}. "
+                "Delete those files, or repeat the command that exported them."
             )
         if not self.new + self.old:
             raise InputError(f"{to}: no clip could be exported, because all lack labels that this format needs")
@@ -90,11 +116,8 @@ class Report:
             messages.warning(
                 f"More clips have such warnings. See `notes` in the files in {files.join(to, DESCRIPTIONS)}."
             )
-        for lost, count in self.not_updated.items():
-            messages.warning(
-                f"Kept the earlier export of {number(count, 'clip')}, because a new export would lack {lost}. "
-                "Restore what is missing and repeat the command, or export to another folder."
-            )
+        if self.outdated:
+            messages.warning("The frames and labels of these clips were not updated:", *_name(self.outdated))
         if self.unsuitable:
             count = number(len(self.unsuitable), "clip")
             messages.warning(f"Left out {count} without the labels that this format needs:", *_name(self.unsuitable))

@@ -1,19 +1,22 @@
-"""Pages, publications and exports of earlier releases. They have no record, so their files are known by content or by name."""
+"""Reads the pages, publications and exports of earlier releases, which have no record, or fewer facts in it."""
 
-import contextlib
-import json
+import itertools
+import os
 import re
 import shutil
-import zipfile
 from collections.abc import Iterable
 from dataclasses import replace
 from pathlib import Path
 
-from ...shared import files
-from ...shared.errors import InputError, NotFound
-from ...shared.output import Output, Result, made_with
-from ...shared.output.replacing import MADE_WITH
-from .origin import ALL_SHARDS, MOTION, SOURCE_VIDEO, find_inputs
+from ...shared import config, files
+from ...shared.errors import InputError
+from ...shared.output import Output, Result
+from ..curate.kept import ClipFilter
+from ..engine import journal
+from . import descriptions
+from .origin import Origin, has_index
+from .provenance import Provenance
+from .request import Request
 
 _PAGE = rb'(?s)<!doctype html>\n<html lang="en">.*(<div id="stages" class=|<input id="scrub" type="range")'
 _CARD = rb"(?s)---\npretty_name: .* with worldreel\. .*\n(No annotated clip was left out\.|\| left out bec[^#]*\|)\n"
@@ -50,28 +53,75 @@ def adopt_exported(target: Output, key: str, names: Iterable[str], *, marker: st
         target.commit({key: Result(files=sorted({*before.files, *names}), facts=before.facts)})
 
 
-def record_inputs(target: Output, key: str, size: str) -> None:
-    """Records which optional inputs an earlier release used for an exported clip. If nothing tells, it had the video."""
-    result = target.results.get(key)
-    if result is None or MADE_WITH in result.facts:
-        return
-    inputs = set() if size == "stored" else {SOURCE_VIDEO}
-    is_described = key in result.files and files.exists(target.uri(key))
-    for sequence in json.loads(files.read_bytes(target.uri(key)))["sequences"] if is_described else ():
-        inputs |= find_inputs(sequence | sequence["clips"][0])
-        if any("its source cannot be read again" in note for note in sequence["notes"]):
-            inputs.discard(SOURCE_VIDEO)
-        if len(sequence["clips"]) > 1:
-            inputs.add(ALL_SHARDS)
-        if _has_motion(target.uri(f"{sequence['name']}.npz")):
-            inputs.add(MOTION)
-    target.commit({key: replace(result, facts={**result.facts, **made_with(inputs)})})
+def read_provenances(target: Output, keys: set[str], origin: Origin, request: Request) -> dict[str, Provenance]:
+    """Returns the provenance of these results of an export. For an earlier release, it comes from their descriptions."""
+    facts = {key: target.results[key].facts for key in keys}
+    provenances = {key: Provenance(**facts[key]) for key in keys if "dataset" in facts[key]}
+    old_keys = keys - provenances.keys()
+
+    clips_by_choice: dict[str | None, set[str]] = {}
+    for key in old_keys:
+        description = descriptions.read(target.uri(key))
+        clips = descriptions.list_clips(description)
+        first_id = key.partition("/")[2].removesuffix(".json")
+        provenances[key] = Provenance(
+            dataset=[],
+            licences={clip["clip_id"]: clip["licence"] for clip in clips} or {first_id: None},
+            splits=descriptions.splits(description),
+            num_frames=sum(clip["num_frames"] for clip in clips),
+            has_index=all(map(has_index, clips)),
+            has_source_frames=descriptions.has_source_frames(description),
+            has_motion="motion arrays" in facts[key].get("made_with", ()),
+        )
+        clips_by_choice.setdefault(facts[key].get("choice"), set()).update(provenances[key].clip_ids)
+
+    requests = _recognize_choices(clips_by_choice, target.folder, origin, request) if old_keys else {}
+    for key in old_keys:
+        choice = facts[key].get("choice")
+        if choice in requests:
+            provenances[key] = replace(provenances[key], dataset=origin.identity, request=requests[choice])
+    return provenances
 
 
-def _has_motion(npz: str) -> bool:
-    with contextlib.suppress(NotFound, zipfile.BadZipFile), files.open_input(npz) as file:
-        return "tracks.npy" in zipfile.ZipFile(file).namelist()
-    return False
+def _recognize_choices(
+    clips_by_choice: dict[str | None, set[str]], export_folder: str, origin: Origin, request: Request
+) -> dict[str | None, str]:
+    """Returns the hash of the filters for each `choice` that belongs to this dataset, or "" if they are unknown.
+
+    Earlier releases recorded one hash of the dataset's path and the filters, which they called `choice`.
+    """
+    old_events = (event for event in journal.read(origin.folder, "exported") if "format" not in event)
+    folder_names = {os.path.basename(event["to"].rstrip("/")) for event in old_events}
+    was_exported_here = os.path.basename(export_folder) in folder_names
+
+    requests: dict[str | None, str] = {}
+    for choice, clip_ids in clips_by_choice.items():
+        # After a move, the hash tells nothing. The journal does, and the command is taken to be a repetition.
+        if clip_ids & origin.clip_ids or clip_ids & origin.removed_ids:
+            if choice is None:
+                requests[choice] = ""
+            elif was_exported_here:
+                requests[choice] = request.hash_filters() if request.is_for_whole_dataset else ""
+
+        for clip_id, kept, commercial in itertools.product((None, *clip_ids), (False, True), (False, True)):
+            if config.digest([origin.out, clip_id, kept, commercial]) == choice:
+                filters = ClipFilter(kept=kept, commercial=commercial)
+                requests[choice] = replace(request, clip_id=clip_id, filters=filters).hash_filters()
+                break
+    return requests
+
+
+def read_single_provenance(clip_id: str, result: Result, origin: Origin) -> Provenance:
+    """Returns the provenance of an export without `--format`. Earlier releases did not record its dataset."""
+    if "dataset" in result.facts:
+        return Provenance(**result.facts)
+    inputs = result.facts.get("made_with", ["source video"])
+    return Provenance(
+        dataset=origin.identity,
+        licences={clip_id: None},
+        has_index="shard index" in inputs,
+        has_source_frames="source video" in inputs,
+    )
 
 
 def copy_old_folders(export: Path) -> None:

@@ -12,7 +12,7 @@ from ...shared.errors import InputError
 from ...shared.process import heartbeat
 from ...shared.shards.kept import read_kept
 from ..engine.tasks import Task
-from . import shots
+from . import descriptions, shots
 from .sequence import Format, MissingLabels, Sequence, SizeChoice
 from .source import SourceReader
 
@@ -30,7 +30,11 @@ class Exporter:
         """Returns the description of the clips, which becomes their file in `exported/`.
 
         It has `left_out` if sequences lack labels, and `source_stamp` if the source video could not be read.
+        A task that comes with a description only writes the captions of that description into the existing files.
         """
+        if "description" in task.arguments:
+            return self._recaption(task)
+
         description: dict[str, Any] = {"sequences": []}
         for shot in shots.join_clips(task.arguments["rows"], self._read):
             sequence = Sequence(shot, self._size, self._sources, even=self._format.has_video)
@@ -42,17 +46,22 @@ class Exporter:
                 description["source_stamp"] = self._sources.stamp(sequence.source)
         return description
 
+    def _recaption(self, task: Task) -> dict[str, Any]:
+        assert self._format.recaption is not None
+        description = task.arguments["description"]
+        with files.scratch_folder() as scratch:
+            for name, caption in descriptions.captions(description).items():
+                self._format.recaption(name, caption, task.arguments["export_folder"], Path(scratch))
+            _stage(Path(scratch), task.arguments["staging"])
+        return description
+
     def _write(self, sequence: Sequence, staging: str) -> dict[str, Any]:
         shot = sequence.shot
         if missing := [label for label in self._format.requires if not sequence.has(label)]:
             raise MissingLabels(f"it has no {' and no '.join(missing)}, which this format needs")
         with files.scratch_folder() as scratch:
             self._format.write(sequence, Path(scratch))
-            for path in filter(Path.is_file, sorted(Path(scratch).rglob("*"))):
-                heartbeat.move_on()
-                with open(path, "rb") as file:
-                    uri = files.join(staging, path.relative_to(scratch).as_posix())
-                    files.write_whole(uri, functools.partial(shutil.copyfileobj, file))
+            _stage(Path(scratch), staging)
         columns = ("clip_id", "first_frame", "last_frame", "num_frames", "degenerate", "licence", "annotator_licences")
         return {
             "name": sequence.name,
@@ -70,6 +79,15 @@ class Exporter:
             ],
             "notes": [shot.refusal, *sequence.notes] if shot.refusal else sequence.notes,
         }
+
+
+def _stage(scratch: Path, staging: str) -> None:
+    """Copies the files of a local folder to the staging folder, which may be in a bucket."""
+    for path in filter(Path.is_file, sorted(scratch.rglob("*"))):
+        heartbeat.move_on()
+        with open(path, "rb") as file:
+            uri = files.join(staging, path.relative_to(scratch).as_posix())
+            files.write_whole(uri, functools.partial(shutil.copyfileobj, file))
 
 
 def load_format(name: str, *, motion: bool) -> Format:

@@ -209,7 +209,7 @@ def _warn_of_copies(out: str) -> None:
     if copies:
         places = (f"{how} to {to}" for to, how in copies.items())
         messages.warning(
-            "These copies of the dataset may still hold the clips. Delete them and make them again:", *places
+            "These copies of the dataset may still hold the clips. Repeat the commands that wrote them:", *places
         )
     messages.note("Backups, exports, pages of `worldreel look` and trained models are not changed.")
 

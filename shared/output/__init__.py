@@ -1,8 +1,7 @@
 """Output folders: which command owns each, which files are current, and what may be replaced or deleted.
 
 Every command writes through `write`. It changes a folder in one way: it writes new files, commits them in one atomic step, and
-then deletes what they supersede. A file that worldreel did not write is never replaced or deleted, and a result is
-never replaced by one that was made with fewer inputs (see `replacing`).
+then deletes what they supersede. A file that worldreel did not write is never replaced or deleted.
 
     with output.write(folder, kinds.EXPORT, inputs=[out]) as target:
         if not target.is_up_to_date(key, fingerprint):
@@ -13,19 +12,16 @@ from .commits import Content, Output, staged_files
 from .folders import check, check_file, is_busy, is_settled, read, write
 from .kinds import kind_of
 from .record import Result
-from .replacing import WorseResult, made_with
 
 __all__ = [
     "Content",
     "Output",
     "Result",
-    "WorseResult",
     "check",
     "check_file",
     "is_busy",
     "is_settled",
     "kind_of",
-    "made_with",
     "read",
     "staged_files",
     "write",

@@ -10,7 +10,7 @@ from .. import files
 from ..errors import InputError, NotFound
 from ..files import paths
 from ..files.lock import Lock
-from . import aside, checksums, kinds, record, replacing
+from . import aside, checksums, kinds, record
 from .record import Commit, Record, Result
 
 Content = bytes | Callable[[BinaryIO], None] | str
@@ -84,12 +84,9 @@ class Output:
                     f"{self.uri(name)}: {how}, and would be replaced; move it away, or choose another folder"
                 )
 
-    def check_replacement(self, key: str, replacement: Result) -> None:
-        """Raises WorseResult if the replacement lacks an input of the existing result, unless all its files were deleted."""
-        existing = self.results.get(key, Result())
-        lost = replacing.find_lost_inputs(existing, replacement)
-        if lost and (not existing.files or any(files.exists(self.uri(name)) for name in existing.files)):
-            raise replacing.WorseResult(self.folder, lost)
+    def has_written(self, name: str, content: bytes) -> bool:
+        """Returns whether the record shows that a file was last written with this content. The file is not read."""
+        return self._record.checksum(name) == checksums.of_bytes(content)
 
     def reserve(self, names: Collection[str]) -> None:
         """Announces large files that are written directly under their names. Those that no commit takes are deleted in the end."""
@@ -122,15 +119,11 @@ class Output:
         """Sets or drops (None) results, and gives files new contents, all in one atomic step. Then deletes superseded files.
 
         Each file of a result is in `contents`, is reserved and written, or belongs to the folder already. A working file may be in
-        `contents` too. Raises InputError, and changes nothing, if a file of the user's would be replaced, and
-        WorseResult if a result would be replaced by a worse one.
+        `contents` too. Raises InputError, and changes nothing, if a file of the user's would be replaced.
         """
         results = {key: result for key, result in results.items() if self.results.get(key) != result}
         if not results and not contents:
             return
-        for key, result in results.items():
-            if result is not None:
-                self.check_replacement(key, result)
         self.check_names(contents)
         written = self._write_in_place(results, contents)
         staged = {name: self.stage(each) for name, each in contents.items() if name not in written}

@@ -134,7 +134,7 @@ def test_an_absent_clip_is_not_taken_for_a_removed_one(whole: Path, tmp_path: Pa
     worldreel(*export)
     worldreel("publish", out, tmp_path / "p")
     delete(out, ["shards/b.*"])
-    worldreel(*export)
+    assert "a shard or its index is missing" in refusal(*export)
     assert len(list((tmp_path / "e" / "exported").iterdir())) == 5
     assert "would delete them" in refusal("publish", out, tmp_path / "p")
     assert "would replace all clips" in refusal("publish", out, "hf://datasets/a/b")

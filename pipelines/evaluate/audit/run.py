@@ -79,7 +79,10 @@ def _check_repaired_clips_stay(repaired: Output, wanted: Sequence[Part], source:
     whole = (key for key, result in repaired.results.items() if key.startswith("shards/") and repaired.is_whole(result))
     replaced = [repaired.uri(f"{key}.tar") for key in whole if key not in unchanged]
     if replaced and sources.parse_dataset(source) is None and absent.is_partial(source):
-        raise output.WorseResult(repaired.folder, ["complete shards of the dataset"])
+        raise InputError(
+            f"{repaired.folder}: was not updated, because a shard or its index is missing from {source}. "
+            "Restore it, or choose another folder for --repair."
+        )
     if is_sample:
         sampled = {name for part in wanted for name in (part.place, *part.clip_ids)}
         rows = (row for tar in replaced for row in shards.read_index(tar).to_pylist())

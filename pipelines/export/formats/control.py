@@ -40,8 +40,18 @@ def write(sequence: Sequence, root: Path) -> None:
             shown = leaving if arriving is None else arriving
             flow(np.full_like(frame.rgb, 255) if shown is None else shown)
             arriving = leaving
-    (folder / "prompt.txt").write_text(sequence.caption, "utf-8")
-    spec = {"name": sequence.name, "prompt": sequence.caption, "video_path": "video.mp4"}
+    _write_prompts(sequence.name, sequence.caption, root)
+
+
+def recaption(name: str, caption: str, export_folder: str, root: Path) -> None:
+    """Writes the two files that hold the caption. They need nothing from the existing export."""
+    _write_prompts(name, caption, root)
+
+
+def _write_prompts(name: str, caption: str, root: Path) -> None:
+    folder = root / name
+    writers.new_file(folder / "prompt.txt").write_text(caption, "utf-8")
+    spec = {"name": name, "prompt": caption, "video_path": "video.mp4"}
     writers.write_json(
         folder / "cosmos_transfer.json", spec | {"depth": {"control_path": "depth.mp4", "control_weight": 1.0}}
     )
@@ -91,4 +101,4 @@ def flow_colors(flow: Float32[np.ndarray, "H W 2"]) -> UInt8[np.ndarray, "H W 3"
     return (255 * (1 - (length / (length.max() + 1e-5))[..., None] * (1 - hue))).astype(np.uint8)
 
 
-FORMAT = Format(write=write, requires=("depth", "flow", "motion"))
+FORMAT = Format(write=write, requires=("depth", "flow", "motion"), recaption=recaption)

@@ -11,6 +11,8 @@ import numpy as np
 from jaxtyping import Float32
 
 from ....annotate.flow.dis import Dis
+from ....shared import files
+from ....shared.process import heartbeat
 from ..sequence import PARTS, Format, Frame, Sequence
 from ..tracks import track_sequence
 
@@ -34,10 +36,30 @@ def write(sequence: Sequence, root: Path, *, with_motion: bool) -> None:
             whole |= {"tracks": tracks.p_world, "tracks_visible": tracks.visible, "tracks_valid": tracks.valid}
         for name, value in whole.items():
             np.save(arrays / name, value)
-        with zipfile.ZipFile(root / f"{sequence.name}.npz", "w", zipfile.ZIP_DEFLATED, compresslevel=1) as archive:
+        with _create_archive(root / f"{sequence.name}.npz") as archive:
             for path in sorted(arrays.iterdir()):
                 with archive.open(path.name, "w", force_zip64=True) as member, open(path, "rb") as file:
                     shutil.copyfileobj(file, member)
+
+
+def recaption(name: str, caption: str, export_folder: str, root: Path) -> None:
+    """Copies an exported file to `root`, with a new caption in its array `prompt`."""
+    with (
+        files.open_input(files.join(export_folder, f"{name}.npz")) as file,
+        zipfile.ZipFile(file) as existing,
+        _create_archive(root / f"{name}.npz") as archive,
+    ):
+        for member_name in existing.namelist():
+            heartbeat.move_on()
+            with existing.open(member_name) as old, archive.open(member_name, "w", force_zip64=True) as new:
+                if member_name == "prompt.npy":
+                    np.save(new, caption)
+                else:
+                    shutil.copyfileobj(old, new)
+
+
+def _create_archive(path: Path) -> zipfile.ZipFile:
+    return zipfile.ZipFile(path, "w", zipfile.ZIP_DEFLATED, compresslevel=1)
 
 
 def _append(folder: Path, arrays: dict[str, Any], length: int) -> None:
@@ -84,5 +106,13 @@ def _flow_across_join(last: Frame, first: Frame) -> Float32[np.ndarray, "H W 2"]
     return last.view.flow(found.flow[0])
 
 
-FORMAT = Format(write=functools.partial(write, with_motion=True), requires=("cameras",), has_video=False, version=4)
-WITHOUT_MOTION = Format(write=functools.partial(write, with_motion=False), requires=("cameras",), has_video=False)
+FORMAT = Format(
+    write=functools.partial(write, with_motion=True),
+    requires=("cameras",),
+    has_video=False,
+    version=4,
+    recaption=recaption,
+)
+WITHOUT_MOTION = Format(
+    write=functools.partial(write, with_motion=False), requires=("cameras",), has_video=False, recaption=recaption
+)

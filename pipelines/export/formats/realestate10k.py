@@ -4,11 +4,12 @@ The first line of a pose file names the exported video. Then it has one line per
 intrinsics as shares of the width and height, two zeros, and the 3 × 4 world-to-camera matrix.
 """
 
+import json
 from pathlib import Path
 
 import numpy as np
 
-from ....shared import camera
+from ....shared import camera, files
 from ..sequence import Format, Sequence
 from . import writers
 
@@ -27,6 +28,13 @@ def write(sequence: Sequence, root: Path) -> None:
             values = (*frame.intrinsics / size, 0, 0, *camera.invert(frame.world_from_cam)[:3].ravel())
             lines.append(f"{round(1e6 * frame.number / sequence.fps)} {writers.numbers(values)}")
     writers.new_file(root / POSES.format(sequence.name)).write_text("".join(f"{line}\n" for line in lines), "utf-8")
+
+
+def read_captions(export_folder: str) -> dict[str, str]:
+    """Returns the caption of each sequence that an existing export lists, by its name."""
+    uri = files.join(export_folder, "annotations.json")
+    entries = json.loads(files.read_bytes(uri)) if files.exists(uri) else []
+    return {entry["clip_name"]: entry["caption"] for entry in entries}
 
 
 def _for_cameractrl(name: str, caption: str) -> dict[str, str]:

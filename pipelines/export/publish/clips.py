@@ -25,7 +25,8 @@ from ....shared.shards.members import PUBLISHED_FACTS, PUBLISHED_NAMES, seal, un
 from ...curate.kept import ALL_CLIPS, ClipFilter, Row, why_none
 from ...engine import journal
 from .. import upgrade
-from ..origin import Origin, find_inputs
+from ..origin import Origin, has_index
+from ..provenance import ABSENT_SELECTION, ABSENT_SHARD
 from . import hub
 from .data_card import PREVIEWS, READER, Codec, Published
 
@@ -141,16 +142,21 @@ def _check_same_clips(target: Output, out: str) -> None:
 
 
 def _check_inputs(target: Output, origin: Origin) -> None:
-    """Raises WorseResult if a published clip would lose its split, or what only the index of its shard knows."""
+    """Raises InputError if a clip was published with a selection or an index that the dataset now lacks."""
 
     def read_rows(uris: Iterable[str]) -> Iterator[Row]:
         columns = ["clip_id", "source", "split", "annotator_licences"]
         return (row for uri in uris for table in shards.iter_index(uri, columns) for row in table.to_pylist())
 
-    before = {row["clip_id"]: tuple(find_inputs(row)) for row in read_rows(_list_tars(target))}
-    for row in map(origin.with_split, read_rows([origin.out] if before else [])):
-        if lost := set(before.get(row["clip_id"], ())) - find_inputs(row):
-            raise output.WorseResult(target.folder, lost)
+    published = {row["clip_id"]: (has_index(row), bool(row.get("split"))) for row in read_rows(_list_tars(target))}
+    if not published:
+        return
+    for row in map(origin.with_split, read_rows([origin.out])):
+        had_index, had_split = published.get(row["clip_id"], (False, False))
+        if had_index and not has_index(row):
+            raise InputError(f"{target.folder}: was not updated, because {ABSENT_SHARD}.")
+        if had_split and not row["split"] and origin.lacks_selection:
+            raise InputError(f"{target.folder}: was not updated, because {ABSENT_SELECTION}.")
 
 
 def _list_tars(target: Output) -> list[str]:

@@ -1,111 +1,296 @@
-"""A repeated export never replaces a clip's files by worse ones."""
+"""A repeated export either equals an export to a new folder, or fails and names what is outdated."""
 
 import json
 import shutil
+from dataclasses import replace
 from pathlib import Path
 
-import numpy as np
 import pytest
 
 from tests.support import living, shot
-from tests.support.command import worldreel
-from worldreel.pipelines.export.run import export_all
+from tests.support.command import terminal_output
+from tests.support.published import visible_files
+from worldreel.pipelines.engine import journal
+from worldreel.shared import config, shards
+from worldreel.shared.clip import AnnotatedClip
 
 pytestmark = pytest.mark.slow
 
+Clips = list[AnnotatedClip]
+POSES = "--format=realestate10k"
+SHOTS = f"{POSES} --shot"
+NON_COMMERCIAL = "CC-BY-NC-4.0"
 
-@pytest.fixture
-def out(tmp_path: Path) -> Path:
-    return shot.store(shot.clips(tmp_path / "video.mp4")[:1], tmp_path / "out")
+
+@pytest.fixture(autouse=True)
+def clips(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Clips:
+    """Three consecutive clips of `video.mp4`, which are stored as the dataset `out` in the working directory."""
+    monkeypatch.chdir(tmp_path)
+    clips = [clip.with_(licence="CC0-1.0") for clip in shot.clips(tmp_path / "video.mp4")]
+    store(clips)
+    return clips
 
 
-def export(out: Path, *, motion: bool = False) -> dict[str, np.ndarray]:
-    export_all(str(out), str(out.parent / "to"), "npz", motion=motion, workers=1)
-    with np.load(out.parent / "to/clip0.npz") as arrays:
-        return dict(arrays)
+def store(clips: Clips, dataset: str = "out") -> None:
+    """Creates a dataset with a journal, or replaces its clips."""
+    shutil.rmtree(f"{dataset}/shards", ignore_errors=True)
+    items = [(clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip)) for clip in clips]
+    shards.write_shard(f"{dataset}/shards", "a-00", items)
+    Path(dataset, "recipe.yaml").write_text("{}")
+    journal.record(dataset, "started")
+
+
+def remove(clips: Clips, clip_id: str, dataset: str = "out") -> None:
+    """Leaves the dataset as `worldreel remove` would, which accepts only folders that `annotate` wrote."""
+    store([clip for clip in clips if clip.id != clip_id], dataset)
+    Path(dataset, "removed.jsonl").write_text(json.dumps({"video": clips[0].source, "clip": clip_id}))
+
+
+def correct(clip_id: str, dataset: str = "out", **columns: str) -> None:
+    index = shards.edit_index(f"{dataset}/shards", "a-00", {clip_id: columns})
+    Path(dataset, "shards/a-00.parquet").write_bytes(index)
+
+
+def with_other_cameras(clips: Clips) -> Clips:
+    return [clip.with_(cameras=replace(clip.cameras, intrinsics=clip.cameras.intrinsics * 1.1)) for clip in clips]
+
+
+def export(options: str = POSES, dataset: str = "out", *, to: str = "to", code: int = 0) -> str:
+    return terminal_output("export", dataset, *options.split(), "--workers=1", "--to", to, code=code)
+
+
+def exported_files() -> dict[str, bytes]:
+    return visible_files(Path("to"))
+
+
+def fresh_files(options: str = POSES, dataset: str = "out") -> dict[str, bytes]:
+    export(options, dataset, to="fresh")
+    return visible_files(Path("fresh"))
+
+
+def listed_names() -> list[str]:
+    return [entry["clip_name"] for entry in json.loads(Path("to/annotations.json").read_text())]
+
+
+def exported_licence(clip_id: str) -> str:
+    return json.loads(Path(f"to/exported/{clip_id}.json").read_text())["sequences"][0]["clips"][0]["licence"]
+
+
+def record_as_earlier_release(*, commercial: bool = False) -> None:
+    """Leaves in the export's record only the splits, and a hash of the dataset's path and the filters."""
+    path = Path("to/.worldreel/export/record.json")
+    record = json.loads(path.read_text())
+    choice = config.digest([str(Path("out").absolute()), None, False, commercial])
+    for result in record["results"].values():
+        if result["facts"]:
+            result["facts"] = {"choice": choice, "splits": result["facts"]["splits"]}
+    path.write_text(json.dumps(record))
+    journal.record("out", "exported", to=str(Path("to").absolute()))
+
+
+@pytest.mark.parametrize(("clip_id", "is_old_export"), [("clip0", False), ("clip1", False), ("clip1", True)])
+def test_a_clip_removed_from_a_moved_dataset_leaves_its_shot(clips: Clips, clip_id: str, is_old_export: bool) -> None:
+    export(SHOTS)
+    if is_old_export:
+        record_as_earlier_release()
+    Path("out").rename("moved")
+    remove(clips, clip_id, "moved")
+
+    export(SHOTS, "moved")
+
+    assert exported_files() == fresh_files(SHOTS, "moved")
+
+
+@pytest.mark.parametrize("clip_id", ["clip0", "clip1"])
+def test_a_shot_with_a_removed_clip_and_no_video_is_named_until_redo(clips: Clips, clip_id: str) -> None:
+    export(SHOTS)
+    remove(clips, clip_id)
+    Path("video.mp4").unlink()
+
+    assert "video_clips/clip0-3.mp4" in export(SHOTS, code=1)
+    assert listed_names() == []
+
+    export(f"{SHOTS} --redo")
+    assert exported_files() == fresh_files(SHOTS)
+
+
+def test_a_removal_does_not_outdate_the_other_clips_of_its_shard(clips: Clips) -> None:
+    export()
+    remove(clips, "clip0")
+    expected = fresh_files()
+    Path("video.mp4").unlink()
+
+    assert "2 already there" in export()
+    assert exported_files() == expected
+
+
+@pytest.mark.parametrize(
+    ("requested_id", "code", "listed"), [("clip0", 0, ["clip0"]), ("clip1", 1, ["clip0", "clip2"])]
+)
+def test_removals_and_licences_reach_unrequested_clips(
+    clips: Clips, requested_id: str, code: int, listed: list[str]
+) -> None:
+    export()
+    remove(clips, "clip1")
+    correct("clip2", licence=NON_COMMERCIAL)
+
+    export(f"{requested_id} {POSES}", code=code)
+
+    assert not living.files_with("clip1", Path("to"))
+    assert exported_licence("clip2") == NON_COMMERCIAL
+    assert listed_names() == listed
+
+
+def test_a_removed_clip_leaves_an_export_without_a_format(clips: Clips) -> None:
+    export("clip1")
+    remove(clips, "clip1")
+
+    export("clip1", code=1)
+
+    assert not exported_files()
+
+
+@pytest.mark.parametrize("is_old_export", [False, True])
+def test_a_commercial_export_loses_even_its_last_clips(clips: Clips, is_old_export: bool) -> None:
+    export(f"{POSES} --commercial")
+    if is_old_export:
+        record_as_earlier_release(commercial=True)
+    store([clip.with_(licence=NON_COMMERCIAL) for clip in clips])
+    Path("out").rename("moved")
+
+    assert "no clip can be exported" in export(f"{POSES} --commercial", "moved", code=1)
+    assert not list(Path("to").rglob("clip*"))
+    assert listed_names() == []
+
+
+@pytest.mark.parametrize(("name", "is_old_export"), [("realestate10k", True), ("npz", False), ("control", False)])
+def test_captions_licences_and_splits_are_updated_without_the_video(name: str, is_old_export: bool) -> None:
+    options = f"clip0 --format={name}"
+    export(options)
+    if is_old_export:
+        record_as_earlier_release()
+    correct("clip0", caption="corrected", licence=NON_COMMERCIAL, split="test")
+    expected = fresh_files(options)
+    Path("video.mp4").unlink()
+
+    export(options)
+
+    assert exported_files() == expected
 
 
 @pytest.mark.parametrize("has_record", [True, False])
-def test_full_size_frames_stay_while_the_video_is_away(
-    out: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str], has_record: bool
-) -> None:
-    first = export(out)
+def test_new_labels_without_the_video_fail_but_update_the_licence(clips: Clips, has_record: bool) -> None:
+    export()
+    video = exported_files()["video_clips/clip0.mp4"]
     if not has_record:
-        shutil.rmtree(tmp_path / "to/.worldreel")
-    away = (tmp_path / "video.mp4").rename(tmp_path / "away")
-    living.correct_index(out, "a-00", {"clip0": {"caption": "corrected", "split": "test"}})
-    assert np.array_equal(export(out)["video"], first["video"])
-    assert "the source video" in capsys.readouterr().err
-    assert json.loads((tmp_path / "to/splits.json").read_text()) == {"clip0": "test"}
-    away.rename(tmp_path / "video.mp4")
-    assert export(out)["prompt"] == "corrected"
+        shutil.rmtree("to/.worldreel")
+    store(with_other_cameras(clips))
+    correct("clip0", licence=NON_COMMERCIAL)
+    Path("video.mp4").unlink()
+
+    assert "clip0: the source video cannot be read" in export(code=1)
+    assert exported_files()["video_clips/clip0.mp4"] == video
+    assert exported_licence("clip0") == NON_COMMERCIAL
 
 
-def test_stored_frames_are_updated_and_improved(out: Path, tmp_path: Path) -> None:
-    full = export(out)["video"].shape
-    (tmp_path / "to/clip0.npz").unlink()
-    away = (tmp_path / "video.mp4").rename(tmp_path / "away")
-    assert export(out)["video"].shape < full
-    shutil.rmtree(tmp_path / "to/.worldreel")
-    living.correct_index(out, "a-00", {"clip0": {"caption": "corrected"}})
-    assert export(out)["prompt"] == "corrected"
-    away.rename(tmp_path / "video.mp4")
-    assert export(out)["video"].shape == full
+def test_a_clip_whose_update_fails_stays_in_the_lists(clips: Clips) -> None:
+    export()
+    store(with_other_cameras(clips))
+    parts = shards.read_index("out")["parts"][1].as_py()
+    with open("out/shards/a-00.tar", "r+b") as tar:
+        tar.seek(next(part["offset"] for part in parts if part["name"].startswith("rgb")))
+        tar.write(b"damage")
+
+    assert "1 clip could not be exported" in export(code=1)
+    assert listed_names() == ["clip0", "clip1", "clip2"]
 
 
-def test_motion_is_added_but_never_taken_away(out: Path, tmp_path: Path) -> None:
-    assert "tracks" not in export(out)
-    assert "tracks" in export(out, motion=True)
-    assert "tracks" in export(out)
-    shutil.rmtree(tmp_path / "to/.worldreel")
-    assert "tracks" in export(out)
+def test_a_clip_that_has_lost_its_cameras_leaves_the_export(clips: Clips) -> None:
+    export()
+    store([clips[0].with_(cameras=None), *clips[1:]])
+
+    export()
+
+    assert exported_files() == fresh_files()
 
 
-def test_the_export_of_one_clip_keeps_its_full_size_frames(out: Path, tmp_path: Path) -> None:
-    command = ("export", out, "--to", tmp_path / "to")
-    worldreel(*command, "--size=source")
-    first = (tmp_path / "to/images/00000.png").read_bytes()
-    assert "other options" in worldreel(*command, code=1)
-    (tmp_path / "video.mp4").unlink()
-    assert "the source video" in worldreel(*command, "--size=source", code=1)
-    assert (tmp_path / "to/images/00000.png").read_bytes() == first
+def test_a_dataset_that_was_deleted_and_labeled_again_replaces_its_export(clips: Clips) -> None:
+    living.curate("out", min_frames=5)
+    export()
+    shutil.rmtree("out")
+    store(with_other_cameras(clips))
+
+    export()
+
+    assert exported_files() == fresh_files()
 
 
-def test_a_shot_that_loses_its_first_clip_keeps_its_full_size_frames(tmp_path: Path) -> None:
-    clips = shot.clips(tmp_path / "video.mp4")
+def test_stored_frames_are_replaced_when_the_video_is_back() -> None:
+    Path("video.mp4").rename("away")
+    export()
+    Path("away").rename("video.mp4")
 
-    def export_shot(first: int) -> set[str]:
-        shutil.rmtree(tmp_path / "out", ignore_errors=True)
-        out = shot.store(clips[first:], tmp_path / "out")
-        export_all(str(out), str(tmp_path / "to"), "npz", shot=True, motion=False, workers=1)
-        return {path.stem for path in tmp_path.glob("to/*.npz")}
+    export()
 
-    export_shot(0)
-    away = (tmp_path / "video.mp4").rename(tmp_path / "away")
-    assert export_shot(1) == {"clip0-3", "clip1-2"}
-    away.rename(tmp_path / "video.mp4")
-    assert export_shot(1) == {"clip1-2"}
+    assert exported_files() == fresh_files()
 
 
-def test_another_dataset_with_the_same_clip_takes_no_label_away(out: Path, tmp_path: Path) -> None:
-    export(out)
-    blind = shot.clips(tmp_path / "video.mp4")[0].with_(depth=None, motion=None)
-    assert export(shot.store([blind], tmp_path / "other"))["depth"].any()
+@pytest.mark.parametrize(("options", "is_old_export"), [(POSES, False), (POSES, True), ("clip0", False)])
+def test_other_labels_from_another_dataset_need_redo(clips: Clips, options: str, is_old_export: bool) -> None:
+    export(options)
+    if is_old_export:
+        record_as_earlier_release()
+    before = exported_files()
+    store(with_other_cameras(clips), "other")
+
+    for _ in range(2):  # the first attempt must not make the dataset an owner of the folder
+        assert "from another dataset" in export(options, "other", code=1)
+    assert exported_files() == before
+
+    export(f"{options} --redo", "other")
+    assert exported_files() == fresh_files(options, "other")
 
 
-def test_another_filter_takes_no_frames_away(tmp_path: Path) -> None:
-    out = shot.store(shot.clips(tmp_path / "video.mp4")[:2], tmp_path / "out")
-    (drop := tmp_path / "drop.txt").write_text("clip1")
-    worldreel("curate", out, "--set=min_frames=5", "--set=report.previews=0", f"--set=drop_list={drop}")
-    command = ("export", out, "--to", tmp_path / "to", "--format=npz", "--no-motion", "--shot", "--workers=1")
-    worldreel(*command)
-    assert "earlier export was kept" in worldreel(*command, "--kept", code=1)
-    assert (tmp_path / "to/clip0-2.npz").exists()
+def test_another_dataset_with_the_same_labels_shares_the_folder(clips: Clips) -> None:
+    export()
+    store(clips[:1], "other")
+
+    assert "also holds 2 clips" in export(POSES, "other")
 
 
-def test_other_options_are_refused_without_the_file_of_settings(out: Path, tmp_path: Path) -> None:
-    export(out)
-    (tmp_path / "to/export.json").unlink()
-    options = ("--format=npz", "--no-motion", "--size=64x48", "--workers=1")
-    assert "other options" in worldreel("export", out, "--to", tmp_path / "to", *options, code=1)
-    assert export(out)["video"].shape[1:3] == shot.SIZE
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        ("clip0 --format=npz", "clip0 --format=npz --no-motion"),
+        (POSES, "clip1 --format=vipe --size=64x48"),
+        (SHOTS, f"{SHOTS} --commercial"),
+        ("clip0 --size=source", "clip0"),
+        ("clip0", "clip1"),
+    ],
+)
+def test_other_options_need_redo(first: str, second: str) -> None:
+    correct("clip0", licence=NON_COMMERCIAL)
+    export(first)
+    before = exported_files()
+
+    assert "--redo" in export(second, code=1)
+    assert exported_files() == before
+
+    export(f"{second} --redo")
+    assert exported_files() == fresh_files(second)
+
+
+def test_other_options_are_refused_without_the_file_of_settings() -> None:
+    export()
+    Path("to/export.json").unlink()
+
+    assert "other options" in export(f"{POSES} --size=64x48", code=1)
+
+
+def test_an_export_without_a_format_keeps_its_full_size_frames() -> None:
+    export("--size=source")
+    before = exported_files()
+    Path("video.mp4").unlink()
+
+    assert "the source video" in export("--size=source", code=1)
+    assert exported_files() == before

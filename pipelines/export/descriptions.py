@@ -1,0 +1,93 @@
+"""Reads and corrects descriptions: the files `exported/CLIP_ID.json`, which list exported sequences and their clips."""
+
+import copy
+import json
+from collections.abc import Mapping
+
+from ...shared import files, scale
+from ...shared.errors import InputError, NotFound
+from ..curate.kept import Row
+
+
+def read(uri: str) -> Row:
+    """Reads a description. A missing file describes no sequences."""
+    try:
+        content = files.read_bytes(uri)
+    except NotFound:
+        return {"sequences": []}
+    try:
+        return json.loads(content)
+    except ValueError:
+        raise InputError(f"{uri}: is damaged, expected JSON. Delete it, and repeat the command.") from None
+
+
+def list_clips(description: Row) -> list[Row]:
+    return [clip for sequence in description["sequences"] for clip in sequence["clips"]]
+
+
+def captions(description: Row) -> dict[str, str]:
+    """Returns the caption of each sequence, by its name."""
+    return {sequence["name"]: sequence["caption"] for sequence in description["sequences"]}
+
+
+def splits(description: Row) -> dict[str, str | None]:
+    """Returns the split of each sequence, by its name."""
+    return {sequence["name"]: sequence.get("split") for sequence in description["sequences"]}
+
+
+def has_source_frames(description: Row) -> bool:
+    """Returns False if frames from the shards had to stand in for those of the source video."""
+    notes = (note for sequence in description["sequences"] for note in sequence["notes"])
+    return not any("its source cannot be read again" in note for note in notes)
+
+
+def has_scale_sources(description: Row, rows: list[Row]) -> bool:
+    """Returns whether the sequences state the scale sources of these index rows. Earlier releases stated none."""
+    return all(
+        sequence.get("scale_source") in (None, _find_scale_source(sequence, rows))
+        for sequence in description["sequences"]
+    )
+
+
+def correct(description: Row, rows: list[Row], *, with_captions: bool = True) -> Row:
+    """Returns the description with the sources, splits, licences and captions of these index rows."""
+    rows_by_id = {row["clip_id"]: row for row in rows}
+    corrected = copy.deepcopy(description)
+    for clip in list_clips(corrected):
+        if row := rows_by_id.get(clip["clip_id"]):
+            clip["licence"] = row["licence"]
+            clip["annotator_licences"] = row["annotator_licences"]
+
+    for sequence in corrected["sequences"]:
+        first_row = rows_by_id.get(sequence["clips"][0]["clip_id"])
+        if first_row is None:
+            continue
+        sequence["source"] = first_row["source"]
+        sequence["split"] = first_row["split"]
+        sequence.setdefault("scale_source", _find_scale_source(sequence, rows))
+        if with_captions and first_row["caption"] is not None:
+            sequence["caption"] = first_row["caption"]
+    return corrected
+
+
+def restore_rows(description: Row, rows: list[Row]) -> list[Row]:
+    """Returns the index rows with the sources, splits, licences and captions that they were exported with."""
+    exported_values = {}
+    for sequence in description["sequences"]:
+        shared_values = {name: sequence.get(name) for name in ("source", "split", "caption")}
+        for clip in sequence["clips"]:
+            exported_values[clip["clip_id"]] = shared_values | {"licence": clip["licence"]}
+    return [row | exported_values.get(row["clip_id"], {}) for row in rows]
+
+
+def with_licences(description: Row, licences: Mapping[str, str | None]) -> Row:
+    """Returns the description with these licences, which are given by clip ID."""
+    corrected = copy.deepcopy(description)
+    for clip in list_clips(corrected):
+        clip["licence"] = licences[clip["clip_id"]]
+    return corrected
+
+
+def _find_scale_source(sequence: Row, rows: list[Row]) -> scale.ScaleSource:
+    clip_ids = {clip["clip_id"] for clip in sequence["clips"]}
+    return scale.least_reliable(scale.source_of_row(row) for row in rows if row["clip_id"] in clip_ids)

@@ -1,0 +1,76 @@
+"""Records what exported files were made from, and decides whether new files may replace them.
+
+An export follows its dataset. `find_obstacle` has the few exceptions, in which the existing files stay and the command
+fails. `--redo` overrides them.
+"""
+
+from dataclasses import dataclass, field
+
+from ..curate.kept import Row
+from .origin import Origin, has_index
+
+
+@dataclass(frozen=True, kw_only=True)
+class Provenance:
+    """What the files of one clip, or of consecutive clips, were made from. It is stored in the folder's record."""
+
+    dataset: list[str]
+    """The `Origin.identity` of the dataset."""
+    licences: dict[str, str | None]
+    """The licence of each clip, by its ID."""
+    label_hashes: dict[str, str] = field(default_factory=dict)
+    """A hash of each clip's stored frames and labels, by its ID. Earlier releases did not record it."""
+    options_hash: str = ""
+    """A hash of the format, its options, and the frames and pixels that `--kept` excluded."""
+    request: str = ""
+    """A hash of the filters that chose the clips."""
+    splits: dict[str, str | None] = field(default_factory=dict)
+    """The split of each sequence, by its name."""
+    num_frames: int = 0
+    has_index: bool = True
+    has_source_frames: bool = True
+    has_motion: bool = False
+
+    @classmethod
+    def of_rows(cls, origin: Origin, rows: list[Row], label_hashes: dict[str, str] | None = None) -> "Provenance":
+        """Describes an export of these index rows. Without `label_hashes`, it reads the hashes from the shards."""
+        return cls(
+            dataset=origin.identity,
+            licences={row["clip_id"]: row["licence"] for row in rows},
+            label_hashes=label_hashes or {row["clip_id"]: origin.hash_labels(row) for row in rows},
+            splits={row["clip_id"]: row["split"] for row in rows},
+            num_frames=sum(row["num_frames"] for row in rows),
+            has_index=all(map(has_index, rows)),
+        )
+
+    @property
+    def clip_ids(self) -> set[str]:
+        return set(self.licences)
+
+    def is_from(self, origin: Origin) -> bool:
+        return not set(self.dataset).isdisjoint(origin.identity)
+
+
+ABSENT_SHARD = "a shard or its index is missing from the dataset; restore it"
+ABSENT_SELECTION = "the dataset's selection with the splits is missing; restore it or run `worldreel curate`"
+
+
+def find_obstacle(origin: Origin, existing: Provenance, new: Provenance) -> str | None:
+    """Returns why the existing files must not be replaced, together with the remedy, or None if they may be."""
+    has_same_labels = existing.label_hashes and existing.label_hashes.items() <= new.label_hashes.items()
+    if not existing.is_from(origin) and not has_same_labels:
+        return "the folder has other labels for the same frames from another dataset; choose another folder"
+
+    if (existing.has_index and not new.has_index) or origin.lacks_shard_of(existing.clip_ids):
+        return ABSENT_SHARD
+    if any(existing.splits.values()) and not any(new.splits.values()) and origin.lacks_selection:
+        return ABSENT_SELECTION
+    if existing.has_source_frames and not new.has_source_frames:
+        return "the source video cannot be read, and the frames in the shards may be smaller; restore the video"
+
+    if existing.has_motion and not new.has_motion:
+        return "the folder was exported without --no-motion; use the same options again"
+    loses_frames = new.num_frames < existing.num_frames and not existing.clip_ids & origin.removed_ids
+    if loses_frames and existing.request not in ("", new.request):
+        return "the folder was exported with other filters, which kept more frames; use the same options again"
+    return None

@@ -1,0 +1,56 @@
+"""Chooses the clips that one call of `worldreel export --format` asks for."""
+
+import itertools
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from ...curate.find import find_row
+from ...shared import config
+from ...shared.errors import InputError
+from ..curate.kept import ClipFilter, Row, why_none
+from . import shots
+
+
+class NoClipPasses(InputError):
+    """The filters of an export leave out every clip."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Request:
+    """The options that may differ between the commands that write to one export folder."""
+
+    clip_id: str | None
+    shard: str | None
+    """The name of the shard, if the user gave one tar instead of a dataset folder."""
+    filters: ClipFilter
+    has_motion: bool
+    redo: bool
+
+    @property
+    def is_for_whole_dataset(self) -> bool:
+        return self.clip_id is None and self.shard is None
+
+    def hash_filters(self) -> str:
+        """Returns a hash of the options that choose the clips."""
+        return config.digest([self.clip_id, self.shard, self.filters.kept, self.filters.commercial], 8)
+
+    def choose_groups(self, out: str, left_out: Counter[str], *, shot: bool) -> Iterator[list[Row]]:
+        """Returns the index rows of the chosen clips, in the groups that are exported together.
+
+        `left_out` counts the other clips by reason. Raises NoClipPasses at once if no clip is chosen.
+        """
+        rows = self.filters.rows(out, left_out)
+        groups = shots.consecutive(rows) if shot else ([row] for row in rows)
+        if self.clip_id is None:
+            first_group = next(groups, None)
+            if first_group is None:
+                raise NoClipPasses(f"{out}: no clip can be exported ({why_none(left_out)})")
+            return itertools.chain([first_group], groups)
+
+        reason = find_row(out, self.clip_id)["reason"] or "by --kept or --commercial"
+        for group in groups:
+            if shots.has_clip(group, self.clip_id):
+                left_out.clear()  # the user did not ask for the other clips
+                return iter([group])
+        raise NoClipPasses(f"{out}: clip {self.clip_id} is left out ({reason})")
