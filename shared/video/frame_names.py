@@ -29,6 +29,13 @@ _CLOCKS = (
     re.compile(rf"(?<!\d)(?!00\d){_TIME}\D(?P<fraction>\d+)"),
 )
 """Times with a date, in Unix seconds, and without a date. Six digits that begin with 00 are a padded counter."""
+_DAY_OR_MONTH = r"\d\d|\d(?!\d)|(?i:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)"
+_OTHER_DATE = re.compile(
+    rf"(?<!\d)(?P<first>{_DAY_OR_MONTH})(?P<separator>[-_. ]?)(?P<second>{_DAY_OR_MONTH})(?P=separator)"
+    rf"(?P<third>(?:19|20)?\d\d)(?!\D20\d\d\D)(?=\D{{1,4}}{_TIME})"
+)
+"""Matches a date before a time, in one of the `_OTHER_DATE_FORMATS`."""
+_OTHER_DATE_FORMATS = ("%d %m %Y", "%m %d %Y", "%d %b %Y", "%b %d %Y", "%y %m %d", "%d %m %y", "%m %d %y")
 
 
 def template(name: str) -> str:
@@ -51,7 +58,7 @@ def find_sequences(names: Iterable[str]) -> dict[str, Numbered]:
         by_pattern = _group(alike, _last_number_pattern)
         sizes = sorted(map(len, by_pattern.values()))
         is_torn = 2 * sizes[-1] <= len(alike) or max(sizes[:-1], default=0) > 1
-        if is_torn and len(alike) >= min_frames and (numbered := _number_by_clock(alike) or _number_by_counter(alike)):
+        if is_torn and len(alike) >= min_frames and (numbered := _number_torn_sequence(alike)):
             sequences[shared] = numbered
             continue
         for pattern, members in by_pattern.items():
@@ -80,6 +87,30 @@ def _last_number(name: str) -> float:
             return _whole_seconds(clock) + float(f"0.{(clock['fraction'] or '').lstrip('.')}")
     parts = _NUMBERED.fullmatch(name)
     return 0.0 if parts is None else float(parts["number"])
+
+
+def _number_torn_sequence(names: list[str]) -> Numbered | None:
+    return _number_by_clock(names) or _number_by_other_date(names) or _number_by_counter(names)
+
+
+def _number_by_other_date(names: list[str]) -> Numbered | None:
+    """Numbers the images by a clock whose date does not begin with a four-digit year, such as 14-05-2024."""
+    matches = list(filter(None, map(_OTHER_DATE.search, names)))
+    if len(matches) < len(names):
+        return None
+    written_dates = {match[0]: " ".join(match.group("first", "second", "third")) for match in matches}
+    readings = []
+    for date_format in _OTHER_DATE_FORMATS:
+        with contextlib.suppress(ValueError):
+            readings.append({text: datetime.strptime(fields, date_format) for text, fields in written_dates.items()})
+    if not readings:
+        return None
+
+    # 05-06-2024 has two readings. In the right one, the days of a recording are closest together.
+    dates = min(readings, key=lambda reading: max(reading.values()) - min(reading.values()))
+    original_names = {match.string.replace(match[0], f"{dates[match[0]]:%Y%m%d}", 1): match.string for match in matches}
+    numbered = _number_by_clock(list(original_names))
+    return numbered and {original_names[name]: number for name, number in numbered.items()}
 
 
 def _number_by_counter(names: list[str]) -> Numbered | None:
