@@ -12,6 +12,7 @@ import itertools
 import json
 import math
 import re
+from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
@@ -70,8 +71,18 @@ class Row:
         value = self.cells[column]
         try:
             return parse_number(value, self.decimal_comma) if isinstance(value, str) else float(value)
-        except (TypeError, ValueError) as error:
+        except (TypeError, ValueError, OverflowError) as error:
             raise InputError(f"{self.where}: column {column} holds {_shorten(repr(value))}, {_reason(error)}") from None
+
+
+@dataclass(frozen=True, kw_only=True)
+class BadRow:
+    """A row that cannot be divided into its columns, for example because a quote is not closed."""
+
+    where: str
+    problem: str
+    fragments: Sequence[str]
+    """The texts that may be cells, from which a caller can tell what the row is about."""
 
 
 class Table:
@@ -90,6 +101,13 @@ class Table:
         """All columns found so far, and whether they are known."""
 
     def __iter__(self) -> Iterator[Row]:
+        for row in self.with_bad_rows():
+            if isinstance(row, BadRow):
+                raise InputError(f"{row.where}: {row.problem}")
+            yield row
+
+    def with_bad_rows(self) -> Iterator[Row | BadRow]:
+        """Iterates over all rows, and continues after a bad one. Raises InputError if the file is no such table."""
         if files.is_folder(self.uri):
             return self._rows_of_parts()
         if self.uri.lower().endswith(".parquet"):
@@ -98,9 +116,9 @@ class Table:
         head = list(itertools.islice(rest, _TITLE_LINES))
         start = next((line.strip() for line in head if line.strip()), "")
         if start.startswith("[") or (self.uri.lower().endswith(".json") and not self._is_json_row(start)):
-            return self._json_rows(_json_list(self.uri))
+            return filter(None, itertools.starmap(self._json_row, _json_list(self.uri)))
         if start.startswith("{") or self.uri.lower().endswith((".jsonl", ".ndjson")):
-            return self._json_rows(_json_lines(self.uri, itertools.chain(head, rest)))
+            return self._json_lines(itertools.chain(head, rest))
         return self._text_rows(head, rest)
 
     def is_plain_text(self) -> bool:
@@ -123,36 +141,57 @@ class Table:
             return False
         return isinstance(item, dict) and not all(isinstance(value, dict | list) for value in item.values())
 
-    def _text_rows(self, head: list[str], rest: Iterator[str]) -> Iterator[Row]:
+    def _text_rows(self, head: list[str], rest: Iterator[str]) -> Iterator[Row | BadRow]:
         num_known, separator, above = self._find_header(head)
         if not num_known:
             first = next((f"its first line is {_shorten(line)}" for line in head if line.strip()), "is empty")
             raise InputError(f"{self.uri}: {first}, expected {self._expected}")
         body = (line for line in itertools.chain(head[above + 1 :], rest) if self._holding in line)
         parsed = self._parse(itertools.chain([head[above]], body), separator, above)
-        where, columns = next(parsed)
+        where, columns, problem = next(parsed)
+        if problem:
+            raise InputError(f"{where}: {problem}")
         self._add_columns(where, columns)
-        for where, cells in parsed:
-            if any(cells[len(columns) :]):
-                found = f"{len(cells)} cells, but {len(columns)} columns"
-                raise InputError(f"{where}: has {found}; put texts that hold a {separator!r} into quotes")
-            values = {name: cell for name, cell in zip(columns, cells) if name and cell not in _NO_VALUE}
-            if values and cells != columns:  # files that were joined repeat the header
-                yield Row(where=where, cells=_check_cells(where, values), decimal_comma=separator == ";")
 
-    def _parse(self, text: Iterator[str], separator: str, above: int) -> Iterator[tuple[str, list[str]]]:
-        """Yields the location and cells of every row. `above` is the number of lines that were skipped before."""
-        rows = csv.reader(text, delimiter=separator, skipinitialspace=True, strict=True)
-        try:
-            for cells in rows:
-                location = f"row of {self._holding}" if self._holding else f"line {above + rows.line_num}"
-                yield f"{self.uri}, {location}", [cell.strip() for cell in cells]
-        except csv.Error as error:
-            if "field limit" in str(error):
-                reason = f"a cell holds a longer text than the limit of {MAX_CELL:,} characters"
-            else:
-                reason = f"{error}; close every quote, and write a quote within a text twice"
-            raise InputError(f"{self.uri}, line {above + rows.line_num}: {reason}") from None
+        for where, cells, problem in parsed:
+            if not problem and any(cells[len(columns) :]):
+                found = f"{len(cells)} cells, but {len(columns)} columns"
+                problem = f"has {found}; put texts that hold a {separator!r} into quotes"
+            values = {name: cell for name, cell in zip(columns, cells) if name and cell not in _NO_VALUE}
+            if problem:
+                yield BadRow(where=where, problem=problem, fragments=cells)
+            elif values and cells != columns:  # files that were joined repeat the header
+                yield _make_row(where, values, decimal_comma=separator == ";")
+
+    def _parse(self, text: Iterator[str], separator: str, above: int) -> Iterator[tuple[str, list[str], str]]:
+        """Yields each row's location, its cells, and its problem if it has one. `above` lines were skipped before."""
+        row_lines: list[str] = []
+        lines_to_repeat = deque[str]()
+
+        def read_lines() -> Iterator[str]:
+            while line := lines_to_repeat.popleft() if lines_to_repeat else next(text, ""):
+                row_lines.append(line)
+                yield line
+
+        def locate(line_number: int) -> str:
+            return f"{self.uri}, row of {self._holding}" if self._holding else f"{self.uri}, line {line_number}"
+
+        line_number = above
+        while True:
+            try:
+                for cells in csv.reader(read_lines(), delimiter=separator, skipinitialspace=True, strict=True):
+                    line_number += len(row_lines)
+                    row_lines.clear()
+                    yield locate(line_number), [cell.strip() for cell in cells], ""
+                return
+            except csv.Error as error:
+                line_number += 1
+                fragments = [cell.strip('" \r\n') for cell in row_lines[0].split(separator)]
+                yield locate(line_number), fragments, _describe_csv_error(error, len(row_lines))
+
+                # An open quote swallows the rows below it, so they are parsed again.
+                lines_to_repeat.extendleft(reversed(row_lines[1:]))
+                row_lines.clear()
 
     def _find_header(self, head: list[str]) -> tuple[int, str, int]:
         """The line with most known columns: their number, their separator, and the number of lines above."""
@@ -171,19 +210,29 @@ class Table:
             raise InputError(f"{where}: names the column {twice} twice; remove one")
         self.columns |= {name: self._is_known(name) for name in names}
 
-    def _json_rows(self, items: Iterator[tuple[str, Any]]) -> Iterator[Row]:
-        for where, item in items:
-            if not isinstance(item, dict):
-                raise InputError(
-                    f"{where}: holds {_shorten(json.dumps(item))}, "
-                    "expected a JSON object that maps column names to values"
-                )
-            if not self.columns.keys() >= item.keys():
-                self._add_columns(where, list(item))
-            if values := {name: value for name, value in item.items() if has_value(value)}:
-                yield Row(where=where, cells=_check_cells(where, values))
+    def _json_lines(self, text: Iterator[str]) -> Iterator[Row | BadRow]:
+        for number, line in enumerate(text, 1):
+            where = f"{self.uri}, line {number}"
+            try:
+                item = parse_json(line, where) if line.strip() else {}
+            except InputError as error:
+                yield BadRow(where=where, problem=str(error).removeprefix(f"{where}: "), fragments=_quoted_texts(line))
+                continue
+            if row := self._json_row(where, item):
+                yield row
 
-    def _rows_of_parts(self) -> Iterator[Row]:
+    def _json_row(self, where: str, item: Any) -> Row | BadRow | None:
+        """Converts a JSON value to a row. Returns None if all its cells are empty."""
+        if not isinstance(item, dict):
+            text = json.dumps(item)
+            problem = f"holds {_shorten(text)}, expected a JSON object that maps column names to values"
+            return BadRow(where=where, problem=problem, fragments=_quoted_texts(text))
+        if not self.columns.keys() >= item.keys():
+            self._add_columns(where, list(item))
+        values = {name: value for name, value in item.items() if has_value(value)}
+        return _make_row(where, values) if values else None
+
+    def _rows_of_parts(self) -> Iterator[Row | BadRow]:
         """Reads a folder as pandas, Spark and DuckDB write it. Subfolders such as `split=train` hold the value of a column."""
         folder = files.absolute(self.uri)
         parts = list(files.list_files(folder, (".parquet",)))
@@ -193,7 +242,7 @@ class Table:
             pairs = re.findall(r"([^/=]+)=([^/]*)/", part.removeprefix(folder))
             yield from self._parquet_rows(part, {unquote(name): unquote(value) for name, value in pairs})
 
-    def _parquet_rows(self, uri: str, partition: Mapping[str, str]) -> Iterator[Row]:
+    def _parquet_rows(self, uri: str, partition: Mapping[str, str]) -> Iterator[Row | BadRow]:
         import pyarrow as pa
         import pyarrow.parquet as pq
 
@@ -209,7 +258,7 @@ class Table:
             for number, row in enumerate((row for batch in batches for row in batch.to_pylist()), 1):
                 where = f"{uri}, row {number}"
                 values = {name: value for name, value in {**partition, **row}.items() if has_value(value)}
-                yield Row(where=where, cells=_check_cells(where, values))
+                yield _make_row(where, values)
 
 
 def rows(uri: str, columns: Sequence[str], holding: str = "") -> Iterator[Row]:
@@ -283,7 +332,11 @@ def read_text(uri: str, max_bytes: int = MAX_DOCUMENT) -> str:
     """A whole text. Raises InputError if it is not text, or larger than `max_bytes`."""
     if (size := files.size(uri)) > max_bytes:
         raise InputError(f"{uri}: has {size >> 10:,} kB, expected {max_bytes >> 10:,} kB at most")
-    data = files.read_bytes(uri)
+    return decode_file(files.read_bytes(uri), uri)
+
+
+def decode_file(data: bytes, uri: str) -> str:
+    """Decodes the content of a text file, which may begin with a byte order mark."""
     encoding = _unicode_encoding(data[:4])
     try:
         return data.decode(encoding) if encoding else decode(data, uri)
@@ -303,6 +356,8 @@ def parse_json(content: str, where: str) -> Any:
     except json.JSONDecodeError as error:
         location = f"line {error.lineno}, character {error.colno}" if error.lineno > 1 else f"character {error.colno}"
         raise InputError(f"{where}: not JSON ({error.msg} at {location})") from None
+    except ValueError:  # Python refuses an integer with thousands of digits
+        return parse_json(re.sub(r"\d{640,}", "1e999", content), where)
     except RecursionError:
         raise InputError(f"{where}: the JSON is nested too deeply to be read") from None
 
@@ -367,10 +422,19 @@ def _json_list(uri: str) -> Iterator[tuple[str, Any]]:
     yield from ((f"{uri}, entry {number}", item) for number, item in enumerate(items, 1))
 
 
-def _json_lines(uri: str, text: Iterator[str]) -> Iterator[tuple[str, Any]]:
-    for number, line in enumerate(text, 1):
-        if line.strip():
-            yield f"{uri}, line {number}", parse_json(line, f"{uri}, line {number}")
+def _quoted_texts(broken_json: str) -> list[str]:
+    """Returns the pieces between the quotes of a line, with JSON's escapes resolved."""
+    texts = []
+    for piece in broken_json.split('"' if '"' in broken_json else "'"):
+        with contextlib.suppress(ValueError):
+            texts.append(json.loads(f'"{piece.strip()}"'))
+    return texts
+
+
+def _describe_csv_error(error: csv.Error, num_lines: int) -> str:
+    if "field limit" in str(error) and num_lines == 1:
+        return f"a cell holds a longer text than the limit of {MAX_CELL:,} characters"
+    return f"{error}; close every quote, and write a quote within a text twice"
 
 
 def _unicode_encoding(start: bytes) -> str | None:
@@ -397,16 +461,19 @@ def decode(data: bytes, where: str) -> str:
     return decoded
 
 
-def _check_cells(where: str, cells: dict[str, Any]) -> dict[str, Any]:
+def _make_row(where: str, cells: dict[str, Any], decimal_comma: bool = False) -> Row | BadRow:
     for name, value in cells.items():
         if isinstance(value, str) and len(value) > MAX_CELL:
             found = f"a text of {len(value):,} characters"
-            raise InputError(f"{where}: column {name} holds {found}, expected {MAX_CELL:,} characters at most")
-    return cells
+            problem = f"column {name} holds {found}, expected {MAX_CELL:,} characters at most"
+            return BadRow(where=where, problem=problem, fragments=list(map(str, cells.values())))
+    return Row(where=where, cells=cells, decimal_comma=decimal_comma)
 
 
 def _reason(error: Exception) -> str:
     """The end of a sentence about a value that is not a number."""
+    if isinstance(error, OverflowError):
+        return "which is too large"
     message = str(error)
     return message if message.startswith(("which", "expected")) else "expected a number"
 

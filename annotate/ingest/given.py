@@ -22,6 +22,11 @@ def range_tag(start: float, end: float | None) -> str:
     return digest([float(start), end], size=4) if start or end is not None else ""
 
 
+def frame_range_tag(start_frame: int, end_frame: int | None) -> str:
+    """Returns the counterpart of `range_tag` for a range that is given in frames."""
+    return digest(["frames", start_frame, end_frame], size=4)
+
+
 def tag_of(clip_id: str) -> str:
     """The `range_tag` of the row that a clip comes from."""
     return clip_id[ID_DIGITS:]
@@ -36,6 +41,22 @@ def frames_between(video: Video, start: float, end: float | None) -> range:
         length = f"{video.duration:.2f} s"
         raise InputError(f"{video.uri}: has no frame {asked}, expected start and end in seconds within its {length}")
     return frames
+
+
+def frames_to_seconds(video: Video, start_frame: int, end_frame: int | None) -> tuple[float, float | None]:
+    """Converts a frame range to a time range. Raises InputError if it starts after the last frame."""
+    if start_frame >= video.num_frames:
+        raise InputError(
+            f"{video.uri}: has no frame {start_frame}, expected a range within its {video.num_frames} frames. "
+            "If the video is already cut to that range, remove the range from the list."
+        )
+    start = float(video.seconds[start_frame])
+    if end_frame is None:
+        return start, None
+
+    last_frame = min(end_frame, video.num_frames - 1)
+    seconds_after_last_frame = (end_frame - last_frame) / video.fps
+    return start, float(video.seconds[last_frame] + seconds_after_last_frame)
 
 
 @dataclass(frozen=True, kw_only=True)

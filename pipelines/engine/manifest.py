@@ -175,8 +175,10 @@ def batch_name(run: str, number: int) -> str:
 
 
 def recorded_keys(out: str) -> Iterator[str]:
-    """The key of each video and time range in a dataset's manifest."""
-    return (entry.key for uri in list_files(out) for _, entry in read(uri))
+    """Yields the keys by which a listing recognizes the videos and time ranges in a dataset's manifest."""
+    for uri in list_files(out):
+        for _, entry in read(uri):
+            yield from (entry.key, entry.file_name, entry.key_after_move)
 
 
 def signed_addresses(out: str) -> dict[str, str]:

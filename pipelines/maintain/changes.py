@@ -7,7 +7,7 @@
 
 import functools
 from collections import Counter, defaultdict
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 
@@ -51,6 +51,8 @@ class Changes:
     withdrawn: list[str] = field(default_factory=list)
     """Videos that were deleted before they gave a clip."""
     unreachable: list[str] = field(default_factory=list)
+    with_bad_rows: list[str] = field(default_factory=list)
+    """Labeled videos whose rows in the list can no longer be read."""
     corrected: list[str] = field(default_factory=list)
     other_cameras: list[str] = field(default_factory=list)
     duplicates: list[Entry] = field(default_factory=list)
@@ -61,6 +63,15 @@ class Changes:
         """The entries that are neither duplicates of labeled videos nor removed."""
         left_out = {entry.key for entry in (*self.duplicates, *self.removed)}
         return (entry for entry in entries if entry.key not in left_out)
+
+    def describe_outdated(self, source: str) -> list[str]:
+        """Returns a sentence if some clips could not be compared with their rows, which makes the command fail."""
+        if not self.with_bad_rows:
+            return []
+        return [
+            f"{source}: {_count(self.with_bad_rows, 'could not be updated')} because of an error in a row. The clips "
+            "keep their earlier captions and licences. Correct the row, and repeat the command."
+        ]
 
     def show(self, source: str, out: str) -> None:
         """Reports each kind of change: as a note if it was handled, and as a warning if the user has to act."""
@@ -122,7 +133,7 @@ def follow(listing: Listing, target: Output) -> Changes:
         entries = iter(listing)
     except files.NotFound:  # `annotate` refuses it later, if anything is left to do
         return _Comparison(stored).apply_without_source()
-    changes = _Comparison(stored).apply(with_stamps(entries))
+    changes = _Comparison(stored, listing.left_out.videos_of_bad_rows).apply(with_stamps(entries))
     if changes.missing:
         names = "".join(f"{uri}\n" for uri in dict.fromkeys(changes.to_remove))
         files.write_whole(files.join(out, MISSING), names.encode(errors="surrogateescape"))
@@ -135,7 +146,8 @@ def follow(listing: Listing, target: Output) -> Changes:
 class _Comparison:
     """Compares the manifest with a listing. Memory holds two numbers for each video, and the entries of those that differ."""
 
-    def __init__(self, stored: Stored) -> None:
+    def __init__(self, stored: Stored, videos_of_bad_rows: Container[str] = ()) -> None:
+        self._videos_of_bad_rows = videos_of_bad_rows
         self._stored = stored
         self._edit = Edit(stored)
         self._changes = Changes()
@@ -403,7 +415,11 @@ class _Comparison:
         elif (is_renewed or is_void) and not self._stored.clips(video):
             self._edit.drop_video(video)
             return
-        self._changes.missing.append(f"{before.uri} from {before.start:g} s" if is_range else before.uri)
+        elif before.uri in self._videos_of_bad_rows:
+            self._changes.with_bad_rows.append(before.uri)
+            return
+        start = f"frame {before.start_frame}" if before.has_frame_range else f"{before.start:g} s"
+        self._changes.missing.append(f"{before.uri} from {start}" if is_range else before.uri)
         if is_range:
             self._changes.to_remove += [row["clip_id"] for row in self._stored.clips(video)]
         else:

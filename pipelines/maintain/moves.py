@@ -10,6 +10,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from ...annotate.datasets.dataset import Dataset
+from ...annotate.datasets.readers.capture import open_for_cutting
 from ...annotate.ingest import cut as cutting
 from ...annotate.ingest.cut import Cut
 from ...shared import files, video
@@ -72,7 +73,7 @@ def _has_id(clip: dict[str, Any], entry: Entry, uri: str, recipe: dict[str, Any]
         if isinstance(dataset, Dataset):
             from ...annotate.datasets.importing import clips as importing  # it imports torch
 
-            whole = importing.as_video(dataset.open(uri).facts, cut.fps, known_as)
+            whole = importing.as_video(open_for_cutting(dataset, uri, cut).facts, cut.fps, known_as)
         else:
             whole = video.probe(uri, known_as=known_as)
         mapping = SourceMap.from_json(clip["source_map"]) if "source_map" in clip else None

@@ -8,7 +8,7 @@ from ...annotate.datasets.readers.capture import is_capture
 from ...shared import files
 from ...shared.errors import InputError
 from ...shared.video import bit_depth, frame_folder
-from .lists import Entry
+from .entry import Entry
 
 CAMERA_FILES = (
     "transforms.json",

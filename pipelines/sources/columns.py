@@ -1,6 +1,6 @@
-"""The columns of a list that say how to read a video: its time range, the rate of a folder of frames, and its camera."""
+"""Which columns of a list are read, and the numbers in them: scores, the rate of a folder of frames, and the camera."""
 
-import datetime
+import functools
 import math
 import re
 from collections.abc import Mapping
@@ -9,17 +9,41 @@ from typing import Any
 from ...shared import tables
 from ...shared.errors import InputError
 from ...shared.geometry.distortion import COEFFICIENTS, Model
+from ...shared.shards.index import SCORE
 
 _COEFFICIENTS = COEFFICIENTS["radial_tangential"]
-TIMES = {"start": ("start", "start_time", "start_seconds"), "end": ("end", "end_time", "end_seconds")}
+_OTHER_TIME_NAMES = ("{}_s", "{}_sec", "{}_secs", "{}_timestamp", "time_{}", "timestamp_{}", "clip_{}")
+_FRAME_NAMES = ("{}_frame", "frame_{}", "{}_frame_idx", "{}_frame_index")
+TIMES = {
+    "start": ("start", "start_time", "start_seconds"),
+    "end": ("end", "end_time", "end_seconds"),
+    "start_s": tuple(name.format("start") for name in _OTHER_TIME_NAMES),
+    "end_s": tuple(name.format("end") for name in _OTHER_TIME_NAMES),
+    "start_ms": ("start_ms", "start_time_ms"),
+    "end_ms": ("end_ms", "end_time_ms"),
+    "duration": ("duration",),
+    "start_frame": (*(name.format("start") for name in _FRAME_NAMES), "first_frame"),
+    "end_frame": tuple(name.format("end") for name in _FRAME_NAMES),
+    "last_frame": ("last_frame",),
+    "num_frames": ("num_frames",),
+    "time_pairs": ("timestamp", "timestamps", "time_range", "span", "segment", "segments"),
+    "frame_pairs": ("frame_range", "frame_ranges"),
+}
+"""The columns that select a part of a video."""
 MEANINGS = {
+    "uri": ("uri", "path", "file_name", "file", "video", "media_path", "video_path", "file_path", "url"),
+    "caption": tables.CAPTIONS,
+    "licence": ("licence", "license"),
+    "dataset": ("dataset",),
+    "split": ("split",),
+    **{SCORE + name: (name,) for name in ("aesthetic", "clip_score", "text_area")},
     **TIMES,
     "fps": ("fps",),
     "fov": ("horizontal_fov_deg", "horizontal_fov", "hfov", "fov_deg", "fov"),
     **{name: (name,) for name in ("fx", "fy", "cx", "cy", "distortion", *_COEFFICIENTS)},
     "model": ("distortion_model", "camera_model"),
 }
-"""The accepted column names for each kind of value."""
+"""The accepted column names for each kind of value. If several of one kind hold a value, the first counts."""
 
 _MODELS: dict[str, Model] = {
     **dict.fromkeys(("radialtangential", "radtan", "opencv", "fullopencv", "plumbbob"), "radial_tangential"),
@@ -27,30 +51,50 @@ _MODELS: dict[str, Model] = {
     **dict.fromkeys(("fisheye", "opencvfisheye", "equidistant", "kannalabrandt"), "fisheye"),
 }
 """The distortion models, by the names that OpenCV, COLMAP, ROS and Kalibr use."""
-_CLOCK = re.compile(r"(?:(\d+):)?(\d+):([0-5]?\d(?:[.,]\d+)?)")
 _MIN_FOCAL_PX = 16.0
 """The smallest focal length in pixels. A smaller value must be in millimeters, or a fraction of the width."""
 
 
-def time_range(row: tables.Row, columns: Mapping[str, str]) -> tuple[float, float | None]:
-    """Start and end in seconds; the end is None if the row has none. `columns` has the row's column for each meaning."""
-    start, end = (_seconds(row, columns[name]) if name in columns else None for name in TIMES)
-    start = start or 0.0
-    if start < 0 or (end is not None and end <= start):
-        found = f"starts at {start:g} s" + ("" if end is None else f" and ends at {end:g} s")
-        raise InputError(
-            f"{row.where}: the time range {found}, expected 0 <= start < end. Leave `end` empty to use the video "
-            "up to its end."
-        )
-    return start, end
+@functools.lru_cache(maxsize=1024)
+def _look_up(column: str) -> tuple[str, int]:
+    """Returns the meaning of a column, and the rank of its name among the names with that meaning."""
+    if column.lower().startswith(SCORE):
+        return f"{SCORE}{column[len(SCORE) :]}", 0
+    written = tables.column_name(column)
+    for meaning, spellings in MEANINGS.items():
+        for rank, spelling in enumerate(spellings):
+            if written == tables.column_name(spelling):
+                return meaning, rank
+    return "", 0
+
+
+def meaning_of(column: str) -> str:
+    """Returns the kind of value in a column, such as `uri` or `score.NAME`. It is empty if the column is not read."""
+    return _look_up(column)[0]
+
+
+def columns_of(row: tables.Row) -> Mapping[str, str]:
+    """Maps each kind of value that a row has to the name of its column."""
+    return _choose_columns(tuple(row.cells))
+
+
+@functools.lru_cache(maxsize=1024)
+def _choose_columns(names: tuple[str, ...]) -> dict[str, str]:
+    return {meaning_of(name): name for name in sorted(names, key=_look_up, reverse=True) if meaning_of(name)}
+
+
+def scores(row: tables.Row, columns: Mapping[str, str]) -> dict[str, float]:
+    """Reads the scores of other models, by their names."""
+    numbers = {meaning: row.number(name) for meaning, name in columns.items() if meaning.startswith(SCORE)}
+    return {meaning.removeprefix(SCORE): score for meaning, score in numbers.items() if math.isfinite(score)}
 
 
 def rate(row: tables.Row, columns: Mapping[str, str]) -> float | None:
     """The frame rate, given as a number or as a fraction such as 30000/1001."""
     if "fps" not in columns:
         return None
-    fraction = re.fullmatch(r"(\d+)/([1-9]\d*)", str(row.cells[columns["fps"]]))
-    fps = int(fraction[1]) / int(fraction[2]) if fraction else _number(row, columns["fps"], "fps")
+    fraction = re.fullmatch(r"(\d{1,18})/([1-9]\d{0,17})", str(row.cells[columns["fps"]]))
+    fps = int(fraction[1]) / int(fraction[2]) if fraction else read_number(row, columns["fps"], "fps")
     if fps is not None and fps <= 0:
         raise InputError(f"{row.where}: fps is {fps:g}, expected a frame rate above 0")
     return fps
@@ -59,7 +103,7 @@ def rate(row: tables.Row, columns: Mapping[str, str]) -> float | None:
 def camera(row: tables.Row, columns: Mapping[str, str]) -> dict[str, Any]:
     """The fields of `annotate.ingest.given.KnownCamera` that the row gives; empty if it gives none."""
     names = (name for name in ("fov", "fx", "fy", "cx", "cy", *_COEFFICIENTS) if name in columns)
-    numbers = {name: _number(row, columns[name], "°|deg|degrees" if name == "fov" else "px") for name in names}
+    numbers = {name: read_number(row, columns[name], "°|deg|degrees" if name == "fov" else "px") for name in names}
     values: dict[str, Any] = {name: value for name, value in numbers.items() if value is not None}
     if "fx" not in values and "fov" not in values:
         if given := [*values, "distortion"] if "distortion" in columns else [*values]:
@@ -110,20 +154,7 @@ def _coefficients(row: tables.Row, columns: Mapping[str, str], model: Model, nam
     return values
 
 
-def _seconds(row: tables.Row, column: str) -> float | None:
-    """Parses seconds from a number, or from a time such as 1:02.5 or 00:01:02,500."""
-    value = row.cells[column]
-    if isinstance(value, datetime.timedelta):
-        return value.total_seconds()
-    if clock := _CLOCK.fullmatch(str(value).strip()):
-        return round(int(clock[1] or 0) * 3600 + int(clock[2]) * 60 + float(clock[3].replace(",", ".")), 6)
-    try:
-        return _number(row, column, "s|sec")
-    except InputError as error:
-        raise InputError(str(error).replace("expected a number", "expected seconds or h:mm:ss")) from None
-
-
-def _number(row: tables.Row, column: str, units: str) -> float | None:
+def read_number(row: tables.Row, column: str, units: str) -> float | None:
     """Parses a number that may be followed by its unit; None for NaN, which marks an empty cell."""
     value = row.cells[column]
     cell = re.sub(rf"\s*({units})$", "", value) if isinstance(value, str) else value

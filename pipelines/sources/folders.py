@@ -3,7 +3,6 @@
 import contextlib
 import functools
 import itertools
-import os
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 
@@ -11,27 +10,32 @@ from ...shared import files
 from ...shared.errors import InputError
 from ...shared.video import SUFFIXES as VIDEO_SUFFIXES
 from ...shared.video import frame_folder, frame_names
-from . import captures
+from . import captures, lists, sidecars
+from .entry import Entry
 from .left_out import LeftOut
-from .lists import Entry
+from .sidecars import WithSidecars
 from .stills import Stills, have_caption_files
-
-Captioned = tuple[Entry, str | None]
-"""An entry, and the URI of the text file with its caption."""
 
 _EXAMINED_AT_ONCE = 16
 """The number of folders of images that are examined in parallel."""
 _OTHER_FILE = "not a video by its file extension; to read it as a video anyway, name it in a list of videos"
 _TAR = "tars are read only if the source has no videos outside of tars"
 _CAMERAS = "cameras are read only from transforms.json or a COLMAP model in sparse/, beside a folder of numbered images"
-_TEXT = "a text file without a video of the same name, so it is not used as a caption"
+_TEXT = (
+    "a text file that is not used as a caption; a caption must be named like its video, and lie beside it "
+    "or in a folder captions/ or metas/ beside videos/"
+)
+_TABLE = (
+    "a table or metadata that is not read; if it lists videos, pass it as the source, with `--video-folder FOLDER` "
+    "if they are in another folder"
+)
 _IMAGE = "an image that is not a video frame; frames must be numbered, and in a folder without video files"
 _LABELS = "depth or mask images; if they are footage, name their folder in a list of videos"
 _NO_SCENE = "holds no scene of this dataset, unlike the folders beside it; its download may be incomplete"
 _NO_TARGET = "a link without a target; mount its disk or finish its download"
 
 
-def find_footage(found: Iterable[tuple[str, str]], root: str, left_out: LeftOut) -> Iterator[Captioned]:
+def find_footage(found: Iterable[tuple[str, str]], root: str, left_out: LeftOut) -> Iterator[WithSidecars]:
     """The videos in a sorted listing of URIs and stamps, then the captures and the folders of numbered images without a video.
 
     A link without a target counts as a video unless it is named like a text or an image, so that it fails with its reason.
@@ -57,18 +61,20 @@ def find_footage(found: Iterable[tuple[str, str]], root: str, left_out: LeftOut)
             elif name.lower().endswith(VIDEO_SUFFIXES):
                 with_videos.add(folder)
                 yield uri, stamp
-            elif name.lower().endswith(".txt") or stamp == files.NO_TARGET:
+            elif name.lower().endswith(sidecars.SUFFIXES) or stamp == files.NO_TARGET:
                 yield uri, stamp
+            elif name.lower().endswith(lists.SUFFIXES):
+                left_out.add(uri, _TABLE)
             else:
                 left_out.add(uri, _TAR if name.lower().endswith(".tar") else _OTHER_FILE)
 
-    yield from _pair_with_texts(videos_and_texts(), left_out)
+    yield from _pair_with_sidecars(videos_and_texts(), left_out)
     may_be_video = [
         folder not in with_videos
         and (has_frames[folder] or (folder in with_several_numbers and _holds_sequence(folder)))
         for folder in has_frames
     ]
-    by_uri: dict[str, Captioned] = {}
+    by_uri: dict[str, WithSidecars] = {}
     examine = functools.partial(
         _examine_images, root=root, stills=Stills(with_videos), captioned=left_out.captioned_frames
     )
@@ -78,8 +84,8 @@ def find_footage(found: Iterable[tuple[str, str]], root: str, left_out: LeftOut)
                 left_out.add(uri, reason)
             if entry is not None:
                 by_uri[entry[0].uri] = entry
-    for uri, (entry, _) in by_uri.items():
-        left_out.used.update((f"{uri}.txt", uri) if entry.dataset == "capture" else (f"{uri}.txt",))
+    for uri, (entry, sidecar_uris) in by_uri.items():
+        left_out.used.update((f"{uri}.txt", uri) if entry.dataset == "capture" else sidecar_uris)
     yield from by_uri.values()
 
 
@@ -105,18 +111,18 @@ def _holds_sequence(folder: str) -> bool:
 
 def _examine_images(
     folder: str, may_be_video: bool, root: str, stills: Stills, captioned: set[str]
-) -> tuple[Captioned | None, list[tuple[str, str]]]:
+) -> tuple[WithSidecars | None, list[tuple[str, str]]]:
     """The capture or video that the images of a folder belong to, and the paths that are left out with their reasons.
 
     The folder is added to `captioned` if it is read as a video, but may be captioned photos of one place.
     """
     if may_be_video and (capture := captures.find_capture(folder, root)):
-        return (capture, None), []
+        return (capture, []), []
     names = list(files.list_folder(folder))
     images = [name for name in names if name.lower().endswith(frame_folder.SUFFIXES)]
     if not may_be_video:
         return None, [(files.join(folder, name), _IMAGE) for name in images]
-    video = Entry(uri=folder), text if files.exists(text := f"{folder}.txt") else None
+    video = Entry(uri=folder), sidecars.find_in_storage(folder)
     try:
         frames = frame_folder.choose_frames(folder, images)
     except InputError:  # cutting it says why
@@ -132,8 +138,8 @@ def _examine_images(
     return video, [(files.join(folder, name), _IMAGE) for name in sorted(set(images) - set(frames))]
 
 
-def _pair_with_texts(found: Iterator[tuple[str, str]], left_out: LeftOut) -> Iterator[Captioned]:
-    """Pairs each video with the text file of the same name, given a sorted listing of both with their stamps."""
+def _pair_with_sidecars(found: Iterator[tuple[str, str]], left_out: LeftOut) -> Iterator[WithSidecars]:
+    """Pairs each video with the sidecar files of the same name, given a sorted listing of both with their stamps."""
 
     def up_to_first_dot(file: tuple[str, str]) -> tuple[str, str]:  # `a.part2.mp4` lies between `a.mp4` and `a.txt`
         folder, _, name = file[0].rpartition("/")
@@ -141,8 +147,9 @@ def _pair_with_texts(found: Iterator[tuple[str, str]], left_out: LeftOut) -> Ite
 
     for _, group in itertools.groupby(found, key=up_to_first_dot):
         stamps = dict(group)
-        texts = {uri[:-4]: uri for uri in stamps if uri.lower().endswith(".txt")}
-        videos = {uri: texts.get(os.path.splitext(uri)[0]) for uri in stamps if not uri.lower().endswith(".txt")}
-        for uri in sorted(stamps.keys() - videos.keys() - set(videos.values())):
-            left_out.add(uri, _TEXT)
-        yield from ((Entry(uri=uri, stamp=stamps[uri]), text) for uri, text in videos.items())
+        sidecar_index = sidecars.index(stamps)
+        sidecar_uris = set(sidecar_index.values())
+        videos = {uri: sidecars.find(uri, sidecar_index) for uri in stamps if uri not in sidecar_uris}
+        for uri in sorted(sidecar_uris.difference(*videos.values())):
+            left_out.add(uri, _TABLE if uri.lower().endswith(".json") else _TEXT)
+        yield from ((Entry(uri=uri, stamp=stamps[uri]), beside) for uri, beside in videos.items())

@@ -2,11 +2,11 @@
 
 import csv
 import io
+import re
 import tempfile
 import weakref
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
-from pathlib import PurePosixPath
 
 from ...shared import files
 from ...shared.process.terminal import number
@@ -15,6 +15,9 @@ FILE_NAME = "left_out.csv"
 """The table in the dataset folder that names every path that is left out, with the columns `path` and `reason`."""
 _NAMED = 3
 """A message names at most this many paths for each reason."""
+_BAD_ROW = "the row failed: "
+_UNNAMED = re.compile(r"\((\d+) more\)")
+"""Matches what the table has in place of paths that are only counted."""
 
 
 class LeftOut:
@@ -27,21 +30,42 @@ class LeftOut:
         """Tars that proved to be read after all. Their members may still be left out."""
         self.captioned_frames: set[str] = set()
         """Folders that are read as a video although their images have a caption each, which is left out."""
+        self.better_reasons: dict[str, str] = {}
+        """The reasons for files that were examined. They replace those that follow from the files' names."""
+        self.list_uri: str | None = None
+        self.unread_columns: list[str] = []
+        """The source's list, if it has one, and the columns that none of its rows has used."""
+        self.videos_of_bad_rows: set[str] = set()
+        self.first_problem = ""
+        """The first error in a row. It is the command's error if no row can be used."""
         self._rows = tempfile.TemporaryFile("w+", encoding="utf-8", errors="surrogateescape", newline="")  # noqa: SIM115
         weakref.finalize(self, self._rows.close)
 
     def add(self, uri: str, reason: str) -> None:
-        csv.writer(self._rows).writerow((uri, reason))
+        csv.writer(self._rows).writerow((uri, self.better_reasons.get(uri, reason)))
+
+    def add_unnamed(self, count: int, reason: str) -> None:
+        """Counts further paths for a reason without naming them."""
+        self.add(f"({count} more)", reason)
+
+    def add_bad_row(self, where: str, problem: str, videos: Iterable[str]) -> None:
+        """Reports a row that cannot be used. Its videos are neither labeled without it nor taken for missing."""
+        problem = problem.removeprefix(f"{where}: ").encode(errors="replace").decode()
+        self.add(where, _BAD_ROW + problem)
+        self.videos_of_bad_rows.update(videos)
+        self.first_problem = self.first_problem or f"{where}: {problem}"
 
     def __iter__(self) -> Iterator[tuple[str, str]]:
         """Yields each path that is left out, as valid UTF-8, with its reason."""
-        used = set(map(PurePosixPath, self.used))
         self._rows.seek(0)
         for uri, reason in csv.reader(self._rows):
-            if uri in self.read_tars:
-                continue
-            if not used or used.isdisjoint((path := PurePosixPath(uri), *path.parents)):
+            if reason.startswith(_BAD_ROW) or not (uri in self.read_tars or self._is_used(uri)):
                 yield files.printable(uri), reason
+
+    def _is_used(self, uri: str) -> bool:
+        while uri and uri not in self.used:
+            uri = uri.rpartition("/")[0]
+        return bool(uri)
 
     def table(self) -> bytes:
         """The content of `FILE_NAME`; empty if nothing is left out."""
@@ -55,14 +79,27 @@ def describe(rows: Iterable[tuple[str, str]]) -> list[str]:
     counts = Counter[str]()
     examples = defaultdict[str, list[str]](list)
     for uri, reason in rows:
-        counts[reason] += 1
+        example = uri
+        if reason.startswith(_BAD_ROW):
+            example = f"{uri}: {reason.removeprefix(_BAD_ROW)}"
+            reason = _BAD_ROW
+        unnamed = _UNNAMED.fullmatch(uri)
+        counts[reason] += int(unnamed[1]) if unnamed else 1
         if counts[reason] <= _NAMED:
-            examples[reason].append(uri)
-    more = {reason: f" and {count - _NAMED} more" if count > _NAMED else "" for reason, count in counts.items()}
-    return [
-        f"{number(counts[reason], 'path')} left out ({', '.join(uris)}{more[reason]}): {reason}"
-        for reason, uris in examples.items()
-    ]
+            examples[reason].append(example)
+
+    sentences = []
+    for reason, count in counts.items():
+        if reason == _BAD_ROW:
+            sentences += examples[reason]
+            sentences.append(
+                f"{number(count, 'row')} failed; correct what {FILE_NAME} in the dataset folder names, "
+                "and repeat `annotate`"
+            )
+        else:
+            more = f" and {count - _NAMED} more" if count > _NAMED else ""
+            sentences.append(f"{number(count, 'path')} left out ({', '.join(examples[reason])}{more}): {reason}")
+    return sentences
 
 
 def describe_saved(out: str) -> list[str]:

@@ -25,9 +25,10 @@ from ...shared.process import messages, terminal
 from ...shared.process.terminal import number
 from ...shared.video import SUFFIXES as VIDEO_SUFFIXES
 from ...shared.video import frame_folder, is_frame_folder
-from . import datasets, folders, label_videos, lists, own_output, splits, tars
+from . import datasets, folders, label_videos, lists, own_output, sidecars, splits, tars
+from .columns import meaning_of
+from .entry import Entry, IsRecorded
 from .left_out import LeftOut, describe
-from .lists import Entry, IsRecorded
 
 log = logging.getLogger(__name__)
 
@@ -41,6 +42,8 @@ _STILL = "a still image, which cannot be labeled; a list names videos or folders
 _LISTED_STILLS = "still images, because the folder's metadata has a separate row for each of them"
 _NOT_LISTED = "not named in videos.txt; to use it, add it there, and add its caption to prompts.txt"
 _IF_STILLS = "if they are unrelated photos, move their folder out of the source, or name only the videos in a list"
+_RANGE_WORDS = frozenset(("start", "end", "begin", "stop", "from", "to", "in", "out", "offset", "trim", "cut", "range"))
+"""An unread column with one of these words in its name may select a part of a video."""
 _PREFIX = re.compile(r"^([A-Za-z][A-Za-z0-9_-]+):(?!//)(.*)$")
 
 
@@ -49,26 +52,39 @@ def entries(
     config: Dataset | Footage | None = None,
     left_out: LeftOut | None = None,
     is_recorded: IsRecorded = lambda key: False,
+    video_folder: str | None = None,
 ) -> Iterator[Entry]:
     """The entries of SOURCE in a fixed order; `config` has the options of its dataset, None: the defaults.
 
     A list may name a video twice: the first row counts. Everything else under SOURCE is added to `left_out`, and is reported
-    after the last entry. Raises InputError if there are no entries.
+    after the last entry. Raises InputError if there are no entries. The relative paths of a list start at `video_folder`.
     """
     left_out = left_out or LeftOut()
-    if (named := parse_dataset(source)) is not None:
+    named = parse_dataset(source)
+    video_folder = video_folder and files.absolute(video_folder)
+    video_list = None if named else lists.find(files.absolute(source), video_folder, is_recorded, left_out)
+    if video_folder and video_list is None:
+        found = next(iter(left_out.better_reasons.values()), "it names no existing list")
+        raise InputError(f"{source}: --video-folder needs a list of videos as the source, but {found}")
+
+    if named is not None:
         dataset = config or datasets.DATASETS[named[0]]
         listing = _with_splits(_scenes(dataset, _absolute_root(*named), left_out), source)
         asked = f" that `only` names ({', '.join(only)})" if (only := getattr(dataset, "only", ())) else ""
         nothing = f"scene of {dataset.about.title}{asked}, expected {dataset.about.layout}"
     else:
         source = files.absolute(source)
-        listing = map(lists.with_signature, _with_splits(_videos_or_tars(source, left_out, is_recorded), source))
+        videos = _videos_or_tars(source, video_list, left_out, is_recorded)
+        listing = map(lists.with_signature, _with_splits(videos, video_folder or source))
         nothing = f"video, expected video files ({', '.join(VIDEO_SUFFIXES[:5])}, ...) or numbered images"
-    listing = _then_report(listing, source, left_out)
-    if (first := next(listing, None)) is None:
+
+    first = next(listing, None)
+    if first is None and left_out.first_problem:
+        raise InputError(left_out.first_problem)
+    if first is None:
+        _report(source, left_out)
         raise InputError(f"{source}: holds no {nothing}")
-    return itertools.chain((first,), listing)
+    return _then_report(itertools.chain((first,), listing), source, left_out)
 
 
 def _with_splits(listing: Iterator[Entry], source: str) -> Iterator[Entry]:
@@ -83,19 +99,25 @@ def _with_splits(listing: Iterator[Entry], source: str) -> Iterator[Entry]:
 
 def _then_report(listing: Iterator[Entry], source: str, left_out: LeftOut) -> Iterator[Entry]:
     yield from listing
+    _report(source, left_out)
+
+
+def _report(source: str, left_out: LeftOut) -> None:
     for line in describe(left_out):
-        log.warning(terminal.plain(f"{source}: {line}"))
+        log.warning(terminal.plain(line if line.startswith(source) else f"{source}: {line}"))
 
 
-def _videos_or_tars(source: str, left_out: LeftOut, is_recorded: IsRecorded) -> Iterator[Entry]:
+def _videos_or_tars(
+    source: str, video_list: lists.VideoList | None, left_out: LeftOut, is_recorded: IsRecorded
+) -> Iterator[Entry]:
     """The rows of a folder's list, then the videos that it does not name, unless the list is `videos.txt`.
 
     If there are neither, the videos in its tars.
     """
-    described = list_behind(source)
+    described = video_list.uri if video_list else None
     named: set[str] = set()
     with_stills: set[str] = set()
-    for entry in lists.read(described, is_recorded) if described else ():
+    for entry in _read_list(video_list, source, left_out) if video_list else ():
         if entry.uri.lower().endswith(frame_folder.SUFFIXES):
             left_out.add(entry.uri, _STILL)
             with_stills.add(entry.uri.rpartition("/")[0])
@@ -113,9 +135,9 @@ def _videos_or_tars(source: str, left_out: LeftOut, is_recorded: IsRecorded) -> 
     )
     for entry in keep_footage(_videos(source, left_out)):
         has_videos |= entry.stamp != files.NO_TARGET
-        if entry.uri in named:
+        if entry.uri in named or entry.uri in left_out.videos_of_bad_rows:
             continue
-        if names_all or entry.uri in with_stills:
+        if names_all or (entry.uri in with_stills and not is_recorded(entry.key)):
             left_out.add(entry.uri, _NOT_LISTED if names_all else _LISTED_STILLS)
             left_out.used -= {entry.uri, f"{entry.uri}.txt"}
             continue
@@ -123,11 +145,23 @@ def _videos_or_tars(source: str, left_out: LeftOut, is_recorded: IsRecorded) -> 
             frame_folders.append(entry.uri)
         yield entry
     _announce_frame_folders(frame_folders, left_out.captioned_frames)
-    left_out.used |= named | set(lists.files_of(described) if described else ())
+    if video_list:
+        left_out.used.update(named, filter(None, (video_list.uri, video_list.prompts_uri)))
     if not has_videos:
         uris = [uri for uri, stamp in files.list_stamped(source, (".tar",)) if stamp != files.NO_TARGET]
         left_out.read_tars.update(uris)
         yield from keep_footage(entry for uri in uris for entry in tars.read(uri, left_out, is_recorded))
+
+
+def _read_list(video_list: lists.VideoList, source: str, left_out: LeftOut) -> Iterator[Entry]:
+    """Reads a list. If it is a folder's metadata, the files beside each video supply what its row lacks."""
+    listed = video_list.read(left_out)
+    if video_list.uri == source:
+        return listed
+    choose = functools.partial(own_output.choose_footage, source)
+    sidecar_index = sidecars.index(uri for uri, _ in files.list_stamped(source, sidecars.SUFFIXES, choose))
+    videos = ((entry, sidecars.find(entry.uri, sidecar_index)) for entry in listed)
+    return sidecars.apply(videos, source, left_out, prefers_text_files=video_list.uri.endswith(".json"))
 
 
 def _announce_frame_folders(uris: list[str], captioned: set[str]) -> None:
@@ -148,30 +182,37 @@ class Listing:
     """The entries of a SOURCE for any number of readers. It is listed only once, which takes minutes for a large bucket."""
 
     def __init__(
-        self, source: str, config: Dataset | Footage | None = None, recorded_keys: Callable[[], Iterable[str]] = tuple
+        self,
+        source: str,
+        config: Dataset | Footage | None = None,
+        recorded_keys: Callable[[], Iterable[str]] = tuple,
+        video_folder: str | None = None,
     ) -> None:
         """`recorded_keys` gives the keys of the entries that the dataset folder has. Those entries stay as they are listed."""
         self._recorded = functools.cache(lambda: set(map(hash, recorded_keys())))
         self.source = source
         self.config = config
+        self._video_folder = video_folder
         self._known = tempfile.TemporaryFile()  # noqa: SIM115 - lives as long as we do
         """Each entry that was listed so far, as a line of JSON."""
         weakref.finalize(self, self._known.close)
         self._num_known = 0
         self._rest: Iterator[Entry] | None = None
-        self._left_out = LeftOut()
+        self.left_out = LeftOut()
         self._is_complete = False
 
     def left_out_table(self) -> bytes | None:
         """A CSV of the paths under SOURCE that are not read: empty if there are none, and None until all of SOURCE is listed."""
-        return self._left_out.table() if self._is_complete else None
+        return self.left_out.table() if self._is_complete else None
 
     def __iter__(self) -> Iterator[Entry]:
         """Iterates from the first entry. Errors of `entries` are raised by this call, not by the first `next`."""
         if self._rest is None:
-            self._left_out = LeftOut()
+            self.left_out = LeftOut()
             recorded = self._recorded
-            listed = entries(self.source, self.config, self._left_out, lambda key: hash(key) in recorded())
+            listed = entries(
+                self.source, self.config, self.left_out, lambda key: hash(key) in recorded(), self._video_folder
+            )
             self._rest = itertools.islice(listed, self._num_known, None)
         return self._read()
 
@@ -207,7 +248,7 @@ class Listing:
 def check(listing: Listing, *, writes_captions: bool) -> None:
     """Refuses a source that `entries` refuses, and says how many captions it has and which columns of a list are not read.
 
-    A list is read to its end, so that a wrong row does not stop `annotate` after days. In a folder, the first videos are checked.
+    A list is read to its end, so that its bad rows are reported at once. Without a list, the first videos are checked.
     """
     source = listing.source
     found_entries = iter(listing)
@@ -216,8 +257,8 @@ def check(listing: Listing, *, writes_captions: bool) -> None:
         if isinstance(dataset, Dataset) and not datasets.is_generated(dataset.kind):
             log.info(terminal.plain(f"{source}: {_describe_sampling(dataset)}"))
         return
-    described = list_behind(files.absolute(source))
-    is_list = described == files.absolute(source)
+    list_uri = listing.left_out.list_uri
+    is_list = list_uri is not None
     num_videos = num_captions = 0
     for entry in found_entries if is_list else itertools.islice(found_entries, NUM_CHECKED_VIDEOS):
         num_videos += 1
@@ -230,10 +271,26 @@ def check(listing: Listing, *, writes_captions: bool) -> None:
         log.info(terminal.plain(f"{source}: the recipe writes the captions of {videos}"))
     else:
         messages.note(_NO_CAPTION)
-    if described and (unused := lists.unused_columns(described)):
-        messages.note(f"{described}: these columns are not read: {', '.join(unused)}")
-    if described and (repeated := _repeated_rows(listing.__iter__ if is_list else lambda: lists.read(described))):
-        log.warning(terminal.plain(f"{described}: {repeated}"))
+    if list_uri:
+        _report_unread_columns(list_uri, listing.left_out.unread_columns)
+        if repeated := _repeated_rows(listing.__iter__):
+            log.warning(terminal.plain(f"{list_uri}: {repeated}"))
+
+
+def _report_unread_columns(list_uri: str, names: list[str]) -> None:
+    """Names the unread columns, and warns about those that look like a range, without which a caption may be false."""
+    if names:
+        messages.note(f"{list_uri}: these columns are not read: {', '.join(names)}")
+    suspects = []
+    for name in names:
+        words = map(str.lower, re.findall(r"[A-Z]?[a-z]+|[A-Z]+", name))
+        if not meaning_of(name) and _RANGE_WORDS.intersection(words):
+            suspects.append(name)
+    if suspects:
+        messages.warning(
+            f"{list_uri}: no time range is taken from {', '.join(suspects)}. To label only a part of each video, "
+            "give `start` and `end` in seconds, or `start_frame` and `end_frame`."
+        )
 
 
 def _describe_sampling(dataset: Dataset) -> str:
@@ -258,33 +315,21 @@ def _repeated_rows(rows: Callable[[], Iterator[Entry]]) -> str:
     )
 
 
-def list_behind(source: str) -> str | None:
-    """The list of videos that SOURCE is, or that a folder holds beside its videos."""
-    if files.is_web(source):
-        return source if source.partition("?")[0].lower().endswith(lists.SUFFIXES) else None
-    if not files.exists(source):
-        return None
-    if files.is_folder(source):
-        return lists.find(source)
-    return source if source.lower().endswith(lists.SUFFIXES) else None
-
-
 def _videos(source: str, left_out: LeftOut) -> Iterator[Entry]:
-    """Videos of a folder, a pattern or a file, each with the text beside it as its caption: `clip.mp4`, `clip.txt`."""
+    """Videos of a folder, a pattern or a file, each with what its sidecar files say about it."""
     stem, suffix = os.path.splitext(source)
     if files.is_web(source):
         files.size(source)  # a wrong address is refused before annotation begins
         return iter([] if suffix == ".tar" else [Entry(uri=source)])
     if files.exists(source) and not files.is_folder(source):
-        text = f"{stem}.txt" if files.exists(f"{stem}.txt") else None
-        return lists.with_texts([] if suffix == ".tar" else [(Entry(uri=source), text)])
+        videos = [] if suffix == ".tar" else [(Entry(uri=source), sidecars.find_in_storage(stem))]
+        return sidecars.apply(videos, source, left_out)
     choose = functools.partial(own_output.choose_footage, place(source), on_skip=left_out.add)
     found = files.list_stamped(source, (), choose, left_out.add)
-    if suffix and not files.exists(source):  # texts match the same pattern with another suffix
-        found = (
-            file for file, _ in itertools.groupby(heapq.merge(found, files.list_stamped(f"{stem}.txt", (".txt",))))
-        )
-    return lists.with_texts(folders.find_footage(found, place(source), left_out))
+    if suffix and not files.exists(source):  # sidecar files match the same pattern with another suffix
+        sidecar_files = files.list_stamped(f"{stem}.*", sidecars.SUFFIXES)
+        found = (file for file, _ in itertools.groupby(heapq.merge(found, sidecar_files)))
+    return sidecars.apply(folders.find_footage(found, place(source), left_out), place(source), left_out)
 
 
 def parse_dataset(source: str) -> tuple[str, str] | None:

@@ -1,72 +1,80 @@
 """Rows that describe several parts of one video, with a list of time ranges and a list of captions, as in Panda-70M."""
 
-from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
 from ...shared import tables
 from ...shared.errors import InputError
+from . import ranges
+from .columns import TIMES, columns_of, meaning_of
 
-RANGE_COLUMNS = ("timestamp", "timestamps")
-"""These columns are read only where they hold a list of pairs. A date in such a column is ignored."""
-_TIMES = ("ranges", "start", "end")
+_PAIR_COLUMNS = {"time_pairs": ("start", "end"), "frame_pairs": ("start_frame", "end_frame")}
 
 
-def split(row: tables.Row, columns: Mapping[str, str]) -> list[tables.Row]:
-    """One row for each part of the video; empty if the row lists no parts. `columns` has the column of each meaning."""
-    if not (ranges := read_ranges(row, columns)):
-        return []
-    lists = _read_lists(row, columns)
+def split(row: tables.Row) -> list[tables.Row]:
+    """Returns one row for each part of the video, or the row itself if it lists no parts."""
+    part_ranges = _read_ranges(row)
+    if not part_ranges:
+        return [row]
+    shared_cells = _cells_without_range(row)
+    lists = _read_lists(shared_cells)
+    if len(part_ranges) == 1:
+        return [_with_cells(row, {**whole(row).cells, **part_ranges[0]})]
+
+    parts = [shared_cells | range_cells for range_cells in part_ranges]
     for column, values in lists.items():
-        if len(values) not in (0, 1, len(ranges)) and len(ranges) > 1:
+        if len(values) == len(parts):
+            values_of_parts = values
+        elif len(values) <= 1:
+            values_of_parts = (values or [None]) * len(parts)
+        elif meaning_of(column) == "licence":
+            continue  # every part has all of them
+        else:
             raise InputError(
-                f"{row.where}: the row has {len(ranges)} time ranges, but its column {column} has {len(values)} values. "
+                f"{row.where}: the row has {len(parts)} time ranges, but its column {column} has {len(values)} values. "
                 "Give one value for each time range, or write one row for each."
             )
-    shared = _shared_cells(row, columns)
-    parts = []
-    for index, (start, end) in enumerate(ranges):
-        own = {column: values[index] for column, values in lists.items() if index < len(values)}
-        cells = {**shared, **own, "start": start, "end": end}
-        parts.append(replace(row, cells={name: cell for name, cell in cells.items() if tables.has_value(cell)}))
-    return parts
+        for cells, value in zip(parts, values_of_parts):
+            cells[column] = value
+    return [_with_cells(row, cells) for cells in parts]
 
 
-def whole(row: tables.Row, columns: Mapping[str, str]) -> tables.Row:
-    """Returns the row for the whole video, with the first caption and the licences of all parts."""
-    cells = _shared_cells(row, columns)
-    for column, values in _read_lists(row, columns).items():
-        if column == columns.get("licence"):
-            cells[column] = values
-        elif column in (columns.get("uri"), columns.get("caption"), columns.get("dataset")):
-            cells[column] = next(filter(tables.has_value, values), "")
-    return replace(row, cells=cells)
+def whole(row: tables.Row) -> tables.Row:
+    """Returns the row for the whole video. It has the licences of all parts, and otherwise the first part's values."""
+    cells = _cells_without_range(row)
+    for column, values in _read_lists(cells).items():
+        if meaning_of(column) not in ("licence", "caption"):  # reading a text handles a list
+            cells[column] = next(iter(values), None)
+    return _with_cells(row, cells)
 
 
-def _shared_cells(row: tables.Row, columns: Mapping[str, str]) -> dict[str, Any]:
-    """Returns the cells that hold for all parts of the video."""
-    lists = _read_lists(row, columns)
-    shared = {name: row.cells[name] for meaning, name in columns.items() if meaning not in _TIMES and name not in lists}
-    return shared | {name: values[0] for name, values in lists.items() if len(values) == 1}
+def _read_ranges(row: tables.Row) -> list[dict[str, Any]]:
+    """Returns the cells with the start and the end of each part that the row lists."""
+    columns = ranges.find_columns(row)
+    for meaning, names in _PAIR_COLUMNS.items():
+        if meaning in columns:
+            pairs = ranges.parse_pairs(row.cells[columns[meaning]])
+            if not pairs or not all(isinstance(pair, list | tuple) and len(pair) == 2 for pair in pairs):
+                raise InputError(
+                    f"{row.where}: column {columns[meaning]} is malformed, expected pairs such as [[0, 2], [5, 9]]"
+                )
+            return [dict(zip(names, pair)) for pair in pairs]
 
-
-def read_ranges(row: tables.Row, columns: Mapping[str, str]) -> list[Any]:
-    """Returns the start and the end of each part that the row lists."""
-    pairs, starts, ends = (tables.parse_list(row.cells[columns[name]]) if name in columns else None for name in _TIMES)
-    if starts and ends and len(starts) == len(ends):
-        return list(zip(starts, ends))
-    if not pairs or "start" in columns or "end" in columns:
+    lists = _read_lists({name: row.cells[name] for name in columns.values()})
+    if len(lists) != 2 or len(set(map(len, lists.values()))) != 1:
         return []
-    return pairs if all(map(_is_range, pairs)) else []
+    return [dict(zip(lists, pair)) for pair in zip(*lists.values())]
 
 
-def _is_range(pair: Any) -> bool:
-    """False for the user's own notes, such as the title and the start of a chapter."""
-    is_pair = isinstance(pair, list | tuple) and len(pair) == 2
-    return is_pair and not any(isinstance(time, str) and time[:1].isalpha() for time in pair)
+def _cells_without_range(row: tables.Row) -> dict[str, Any]:
+    return {name: row.cells[name] for meaning, name in columns_of(row).items() if meaning not in TIMES}
 
 
-def _read_lists(row: tables.Row, columns: Mapping[str, str]) -> dict[str, list[Any]]:
-    """The cells that have a value for each part, by their column."""
-    names = (name for meaning, name in columns.items() if meaning not in ("", "distortion", *_TIMES))
-    return {name: values for name in names if (values := tables.parse_list(row.cells[name])) is not None}
+def _read_lists(cells: dict[str, Any]) -> dict[str, list[Any]]:
+    """Returns the cells that may have a value for each part."""
+    parsed = {name: tables.parse_list(cell) for name, cell in cells.items() if meaning_of(name) != "distortion"}
+    return {name: values for name, values in parsed.items() if values is not None}
+
+
+def _with_cells(row: tables.Row, cells: dict[str, Any]) -> tables.Row:
+    return replace(row, cells={name: cell for name, cell in cells.items() if tables.has_value(cell)})

@@ -6,9 +6,11 @@ from collections.abc import Iterator
 from typing import Any
 
 from ...shared import files, shards, tables
+from ...shared.errors import InputError
 from ...shared.video import SUFFIXES as VIDEO_SUFFIXES
 from ...shared.video.frame_folder import is_label_name
-from . import lists
+from . import rows
+from .entry import Entry, IsRecorded
 from .left_out import LeftOut
 
 Member = dict[str, Any]
@@ -18,7 +20,7 @@ _NO_VIDEO = "the tar has no video of this name; a caption or metadata must be in
 _SECOND_VIDEO = "only one video of each sample in a tar is read"
 
 
-def read(uri: str, left_out: LeftOut, is_recorded: lists.IsRecorded) -> Iterator[lists.Entry]:
+def read(uri: str, left_out: LeftOut, is_recorded: IsRecorded) -> Iterator[Entry]:
     """Yields the videos of one tar. A `.txt` member holds the caption, and a `.json` member the columns of a list."""
     samples = shards.index_plain_tar(uri)
     by_key: dict[str, list[list[Member]]] = defaultdict(list)
@@ -41,14 +43,18 @@ def read(uri: str, left_out: LeftOut, is_recorded: lists.IsRecorded) -> Iterator
             left_out.add(f"{uri}#{key}.{other['name']}", _SECOND_VIDEO)
         # Joined tars may use a name twice. The members beside another video of the same name belong to that video.
         scattered = [one for group in groups if all(one["name"] != name for one in group) for one in group]
-        yield lists.entry_in_tar(uri, place, _read_metadata(uri, place, name, [*scattered, *sample["parts"]]))
+        try:
+            metadata = _read_metadata(uri, place, name, [*scattered, *sample["parts"]])
+            yield rows.read_entry(uri, rows.of_metadata(place, metadata), place)
+        except InputError as error:
+            left_out.add_bad_row(place, str(error), [place])
 
 
 def _videos(members: list[Member]) -> list[Member]:
     return [member for member in members if f".{member['name'].lower()}".endswith(VIDEO_SUFFIXES)]
 
 
-def _choose_video(videos: dict[str, Member], is_recorded: lists.IsRecorded) -> str:
+def _choose_video(videos: dict[str, Member], is_recorded: IsRecorded) -> str:
     """The URI of a sample's footage: `0.mp4` rather than `0.side.mp4`, and `0.rgb.mp4` rather than `0.depth.mp4`."""
     places = sorted(videos, key=lambda place: videos[place]["name"].count("."))
     return next(
@@ -62,7 +68,7 @@ def _read_metadata(uri: str, place: str, video_name: str, members: list[Member])
 
     def read_text(suffix: str) -> str:
         member = by_suffix.get(suffix) or by_suffix.get(stem + suffix)
-        return tables.decode(files.read_range(uri, member["offset"], member["size"]), place) if member else ""
+        return tables.decode_file(files.read_range(uri, member["offset"], member["size"]), place) if member else ""
 
     metadata = tables.parse_json(read_text(".json") or "{}", place)
     caption = read_text(".txt") or read_text(".caption")

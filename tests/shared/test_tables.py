@@ -85,7 +85,7 @@ def test_a_table_is_the_same_however_it_was_saved(table: str, tmp_path: Path) ->
     ("content", "message"),
     [
         (b"name,caption\na.mp4,A man, walking\n", "line 2: has 3 cells, but 2 columns; put texts that hold a ','"),
-        (b'name,caption\na.mp4,"A man\nb.mp4,B\n', "line 3: unexpected end of data; close every quote"),
+        (b'name,caption\na.mp4,"A man\nb.mp4,B\n', "line 2: unexpected end of data; close every quote"),
         (b"name,name\na.mp4,b.mp4\n", "line 1: names the column name twice"),
         (b"a.mp4,A man walks\n", "its first line is a.mp4,A man walks, expected the columns name, caption"),
         (b"", "is empty, expected the columns"),

@@ -33,6 +33,7 @@ PARTS = {
 
 
 def write_list(path: Path, **cells: Any) -> str:
+    path.with_name("a.mp4").touch()
     row = {"video": "a.mp4", **cells}
     if path.suffix == ".parquet":
         pq.write_table(pa.Table.from_pylist([row]), path)
@@ -63,15 +64,19 @@ def test_each_part_of_a_row_gets_its_own_caption(tmp_path: Path, name: str, time
         (["A dog.", "A hound."], "A dog."),
         ("['A dog.'\n 'A hound.']", "A dog."),
         ("[Music] A band plays [live]", "[Music] A band plays [live]"),
+        (False, ""),
+        ([{"text": "A door."}], "A door."),
+        ({"caption": "A door.", "score": 0.5}, "A door."),
+        ([{"label": "door"}], ""),
+        ("b'A door.'", "A door."),
         ("[2024]", "[2024]"),
         ("[...]", "[...]"),
         ('{"subject": "a dog"}', '{"subject": "a dog"}'),
     ],
 )
 def test_only_text_becomes_a_caption(tmp_path: Path, name: str, cell: Any, text: str) -> None:
-    (entry,) = sources.entries(write_list(tmp_path / name, caption=cell, licence=cell, timestamp="2024-05-01"))
+    (entry,) = sources.entries(write_list(tmp_path / name, caption=cell, timestamp="2024-05-01"))
     assert (entry.caption, entry.end) == (text, None)
-    assert entry.licence == ("A dog. AND A hound." if text == "A dog." else text)
 
 
 def test_a_binary_caption_is_decoded(tmp_path: Path) -> None:
@@ -116,6 +121,14 @@ def test_the_footage_of_a_sample_is_preferred_to_its_depth(tmp_path: Path) -> No
     [
         "cam_20240501_12{minute:02d}{second:02d}_{ms:03d}.png",
         "cam2_2024-05-01T12-{minute:02d}-{second:02d}.{ms:03d}_64x48.png",
+        "14-05-2024_16-{minute:02d}-{second:02d}-{ms:03d}.png",
+        "cam1_05-14-2024_16-{minute:02d}-{second:02d}-{ms:03d}.png",
+        "4.5.2024 16.{minute:02d}.{second:02d}.{ms:03d}.png",
+        "14052024_16{minute:02d}{second:02d}_{ms:03d}.png",
+        "14-May-2024_16-{minute:02d}-{second:02d}-{ms:03d}.png",
+        "14-05-24_16-{minute:02d}-{second:02d}-{ms:03d}.png",
+        "cam_01_14_05_2024_16_{minute:02d}_{second:02d}_{ms:03d}.png",
+        "240514_16{minute:02d}{second:02d}_{ms:03d}.png",
         "12h{minute:02d}m{second:02d}s{ms}.png",
         "20240501_12{minute:02d}{second:02d}{ms:03d}.png",
         "20240501_12{minute:02d}{second:02d}_{index:04d}.png",
@@ -202,6 +215,16 @@ def test_annotate_does_not_report_the_label_video_of_an_existing_dataset_as_miss
     quick.video(tmp_path / "in" / "walk.mp4", 1)
     assert run_annotate(tmp_path / "in", tmp_path / "out").videos == 3
     assert not (tmp_path / "out" / "missing.txt").exists()
+
+
+@pytest.mark.parametrize("days", [("31-05", "01-06"), ("05-06", "06-06"), ("06-05", "06-06")])
+def test_frames_with_the_year_last_continue_over_midnight(days: tuple[str, str]) -> None:
+    seconds = (f"{days[0]}-2024_23-59-59", f"{days[1]}-2024_00-00-00")
+    names = [f"{second}-{ms:03d}.jpg" for second in seconds for ms in range(0, 1000, 125)]
+
+    (times,) = frame_folder.find_sequences(names).values()
+
+    assert set(np.diff([times[name] for name in names])) == {125}
 
 
 def test_stray_images_are_no_second_sequence() -> None:

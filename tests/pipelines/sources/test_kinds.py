@@ -28,6 +28,7 @@ def rows_of(out: Path, *columns: str) -> list[tuple]:
 
 
 def entry_of(folder: Path, header: str, row: str) -> sources.Entry:
+    (folder / "a.mp4").touch()
     (folder / "list.csv").write_text(f"video,{header}\na.mp4,{row}\n")
     (entry,) = sources.entries(str(folder / "list.csv"))
     return entry

@@ -37,13 +37,13 @@ def test_a_folder_a_file_and_a_glob(folder: Path) -> None:
 
 
 def test_lists_keep_their_order_captions_and_licences(folder: Path) -> None:
-    (folder / "list.txt").write_text("# mine\n\nb.mp4\ndeep/c.webm\ns3://other/d.mp4\n")
-    assert _names(f"{folder}/list.txt", folder) == ["b.mp4", "deep/c.webm", "s3://other/d.mp4"]
-    (folder / "list.csv").write_text('path,caption,license\nb.mp4,"a, b",CC0\n/abs/e.mp4,,\n')
+    (folder / "list.txt").write_text("# mine\n\nb.mp4\ndeep/c.webm\n")
+    assert _names(f"{folder}/list.txt", folder) == ["b.mp4", "deep/c.webm"]
+    (folder / "list.csv").write_text(f'path,caption,license\nb.mp4,"a, b",CC0\n{folder}/a.MOV,,\n')
     rows = list(sources.entries(f"{folder}/list.csv"))
     assert rows == [
         sources.Entry(uri=f"{folder}/b.mp4", caption="a, b", licence="CC0"),
-        sources.Entry(uri="/abs/e.mp4"),
+        sources.Entry(uri=f"{folder}/a.MOV"),
     ]
     pq.write_table(
         pa.table({"uri": ["b.mp4"], "caption": ["c"], "licence": ["MIT"], "other": [1]}), folder / "list.parquet"

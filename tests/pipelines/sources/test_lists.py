@@ -62,12 +62,6 @@ def test_metadata_of_something_else_is_no_list(folder: Path, text: str) -> None:
     assert captions(folder) == {"a.mp4": "", "b.mp4": ""}
 
 
-def test_metadata_with_a_wrong_row_is_refused(folder: Path) -> None:
-    (folder / "metadata.csv").write_text("file_name,text\na.mp4,A man, walking\n")
-    with pytest.raises(InputError, match=r"metadata\.csv, line 2: has 3 cells, but 2 columns"):
-        captions(folder)
-
-
 def test_videos_txt_has_its_captions_in_prompts_txt(folder: Path) -> None:
     (folder / "videos.txt").write_text("a.mp4\nb.mp4\n")
     (folder / "prompts.txt").write_text("A man walks\nTwo dogs\n\n")
@@ -139,15 +133,13 @@ def test_tars_and_folders_with_metadata_are_annotated_once(tmp_path: Path) -> No
 
 
 def test_a_list_of_names_as_people_type_them(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("HOME", "/home/me")
+    monkeypatch.setenv("HOME", str(folder / "home"))
+    names = ("a b", "c", "d #2", "home/e", "home/f", "g h", "sub/i")
+    paths = [str(quick.video(folder / f"{name}.mp4", 0)) for name in names]
     (folder / "list.txt").write_text(
-        '# mine\n"/data/a b.mp4"\n/data/c.mp4  # my note\n/data/d #2.mp4\n~/e.mp4\n$HOME/f.mp4\nfile:///data/g%20h.mp4\nsub\\i.mp4\n'
+        f'# mine\n"{folder}/a b.mp4"\nc.mp4  # my note\nd #2.mp4\n~/e.mp4\n$HOME/f.mp4\nfile://{folder}/g%20h.mp4\nsub\\i.mp4\n'
     )
-    names = [entry.uri for entry in sources.entries(str(folder / "list.txt"))]
-    assert names == [
-        *("/data/a b.mp4", "/data/c.mp4", "/data/d #2.mp4", "/home/me/e.mp4", "/home/me/f.mp4", "/data/g h.mp4"),
-        f"{folder}/sub/i.mp4",
-    ]
+    assert [entry.uri for entry in sources.entries(str(folder / "list.txt"))] == paths
     (folder / "list.txt").write_text("C:\\videos\\a.mp4\n")
     with pytest.raises(InputError, match=r"line 1: .* is a Windows path"):
         sources.entries(str(folder / "list.txt"))
@@ -158,10 +150,7 @@ def test_a_table_that_excel_saved_as_text_is_a_table(folder: Path) -> None:
     assert captions(folder / "list.txt") == BOTH
 
 
-def test_what_names_no_video_is_refused_with_its_line(folder: Path) -> None:
-    (folder / "list.csv").write_text("path,caption\na.mp4,A man walks\n,Two dogs\n")
-    with pytest.raises(InputError, match=r"list\.csv, line 3: names no video"):
-        captions(folder / "list.csv")
+def test_a_spreadsheet_is_refused_with_advice(folder: Path) -> None:
     (folder / "list.xlsx").write_bytes(b"PK\x03\x04")
     with pytest.raises(InputError, match="save the sheet as CSV"):
         captions(folder / "list.xlsx")
@@ -176,7 +165,7 @@ def test_a_text_that_cannot_be_a_caption_is_reported_and_left(folder: Path, caps
     assert "such files are not used as captions" in message
 
 
-def test_a_wrong_row_is_found_before_anything_is_written(folder: Path) -> None:
+def test_a_list_without_a_usable_row_is_refused_before_anything_is_written(folder: Path) -> None:
     rows = [f"{number}.mp4,A man\n" for number in range(1500)]
     (folder / "list.csv").write_text("path,caption\n" + "".join(rows) + "a.mp4,A man, walking\n")
     with pytest.raises(InputError, match=r"list\.csv, line 1502: has 3 cells, but 2 columns"):

@@ -1,0 +1,114 @@
+"""One video or scene of a source, with everything that the source says about it."""
+
+import hashlib
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+from ...annotate.datasets.readers import capture
+from ...annotate.ingest import given
+from ...shared import files
+from ...shared.files import stamps
+from ...shared.shards.index import SCORE
+from ...shared.video import Video, hash_content
+
+IsRecorded = Callable[[str], bool]
+"""Tells whether the dataset folder already has an entry with this `key`, `file_name` or `key_after_move`."""
+
+_HASHED_FILES = 64
+"""A scene of a dataset may have many gigabytes, so its hash is that of its size and of this many of its files."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Entry:
+    """One video or scene to annotate. It has not been opened yet."""
+
+    uri: str
+    caption: str = ""
+    licence: str = ""
+    dataset: str = "video"
+    """Selects the reader: `video`, or the kind of the dataset that the scene belongs to."""
+    dataset_name: str = ""
+    """The dataset that a list puts a video into. The index has it in place of `video`, so a mixture can give it a share."""
+    split: str = ""
+    """The split that a list or the name of a folder gives the video; empty if `curate` assigns one."""
+    scores: Mapping[str, float] = field(default_factory=dict)
+    """Scores from the list, for every clip of the video. `curate` treats them like measured ones."""
+    place: str = ""
+    """The path of a scene below SOURCE, against which the dataset's exclusions are matched."""
+    known_as: str = ""
+    """The URI under which the entry was first annotated, if it was moved since. Its clips keep their IDs."""
+    start: float = 0.0
+    end: float | None = None
+    """`start` and `end` are the used range of the video in seconds; None: to its end."""
+    start_frame: int = 0
+    end_frame: int | None = None
+    """The used range, if a list gives it in frames instead of seconds. `end_frame` is the first frame after it."""
+    fps: float | None = None
+    """The rate of a folder of frames; None: the recipe's."""
+    camera: Mapping[str, Any] = field(default_factory=dict)
+    """The fields of `annotate.ingest.given.KnownCamera`; empty if the camera is not known."""
+    stamp: str = field(default="", compare=False)
+    """The file's size and time when it was last listed (`shared.files.stamps`). Only `followed` entries have one."""
+    signed: str = field(default="", repr=False)
+    """The address with its secrets, if it has any. It is stored in the manifest and nowhere else."""
+
+    @property
+    def followed(self) -> bool:
+        """Whether `annotate` notices changes of the content. A scene has a stamp only if it has its own file or folder."""
+        return self.dataset in ("video", "capture") or bool(self.stamp)
+
+    def to_json(self) -> dict[str, Any]:
+        """The fields that are set, as the manifest stores them."""
+        return {name: value for name, value in vars(self).items() if value}
+
+    def hash_content(self) -> str | None:
+        """The SHA-256 of the video or scene; None if it is not `followed`. Raises InputError if it cannot be read."""
+        if self.dataset == "capture":
+            return capture.hash_content(self.uri)
+        if self.dataset == "video":
+            return hash_content(self.uri)
+        uris = list(files.list_files(self.uri)) if self.followed else []
+        sample = " ".join(map(hash_content, uris[:: len(uris) // _HASHED_FILES + 1]))
+        return hashlib.sha256(f"{stamps.size(self.stamp)} {sample}".encode()).hexdigest() if uris else None
+
+    @property
+    def tag(self) -> str:
+        """Distinguishes the time ranges of one video; empty for the whole video. The ids of its clips end with it."""
+        if self.has_frame_range:
+            return given.frame_range_tag(self.start_frame, self.end_frame)
+        return given.range_tag(self.start, self.end)
+
+    @property
+    def has_frame_range(self) -> bool:
+        return self.start_frame > 0 or self.end_frame is not None
+
+    def time_range(self, video: Video) -> tuple[float, float | None]:
+        """Returns the start and the end of the used range in seconds, once the video has been opened."""
+        if self.has_frame_range:
+            return given.frames_to_seconds(video, self.start_frame, self.end_frame)
+        return self.start, self.end
+
+    @property
+    def key(self) -> str:
+        """Identifies the entry by its URI and time range. Entries with the same key are annotated once."""
+        return f"{self.uri}#{tag}" if (tag := self.tag) else self.uri
+
+    @property
+    def file_name(self) -> str:
+        return self.uri.rpartition("/")[2]
+
+    @property
+    def key_after_move(self) -> str:
+        """Identifies the entry by what a move leaves unchanged: its file's name and size, and its time range."""
+        return f"{self.file_name}/{stamps.size(self.stamp)}#{self.tag}"
+
+    @property
+    def stated(self) -> dict[str, Any]:
+        """Columns of the index that the source states for all clips of a video. Datasets state them for each clip."""
+        split = {"split": self.split} if self.split else {}
+        if self.dataset != "video":
+            return split
+        stated = {"caption": self.caption, "licence": self.licence, "dataset": self.dataset_name or "video"}
+        scores = {SCORE + name: score for name, score in self.scores.items()}
+        return stated | scores | split

@@ -1,0 +1,63 @@
+"""Finds out which videos of a list are absent, with few requests even if the list has millions of rows."""
+
+import functools
+import os
+from collections import defaultdict
+from collections.abc import Iterable
+
+from ...shared import files
+from ...shared.errors import InputError
+from ...shared.files import stamps
+
+_WORTH_A_LISTING = 100
+"""A folder of a bucket is listed if this many of its files are asked for at once."""
+_LISTINGS_KEPT = 128
+
+
+class Presence:
+    """Looks for files, and remembers the folders of buckets that it has listed."""
+
+    def __init__(self) -> None:
+        self._list_names = functools.lru_cache(maxsize=_LISTINGS_KEPT)(_list_names)
+
+    def find_absent(self, uris: Iterable[str]) -> set[str]:
+        """Returns the URIs that are known not to exist. Web servers are not asked, and a broken link exists."""
+        absent = set()
+        bucket_folders = defaultdict(list)
+        for uri in set(uris):
+            if files.is_web(uri) or files.split_member(uri):
+                continue
+            if "://" in uri:
+                bucket_folders[uri.rpartition("/")[0]].append(uri)
+            elif _is_absent_from_disk(uri):
+                absent.add(uri)
+
+        unlisted = []
+        for folder, wanted in bucket_folders.items():
+            names = self._list_names(folder) if len(wanted) >= _WORTH_A_LISTING else None
+            if names is None:
+                unlisted += wanted
+            else:
+                absent.update(uri for uri in wanted if uri.rpartition("/")[2] not in names)
+        unlisted_stamps = zip(unlisted, stamps.Reader().read(unlisted))
+        return absent | {uri for uri, stamp in unlisted_stamps if stamp == stamps.ABSENT}
+
+
+def _is_absent_from_disk(path: str) -> bool:
+    try:
+        os.lstat(path)
+    except (FileNotFoundError, NotADirectoryError, ValueError):
+        return True
+    except OSError:  # reading the video will report the cause, such as a missing permission
+        return False
+    return False
+
+
+def _list_names(folder: str) -> set[str] | None:
+    """Returns the names in a folder, or None if the bucket does not allow listing it."""
+    try:
+        return {name.rstrip("/") for name in files.list_folder(folder)}
+    except files.NotFound:
+        return set()
+    except (InputError, files.StorageError):
+        return None

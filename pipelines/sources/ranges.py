@@ -1,0 +1,146 @@
+"""Reads the part of a video that a row of a list selects, in seconds or in frames."""
+
+import datetime
+import re
+from typing import Any, TypedDict
+
+from ...shared import tables
+from ...shared.errors import InputError
+from .columns import TIMES, columns_of, read_number
+
+_STARTS = ("start", "start_s", "start_ms")
+_ENDS = ("end", "end_s", "end_ms")
+_FRAME_ENDS = ("end_frame", "last_frame")
+_CLOCK = re.compile(r"(?:(\d{1,9}):)?(\d{1,9}):([0-5]?\d(?:[.,]\d+)?)")
+_DASHED_PAIR = re.compile(r"(\d[\d:.,]*)\s*(?:-|\u2013|-->)\s*(\d[\d:.,]*)")
+"""Matches a range such as `0:01-0:03`."""
+_OTHER_CONTENT = re.compile(
+    r"\.[A-Za-z]{3,4}$|://|\d{4}[-/]\d\d(?!\d)|\d{8}-\d{6}|\d\d[-/.]\d\d[-/.]\d{4}|(?<![\d.,])1\d{9,18}(?!\d)"
+)
+"""Finds a file name, a date or a Unix time, as in a column `first_frame` with images."""
+_MAX_POSITION = 1e15
+"""Larger seconds and frame numbers would overflow in later calculations."""
+
+
+class Range(TypedDict, total=False):
+    """The fields of an `Entry` that select a part of its video."""
+
+    start: float
+    end: float | None
+    start_frame: int
+    end_frame: int | None
+
+
+def find_columns(row: tables.Row) -> dict[str, str]:
+    """Returns the columns that give the row's range, by their meaning. Seconds take precedence over frames."""
+    columns = {
+        meaning: name
+        for meaning, name in columns_of(row).items()
+        if meaning in ("start", "end") or (meaning in TIMES and not _has_other_content(row.cells[name]))
+    }
+    start = next((meaning for meaning in (*_STARTS, "start_frame") if meaning in columns), None)
+
+    # A length only selects a part together with a start. Alone, it describes the whole video.
+    if start is None:
+        ends = (*_ENDS, *_FRAME_ENDS)
+    elif start == "start_frame":
+        ends = (*_FRAME_ENDS, "num_frames", *_ENDS)
+    else:
+        ends = (*_ENDS, "duration", *_FRAME_ENDS)
+    end = next((meaning for meaning in ends if meaning in columns), None)
+
+    if start not in _STARTS and end not in _ENDS:
+        for meaning in ("time_pairs", "frame_pairs"):
+            if meaning in columns and _is_meant_as_pairs(row.cells[columns[meaning]]):
+                return {meaning: columns[meaning]}
+    return {meaning: columns[meaning] for meaning in (start, end) if meaning}
+
+
+def _has_other_content(cell: Any) -> bool:
+    return isinstance(cell, dict | bytes) or _OTHER_CONTENT.search(str(cell)) is not None
+
+
+def _is_meant_as_pairs(cell: Any) -> bool:
+    is_broken_list = isinstance(cell, str) and cell.startswith("[") and tables.parse_list(cell) is None
+    return is_broken_list or bool(parse_pairs(cell))
+
+
+def parse_pairs(cell: Any) -> list[Any]:
+    """Returns the pairs of start and end in a cell that holds one pair or a list of them, and nothing for other cells."""
+    if isinstance(cell, str) and (dashed := _DASHED_PAIR.fullmatch(cell)):
+        return [dashed.groups()]
+    items = tables.parse_list(cell) or []
+    if _is_pair(items):
+        return [items]
+    # Pairs that all have a word are the user's own notes, such as the title and the start of each chapter.
+    return items if any(map(_is_pair, items)) else []
+
+
+def _is_pair(pair: Any) -> bool:
+    if not isinstance(pair, list | tuple) or len(pair) != 2:
+        return False
+    has_word = any(isinstance(time, str) and time[:1].isalpha() for time in pair)
+    return not has_word and not any(isinstance(time, list | tuple | dict) for time in pair)
+
+
+def read(row: tables.Row) -> Range:
+    """Reads the range of a row that describes one part. Raises InputError if the range is malformed or empty."""
+    columns = find_columns(row)
+    in_frames = ["frame" in meaning for meaning in columns]
+    if any(in_frames) and not all(in_frames):
+        names = " and ".join(columns.values())
+        raise InputError(f"{row.where}: the columns {names} mix seconds and frames, expected one unit for both")
+
+    start = 0.0
+    end = None
+    for meaning, column in columns.items():
+        position = _read_position(row, column, meaning)
+        if position is None:
+            continue
+        if meaning.startswith("start"):
+            start = position
+        elif meaning in ("duration", "num_frames"):
+            end = round(start + position, 6)
+        else:
+            end = position + 1 if meaning == "last_frame" else position
+
+    if start < 0 or (end is not None and end <= start):
+        describe = "frame {:.0f}".format if any(in_frames) else "{:g} s".format
+        found = f"starts at {describe(start)}" + ("" if end is None else f" and ends at {describe(end)}")
+        raise InputError(
+            f"{row.where}: the time range {found}, expected 0 <= start < end. Leave the end empty to use the video "
+            "up to its end."
+        )
+    if any(in_frames):
+        return Range(start_frame=int(start), end_frame=None if end is None else int(end))
+    return Range(start=start, end=end)
+
+
+def _read_position(row: tables.Row, column: str, meaning: str) -> float | None:
+    """Reads a cell as a number of frames or of seconds. Returns None for NaN."""
+    if "frame" in meaning:
+        position = read_number(row, column, "frames")
+        if position is not None and not position.is_integer():
+            raise InputError(f"{row.where}: column {column} holds {position:g}, expected a whole number of frames")
+    elif meaning.endswith("_ms"):
+        milliseconds = read_number(row, column, "ms")
+        position = None if milliseconds is None else milliseconds / 1000
+    else:
+        position = _read_seconds(row, column)
+
+    if position is not None and position > _MAX_POSITION:
+        raise InputError(f"{row.where}: column {column} holds {position:g}, which is too large")
+    return position
+
+
+def _read_seconds(row: tables.Row, column: str) -> float | None:
+    """Parses seconds from a number, or from a time such as 1:02.5 or 00:01:02,500."""
+    value = row.cells[column]
+    if isinstance(value, datetime.timedelta):
+        return value.total_seconds()
+    if clock := _CLOCK.fullmatch(str(value).strip()):
+        return round(int(clock[1] or 0) * 3600 + int(clock[2]) * 60 + float(clock[3].replace(",", ".")), 6)
+    try:
+        return read_number(row, column, "s|sec")
+    except InputError as error:
+        raise InputError(str(error).replace("expected a number", "expected seconds or h:mm:ss")) from None

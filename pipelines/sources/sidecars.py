@@ -1,0 +1,135 @@
+"""Reads the files that describe a single video: `walk.txt` with the caption of `walk.mp4`, and `walk.json` with metadata.
+
+They lie beside the video, or in a folder such as `metas/` beside the folder `videos/`.
+"""
+
+import functools
+import itertools
+import os
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+
+from ...shared import files, tables
+from ...shared.errors import InputError
+from ...shared.video import frame_folder
+from . import rows
+from .columns import meaning_of
+from .entry import Entry
+from .left_out import LeftOut
+
+SUFFIXES = (".txt", ".caption", ".json", ".info.json")
+"""If several files of a video give the same value, the first in this order counts."""
+
+WithSidecars = tuple[Entry, list[str]]
+"""An entry, and the URIs of the sidecar files beside it."""
+
+_IN_VIDEO_FOLDER = re.compile(r"(?P<parent>.*)/(videos?|clips)/(?P<path>.+)")
+_CAPTION_FOLDERS = ("metas", "captions", "caption", "prompts", "texts")
+_FIELDS = ("caption", "licence", "split", "dataset_name", "scores", "camera", "fps")
+_READ_AT_ONCE = 64
+"""The number of videos whose files are read in parallel. In a bucket each takes a round trip."""
+
+
+def index(uris: Iterable[str]) -> dict[str, str]:
+    """Returns the sidecar files among these URIs, keyed by the URI with a lower-case suffix."""
+    pieces = (os.path.splitext(uri) for uri in uris if uri.lower().endswith(SUFFIXES))
+    return {stem + suffix.lower(): stem + suffix for stem, suffix in pieces}
+
+
+def find(video: str, sidecar_index: Mapping[str, str]) -> list[str]:
+    """Returns the files of an `index` that are named after a video."""
+    stem = os.path.splitext(video)[0]
+    return [sidecar_index[stem + suffix] for suffix in SUFFIXES if stem + suffix in sidecar_index]
+
+
+def find_in_storage(stem: str) -> list[str]:
+    """Returns the existing sidecar files for a URI without its suffix."""
+    return [stem + suffix for suffix in SUFFIXES if files.exists(stem + suffix)]
+
+
+def apply(
+    videos: Iterable[WithSidecars], root: str, left_out: LeftOut, *, prefers_text_files: bool = False
+) -> Iterator[Entry]:
+    """Fills the empty fields of each entry from its sidecar files.
+
+    Args:
+        videos: The entries, each with the files beside its video.
+        root: The folder of the source. In a bucket, nothing outside it is read, because access may end there.
+        left_out: It is told which files in folders of captions are used.
+        prefers_text_files: Whether a text file beside a whole video replaces the caption that the entry has.
+    """
+    index_caption_folders = functools.lru_cache(maxsize=16)(_index_caption_folders)
+
+    def find_in_caption_folders(video: str) -> list[str]:
+        match = None if files.is_web(video) else _IN_VIDEO_FOLDER.fullmatch(video)
+        if match is None or ("://" in video and not match["parent"].startswith(root)):
+            return []
+        indexes = index_caption_folders(match["parent"]).items()
+        uris = [uri for folder, known in indexes for uri in find(f"{folder}/{match['path']}", known)]
+        left_out.used.update(uris)
+        return uris
+
+    videos = iter(videos)
+    with ThreadPoolExecutor(_READ_AT_ONCE) as readers:
+        while group := list(itertools.islice(videos, 16 * _READ_AT_ONCE)):
+            readings = [
+                {uri: readers.submit(_read, uri, entry.uri) for uri in beside + find_in_caption_folders(entry.uri)}
+                for entry, beside in group
+            ]
+            for (entry, beside), reading in zip(group, readings):
+                for uri, future in reading.items():
+                    described = future.result()
+                    values = {name: getattr(entry, name) or getattr(described, name) for name in _FIELDS}
+                    if prefers_text_files and not entry.tag and uri in beside and uri.lower().endswith(".txt"):
+                        values["caption"] = described.caption or entry.caption
+                    entry = replace(entry, **values)
+                yield entry
+
+
+def _index_caption_folders(parent: str) -> dict[str, dict[str, str]]:
+    """Returns the `index` of each folder of captions in `parent`."""
+    indexes = {}
+    for name in _CAPTION_FOLDERS:
+        folder = f"{parent}/{name}"
+        if files.is_folder(folder):
+            indexes[folder] = index(files.list_files(folder, SUFFIXES))
+    return indexes
+
+
+def _read(uri: str, video: str) -> Entry:
+    """Returns what one file says about its video. A file of another kind, such as a transcript, only causes a warning."""
+    folder = uri.rpartition("/")[0]
+    is_json = uri.lower().endswith(".json")
+    try:
+        return _read_metadata(uri, video) if is_json else Entry(uri=video, caption=_read_caption(uri))
+    except InputError as error:
+        purpose = "metadata" if is_json else "captions"
+        rows.warn_once(f"{folder} {purpose}", f"{error}; such files are not used as {purpose}")
+        return Entry(uri=video)
+
+
+def _read_caption(uri: str) -> str:
+    text = tables.read_text(uri)
+    if sum(line.strip().lower().endswith(frame_folder.SUFFIXES) for line in text.splitlines()) > 1:
+        raise InputError(f"{uri}: this text file lists images, expected a caption for the video")
+    return rows.check_caption(uri, text)
+
+
+def _read_metadata(uri: str, video: str) -> Entry:
+    metadata = tables.read_json(uri)
+    row = rows.of_metadata(uri, metadata if isinstance(metadata, dict) else {})
+    if not row.cells:
+        raise InputError(f"{uri}: has no field that is read, expected a JSON object with a caption, licence or split")
+    if metadata.keys() >= {"text", "segments", "language"}:
+        raise InputError(f"{uri}: holds a transcript of speech, expected a caption for the video")
+
+    folder = uri.rpartition("/")[0]
+    try:
+        return rows.read_entry(folder, row, video)
+    except InputError as error:  # the file was written for another tool, in which `fov` or `fx` may mean something else
+        texts = {name: cell for name, cell in row.cells.items() if meaning_of(name) in ("caption", "licence", "split")}
+        entry = rows.read_entry(folder, replace(row, cells=texts), video)
+        rows.warn_once(f"{folder} numbers", f"{error}; only the caption, licence and split of such files are used")
+        return entry

@@ -1,0 +1,152 @@
+"""Each row of a list is used as it was meant, or is reported without affecting the other rows."""
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.workers import quick
+from worldreel.annotate.ingest import given
+from worldreel.pipelines import sources
+from worldreel.shared import files, video
+from worldreel.shared.errors import InputError
+
+
+@pytest.fixture
+def folder(tmp_path: Path) -> Path:
+    """A folder with three videos of 12 frames at 8 fps."""
+    for name in "abc":
+        quick.video(tmp_path / f"{name}.mp4", 0)
+    return tmp_path
+
+
+def write_rows(path: Path, *rows: dict[str, Any]) -> str:
+    path.write_text("\n".join(map(json.dumps, rows)))
+    return str(path)
+
+
+def read_source(source: Path | str) -> tuple[dict[str, str], str]:
+    """Returns the caption of each video by its name, and the table of what was left out."""
+    listing = sources.Listing(str(source))
+    captions = {Path(entry.uri).stem: entry.caption for entry in listing}
+    return captions, listing.left_out_table().decode()
+
+
+@pytest.mark.parametrize(
+    "cells",
+    [
+        {"start": 1, "end": 1},
+        {"end": 10**400},
+        {"end": 1e308},
+        {"start": "soon"},
+        {"start_frame": 1.5},
+        {"start": 1, "end_frame": 9},
+        {"timestamp": "[0, 1"},
+        {"timestamps": [[0, 1], [1]]},
+        {"timestamps": [[0, 1], [1, 2]], "caption": ["x", "y", "z"]},
+        {"fov": 1},
+        {"aesthetic": "good"},
+        {"caption": "x" * 100_001},
+        {"caption": "half an emoji \ud83d"},
+        {"licence": ["MIT", {"terms": "unknown"}]},
+        {"video": None, "caption": "B"},
+        {"video": "C:\\b.mp4"},
+        {"video": "b\0.mp4"},
+    ],
+)
+def test_a_bad_cell_fails_only_its_row(folder: Path, cells: dict[str, Any]) -> None:
+    source = write_rows(folder / "list.jsonl", {"video": "a.mp4"}, {"video": "b.mp4", **cells}, {"video": "c.mp4"})
+
+    captions, left_out = read_source(source)
+
+    assert list(captions) == ["a", "c"]
+    assert "list.jsonl, line 2" in left_out
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("metadata.csv", "video,text\nb.mp4,B, too\na.mp4,A\nc.mp4,C\n"),
+        ("metadata.csv", 'video,text\nb.mp4,"B\na.mp4,A\nc.mp4,"C"\n'),
+        ("metadata.csv", 'video,text\nb.mp4,"B" too\na.mp4,A\nc.mp4,C\n'),
+        ("metadata.csv", "video,text,end\nb.mp4,B,never\na.mp4,A\nc.mp4,C\n"),
+        ("metadata.jsonl", '{"video":"a.mp4","text":"A"}\n{"video":"b.mp4","te\n{"video":"c.mp4","text":"C"}'),
+    ],
+)
+def test_the_video_of_a_malformed_row_is_not_labeled_without_its_row(folder: Path, name: str, text: str) -> None:
+    (folder / name).write_text(text)
+
+    captions, left_out = read_source(folder)
+
+    assert captions == {"a": "A", "c": "C"}
+    assert f"{name}, line 2" in left_out
+
+
+def test_an_empty_part_leaves_the_other_parts_of_its_row(folder: Path) -> None:
+    row = {"video": "a.mp4", "timestamps": [[1, 1], [0, 1]], "caption": ["empty", "good"]}
+
+    captions, left_out = read_source(write_rows(folder / "list.jsonl", row))
+
+    assert captions == {"a": "good"}
+    assert "starts at 1 s and ends at 1 s" in left_out
+
+
+@pytest.mark.parametrize(
+    ("cells", "frames"),
+    [
+        ({"start_frame": 2, "end_frame": 8}, range(2, 8)),
+        ({"first_frame": 2, "last_frame": 7}, range(2, 8)),
+        ({"start_frame": 2, "num_frames": 6}, range(2, 8)),
+        ({"frame_range": [2, 8]}, range(2, 8)),
+        ({"start_frame": 2, "end_frame": 12}, range(2, 12)),
+        ({"timestamp": ["0:00:00.250", "0:00:01"]}, range(2, 8)),
+        ({"time_range": "0:00.25 - 0:01"}, range(2, 8)),
+        ({"start_ms": 250, "end_ms": 1000}, range(2, 8)),
+        ({"start": 0.25, "duration": 0.75}, range(2, 8)),
+        ({"start": 0.25, "end": 1, "start_frame": 900, "end_frame": 906}, range(2, 8)),
+        ({"duration": 1, "num_frames": 5}, range(12)),
+        ({"first_frame": "a.png", "start_timestamp": 1_700_000_000, "timestamp": "2024-05"}, range(12)),
+    ],
+)
+def test_a_row_selects_its_frames(folder: Path, cells: dict[str, Any], frames: range) -> None:
+    (entry,) = sources.entries(write_rows(folder / "list.jsonl", {"video": "a.mp4", **cells}))
+    probed = video.probe(entry.uri)
+
+    assert given.frames_between(probed, *entry.time_range(probed)) == frames
+
+
+def test_unread_columns_that_look_like_a_range_get_a_warning(folder: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    source = write_rows(folder / "list.jsonl", {"video": "a.mp4"}, {"video": "b.mp4", "trimIn": 1, "gender": "f"})
+
+    sources.check(sources.Listing(source), writes_captions=False)
+
+    assert "no time range is taken from trimIn. " in capsys.readouterr().err
+
+
+def test_absent_videos_are_counted_in_one_line(folder: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    absent_rows = "".join(f"{number}.mp4,Absent\n" for number in range(10_050))
+    (folder / "metadata.csv").write_text(f"video,caption\n{absent_rows}b.mp4,B\n")
+
+    assert read_source(folder)[0] == {"a": "", "b": "B", "c": ""}
+    (line,) = capsys.readouterr().err.splitlines()
+    assert "10050 paths left out" in line.replace(",", "")
+
+
+@pytest.mark.parametrize("num_rows", [3, 300])
+def test_absent_videos_in_a_bucket_are_left_out(bucket: str, tmp_path: Path, num_rows: int) -> None:
+    files.write_whole(f"{bucket}/in/2.mp4", b"x")
+    (tmp_path / "list.txt").write_text("".join(f"{bucket}/in/{number}.mp4\n" for number in range(num_rows)))
+
+    assert list(read_source(tmp_path / "list.txt")[0]) == ["2"]
+
+
+def test_a_list_whose_videos_are_elsewhere_names_the_option(folder: Path) -> None:
+    with pytest.raises(InputError, match=r"d\.mp4.*--video-folder"):
+        sources.entries(write_rows(folder / "list.jsonl", {"video": "d.mp4"}))
+
+
+def test_metadata_that_names_no_video_of_its_folder_is_reported_with_that_cause(folder: Path) -> None:
+    write_rows(folder / "metadata.jsonl", {"video": "d.mp4"})
+
+    assert "none of its rows names a file that is here" in read_source(folder)[1]

@@ -1,0 +1,57 @@
+"""Captions and metadata in the folder layouts of other tools."""
+
+from pathlib import Path
+
+import pytest
+
+from worldreel.pipelines import sources
+
+METADATA_JSON = '[{"file_path": "videos/a.mp4", "text": "A sofa.", "type": "video"}]'
+LAYOUTS = [
+    {"metadata.json": METADATA_JSON},
+    {"metas/a.txt": "A sofa.\n"},
+    {"captions/a.json": '{"caption": "A sofa."}'},
+    {"videos/a.json": '{"caption": "A sofa."}'},
+    {"videos/a.caption": "A sofa."},
+    {"metadata.csv": "video,split\nvideos/a.mp4,test\n", "metas/a.txt": "A sofa."},
+]
+
+
+def write_files(folder: Path, contents: dict[str, str]) -> str:
+    for name, text in {"videos/a.mp4": "", **contents}.items():
+        (folder / name).parent.mkdir(exist_ok=True)
+        (folder / name).write_text(text)
+    return str(folder)
+
+
+@pytest.mark.parametrize("layout", LAYOUTS)
+def test_a_caption_arrives_without_a_warning(tmp_path: Path, layout: dict[str, str]) -> None:
+    listing = sources.Listing(write_files(tmp_path, layout))
+
+    assert [entry.caption for entry in listing] == ["A sofa."]
+    assert listing.left_out_table() == b""
+
+
+@pytest.mark.parametrize("layout", LAYOUTS)
+def test_a_text_file_beside_the_video_comes_first(tmp_path: Path, layout: dict[str, str]) -> None:
+    (entry,) = sources.entries(write_files(tmp_path, layout | {"videos/a.txt": "Mine."}))
+
+    assert entry.caption == "Mine."
+
+
+@pytest.mark.parametrize("source", ["", "videos/*.mp4", "videos/a.mp4"])
+@pytest.mark.parametrize("name", ["videos/a.json", "videos/a.info.json"])
+def test_json_beside_a_video_gives_its_licence_and_split(tmp_path: Path, source: str, name: str) -> None:
+    write_files(tmp_path, {name: '{"license": "CC-BY-NC-4.0", "split": "test", "start": 60, "fx": "blur"}'})
+
+    (entry,) = sources.entries(str(tmp_path / source))
+
+    assert (entry.licence, entry.split, entry.start) == ("CC-BY-NC-4.0", "test", 0)
+
+
+@pytest.mark.parametrize("text", ["{", "[1]", '{"text": "Hello!", "segments": [], "language": "en"}'])
+def test_other_json_beside_a_video_only_warns(tmp_path: Path, text: str, caplog: pytest.LogCaptureFixture) -> None:
+    (entry,) = sources.entries(write_files(tmp_path, {"videos/a.json": text}))
+
+    assert entry.caption == ""
+    assert "such files are not used as metadata" in caplog.text
