@@ -135,7 +135,14 @@ def write(name: str, folder: Path) -> Path:
 
 _WAN_SHAPE = {"attention_head_dim": 128, "text_dim": 4096, "freq_dim": 256, "rope_max_seq_len": 1024}
 _UMT5_XXL = {"vocab_size": 256384, "d_model": 4096, "d_kv": 64, "d_ff": 10240, "num_layers": 24, "num_heads": 64}
+_T5_XXL = _UMT5_XXL | {"vocab_size": 32128, "feed_forward_proj": "gated-gelu", "is_gated_act": True}
 _PUBLISHED_SHAPES = {
+    "cogvideox": {
+        "transformer": {"num_attention_heads": 48, "attention_head_dim": 64, "num_layers": 42}
+        | {"time_embed_dim": 512, "text_embed_dim": 4096, "sample_height": 60, "sample_width": 90, "sample_frames": 49},
+        "vae": {"block_out_channels": [128, 256, 256, 512], "layers_per_block": 3, "norm_num_groups": 32},
+        "text_encoder": _T5_XXL,
+    },
     "wan-2.1": {
         "transformer": _WAN_SHAPE
         | {"num_attention_heads": 40, "num_layers": 40, "ffn_dim": 13824, "image_dim": 1280, "added_kv_proj_dim": 5120},
@@ -152,7 +159,7 @@ _PUBLISHED_SHAPES = {
 
 
 def write_published_configs(name: str, folder: Path) -> Path:
-    """Writes a Wan whose configs have the published widths and depths. It suits only dry runs, which read no weights."""
+    """Writes a base whose configs have the published widths and depths. It suits only dry runs, which read no weights."""
     write(name, folder)
     for part, shape in _PUBLISHED_SHAPES[name].items():
         path = folder / part / "config.json"
