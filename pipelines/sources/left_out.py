@@ -36,6 +36,7 @@ class LeftOut:
         self.unread_columns: list[str] = []
         """The source's list, if it has one, and the columns that none of its rows has used."""
         self.videos_of_bad_rows: set[str] = set()
+        self.num_bad_rows = 0
         self.first_problem = ""
         """The first error in a row. It is the command's error if no row can be used."""
         self._rows = tempfile.TemporaryFile("w+", encoding="utf-8", errors="surrogateescape", newline="")  # noqa: SIM115
@@ -53,6 +54,7 @@ class LeftOut:
         problem = problem.removeprefix(f"{where}: ").encode(errors="replace").decode()
         self.add(where, _BAD_ROW + problem)
         self.videos_of_bad_rows.update(videos)
+        self.num_bad_rows += 1
         self.first_problem = self.first_problem or f"{where}: {problem}"
 
     def __iter__(self) -> Iterator[tuple[str, str]]:
