@@ -247,7 +247,7 @@ def cannot_load(option: str, model: str, error: Exception) -> InputError:
     return InputError(f"{option}={model}: transformers cannot load it ({' '.join(str(error).split())[:400]})")
 
 
-def get(network: Network) -> Path:
+def get(network: Network, fetch_command: str = "worldreel tools weights fetch") -> Path:
     """Returns the weights file, and downloads it if this machine does not have it.
 
     If that fails, raises InputError with the command to run and the path at which to put the file. Raises StorageError
@@ -270,7 +270,7 @@ def get(network: Network) -> Path:
         of_hub = f"{'the files' if network.is_pretrained else network.file} of {network.source}"
         server, what = ("its server", network.source) if network.is_url else ("the hub", of_hub)
         raise InputError(
-            f"{network.name}: not on this machine, and {server} did not provide it ({reason}): run `worldreel tools weights fetch` "
+            f"{network.name}: not on this machine, and {server} did not provide it ({reason}): run `{fetch_command}` "
             f"with an internet connection, or put {what} at {network.place}"
         ) from None
 

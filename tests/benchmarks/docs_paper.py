@@ -135,4 +135,6 @@ def _write_networks(here: Path, patch: pytest.MonkeyPatch) -> None:
     scripted.blend(here / "weights/blend.pt")
     for option, network in published.NETWORKS.items():
         file = "blend.pt" if option == "interpolator" else "features.pt"
-        patch.setitem(published.NETWORKS, option, replace(network, files={file: file}, place=file))
+        patch.setitem(
+            published.NETWORKS, option, replace(network, files={file: f"file://{file}"}, place=file, unpacked=None)
+        )

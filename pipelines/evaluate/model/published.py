@@ -1,7 +1,8 @@
 """The published networks with which `worldreel evaluate model` measures video quality, as in VBench: download and loading."""
 
+import tempfile
 import zipfile
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -18,7 +19,7 @@ _DINO = "https://dl.fbaipublicfiles.com/dino/dino_vitbase16_pretrain/dino_vitbas
 
 
 @dataclass(frozen=True, kw_only=True)
-class Network:
+class MetricNetwork:
     """A network of VBench, and the files that it is downloaded as."""
 
     name: str
@@ -30,37 +31,56 @@ class Network:
     """Path below the folder of weights -> address. Archives are unpacked in place."""
     place: str
     """The file or folder below the folder of weights that is the value of the option."""
+    unpacked: str | None = None
+    """A path below the folder of weights that exists once the network's archive has been unpacked."""
 
     def find(self) -> str | None:
         """Returns the network's path on this machine; None if a file is missing."""
-        is_complete = all((weights.folder() / file).exists() for file in self.files)
-        return str(weights.folder() / self.place) if is_complete else None
+        is_complete = all(weights.find(download) for download in self._downloads())
+        is_unpacked = self.unpacked is None or (weights.folder() / self.unpacked).exists()
+        return str(weights.folder() / self.place) if is_complete and is_unpacked else None
 
     def fetch(self) -> str:
         """Downloads missing files, and returns the path. Raises InputError with the address if that fails."""
-        from torch.hub import download_url_to_file
-
-        for file, url in self.files.items():
-            target = weights.folder() / file
-            if target.exists():
-                continue
-            target.parent.mkdir(parents=True, exist_ok=True)
-            partial = target.with_name(f"{target.name}.partial")
-            try:
-                download_url_to_file(url, str(partial))
-            except OSError as error:
-                raise InputError(
-                    f"{self.name}: {url} could not be downloaded ({error}); put the file at {target}"
-                ) from None
-            if target.suffix == ".zip":
-                with zipfile.ZipFile(partial) as archive:
-                    archive.extractall(target.parent)
-            partial.replace(target)  # last, so that a file with this name is complete and unpacked
+        for download in self._downloads():
+            path = weights.get(download, fetch_command=FETCH)
+            if path.suffix == ".zip" and self.unpacked is not None:
+                _unpack(path, last=weights.folder() / self.unpacked)
         return str(weights.folder() / self.place)
+
+    def _downloads(self) -> Iterator[weights.Network]:
+        for file, url in self.files.items():
+            yield weights.Network(
+                name=self.name,
+                source=url,
+                file=file,
+                cache=weights.folder(),
+                num_bytes=0,
+                licence=self.licence,
+                build=None,
+            )
+
+
+def _unpack(archive_path: Path, last: Path) -> None:
+    """Unpacks an archive into its folder, unless `last` exists. That entry appears last, so it marks a whole result."""
+    if last.exists():
+        return
+
+    with tempfile.TemporaryDirectory(dir=archive_path.parent) as staging:
+        try:
+            with zipfile.ZipFile(archive_path) as archive:
+                archive.extractall(staging)
+        except zipfile.BadZipFile as error:
+            raise InputError(f"{archive_path}: is damaged ({error}). Delete it, and run `{FETCH}` again.") from None
+
+        for entry in sorted(Path(staging).iterdir(), key=lambda entry: entry.name == last.name):
+            target = archive_path.with_name(entry.name)
+            if not target.exists():
+                entry.rename(target)
 
 
 NETWORKS = {
-    "subject": Network(
+    "subject": MetricNetwork(
         name="DINO ViT-B/16",
         columns="i2v-s and s.c.",
         licence="Apache-2.0",
@@ -68,7 +88,7 @@ NETWORKS = {
         files={"dreamsim/" + dreamsim.DINO_FILE: _DINO},
         place="dreamsim/" + dreamsim.DINO_FILE,
     ),
-    "background": Network(
+    "background": MetricNetwork(
         name="CLIP ViT-B/32",
         columns="b.c.",
         licence="MIT",
@@ -79,7 +99,7 @@ NETWORKS = {
         },
         place="clip",
     ),
-    "image_background": Network(
+    "image_background": MetricNetwork(
         name="DreamSim",
         columns="i2v-b",
         licence="MIT",
@@ -90,8 +110,9 @@ NETWORKS = {
             "dreamsim_ensemble_checkpoint.zip",
         },
         place="dreamsim",
+        unpacked="dreamsim/ensemble_lora",
     ),
-    "interpolator": Network(
+    "interpolator": MetricNetwork(
         name="AMT-S",
         columns="m.s.",
         licence="CC-BY-NC-4.0",

@@ -1,8 +1,12 @@
 """The networks of `evaluate model` from files as they are published. The numbers come from the original programs, fed the same."""
 
 import json
+import threading
 import zipfile
+from collections.abc import Iterator
 from dataclasses import replace
+from functools import partial
+from http.server import HTTPServer, SimpleHTTPRequestHandler
 from pathlib import Path
 
 import numpy as np
@@ -78,10 +82,9 @@ def test_dreamsim_gives_the_original_features(dreamsim_folder: Path) -> None:
 
 
 def test_fetched_networks_are_taken_without_being_named(
-    dreamsim_folder: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    dreamsim_folder: Path, server_url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """From addresses on this machine: an archive is unpacked, and what is there is not asked for again."""
-    monkeypatch.setenv("WORLDREEL_WEIGHTS", str(tmp_path / "weights"))
     torch.save({"state_dict": filled(amt.AMT())}, tmp_path / "amt-s.pth")
     with zipfile.ZipFile(tmp_path / "pretrained.zip", "w") as archive:
         for path in dreamsim_folder.rglob("*"):
@@ -89,7 +92,7 @@ def test_fetched_networks_are_taken_without_being_named(
     places = {"dreamsim/pretrained.zip": "pretrained.zip", "amt-s.pth": "amt-s.pth"}
     for option in ("image_background", "interpolator"):
         network = published.NETWORKS[option]
-        files = {file: (tmp_path / places[file]).as_uri() for file in network.files if file in places}
+        files = {file: f"{server_url}/{places[file]}" for file in network.files if file in places}
         monkeypatch.setitem(published.NETWORKS, option, replace(network, files=files))
         assert published.NETWORKS[option].find() is None
         assert published.NETWORKS[option].fetch() == published.NETWORKS[option].find()
@@ -113,3 +116,35 @@ def test_backbones_that_normalize_by_themselves_see_what_vbench_shows() -> None:
     rgb[:, :, 144:368] = 200  # the middle square of 224
     assert networks.backbone(Corner(), "cropped")(rgb)[0].tolist() == pytest.approx([200 / 255, 200 / 255, 224])
     assert networks.backbone(Corner(), "middle")(rgb)[0].tolist() == pytest.approx([0, 0, 224], abs=0.05)
+
+
+class _Downloads(SimpleHTTPRequestHandler):
+    """Serves a folder, but ends the download of `truncated.pth` after 100 bytes."""
+
+    def copyfile(self, source, outputfile) -> None:
+        outputfile.write(source.read(100 if self.path == "/truncated.pth" else -1))
+
+
+@pytest.fixture
+def server_url(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
+    """Serves `tmp_path` on this machine, and allows downloads into an empty folder of weights."""
+    monkeypatch.setenv("WORLDREEL_WEIGHTS", str(tmp_path / "weights"))
+    monkeypatch.setattr("huggingface_hub.constants.HF_HUB_OFFLINE", False)
+    with HTTPServer(("127.0.0.1", 0), partial(_Downloads, directory=tmp_path)) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        yield f"http://127.0.0.1:{server.server_port}"
+        server.shutdown()
+
+
+@pytest.mark.parametrize(
+    ("option", "name", "complaint"),
+    [("interpolator", "truncated.pth", "900 bytes early.*--recipe evaluate"), ("image_background", "a.zip", "damaged")],
+)
+def test_a_broken_download_is_refused(option: str, name: str, complaint: str, server_url: str, tmp_path: Path) -> None:
+    (tmp_path / name).write_bytes(bytes(1000))
+    network = replace(published.NETWORKS[option], files={name: f"{server_url}/{name}"})
+
+    with pytest.raises(InputError, match=complaint):
+        network.fetch()
+
+    assert network.find() is None
