@@ -10,7 +10,7 @@ from ....shared.errors import InputError
 from ....shared.geometry import metrics
 from ....shared.process import messages
 from ....shared.process.terminal import number
-from ....shared.shards import selection
+from ....shared.shards import current, selection
 from .. import tables
 from ..ground_truth import sources
 from ..ground_truth.truth import GroundTruth
@@ -64,7 +64,7 @@ def print_labels(
         output.check_file(json_, _JSON_BEGINNING)
     if plot is not None:
         report.check_plot_file(plot)
-        selection.check_current(pred)
+        selection.check_current(_find_dataset_folder(pred))
     with messages.warnings_last():
         if protocol is None:
             result = _print_errors_and_gain(pred, truth, plot)
@@ -75,11 +75,20 @@ def print_labels(
         files.write_whole(json_, (json.dumps(result, indent=1, allow_nan=False) + "\n").encode())
 
 
+def _find_dataset_folder(pred: str) -> str:
+    """Returns the folder that holds the selection for `pred`, which may also be its subfolder `shards` or one tar."""
+    if selection.has_selection(pred) or files.exists(files.join(pred, "shards")):
+        return pred
+    dataset_folder, _ = current.locate(shards.folder_of(pred))
+    return dataset_folder
+
+
 def _print_errors_and_gain(pred: str, truth: str, plot: str | None) -> dict[str, Any]:
-    gain = CurationGain(pred) if selection.is_current(pred) else None
+    dataset_folder = _find_dataset_folder(pred)
+    gain = CurationGain(dataset_folder) if selection.is_current(dataset_folder) else None
     table, result = evaluate_labels(pred, truth, gain)
     messages.result(*table.splitlines())
-    curate = messages.command("curate", pred)
+    curate = messages.command("curate", dataset_folder)
     if gain is None:
         messages.next_step(f"run {curate} and repeat this command, to see what curation gains")
         return result

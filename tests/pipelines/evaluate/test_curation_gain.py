@@ -172,3 +172,11 @@ def test_true_rotations_have_no_error_and_missed_objects_count():
     everything_moves = replace(GroundTruth.from_clip(true), dynamic={0: np.ones(true.shape[1:], bool)})
     errors = measure_errors(true, everything_moves)["masks"].errors
     assert errors.mean() == pytest.approx(1 - true.motion.dynamic[0].mean())
+
+
+@pytest.mark.parametrize("pattern", ["out/shards", "out/shards/*.tar"])
+def test_the_gain_is_measured_if_the_shards_of_a_curated_dataset_are_named(tmp_path, pattern):
+    out, true = _curated(tmp_path, _clip("a", 0.06, FLAGGED))
+    (shards_path,) = tmp_path.glob(pattern)
+
+    assert _gains(shards_path, true, tmp_path) == _gains(out, true, tmp_path)
