@@ -11,12 +11,12 @@ from jaxtyping import Float
 from pydantic import BaseModel, ValidationError
 from torch import Tensor
 
-from ...shared import camera
+from ...shared import camera, config
 from ...shared.errors import InputError
 from ...shared.geometry import metrics
 from .. import bases
 from ..bases import snapshot
-from ..config import Conditions
+from ..config import Conditions, ModelConfig
 from ..data.sample import Batch
 from ..inputs.camera import rays
 from ..inputs.camera.condition import Camera
@@ -82,9 +82,26 @@ def measure_batch(conditions: Conditions, batch: Batch) -> list[Extent]:
     return [measure_path(values) for values in paths if values.isfinite().all()]
 
 
-def inherit(base: str) -> CameraRange:
-    """Returns the range with which a new run starts from this base."""
-    return CameraRange(base=read(base) if bases.is_published(base) else None)
+def inherit(base: str) -> CameraRange | None:
+    """Returns the range with which a new run starts from this base.
+
+    Returns None if the base has learned to follow cameras, but does not record how far. The range of the new model is
+    then unknown too, because it may follow longer paths than those of its own samples.
+    """
+    if not bases.is_published(base):
+        return CameraRange()
+
+    base_extent = read(base)
+    if base_extent is None and _has_unrecorded_range(base):
+        return None
+    return CameraRange(base=base_extent)
+
+
+def _has_unrecorded_range(model: str) -> bool:
+    options_file = snapshot.find_file(model, "model.yaml")
+    if options_file is None or snapshot.read_json(model, TRAINING).get("camera_range"):
+        return False
+    return "camera" in config.load(ModelConfig, options_file).conditions.active
 
 
 def read(model: str | Path) -> Extent | None:

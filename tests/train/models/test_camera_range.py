@@ -1,11 +1,13 @@
 """The range of a model's training cameras."""
 
+import json
 from dataclasses import replace
 
 import pytest
 import torch
 
-from tests.support.training import examples
+from tests.support.training import examples, ranks
+from tests.support.training.runs import train
 from worldreel.train.config import Conditions
 from worldreel.train.config.model import SHIPPED
 from worldreel.train.models import camera_range
@@ -32,3 +34,24 @@ def test_a_run_inherits_the_range_of_its_base_if_that_has_one(tmp_path):
     assert 0.15 < camera_range.inherit(str(SHIPPED / "model")).extent.move < 0.35
     (tmp_path / "training.json").write_text('{"step": 4}')
     assert camera_range.inherit(str(tmp_path)).extent is None
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("base_follows_cameras", [False, True])
+def test_the_range_is_unknown_if_the_base_follows_cameras_but_records_no_range(small, tmp_path, base_follows_cameras):
+    examples.built(conditions=Conditions(camera={} if base_follows_cameras else None)).save(tmp_path / "base")
+    recipe = ranks.quick(("generator", 1), model={"base": str(tmp_path / "base"), "conditions": {"camera": {}}})
+
+    train(recipe, small, tmp_path / "run")
+
+    assert (camera_range.read(tmp_path / "run" / "model") is None) == base_follows_cameras
+
+
+@pytest.mark.slow
+def test_training_counts_each_sample_once(small, tmp_path):
+    recipe = ranks.quick(("generator", 3), model={"conditions": {"camera": {}}})
+
+    train(recipe, small, tmp_path)
+
+    record = json.loads((tmp_path / "model" / "training.json").read_text())
+    assert sum(record["camera_range"]["moves"].values()) == 3 * recipe.batch
