@@ -20,7 +20,7 @@ PACKAGES = ("annotate", "curate", "pipelines", "shared", "train")
 _PREFIX = "worldreel."
 _RENAMED = {
     "annotate.screen": {"*": "annotate.ingest.screen"},
-    "curate.check": {"Limit": "curate.check.Thresholds"},
+    "curate.check": {"CHOICE": "curate.check.WHOLE_CLIP", "Limit": "curate.check.Thresholds"},
     "curate.corrupt": {"*": "pipelines.evaluate.thresholds.corrupt"},
     "curate.select": {"Checks": "curate.checks.Checks"},
     "curate.usable": {"*": "pipelines.evaluate.labels.right"},

@@ -8,6 +8,13 @@ from ..shared.shards.selection import has_selection, iter_selection
 from .check import GEOMETRY, Check, Thresholds, error_above
 
 FORMER_CHECKS = {"picture": "image", "things": "instances"}
+FORMER_COMPLAINTS = {
+    "The motion masks are unreliable": "The dynamic masks are doubtful",
+    "The depth of some regions is unreliable": "Some regions have a doubtful depth",
+    "The metric scale is only a network's guess": "Only a network guessed its meters",
+    "The metric scale is confirmed": "Its meters are confirmed",
+}
+"""Maps today's wording of a complaint to an earlier one, which scripts may still pass to `clips --reason`."""
 FORMER_DEFAULTS = {
     "fb_ok": Thresholds(fail_below=0.5, flag_below=0.7),
     "motion_mask_stability": Thresholds(flag_below=0.6),

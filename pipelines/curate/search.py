@@ -10,6 +10,7 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
+from ...curate.upgrade import FORMER_COMPLAINTS
 from ...curate.verdicts.explain import plain_reasons, plain_verdict
 from ...shared import shards
 from ...shared.errors import InputError
@@ -117,9 +118,14 @@ def list_clips(out: str, *, kept: bool = False, reason: str | None = None) -> It
 
 
 def _has_reason(reasons: list[str], text: str) -> bool:
-    """Whether the text is part of a reason, either as it is stored or as it is printed."""
-    wordings = (reasons, _in_words(reasons), _in_words(reasons, as_stored=True))
-    return any(text in "; ".join(wording) for wording in wordings)
+    """Returns whether the text is part of a reason, as it is stored, is printed, or was printed by an earlier release."""
+    piped_wording = "; ".join(_in_words(reasons, as_stored=True))
+    former_wording = piped_wording
+    for complaint, former_complaint in FORMER_COMPLAINTS.items():
+        former_wording = former_wording.replace(complaint, former_complaint)
+
+    wordings = ("; ".join(reasons), "; ".join(_in_words(reasons)), piped_wording, former_wording)
+    return any(text in wording for wording in wordings)
 
 
 def _read_selection(out: str) -> Iterator[dict[str, Any]]:
