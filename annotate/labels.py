@@ -150,7 +150,7 @@ def fields_of(names: Iterable[str]) -> set[str]:
     return {one for name in names if name in LABELS for one in (name, *LABELS[name].companions)}
 
 
-@dataclass(frozen=True, kw_only=True, eq=False)
+@dataclass(frozen=True, kw_only=True, eq=False, repr=False)
 class Inputs(AnnotatedClip):
     """What a stage gets: the clip with the labels that it declares, and with those that came with the frames."""
 

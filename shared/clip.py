@@ -6,14 +6,17 @@ ground truth provide some of these labels, and annotators add the missing ones.
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import numpy as np
 from jaxtyping import Bool, Float32, Float64, Int32, Int64, UInt8
 
 from .errors import InputError
 from .scale import ScaleSource, source_of_meters
+from .short_repr import ShortRepr
 from .source_map import SourceMap
+
+_ScaledLabel = TypeVar("_ScaledLabel", bound="Scaled")
 
 KEY_STRIDE = 4
 """Video frames per latent frame. The `key_` labels belong to frames 0, 4, ...: the last of each causal group of the video VAE."""
@@ -24,8 +27,8 @@ def num_keys(frames: int) -> int:
     return (frames - 1) // KEY_STRIDE + 1
 
 
-@dataclass(frozen=True, kw_only=True, eq=False)
-class Scaled:
+@dataclass(frozen=True, kw_only=True, eq=False, repr=False)
+class Scaled(ShortRepr):
     """The base class of the labels that hold lengths: depth, points and cameras. Within a clip, they share one unit."""
 
     if TYPE_CHECKING:  # each label declares these itself, because cache keys depend on the order of its fields
@@ -48,8 +51,17 @@ class Scaled:
         from_network = isinstance(self, Depth) and self.from_network
         return self._meters_from or source_of_meters({"depth": self.source}, {}, from_network=from_network)
 
+    def _shown_values(self) -> dict[str, Any]:
+        return super()._shown_values() | {"scale_source": self.scale_source}
 
-@dataclass(frozen=True, kw_only=True, eq=False)
+    def with_scale_source(self: _ScaledLabel, source: ScaleSource) -> _ScaledLabel:
+        """Returns the label with this `scale_source`. A label that is not metric is returned as it is."""
+        if not self.metric or self.scale_source == source:
+            return self
+        return replace(self, _meters_from=source)
+
+
+@dataclass(frozen=True, kw_only=True, eq=False, repr=False)
 class Depth(Scaled):
     """A depth map for each frame."""
 
@@ -74,7 +86,7 @@ class Depth(Scaled):
             raise ValueError(f"depth from {self.source} is {self.z[bad].min():g} at a valid pixel, expected above 0")
 
 
-@dataclass(frozen=True, kw_only=True, eq=False)
+@dataclass(frozen=True, kw_only=True, eq=False, repr=False)
 class RawDepth(Depth):
     """Depth before it is aligned with the cameras. It is not stored."""
 
@@ -104,8 +116,8 @@ class RawDepth(Depth):
         return Depth(z=self.z, valid=self.valid, metric=self.metric, source=self.source, confidence=self.confidence)
 
 
-@dataclass(frozen=True, kw_only=True, eq=False)
-class Instances:
+@dataclass(frozen=True, kw_only=True, eq=False, repr=False)
+class Instances(ShortRepr):
     """Objects that can move, before it is known which of them do. They are stored as part of `Motion`."""
 
     ids: Int32[np.ndarray, "T H W"]
@@ -121,7 +133,7 @@ class Instances:
         return max(int(self.ids.max(initial=0)), len(self.classes))
 
 
-@dataclass(frozen=True, kw_only=True, eq=False)
+@dataclass(frozen=True, kw_only=True, eq=False, repr=False)
 class Points(Scaled):
     """A 3-D point for each pixel. Most clips do not store points; `AnnotatedClip.pointmap` derives them from the
     depth."""
@@ -139,7 +151,7 @@ class Points(Scaled):
         _check_finite("points", self.p_cam)
 
 
-@dataclass(frozen=True, kw_only=True, eq=False)
+@dataclass(frozen=True, kw_only=True, eq=False, repr=False)
 class Cameras(Scaled):
     """The pose and the pinhole intrinsics of every frame."""
 
@@ -177,8 +189,8 @@ class Cameras(Scaled):
             raise ValueError(f"cameras from {self.source}: the last row of a pose is not (0, 0, 0, 1)")
 
 
-@dataclass(frozen=True, kw_only=True, eq=False)
-class Flow:
+@dataclass(frozen=True, kw_only=True, eq=False, repr=False)
+class Flow(ShortRepr):
     """Optical flow between pairs of frames."""
 
     forward: Float32[np.ndarray, "P H W 2"]
@@ -198,8 +210,8 @@ class Flow:
         _check_finite("uncertainty", self.uncertainty)
 
 
-@dataclass(frozen=True, kw_only=True, eq=False)
-class Motion:
+@dataclass(frozen=True, kw_only=True, eq=False, repr=False)
+class Motion(ShortRepr):
     """The masks of moving objects, and their motion in 3-D."""
 
     dynamic: Bool[np.ndarray, "T H W"]
@@ -241,8 +253,8 @@ class Motion:
         return cls(dynamic=dynamic, scene_flow=vectors, scene_flow_valid=valid, source=source, **others)
 
 
-@dataclass(frozen=True, kw_only=True, eq=False)
-class Tracks:
+@dataclass(frozen=True, kw_only=True, eq=False, repr=False)
+class Tracks(ShortRepr):
     """The 3-D trajectories of surface points through all frames."""
 
     p_world: Float32[np.ndarray, "T N 3"]
@@ -261,8 +273,8 @@ class Tracks:
             raise ValueError(f"tracks from {self.source}: {found}")
 
 
-@dataclass(frozen=True, kw_only=True, eq=False)
-class Clip:
+@dataclass(frozen=True, kw_only=True, eq=False, repr=False)
+class Clip(ShortRepr):
     """Frames of one shot at one rate and size, and their source."""
 
     id: str
@@ -295,7 +307,7 @@ class Clip:
         return self.rgb.shape[0], self.rgb.shape[1], self.rgb.shape[2]
 
 
-@dataclass(frozen=True, kw_only=True, eq=False)
+@dataclass(frozen=True, kw_only=True, eq=False, repr=False)
 class AnnotatedClip(Clip):
     """A clip with its labels, as NumPy arrays. A label is None if the clip lacks it, or if you did not ask to read
     it.
@@ -391,11 +403,8 @@ class AnnotatedClip(Clip):
 
     def with_scale_source(self, source: ScaleSource) -> "AnnotatedClip":
         """Returns a copy of the clip whose metric labels report this `scale_source`. No length is changed."""
-        labels = {slot: label for slot, label in vars(self).items() if isinstance(label, Scaled) and label.metric}
-        changed = {
-            slot: replace(one, _meters_from=source) for slot, one in labels.items() if one.scale_source != source
-        }
-        return replace(self, **changed)
+        labels = {slot: label for slot, label in vars(self).items() if isinstance(label, Scaled)}
+        return replace(self, **{slot: label.with_scale_source(source) for slot, label in labels.items()})
 
     def cut(self, first: int, last: int) -> "AnnotatedClip":
         """Returns the frames `first` to `last`, both included, as a clip with labels.

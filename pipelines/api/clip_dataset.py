@@ -53,6 +53,9 @@ class ClipDataset(Dataset[Item]):
         self.weights: list[float] = [weight for batch in batches for weight in sampling_weights(batch).tolist()]
         """The sampling weight that `curate` gave each item."""
 
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}(clips={len(self)}, frames={self.frames}, size={self.size})"
+
     def __len__(self) -> int:
         return len(self._rows)
 
