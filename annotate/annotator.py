@@ -64,6 +64,7 @@ class Annotator(Config):
     uses: ClassVar[tuple[str, ...]] = ()
     scores: ClassVar[tuple[str, ...] | None] = None
     is_fallback: ClassVar[bool] = False
+    measures_scale: ClassVar[bool] = False
     version: ClassVar[int] = 1
 
     needs_cameras: ClassVar[bool] = True
@@ -131,6 +132,7 @@ class Annotator(Config):
             uses=self.uses,
             scores=self.scores,
             is_fallback=self.is_fallback,
+            measures_scale=self.measures_scale,
             version=self.version + (CHAINING_VERSION if "flow" in provides else 0),
             options=self.label_options(),
             recorded=self.defaults_of(RECORDED),

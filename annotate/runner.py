@@ -18,6 +18,7 @@ from ..shared.errors import InputError
 from ..shared.process.clock import Clock
 from . import labels, provenance, upgrade
 from .annotator import Annotate, FlowModel
+from .depth import scale_origin
 from .flow import slots
 from .flow.pairs import PairFlows
 from .flow.retrying import RetryingFlow
@@ -68,6 +69,7 @@ class Runner:
                     "annotator."
                 )
             whole |= result.labels
+        whole = scale_origin.score_unaligned_depth(whole, {stage: one.labels for stage, one in work.results.items()})
         return replace(labels.compose(clip, whole), provenance=provenance.record(work.results, keys))
 
     def licences(self, clip: AnnotatedClip) -> set[str]:
@@ -121,7 +123,7 @@ class _Work:
 
     def keep(self, stage: Stage, result: Result) -> None:
         self.results[stage] = result
-        self._lent[stage] = _map_arrays(_read_only, result.labels)
+        self._lent[stage] = _map_arrays(_read_only, scale_origin.mark_labels(result.labels, stage))
         if "flow" in stage.provides:
             self._flow.remember(result.labels.flow, result.labels.key_flow)
 

@@ -31,6 +31,8 @@ class Stage:
     """The scores that the stage may give. None, for a plug-in that does not say: it may give any, and reads all earlier labels."""
     is_fallback: bool = False
     """Whether the stage runs only if no other stage gives its labels."""
+    measures_scale: bool = False
+    """Whether the meters of the stage's depth or cameras come from a sensor. Otherwise they count as a guess."""
     version: int = 1
     """The version of the stage's code. Raise it when its labels change: `--redo` then computes them again."""
     options: Mapping[str, Any] = field(default_factory=dict)

@@ -18,6 +18,8 @@ _UNITS = {
 }
 _METRIC_NETWORKS = ("moge2", "transformers(", "map_anything", "depth_anything_3")
 """How the names of the built-in annotators that guess meters begin."""
+_DATASETS_OF_POSES = ("capture", "realestate10k", "spatialvid")
+"""The built-in dataset readers that may give cameras without depth."""
 _SCORES_OF_ESTIMATES = ("luminance", "depth_held_out", "depth_agreement", "network_agreement")
 """Scores that a dataset's ground truth never has. Only plain videos get the first, and only network depth the others."""
 _SCORES = ("depth_size_ratio", "is_scale_guessed", *_SCORES_OF_ESTIMATES)
@@ -57,7 +59,16 @@ def source_of_meters(
     # Ground truth lacks that score, and so do all clips of early releases. These did not record whether metric cameras
     # confirmed a network's depth, so it counts as a guess.
     is_estimate = from_network or any(name in scores for name in _SCORES_OF_ESTIMATES)
-    return "network" if is_estimate or _guesses_meters(annotators.get("depth", "")) else "measured"
+    return "network" if is_estimate or _has_estimated_depth(annotators) else "measured"
+
+
+def _has_estimated_depth(annotators: Mapping[str, str]) -> bool:
+    """Returns whether the names of the annotators show that the depth is neither a dataset's nor triangulated."""
+    depth = annotators.get("depth", "")
+    cameras = annotators.get("cameras", "")
+    if depth and cameras in _DATASETS_OF_POSES:
+        return not depth.startswith((cameras, "multiview"))
+    return _guesses_meters(depth)
 
 
 def _guesses_meters(annotator: str) -> bool:

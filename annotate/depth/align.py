@@ -16,7 +16,7 @@ from ..cameras.triangulate import Triangulation, triangulate
 from ..cameras.views import LONG_SIDE_PX
 from ..flow import warping
 from ..labels import Labels, Unit
-from . import meters, sky, witness
+from . import meters, scale_origin, sky, witness
 from .layers import assemble
 from .witness import MIN_POINTS
 
@@ -34,18 +34,18 @@ def align(clip: AnnotatedClip, flow: FlowModel) -> Labels:
     assert cameras is not None
     scores = {} if raw.focal_px is None else {"depth_focal_px": raw.focal_px}
     unit = Unit(scale=1.0, metric=cameras.metric)
-    is_from_network = cameras.source == raw.source or cameras.focal_source == "network"
-    has_measured_scale = cameras.metric and not is_from_network
-    is_measured = raw.metric and cameras.metric and not raw.from_network
-    if raw.in_unit_of_cameras or is_measured or len(clip.rgb) < 2 or not raw.valid.any():
+    has_scale_of_cameras = raw.in_unit_of_cameras
+    is_in_meters = raw.metric and cameras.metric and not raw.from_network
+
+    if raw.in_unit_of_cameras or is_in_meters or len(clip.rgb) < 2 or not raw.valid.any():
         depth = _masked(raw.plain(), np.full(clip.shape, raw.inverse))
     else:
         pairs = with_keyframes(clip.rgb, flow, LONG_SIDE_PX)
         found = triangulate(pairs, cameras, clip.shape[1:], SPACING_PX, raw.frames)
         if raw.metric and cameras.metric:
             found = _defer_to_meters(clip, raw, found)
-            has_measured_scale &= bool(found.precision.any())
         depth, log_unit, more = (_corrected if raw.from_network else _rescaled)(clip, raw, found)
+        has_scale_of_cameras = bool(found.precision.any()) if raw.from_network else "depth_scale" in more
         if depth.metric and not cameras.metric:
             unit = Unit(scale=float(np.exp(log_unit)), metric=True)
         depth = replace(depth, z=depth.z * np.float32(unit.scale), metric=unit.metric)
@@ -56,13 +56,17 @@ def align(clip: AnnotatedClip, flow: FlowModel) -> Labels:
     if not flags.FLAT.isdisjoint(cameras.flags):
         depth = replace(depth, metric=False)
         unit = replace(unit, metric=False)
-    if raw.from_network and depth.metric and not cameras.metric and (ratio := meters.size_ratio(clip, depth)):
+
+    # The heights of people and cars can confirm or refute the meters that a depth network guessed.
+    is_measured = scale_origin.is_measured(raw, cameras, has_scale_of_cameras=has_scale_of_cameras)
+    has_meters_of_network = raw.from_network and depth.metric and not cameras.metric and not is_measured
+    if has_meters_of_network and (ratio := meters.size_ratio(clip, depth)):
         metric = meters.is_plausible(ratio)
         scores["depth_size_ratio"] = ratio
         depth = replace(depth, metric=metric)
         unit = replace(unit, metric=metric)
-    if depth.metric and raw.from_network and "is_scale_guessed" not in clip.scores:  # an export brings its own
-        scores["is_scale_guessed"] = float(not has_measured_scale and "depth_size_ratio" not in scores)
+    if depth.metric and scale_origin.SCORE not in clip.scores:  # an export brings its own
+        scores[scale_origin.SCORE] = float(not is_measured and "depth_size_ratio" not in scores)
     return Labels(depth=depth, unit=unit, scores=scores)
 
 

@@ -26,6 +26,7 @@ CASES = {
     "a network": ("mine", SOLVED, {"is_scale_guessed": 1.0}, "network"),
     "poses of a network": ("multiview(dis)", "run_map_anything", {"is_scale_guessed": 0.0}, "network"),
     "early release, triangulated": ("multiview(dis)", "capture", {}, "measured"),
+    "early release, a plug-in on a capture": ("mine", "capture", {"depth_scale": 2.0}, "network"),
     "early release, people": ("moge2-S", SOLVED, {"depth_size_ratio": 1.1}, "checked"),
     "early release, a network": ("transformers(Intel/zoedepth-nyu-kitti)", "realestate10k", {}, "network"),
     "early release, a plug-in on a video": ("mine", SOLVED, {"luminance": 90.0}, "network"),

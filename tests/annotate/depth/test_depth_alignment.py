@@ -138,12 +138,11 @@ def test_a_region_in_which_the_network_contradicts_itself_loses_only_its_own_con
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("kind", "metric", "source", "is_guessed"),
-    [("lateral", True, "rig", 0), ("lateral", False, "rig", 1), ("lateral", True, "network", 1), ("static", True, "rig", 1)],
-)  # fmt: skip
-def test_meters_are_a_guess_unless_metric_cameras_measure_them(kind: str, metric: bool, source: str, is_guessed: int):
+    ("kind", "metric", "is_guessed"), [("lateral", True, 0), ("lateral", False, 1), ("static", True, 1)]
+)
+def test_meters_are_a_guess_unless_metric_cameras_measure_them(kind: str, metric: bool, is_guessed: int):
     ground_truth = scene.recorded(kind, frames=9, height=120, width=160, focal=150.0)
-    cameras = replace(ground_truth.cameras, metric=metric, source=source)
+    cameras = replace(ground_truth.cameras, metric=metric)
     assert joined(ground_truth, ground_truth.depth.z, cameras=cameras).scores["is_scale_guessed"] == is_guessed
 
 
