@@ -39,9 +39,9 @@ def generate(
     checkpoint of the run, and `frames` sets the length of the videos. With `pages=True`, a 3-D view of each clip is written to
     the subfolders `0`, `1`, ... of `out`.
 
-    The keywords `seed`, `steps`, `guidance`, `negative_prompt`, `fps`, `match_objects`, `render`, `camera` and `camera_scale`
-    work like the command's options with the same names. `method` is the option `--sampler`, and `gate_scene_flow` is `--gate`.
-    A plug-in's condition is passed as a keyword with the condition's name.
+    The keywords `seed`, `steps`, `guidance`, `negative_prompt`, `fps`, `match_objects`, `render`, `camera`, `camera_scale`
+    and `redo` work like the command's options with the same names. `method` is the option `--sampler`, and
+    `gate_scene_flow` is `--gate`. A plug-in's condition is passed as a keyword with the condition's name.
     """
     if isinstance(inputs, str | os.PathLike):
         items = test_sets.read(os.fspath(inputs), test_set)
@@ -50,6 +50,7 @@ def generate(
     given = {name: options.pop(name, None) for name in registered_conditions()}
     texts = {name: str(value) for name, value in given.items() if value is not None}
     scale = options.pop(lists.CAMERA_SCALE, None)
+    redo = options.pop("redo", False)
     out = os.fspath(out)
     run = None if run is None else os.fspath(run)
     ids = command.generate(
@@ -58,6 +59,7 @@ def generate(
         items,
         Sampler(**options),
         step=step,
+        redo=redo,
         frames=frames,
         conditions=texts,
         camera_scale=1.0 if scale is None else scale,

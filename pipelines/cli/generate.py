@@ -125,6 +125,10 @@ def generate(
             "or `model.renderer`, such as the included model."
         ),
     ] = True,
+    redo: Annotated[
+        bool,
+        typer.Option("--redo", help="Replace the videos of a list that another model or other options have made."),
+    ] = False,
     verbose: Verbose = False,
 ) -> None:
     """Generate a video with depth, pointmaps, cameras, scene flow and motion masks from an image and a prompt."""
@@ -173,6 +177,7 @@ def generate(
             items,
             options,
             step=step,
+            redo=redo,
             then=then or (),
             frames=frames,
             overlap=overlap,
@@ -183,10 +188,10 @@ def generate(
             return
         if table is None:
             page = viewer.show(next(command.read(out, ids)), f"{out}/look")
-            messages.result(f"Generated {out}/videos/{ids[0]}.mp4", f"3-D view: {page}")
+            messages.result_path(str(page), f"Generated {out}/videos/{ids[0]}.mp4", f"3-D view: {page}")
             messages.next_step("open the 3-D view in a browser to see the video with its depth, cameras and motion")
         else:
-            messages.result(f"Generated {terminal.number(len(ids), 'video')} in {out}/videos")
+            messages.result_path(f"{out}/videos", f"Generated {terminal.number(len(ids), 'video')} in {out}/videos")
             messages.next_step(f"{messages.command('look', out)} to view a clip in 3-D")
 
 

@@ -3,6 +3,7 @@
 Each clip is one result of the output folder: a shard, `videos/NAME.mp4`, and the image that it starts with as `images/NAME.png`.
 """
 
+import logging
 import os
 import time
 from collections.abc import Iterator, Sequence
@@ -14,7 +15,7 @@ from ...shared.clip import AnnotatedClip
 from ...shared.config import digest
 from ...shared.errors import InputError
 from ...shared.output import Output, kinds
-from ...shared.process import messages
+from ...shared.process import messages, terminal
 from ...shared.process.terminal import number
 from ...train.config import Size
 from ...train.config.model import SHIPPED as SHIPPED
@@ -23,6 +24,8 @@ from ...train.step import parallel
 from . import resuming, steering
 from .generator import ClipGenerator, locate, read_recipe
 from .lists import ImageList, Item
+
+log = logging.getLogger(__name__)
 
 _NOTABLE_CROP = 0.2
 """A crop that removes more than this share of an image gets a warning. Cropping 16:9 to 3:2, or 3:2 to 4:3, removes less."""
@@ -38,12 +41,14 @@ def generate(
     sampler: Sampler,
     *,
     step: int | None = None,
+    redo: bool = False,
     **options: Any,
 ) -> list[str]:
     """Generates the clips that `out` lacks, and returns the IDs of all clips. Under torchrun, the ranks share the work.
 
     `step` selects a checkpoint of the run, and `options` are those of `ClipGenerator`. Raises InputError before any clip is
-    generated if an input cannot be read, or if a clip would replace one that another model or other options made.
+    generated if an input cannot be read, or if a clip would replace one that another model or other options made,
+    unless `redo` allows that.
     """
     with parallel.join() as world, ExitStack() as stack:
         target = None
@@ -55,12 +60,12 @@ def generate(
                 locate(run, step)  # one rank exports the checkpoint
         with world.together():
             make = ClipGenerator(run, sampler, step=step, **options)
-            items = inputs.items(resuming.find_unread_columns(out, make)) if isinstance(inputs, ImageList) else inputs
+            items = resuming.read_items(inputs, out, make) if isinstance(inputs, ImageList) else inputs
         with world.together():
             if world.is_first:
                 planned = _inspect(make, items)
                 target = stack.enter_context(output.write(out, kinds.GENERATION))
-                missing = resuming.find_missing(target, planned, make)
+                missing = resuming.find_missing(target, planned, make, redo=redo)
         ids, missing = world.gather(([clip.id for clip in planned], missing))[0]
         bar = stack.enter_context(messages.ProgressBar())
         started = time.monotonic()
@@ -131,7 +136,7 @@ def _make(make: ClipGenerator, item: Item) -> AnnotatedClip:
     conditions = make.request(image, item.conditions, item.camera_scale)
     clip = make(image, item.prompt, conditions, **item.provenance)
     for sentence in make.describe(clip, conditions):
-        messages.result(f"{item.name}: {sentence}" if item.name else sentence)
+        log.info(terminal.plain(f"{item.name}: {sentence}" if item.name else sentence))
     return clip
 
 

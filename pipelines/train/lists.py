@@ -6,7 +6,7 @@ import re
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, replace
-from functools import partial
+from functools import cached_property, partial
 from typing import Any
 
 import numpy as np
@@ -26,6 +26,8 @@ CAMERA_SCALE = "camera_scale"
 """The name of the column and of the Python keyword, unless a plug-in's condition has that name."""
 _BASIC_COLUMNS = ("image", "prompt", "name")
 _MAX_NAME_BYTES = 200
+_FILE_SUFFIX = re.compile(r"\w\.[a-z][a-z0-9]{1,6}$", re.IGNORECASE)
+"""Matches the end of a file name such as `left.json`, but not of a note such as `f/2.8` or `pan left.`."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -43,6 +45,8 @@ class Item:
     """The row's own factor for the translations of its camera path."""
     unread_columns: tuple[str, ...] = ()
     """The columns of the table that belong to the user."""
+    refusal: str = ""
+    """Why no new clip can be generated from this row. A clip that the row already has may stay."""
 
     @property
     def provenance(self) -> dict[str, Any]:
@@ -61,12 +65,17 @@ class ImageList:
         if not self._rows:
             raise InputError(f"{uri}: has no rows. Expected one row with an image and a prompt for each video.")
 
-    def items(self, unread_before: Collection[str] = ()) -> list[Item]:
+    @cached_property
+    def has_camera_paths(self) -> bool:
+        """Whether the column `camera` holds paths, rather than the user's own notes."""
+        return requests.has_camera_paths(self._rows, self._uri)
+
+    def items(self, unusable_columns: Collection[str] = ()) -> list[Item]:
         """Returns an item for each distinct row. Rows that would share a name get a hash of their cells appended to it.
 
-        `unread_before` are the columns that earlier commands ignored when they wrote the output folder. They stay ignored.
+        `unusable_columns` are not read, although their names are known; see `resuming.read_items`.
         """
-        unread = self._find_unread_columns(unread_before)
+        unread = self._find_unread_columns(unusable_columns)
         by_cells: dict[tuple[str, ...], Item] = {}
         for row, name in zip(self._rows, self._names):
             item = self._read_row(row, name, unread)
@@ -83,7 +92,7 @@ class ImageList:
             for cells, item in by_cells.items()
         ]
 
-    def _find_unread_columns(self, unread_before: Collection[str]) -> tuple[str, ...]:
+    def _find_unread_columns(self, unusable_columns: Collection[str]) -> tuple[str, ...]:
         """Returns the columns that are ignored, and warns about them."""
         present = {column for row in self._rows for column in row.cells if _text(row, column)}
         unknown = present - set(self._known)
@@ -91,9 +100,11 @@ class ImageList:
             log.warning(f"{self._uri}: these columns are not read: {', '.join(sorted(unknown))}")
         reasons = {}
         for column in present - unknown - set(_BASIC_COLUMNS):
-            if tables.column_name(column) in map(tables.column_name, unread_before):
-                reasons[column] = "the output folder was started without it. To use it, generate into a new folder"
-        if "camera" in present and not requests.has_camera_paths(self._rows, self._uri):
+            if tables.column_name(column) in map(tables.column_name, unusable_columns):
+                reasons[column] = (
+                    "no row has a camera path" if column == CAMERA_SCALE else "the model lacks that condition"
+                )
+        if "camera" in present and not self.has_camera_paths:
             reasons["camera"] = "none of its cells names a camera path (an .npz or .txt file)"
         has_numbers = any(re.fullmatch(r"[-+\d.,eE]+", _text(row, CAMERA_SCALE)) for row in self._rows)
         if CAMERA_SCALE in present - registered_conditions().keys() and not has_numbers:
@@ -103,6 +114,7 @@ class ImageList:
         return tuple(sorted({*unknown, *reasons}))
 
     def _read_row(self, row: tables.Row, name: str, unread: tuple[str, ...]) -> Item:
+        refusal = self._explain_lost_condition(row, unread)
         row = replace(row, cells={column: cell for column, cell in row.cells.items() if column not in unread})
         conditions = requests.texts_of_row(row.cells, self._uri)
         scale = None
@@ -117,7 +129,26 @@ class ImageList:
             conditions=conditions,
             camera_scale=scale,
             unread_columns=unread,
+            refusal=refusal,
         )
+
+    def _explain_lost_condition(self, row: tables.Row, unread: Collection[str]) -> str:
+        """Says which of its conditions a row would lose through the unread columns. Returns "" if it loses none."""
+        for column in registered_conditions():
+            cell = _text(row, column)
+            if not cell or column not in unread:
+                continue
+            if column != "camera" or self.has_camera_paths:
+                return (
+                    f"{row.where}: the model was trained without the condition `{column}`, so it cannot use {cell!r}. "
+                    "Empty the cell, or rename the column if it holds your own notes."
+                )
+            if _FILE_SUFFIX.search(cell):
+                return (
+                    f"{row.where}: the column `camera` has {cell!r}, but there is no such file. Give a pose file or an "
+                    "npz file, relative to the list, or rename the column if it holds your own notes."
+                )
+        return ""
 
 
 def without_hash(name: str) -> str:

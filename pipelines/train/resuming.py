@@ -1,7 +1,7 @@
 """Decides what a repeated `worldreel generate` does with the clips that its folder already holds.
 
 A clip is replaced only if its row of the list has changed, and the command's options have not. Any other difference is
-refused, even one that no recorded option explains. So a new option cannot overwrite videos.
+refused without `--redo`, even one that no recorded option explains. So a new option cannot overwrite videos.
 """
 
 import hashlib
@@ -9,16 +9,20 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from ...shared import files, output, shards
+import numpy as np
+
+from ...shared import files, output, shards, tables
+from ...shared.clip import AnnotatedClip
 from ...shared.config import digest
 from ...shared.errors import InputError
 from ...shared.output import Output, Result
 from ...shared.process import messages
 from ...shared.process.terminal import number
 from ...train.config.inputs import registered_conditions
-from ...train.generate import requests
+from ...train.data import sample
+from ...train.generate import requests, sampling
 from .generator import SCALE_OPTION, ClipGenerator, Image
-from .lists import CAMERA_SCALE, Item, without_hash
+from .lists import CAMERA_SCALE, ImageList, Item, without_hash
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -56,43 +60,59 @@ def plan_clip(generator: ClipGenerator, item: Item, image: Image) -> PlannedClip
     )
 
 
-def find_unread_columns(out: str, generator: ClipGenerator) -> set[str]:
-    """Returns the columns that were ignored when the folder's clips were generated, so that a list continues as it began.
+def read_items(table: ImageList, out: str, generator: ClipGenerator) -> list[Item]:
+    """Reads the rows of a list for the output folder `out`.
 
-    Earlier releases did not record them. Those releases read neither a camera scale nor a condition that the model lacks.
+    A list may have a column of the user's, such as `camera`, whose name got a meaning only in a later release. If the
+    folder's clips were generated without such a column, and it still cannot affect them, it stays unread.
     """
+    unusable_columns = registered_conditions().keys() - generator.conditions.keys()
+    has_paths = generator.takes_camera_paths and (table.has_camera_paths or generator.options["camera"] is not None)
+    if not has_paths and CAMERA_SCALE not in generator.conditions:
+        unusable_columns.add(CAMERA_SCALE)
+
     record = output.read(out)
-    unrecorded = {CAMERA_SCALE, *registered_conditions()} - generator.conditions.keys()
-    unread = set[str]()
-    for key, result in record.results.items() if record else ():
+    if record is None:
+        return table.items()
+
+    unread_before = set[str]()
+    for key, result in record.results.items():
         is_from_list = key != f"videos/{result.fingerprint}"
-        if is_from_list:
-            unread.update(result.facts.get("unread_columns", unrecorded))
-    return unread
+        if is_from_list:  # the first releases did not record their unread columns
+            unread_before.update(map(tables.column_name, result.facts.get("unread_columns", unusable_columns)))
+    return table.items([column for column in unusable_columns if tables.column_name(column) in unread_before])
 
 
-def find_missing(target: Output, clips: Sequence[PlannedClip], generator: ClipGenerator) -> list[int]:
-    """Returns the indexes of the clips to generate. Raises InputError if one would replace a clip of other options."""
+def find_missing(target: Output, clips: Sequence[PlannedClip], generator: ClipGenerator, *, redo: bool) -> list[int]:
+    """Returns the indexes of the clips to generate.
+
+    Raises InputError if one of them cannot follow its row, or if it would replace a clip of other options without `redo`.
+    """
     missing = [index for index, clip in enumerate(clips) if not target.is_up_to_date(f"videos/{clip.name}", clip.id)]
     changed = []
     for clip in (clips[index] for index in missing):
+        if clip.item.refusal:
+            raise InputError(clip.item.refusal)
         target.check_names([f"videos/{clip.name}.mp4", f"images/{clip.name}.png"])
         earlier = target.results.get(f"videos/{clip.name}")
         if earlier is None or earlier.fingerprint == clip.id:
             continue
-        if difference := _describe_other_options(target, earlier, clip, generator):
+        difference = None if redo else _describe_other_options(target, earlier, clip, generator)
+        if difference:
             raise InputError(
                 f"{target.uri('videos', clip.name)}.mp4: was generated with {difference}. "
-                "Repeat the earlier options, or choose another folder so that both videos are kept."
+                "Repeat the earlier options, choose another folder to keep both videos, or add --redo to replace it."
             )
         changed.append(clip.name)
+
+    cause = "row or options have" if redo else "row has"
     names = {clip.name for clip in clips}
     others = {key.removeprefix("videos/") for key in target.results} - names
     stems = set(map(without_hash, names))
     outdated = sorted(name for name in others if without_hash(name) in stems)
     for verb, count, which in (
         ("Skipping", len(clips) - len(missing), "already generated."),
-        ("Replacing", len(changed), f"whose row has changed: {', '.join(changed)}"),
+        ("Replacing", len(changed), f"whose {cause} changed: {', '.join(changed)}"),
         ("Keeping", len(outdated), f"whose row has changed or is gone: {', '.join(outdated)}"),
         ("Keeping", len(others) - len(outdated), "that earlier commands wrote to this folder."),
     ):
@@ -105,6 +125,10 @@ def _describe_other_options(target: Output, earlier: Result, clip: PlannedClip, 
     """Says how the options of an earlier clip differ from the command's. Returns None if only the row has changed."""
     if unread := set(earlier.facts.get("read_columns", ())) & set(clip.item.unread_columns):
         return f"the column `{min(unread)}`, whose files cannot be found now"
+    if "row" not in earlier.facts and clip.item.camera_scale not in (None, 1):
+        # The column may be new, or it may have held the user's own numbers all along.
+        return f"an earlier release, which did not read the column `{CAMERA_SCALE}`"
+
     skipped = set(clip.item.conditions)  # the row overrides these options
     if clip.item.camera_scale is not None:
         skipped.add(SCALE_OPTION)
@@ -123,10 +147,26 @@ def _compare_unrecorded_conditions(target: Output, earlier: Result, item: Item, 
     names = generator.conditions.keys() - item.conditions.keys()
     shard = f"shards/generated-{earlier.fingerprint}"
     if names and all(files.exists(target.uri(shard + suffix)) for suffix in (".tar", ".parquet")):
-        (stored,) = shards.read_clips(target.uri(f"{shard}.tar"), parts=())
+        (stored,) = shards.read_clips(target.uri(f"{shard}.tar"), parts=("input_image",))
         image = item.read_image()
         conditions = generator.request(image, item.conditions, item.camera_scale)
         if generator.clip_id(image, stored.caption or "", conditions, **item.provenance) == earlier.fingerprint:
             return None  # only the prompt has changed
-        names &= {*stored.provenance["generate"].get("conditions", ()), *conditions}
+
+        earlier_names = set(stored.provenance["generate"].get("conditions", ()))
+        if _starts_with_other_image(stored, image):
+            # The image explains the other ID, so only an option that was added or dropped can be noticed.
+            names &= earlier_names ^ conditions.keys()
+        else:
+            names &= earlier_names | conditions.keys()
     return f"another image or another value of the option {min(names)}" if names else None
+
+
+def _starts_with_other_image(stored: AnnotatedClip, image: Image) -> bool:
+    """Returns whether a stored clip is known to have been generated from another image than this one."""
+    if stored.input_image is None:
+        return False
+
+    height, width = stored.input_image.shape[:2]
+    resized_image = sampling.pixels(sample.image(image, height, width))
+    return not np.allclose(resized_image, stored.input_image, atol=1)  # machines may round differently

@@ -50,6 +50,21 @@ def result(*lines: str) -> None:
         print(terminal.plain(line), flush=True)  # noqa: T201
 
 
+def result_path(path: str, *sentences: str) -> None:
+    """Prints the result of a command that writes one file or folder.
+
+    A terminal shows the sentences. In a pipe, standard output gets only the path, so that a script can use it, and
+    the sentences go to standard error.
+    """
+    if sys.stdout.isatty():
+        result(*sentences)
+        return
+
+    for sentence in sentences:
+        LOGGER.info(terminal.plain(sentence))
+    result(path)
+
+
 def warning(text: str, *details: str) -> None:
     """Reports a problem and its remedy. Each of the `details`, such as an affected file, gets an indented line."""
     LOGGER.warning(_join(text, details))
@@ -80,6 +95,11 @@ def table(rows: Iterable[Sequence[str]]) -> list[str]:
     rows = list(rows)
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     return [_INDENT + "  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
+
+
+def titled_rows(title: str, lines: Iterable[str]) -> list[tuple[str, str]]:
+    """Turns lines into rows for `table`, of which only the first has the title."""
+    return [("" if position else title, line) for position, line in enumerate(lines)]
 
 
 def duration(seconds: float) -> str:

@@ -8,7 +8,7 @@ import pytest
 from PIL import Image
 
 import worldreel as api
-from tests.support.command import refusal, worldreel
+from tests.support.command import refusal, terminal_output, worldreel
 from tests.support.training import examples
 from worldreel.pipelines.train import generator
 from worldreel.shared import config, shards
@@ -43,8 +43,8 @@ def _write_path(name, x):
     np.savez(name, poses=poses, intrinsics=[30, 30, 16, 8])
 
 
-def _clips():
-    return {clip.id: clip.caption for clip in shards.read_clips("out")}
+def _clips(folder="out"):
+    return {clip.id: clip.caption for clip in shards.read_clips(folder)}
 
 
 def _record_as_earlier_release(out):
@@ -52,7 +52,7 @@ def _record_as_earlier_release(out):
     (path,) = out.glob(".worldreel/*/record.json")
     record = json.loads(path.read_text())
     for result in record["results"].values():
-        for name in ("row", "camera", "--camera-scale", "unread_columns"):
+        for name in ("row", "camera", "--camera-scale", "read_columns", "unread_columns"):
             result["facts"].pop(name, None)
     path.write_text(json.dumps(record))
 
@@ -98,7 +98,7 @@ def test_another_camera_scale_is_refused_but_a_row_may_change_its_own(model, tmp
     worldreel(*command, "--camera-scale=0.5")
     assert "was generated with --camera-scale 0.5" in refusal(*command)
     (tmp_path / "list.csv").write_text("image;prompt;Camera Scale\na.png;one;2,0E-01\n")
-    assert "moves by 0.02 " in worldreel(*command)
+    assert "moves by 0.02 " in terminal_output(*command)
 
 
 def test_columns_with_the_users_own_notes_are_not_read(model, tmp_path):
@@ -109,27 +109,98 @@ def test_columns_with_the_users_own_notes_are_not_read(model, tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("cells", "complaint"), [("lefd.npz,1", "lefd.npz: no such file"), ("left.npz,-1", "line 2: camera_scale is -1")]
+    ("cells", "complaint"),
+    [
+        ("paths/left.json,1", "line 2: the column `camera` has"),
+        ("lefd.npz,1", "lefd.npz: no such file"),
+        ("left.npz,-1", "line 2: camera_scale is -1"),
+    ],
 )
 def test_a_mistake_in_a_camera_column_is_refused(model, tmp_path, cells, complaint):
     (tmp_path / "list.csv").write_text(f"image,prompt,camera,camera_scale\na.png,one,{cells}\n")
     assert complaint in refusal("generate", model, "out", "--list", "list.csv")
 
 
-@pytest.mark.parametrize(("column", "cell"), [("camera", "left.npz"), ("camera_scale", "3")])
-def test_a_column_that_an_earlier_release_ignored_stays_ignored(model, tmp_path, column, cell):
-    options = {"run": model, "camera": "left.npz"}
-    if column == "camera":  # the models of those releases lack the condition
-        examples.built(sampling_steps=1, guidance=1.0).save(tmp_path / "old")
-        shutil.copy(model / "recipe.yaml", "old")
-        options = {"run": "old"}
-    api.generate("list.csv", "out", **options)
+@pytest.fixture
+def old_command(model, tmp_path):
+    """A command that an earlier release has run, with a model that lacks the camera condition."""
+    examples.built(sampling_steps=1, guidance=1.0).save(tmp_path / "old")
+    shutil.copy(model / "recipe.yaml", "old")
+    command = ("generate", "old", "out", "--list=list.csv")
+    worldreel(*command)
     _record_as_earlier_release(tmp_path / "out")
+    return command
+
+
+def test_a_finished_row_keeps_the_cells_that_an_earlier_release_ignored(old_command, tmp_path):
     before = _clips()
-    for prompt in ("two", "one"):  # the second command finds no clip of the earlier release
-        (tmp_path / "list.csv").write_text(f"image,prompt,{column}\na.png,{prompt},{cell}\n")
-        api.generate("list.csv", "out", **options)
+    (tmp_path / "list.csv").write_text("image,prompt,camera,camera_scale\na.png,one,left.npz,-3\n")
+
+    worldreel(*old_command)
+
     assert _clips() == before
+
+
+def test_a_new_row_is_refused_if_the_model_cannot_follow_its_path(old_command, tmp_path):
+    (tmp_path / "list.csv").write_text("image,name,camera\na.png,new,left.npz\n")
+
+    assert "trained without the condition `camera`" in refusal(*old_command)
+
+
+@pytest.mark.parametrize("first_cells", ["pan left,", "left.npz,wide"])
+def test_a_corrected_list_gives_the_clips_of_a_new_folder(model, tmp_path, first_cells):
+    header = "image,name,camera,camera_scale\n"
+    (tmp_path / "list.csv").write_text(f"{header}a.png,a,{first_cells}\n")
+    api.generate("list.csv", "out", run=model)
+    (tmp_path / "list.csv").write_text(f"{header}a.png,a,left.npz,0.5\na.png,b,right.npz,2\n")
+
+    api.generate("list.csv", "out", run=model)
+    api.generate("list.csv", "fresh", run=model)
+
+    assert _clips() == _clips("fresh")
+
+
+def test_a_camera_scale_replaces_a_clip_of_an_earlier_release_only_with_redo(model, tmp_path):
+    command = ("generate", model, "out", "--list=list.csv", "--camera=left.npz")
+    worldreel(*command)
+    _record_as_earlier_release(tmp_path / "out")
+    (tmp_path / "list.csv").write_text("image,prompt,camera_scale\na.png,one,0.2\n")
+
+    assert "did not read the column `camera_scale`" in refusal(*command)
+    assert "moves by 0.02 " in terminal_output(*command, "--redo")
+
+
+def test_a_changed_image_replaces_a_clip_that_an_earlier_release_steered(model, tmp_path):
+    api.generate("list.csv", "out", run=model, camera="left.npz")
+    _record_as_earlier_release(tmp_path / "out")
+    Image.new("RGB", (32, 16), "blue").save("a.png")
+
+    api.generate("list.csv", "out", run=model, camera="left.npz")
+
+    (clip,) = shards.read_clips("out")
+    assert clip.input_image[0, 0].tolist() == [0, 0, 255]
+
+
+def test_redo_with_other_options_gives_the_clips_of_a_new_folder(model):
+    api.generate("list.csv", "out", run=model)
+
+    api.generate("list.csv", "out", run=model, seed=1, redo=True)
+    api.generate("list.csv", "fresh", run=model, seed=1)
+
+    assert _clips() == _clips("fresh")
+
+
+def test_the_camera_scale_of_a_row_replaces_that_of_the_command(model, tmp_path):
+    (tmp_path / "list.csv").write_text("image,camera,camera_scale\na.png,left.npz,2\n")
+
+    assert "moves by 0.20 " in terminal_output("generate", model, "out", "--list=list.csv", "--camera-scale=0.5")
+
+
+@pytest.mark.parametrize(
+    ("option", "path"), [("--list=list.csv", "out/videos"), ("--image=a.png", "out/look/index.html")]
+)
+def test_a_pipe_gets_only_the_path_of_the_result(model, option, path):
+    assert worldreel("generate", model, "out", option, "--camera=left.npz") == f"{path}\n"
 
 
 def test_a_clip_survives_the_loss_of_its_camera_file(model, tmp_path):
@@ -139,13 +210,13 @@ def test_a_clip_survives_the_loss_of_its_camera_file(model, tmp_path):
     worldreel(*command)
     before = _clips()
     path.unlink()
-    assert "whose files cannot be found now" in refusal(*command)
+    assert "there is no such file" in refusal(*command)
     assert _clips() == before
 
 
-def test_a_clip_stays_while_its_camera_file_is_away(model, tmp_path):
-    path = (tmp_path / "left.npz").rename("left.cam")
-    (tmp_path / "list.csv").write_text("image,prompt,camera\na.png,one,left.cam\n")
+def test_a_clip_survives_the_loss_of_a_camera_file_whose_name_looks_like_a_note(model, tmp_path):
+    path = (tmp_path / "left.npz").rename("left")
+    (tmp_path / "list.csv").write_text("image,prompt,camera\na.png,one,left\n")
     command = ("generate", model, "out", "--list", "list.csv")
     worldreel(*command)
     path.unlink()

@@ -35,7 +35,7 @@ def place(trained, tmp_path_factory):
 
 
 def test_an_exported_path_steers_the_clip(place, tmp_path):
-    said = worldreel("generate", place / "run", tmp_path / "new", "--image", IMAGE, "--camera", place / "own.npz")
+    said = terminal_output("generate", place / "run", tmp_path / "new", "--image", IMAGE, "--camera", place / "own.npz")
     assert "the generated cameras are up to" in said
     (steered,) = read_clips(tmp_path / "new")
     assert steered.provenance["generate"]["conditions"] == ["camera"]
@@ -52,9 +52,9 @@ def test_each_row_has_its_path_and_a_changed_file_replaces_its_clip(place, tmp_p
     rows = [f"{IMAGE},a room,{path},{name}" for path, name in (("own.npz", "a"), ("own.txt", "b"), ("", "c"))]
     (tmp_path / "list.csv").write_text("\n".join(["image,prompt,Camera,name", *rows]))
     command = ("generate", place / "run", tmp_path / "new", "--list", tmp_path / "list.csv", "--frames", 13)
-    assert [line[0] for line in worldreel(*command).splitlines() if "generated cameras" in line] == ["a", "b"]
+    assert [line[0] for line in terminal_output(*command).splitlines() if "generated cameras" in line] == ["a", "b"]
     np.savez(tmp_path / "own.npz", poses=np.eye(4)[None], intrinsics=[90, 90, 48, 32])
-    (line,) = (line for line in worldreel(*command).splitlines() if "generated cameras" in line)
+    (line,) = (line for line in terminal_output(*command).splitlines() if "generated cameras" in line)
     assert line.startswith("a: ")
     assert "turns by 0.0° and moves by 0.00" in line
 
