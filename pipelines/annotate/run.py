@@ -32,6 +32,7 @@ from ..maintain.stored import Stored
 from ..sources import left_out
 from . import pools, preflight
 from .batches import OpenBatches
+from .formats import FormatReport
 from .redo import conflicts, label_keys
 from .summary import RETRY_ADVICE, Summary, describe_leftover
 
@@ -113,6 +114,7 @@ def annotate(
             troubles = replacement.commit(target, changed.replacing)
             progress = Stored(target).count_again()
         source_time = sums.count_source_time(out, target.results)
+        formats, is_sample = sums.count_formats(out, target.results)
         for place in (out, folders.shards, target.uri("manifest")):
             files.sweep(place)  # partial files of killed workers and schedulers
     _refuse_no_clips(progress, source)
@@ -125,6 +127,7 @@ def annotate(
         videos_partly_used=progress.videos_partly_used,
         out=out_as_given,
         leftover_note=describe_leftover(source_time, recipe.cut),
+        formats=FormatReport(formats=formats, is_sample=is_sample, cut=recipe.cut),
         new_clips=new_clips,
         seconds=time.monotonic() - started_at,
     )

@@ -1,19 +1,23 @@
 """`worldreel status`: the progress of an annotation, as it was last written to the dataset folder."""
 
 import json
+import re
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 
-from ...shared import files, output, shards
+from ...annotate.ingest.options import Cut
+from ...shared import config, files, output, shards
 from ...shared.errors import InputError
 from ...shared.output import kinds
 from ...shared.process import messages, terminal
 from ...shared.process.terminal import number
 from ...shared.shards import absent, current
+from ...shared.shards.clip_formats import ClipFormats
 from .. import upgrade
 from ..engine import manifest, source_time, sums, tars
 from ..engine.progress import Progress, describe_left_out
 from ..sources import left_out
+from .formats import FormatReport
 from .summary import RETRY_ADVICE
 
 _SATURATED_SHARE = 0.8
@@ -26,6 +30,21 @@ _FAILURE_TITLES = {
     "timeout": "a timeout",
     "out of memory": "lack of memory",
 }
+_ADVICE_FOR_MISSING_FOOTAGE = {
+    r"s: (damaged|breaks off)": (
+        "Some videos are damaged. Replace them with intact files, then repeat `annotate --retry failed`."
+    ),
+    r"the list's end is after": "Some rows of the list end later than their videos. Check the ends of these rows.",
+    r"begins between two key frames": (
+        "Some videos were trimmed between two keyframes, so their first frames cannot be decoded. "
+        "To use those frames, trim the originals again with re-encoding."
+    ),
+    r"a camera or a label is missing": (
+        "Some frames were left out, because they lack an image, a camera or a label. "
+        "If you can add these, repeat `annotate --retry failed` afterwards."
+    ),
+}
+"""Maps a pattern in the index column `unused` to the advice for that cause."""
 
 
 def command(out: str) -> str:
@@ -42,7 +61,7 @@ def show(out: str, *, as_json: bool = False) -> None:
         folder = files.absolute(out)
         progress = upgrade.count_progress(folder) or Progress.read(folder)
         is_running = output.is_busy(folder, kinds.ANNOTATION)
-        time = _count_source_time(folder)
+        time, formats = _sum_shards(folder)
         unread_paths = left_out.describe_saved(folder)
         listing = current.list_shards(files.join(folder, "shards"))
         absent_shards = absent.describe(listing)
@@ -52,21 +71,41 @@ def show(out: str, *, as_json: bool = False) -> None:
         return
     rows = [
         *_count_rows(progress),
-        *_rows("Footage", _describe_footage(time)),
-        *_rows("Speed", describe_speed(progress)),
+        *formats.rows(),
+        *messages.titled_rows("Footage", _describe_footage(time)),
+        *messages.titled_rows("Speed", describe_speed(progress)),
     ]
     messages.result(_describe_state(progress, is_running), *messages.table(rows))
     messages.result(*_list_problems(progress), *unread_paths, *filter(None, [absent_shards]))
-    _advise(out, progress, time, is_running)
+    _advise(out, progress, time, formats, is_running)
 
 
-def _count_source_time(out: str) -> source_time.SourceTime:
-    """Sums the sources' time over the current tars."""
+def _sum_shards(out: str) -> tuple[source_time.SourceTime, FormatReport]:
+    """Sums the duration of the footage, and counts the formats of the clips, over the current shards."""
     record = output.read(out)
-    if record is None or tars.RUN not in record.results:  # of an earlier release
-        tables = shards.iter_index(out, source_time.COLUMNS) if files.exists(files.join(out, "shards")) else ()
-        return source_time.of_rows(row for table in tables for row in table.to_pylist())
-    return sums.count_source_time(out, record.results)
+    if record is not None and tars.RUN in record.results:
+        time = sums.count_source_time(out, record.results)
+        formats, is_sample = sums.count_formats(out, record.results)
+        return time, FormatReport(formats=formats, is_sample=is_sample, cut=_read_cut_options(out))
+
+    # The first releases kept no record, so every index must be read.
+    time = source_time.SourceTime()
+    formats = ClipFormats()
+    if files.exists(files.join(out, "shards")):
+        for table in shards.iter_index(out, sums.COLUMNS):
+            shard_sums = sums.of_rows(table.to_pylist())
+            time.add(shard_sums["time"])
+            formats.merge(shard_sums["formats"])
+    return time, FormatReport(formats=formats, is_sample=False, cut=_read_cut_options(out))
+
+
+def _read_cut_options(out: str) -> Cut | None:
+    """Reads the section `cut` of the saved recipe. Returns None if it is missing or unreadable."""
+    try:
+        options = manifest.saved_recipe(out).get("cut")
+        return config.load(Cut, options) if isinstance(options, dict) else None
+    except InputError:
+        return None
 
 
 def _describe_state(progress: Progress, is_running: bool) -> str:
@@ -77,11 +116,6 @@ def _describe_state(progress: Progress, is_running: bool) -> str:
     return "Labeling is complete." if progress.complete else "Labeling stopped before it was complete."
 
 
-def _rows(title: str, lines: Iterable[str]) -> list[tuple[str, str]]:
-    """Rows of a table in which only the first line has the title."""
-    return [("" if position else title, line) for position, line in enumerate(lines)]
-
-
 def _count_rows(progress: Progress) -> list[tuple[str, str]]:
     at_least = "" if progress.is_listed else "at least "
     videos = f"{at_least}{progress.videos} found, {progress.videos_cut} cut into clips, {progress.videos_failed} failed"
@@ -90,7 +124,7 @@ def _count_rows(progress: Progress) -> list[tuple[str, str]]:
     if (waiting := progress.clips_found - progress.clips_settled) > 0:
         clips += f", {waiting} waiting"
     reasons = [f"{number(count, 'clip')}: {reason}" for reason, count in progress.screened.most_common(_MAX_REASONS)]
-    return [("Videos", videos), ("Clips", clips), *_rows("Skipped", reasons)]
+    return [("Videos", videos), ("Clips", clips), *messages.titled_rows("Skipped", reasons)]
 
 
 def _describe_footage(time: source_time.SourceTime) -> Iterator[str]:
@@ -127,7 +161,7 @@ def describe_speed(progress: Progress) -> Iterator[str]:
 
 
 def _list_problems(progress: Progress) -> Iterator[str]:
-    """Lists faulty machines, examples of each kind of failure, and damaged videos."""
+    """Lists faulty machines, examples of each kind of failure, and the videos of which footage is missing."""
     yield from (describe_left_out(machine, why) for machine, why in progress.machines_left_out.items())
     for kind, count in progress.failed.most_common(_MAX_REASONS):
         examples = progress.examples[kind]
@@ -143,15 +177,17 @@ def _list_problems(progress: Progress) -> Iterator[str]:
         yield f"  For the other {more}, see the column `unused` in shards/*.parquet."
 
 
-def _advise(out: str, progress: Progress, time: source_time.SourceTime, is_running: bool) -> None:
+def _advise(
+    out: str, progress: Progress, time: source_time.SourceTime, formats: FormatReport, is_running: bool
+) -> None:
     if progress.failed:
         messages.warning(
             f"Some footage could not be labeled. The logs are in {files.join(out, 'failures')}.", RETRY_ADVICE
         )
-    if progress.unused:
-        messages.warning(
-            "Some videos are damaged. Replace them with intact files, then repeat `annotate --retry failed`."
-        )
+    for pattern, advice in _ADVICE_FOR_MISSING_FOOTAGE.items():
+        if any(re.search(pattern, cause) for cause in progress.unused.values()):
+            messages.warning(advice)
+    formats.print_notes()
     if time.uneven_clips:
         messages.note(
             f"The frames of {number(time.uneven_clips, 'clip')} are unevenly spaced in time.",

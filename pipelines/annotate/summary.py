@@ -6,6 +6,7 @@ from ...annotate.ingest.options import Cut
 from ...shared.process import messages
 from ...shared.process.terminal import number
 from ..engine.source_time import SourceTime
+from .formats import FormatReport
 
 RETRY_ADVICE = "After fixing the cause, repeat the `annotate` command with `--retry failed`."
 _NOTABLE_LEFTOVER = 0.15
@@ -25,6 +26,7 @@ class Summary:
     out: str
     leftover_note: str = ""
     """The text of `describe_leftover`."""
+    formats: FormatReport | None = field(default=None, compare=False)
     new_clips: int = field(default=0, compare=False)
     """The number of clips that this command labeled itself."""
     seconds: float = field(default=0.0, compare=False)
@@ -40,8 +42,10 @@ class Summary:
         return f"{labeled} {others}. No clip is new since the last command."
 
     def report(self) -> None:
-        """Prints the result, and then what the user should know about footage that gave no clip."""
+        """Prints the result, and then what the user should know about the clips and the unused footage."""
         messages.result(str(self))
+        if self.formats is not None:
+            messages.result(*messages.table(self.formats.rows()))
         status = messages.command("status", self.out)
         if self.failed:
             what = "clip or video" if self.failed == 1 else "clips or videos"
@@ -52,6 +56,8 @@ class Summary:
         if self.screened:
             skipped = number(self.screened, "clip")
             messages.note(f"Skipped {skipped} as unsuitable for labeling. Run {status} to see why.")
+        if self.formats is not None:
+            self.formats.print_notes()
         if self.leftover_note:
             messages.note(*self.leftover_note.splitlines())
 

@@ -21,6 +21,7 @@ from ...shared.shards.kept import read_kept
 from ..curate.kept import ClipFilter, why_none
 
 if TYPE_CHECKING:
+    from ...annotate.ingest.cut import Span
     from ..annotate.labeler import Labeler
     from ..recipes import AnnotateRecipe
 
@@ -149,6 +150,26 @@ def _clips_of_video(uri: str, fps: float | None, recipe: "AnnotateRecipe") -> It
     screened = [f"frames {span.frames[0]} to {span.frames[-1]}: {span.reason}" for span in spans if span.reason]
     if len(screened) == len(spans):
         raise InputError(f"{uri}: no clip can be cut from this video ({'; '.join(screened[:3])})")
-    if left_out := list(filter(None, [*screened, spans[0].video.unused])):
+    left_out = list(filter(None, [*screened, spans[0].video.unused, *_describe_uncut_footage(spans, recipe)]))
+    if left_out:
         warnings.warn(f"{uri}: some frames of this video are not labeled ({'; '.join(left_out)})", stacklevel=3)
     return (AnnotatedClip.of(cut.load_clip(span, recipe.cut), scores=span.scores) for span in spans if not span.reason)
+
+
+def _describe_uncut_footage(spans: Sequence["Span"], recipe: "AnnotateRecipe") -> Iterator[str]:
+    """Says how much usable footage of a video is in none of its clips, and which options would use it."""
+    from ...annotate.ingest import sampling
+
+    # A clip takes every n-th frame, so less than one such step after its last frame is no loss.
+    leftover_seconds = 0.0
+    for span in spans:
+        seconds = span.scores.get(sampling.LEFTOVER, 0.0)
+        if seconds + sampling.ROUNDING_SECONDS >= 1 / span.fps:
+            leftover_seconds += seconds
+    if leftover_seconds:
+        remedy = "lower cut.min_frames" if recipe.cut.keep_rest else "set cut.keep_rest=true and a low cut.min_frames"
+        yield f"{leftover_seconds:.2f} s are left over after cutting {recipe.cut.frames}-frame clips: {remedy}"
+
+    skipped_seconds = sum(span.scores.get(sampling.SKIPPED, 0.0) for span in spans)
+    if skipped_seconds:
+        yield f"{skipped_seconds:.2f} s are beyond cut.max_clips_per_shot={recipe.cut.max_clips_per_shot}"

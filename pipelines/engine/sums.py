@@ -3,23 +3,28 @@
 A tar of an earlier release has none, and an edit of its rows drops them. They are then read from the index.
 """
 
+import math
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from ...annotate.ingest.given import tag_of
 from ...shared import files, shards
 from ...shared.config import digest
+from ...shared.errors import InputError
 from ...shared.output import Result
+from ...shared.shards.clip_formats import ClipFormats
 from . import source_time
 from .progress import MAX_EXAMPLES, Progress
 
 Sums = dict[str, Any]
-"""Fields of `Progress`, those of `SourceTime` under `time`, and the hashes of the videos. Empty values are left out."""
+"""Fields of `Progress`, those of `SourceTime` under `time`, those of `ClipFormats` under `formats`, and the hashes of
+the videos. Empty values are left out."""
 
 FACT = "sums"
 """The name of the sums among the facts of a tar's result."""
 _NUMBERS = ("clips_found", "annotated", "outdated", "video_seconds")
-_COLUMNS = ("clip_id", "source", "num_frames", "fps", "unused", *source_time.COLUMNS)
+COLUMNS = ("clip_id", "source", "num_frames", "height", "width", "fps", "unused", *source_time.COLUMNS)
+_MAX_INDEXES_FOR_FORMATS = 100
 
 
 def of_rows(rows: Sequence[Mapping[str, Any]]) -> Sums:
@@ -28,8 +33,11 @@ def of_rows(rows: Sequence[Mapping[str, Any]]) -> Sums:
     videos = set[str]()
     uncut = set[str]()
     unused = {}
+    formats = ClipFormats()
     for row in rows:
         clips.add_row(row)
+        if row["status"] == "annotated" and "height" in row:  # callers that only count clips do not read their sizes
+            formats.add(row["fps"], row["num_frames"], row["height"], row["width"])
         video = digest([row["source"], tag_of(row.get("clip_id", ""))], size=6)
         videos.add(video)
         if row.get("num_frames") is None:
@@ -40,12 +48,13 @@ def of_rows(rows: Sequence[Mapping[str, Any]]) -> Sums:
     sums["examples"] = {kind: found if kind in clips.failed else found[:1] for kind, found in clips.examples.items()}
     sums |= {"videos": " ".join(sorted(videos)), "uncut": " ".join(sorted(uncut)), "unused": unused}
     sums["time"] = vars(source_time.of_rows(rows))
+    sums["formats"] = vars(formats)
     return {name: value for name, value in sums.items() if value}
 
 
 def read(tar: str) -> Sums:
     """Sums the index of the tar at this URI."""
-    (table,) = shards.iter_index(tar, _COLUMNS)
+    (table,) = shards.iter_index(tar, COLUMNS)
     return of_rows(table.to_pylist())
 
 
@@ -58,11 +67,46 @@ def of_tars(out: str, results: Sequence[Result]) -> list[Sums]:
 
 def count_source_time(out: str, results: Mapping[str, Result]) -> source_time.SourceTime:
     """Sums the videos' time over the current tars among the results of a dataset folder's record."""
-    current = [result for key, result in results.items() if key.startswith("shards/") and result.is_current]
     time = source_time.SourceTime()
-    for of_tar in of_tars(out, current):
+    for of_tar in of_tars(out, _current_tars(results)):
         time.add(of_tar["time"])
     return time
+
+
+def count_formats(out: str, results: Mapping[str, Result]) -> tuple[ClipFormats, bool]:
+    """Counts the formats of the clips in the current tars. The second value is true if only a sample was counted.
+
+    The sums of earlier releases lack the formats, which must then be read from each tar's index. If that concerns many
+    tars, only every n-th tar of the dataset is counted.
+    """
+    tars = _current_tars(results)
+    num_unknown = sum("formats" not in tar.facts.get(FACT, {}) for tar in tars)
+    stride = max(1, math.ceil(num_unknown / _MAX_INDEXES_FOR_FORMATS))
+
+    formats = ClipFormats()
+    unknown_uris = []
+    for tar in tars[::stride]:
+        if "formats" in tar.facts.get(FACT, {}):
+            formats.merge(tar.facts[FACT]["formats"])
+        else:
+            unknown_uris.append(files.join(out, tar.files[1]))
+
+    read_formats = list(files.for_each(_read_formats, unknown_uris))
+    for stored_fields in read_formats:
+        formats.merge(stored_fields)
+    return formats, stride > 1 or not all(read_formats)
+
+
+def _read_formats(tar: str) -> Mapping[str, Mapping[str, int]]:
+    """Reads the formats of a tar's clips. Returns an empty mapping if they cannot be read, as in a partial copy."""
+    try:
+        return read(tar)["formats"]
+    except InputError:
+        return {}
+
+
+def _current_tars(results: Mapping[str, Result]) -> list[Result]:
+    return [result for key, result in results.items() if key.startswith("shards/") and result.is_current]
 
 
 def add_batch(progress: Progress, tars: Iterable[Sums]) -> None:

@@ -6,10 +6,12 @@ from collections import Counter
 from pathlib import Path
 from typing import BinaryIO
 
+import numpy as np
 import pytest
 
-from tests.support.command import worldreel
+from tests.support.command import terminal_output, worldreel
 from tests.support.workers import quick
+from worldreel.annotate.datasets import reading
 from worldreel.pipelines import sources
 from worldreel.pipelines.annotate import run as annotation
 from worldreel.pipelines.annotate import status
@@ -205,3 +207,39 @@ def test_a_scheduler_elsewhere_is_judged_by_its_heartbeat(
     written = (tmp_path / "progress.json").stat().st_mtime
     monkeypatch.setattr("time.time", lambda: written + age_s)
     assert said in worldreel("status", tmp_path)
+
+
+def test_status_does_not_call_a_video_damaged_if_its_row_ends_too_late(tmp_path: Path) -> None:
+    quick.video(tmp_path / "a.mp4", 0)
+    (tmp_path / "list.csv").write_text("video,start,end\na.mp4,0,9\n")
+    recipe = quick.recipe()
+    annotation.annotate(
+        str(tmp_path / "list.csv"),
+        str(tmp_path / "out"),
+        recipe,
+        start_pool=lambda: InlinePool(quick.quick_worker(recipe)),
+    )
+
+    printed = terminal_output("status", tmp_path / "out")
+
+    assert "end later than their videos" in printed
+    assert "are damaged" not in printed
+
+
+@pytest.mark.parametrize(
+    ("cause", "advice"),
+    [
+        ("0.50 of 2.00 s: damaged at frame 3", "are damaged"),
+        ("0.50 of 2.00 s: breaks off after frame 11", "are damaged"),
+        ("0.50 of 2.00 s: begins between two key frames", "with re-encoding"),
+        (reading.describe_unused(range(9), [np.arange(7)]), "lack an image, a camera or a label"),
+    ],
+)
+def test_status_gives_each_cause_of_missing_footage_its_own_advice(cause: str, advice: str, tmp_path: Path) -> None:
+    progress = Progress(videos=1)
+    progress.add_unused("a.mp4", cause)
+    progress.write(str(tmp_path))
+
+    (warning,) = re.findall("warning: .*", terminal_output("status", tmp_path))
+
+    assert advice in warning

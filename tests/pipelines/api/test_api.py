@@ -14,6 +14,7 @@ from torch.utils.data import DataLoader, DistributedSampler
 
 import worldreel
 from tests.support import command, labeling, scene, shot
+from tests.support.workers import quick
 from worldreel.curate.checks import Checks
 from worldreel.shared import camera, shards
 from worldreel.shared.errors import InputError
@@ -56,7 +57,8 @@ def test_only_some_labels_are_read(out: Path) -> None:
 
 @pytest.mark.slow
 def test_a_video_gets_the_labels_of_the_command(annotated: Path) -> None:
-    clips = worldreel.label(annotated / "videos" / "good.mp4", recipe="embedded", options=SMALL)
+    with pytest.warns(UserWarning, match="0.08 s are left over after cutting 9-frame clips"):
+        clips = worldreel.label(annotated / "videos" / "good.mp4", recipe="embedded", options=SMALL)
     for clip, stored in zip(clips, worldreel.read_clips(annotated / "data"), strict=True):
         assert clip.id == stored.id
         np.testing.assert_allclose(clip.cameras.world_from_cam, stored.cameras.world_from_cam, atol=1e-6)
@@ -210,3 +212,22 @@ def test_enlarged_clips_are_counted(out: Path) -> None:
         with pytest.warns(UserWarning, match=said):
             make(out, frames=9, size=(64, 64))
         make(out, frames=9, size=(48, 48))  # a warning would be an error
+
+
+@pytest.mark.slow
+def test_label_warns_about_frames_beyond_the_limit_of_clips(tmp_path: Path) -> None:
+    video = quick.video(tmp_path / "a.mp4", 0, frames=10)
+    options = [*SMALL, KNOWN_FOCAL, "cut.frames=5", "cut.max_clips_per_shot=1"]
+
+    with pytest.warns(UserWarning, match="beyond cut.max_clips_per_shot=1"):
+        worldreel.label(video, recipe="embedded", options=options)
+
+
+@pytest.mark.slow
+def test_label_does_not_warn_about_the_frames_that_a_lower_rate_skips(tmp_path: Path, recwarn) -> None:
+    video = quick.video(tmp_path / "a.mp4", 0, frames=10)
+
+    (clip,) = worldreel.label(video, recipe="embedded", options=[*SMALL, KNOWN_FOCAL, "cut.frames=5", "cut.fps=4"])
+
+    assert clip.frames.tolist() == [0, 2, 4, 6, 8]
+    assert not recwarn

@@ -13,6 +13,7 @@ from ...encoding import text_encoders
 from ...models.parts import Models
 from ...step import stages
 from ..data import Data
+from .stored_formats import StoredFormats
 
 MAX_COUNTED_PROMPTS = 10_000
 
@@ -38,11 +39,17 @@ def describe(recipe: TrainRecipe, data: Data, models: Models, *, has_shards: boo
     root = data.folders[0] if has_shards else None
     inputs = coverage.measure(stream, root, recipe.model, recipe.phases, models.new_conditions)
     rows = [("Data", f"{number(stream.num_clips, 'clip')}, sampled as {' or '.join(map(describe_size, data.sizes))}")]
+    stored_formats = StoredFormats(recipe, data)
+    if has_shards:
+        rows += messages.titled_rows("Clips", stored_formats.describe())
     if recipe.mixture or len({dataset for dataset, _ in stream.sources()}) > 1:
         rows.append(("Mixture", stream.describe_shares()))
     rows += inputs.rows.items()
     rows.append(("Steps", ", ".join(f"{phase.steps:,} {phase.stage.kind}" for phase in recipe.phases)))
+
     findings = [*itertools.starmap(Finding, inputs.warnings.items()), *_inspect_clips(recipe, data)]
+    findings.append(Finding("shortened_clips", stored_formats.describe_shortened(), is_warning=False))
+    findings.append(Finding("mixed_rates", stored_formats.describe_mixed_rates(), is_warning=False))
     if has_shards and "dit" in stages.networks(recipe.phases, models):
         findings += _inspect_prompts(recipe, data, models)
     findings.sort(key=lambda finding: not finding.is_warning)

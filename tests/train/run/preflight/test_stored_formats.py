@@ -1,0 +1,40 @@
+"""The overview of a run compares the stored clips with the samples that training takes from them."""
+
+import pytest
+
+from tests.support.command import terminal_output
+from tests.support.training import corpus
+
+pytestmark = pytest.mark.slow
+
+
+def dry_run(folder, sample_frames, *options, **columns):
+    """Returns the output of a dry run on six clips of 17 frames. The first three belong to the dataset `a`."""
+    dataset_folder = corpus.write(folder / "out", frames=17, height=16, width=32, **columns)
+    sizes = f"--set=sizes=[{{frames: {sample_frames}, height: 16, width: 32}}]"
+    return terminal_output("train", dataset_folder, folder / "run", "--dry-run", sizes, *options)
+
+
+def test_the_overview_says_that_samples_are_shorter_than_the_clips(tmp_path):
+    assert "6 of 6 clips: training takes 9 consecutive frames from a clip of 17" in dry_run(tmp_path, 9)
+
+
+def test_the_overview_counts_mixed_frame_rates(tmp_path):
+    printed = dry_run(tmp_path, 17, fps=lambda row: (15, 15, 15, 15, 29.97, 30)[row])
+
+    assert "15 fps (4 clips), 30 fps (2 clips)" in printed
+    assert "curate with `--set fps=15`" in printed
+
+
+def test_the_overview_ignores_the_clips_that_are_not_sampled(tmp_path):
+    printed = dry_run(
+        tmp_path,
+        17,
+        "--set=mixture={a: 1}",
+        fps=lambda row: 30 if row < 2 else 10,
+        split=lambda row: "test" if row == 2 else "train",
+    )
+
+    assert "17 frames of 16x32 pixels at 30 fps" in printed
+    assert "Samples are shorter" not in printed
+    assert "To train at one rate" not in printed

@@ -1,0 +1,80 @@
+"""Compares the clips as they are stored with the samples that a run takes from them."""
+
+from collections import Counter
+from collections.abc import Iterator
+
+import numpy as np
+
+from ....shared.process.terminal import number
+from ....shared.shards.clip_formats import ClipFormats
+from ...config import TrainRecipe
+from ...data import stream
+from ...data.clips import load_clips
+from ...data.sample import FPS
+from ..data import Data
+
+
+class StoredFormats:
+    """The frame rates, lengths and sizes of the clips that a run trains on. Only their usable frames count."""
+
+    def __init__(self, recipe: TrainRecipe, data: Data) -> None:
+        self._is_annotated = not recipe.unlabeled
+        self._formats = ClipFormats()
+        self._shortened = Counter[tuple[int, int]]()
+        """The number of clips that are longer than their samples, by the length of the clip and that of the sample."""
+
+        for fps, (frames, height, width), num_clips in _group_clips(recipe, data):
+            fitting_sizes = [size for size in data.sizes if size.frames <= frames]
+            if not fitting_sizes:
+                continue  # the run does not use these clips
+            self._formats.add(fps, frames, height, width, num_clips)
+            sample_frames = stream.size_for((height, width), fitting_sizes).frames
+            if sample_frames < frames:
+                self._shortened[frames, sample_frames] += num_clips
+
+    def describe(self) -> list[str]:
+        """Returns the lines for the overview of the run."""
+        lines = self._formats.describe()
+        if self._is_annotated:
+            lines.append("samples keep their clip's frame rate (`cut.fps` and `cut.max_fps` in `annotate`)")
+        return lines
+
+    def describe_mixed_rates(self) -> str:
+        """Says how to train at a single frame rate. Returns an empty text if the clips have only one."""
+        rates = self._formats.rates
+        if len(rates) < 2 or not self._is_annotated:
+            return ""
+
+        ((usual_rate, _),) = rates.most_common(1)
+        return (
+            f"The clips have frame rates from {min(rates, key=float)} to {max(rates, key=float)} fps. "
+            f"To train at one rate, curate with `--set fps={usual_rate}`, which drops the other clips, "
+            "or annotate with `cut.max_fps` equal to `cut.fps`."
+        )
+
+    def describe_shortened(self) -> str:
+        """Says how many clips are longer than their samples. Returns an empty text if none is."""
+        if not self._shortened:
+            return ""
+
+        (clip_frames, sample_frames), _ = self._shortened.most_common(1)[0]
+        qualifier = "most often " if len(self._shortened) > 1 else ""
+        return (
+            f"Samples are shorter than {self._shortened.total():,} of {number(self._formats.num_clips, 'clip')}: "
+            f"training {qualifier}takes {sample_frames} consecutive frames from a clip of {clip_frames}. "
+            "To train on longer videos, raise `frames` in the option `sizes`."
+        )
+
+
+def _group_clips(recipe: TrainRecipe, data: Data) -> Iterator[tuple[float, tuple[int, int, int], int]]:
+    """Yields each combination of frame rate and shape in the run's splits and datasets, with its number of clips."""
+    min_frames = min(size.frames for size in data.sizes)
+    clips = load_clips(data.selection, data.stream.splits, recipe.partial_clips, min_frames)
+    sampled_datasets = [dataset for dataset, _ in data.stream.sources()]
+    is_sampled = np.isin(clips.datasets, sampled_datasets)[clips.dataset]
+    rates = np.nan_to_num(clips.fps, nan=FPS).round(2)
+
+    for shape_index, shape in enumerate(clips.shapes):
+        distinct_rates, counts = np.unique(rates[is_sampled & (clips.shape == shape_index)], return_counts=True)
+        for fps, count in zip(distinct_rates.tolist(), counts.tolist()):
+            yield fps, shape, count
