@@ -373,7 +373,7 @@ def test_prompts_give_videos_by_the_weights_that_are_exported(root, tmp_path):
     sizes = ({"frames": 9, "height": 32, "width": 48}, {"frames": 9, "height": 48, "width": 32})
     clips = {}
     recipe = ranks.generator(
-        2, sizes=sizes, adam=Adam(ema_decay=0.5), validation={"prompts": str(tmp_path / "list.csv")}
+        2, sizes=sizes, adam=Adam(ema_decay=0.99, warmup_steps=0), validation={"prompts": str(tmp_path / "list.csv")}
     )
     run = tmp_path / "run"
     loop.train(recipe, str(root), str(run), show=lambda clip, to: clips.setdefault(to.rpartition("/")[2], clip))
