@@ -55,13 +55,16 @@ def annotate(
     retry: str | None = None,
     redo: bool = False,
     limit: int | None = None,
+    video_folder: str | None = None,
     start_pool: Callable[[], WorkerPool] | None = None,
 ) -> Summary:
     """Cuts and labels every video of `source`, and writes shards to the dataset folder `out`. It resumes earlier work.
 
     `retry` (`failed`, `quarantined`) repeats such clips. `redo` allows a recipe that differs from the saved one. `start_pool`
-    replaces the recipe's workers. Raises InputError or StorageError if annotation cannot start or continue,
-    has labeled no clip, or could not replace a finished one.
+    replaces the recipe's workers. The relative paths of a list start at `video_folder`.
+
+    Raises InputError or StorageError if annotation cannot start or continue, has labeled no clip, or could not
+    replace a finished one.
     """
     from ..recipes import for_out, for_source
 
@@ -72,7 +75,7 @@ def annotate(
     out_as_given = out
     out = files.absolute(out)
     recipe = for_source(recipe, source)
-    listing = sources.Listing(source, recipe.source, lambda: manifest.recorded_keys(out))
+    listing = sources.Listing(source, recipe.source, lambda: manifest.recorded_keys(out), video_folder)
     _check_before_writing(listing, out, recipe, on_cluster=address is not None)
     recipe = for_out(recipe, out)
     if not redo:
@@ -118,7 +121,7 @@ def annotate(
         for place in (out, folders.shards, target.uri("manifest")):
             files.sweep(place)  # partial files of killed workers and schedulers
     _refuse_no_clips(progress, source)
-    _report_unreplaced(progress, troubles, out)
+    _report_unreplaced(progress, troubles + changed.describe_outdated(source), out)
     return Summary(
         videos=progress.videos,
         annotated=progress.annotated,
@@ -126,6 +129,7 @@ def annotate(
         failed=progress.failed.total(),
         videos_partly_used=progress.videos_partly_used,
         out=out_as_given,
+        bad_rows=listing.left_out.num_bad_rows,
         leftover_note=describe_leftover(source_time, recipe.cut),
         formats=FormatReport(formats=formats, is_sample=is_sample, cut=recipe.cut),
         new_clips=new_clips,

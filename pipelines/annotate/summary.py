@@ -24,6 +24,8 @@ class Summary:
     """The clips and videos that failed. Each has a row in the index with the reason."""
     videos_partly_used: int
     out: str
+    bad_rows: int = 0
+    """The rows of a list that could not be read. They have no row in the index."""
     leftover_note: str = ""
     """The text of `describe_leftover`."""
     formats: FormatReport | None = field(default=None, compare=False)
@@ -50,6 +52,8 @@ class Summary:
         if self.failed:
             what = "clip or video" if self.failed == 1 else "clips or videos"
             messages.warning(f"{self.failed} {what} could not be labeled. Run {status} to see why.", RETRY_ADVICE)
+        if self.bad_rows:
+            messages.warning(f"{number(self.bad_rows, 'row')} of the list could not be used. Run {status} to see why.")
         if self.videos_partly_used:
             videos = number(self.videos_partly_used, "video")
             messages.warning(f"{videos} could be read only in part. Run {status} to see which frames are missing.")
