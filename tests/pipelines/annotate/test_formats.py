@@ -18,7 +18,7 @@ from worldreel.shared import config, shards
 def annotate(folder: Path, *options: str, redo: bool = False) -> Summary:
     """Labels the videos in `folder/videos`, which have 8 fps, with one shard for each video."""
     defaults = quick.recipe(videos_per_shard=1)
-    recipe = config.load(type(defaults), defaults.model_dump(mode="json"), options)
+    recipe = config.load(type(defaults), defaults.model_dump(mode="json"), ["cut.layout.crop=false", *options])
     return annotation.annotate(
         str(folder / "videos"),
         str(folder / "out"),
