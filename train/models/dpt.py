@@ -9,7 +9,10 @@ Axes: B batch, K latent frames, h w latent cells, p q tokens (h/2, w/2), L token
 """
 
 import math
+from collections.abc import Callable
 from contextlib import nullcontext
+from functools import partial
+from typing import Any
 
 import torch
 from jaxtyping import Float
@@ -28,6 +31,8 @@ OVERVIEW_GRID = 4, 6
 """Rows and columns of the coarse image that the camera's token sees."""
 NO_SKY_LOGIT = -2.0
 """The sky's logit before training: a probability of 12 %."""
+MAX_HEAD_ELEMENTS = 2**28
+"""The size of the largest feature map that the heads compute at once: 1 GiB. CUDA cannot upsample to 2^31 elements."""
 
 
 class TemporalDPT(nn.Module):
@@ -245,6 +250,9 @@ class OverTime(nn.Module):
 class Heads(nn.Module):
     """Outputs of the paper's five tasks and of the sky, always in float32. Depth is e^x; points are sign(x) (e^|x| - 1)."""
 
+    gradient_checkpointing = False
+    """Whether large feature maps are recomputed in the backward pass instead of stored."""
+
     def __init__(self, config: DecoderConfig) -> None:
         super().__init__()
         half = config.features // 2
@@ -274,9 +282,8 @@ class Heads(nn.Module):
     ) -> Predicted:
         # a decoder without storage, whose operations are only counted, knows no half precision
         with nullcontext() if fused.is_meta else torch.autocast(fused.device.type, enabled=False):
-            fused = fused.float().contiguous(memory_format=torch.channels_last)
-            shared = F.interpolate(self.shared(fused), size, mode="bilinear", align_corners=False)
-            maps = {name: task(shared).unflatten(0, frames) for name, task in self.tasks.items()}
+            maps = self._predict_in_groups(fused, size)
+            maps = {name: values.unflatten(0, frames) for name, values in maps.items()}
             points = maps["points"].clamp(-10, 10)
             return Predicted(
                 depth=maps["depth"][..., 0].clamp(-10, 10).exp(),
@@ -286,6 +293,25 @@ class Heads(nn.Module):
                 sky_logit=maps["sky"][..., 0],
                 scene_flow=maps["scene_flow"],
             )
+
+    def _predict_in_groups(self, fused: Float[Tensor, "N C a b"], size: tuple[int, int]) -> dict[str, Tensor]:
+        """Runs the dense heads on a few frames at a time, because their features have the video's full resolution."""
+        elements_per_frame = self.shared.out_channels * math.prod(size)
+        frames_per_group = max(1, MAX_HEAD_ELEMENTS // elements_per_frame)
+        if len(fused) <= frames_per_group:
+            return self._predict_maps(fused, size)
+
+        predict: Callable[..., Any] = self._predict_maps
+        if self.gradient_checkpointing and torch.is_grad_enabled():
+            predict = partial(checkpoint, self._predict_maps, use_reentrant=False)
+        group_maps = [predict(group, size) for group in fused.split(frames_per_group)]
+        return {name: torch.cat([maps[name] for maps in group_maps]) for name in self.tasks}
+
+    def _predict_maps(self, fused: Float[Tensor, "N C a b"], size: tuple[int, int]) -> dict[str, Tensor]:
+        """Upsamples the features of some frames to `size`, and returns the raw output of each dense head."""
+        fused = fused.float().contiguous(memory_format=torch.channels_last)
+        shared = F.interpolate(self.shared(fused), size, mode="bilinear", align_corners=False)
+        return {name: task(shared) for name, task in self.tasks.items()}
 
     def _camera(self, token: Float[Tensor, "B K D"]) -> Float[Tensor, "B K 9"]:
         """Predicts each camera's pose encoding (`train.models.pose`). Before training it is nearly that of a camera at rest."""

@@ -3,10 +3,12 @@
 import pytest
 import torch
 
-from worldreel.train.config import SIZES, DecoderConfig
+from worldreel.train.config import SIZES, DecoderConfig, Parallel
+from worldreel.train.models import dpt
 from worldreel.train.models.dpt import OverTime, TemporalDPT, positions
 from worldreel.train.models.upgrade import upgrade_decoder
 from worldreel.train.run.checkpoint import checkpoints
+from worldreel.train.step import parallel
 
 
 def _latent(*shape: int) -> torch.Tensor:
@@ -135,3 +137,25 @@ def test_a_stored_head_of_scene_flow_predicts_what_it_did(source, is_old, tmp_pa
         checkpoints._write_state(tmp_path, {"ranks": 1})
         checkpoints.Checkpoints.restore(tmp_path, {"dpt": loaded}, None, {})
     torch.testing.assert_close(loaded.heads.tasks["scene_flow"](features), expected, atol=1e-7, rtol=1e-4)
+
+
+def _outputs_and_gradients(config: Parallel) -> list[torch.Tensor]:
+    torch.manual_seed(0)
+    decoder = TemporalDPT("tiny")
+    with parallel.join() as world:
+        parallel.place(decoder, config, world)
+        outputs = list(decoder(_latent(3, 3, 16, 4, 6).to(world.device)).tensors().values())
+        sum(output.square().mean() for output in outputs).backward()
+        return outputs + [parallel.whole(parameter.grad) for parameter in decoder.parameters()]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("checkpointing", ["none", "full"])
+def test_heads_give_the_same_outputs_and_gradients_in_groups_of_frames(monkeypatch, checkpointing):
+    config = Parallel(mode="fsdp", precision="float32", activation_checkpointing=checkpointing)
+    at_once = _outputs_and_gradients(config)
+
+    elements_per_frame = SIZES["tiny"].features // 2 * 32 * 48
+    monkeypatch.setattr(dpt, "MAX_HEAD_ELEMENTS", 2 * elements_per_frame)
+
+    torch.testing.assert_close(_outputs_and_gradients(config), at_once, rtol=1e-3, atol=1e-6)
