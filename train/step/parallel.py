@@ -9,8 +9,8 @@ import math
 import os
 import warnings
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from contextlib import AbstractContextManager, contextmanager
+from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from functools import partial
 from typing import Any, TypeVar
@@ -49,25 +49,37 @@ FLOAT32_PARTS = (
     *("dense_out", "inpaint_out", "intrinsics_out", "pose_out", "motion_out"),
 )
 """Submodules that compute in float32 whatever the rest does: of the decoder, and the last layers of the geometry head."""
+STEP_TIMEOUT = timedelta(minutes=30)
+"""How long a rank waits for the others during training steps, before it concludes that one of them hangs."""
+TRANSFER_TIMEOUT = timedelta(hours=24)
+"""How long a rank waits at other times, when another rank may be downloading, copying or uploading a large model."""
 RESCUE_TIMEOUT = timedelta(seconds=30)
 """How long a rank that has failed waits for the others to fail too."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class World:
-    """Identifies this process among all ranks, and exchanges small values with them."""
+    """Identifies this process among all ranks, and exchanges small values with them.
+
+    Its methods wait up to `TRANSFER_TIMEOUT` for the other ranks, except inside `stepping`. Sharded networks never wait
+    that long, so call `wait` between slow work and their next use.
+    """
 
     rank: int
     size: int
     device: torch.device
     group: Any
     """Process group on CPUs: ranks exchange a few numbers there without stopping a GPU."""
+    step_group: Any = None
+    """The process group that replaces `group` inside `stepping`. It has a shorter timeout."""
     rescue_group: Any = None
-    """A second process group on CPUs, for ranks that have failed: the others may be waiting in `group`."""
+    """Another process group on CPUs, for ranks that have failed: the others may be waiting in `group`."""
     sequence: int = 1
     """Number of neighboring ranks that divide the tokens of each sample."""
     sequence_group: Any = None
     """The process group of the ranks that divide the tokens of one sample."""
+    _entered_groups: list[Any] = field(default_factory=list, compare=False)
+    """The process groups of the open `stepping` and `transferring` contexts, with the innermost last."""
 
     @property
     def is_first(self) -> bool:
@@ -85,13 +97,13 @@ class World:
 
     def sum(self, values: list[float]) -> list[float]:
         summed = torch.tensor(values, dtype=torch.float64)
-        dist.all_reduce(summed, group=self.group)
+        dist.all_reduce(summed, group=self._current_group)
         return summed.tolist()
 
     def gather(self, value: Any) -> list[Any]:
         """Every rank's value, in the order of the ranks. For rare events only: it pickles."""
         values: list[Any] = [None] * self.size
-        dist.all_gather_object(values, value, group=self.group)
+        dist.all_gather_object(values, value, group=self._current_group)
         return values
 
     def gather_samples(self, items: list[T]) -> list[T]:
@@ -99,7 +111,30 @@ class World:
         return [item for of_rank in self.gather(items)[:: self.sequence] for item in of_rank]
 
     def wait(self) -> None:
-        dist.barrier(group=self.group)
+        dist.barrier(group=self._current_group)
+
+    def stepping(self) -> AbstractContextManager[None]:
+        """Returns the context for training steps, in which a rank that hangs ends the job after `STEP_TIMEOUT`."""
+        return self._using_group(self.step_group)
+
+    def transferring(self) -> AbstractContextManager[None]:
+        """Returns a context that allows `TRANSFER_TIMEOUT` for slow work between two steps, such as an upload."""
+        return self._using_group(self.group)
+
+    @contextmanager
+    def _using_group(self, group: Any) -> Iterator[None]:
+        """Switches to a process group. The ranks meet at both ends, so its timeout covers exactly the enclosed work."""
+        self.wait()
+        self._entered_groups.append(group)
+        try:
+            yield
+            self.wait()
+        finally:
+            self._entered_groups.pop()
+
+    @property
+    def _current_group(self) -> Any:
+        return self._entered_groups[-1] if self._entered_groups else self.group
 
     @contextmanager
     def together(self) -> Iterator[None]:
@@ -139,11 +174,16 @@ def join() -> Iterator[World]:
     if creates_group:
         backend = "cpu:gloo,cuda:nccl" if cuda else "gloo"
         single = {} if "WORLD_SIZE" in os.environ else {"store": dist.HashStore(), "rank": 0, "world_size": 1}
-        dist.init_process_group(backend, **single)
+        dist.init_process_group(backend, timeout=STEP_TIMEOUT, **single)
     try:
-        group = dist.new_group(backend="gloo")
-        rescue = dist.new_group(backend="gloo", timeout=RESCUE_TIMEOUT)
-        yield World(rank=dist.get_rank(), size=dist.get_world_size(), device=device, group=group, rescue_group=rescue)
+        yield World(
+            rank=dist.get_rank(),
+            size=dist.get_world_size(),
+            device=device,
+            group=dist.new_group(backend="gloo", timeout=TRANSFER_TIMEOUT),
+            step_group=dist.new_group(backend="gloo", timeout=STEP_TIMEOUT),
+            rescue_group=dist.new_group(backend="gloo", timeout=RESCUE_TIMEOUT),
+        )
     finally:
         if creates_group:
             dist.destroy_process_group()
@@ -224,6 +264,8 @@ def place(module: nn.Module, config: Parallel, world: World) -> None:
             raise InputError(
                 f"{name} is {parameter.dtype}, but trained weights must be float32: set model.dtype=float32"
             )
+    if world.size > 1:
+        world.wait()  # the first rank may still be downloading the weights
     if world.sequence > 1 and bases.is_transformer(module):
         bases.of(module).divide_tokens(module, world.sequence_group, world.sequence)
     checkpoint_activations(module, config.activation_checkpointing)
@@ -231,10 +273,15 @@ def place(module: nn.Module, config: Parallel, world: World) -> None:
         _convert_to_float8(module, world.device)
     if config.compile and bases.is_transformer(module):
         _compile_blocks(module)
-    if world.size > 1 or config.mode == "fsdp" or (config.mode == "auto" and world.device.type == "cuda"):
+    if uses_fsdp(config, world):
         _shard(module, config, world)
     else:
         module.to(world.device)
+
+
+def uses_fsdp(config: Parallel, world: World) -> bool:
+    """Returns whether FSDP manages the trained networks, as shards or as replicas."""
+    return world.size > 1 or config.mode == "fsdp" or (config.mode == "auto" and world.device.type == "cuda")
 
 
 def _convert_to_float8(transformer: nn.Module, device: torch.device) -> None:

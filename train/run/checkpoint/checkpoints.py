@@ -201,7 +201,7 @@ class Checkpoints:
         if self._pending is None:
             return
         partial, state, written = self._pending
-        with self.world.together():
+        with self.world.transferring(), self.world.together():
             written.result()
         with self.world.together():
             self._commit()

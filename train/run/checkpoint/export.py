@@ -140,7 +140,7 @@ def save(
     `target`, the locked run folder.
     """
     path = run / "model"
-    exported = build(run, done) if world.is_first else None
+    exported = world.on_first(lambda: build(run, done))  # this reads the whole base again
     for name, module in learned.items():
         weights = get_model_state_dict(module, options=StateDictOptions(full_state_dict=True, cpu_offload=True))
         for key, average in ema.items():
