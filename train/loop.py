@@ -63,7 +63,7 @@ def train_phase(trainer: Trainer, phase: ScheduledPhase) -> None:
     optimizer = trainer.prepare_phase(phase)  # unfreezes the networks that this phase trains
     callbacks.on_phase_start(phase, optimizer)
 
-    with closing(trainer.loader.batches(phase, state.step)) as batches:
+    with state.world.stepping(), closing(trainer.loader.batches(phase, state.step)) as batches:
         for step, batch in zip(state.remaining_steps(phase), batches):
             accumulate_gradient(trainer, step, batch)
             step.sum_over_ranks(state.world, state.stop.is_set())
