@@ -33,7 +33,7 @@ from worldreel.pipelines.engine.tasks import Call
 from worldreel.pipelines.engine.workers import calls, heap
 from worldreel.pipelines.recipes import ANNOTATE
 from worldreel.shared.clip import AnnotatedClip
-from worldreel.train.step.costs.memory import Peak
+from worldreel.train.step.costs.activations import Peak
 
 FRAMES, HEIGHT, WIDTH = 49, 480, 720
 

@@ -318,13 +318,6 @@ def test_less_memory_is_needed_with_fewer_bits_and_on_a_host():
     assert 64 * 96 * 9 * 3 * 2 < video[9] < video[17]
 
 
-def test_memory_counts_the_gradient_beside_the_activations_of_a_second_micro_batch():
-    built = parts.build(ranks.BASE.model)
-    world = World(rank=0, size=2, device=torch.device("cuda"), group=None)
-    one, two = (memory.of_step(ranks.generator(1, batch=batch), built, world) for batch in (2, 4))
-    assert two - one == 4 * sum(p.numel() for p in built.dit.parameters()) / 2
-
-
 @pytest.mark.parametrize("fault", ["copy", "no_update"])
 def test_a_tensor_that_does_not_learn_stops_the_run_at_its_first_step(root, tmp_path, monkeypatch, fault):
     """The optimizer holds a copy of the last tensor, or it holds the tensor and leaves it as it is."""
@@ -341,27 +334,6 @@ def test_a_tensor_that_does_not_learn_stops_the_run_at_its_first_step(root, tmp_
     monkeypatch.setattr(optimizer, "build", faulty)
     with pytest.raises(InputError, match=r"step 0: the stage `generator` did not change 1 of .* dit\.proj_out\.bias"):
         train(ranks.generator(2), root, tmp_path)
-
-
-@pytest.mark.slow
-def test_activations_are_those_of_the_costliest_phase():
-    """Full size: 104 MiB a block and sample for its input alone (training.md, section 3), 25 times as much where all is kept."""
-    built = parts.build(ranks.BASE.model)
-    size = Size()
-    tokens = 16 + 13 * 30 * 45
-    width = 32
-    layers = 2
-    found = {}
-    for kept in ("full", "none"):
-        options = Parallel(activation_checkpointing=kept, micro_batch=2)
-        one = ranks.generator(1, sizes=(size,), parallel=options)
-        all_ = ranks.recipe(sizes=(size,), parallel=options)
-        found[kept] = memory.activation_bytes(one, built), memory.activation_bytes(all_, built)
-    assert found["full"][0] == 2 * layers * width * tokens * 2
-    assert found["none"][0] == 25 * found["full"][0]
-    decoder = {kept: both - alone for kept, (alone, both) in found.items()}
-    maps = 13 * 480 * 720 * 4 * 2  # one float32 number for each pixel of every latent frame, of two samples
-    assert 20 * maps < decoder["full"] < decoder["none"] < 200 * maps
 
 
 @pytest.mark.slow

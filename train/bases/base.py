@@ -186,6 +186,14 @@ class Base(ABC):
         """The channels in the transformer's order: noisy video, first frame and conditions, noisy geometry."""
         return torch.cat((noisy[:, :, : self.channels], image, noisy[:, :, self.channels :]), dim=2)
 
+    def num_condition_channels(self, transformer: Any) -> int:
+        """Returns the number of channels of the argument `image` of `predict`."""
+        return transformer.config.in_channels - transformer.config.out_channels
+
+    def num_context_tokens(self, transformer: Any) -> int:
+        """Returns the usual number of tokens of the argument `text` of `predict`."""
+        return transformer.config.max_text_seq_length
+
     def layer_weights(self, transformer: Any) -> float:
         """Weights of a layer that multiply every video token, in units of its width squared: 4 of attention, 8 of the MLP."""
         return 12.0

@@ -42,6 +42,8 @@ from .diffusion import NUM_TIMESTEPS
 
 TEXT_TOKENS = 512
 """The number of text tokens at the end of the context. The transformer takes those before them as image tokens."""
+IMAGE_TOKENS = 257
+"""The number of tokens that the published CLIP makes of the first frame."""
 MASK_CHANNELS = 4
 """Input channels that say which frames are given."""
 
@@ -180,6 +182,9 @@ class Wan(Base):
         mask = torch.zeros_like(latent[:, :, :MASK_CHANNELS])
         mask[:, 0] = 1
         return torch.cat((mask, latent), dim=2)
+
+    def num_context_tokens(self, transformer: Any) -> int:
+        return TEXT_TOKENS + (IMAGE_TOKENS if transformer.config.image_dim else 0)
 
     def layer_weights(self, transformer: Any) -> float:
         """Weights per video token and squared width: 4 of self-attention, 2 of attention to the text, and the MLP's."""

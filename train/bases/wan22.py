@@ -49,6 +49,10 @@ class Wan22(Wan):
         conditions = image[:, :, 1 + self.channels :]
         return super()._flow(transformer, self.with_image(x, image), conditions, text, times[:, None] * unknown)
 
+    def num_condition_channels(self, transformer: Any) -> int:
+        """Also counts the mask and the first frame's latent, which are not input channels of the transformer."""
+        return 1 + self.channels + super().num_condition_channels(transformer)
+
     def with_image(self, x0: Noisy, image: ImageChannels) -> Noisy:
         latent = torch.cat((image[:, :, 1 : 1 + self.channels], x0[:, :, self.channels :]), dim=2)
         return torch.where(self._known(x0, image), latent, x0)

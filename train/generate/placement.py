@@ -6,7 +6,6 @@ is not enough, the VAE works in tiles, which changes the video slightly.
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import Any
 
 import torch
 from torch import nn
@@ -14,11 +13,10 @@ from torch._subclasses.fake_tensor import FakeTensorMode
 
 from ...shared.errors import InputError
 from ..config import Parallel, Size
-from ..encoding import latents
 from ..models import dpt
 from ..models.parts import Models
 from ..step import parallel
-from ..step.costs import flops, memory
+from ..step.costs import activations
 
 USABLE_SHARE = 0.85
 """The share of free memory that tensors may take. The rest is for cuDNN's workspaces and for fragmentation."""
@@ -53,11 +51,7 @@ def choose(models: Models, size: Size, free: float) -> Plan:
     """The fastest plan that fits into `free` bytes. `size` is that of the transformer's video."""
     weights = {module: sum(tensor.nbytes for tensor in module.state_dict().values()) for module in models.modules}
     resident = sum(count for module, count in weights.items() if module not in models.swapped)
-    shape = flops.transformer(models)
-    # one block's activations, for the prompt and the negative prompt
-    denoising = (
-        2 * memory.ACTIVATIONS_PER_CHANNEL["none"] * shape.width * shape.tokens(size) * models.dit.dtype.itemsize
-    )
+    denoising = activations.of_denoising(models, size)
     large = max(weights[models.dit] + denoising, *(weights[module] for module in models.swapped))
     decoding = _decoding_peak(models, size, tiles=False)
     plan = Plan(swaps=False, tiles=False, peak=sum(weights.values()) + max(denoising, decoding))
@@ -77,14 +71,10 @@ def _decoding_peak(models: Models, size: Size, *, tiles: bool) -> float:
     """Peak bytes that the DPT, and then the VAE for both videos, need beside their weights. Counted from shapes alone."""
     with FakeTensorMode(), torch.no_grad():
         decoder, latent = dpt.example(models.dpt.config, size, models.base.channels, models.base.cell)
-        with memory.Peak() as of_decoder:  # in float32, which bounds what autocast takes
+        with activations.Peak() as of_decoder:  # in float32, which bounds what autocast takes
             predicted = decoder(latent)
-    with torch.device("meta"), torch.no_grad():
-        vae: Any = nn.Module.to(type(models.vae).from_config(models.vae.config), models.vae.dtype)
-        if tiles:
-            vae.enable_tiling()
-        with memory.Peak() as of_vae:
-            video = latents.decode(vae, torch.empty(latent.shape))
-    return max(
-        of_decoder.most, of_vae.most + video.nbytes + sum(value.nbytes for value in predicted.tensors().values())
-    )
+
+    # The DPT's output and the first video stay in memory while the VAE decodes the second video.
+    outputs = sum(value.nbytes for value in predicted.tensors().values()) + activations.of_video(size)
+    of_vae = activations.of_vae_decoder(models, size, models.vae.dtype, tiles=tiles)
+    return max(of_decoder.most, outputs + of_vae)

@@ -17,7 +17,7 @@ from worldreel.train.generate.sampling import generate
 from worldreel.train.models import dit, parts
 from worldreel.train.models.dpt import TemporalDPT
 from worldreel.train.step import parallel
-from worldreel.train.step.costs.memory import Peak
+from worldreel.train.step.costs.activations import Peak
 
 SIZE = Size(frames=9, height=16, width=32)
 

@@ -1,0 +1,47 @@
+"""The memory forecast counts what a training step really holds."""
+
+import pytest
+import torch
+
+from tests.benchmarks import bench_memory_forecast
+from tests.support.training import ranks
+from worldreel.train.config import ModelConfig, Parallel, Size
+from worldreel.train.models import parts
+from worldreel.train.step.costs import activations, memory
+from worldreel.train.step.parallel import World
+
+CPU = torch.device("cpu")
+
+
+@pytest.mark.slow
+def test_the_forecast_of_a_joint_step_is_near_its_real_allocations():
+    size = Size(frames=9, height=128, width=192)
+    recipe = ranks.quick(("joint", 1), sizes=(size,), model=ModelConfig(decoder="medium"))
+
+    forecast, real = bench_memory_forecast.measure(recipe)
+
+    assert forecast == pytest.approx(real, rel=0.1)
+
+
+@pytest.mark.slow
+def test_a_second_micro_batch_adds_the_gradient_to_the_forecast():
+    models = parts.build(ranks.BASE.model)
+    world = World(rank=0, size=2, device=CPU, group=None)
+    sizes = (Size(frames=9, height=64, width=96),)
+
+    one, two = (memory.of_step(ranks.generator(1, batch=batch, sizes=sizes), models, world) for batch in (2, 4))
+
+    assert two - one == sum(parameter.nbytes for parameter in models.dit.parameters()) / world.size
+
+
+def test_the_recomputed_block_is_counted_beside_the_stored_activations():
+    models = parts.build(ranks.BASE.model)
+    size = Size(frames=9, height=128, width=192)
+
+    stored, recomputed = (
+        activations.of_transformer(models, activations.Workload(size, 1, Parallel(activation_checkpointing=mode), CPU))
+        for mode in ("none", "full")
+    )
+
+    one_block = (stored.stored - recomputed.stored) / models.dit.config.num_layers
+    assert 0 < one_block < recomputed.in_last_block < stored.in_last_block
