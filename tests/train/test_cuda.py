@@ -5,12 +5,14 @@ import torch
 
 from tests.support.gpu import card
 from tests.support.training import examples, ranks, runs
+from worldreel.shared.errors import InputError
 from worldreel.train.config import Decoder, Generator, Joint, ModelConfig, Parallel
 from worldreel.train.data.noise import Noise
 from worldreel.train.encoding import latents
 from worldreel.train.models import parts
+from worldreel.train.run.preflight import checks
 from worldreel.train.step import parallel, stages
-from worldreel.train.step.costs import memory
+from worldreel.train.step.costs import activations, memory
 
 pytestmark = [
     pytest.mark.gpu,
@@ -132,8 +134,8 @@ def test_the_forecast_of_the_vaes_memory_holds_under_autocast():
     models = parts.build(ranks.BASE.model)
     recipe = ranks.BASE
     device = torch.device("cuda")
-    forecast = memory._vae_peak(recipe, models, device, decodes=False)
     size = memory.largest_size(recipe.sizes)
+    forecast = activations.of_vae_encoder(models, size, torch.bfloat16)
     parallel.freeze(models.vae, recipe.parallel, device)
     vae = models.vae.to(device)
     video = torch.zeros(1, size.frames, size.height, size.width, 3, device=device)
@@ -145,3 +147,21 @@ def test_the_forecast_of_the_vaes_memory_holds_under_autocast():
 
 def test_a_vae_that_one_phase_trains_encodes_for_the_next(small, tmp_path):
     assert runs.train(ranks.quick(("autoencoder", 1), ("generator", 1)), small, tmp_path).finished
+
+
+def test_the_trial_step_refuses_a_gpu_without_room_for_adams_moments(small, tmp_path, monkeypatch):
+    check_gradients = checks.check_gradients
+
+    def check_on_a_small_gpu(recipe, data, networks):
+        with card.memory() as counted:
+            before = counted.now
+            checks._check_gradient(recipe.schedule[0], data, networks)
+            step_bytes = counted.peak - before
+        one_moment = sum(parameter.nbytes for parameter in networks.models.dit.parameters())
+        with card.memory(free=step_bytes + one_moment):
+            check_gradients(recipe, data, networks)
+
+    monkeypatch.setattr(checks, "check_gradients", check_on_a_small_gpu)
+
+    with pytest.raises(InputError, match=r"ran out of memory in a trial step of the stage `generator`.*more GPUs"):
+        runs.train(ranks.quick(("generator", 1), preflight=True), small, tmp_path)

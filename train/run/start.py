@@ -166,10 +166,10 @@ def _load_networks(start: Start, folder: paths.AnyPath, data: Data, world: paral
     if needs_preflight:
         checks.check_data(recipe.schedule, data, world)
         checks.check_memory(recipe.changed(sizes=data.sizes), models, world)
-        checks.check_disk(recipe, models, folder)
+        checks.check_disk(recipe, models, folder, world)
     networks = Networks(models, stages.networks(recipe.phases, models), recipe.parallel, world)
     if needs_preflight:
-        checks.check_gradients(recipe.schedule, data, networks)
+        checks.check_gradients(recipe, data, networks)
         checks.check_checkpoint(networks, folder / "preflight")
 
     if recipe.adam.ema_decay is not None:

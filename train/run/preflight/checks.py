@@ -6,10 +6,11 @@ checkpoint.
 
 import io
 import logging
-import math
 import os
 import shutil
+import tempfile
 from collections.abc import Sequence
+from contextlib import nullcontext
 from importlib.util import find_spec
 from pathlib import Path
 
@@ -48,6 +49,10 @@ MAX_READ_ATTEMPTS = 3
 """The number of a source's first clips that must all be unreadable for the source to count as unreadable."""
 LARGE_RUN_PIXELS = 1e9
 """The total pixels of all samples above which a run takes hours on a CPU. The recipe `small` has a fifth of this."""
+_MEMORY_ADVICE = (
+    "Use more GPUs, or set one of parallel.activation_checkpointing=full, adam.bits=8, model.lora_rank=64 and "
+    "parallel.offload=true. docs/train.md explains these options."
+)
 
 
 def is_long(recipe: TrainRecipe) -> bool:
@@ -134,23 +139,57 @@ def check_sizes(recipe: TrainRecipe) -> None:
         check_size(size.frames, size.height, size.width, side, recipe.model.detail)
 
 
-def check_disk(recipe: TrainRecipe, models: Models, folder: AnyPath) -> None:
-    """Raises InputError if the checkpoints and the model have no room in the folder."""
-    needed, free = disk_gib(recipe, models, folder)
-    if needed > free:
+def check_disk(recipe: TrainRecipe, models: Models, folder: AnyPath, world: World | None = None) -> None:
+    """Raises InputError if the checkpoints and the model have no room. With a `world`, every rank must call it."""
+    needed, free = disk_gib(recipe, models, folder, world)
+    with world.together() if world else nullcontext():
+        if needed <= free:
+            return
+        if isinstance(folder, BucketPath):
+            raise InputError(
+                f"{local_copy.cache_folder()}: checkpoints and the model are written to this folder before they are "
+                f"uploaded to {folder}. They need {needed:.1f} GiB there, but only {free:.1f} GiB are free. "
+                "Set the environment variable XDG_CACHE_HOME to a folder on a larger disk."
+            )
         raise InputError(
             f"{folder}: the checkpoints and the model need {needed:.1f} GiB, but only {free:.1f} GiB are free. "
             "Use a larger disk, or keep fewer checkpoints with `--set checkpoints.keep=1`."
         )
 
 
-def disk_gib(recipe: TrainRecipe, models: Models, folder: AnyPath) -> tuple[float, float]:
-    """The disk space that a run needs, and the free space where its checkpoints will be, in GiB. A bucket has no limit."""
-    needed = memory.on_disk(recipe, models) / 2**30
+def disk_gib(recipe: TrainRecipe, models: Models, folder: AnyPath, world: World | None = None) -> tuple[float, float]:
+    """Returns the disk space that a run needs, and the free space of that disk, in GiB.
+
+    For a run in a bucket, that is the disk of this machine's cache folder, in which files wait for their upload.
+    """
     if isinstance(folder, BucketPath):
-        return needed, math.inf
-    there = next(path for path in (folder / "checkpoints", folder, *folder.absolute().parents) if path.exists())
-    return needed, shutil.disk_usage(there).free / 2**30
+        needed = _upload_bytes(recipe, models, world)
+        on_disk = local_copy.cache_folder()
+    else:
+        needed = memory.on_disk(recipe, models)
+        on_disk = next(path for path in (folder / "checkpoints", folder, *folder.absolute().parents) if path.exists())
+    return needed / 2**30, shutil.disk_usage(on_disk).free / 2**30
+
+
+def _upload_bytes(recipe: TrainRecipe, models: Models, world: World | None) -> float:
+    """Returns the most bytes that wait in this rank's cache folder at once: its part of a checkpoint, or the model."""
+    ranks = _find_ranks_sharing_cache(world) if world else [0]
+    checkpoint = memory.checkpoint_bytes(recipe, models)
+    if recipe.parallel.mode == "ddp":
+        checkpoint = checkpoint if 0 in ranks else 0.0  # only the first replica writes
+    elif world:
+        checkpoint *= len(ranks) / world.size
+    return max(checkpoint, memory.model_bytes(models) if 0 in ranks else 0.0)
+
+
+def _find_ranks_sharing_cache(world: World) -> list[int]:
+    """Returns the ranks that use this rank's cache folder. With a shared home folder, those of other machines do too."""
+    cache = local_copy.cache_folder()
+    with files.explain_errors(cache, "write"), tempfile.NamedTemporaryFile(dir=cache) as marker:
+        marker_names = world.gather(Path(marker.name).name)
+        ranks = [rank for rank, name in enumerate(marker_names) if (cache / name).exists()]
+        world.wait()  # no marker may disappear before all ranks have looked
+    return ranks
 
 
 def check_data(schedule: Sequence[ScheduledPhase], data: Data, world: World) -> None:
@@ -178,9 +217,7 @@ def check_memory(recipe: TrainRecipe, models: Models, world: World) -> None:
     if needed > available:
         raise InputError(
             f"Weights, gradients, optimizer and activations take about {needed:.0f} GiB on each GPU, "
-            f"which has only {available:.0f} GiB. "
-            "Use more GPUs, or set one of parallel.activation_checkpointing=full, adam.bits=8, model.lora_rank=64 and "
-            "parallel.offload=true. docs/train.md explains these options."
+            f"which has only {available:.0f} GiB. {_MEMORY_ADVICE}"
         )
     share = int(os.environ.get("LOCAL_WORLD_SIZE", 1)) / world.size
     on_host = share * memory.of_host(recipe, models) / 2**30
@@ -192,27 +229,55 @@ def check_memory(recipe: TrainRecipe, models: Models, world: World) -> None:
         )
 
 
-def check_gradients(schedule: Sequence[ScheduledPhase], data: Data, networks: Networks) -> None:
-    """Computes the gradient of every phase on its first samples. Raises InputError if one is not finite."""
+def check_gradients(recipe: TrainRecipe, data: Data, networks: Networks) -> None:
+    """Takes a trial step of every phase. Raises InputError if it runs out of memory, or if its gradient is not finite."""
     world = networks.world
-    for phase in schedule:
-        stream = data.stream_of(phase)
-        positions = stream.positions(0, world.data_rank, world.data_size)[: phase.micro_batch]
-        parameters = networks.unfreeze(phase.stage)
-        loaded = data.read(stream, positions, phase.stage.parts)
-        noise = Noise(seed=stream.seed, positions=loaded.positions)
-        # A second micro-batch needs more memory, because it runs beside the gradient of the first.
-        for _ in range(min(2, phase.num_micro_batches(world.data_size))):
-            with networks.accumulating():
-                with networks.autocast():
-                    losses = stages.loss(phase.stage, networks.models, loaded.batch.to(world.device), noise)
-                losses["total"].backward()
-        if not parallel.clip(parameters, 1.0).isfinite():
+    for phase in recipe.schedule:
+        # Real steps run beside the optimizer's state and the moving averages, which do not exist yet.
+        reserved_bytes = memory.optimizer_bytes(recipe, phase.stage, networks.models, world)
+        reserved_bytes += memory.average_bytes(recipe, networks.models, world)
+        try:
+            reservation = torch.empty(int(reserved_bytes), dtype=torch.uint8, device=world.device)
+            _check_gradient(phase, data, networks)
+            del reservation
+        except torch.OutOfMemoryError:
             raise InputError(
-                f"In a trial step of the stage `{phase.stage.kind}`, the gradient is not finite. Inspect the labels of "
-                f"these clips with `worldreel look`: {', '.join(loaded.batch.ids)}"
-            )
-        networks.zero_grad()
+                f"The GPU ran out of memory in a trial step of the stage `{phase.stage.kind}`, which reserved "
+                f"{reserved_bytes / 2**30:.1f} GiB for the optimizer. {_MEMORY_ADVICE}"
+            ) from None
+
+
+def _check_gradient(phase: ScheduledPhase, data: Data, networks: Networks) -> None:
+    """Computes the gradient of one phase and discards it. Raises InputError if it is not finite."""
+    world = networks.world
+    stream = data.stream_of(phase)
+    parameters = networks.unfreeze(phase.stage)
+    loaded = data.read(stream, _trial_positions(phase, stream, world), phase.stage.parts)
+    noise = Noise(seed=stream.seed, positions=loaded.positions)
+
+    # A second micro-batch needs more memory, because it runs beside the gradient of the first.
+    for _ in range(min(2, phase.num_micro_batches(world.data_size))):
+        batch = loaded.batch.to(world.device)
+        with networks.accumulating():
+            with networks.autocast():
+                losses = stages.loss(phase.stage, networks.models, batch, noise)
+            losses["total"].backward()
+
+    if not parallel.clip(parameters, 1.0).isfinite():
+        raise InputError(
+            f"In a trial step of the stage `{phase.stage.kind}`, the gradient is not finite. Inspect the labels of "
+            f"these clips with `worldreel look`: {', '.join(loaded.batch.ids)}"
+        )
+    networks.zero_grad()
+
+
+def _trial_positions(phase: ScheduledPhase, stream: Stream, world: World) -> Sequence[int]:
+    """Chooses a trial step's samples: those of the first step, unless a GPU will later have to hold larger ones."""
+    largest = memory.largest_size([stream.size(0), *(size for _, size in stream.sources())])
+    if largest == stream.size(0) or world.device.type == "cpu":
+        return stream.positions(0, world.data_rank, world.data_size)[: phase.micro_batch]
+    dataset = next(dataset for dataset, size in stream.sources() if size == largest)
+    return [stream.position_of(dataset, largest, number) for number in range(phase.micro_batch)]
 
 
 def check_checkpoint(networks: Networks, folder: AnyPath) -> None:
