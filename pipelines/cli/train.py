@@ -68,8 +68,14 @@ def train(
         if not (rooms.source_of(out) or config.unlabeled):
             clips.find(out)
     # imported late: it takes seconds to load, and a dataset folder without a selection is refused at once
+    from ...train.run import finetuning, saved_options
     from ...train.run.request import Command
+    from ..engine.cluster.ranks import count_default_ranks
     from ..train import run as training
+
+    if recipe == recipes.FINETUNE and saved_options.find_recipe(run) is None:
+        num_ranks = ranks or (1 if dry_run else count_default_ranks(address))
+        config = finetuning.fit_to_ranks(config, num_ranks)
 
     launch = [f"--{name}={value}" for name, value in (("ranks", ranks), ("address", address)) if value]
     typed = Command.typed(outs, run, recipe, set_, back_to, launch)

@@ -4,6 +4,7 @@ import math
 from collections.abc import Sequence
 
 from ...shared import config
+from ...shared.config import order
 from ...shared.errors import InputError
 from ..bases import snapshot
 from ..config import Autoencoder, Decoder, Joint, ModelConfig, Phase, Reading, Saving, TrainRecipe
@@ -13,6 +14,7 @@ from .checkpoint import record
 
 MAX_STEPS = 200
 MAX_BATCH = 8
+"""The largest default batch on one rank. `fit_to_ranks` raises it if more ranks need samples."""
 MAX_LEARNING_RATE = 5e-4
 """The rates at which small models learn from random weights would erase what they have learned."""
 
@@ -54,6 +56,19 @@ def derive_recipe(overrides: Sequence[str]) -> TrainRecipe:
         checkpoints=Saving(every=MAX_STEPS // 2, keep=2),
         latent_cache="latents",
     )
+
+
+def fit_to_ranks(recipe: TrainRecipe, num_ranks: int) -> TrainRecipe:
+    """Rounds the batch up and the micro-batch down, so that all ranks get equal work. Options that the user set stay."""
+    num_shares = max(1, num_ranks // recipe.parallel.sequence_parallel)
+    is_micro_batch_set = "parallel.micro_batch" in order.chosen(recipe)
+    multiple = num_shares * (recipe.largest_micro_batch if is_micro_batch_set else 1)
+    recipe = order.fill(recipe, {"batch": math.ceil(recipe.batch / multiple) * multiple})
+
+    samples_per_rank = recipe.batch // num_shares
+    if samples_per_rank % recipe.largest_micro_batch == 0:
+        return recipe
+    return order.fill(recipe, {"parallel": {"micro_batch": math.gcd(samples_per_rank, recipe.parallel.micro_batch)}})
 
 
 def _shorten(phase: Phase) -> Phase:

@@ -151,6 +151,18 @@ def _join(started: Any) -> None:
             process.kill()
 
 
+def count_default_ranks(address: str | None) -> int:
+    """Returns the number of ranks of a command without `--ranks`: the GPUs of its cluster, or torchrun's processes."""
+    if address is None:
+        return int(os.environ.get("WORLD_SIZE", 1))
+    ray, must_shut_down = ray_pool.connect(address)
+    try:
+        return max(1, int(ray.cluster_resources().get("GPU", 0)))
+    finally:
+        if must_shut_down:
+            ray.shutdown()
+
+
 def run_on_cluster(train: Callable[..., Outcome], address: str, ranks: int | None) -> Outcome:
     """Calls `train(stop=event)` in every rank on a cluster. `ranks` None: one for each GPU, or one without GPUs.
 

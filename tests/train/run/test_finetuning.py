@@ -13,6 +13,7 @@ from worldreel.train.config import Conditions, ModelConfig, TrainRecipe
 from worldreel.train.config.model import SHIPPED
 from worldreel.train.inputs.camera.condition import Camera
 from worldreel.train.models import origin
+from worldreel.train.run import finetuning
 
 BASE = f"model.base={SHIPPED / 'model'}"
 
@@ -113,3 +114,33 @@ def test_adding_a_condition_keeps_those_of_the_base(camera, is_resumed, expected
     recipe = config.load(RecipeWithSecond, {"model": model, "phases": [{"stage": {"kind": "generator"}, "steps": 1}]})
     without_camera = config.load(ModelWithSecond, SHIPPED / "model/model.yaml", ["conditions={second: {}}"])
     assert list(origin.inherit(recipe, "", without_camera if is_resumed else None).model.conditions.active) == expected
+
+
+@pytest.mark.parametrize(
+    ("num_ranks", "options", "batch", "micro_batch"),
+    [
+        (1, [], 8, 8),
+        (2, [], 8, 4),
+        (6, [], 12, 2),
+        (32, [], 32, 1),
+        (1, ["batch=2"], 2, 8),
+        (32, ["batch=64"], 64, 2),
+        (32, ["parallel.micro_batch=2"], 64, 2),
+        (32, ["parallel.sequence_parallel=4"], 8, 1),
+    ],
+)
+def test_the_batch_fits_the_ranks_and_keeps_the_users_options(num_ranks, options, batch, micro_batch):
+    recipe = finetuning.fit_to_ranks(recipes.train_recipe("finetune", options), num_ranks)
+
+    assert (recipe.batch, recipe.parallel.micro_batch) == (batch, micro_batch)
+
+
+@pytest.mark.slow
+def test_finetuning_is_forecast_for_32_ranks(root, tmp_path):
+    assert "Memory" in worldreel("train", root, tmp_path / "run", "--recipe=finetune", "--ranks=32", "--dry-run")
+
+
+def test_finetuning_refuses_a_users_batch_that_leaves_ranks_idle(root, tmp_path):
+    said = refusal("train", root, tmp_path / "run", "--recipe=finetune", "--ranks=32", "--set=batch=8", "--dry-run")
+
+    assert "does not divide among 32 ranks" in said
