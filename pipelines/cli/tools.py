@@ -108,10 +108,22 @@ WeightsRecipe = Annotated[
     str,
     typer.Option(
         "--recipe",
-        help="The `annotate` recipe whose networks you need: embedded, light, open, paper, or a .yaml file. "
+        help="The recipe whose networks you need. It is a recipe of `annotate` (embedded, light, open, paper), a recipe "
+        "of `train` (such as wan-2.1 or wan-2.2), or a .yaml file of either command. "
         "`evaluate` selects the networks that `worldreel evaluate model` uses.",
     ),
 ]
+
+
+def _is_training_recipe(name_or_file: str) -> bool:
+    """Returns whether `--recipe` names a recipe of `train`. `paper` exists for both commands, and means `annotate`."""
+    from ...shared import config
+    from .. import recipes
+
+    if config.is_file_name(name_or_file):
+        options = config.read_yaml(name_or_file)
+        return isinstance(options, dict) and ("phases" in options or "model" in options)
+    return name_or_file in (*recipes.TRAIN, recipes.FINETUNE) and name_or_file not in recipes.ANNOTATE
 
 
 @weights_app.command("list")
@@ -124,11 +136,17 @@ def weights_list(recipe: WeightsRecipe = "paper", set_: SetAnnotate = []) -> Non
     if recipe == "evaluate":
         weights.show(published.rows())
         return
+    if _is_training_recipe(recipe):
+        from ..train import base_weights
+
+        weights.show(base_weights.list_rows(recipes.train_recipe(recipe, set_)))
+        return
+
     rows = weights.list_rows(*recipes.for_cluster_and_here(recipe, set_))
     if recipe in recipes.TRAIN:
-        from ..train.run import base_model
+        from ..train import base_weights
 
-        rows += base_model(recipes.TRAIN[recipe])
+        rows += base_weights.list_rows(recipes.TRAIN[recipe])
     weights.show(rows)
 
 
@@ -139,7 +157,9 @@ def weights_fetch(
     training: Annotated[
         bool,
         typer.Option(
-            "--training", help="Also download CogVideoX-5B-I2V (21 GB), which `train --recipe paper` starts from."
+            "--training",
+            help="With a recipe of `annotate`, also download CogVideoX-5B-I2V (21 GB), which "
+            "`train --recipe paper` starts from.",
         ),
     ] = False,
 ) -> None:
@@ -151,11 +171,17 @@ def weights_fetch(
     if recipe == "evaluate":
         weights.show(published.rows(fetched=True))
         return
+    if _is_training_recipe(recipe):
+        from ..train import base_weights
+
+        weights.show(base_weights.fetch(recipes.train_recipe(recipe, set_)))
+        return
+
     weights.show(weights.fetch(*recipes.for_cluster_and_here(recipe, set_)))
     if training:
-        from ..train.run import base_model
+        from ..train import base_weights
 
-        weights.show(base_model(recipes.TRAIN["paper"], fetched=True))
+        weights.show(base_weights.fetch(recipes.TRAIN["paper"]))
 
 
 @weights_app.command("check")
@@ -169,6 +195,12 @@ def weights_check(recipe: WeightsRecipe = "paper", set_: SetAnnotate = []) -> No
         published.check()
         weights.show(published.rows())
         return
+    if _is_training_recipe(recipe):
+        from ..train import base_weights
+
+        weights.show(base_weights.check(recipes.train_recipe(recipe, set_)))
+        return
+
     config = recipes.annotate_recipe(recipe, [*recipes.without_gpu(recipe), *set_])
     weights.show(weights.check(config, recipe))
     weights.run_self_tests(config)

@@ -7,13 +7,11 @@ from pathlib import Path
 from typing import Any
 
 from ...shared import config, output
-from ...shared.errors import InputError
 from ...shared.files import paths
 from ...shared.output import kinds
 from ...shared.process import device, messages
 from ...shared.process.terminal import number
 from ...train import bases, loop
-from ...train.bases import snapshot
 from ...train.config import TrainRecipe
 from ...train.data import clips, prompts
 from ...train.encoding import text_encoders
@@ -25,8 +23,6 @@ from ..engine.cluster.ranks import run_here, run_on_cluster
 from ..export import viewer
 from . import rooms, status
 
-PAPER_BASE_BYTES = 21_400_000_000
-"""The size that is shown for a base model before it is downloaded."""
 STOPPED_STATUS = 143
 """The exit status that shells give a program that SIGTERM ended."""
 
@@ -99,33 +95,6 @@ def show_forecast(outs: Sequence[str], run: str, recipe: TrainRecipe, ranks: int
             report = messages.warning if finding.is_warning else messages.note
             report(finding.text)
         messages.next_step("repeat the command without `--dry-run` to train.")
-
-
-def base_model(recipe: TrainRecipe, fetched: bool = False) -> list[dict[str, Any]]:
-    """The row of `worldreel tools weights` for the base model, which is downloaded if `fetched`. Random weights have no row."""
-    base = recipe.model.base
-    if not bases.is_published(base):
-        return []
-    try:
-        path = snapshot.fetch(base, local_files_only=not fetched)
-    except OSError as error:
-        if fetched:
-            raise InputError(f"{base}: could not be downloaded ({str(error).splitlines()[0]})") from None
-        path = None
-    files = [file for part in snapshot.PARTS for file in path.glob(f"{part}/*")] if path else []
-    return [
-        {
-            "option": "`train`: model.base",
-            "name": base.rpartition("/")[2],
-            "source": base,
-            "file": ", ".join(dict.fromkeys(file.parent.name for file in files)) or "its networks and tokenizer",
-            "revision": None,
-            "megabytes": round((sum(file.stat().st_size for file in files) or PAPER_BASE_BYTES) / 1e6, 1),
-            "licence": "see its page on the hub",
-            "path": str(path) if path else None,
-            "place": "the Hugging Face cache; the first `worldreel train` downloads it",
-        }
-    ]
 
 
 def cache_text(out: str, folder: str, recipe: TrainRecipe) -> None:

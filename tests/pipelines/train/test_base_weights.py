@@ -1,0 +1,60 @@
+"""`worldreel tools weights` downloads and checks the base model of a training recipe."""
+
+import shutil
+
+import pytest
+from huggingface_hub import constants, hf_api
+
+from tests.support.command import refusal, worldreel
+from tests.support.servers import hub_server
+from tests.support.training import tiny_bases
+from worldreel.pipelines import recipes
+from worldreel.train.bases import snapshot
+from worldreel.train.models import parts
+
+WAN = recipes.TRAIN["wan-2.2"].model
+
+
+@pytest.fixture
+def hub(once, tmp_path, monkeypatch):
+    """A local hub that has a tiny model under the name of Wan 2.2, and an empty cache."""
+    base = once("tiny-wan-for-hub", lambda folder: tiny_bases.write("wan-2.2", folder))
+    with hub_server.serve(tmp_path / "hub") as server:
+        shutil.copytree(base, server.folder / "models" / WAN.base)
+        template = server.url + "/{repo_id}/resolve/{revision}/{filename}"
+        monkeypatch.setattr(constants, "HUGGINGFACE_CO_URL_TEMPLATE", template)
+        monkeypatch.setattr(constants, "ENDPOINT", server.url)
+        monkeypatch.setattr(constants, "HF_HUB_CACHE", str(tmp_path / "cache"))
+        monkeypatch.setattr(constants, "HF_HUB_OFFLINE", False)
+        monkeypatch.setattr(constants, "HF_HUB_DISABLE_XET", True)
+        monkeypatch.setattr(hf_api.api, "endpoint", server.url)
+        yield server
+
+
+@pytest.mark.slow
+def test_a_fetched_base_loads_without_a_network(hub, monkeypatch):
+    worldreel("tools", "weights", "fetch", "--recipe=wan-2.2")
+    monkeypatch.setattr(constants, "HF_HUB_OFFLINE", True)
+
+    assert "not downloaded" not in worldreel("tools", "weights", "check", "--recipe=wan-2.2")
+    assert "transformer" not in parts.build(WAN.changed(decoder="tiny")).new_parts
+
+
+@pytest.mark.slow
+def test_an_interrupted_download_does_not_count_as_complete(hub, monkeypatch):
+    next(snapshot.fetch(WAN.base).glob("transformer/*.safetensors")).unlink()
+    monkeypatch.setattr(constants, "HF_HUB_OFFLINE", True)
+
+    assert "not downloaded yet" in worldreel("tools", "weights", "list", "--recipe=wan-2.2")
+    assert "lacks weights" in refusal("tools", "weights", "check", "--recipe=wan-2.2")
+    assert "could not be downloaded" in refusal("tools", "weights", "fetch", "--recipe=wan-2.2")
+
+
+def test_a_file_is_recognized_as_a_training_recipe(tmp_path):
+    (tmp_path / "my.yaml").write_text(worldreel("config", "train", "--recipe=wan-2.1"))
+
+    assert "Wan2.1-I2V-14B" in worldreel("tools", "weights", "list", "--recipe", tmp_path / "my.yaml")
+
+
+def test_a_recipe_with_random_weights_needs_no_download():
+    assert "needs no weights" in worldreel("tools", "weights", "fetch", "--recipe=tiny")
