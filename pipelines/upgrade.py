@@ -48,7 +48,7 @@ def upgrade_options(options: Mapping[str, Any]) -> dict[str, Any]:
 
 def cut_options(options: Mapping[str, Any]) -> dict[str, bool | None]:
     """Returns the stored options of `cut` that later releases added. Each is off in a folder that is older than it."""
-    return {name: options.get("cut", {}).get(name, False) for name in ("transitions", "edits", "upright")}
+    return {name: options.get("cut", {}).get(name, False) for name in ("transitions", "edits", "confirm", "upright")}
 
 
 def start_time(out: str) -> float:

@@ -300,6 +300,9 @@ def _read_clip(span: Span, cut: Cut, mapping: SourceMap) -> Clip:
     known = mapping.given_intrinsics
     rgb = videos.read(video, span.frames, mapping.resampler(size))
     seconds = tuple(video.seconds[span.frames].round(6).tolist()) if sampling.UNEVEN in span.scores else mapping.seconds
+    overlay = None
+    if cut.layout.mask_overlays:
+        overlay = overlays.find(rgb, span.fps, webcams=cut.finds_edits, confirm=cut.confirms)
     return Clip(
         id=span.id,
         rgb=rgb,
@@ -308,7 +311,7 @@ def _read_clip(span: Span, cut: Cut, mapping: SourceMap) -> Clip:
         frames=span.frames,
         caption=video.caption,
         licence=video.licence,
-        overlay=overlays.find(rgb, span.fps, webcams=cut.finds_edits) if cut.layout.mask_overlays else None,
+        overlay=overlay,
         known_intrinsics=None if known is None else mapping.clip_intrinsics(known, size),
         source_map=replace(mapping, first_pts=int(video.pts[span.frames[0]]), seconds=seconds),
     )

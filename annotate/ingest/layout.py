@@ -66,14 +66,31 @@ class Layout:
     """Why the video cannot be used; empty if it can."""
 
 
-def find(frames: Frames, size: Size, pixel_aspect: float, options: LayoutOptions, *, splits: bool = False) -> Layout:
-    """The layout of a video of this size. With `splits`, a split screen in these frames refuses the whole video."""
+def find(
+    frames: Frames,
+    size: Size,
+    pixel_aspect: float,
+    options: LayoutOptions,
+    *,
+    splits: bool = False,
+    confirm: bool = True,
+) -> Layout:
+    """Finds the layout of a video from some of its frames.
+
+    Args:
+        frames: The luma of the frames.
+        size: The height and width of the video.
+        pixel_aspect: The width of a pixel divided by its height.
+        options: Which layouts to crop and to refuse.
+        splits: Whether a split screen in these frames refuses the whole video.
+        confirm: The option `cut.confirm`.
+    """
     shown = _without_blank(frames)
     if not shown or not (options.crop or options.screen_unsupported):
         return Layout()
     lumas = np.stack(shown).astype(np.int16)
     _, height, width = lumas.shape
-    left, top, right, bottom = scene_box(lumas)
+    left, top, right, bottom = scene_box(lumas, confirm=confirm)
     scene = lumas[:, top:bottom, left:right]
     stretch = 1.0
     reason = ""
@@ -144,10 +161,13 @@ def _without_blank(frames: Frames) -> Frames:
     return [luma for luma in frames if np.ptp(luma[::4, ::4]) > 4 * _FLAT]
 
 
-def scene_box(lumas: Lumas) -> Box:
-    """The part of these frames that is neither bars nor blurred padding."""
-    top, bottom = _padding(lumas)
-    left, right = _padding(lumas[:, top:bottom].swapaxes(1, 2))
+def scene_box(lumas: Lumas, *, confirm: bool = False) -> Box:
+    """Finds the part of these frames that is neither bars nor blurred padding.
+
+    With `confirm`, a bar without a counterpart counts only if the scene does not reach into it.
+    """
+    top, bottom = _padding(lumas, confirm)
+    left, right = _padding(lumas[:, top:bottom].swapaxes(1, 2), confirm)
     scene = lumas[:, top:bottom, left:right]
     rows, columns = max(scene.shape[1] // 16, 1), max(scene.shape[2] // 16, 1)
     corners = (scene[:, ::y, ::x][:, :rows, :columns] for y in (1, -1) for x in (1, -1))
@@ -156,7 +176,7 @@ def scene_box(lumas: Lumas) -> Box:
     return left, top, right, bottom
 
 
-def _padding(lumas: Lumas) -> tuple[int, int]:
+def _padding(lumas: Lumas, confirm: bool) -> tuple[int, int]:
     """The first row of the scene and the one after its last, between bars or blurred padding."""
     height = lumas.shape[1]
     lumas = np.ascontiguousarray(lumas[:, :, :: max(lumas.shape[2] // 96, 1)])
@@ -172,7 +192,20 @@ def _padding(lumas: Lumas) -> tuple[int, int]:
         # By itself, a bar with text is a strip that covers the scene, and a bright one may be the sky or a table.
         top = top if top_is_clean and levels[0] <= _BLACK else 0
         bottom = bottom if bottom_is_clean and levels[1] <= _BLACK else 0
+        if confirm and _scene_reaches_into(lumas[:, :top]):
+            top = 0
+        if confirm and _scene_reaches_into(lumas[:, ::-1][:, :bottom]):
+            bottom = 0
     return top, height - bottom
+
+
+def _scene_reaches_into(bar: Lumas) -> bool:
+    """Checks whether a bar at the top has an uneven edge, as a dark ceiling or the night sky has."""
+    if bar.shape[1] < 3:
+        return False
+    row_before_edge = bar[:, -3]  # resizing may have mixed the last two rows with the scene
+    is_scene = np.abs(row_before_edge - np.median(bar)) > 4 * _FLAT
+    return bool(np.median(is_scene.mean(1)) > 0.05)
 
 
 def _bar(lumas: Lumas, steps: Float32[np.ndarray, " S"]) -> tuple[int, bool]:
@@ -277,6 +310,15 @@ def _is_equirectangular(lumas: Lumas) -> bool:
     across = np.abs(left - right).mean()
     if across > 2 * np.abs(left - second).mean() + 1 or across > 0.3 * np.abs(left - inner).mean():
         return False
+
+    # Two plain borders are equal too. So the scene must change beside each border, and not symmetrically as in a vignette.
+    offset = width // 16
+    near_left = lumas[:, :, offset]
+    near_right = lumas[:, :, -1 - offset]
+    changes = np.abs((near_left - left, near_right - right, near_left - near_right)).mean((1, 2))
+    if changes.min() < 1.5 * across + 1 or left.std(1).mean() < _FLAT:
+        return False
+
     top, bottom, middle = (
         np.abs(rows[..., 4:] - rows[..., :-4]).mean() for rows in (lumas[:, 0], lumas[:, -1], lumas[:, 4:-4:8])
     )

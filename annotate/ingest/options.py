@@ -49,6 +49,9 @@ class Cut(Config):
     edits: bool | None = None
     """Whether to look for split screens, changes of frame rate and webcam insets that affect only a part of a video.
     With null, this is on for a new dataset folder, and an existing folder keeps its setting."""
+    confirm: bool | None = None
+    """Whether repeated frames, cuts and a single black bar must pass a second test, which tells them from encoding
+    noise and dark scenery. With null, this is on for a new dataset folder, and an existing folder keeps its setting."""
     upright: bool | None = None
     """Whether to turn the photographs of a capture upright as their EXIF tags say, together with their depth and
     cameras. With null, this is on for a new dataset folder, and an existing folder keeps its setting."""
@@ -68,3 +71,7 @@ class Cut(Config):
     @property
     def finds_edits(self) -> bool:
         return self.edits is not False
+
+    @property
+    def confirms(self) -> bool:
+        return self.confirm is not False

@@ -14,6 +14,11 @@ _REPEAT, _NOISE = 0.25, 2.0
 """A repeat changes less than this share of the motion before and after it, and less than this much luma."""
 _MAX_OFFSET = 2.0
 """The steps by which frames of one rate may be off even times: one for the cadence, and one for a repeat that was missed."""
+_CELL_PX = 4
+_CLEAR_CHANGE = 12.0
+"""The change of a cell's mean luma that shows motion. A keyframe changes few cells by so much."""
+_WIDESPREAD = 0.1
+"""If this share of the cells changes clearly, encoding noise cannot be the cause."""
 
 
 def find(lumas: Sequence[UInt8[np.ndarray, "h w"]]) -> Bool[np.ndarray, " N"]:
@@ -32,6 +37,30 @@ def find(lumas: Sequence[UInt8[np.ndarray, "h w"]]) -> Bool[np.ndarray, " N"]:
         motion = min(float(np.sort(side)[-2]) for side in sides)  # the largest change may be a cut
         is_repeat[step + 1] = motion > _MIN_MOTION and change < min(_REPEAT * motion, _NOISE)
     return is_repeat if _is_cadence(is_repeat) else np.zeros_like(is_repeat)
+
+
+def confirm(lumas: Sequence[UInt8[np.ndarray, "h w"]], is_repeat: Bool[np.ndarray, " N"]) -> bool:
+    """Checks that something moves in these frames, and that it stops at the repeats that `find` has marked.
+
+    `find` compares mean changes. Where little moves, the noise of regular keyframes outweighs the motion, so that the
+    frames between them look like repeats. That noise is weak everywhere, whereas motion is strong in a few places.
+    """
+    import cv2
+
+    scale = 1 / _CELL_PX
+    cells = np.stack([cv2.resize(luma, None, fx=scale, fy=scale, interpolation=cv2.INTER_AREA) for luma in lumas])
+    changes = np.abs(np.diff(cells.astype(np.int16), axis=0))
+    at_repeats = changes[is_repeat[1:]]
+    at_distinct_frames = changes[~is_repeat[1:]]
+
+    # Widespread motion is enough, because a ticker that was added later may keep moving during true repeats.
+    moving_shares = (at_distinct_frames > _CLEAR_CHANGE).mean((1, 2))
+    if np.median(moving_shares) > _WIDESPREAD:
+        return True
+
+    strongest_motion = np.median(at_distinct_frames.max((1, 2)))
+    strongest_at_repeats = np.median(at_repeats.max((1, 2)))
+    return bool(strongest_motion > _CLEAR_CHANGE and strongest_at_repeats < _REPEAT * strongest_motion)
 
 
 def find_rate_changes(seconds: Float64[np.ndarray, " N"]) -> list[int]:

@@ -81,8 +81,14 @@ class SceneFrames:
         if not self._cut.layout.drop_repeats:
             return block
         before = [] if self._last is None else [self._last]
-        is_repeat = repeats.find([thumbnail.luma for thumbnail in before + block])[len(before) :]
-        return [thumbnail for thumbnail, repeat in zip(block, is_repeat) if not repeat]
+        lumas = [thumbnail.luma for thumbnail in before + block]
+        is_repeat = repeats.find(lumas)
+
+        # Repeats that continue from the last block need no new evidence, so a calm passage keeps the video's rate.
+        repeats_begin = is_repeat.any() and self._step is None
+        if repeats_begin and self._cut.confirms and not repeats.confirm(lumas, is_repeat):
+            return block
+        return [thumbnail for thumbnail, repeat in zip(block, is_repeat[len(before) :]) if not repeat]
 
     def _find_layout(self) -> Layout:
         first = self._waiting[0]
@@ -94,7 +100,14 @@ class SceneFrames:
         count = min(max(_LAYOUT_FRAMES - len(later), 2), len(self._waiting))
         early = [self._waiting[index].luma for index in np.linspace(0, len(self._waiting) - 1, count).astype(int)]
         aspect = self._video.pixel_aspect
-        return layouts.find(early + later, first.size, aspect, self._cut.layout, splits=not self._cut.finds_edits)
+        return layouts.find(
+            early + later,
+            first.size,
+            aspect,
+            self._cut.layout,
+            splits=not self._cut.finds_edits,
+            confirm=self._cut.confirms,
+        )
 
 
 def _cropped(thumbnail: Thumbnail, layout: Layout) -> Thumbnail:

@@ -15,6 +15,9 @@ _CONTRAST_PER_CONTENT = 0.04
 """The factor from `min_content` to a faint cut's least luma change: by default 0.6 of what shuffling the pixels would give."""
 _NOISE = 2.0
 """Mean change of luma that the keyframes of an encoder can cause."""
+_COARSE = (32, 18)
+_MIN_JUMP = 0.04
+"""The least mean amount by which the changes at a cut exceed the noise, as a share of the noise."""
 
 
 class Shots:
@@ -87,6 +90,40 @@ class TransitionDetector:
         self._num_waiting -= count
 
 
+class _KeyframeFilter:
+    """Rejects the cuts of the adaptive detector that are only keyframes of the encoder.
+
+    That detector compares hues, and the hue of a gray or dark pixel changes at random with each keyframe.
+    """
+
+    def __init__(self, cut: Cut) -> None:
+        self._cut = cut
+        self._recent_frames: deque[np.ndarray] = deque(maxlen=2 * _NEIGHBORS + 2)
+        self._earliest_cut = 0
+
+    def add(self, bgr: UInt8[np.ndarray, "H W 3"], cuts: list[int]) -> list[int]:
+        """Takes the next frame and the cut that the detector reported with it, if any. Returns the cut if it is real."""
+        self._recent_frames.append(bgr)
+        if not cuts or cuts[0] < self._earliest_cut or not self._has_visible_jump():
+            return []
+        self._earliest_cut = cuts[0] + self._cut.min_shot_frames
+        return cuts
+
+    def _has_visible_jump(self) -> bool:
+        """Checks whether the cut still stands out from the steps around it if faint changes of color are ignored."""
+        import cv2
+
+        small_frames = [cv2.resize(bgr, _COARSE, interpolation=cv2.INTER_AREA) for bgr in self._recent_frames]
+        frames = np.array(small_frames, np.float32)
+        contrast = float(frames.std((1, 2)).mean())
+        noise = min(self._cut.min_content, contrast / 2)  # in dim footage, a real cut is faint too
+        changes = (np.abs(np.diff(frames, axis=0)) - noise).clip(min=0).mean((1, 2, 3))
+
+        cut_step = -1 - _NEIGHBORS  # the detector reports a cut once it has seen the steps after it
+        change_around = np.delete(changes, cut_step).mean()
+        return bool(changes[cut_step] > min(self._cut.threshold, 2) * change_around + _MIN_JUMP * noise)
+
+
 class CutDetector:
     """PySceneDetect's detector, and beside the adaptive one a test for faint cuts.
 
@@ -98,10 +135,11 @@ class CutDetector:
         from scenedetect import FrameTimecode
         from scenedetect.detectors import AdaptiveDetector, ContentDetector
 
+        self._keyframe_filter = _KeyframeFilter(cut) if cut.detector == "adaptive" and cut.confirms else None
         if cut.detector == "adaptive":
-            self._detector = AdaptiveDetector(
-                cut.threshold, min_scene_len=cut.min_shot_frames, min_content_val=cut.min_content
-            )
+            # The filter enforces the minimum length itself, so that a rejected cut cannot hide a true one after it.
+            min_length = 1 if self._keyframe_filter else cut.min_shot_frames
+            self._detector = AdaptiveDetector(cut.threshold, min_scene_len=min_length, min_content_val=cut.min_content)
         else:
             self._detector = ContentDetector(cut.threshold, min_scene_len=cut.min_shot_frames)
         self._clock = FrameTimecode(0, 25.0)  # PySceneDetect needs a frame rate; a fixed one makes it count frames
@@ -121,6 +159,8 @@ class CutDetector:
             found = self._detector.process_frame(self._clock + (step + index), bgr)
             cuts += [time.frame_num - repeats for time in found if time.frame_num > repeats]
         self._count += 1
+        if self._keyframe_filter:
+            cuts = self._keyframe_filter.add(bgr, cuts)
         if self._cut.detector == "adaptive":
             self._measure(bgr)
             if not cuts and index - _NEIGHBORS - self._last_cut >= repeats and self._is_faint_cut():

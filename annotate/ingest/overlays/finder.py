@@ -14,8 +14,13 @@ _MARGIN_PX = 2
 """The margin that is added around an overlay, in pixels, because encoding and resizing mix it with the scene there."""
 
 
-def find(rgb: UInt8[np.ndarray, "T H W 3"], fps: float, *, webcams: bool = True) -> Bool[np.ndarray, "T H W"] | None:
-    """The overlay of each frame; None if the clip has none. `webcams` also looks for inset videos that hardly change."""
+def find(
+    rgb: UInt8[np.ndarray, "T H W 3"], fps: float, *, webcams: bool = True, confirm: bool = True
+) -> Bool[np.ndarray, "T H W"] | None:
+    """Finds the overlay of each frame, or returns None if the clip has none.
+
+    `webcams` also looks for inset videos that hardly change, and `confirm` is the option `cut.confirm`.
+    """
     import cv2
 
     from .. import layout
@@ -28,7 +33,9 @@ def find(rgb: UInt8[np.ndarray, "T H W 3"], fps: float, *, webcams: bool = True)
     if (scale := (_PIXELS / (height * width)) ** 0.5) < 0.9:
         gray = np.stack([cv2.resize(frame, None, fx=scale, fy=scale, interpolation=cv2.INTER_AREA) for frame in gray])
     # Bars that only some shots of a video have were not cropped.
-    left, top, right, bottom = layout.scene_box(gray[:: max((num_frames - 1) // 3, 1)].astype(np.int16))
+    left, top, right, bottom = layout.scene_box(
+        gray[:: max((num_frames - 1) // 3, 1)].astype(np.int16), confirm=confirm
+    )
     scene = np.ascontiguousarray(gray[:, top:bottom, left:right])
     always = fixed.find(scene, webcams=webcams)
     masks = np.ones(gray.shape, bool)
