@@ -75,9 +75,10 @@ def find_clips(
     start: float = 0.0,
     end: float | None = None,
     camera: KnownCamera | None = None,
+    tag: str = "",
 ) -> Video:
     """Decodes a video once, or its seconds from `start` to `end`, and calls `found` with its next clips as soon as no later frame
-    can change them.
+    can change them. The IDs of the clips end with `tag`, which by default is derived from `start` and `end`.
 
     Returns the video with the frames that could be decoded (`shared.video.scan`). Raises InputError if there is none, if the
     frames are too small to measure, or if `camera` does not fit them.
@@ -88,7 +89,7 @@ def find_clips(
     parts: list[_Part] = []
     """The parts whose clips have not all been passed to `found`."""
     seconds = video.seconds
-    tag = given.range_tag(start, end)
+    tag = tag or given.range_tag(start, end)
 
     counted_seconds = 0.0
     first_gap = _find_first_gap(video)

@@ -51,13 +51,20 @@ class _Cost:
 
 
 def estimate(
-    source: str, out: str, recipe: AnnotateRecipe, *, limit: int | None, address: str | None
+    source: str,
+    out: str,
+    recipe: AnnotateRecipe,
+    *,
+    limit: int | None,
+    address: str | None,
+    video_folder: str | None = None,
 ) -> tuple[list[tuple[str, str]], list[str]]:
     """Returns the forecast for the whole source as rows of a table, and sentences that explain how it was made.
 
     Raises InputError if the source has no videos.
     """
-    num_videos, sample = _count_and_sample(itertools.islice(sources.entries(source, recipe.source), limit))
+    entries = sources.entries(source, recipe.source, video_folder=video_folder)
+    num_videos, sample = _count_and_sample(itertools.islice(entries, limit))
     progress = _progress_of_recipe(out, for_out(recipe, out))
     if progress.complete and progress.timed_clips:
         num_clips = num_videos * progress.annotated / progress.videos
@@ -117,7 +124,7 @@ def _clip_lengths(entry: Entry, recipe: AnnotateRecipe) -> list[int]:
                 len(span.frames) for span in importing.spans(recipe.source.open(entry.uri), cut, {}) if not span.reason
             ]
         probed = video.probe(entry.uri, folder_fps=entry.fps or cut.folder_fps)
-        used = given.frames_between(probed, entry.start, entry.end)
+        used = given.frames_between(probed, *entry.time_range(probed))
     except ValueError:
         return []
     return [len(frames) for frames in sampling.windows(probed.seconds, used.start, used.stop, cut).frames]

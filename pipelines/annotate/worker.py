@@ -75,8 +75,10 @@ class VideoClips:
             clips.add([replace(span, scores={**span.scores, **scores}) for span in spans if is_wanted(span)])
 
         camera = KnownCamera.of(entry.camera) if entry.camera else None
-        start, end = entry.start, entry.end
-        whole = cutting.find_clips(whole, self._cut, self._recipe.screen, found, start=start, end=end, camera=camera)
+        start, end = entry.time_range(whole)
+        whole = cutting.find_clips(
+            whole, self._cut, self._recipe.screen, found, start=start, end=end, camera=camera, tag=entry.tag
+        )
         clips.close(whole)
         return whole.unused
 

@@ -16,9 +16,9 @@ from ...shared import files
 from ...shared.process import terminal
 from ...shared.video import SUFFIXES
 from ...shared.video.frame_folder import is_label_name
+from .entry import Entry, IsRecorded
 from .label_frames import shows_labels
 from .left_out import LeftOut
-from .lists import Entry, IsRecorded
 
 log = logging.getLogger(__name__)
 
