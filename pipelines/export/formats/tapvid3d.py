@@ -4,7 +4,7 @@ from pathlib import Path
 
 import cv2
 import numpy as np
-from jaxtyping import Float32
+from jaxtyping import Bool, Float32
 
 from ....shared import camera
 from ....shared.clip import Tracks
@@ -23,12 +23,17 @@ def write(sequence: Sequence, root: Path) -> None:
     images = []
     poses = []
     of_frames = []
+    query_frames, query_x, query_y = queries.astype(int).T
+    is_moving = np.zeros(len(queries), bool)
     for frame in sequence.frames():
         images.append(
             cv2.imencode(".jpg", frame.rgb[..., ::-1], (cv2.IMWRITE_JPEG_QUALITY, _JPEG_QUALITY))[1].tobytes()
         )
         poses.append(frame.world_from_cam)
         of_frames.append(frame.intrinsics)
+        starts_here = query_frames == frame.number
+        is_moving[starts_here] = frame.dynamic[query_y[starts_here], query_x[starts_here]]
+
     cam_from_world = camera.invert(np.stack(poses))
     p_cam = camera.transform(cam_from_world[:, None], _hold_lost(tracks))
     # The layout has one set of intrinsics. Under it, each point keeps its pixel and its depth.
@@ -47,13 +52,7 @@ def write(sequence: Sequence, root: Path) -> None:
     if not kept.any():
         raise MissingLabels("all its tracks are lost inside the image")
     if not kept.all():
-        advice = (
-            " Moving objects are not tracked from one clip to the next. To keep their tracks, export without --shot."
-        )
-        sequence.notes.append(
-            f"{(~kept).sum()} of {len(kept)} tracks were left out, because their points are lost while still in view, "
-            f"which TAPVid-3D would treat as occlusion.{advice if sequence.shot.joins else ''}"
-        )
+        sequence.notes.append(_describe_partial_tracks(sequence, ~kept, is_moving))
     np.savez_compressed(
         root / f"{sequence.name}.npz",
         images_jpeg_bytes=np.array(images, np.bytes_),  # strings of one length need no pickle
@@ -64,7 +63,30 @@ def write(sequence: Sequence, root: Path) -> None:
         extrinsics_w2c=cam_from_world,
         valid=tracks.valid[:, kept],
         scale_source=sequence.shot.scale_source,
+        partial_queries_xyt=queries[~kept][:, (1, 2, 0)],
+        partial_tracks_XYZ=p_cam[:, ~kept].astype(np.float32),
+        partial_visibility=tracks.visible[:, ~kept],
+        partial_valid=tracks.valid[:, ~kept],
     )
+
+
+def _describe_partial_tracks(
+    sequence: Sequence, is_partial: Bool[np.ndarray, " N"], is_moving: Bool[np.ndarray, " N"]
+) -> str:
+    """Returns the warning about the tracks that a reader of TAPVid-3D's own arrays does not get."""
+    text = f"{is_partial.sum()} of {len(is_partial)} tracks were left out of `tracks_XYZ`"
+    if is_moving.any():
+        is_left_out = is_partial[is_moving]
+        text += (
+            f", including {is_left_out.sum()} of the {len(is_left_out)} on moving objects ({is_left_out.mean():.0%})"
+        )
+    text += (
+        ". Their points are lost while still in view, which TAPVid-3D would treat as occlusion. "
+        "To use them, read `partial_tracks_XYZ` together with `partial_valid`."
+    )
+    if sequence.shot.joins:
+        text += " With --shot, every track on a moving object ends with its clip."
+    return text
 
 
 def _hold_lost(tracks: Tracks) -> Float32[np.ndarray, "T N 3"]:
@@ -74,4 +96,4 @@ def _hold_lost(tracks: Tracks) -> Float32[np.ndarray, "T N 3"]:
     return tracks.p_world[np.maximum.accumulate(known_frames), np.arange(num_points)]
 
 
-FORMAT = Format(write=write, requires=("cameras", "depth", "motion"), has_video=False, version=3)
+FORMAT = Format(write=write, requires=("cameras", "depth", "motion"), has_video=False, version=4)

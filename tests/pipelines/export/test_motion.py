@@ -125,3 +125,27 @@ def test_a_clip_that_cannot_have_tracks_is_left_out(tmp_path: Path) -> None:
     assert "flat: it has no tracks" in terminal_output("export", out, *options)
     assert [path.stem for path in (tmp_path / "to").glob("*.npz")] == [clip.id]
     assert "no clip could be exported" in worldreel("export", out, "flat", *options, code=1)
+
+
+@pytest.mark.slow
+def test_tapvid3d_has_every_track_of_npz_in_one_of_its_arrays(export: Export) -> None:  # noqa: F811
+    arrays = load(export("tapvid3d") / f"{NAME}.npz")
+    expected = load(export("npz") / f"{NAME}.npz")
+
+    valid = np.hstack((arrays["valid"], arrays["partial_valid"]))
+    p_cam = np.hstack((arrays["tracks_XYZ"], arrays["partial_tracks_XYZ"]))
+    p_world = p_cam @ expected["poses"][:, :3, :3].mT + expected["poses"][:, None, :3, 3]
+    expected_points = expected["tracks"][expected["tracks_valid"]]
+    np.testing.assert_allclose(np.sort(p_world[valid], axis=0), np.sort(expected_points, axis=0), atol=1e-3)
+
+
+@pytest.mark.slow
+def test_tapvid3d_reports_how_many_moving_tracks_are_partial(export: Export) -> None:  # noqa: F811
+    folder = export("tapvid3d")
+    arrays = load(folder / f"{NAME}.npz")
+    masks = load(export("npz") / f"{NAME}.npz")["masks"]
+
+    num_whole = masks[*arrays["queries_xyt"].astype(int).T[::-1]].sum()
+    num_partial = masks[*arrays["partial_queries_xyt"].astype(int).T[::-1]].sum()
+    expected = f"{num_partial} of the {num_whole + num_partial} on moving objects"
+    assert expected in (folder / "exported/clip0.json").read_text()
