@@ -1,4 +1,4 @@
-"""Finds the index rows of single clips by their IDs, without reading all columns of the others."""
+"""Finds the index rows of single clips by their IDs, which users may abbreviate as in git."""
 
 from collections.abc import Iterable, Mapping
 from os.path import commonprefix
@@ -12,9 +12,43 @@ from ..shared.errors import InputError
 from ..shared.process import terminal
 from ..shared.shards.selection import find_selected
 
+MIN_PREFIX_LENGTH = 4
+_MAX_SHOWN = 5
+
+
+def expand_prefix(prefix: str, clip_ids: Iterable[str]) -> str:
+    """Returns the one ID that begins with `prefix`. A whole ID, or a text that abbreviates none, is returned unchanged.
+
+    Raises InputError if several IDs begin with it.
+    """
+    if len(prefix) < MIN_PREFIX_LENGTH:
+        return prefix
+    matches = set()
+    for clip_id in clip_ids:
+        if clip_id == prefix:
+            return prefix
+        if clip_id.startswith(prefix):
+            matches.add(clip_id)
+
+    if len(matches) > 1:
+        examples = ", ".join(sorted(matches)[:_MAX_SHOWN])
+        raise InputError(
+            f"{prefix}: begins the IDs of {len(matches):,} clips, such as {examples}. Give more of the ID."
+        )
+    return matches.pop() if matches else prefix
+
+
+def resolve_id(out_uri: str, prefix: str) -> str:
+    """Expands an abbreviated ID of one of a dataset's clips; see `expand_prefix`."""
+    if find_selected(out_uri, prefix) is not None:  # this is much faster than reading every index
+        return prefix
+    tables = shards.iter_index(out_uri, ["clip_id"])
+    return expand_prefix(prefix, (clip_id for table in tables for clip_id in table["clip_id"].to_pylist()))
+
 
 def find_row(out_uri: str, clip_id: str) -> dict[str, Any]:
-    """The clip's row of the index. Raises InputError with the most similar id if there is no such clip."""
+    """Returns the index row of the clip with this ID or prefix. If there is none, InputError names the most similar ID."""
+    clip_id = resolve_id(out_uri, clip_id)
     selected = find_selected(out_uri, clip_id)
     if selected is not None and (rows := index_rows(out_uri, [selected])):
         return rows[clip_id]

@@ -69,6 +69,7 @@ def explain(out_uri: str, clip_id: str, recipe: CurateRecipe) -> str:
     Raises InputError if the dataset folder has no such clip.
     """
     row = find_row(out_uri, clip_id)
+    clip_id = row["clip_id"]  # the user may have given a prefix
     lines = [f"{clip_id}: frames {row['first_frame']} to {row['last_frame']} of {row['source']}"]
     lines += [f"{row['status']}{': ' if row['reason'] else ''}{row['reason']}"]
     for check in explained_checks(row, recipe):

@@ -9,6 +9,7 @@ from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
+from ...curate.find import resolve_id
 from ...shared import config, files, output
 from ...shared.errors import InputError
 from ...shared.output import Output, kinds
@@ -132,7 +133,7 @@ def export_all(
     origin = Origin(out)
     settings = {"format": format_name, "size": size, "shot": shot}
     request = Request(
-        clip_id=clip_id,
+        clip_id=clip_id and resolve_id(out, clip_id),
         shard=current.split_uri(out)[1],
         filters=ClipFilter(kept=kept, commercial=commercial),
         has_motion=format_name == "npz" and motion,

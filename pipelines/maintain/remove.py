@@ -5,6 +5,7 @@ import os
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field, replace
 
+from ...curate.find import expand_prefix
 from ...curate.report import gallery
 from ...shared import files, output, shards
 from ...shared.errors import InputError
@@ -13,6 +14,7 @@ from ...shared.output import kinds
 from ...shared.process import messages, terminal
 from ...shared.process.terminal import number
 from ...shared.shards import absent, current, selection
+from ...shared.shards.removals import clip_ids as read_removed_ids
 from ..engine import journal
 from ..engine.batch import Row
 from ..engine.progress import Progress
@@ -42,11 +44,12 @@ class _Found:
 def remove(out: str, names: Collection[str] = (), *, listed: str | None = None, dry_run: bool = False) -> None:
     """Removes videos (by path or URL) and clips (by ID) from a dataset, and prints the result.
 
-    `listed` is a text file with further names, one per line. Raises InputError, and removes nothing, if the dataset never had
-    one of the names.
+    `listed` is a text file with further names, one per line. IDs may be abbreviated in `names`, but not in that file, where
+    a truncated line could go unnoticed. Raises InputError, and removes nothing, if the dataset never had one of the names.
     """
     given = out
     out = files.absolute(out)
+    typed_names = set(names)
     names = [addresses.remember(name) for name in (*names, *(_read_names(listed) if listed else ()))]
     if not names:
         raise InputError(f"{listed or out}: there is nothing to remove. Give the paths of videos or the IDs of clips.")
@@ -55,6 +58,11 @@ def remove(out: str, names: Collection[str] = (), *, listed: str | None = None, 
     with folder.write(out) as target:
         stored = Stored(target)
         found = _find(stored, names)
+        full_ids = _expand_prefixes(stored, typed_names - found.names)
+        if full_ids:
+            names = [full_ids.get(name, name) for name in names]
+            found = _find(stored, names)
+
         edit = Edit(stored)
         rows = [*(row for video in found.videos for row in stored.rows(video)), *(row for _, row in found.clips)]
         if has_incomplete_tars := incomplete.is_blocked_by(stored, found.videos):
@@ -77,6 +85,7 @@ def remove(out: str, names: Collection[str] = (), *, listed: str | None = None, 
     messages.result(*(f"  {uri}" for uri in videos[:_MAX_SHOWN]))
     if len(videos) > _MAX_SHOWN:
         messages.result(f"  and {len(videos) - _MAX_SHOWN:,} more")
+    messages.result(*(f"  {prefix} is clip {clip_id}" for prefix, clip_id in full_ids.items()))
     if earlier:
         messages.result(f"{earlier:,} of the given videos and clips had already been removed.")
     if has_incomplete_tars:
@@ -120,6 +129,20 @@ def _find(stored: Stored, names: list[str]) -> _Found:
                 else:
                     found.clips.append((video, row))
     return found
+
+
+def _expand_prefixes(stored: Stored, names: set[str]) -> dict[str, str]:
+    """Returns the whole clip ID for each of these names that abbreviates one. The name of a file is never a prefix."""
+    earlier = Removed(stored.out)
+    prefixes = [name for name in names if not os.path.lexists(name) and files.absolute(name) not in earlier.places]
+    if not prefixes:
+        return {}
+
+    # Removed clips count too, so that repeating a command can never remove another clip.
+    clip_ids = read_removed_ids(stored.out)
+    clip_ids.update(row["clip_id"] for video in stored.videos() for row in stored.rows(video))
+    expanded = {prefix: expand_prefix(prefix, clip_ids) for prefix in sorted(prefixes) if prefix not in clip_ids}
+    return {prefix: clip_id for prefix, clip_id in expanded.items() if clip_id != prefix}
 
 
 def _removed_earlier(out: str, names: list[str]) -> int:

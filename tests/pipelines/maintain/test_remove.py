@@ -115,3 +115,25 @@ def test_clips_that_wait_for_their_shard_are_removed_too(source: Path, tmp_path:
     )
     run_annotate(source, out)
     assert set(living.clips(out)) == {("b", 0), ("c", 0), ("c", 5)}
+
+
+@pytest.mark.slow
+def test_a_prefix_removes_its_clip_and_can_be_repeated(out: Path) -> None:
+    clips = living.clips(out)
+    clip_id = clips["a", 0][0]
+
+    assert f"is clip {clip_id}" in worldreel("remove", out, clip_id[:6])
+    assert "had already been removed" in worldreel("remove", out, clip_id[:6])
+    assert living.clips(out) == without(clips, ("a", 0))
+
+
+@pytest.mark.slow
+def test_a_line_of_a_list_or_the_name_of_a_file_is_no_prefix(out: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(out.parent)
+    prefix = living.clips(out)["a", 0][0][:6]
+
+    Path("list.txt").write_text(prefix)
+    assert "nothing was removed" in worldreel("remove", out, "--list=list.txt", code=1)
+
+    Path(prefix).mkdir()
+    assert "nothing was removed" in worldreel("remove", out, prefix, code=1)
