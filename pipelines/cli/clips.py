@@ -63,11 +63,13 @@ def clips(
 
     --search and --like need an embedding of each clip. Compute those with `worldreel tools embed`.
     """
+    from ...curate.find import resolve_id
     from ..curate.search import show, show_similar
 
     if search is None and like is None:
         show(out, kept=kept, reason=reason, as_json=json_)
     else:
+        like = like and resolve_id(out, like)
         show_similar(out, text=search, like=like, top=top, kept=kept, reason=reason, as_json=json_)
 
 
@@ -195,6 +197,12 @@ def publish(
     private: Annotated[
         bool, typer.Option("--private", help="Make a private repository on the Hugging Face Hub.")
     ] = False,
+    redo: Annotated[
+        bool,
+        typer.Option(
+            "--redo", help="Replace clips that were published from another dataset, or from files that are now missing."
+        ),
+    ] = False,
     dry_run: Annotated[
         bool,
         typer.Option("--dry-run", help="Only print the README that would be published. This needs no account."),
@@ -217,7 +225,7 @@ def publish(
         if dry_run:
             found = clips.describe(out, dest, which, codec)
         else:
-            found = clips.publish(out, dest, which, codec=codec, private=private)
+            found = clips.publish(out, dest, which, codec=codec, private=private, redo=redo)
         _show_publication(number(found.clips, "clip"), dest, found.card, dry_run=dry_run)
         report.show_filtered(found.left_out)
         report.show_units(found.scale_sources)

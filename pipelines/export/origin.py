@@ -46,6 +46,10 @@ class Origin:
         facts = unseal(shards.read_members(self.shards, row, ())["json"])
         return config.digest([facts.get(name) for name in _LABEL_FACTS], 8)
 
+    def has_identity(self, recorded_identity: Iterable[str]) -> bool:
+        """Returns whether this is the dataset whose `identity` an earlier command has recorded."""
+        return not set(recorded_identity).isdisjoint(self.identity)
+
     def lacks_shard_of(self, clip_ids: Iterable[str]) -> bool:
         """Returns whether one of these clips may be in a shard that is missing from the folder."""
         if not self._is_partial:

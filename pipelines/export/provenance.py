@@ -47,10 +47,8 @@ class Provenance:
     def clip_ids(self) -> set[str]:
         return set(self.licences)
 
-    def is_from(self, origin: Origin) -> bool:
-        return not set(self.dataset).isdisjoint(origin.identity)
 
-
+OTHER_DATASET = "the folder has different labels from another dataset; choose another folder"
 ABSENT_SHARD = "a shard or its index is missing from the dataset; restore it"
 ABSENT_SELECTION = "the dataset's selection with the splits is missing; restore it or run `worldreel curate`"
 
@@ -58,8 +56,8 @@ ABSENT_SELECTION = "the dataset's selection with the splits is missing; restore 
 def find_obstacle(origin: Origin, existing: Provenance, new: Provenance) -> str | None:
     """Returns why the existing files must not be replaced, together with the remedy, or None if they may be."""
     has_same_labels = existing.label_hashes and existing.label_hashes.items() <= new.label_hashes.items()
-    if not existing.is_from(origin) and not has_same_labels:
-        return "the folder has other labels for the same frames from another dataset; choose another folder"
+    if not origin.has_identity(existing.dataset) and not has_same_labels:
+        return OTHER_DATASET
 
     if (existing.has_index and not new.has_index) or origin.lacks_shard_of(existing.clip_ids):
         return ABSENT_SHARD

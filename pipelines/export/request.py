@@ -13,7 +13,7 @@ from . import shots
 
 
 class NoClipPasses(InputError):
-    """The filters of an export leave out every clip."""
+    """The filters of an export or a publication leave out every clip."""
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -202,13 +202,15 @@ class ExportUpdate:
         if self._folder.has_other_settings or (request.redo and existing.clip_ids & self._requested_ids):
             return True
         replaces_filters = request.redo and request.is_for_whole_dataset
-        return existing.is_from(self._origin) and (replaces_filters or existing.request == request.hash_filters())
+        return self._origin.has_identity(existing.dataset) and (
+            replaces_filters or existing.request == request.hash_filters()
+        )
 
     def _keep(self, key: str, unwanted_ids: set[str], *, has_failed: bool) -> None:
         """Keeps a result that is not current. It gets today's licences, and its unwanted clips leave the lists."""
         existing = self._existing[key]
         licences = {clip_id: self._origin.licences.get(clip_id, old) for clip_id, old in existing.licences.items()}
-        if licences != existing.licences and existing.is_from(self._origin):
+        if licences != existing.licences and self._origin.has_identity(existing.dataset):
             description = descriptions.with_licences(self._folder.read_description(key), licences)
             self._folder.amend(key, description, replace(existing, licences=licences))
 

@@ -15,6 +15,8 @@ from ....shared.process import limits, messages
 from ....shared.shards import absent, current, selection
 from ... import sources
 from ...engine import parallel
+from ...export.origin import Origin
+from ...export.withdrawal import withdraw_on_refusal
 from . import parts, report, worker
 from .parts import Part
 from .worker import Task
@@ -43,13 +45,16 @@ def audit(
     to = files.absolute(to)
     repair = None if repair is None else files.absolute(repair)
     _check_folders(source, to, repair)
-    wanted, extent = parts.divide(source, sample)
+    origin = Origin(source) if sources.parse_dataset(source) is None else None
     with contextlib.ExitStack() as stack:
+        if origin is not None and repair is not None:
+            stack.enter_context(withdraw_on_refusal(origin, repair, kinds.REPAIR))
+        wanted, extent = parts.divide(source, sample)
         findings = stack.enter_context(output.write(to, kinds.AUDIT))
         findings.check_names((selection.FILE_NAME, report.PAGE))
         repaired = None if repair is None else stack.enter_context(output.write(repair, kinds.REPAIR))
         if repaired is not None:
-            _check_repaired_clips_stay(repaired, wanted, source, is_sample=sample is not None)
+            _check_repaired_clips_stay(repaired, wanted, origin, is_sample=sample is not None)
         _audit_parts(wanted, findings, repaired, workers, address)
         summary, verdicts = report.write(findings, wanted, extent)
     messages.result(*report.describe(summary, verdicts, extent))
@@ -73,18 +78,22 @@ def _check_folders(source: str, to: str, repair: str | None) -> None:
         output.check(repair, kinds.REPAIR, inputs=[*inputs, to])
 
 
-def _check_repaired_clips_stay(repaired: Output, wanted: Sequence[Part], source: str, *, is_sample: bool) -> None:
+def _check_repaired_clips_stay(
+    repaired: Output, wanted: Sequence[Part], origin: Origin | None, *, is_sample: bool
+) -> None:
     """Raises InputError if auditing only some of the source would delete or impoverish clips that were repaired earlier."""
     unchanged = {part.key for part in wanted if repaired.is_up_to_date(part.key, part.fingerprint)}
     whole = (key for key, result in repaired.results.items() if key.startswith("shards/") and repaired.is_whole(result))
     replaced = [repaired.uri(f"{key}.tar") for key in whole if key not in unchanged]
-    if replaced and sources.parse_dataset(source) is None and absent.is_partial(source):
+    if replaced and origin is not None and absent.is_partial(origin.out):
         raise InputError(
-            f"{repaired.folder}: was not updated, because a shard or its index is missing from {source}. "
+            f"{repaired.folder}: was not updated, because a shard or its index is missing from {origin.out}. "
             "Restore it, or choose another folder for --repair."
         )
     if is_sample:
         sampled = {name for part in wanted for name in (part.place, *part.clip_ids)}
+        if origin is not None:
+            sampled |= origin.removed_ids  # these clips are meant to go
         rows = (row for tar in replaced for row in shards.read_index(tar).to_pylist())
         if any(sampled.isdisjoint((row["clip_id"], row["source"])) for row in rows):
             raise InputError(

@@ -26,7 +26,10 @@ from ...curate.kept import ALL_CLIPS, ClipFilter, Row, why_none
 from ...engine import journal
 from .. import upgrade
 from ..origin import Origin, has_index
-from ..provenance import ABSENT_SELECTION, ABSENT_SHARD
+from ..provenance import ABSENT_SELECTION, ABSENT_SHARD, OTHER_DATASET
+from ..report import REDO_ADVICE
+from ..request import NoClipPasses
+from ..withdrawal import withdraw_on_refusal
 from . import hub
 from .data_card import PREVIEWS, READER, Codec, Published
 
@@ -53,15 +56,31 @@ def describe(out: str, dest: str, which: ClipFilter, codec: Codec) -> Published:
 
 
 def publish(
-    out: str, dest: str, which: ClipFilter = ALL_CLIPS, *, codec: Codec = "compact", private: bool = False
+    out: str,
+    dest: str,
+    which: ClipFilter = ALL_CLIPS,
+    *,
+    codec: Codec = "compact",
+    private: bool = False,
+    redo: bool = False,
 ) -> Published:
     """Writes or updates DEST/shards, the card and the previews, and uploads them if DEST is `hf://datasets/USER/NAME`.
 
     New shards replace the old ones in one commit, together with the card. An interrupted call resumes when it is repeated.
+    `redo` also replaces clips that came from another dataset, or from files that the dataset now lacks.
     Raises InputError if no clip is left, if DEST holds other clips or a README.md of the user's, or if the hub refuses.
     """
     origin = Origin(out)
     published = Published(dest=dest, codec=codec)
+    with withdraw_on_refusal(origin, _local_folder(out, dest), kinds.PUBLICATION):
+        _write(origin, which, published, private=private, redo=redo)
+    return published
+
+
+def _write(origin: Origin, which: ClipFilter, published: Published, *, private: bool, redo: bool) -> None:
+    """Writes and uploads the files of `publish`, and counts their clips in `published`."""
+    out = origin.out
+    dest = published.dest
     folder = _local_folder(out, dest)
     repository = hub.repository(dest, "dataset")
     planned = _plan_shards(origin, which, published)
@@ -71,24 +90,26 @@ def publish(
     with output.write(folder, kinds.PUBLICATION, inputs=[origin.folder]) as target:
         upgrade.check_card(target, hub.CARD)
         target.check_names([hub.CARD, READER, PREVIEWS])
-        if not repository:
-            _check_same_clips(target, out)
-        _check_inputs(target, origin)
+        if not redo:
+            if not repository:
+                _check_same_clips(target, origin)
+                _check_same_labels(target, origin)
+            _check_inputs(target, origin)
+
         journal.record(files.absolute(out), "published", to=files.absolute(dest))
         results: dict[str, Result | None] = dict.fromkeys(target.results)
         for stem, rows in planned:
-            key = _write_shard(target, origin, stem, rows, codec)
+            key = _write_shard(target, origin, stem, rows, published.codec)
             results[key] = replace(target.results[key], is_current=True)
         card = hub.seal(published.card) if repository else published.card.encode()
         contents = {hub.CARD: card, READER: Path(read_member.__file__).read_bytes()}
         if published.previewed:
             contents[PREVIEWS] = _previews(origin, published.previewed)
         fingerprint = config.digest([content.hex() for content in contents.values()])
-        results["card"] = Result(fingerprint=fingerprint, files=sorted(contents))
+        results["card"] = Result(fingerprint=fingerprint, files=sorted(contents), facts={"dataset": origin.identity})
         target.commit(results, {} if target.is_up_to_date("card", fingerprint) else contents)
         if repository:
             hub.upload(folder, repository, "dataset")
-    return published
 
 
 def _plan_shards(origin: Origin, which: ClipFilter, published: Published) -> Iterator[tuple[str, list[Row]]]:
@@ -102,7 +123,7 @@ def _plan_shards(origin: Origin, which: ClipFilter, published: Published) -> Ite
         if len(waiting[stem]) == CLIPS_PER_SHARD:
             yield stem, waiting.pop(stem)
     if not published.clips:
-        raise InputError(f"{origin.out}: no clip can be published ({why_none(published.left_out)})")
+        raise NoClipPasses(f"{origin.out}: no clip can be published ({why_none(published.left_out)})")
     yield from waiting.items()
 
 
@@ -120,8 +141,8 @@ def _write_shard(target: Output, origin: Origin, stem: str, rows: list[Row], cod
     return key
 
 
-def _check_same_clips(target: Output, out: str) -> None:
-    """Raises InputError if an update would delete clips by mistake: `out` has none of their videos, or is a part that lacks some.
+def _check_same_clips(target: Output, origin: Origin) -> None:
+    """Raises InputError if an update would delete clips of unrelated videos, or clips whose shards are missing.
 
     A video is known by its clips, its content or its path, since `--redo`, a change and a move each alter some of them.
     """
@@ -130,15 +151,35 @@ def _check_same_clips(target: Output, out: str) -> None:
         for table in shards.iter_index(uri, ["clip_id", "source", "source_sha256"]):
             yield from (value for row in table.to_pylist() for value in _without_paths(row).values() if value)
 
+    out = origin.out
     there = {each for tar in _list_tars(target) for each in marks(tar)}
-    if there and there.isdisjoint(marks(out)):
-        raise InputError(f"{target.folder}: holds other clips, which do not come from {out}; choose another folder")
+    if there and there.isdisjoint(origin.removed_ids) and there.isdisjoint(marks(out)):
+        raise InputError(
+            f"{target.folder}: holds other clips, which do not come from {out}; choose another folder, {REDO_ADVICE}"
+        )
     if absent.is_partial(out) and not there.issubset(marks(out)):
         advice = "fetch its absent shards, or choose another folder"
         raise InputError(
             f"{target.folder}: holds clips that the partial copy {out} lacks, and publishing would delete them; "
             f"{advice}"
         )
+
+
+def _check_same_labels(target: Output, origin: Origin) -> None:
+    """Raises InputError if another dataset was published here, with labels that this dataset does not have."""
+    publisher = target.results.get("card", Result()).facts.get("dataset")  # earlier releases did not record it
+    if publisher is None or origin.has_identity(publisher):
+        return
+
+    def read_label_keys(uri: str) -> Iterator[tuple[str, str]]:
+        for table in shards.iter_index(uri, ["clip_id", "work_key"]):
+            for row in table.to_pylist():
+                if row["clip_id"] not in origin.removed_ids:
+                    yield row["clip_id"], (row["work_key"] or "").partition(":")[0]  # `--kept` appends its exclusions
+
+    published_keys = {key for tar in _list_tars(target) for key in read_label_keys(tar)}
+    if not published_keys.issubset(read_label_keys(origin.out)):
+        raise InputError(f"{target.folder}: was not updated, because {OTHER_DATASET}, {REDO_ADVICE}.")
 
 
 def _check_inputs(target: Output, origin: Origin) -> None:
@@ -154,9 +195,9 @@ def _check_inputs(target: Output, origin: Origin) -> None:
     for row in map(origin.with_split, read_rows([origin.out])):
         had_index, had_split = published.get(row["clip_id"], (False, False))
         if had_index and not has_index(row):
-            raise InputError(f"{target.folder}: was not updated, because {ABSENT_SHARD}.")
+            raise InputError(f"{target.folder}: was not updated, because {ABSENT_SHARD}, {REDO_ADVICE}.")
         if had_split and not row["split"] and origin.lacks_selection:
-            raise InputError(f"{target.folder}: was not updated, because {ABSENT_SELECTION}.")
+            raise InputError(f"{target.folder}: was not updated, because {ABSENT_SELECTION}, {REDO_ADVICE}.")
 
 
 def _list_tars(target: Output) -> list[str]:

@@ -129,7 +129,8 @@ def check_history(*history: str) -> None:
             if is_outdated and "--kept" in command:
                 files = stored(f"result{number}")
                 assert "worldreel curate" in refusal(*command.replace("TO", f"result{number}").split())
-                assert stored(f"result{number}") == files
+                changed = {file for file, _ in stored(f"result{number}").items() ^ files.items()}
+                assert all(name == "licence" and file.startswith("exported/") for file in changed)
             elif "--kept" in command:
                 check_again(command, f"result{number}")
         if is_outdated:

@@ -1,4 +1,4 @@
-"""A repeated export either equals an export to a new folder, or fails and names what is outdated."""
+"""A repeated export or publication either equals one to a new folder, or fails and names what is outdated."""
 
 import json
 import shutil
@@ -34,7 +34,7 @@ def clips(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Clips:
 def store(clips: Clips, dataset: str = "out") -> None:
     """Creates a dataset with a journal, or replaces its clips."""
     shutil.rmtree(f"{dataset}/shards", ignore_errors=True)
-    items = [(clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip)) for clip in clips]
+    items = [(clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip, work_key=dataset)) for clip in clips]
     shards.write_shard(f"{dataset}/shards", "a-00", items)
     Path(dataset, "recipe.yaml").write_text("{}")
     journal.record(dataset, "started")
@@ -293,4 +293,77 @@ def test_an_export_without_a_format_keeps_its_full_size_frames() -> None:
     Path("video.mp4").unlink()
 
     assert "the source video" in export("--size=source", code=1)
+    assert exported_files() == before
+
+
+def test_publishing_other_labels_from_another_dataset_needs_redo(clips: Clips) -> None:
+    terminal_output("publish", "out", "to")
+    before = exported_files()
+    store(with_other_cameras(clips), "other")
+
+    assert "from another dataset" in terminal_output("publish", "other", "to", code=1)
+    assert exported_files() == before
+
+    terminal_output("publish", "other", "to", "--redo")
+    assert exported_files() != before
+
+
+def test_a_publication_follows_the_new_labels_of_a_moved_dataset(clips: Clips) -> None:
+    terminal_output("publish", "out", "to")
+    Path("out").rename("moved")
+    store(with_other_cameras(clips), "moved")
+
+    terminal_output("publish", "moved", "to")
+
+    assert shards.read_index("to")["work_key"].to_pylist() == ["moved"] * 3
+
+
+def test_a_publication_of_only_removed_clips_is_replaced(clips: Clips) -> None:
+    store(clips[:1])
+    terminal_output("publish", "out", "to")
+    remove([clips[0], clips[1].with_(source="new.mp4")], "clip0")
+
+    terminal_output("publish", "out", "to")
+
+    assert living.ids_in_tars(Path("to")) == {"clip1"}
+
+
+def test_a_commercial_publication_loses_even_its_last_clips(clips: Clips) -> None:
+    terminal_output("publish", "out", "to", "--commercial")
+    store([clip.with_(licence=NON_COMMERCIAL) for clip in clips])
+
+    terminal_output("publish", "out", "to", "--commercial", code=1)
+
+    assert not exported_files()
+
+
+def test_a_refused_publication_names_the_tar_with_a_removed_clip(clips: Clips) -> None:
+    terminal_output("publish", "out", "to")
+    remove(clips, "clip0")
+    Path("to/README.md").write_text("edited")
+
+    printed = terminal_output("publish", "out", "to", code=1)
+
+    (tar,) = Path("to/shards").glob("*.tar")
+    assert tar.name in printed
+
+
+def test_a_removed_clip_leaves_the_repaired_clips_of_a_sample(clips: Clips) -> None:
+    audit = ("evaluate", "audit", "out", "report", "--repair=to", "--sample=1", "--workers=1")
+    terminal_output(*audit)
+    (sampled_id,) = living.ids_in_tars(Path("to"))
+    remove(clips, sampled_id)
+
+    terminal_output(*audit)
+
+    assert sampled_id not in living.ids_in_tars(Path("to"))
+
+
+def test_the_licences_of_another_dataset_delete_no_publication(clips: Clips) -> None:
+    terminal_output("publish", "out", "to", "--commercial")
+    before = exported_files()
+    store([clip.with_(licence=NON_COMMERCIAL) for clip in clips], "other")
+
+    terminal_output("publish", "other", "to", "--commercial", code=1)
+
     assert exported_files() == before

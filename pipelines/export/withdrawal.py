@@ -1,0 +1,62 @@
+"""Deals with removed and relicensed clips in a copy of a dataset, such as a publication, whose update was refused."""
+
+import contextlib
+from collections.abc import Iterator
+
+from ...shared import files, output, shards
+from ...shared.errors import InputError
+from ...shared.output.kinds import Kind
+from ...shared.process import messages
+from ...shared.shards import current
+from .origin import Origin
+from .request import NoClipPasses
+
+
+@contextlib.contextmanager
+def withdraw_on_refusal(origin: Origin, copy_folder: str, kind: Kind) -> Iterator[None]:
+    """If the block raises InputError, names the copy's tars that hold removed clips or outdated licences.
+
+    If none of the copy's clips may stay, its files are deleted instead, because no later update could replace them.
+    """
+    try:
+        yield
+    except InputError as refusal:
+        with contextlib.suppress(InputError):  # the first error is the one to report
+            if output.kind_of(copy_folder) is kind:
+                _withdraw(origin, copy_folder, kind, no_clip_passes=isinstance(refusal, NoClipPasses))
+        raise
+
+
+def _withdraw(origin: Origin, copy_folder: str, kind: Kind, *, no_clip_passes: bool) -> None:
+    # Another dataset may state other licences for the same clips, which is no reason to delete them.
+    deletes_relicensed = no_clip_passes and _is_copy_of(origin, copy_folder)
+
+    outdated_tars = set()
+    has_wanted_clips = False
+    shards_folder = shards.folder_of(copy_folder)
+    for name in current.list_current(shards_folder):
+        tar = files.join(shards_folder, f"{name}.tar")
+        (index,) = shards.iter_index(tar, ["clip_id", "licence"])
+        for row in index.to_pylist():
+            is_removed = row["clip_id"] in origin.removed_ids
+            is_relicensed = origin.licences.get(row["clip_id"], row["licence"]) != row["licence"]
+            if is_removed or is_relicensed:
+                outdated_tars.add(tar)
+            if not is_removed and not (is_relicensed and deletes_relicensed):
+                has_wanted_clips = True
+
+    if not outdated_tars:
+        return
+    if has_wanted_clips:
+        messages.warning("These files still hold removed clips or outdated licences:", *sorted(outdated_tars))
+        return
+    with output.write(copy_folder, kind, inputs=[origin.folder]) as target:
+        target.keep_only(())
+    messages.result(f"Deleted all clips in {copy_folder}, because they were removed or their licences have changed.")
+
+
+def _is_copy_of(origin: Origin, copy_folder: str) -> bool:
+    record = output.read(copy_folder)
+    if record is None:
+        return False
+    return any(origin.has_identity(result.facts.get("dataset", ())) for result in record.results.values())
