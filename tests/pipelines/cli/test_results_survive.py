@@ -1,5 +1,9 @@
-"""A property of every command that writes: repeating it loses no result, unless the user asks for a replacement.
+"""Two laws of every command that writes.
 
+**After exit code 0, the results are current.** The command runs, its inputs change, and it runs again, also with an input
+moved away. If it succeeds, its results must equal those of a first run on the changed inputs, with all of them at hand.
+
+**Repeating a command loses no result, unless the user asks for a replacement.**
 Each command runs once. It is then repeated with one input moved away, or with one option added, changed or left out. It may
 succeed or refuse. The commands and their options come from the Typer app. A new switch, number or choice is therefore tried
 automatically, and a new command or text option fails a test here until it has an example.
@@ -17,7 +21,7 @@ import shutil
 import sys
 import tarfile
 import typing
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from fnmatch import fnmatch
 from pathlib import Path
@@ -65,6 +69,7 @@ class Case:
 CUT = "--set=cut.frames=5 --set=cut.min_frames=5 --set=cut.fps=8 --set=cut.height=32 --set=cut.width=48"
 ANNOTATE = f"annotate videos to --inline --recipe=embedded {CUT}"
 TRAIN = shlex.join(ONE_STEP_EACH)
+TRAIN_MODEL = f"train out run {TRAIN} --set=model.conditions.camera={{}} --set=model.sampling_steps=2"
 ANNOTATION = "videos/a.mp4 to/shards/*.parquet+videos/a.mp4 to/shards/*.tar+videos/a.mp4 to/manifest to/recipe.yaml to/.worldreel"
 SHARDS = "out/shards/b.tar out/shards/b.parquet out/shards/b.parquet+out/selection.*"
 DATASET = f"shot.mp4 out/selection.* {SHARDS}"
@@ -93,10 +98,12 @@ CASES = {
         reports="out/report/* out/selection.yaml",
         follows_inputs=True,
     ),
-    "export": Case("export out --to=to --format=npz --workers=1", DATASET, {"--size": "64x48"}),
-    "export shots": Case("export out --to=to --format=realestate10k --shot --workers=1", DATASET, {"--size": "stored"}),
-    "export one clip": Case("export out clip2 --to=to --size=source", DATASET, {"--size": "64x48"}),
-    "publish": Case("publish out to", DATASET, replacing="--kept --commercial --codec", reports="to/README.md"),
+    "export": Case("export out --to=to --format=npz --workers=1", DATASET, {"--size": "64x48"}, "--redo"),
+    "export shots": Case(
+        "export out --to=to --format=realestate10k --shot --workers=1", DATASET, {"--size": "stored"}, "--redo"
+    ),
+    "export one clip": Case("export out clip2 --to=to --size=source", DATASET, {"--size": "64x48"}, "--redo"),
+    "publish": Case("publish out to", DATASET, replacing="--kept --commercial --codec --redo", reports="to/README.md"),
     "publish a model": Case(
         "publish run to", "out run/model run/checkpoints run/model/vae", replacing="--step", reports="to/training.json"
     ),
@@ -114,6 +121,7 @@ CASES = {
         "generate run to --list=list.csv --camera=left.npz --steps=1 --guidance=1",
         "first.png left.npz run/model to/.worldreel",
         GENERATE_VALUES,
+        "--redo",
     ),
     "audit": Case(
         "evaluate audit out to --repair=repaired --workers=1", DATASET, {"--repair": "other"}, reports="to/*"
@@ -223,21 +231,28 @@ def vary_options(case: Case) -> Iterator[list[str]]:
 
 def read_results(case: Case) -> set[tuple[str, ...]]:
     """Everything of value below the working directory, in pieces that do not depend on how clips are packed into shards."""
-    ignored = f"{BOOKKEEPING} {case.reports}".split()
     results = set()
     for path in filter(Path.is_file, Path().rglob("*")):
-        if any(fnmatch(str(path), pattern) for pattern in ignored):
-            continue
-        if path.suffix == ".tar":
-            pieces = read_members(path, case.removes)
-        elif path.suffix == ".parquet":
-            pieces = read_cells(path, case.removes)
-        elif path.name in ("annotations.json", "metadata.json"):
-            pieces = ((path.name, json.dumps(entry)) for entry in json.loads(path.read_text()))
-        else:
-            pieces = [(path.name, hashlib.sha1(path.read_bytes()).hexdigest())]
-        results.update((str(path.parent), *piece) for piece in pieces)
+        if not matches(path, f"{BOOKKEEPING} {case.reports}"):
+            results.update(read_pieces(path, case.removes))
     return results
+
+
+def matches(path: Path, patterns: str) -> bool:
+    return any(fnmatch(str(path), pattern) for pattern in patterns.split())
+
+
+def read_pieces(path: Path, removed: str = "") -> Iterator[tuple[str, ...]]:
+    """Yields the members, cells or entries of a file, or else its hash. Clips of the video `removed` are left out."""
+    if path.suffix == ".tar":
+        pieces = read_members(path, removed)
+    elif path.suffix == ".parquet":
+        pieces = read_cells(path, removed)
+    elif path.name in ("annotations.json", "metadata.json"):
+        pieces = ((path.name, json.dumps(entry)) for entry in json.loads(path.read_text()))
+    else:
+        pieces = [(path.name, hashlib.sha1(path.read_bytes()).hexdigest())]
+    yield from ((str(path.parent), *piece) for piece in pieces)
 
 
 def read_members(path: Path, removed: str) -> Iterator[tuple[str, str]]:
@@ -251,7 +266,7 @@ def read_members(path: Path, removed: str) -> Iterator[tuple[str, str]]:
 def read_cells(path: Path, removed: str) -> Iterator[tuple[str, str, str]]:
     for row in parquet.ParquetFile(path).read().to_pylist():
         if not removed or not row.get("source", "").endswith(removed):
-            columns = ("clip_id", "caption", "embedding", "split", "licence", "annotator_licences")
+            columns = ("clip_id", "caption", "embedding", "split", "licence", "annotator_licences", "work_key")
             yield from ((row.get("clip_id", ""), name, str(row[name])) for name in columns if row.get(name))
 
 
@@ -335,13 +350,13 @@ def root(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def case(
     request: pytest.FixtureRequest, root: Path, monkeypatch: pytest.MonkeyPatch, without_plots: None
 ) -> Iterator[Case]:
-    """A case whose command has run once in the working directory."""
+    """A case whose inputs are in the working directory."""
     case = CASES[request.param]
     monkeypatch.setattr(pools, "_WORKER", f"{quick.__name__}:QuickWorker")
     monkeypatch.chdir(root / "work")
     restore(root / "inputs")
     if "run " in f"{case.first} {case.line}":
-        succeed(f"train out run {TRAIN} --set=model.conditions.camera={{}} --set=model.sampling_steps=2")
+        succeed(TRAIN_MODEL)
     if "siglip" in case.line:
         save_embedder(Path("siglip"))
     with contextlib.ExitStack() as stack:
@@ -349,7 +364,8 @@ def case(
             options = stack.enter_context(chat_server()).options
             case = replace(case, line=case.line.replace("SERVER", shlex.join(f"--set={each}" for each in options)))
             succeed(ANNOTATE)
-        succeed(case.first or case.line)
+        if case.first:
+            succeed(case.first)
         yield case
 
 
@@ -370,6 +386,8 @@ def test_every_command_and_option_has_a_case() -> None:
     indirect=True,
 )
 def test_a_repeated_command_loses_no_result(case: Case, tmp_path: Path) -> None:
+    if not case.first:
+        succeed(case.line)
     if command_of(case) == "export":  # an update of worldreel can outdate all exports, without any change of the inputs
         outdate_exports()
     saved = shutil.copytree(".", tmp_path / "saved", symlinks=True)
@@ -393,3 +411,151 @@ def test_a_repeated_command_loses_no_result(case: Case, tmp_path: Path) -> None:
 def outdate_exports() -> None:
     for path in Path("to/.worldreel/export").glob("record.json"):
         path.write_text(path.read_text().replace('"fingerprint": "', '"fingerprint": "earlier'))
+
+
+def rewrite_shard(name: str, removed_id: str = "", zoom: float = 1.0) -> None:
+    """Writes a shard of `out` again, without one clip or with other focal lengths."""
+    items = []
+    for row in shards.read_index(f"out/shards/{name}.tar").to_pylist():
+        members = shards.read_members("out/shards", row)
+        if zoom != 1:
+            clip = shards.decode(row["clip_id"], members)
+            cameras = replace(clip.cameras, intrinsics=clip.cameras.intrinsics * (zoom, zoom, 1, 1))
+            members = shards.encode(clip.with_(cameras=cameras), shards.Store())
+        if row["clip_id"] != removed_id:
+            items.append((row["clip_id"], members, row))
+
+    for path in Path("out/shards").glob(f"{name}.*"):
+        path.unlink()
+    shards.write_shard("out/shards", name, items)
+    living.correct_index(Path("out"), name, {clip_id: {"work_key": str(zoom)} for clip_id, _, _ in items})
+
+
+def correct_statements() -> None:
+    for shard, clip_id in (("a", "clip0"), ("b", "clip2")):
+        living.correct_index(Path("out"), shard, {clip_id: {"caption": "corrected", "licence": "CC-BY-NC-4.0"}})
+
+
+def remove_clip() -> None:
+    rewrite_shard("a", removed_id="clip1")
+    Path("out/removed.jsonl").write_text(json.dumps({"video": "shot.mp4", "clip": "clip1"}))
+
+
+def relabel() -> None:
+    for shard in "ab":
+        rewrite_shard(shard, zoom=1.01)
+
+
+def relabel_and_curate() -> None:
+    relabel()
+    correct_statements()
+    succeed("curate out")
+
+
+def replace_video() -> None:
+    living.put(Path("videos").absolute(), b=2)
+
+
+def replace_video_and_annotate() -> None:
+    replace_video()
+    succeed(ANNOTATE)
+
+
+def replace_image() -> None:
+    shutil.copy("other.png", "first.png")
+
+
+def retrain() -> None:
+    shutil.rmtree("run")
+    succeed(f"{TRAIN_MODEL} --set=seed=1")
+
+
+def generate_another_video() -> None:
+    succeed("generate run to --image=other.png --steps=1 --guidance=1")
+
+
+@dataclass(frozen=True)
+class History:
+    """What happens to the inputs of a case between two runs of its command."""
+
+    changes: tuple[Callable[[], None], ...]
+    results: str = "to/*"
+    """Patterns of the files that must be current."""
+    missing: str = ""
+    """Inputs that are also moved away, as in `Case.inputs`. The command may then fail."""
+    may_refuse: bool = False
+    """Whether the command may refuse the changed inputs, although none is missing."""
+    only_adds: bool = False
+    """Whether earlier results may remain beside the current ones, as in a cache."""
+
+
+DATASET_CHANGES = (correct_statements, remove_clip, relabel)
+OPTIONAL_INPUTS = "shot.mp4 out/selection.* out/shards/b.tar out/shards/b.parquet"
+HISTORIES = {
+    "annotate": History((replace_video,), "to/shards/*", "videos/a.mp4"),
+    "remove": History((replace_video_and_annotate,), "to/shards/*", "videos/a.mp4"),
+    "caption": History((replace_video_and_annotate,), "to/shards/*", "videos/b.mp4"),
+    "embed": History((remove_clip,), "out/shards/*"),
+    "score": History((remove_clip,), "out/shards/*"),
+    "curate": History(DATASET_CHANGES, "out/selection.* out/report/summary.json"),
+    "export": History(DATASET_CHANGES, missing="shot.mp4"),
+    "export shots": History(DATASET_CHANGES, missing=OPTIONAL_INPUTS),
+    "export one clip": History((relabel,), missing=OPTIONAL_INPUTS),
+    "publish": History(DATASET_CHANGES, missing=OPTIONAL_INPUTS),
+    "publish a model": History((retrain,), "to/*.safetensors to/recipe.yaml"),
+    "look": History((correct_statements, relabel)),
+    "train": History((relabel_and_curate,), "to/model/*.safetensors", may_refuse=True),
+    "cache text": History((relabel_and_curate,), only_adds=True),
+    "generate": History((replace_image,), "to/videos/*", "first.png"),
+    "audit": History(DATASET_CHANGES, "repaired/* to/selection.*", "out/shards/b.tar out/shards/b.parquet"),
+    "labels": History((remove_clip,), "to.json"),
+    "calibrate": History((remove_clip,), "to.md"),
+    "model": History((generate_another_video,), "to.json"),
+    "rooms": History((retrain,), "to/clips.png"),
+    "ablate": History((relabel_and_curate,), "to/*/model/*.safetensors", may_refuse=True),
+    "sweep": History((relabel_and_curate,), "to/*/model/*.safetensors", may_refuse=True),
+}
+
+
+def read_current(history: History) -> set[tuple[str, ...]]:
+    """Reads the results that must be current, in pieces that do not depend on how clips are packed into shards."""
+    results = set()
+    for path in filter(Path.is_file, Path().rglob("*")):
+        if matches(path, history.results) and not matches(path, BOOKKEEPING):
+            results.update(read_pieces(path))
+    return results
+
+
+@pytest.mark.parametrize(
+    ("case", "history"),
+    [
+        pytest.param(name, HISTORIES[name], id=name, marks=pytest.mark.release if name in LONG else pytest.mark.slow)
+        for name in CASES
+    ],
+    indirect=["case"],
+)
+def test_after_exit_code_0_the_results_equal_those_of_a_first_run(case: Case, history: History, tmp_path: Path) -> None:
+    without_results = shutil.copytree(".", tmp_path / "without_results", symlinks=True)
+    succeed(case.line)
+    with_results = shutil.copytree(".", tmp_path / "with_results", symlinks=True)
+    first_results = read_current(history)
+
+    for change in history.changes:
+        restore(without_results)
+        change()
+        succeed(case.line)
+        expected = read_current(history)
+        assert expected != first_results, f"{change.__name__} must change the results"
+
+        for missing in ("", *history.missing.split()):
+            restore(with_results)
+            change()
+            with moved_away(missing, tmp_path / "away") if missing else contextlib.nullcontext():
+                status, printed = run(shlex.split(case.line))
+            if status == 1 and (missing or history.may_refuse):
+                continue
+
+            assert status == 0, printed
+            results = read_current(history)
+            differences = expected - results if history.only_adds else expected ^ results
+            assert not differences, f"after {change.__name__}, with {missing or 'nothing'} missing:\n{printed}"
