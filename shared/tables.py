@@ -12,6 +12,7 @@ import itertools
 import json
 import math
 import re
+import unicodedata
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -44,6 +45,9 @@ _NOT_WESTERN = re.compile(
     r"|[ÂÃ][^\0-\x9fÀ-ÿ]|â€"  # UTF-8 that was cut or damaged
 )
 """What other encodings look like if their bytes are read as Windows-1252."""
+_ZERO_BYTE = "holds a zero byte, expected a text file without binary data"
+_GROUPED_NUMBER = re.compile(r"[-+]?[1-9]\d{0,2}(?P<separator>[., '])\d{3}((?P=separator)\d{3})*(?P<decimals>[.,]\d+)?")
+"""Matches a number that may have separators between its thousands."""
 _SEPARATORS = ",;\t"
 _TITLE_LINES = 20
 _HEADER_LENGTH = 10_000
@@ -112,7 +116,7 @@ class Table:
             return self._rows_of_parts()
         if self.uri.lower().endswith(".parquet"):
             return self._parquet_rows(self.uri, {})
-        rest = lines(self.uri)
+        rest = lines(self.uri, keeps_zero_bytes=True)
         head = list(itertools.islice(rest, _TITLE_LINES))
         start = next((line.strip() for line in head if line.strip()), "")
         if start.startswith("[") or (self.uri.lower().endswith(".json") and not self._is_json_row(start)):
@@ -154,7 +158,10 @@ class Table:
         self._add_columns(where, columns)
 
         for where, cells, problem in parsed:
-            if not problem and any(cells[len(columns) :]):
+            if "\0" in "".join(cells):
+                problem = _ZERO_BYTE
+                cells = [cell.strip("\0") for cell in cells]
+            elif not problem and any(cells[len(columns) :]):
                 found = f"{len(cells)} cells, but {len(columns)} columns"
                 problem = f"has {found}; put texts that hold a {separator!r} into quotes"
             values = {name: cell for name, cell in zip(columns, cells) if name and cell not in _NO_VALUE}
@@ -272,8 +279,11 @@ def rows(uri: str, columns: Sequence[str], holding: str = "") -> Iterator[Row]:
         yield replace(row, cells={names.get(column_name(name), name): value for name, value in row.cells.items()})
 
 
-def lines(uri: str) -> Iterator[str]:
-    """The lines of a text, one at a time, with their ends. Raises InputError for a file that is not text."""
+def lines(uri: str, *, keeps_zero_bytes: bool = False) -> Iterator[str]:
+    """The lines of a text, one at a time, with their ends. Raises InputError for a file that is not text.
+
+    With `keeps_zero_bytes`, the caller deals with zero bytes after the first line.
+    """
     with files.open_input(uri) as stream:
         start = stream.peek(4)[:4]
         if start in _SPREADSHEETS:
@@ -294,7 +304,10 @@ def lines(uri: str) -> Iterator[str]:
                 raise InputError(f"{where}: is longer than {MAX_LINE:,} characters, which is the limit for one line")
             if not line:
                 return
-            yield line if encoding else decode(line.encode("latin-1"), where)
+            if encoding or (keeps_zero_bytes and number > 1 and "\0" in line):
+                yield line
+            else:
+                yield decode(line.encode("latin-1"), where)
 
 
 def names(uri: str) -> Iterator[tuple[str, str]]:
@@ -367,6 +380,11 @@ def has_value(cell: Any) -> bool:
     return cell not in (None, "") and not (isinstance(cell, float) and math.isnan(cell))
 
 
+def marks_no_value(cell: Any) -> bool:
+    """Tells whether a cell holds a word for a missing value, such as `n/a`."""
+    return isinstance(cell, str) and cell.strip() in _NO_VALUE
+
+
 def parse_list(cell: Any) -> list[Any] | None:
     """The items of a cell that holds a list, even one that JSON, Python or NumPy wrote as text. None for other cells."""
     if not isinstance(cell, str):
@@ -390,7 +408,7 @@ def column_name(name: str) -> str:
 
 def parse_number(text: str, decimal_comma: bool = False) -> float:
     """A number with a decimal point or comma. `1,234` has two meanings, unless commas are known to separate decimals."""
-    text = text.replace("−", "-")
+    text = _without_thousands_separators(unicodedata.normalize("NFKC", text).replace("−", "-"))
     if "," not in text:
         return float(text)
     if not re.fullmatch(r"[-+]?\d+,\d+([eE][-+]?\d+)?", text):
@@ -400,6 +418,16 @@ def parse_number(text: str, decimal_comma: bool = False) -> float:
             "which is ambiguous, because the comma could separate thousands or decimals; write it with a decimal point"
         )
     return float(text.replace(",", "."))
+
+
+def _without_thousands_separators(text: str) -> str:
+    """Removes separators that cannot be decimal marks, as in `1,300.5` and `1 300`."""
+    grouped = _GROUPED_NUMBER.fullmatch(text)
+    if grouped is None:
+        return text
+    separator = grouped["separator"]
+    has_other_decimal_mark = grouped["decimals"] is not None and grouped["decimals"][0] != separator
+    return text.replace(separator, "") if has_other_decimal_mark or separator in " '" else text
 
 
 def parse_numbers(text: str, decimal_comma: bool = False) -> list[float]:
@@ -449,7 +477,7 @@ def _unicode_encoding(start: bytes) -> str | None:
 def decode(data: bytes, where: str) -> str:
     """Text in UTF-8, else in Windows-1252, in which older spreadsheets save. Other bytes raise InputError."""
     if b"\0" in data:
-        raise InputError(f"{where}: holds a zero byte, expected a text file without binary data")
+        raise InputError(f"{where}: {_ZERO_BYTE}")
     try:
         return data.decode()
     except UnicodeDecodeError:

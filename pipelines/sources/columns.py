@@ -85,7 +85,11 @@ def _choose_columns(names: tuple[str, ...]) -> dict[str, str]:
 
 def scores(row: tables.Row, columns: Mapping[str, str]) -> dict[str, float]:
     """Reads the scores of other models, by their names."""
-    numbers = {meaning: row.number(name) for meaning, name in columns.items() if meaning.startswith(SCORE)}
+    numbers = {
+        meaning: row.number(name)
+        for meaning, name in columns.items()
+        if meaning.startswith(SCORE) and not tables.marks_no_value(row.cells[name])
+    }
     return {meaning.removeprefix(SCORE): score for meaning, score in numbers.items() if math.isfinite(score)}
 
 
@@ -157,6 +161,8 @@ def _coefficients(row: tables.Row, columns: Mapping[str, str], model: Model, nam
 def read_number(row: tables.Row, column: str, units: str) -> float | None:
     """Parses a number that may be followed by its unit; None for NaN, which marks an empty cell."""
     value = row.cells[column]
+    if tables.marks_no_value(value):
+        return None
     cell = re.sub(rf"\s*({units})$", "", value) if isinstance(value, str) else value
     number = tables.Row(where=row.where, cells={column: cell}, decimal_comma=row.decimal_comma).number(column)
     if math.isinf(number):

@@ -77,6 +77,8 @@ def entries(
         videos = _videos_or_tars(source, video_list, left_out, is_recorded)
         listing = map(lists.with_signature, _with_splits(videos, video_folder or source))
         nothing = f"video, expected video files ({', '.join(VIDEO_SUFFIXES[:5])}, ...) or numbered images"
+        if video_list:
+            nothing = "video, expected a row that names one"
 
     first = next(listing, None)
     if first is None and left_out.first_problem:

@@ -104,7 +104,7 @@ class VideoList:
         except InputError as error:
             if self._has_video_column():
                 raise
-            return str(error).removeprefix(f"{self.uri}: ")
+            return str(error).removeprefix(self.uri).lstrip(":, ")
         if not example:
             return f"no row has a column that names the video: {_VIDEO_COLUMNS}"
         return f"none of its rows names a file that is here (for example {example}); {_FOLDER_ADVICE}"

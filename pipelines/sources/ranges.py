@@ -119,6 +119,9 @@ def read(row: tables.Row) -> Range:
 def _read_position(row: tables.Row, column: str, meaning: str) -> float | None:
     """Reads a cell as a number of frames or of seconds. Returns None for NaN."""
     if "frame" in meaning:
+        cell = str(row.cells[column])
+        if re.fullmatch(r"[1-9]\d{0,2}[.,]\d{3}", cell):  # 1.000 may be one or a thousand
+            raise InputError(f"{row.where}: column {column} holds {cell}, expected a frame number with only digits")
         position = read_number(row, column, "frames")
         if position is not None and not position.is_integer():
             raise InputError(f"{row.where}: column {column} holds {position:g}, expected a whole number of frames")

@@ -2,6 +2,7 @@
 
 import functools
 import logging
+import unicodedata
 
 from ...shared.process import terminal
 from ...shared.shards.index import SPLIT_FOLDERS
@@ -20,7 +21,7 @@ def of_folders(root: str, uri: str) -> str:
 
 def of_cell(uri: str, cell: str) -> str:
     """The split that a cell of a list names; empty for other values, because the column may mean something else."""
-    name = cell.strip().lower()
+    name = unicodedata.normalize("NFKC", cell).strip().rstrip(".").lower()
     if name not in _CELLS:
         _warn_once(uri, cell[:40] if name.isalpha() else "other values")
     return _CELLS.get(name, "")

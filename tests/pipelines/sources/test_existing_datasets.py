@@ -10,6 +10,8 @@ from tests.support.workers import quick
 from tests.support.workers.threads import run_annotate
 from worldreel.shared import shards
 
+pytestmark = pytest.mark.slow
+
 TWO_RANGES = [[0, 0.7], [0.75, 1.5]]
 
 
@@ -34,3 +36,27 @@ def test_annotate_restores_a_lost_caption_and_a_garbled_licence(tmp_path: Path) 
     clips = annotate_row(tmp_path, caption=["one", "two"], licence=["MIT", "CC0-1.0"], timestamps=TWO_RANGES)
 
     assert clips == [(clip_id, "one", "MIT AND CC0-1.0") for clip_id, _, _ in damaged_clips]
+
+
+@pytest.mark.parametrize("cells", [{"start_frame": 2, "end_frame": 8}, {"timestamp": [0, 1]}, {"start_ms": "soon"}])
+def test_a_range_that_was_not_read_at_first_adds_no_clips(tmp_path: Path, cells: dict[str, Any]) -> None:
+    clips_before = annotate_row(tmp_path, caption="one")
+
+    assert annotate_row(tmp_path, caption="one", **cells) == clips_before
+
+
+def test_a_moved_video_that_was_labeled_whole_is_not_labeled_in_parts(tmp_path: Path) -> None:
+    clips_before = annotate_row(tmp_path / "before")
+    moved_folder = (tmp_path / "before").rename(tmp_path / "after")
+
+    assert annotate_row(moved_folder, timestamps=TWO_RANGES) == clips_before
+
+
+def test_metadata_that_was_ignored_at_first_adds_captions_but_no_clips(tmp_path: Path) -> None:
+    quick.video(tmp_path / "in" / "a.mp4", 0)
+    run_annotate(tmp_path / "in", tmp_path / "out")
+    (tmp_path / "in" / "metadata.json").write_text('[{"video": "a.mp4", "end": 1, "text": "one"}]')
+
+    run_annotate(tmp_path / "in", tmp_path / "out")
+
+    assert [clip.caption for clip in shards.read_clips(str(tmp_path / "out"))] == ["one", "one"]

@@ -41,6 +41,7 @@ def read_source(source: Path | str) -> tuple[dict[str, str], str]:
         {"end": 1e308},
         {"start": "soon"},
         {"start_frame": 1.5},
+        {"start_frame": "1.000"},
         {"start": 1, "end_frame": 9},
         {"timestamp": "[0, 1"},
         {"timestamps": [[0, 1], [1]]},
@@ -71,6 +72,7 @@ def test_a_bad_cell_fails_only_its_row(folder: Path, cells: dict[str, Any]) -> N
         ("metadata.csv", 'video,text\nb.mp4,"B\na.mp4,A\nc.mp4,"C"\n'),
         ("metadata.csv", 'video,text\nb.mp4,"B" too\na.mp4,A\nc.mp4,C\n'),
         ("metadata.csv", "video,text,end\nb.mp4,B,never\na.mp4,A\nc.mp4,C\n"),
+        ("metadata.csv", "video,text\nb.mp4\0,B\na.mp4,A\nc.mp4,C\n"),
         ("metadata.jsonl", '{"video":"a.mp4","text":"A"}\n{"video":"b.mp4","te\n{"video":"c.mp4","text":"C"}'),
     ],
 )
@@ -150,3 +152,20 @@ def test_metadata_that_names_no_video_of_its_folder_is_reported_with_that_cause(
     write_rows(folder / "metadata.jsonl", {"video": "d.mp4"})
 
     assert "none of its rows names a file that is here" in read_source(folder)[1]
+
+
+@pytest.mark.parametrize(
+    ("cell", "seconds"),
+    [("1,300.5", 1300.5), ("1.300,5", 1300.5), ("1\xa0300,5", 1300.5), ("\uff11\uff0e\uff15", 1.5), ("n/a", None)],
+)
+def test_numbers_are_read_as_spreadsheets_format_them(folder: Path, cell: str, seconds: float | None) -> None:
+    (entry,) = sources.entries(write_rows(folder / "list.jsonl", {"video": "a.mp4", "end": cell, "aesthetic": cell}))
+
+    assert entry.end == entry.scores.get("aesthetic") == seconds
+
+
+@pytest.mark.parametrize("cell", ["Test.", "\uff54\uff45\uff53\uff54"])
+def test_a_split_is_read_as_people_type_it(folder: Path, cell: str) -> None:
+    (entry,) = sources.entries(write_rows(folder / "list.jsonl", {"video": "a.mp4", "split": cell}))
+
+    assert entry.split == "test"
