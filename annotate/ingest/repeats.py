@@ -15,10 +15,10 @@ _REPEAT, _NOISE = 0.25, 2.0
 _MAX_OFFSET = 2.0
 """The steps by which frames of one rate may be off even times: one for the cadence, and one for a repeat that was missed."""
 _CELL_PX = 4
-_CLEAR_CHANGE = 12.0
-"""The change of a cell's mean luma that shows motion. A keyframe changes few cells by so much."""
+_CLEAR_CHANGE = 24.0
+"""The change of a cell's mean luma that shows motion. A keyframe rarely changes a cell by so much."""
 _WIDESPREAD = 0.1
-"""If this share of the cells changes clearly, encoding noise cannot be the cause."""
+"""If this share of the cells changes by half as much, encoding noise cannot be the cause."""
 
 
 def find(lumas: Sequence[UInt8[np.ndarray, "h w"]]) -> Bool[np.ndarray, " N"]:
@@ -50,17 +50,19 @@ def confirm(lumas: Sequence[UInt8[np.ndarray, "h w"]], is_repeat: Bool[np.ndarra
     scale = 1 / _CELL_PX
     cells = np.stack([cv2.resize(luma, None, fx=scale, fy=scale, interpolation=cv2.INTER_AREA) for luma in lumas])
     changes = np.abs(np.diff(cells.astype(np.int16), axis=0))
-    at_repeats = changes[is_repeat[1:]]
-    at_distinct_frames = changes[~is_repeat[1:]]
+    peaks = changes.max((1, 2))
+    is_widespread = (changes > _CLEAR_CHANGE / 2).mean((1, 2)) > _WIDESPREAD
 
-    # Widespread motion is enough, because a ticker that was added later may keep moving during true repeats.
-    moving_shares = (at_distinct_frames > _CLEAR_CHANGE).mean((1, 2))
-    if np.median(moving_shares) > _WIDESPREAD:
-        return True
-
-    strongest_motion = np.median(at_distinct_frames.max((1, 2)))
-    strongest_at_repeats = np.median(at_repeats.max((1, 2)))
-    return bool(strongest_motion > _CLEAR_CHANGE and strongest_at_repeats < _REPEAT * strongest_motion)
+    # Only a repeat that has clear motion right before and after it can be tested.
+    verdicts = []
+    for before, after in itertools.pairwise(np.flatnonzero(~is_repeat[1:])):
+        peaks_at_repeats = peaks[before + 1 : after]
+        motion = min(peaks[before], peaks[after])
+        if is_widespread[before] and is_widespread[after]:  # a ticker may keep moving during true repeats
+            verdicts += [True] * len(peaks_at_repeats)
+        elif motion > _CLEAR_CHANGE:
+            verdicts += list(peaks_at_repeats < _REPEAT * motion)
+    return bool(sum(verdicts) >= max(3, 2 / 3 * len(verdicts), is_repeat.sum() / 4))
 
 
 def find_rate_changes(seconds: Float64[np.ndarray, " N"]) -> list[int]:

@@ -28,7 +28,7 @@ def fixed_camera(count: int, *, has_motion: bool = True) -> np.ndarray:
     """Makes frames of a still scene, in which one small object may move."""
     frames = panning(count, pace=(0, 0))
     if has_motion:
-        frames[:, 50:66, 70:86] = panning(count, 16, 16, seed=1, pace=(5, 0))
+        frames[:, 50:66, 70:86] = 255 * (panning(count, 16, 16, seed=1, pace=(2, 0)) > 125)
     return frames
 
 
@@ -71,6 +71,12 @@ def test_frames_between_keyframes_are_no_repeats(interval: int, has_motion: bool
     frames = with_keyframe_noise(fixed_camera(36, has_motion=has_motion), interval)
 
     assert first_clip_frames(tmp_path, frames) == list(range(9))
+
+
+def test_later_motion_is_no_evidence_for_repeats_in_a_calm_beginning(tmp_path: Path) -> None:
+    frames = panning(24, pace=(1, 0))[[0] * 16 + list(range(24))]
+
+    assert first_clip_frames(tmp_path, with_keyframe_noise(frames, 2)) == list(range(9))
 
 
 def test_repeats_are_dropped_where_only_a_small_object_moves(tmp_path: Path) -> None:
