@@ -11,7 +11,15 @@ from . import forecast, gpu_memory
 from .overview import size
 
 
-def show(source: str, out: str, recipe: recipes.AnnotateRecipe, *, limit: int | None, address: str | None) -> None:
+def show(
+    source: str,
+    out: str,
+    recipe: recipes.AnnotateRecipe,
+    *,
+    limit: int | None,
+    address: str | None,
+    video_folder: str | None = None,
+) -> None:
     """Prints the plan at once, and then the forecast, which takes some seconds. The plan needs no readable source."""
     source = sources.canonical(source)
     recipe = recipes.for_source(recipe, source)
@@ -24,7 +32,9 @@ def show(source: str, out: str, recipe: recipes.AnnotateRecipe, *, limit: int | 
             rows += [("", f"{size(num_bytes)} for {purpose}") for purpose, num_bytes in parts.items()]
     with messages.warnings_last():
         try:
-            estimates, basis = forecast.estimate(source, files.absolute(out), recipe, limit=limit, address=address)
+            estimates, basis = forecast.estimate(
+                source, files.absolute(out), recipe, limit=limit, address=address, video_folder=video_folder
+            )
         except ValueError as error:
             messages.warning(f"There is no forecast of time and disk space: {error}")
         else:
