@@ -26,7 +26,7 @@ def test_many_leftover_frames_are_reported_and_the_advice_makes_a_clip_of_them(t
     size = [f"--set=cut.{option}" for option in ("frames=9", "min_frames=5", "fps=24", "height=48", "width=64")]
     command = ["annotate", tmp_path / "frames", tmp_path / "out", "--recipe=embedded", "--inline", KNOWN_FOCAL, *size]
     said = terminal_output(*command)
-    result, note, advice, next_step = said.splitlines()[-4:]
+    result, _, note, advice, next_step = said.splitlines()[-5:]
     assert result.startswith("Labeled 1 clip from 1 video in ")
     assert note == "note: 40% of the footage was left over after cutting 9-frame clips."
     assert "`--redo --set cut.keep_rest=true`" in advice
