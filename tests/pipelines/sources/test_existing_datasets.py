@@ -9,6 +9,7 @@ import pytest
 from tests.support.workers import quick
 from tests.support.workers.threads import run_annotate
 from worldreel.shared import shards
+from worldreel.shared.errors import InputError
 
 pytestmark = pytest.mark.slow
 
@@ -60,3 +61,17 @@ def test_metadata_that_was_ignored_at_first_adds_captions_but_no_clips(tmp_path:
     run_annotate(tmp_path / "in", tmp_path / "out")
 
     assert [clip.caption for clip in shards.read_clips(str(tmp_path / "out"))] == ["one", "one"]
+
+
+def test_a_labeled_video_whose_row_breaks_keeps_its_clips_and_fails_the_command(tmp_path: Path) -> None:
+    source = quick.video(tmp_path / "in" / "a.mp4", 0).parent
+    quick.video(source / "b.mp4", 1)
+    (source / "metadata.csv").write_text("video,caption\na.mp4,A\nb.mp4,B\n")
+    run_annotate(source, tmp_path / "out")
+    (source / "metadata.csv").write_text("video,caption\na.mp4,A, too\nb.mp4,New\n")
+
+    with pytest.raises(InputError, match="1 video could not be updated"):
+        run_annotate(source, tmp_path / "out")
+
+    assert {clip.caption for clip in shards.read_clips(str(tmp_path / "out"))} == {"A", "New"}
+    assert not (tmp_path / "out" / "missing.txt").exists()

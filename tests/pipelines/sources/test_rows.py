@@ -7,9 +7,10 @@ from typing import Any
 import pytest
 
 from tests.support.workers import quick
+from tests.support.workers.threads import run_annotate
 from worldreel.annotate.ingest import given
 from worldreel.pipelines import sources
-from worldreel.shared import files, video
+from worldreel.shared import files, shards, video
 from worldreel.shared.errors import InputError
 
 
@@ -169,3 +170,23 @@ def test_a_split_is_read_as_people_type_it(folder: Path, cell: str) -> None:
     (entry,) = sources.entries(write_rows(folder / "list.jsonl", {"video": "a.mp4", "split": cell}))
 
     assert entry.split == "test"
+
+
+@pytest.mark.slow
+def test_the_clips_of_frame_ranges_follow_their_rows(folder: Path) -> None:
+    for caption in ("first", "corrected"):
+        rows = ({"video": "a.mp4", "end_frame": 5}, {"video": "a.mp4", "start_frame": 7, "caption": caption})
+        run_annotate(write_rows(folder / "list.jsonl", *rows), folder / "out")
+
+    clips = shards.read_clips(str(folder / "out"))
+    assert [(clip.frames[0], clip.frames[-1], clip.caption) for clip in clips] == [(0, 4, ""), (7, 11, "corrected")]
+
+
+@pytest.mark.slow
+def test_videos_in_the_video_folder_are_labeled_as_they_arrive(tmp_path: Path) -> None:
+    source = write_rows(tmp_path / "list.jsonl", {"video": "0.mp4"}, {"video": "1.mp4"})
+
+    for number in range(2):
+        quick.video(tmp_path / "downloads" / f"{number}.mp4", number)
+        summary = run_annotate(source, tmp_path / "out", video_folder=str(tmp_path / "downloads"))
+        assert (summary.videos, summary.failed) == (number + 1, 0)
