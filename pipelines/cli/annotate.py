@@ -50,6 +50,14 @@ def annotate(
     limit: Annotated[
         int | None, typer.Option(help="Label only this many videos, counting those already in the dataset folder.")
     ] = None,
+    video_folder: Annotated[
+        str | None,
+        typer.Option(
+            metavar="FOLDER",
+            help="The folder or bucket at which the relative paths in a list of videos start. The default is the "
+            "list's own folder.",
+        ),
+    ] = None,
     dry_run: Annotated[
         bool,
         typer.Option(
@@ -81,9 +89,19 @@ def annotate(
         if dry_run:
             from ..annotate.dry_run import show
 
-            show(source, out, config, limit=limit, address=address)
+            show(source, out, config, limit=limit, address=address, video_folder=video_folder)
             return
-        summary = run.annotate(source, out, config, inline=inline, address=address, retry=retry, redo=redo, limit=limit)
+        summary = run.annotate(
+            source,
+            out,
+            config,
+            inline=inline,
+            address=address,
+            retry=retry,
+            redo=redo,
+            limit=limit,
+            video_folder=video_folder,
+        )
         with messages.warnings_last():
             summary.report()
             captions.report_missing(out, config.plan)
