@@ -68,7 +68,7 @@ def export(
         result = output.Result(fingerprint=options, files=sorted(contents), facts=vars(new))
         target.commit({**dict.fromkeys(target.results), key: result}, contents)
 
-    messages.result(f"Exported {sequence.name} with all its labels to {to}.")
+    messages.result_path(to, f"Exported {sequence.name} with all its labels to {to}.")
     for note in sequence.notes:
         messages.warning(f"{sequence.name}: {note}")
     show_units({sequence.shot.scale_source: len(rows)})

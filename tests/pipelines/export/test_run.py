@@ -86,6 +86,12 @@ def test_a_file_of_the_user_is_not_overwritten(folder: Path, tmp_path: Path) -> 
     assert [(path.name, path.read_text()) for path in tmp_path.iterdir()] == [("transforms.json", "mine")]
 
 
+def test_in_a_pipe_the_export_of_one_clip_prints_only_its_folder(truth: AnnotatedClip, tmp_path: Path) -> None:
+    out = shot.store([truth.with_(depth=None, cameras=None, flow=None, motion=None)], tmp_path / "out")
+
+    assert worldreel("export", out, "--to", tmp_path / "one") == f"{tmp_path / 'one'}\n"
+
+
 def test_a_clip_without_labels_gives_its_frames(truth: AnnotatedClip, tmp_path: Path) -> None:
     out = shot.store([truth.with_(depth=None, cameras=None, flow=None, motion=None)], tmp_path / "out")
     worldreel("export", out, "--to", tmp_path / "one")
