@@ -4,6 +4,7 @@ The files of a clip, or of consecutive clips, are one result. It includes `expor
 """
 
 import json
+import re
 from collections.abc import Mapping
 from typing import Any
 
@@ -21,6 +22,8 @@ DESCRIPTIONS = "exported"
 SPLITS = "splits.json"
 _LISTS = "lists"
 """The key of the result with the files that list many clips."""
+_OUTDATED = "outdated"
+"""A hash that no request has."""
 
 
 class ExportFolder:
@@ -70,11 +73,20 @@ class ExportFolder:
 
     def find_files(self, key: str, sequence_name: str) -> list[str]:
         """Returns the URIs of the existing files of one sequence of a result."""
-        if not self.knows_files(key):
-            uris = files.list_files(self.target.folder)
+        if self.knows_files(key):
+            names = [name for name in self.target.results[key].files if name != key]
         else:
-            uris = (self.target.uri(name) for name in self.target.results[key].files if name != key)
-        return [uri for uri in uris if sequence_name in uri.removeprefix(self.target.folder) and files.exists(uri)]
+            names = [uri.removeprefix(f"{self.target.folder}/") for uri in files.list_files(self.target.folder)]
+        uris = (self.target.uri(name) for name in names if _is_file_of(sequence_name, name))
+        return list(filter(files.exists, uris))
+
+    def delete_sequence(self, key: str, sequence_name: str, provenance: Provenance) -> None:
+        """Deletes one of a result's sequences. The result counts as outdated from then on."""
+        description = self.read_description(key)
+        description["sequences"] = [each for each in description["sequences"] if each["name"] != sequence_name]
+        names = [name for name in self.target.results[key].files if name == key or not _is_file_of(sequence_name, name)]
+        facts = _to_facts(provenance, description) | {"options_hash": _OUTDATED}
+        self.target.commit({key: Result(fingerprint=_OUTDATED, files=names, facts=facts)}, {key: _to_json(description)})
 
     def replace(self, key: str, description: Row, provenance: Provenance, *, fingerprint: str, staging: str) -> None:
         """Replaces all files of a result by those that a worker has written to the folder `staging`."""
@@ -137,6 +149,11 @@ def key_of(clip_id: str) -> str:
 def splits_file(splits: Mapping[str, str | None]) -> dict[str, bytes]:
     """The file that maps the name of each sequence to its split. There is no file if the clips were not curated."""
     return {SPLITS: _to_json(splits)} if any(splits.values()) else {}
+
+
+def _is_file_of(sequence_name: str, file_name: str) -> bool:
+    """Returns whether a file, or one of its folders, is named after a sequence."""
+    return re.search(rf"(^|/){re.escape(sequence_name)}[./_]", file_name) is not None
 
 
 def _to_facts(provenance: Provenance, description: Row) -> Row:

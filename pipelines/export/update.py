@@ -212,14 +212,20 @@ class ExportUpdate:
         licences = {clip_id: self._origin.licences.get(clip_id, old) for clip_id, old in existing.licences.items()}
         if licences != existing.licences and self._origin.has_identity(existing.dataset):
             description = descriptions.with_licences(self._folder.read_description(key), licences)
-            self._folder.amend(key, description, replace(existing, licences=licences))
+            existing = replace(existing, licences=licences)
+            self._folder.amend(key, description, existing)
 
         if not has_failed and not unwanted_ids:
             self._report.remaining += len(existing.clip_ids)
             return
         for sequence in self._folder.read_description(key)["sequences"]:
             name = sequence["name"]
-            if any(clip["clip_id"] in unwanted_ids for clip in sequence["clips"]):
+            clip_ids = {clip["clip_id"] for clip in sequence["clips"]}
+            if clip_ids <= unwanted_ids and self._folder.knows_files(key):
+                self._report.unlist([name])
+                self._folder.delete_sequence(key, name, existing)
+                self._report.deleted += len(clip_ids)
+            elif clip_ids & unwanted_ids:
                 self._report.unlist([name])
                 self._report.unwanted_files += self._folder.find_files(key, name)
             elif has_failed and not self._folder.has_other_settings:

@@ -114,6 +114,17 @@ def test_a_shot_with_a_removed_clip_and_no_video_is_named_until_redo(clips: Clip
     assert exported_files() == fresh_files(SHOTS)
 
 
+def test_a_removed_clip_that_was_not_joined_is_deleted_without_the_video(clips: Clips) -> None:
+    store([clips[0], clips[1].with_(cameras=replace(clips[1].cameras, degenerate="poor_fit")), clips[2]])
+    export(SHOTS)
+    remove(clips, "clip1")
+    Path("video.mp4").unlink()
+
+    export(SHOTS, code=1)
+
+    assert sorted(path.stem for path in Path("to/video_clips").iterdir()) == listed_names() == ["clip0", "clip2"]
+
+
 def test_a_removal_does_not_outdate_the_other_clips_of_its_shard(clips: Clips) -> None:
     export()
     remove(clips, "clip0")
