@@ -37,8 +37,8 @@ class LeftOut:
         """The source's list, if it has one, and the columns that none of its rows has used."""
         self.videos_of_bad_rows: set[str] = set()
         self.num_bad_rows = 0
-        self.first_problem = ""
-        """The first error in a row. It is the command's error if no row can be used."""
+        self.main_problem = ""
+        """The command's error if no row can be used: the first bad row, or the absent videos if they are more."""
         self._rows = tempfile.TemporaryFile("w+", encoding="utf-8", errors="surrogateescape", newline="")  # noqa: SIM115
         weakref.finalize(self, self._rows.close)
 
@@ -55,7 +55,7 @@ class LeftOut:
         self.add(where, _BAD_ROW + problem)
         self.videos_of_bad_rows.update(videos)
         self.num_bad_rows += 1
-        self.first_problem = self.first_problem or f"{where}: {problem}"
+        self.main_problem = self.main_problem or f"{where}: {problem}"
 
     def __iter__(self) -> Iterator[tuple[str, str]]:
         """Yields each path that is left out, as valid UTF-8, with its reason."""

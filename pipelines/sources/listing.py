@@ -81,8 +81,8 @@ def entries(
             nothing = "video, expected a row that names one"
 
     first = next(listing, None)
-    if first is None and left_out.first_problem:
-        raise InputError(left_out.first_problem)
+    if first is None and left_out.main_problem:
+        raise InputError(left_out.main_problem)
     if first is None:
         _report(source, left_out)
         raise InputError(f"{source}: holds no {nothing}")

@@ -82,9 +82,9 @@ class VideoList:
 
         if num_absent > _MAX_ABSENT_NAMED:
             left_out.add_unnamed(num_absent - _MAX_ABSENT_NAMED, _ABSENT)
-        if num_absent and not left_out.first_problem:
-            found = f"no file was found for its {number(num_absent, 'row')} (for example {first_absent})"
-            left_out.first_problem = f"{self.uri}: {found}; {_FOLDER_ADVICE}"
+        if num_absent > left_out.num_bad_rows:
+            found = f"no file was found for {number(num_absent, 'row')} (for example {first_absent})"
+            left_out.main_problem = f"{self.uri}: {found}; {_FOLDER_ADVICE}"
         unread_meanings = {"", *TIMES} - {"start", "end"}
         other_columns = (name for name in self._table.columns if name and name not in range_columns)
         left_out.unread_columns = [name for name in other_columns if meaning_of(name) in unread_meanings]

@@ -168,6 +168,6 @@ def test_a_text_that_cannot_be_a_caption_is_reported_and_left(folder: Path, caps
 def test_a_list_without_a_usable_row_is_refused_before_anything_is_written(folder: Path) -> None:
     rows = [f"{number}.mp4,A man\n" for number in range(1500)]
     (folder / "list.csv").write_text("path,caption\n" + "".join(rows) + "a.mp4,A man, walking\n")
-    with pytest.raises(InputError, match=r"list\.csv, line 1502: has 3 cells, but 2 columns"):
+    with pytest.raises(InputError, match=r"list\.csv: no file was found for 1,?500 rows"):
         run_annotate(folder / "list.csv", folder / "out")
     assert not (folder / "out").exists()
