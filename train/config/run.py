@@ -93,8 +93,10 @@ class Adam(Config):
 class Reading(Config):
     """The settings of the data loader."""
 
-    workers: Annotated[int, Field(ge=0)] = 2
-    """The number of data loader processes for each GPU. With 0, the training process decodes the clips itself."""
+    workers: Annotated[int, Field(ge=0)] | None = None
+    """The number of data loader processes for each GPU. With 0, the training process decodes the clips itself. With
+    null, they get three quarters of the machine's cores, up to 16 for each GPU, as far as the main memory and the
+    shared memory allow."""
     threads: Count = 8
     """The number of threads with which each data loader process reads from the disk or the bucket."""
     prefetch: Count = 2
@@ -115,7 +117,7 @@ class Reading(Config):
     always tolerated, unless they are most of the dataset."""
     keep: bool = False
     """Keep all decoded samples in the memory of the training device, which suits a small dataset with many epochs.
-    Only the first frames of a long clip are then used. It requires `reading.workers=0`."""
+    Only the first frames of a long clip are then used. It requires that `reading.workers` is 0 or null."""
 
     @model_validator(mode="after")
     def _check_keep(self) -> "Reading":

@@ -1,6 +1,7 @@
 """The clips of a selection: a few numbers of each stay in memory, the rest is read when a clip is sampled."""
 
 import hashlib
+import logging
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -13,7 +14,8 @@ import pyarrow.parquet as pq
 from jaxtyping import Bool, Float32, Int32, Int64
 
 from ...shared import files
-from ...shared.errors import InputError
+from ...shared.errors import InputError, StorageError
+from ...shared.files import stamps
 from ...shared.process import terminal
 from ...shared.shards import selection as selections
 from ...shared.shards.exclusion_columns import fingerprints, map_unusable_labels
@@ -28,9 +30,14 @@ from ...shared.shards.kept import (
     usable_ranges,
 )
 from ...shared.shards.selection import selection_uri, stored_schema
+from .mapped_table import MappedTable
+
+log = logging.getLogger(__name__)
 
 MAX_ROWS_IN_MEMORY = 100_000
-"""A selection with more rows stays on disk."""
+"""A selection with more rows stays in its Parquet file, unless it is shared."""
+MIN_SHARED_ROWS = 5_000
+"""A smaller selection is not worth sharing, so each process has its own copy."""
 HASHED = ("clip_id", "dataset", "weight", "num_frames", "height", "width", "work_key", "shard")
 """Columns that decide a sample."""
 SUMMARY = (*HASHED, "split", "fps", *EXCLUSION_COLUMNS)
@@ -60,20 +67,30 @@ class Selection:
 
     Raises InputError for shards outside its folder, unless `shards_elsewhere` allows them. The clips of the shards `absent`
     keep their numbers, but are never sampled.
+
+    With `is_shared`, a large selection is read once on each machine, into a temporary file that all ranks and workers
+    map. Training needs that, because looking up one row in a Parquet file reads thousands. Call `unlink_shared_file`
+    once all ranks have opened the selection.
     """
 
     def __init__(
-        self, selection: str | Path | pa.Table, *, shards_elsewhere: bool = False, absent: Collection[str] = ()
+        self,
+        selection: str | Path | pa.Table,
+        *,
+        shards_elsewhere: bool = False,
+        absent: Collection[str] = (),
+        is_shared: bool = False,
     ) -> None:
         self._absent = absent
         self.uri = ""
         self._file = None
         self._elsewhere = shards_elsewhere
-        self._table: pa.Table | None = None
+        self._own_table: pa.Table | None = None
+        self._shared_table: MappedTable | None = None
         self._cached_rows: dict[int, dict[str, Any]] = {}
         if isinstance(selection, pa.Table):
             table: Any = selection
-            self._table = table
+            self._own_table = table
             self._schema = table.schema
             self.metadata = table.schema.metadata
             self.num_rows: int = len(table)
@@ -84,8 +101,36 @@ class Selection:
         self.metadata: Mapping[bytes, bytes] | None = schema.metadata
         self._schema = stored_schema(schema, self.uri)
         self.num_rows = self._parquet().metadata.num_rows
-        if self.num_rows <= MAX_ROWS_IN_MEMORY:
-            self._table = self._parquet().read(self._schema.names).cast(self._schema)
+        if is_shared and self.num_rows >= MIN_SHARED_ROWS:
+            self._shared_table = self._share()
+        if self._shared_table is None and self.num_rows <= MAX_ROWS_IN_MEMORY:
+            self._own_table = self._parquet().read(self._schema.names).cast(self._schema)
+
+    def unlink_shared_file(self) -> None:
+        """Makes sure that no temporary file remains, however the run ends. The selection stays readable."""
+        if self._shared_table is not None:
+            self._shared_table.unlink()
+
+    @property
+    def _table(self) -> pa.Table | None:
+        return self._own_table if self._shared_table is None else self._shared_table.table
+
+    def _share(self) -> MappedTable | None:
+        """Maps this machine's copy of the selection. Warns and returns None if the copy cannot be written."""
+
+        def read_batches() -> Iterator[pa.RecordBatch]:
+            for batch in self._parquet().iter_batches(columns=self._schema.names):
+                yield from pa.Table.from_batches([batch]).cast(self._schema).to_batches()
+
+        key = repr((files.absolute(self.uri), self._identity, stamps.read(self.uri), self._schema.names))
+        try:
+            return MappedTable(key, self._schema, read_batches)
+        except (OSError, InputError, StorageError) as error:
+            log.warning(
+                f"{self.uri}: could not be copied to the temporary folder, so loading samples may be slow. "
+                f"Set TMPDIR to a local disk with free space. The error was: {error}"
+            )
+            return None
 
     def __getstate__(self) -> dict[str, Any]:
         return vars(self) | {"_file": None, "_cached_rows": {}}

@@ -3,8 +3,10 @@
 import hashlib
 from collections.abc import Mapping
 from functools import lru_cache
+from typing import Any
 
 import numpy as np
+from jaxtyping import Int64, UInt64
 
 from ...shared.errors import InputError
 
@@ -39,6 +41,12 @@ class Schedule:
         index = int(self.slot[place])
         return self.names[index], int(periods * self.count[index] + self.before[place, index])
 
+    def at_turns(self, turns: Int64[np.ndarray, " n"]) -> tuple[Int64[np.ndarray, " n"], Int64[np.ndarray, " n"]]:
+        """Looks up many turns at once. Returns the index in `names` of each, and how many turns that name had before."""
+        periods, places = np.divmod(turns, PERIOD)
+        indices = self.slot[places]
+        return indices, periods * self.count[indices] + self.before[places, indices]
+
     def turn(self, name: str, number: int) -> int:
         """The turn at which `name` has had `number` turns before: the inverse of indexing."""
         index = self.names.index(name)
@@ -70,18 +78,36 @@ def permute(index: int, size: int, seed: int) -> int:
 
     A Feistel network permutes the next even number of bits. It is applied until the result is below `size`.
     """
-    half = max(1, ((size - 1).bit_length() + 1) // 2)
-    low = (1 << half) - 1
     while True:
-        left, right = index >> half, index & low
-        for turn in range(1, FEISTEL_ROUNDS + 1):
-            left, right = right, left ^ (_mix(right + seed + turn * 0x9E3779B97F4A7C15) & low)
-        index = left << half | right
+        index = _apply_feistel(index, size, seed)
         if index < size:
             return index
 
 
-def _mix(x: int) -> int:
+def permute_all(
+    indices: Int64[np.ndarray, " n"], size: int, seeds: UInt64[np.ndarray, " n"]
+) -> Int64[np.ndarray, " n"]:
+    """Computes `permute` for many indices at once, each with its own seed."""
+    images = indices.astype(np.uint64)
+    pending = np.arange(len(images))
+    while len(pending):
+        images[pending] = _apply_feistel(images[pending], size, seeds[pending])
+        pending = pending[images[pending] >= size]
+    return images.astype(np.int64)
+
+
+def _apply_feistel(index: Any, size: int, seed: Any) -> Any:
+    """Applies the Feistel network once. `index` and `seed` are both integers, or both arrays of uint64."""
+    half = max(1, ((size - 1).bit_length() + 1) // 2)
+    low = (1 << half) - 1
+    left, right = index >> half, index & low
+    for turn in range(1, FEISTEL_ROUNDS + 1):
+        round_key = turn * 0x9E3779B97F4A7C15 & _MASK_64
+        left, right = right, left ^ (_mix(right + seed + round_key) & low)
+    return left << half | right
+
+
+def _mix(x: Any) -> Any:
     """The finalizer of splitmix64 (Steele et al. 2014): every input bit flips about half of the output bits."""
     x &= _MASK_64
     x = (x ^ x >> 30) * 0xBF58476D1CE4E5B9 & _MASK_64

@@ -12,7 +12,6 @@ import math
 import multiprocessing
 import os
 import re
-import shutil
 import signal
 import tempfile
 import time
@@ -36,7 +35,7 @@ from ...shared.files import StorageError
 from ...shared.process import spawning
 from ...shared.shards.kept import exclusions_in, instance_parts, kept_exclusions
 from ...shared.shards.selection import Frames
-from ..config import Reading, Size, Stage
+from ..config import Reading, Stage
 from ..inputs import augmentation
 from . import unlabeled
 from .latent_cache import CachedWindow, LatentCache
@@ -458,25 +457,6 @@ def _describe_death(error: RuntimeError) -> str:
         return f"died of SIGBUS, which the system sends when {SHARED_MEMORY} is full"
     how = re.search(r"signal: [\w ]+|exit code \d+", said)
     return f"died ({how[0]})" if how else "died"
-
-
-def check_shared_memory(config: Reading, sizes: Sequence[Size], micro_batch: int) -> None:
-    """Raises InputError if the shared memory, through which workers send batches, is smaller than what they read ahead."""
-    if not config.workers or not SHARED_MEMORY.exists():
-        return
-    largest = max(sizes, key=lambda size: size.frames * size.height * size.width)
-    side = 64  # a sample of the full size can take gigabytes
-    sample_bytes = (
-        placeholder(largest.frames, side, side, id="any").num_bytes * largest.height * largest.width / side**2
-    )
-    workers = config.workers * int(os.environ.get("LOCAL_WORLD_SIZE", 1))
-    needed = workers * config.prefetch * micro_batch * sample_bytes
-    free = shutil.disk_usage(SHARED_MEMORY).free
-    if needed > free:
-        raise InputError(
-            f"{SHARED_MEMORY} has {free / 1e6:.0f} MB free, but {workers} data loading workers need {needed / 1e6:.0f} MB. "
-            f"Start the container with more (docker run --shm-size={max(8, math.ceil(needed / 1e9))}g), or lower reading.workers."
-        )
 
 
 def _start_worker(report: Connection, _worker: int) -> None:

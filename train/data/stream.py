@@ -33,7 +33,7 @@ from ..config import Augmentations, Conditions, Size
 from ..inputs.augmentation import Augmentation, Variant, reword
 from . import prompts
 from .clips import Clips, Selection, load_clips
-from .mixture import Schedule, derive_seed, permute
+from .mixture import Schedule, derive_seed, permute, permute_all
 from .noise import generator
 from .sample import FPS
 from .unlabeled import WORK_KEY
@@ -103,7 +103,8 @@ class Stream:
         self._motion_words = motion_words
         augmentations = augmentations or Augmentations()
         self.augmentations: dict[str, Augmentation] = augmentations.active
-        self.input_parts = augmentations.needed_parts() | (conditions or Conditions()).needed_parts()
+        self._augmentation_parts = augmentations.needed_parts()
+        self.input_parts = self._augmentation_parts | (conditions or Conditions()).needed_parts()
         """The parts of a clip that are read for the conditions and the augmentations."""
         self._partial_clips = partial_clips
         self.num_partial = clips.num_partial
@@ -175,6 +176,13 @@ class Stream:
         stream.batch = batch
         return stream
 
+    def with_conditions(self, conditions: Conditions) -> "Stream":
+        """Returns a stream of the same samples, for which the labels of these conditions are read."""
+        stream = copy.copy(self)
+        stream.input_parts = self._augmentation_parts | conditions.needed_parts()
+        stream._by_needs = {}  # the narrowed streams have the old conditions
+        return stream
+
     def __getitem__(self, position: int) -> SampledWindow:
         if position < 0:
             raise InputError(f"position {position}: a position in the stream of samples cannot be negative")
@@ -183,7 +191,7 @@ class Stream:
         dataset, number = self._dataset_schedules[size][earlier_steps * self.batch + place]
         rows = self._rows[dataset, size]
         epoch, turn = divmod(number, len(rows))
-        row_number = int(rows[permute(turn, len(rows), derive_seed("epoch", self.seed, dataset, size, epoch))])
+        row_number = int(rows[permute(turn, len(rows), self._epoch_seed(dataset, size, epoch))])
         row = self._selection.row(row_number)
         candidates = self._windows(row, self._sizes[size])
         window = candidates[int(torch.randint(len(candidates), (), generator=generator(self.seed, position, "window")))]
@@ -206,6 +214,30 @@ class Stream:
             variants=variants,
             skipped_augmentations=tuple(variant.name for variant in due if variant not in variants),
         )
+
+    def rows_at(self, positions: Int64[np.ndarray, " n"]) -> Int64[np.ndarray, " n"]:
+        """Computes `self[position].row` for many positions at once, without reading the selection."""
+        rows = np.empty_like(positions)
+        steps, places = np.divmod(positions, self.batch)
+        size_indices, earlier_steps = self._size_schedule.at_turns(steps)
+        for size_index, size in enumerate(self._size_schedule.names):
+            schedule = self._dataset_schedules[size]
+            dataset_indices, numbers = schedule.at_turns(earlier_steps * self.batch + places)
+            for dataset_index, dataset in enumerate(schedule.names):
+                is_of_source = (size_indices == size_index) & (dataset_indices == dataset_index)
+                rows[is_of_source] = self._rows_of_source(dataset, size, numbers[is_of_source])
+        return rows
+
+    def _rows_of_source(self, dataset: str, size: str, numbers: Int64[np.ndarray, " n"]) -> Int32[np.ndarray, " n"]:
+        """Returns the row that a dataset gives when it is sampled at a size for each of these numbers of times."""
+        rows = self._rows[dataset, size].numpy()
+        epochs, turns = np.divmod(numbers, len(rows))
+        distinct_epochs, epoch_indices = np.unique(epochs, return_inverse=True)
+        seeds = np.array([self._epoch_seed(dataset, size, epoch) for epoch in distinct_epochs.tolist()], np.uint64)
+        return rows[permute_all(turns, len(rows), seeds[epoch_indices])]
+
+    def _epoch_seed(self, dataset: str, size: str, epoch: int) -> int:
+        return derive_seed("epoch", self.seed, dataset, size, epoch)
 
     def _variants(self, clip_id: str, epoch: int) -> Iterator[Variant]:
         """The variants of a clip take turns, from a random start. By chance, a cache would lack some for many epochs."""

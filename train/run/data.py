@@ -27,7 +27,14 @@ class Data:
     selection: Selection
     stream: Stream
     reading: Reading
+    """The options of the loader, with the number of workers that was chosen for this machine."""
+    how_to_add_workers: str = ""
+    """A sentence for the user whose devices wait for data. It is empty if more workers would not help."""
     model: ModelConfig
+
+    def for_model(self, model: ModelConfig) -> "Data":
+        """Returns the same samples for a model that may have further conditions, such as those of its base model."""
+        return replace(self, model=model, stream=self.stream.with_conditions(model.conditions))
 
     @property
     def sizes(self) -> tuple[Size, ...]:

@@ -50,7 +50,8 @@ def derive_recipe(overrides: Sequence[str]) -> TrainRecipe:
         model=trained[1].changed(base=base, fps=None, conditions=origin.with_dropout(trained[1].conditions)),
         phases=tuple(map(_shorten, phases.values())),
         adam=before.adam,
-        reading=Reading(workers=before.reading.workers),
+        # A model that was too small for loader workers still is. Otherwise, their number depends on this machine.
+        reading=Reading(workers=0 if before.reading.workers == 0 else None),
         # these suited the machine on which the base was trained
         parallel=before.parallel.changed(precision="auto", compile=False, sequence_parallel=1, micro_batch=micro_batch),
         checkpoints=Saving(every=MAX_STEPS // 2, keep=2),

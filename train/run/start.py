@@ -6,7 +6,6 @@ import signal
 import threading
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, nullcontext
-from dataclasses import replace
 from functools import partial
 
 import torch
@@ -116,7 +115,7 @@ def _build_trainer(
     """Loads the networks and the checkpoint. The history in the run folder is changed only after that has succeeded."""
     start = request.start(world)
     recipe = start.record.recipe  # it includes the options that are inherited from the base model
-    data = replace(data, model=recipe.model)
+    data = data.for_model(recipe.model)
     has_previews = recipe.validation.prompts or recipe.logging.sample_every
     examples = previews.read_examples(recipe.validation.prompts, recipe.clip_sizes, data) if has_previews else []
     networks = _load_networks(start, request.run, data, world)

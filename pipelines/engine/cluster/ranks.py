@@ -10,6 +10,7 @@ import signal
 import socket
 import sys
 import threading
+from collections import Counter
 from collections.abc import Callable
 from functools import partial
 from typing import Any, TypeVar
@@ -192,9 +193,7 @@ def _train_on(ray: Any, train: Callable[..., Outcome], ranks: int | None) -> Out
                 f"the cluster has no room for {ranks} ranks now, because other jobs use its {', '.join(per_rank)}s"
             )
         actors = _start_actors(ray, group, per_rank, ranks)
-        host, port = ray.get(actors[0].find_address.remote())
-        common = {"MASTER_ADDR": host, "MASTER_PORT": str(port), "WORLD_SIZE": str(ranks), "LOCAL_RANK": "0"}
-        environments = [common | {"RANK": str(rank)} for rank in range(ranks)]
+        environments = _describe_ranks(ray.get([actor.find_address.remote() for actor in actors]))
         calls = [
             actor.train.remote(environment, os.getcwd(), train) for actor, environment in zip(actors, environments)
         ]
@@ -203,6 +202,23 @@ def _train_on(ray: Any, train: Callable[..., Outcome], ranks: int | None) -> Out
         raise InputError(_DIED.format(ray_pool.one_line(error))) from None
     finally:
         ray.util.remove_placement_group(group)  # and its actors
+
+
+def _describe_ranks(addresses: list[tuple[str, int]]) -> list[dict[str, str]]:
+    """Returns the environment variables of each rank, given the host and a free port of each."""
+    first_host, first_port = addresses[0]
+    ranks_per_host = Counter(host for host, _ in addresses)
+    return [
+        {
+            "MASTER_ADDR": first_host,
+            "MASTER_PORT": str(first_port),
+            "WORLD_SIZE": str(len(addresses)),
+            "RANK": str(rank),
+            "LOCAL_WORLD_SIZE": str(ranks_per_host[host]),  # the ranks of a machine divide its cores and its memory
+            "LOCAL_RANK": "0",  # Ray shows each actor only its own GPU
+        }
+        for rank, (host, _) in enumerate(addresses)
+    ]
 
 
 def _start_actors(ray: Any, group: Any, per_rank: dict[str, float], ranks: int) -> list[Any]:

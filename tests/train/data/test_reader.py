@@ -357,15 +357,6 @@ def test_workers_send_batches_whatever_the_length_of_tmpdir(root, tmp_path, monk
     assert [loaded.failures for loaded in reader.batches(one_batch(reader.Samples, root))] == [()]
 
 
-def test_too_little_shared_memory_is_refused_before_the_first_step(monkeypatch):
-    free = shutil._ntuple_diskusage(64_000_000, 0, 64_000_000)  # what Docker gives
-    monkeypatch.setattr(shutil, "disk_usage", lambda _: free)
-    reader.check_shared_memory(Reading(workers=2), [SHORT], 1)
-    reader.check_shared_memory(Reading(workers=0), [Size()], 1)
-    with pytest.raises(InputError, match=r"has 64 MB free, but 2 data loading workers need \d{4} MB.*--shm-size=8g"):
-        reader.check_shared_memory(Reading(workers=2), [SHORT, Size()], 1)
-
-
 @pytest.mark.slow
 def test_a_worker_that_dies_while_it_starts_is_a_sentence(root, tmp_path, monkeypatch):
     script = tmp_path / "script.py"

@@ -9,7 +9,7 @@ import logging
 import os
 import shutil
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import nullcontext
 from importlib.util import find_spec
 from pathlib import Path
@@ -25,11 +25,10 @@ from ....shared.output import kinds
 from ....shared.process import device, limits
 from ... import bases
 from ...config import ScheduledPhase, TrainRecipe
-from ...data import unlabeled
+from ...data import unlabeled, worker_count
 from ...data.clips import Selection, check_current
 from ...data.combined import CombinedSelection
 from ...data.noise import Noise
-from ...data.reader import check_shared_memory
 from ...data.sample import check_size
 from ...data.stream import Stream
 from ...models.parts import Models
@@ -89,9 +88,7 @@ def open_selection(
 ) -> Selection:
     """Opens the clips of all dataset folders. Listing plain tars opens every video, so only the first rank does it."""
     if not recipe.unlabeled:
-        selections = [
-            Selection(out, shards_elsewhere=recipe.shards_elsewhere, absent=check_current(out)) for out in outs
-        ]
+        selections = [_open_curated(out, recipe, world) for out in outs]
         return selections[0] if len(outs) == 1 else CombinedSelection(dict(zip(outs, selections)), recipe.mixture or {})
     if len(outs) > 1:
         raise InputError(
@@ -106,7 +103,24 @@ def open_selection(
             table = unlabeled.selection(outs[0], before)
             if before is None or not table.equals(before):  # another trainer may be reading it
                 files.write_whole(path, lambda file: pq.write_table(table, file, row_group_size=ROWS_PER_GROUP))
-    return Selection(local_copy.fetch(run, [path.name]) / path.name, shards_elsewhere=recipe.shards_elsewhere)
+    return _open_shared(str(local_copy.fetch(run, [path.name]) / path.name), recipe, world)
+
+
+def _open_curated(dataset_folder: str, recipe: TrainRecipe, world: World | None) -> Selection:
+    """Opens the selection of a dataset folder. Only the first rank compares it with the folder's shards."""
+    if world is None:
+        absent_shards = check_current(dataset_folder)
+    else:
+        absent_shards = world.gather(world.on_first(lambda: check_current(dataset_folder)))[0]
+    return _open_shared(dataset_folder, recipe, world, absent_shards)
+
+
+def _open_shared(uri: str, recipe: TrainRecipe, world: World | None, absent_shards: Collection[str] = ()) -> Selection:
+    """Opens a selection on every rank, so that the ranks and workers of a machine share one copy of it."""
+    with world.together() if world else nullcontext():
+        selection = Selection(uri, shards_elsewhere=recipe.shards_elsewhere, absent=absent_shards, is_shared=True)
+    selection.unlink_shared_file()
+    return selection
 
 
 def open_stream(recipe: TrainRecipe, selection: Selection) -> Stream:
@@ -125,11 +139,22 @@ def open_stream(recipe: TrainRecipe, selection: Selection) -> Stream:
     )
 
 
-def open_data(recipe: TrainRecipe, outs: tuple[str, ...], selection: Selection) -> Data:
-    """Opens the training stream. Raises InputError if its batches do not fit into the workers' shared memory."""
+def open_data(
+    recipe: TrainRecipe, outs: tuple[str, ...], selection: Selection, machine: worker_count.Machine | None = None
+) -> Data:
+    """Opens the training stream, and chooses the number of loader workers for a machine, by default this one."""
     stream = open_stream(recipe, selection)
-    check_shared_memory(recipe.reading, [size for _, size in stream.sources()], recipe.largest_micro_batch)
-    return Data(folders=outs, selection=selection, stream=stream, reading=recipe.reading, model=recipe.model)
+    sizes = [size for _, size in stream.sources()]
+    machine = machine or worker_count.Machine.here()
+    workers = worker_count.choose(recipe.reading, sizes, recipe.largest_micro_batch, machine)
+    return Data(
+        folders=outs,
+        selection=selection,
+        stream=stream,
+        reading=recipe.reading.changed(workers=workers.count),
+        how_to_add_workers=workers.remedy,
+        model=recipe.model,
+    )
 
 
 def check_sizes(recipe: TrainRecipe) -> None:

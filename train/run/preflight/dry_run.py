@@ -4,7 +4,7 @@ import math
 import statistics
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 
 import pyarrow as pa
@@ -71,7 +71,7 @@ def report(
     recipe = _resolve(
         Request(recipe=recipe, outs=outs, selection=data.stream.hash, run=paths.of(run), back_to=back_to, typed=typed)
     )
-    data = replace(data, model=recipe.model)
+    data = data.for_model(recipe.model)
     if recipe.validation.prompts:
         previews.read_examples(recipe.validation.prompts, recipe.clip_sizes, data)
     checks.check_sizes(recipe)
@@ -159,7 +159,7 @@ def _describe_time(
             num_cached = max(0, num_samples - num_uncached)
             num_uncached = max(0, num_uncached - num_samples)
         cpu_seconds = _time_reader(recipe, data, phase, num_cached / num_samples) if has_shards else None
-        sample_seconds, limit = _find_limit(gpu_seconds, cpu_seconds, recipe.reading.workers)
+        sample_seconds, limit = _find_limit(gpu_seconds, cpu_seconds, data.reading.workers or 0)
         seconds = sample_seconds * num_samples / gpus
         total_seconds += seconds
         rows.append(

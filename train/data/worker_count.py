@@ -1,0 +1,115 @@
+"""Decides how many loader workers each rank starts, from the cores and the memory of its machine."""
+
+import math
+import os
+import shutil
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from ...shared.errors import InputError
+from ...shared.process import limits
+from ..config import Reading, Size
+from . import reader
+from .targets import placeholder
+
+CORE_SHARE = 0.75
+"""The share of a rank's cores that its workers get. The rest runs the training process and its threads."""
+MEMORY_SHARE = 0.5
+"""The share of the main memory that workers may take. Checkpoints pass through the rest."""
+MAX_WORKERS = 16
+"""More workers would decode samples faster than the training process can receive them."""
+_IDLE_WORKER_BYTES = 2**30
+_BATCHES_WHILE_DECODING = 2
+"""The memory that a worker needs to decode a micro-batch, in multiples of the result."""
+_BATCHES_IN_TRAINER = 2
+"""The training process keeps this many micro-batches in shared memory: the current one, and the one before it."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Machine:
+    """The resources that the ranks of one machine divide among themselves."""
+
+    num_ranks: int
+    num_cores: int
+    memory_bytes: float
+    shared_memory_bytes: float
+    """The free shared memory, through which workers send their batches."""
+
+    @classmethod
+    def here(cls) -> "Machine":
+        """Describes the machine of this process, within the limits of its container or its Slurm job."""
+        has_limit = reader.SHARED_MEMORY.exists()
+        return cls(
+            num_ranks=int(os.environ.get("LOCAL_WORLD_SIZE", 1)),
+            num_cores=limits.num_cores(),
+            memory_bytes=limits.memory_gib() * 2**30,
+            shared_memory_bytes=shutil.disk_usage(reader.SHARED_MEMORY).free if has_limit else math.inf,
+        )
+
+
+@dataclass(frozen=True)
+class WorkerCount:
+    """The number of loader workers of each rank, and what the user can do to get more."""
+
+    count: int
+    remedy: str = ""
+
+
+def choose(reading: Reading, sizes: Sequence[Size], micro_batch: int, machine: Machine) -> WorkerCount:
+    """Returns the number of workers that the options state, or else the most that the machine has room for.
+
+    Raises InputError if a stated number does not fit into the shared memory.
+    """
+    if reading.keep:
+        return WorkerCount(0)
+    batch_bytes = micro_batch * _largest_sample_bytes(sizes)
+    most = _most_workers(reading, batch_bytes, machine)
+    if reading.workers is None:
+        return most
+
+    _check_shared_memory(reading.workers * machine.num_ranks, reading.prefetch * batch_bytes, machine)
+    if reading.workers < most.count:
+        return WorkerCount(reading.workers, f"Start more loader workers with `--set reading.workers={most.count}`.")
+    return WorkerCount(reading.workers, most.remedy)
+
+
+def _most_workers(reading: Reading, batch_bytes: float, machine: Machine) -> WorkerCount:
+    """Finds the scarcest resource of a rank, and the number of workers that it allows."""
+    by_cores = max(1, int(CORE_SHARE * machine.num_cores / machine.num_ranks))
+
+    worker_bytes = _IDLE_WORKER_BYTES + reading.memory_gb * 2**30
+    worker_bytes += (reading.prefetch + _BATCHES_WHILE_DECODING) * batch_bytes
+    by_memory = max(1, int(MEMORY_SHARE * machine.memory_bytes / machine.num_ranks / worker_bytes))
+
+    num_shared_batches = machine.shared_memory_bytes / machine.num_ranks / batch_bytes - _BATCHES_IN_TRAINER
+    by_shared_memory = int(min(MAX_WORKERS, max(0, num_shared_batches / reading.prefetch)))
+
+    candidates = [
+        WorkerCount(MAX_WORKERS),
+        WorkerCount(by_cores, "Give the job more CPU cores, so that more loader workers can run."),
+        WorkerCount(by_memory, "Give the job more main memory, so that more loader workers can run."),
+        WorkerCount(
+            by_shared_memory,
+            f"Enlarge {reader.SHARED_MEMORY} (`docker run --shm-size`), so that more loader workers can run.",
+        ),
+    ]
+    return min(candidates, key=lambda candidate: candidate.count)
+
+
+def _check_shared_memory(num_workers: int, bytes_per_worker: float, machine: Machine) -> None:
+    needed_bytes = num_workers * bytes_per_worker
+    if needed_bytes > machine.shared_memory_bytes:
+        raise InputError(
+            f"{reader.SHARED_MEMORY} has {machine.shared_memory_bytes / 1e6:.0f} MB free, "
+            f"but {num_workers} data loading workers need {needed_bytes / 1e6:.0f} MB. "
+            f"Start the container with more (docker run --shm-size={max(8, math.ceil(needed_bytes / 1e9))}g), "
+            "or lower reading.workers."
+        )
+
+
+def _largest_sample_bytes(sizes: Sequence[Size]) -> float:
+    """Measures a small sample and scales the result, because a sample of the full size can take gigabytes."""
+    largest = max(sizes, key=lambda size: size.frames * size.height * size.width)
+    side = 64
+    small_sample = placeholder(largest.frames, side, side, id="any")
+    return small_sample.num_bytes * largest.height * largest.width / side**2
