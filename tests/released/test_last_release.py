@@ -26,7 +26,7 @@ from worldreel.shared.shards import codecs
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(3600)]  # the first test does the work of all
 
-LAST_RELEASE = "808721d8"
+LAST_RELEASE = "ff3c33cd"
 OLD, _, NEW = os.environ.get("WORLDREEL_COMPARE", LAST_RELEASE).partition("..")
 ABSENT = "absent"
 HERE = Path(__file__).parent
