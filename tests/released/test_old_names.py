@@ -127,6 +127,12 @@ DOCUMENTED = {
         train.inputs.condition: Condition
         worldreel: track
     """,
+    "ff3c33c": """
+        shared.clip: RawDepth
+        shared.errors: InputError
+        shared.source_map: load_frames
+        worldreel: decode
+    """,
 }
 PATHS = """
     annotate/drivers/protocol.py pipelines/cluster.yaml pipelines/kuberay.yaml pipelines/slurm.sh shared/read_member.py
