@@ -27,9 +27,9 @@ _LOCAL: dict[type[Config], tuple[str, ...]] = {
     TextConfig: ("folder",),
     Reading: ("cache",),
     Validating: ("prompts",),
-    TrainRecipe: ("latent_cache",),
 }
 _LOCAL_OR_WEB: dict[type[Config], str] = {GeometryCrafter: "moge_weights", MoGe2: "weights", SeaRaft: "weights"}
+_LOCAL_OR_BUCKET: dict[type[Config], str] = {TrainRecipe: "latent_cache"}
 _FIXED_IN_A_RUN = ("model.base", "model.vae", "model.text.folder")
 
 
@@ -46,8 +46,18 @@ def check(options: Config, saved: Config | None = None, prefix: str = "") -> Non
             is_local = name in _LOCAL.get(type(options), ())
             if is_local or (name == _LOCAL_OR_WEB.get(type(options)) and not files.is_web(value)):
                 paths.require_local(value, prefix + name)
+            elif name == _LOCAL_OR_BUCKET.get(type(options)):
+                _require_disk_or_bucket(value, prefix + name)
         if name != _LOCAL_OR_WEB.get(type(options)):  # weights are found on the disk by their public address
             _refuse_stored_address(value, prefix + name)
+
+
+def _require_disk_or_bucket(value: str, option: str) -> None:
+    if "://" in value and not value.startswith(("s3://", "gs://")):
+        raise InputError(
+            f"{addresses.public(value)}: is a URL that cannot be written to. "
+            f"Set {option} to a local path, or to an s3:// or gs:// address."
+        )
 
 
 def _refuse_stored_address(value: object, option: str) -> None:

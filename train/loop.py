@@ -61,6 +61,7 @@ def train_phase(trainer: Trainer, phase: ScheduledPhase) -> None:
     state = trainer.state
     callbacks = trainer.callbacks
     optimizer = trainer.prepare_phase(phase)  # unfreezes the networks that this phase trains
+    trainer.fill_cache(phase)
     callbacks.on_phase_start(phase, optimizer)
 
     with state.world.stepping(), closing(trainer.loader.batches(phase, state.step)) as batches:

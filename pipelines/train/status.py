@@ -13,12 +13,14 @@ from ...shared.files import paths
 from ...shared.files.paths import AnyPath
 from ...shared.output import is_busy, kinds
 from ...shared.process import messages
+from ...shared.process.terminal import number
 from ...train.config import Generator, Joint, TrainRecipe
 from ...train.run.checkpoint import record
 from ...train.run.checkpoint.checkpoints import committed, kept, release_command
-from ...train.run.monitoring import baseline, log
+from ...train.run.monitoring import baseline, log, waiting
 
 _ORDINARY = ("start", "stopped", "finished")
+_OF_CACHE = ("caching", "encoding", "encoded")
 _PROBLEMS = {
     "corrupt": "Clips that could not be read",
     "spike_skipped": "Steps that were skipped because of a gradient spike",
@@ -101,7 +103,7 @@ def facts(run: AnyPath) -> dict[str, Any]:
         "kept": kept(run / "checkpoints"),
         "record": done.describe() if done else [],
         "outputs": done.outputs if done else [],
-        "events": {kind: times for kind, times in events.items() if kind not in _ORDINARY},
+        "events": {kind: times for kind, times in events.items() if kind not in (*_ORDINARY, *_OF_CACHE)},
         "samples": sorted(map(str, (run / "samples").glob("*.mp4"))),
     }
 
@@ -131,6 +133,8 @@ def _rows(run: AnyPath, found: dict[str, Any]) -> Iterator[tuple[str, str]]:
     if found["at_work"] and found["seconds_left"]:
         left = messages.duration(found["seconds_left"])
         yield "Speed", f"{found['samples_per_second']:.3g} samples per second; {left} left at this speed"
+    if found["at_work"] and (num_windows := _count_windows_being_encoded(run)):
+        yield "Now", f"encoding {number(num_windows, 'window')} for the latent cache, before the next step"
     if (run / "loss.png").exists():
         yield "Loss curves", f"{run}/loss.png"
     if found["checkpoints"]:
@@ -145,7 +149,26 @@ def _rows(run: AnyPath, found: dict[str, Any]) -> Iterator[tuple[str, str]]:
         yield "Events", ", ".join(f"{kind} ({count})" for kind, count in found["events"].items())
 
 
+def _count_windows_being_encoded(run: AnyPath) -> int:
+    """Returns the number of windows with which the run is filling its latent cache, or 0 if it is not doing that."""
+    events = log.read(run / "events.jsonl")
+    return int(events[-1]["windows"]) if events and events[-1]["event"] == "encoding" else 0
+
+
+def _warn_if_waiting(run: AnyPath) -> None:
+    """Warns if the devices mostly waited for data in the latest steps."""
+    metrics = [line for line in log.read(run / "metrics.jsonl") if "samples_per_second" in line]
+    if problem := waiting.describe(metrics, load(TrainRecipe, run / "recipe.yaml")):
+        # The advice depends on the machines of the run, which earlier releases did not record.
+        advice = "To start as many loader workers as the machines allow, add `--set reading.workers=null`."
+        for event in log.read(run / "events.jsonl"):
+            advice = event.get("loading_advice", advice)
+        messages.warning(f"{problem} {advice}")
+
+
 def _warn(run: AnyPath, found: dict[str, Any]) -> None:
+    if found["steps"] and not found["complete"]:
+        _warn_if_waiting(run)
     if found["diverged"] and not found["failure"]:
         messages.warning("Training had diverged at its newest checkpoint. Use `--back-to` to return to an earlier one.")
     if problems := [f"{text}: {found['events'][kind]}" for kind, text in _PROBLEMS.items() if kind in found["events"]]:

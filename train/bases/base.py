@@ -144,6 +144,10 @@ class Base(ABC):
         """The latent that shows the first frame; None for a base that encodes it under fresh noise, so that it cannot be kept."""
         return None
 
+    def num_image_latent_frames(self, frames: int) -> int:
+        """Returns the number of latent frames of `image_latent`, for a video with this many. It is 0 if there is none."""
+        return 0
+
     def image_condition(
         self,
         vae: Any,

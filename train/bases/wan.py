@@ -172,6 +172,9 @@ class Wan(Base):
         )[0]
         return flow.float().transpose(1, 2)
 
+    def num_image_latent_frames(self, frames: int) -> int:
+        return frames
+
     def image_latent(self, vae: Any, image: Float[Tensor, "B H W 3"], frames: int) -> Float[Tensor, "B F C h w"]:
         """The latent of a video that is gray after the first frame."""
         gray = image.new_zeros(len(image), 4 * (frames - 1), *image.shape[1:])

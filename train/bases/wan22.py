@@ -57,6 +57,9 @@ class Wan22(Wan):
         latent = torch.cat((image[:, :, 1 : 1 + self.channels], x0[:, :, self.channels :]), dim=2)
         return torch.where(self._known(x0, image), latent, x0)
 
+    def num_image_latent_frames(self, frames: int) -> int:
+        return 1
+
     def image_latent(self, vae: Any, image: Float[Tensor, "B H W 3"], frames: int) -> Float[Tensor, "B F C h w"]:
         """The latent of the image alone: one latent frame."""
         return latents.encode(vae, image[:, None]).mean

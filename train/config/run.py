@@ -255,11 +255,12 @@ class TrainRecipe(Config):
     logging: Annotated[Logging, FREE] = Logging()
     validation: Annotated[Validating, FREE] = Validating()
     latent_cache: Annotated[str, FREE] = ""
-    """A folder that caches VAE latents, so that each sample is encoded only once. A relative path is inside the run
-    folder. With several machines, use a folder that they share. With an empty value, nothing is cached."""
-    latent_cache_gb: Annotated[float, Field(gt=0), FREE] = 1000.0
-    """The size limit of the latent cache, in GiB. Once the cache is full, other samples are encoded each time they
-    are used. A sample of 49 frames at 480x720 takes about 0.01 GiB."""
+    """A folder or a bucket address that caches VAE latents, so that each sample is encoded only once. A relative path
+    is inside the run folder, even if that is in a bucket. All machines should see the same cache, and several runs
+    can share one. With an empty value, nothing is cached."""
+    latent_cache_gb: Annotated[Annotated[float, Field(gt=0)] | None, FREE] = None
+    """The size limit of the latent cache, in GiB. With null, it grows as needed, but leaves room for the checkpoints on
+    its disk. Once the cache is full, other samples are encoded each time they are used."""
     preflight: Annotated[bool, FREE] = True
     """Test a new run before its first step: read a sample of every dataset, check memory and disk space, compute a
     gradient for every phase, and save and load a checkpoint."""

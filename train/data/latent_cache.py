@@ -1,14 +1,17 @@
-"""Latents on disk: a window is encoded once, and from then on neither its pixels nor its flow are read.
+"""The latent cache, on a disk or in a bucket: a window is encoded once, and then neither its pixels nor its flow are read.
 
 FOLDER/{identity}/{name}.clip holds one window: the posteriors of both videos, and the first frame. Some bases encode that again
 under fresh noise at every step; for the others its latent is there too. `identity` is a hash of the VAE's weights and precision,
 the geometry video's encoding and the pixel filter. `name` is a hash of the `Window` and of the clip's record, which has the
 checksum of every member (the overlay too). So a changed clip, verdict, augmentation, VAE or option leads to another file, and
-nothing stale can be read. Files are written atomically and have checksums. Processes may share the folder.
+nothing stale can be read. Files are written atomically and have checksums. Ranks and runs may share the folder.
 """
 
 import hashlib
 import logging
+import math
+import shutil
+import threading
 from collections.abc import Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass
@@ -21,9 +24,10 @@ from safetensors.torch import load, save
 from torch import Tensor, nn
 from torch.distributed.tensor import DTensor
 
-from ...shared import shards
+from ...shared import files, shards
 from ...shared.errors import InputError
 from ...shared.files import StorageError
+from ...shared.files.paths import AnyPath
 from . import targets
 from .sample import Batch, Encoded
 from .window import Window
@@ -45,12 +49,16 @@ class CachedWindow:
     has_depth: Bool[Tensor, ""]
     has_flow: Bool[Tensor, ""]
 
+    @property
+    def num_bytes(self) -> int:
+        return self.first_frame.nbytes + sum(tensor.nbytes for tensor in self.encoded.tensors().values())
+
 
 @dataclass(frozen=True, kw_only=True)
 class LatentCache:
     """The cached latents of one VAE and its options, which `identity` hashes. It has no state, so every worker can have its own."""
 
-    folder: Path
+    folder: AnyPath
     identity: str
 
     def name(self, record: Mapping[str, bytes], window: Window) -> str:
@@ -62,6 +70,10 @@ class LatentCache:
         digest.update(",".join(sorted(window.unusable_labels)).encode())
         digest.update("".join(f"/{variant}" for variant in window.variants).encode())
         return digest.hexdigest()
+
+    def has(self, name: str) -> bool:
+        """Checks whether a window has a file, without reading it. The file may still be damaged."""
+        return files.exists(self._path(name))
 
     def read(self, name: str) -> CachedWindow | None:
         """The cached window; None if its file is missing or damaged."""
@@ -80,30 +92,45 @@ class LatentCache:
         return len(data)
 
     def num_bytes(self) -> int:
-        """The size on disk of all latents that are cached for this VAE and its options."""
-        return sum(path.stat().st_size for path in (self.folder / self.identity).glob("*.clip"))
+        """Sums the sizes of all windows of this VAE and its options. It lists them, which is slow in a large cache."""
+        return sum(files.sizes(self.folder / self.identity).values())
 
-    def _path(self, name: str) -> Path:
+    def _path(self, name: str) -> AnyPath:
         return self.folder / self.identity / f"{name}.clip"
 
 
 class LatentWriter:
-    """Writes the latents that the trainer encodes, from a thread of its own.
+    """Writes the latents that one rank encodes, from threads of its own.
 
-    When the folder has `max_gb`, or the disk is full, it writes no more. It deletes nothing: every epoch has another order, so the
-    oldest file is as likely to be needed next as any other.
+    It stops when the cache reaches its limit, when the disk is nearly full, or when a write fails. It deletes nothing: every
+    epoch has another order, so the oldest file is as likely to be needed next as any other.
     """
 
-    def __init__(self, cache: LatentCache, max_gb: float) -> None:
-        self.cache = cache
-        self._max_bytes = int(max_gb * 2**30)
-        self._pool = ThreadPoolExecutor(1, thread_name_prefix="latents")
-        self._pending: list[Future[None]] = []
-        self._measure_folder()
+    def __init__(
+        self, cache: LatentCache, max_gb: float | None, *, reserved_bytes: float = 0.0, num_writers: int = 1
+    ) -> None:
+        """Prepares a rank to write.
 
-    @property
-    def is_full(self) -> bool:
-        return self._folder_bytes + self._written_bytes >= self._max_bytes
+        Args:
+            cache: The cache to write to.
+            max_gb: The size limit of the cache in GiB, or None if it has none.
+            reserved_bytes: The space that must stay free if the cache is on a disk.
+            num_writers: The number of ranks that write to this folder. Each may fill an equal share of what the limit
+                leaves, so that none has to list the folder again.
+        """
+        self.cache = cache
+        self.is_full = False
+        self._reserved_bytes = reserved_bytes
+        self._num_writers = num_writers
+        self._allowed_bytes = math.inf if max_gb is None else (max_gb * 2**30 - cache.num_bytes()) / num_writers
+        self._lock = threading.Lock()
+        self._pool = ThreadPoolExecutor(MAX_WAITING, thread_name_prefix="latents")
+        self._pending: list[Future[None]] = []
+
+    def room_bytes(self) -> float:
+        """Returns how much all writers together may still add."""
+        below_limit = max(0.0, self._allowed_bytes * self._num_writers)
+        return min(below_limit, free_bytes(self.cache.folder, self._reserved_bytes))
 
     def put(self, batch: Batch, encoded: Encoded) -> None:
         """Writes the latents of the samples that have a name in `batch.cache_names`."""
@@ -126,25 +153,61 @@ class LatentWriter:
             self._pending.pop(0).result()
 
     def _write(self, name: str, clip_id: str, window: CachedWindow) -> None:
-        try:
-            self._written_bytes += self.cache.write(name, clip_id, window)
-        except (InputError, StorageError) as error:
-            log.warning(
-                "Training continues, but nothing more is written to latent_cache, because a write failed: %s", error
-            )
-            self._folder_bytes = self._max_bytes
-        if self._written_bytes > self._max_bytes // 64:
-            self._measure_folder()  # other processes write there, too
+        with self._lock:
+            # The last window may exceed the limit, but never take the space of the checkpoints.
+            bytes_under_way = window.num_bytes * MAX_WAITING * self._num_writers
+            if self._allowed_bytes <= 0:
+                self._stop("it has reached its limit. To cache more, raise `latent_cache_gb` or set it to null.")
+            elif free_bytes(self.cache.folder, self._reserved_bytes) < bytes_under_way:
+                self._stop("its disk is nearly full, and checkpoints need room. To cache more, choose a larger disk.")
+            if self.is_full:
+                return
+            self._allowed_bytes -= window.num_bytes
 
-    def _measure_folder(self) -> None:
-        self._folder_bytes = self.cache.num_bytes()
-        self._written_bytes = 0
-        if self._folder_bytes >= self._max_bytes:
-            log.warning(
-                "The latent cache %s is full (%.1f GB), so further samples are encoded each time. Raise `latent_cache_gb`.",
-                self.cache.folder,
-                self._folder_bytes / 2**30,
-            )
+        try:
+            self.cache.write(name, clip_id, window)
+        except (InputError, StorageError) as error:
+            self._stop(f"a write failed: {error}")
+
+    def _stop(self, reason: str) -> None:
+        if not self.is_full:
+            self.is_full = True
+            log.warning(f"Training continues, but nothing more is written to latent_cache, because {reason}")
+
+
+def free_bytes(folder: AnyPath, reserved_bytes: float) -> float:
+    """Returns the space that a cache in this folder can take. A bucket has no limit."""
+    if not isinstance(folder, Path):
+        return math.inf
+    return max(0.0, float(shutil.disk_usage(existing_parent(folder)).free - reserved_bytes))
+
+
+def existing_parent(folder: Path) -> Path:
+    """Returns the folder if it exists, and otherwise the nearest one above it that does."""
+    folder = folder.resolve()
+    return next(path for path in (folder, *folder.parents) if path.exists())
+
+
+def describe_bytes(num_bytes: float) -> str:
+    if num_bytes >= 10 * 2**30:
+        return f"{num_bytes / 2**30:,.0f} GiB"
+    return f"{num_bytes / 2**30:.1f} GiB" if num_bytes >= 2**30 else f"{num_bytes / 2**20:,.1f} MiB"
+
+
+def describe_lack_of_room(folder: AnyPath, needed_bytes: float, room_bytes: float, max_gb: float | None) -> str:
+    """Returns the warning that a cache cannot hold all windows of a run."""
+    remedies = []
+    if max_gb is not None:
+        remedies.append("To remove the cache's size limit, add `--set latent_cache_gb=null`.")
+    if isinstance(folder, Path):
+        remedies.append(
+            "If the disk is too small for the cache and the checkpoints, set `latent_cache` to another place."
+        )
+    return (
+        f"The latent cache {folder} needs {describe_bytes(needed_bytes)} more, but has room for only "
+        f"{describe_bytes(room_bytes)}. The windows that do not fit are encoded each time they are sampled, "
+        f"which slows training down. {' '.join(remedies)}"
+    )
 
 
 def identity(vae: nn.Module, config: str, pixel_filter: str) -> str:

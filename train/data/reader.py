@@ -14,7 +14,6 @@ import os
 import re
 import signal
 import tempfile
-import time
 from collections.abc import Collection, Generator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
@@ -24,7 +23,9 @@ from multiprocessing.queues import Queue
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import torch
+from jaxtyping import Int64
 from torch import Tensor
 from torch.utils.data import DataLoader, Dataset, get_worker_info
 
@@ -35,6 +36,7 @@ from ...shared.files import StorageError
 from ...shared.process import spawning
 from ...shared.shards.kept import exclusions_in, instance_parts, kept_exclusions
 from ...shared.shards.selection import Frames
+from ..config import Generator as GeneratorStage
 from ..config import Reading, Stage
 from ..inputs import augmentation
 from . import unlabeled
@@ -49,6 +51,8 @@ KeptSamples = dict[Window, Sample]
 SHARED_MEMORY = Path("/dev/shm")
 _MAX_TMPDIR_BYTES = 64
 """A worker sends batches through a socket below TMPDIR. Its path may have 103 bytes, of which Python's names take up to 36."""
+_MIN_SAMPLES_PER_WORKER = 4
+"""Starting a worker takes about as long as decoding this many large samples."""
 _STARTED = b"started"
 """The first report of each decoding worker."""
 DATA_ERRORS = (InputError, OSError)
@@ -159,8 +163,7 @@ class Fetcher:
         try:
             if self.latents is None:
                 return Fetched(members=self._read(row, self.parts))
-            # From a shard this reads the overlay and `json`, which has the checksums of all members; from other tars, everything.
-            members = self._read(row, frozenset())
+            members = self.read_record(row)
             name = self.latents.name(members, sampled.window)
             cached = self.latents.read(name) if use_latents else None
             parts = self.parts if cached is None else self.parts_beside_latents
@@ -170,6 +173,13 @@ class Fetcher:
             return Fetched(members=members, cached=cached, first_frame=first_frame, cache_name=name)
         except DATA_ERRORS as error:
             return Fetched(error=error)
+
+    def read_record(self, row: Mapping[str, Any]) -> Members:
+        """Reads the members that identify a clip in the latent cache.
+
+        In a shard, these are the overlay and `json`, which has the checksums of all members. In other tars, it is everything.
+        """
+        return self._read(row, frozenset())
 
     def _read(self, row: Mapping[str, Any], wanted: frozenset[str]) -> Members:
         wanted |= {"overlay", *instance_parts(kept_exclusions(row).instances, wanted)}
@@ -274,6 +284,38 @@ class Samples(Dataset):
                 self._pending[later] = [self._pool.submit(self._fetcher, sampled, row) for sampled, row in rows]
 
 
+class ListedSamples(Samples):
+    """Single samples at given positions, with all that is needed to encode them for the latent cache."""
+
+    def __init__(
+        self,
+        streams: Sequence[Stream],
+        places: Int64[np.ndarray, "n 2"],
+        root: str,
+        config: Reading,
+        latents: LatentCache,
+    ) -> None:
+        """Each row of `places` has the index of a stream and a position in it. All streams must have the same selection."""
+        config = config.changed(workers=min(config.workers or 0, len(places) // _MIN_SAMPLES_PER_WORKER))
+        stream = streams[0].with_batch(1)
+        super().__init__(
+            stream,
+            root,
+            [GeneratorStage()],
+            config,
+            first_step=0,
+            last_step=len(places),
+            micro_batch=1,
+            latents=latents,
+        )
+        self._streams = streams
+        self._places = places
+
+    def _sampled_windows(self, item: int) -> list[SampledWindow]:
+        stream_index, position = self._places[item].tolist()
+        return [self._streams[stream_index][position]]
+
+
 def read(stream: Stream, root: str, parts: Collection[str], config: Reading, positions: Collection[int]) -> Loaded:
     """The samples at these positions, read now and without cached latents."""
     fetcher = Fetcher(root, config, stream.pixel_filter.parts.union(stream.input_parts, parts))
@@ -295,22 +337,19 @@ def _blank_first_frame(sampled: SampledWindow, parts: frozenset[str]) -> Tensor 
     return None if "rgb" in parts else torch.zeros(sampled.size.height, sampled.size.width, 3, dtype=torch.uint8)
 
 
-def time_sample(stream: Stream, root: str, stage: Stage, position: int, *, is_cached: bool) -> float | None:
-    """The CPU seconds that a worker needs for a sample, with or without cached latents; None if it cannot be read."""
-    sampled = stream[position]
+def read_as_in_step(
+    stream: Stream, root: str, stage: Stage, sampled: SampledWindow, *, is_cached: bool
+) -> tuple[Loaded, int]:
+    """Reads and decodes as much of a sample as a stage needs with or without cached latents, in order to time that.
+
+    Also returns the number of bytes that were read.
+    """
     parts, beside_latents = _parts_of(stream, [stage])
-    fetcher = Fetcher(root, Reading(), beside_latents if is_cached else parts)
-    first_frame = _blank_first_frame(sampled, beside_latents) if is_cached else None
-    num_threads = torch.get_num_threads()
-    torch.set_num_threads(1)  # as in a worker
-    started = time.process_time()
-    try:
-        _decode_window(stream, sampled, fetcher(sampled, stream.row(sampled)), first_frame)
-    except DATA_ERRORS:
-        return None
-    finally:
-        torch.set_num_threads(num_threads)
-    return time.process_time() - started
+    fetched = Fetcher(root, Reading(), beside_latents if is_cached else parts)(sampled, stream.row(sampled))
+    if is_cached:
+        fetched = replace(fetched, first_frame=_blank_first_frame(sampled, beside_latents))
+    loaded = _collate([sampled], [_decode(stream, sampled, fetched)])
+    return loaded, sum(map(len, fetched.members.values()))
 
 
 def _parts_of(stream: Stream, stages: Sequence[Stage]) -> tuple[frozenset[str], frozenset[str]]:

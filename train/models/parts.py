@@ -63,6 +63,9 @@ class Models:
     """Stores latents that had to be encoded; None: they are not stored."""
     clean_latents: dict[Window, Tensor] | None = None
     """The decoder's input for the samples that the reader keeps in memory, by `Batch.windows`; None: it keeps none."""
+    encodes_whole_batches: bool = False
+    """Whether the VAE gets whole micro-batches if there is no cache. Only runs that an earlier release started do that,
+    because the rounding of a sample's latents then depends on its batch."""
     swaps_on: torch.device | None = None
     """The GPU on which the transformer and the text encoder take turns because its memory is short; None if they need not."""
 
@@ -96,8 +99,9 @@ class Models:
         """The latents of the batch's two videos. They are encoded only if the batch does not contain them."""
         encoded = batch.encoded
         if encoded is None:
+            one_by_one = self.cache is not None or not self.encodes_whole_batches
             encoded = latents.encode_batch(
-                self.vae, batch, self.config.latent, self.base.image_latent, one_by_one=self.cache is not None
+                self.vae, batch, self.config.latent, self.base.image_latent, one_by_one=one_by_one
             )
             if self.cache is not None:
                 self.cache.put(batch, encoded)

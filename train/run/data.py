@@ -9,6 +9,7 @@ from pathlib import Path
 import torch
 
 from ...shared.errors import InputError
+from ...shared.files.paths import AnyPath
 from ..config import LABELS, ModelConfig, Reading, Rendering, ScheduledPhase, Size, Stage
 from ..data import latent_cache, reader
 from ..data.clips import Selection
@@ -72,9 +73,13 @@ class Loader:
     """The stages of all phases."""
     damaged: Container[str]
     """The IDs of the clips that could not be read so far."""
-    cache_folder: Path | None
+    cache_folder: AnyPath | None
     """The folder of the latent cache, if the run has one."""
-    cache_gb: float
+    cache_gb: float | None
+    cache_reserved_bytes: float = 0.0
+    """The space that the cache must leave free on its disk."""
+    num_cache_writers: int = 1
+    """The number of ranks that share the folder of the cache."""
     latents: latent_cache.LatentWriter | None = None
     """The latent cache, while it is open."""
     _in_memory: reader.KeptSamples = field(default_factory=dict)
@@ -98,7 +103,9 @@ class Loader:
             options = self.data.model.latent.model_dump_json()
             identity = latent_cache.identity(vae, options, repr(self.data.stream.pixel_filter))
             cache = latent_cache.LatentCache(folder=self.cache_folder, identity=identity)
-            self.latents = latent_cache.LatentWriter(cache, self.cache_gb)
+            self.latents = latent_cache.LatentWriter(
+                cache, self.cache_gb, reserved_bytes=self.cache_reserved_bytes, num_writers=self.num_cache_writers
+            )
 
     def close_cache(self) -> None:
         if self.latents is not None:

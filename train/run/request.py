@@ -163,6 +163,7 @@ class Request:
                 selection=self.selection,
                 pins=pins.read(self.run),
                 base_replaces_defaults=False,
+                encodes_whole_batches=False,
             )
             return Start(checkpoint=None, record=new, goes_back=goes_back)
         done = record.of_checkpoint(path)

@@ -11,7 +11,7 @@ from functools import partial
 import torch
 
 from ...shared import files, output
-from ...shared.files import buckets, local_copy, paths
+from ...shared.files import buckets, paths
 from ...shared.output import kinds
 from ...shared.process import messages, signals, spawning
 from .. import bases
@@ -20,7 +20,7 @@ from ..models import camera_range
 from ..models.parts import Models
 from ..step import parallel, stages
 from ..step.networks import Networks
-from . import saved_options
+from . import cache_folder, saved_options
 from .callbacks import (
     Callbacks,
     cameras,
@@ -35,7 +35,7 @@ from .callbacks import (
 from .checkpoint import checkpoints, export, lineage, pins, trained_on
 from .checkpoint.record import Record
 from .data import Data, Loader
-from .monitoring import first_samples, predictions
+from .monitoring import first_samples, predictions, waiting
 from .preflight import checks, overview
 from .request import WENT_BACK, Command, Request, Start
 from .state import RunState
@@ -122,15 +122,7 @@ def _build_trainer(
 
     state = RunState(request, start, world, target, stop, data.describe())
     world.on_first(lambda: lineage.remember(state.record, state.folder, data.folders))
-    loader = Loader(
-        data=data,
-        world=world,
-        stages=[phase.stage for phase in recipe.phases],
-        damaged=state.record.damaged,
-        cache_folder=local_copy.place(state.folder) / recipe.latent_cache if recipe.latent_cache else None,
-        cache_gb=recipe.latent_cache_gb,
-    )
-    trainer = Trainer(state, networks, loader, recipe.adam)
+    trainer = Trainer(state, networks, _build_loader(state, data, networks.models), recipe.adam)
     validation_stream = data.open_validation_stream(recipe.sizes)
     held_out = None if "validation" in recipe.splits else validation_stream
     check_folders = partial(checks.check_folders, data.folders, str(state.folder), unlabeled=recipe.unlabeled)
@@ -150,6 +142,34 @@ def _build_trainer(
     )
     world.on_first(lambda: _announce(state, data, networks.models))
     return trainer
+
+
+def _build_loader(state: RunState, data: Data, models: Models) -> Loader:
+    """Builds the loader, and finds the place of its latent cache."""
+    recipe = state.record.recipe
+    world = state.world
+    earlier_cache = cache_folder.find_earlier_local_cache(recipe.latent_cache, state.folder, world)
+    folder = earlier_cache or cache_folder.locate(recipe.latent_cache, state.folder)
+    loader = Loader(
+        data=data,
+        world=world,
+        stages=[phase.stage for phase in recipe.phases],
+        damaged=state.record.damaged,
+        cache_folder=folder,
+        cache_gb=recipe.latent_cache_gb,
+    )
+    if folder is None:
+        return loader
+
+    loader.cache_reserved_bytes = cache_folder.reserved_bytes(folder, state.folder, recipe, models)
+    loader.num_cache_writers = min(world.gather(len(cache_folder.find_sharing_ranks(folder, world))))
+    if loader.num_cache_writers < world.size:
+        state.log.warn(
+            "cache_not_shared",
+            f"The machines do not share the latent cache {folder}, so each of them encodes the same windows again. "
+            "To train faster, set `latent_cache` to an address in a bucket, or to a folder on a shared file system.",
+        )
+    return loader
 
 
 def _load_networks(start: Start, folder: paths.AnyPath, data: Data, world: parallel.World) -> Networks:
@@ -203,6 +223,8 @@ def _announce(state: RunState, data: Data, models: Models) -> None:
         selection=data.stream.hash,
         request=request.command.model_dump(),
         pins=state.record.pins,
+        workers=data.reading.workers,
+        loading_advice=waiting.advise(state.record.recipe, data.folders, data.how_to_add_workers),
         message=f"{origin}\ndata: {data.describe()}",
     )
     rows, findings = overview.describe(state.record.recipe, data, models)

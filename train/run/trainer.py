@@ -11,6 +11,7 @@ from ..step import parallel, stages
 from ..step.networks import Networks
 from ..step.optimizer import Optimizer
 from ..step.step import Step
+from . import pre_encoding
 from .callbacks import Callbacks
 from .checkpoint import export
 from .data import Loader
@@ -42,6 +43,8 @@ class Trainer:
         self.callbacks = Callbacks()
         self.models = networks.models
         """The model as the current phase runs it, with that phase's caches of latents."""
+        self._last_cached_phase = -1
+        """The index of the last phase whose windows `fill_cache` has dealt with."""
 
     def prepare_phase(self, phase: ScheduledPhase) -> Optimizer:
         """Sets up the latent cache and the networks for a phase, and returns a new optimizer for it."""
@@ -52,6 +55,20 @@ class Trainer:
         if not isinstance(phase.stage, Autoencoder):
             self.loader.open_cache(vae)
         return Optimizer(self._prepare_models(phase), self.networks, phase, self.adam)
+
+    def fill_cache(self, phase: ScheduledPhase) -> None:
+        """Encodes the windows of this phase and of the later ones in advance, if that saves time."""
+        loader = self.loader
+        is_shared = loader.num_cache_writers == self.state.world.size
+        if loader.latents is None or not is_shared or phase.index <= self._last_cached_phase:
+            return
+        phases = pre_encoding.phases_sharing_latents(self.state.schedule[phase.index :], loader.data.reading)
+        if phases:
+            encoder = pre_encoding.PreEncoder(
+                state=self.state, data=loader.data, networks=self.networks, models=self.models, writer=loader.latents
+            )
+            encoder.run(phases)
+            self._last_cached_phase = phases[-1].index
 
     def measure_losses(self, phase: ScheduledPhase, num_steps: int) -> Iterator[float]:
         """Yields a phase's loss for the batches of the next steps. It changes no weight and no running statistics."""
@@ -101,7 +118,12 @@ class Trainer:
         """Sets `models` for a phase, and returns the parameters that the phase trains."""
         world = self.state.world
         clean_latents = {} if self.loader.data.reading.memory_gb else None
-        self.models = replace(self.networks.models, cache=self.loader.latents, clean_latents=clean_latents)
+        self.models = replace(
+            self.networks.models,
+            cache=self.loader.latents,
+            clean_latents=clean_latents,
+            encodes_whole_batches=self.state.record.encodes_whole_batches,
+        )
         if world.size > 1 and "vae" in self.networks.trained and not isinstance(phase.stage, Autoencoder):
             # A rank that has a sample's latents skips the VAE, and would leave the others waiting for its shards.
             self.models = replace(self.models, vae=parallel.copy_unsharded(self.models.vae, world.device))

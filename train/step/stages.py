@@ -190,12 +190,12 @@ def clean(models: Models, batch: Batch) -> Float[Tensor, "B F C h w"]:
 
 
 def _encode_once(models: Models, batch: Batch) -> Float[Tensor, "B F C h w"]:
-    """The mean latents. Those that may be remembered are encoded alone, so that their bits do not depend on their batch."""
+    """Returns the mean latents. Each sample is encoded alone, so that it has the same bits as in a cache."""
     known = models.clean_latents
     windows = batch.windows
-    if known is None:
+    if known is None and models.encodes_whole_batches:
         return latents.encode(models.vae, _decoder_video(models, batch)).mean
-    if not windows:
+    if known is None or not windows:
         return torch.cat([latents.encode(models.vae, video).mean for video in _decoder_video(models, batch).split(1)])
     if not known.keys() >= set(windows):
         for window, video in zip(windows, _decoder_video(models, batch).split(1)):

@@ -67,6 +67,7 @@ def main(root: str, damaged: str, folder: str) -> None:
         from tests.support.training import runs
         from worldreel.train import loop
         from worldreel.train.data import reader
+        from worldreel.train.encoding import latents
         from worldreel.train.run.callbacks import previews
         from worldreel.train.run.monitoring import log
         from worldreel.train.step import parallel
@@ -113,6 +114,11 @@ def main(root: str, damaged: str, folder: str) -> None:
             fail(DAMAGED, "damaged")
         assert loop.train(DAMAGED, damaged, f"{folder}/damaged").finished
         assert loop.train(OWN_VAE, damaged, f"{folder}/own_vae").finished
+        for name, cache in {"one_cache": "latents", "two_caches": f"{folder}/disk{world.rank}"}.items():
+            with patch.object(latents, "encode_batch", wraps=latents.encode_batch) as encode:
+                assert loop.train(DAMAGED.changed(latent_cache=cache), damaged, f"{folder}/{name}").finished
+            clip_ids = [call.args[1].ids[0] for call in encode.call_args_list if call.args[1].weight.any()]
+            Path(f"{folder}/{name}-{world.rank}.txt").write_text(" ".join(clip_ids))
 
 
 if __name__ == "__main__":

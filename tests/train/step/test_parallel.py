@@ -167,6 +167,25 @@ def test_ranks_remember_different_latents_of_a_vae_that_they_trained(two_ranks, 
 
 
 @pytest.mark.slow
+def test_ranks_divide_the_windows_of_a_shared_cache(two_ranks):
+    """One of the six clips is damaged."""
+    first, second = ((two_ranks / f"one_cache-{rank}.txt").read_text().split() for rank in range(2))
+
+    assert sorted([len(first), len(second)]) == [2, 3]
+    assert len({*first, *second}) == 5
+    assert losses(two_ranks / "one_cache") == losses(two_ranks / "damaged")
+
+
+@pytest.mark.slow
+def test_ranks_with_separate_caches_warn_and_encode_during_the_steps(two_ranks):
+    run = two_ranks / "two_caches"
+
+    assert runs.events(run, "cache_not_shared")
+    assert not runs.events(run, "encoding")
+    assert losses(run) == losses(two_ranks / "damaged")
+
+
+@pytest.mark.slow
 def test_a_run_resumes_with_another_number_of_ranks(root, two_ranks, tmp_path):
     """A step by two ranks, one more by one: the samples and noise of the run that never changed."""
     shutil.copytree(two_ranks / "two", tmp_path / "run", ignore=shutil.ignore_patterns("00000002", "model"))

@@ -83,6 +83,9 @@ class Rooms(CogVideoX):
         """The transformer's input for noisy latents whose share of signal (alpha_bar) is `signal`."""
         return noisy
 
+    def num_image_latent_frames(self, frames: int) -> int:
+        return frames
+
     def image_latent(self, vae: Any, image: Float[Tensor, "B H W 3"], frames: int) -> Float[Tensor, "B F C h w"]:
         """The latent of a video that repeats the image."""
         video = image[:, None].expand(-1, GROUP * (frames - 1) + 1, -1, -1, -1)

@@ -14,6 +14,8 @@ from ...step import stages
 from ...step.costs.flops import Meter
 from ...step.sums import Sums
 from ..data import Data
+from ..monitoring import waiting
+from ..monitoring.log import Record
 from . import Callback, MicroBatch, Optimizer, Step
 
 log = logging.getLogger(__name__)
@@ -35,6 +37,8 @@ class Metrics(Callback):
     def on_phase_start(self, phase: ScheduledPhase, optimizer: Optimizer) -> None:
         world = self.state.world
         self._sums = Sums()
+        self._recent_lines = deque[Record](maxlen=NUM_TIMED_STEPS)
+        self._has_warned_of_waiting = False
         self._step_ends = deque[float](maxlen=NUM_TIMED_STEPS)
         self._meter = Meter(self.models, stages.networks([phase.options], self.models), world.device, world.size)
 
@@ -60,10 +64,22 @@ class Metrics(Callback):
                 **self._meter.read(),
             }
             state.log.metrics(state.step, line)
+            self._recent_lines.append({"step": state.step, **line})
+            self._warn_if_waiting()
             log.debug(
                 f"Losses at step {state.step}: " + ", ".join(f"{name} {loss:.4g}" for name, loss in losses.items())
             )
         self._show_progress(step)
+
+    def _warn_if_waiting(self) -> None:
+        """Warns once in a phase if the devices mostly wait for data."""
+        if self._has_warned_of_waiting:
+            return
+        recipe = self.state.record.recipe
+        if problem := waiting.describe(self._recent_lines, recipe):
+            advice = waiting.advise(recipe, self.data.folders, self.data.how_to_add_workers)
+            self.state.log.warn("waiting_for_data", f"{problem} {advice}", step=self.state.step)
+            self._has_warned_of_waiting = True
 
     def _show_progress(self, step: Step) -> None:
         """The time left covers only this phase, because a step of another phase may take many times as long."""

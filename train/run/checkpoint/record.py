@@ -113,6 +113,8 @@ class Record(BaseModel):
     base_replaces_defaults: bool = True
     """True for a run that a release up to 27e8fa2 started. There, the base model replaced options that were set to
     their default."""
+    encodes_whole_batches: bool = True
+    """True for a run that a release up to ff3c33cd started; see `Models.encodes_whole_batches`."""
 
     def begin_span(self, phase: Phase, data: str, changes: str) -> None:
         """Begins a span at this step. `data` and `changes` are those of `Span`."""

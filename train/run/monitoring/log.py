@@ -96,8 +96,12 @@ class Log:
         self._metrics.flush()
         for tracker in self._trackers:
             tracker.metrics(step, record)
+        self.upload_in_background()
+
+    def upload_in_background(self) -> None:
+        """Starts to upload the logs of a run in a bucket, unless that was done a moment ago."""
         is_idle = self._upload is None or self._upload.done()
-        if files.is_remote(self.run) and is_idle and time.monotonic() > self._upload_due:
+        if self.writes and files.is_remote(self.run) and is_idle and time.monotonic() > self._upload_due:
             self._upload_due = time.monotonic() + UPLOAD_SECONDS
             self._upload = self._uploader.submit(self.upload)  # a lasting error is raised by the next checkpoint
 
@@ -131,8 +135,12 @@ class Log:
         self._events.flush()
 
     def show_progress(self, step: int, text: str) -> None:
+        self.show_task(f"Step {step:,} of {self._last_step:,}: {text}", step, self._last_step)
+
+    def show_task(self, text: str, num_done: int, total: int) -> None:
+        """Shows the progress of any long work in the run's progress bar."""
         if self._bar is not None:
-            self._bar.update(f"Step {step:,} of {self._last_step:,}: {text}", float(step), float(self._last_step))
+            self._bar.update(text, float(num_done), float(total))
 
     def draw(self) -> None:
         """Draws the losses so far, if there are new ones."""

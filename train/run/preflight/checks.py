@@ -8,7 +8,6 @@ import io
 import logging
 import os
 import shutil
-import tempfile
 from collections.abc import Collection, Sequence
 from contextlib import nullcontext
 from importlib.util import find_spec
@@ -36,6 +35,7 @@ from ...step import parallel, stages
 from ...step.costs import memory
 from ...step.networks import Networks
 from ...step.parallel import World
+from ..cache_folder import find_sharing_ranks
 from ..checkpoint.checkpoints import Checkpoints, find
 from ..data import Data
 from ..monitoring.log import check as check_trackers
@@ -198,23 +198,13 @@ def disk_gib(recipe: TrainRecipe, models: Models, folder: AnyPath, world: World 
 
 def _upload_bytes(recipe: TrainRecipe, models: Models, world: World | None) -> float:
     """Returns the most bytes that wait in this rank's cache folder at once: its part of a checkpoint, or the model."""
-    ranks = _find_ranks_sharing_cache(world) if world else [0]
+    ranks = find_sharing_ranks(local_copy.cache_folder(), world) if world else [0]
     checkpoint = memory.checkpoint_bytes(recipe, models)
     if recipe.parallel.mode == "ddp":
         checkpoint = checkpoint if 0 in ranks else 0.0  # only the first replica writes
     elif world:
         checkpoint *= len(ranks) / world.size
     return max(checkpoint, memory.model_bytes(models) if 0 in ranks else 0.0)
-
-
-def _find_ranks_sharing_cache(world: World) -> list[int]:
-    """Returns the ranks that use this rank's cache folder. With a shared home folder, those of other machines do too."""
-    cache = local_copy.cache_folder()
-    with files.explain_errors(cache, "write"), tempfile.NamedTemporaryFile(dir=cache) as marker:
-        marker_names = world.gather(Path(marker.name).name)
-        ranks = [rank for rank, name in enumerate(marker_names) if (cache / name).exists()]
-        world.wait()  # no marker may disappear before all ranks have looked
-    return ranks
 
 
 def check_data(schedule: Sequence[ScheduledPhase], data: Data, world: World) -> None:

@@ -1,0 +1,71 @@
+"""A latent cache never changes the weights. The expected weights are those of the same run without a cache."""
+
+import hashlib
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import yaml
+
+from tests.support.training import runs
+from worldreel.pipelines import recipes, upgrade
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]  # the first test trains for all
+
+ROOT = Path(__file__).parents[3]
+RECIPES = [name for name in (*recipes.TRAIN, recipes.FINETUNE) if name not in upgrade.TRAIN_RECIPES]
+CASES = [*(f"{name}+camera+key_activity" for name in RECIPES), "paper+activity", "paper+camera"]
+"""Each case names a recipe, and the conditions that it inherits from its base model."""
+PLUGIN = """
+from activity_condition import Activity
+
+class KeyActivity(Activity):
+    needs_all_frames = False
+"""
+ENTRY_POINTS = """
+[worldreel.conditions]
+activity = activity_condition:Activity
+key_activity = key_activity:KeyActivity
+"""
+
+
+@pytest.fixture(scope="module")
+def trained_cases(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("cache_law")
+    package = folder / "site" / "conditions-1.dist-info"
+    package.mkdir(parents=True)
+    (package / "METADATA").write_text("Name: conditions\nVersion: 1\n")
+    (package / "entry_points.txt").write_text(ENTRY_POINTS)
+    (folder / "site" / "key_activity.py").write_text(PLUGIN)
+
+    path = os.pathsep.join(map(str, (folder / "site", ROOT / "examples" / "plugins", ROOT)))
+    command = [sys.executable, "-m", "tests.support.training.cache_law", folder, *CASES]
+    process = subprocess.run(command, env=os.environ | {"PYTHONPATH": path}, capture_output=True, text=True)
+    assert process.returncode == 0, process.stderr[-5000:]
+    return folder
+
+
+def hash_last_checkpoint(run_folder):
+    """A checkpoint has the weights in full precision, which an exported model may not have."""
+    tensor_files = sorted(max((run_folder / "checkpoints").glob("0*")).glob("*.safetensors"))
+    assert tensor_files
+    return [hashlib.sha256(path.read_bytes()).hexdigest() for path in tensor_files]
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_a_cache_changes_no_loss_and_no_weight(trained_cases, case):
+    plain = trained_cases / case / "plain"
+    cached = trained_cases / case / "cached"
+    conditions = yaml.safe_load((cached / "recipe.yaml").read_text())["model"]["conditions"]
+
+    assert {name for name, options in conditions.items() if options} == set(case.split("+")[1:])
+    assert runs.losses(cached) == runs.losses(plain)
+    assert hash_last_checkpoint(cached) == hash_last_checkpoint(plain)
+
+
+def test_the_cases_fill_their_cache_unless_they_keep_samples_or_need_pixels(trained_cases):
+    without_entries = {case.partition("+")[0] for case in CASES if not any((trained_cases / case).rglob("*.clip"))}
+
+    assert without_entries == {"medium", "rooms-vae", "rooms-renderer"}

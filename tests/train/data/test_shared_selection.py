@@ -1,0 +1,69 @@
+"""The ranks and workers of a machine read a large selection once."""
+
+import shutil
+import tempfile
+
+import pyarrow.parquet as pq
+import pytest
+
+from tests.support.training import ranks
+from worldreel.train.config import Generator
+from worldreel.train.data import clips, reader
+from worldreel.train.run.preflight import checks
+
+
+@pytest.fixture
+def dataset(small, tmp_path, monkeypatch):
+    """A dataset whose six rows count as many."""
+    monkeypatch.setattr(clips, "MIN_SHARED_ROWS", 0)
+    monkeypatch.setattr(clips, "MAX_ROWS_IN_MEMORY", 0)
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    return shutil.copytree(small, tmp_path / "out")
+
+
+def rows_of(selection):
+    return [selection.row(number) for number in range(selection.num_rows)]
+
+
+def test_a_second_rank_reads_no_row_from_the_parquet_file(dataset, monkeypatch):
+    expected = rows_of(clips.Selection(dataset))
+    clips.Selection(dataset, is_shared=True)
+    for method in "read", "iter_batches", "read_row_group":
+        monkeypatch.delattr(pq.ParquetFile, method)
+
+    assert rows_of(clips.Selection(dataset, is_shared=True)) == expected
+
+
+def test_a_copy_that_a_killed_run_left_is_not_used_for_a_changed_selection(dataset):
+    path = dataset / "selection.parquet"
+    table = pq.read_table(path)
+    for caption in "a cat", "a dog":  # both files have the same size
+        pq.write_table(table.set_column(table.column_names.index("caption"), "caption", [[caption] * 6]), path)
+
+        assert clips.Selection(dataset, is_shared=True).row(0)["caption"] == caption
+
+
+def test_training_leaves_no_temporary_file(dataset, tmp_path):
+    checks.open_selection(ranks.BASE, [str(dataset)])
+
+    assert [path.name for path in tmp_path.glob("worldreel-tables-*/*")] == ["lock"]
+
+
+def test_an_unusable_temporary_folder_only_warns(dataset, tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "absent"))
+
+    assert rows_of(checks.open_selection(ranks.BASE, [str(dataset)])) == rows_of(clips.Selection(dataset))
+    assert "Set TMPDIR" in caplog.text
+
+
+@pytest.mark.slow
+def test_a_worker_loads_samples_without_the_parquet_file(dataset):
+    stream = checks.open_stream(ranks.BASE, checks.open_selection(ranks.BASE, [str(dataset)]))
+    (dataset / "selection.parquet").unlink()
+    reading = ranks.BASE.reading.changed(workers=1)
+    samples = reader.Samples(stream, str(dataset), [Generator()], reading, first_step=0, last_step=1, micro_batch=2)
+
+    (loaded,) = reader.batches(samples)
+
+    assert loaded.failures == ()
+    assert loaded.batch.ids == (stream[0].clip_id, stream[1].clip_id)

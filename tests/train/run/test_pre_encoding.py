@@ -1,0 +1,220 @@
+"""Where the latent cache is, when it is filled, and that no window is encoded twice."""
+
+import os
+import shutil
+import threading
+from pathlib import Path
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+
+from tests.support.command import refusal, worldreel
+from tests.support.training import corpus, ranks
+from tests.support.training.runs import events, losses, train
+from worldreel.shared import files
+from worldreel.shared.files import local_copy, paths
+from worldreel.train import loop
+from worldreel.train.encoding import latents
+from worldreel.train.run import cache_folder
+from worldreel.train.step.costs import memory
+
+pytestmark = pytest.mark.slow
+
+NUM_CLIPS = 6
+
+
+def recipe(steps=8, **changes):
+    return ranks.quick(("generator", steps), **{"latent_cache": "latents"} | changes)
+
+
+def entries(cache):
+    return list(files.list_files(cache, [".clip"])) if files.exists(cache) else []
+
+
+class Encodings(list):
+    """The clip ID of every window that the VAE has encoded."""
+
+    def after_each(self):
+        """A test may replace this hook."""
+
+
+@pytest.fixture
+def encodings(monkeypatch):
+    clip_ids = Encodings()
+    encode_batch = latents.encode_batch
+
+    def encode_and_note(vae, batch, *arguments, **options):
+        clip_ids.extend(batch.ids)
+        clip_ids.after_each()
+        return encode_batch(vae, batch, *arguments, **options)
+
+    monkeypatch.setattr(latents, "encode_batch", encode_and_note)
+    return clip_ids
+
+
+@pytest.fixture(scope="module")
+def plain_losses(small, tmp_path_factory):
+    run = tmp_path_factory.mktemp("plain")
+    train(recipe(latent_cache=""), small, run)
+    return losses(run)
+
+
+def test_repeated_windows_are_encoded_once_before_the_first_step(small, tmp_path, plain_losses, encodings, before_step):
+    cached_at_start = []
+    before_step[0] = lambda *_: cached_at_start.extend(entries(tmp_path / "latents"))
+
+    train(recipe(), small, tmp_path)
+
+    assert len(cached_at_start) == len(encodings) == NUM_CLIPS
+    assert losses(tmp_path) == plain_losses
+
+
+def test_the_size_is_announced_before_the_first_window(small, tmp_path, encodings):
+    announcements = []
+    encodings.after_each = lambda: announcements.append(events(tmp_path, "encoding"))
+
+    train(recipe(sizes=[{"frames": 9, "height": 96, "width": 96}]), small, tmp_path)
+
+    mib = sum(map(files.size, entries(tmp_path / "latents"))) / 2**20
+    assert f"will grow by {mib:.1f} MiB" in announcements[0][0]["message"]
+
+
+def test_status_says_that_the_run_is_encoding(small, tmp_path, encodings, before_step):
+    reports = []
+    encodings.after_each = before_step[0] = lambda *_: reports.append(worldreel("status", tmp_path))
+
+    train(recipe(), small, tmp_path)
+
+    assert "encoding 6 windows" in reports[0]
+    assert "encoding 6 windows" not in reports[-1]
+
+
+def test_a_short_trial_starts_at_once(small, tmp_path, encodings, before_step):
+    encoded_at_start = []
+    before_step[0] = lambda *_: encoded_at_start.append(len(encodings))
+
+    train(recipe(2), small, tmp_path)
+
+    assert encoded_at_start == [0]
+    assert [event["windows"] for event in events(tmp_path, "caching")] == [2]
+
+
+def test_the_windows_of_later_phases_are_encoded_in_the_same_pass(small, tmp_path):
+    train(ranks.quick(("generator", 1), ("decoder", 7), latent_cache="latents"), small, tmp_path)
+
+    assert [event["windows"] for event in events(tmp_path, "encoded")] == [NUM_CLIPS]
+
+
+def test_a_resumed_run_encodes_only_for_its_remaining_steps(small, tmp_path):
+    train(recipe(7, latent_cache=""), small, tmp_path)
+
+    train(recipe(8), small, tmp_path)
+
+    assert [event["windows"] for event in events(tmp_path, "caching")] == [1]
+
+
+def test_a_clip_that_is_listed_twice_is_encoded_once(small, tmp_path, encodings):
+    dataset = shutil.copytree(small, tmp_path / "out")
+    first_row = pq.read_table(dataset / "selection.parquet").slice(0, 1)
+    pq.write_table(pa.concat_tables([first_row] * 4), dataset / "selection.parquet")
+
+    train(recipe(4), dataset, tmp_path / "run")
+
+    assert len(encodings) == 1
+
+
+def test_a_stopped_pass_resumes_with_the_missing_windows(small, tmp_path, plain_losses, encodings):
+    stop = threading.Event()
+    encodings.after_each = stop.set
+    assert not loop.train(recipe(), str(small), str(tmp_path), stop).finished
+    assert len(entries(tmp_path / "latents")) == 1
+
+    train(recipe(), small, tmp_path)
+
+    assert len(encodings) == NUM_CLIPS
+    assert losses(tmp_path) == plain_losses
+
+
+def test_damaged_and_missing_entries_are_written_again(small, tmp_path, plain_losses):
+    cache = tmp_path / "cache"
+    train(recipe(latent_cache=str(cache)), small, tmp_path / "first")
+    contents = {Path(entry): files.read_bytes(entry) for entry in entries(cache)}
+    missing, empty, truncated, altered, *_ = contents
+    missing.unlink()
+    empty.write_bytes(b"")
+    truncated.write_bytes(contents[truncated][:3000])
+    altered.write_bytes(contents[altered][:4000] + b"####" + contents[altered][4004:])
+
+    train(recipe(latent_cache=str(cache)), small, tmp_path / "second")
+
+    assert losses(tmp_path / "second") == plain_losses
+    assert {path: path.read_bytes() for path in contents} == contents
+
+
+def test_a_damaged_clip_is_not_cached_and_is_reported_by_its_step(small, tmp_path):
+    dataset = shutil.copytree(small, tmp_path / "out")
+    clip_id = corpus.damage(dataset, 2)
+
+    train(recipe(), dataset, tmp_path / "run")
+
+    assert len(entries(tmp_path / "run" / "latents")) == NUM_CLIPS - 1
+    assert [event["clip"] for event in events(tmp_path / "run", "corrupt")] == [clip_id]
+
+
+def test_a_limit_that_is_too_small_warns_and_holds(small, tmp_path, plain_losses):
+    train(recipe(latent_cache_gb=10_000 / 2**30), small, tmp_path)
+
+    assert "latent_cache_gb=null" in events(tmp_path, "cache_too_small")[0]["message"]
+    assert 0 < len(entries(tmp_path / "latents")) < NUM_CLIPS
+    assert losses(tmp_path) == plain_losses
+
+
+def test_the_cache_leaves_the_disk_to_the_checkpoints(small, tmp_path, monkeypatch):
+    monkeypatch.setattr(memory, "on_disk", lambda *_: float(shutil.disk_usage(tmp_path).total))
+
+    assert train(recipe(), small, tmp_path).finished
+
+    assert "has room for only 0.0 MiB" in events(tmp_path, "cache_too_small")[0]["message"]
+    assert entries(tmp_path / "latents") == []
+
+
+def test_a_run_in_a_bucket_encodes_nothing_again_on_another_machine(small, bucket, encodings, before_step):
+    run = paths.of(f"{bucket}/run")
+    before_step[1] = lambda _, stop: stop.set()
+    train(recipe(), small, run)
+    shutil.rmtree(Path(os.environ["XDG_CACHE_HOME"], "worldreel"))
+
+    assert train(recipe(), small, run).finished
+
+    assert len(entries(run / "latents")) == len(encodings) == NUM_CLIPS
+
+
+def test_runs_share_a_cache_at_an_address(small, tmp_path, bucket, encodings):
+    options = f"--set=latent_cache={bucket}/latents", "--set=phases=[{stage: {kind: generator}, steps: 4}]"
+    for seed in range(2):
+        worldreel("train", small, tmp_path / f"run{seed}", *options, f"--set=seed={seed}", "--set=preflight=false")
+
+    assert len(entries(f"{bucket}/latents")) == len(encodings) == NUM_CLIPS
+
+
+def test_a_run_in_a_bucket_keeps_the_local_cache_of_an_earlier_release(small, tmp_path, bucket, encodings):
+    run = paths.of(f"{bucket}/run")
+    train(recipe(latent_cache=str(local_copy.place(run) / "latents")), small, tmp_path)
+
+    train(recipe(), small, run)
+
+    assert len(encodings) == NUM_CLIPS
+    assert entries(run / "latents") == []
+
+
+def test_a_relative_path_can_lead_beside_a_run_in_a_bucket():
+    folder = cache_folder.locate("./../latents/", paths.BucketPath("s3://bucket/runs/first"))
+
+    assert str(folder) == "s3://bucket/runs/latents"
+
+
+def test_a_web_address_is_refused_as_a_cache(small, tmp_path):
+    message = refusal("train", small, tmp_path, "--set=latent_cache=https://127.0.0.1/latents")
+
+    assert "Set latent_cache to a local path, or to an s3:// or gs:// address" in message

@@ -1,0 +1,94 @@
+"""Decides where a run's latent cache is, and how much of it the run may fill."""
+
+import posixpath
+import shutil
+import uuid
+from pathlib import Path
+
+from ...shared import files
+from ...shared.errors import InputError, StorageError
+from ...shared.files import local_copy, paths
+from ...shared.files.paths import AnyPath
+from ..config import TrainRecipe
+from ..data.latent_cache import existing_parent
+from ..models.parts import Models
+from ..step.costs import memory
+from ..step.parallel import World
+from .checkpoint import checkpoints
+
+_MAX_MARGIN_BYTES = 2**30
+_MARGIN_SHARE = 0.01
+"""The cache leaves this share of a disk for logs and previews, but no more than `_MAX_MARGIN_BYTES`."""
+
+
+def locate(latent_cache: str, run_folder: AnyPath) -> AnyPath | None:
+    """Returns the folder that the option `latent_cache` names. A relative path starts at the run folder."""
+    if not latent_cache:
+        return None
+    if files.is_remote(latent_cache) or Path(latent_cache).is_absolute():
+        return paths.of(latent_cache)
+    if isinstance(run_folder, Path):
+        return run_folder / latent_cache
+
+    # A bucket does not resolve `..` by itself.
+    folder = run_folder
+    for name in posixpath.normpath(latent_cache).split("/"):
+        if name == "..":
+            folder = folder.parent
+        elif name != ".":
+            folder = folder / name
+    return folder
+
+
+def find_earlier_local_cache(latent_cache: str, run_folder: AnyPath, world: World) -> Path | None:
+    """Returns the cache that an earlier release kept on each machine for a run in a bucket, if any machine still has it.
+
+    Every rank must call it.
+    """
+    is_relative = latent_cache and not files.is_remote(latent_cache) and not Path(latent_cache).is_absolute()
+    if not is_relative or not files.is_remote(run_folder):
+        return None
+    folder = local_copy.place(run_folder) / latent_cache
+    has_entries = any(folder.glob("*/*.clip"))
+    return folder if any(world.gather(has_entries)) else None
+
+
+def find_sharing_ranks(folder: AnyPath, world: World) -> list[int]:
+    """Returns the ranks for which a path leads to the same folder as for this rank. Every rank must call it.
+
+    The same path can be a shared file system, or each machine's own disk. To find out, each rank leaves a marker there.
+    A rank that cannot write one is assumed to share the folder.
+    """
+    if world.size == 1 or files.is_remote(folder):
+        return list(range(world.size))
+    own_marker = f".rank-{uuid.uuid4().hex}"
+    try:
+        files.write_whole(folder / own_marker, b"")
+    except (InputError, StorageError):
+        own_marker = None
+
+    markers = world.gather(own_marker)
+    ranks = [rank for rank, marker in enumerate(markers) if marker is None or (folder / marker).exists()]
+    world.wait()  # no marker may disappear before all ranks have looked
+    if own_marker is not None:
+        files.remove(folder / own_marker)
+    return ranks
+
+
+def reserved_bytes(folder: AnyPath, run_folder: AnyPath, recipe: TrainRecipe, models: Models) -> float:
+    """Returns the space that the cache must leave free on its disk, mainly for the checkpoints and the model."""
+    if not isinstance(folder, Path):
+        return 0.0
+    cache_disk = existing_parent(folder)
+    margin = min(_MAX_MARGIN_BYTES, _MARGIN_SHARE * shutil.disk_usage(cache_disk).total)
+
+    checkpoint_folder = local_copy.place(run_folder) / "checkpoints"
+    if existing_parent(checkpoint_folder).stat().st_dev != cache_disk.stat().st_dev:
+        return margin
+
+    # A run in a bucket, or one that has all its checkpoints, still needs room to write the next one and the model.
+    needed_bytes = memory.checkpoint_bytes(recipe, models) + memory.model_bytes(models)
+    if isinstance(run_folder, Path):
+        saved_bytes = len(checkpoints.committed(checkpoint_folder)) * memory.checkpoint_bytes(recipe, models)
+        needed_bytes = max(needed_bytes, memory.on_disk(recipe, models) - saved_bytes)
+    return margin + needed_bytes
