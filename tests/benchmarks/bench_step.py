@@ -137,13 +137,6 @@ def seconds_of(function: Callable[[], object], times: int) -> float:
     return start.elapsed_time(end) / 1e3 / times
 
 
-def executed(shape: flops.Transformer, tokens: int, recompute: str) -> float:
-    """FLOPs that the device runs: those of the step, and those that activation checkpointing repeats."""
-    saved = shape.linear(tokens) / 3  # the second product of the MLP
-    repeated = {"none": 0.0, "selective": shape.linear(tokens) - saved, "full": shape.forward(tokens)}
-    return shape.step(tokens) + repeated[recompute]
-
-
 def table() -> None:
     base = flops.Transformer()
     print("CogVideoX-5B, TFLOP a sample      tokens  forward    train  selective     full  GFLOP/token")
@@ -152,8 +145,8 @@ def table() -> None:
         costs = [
             base.forward(tokens),
             base.step(tokens),
-            executed(base, tokens, "selective"),
-            executed(base, tokens, "full"),
+            base.executed(tokens, "selective"),
+            base.executed(tokens, "full"),
         ]
         print(
             f"  {size!s:<30} {tokens:8d} {costs[0] / 1e12:8.0f} {costs[1] / 1e12:8.0f} {costs[2] / 1e12:10.0f} "

@@ -1,8 +1,6 @@
 """`worldreel train --dry-run`: the data, memory and time that a run would need. It loads no weights and writes nothing."""
 
 import math
-import statistics
-from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -14,28 +12,23 @@ from ....shared import files
 from ....shared.files import paths
 from ....shared.process import device, messages
 from ....shared.process.terminal import number
-from ...config import Autoencoder, Rendering, ScheduledPhase, TrainRecipe
-from ...data import reader, supervision
+from ...config import TrainRecipe
+from ...data import latent_cache, supervision, worker_count
 from ...data.clips import Selection
 from ...models import integrity, parts
-from ...step import stages
-from ...step.costs import flops, memory
+from ...step import parallel
+from ...step.costs import memory
 from ...step.parallel import World
 from ..callbacks import previews
 from ..checkpoint import pins
 from ..data import Data
 from ..request import Command, Request
-from . import checks, overview
+from . import cache_plan, checks, duration, overview
 
-TFLOPS = 384.0
-"""TFLOP/s that one H200 reached on the 5B transformer (tests/benchmarks/bench_step.py)."""
-TIMED_SAMPLES = 3
-MAX_ADVISED_WORKERS = 32
-"""Few machines have more cores for each GPU."""
 MAX_CPU_PARAMETERS = 100_000_000
 """A larger transformer is forecast for GPUs, even if the dry run is made on a machine without one."""
-NUM_COUNTED_STEPS = 1000
-"""The number of steps in which the share of each size is counted."""
+SLOW_NETWORK_GBITS = 25
+"""The speed of an ordinary Ethernet link, with which the forecast shows what the network between the machines costs."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -66,7 +59,9 @@ def report(
     checks.check_machine(recipe, gpus)
     outs = (root,) if isinstance(root, str) else tuple(root)
     has_shards = table is None
-    data = checks.open_data(recipe, outs, checks.open_selection(recipe, outs) if table is None else Selection(table))
+    machine = duration.training_machine(gpus)
+    selection = checks.open_selection(recipe, outs) if table is None else Selection(table)
+    data = checks.open_data(recipe, outs, selection, machine)
     back_to = typed.back_to if typed else None
     recipe = _resolve(
         Request(recipe=recipe, outs=outs, selection=data.stream.hash, run=paths.of(run), back_to=back_to, typed=typed)
@@ -87,21 +82,41 @@ def report(
 
     uses_gpus = _uses_gpus(recipe, models, typed)
     world = World(rank=0, size=gpus, device=torch.device("cuda" if uses_gpus else "cpu"), group=None)
-    disk, free = checks.disk_gib(recipe, models, paths.of(run))
     rows += [
         ("Model", _describe_base(recipe.model.base)),
         *_describe_memory(recipe, data, models, world),
-        (
-            "Disk",
-            f"{_gib(disk * 2**30)} for checkpoints and the model"
-            + ("" if files.is_remote(run) else f" ({free:,.0f} GiB free)"),
-        ),
-        *(
-            _describe_time(recipe, data, models, gpus, has_shards)
-            if uses_gpus
-            else [("Time", "not estimated for a CPU")]
-        ),
+        *_describe_disk(recipe, models, paths.of(run)),
     ]
+
+    plan = cache_plan.plan_cache(
+        recipe, paths.of(run), data, models, parallel.computes_in(recipe.parallel, world.device)
+    )
+    if plan.folder is not None and plan.num_windows:
+        size = latent_cache.describe_bytes(plan.needed_bytes)
+        rows.append(
+            ("Cache", f"about {size} for the latents of {number(plan.num_windows, 'window')}, in {plan.folder}")
+        )
+        if plan.needed_bytes > plan.room_bytes:
+            text = latent_cache.describe_lack_of_room(
+                plan.folder, plan.needed_bytes, plan.room_bytes, recipe.latent_cache_gb
+            )
+            findings.insert(0, overview.Finding("cache_too_small", text))
+
+    if uses_gpus:
+        forecaster = duration.Forecaster(
+            recipe=recipe,
+            data=data,
+            models=models,
+            cache_plan=plan,
+            num_gpus=gpus,
+            machine=machine,
+            has_shards=has_shards,
+        )
+        rows += _describe_time(forecaster)
+    else:
+        # The run would use this machine, so it must have room for the workers.
+        worker_count.choose(recipe.reading, data.sizes, recipe.largest_micro_batch, worker_count.Machine.here())
+        rows.append(("Time", "not estimated for a CPU"))
     return Forecast(rows=rows, details=details, findings=findings)
 
 
@@ -137,69 +152,46 @@ def _describe_memory(recipe: TrainRecipe, data: Data, models: parts.Models, worl
         yield "", f"{_gib(memory.of_host(recipe, models))} of host memory, over all machines"
 
 
+def _describe_disk(recipe: TrainRecipe, models: parts.Models, run_folder: paths.AnyPath) -> Iterator[tuple[str, str]]:
+    in_run_folder = f"{_gib(memory.on_disk(recipe, models))} for checkpoints and the model"
+    local_gib, free_gib = checks.disk_gib(recipe, models, run_folder)
+    if files.is_remote(run_folder):
+        yield "Disk", f"{in_run_folder}, in the bucket"
+        yield "", f"{_gib(local_gib * 2**30)} on local disks during their upload ({free_gib:,.0f} GiB free here)"
+    else:
+        yield "Disk", f"{in_run_folder} ({free_gib:,.0f} GiB free)"
+
+
 def _gib(num_bytes: float) -> str:
     return "under 1 GiB" if num_bytes < 2**30 else f"about {num_bytes / 2**30:,.0f} GiB"
 
 
-def _describe_time(
-    recipe: TrainRecipe, data: Data, models: parts.Models, gpus: int, has_shards: bool
-) -> list[tuple[str, str]]:
-    """Computes each phase's time from its FLOPs, or from the time that this machine takes to read a sample if that is longer."""
-    steps_by_size = Counter(map(data.stream.size, range(NUM_COUNTED_STEPS)))
-    num_uncached = data.stream.num_clips
-    total_seconds = 0.0
-    rows = []
-    for phase in recipe.schedule:
-        trained = stages.networks([phase.options], models)
-        num_samples = len(phase.steps) * phase.batch
-        operations = sum(flops.per_sample(models, trained, size) * count for size, count in steps_by_size.items())
-        gpu_seconds = operations / NUM_COUNTED_STEPS / (TFLOPS * 1e12)
-        num_cached = 0
-        if recipe.latent_cache and not recipe.reading.keep and not isinstance(phase.stage, Autoencoder | Rendering):
-            num_cached = max(0, num_samples - num_uncached)
-            num_uncached = max(0, num_uncached - num_samples)
-        cpu_seconds = _time_reader(recipe, data, phase, num_cached / num_samples) if has_shards else None
-        sample_seconds, limit = _find_limit(gpu_seconds, cpu_seconds, data.reading.workers or 0)
-        seconds = sample_seconds * num_samples / gpus
-        total_seconds += seconds
-        rows.append(
-            ("", f"{phase.stage.kind}: {messages.duration(seconds) if seconds >= 60 else 'under a minute'}, {limit}")
-        )
+def _describe_time(forecaster: duration.Forecaster) -> Iterator[tuple[str, str]]:
+    """Yields the rows about the hours of a run, and about the machines and the network that they assume."""
+    machine = forecaster.machine
+    phases = [forecaster.time_phase(phase) for phase in forecaster.recipe.schedule]
+    pre_encoding = forecaster.time_pre_encoding()
+    durations = [pre_encoding, *phases] if pre_encoding else phases
+    total_seconds = sum(part.seconds for part in durations)
     if total_seconds < 60:
-        return [("Time", "too short to estimate")]
-    return [("Time", f"about {messages.duration(total_seconds)} on {number(gpus, 'H200 GPU')}"), *rows]
+        yield "Time", "too short to estimate"
+        return
 
+    workers = number(forecaster.data.reading.workers or 0, "worker")
+    hardware = f"{number(machine.num_ranks, 'GPU')} and {number(machine.num_cores, 'core')}"
+    yield "Loader", f"{workers} for each GPU, assuming that a machine has {hardware}"
+    yield "Time", f"about {messages.duration(total_seconds)} on {number(forecaster.num_gpus, 'H200 GPU')}"
+    for part in durations:
+        time = messages.duration(part.seconds) if part.seconds >= 60 else "under a minute"
+        yield "", f"{part.name}: {time}, limited by {part.bottleneck}"
 
-def _time_reader(recipe: TrainRecipe, data: Data, phase: ScheduledPhase, cached_share: float) -> float | None:
-    """The mean CPU seconds that a sample of the phase takes on this machine; None if none can be read."""
-    stream = data.stream_of(phase)
-    shares = {False: 1 - cached_share, True: cached_share}
-    if recipe.reading.keep or (recipe.reading.memory_gb and not recipe.latent_cache):  # a clip is decoded once
-        shares = {False: min(1.0, stream.num_clips / (len(phase.steps) * stream.batch))}
-    mean = 0.0
-    for is_cached in filter(shares.get, shares):
-        positions = (step * stream.batch for step in range(TIMED_SAMPLES))
-        times = (
-            reader.time_sample(stream, data.folders[0], phase.stage, one, is_cached=is_cached) for one in positions
-        )
-        measured = [seconds for seconds in times if seconds is not None]
-        if not measured:
-            return None
-        mean += shares[is_cached] * statistics.median(measured)
-    return mean
-
-
-def _find_limit(gpu_seconds: float, cpu_seconds: float | None, workers: int) -> tuple[float, str]:
-    """The seconds that a rank needs for a sample, and a sentence that says whether its GPU or its reader limits it."""
-    if cpu_seconds is None:
-        return gpu_seconds, "not counting data loading"
-    reader_seconds = cpu_seconds / max(workers, 1)
-    seconds = max(gpu_seconds, reader_seconds) if workers else gpu_seconds + reader_seconds
-    if reader_seconds <= gpu_seconds:
-        return seconds, "limited by the GPU"
-    needed = math.ceil(cpu_seconds / gpu_seconds) if gpu_seconds else math.inf
-    advice = f"; reading.workers={needed} would keep up" if needed <= MAX_ADVISED_WORKERS else ""
-    return seconds, f"limited by data loading ({cpu_seconds:.2g} CPU seconds a sample on this machine){advice}"
+    if forecaster.num_gpus > machine.num_ranks:
+        gigabits = [8 * forecaster.exchanged_bytes(phase) / 1e9 for phase in forecaster.recipe.schedule]
+        needed_rate = max(amount / phase.seconds for amount, phase in zip(gigabits, phases) if phase.seconds)
+        yield "Network", f"this time needs {math.ceil(needed_rate):,} Gbit/s between each machine and the others"
+        if needed_rate > SLOW_NETWORK_GBITS:
+            slow_time = messages.duration(sum(gigabits) / SLOW_NETWORK_GBITS)
+            yield "", f"at {SLOW_NETWORK_GBITS} Gbit/s, exchanging weights and gradients alone would take {slow_time}"
 
 
 def _describe_base(base: str) -> str:

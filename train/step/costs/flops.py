@@ -59,6 +59,12 @@ class Transformer:
         """FLOPs of one sample's forward and backward pass, without what is recomputed."""
         return 3 * self.forward(tokens)
 
+    def executed(self, tokens: int, checkpointing: str) -> float:
+        """FLOPs of a step, including what the backward pass recomputes under this `activation_checkpointing`."""
+        # Selective checkpointing keeps the results of attention and of each MLP's last layer, a third of the projections.
+        recomputed = {"none": 0.0, "selective": self.linear(tokens) * 2 / 3, "full": self.forward(tokens)}
+        return self.step(tokens) + recomputed[checkpointing]
+
 
 def peak(device: torch.device) -> float | None:
     """TFLOP/s by the data sheet; None for a device that is not in the table."""

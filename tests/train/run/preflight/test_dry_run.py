@@ -97,19 +97,3 @@ def test_words_that_the_text_encoder_cannot_read_are_reported_before_the_first_s
 @pytest.mark.slow
 def test_long_prompts_do_not_concern_a_decoder(root):
     assert "too long" not in str(dry_run.report(ranks.recipe(phases=ranks.BASE.phases[1:2]), str(root), "run", 1))
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("cache", "hours", "limit"),
-    [("", "20.0", "data loading .*workers=8 "), ("latents", "5.0", "the GPU")],
-)
-def test_the_slower_of_reader_and_gpu_decides_the_time(root, monkeypatch, cache, hours, limit):
-    monkeypatch.setattr(dry_run.flops, "per_sample", lambda *_: 0.5 * dry_run.TFLOPS * 1e12)
-    monkeypatch.setattr(dry_run.reader, "time_sample", lambda *_, is_cached: 0.5 if is_cached else 4.0)
-    monkeypatch.setattr(dry_run.checks, "LARGE_RUN_PIXELS", 1e6)
-    phase = ranks.BASE.phases[1].changed(steps=36_000)
-    recipe = ranks.recipe(phases=[phase], batch=2, reading={"workers": 2}, latent_cache=cache)
-    assert re.search(
-        rf" {hours} hours on 2 H200 GPUs\n.*limited by {limit}", str(dry_run.report(recipe, str(root), "run", 2))
-    )

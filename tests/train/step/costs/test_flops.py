@@ -7,7 +7,6 @@ from torch._subclasses.fake_tensor import FakeTensorMode
 from torch.nn.attention import SDPBackend, sdpa_kernel
 from torch.utils.flop_counter import FlopCounterMode
 
-from tests.benchmarks.bench_step import executed
 from worldreel.train.config import SIZES, ModelConfig, Size
 from worldreel.train.models.parts import build
 from worldreel.train.step.costs.flops import Meter, Transformer, decoder_forward, peak, per_sample
@@ -31,8 +30,8 @@ def test_the_table_of_the_base_model(size, tokens, forward, train, recomputed):
     assert found == tokens
     assert BASE.forward(found) / 1e12 == pytest.approx(forward, rel=0.01)
     assert BASE.step(found) / 1e12 == pytest.approx(train, rel=0.01)
-    assert executed(BASE, found, "full") / 1e12 == pytest.approx(recomputed, rel=0.01)
-    assert BASE.step(found) < executed(BASE, found, "selective") < executed(BASE, found, "full")
+    assert BASE.executed(found, "full") / 1e12 == pytest.approx(recomputed, rel=0.01)
+    assert BASE.step(found) < BASE.executed(found, "selective") < BASE.executed(found, "full")
 
 
 def test_attention_counts():
