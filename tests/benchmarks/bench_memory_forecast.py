@@ -4,6 +4,9 @@
 
 The real peak is that of the CPU's allocator, as torch's profiler reports it, plus the weights, Adam's moments and the
 batch. The model has random weights, and the clip is synthetic.
+
+The forecast leaves out the workspaces of kernels. It is therefore too low for the stage `decoder`, whose real peak is a
+buffer of the CPU's 3-D convolution in the VAE.
 """
 
 from itertools import accumulate

@@ -52,7 +52,8 @@ class Workload:
 
     def autocast(self) -> torch.autocast:
         """Returns the context in which tensors without data get the precision that the device would use."""
-        return _autocast(parallel.computes_in(self.config, self.device))
+        dtype = parallel.computes_in(self.config, self.device)
+        return torch.autocast("cpu", dtype=dtype, enabled=dtype != torch.float32)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -96,8 +97,11 @@ def _train_transformer(models: Models, workload: Workload, num_layers: int) -> t
 
 def of_denoising(models: Models, size: Size) -> float:
     """Returns the transformer's peak bytes in one step of generation, for a prompt and a negative prompt."""
-    with _without_data(), torch.no_grad(), _autocast(models.dit.dtype):
-        transformer = _build_transformer(models, num_layers=2).requires_grad_(False)
+    config = Parallel(precision="float32" if models.dit.dtype == torch.float32 else "bfloat16")
+    cpu = torch.device("cpu")
+    with _without_data(), torch.no_grad(), parallel.precision(config, cpu):
+        transformer = _build_transformer(models, num_layers=2)
+        parallel.freeze(transformer, config, cpu)
         with Peak() as peak:
             _predict(models, transformer, size, num_samples=2)
     return peak.most
@@ -227,10 +231,6 @@ def _axis_lengths(size: Size) -> tuple[int, ...]:
 def _without_data() -> FakeTensorMode:
     """Returns a context in which new tensors have no data. Unlike `meta`, it supports autocast and fused attention."""
     return FakeTensorMode(allow_non_fake_inputs=True)
-
-
-def _autocast(dtype: torch.dtype) -> torch.autocast:
-    return torch.autocast("cpu", dtype=dtype, enabled=dtype != torch.float32)
 
 
 class Peak(TorchDispatchMode):
