@@ -20,8 +20,11 @@ _ENCODING_NOISE = 12.0
 """The largest change, in gray levels, that encoding makes to a flat color."""
 _MAX_TINT = 2.0
 """The largest mean difference between the color channels of a gray frame."""
-_MAX_TEXTURE = 0.01
-"""The largest median Laplacian of a label, relative to its brightness. Depth and flow usually have half of this."""
+_MIN_COLOR_MAP_PEAK = 190
+"""Color maps reach this brightness. Footage in dim, colored light is as smooth and as saturated, but darker."""
+_MAX_GRAY_TEXTURE = 0.02
+_MAX_COLOR_TEXTURE = 0.01
+"""The largest median Laplacian of a label, relative to its brightness. Depth and flow usually have 0.005."""
 
 
 def shows_labels(uri: str, original_uri: str | None) -> bool:
@@ -85,7 +88,9 @@ def _looks_rendered(thumbnail: Thumbnail) -> bool:
 
     laplacian = np.abs(cv2.Laplacian(thumbnail.mean(-1), -1))
     texture = np.median(laplacian[is_interior]) / peak_brightness
-    return bool(texture <= _MAX_TEXTURE)
+    if _is_gray(thumbnail):
+        return bool(texture <= _MAX_GRAY_TEXTURE)
+    return bool(texture <= _MAX_COLOR_TEXTURE and peak_brightness >= _MIN_COLOR_MAP_PEAK)
 
 
 def _find_subject(thumbnail: Thumbnail, background_color: Float32[np.ndarray, " 3"]) -> Bool[np.ndarray, "h w"]:

@@ -23,6 +23,7 @@ FOOTAGE = {
     "fades in from white": 255 - OTHER_SCENE * FADE_IN,
     "begins with a title": np.where(NUMBERS < 8, DISK, OTHER_SCENE),
     "is dark": OTHER_SCENE // 20,
+    "is blurred in dim red light": DEPTH * (0.6, 0.1, 0.05),
     "is gray": OTHER_SCENE[..., :1],
     "has a white background": np.where(DISK, OTHER_SCENE, 255),
     "has a green background": np.where(DISK, OTHER_SCENE, (0, 177, 64)),
