@@ -291,7 +291,7 @@ def load_clip(span: Span, cut: Cut, *, undistort: bool = True) -> Clip:
     clip = _read_clip(span, cut, mapping)
     if not (undistort and cut.layout.undistort) or mapping.intrinsics is not None:
         return clip
-    undistorted = wide_lens.undistorted(clip)
+    undistorted = wide_lens.undistorted(clip, confirm=cut.confirms)
     return clip if undistorted is None else _read_clip(span, cut, undistorted)
 
 

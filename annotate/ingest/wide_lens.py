@@ -13,7 +13,7 @@ import numpy as np
 from jaxtyping import Bool, Float64, UInt8
 
 from ...shared.clip import Clip
-from ...shared.errors import InputError
+from ...shared.errors import InputError, report_unread
 from ...shared.source_map import SourceMap
 
 _LONG_SIDE_PX = 384
@@ -24,6 +24,8 @@ _MIN_ANGLE = np.radians(90.0)
 _MAX_ANGLE = np.radians(180.0)
 _MAX_COST, _MIN_VOTES = 0.95, 0.7
 """A fisheye is accepted at this ratio of its cost to a pinhole's or less, if this share of frame pairs shows strong distortion."""
+_CONFIRMED_COST = 0.6
+"""Above this ratio, a fisheye is uncertain: compression and moving objects can give an ordinary lens a ratio of 0.7."""
 _STARTS, _MAX_STEPS, _CORNERS = 8, 16, 250
 """The number of frames in which tracks start, a track's largest length in frames, and the number of corners in each start."""
 _MIN_PAIRS = 4
@@ -42,13 +44,32 @@ class _Pair:
     long_side_px: int
 
 
-def undistorted(clip: Clip) -> SourceMap | None:
-    """The map that undistorts a clip; None without strong distortion. Raises InputError if the lens is too wide."""
+@dataclass(frozen=True)
+class Fisheye:
+    """An estimated lens: its angle in radians, and the ratio of its cost to the cost of a pinhole."""
+
+    angle: float
+    cost_ratio: float
+
+
+def undistorted(clip: Clip, *, confirm: bool) -> SourceMap | None:
+    """Returns the map that undistorts a clip, or None if the clip has no strong distortion.
+
+    With `confirm`, an uncertain distortion only gives a warning. Raises InputError if the lens is too wide.
+    """
     mapping = clip.source_map
     size = clip.shape[1:]
-    angle = find(clip.rgb, clip.overlay)
-    if mapping is None or angle is None:
+    fisheye = find(clip.rgb, clip.overlay)
+    if mapping is None or fisheye is None:
         return None
+    if confirm and fisheye.cost_ratio > _CONFIRMED_COST:
+        report_unread(
+            f"{clip.source}: may have a fisheye lens, but the evidence is too weak to undistort a clip. If it has one, "
+            "give its `camera_model` and intrinsics in a list of videos, or set cut.confirm=false"
+        )
+        return None
+
+    angle = fisheye.angle
     left, top, right, bottom = mapping.crop
     fx = max(size) / angle * mapping.window[2] / size[1]
     intrinsics = fx, fx * mapping.pixel_aspect, (left + right) / 2, (top + bottom) / 2
@@ -61,8 +82,8 @@ def undistorted(clip: Clip) -> SourceMap | None:
     )
 
 
-def find(rgb: UInt8[np.ndarray, "T H W 3"], overlay: Bool[np.ndarray, "T H W"] | None) -> float | None:
-    """The fisheye angle in radians, if the distortion is strong and explains clearly more than a pinhole."""
+def find(rgb: UInt8[np.ndarray, "T H W 3"], overlay: Bool[np.ndarray, "T H W"] | None) -> Fisheye | None:
+    """Estimates the lens, if the distortion is strong and explains clearly more than a pinhole."""
     pairs = _tracked(rgb, overlay)
     if len(pairs) < _MIN_PAIRS:
         return None
@@ -73,7 +94,7 @@ def find(rgb: UInt8[np.ndarray, "T H W 3"], overlay: Bool[np.ndarray, "T H W"] |
         return None
     finer = _ANGLES[costs.argmin()] + np.radians(np.arange(-15.0, 16.0))
     angle = float(finer[np.mean([_costs(pair, finer) for pair in pairs], axis=0).argmin()])
-    return angle if angle > _MIN_ANGLE else None
+    return Fisheye(angle, float(costs.min() / costs[0])) if angle > _MIN_ANGLE else None
 
 
 def _tracked(rgb: UInt8[np.ndarray, "T H W 3"], overlay: Bool[np.ndarray, "T H W"] | None) -> list[_Pair]:

@@ -4,8 +4,10 @@ import re
 from importlib import import_module
 from pathlib import Path
 
-from tests.benchmarks import bench_cameras, bench_labels
-from tests.support import scene
+import pytest
+
+from tests.benchmarks import bench_cameras, bench_input_rules, bench_labels, footage_variants
+from tests.support import disturbances, scene
 
 ROOT = Path(__file__).resolve().parents[2]
 FOLDER = ROOT / "tests" / "benchmarks"
@@ -34,6 +36,15 @@ def test_the_camera_benchmark_calls_a_wrong_focal_length_wrong() -> None:
     assert numbers["wrong"]
     assert numbers["ours.focal_error_percent"] > 50
     assert bench_cameras.line("small", numbers).startswith("small")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("variant", "rules"), [("on green", set()), ("doubled", {"repeats"}), ("one bar", {"crop"})])
+def test_the_input_benchmark_names_the_rules_that_act(variant: str, rules: set[str], tmp_path: Path) -> None:
+    path = tmp_path / "variant.mp4"
+    footage_variants.VARIANTS[variant].write(path, disturbances.panning(9))
+
+    assert bench_input_rules.run_listing_rules(path) | bench_input_rules.run_cutting_rules(path) == rules
 
 
 def test_the_list_names_every_benchmark_and_no_other() -> None:

@@ -15,6 +15,14 @@ BEFORE_EDITS = Path(__file__).parents[1] / "released" / "27e8fa2.tar.xz"
 """The last release that did not look for split screens within a video."""
 
 
+def test_a_folder_that_is_older_than_confirm_and_upright_keeps_both_off(tmp_path: Path) -> None:
+    (tmp_path / "recipe.yaml").write_text("cut: {transitions: null, edits: null}")
+
+    cut = recipes.for_out(recipes.AnnotateRecipe(), str(tmp_path)).cut
+
+    assert (cut.confirm, cut.upright, cut.edits) == (False, False, None)
+
+
 @pytest.mark.slow
 def test_an_earlier_dataset_keeps_the_clips_that_a_new_one_would_skip(tmp_path: Path) -> None:
     with tarfile.open(BEFORE_EDITS) as tar:

@@ -12,14 +12,14 @@ from tests.support.disturbances import panning
 from worldreel.annotate.ingest.cut import Cut, clip_id, load_clip, screen_and_cut
 from worldreel.annotate.ingest.screen import Screen
 from worldreel.shared import video
-from worldreel.shared.errors import InputError
+from worldreel.shared.errors import InputError, UnreadInput
 from worldreel.shared.source_map import SourceMap, load_frames
 
 HEIGHT, WIDTH = 160, 240
 CUT = Cut(frames=13, min_frames=13, fps=24, height=HEIGHT, width=WIDTH)
 
 
-def filmed(path: Path, angle_deg: float) -> video.Video:
+def filmed(path: Path, angle_deg: float, crf: int = 10) -> video.Video:
     """An equidistant fisheye of this angle that moves and rotates in a textured sphere."""
     focal = WIDTH / np.radians(angle_deg)
     xy = (np.stack(np.meshgrid(np.arange(WIDTH), np.arange(HEIGHT)), -1) + 0.5 - (WIDTH / 2, HEIGHT / 2)) / focal
@@ -34,7 +34,7 @@ def filmed(path: Path, angle_deg: float) -> video.Video:
         x, y, z = np.moveaxis(center + turned * (np.sqrt(along**2 + 1 - center @ center) - along)[..., None], -1, 0)
         at = np.stack((np.arctan2(x, z), np.arcsin(y.clip(-1, 1))), -1) * focal + (350, 250)
         frames.append(cv2.remap(texture, at.astype(np.float32), None, cv2.INTER_CUBIC))
-    return video.probe(videos.write(path / "a.mp4", frames, options={"crf": "10"}))
+    return video.probe(videos.write(path / "a.mp4", frames, options={"crf": str(crf)}))
 
 
 @pytest.mark.slow
@@ -50,6 +50,17 @@ def test_a_fisheye_is_undistorted_and_maps_back_to_its_source(tmp_path: Path) ->
     off = CUT.changed(layout={"undistort": False})
     assert load_clip(span, off).source_map.distortion_model is None
     assert clip_id(span.video, span.frames.tolist(), span.fps, off) != clip.id
+
+
+@pytest.mark.slow
+def test_weak_evidence_of_a_fisheye_only_warns_unless_confirmation_is_off(tmp_path: Path) -> None:
+    (span,) = screen_and_cut(filmed(tmp_path, 130, crf=33), CUT, Screen())
+
+    with pytest.warns(UnreadInput, match=r"a\.mp4: may have a fisheye lens"):
+        clip = load_clip(span, CUT)
+
+    assert clip.source_map.distortion_model is None
+    assert load_clip(span, CUT.changed(confirm=False)).source_map.distortion_model == "fisheye"
 
 
 def test_mild_distortion_is_left_alone(tmp_path: Path) -> None:
