@@ -513,7 +513,7 @@ HISTORIES = {
     "model": History((generate_another_video,), "to.json"),
     "rooms": History((retrain,), "to/clips.png"),
     "ablate": History((relabel_and_curate,), "to/*/model/*.safetensors", may_refuse=True),
-    "sweep": History((relabel_and_curate,), "to/*/model/*.safetensors", may_refuse=True),
+    "sweep": History((relabel_and_curate,), "to/sweep.json", may_refuse=True),
 }
 
 
