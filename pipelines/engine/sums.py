@@ -36,7 +36,7 @@ def of_rows(rows: Sequence[Mapping[str, Any]]) -> Sums:
     formats = ClipFormats()
     for row in rows:
         clips.add_row(row)
-        if row["status"] == "annotated" and "height" in row:  # callers that only count clips do not read their sizes
+        if row["status"] == "annotated" and row.get("height"):  # rows that are only counted may lack their size
             formats.add(row["fps"], row["num_frames"], row["height"], row["width"])
         video = digest([row["source"], tag_of(row.get("clip_id", ""))], size=6)
         videos.add(video)
