@@ -51,4 +51,4 @@ def _quote(word: str) -> str:
 
 def number(count: int, noun: str) -> str:
     """Formats a count with its noun, such as `1 video` or `2 videos`."""
-    return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
+    return f"{count} {noun}" if count == 1 else f"{count:,} {noun}s"
