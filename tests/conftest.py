@@ -101,7 +101,7 @@ def shown_messages() -> None:
 @pytest.fixture(scope="module", autouse=True)
 def kept_memory() -> Iterator[None]:
     """As in a worker, freed memory is used again: the kernel need not clear fresh pages for every array."""
-    from worldreel.pipelines.engine.workers import heap
+    from worldreel.shared.process import heap
 
     heap.keep()
     yield

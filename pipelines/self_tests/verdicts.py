@@ -21,9 +21,8 @@ from ...annotate.plan import Plan
 from ...annotate.stage import Stage
 from ...shared import config
 from ...shared.errors import InputError
-from ...shared.process import system
+from ...shared.process import heap, system
 from ...shared.version import version
-from ..engine.workers import heap
 
 if TYPE_CHECKING:
     from .scores import SelfTest

@@ -30,9 +30,10 @@ from worldreel.annotate.instances import detector, segmenter
 from worldreel.annotate.networks import geometry_crafter as gc
 from worldreel.annotate.networks import moge, moge2, sam2, sea_raft, sharing
 from worldreel.pipelines.engine.tasks import Call
-from worldreel.pipelines.engine.workers import calls, heap
+from worldreel.pipelines.engine.workers import calls
 from worldreel.pipelines.recipes import ANNOTATE
 from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.process import heap
 from worldreel.train.step.costs.activations import Peak
 
 FRAMES, HEIGHT, WIDTH = 49, 480, 720

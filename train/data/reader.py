@@ -33,7 +33,7 @@ from ...shared import shards
 from ...shared.clip import KEY_STRIDE, AnnotatedClip
 from ...shared.errors import InputError
 from ...shared.files import StorageError
-from ...shared.process import spawning
+from ...shared.process import heap, spawning
 from ...shared.shards.kept import exclusions_in, instance_parts, kept_exclusions
 from ...shared.shards.selection import Frames
 from ..config import Generator as GeneratorStage
@@ -504,6 +504,7 @@ def _start_worker(report: Connection, _worker: int) -> None:
     A signal to the whole process group must not end the workers before the trainer has saved. They end when it does. A batch that
     cannot be sent is dropped by Python in silence, and the trainer would wait for it for ever.
     """
+    heap.keep()  # every sample needs the same large arrays
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGHUP, signal.SIG_IGN)

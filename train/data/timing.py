@@ -8,6 +8,7 @@ from dataclasses import dataclass
 import torch
 from torch import Tensor
 
+from ...shared.process import heap
 from ..config import Stage
 from . import reader
 from .stream import Stream
@@ -28,14 +29,17 @@ class SampleCost:
 
 def measure(stream: Stream, root: str, stage: Stage, *, is_cached: bool) -> SampleCost | None:
     """Returns the mean cost of a few samples, with or without cached latents, or None if none can be read."""
+    # A worker has one thread, and reuses the memory that it has freed.
     num_threads = torch.get_num_threads()
-    torch.set_num_threads(1)  # as in a worker
+    torch.set_num_threads(1)
+    heap.keep()
     try:
         costs = [_measure_sample(stream, root, stage, step, is_cached) for step in range(NUM_TIMED_SAMPLES + 1)]
     finally:
         torch.set_num_threads(num_threads)
+        heap.release()
 
-    costs = [cost for cost in costs[1:] if cost is not None]  # the first sample also pays for imports
+    costs = [cost for cost in costs[1:] if cost is not None]  # the first sample also pays for imports and fresh memory
     if not costs:
         return None
     return SampleCost(

@@ -12,9 +12,9 @@ from multiprocessing import connection
 from typing import Any
 
 from ....shared.files import buckets
-from ....shared.process import heartbeat, system
+from ....shared.process import heap, heartbeat, system
 from ..tasks import Call, Done, Outcome, Task, Worker
-from . import calls, failures, heap
+from . import calls, failures
 
 _IDLE_S = 2.0
 """The idle time, in seconds, after which the process gives its free memory back to the system."""

@@ -2,7 +2,7 @@
 
 import os
 
-from worldreel.pipelines.engine.workers import heap
+from worldreel.shared.process import heap
 
 # torch's usual check for a GPU starts the driver, which a forked process cannot use
 os.environ["PYTORCH_NVML_BASED_CUDA_CHECK"] = "1"

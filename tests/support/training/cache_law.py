@@ -9,7 +9,7 @@ from pathlib import Path
 
 from tests.support.training import corpus, tiny_bases
 from worldreel.pipelines import recipes
-from worldreel.pipelines.engine.workers import heap
+from worldreel.shared.process import heap
 from worldreel.train import loop
 from worldreel.train.config import SIZES, Conditions, Size, TrainRecipe
 from worldreel.train.models import origin, parts

@@ -16,8 +16,8 @@ from unittest.mock import patch
 import torch
 
 from tests.support.training import ranks
-from worldreel.pipelines.engine.workers import heap
 from worldreel.shared.errors import InputError, StorageError
+from worldreel.shared.process import heap
 from worldreel.train.config import ModelConfig, Size
 from worldreel.train.config.recipes import PAPER
 

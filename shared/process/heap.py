@@ -7,7 +7,7 @@ import contextlib
 import gc
 from collections.abc import Iterator
 
-from ....shared.process import system
+from . import system
 
 _M_TRIM_THRESHOLD = -1
 _M_MMAP_MAX = -4
