@@ -1,11 +1,12 @@
 """Training at the size of a lab's dataset: the kept clips of DATASET are repeated in a selection of 400,000 rows.
 
     make build/minio/bin/minio && export WORLDREEL_TEST_MINIO=build/minio/bin/minio
-    python tests/benchmarks/bench_feeding.py hours DATASET [--recipes wan-2.2] [--ranks 8 32]
+    python tests/benchmarks/bench_feeding.py hours DATASET [--recipes wan-2.2] [--ranks 8 32] [--size 121 704 1280]
     python tests/benchmarks/bench_feeding.py kills DATASET
 
 `hours` prints `worldreel train --dry-run` for networks of the published dimensions, with one sample on each GPU. The
-training times in docs/clusters.md come from it.
+training times in docs/clusters.md come from it. With `--size`, the selection claims that the clips have this many frames,
+rows and columns. If they are in fact shorter, the loader cannot be timed.
 
 `kills` trains a tiny Wan on two ranks from MinIO. It kills the run once while it encodes and once while it trains, and
 resumes with empty local disks. It fails unless the losses equal those of an undisturbed run without a cache, or if any
@@ -23,6 +24,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import numpy as np
+import pyarrow as pa
 import pyarrow.parquet as pq
 
 from tests.support.servers import minio
@@ -44,13 +46,14 @@ TINY_WAN = (
 )
 
 
-def write_large_selection(dataset: Path, folder: str, shard_root: str) -> str:
+def write_large_selection(dataset: Path, folder: str, shard_root: str, size: list[int]) -> str:
     """Repeats the rows that training can sample, and returns the new file. Their shards are below `shard_root`."""
     table = pq.read_table(dataset / "selection.parquet").combine_chunks()
     table = table.filter(sampling_weights(table.to_batches()[0], partial_clips=True) > 0)
     shards = [files.join(shard_root, shard) for shard in table["shard"].to_pylist()]
-    for name, values in {"shard": shards, "split": ["train"] * len(table)}.items():
-        table = table.set_column(table.column_names.index(name), table.field(name), [values])
+    constants = {"split": "train", **dict(zip(("num_frames", "height", "width"), size))}
+    rows = [row | constants | {"shard": shard} for row, shard in zip(table.to_pylist(), shards)]
+    table = pa.Table.from_pylist(rows, table.schema)
 
     group = table.take(np.arange(ROW_GROUP) % len(table))
     selection.write_selection(folder, [group] * (NUM_ROWS // ROW_GROUP), table.schema, row_group=ROW_GROUP)
@@ -120,6 +123,7 @@ def main() -> None:
     parser.add_argument("dataset", type=Path, help="a curated dataset folder on a disk")
     parser.add_argument("--recipes", nargs="+", choices=BASES, default=["wan-2.2", "paper"])
     parser.add_argument("--ranks", nargs="+", type=int, default=[32])
+    parser.add_argument("--size", nargs=3, type=int, default=[], metavar=("FRAMES", "HEIGHT", "WIDTH"))
     arguments = parser.parse_args()
 
     with minio.serve() as endpoint, tempfile.TemporaryDirectory() as work:
@@ -127,7 +131,7 @@ def main() -> None:
         bucket = minio.create_bucket(endpoint, "bucket")
         for path in (arguments.dataset / "shards").iterdir():
             files.upload(path, f"{bucket}/out/shards/{path.name}")
-        selection_file = write_large_selection(arguments.dataset, f"{bucket}/large", f"{bucket}/out")
+        selection_file = write_large_selection(arguments.dataset, f"{bucket}/large", f"{bucket}/out", arguments.size)
 
         if arguments.part == "hours":
             print_hours(selection_file, bucket, Path(work), arguments.recipes, arguments.ranks)

@@ -37,6 +37,8 @@ def count_pixels(
     counts = {}
     for row in () if recipe.unlabeled else _sample_rows(selection, recipe):
         key = moving_pixels.fingerprint(row, pixels)
+        if key in counts:
+            continue
         with suppress(InputError, OSError):  # the report and the trainer name damaged clips
             counts[key] = earlier[key] if earlier and key in earlier else moving_pixels.count(root, row, pixels)
     return counts

@@ -184,11 +184,13 @@ def _describe_time(forecaster: duration.Forecaster) -> Iterator[tuple[str, str]]
     for part in durations:
         time = messages.duration(part.seconds) if part.seconds >= 60 else "under a minute"
         yield "", f"{part.name}: {time}, limited by {part.bottleneck}"
+    if forecaster.data.how_to_add_workers and any(part.bottleneck.startswith(duration.DECODING) for part in durations):
+        yield "", forecaster.data.how_to_add_workers
 
     if forecaster.num_gpus > machine.num_ranks:
         gigabits = [8 * forecaster.exchanged_bytes(phase) / 1e9 for phase in forecaster.recipe.schedule]
         needed_rate = max(amount / phase.seconds for amount, phase in zip(gigabits, phases) if phase.seconds)
-        yield "Network", f"this time needs {math.ceil(needed_rate):,} Gbit/s between each machine and the others"
+        yield "Network", f"these times need {math.ceil(needed_rate):,} Gbit/s between each machine and the others"
         if needed_rate > SLOW_NETWORK_GBITS:
             slow_time = messages.duration(sum(gigabits) / SLOW_NETWORK_GBITS)
             yield "", f"at {SLOW_NETWORK_GBITS} Gbit/s, exchanging weights and gradients alone would take {slow_time}"

@@ -34,6 +34,8 @@ BUCKET_BYTES_PER_SECOND = 25e9 / 8
 """The assumed rate at which one machine reads from a bucket."""
 NUM_COUNTED_STEPS = 1000
 """The number of steps in which the share of each size is counted."""
+DECODING = "decoding the samples"
+"""The name of the bottleneck that more loader workers would remove."""
 _GPUS_PER_MACHINE = 8
 _CORES_PER_GPU = 16
 _MEMORY_BYTES_PER_GPU = 128 * 2**30
@@ -187,19 +189,17 @@ class Forecaster:
 
         num_workers = self.data.reading.workers or 0
         cores_per_rank = self.machine.num_cores / self.machine.num_ranks
-        decoding = f"data loading ({loading.cpu_seconds:.2g} CPU seconds a sample on this machine)"
+        decoding = f"{DECODING} ({loading.cpu_seconds:.2g} CPU seconds each on this machine)"
         seconds[decoding] = loading.cpu_seconds / min(max(num_workers, 1), cores_per_rank)
         if not num_workers:  # the training process decodes between its steps
             return sum(seconds.values()), max(seconds, key=seconds.__getitem__)
 
-        receiving = f"data loading (copying {loading.passed_bytes / 1e6:,.0f} MB a sample to the GPU)"
+        receiving = f"passing the samples to the GPU ({loading.passed_bytes / 1e6:,.0f} MB each)"
         seconds[receiving] = loading.passed_bytes / RECEIVED_BYTES_PER_SECOND
         if any(map(files.is_remote, self.data.folders)):
             seconds["reading from the bucket"] = loading.read_bytes * self.machine.num_ranks / BUCKET_BYTES_PER_SECOND
 
         bottleneck = max(seconds, key=seconds.__getitem__)
-        if bottleneck == decoding and self.data.how_to_add_workers:
-            return seconds[bottleneck], f"{bottleneck}. {self.data.how_to_add_workers}"
         return seconds[bottleneck], bottleneck
 
 

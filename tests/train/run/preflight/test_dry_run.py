@@ -26,7 +26,8 @@ def test_a_cpu_run_gets_its_result_then_warnings_then_the_next_step_and_no_gpu_f
     printed = terminal_output("train", small, tmp_path / "run", "--dry-run", *options)
     titles = " ".join(line.split()[0] for line in printed.splitlines())
     assert re.fullmatch(
-        "Recipe: Data Mixture Augmentation Steps Model Memory Disk Time (warning: )+(note: )*Next:", titles
+        "Recipe: Data Clips samples Mixture Augmentation Steps Model Memory Disk Time (warning: )+(note: )*Next:",
+        titles,
     )
     assert "6 clips, sampled as 9 frames of 16x32 pixels" in printed
     assert "held-out clips" in printed

@@ -67,13 +67,13 @@ def test_a_cache_for_half_of_the_windows_helps_only_if_every_rank_has_a_hit(fore
 def test_too_few_workers_are_named_with_their_remedy(forecast):
     text = forecast("decoder", miss_seconds=4.0, reading={"workers": 2})
 
-    assert re.search(r"decoder: 20.0 hours, limited by data loading.*reading.workers=12", text)
+    assert re.search(r"decoder: 20.0 hours, limited by decoding the samples.*\n.*reading.workers=12", text)
 
 
 def test_cached_samples_load_at_the_cost_of_a_hit_with_the_workers_of_a_server(forecast):
     text = forecast("decoder", miss_seconds=120.0, hit_seconds=12.0, latent_cache="latents")
 
-    assert "decoder: 10.0 hours, limited by data loading" in text
+    assert "decoder: 10.0 hours, limited by decoding the samples" in text
 
 
 def test_without_workers_loading_adds_to_the_step(forecast):
@@ -83,7 +83,7 @@ def test_without_workers_loading_adds_to_the_step(forecast):
 def test_receiving_large_samples_can_be_the_bottleneck(forecast):
     text = forecast("decoder", passed_bytes=2 * duration.RECEIVED_BYTES_PER_SECOND)
 
-    assert "decoder: 20.0 hours, limited by data loading (copying" in text
+    assert "decoder: 20.0 hours, limited by passing the samples" in text
 
 
 def test_several_machines_must_exchange_eight_bytes_for_each_weight_and_step(forecast, monkeypatch):
@@ -91,7 +91,7 @@ def test_several_machines_must_exchange_eight_bytes_for_each_weight_and_step(for
 
     text = forecast("decoder", gpus=16)
 
-    assert "needs 43 Gbit/s" in text
+    assert "need 43 Gbit/s" in text
     assert "alone would take 25.6 hours" in text
 
 
