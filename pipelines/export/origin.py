@@ -74,6 +74,12 @@ class Origin:
         return {clip_id for table in tables for clip_id in table["clip_id"].to_pylist()}
 
     @functools.cached_property
+    def sources(self) -> set[str]:
+        """The videos of the shards that are present, and those that clips were removed from."""
+        tables = shards.iter_index(self.shards, ["source"])
+        return {source for table in tables for source in table["source"].to_pylist()} | removals.videos(self.folder)
+
+    @functools.cached_property
     def removed_ids(self) -> set[str]:
         """The IDs of the clips that `worldreel remove` has deleted."""
         return removals.clip_ids(self.folder)

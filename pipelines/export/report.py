@@ -36,6 +36,8 @@ class Report:
     """Why the existing files of each clip were not replaced, by its ID."""
     unwanted_files: list[str] = field(default_factory=list)
     """The files that still show a removed or filtered clip, because they also hold other clips."""
+    unselected: dict[str, str] = field(default_factory=dict)
+    """Why each clip of this dataset stays in the folder although the command does not select it, by its ID."""
     unsuitable: dict[str, str] = field(default_factory=dict)
     """Why each clip that lacks labels was left out, by its ID."""
     failures: dict[str, str] = field(default_factory=dict)
@@ -118,6 +120,11 @@ class Report:
             )
         if self.outdated:
             messages.warning("The frames and labels of these clips were not updated:", *_name(self.outdated))
+        if self.unselected:
+            messages.warning(
+                "This command does not select these clips, but their files stay. To delete them, add --redo.",
+                *_name(self.unselected),
+            )
         if self.unsuitable:
             count = number(len(self.unsuitable), "clip")
             messages.warning(f"Left out {count} without the labels that this format needs:", *_name(self.unsuitable))

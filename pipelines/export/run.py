@@ -5,7 +5,8 @@ resumes an interrupted export.
 """
 
 from collections import Counter
-from contextlib import closing
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from dataclasses import replace
 from pathlib import Path
 
@@ -48,11 +49,7 @@ def export(
         raise InputError(f"{to}: is not a local folder. To export to a bucket, add --format.")
     origin = Origin(out)
     options = config.digest([size, shot])
-    with output.write(to, kinds.CLIP_EXPORT, inputs=[origin.folder]) as target:
-        for removed_id in target.results.keys() & origin.removed_ids:
-            target.commit({removed_id: None})
-            messages.note(f"Deleted the files of clip {removed_id} from {to}, because it was removed from the dataset.")
-
+    with output.write(to, kinds.CLIP_EXPORT, inputs=[origin.folder]) as target, _withdraw_removed(target, origin):
         sequence = Sequence(viewer.find_shot(out, clip_id, join=shot), parse_size(size), SourceReader(out), even=False)
         rows = [origin.with_split(row) for row in sequence.shot.rows]
         staging = target.staging()
@@ -64,7 +61,7 @@ def export(
         has_source_frames = size == "stored" or sequence.has_source_frames
         new = replace(Provenance.of_rows(origin, rows), has_source_frames=has_source_frames)
         if not redo:
-            _check_replacement(target, origin, key, options, new)
+            _check_replacement(target, origin, options, new)
         result = output.Result(fingerprint=options, files=sorted(contents), facts=vars(new))
         target.commit({**dict.fromkeys(target.results), key: result}, contents)
 
@@ -75,11 +72,34 @@ def export(
     return Path(to)
 
 
-def _check_replacement(target: Output, origin: Origin, clip_id: str, options: str, new: Provenance) -> None:
+@contextmanager
+def _withdraw_removed(target: Output, origin: Origin) -> Iterator[None]:
+    """Deletes an export without `--format` if all its clips were removed from the dataset.
+
+    A shot that has lost only some clips is left for the block to replace. If the block refuses, the user gets a warning.
+    """
+    shown_removed_ids = set()
+    for key, result in list(target.results.items()):
+        clip_ids = upgrade.read_single_provenance(key, result, origin).clip_ids
+        if clip_ids <= origin.removed_ids:
+            target.commit({key: None})
+            messages.note(f"Deleted the files of the removed clip {key} from {target.folder}.")
+        else:
+            shown_removed_ids |= clip_ids & origin.removed_ids
+
+    try:
+        yield
+    except InputError:
+        for clip_id in sorted(shown_removed_ids):
+            messages.warning(f"The files in {target.folder} still show the removed clip {clip_id}.")
+        raise
+
+
+def _check_replacement(target: Output, origin: Origin, options: str, new: Provenance) -> None:
     """Raises InputError if the folder has the export of a single clip that only `--redo` may replace."""
     for existing_id, result in target.results.items():
         existing = upgrade.read_single_provenance(existing_id, result, origin)
-        if existing_id != clip_id:
+        if existing.clip_ids.isdisjoint(new.clip_ids):
             obstacle = f"it holds the export of another clip, {existing_id}; choose another folder"
         elif result.fingerprint != options:
             obstacle = "it holds an export with other options (--size or --shot); choose another folder"
@@ -87,9 +107,7 @@ def _check_replacement(target: Output, origin: Origin, clip_id: str, options: st
             obstacle = find_obstacle(origin, existing, new)
 
         if obstacle and any(files.exists(target.uri(name)) for name in result.files):
-            removed_ids = existing.clip_ids & origin.removed_ids
-            warning = f" Its files still show the removed clip {min(removed_ids)}." if removed_ids else ""
-            raise InputError(f"{target.folder}: was not updated, because {obstacle}, {REDO_ADVICE}.{warning}")
+            raise InputError(f"{target.folder}: was not updated, because {obstacle}, {REDO_ADVICE}.")
 
 
 def export_all(
@@ -148,7 +166,8 @@ def export_all(
             with output.write(to, kinds.EXPORT, inputs=[origin.folder]) as target:
                 folder = ExportFolder(target, settings, format_)
                 update = ExportUpdate(origin, folder, replace(request, redo=False), report)
-                update.finish(knows_clips=isinstance(error, NoClipPasses))
+                # A dataset without any labeled clip, as after a failed `annotate`, is no reason to empty the export.
+                update.finish(knows_clips=isinstance(error, NoClipPasses) and bool(report.filtered))
             report.show_deletions()
         raise
 

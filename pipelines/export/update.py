@@ -217,6 +217,9 @@ class ExportUpdate:
 
         if not has_failed and not unwanted_ids:
             self._report.remaining += len(existing.clip_ids)
+            if self._request.is_for_whole_dataset and self._origin.has_identity(existing.dataset):
+                unselected_ids = sorted(existing.clip_ids - self._requested_ids)
+                self._report.unselected |= dict.fromkeys(unselected_ids, "an earlier command exported it")
             return
         for sequence in self._folder.read_description(key)["sequences"]:
             name = sequence["name"]

@@ -11,7 +11,7 @@ from pathlib import Path
 from ...shared import config, files
 from ...shared.errors import InputError
 from ...shared.output import Output, Result
-from ..curate.kept import ClipFilter
+from ..curate.kept import ClipFilter, Row
 from ..engine import journal
 from . import descriptions
 from .origin import Origin, has_index
@@ -58,8 +58,11 @@ def read_provenances(target: Output, keys: set[str], origin: Origin, request: Re
     facts = {key: target.results[key].facts for key in keys}
     provenances = {key: Provenance(**facts[key]) for key in keys if "dataset" in facts[key]}
     old_keys = keys - provenances.keys()
+    if not old_keys:
+        return provenances
 
     clips_by_choice: dict[str | None, set[str]] = {}
+    foreign_choices: set[str | None] = set()
     for key in old_keys:
         description = descriptions.read(target.uri(key))
         clips = descriptions.list_clips(description)
@@ -73,9 +76,12 @@ def read_provenances(target: Output, keys: set[str], origin: Origin, request: Re
             has_source_frames=descriptions.has_source_frames(description),
             has_motion="motion arrays" in facts[key].get("made_with", ()),
         )
-        clips_by_choice.setdefault(facts[key].get("choice"), set()).update(provenances[key].clip_ids)
+        choice = facts[key].get("choice")
+        clips_by_choice.setdefault(choice, set()).update(provenances[key].clip_ids)
+        if any(_is_foreign(sequence, origin) for sequence in description["sequences"]):
+            foreign_choices.add(choice)
 
-    requests = _recognize_choices(clips_by_choice, target.folder, origin, request) if old_keys else {}
+    requests = _recognize_choices(clips_by_choice, foreign_choices, target.folder, origin, request)
     for key in old_keys:
         choice = facts[key].get("choice")
         if choice in requests:
@@ -83,12 +89,25 @@ def read_provenances(target: Output, keys: set[str], origin: Origin, request: Re
     return provenances
 
 
+def _is_foreign(sequence: Row, origin: Origin) -> bool:
+    """Returns whether the dataset knows neither the video nor the first clip of an exported sequence."""
+    clip_id = sequence["clips"][0]["clip_id"]
+    if clip_id in origin.clip_ids or clip_id in origin.removed_ids or origin.lacks_shard_of([clip_id]):
+        return False
+    return sequence["source"] not in origin.sources
+
+
 def _recognize_choices(
-    clips_by_choice: dict[str | None, set[str]], export_folder: str, origin: Origin, request: Request
+    clips_by_choice: dict[str | None, set[str]],
+    foreign_choices: set[str | None],
+    export_folder: str,
+    origin: Origin,
+    request: Request,
 ) -> dict[str | None, str]:
     """Returns the hash of the filters for each `choice` that belongs to this dataset, or "" if they are unknown.
 
     Earlier releases recorded one hash of the dataset's path and the filters, which they called `choice`.
+    `foreign_choices` have exported videos that this dataset does not know, so only their hash can tie them to it.
     """
     old_events = (event for event in journal.read(origin.folder, "exported") if "format" not in event)
     folder_names = {os.path.basename(event["to"].rstrip("/")) for event in old_events}
@@ -100,7 +119,7 @@ def _recognize_choices(
         if clip_ids & origin.clip_ids or clip_ids & origin.removed_ids:
             if choice is None:
                 requests[choice] = ""
-            elif was_exported_here:
+            elif was_exported_here and choice not in foreign_choices:
                 requests[choice] = request.hash_filters() if request.is_for_whole_dataset else ""
 
         for clip_id, kept, commercial in itertools.product((None, *clip_ids), (False, True), (False, True)):

@@ -378,3 +378,74 @@ def test_the_licences_of_another_dataset_delete_no_publication(clips: Clips) -> 
     terminal_output("publish", "other", "to", "--commercial", code=1)
 
     assert exported_files() == before
+
+
+def test_an_old_export_keeps_the_clips_of_an_overlapping_dataset(clips: Clips) -> None:
+    store([clips[0], clips[1].with_(source="other.mp4")])
+    export()
+    record_as_earlier_release()
+    store(clips[:1], "other")
+    journal.record("other", "exported", to=str(Path("to").absolute()))
+
+    export(f"{POSES} --redo", "other")
+
+    assert Path("to/video_clips/clip1.mp4").exists()
+
+
+def test_an_old_export_loses_a_clip_that_its_moved_dataset_no_longer_cuts(clips: Clips) -> None:
+    export()
+    record_as_earlier_release()
+    Path("out").rename("moved")
+    store(clips[:2], "moved")
+
+    export(POSES, "moved")
+
+    assert exported_files() == fresh_files(POSES, "moved")
+
+
+def test_a_dataset_without_any_labeled_clip_deletes_no_export(clips: Clips) -> None:
+    export()
+    before = exported_files()
+    for clip in clips:
+        correct(clip.id, status="failed")
+
+    assert "it has none" in export(code=1)
+    assert exported_files() == before
+
+
+def test_a_stricter_filter_warns_about_the_clips_that_stay() -> None:
+    correct("clip1", licence=NON_COMMERCIAL)
+    export()
+
+    warning = export(f"{POSES} --commercial").partition("warning:")[2]
+
+    assert "clip1" in warning
+    assert "--redo" in warning
+
+
+def test_a_shot_without_a_format_is_named_if_its_requested_clip_was_removed(clips: Clips) -> None:
+    export("clip1 --shot")
+    remove(clips, "clip1")
+
+    assert "still show the removed clip clip1" in export("clip1 --shot", code=1)
+
+
+@pytest.mark.parametrize("removed_id", ["clip0", "clip1"])
+def test_a_shot_without_a_format_loses_a_removed_clip(clips: Clips, removed_id: str) -> None:
+    export("clip2 --shot")
+    remove(clips, removed_id)
+
+    export("clip2 --shot")
+
+    assert exported_files() == fresh_files("clip2 --shot")
+
+
+def test_a_shot_without_a_format_keeps_its_full_size_frames_after_a_removal(clips: Clips) -> None:
+    options = "clip2 --shot --size=source"
+    export(options)
+    before = exported_files()
+    remove(clips, "clip0")
+    Path("video.mp4").unlink()
+
+    assert "still show the removed clip clip0" in export(options, code=1)
+    assert exported_files() == before
