@@ -3,6 +3,7 @@
 import hashlib
 import mmap
 import os
+import socket
 import tempfile
 import weakref
 from collections.abc import Callable, Iterable, Iterator
@@ -26,7 +27,9 @@ class MappedTable:
 
         `key` must change whenever the content does. Raises OSError or StorageError if the file cannot be written.
         """
-        self._name = f"{hashlib.blake2b(os.fsencode(key), digest_size=16).hexdigest()}.arrow"
+        # Machines may share their temporary folder, but on NFS an open file is lost when another machine deletes it.
+        machine_key = os.fsencode(f"{socket.gethostname()}/{key}")
+        self._name = f"{hashlib.blake2b(machine_key, digest_size=16).hexdigest()}.arrow"
         with _locked_folder() as folder:
             path = folder / self._name
             if not path.exists():

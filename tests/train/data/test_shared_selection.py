@@ -1,6 +1,7 @@
 """The ranks and workers of a machine read a large selection once."""
 
 import shutil
+import socket
 import tempfile
 
 import pyarrow.parquet as pq
@@ -41,6 +42,16 @@ def test_a_copy_that_a_killed_run_left_is_not_used_for_a_changed_selection(datas
         pq.write_table(table.set_column(table.column_names.index("caption"), "caption", [[caption] * 6]), path)
 
         assert clips.Selection(dataset, is_shared=True).row(0)["caption"] == caption
+
+
+def test_a_machine_does_not_delete_the_copy_of_another_in_a_shared_temporary_folder(dataset, tmp_path, monkeypatch):
+    clips.Selection(dataset, is_shared=True)
+    (first_copy,) = tmp_path.glob("worldreel-tables-*/*.arrow")
+    monkeypatch.setattr(socket, "gethostname", lambda: "another-machine")
+
+    clips.Selection(dataset, is_shared=True).unlink_shared_file()
+
+    assert first_copy.exists()
 
 
 def test_training_leaves_no_temporary_file(dataset, tmp_path):
