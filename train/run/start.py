@@ -148,8 +148,11 @@ def _build_loader(state: RunState, data: Data, models: Models) -> Loader:
     """Builds the loader, and finds the place of its latent cache."""
     recipe = state.record.recipe
     world = state.world
-    earlier_cache = cache_folder.find_earlier_local_cache(recipe.latent_cache, state.folder, world)
-    folder = earlier_cache or cache_folder.locate(recipe.latent_cache, state.folder)
+    folder = cache_folder.locate(recipe.latent_cache, state.folder)
+    is_from_earlier_release = state.record.encodes_whole_batches
+    if is_from_earlier_release:
+        folder = cache_folder.find_earlier_local_cache(recipe.latent_cache, state.folder, world) or folder
+
     loader = Loader(
         data=data,
         world=world,

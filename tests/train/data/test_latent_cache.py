@@ -198,6 +198,12 @@ def test_half_precision_is_kept_to_the_bit(tmp_path):
     assert torch.equal(windows[1].first_frame, batch.rgb[1, 0])
 
 
+def test_ranks_divide_the_limit_among_themselves(tmp_path):
+    writer = LatentWriter(LatentCache(folder=tmp_path, identity="x"), 2**-10, num_writers=4)
+
+    assert writer.room_bytes() == 2**20
+
+
 def test_a_full_folder_takes_no_more_and_keeps_what_it_has(tmp_path):
     batch = examples.batch("orbit")
     encoded = encode_batch(examples.built().vae, batch, examples.built().config.latent)

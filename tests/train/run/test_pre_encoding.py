@@ -16,7 +16,9 @@ from worldreel.shared import files
 from worldreel.shared.files import local_copy, paths
 from worldreel.train import loop
 from worldreel.train.encoding import latents
-from worldreel.train.run import cache_folder
+from worldreel.train.models import parts
+from worldreel.train.run import cache_folder, request
+from worldreel.train.run.checkpoint.record import Record
 from worldreel.train.step.costs import memory
 
 pytestmark = pytest.mark.slow
@@ -51,6 +53,12 @@ def encodings(monkeypatch):
 
     monkeypatch.setattr(latents, "encode_batch", encode_and_note)
     return clip_ids
+
+
+@pytest.fixture
+def earlier_release(monkeypatch):
+    """Starts runs with the record of a release that did not know `encodes_whole_batches`."""
+    monkeypatch.setattr(request, "Record", lambda encodes_whole_batches, **fields: Record(**fields))
 
 
 @pytest.fixture(scope="module")
@@ -179,6 +187,19 @@ def test_the_cache_leaves_the_disk_to_the_checkpoints(small, tmp_path, monkeypat
     assert entries(tmp_path / "latents") == []
 
 
+def test_a_resumed_run_reserves_room_for_the_larger_checkpoints_of_a_later_phase(small, tmp_path, monkeypatch):
+    monkeypatch.setattr(cache_folder, "_MAX_MARGIN_BYTES", 0)
+    saving = {"every": 1, "keep": 2}
+    train(recipe(2, checkpoints=saving), small, tmp_path)
+    longer_recipe = ranks.quick(("generator", 2), ("joint", 3), checkpoints=saving)
+    models = parts.build(longer_recipe.model)
+    saved_bytes = sum(path.stat().st_size for path in tmp_path.glob("checkpoints/*/*.safetensors"))
+
+    reserved_bytes = cache_folder.reserved_bytes(tmp_path / "latents", tmp_path, longer_recipe, models)
+
+    assert saved_bytes + reserved_bytes == pytest.approx(memory.on_disk(longer_recipe, models), rel=0.01)
+
+
 def test_a_run_in_a_bucket_encodes_nothing_again_on_another_machine(small, bucket, encodings, before_step):
     run = paths.of(f"{bucket}/run")
     before_step[1] = lambda _, stop: stop.set()
@@ -198,6 +219,7 @@ def test_runs_share_a_cache_at_an_address(small, tmp_path, bucket, encodings):
     assert len(entries(f"{bucket}/latents")) == len(encodings) == NUM_CLIPS
 
 
+@pytest.mark.usefixtures("earlier_release")
 def test_a_run_in_a_bucket_keeps_the_local_cache_of_an_earlier_release(small, tmp_path, bucket, encodings):
     run = paths.of(f"{bucket}/run")
     train(recipe(latent_cache=str(local_copy.place(run) / "latents")), small, tmp_path)
@@ -206,6 +228,29 @@ def test_a_run_in_a_bucket_keeps_the_local_cache_of_an_earlier_release(small, tm
 
     assert len(encodings) == NUM_CLIPS
     assert entries(run / "latents") == []
+
+
+def test_a_new_run_in_a_bucket_ignores_the_local_cache_of_a_deleted_run(small, bucket):
+    run = paths.of(f"{bucket}/run")
+    files.write_whole(local_copy.place(run) / "latents" / "other-vae" / "window.clip", b"")
+
+    train(recipe(1), small, run)
+
+    assert entries(run / "latents")
+
+
+@pytest.mark.usefixtures("earlier_release")
+def test_a_run_of_an_earlier_release_without_a_cache_still_encodes_whole_batches(small, tmp_path, before_step):
+    batch_sizes = []
+
+    def watch_vae(trainer, _):
+        trainer.models.vae.encoder.register_forward_pre_hook(lambda _, inputs: batch_sizes.append(len(inputs[0])))
+
+    before_step[0] = watch_vae
+
+    train(recipe(1, latent_cache="", batch=2, parallel={"micro_batch": 2}), small, tmp_path)
+
+    assert batch_sizes[0] == 2
 
 
 def test_a_relative_path_can_lead_beside_a_run_in_a_bucket():
