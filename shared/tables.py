@@ -116,11 +116,13 @@ class Table:
             return self._rows_of_parts()
         if self.uri.lower().endswith(".parquet"):
             return self._parquet_rows(self.uri, {})
+        if self.uri.lower().endswith(".json") and _begins_with_bracket(self.uri):  # its only line may be very long
+            return self._json_list_rows()
         rest = lines(self.uri, keeps_zero_bytes=True)
         head = list(itertools.islice(rest, _TITLE_LINES))
         start = next((line.strip() for line in head if line.strip()), "")
         if start.startswith("[") or (self.uri.lower().endswith(".json") and not self._is_json_row(start)):
-            return filter(None, itertools.starmap(self._json_row, _json_list(self.uri)))
+            return self._json_list_rows()
         if start.startswith("{") or self.uri.lower().endswith((".jsonl", ".ndjson")):
             return self._json_lines(itertools.chain(head, rest))
         return self._text_rows(head, rest)
@@ -216,6 +218,9 @@ class Table:
         if twice is not None:
             raise InputError(f"{where}: names the column {twice} twice; remove one")
         self.columns |= {name: self._is_known(name) for name in names}
+
+    def _json_list_rows(self) -> Iterator[Row | BadRow]:
+        return filter(None, itertools.starmap(self._json_row, _json_list(self.uri)))
 
     def _json_lines(self, text: Iterator[str]) -> Iterator[Row | BadRow]:
         for number, line in enumerate(text, 1):
@@ -441,6 +446,12 @@ def _split_numbers(line: str) -> list[str]:
     """Commas separate numbers, unless something else does and they stand within the numbers."""
     words = re.split(r"\s*;\s*|,?\s+", line.rstrip(",; \t"))
     return words if len(words) > 1 else words[0].split(",")
+
+
+def _begins_with_bracket(uri: str) -> bool:
+    with files.open_input(uri) as stream:
+        start = stream.read(64)
+    return start.decode(_unicode_encoding(start) or "utf-8", errors="replace").lstrip().startswith("[")
 
 
 def _json_list(uri: str) -> Iterator[tuple[str, Any]]:

@@ -1,5 +1,6 @@
 """Captions and metadata in the folder layouts of other tools."""
 
+import json
 from pathlib import Path
 
 import pytest
@@ -55,3 +56,12 @@ def test_other_json_beside_a_video_only_warns(tmp_path: Path, text: str, caplog:
 
     assert entry.caption == ""
     assert "such files are not used as metadata" in caplog.text
+
+
+def test_a_large_metadata_json_may_have_a_single_line(tmp_path: Path) -> None:
+    absent_rows = [{"file_path": f"videos/{number}.mp4", "text": "word " * 1000} for number in range(250)]
+    text = json.dumps(absent_rows + json.loads(METADATA_JSON))
+
+    (entry,) = sources.entries(write_files(tmp_path, {"metadata.json": text}))
+
+    assert entry.caption == "A sofa."
