@@ -7,11 +7,12 @@
 
 import functools
 from collections import Counter, defaultdict
-from collections.abc import Container, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 
 from ...shared import files
+from ...shared.errors import InputError
 from ...shared.files import addresses, stamps
 from ...shared.output import Output
 from ...shared.process import messages
@@ -19,7 +20,8 @@ from ...shared.process.terminal import number
 from ...shared.shards.selection import has_selection
 from .. import upgrade
 from ..engine.batch import video_key
-from ..sources import Entry, Listing
+from ..sources import Entry, Listing, sidecars
+from ..sources.left_out import LeftOut
 from ..sources.lists import with_stamps
 from . import incomplete, moves
 from .edit import Edit
@@ -53,6 +55,8 @@ class Changes:
     unreachable: list[str] = field(default_factory=list)
     with_bad_rows: list[str] = field(default_factory=list)
     """Labeled videos whose rows in the list can no longer be read."""
+    with_unread_metadata: dict[str, str] = field(default_factory=dict)
+    """Labeled videos that keep earlier values because a file can no longer be read, each with that file."""
     corrected: list[str] = field(default_factory=list)
     other_cameras: list[str] = field(default_factory=list)
     duplicates: list[Entry] = field(default_factory=list)
@@ -65,13 +69,16 @@ class Changes:
         return (entry for entry in entries if entry.key not in left_out)
 
     def describe_outdated(self, source: str) -> list[str]:
-        """Returns a sentence if some clips could not be compared with their rows, which makes the command fail."""
-        if not self.with_bad_rows:
-            return []
-        return [
-            f"{source}: {_count(self.with_bad_rows, 'could not be updated')} because of an error in a row. The clips "
-            "keep their earlier captions and licences. Correct the row, and repeat the command."
-        ]
+        """Returns sentences on the clips that could not be compared with their metadata, which fail the command."""
+        sentences = []
+        if self.with_bad_rows:
+            sentences.append(
+                f"{source}: {_count(self.with_bad_rows, 'could not be updated')} because of an error in a row. The "
+                "clips keep their earlier captions and licences. Correct the row, and repeat the command."
+            )
+        if self.with_unread_metadata:
+            sentences.append(_describe_unread_metadata(self.with_unread_metadata))
+        return sentences
 
     def show(self, source: str, out: str) -> None:
         """Reports each kind of change: as a note if it was handled, and as a warning if the user has to act."""
@@ -132,8 +139,8 @@ def follow(listing: Listing, target: Output) -> Changes:
     try:
         entries = iter(listing)
     except files.NotFound:  # `annotate` refuses it later, if anything is left to do
-        return _Comparison(stored).apply_without_source()
-    changes = _Comparison(stored, listing.left_out.videos_of_bad_rows).apply(with_stamps(entries))
+        return _Comparison(stored, LeftOut()).apply_without_source()
+    changes = _Comparison(stored, listing.left_out).apply(with_stamps(entries))
     if changes.missing:
         names = "".join(f"{uri}\n" for uri in dict.fromkeys(changes.to_remove))
         files.write_whole(files.join(out, MISSING), names.encode(errors="surrogateescape"))
@@ -146,8 +153,8 @@ def follow(listing: Listing, target: Output) -> Changes:
 class _Comparison:
     """Compares the manifest with a listing. Memory holds two numbers for each video, and the entries of those that differ."""
 
-    def __init__(self, stored: Stored, videos_of_bad_rows: Container[str] = ()) -> None:
-        self._videos_of_bad_rows = videos_of_bad_rows
+    def __init__(self, stored: Stored, left_out: LeftOut) -> None:
+        self._left_out = left_out
         self._stored = stored
         self._edit = Edit(stored)
         self._changes = Changes()
@@ -166,6 +173,7 @@ class _Comparison:
         differing = self._find_differences(entries)
         self._add_moves_by_name([video for video in differing if self._is_gone(video)])
         gone = [video for video in differing if self._is_gone(video)]
+        self._refuse_lost_ranges(gone)
         present = [video for video in differing if not self._is_gone(video)]
         with ThreadPoolExecutor(READERS) as readers:
             verdicts = list(readers.map(self._has_same_bytes, present))
@@ -235,6 +243,29 @@ class _Comparison:
         if sum(is_same.values()) == len(recorded):
             return []
         return [video for video in self._stored.videos() if not is_same.get(hash(video.entry.key))]
+
+    def _refuse_lost_ranges(self, gone: list[Recorded]) -> None:
+        """Raises InputError if an unreadable table has lost the ranges of a video, which would now be labeled whole."""
+        unread_tables = {self._left_out.list_uri, *self._left_out.better_reasons}
+        table_by_video = {}
+        for video in gone:
+            unread_file = self._left_out.unread_metadata.get(video.entry.uri)
+            if video.entry.tag and unread_file and unread_file in unread_tables:
+                table_by_video[video.entry.uri] = unread_file
+        if table_by_video:
+            raise InputError(_describe_unread_metadata(table_by_video))
+
+    def _restore_unread_values(self, before: Entry, now: Entry) -> Entry:
+        """Gives an entry back the values that it has lost, if a file with its metadata cannot be read."""
+        unread_file = self._left_out.unread_metadata.get(now.uri)
+        if unread_file is None:
+            return now
+        values = {name: getattr(now, name) or getattr(before, name) for name in sidecars.FIELDS}
+        values["split"] = before.split or now.split  # a folder's name may have replaced the file's split
+        restored = replace(now, **values)
+        if restored != now:
+            self._changes.with_unread_metadata[now.uri] = unread_file
+        return restored
 
     def _is_gone(self, video: Recorded) -> bool:
         now = self._listed.get(video.entry.key)
@@ -372,6 +403,7 @@ class _Comparison:
 
     def _keep(self, video: Recorded, now: Entry) -> None:
         before = video.entry
+        now = self._restore_unread_values(before, now)
         if now.uri != before.uri:
             self._changes.moved[moves.folders(before.uri, now.uri)] += 1
         if now.stated != before.stated:
@@ -390,7 +422,7 @@ class _Comparison:
         if is_taken or not any(map(Stored.is_current, self._stored.clips(video))):
             self._edit.drop_video(video)
             return
-        self._changes.replacing[now.key] = now
+        self._changes.replacing[now.key] = self._restore_unread_values(video.entry, now)
         if self._stored.changed.get(video_key(video.entry), {}).get("stamp") != now.stamp:
             self._edit.begin_change(video, now.stamp)
 
@@ -415,7 +447,7 @@ class _Comparison:
         elif (is_renewed or is_void) and not self._stored.clips(video):
             self._edit.drop_video(video)
             return
-        elif before.uri in self._videos_of_bad_rows:
+        elif before.uri in self._left_out.videos_of_bad_rows:
             self._changes.with_bad_rows.append(before.uri)
             return
         start = f"frame {before.start_frame}" if before.has_frame_range else f"{before.start:g} s"
@@ -424,6 +456,15 @@ class _Comparison:
             self._changes.to_remove += [row["clip_id"] for row in self._stored.clips(video)]
         else:
             self._changes.to_remove.append(before.uri)
+
+
+def _describe_unread_metadata(file_by_video: dict[str, str]) -> str:
+    first_file, *other_files = dict.fromkeys(file_by_video.values())
+    others = f" and {number(len(other_files), 'other file')}" if other_files else ""
+    return (
+        f"{first_file}{others}: cannot be read, so {_count(list(file_by_video), 'could not be updated')}. The clips "
+        "keep their earlier captions, licences and splits. Correct or delete each such file, and repeat the command."
+    )
 
 
 def _fingerprint(entry: Entry) -> int:

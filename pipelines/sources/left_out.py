@@ -36,6 +36,8 @@ class LeftOut:
         self.unread_columns: list[str] = []
         """The source's list, if it has one, and the columns that none of its rows has used."""
         self.videos_of_bad_rows: set[str] = set()
+        self.unread_metadata: dict[str, str] = {}
+        """Maps a video to a sidecar file or table that may describe it, but could not be read."""
         self.num_bad_rows = 0
         self.main_problem = ""
         """The command's error if no row can be used: the first bad row, or the absent videos if they are more."""

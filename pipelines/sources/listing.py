@@ -135,6 +135,7 @@ def _videos_or_tars(
     keep_footage = functools.partial(
         label_videos.keep_footage, root=place(source), left_out=left_out, is_recorded=is_recorded
     )
+    unread_table = described if left_out.num_bad_rows else next(iter(left_out.better_reasons), None)
     for entry in keep_footage(_videos(source, left_out)):
         has_videos |= entry.stamp != files.NO_TARGET
         if entry.uri in named or entry.uri in left_out.videos_of_bad_rows:
@@ -145,6 +146,8 @@ def _videos_or_tars(
             continue
         if entry.dataset == "video" and not files.is_web(entry.uri) and is_frame_folder(entry.uri):
             frame_folders.append(entry.uri)
+        if unread_table:
+            left_out.unread_metadata[entry.uri] = unread_table
         yield entry
     _announce_frame_folders(frame_folders, left_out.captioned_frames)
     if video_list:

@@ -27,9 +27,14 @@ WithSidecars = tuple[Entry, list[str]]
 
 _IN_VIDEO_FOLDER = re.compile(r"(?P<parent>.*)/(videos?|clips)/(?P<path>.+)")
 _CAPTION_FOLDERS = ("metas", "captions", "caption", "prompts", "texts")
-_FIELDS = ("caption", "licence", "split", "dataset_name", "scores", "camera", "fps")
+FIELDS = ("caption", "licence", "split", "dataset_name", "scores", "camera", "fps")
+"""The fields of an entry that a sidecar file can give."""
 _READ_AT_ONCE = 64
 """The number of videos whose files are read in parallel. In a bucket each takes a round trip."""
+
+
+class _OtherContentError(InputError):
+    """A file can be read, but it does not describe its video."""
 
 
 def index(uris: Iterable[str]) -> dict[str, str]:
@@ -57,7 +62,7 @@ def apply(
     Args:
         videos: The entries, each with the files beside its video.
         root: The folder of the source. In a bucket, nothing outside it is read, because access may end there.
-        left_out: It is told which files in folders of captions are used.
+        left_out: It is told which files in folders of captions are used, and which files cannot be read.
         prefers_text_files: Whether a text file beside a whole video replaces the caption that the entry has.
     """
     index_caption_folders = functools.lru_cache(maxsize=16)(_index_caption_folders)
@@ -81,7 +86,10 @@ def apply(
             for (entry, beside), reading in zip(group, readings):
                 for uri, future in reading.items():
                     described = future.result()
-                    values = {name: getattr(entry, name) or getattr(described, name) for name in _FIELDS}
+                    if described is None:
+                        left_out.unread_metadata[entry.uri] = uri
+                        continue
+                    values = {name: getattr(entry, name) or getattr(described, name) for name in FIELDS}
                     if prefers_text_files and not entry.tag and uri in beside and uri.lower().endswith(".txt"):
                         values["caption"] = described.caption or entry.caption
                     entry = replace(entry, **values)
@@ -98,8 +106,8 @@ def _index_caption_folders(parent: str) -> dict[str, dict[str, str]]:
     return indexes
 
 
-def _read(uri: str, video: str) -> Entry:
-    """Returns what one file says about its video. A file of another kind, such as a transcript, only causes a warning."""
+def _read(uri: str, video: str) -> Entry | None:
+    """Returns what one file says about its video, or None with a warning if the file cannot be read."""
     folder = uri.rpartition("/")[0]
     is_json = uri.lower().endswith(".json")
     try:
@@ -107,13 +115,13 @@ def _read(uri: str, video: str) -> Entry:
     except InputError as error:
         purpose = "metadata" if is_json else "captions"
         rows.warn_once(f"{folder} {purpose}", f"{error}; such files are not used as {purpose}")
-        return Entry(uri=video)
+        return Entry(uri=video) if isinstance(error, _OtherContentError) else None
 
 
 def _read_caption(uri: str) -> str:
     text = tables.read_text(uri)
     if sum(line.strip().lower().endswith(frame_folder.SUFFIXES) for line in text.splitlines()) > 1:
-        raise InputError(f"{uri}: this text file lists images, expected a caption for the video")
+        raise _OtherContentError(f"{uri}: this text file lists images, expected a caption for the video")
     return rows.check_caption(uri, text)
 
 
@@ -121,9 +129,11 @@ def _read_metadata(uri: str, video: str) -> Entry:
     metadata = tables.read_json(uri)
     row = rows.of_metadata(uri, metadata if isinstance(metadata, dict) else {})
     if not row.cells:
-        raise InputError(f"{uri}: has no field that is read, expected a JSON object with a caption, licence or split")
+        raise _OtherContentError(
+            f"{uri}: has no field that is read, expected a JSON object with a caption, licence or split"
+        )
     if metadata.keys() >= {"text", "segments", "language"}:
-        raise InputError(f"{uri}: holds a transcript of speech, expected a caption for the video")
+        raise _OtherContentError(f"{uri}: holds a transcript of speech, expected a caption for the video")
 
     folder = uri.rpartition("/")[0]
     try:

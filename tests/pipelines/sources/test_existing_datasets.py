@@ -75,3 +75,53 @@ def test_a_labeled_video_whose_row_breaks_keeps_its_clips_and_fails_the_command(
 
     assert {clip.caption for clip in shards.read_clips(str(tmp_path / "out"))} == {"A", "New"}
     assert not (tmp_path / "out" / "missing.txt").exists()
+
+
+ROW = '{"video": "a.mp4", "caption": "A", "licence": "MIT", "split": "test"}'
+
+
+def annotate_folder(folder: Path, name: str, text: str) -> None:
+    """Annotates a folder with the video a.mp4, after writing one more file into it."""
+    quick.video(folder / "in" / "a.mp4", 0)
+    (folder / "in" / name).write_text(text)
+    run_annotate(folder / "in", folder / "out")
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "broken_text"),
+    [
+        ("a.json", ROW, ROW[:-1]),
+        ("a.txt", "A", "\0\0\0"),
+        ("metadata.json", f"[{ROW}]", f"[{ROW}"),
+        ("metadata.csv", "video,caption\na.mp4,A", "vidoe,caption\na.mp4,A"),
+        ("metadata.jsonl", '{"video": "b.mp4"}\n' + ROW, '{"video": "b.mp4"}\n{"vid'),
+        ("metadata.json", '[{"video": "a.mp4", "end": 1}]', ""),
+    ],
+)
+def test_a_file_that_becomes_unreadable_changes_no_clip(tmp_path: Path, name: str, text: str, broken_text: str) -> None:
+    quick.video(tmp_path / "in" / "b.mp4", 1)
+    annotate_folder(tmp_path, name, text)
+    index_before = shards.read_index(str(tmp_path / "out"))
+
+    with pytest.raises(InputError, match=rf"{name}: .*1 video could not be updated"):
+        annotate_folder(tmp_path, name, broken_text)
+
+    assert shards.read_index(str(tmp_path / "out")) == index_before
+
+
+@pytest.mark.parametrize("name", ["a.json", "metadata.json"])
+def test_a_file_that_was_never_readable_does_not_block_a_correction(tmp_path: Path, name: str) -> None:
+    annotate_folder(tmp_path, "a.txt", "Old")
+    annotate_folder(tmp_path, name, "{")
+
+    annotate_folder(tmp_path, "a.txt", "New")
+
+    assert {clip.caption for clip in shards.read_clips(str(tmp_path / "out"))} == {"New"}
+
+
+def test_values_that_are_deleted_from_a_readable_file_are_cleared(tmp_path: Path) -> None:
+    annotate_folder(tmp_path, "a.json", ROW)
+
+    annotate_folder(tmp_path, "a.json", "{}")
+
+    assert {clip.licence for clip in shards.read_clips(str(tmp_path / "out"))} == {""}
