@@ -11,6 +11,8 @@ from .columns import TIMES, columns_of, read_number
 _STARTS = ("start", "start_s", "start_ms")
 _ENDS = ("end", "end_s", "end_ms")
 _FRAME_ENDS = ("end_frame", "last_frame")
+_MAY_HOLD_WORDS = ("firstframe", "lastframe", "duration", "segment", "segments", "span")
+"""Columns whose names also suit a description, such as a caption of the first frame."""
 _CLOCK = re.compile(r"(?:(\d{1,9}):)?(\d{1,9}):([0-5]?\d(?:[.,]\d+)?)")
 _DASHED_PAIR = re.compile(r"(\d[\d:.,]*)\s*(?:-|\u2013|-->)\s*(\d[\d:.,]*)")
 """Matches a range such as `0:01-0:03`."""
@@ -36,7 +38,7 @@ def find_columns(row: tables.Row) -> dict[str, str]:
     columns = {
         meaning: name
         for meaning, name in columns_of(row).items()
-        if meaning in ("start", "end") or (meaning in TIMES and not _has_other_content(row.cells[name]))
+        if meaning in ("start", "end") or (meaning in TIMES and not _has_other_content(name, row.cells[name]))
     }
     start = next((meaning for meaning in (*_STARTS, "start_frame") if meaning in columns), None)
 
@@ -56,7 +58,10 @@ def find_columns(row: tables.Row) -> dict[str, str]:
     return {meaning: columns[meaning] for meaning in (start, end) if meaning}
 
 
-def _has_other_content(cell: Any) -> bool:
+def _has_other_content(column: str, cell: Any) -> bool:
+    begins_with_word = isinstance(cell, str) and cell.removeprefix("[")[:1].isalpha()
+    if begins_with_word and tables.column_name(column) in _MAY_HOLD_WORDS:
+        return not parse_pairs(cell)
     return isinstance(cell, dict | bytes) or _OTHER_CONTENT.search(str(cell)) is not None
 
 
@@ -95,7 +100,7 @@ def read(row: tables.Row) -> Range:
     end = None
     for meaning, column in columns.items():
         position = _read_position(row, column, meaning)
-        if position is None:
+        if position is None or (position == -1 and meaning in _FRAME_ENDS):  # -1 stands for the video's end
             continue
         if meaning.startswith("start"):
             start = position

@@ -110,6 +110,9 @@ def test_an_empty_part_leaves_the_other_parts_of_its_row(folder: Path) -> None:
         ({"start": 0.25, "end": 1, "start_frame": 900, "end_frame": 906}, range(2, 8)),
         ({"duration": 1, "num_frames": 5}, range(12)),
         ({"first_frame": "a.png", "start_timestamp": 1_700_000_000, "timestamp": "2024-05"}, range(12)),
+        ({"first_frame": "A man stands.", "last_frame": "stills/a", "segment": "[intro]"}, range(12)),
+        ({"start": 0.25, "duration": "short"}, range(2, 12)),
+        ({"start_frame": 2, "end_frame": -1}, range(2, 12)),
     ],
 )
 def test_a_row_selects_its_frames(folder: Path, cells: dict[str, Any], frames: range) -> None:
