@@ -176,7 +176,7 @@ class _Part:
         self._cut = cut
         self._screen = screen
         self._shots = Shots(cut, fps)
-        self._split_screens = SplitScreens()
+        self._split_screens = SplitScreens(confirm=cut.confirms)
         self._numbers: list[int] = []
         self._shifts: list[float] = []
         """When each frame was recorded, minus when the file shows it. They differ where repeats were dropped."""
@@ -277,7 +277,8 @@ class _Part:
             "aspect": shown[1] / shown[0],
             "upscale": max(height / shown[0], width / shown[1], 1.0),
         }
-        reason = span.reason or self._screen.reason(scores)
+        has_subject = self._cut.confirms and self._meter.has_moving_subject(first, last)
+        reason = span.reason or self._screen.reason(scores, has_moving_subject=has_subject)
         return replace(span, scores=scores, phash=self._meter.phash(first, last), reason=reason)
 
 

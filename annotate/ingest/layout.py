@@ -118,13 +118,14 @@ def find(
 
 def is_split_screen(frames: Frames) -> bool:
     """Whether several videos lie side by side, or above each other, in these frames."""
-    return any(find_seams(frames).values())
+    return any(find_seams(frames, confirm=False).values())
 
 
-def find_seams(frames: Frames) -> dict[Seam, bool]:
+def find_seams(frames: Frames, *, confirm: bool) -> dict[Seam, bool]:
     """Finds the straight edges that stay at a half or a third of these frames.
 
     An edge maps to True if unrelated scenes move on its two sides. Any other edge may be a horizon or a door frame.
+    With `confirm`, the edges of an encoder's blocks are left out.
     """
     if not (shown := _without_blank(frames)):
         return {}
@@ -135,8 +136,15 @@ def find_seams(frames: Frames) -> dict[Seam, bool]:
         (direction, share): _separates_scenes(turned, row)
         for direction, turned in (("horizontal", scene), ("vertical", scene.swapaxes(1, 2)))
         for share in _SPLITS
-        if _has_seam(turned, row := round(share * turned.shape[1]))
+        if _has_seam(turned, row := round(share * turned.shape[1])) and not (confirm and _is_block_edge(turned, row))
     }
+
+
+def _is_block_edge(lumas: Lumas, row: int) -> bool:
+    """Checks whether the edge at about this row recurs on both sides, as it does between blocks of up to 16 rows."""
+    steps = np.abs(np.diff(lumas[:, row - 20 : row + 20], axis=1)).mean((0, 2))
+    above, at_row, below = (part.max() for part in np.split(steps, [16, 23]))
+    return bool(at_row < _SEAM_RATIO * min(above, below))
 
 
 def is_cut_in_one_pane(across_cut: Frames, seam: Seam) -> bool:

@@ -50,9 +50,9 @@ class Cut(Config):
     """Whether to look for split screens, changes of frame rate and webcam insets that affect only a part of a video.
     With null, this is on for a new dataset folder, and an existing folder keeps its setting."""
     confirm: bool | None = None
-    """Whether repeated frames, cuts, a single black bar and a fisheye lens must pass a second test, which tells them
-    from encoding noise and dark scenery. With null, this is on for a new dataset folder, and an existing folder
-    keeps its setting."""
+    """Whether repeated frames, cuts, split screens, empty clips, a single black bar and a fisheye lens must pass a
+    second test, which tells them from encoding noise and dark scenery. With null, this is on for a new dataset folder,
+    and an existing folder keeps its setting."""
     upright: bool | None = None
     """Whether to turn the photographs of a capture upright as their EXIF tags say, together with their depth and
     cameras. With null, this is on for a new dataset folder, and an existing folder keeps its setting."""

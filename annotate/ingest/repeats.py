@@ -49,14 +49,16 @@ def confirm(lumas: Sequence[UInt8[np.ndarray, "h w"]], is_repeat: Bool[np.ndarra
 
     scale = 1 / _CELL_PX
     cells = np.stack([cv2.resize(luma, None, fx=scale, fy=scale, interpolation=cv2.INTER_AREA) for luma in lumas])
-    changes = np.abs(np.diff(cells.astype(np.int16), axis=0))
+    cells = cells.astype(np.int16)
+    changes = np.abs(np.diff(cells, axis=0))
     peaks = changes.max((1, 2))
     is_widespread = (changes > _CLEAR_CHANGE / 2).mean((1, 2)) > _WIDESPREAD
 
     # Only a repeat that has clear motion right before and after it can be tested.
     verdicts = []
     for before, after in itertools.pairwise(np.flatnonzero(~is_repeat[1:])):
-        peaks_at_repeats = peaks[before + 1 : after]
+        # Each repeat is compared with the frame that it seems to repeat, so that slow motion adds up.
+        peaks_at_repeats = np.abs(cells[before + 2 : after + 1] - cells[before + 1]).max((1, 2))
         motion = min(peaks[before], peaks[after])
         if is_widespread[before] and is_widespread[after]:  # a ticker may keep moving during true repeats
             verdicts += [True] * len(peaks_at_repeats)

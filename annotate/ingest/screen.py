@@ -31,7 +31,8 @@ class Range(Config):
 
 class Screen(Config):
     """Quick measurements that decide whether a clip is worth labeling. A clip outside one of these ranges is
-    skipped, and null turns a range off. The defaults skip only black, white, blank or frozen clips."""
+    skipped, and null turns a range off. The defaults skip only black, white, blank or frozen clips. A range that
+    you leave at its default does not apply to a clip in which a small subject moves."""
 
     luminance: Range | None = Range(min=4, max=251)
     """Allowed mean brightness of a clip, from 0 (black) to 255 (white)."""
@@ -63,11 +64,16 @@ class Screen(Config):
     sample_seconds: Annotated[float, Field(gt=0)] = 0.5
     """Interval, in seconds, between the frames on which motion, sharpness, contrast and borders are measured."""
 
-    def reason(self, scores: dict[str, float]) -> str:
-        """Why a clip with these scores is refused: names of scores, their values and thresholds; empty if it passes."""
-        complaints = (
-            _complaint(name, scores.get(name), allowed) for name, allowed in self if isinstance(allowed, Range)
-        )
+    def reason(self, scores: dict[str, float], *, has_moving_subject: bool = False) -> str:
+        """Names the scores that are out of range, with their values and thresholds. The text is empty if there are none.
+
+        The default ranges look for empty clips by averages over the frame, to which a small subject adds little.
+        So a clip with a moving subject only has to meet the ranges that the user has changed.
+        """
+        ranges = {name: allowed for name, allowed in self if isinstance(allowed, Range)}
+        if has_moving_subject:
+            ranges = {name: allowed for name, allowed in ranges.items() if allowed != Screen.model_fields[name].default}
+        complaints = (_complaint(name, scores.get(name), allowed) for name, allowed in ranges.items())
         return "; ".join(filter(None, complaints))
 
 
@@ -107,6 +113,7 @@ class Meter:
         """The thumbnails of the last 1 / lowest_fps seconds."""
         self._luminance: list[float] = []
         self._change: list[float] = []
+        self._has_local_motion: list[bool] = []
         self._samples: list[_Sample] = []
         self._half_luma: UInt8[np.ndarray, "h w"] | None = None
         """The last sample's luma at half size."""
@@ -114,7 +121,9 @@ class Meter:
 
     def add(self, thumbnail: Thumbnail) -> None:
         self._luminance.append(thumbnail.luminance)
-        self._change.append(self._change_to(thumbnail.luma))
+        mean_change, peak_change = self._change_to(thumbnail.luma)
+        self._change.append(mean_change)
+        self._has_local_motion.append(peak_change > max(_MIN_PEAK_CHANGE, _NOISE_PEAK_RATIO * mean_change))
         while len(self._recent) > 1 and thumbnail.seconds - self._recent[0].seconds > 1 / self._lowest_fps + 1e-6:
             self._recent.popleft()
         if not self._samples or thumbnail.seconds >= self._samples[-1].seconds + self._sample_seconds - 1e-6:
@@ -142,6 +151,10 @@ class Meter:
             scores["motion"] = float(np.mean(motion))
         return scores
 
+    def has_moving_subject(self, first: int, last: int) -> bool:
+        """Checks whether a part of the image moves in most of the frames `first` to `last`."""
+        return sum(self._has_local_motion[first + 1 : last + 1]) > 2 / 3 * (last - first)
+
     def least_fps(self, first: int, end: int) -> float:
         """The rate at which flow between most neighbors of the frames `first` to `end - 1` is reliable; 0: any rate."""
         rates = [sample.least_fps for sample in self._samples_in(first + 1, end)]
@@ -162,13 +175,15 @@ class Meter:
             bisect_left(self._samples, first, key=_number) : bisect_left(self._samples, end, key=_number)
         ]
 
-    def _change_to(self, luma: UInt8[np.ndarray, "h w"]) -> float:
-        """Mean absolute difference of blurred luma to the frame before; 0 for the first."""
+    def _change_to(self, luma: UInt8[np.ndarray, "h w"]) -> tuple[float, float]:
+        """Returns the mean and the largest change of blurred luma since the last frame. Both are 0 for the first."""
         import cv2
 
         before = self._blurred
         self._blurred = cv2.sepFilter2D(luma, cv2.CV_32F, _VMAF_BLUR, _VMAF_BLUR)
-        return 0.0 if before is None else cv2.norm(before, self._blurred, cv2.NORM_L1) / luma.size
+        if before is None:
+            return 0.0, 0.0
+        return cv2.norm(before, self._blurred, cv2.NORM_L1) / luma.size, cv2.norm(before, self._blurred, cv2.NORM_INF)
 
     def _find_least_fps(self, thumbnail: Thumbnail, half_luma: UInt8[np.ndarray, "h w"]) -> float:
         """The lowest frame rate at which flow to this frame is consistent. It halves the gap, from 1 / lowest_fps on."""
@@ -217,6 +232,10 @@ _CONSISTENT = 0.75
 """Flow is reliable if forward and backward flow agree at this share of the pixels; `curate` flags clips below it."""
 _NO_CHANGE = 0.02
 """Mean change of luma between two frames: encoding noise of a still frame is below it, any motion above."""
+_MIN_PEAK_CHANGE = 1.5
+"""Rounding cannot change the blurred luma of a pixel by this much."""
+_NOISE_PEAK_RATIO = 15.0
+"""Sensor noise covers the whole frame, so its largest change stays below this multiple of its mean change."""
 _HELD_CHANGE = 0.2
 """The largest mean change of luma in a frame that is held. It is above `_NO_CHANGE`, because an encoder refines such a frame."""
 _CLEAR_CHANGE = 1.0

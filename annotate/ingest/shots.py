@@ -18,6 +18,8 @@ _NOISE = 2.0
 _COARSE = (32, 18)
 _MIN_JUMP = 0.04
 """The least mean amount by which the changes at a cut exceed the noise, as a share of the noise."""
+_MAX_REPEAT_CHANGE = 0.2
+"""The largest mean change of color between a coarse frame and its repeat."""
 
 
 class Shots:
@@ -117,10 +119,15 @@ class _KeyframeFilter:
         frames = np.array(small_frames, np.float32)
         contrast = float(frames.std((1, 2)).mean())
         noise = min(self._cut.min_content, contrast / 2)  # in dim footage, a real cut is faint too
-        changes = (np.abs(np.diff(frames, axis=0)) - noise).clip(min=0).mean((1, 2, 3))
+        differences = np.abs(np.diff(frames, axis=0))
+        changes = (differences - noise).clip(min=0).mean((1, 2, 3))
 
         cut_step = -1 - _NEIGHBORS  # the detector reports a cut once it has seen the steps after it
-        change_around = np.delete(changes, cut_step).mean()
+
+        # Beside repeated frames, ordinary motion would stand out too.
+        is_compared = differences.mean((1, 2, 3)) > _MAX_REPEAT_CHANGE
+        is_compared[cut_step] = False
+        change_around = changes[is_compared].mean() if is_compared.any() else 0.0
         return bool(changes[cut_step] > min(self._cut.threshold, 2) * change_around + _MIN_JUMP * noise)
 
 

@@ -25,7 +25,8 @@ class _SeamRun:
 class SplitScreens:
     """Takes frames, counted from 0, before it is known where their shots end."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, confirm: bool = True) -> None:
+        self._confirm = confirm
         self._lumas: dict[int, UInt8[np.ndarray, "h w"]] = {}
         self._ended: dict[int, list[_SeamRun]] = {}
         """The seams of each finished shot, by the frame after the shot's last."""
@@ -63,7 +64,7 @@ class SplitScreens:
     def _follow_seams(self, end: int) -> tuple[dict[layout.Seam, _SeamRun], layout.Frames]:
         """Adds the evidence of the current shot to the runs of its seams. Returns those runs and frames of the shot."""
         frames = [self._lumas[index] for index in _spread(self._before(end), _FRAMES)]
-        seams = layout.find_seams(frames)
+        seams = layout.find_seams(frames, confirm=self._confirm)
         if continued := seams.keys() & self._open.keys():
             across_cut = self._earlier[-1], frames[0]
             for seam in continued:

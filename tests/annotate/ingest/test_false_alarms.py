@@ -10,8 +10,8 @@ from tests.annotate.ingest.test_layout import CUT, layout_of, spans_of, sphere
 from tests.support import videos
 from tests.support.disturbances import at_rate, panning
 from worldreel.annotate.ingest.cut import Cut, screen_and_cut
-from worldreel.annotate.ingest.layout import Layout
-from worldreel.annotate.ingest.screen import Screen
+from worldreel.annotate.ingest.layout import Layout, find_seams
+from worldreel.annotate.ingest.screen import Range, Screen
 from worldreel.annotate.ingest.shots import CutDetector
 from worldreel.shared import video
 
@@ -127,3 +127,58 @@ def test_without_confirmation_videos_are_cut_as_in_older_dataset_folders(tmp_pat
     assert find_cuts(gray_scene_with_keyframes(), cut) == [8, 16]
     assert first_clip_frames(tmp_path, with_keyframe_noise(fixed_camera(36), 2), cut) == list(range(0, 18, 2))
     assert spans_of(tmp_path, scene_below_a_dark_ceiling(), cut)[0].source_map.crop == (0, 20, 160, 120)
+
+
+def small_subject(background: int, *, has_motion: bool = True) -> np.ndarray:
+    frames = np.full((9, 180, 320, 3), background, np.uint8)
+    for number, frame in enumerate(frames):
+        left = 100 + number * has_motion
+        frame[80:86, left : left + 6] = abs(background - 70)
+    return frames
+
+
+def skip_reason(folder: Path, frames: np.ndarray, cut: Cut = CUT, **ranges: Range) -> str:
+    uri = videos.write(folder / "a.mp4", frames, options={"qp": "0", "preset": "ultrafast"})
+    return screen_and_cut(video.probe(uri), cut, Screen(**ranges))[0].reason
+
+
+@pytest.mark.parametrize("background", [0, 255])
+def test_a_small_moving_subject_is_neither_blank_nor_frozen(tmp_path: Path, background: int) -> None:
+    assert skip_reason(tmp_path, small_subject(background)) == ""
+
+
+def test_a_small_subject_that_never_moves_is_frozen(tmp_path: Path) -> None:
+    assert "frozen" in skip_reason(tmp_path, small_subject(0, has_motion=False))
+
+
+def test_sensor_noise_in_the_dark_is_no_subject(tmp_path: Path) -> None:
+    noise = np.random.default_rng(0).normal(1, 4, (9, 120, 160, 1)).clip(min=0)
+
+    assert "luminance" in skip_reason(tmp_path, noise.repeat(3, axis=-1).astype(np.uint8))
+
+
+def test_a_moving_subject_overrides_neither_a_chosen_range_nor_an_older_folder(tmp_path: Path) -> None:
+    assert "luminance" in skip_reason(tmp_path, small_subject(0), luminance=Range(min=20))
+    assert "luminance" in skip_reason(tmp_path, small_subject(0), CUT.changed(confirm=False))
+
+
+def test_slow_motion_between_coarse_keyframes_is_not_dropped(tmp_path: Path) -> None:
+    frames = fixed_camera(36, has_motion=False)
+    frames[:, 48:64, 48:64] = 6 * np.arange(36)[:, None, None, None]
+    frames[:, :16, :16] = 100 + 45 * (np.arange(36) // 6 % 2)[:, None, None, None]
+
+    assert first_clip_frames(tmp_path, with_keyframe_noise(frames, 6)) == list(range(9))
+
+
+def test_motion_between_irregular_repeats_is_no_cut() -> None:
+    frames = panning(12, pace=(3, 0))[[0, 0, 1, 1, 2, 3, 4, 5, 6, 7]]
+
+    assert find_cuts(frames, CUT.changed(confirm=False)) == [2]
+    assert find_cuts(frames) == []
+
+
+def test_the_block_edges_of_an_encoder_are_no_seams() -> None:
+    lumas = list(panning(3, 15, 20)[..., 0].repeat(8, axis=1).repeat(8, axis=2))
+
+    assert find_seams(lumas, confirm=False)
+    assert not find_seams(lumas, confirm=True)
