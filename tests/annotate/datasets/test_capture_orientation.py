@@ -12,6 +12,7 @@ from PIL import Image, ImageOps
 from tests.support.miniatures import capture, drawing, imported
 from worldreel.annotate.datasets.dataset import Frame
 from worldreel.annotate.datasets.readers.capture import Capture
+from worldreel.annotate.datasets.readers.capture_orientation import Orientation
 from worldreel.pipelines.annotate.worker import clip_source
 from worldreel.pipelines.recipes import AnnotateRecipe
 from worldreel.pipelines.sources import Entry
@@ -114,3 +115,15 @@ def test_tags_are_ignored_if_upright_is_off(tmp_path: Path) -> None:
 
     assert clip.id == stored.id
     np.testing.assert_array_equal(clip.rgb, stored.rgb)
+
+
+@pytest.mark.parametrize("swaps_axes", [False, True])
+def test_an_off_center_principal_point_stays_on_its_pixel(swaps_axes: bool) -> None:
+    rgb = np.zeros((6, 10, 3), np.uint8)
+    rgb[1, 2] = 255
+    frame = Frame(rgb=rgb, z=None, intrinsics=np.array((20, 20, 2.5, 1.5)), world_from_cam=np.eye(4))
+
+    turned = Orientation(swaps_axes=swaps_axes, flips_x=True, flips_y=True).turn_frame(frame)
+
+    column, row = turned.intrinsics[2:].astype(int)
+    assert turned.rgb[row, column].all()

@@ -182,3 +182,11 @@ def test_the_block_edges_of_an_encoder_are_no_seams() -> None:
 
     assert find_seams(lumas, confirm=False)
     assert not find_seams(lumas, confirm=True)
+
+
+@pytest.mark.slow
+def test_confirmed_repeats_are_still_dropped_in_a_calm_passage(tmp_path: Path) -> None:
+    recorded = panning(36, pace=(2, 0))[np.minimum(np.arange(64), 35)]
+    frames = with_keyframe_noise(recorded, 1).repeat(2, axis=0)
+
+    assert first_clip_frames(tmp_path, frames, CUT.changed(frames=61)) == list(range(0, 122, 2))

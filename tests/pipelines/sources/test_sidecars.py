@@ -65,3 +65,11 @@ def test_a_large_metadata_json_may_have_a_single_line(tmp_path: Path) -> None:
     (entry,) = sources.entries(write_files(tmp_path, {"metadata.json": text}))
 
     assert entry.caption == "A sofa."
+
+
+def test_a_text_file_does_not_replace_the_caption_of_a_range(tmp_path: Path) -> None:
+    metadata = '[{"video": "videos/a.mp4", "end": 1, "text": "A part."}]'
+
+    (entry,) = sources.entries(write_files(tmp_path, {"metadata.json": metadata, "videos/a.txt": "The whole."}))
+
+    assert entry.caption == "A part."
