@@ -13,6 +13,7 @@ from tests.support.published import visible_files
 from worldreel.pipelines.engine import journal
 from worldreel.shared import config, shards
 from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.labels.pixel_filter import PixelFilter
 
 pytestmark = pytest.mark.slow
 
@@ -448,4 +449,29 @@ def test_a_shot_without_a_format_keeps_its_full_size_frames_after_a_removal(clip
     Path("video.mp4").unlink()
 
     assert "still show the removed clip clip0" in export(options, code=1)
+    assert exported_files() == before
+
+
+def test_a_new_pixel_filter_reaches_the_export_of_kept_clips() -> None:
+    options = "clip0 --kept --format=npz --no-motion --size=stored"
+    living.curate("out", min_frames=5)
+    export(options)
+    before = exported_files()
+    living.curate("out", min_frames=5, pixels=PixelFilter(edge_px=30))
+
+    export(options)
+
+    assert before != exported_files() == fresh_files(options)
+
+
+def test_the_clips_of_a_missing_shard_stay_in_the_export(clips: Clips) -> None:
+    store(clips[:1])
+    item = (clips[1].id, shards.encode(clips[1], shards.Store()), shards.index_row(clips[1]))
+    shards.write_shard("out/shards", "b-00", [item])
+    living.correct_index(Path("out"), "b-00", {"clip1": {"caption": "a room"}})  # this gives the folder a record
+    export()
+    before = exported_files()
+    Path("out/shards/b-00.tar").unlink()
+
+    assert "clip1: a shard or its index is missing" in export(code=1)
     assert exported_files() == before

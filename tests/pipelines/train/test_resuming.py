@@ -221,3 +221,12 @@ def test_a_clip_survives_the_loss_of_a_camera_file_whose_name_looks_like_a_note(
     worldreel(*command)
     path.unlink()
     assert "the column `camera`" in refusal(*command)
+
+
+def test_a_changed_image_does_not_hide_a_dropped_camera_option_of_an_earlier_release(model, tmp_path):
+    api.generate("list.csv", "out", run=model, camera="left.npz")
+    _record_as_earlier_release(tmp_path / "out")
+    Image.new("RGB", (32, 16), "blue").save("a.png")
+
+    with pytest.raises(InputError, match="the option camera"):
+        api.generate("list.csv", "out", run=model)
