@@ -8,6 +8,7 @@ from pathlib import Path
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
+import torch
 
 from tests.support.command import refusal, worldreel
 from tests.support.training import corpus, ranks
@@ -19,6 +20,7 @@ from worldreel.train.encoding import latents
 from worldreel.train.models import parts
 from worldreel.train.run import cache_folder, request
 from worldreel.train.run.checkpoint.record import Record
+from worldreel.train.run.preflight import cache_plan, checks
 from worldreel.train.step.costs import memory
 
 pytestmark = pytest.mark.slow
@@ -198,6 +200,20 @@ def test_a_resumed_run_reserves_room_for_the_larger_checkpoints_of_a_later_phase
     reserved_bytes = cache_folder.reserved_bytes(tmp_path / "latents", tmp_path, longer_recipe, models)
 
     assert saved_bytes + reserved_bytes == pytest.approx(memory.on_disk(longer_recipe, models), rel=0.01)
+
+
+@pytest.mark.parametrize(("cache", "room_bytes"), [("latents", 5000), ("../shared", 0)])
+def test_the_forecast_counts_only_the_runs_own_entries_as_room(small, tmp_path, monkeypatch, cache, room_bytes):
+    monkeypatch.setattr(memory, "on_disk", lambda *_: float(shutil.disk_usage(tmp_path).total))
+    run = tmp_path / "run"
+    run.mkdir()
+    files.write_whole(run / cache / "vae" / "window.clip", bytes(5000))
+    options = recipe(latent_cache=cache)
+    data = checks.open_data(options, (str(small),), checks.open_selection(options, [str(small)]))
+
+    plan = cache_plan.plan_cache(options, run, data, parts.build(options.model), torch.float32)
+
+    assert plan.room_bytes == room_bytes
 
 
 def test_a_run_in_a_bucket_encodes_nothing_again_on_another_machine(small, bucket, encodings, before_step):

@@ -4,6 +4,7 @@ import math
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 
 import numpy as np
 import torch
@@ -52,7 +53,8 @@ def plan_cache(recipe: TrainRecipe, run_folder: AnyPath, data: Data, models: Mod
         return CachePlan()
     reserved_bytes = cache_folder.reserved_bytes(folder, run_folder, recipe, models)
     limit_bytes = (recipe.latent_cache_gb or math.inf) * 2**30
-    plan = CachePlan(folder=folder, room_bytes=min(limit_bytes, latent_cache.free_bytes(folder, reserved_bytes)))
+    disk_bytes = latent_cache.free_bytes(folder, reserved_bytes) + _count_own_bytes(folder, run_folder)
+    plan = CachePlan(folder=folder, room_bytes=min(limit_bytes, disk_bytes))
 
     entry_bytes = {size: encoders.cache_entry_bytes(models.base, size, dtype) for size in recipe.sizes}
     for phase in recipe.schedule:
@@ -60,6 +62,15 @@ def plan_cache(recipe: TrainRecipe, run_folder: AnyPath, data: Data, models: Mod
         if phases and phases[0].index not in plan.uses:
             _add_phases(plan, phases, data, entry_bytes)
     return plan
+
+
+def _count_own_bytes(folder: AnyPath, run_folder: AnyPath) -> int:
+    """Returns the disk space that the run's windows already take. A cache elsewhere may hold those of other runs."""
+    if not isinstance(folder, Path) or not isinstance(run_folder, Path):
+        return 0
+    if not folder.resolve().is_relative_to(run_folder.resolve()):
+        return 0
+    return sum(path.stat().st_size for path in folder.glob("*/*.clip"))
 
 
 def _add_phases(plan: CachePlan, phases: Sequence[ScheduledPhase], data: Data, entry_bytes: dict[Size, int]) -> None:
