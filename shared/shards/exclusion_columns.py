@@ -10,6 +10,7 @@ import numpy as np
 import pyarrow as pa
 
 from ..labels.exclusions import ACROSS, LABELS, UNSURE_DEPTH, Exclusion, Frames, frames_with, other_frames
+from .distinct_rows import map_rows
 
 Row = Mapping[str, Any]
 
@@ -95,15 +96,18 @@ def fingerprints(batch: pa.RecordBatch) -> pa.Array:
 
     texts = [""] * len(batch)
     partial = np.flatnonzero(~batch["keep"].to_numpy(zero_copy_only=False))
-    stored = batch.select([name for name in OF_LABELS.names if name in batch.schema.names])
-    for number, row in zip(partial, stored.take(partial).to_pylist()):
-        labels = sorted(unusable_labels(row))
-        frames = row.get("trusted_frames") or {}
-        in_part = {label: frames[label] for label in labels if frames.get(label)}
-        across = row.get("across_frames") != frames.get("scene_flow") and row.get("across_frames")
-        texts[number] = f"{','.join(labels)}{in_part or ''}{across or ''}"
+    for number, text in zip(partial, map_rows(batch.take(partial), OF_LABELS.names, _fingerprint_labels)):
+        texts[number] = text
     ids = ""
     if "doubted_instances" in batch.schema.names:
         ids = pc.binary_join(batch["doubted_instances"].cast(pa.list_(pa.string())), ",")  # pyright: ignore
     of_labels = pa.array(texts, pa.string())
     return pc.binary_join_element_wise(of_labels, ids, "", null_handling="replace")  # pyright: ignore
+
+
+def _fingerprint_labels(row: Row) -> str:
+    labels = sorted(unusable_labels(row))
+    frames = row.get("trusted_frames") or {}
+    in_part = {label: frames[label] for label in labels if frames.get(label)}
+    across = row.get("across_frames") != frames.get("scene_flow") and row.get("across_frames")
+    return f"{','.join(labels)}{in_part or ''}{across or ''}"

@@ -25,6 +25,8 @@ WEIGHTING = ("keep", "weight", "partial_weight", "num_frames", "kept_frames", ex
 """The columns that decide whether a clip is used, and how often it is sampled."""
 EXCLUSION_COLUMNS = tuple(name for name in exclusion_columns.NAMES if name not in WEIGHTING)
 """The further columns that hold a clip's exclusions."""
+RANGE_COLUMNS = ("keep", "num_frames", "kept_frames", *exclusion_columns.NAMES)
+"""The columns that `usable_ranges` reads."""
 NAMED_CLIPS = 3
 """The number of clips that a message about unusable clips names."""
 

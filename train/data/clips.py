@@ -18,12 +18,14 @@ from ...shared.errors import InputError, StorageError
 from ...shared.files import stamps
 from ...shared.process import terminal
 from ...shared.shards import selection as selections
+from ...shared.shards.distinct_rows import map_rows
 from ...shared.shards.exclusion_columns import fingerprints, map_unusable_labels
 from ...shared.shards.index import check_paths
 from ...shared.shards.kept import (
     EXCLUSION_COLUMNS,
     GEOMETRY_IF_POSSIBLE,
     NAMED_CLIPS,
+    RANGE_COLUMNS,
     WEIGHTING,
     Needs,
     sampling_weights,
@@ -287,12 +289,15 @@ def _usable_lengths(
     clips: pa.RecordBatch, needs: Needs, min_frames: int, partial_clips: bool
 ) -> Int64[np.ndarray, " n"]:
     """The length of each clip's longest usable frame range. Only the clips that are not kept whole are looked at one by one."""
+
+    def longest_range(row: Mapping[str, Any]) -> int:
+        ranges = usable_ranges(row, needs, min_frames, partial_clips=partial_clips)
+        return max((frames.length for frames in ranges), default=0)
+
     lengths = clips["num_frames"].to_numpy().astype(np.int64)
     lengths *= map_unusable_labels(clips, lambda labels: any(map(labels.isdisjoint, needs)))
     partial = np.flatnonzero(~clips["keep"].to_numpy(zero_copy_only=False))
-    for number, row in zip(partial, clips.take(partial).to_pylist()):
-        ranges = usable_ranges(row, needs, min_frames, partial_clips=partial_clips)
-        lengths[number] = max((frames.length for frames in ranges), default=0)
+    lengths[partial] = map_rows(clips.take(partial), RANGE_COLUMNS, longest_range)
     return lengths
 
 
