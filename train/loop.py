@@ -62,6 +62,8 @@ def train_phase(trainer: Trainer, phase: ScheduledPhase) -> None:
     callbacks = trainer.callbacks
     optimizer = trainer.prepare_phase(phase)  # unfreezes the networks that this phase trains
     trainer.fill_cache(phase)
+    if state.is_stopping:
+        return
     callbacks.on_phase_start(phase, optimizer)
 
     with state.world.stepping(), closing(trainer.loader.batches(phase, state.step)) as batches:

@@ -172,7 +172,9 @@ class PreEncoder:
                 with world.together():
                     self._encode_window(next(batches, None))
                 num_done = min(num_done + world.size, len(missing))
-                if world.sum([float(self.state.stop.is_set() or self.writer.is_full)])[0]:
+                num_stopping, num_full = world.sum([float(self.state.stop.is_set()), float(self.writer.is_full)])
+                self.state.is_stopping = num_stopping > 0
+                if num_stopping or num_full:
                     break
 
         self.writer.finish()

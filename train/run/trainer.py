@@ -94,10 +94,8 @@ class Trainer:
         state.checkpoints.finish()
         if state.step < state.num_steps:
             state.log.event("stopped", step=state.step)
-            message = (
-                f"Saved a checkpoint and stopped at step {state.step} of {state.num_steps}. "
-                "To resume, run the same command again."
-            )
+            action = "Saved a checkpoint and stopped" if state.step else "Stopped"
+            message = f"{action} at step {state.step} of {state.num_steps}. To resume, run the same command again."
             return Outcome(step=state.step, finished=False, message=message)
         self.callbacks.on_run_end()
         path = export.save(

@@ -4,6 +4,8 @@ from dataclasses import replace
 
 import pytest
 
+from tests.support.training import runs
+from tests.support.training.ranks import quick
 from worldreel.pipelines.engine.cluster import ranks
 from worldreel.shared.errors import InputError
 from worldreel.train.config import Reading, Size
@@ -51,6 +53,14 @@ def test_a_stated_number_that_exceeds_the_shared_memory_is_refused():
     choose(Reading(workers=0), [Size()], 1, CONTAINER)
     with pytest.raises(InputError, match=r"has 64 MB free, but 2 data loading workers need \d{4} MB.*--shm-size=8g"):
         choose(Reading(workers=2), [SMALL, Size()], 1, CONTAINER)
+
+
+@pytest.mark.slow
+def test_a_run_without_room_for_any_worker_warns_and_trains(small, tmp_path, monkeypatch):
+    monkeypatch.setattr(Machine, "here", lambda: replace(CONTAINER, shared_memory_bytes=1.0))
+
+    assert runs.train(quick(("generator", 1), reading={}), small, tmp_path).finished
+    assert "--shm-size" in runs.events(tmp_path, "no_workers")[0]["message"]
 
 
 def test_a_rank_on_ray_knows_how_many_ranks_share_its_machine(monkeypatch):

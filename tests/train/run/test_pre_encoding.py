@@ -137,7 +137,7 @@ def test_a_clip_that_is_listed_twice_is_encoded_once(small, tmp_path, encodings)
 def test_a_stopped_pass_resumes_with_the_missing_windows(small, tmp_path, plain_losses, encodings):
     stop = threading.Event()
     encodings.after_each = stop.set
-    assert not loop.train(recipe(), str(small), str(tmp_path), stop).finished
+    assert loop.train(recipe(), str(small), str(tmp_path), stop).message.startswith("Stopped at step 0 of 8.")
     assert len(entries(tmp_path / "latents")) == 1
 
     train(recipe(), small, tmp_path)

@@ -180,7 +180,8 @@ def _describe_time(forecaster: duration.Forecaster) -> Iterator[tuple[str, str]]
     workers = number(forecaster.data.reading.workers or 0, "worker")
     hardware = f"{number(machine.num_ranks, 'GPU')} and {number(machine.num_cores, 'core')}"
     yield "Loader", f"{workers} for each GPU, assuming that a machine has {hardware}"
-    yield "Time", f"about {messages.duration(total_seconds)} on {number(forecaster.num_gpus, 'H200 GPU')}"
+    assumption = ", starting with an empty cache" if forecaster.cache_plan.num_windows else ""
+    yield "Time", f"about {messages.duration(total_seconds)} on {number(forecaster.num_gpus, 'H200 GPU')}{assumption}"
     for part in durations:
         time = messages.duration(part.seconds) if part.seconds >= 60 else "under a minute"
         yield "", f"{part.name}: {time}, limited by {part.bottleneck}"

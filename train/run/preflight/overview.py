@@ -62,6 +62,8 @@ def describe_size(size: Size) -> str:
 
 def _inspect_clips(recipe: TrainRecipe, data: Data) -> Iterator[Finding]:
     stream = data.stream
+    if recipe.reading.workers is None and not data.reading.workers and data.how_to_add_workers:
+        yield Finding("no_workers", f"Training will be slow, because no loader worker fits. {data.how_to_add_workers}")
     yield Finding("unused_clips", stream.describe_unused())
     yield Finding("partial_clips", stream.describe_partial(), is_warning=False)
     yield Finding("enlarged_clips", stream.enlarged.describe("sizes", is_annotated=not recipe.unlabeled))
