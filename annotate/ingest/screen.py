@@ -123,7 +123,8 @@ class Meter:
         self._luminance.append(thumbnail.luminance)
         mean_change, peak_change = self._change_to(thumbnail.luma)
         self._change.append(mean_change)
-        self._has_local_motion.append(peak_change > max(_MIN_PEAK_CHANGE, _NOISE_PEAK_RATIO * mean_change))
+        has_local_change = peak_change > max(_MIN_PEAK_CHANGE, _NOISE_PEAK_RATIO * mean_change)
+        self._has_local_motion.append(has_local_change and self._shows_anything())
         while len(self._recent) > 1 and thumbnail.seconds - self._recent[0].seconds > 1 / self._lowest_fps + 1e-6:
             self._recent.popleft()
         if not self._samples or thumbnail.seconds >= self._samples[-1].seconds + self._sample_seconds - 1e-6:
@@ -185,6 +186,10 @@ class Meter:
             return 0.0, 0.0
         return cv2.norm(before, self._blurred, cv2.NORM_L1) / luma.size, cv2.norm(before, self._blurred, cv2.NORM_INF)
 
+    def _shows_anything(self) -> bool:
+        """Checks whether some part of the last frame stands out from the rest."""
+        return self._blurred is not None and bool(np.ptp(self._blurred) > _MIN_SUBJECT_CONTRAST)
+
     def _find_least_fps(self, thumbnail: Thumbnail, half_luma: UInt8[np.ndarray, "h w"]) -> float:
         """The lowest frame rate at which flow to this frame is consistent. It halves the gap, from 1 / lowest_fps on."""
         frames_back = len(self._recent)
@@ -236,6 +241,8 @@ _MIN_PEAK_CHANGE = 1.5
 """Rounding cannot change the blurred luma of a pixel by this much."""
 _NOISE_PEAK_RATIO = 15.0
 """Sensor noise covers the whole frame, so its largest change stays below this multiple of its mean change."""
+_MIN_SUBJECT_CONTRAST = 16.0
+"""An encoder reduces sensor noise to a few specks, whose blurred luma stands out by less than this."""
 _HELD_CHANGE = 0.2
 """The largest mean change of luma in a frame that is held. It is above `_NO_CHANGE`, because an encoder refines such a frame."""
 _CLEAR_CHANGE = 1.0

@@ -157,6 +157,13 @@ def test_sensor_noise_in_the_dark_is_no_subject(tmp_path: Path) -> None:
     assert "luminance" in skip_reason(tmp_path, noise.repeat(3, axis=-1).astype(np.uint8))
 
 
+def test_the_specks_that_an_encoder_leaves_of_dark_noise_are_no_subject(tmp_path: Path) -> None:
+    noise = np.random.default_rng(0).normal(1, 4, (9, 180, 320, 1)).clip(min=0)
+    uri = videos.write(tmp_path / "a.mp4", noise.repeat(3, axis=-1).astype(np.uint8), options={"crf": "23"})
+
+    assert "luminance" in screen_and_cut(video.probe(uri), CUT, Screen())[0].reason
+
+
 def test_a_moving_subject_overrides_neither_a_chosen_range_nor_an_older_folder(tmp_path: Path) -> None:
     assert "luminance" in skip_reason(tmp_path, small_subject(0), luminance=Range(min=20))
     assert "luminance" in skip_reason(tmp_path, small_subject(0), CUT.changed(confirm=False))
