@@ -20,8 +20,7 @@ from ...shared.process.terminal import number
 from ...shared.shards.selection import has_selection
 from .. import upgrade
 from ..engine.batch import video_key
-from ..sources import Entry, Listing, sidecars
-from ..sources.left_out import LeftOut
+from ..sources import Entry, Listing, place, sidecars, splits
 from ..sources.lists import with_stamps
 from . import incomplete, moves
 from .edit import Edit
@@ -139,8 +138,8 @@ def follow(listing: Listing, target: Output) -> Changes:
     try:
         entries = iter(listing)
     except files.NotFound:  # `annotate` refuses it later, if anything is left to do
-        return _Comparison(stored, LeftOut()).apply_without_source()
-    changes = _Comparison(stored, listing.left_out).apply(with_stamps(entries))
+        return _Comparison(stored, listing).apply_without_source()
+    changes = _Comparison(stored, listing).apply(with_stamps(entries))
     if changes.missing:
         names = "".join(f"{uri}\n" for uri in dict.fromkeys(changes.to_remove))
         files.write_whole(files.join(out, MISSING), names.encode(errors="surrogateescape"))
@@ -153,8 +152,9 @@ def follow(listing: Listing, target: Output) -> Changes:
 class _Comparison:
     """Compares the manifest with a listing. Memory holds two numbers for each video, and the entries of those that differ."""
 
-    def __init__(self, stored: Stored, left_out: LeftOut) -> None:
-        self._left_out = left_out
+    def __init__(self, stored: Stored, listing: Listing) -> None:
+        self._left_out = listing.left_out
+        self._source_root = place(listing.source)
         self._stored = stored
         self._edit = Edit(stored)
         self._changes = Changes()
@@ -261,11 +261,15 @@ class _Comparison:
         if unread_file is None:
             return now
         values = {name: getattr(now, name) or getattr(before, name) for name in sidecars.FIELDS}
-        values["split"] = before.split or now.split  # a folder's name may have replaced the file's split
+        values["split"] = self._split_from_file(now) or self._split_from_file(before) or now.split
         restored = replace(now, **values)
         if restored != now:
             self._changes.with_unread_metadata[now.uri] = unread_file
         return restored
+
+    def _split_from_file(self, entry: Entry) -> str:
+        """Returns the split of an entry, or "" if it merely follows from the name of a folder."""
+        return "" if entry.split == splits.of_folders(self._source_root, entry.uri) else entry.split
 
     def _is_gone(self, video: Recorded) -> bool:
         now = self._listed.get(video.entry.key)

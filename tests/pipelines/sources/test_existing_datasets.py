@@ -119,6 +119,44 @@ def test_a_file_that_was_never_readable_does_not_block_a_correction(tmp_path: Pa
     assert {clip.caption for clip in shards.read_clips(str(tmp_path / "out"))} == {"New"}
 
 
+def read_splits(folder: Path) -> set[str]:
+    return set(shards.read_index(str(folder / "out"))["split"].to_pylist())
+
+
+def test_an_unrelated_table_does_not_block_a_corrected_split(tmp_path: Path) -> None:
+    annotate_folder(tmp_path, "a.json", '{"split": "train"}')
+    (tmp_path / "in" / "metadata.json").write_text('{"version": 2}')
+
+    annotate_folder(tmp_path, "a.json", '{"split": "test"}')
+
+    assert read_splits(tmp_path) == {"test"}
+
+
+def test_an_unrelated_table_does_not_block_a_move_to_another_split(tmp_path: Path) -> None:
+    source = tmp_path / "in"
+    quick.video(source / "train" / "a.mp4", 0)
+    (source / "metadata.json").write_text('{"version": 2}')
+    run_annotate(source, tmp_path / "out")
+    (source / "train").rename(source / "test")
+
+    run_annotate(source, tmp_path / "out")
+
+    assert read_splits(tmp_path) == {"test"}
+
+
+def test_a_folder_name_does_not_replace_the_split_of_an_unreadable_file(tmp_path: Path) -> None:
+    source = tmp_path / "in"
+    quick.video(source / "train" / "a.mp4", 0)
+    (source / "train" / "a.json").write_text('{"split": "test"}')
+    run_annotate(source, tmp_path / "out")
+    (source / "train" / "a.json").write_text("{")
+
+    with pytest.raises(InputError, match="could not be updated"):
+        run_annotate(source, tmp_path / "out")
+
+    assert read_splits(tmp_path) == {"test"}
+
+
 def test_values_that_are_deleted_from_a_readable_file_are_cleared(tmp_path: Path) -> None:
     annotate_folder(tmp_path, "a.json", ROW)
 
