@@ -84,7 +84,7 @@ def run_on_empty_disks(command: list[str], kill_when: Callable[[], bool] | None 
                 if kill_when():
                     os.killpg(process.pid, signal.SIGKILL)
                     break
-                time.sleep(0.1)
+                time.sleep(0.3)
     assert process.returncode == (-signal.SIGKILL if kill_when else 0), process.returncode
 
 
@@ -94,8 +94,10 @@ def check_kills(selection_file: str, bucket: str, work: Path) -> None:
     command = train_command(selection_file, run, "wan-2.2", 2, *options)
 
     def list_cache() -> dict[str, str]:
-        """Returns the size and the time of each cached window."""
-        return dict(files.list_stamped(run / "latents")) if (run / "latents").exists() else {}
+        """Returns the time at which each cached window was written."""
+        if not (run / "latents").exists():
+            return {}
+        return {uri: stamp.split()[1] for uri, stamp in files.list_stamped(run / "latents")}
 
     run_on_empty_disks(command, kill_when=lambda: len(list_cache()) >= 4)
     after_first_kill = list_cache()

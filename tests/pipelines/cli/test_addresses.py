@@ -52,6 +52,7 @@ NO_PATHS = "set_ address retry explain reason search like clip size prompt negat
 NOT_OPENED_HERE = {"remove": ("names",), "tools datasets": ("name",), "tools check-cluster": ("source", "out")}
 """Names that are only compared, and the addresses that the machines of a cluster open (`tests/hosts/commands.py`)."""
 OPTIONS = {
+    "TrainRecipe.latent_cache": "train out new --set=latent_cache=",
     "base": "train out new --set=model.base=",
     "vae": "train out new --recipe=rooms --set=model.vae=",
     "reviews": "curate out --set=reviews=",

@@ -84,7 +84,9 @@ GENERATE_VALUES = {
     "--overlap": "5",
 }
 CASES = {
-    "annotate": Case(ANNOTATE, ANNOTATION, {"--set": "cut.height=40", "--retry": "failed", "--limit": "1"}),
+    "annotate": Case(
+        ANNOTATE, ANNOTATION, {"--set": "cut.height=40", "--retry": "failed", "--limit": "1", "--video-folder": "."}
+    ),
     "remove": Case("remove to videos/a.mp4", ANNOTATION, {"--list": "a.txt"}, first=ANNOTATE, removes="a.mp4"),
     "caption": Case("tools caption to --inline SERVER", ANNOTATION, {"--set": "caption.model=x"}, "--redo"),
     "embed": Case(
