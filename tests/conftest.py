@@ -40,6 +40,8 @@ os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, (os.environ.get("PYTHONP
 FORKING = ("api", "lock", "system")
 """Files that fork pytest's process. They come before all others, because a fork can crash in Ray's library once Ray has run."""
 LONGEST = (
+    "last_release",
+    "cache_law",
     "training_loops",
     "parallel",
     "simulated_gpu",

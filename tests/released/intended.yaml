@@ -1,2 +1,26 @@
 # How the present code differs from the last release on purpose. Empty this file at a release.
 # Each reason lists its differences exactly as test_last_release.py prints them. There are no wildcards.
+
+An existing dataset folder keeps the rules by which its clips were cut.:
+  folders:
+  - annotate.recipe.cut.confirm was "absent", is false
+  - annotate.recipe.cut.upright was "absent", is false
+
+New runs size their loader and their latent cache by themselves.:
+  train:
+  - recipe.latent_cache_gb was 1000.0, is null
+  - recipe.reading.workers was 2, is null
+
+These options are new.:
+  commands:
+  - options.worldreel.annotate.--video-folder was "absent", is "None"
+  - options.worldreel.export.--redo was "absent", is "False"
+  - options.worldreel.publish.--redo was "absent", is "False"
+  - options.worldreel.generate.--redo was "absent", is "False"
+
+Tracks with unknown positions are exported in arrays of their own.:
+  commands:
+  - export tapvid3d.files.ID.npz.partial_queries_xyt was "absent", is "HASH"
+  - export tapvid3d.files.ID.npz.partial_tracks_XYZ was "absent", is "HASH"
+  - export tapvid3d.files.ID.npz.partial_visibility was "absent", is "HASH"
+  - export tapvid3d.files.ID.npz.partial_valid was "absent", is "HASH"

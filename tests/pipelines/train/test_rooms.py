@@ -59,7 +59,8 @@ def test_the_shipped_model_follows_a_camera_path():
 
 def test_the_shipped_model_was_trained_by_its_recipes():
     stored = load(TrainRecipe, generate.SHIPPED / "recipe.yaml")
-    assert stored == SHIPPED.changed(parallel=SHIPPED.parallel.changed(compile=True, precision="bfloat16"))
+    parallel = SHIPPED.parallel.changed(compile=True, precision="bfloat16")
+    assert stored == SHIPPED.changed(parallel=parallel, latent_cache_gb=1000.0)
     assert record.of_model(generate.SHIPPED / "model").step == SHIPPED.num_steps
     added = {"decoder": SHIPPED_MOTION.model.decoder, "conditions": SHIPPED_CAMERA.model.conditions}
     assert load(ModelConfig, generate.SHIPPED / "model" / "model.yaml") == SHIPPED.model.changed(**added, fps=8.0)
