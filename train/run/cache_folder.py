@@ -40,6 +40,12 @@ def locate(latent_cache: str, run_folder: AnyPath) -> AnyPath | None:
     return folder
 
 
+def check_reachable(latent_cache: str) -> None:
+    """Raises StorageError if the cache is in a bucket that denies access, before a run spends time on loading its model."""
+    if files.is_remote(latent_cache):
+        files.exists(files.join(latent_cache, "any.clip"))
+
+
 def find_earlier_local_cache(latent_cache: str, run_folder: AnyPath, world: World) -> Path | None:
     """Returns the cache that an earlier release kept on each machine for a run in a bucket, if any machine still has it.
 

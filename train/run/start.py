@@ -90,6 +90,7 @@ def start_run(
             yield Outcome(step=recipe.num_steps, finished=True, message=message)
             return
 
+        world.on_first(lambda: cache_folder.check_reachable(recipe.latent_cache))
         target = world.on_first(lambda: stack.enter_context(output.write(folder, kinds.TRAINING, working=WORKING)))
         world.on_first(lambda: checkpoints.upgrade_all(folder / "checkpoints"))
         checkpoints.send_unsent(folder / "checkpoints", world)

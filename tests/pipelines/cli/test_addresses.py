@@ -92,6 +92,8 @@ def command_lines(group: Any, above: str = "") -> Iterator[str]:
                     parameter.name == "camera"
                 ):  # without a run folder, the shipped model generates, which follows cameras
                     others = words[1:]
+                if parameter.name == "video_folder":  # it needs a list as the source
+                    others = ["list.csv", *words[1:]]
                 address = f"{ADDRESS}.png" if parameter.name == "plot" else ADDRESS
                 yield shlex.join([*name.split(), *others, parameter.opts[0], address])
                 continue
@@ -112,6 +114,7 @@ def project(annotated, trained, tmp_path, monkeypatch):
         "first.png": SHIPPED / "room.png",
     }.items():
         (tmp_path / name).symlink_to(target)
+    (tmp_path / "list.csv").write_text("video\nwalk.mp4\n")
     monkeypatch.chdir(tmp_path)
 
     def reach(*_):
