@@ -1,0 +1,50 @@
+"""The result of joining clips: new cameras, and corrections of the stored depth. It holds no frames."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Literal
+
+import cv2
+import numpy as np
+from jaxtyping import Float32, Float64
+
+Method = Literal["single_clip", "chain", "bundle_adjustment"]
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Placement:
+    """The cameras and the depth correction that put one clip into the world of its piece."""
+
+    world_from_cam: Float64[np.ndarray, "T 4 4"]
+    intrinsics: Float64[np.ndarray, "T 4"]
+    """fx, fy, cx and cy in pixels of the stored frames, which still have the distortion `Piece.k1`."""
+    depth_factors: Float32[np.ndarray, "T rows columns"]
+    """The factors on the stored depth, on a coarse grid over each frame. They include the change of unit."""
+
+    def depth_factor(self, t: int, size: tuple[int, int]) -> Float32[np.ndarray, "H W"]:
+        """Returns the factor on the stored depth of each pixel of frame `t`, at this height and width."""
+        factors = cv2.resize(self.depth_factors[t], size[::-1], interpolation=cv2.INTER_LINEAR)
+        return np.asarray(factors, np.float32)
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Piece:
+    """Consecutive clips in one world. A shot is one piece, unless some of its clips could not be joined."""
+
+    clips: range
+    """The positions of the piece's clips among those of the shot."""
+    placements: Sequence[Placement] = ()
+    """One placement for each clip. A single clip has none, because it stays as it is stored."""
+    k1: float = 0.0
+    """The radial distortion of the stored frames, in OpenCV's model."""
+    focal_source: str | None = None
+    """The new value of `Cameras.focal_source`; None if the clips keep their intrinsics."""
+    method: Method = "single_clip"
+    method_reason: str = ""
+    """Why this method was used, as a phrase for the user."""
+    num_loops: int = 0
+    """The number of keyframe pairs with which loops were closed."""
+    seams: Sequence[Mapping[str, float]] = ()
+    """For each step from one clip to the next: `scale`, `focal_ratio`, `inlier_share` and `depth_spread`."""
+    split_reason: str = ""
+    """A message that says why the piece was not joined with the clip before it; empty for a shot's first piece."""
