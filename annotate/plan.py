@@ -63,6 +63,14 @@ class Plan:
                 stages.insert(0, stage)
         return stages
 
+    def replaced_by(self, given: Collection[str]) -> tuple[str, ...]:
+        """Names the stages that no clip needs if all clips come with the `given` labels."""
+        return tuple(stage.name for stage in self.stages if set(stage.provides).issubset(given))
+
+    def without(self, names: Collection[str]) -> "Plan":
+        """Returns the plan without the stages of these names."""
+        return Plan(tuple(stage for stage in self.stages if stage.name not in names))
+
     def stage_keys(self, source: Any = None) -> dict[Stage, str]:
         """Each stage's cache key: a hash of its options and version, and of the keys of the stages that it reads from.
 

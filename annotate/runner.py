@@ -5,7 +5,7 @@ A stage gets the labels that it declares, read-only, and only what it declares i
 
 import copy
 import warnings
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import is_dataclass, replace
 from functools import partial
 from typing import TypeVar, cast
@@ -33,14 +33,16 @@ T = TypeVar("T")
 class Runner:
     """The loaded stages of a plan."""
 
-    def __init__(self, plan: Plan) -> None:
+    def __init__(self, plan: Plan, skipped_stages: Collection[str] = ()) -> None:
+        """Loads all stages except `skipped_stages`, whose labels every clip must then bring."""
         self.plan = plan
         self.running: Stage | None = None
         """The stage that is at work, or that raised an error."""
         self._flow_stage = next(stage for stage in plan.stages if "flow" in stage.provides)
         self.flow: FlowModel = RetryingFlow(self._flow_stage.load())
         self._loaded: dict[Stage, Annotate] = {
-            stage: slots.compute_flow if stage is self._flow_stage else stage.load() for stage in plan.stages
+            stage: slots.compute_flow if stage is self._flow_stage else stage.load()
+            for stage in plan.without(skipped_stages).stages
         }
 
     def __call__(
@@ -71,6 +73,11 @@ class Runner:
             whole |= result.labels
         whole = scale_origin.score_unaligned_depth(whole, {stage: one.labels for stage, one in work.results.items()})
         return replace(labels.compose(clip, whole), provenance=provenance.record(work.results, keys))
+
+    def find_unloaded(self, clip: AnnotatedClip) -> list[str]:
+        """Names the stages that this clip needs, but that were skipped when the plan was loaded."""
+        stages = self.plan.needed(labels.present(labels.brought(clip)))
+        return [stage.name for stage in stages if stage not in self._loaded]
 
     def licences(self, clip: AnnotatedClip) -> set[str]:
         """The licences of the stages that make the labels which this clip does not bring."""

@@ -1,24 +1,26 @@
 """What a worker does to a clip: the stages of the recipe's plan, then the scores that `curate` reads."""
 
 import functools
+from collections.abc import Collection
 from dataclasses import replace
 
 import cv2
 import numpy as np
 import torch
 
-from ...annotate.networks import weights
+from ...annotate.annotator import Annotator
 from ...annotate.plan import Plan
 from ...annotate.provenance import ReadEarlier
 from ...annotate.runner import Runner
 from ...curate import measure
-from ...shared.clip import AnnotatedClip, Cameras, Clip
+from ...shared.clip import IMPORTED, AnnotatedClip, Cameras, Clip, Instances, RawDepth
 from ...shared.errors import InputError
 from ...shared.process.clock import Clock
+from ..engine.tasks import StagesNotLoaded
 from ..recipes import AnnotateRecipe
 from ..self_tests import verdicts
 from ..self_tests.trials import Trial
-from . import gpu_memory
+from . import gpu_memory, preflight
 
 _TRIAL_SHAPE = (5, 128, 192)
 """Frames, height and width: the smallest clip that every network accepts."""
@@ -27,18 +29,26 @@ _TRIAL_SHAPE = (5, 128, 192)
 class Labeler:
     """The loaded annotators of a recipe. Raises InputError if they cannot fit or be loaded, or one fails its self-test."""
 
-    def __init__(self, recipe: AnnotateRecipe, threads: int) -> None:
+    def __init__(self, recipe: AnnotateRecipe, threads: int, skipped_stages: Collection[str] = ()) -> None:
+        """Loads and tests all stages except `skipped_stages`, whose labels the clips are expected to bring."""
         torch.set_num_threads(threads)
-        gpu_memory.check(recipe)
+        # Loading a stage without a network costs less than restarting the worker for it later.
+        self._skipped = [name for name in skipped_stages if not _needs_no_setup(getattr(recipe, name, None))]
+        preflight.check_annotators(recipe, self._skipped)
+        gpu_memory.check(recipe, self._skipped)
+
         # a stage that a self-test has loaded is not loaded again
         plan = Plan(tuple(replace(stage, load=functools.cache(stage.load)) for stage in recipe.plan.stages))
         if not verdicts.is_switched_off():
-            for subject in verdicts.subjects(plan, recipe.motion):
+            for subject in verdicts.subjects(plan.without(self._skipped), recipe.motion):
                 verdicts.require(subject)
         self._recipe = recipe
-        self._runner = Runner(plan)
+        self._runner = Runner(plan, self._skipped)
 
     def __call__(self, clip: AnnotatedClip, clock: Clock, earlier: ReadEarlier | None = None) -> AnnotatedClip:
+        """Labels and scores a clip. Raises StagesNotLoaded if it lacks the label of a skipped stage."""
+        if self._skipped and (unloaded := self._runner.find_unloaded(clip)):
+            raise StagesNotLoaded(unloaded)
         clip = self._runner(clip, clock, earlier)
         clip = clip.with_(scores=measure.scores(clip))
         clock.lap("scores")
@@ -52,13 +62,16 @@ class Labeler:
 
         It is skipped if the recipe needs no weights and no GPU, or has passed before. Raises InputError with the stage's name.
         """
-        has_own_networks = any(not network.is_pretrained for _, _, network in weights.needed(self._recipe))
-        if not has_own_networks and all(a.skip_smoke_test and not a.gpus for a in self._recipe.annotators):
+        plan = self._recipe.plan.without(self._skipped)
+        has_own_networks = any(not network.is_pretrained for stage in plan.stages for network in stage.networks)
+        if not has_own_networks and all(map(_needs_no_setup, preflight.used_annotators(self._recipe, self._skipped))):
             return
-        trial = Trial(self._recipe, self._recipe.plan)
+        trial = Trial(self._recipe, plan)
         if trial.has_passed():
             return
-        clip = trial_clip()
+
+        skipped = [stage for stage in self._recipe.plan.stages if stage.name in self._skipped]
+        clip = _add_stand_ins(trial_clip(), {label for stage in skipped for label in stage.provides})
         if not self._recipe.cameras.supports_smoke_test:
             clip = clip.with_(cameras=_still_cameras(clip))
         try:
@@ -69,6 +82,24 @@ class Labeler:
                 f"{name}: fails on a trial of {len(clip.rgb)} frames: {type(error).__name__}: {error}"
             ) from error
         trial.remember()
+
+
+def _needs_no_setup(annotator: Annotator | None) -> bool:
+    """Returns whether this is an annotator that works on every machine."""
+    return annotator is not None and annotator.skip_smoke_test and not annotator.gpus
+
+
+def _add_stand_ins(clip: AnnotatedClip, labels: set[str]) -> AnnotatedClip:
+    """Gives the trial clip simple imported labels in place of those that the skipped stages would make."""
+    if not labels:
+        return clip
+    clip = clip.with_(cameras=_still_cameras(clip), scores={IMPORTED: 1.0})
+    if "raw_depth" in labels:
+        z = np.ones(clip.shape, np.float32)
+        clip = clip.with_(raw_depth=RawDepth(z=z, valid=z > 0, metric=False, source="trial"))
+    if "instances" in labels:
+        clip = clip.with_(instances=Instances(ids=np.zeros(clip.shape, np.int32), source="trial"))
+    return clip
 
 
 def trial_clip() -> AnnotatedClip:

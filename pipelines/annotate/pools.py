@@ -4,6 +4,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
+from ...annotate.plan import Plan
 from ...shared import files
 from ...shared.files import addresses
 from ...shared.process import messages
@@ -41,14 +42,20 @@ def starter(
     *,
     inline: bool,
     address: str | None,
+    skipped_stages: tuple[str, ...] = (),
 ) -> Callable[[], WorkerPool]:
     """A function that starts workers in this process, on this machine or on a cluster."""
     reused = {earlier.name: earlier.keys} if earlier else {}
     place = sources.place(source)
-    local = (uri for uri in (place, files.join(folders.out, "recipe.yaml")) if uri and files.has_path(uri))
+    video_folder = getattr(recipe.source, "videos", None)
+    local = (
+        uri for uri in (place, video_folder, files.join(folders.out, "recipe.yaml")) if uri and files.has_path(uri)
+    )
     shared = () if address is None else tuple(filter(files.exists, local))
     arguments: dict[str, Any] = {"source": addresses.signed(place), "earlier": reused, "shared": shared}
     arguments["revisions"] = revisions
+    if skipped_stages:
+        arguments["skipped_stages"] = skipped_stages
 
     def start() -> WorkerPool:
         if inline:
@@ -76,7 +83,17 @@ def workers(recipe: "AnnotateRecipe", cluster: list[Machine] | None, **arguments
 
 def _fit(recipe: "AnnotateRecipe", machines: list[Machine], *, grows: bool, **arguments: Any) -> list[Worker]:
     annotator, assistant = (worker(recipe, annotates=annotates, **arguments) for annotates in (True, False))
-    return fit_workers(_with_network_process(annotator, recipe), assistant, recipe.fleet, machines, grows=grows)
+
+    # A skipped stage keeps its share of a GPU, because a clip may still need it. But it alone does not require a GPU.
+    plan = recipe.plan
+    loaded_plan = plan.without(arguments.get("skipped_stages", ()))
+    has_gpus = any(machine.get("GPU") for machine in machines)
+    if not has_gpus and not any(stage.gpus for stage in loaded_plan.stages):
+        plan = loaded_plan
+        annotator = replace(annotator, gpus=0.0)
+
+    annotator = _with_network_process(annotator, plan, recipe.fleet.share_networks)
+    return fit_workers(annotator, assistant, recipe.fleet, machines, grows=grows)
 
 
 def _warn_of_unused_gpus(recipe: "AnnotateRecipe", fitted: list[Worker], machines: list[Machine]) -> None:
@@ -134,15 +151,18 @@ def worker(recipe: "AnnotateRecipe", *, annotates: bool, **arguments: Any) -> Wo
     )
 
 
-def _with_network_process(annotator: Worker, recipe: "AnnotateRecipe") -> Worker:
+def _with_network_process(annotator: Worker, plan: Plan, share_networks: bool | None) -> Worker:
     """The worker with a network process for the stages that `fleet.share_networks` selects, if there are any."""
-    stages = recipe.plan.stages
-    choice = recipe.fleet.share_networks
-    shared = [stage for stage in stages if stage.is_shareable and (stage.gpus if choice is None else choice)]
+    stages = plan.stages
+    shared = [
+        stage for stage in stages if stage.is_shareable and (stage.gpus if share_networks is None else share_networks)
+    ]
     if not shared:
         return annotator
     arguments = {
-        name: value for name, value in annotator.arguments.items() if name in ("recipe", "threads", "revisions")
+        name: value
+        for name, value in annotator.arguments.items()
+        if name in ("recipe", "threads", "revisions", "skipped_stages")
     }
     networks = replace(annotator, factory=_NETWORKS, arguments=arguments | {"stages": [stage.name for stage in shared]})
     return replace(annotator, networks=networks, gpus=max(stage.gpus for stage in stages if stage not in shared))

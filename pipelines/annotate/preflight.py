@@ -3,10 +3,12 @@
 import logging
 import os
 import shutil
+from collections.abc import Collection
 from typing import TYPE_CHECKING
 
 import numpy as np
 
+from ...annotate.annotator import Annotator
 from ...annotate.networks import weights
 from ...shared import files
 from ...shared.errors import InputError
@@ -22,9 +24,20 @@ _DECODERS = ("h264", "hevc", "vp9", "mpeg4", "mpeg2video")
 _MIN_FREE_GIB = 1.0
 
 
-def check_device(recipe: "AnnotateRecipe", *, on_cluster: bool = False) -> None:
+def used_annotators(recipe: "AnnotateRecipe", skipped_stages: Collection[str]) -> list[Annotator]:
+    """Returns the recipe's annotators, except those that are skipped because the source brings their labels."""
+    return [value for key, value in recipe if isinstance(value, Annotator) and key not in skipped_stages]
+
+
+def check_annotators(recipe: "AnnotateRecipe", skipped_stages: Collection[str]) -> None:
+    """Raises InputError if the licence terms of an annotator that will run are not accepted."""
+    for annotator in used_annotators(recipe, skipped_stages):
+        annotator.check()
+
+
+def check_device(recipe: "AnnotateRecipe", skipped_stages: Collection[str] = (), *, on_cluster: bool = False) -> None:
     """Warns about GPUs that the recipe does not use. Raises InputError if it needs a GPU that torch cannot use."""
-    if any(stage.gpus for stage in recipe.plan.stages):
+    if any(stage.gpus for stage in recipe.plan.without(skipped_stages).stages):
         if not on_cluster and (device.cards() or device.default().type == "cuda"):
             device.announce(is_large=True)
     elif on_cluster:  # a cluster that grows on demand shows no GPU yet

@@ -1,7 +1,8 @@
 """What travels between the scheduler and its workers (paths and numbers, never pixels), and what a failed task costs: `RULES`."""
 
 from collections import Counter
-from dataclasses import dataclass, field
+from collections.abc import Collection
+from dataclasses import dataclass, field, replace
 from typing import Any, Literal, NamedTuple
 
 from .config import Fleet
@@ -106,6 +107,8 @@ class Failure:
     """Whether the process that reported the failure must be replaced, for example because CUDA no longer works in it."""
     starting: bool = False
     """Whether the worker failed while it loaded its models, so that the task was not tried."""
+    unloaded_stages: tuple[str, ...] = ()
+    """The stages that the worker must load before it can run the task. The pool handles such a failure itself."""
     node: str = ""
     """The name of the machine, if a cluster reports the failure."""
     gpu: str = ""
@@ -113,6 +116,17 @@ class Failure:
 
 
 Outcome = Done | Failure
+
+
+class StagesNotLoaded(Exception):
+    """A clip needs stages that its worker has skipped, because the source was expected to bring their labels.
+
+    The pool starts the worker again with them. A network that fails to load is then a failed start, not a failed clip.
+    """
+
+    def __init__(self, names: Collection[str]) -> None:
+        super().__init__(f"these stages are not loaded: {', '.join(names)}")
+        self.names = tuple(names)
 
 
 class Device(NamedTuple):
@@ -183,3 +197,8 @@ class Worker:
     called with a worker's number and request."""
     group: int = 0
     limits: Fleet = field(default_factory=Fleet)
+
+    def with_stages(self, names: Collection[str]) -> "Worker":
+        """Returns the description of a worker that no longer skips these stages."""
+        skipped = tuple(name for name in self.arguments["skipped_stages"] if name not in names)
+        return replace(self, arguments=self.arguments | {"skipped_stages": skipped})

@@ -134,8 +134,20 @@ class Guard:
         self._num_tasks += 1
         began = time.monotonic()
         outcome = self._ask(task, _Attempt(f"{task.kind} {task.key}", task.timeout_s, TIME_LIMITS[task.kind]))
+        if isinstance(outcome, Failure) and outcome.unloaded_stages:
+            self._add_stages(outcome.unloaded_stages)
+            return self.run(task)
         seconds = time.monotonic() - began
         return dataclasses.replace(outcome, seconds=seconds) if isinstance(outcome, Done) else outcome
+
+    def _add_stages(self, names: tuple[str, ...]) -> None:
+        """Ends the process and its network process if they skip these stages. Their next start then loads them."""
+        worker = self._worker.with_stages(names)
+        if worker != self._worker:
+            self._worker = worker
+            self._kill()
+        if self._networks is not None:
+            self._networks.thread.submit(self._networks._add_stages, names).result()
 
     def _wait_for_turn(self, call: Call, attempt: _Attempt) -> Outcome:
         """Runs a call in this network process when its turn comes. Any thread may use this."""

@@ -54,7 +54,14 @@ class InlinePool:
         return completed_future(replace(outcome, value=describe_machine()) if isinstance(outcome, Done) else outcome)
 
     def submit(self, number: int, task: Task) -> Future[Outcome]:
-        return completed_future(worker_process.attempt(self._loaded, task))
+        outcome = worker_process.attempt(self._loaded, task)
+        if isinstance(outcome, Done) or not outcome.unloaded_stages:
+            return completed_future(outcome)
+
+        self.close()
+        self.workers[0] = self.workers[0].with_stages(outcome.unloaded_stages)
+        started = self.start(number)
+        return self.submit(number, task) if isinstance(started.result(), Done) else started
 
     def close(self) -> None:
         self._loaded = None

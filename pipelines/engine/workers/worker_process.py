@@ -13,7 +13,7 @@ from typing import Any
 
 from ....shared.files import buckets
 from ....shared.process import heap, heartbeat, system
-from ..tasks import Call, Done, Outcome, Task, Worker
+from ..tasks import Call, Done, Outcome, StagesNotLoaded, Task, Worker
 from . import calls, failures
 
 _IDLE_S = 2.0
@@ -55,6 +55,8 @@ def attempt(worker: Callable[[Task], dict[str, Any]], task: Task) -> Outcome:
     """Runs one task. An exception becomes an outcome, unless the process cannot continue after it."""
     try:
         return Done(value=worker(task))
+    except StagesNotLoaded as error:
+        return replace(failures.explain(error), unloaded_stages=error.names)
     except Exception as error:
         if failures.breaks_gpu(error):
             raise
