@@ -7,7 +7,19 @@ from typing import Any
 import numpy as np
 from jaxtyping import Bool, Float32
 
-from ..shared.clip import AnnotatedClip, Cameras, Clip, Depth, Flow, Instances, Motion, Points, RawDepth, Tracks
+from ..shared.clip import (
+    IMPORTED,
+    AnnotatedClip,
+    Cameras,
+    Clip,
+    Depth,
+    Flow,
+    Instances,
+    Motion,
+    Points,
+    RawDepth,
+    Tracks,
+)
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -188,6 +200,8 @@ def compose(clip: Clip, labels: Labels) -> AnnotatedClip:
 def brought(clip: AnnotatedClip) -> Labels:
     """The labels that came with the frames. Depth without cameras is raw, and so is scene flow with gaps."""
     labels = Labels.of(clip)
+    if IMPORTED in clip.scores:
+        labels = _as_unjudged(labels)
     if clip.depth is not None and clip.cameras is None:
         labels = replace(labels, depth=None, raw_depth=RawDepth(**vars(clip.depth)))
     if (known := labels.scene_flow) is not None and labels.dynamic is not None:
@@ -198,6 +212,18 @@ def brought(clip: AnnotatedClip) -> Labels:
         if known.key_vectors is None or (labels.dynamic.mask[:-1] & ~known.valid).any():
             return replace(labels, scene_flow=None, raw_scene_flow=RawSceneFlow(**vars(known)))
     return labels
+
+
+def _as_unjudged(imported: Labels) -> Labels:
+    """Turns another tool's labels into inputs of the stages that diagnose cameras and give depth its confidence."""
+    labels = replace(imported, camera_flags=None)
+    depth = imported.depth
+    if depth is None:
+        return labels
+
+    may_be_corrected = depth.from_network
+    raw_depth = RawDepth(**vars(depth), in_unit_of_cameras=not may_be_corrected)
+    return replace(labels, depth=None, raw_depth=replace(raw_depth, from_network=True))
 
 
 def present(labels: Labels) -> set[str]:

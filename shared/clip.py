@@ -20,6 +20,8 @@ _ScaledLabel = TypeVar("_ScaledLabel", bound="Scaled")
 
 KEY_STRIDE = 4
 """Video frames per latent frame. The `key_` labels belong to frames 0, 4, ...: the last of each causal group of the video VAE."""
+IMPORTED = "has_imported_cameras"
+"""The score that marks a clip whose cameras another tool has estimated. Its depth and masks may be imported too."""
 
 
 def num_keys(frames: int) -> int:
@@ -391,6 +393,15 @@ class AnnotatedClip(Clip):
             yield "instances", motion.instances, (t, h, w)
         if (tracks := self.tracks) is not None:
             yield "tracks", tracks.p_world, (t, *tracks.p_world.shape[1:])
+
+    @property
+    def has_given_cameras(self) -> bool:
+        """True if the cameras were imported or are a dataset's ground truth, and False if an annotator estimated them."""
+        if self.cameras is None:
+            return False
+        if not self.provenance:  # early releases did not record it
+            return not self.cameras.source.startswith(("flow_ba", "vipe"))
+        return not any("cameras" in stage.get("labels", ()) for stage in self.provenance.values())
 
     @classmethod
     def of(cls, clip: Clip, **parts: Any) -> "AnnotatedClip":

@@ -22,7 +22,7 @@ _DATASETS_OF_POSES = ("capture", "realestate10k", "spatialvid")
 """The built-in dataset readers that may give cameras without depth."""
 _SCORES_OF_ESTIMATES = ("luminance", "depth_held_out", "depth_agreement", "network_agreement")
 """Scores that a dataset's ground truth never has. Only plain videos get the first, and only network depth the others."""
-_SCORES = ("depth_size_ratio", "is_scale_guessed", *_SCORES_OF_ESTIMATES)
+_SCORES = ("depth_size_ratio", "is_scale_checked", "is_scale_guessed", *_SCORES_OF_ESTIMATES)
 
 COLUMNS = ("metric", "annotators", *(f"score.{name}" for name in _SCORES))
 """The columns of a shard's index that `source_of_row` reads."""
@@ -38,6 +38,16 @@ def least_reliable(sources: Iterable[ScaleSource]) -> ScaleSource:
     return max(sources, key=SCALE_SOURCES.index)
 
 
+def scores_for(source: ScaleSource) -> dict[str, float]:
+    """Returns the scores with which an imported clip keeps the scale source that its file states."""
+    if source == "arbitrary":
+        return {}
+    scores = {"is_scale_guessed": float(source == "network")}
+    if source == "checked":
+        scores["is_scale_checked"] = 1.0
+    return scores
+
+
 def source_of_row(row: Mapping[str, Any]) -> ScaleSource:
     """Returns the scale source of a clip from its row in the index, without reading the clip."""
     if not row["metric"]:
@@ -50,7 +60,8 @@ def source_of_meters(
     annotators: Mapping[str, str], scores: Mapping[str, float], *, from_network: bool = False
 ) -> ScaleSource:
     """Returns the scale source of a clip that is marked as metric. `annotators` maps each label to what made it."""
-    if "depth_size_ratio" in scores:  # a clip that fails this test is not marked as metric
+    # A clip that fails the test of sizes is not marked as metric.
+    if "depth_size_ratio" in scores or "is_scale_checked" in scores:
         return "checked"
     if _guesses_meters(annotators.get("cameras", "")):
         return "network"

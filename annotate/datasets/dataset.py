@@ -59,6 +59,10 @@ class Facts:
     metric: bool = True
     is_scale_guessed: bool = False
     """True if the meters are a network's estimate, as in an export of estimated labels."""
+    is_estimated: bool = False
+    """True if cameras and depth are another tool's estimates. They are then judged like our own, not as ground truth."""
+    refines_depth: bool = False
+    """True if triangulation may correct the estimated depth."""
     is_turned: bool = False
     """True if the frames were turned upright. Their clips then have other IDs than those of the stored pixels."""
     static: bool = False

@@ -7,7 +7,7 @@ import numpy as np
 import torch
 from jaxtyping import Bool, Float32
 
-from ...shared.clip import AnnotatedClip, Depth, RawDepth
+from ...shared.clip import IMPORTED, AnnotatedClip, Depth, RawDepth
 from ...shared.geometry.align import lad_scale_shift
 from ..annotator import FlowModel
 from ..cameras import flags
@@ -16,7 +16,7 @@ from ..cameras.triangulate import Triangulation, triangulate
 from ..cameras.views import LONG_SIDE_PX
 from ..flow import warping
 from ..labels import Labels, Unit
-from . import meters, scale_origin, sky, witness
+from . import meters, scale_origin, sky, uncertainty, witness
 from .layers import assemble
 from .witness import MIN_POINTS
 
@@ -36,8 +36,14 @@ def align(clip: AnnotatedClip, flow: FlowModel) -> Labels:
     unit = Unit(scale=1.0, metric=cameras.metric)
     has_scale_of_cameras = raw.in_unit_of_cameras
     is_in_meters = raw.metric and cameras.metric and not raw.from_network
+    can_triangulate = len(clip.rgb) > 1 and raw.valid.any()
+    is_estimate = IMPORTED in clip.scores or (raw.from_network and raw.scale_source != "measured")
+    needs_confidence = is_estimate and raw.confidence is None
 
-    if raw.in_unit_of_cameras or is_in_meters or len(clip.rgb) < 2 or not raw.valid.any():
+    if raw.in_unit_of_cameras and needs_confidence and can_triangulate and not raw.inverse:
+        depth, more = _add_confidence(clip, raw, flow)
+        scores |= more
+    elif raw.in_unit_of_cameras or is_in_meters or not can_triangulate:
         depth = _masked(raw.plain(), np.full(clip.shape, raw.inverse))
     else:
         pairs = with_keyframes(clip.rgb, flow, LONG_SIDE_PX)
@@ -53,7 +59,8 @@ def align(clip: AnnotatedClip, flow: FlowModel) -> Labels:
         if raw.from_network and flags.WITHOUT_PARALLAX.isdisjoint(cameras.flags):
             scores |= witness.compare_order(raw, found, certain(clip, found))
     depth = _down_weight_unknown(depth if clip.overlay is None else _masked(depth, clip.overlay), clip)
-    if not flags.FLAT.isdisjoint(cameras.flags):
+    has_imported_meters = IMPORTED in clip.scores and cameras.metric
+    if not flags.FLAT.isdisjoint(cameras.flags) and not has_imported_meters:
         depth = replace(depth, metric=False)
         unit = replace(unit, metric=False)
 
@@ -68,6 +75,21 @@ def align(clip: AnnotatedClip, flow: FlowModel) -> Labels:
     if depth.metric and scale_origin.SCORE not in clip.scores:  # an export brings its own
         scores[scale_origin.SCORE] = float(not is_measured and "depth_size_ratio" not in scores)
     return Labels(depth=depth, unit=unit, scores=scores)
+
+
+def _add_confidence(clip: AnnotatedClip, raw: RawDepth, flow: FlowModel) -> tuple[Depth, dict[str, float]]:
+    """Gives a confidence and scores to depth that was estimated together with the cameras. Only the sky is cleared."""
+    assert clip.cameras is not None
+    assert clip.motion is not None
+    depth = raw.plain() if clip.motion.sky is None else _masked(raw.plain(), clip.motion.sky)
+    pairs = with_keyframes(clip.rgb, flow, LONG_SIDE_PX)
+    triangulation = triangulate(pairs, clip.cameras, clip.shape[1:], SPACING_PX)
+
+    sigma, scores = uncertainty.estimate_sigma(clip, depth, triangulation, _static(clip, triangulation))
+    scores["depth_gap_frames"] = 1.0
+    if flags.WITHOUT_PARALLAX.isdisjoint(clip.cameras.flags):
+        scores |= witness.compare_order(raw, triangulation, certain(clip, triangulation))
+    return replace(depth, confidence=confidence(sigma, depth.valid)), scores
 
 
 def _masked(depth: Depth, invalid: Bool[np.ndarray, "T H W"]) -> Depth:

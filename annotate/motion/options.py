@@ -93,10 +93,17 @@ class Motion(Annotator):
             networks=self.networks(),
         )
         detects = self.objects == "sam2" and self.detector is not None
+
+        def segment_on_demand(*arguments: Any) -> Any:
+            """Uses the network that the stage `instances` has loaded. Clips with imported masks need neither."""
+            segment = load_segment()
+            assert segment is not None
+            return segment(*arguments)
+
         dynamic = Stage(
             name="dynamic",
             kind="motion_unet+sam2" if self.objects == "sam2" else "motion_unet",
-            load=lambda: self._load_dynamic(load_segment()),
+            load=lambda: self._load_dynamic(segment_on_demand if detects else load_segment()),
             provides=("dynamic",),
             requires=("flow", "cameras", "camera_flags", "attached"),
             uses=("instances", "raw_depth"),

@@ -8,7 +8,7 @@ from fractions import Fraction
 import numpy as np
 from jaxtyping import Bool, Float32, Float64, Int32, Int64
 
-from ....shared.clip import KEY_STRIDE, AnnotatedClip, Cameras, Depth, Motion, Tracks
+from ....shared.clip import IMPORTED, KEY_STRIDE, AnnotatedClip, Cameras, Depth, Motion, Tracks
 from ....shared.errors import InputError, report_unread
 from ....shared.geometry import poses
 from ....shared.video import Video
@@ -18,6 +18,7 @@ from ..dataset import Facts, Field, Frame, Scene
 from . import dynamics
 from .fitting import Fit
 from .flows import Fields, Flows
+from .inverted_poses import refuse_inverted
 
 _TIME_BASE = Fraction(1, 1_000_000)
 Arrays = dict[str, np.ndarray | None]
@@ -97,13 +98,16 @@ def load(scene: Scene, span: Span, cut: Cut, source: str) -> AnnotatedClip:
         scores=span.scores,
     )
     if z is not None:
-        clip = clip.with_(depth=Depth(z=z, valid=z > 0, metric=facts.metric, source=source))
+        depth = Depth(z=z, valid=z > 0, metric=facts.metric, source=source, from_network=facts.refines_depth)
+        clip = clip.with_(depth=depth)
     world_from_cam = arrays["world_from_cam"]
     intrinsics = arrays["intrinsics"]
     if world_from_cam is not None and intrinsics is not None:
         first_from_cam = poses.relative_to_first(world_from_cam)
         cameras = Cameras(world_from_cam=first_from_cam, intrinsics=intrinsics, metric=facts.metric, source=source)
-        clip = clip.with_(cameras=cameras)
+        clip = clip.with_(cameras=cameras, scores={IMPORTED: 1.0} if facts.is_estimated else {})
+        if facts.is_estimated and z is None:  # with depth, the scene's self-check detects inverted poses
+            refuse_inverted(clip, replace(cameras, world_from_cam=world_from_cam), facts.uri)
     flows = flows.complete(clip, static=facts.static)
     return _with_motion(flows.store(clip, source), arrays, flows, scene, source)
 

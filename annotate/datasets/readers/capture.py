@@ -46,12 +46,20 @@ class Capture(Choice):
     captures are assumed to have the rate `cut.fps`."""
     metric: bool | None = None
     """Whether the camera poses are in meters. With null, they are assumed not to be, unless worldreel exported the
-    capture in meters."""
+    capture in meters. If true, the cameras and the depth count as measurements, and are checked like ground truth."""
     depth: bool = True
     """Whether to use the capture's depth maps. If false, depth is estimated as for a video."""
     depth_unit: Annotated[float, Option(gt=0)] | None = None
     """Factor that converts the values in the depth files to the unit of the poses. With null, the capture's own
     factor is used; if it has none, the factor is 0.001 for integer files and 1 for float files."""
+    refine: bool = False
+    """If true, the imported depth is corrected by triangulation, like that of a depth network. If false, it keeps its
+    values, and gets a low weight where it contradicts the parallax."""
+
+    @property
+    def given_labels(self) -> frozenset[str]:
+        """The labels that a capture may bring. Their networks are loaded only once a clip lacks them."""
+        return frozenset({"cameras", "raw_depth"} if self.depth else {"cameras"})
 
     def scenes(self, root: str) -> Iterator[str]:
         return _captures_below(root.rstrip("/"), _DEEPEST)
@@ -110,6 +118,8 @@ class _Scene(Scene):
         typical_rgb, self._usual_orientation = self._read_image(self._choose_typical_view())
         height, width = self._usual_orientation.turn_size((typical_rgb.shape[0], typical_rgb.shape[1]))
         steps = np.concatenate([np.diff(list(shot)) for shot in shots])
+        metric = exported.get("metric", False) if config.metric is None else config.metric
+        is_scale_guessed = config.metric is None and exported.get("scale_source") in ("network", "checked")
         self.facts = Facts(
             uri=uri,
             licence=config.licence,
@@ -117,8 +127,10 @@ class _Scene(Scene):
             height=height,
             width=width,
             shots=tuple(np.array(list(shot), np.int64) for shot in shots),
-            metric=exported.get("metric", False) if config.metric is None else config.metric,
-            is_scale_guessed=config.metric is None and exported.get("scale_source") in ("network", "checked"),
+            metric=metric,
+            is_scale_guessed=is_scale_guessed,
+            is_estimated=not metric or is_scale_guessed or config.refine,
+            refines_depth=config.refine,
             is_turned=self._usual_orientation != AS_STORED,
             step=int(np.quantile(steps, 0.5, method="lower")) if len(steps) else 1,
             unused=reading.describe_unused(range(num_frames), [np.array(list(self._views))]),

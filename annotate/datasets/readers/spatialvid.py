@@ -14,7 +14,7 @@ import numpy as np
 from jaxtyping import Bool, Float32, Float64, Int64
 
 from ....shared import files, tables
-from ....shared.clip import AnnotatedClip, Cameras, Depth, Motion
+from ....shared.clip import AnnotatedClip, Cameras, Motion
 from ....shared.errors import InputError, report_unread
 from ....shared.geometry import poses
 from ....shared.video import Video, exr
@@ -46,6 +46,9 @@ class SpatialVID(Choice):
     labels: bool | None = None
     """Whether to use the dataset's own cameras, depth and masks. With null, they are used unless the recipe runs
     ViPE, which then labels the videos again as in the paper. The dataset's captions and scores are always used."""
+    refine: bool = False
+    """If true, the imported depth is corrected by triangulation, like that of a depth network. If false, it keeps its
+    values, and gets a low weight where it contradicts the parallax."""
     licence: ClassVar[str] = "CC-BY-NC-SA-4.0"
     about: ClassVar[About] = About(
         title="SpatialVID and SpatialVID-HQ",
@@ -55,6 +58,11 @@ class SpatialVID(Choice):
         "caption.json}, depths/group_0001/UUID.zip, data/train/*_metadata.csv",
         brings="captions, scores, estimated cameras; depth and motion masks at 5 frames/s",
     )
+
+    @property
+    def given_labels(self) -> frozenset[str]:
+        """The labels that a video may bring. Their networks are loaded only once a clip lacks them."""
+        return frozenset() if self.labels is False else frozenset({"cameras", "raw_depth", "instances"})
 
     def scenes(self, root: str) -> Iterator[str]:
         videos = files.join(root, "videos")
@@ -67,24 +75,29 @@ class SpatialVID(Choice):
         return Note(caption=text, scores=_read_scores(paths))
 
     def complete(self, clip: AnnotatedClip, video: Video) -> AnnotatedClip:
+        from ..importing import estimates  # imported late: listing the dataset needs no torch
+
         paths = _Paths.of(clip.source)
         if self.labels is False:
             return clip
-        if not files.exists(files.join(paths.annotations, "poses.npy")):
+        pose_file = files.join(paths.annotations, "poses.npy")
+        if not files.exists(pose_file):
             return _without("labels", "videos without a poses.npy", clip)
-        cameras = _AnnotatedFrames.read(paths, video)
-        if clip.frames[0] < cameras.frames[0] or clip.frames[-1] > cameras.frames[-1]:
+        annotated = _AnnotatedFrames.read(paths, video)
+        if clip.frames[0] < annotated.frames[0] or clip.frames[-1] > annotated.frames[-1]:
             return _without("labels", "clips that reach beyond the annotated frames", clip)
+
         fit = Fit.between((video.height, video.width), clip.shape[1:])
-        clip = _with_cameras(clip, cameras, fit, video, self.kind)
-        if not np.isin(clip.frames, cameras.frames).all():
-            return _without("depth and masks", "clips with frames between the annotated ones (see cut.fps)", clip)
-        indices = np.searchsorted(cameras.frames, clip.frames)
-        clip = _with_depth(clip, paths, indices, fit, len(cameras.frames), self.kind)
-        if not files.exists(uri := files.join(paths.annotations, "dyn_masks.npz")):
-            return _without("masks", "videos without a dyn_masks.npz", clip)
-        dynamic = np.stack([replace(fit, layer=mask.shape).nearest(mask) for mask in _read_masks(uri, indices)])
-        return clip.with_(motion=Motion.of_masks(dynamic, self.kind))
+        z = None
+        if np.isin(clip.frames, annotated.frames).all():
+            indices = np.searchsorted(annotated.frames, clip.frames)
+            z = _read_depth_maps(clip, paths, indices, fit, len(annotated.frames))
+            clip = _with_masks(clip, paths, indices, fit, self.kind)
+        else:
+            _without("depth and masks", "clips with frames between the annotated ones (see cut.fps)", clip)
+
+        cameras = _interpolate_cameras(clip, annotated, fit, video, self.kind)
+        return estimates.attach(clip, cameras, origin=pose_file, z=z, refine=self.refine)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -166,22 +179,34 @@ def _without(labels: str, which: str, clip: AnnotatedClip) -> AnnotatedClip:
     return clip
 
 
-def _with_cameras(clip: AnnotatedClip, cameras: _AnnotatedFrames, fit: Fit, video: Video, source: str) -> AnnotatedClip:
-    """Adds cameras that are interpolated between the annotated frames."""
-    world_from_cam = poses.relative_to_first(poses.interpolate(cameras.frames, cameras.world_from_cam, clip.frames))
+def _interpolate_cameras(
+    clip: AnnotatedClip, cameras: _AnnotatedFrames, fit: Fit, video: Video, source: str
+) -> Cameras:
+    """Interpolates the clip's cameras between the annotated frames."""
+    world_from_cam = poses.interpolate(cameras.frames, cameras.world_from_cam, clip.frames)
     fractions = np.stack([np.interp(clip.frames, cameras.frames, column) for column in cameras.intrinsics.T], axis=1)
     size = np.array([video.width, video.height, video.width, video.height])
     intrinsics = np.stack([fit.intrinsics(row * size) for row in fractions])
-    return clip.with_(
-        cameras=Cameras(world_from_cam=world_from_cam, intrinsics=intrinsics, metric=False, source=source)
-    )
+    return Cameras(world_from_cam=world_from_cam, intrinsics=intrinsics, metric=False, source=source)
 
 
-def _with_depth(
-    clip: AnnotatedClip, paths: _Paths, indices: Int64[np.ndarray, " T"], fit: Fit, num_annotated: int, source: str
+def _with_masks(
+    clip: AnnotatedClip, paths: _Paths, indices: Int64[np.ndarray, " T"], fit: Fit, source: str
 ) -> AnnotatedClip:
+    uri = files.join(paths.annotations, "dyn_masks.npz")
+    if not files.exists(uri):
+        return _without("masks", "videos without a dyn_masks.npz", clip)
+    dynamic = np.stack([replace(fit, layer=mask.shape).nearest(mask) for mask in _read_masks(uri, indices)])
+    return clip.with_(motion=Motion.of_masks(dynamic, source))
+
+
+def _read_depth_maps(
+    clip: AnnotatedClip, paths: _Paths, indices: Int64[np.ndarray, " T"], fit: Fit, num_annotated: int
+) -> Float32[np.ndarray, "T H W"] | None:
+    """Reads the depth of the clip's frames at the clip's size. Returns None if the dataset has none for them."""
     if not files.exists(paths.depth):
-        return _without("depth", "videos without a zip in depths/", clip)
+        _without("depth", "videos without a zip in depths/", clip)
+        return None
     with (
         reading.expect(paths.depth, "a zip of OpenEXR files"),
         files.open_input(paths.depth) as file,
@@ -195,11 +220,10 @@ def _with_depth(
         report_unread(f"{paths.depth}: has damaged maps, so the affected frames get no depth from the dataset")
     size = next((z.shape for z in maps if z is not None), None)
     if size is None:
-        return clip
+        return None
     unknown = np.zeros(size, np.float32)
     fit = replace(fit, layer=size)
-    z = np.stack([fit.depth(unknown if z is None else z) for z in maps])
-    return clip.with_(depth=Depth(z=z, valid=z > 0, metric=False, source=source))
+    return np.stack([fit.depth(unknown if z is None else z) for z in maps])
 
 
 def _read_depth(archive: zipfile.ZipFile, name: str) -> Float32[np.ndarray, "H W"] | None:

@@ -48,10 +48,7 @@ class Corrected:
 
 def correct(log_z: static.Maps, frames: Sequence[int], found: Triangulation, views: PosedFrames) -> Corrected:
     """Corrects the scale and the shape of each frame's ln z. `views` need twice the grid's resolution."""
-    grays = (cv2.cvtColor(views.rgb[t], cv2.COLOR_RGB2GRAY).astype(np.float32) for t in frames)
-    texture = warping.resized(np.stack([cv2.cornerMinEigenVal(gray, 3) for gray in grays]), log_z.shape[1:])
-    is_usable = np.isfinite(log_z) & ~found.is_outlier & (texture > MIN_TEXTURE)
-    precision = found.precision * is_usable / np.float32(FLOW_BIAS**2)
+    precision = find_usable_precision(log_z, found, views)
     anchors, certainty = _triangulate_scales(log_z, found.inverse_depth, precision)
     scales = _solve_scales(log_z, frames, anchors, certainty, views.resize(log_z.shape[1:]))
     corrected = log_z + scales[:, None, None]
@@ -64,6 +61,14 @@ def correct(log_z: static.Maps, frames: Sequence[int], found: Triangulation, vie
         gain = _photometric_gain(corrected[k], change, frames[k], views)
         corrected[k] += change * (credit + gain / CLEAR_GAIN).clip(0, 1)
     return Corrected(log_z=corrected, sigma=sigma, scales=scales)
+
+
+def find_usable_precision(log_z: static.Maps, triangulation: Triangulation, views: PosedFrames) -> static.Maps:
+    """Returns the realistic precision of the triangulated points. It is 0 at outliers, and without texture or depth."""
+    grays = (cv2.cvtColor(views.rgb[t], cv2.COLOR_RGB2GRAY).astype(np.float32) for t in triangulation.frames)
+    texture = warping.resized(np.stack([cv2.cornerMinEigenVal(gray, 3) for gray in grays]), log_z.shape[1:])
+    is_usable = np.isfinite(log_z) & ~triangulation.is_outlier & (texture > MIN_TEXTURE)
+    return triangulation.precision * is_usable / np.float32(FLOW_BIAS**2)
 
 
 def _triangulate_scales(
@@ -127,7 +132,7 @@ def _fuse(log_z: Map, inverse_depth: Map, precision: Map, network_sigma: float) 
         # Half the depth is as unlikely as twice the depth. Reflections, and flow that fails, seem infinitely far.
         expected = variance + network_sigma**2 * (1 + excess).clip(min=0)
         weight = cauchy_weight(excess**2 / expected, 1.5) / (variance + ERROR_SHARE**2)
-        total, support = _blur_by_depth((weight * excess.clip(-1, 2), weight), fused, radius)
+        total, support = blur_by_depth((weight * excess.clip(-1, 2), weight), fused, radius)
         fused = fused - np.log1p((total / (support + network_sigma**-2)).clip(min=-0.8))
     unexplained = np.minimum((inverse_depth * np.exp(fused) - 1) ** 2, 1) * weight / (weight + NETWORK_SIGMA**-2)
     return fused - log_z, np.sqrt(1 / (support + NETWORK_SIGMA**-2) + cv2.blur(unexplained, (3, 3)))
@@ -143,11 +148,11 @@ def _photometric_gain(log_z: Map, change: Map, t: int, views: PosedFrames) -> Ma
             differences = np.stack([views.compare_colors(t, other, at) for at in (before, after)])
             costs += np.minimum(differences, 2 * static.COLOR_NOISE) * np.isfinite(z_before + z_after)
     coarse = tuple(cv2.resize(cost, log_z.shape[::-1], interpolation=cv2.INTER_AREA) for cost in costs)
-    without, with_change = _blur_by_depth(coarse, np.nan_to_num(log_z, nan=np.nanmedian(log_z)), RADII[1])
+    without, with_change = blur_by_depth(coarse, np.nan_to_num(log_z, nan=np.nanmedian(log_z)), RADII[1])
     return (without - with_change) / (without + 1)
 
 
-def _blur_by_depth(values: tuple[np.ndarray, ...], log_z: Map, radius: float) -> Float32[np.ndarray, "N h w"]:
+def blur_by_depth(values: tuple[np.ndarray, ...], log_z: Map, radius: float) -> Float32[np.ndarray, "N h w"]:
     """The mean of each map over the neighbors at a similar depth: a bilateral grid with linear weights."""
     side = 2 * round(radius * max(log_z.shape)) + 1
     low, high = np.percentile(log_z[::2, ::2], (1, 99))

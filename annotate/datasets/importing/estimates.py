@@ -1,0 +1,47 @@
+"""Adds the labels that another tool has estimated to a clip, so that the stages judge them like our own estimates."""
+
+from dataclasses import replace
+
+import numpy as np
+from jaxtyping import Float32
+
+from ....shared import scale
+from ....shared.clip import IMPORTED, AnnotatedClip, Cameras, Depth, Instances
+from ....shared.geometry import poses
+from .inverted_poses import refuse_inverted
+
+
+def attach(
+    clip: AnnotatedClip,
+    cameras: Cameras,
+    *,
+    origin: str,
+    z: Float32[np.ndarray, "T H W"] | None = None,
+    instances: Instances | None = None,
+    scale_source: scale.ScaleSource = "arbitrary",
+    refine: bool = False,
+) -> AnnotatedClip:
+    """Returns the clip with imported cameras, and with the depth and the masks that came with them.
+
+    Args:
+        clip: The frames.
+        cameras: A camera for each frame, in the world frame of the label file. The poses are made relative to the first.
+        origin: The label file, which an error names.
+        z: The depth in the unit of the poses, with 0 where it is unknown.
+        instances: The sky, and the objects that may move. A later stage decides which of them do.
+        scale_source: Where the unit of the poses comes from. It replaces `cameras.metric`.
+        refine: Whether triangulation may correct the depth. Otherwise it only decides the depth's confidence.
+
+    Raises:
+        InputError: If the poses fit the frames much better when they are inverted.
+    """
+    if instances is not None:
+        clip = clip.with_(instances=replace(instances, source=cameras.source))
+    refuse_inverted(clip, cameras, origin)
+
+    metric = scale_source != "arbitrary"
+    cameras = replace(cameras, world_from_cam=poses.relative_to_first(cameras.world_from_cam), metric=metric)
+    clip = clip.with_(cameras=cameras, scores={IMPORTED: 1.0, **scale.scores_for(scale_source)})
+    if z is not None:
+        clip = clip.with_(depth=Depth(z=z, valid=z > 0, metric=metric, source=cameras.source, from_network=refine))
+    return clip.with_scale_source(scale_source)

@@ -1,0 +1,132 @@
+"""Detects imported poses that are world-to-camera instead of camera-to-world, or the reverse. It needs no depth.
+
+Corners are tracked between pairs of frames. A pair of poses explains a track if a static point in front of both cameras
+could have made it. The epipolar distance would not do, because a straight path and its inverse share their epipolar lines.
+"""
+
+from dataclasses import dataclass
+
+import cv2
+import numpy as np
+from jaxtyping import Bool, Float64
+
+from ....shared import camera
+from ....shared.clip import AnnotatedClip, Cameras
+from ....shared.errors import InputError
+from ....shared.geometry import poses
+
+_LONG_SIDE_PX = 384
+"""Larger frames are reduced to this size, at which the thresholds in pixels hold."""
+_FRAME_GAPS = (1, 2, 2, 4, 4, 8)
+"""How far apart the frames of each pair are. A fast camera needs short gaps, and a slow one needs long gaps."""
+_MAX_CORNERS = 200
+_MAX_ROUND_TRIP_PX = 0.5
+_ERROR_RATIO, _ERROR_MARGIN_PX = 3.0, 1.0
+"""A track favors one reading of the poses if the other's error exceeds this multiple of its own, plus this margin."""
+_MIN_VOTES, _MIN_VOTE_SHARE, _MIN_MAJORITY = 30, 0.25, 6.0
+"""A refusal needs this many tracks that favor the inverse, this share of all tracks, and this many for each track that
+favors the given poses. The majority is large because a vehicle that overtakes the camera favors the inverse too."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class _CornerTracks:
+    """The viewing rays of some corners in two frames, as unit vectors in the coordinates of each frame's camera."""
+
+    first: int
+    second: int
+    first_rays: Float64[np.ndarray, "N 3"]
+    second_rays: Float64[np.ndarray, "N 3"]
+    focal_px: float
+
+
+def refuse_inverted(clip: AnnotatedClip, cameras: Cameras, origin: str) -> None:
+    """Raises InputError if the inverses of the poses fit the clip's frames much better than the poses do.
+
+    The poses must still be in the world frame of their file `origin`, because their inverses depend on that frame.
+    """
+    pairs = [_track_corners(clip, cameras, first, second) for first, second in _choose_pairs(len(clip.rgb))]
+    if not pairs:
+        return
+    inverses = poses.inverse(cameras.world_from_cam)
+    given_px = np.concatenate([_measure_errors(tracks, cameras.world_from_cam) for tracks in pairs])
+    inverted_px = np.concatenate([_measure_errors(tracks, inverses) for tracks in pairs])
+
+    for_inverse = np.count_nonzero(given_px > _ERROR_RATIO * inverted_px + _ERROR_MARGIN_PX)
+    for_given = np.count_nonzero(inverted_px > _ERROR_RATIO * given_px + _ERROR_MARGIN_PX)
+    if for_inverse >= max(_MIN_VOTES, _MIN_VOTE_SHARE * len(given_px), _MIN_MAJORITY * for_given):
+        raise InputError(
+            f"{origin}: the poses seem to be inverted. In frames {clip.frames[0]} to {clip.frames[-1]}, {for_inverse} "
+            f"tracked points fit the inverted poses much better, and {for_given} fit the given ones much better. "
+            "Check whether the file's format expects camera-to-world or world-to-camera poses, and write it again."
+        )
+
+
+def _choose_pairs(num_frames: int) -> list[tuple[int, int]]:
+    """Spreads pairs of frames over the clip. Each gap is used in both halves."""
+    gaps = [gap for gap in _FRAME_GAPS * 2 if gap < num_frames]
+    pairs = set[tuple[int, int]]()
+    for position, gap in zip(np.linspace(0, 1, len(gaps)), gaps):
+        first = round(position * (num_frames - 1 - gap))
+        pairs.add((first, first + gap))
+    return sorted(pairs)
+
+
+def _track_corners(clip: AnnotatedClip, cameras: Cameras, first: int, second: int) -> _CornerTracks:
+    """Tracks the corners of the background with Lucas-Kanade, and keeps those that can be tracked back."""
+    reduction = min(1.0, _LONG_SIDE_PX / max(clip.shape[1:]))
+    height, width = (round(side * reduction) for side in clip.shape[1:])
+    before, after = (
+        cv2.resize(cv2.cvtColor(clip.rgb[t], cv2.COLOR_RGB2GRAY), (width, height), interpolation=cv2.INTER_AREA)
+        for t in (first, second)
+    )
+    background = cv2.resize(_find_background(clip, first).astype(np.uint8), (width, height))
+
+    # The minimum distance keeps one richly textured object from getting most of the corners.
+    corners = cv2.goodFeaturesToTrack(before, _MAX_CORNERS, 0.005, max(height, width) / 32, mask=background)
+    start = end = np.zeros((0, 2))
+    if corners is not None:
+        moved, is_found, _ = cv2.calcOpticalFlowPyrLK(before, after, corners, corners.copy())
+        returned, is_found_again, _ = cv2.calcOpticalFlowPyrLK(after, before, moved, moved.copy())
+        round_trip_px = np.linalg.norm(returned - corners, axis=-1).ravel()
+        is_reliable = (is_found.ravel() > 0) & (is_found_again.ravel() > 0) & (round_trip_px < _MAX_ROUND_TRIP_PX)
+        start, end = (uv.reshape(-1, 2)[is_reliable].astype(np.float64) for uv in (corners, moved))
+
+    intrinsics = camera.resized(cameras.intrinsics, clip.shape[1:], (height, width))
+    return _CornerTracks(
+        first=first,
+        second=second,
+        first_rays=_normalize(camera.rays(start + camera.CENTER, intrinsics[first])),
+        second_rays=_normalize(camera.rays(end + camera.CENTER, intrinsics[second])),
+        focal_px=float(intrinsics[second, 0]),
+    )
+
+
+def _find_background(clip: AnnotatedClip, frame: int) -> Bool[np.ndarray, "H W"]:
+    """Marks the pixels of a frame that show neither an overlay nor an object that may move."""
+    background = np.ones(clip.shape[1:], bool)
+    if clip.overlay is not None:
+        background &= ~clip.overlay[frame]
+    if clip.instances is not None:
+        background &= clip.instances.ids[frame] == 0
+    if clip.motion is not None:
+        background &= ~clip.motion.dynamic[frame]
+    return background
+
+
+def _measure_errors(tracks: _CornerTracks, world_from_cam: Float64[np.ndarray, "T 4 4"]) -> Float64[np.ndarray, " N"]:
+    """Returns each track's reprojection error in pixels, at the positive depth that suits it best."""
+    second_from_first = poses.inverse(world_from_cam[tracks.second]) @ world_from_cam[tracks.first]
+    at_infinity = tracks.first_rays @ second_from_first[:3, :3].T
+    epipole = _normalize(second_from_first[:3, 3])
+
+    # As a point comes nearer, its ray in the second camera turns along an arc from `at_infinity` to the epipole.
+    cos_arc = (at_infinity @ epipole).clip(-1, 1)
+    tangent = _normalize(epipole - cos_arc[:, None] * at_infinity)
+    angle = np.arctan2((tracks.second_rays * tangent).sum(-1), (tracks.second_rays * at_infinity).sum(-1))
+    angle = angle.clip(0, np.arccos(cos_arc))[:, None]
+    nearest_rays = np.cos(angle) * at_infinity + np.sin(angle) * tangent
+    return tracks.focal_px * np.linalg.norm(tracks.second_rays - nearest_rays, axis=-1)
+
+
+def _normalize(vectors: Float64[np.ndarray, "*batch 3"]) -> Float64[np.ndarray, "*batch 3"]:
+    return vectors / np.linalg.norm(vectors, axis=-1, keepdims=True).clip(min=1e-12)

@@ -1,0 +1,66 @@
+"""Estimates the error of depth that must keep its values, such as imported depth.
+
+The evidence is the parallax, and the depth of the other frames. Where there is no evidence, as on a moving object, the
+depth is assumed to be as uncertain as that of our own networks.
+"""
+
+import cv2
+import numpy as np
+from jaxtyping import Bool, Float32
+
+from ...shared.clip import AnnotatedClip, Depth
+from ..cameras.rough_depth import to_log
+from ..cameras.triangulate import Triangulation
+from ..flow import warping
+from . import witness
+from .layers import correction
+from .layers.correction import NETWORK_SIGMA
+from .views import Map, PosedFrames
+
+_RADIUS = 0.025
+"""The radius within which points at a similar depth share their evidence, as a share of the long side."""
+_MAX_RATIO = 3.0
+"""Ratios between the given and the triangulated depth are clipped here, so that failed flow cannot outvote the rest."""
+
+
+def estimate_sigma(
+    clip: AnnotatedClip, depth: Depth, triangulation: Triangulation, is_static: Bool[np.ndarray, "T h w"]
+) -> tuple[Float32[np.ndarray, "T h w"], dict[str, float]]:
+    """Returns the standard deviation of ln z on the grid of the triangulation, and the score `depth_held_out`.
+
+    Args:
+        clip: The frames and their cameras.
+        depth: The depth to judge, in the unit of the cameras.
+        triangulation: The triangulated points of all frames.
+        is_static: The grid points that show the static scene.
+    """
+    _, rows, columns = is_static.shape
+    log_z = to_log(warping.resized(depth.z, (rows, columns), cv2.INTER_NEAREST_EXACT) * is_static)
+    views = PosedFrames.of(clip).resize((2 * rows, 2 * columns))
+    precision = correction.find_usable_precision(log_z, triangulation, views)
+
+    sigma = np.full(log_z.shape, NETWORK_SIGMA, np.float32)
+    for t in np.flatnonzero(precision.any((1, 2))):
+        sigma[t] = _compare_with_parallax(log_z[t], triangulation.inverse_depth[t], precision[t])
+
+    scores, contradiction = witness.compare_views(log_z, triangulation.frames, views.resize((rows, columns)))
+    return np.maximum(sigma, contradiction), scores
+
+
+def _compare_with_parallax(log_z: Map, inverse_depth: Map, precision: Map) -> Map:
+    """Returns the standard deviation of one frame's ln z, which is NaN outside the static scene."""
+    is_known = np.isfinite(log_z)
+    log_z = np.nan_to_num(log_z, nan=np.nanmedian(log_z))
+    ratio = inverse_depth * np.exp(log_z)
+    log_ratio = np.log(ratio.clip(1 / _MAX_RATIO, _MAX_RATIO))
+
+    # A point is evidence if either depth implies a clear parallax. At a weight of 1, it counts as much as the prior.
+    nearer_inverse_depth = np.maximum(inverse_depth, np.exp(-log_z))
+    weight = precision * (nearer_inverse_depth * NETWORK_SIGMA) ** 2
+
+    # The noise of flow cancels out among neighbors, but an error of the depth does not.
+    total, support = correction.blur_by_depth((weight * log_ratio, weight), log_z, _RADIUS)
+    support = support.clip(min=1e-6)
+    error = total / support
+    variance = (support * error**2 + NETWORK_SIGMA**2) / (support + 1)
+    return np.where(is_known, np.sqrt(variance), np.float32(NETWORK_SIGMA))
