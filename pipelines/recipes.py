@@ -115,7 +115,7 @@ class AnnotateRecipe(Config):
         return self
 
 
-_FULL = Cut(frames=49, fps=8, height=480, width=720)
+_FULL = Cut(frames=49, fps=8, height=480, width=720, keep_rest=False)
 """The size and length of clips that CogVideoX-5B-I2V was trained on."""
 _INSTANCES = Motion(objects="sam2")
 _ZOE_DEPTH = Transformers(model=ZOE_DEPTH.source, weights_licence=ZOE_DEPTH.licence)
@@ -254,6 +254,8 @@ def annotate_recipe(
     if isinstance(name_or_file, str) and isinstance(base, AnnotateRecipe):
         base = order.with_chosen(base, _METHODS)
     recipe = load(AnnotateRecipe, base, [*kind, *overrides], advise=isinstance(name_or_file, str))
+    if not isinstance(base, AnnotateRecipe | dict):
+        recipe = order.fill(recipe, upgrade.RECIPE_FILE_DEFAULTS)
     path_options.check(recipe)
     return recipe
 

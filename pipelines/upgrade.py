@@ -29,6 +29,8 @@ ANNOTATE_OPTIONS: OldOptions = {
     "fleet.spool": "fleet.scratch",
     "fleet.spool_gib": "fleet.scratch_gib",
 }
+RECIPE_FILE_DEFAULTS = {"cut": {"whole_shots": False}}
+"""The values of options that a recipe file of `annotate` omits. It may be older than they are, and must keep its clips."""
 TRAIN_RECIPES = {"rooms-painter": "rooms-renderer"}
 
 
@@ -46,9 +48,10 @@ def upgrade_options(options: Mapping[str, Any]) -> dict[str, Any]:
     return {**options, **slots, "cut": options["cut"] | cut_options(options)}
 
 
-def cut_options(options: Mapping[str, Any]) -> dict[str, bool | None]:
+def cut_options(options: Mapping[str, Any]) -> dict[str, Any]:
     """Returns the stored options of `cut` that later releases added. Each is off in a folder that is older than it."""
-    return {name: options.get("cut", {}).get(name, False) for name in ("transitions", "edits", "confirm", "upright")}
+    names = ("transitions", "edits", "confirm", "upright", "whole_shots", "keep_rest", "import_labels")
+    return {name: options.get("cut", {}).get(name, False) for name in names}
 
 
 def start_time(out: str) -> float:

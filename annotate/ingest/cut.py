@@ -4,7 +4,8 @@ reads the pixels of one of them.
 
 import hashlib
 from bisect import bisect_left
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -21,7 +22,7 @@ from . import given, overlays, sampling, wide_lens
 from .given import KnownCamera
 from .layout import SPLIT_SCREEN, Layout
 from .options import Cut
-from .sampling import Windows
+from .sampling import Frames, Windows
 from .scene_frames import SceneFrames
 from .screen import Meter, Screen
 from .shots import Shots
@@ -34,6 +35,9 @@ _LATE_CUT_FRAMES = 3
 """The largest delay, in frames, with which the detectors report a cut, unless the shortest shot is longer."""
 _LATE_END_S = 1.0
 """The seconds by which a time range may outlast its video. More is reported: the list may count frames, or the file be cut off."""
+_LENS_POSITIONS = (0.5, 0.17, 0.83, 0.33, 0.67, 0.0, 0.99)
+"""Where in a shot the clips lie from which its lens is estimated, in the order in which they are tried."""
+_NO_LABELS = "no labels: the imported labels cover none of these frames"
 _LEAST_KEPT = 0.745
 """Share of a frame that must remain after cropping: 16:9 may become 4:3."""
 _LONGEST_SHAPE = 3.0
@@ -53,6 +57,8 @@ class Span:
     scores: Mapping[str, float] = field(default_factory=dict)
     source_map: SourceMap | None = None
     """How the clip maps to its source. None: the whole frame is resized and cropped at the center."""
+    lens: wide_lens.Fisheye | None = None
+    """The lens of the clip's shot. With None, `load_clip` estimates it from this clip alone."""
     phash: int = 0
     """Signed 64-bit perceptual hash of a frame near the middle: duplicates differ in few bits."""
     reason: str = ""
@@ -76,12 +82,29 @@ def find_clips(
     end: float | None = None,
     camera: KnownCamera | None = None,
     tag: str = "",
+    labeled_frames: Frames | None = None,
+    undistort: bool = True,
 ) -> Video:
-    """Decodes a video once, or its seconds from `start` to `end`, and calls `found` with its next clips as soon as no later frame
-    can change them. The IDs of the clips end with `tag`, which by default is derived from `start` and `end`.
+    """Decodes a video once, divides it into shots, and cuts them into clips.
 
-    Returns the video with the frames that could be decoded (`shared.video.scan`). Raises InputError if there is none, if the
-    frames are too small to measure, or if `camera` does not fit them.
+    Args:
+        video: The video, as `shared.video.probe` describes it.
+        cut: How to cut it.
+        screen: Which clips to skip.
+        found: It is called with the next clips as soon as no later frame can change them.
+        start: The time in seconds at which to begin.
+        end: The time in seconds at which to stop, or None for the end of the video.
+        camera: The calibration, if it is known.
+        tag: The suffix of the clip IDs. By default, it is derived from `start` and `end`.
+        labeled_frames: The sorted numbers of the frames that have imported labels. Clips then consist only of these
+            frames, and no lens is estimated, because the labels describe the frames as they are.
+        undistort: Whether a fisheye lens may be estimated.
+
+    Returns:
+        The video with the frames that could be decoded (`shared.video.scan`).
+
+    Raises:
+        InputError: If no wanted frame can be decoded, the frames are too small, or `camera` does not fit them.
     """
     if min(video.height, video.width) < _MIN_SIDE_PX:
         size = f"{video.width} x {video.height}"
@@ -90,6 +113,15 @@ def find_clips(
     """The parts whose clips have not all been passed to `found`."""
     seconds = video.seconds
     tag = tag or given.range_tag(start, end)
+
+    wanted = given.frames_between(video, start, end)
+    if labeled_frames is not None:
+        wanted = given.narrow_to_labels(video, wanted, labeled_frames)
+        steps = np.diff(labeled_frames)
+        if np.count_nonzero(steps > 1) > len(steps) / 2:
+            # The labels skip frames. One that repeats an unlabeled frame is still needed.
+            cut = cut.changed(layout=cut.layout.changed(drop_repeats=False))
+    estimates_lens = undistort and cut.layout.undistort and camera is None and labeled_frames is None
 
     counted_seconds = 0.0
     first_gap = _find_first_gap(video)
@@ -105,14 +137,15 @@ def find_clips(
             if parts and thumbnail.as_announced:
                 report(parts.pop().rest(video, seconds))
             mapping = _source_map(video, thumbnail.size, layout, camera, cut)
-            parts.append(_Part(thumbnail, mapping, layout.reason, cut, screen, video.fps))
+            lens = _ShotLens(cut, is_estimated=estimates_lens)
+            parts.append(_Part(thumbnail, mapping, layout.reason, cut, screen, video.fps, lens, labeled_frames))
         parts[-1].add(thumbnail, shift)
         if thumbnail.as_announced and (spans := parts[-1].settled(video, seconds)):
             report(spans)
 
-    wanted = given.frames_between(video, start, end)
+    is_partial = bool(tag) or len(wanted) < video.num_frames
     frames = SceneFrames(video, wanted, cut, measure)
-    seen = videos.scan_range(video, wanted, frames.add) if tag else videos.scan(video, frames.add)
+    seen = videos.scan_range(video, wanted, frames.add) if is_partial else videos.scan(video, frames.add)
     frames.flush()
     seconds = seen.seconds
     first_gap = _find_first_gap(seen)
@@ -161,6 +194,38 @@ def _source_map(video: Video, size: Size, layout: Layout, camera: KnownCamera | 
         raise InputError(f"{video.uri}: {error}") from None
 
 
+class _ShotLens:
+    """Gives all clips of a shot the same lens. For a long shot, the clips that are cut first decide."""
+
+    def __init__(self, cut: Cut, *, is_estimated: bool) -> None:
+        self._cut = cut
+        self._is_estimated = is_estimated
+        self._lens: wide_lens.Fisheye | None = None
+
+    def assign(self, spans: list[Span], *, ends_shot: bool) -> list[Span]:
+        """Returns the next clips of the current shot with their `lens`."""
+        lens = self._lens or self._estimate([span for span in spans if not span.reason], ends_shot)
+        self._lens = None if ends_shot else lens
+        return [replace(span, lens=lens) for span in spans]
+
+    def _estimate(self, spans: list[Span], ends_shot: bool) -> wide_lens.Fisheye | None:
+        if not self._is_estimated:
+            return wide_lens.PINHOLE
+        if not spans or not self._cut.keeps_shots_whole:
+            return None
+        if ends_shot and len(spans) == 1:
+            return None  # `load_clip` gets the same result without decoding the clip once more
+        return wide_lens.estimate(self._read_samples(spans))
+
+    def _read_samples(self, spans: list[Span]) -> Iterator[Clip]:
+        samples = dict.fromkeys(spans[int(position * len(spans))] for position in _LENS_POSITIONS)
+        for span in samples:
+            # Whether another decoder suits this video is known only after the scan.
+            video = replace(span.video, decoder="pyav")
+            with suppress(InputError):  # a damaged clip is reported when it is labeled
+                yield load_clip(replace(span, video=video), self._cut, undistort=False)
+
+
 class _Part:
     """Frames of one size that follow each other: most videos are one part. No shot spans two.
 
@@ -168,13 +233,23 @@ class _Part:
     """
 
     def __init__(
-        self, thumbnail: videos.Thumbnail, mapping: SourceMap, reason: str, cut: Cut, screen: Screen, fps: float
+        self,
+        thumbnail: videos.Thumbnail,
+        mapping: SourceMap,
+        reason: str,
+        cut: Cut,
+        screen: Screen,
+        fps: float,
+        lens: _ShotLens,
+        labeled_frames: Frames | None,
     ) -> None:
         """`reason` says why the layout of these frames cannot be used; it is empty if it can."""
         self._mapping = mapping
         self._reason = reason
         self._cut = cut
         self._screen = screen
+        self._lens = lens
+        self._labeled_frames = labeled_frames
         self._shots = Shots(cut, fps)
         self._split_screens = SplitScreens(confirm=cut.confirms)
         self._numbers: list[int] = []
@@ -214,7 +289,7 @@ class _Part:
     def settled(self, video: Video, seconds: Float64[np.ndarray, " N"]) -> list[Span]:
         """The clips that no later frame can change, each once.
 
-        A long shot that has not ended holds back its last clip, so that its rest is never too short.
+        A long shot that has not ended holds back the clips that depend on where it ends, so that its rest is never too short.
         """
         if self._cuts:
             is_decided = self._split_screens.is_decided(self._cuts[0])
@@ -224,11 +299,15 @@ class _Part:
         self._look_at = self._seconds + _LONG_SHOT_S / 2
         known = range(self._start, self._num_known)
         spans = self._cut_shot(video, seconds, known, is_cut=False) if known else []
-        if len(spans) < 2:
+
+        # A clip of leftover frames is too short to keep the rate, and may have taken frames from the clip before it.
+        ends_short = bool(spans) and len(spans[-1].frames) < self._cut.frames
+        num_held = 2 if ends_short and self._cut.keeps_shots_whole else 1
+        if len(spans) <= num_held:
             return []
-        self._start = bisect_left(self._numbers, spans[-1].frames[0])
+        self._start = bisect_left(self._numbers, spans[-num_held].frames[0])
         self._has_clips = True
-        return spans[:-1]
+        return self._lens.assign(spans, ends_shot=False)[:-num_held]
 
     def rest(self, video: Video, seconds: Float64[np.ndarray, " N"]) -> list[Span]:
         """The clips that are left when the part has ended."""
@@ -247,7 +326,7 @@ class _Part:
         self._start = end
         self._has_clips = False
         self._look_at = self._seconds + _LONG_SHOT_S
-        return spans
+        return self._lens.assign(spans, ends_shot=True)
 
     def _cut_shot(self, video: Video, seconds: Float64[np.ndarray, " N"], shot: range, *, is_cut: bool) -> list[Span]:
         """Clips of one shot, or of what is known of it. Frames are trimmed only at cuts; `is_cut`: there is one at its end."""
@@ -259,12 +338,21 @@ class _Part:
             return spans_of(video, sampling.refuse(times, self._cut, reason), numbers, self._cut)
         if self._split_screens.is_split(shot.stop):
             return spans_of(video, sampling.refuse(times, self._cut, SPLIT_SCREEN), numbers, self._cut)
+
         least_fps = self._meter.least_fps(shot.start, shot.stop)
         first = self._cut.trim_frames if shot.start > 0 and not self._has_clips else 0
         end = len(shot) - (self._cut.trim_frames if is_cut else 0)
+        if self._labeled_frames is not None:
+            labeled = np.flatnonzero(np.isin(numbers, self._labeled_frames))
+            if not len(labeled):
+                return spans_of(video, sampling.refuse(times, self._cut, _NO_LABELS), numbers, self._cut)
+            numbers = numbers[labeled]
+            times = times[labeled]
+            first, end = np.searchsorted(labeled, (first, end)).tolist()
+
         clips = sampling.windows(times, first, end, self._cut, least_fps) if first < end else None
         if clips is None or not clips.frames:
-            clips = sampling.windows(times, 0, len(shot), self._cut, least_fps)
+            clips = sampling.windows(times, 0, len(times), self._cut, least_fps)
         return [self._with_scores(span) for span in spans_of(video, clips, numbers, self._cut, self._mapping)]
 
     def _with_scores(self, span: Span) -> Span:
@@ -292,7 +380,8 @@ def load_clip(span: Span, cut: Cut, *, undistort: bool = True) -> Clip:
     clip = _read_clip(span, cut, mapping)
     if not (undistort and cut.layout.undistort) or mapping.intrinsics is not None:
         return clip
-    undistorted = wide_lens.undistorted(clip, confirm=cut.confirms)
+    lens = span.lens or wide_lens.estimate([clip])
+    undistorted = wide_lens.undistorted(clip, lens, confirm=cut.confirms)
     return clip if undistorted is None else _read_clip(span, cut, undistorted)
 
 

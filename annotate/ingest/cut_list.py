@@ -18,6 +18,7 @@ from ...shared.shards.index import SCORE
 from ...shared.source_map import SourceMap
 from ...shared.video import Video
 from .cut import Span
+from .wide_lens import Fisheye
 
 _CLIPS_PER_FILE = 4
 """The number of clips in each file but the first and the last. The first has one, so that annotators need not wait."""
@@ -119,6 +120,7 @@ def read_span(uri: str, number: int) -> Span:
         fps=span["fps"],
         scores=span["scores"],
         source_map=SourceMap.from_json(span["source_map"]) if span.get("source_map") else None,
+        lens=Fisheye(**span["lens"]) if span.get("lens") else None,
         phash=span["phash"],
         reason=span["reason"],
     )
@@ -173,6 +175,7 @@ def _span_to_json(span: Span) -> dict[str, Any]:
         "fps": span.fps,
         "scores": dict(span.scores),
         "source_map": span.source_map and asdict(span.source_map),
+        "lens": span.lens and asdict(span.lens),
         "phash": span.phash,
         "reason": span.reason,
     }

@@ -11,7 +11,7 @@ from ...shared.errors import InputError
 from ...shared.geometry.distortion import Model, distort
 from ...shared.source_map import Size, SourceMap
 from ...shared.video import Video
-from .sampling import ROUNDING_SECONDS
+from .sampling import ROUNDING_SECONDS, Frames
 
 ID_DIGITS = 32
 """The number of hex digits in the ID of a clip or video. For a row with a time range, those of `range_tag` follow."""
@@ -41,6 +41,17 @@ def frames_between(video: Video, start: float, end: float | None) -> range:
         length = f"{video.duration:.2f} s"
         raise InputError(f"{video.uri}: has no frame {asked}, expected start and end in seconds within its {length}")
     return frames
+
+
+def narrow_to_labels(video: Video, wanted: range, labeled_frames: Frames) -> range:
+    """Narrows a frame range so that it begins and ends with a labeled frame. Raises InputError if it contains none."""
+    inside = labeled_frames[(labeled_frames >= wanted.start) & (labeled_frames < wanted.stop)]
+    if not len(inside):
+        raise InputError(
+            f"{video.uri}: none of its frames {wanted[0]} to {wanted[-1]} has imported labels. "
+            "Check the video's time range, and the columns `poses_start` and `poses_step`."
+        )
+    return range(int(inside[0]), int(inside[-1]) + 1)
 
 
 def frames_to_seconds(video: Video, start_frame: int, end_frame: int | None) -> tuple[float, float | None]:

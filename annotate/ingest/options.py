@@ -8,6 +8,8 @@ from ...shared.config import Config
 from ...shared.video import FOLDER_FPS, Decoder
 from .layout import LayoutOptions
 
+RestMode = bool | Literal["most", "all"]
+
 
 class Cut(Config):
     """How videos are divided into shots, and the length, frame rate and size of the clips that are cut from each
@@ -18,9 +20,12 @@ class Cut(Config):
     min_frames: Annotated[int, Field(ge=1)] = 17
     """Smallest number of frames in a clip. A shot that is too short for `frames` gives a shorter clip, and a shot
     with fewer frames than this is skipped."""
-    keep_rest: bool = False
-    """Whether to make a shorter clip from the leftover frames at the end of a shot, if there are at least
-    `min_frames` of them. Training can use such a clip only if its samples are no longer than the clip."""
+    keep_rest: RestMode | None = None
+    """What to do with the leftover frames at the end of a shot. `false` drops them. `true` makes a shorter clip of
+    4k + 1 frames from them, if there are at least `min_frames`. `all` uses all of them, and shortens the previous clip
+    if they are too few for a clip. `most` does so only where that is needed to cover 95% of the shot. Both imply
+    `whole_shots`. With null, an existing dataset folder keeps its setting, and a new one gets `most`, unless
+    `whole_shots` is off or `max_clips_per_shot` is set. Training skips clips that are shorter than its samples."""
     fps: Annotated[float, Field(gt=0)] = 8.0
     """Lowest frame rate to which videos are subsampled, in fps. Clips take every n-th frame, so with a value of 8, a
     30 fps video gives 10 fps clips. Short or fast-moving shots get a higher rate. A slower video keeps its own rate."""
@@ -56,6 +61,13 @@ class Cut(Config):
     upright: bool | None = None
     """Whether to turn the photographs of a capture upright as their EXIF tags say, together with their depth and
     cameras. With null, this is on for a new dataset folder, and an existing folder keeps its setting."""
+    whole_shots: bool | None = None
+    """Whether the clips of a shot continue each other, with evenly spaced frames and one estimate of a fisheye lens.
+    It also enables the search for a second black bar opposite a single one. With null, this is on for a new dataset
+    folder, and an existing folder keeps its setting. It is off in a recipe file that does not mention it."""
+    import_labels: bool | None = None
+    """Whether to import the label files that a list names in its column `poses`, and pose files beside videos. With
+    null, they are imported, except into a dataset folder that an earlier release began without them."""
     trim_frames: Annotated[int, Field(ge=0)] = 1
     """Number of frames to drop on each side of a cut. They are kept if the shot would otherwise be too short for a
     clip."""
@@ -76,3 +88,14 @@ class Cut(Config):
     @property
     def confirms(self) -> bool:
         return self.confirm is not False
+
+    @property
+    def keeps_shots_whole(self) -> bool:
+        return self.whole_shots is not False or self.keep_rest in ("most", "all")
+
+    @property
+    def rest_mode(self) -> RestMode:
+        """The value of `keep_rest`, with null replaced by what it stands for."""
+        if self.keep_rest is not None:
+            return self.keep_rest
+        return "most" if self.keeps_shots_whole and not self.max_clips_per_shot else False

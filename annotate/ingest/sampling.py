@@ -9,7 +9,7 @@ from jaxtyping import Int64
 
 from . import frame_ranges
 from .frame_ranges import FrameRange, Seconds
-from .options import Cut
+from .options import Cut, RestMode
 
 SOURCE, LEFTOVER, GAP, SKIPPED, UNREAD = TIME_SCORES = (
     "source_seconds",
@@ -27,11 +27,13 @@ UNEVEN = "uneven_steps"
 _SAME_RATE = 0.02
 """Rates that differ by less than this share are the same: a source of 23.976 frames/s gives every frame to a clip of 24."""
 _SAME_STEP = 0.1
+_MAX_LEFTOVER = 0.04
+"""The share of a shot that `cut.keep_rest=most` may leave over. It is below 5% because frames are also trimmed at cuts."""
 _TOO_SHORT = "too short"
 ROUNDING_SECONDS = 0.002
 """The tolerance of comparisons of times, in seconds, because files and lists round them to milliseconds."""
 
-Frames = Int64[np.ndarray, " T"]
+Frames = Int64[np.ndarray, " _"]
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -71,8 +73,8 @@ def windows(seconds: Seconds, first: int, end: int, cut: Cut, least_fps: float =
         replace(frame_range, first=first + frame_range.first, end=first + frame_range.end) for frame_range in relative
     ]
     is_broken = sum(piece.end - piece.first >= needed for piece in pieces) > 1
-    with_rest = cut.keep_rest or is_broken
-    found = [window for piece in pieces for window in _sample(seconds, piece, cut, least_fps, with_rest=with_rest)]
+    rest_mode = cut.rest_mode or is_broken
+    found = [window for piece in pieces for window in _sample(seconds, piece, cut, least_fps, rest_mode)]
     parts: list[Window] = []
     for reason, group in groupby(found, key=lambda window: window.reason):
         alike = list(group)
@@ -91,8 +93,8 @@ def refuse(seconds: Seconds, cut: Cut, reason: str) -> Windows:
     return _with_times(seconds, [Window(frames=np.arange(len(seconds)), fps=cut.fps, reason=reason)], set(), cut)
 
 
-def _sample(seconds: Seconds, frame_range: FrameRange, cut: Cut, least_fps: float, *, with_rest: bool) -> list[Window]:
-    """The clips of one frame range, or the reason why it has none. `with_rest` adds a clip of the leftover frames."""
+def _sample(seconds: Seconds, frame_range: FrameRange, cut: Cut, least_fps: float, rest_mode: RestMode) -> list[Window]:
+    """Cuts one frame range into clips. If none fits, returns one window with the reason."""
     times = seconds[frame_range.first : frame_range.end]
     whole = np.arange(frame_range.first, frame_range.end)
     steps = np.diff(times) if len(times) > 1 else np.array([1 / cut.fps])
@@ -107,15 +109,15 @@ def _sample(seconds: Seconds, frame_range: FrameRange, cut: Cut, least_fps: floa
     rates = rates or _rates(gapless_fps, cut)
     if frame_range.is_constant:
         times = np.arange(len(times)) / source_fps  # without the jitter of the clock
-    for fps in [fps for fps in rates if fps >= least_fps] or rates[-1:]:
-        if clips := _pick_clips(times, cut.frames, fps, source_fps):
-            rest = int(clips[-1][-1]) + 1
-            if with_rest and (short := _pick_short_clip(times[rest:], cut, fps, source_fps)) is not None:
-                clips.append(rest + short)
-            return [Window(frames=frame_range.first + frames, fps=fps) for frames in clips]
-    if (short := _pick_short_clip(times, cut, rates[-1], source_fps)) is not None:
-        return [Window(frames=frame_range.first + short, fps=rates[-1])]
-    return [Window(frames=whole, fps=cut.fps, reason=_TOO_SHORT)]
+
+    # Take the lowest rate at which a full clip fits, or else the highest.
+    usable_rates = [fps for fps in rates if fps >= least_fps] or rates[-1:]
+    pickers = [_FramePicker(times, fps, source_fps, cut) for fps in usable_rates]
+    picker = next((picker for picker in pickers if picker.pick_clip(0, cut.frames) is not None), pickers[-1])
+    clips = picker.pick_clips(rest_mode)
+    if not clips:
+        return [Window(frames=whole, fps=cut.fps, reason=_TOO_SHORT)]
+    return [Window(frames=frame_range.first + frames, fps=picker.fps) for frames in clips]
 
 
 def _stride(source_fps: float, fps: float) -> int | None:
@@ -137,28 +139,73 @@ def _rates(source_fps: float, cut: Cut) -> list[float]:
     return own + [fps for fps in even if cut.fps * (1 + _SAME_RATE) < fps <= highest * (1 + _SAME_RATE)] or [cut.fps]
 
 
-def _pick_clips(times: Seconds, num_frames: int, fps: float, source_fps: float) -> list[Frames]:
-    """All clips of this length, one after the other: each has the frames nearest in time to even steps from its first."""
-    stride = _stride(source_fps, fps)
-    step = stride / source_fps if stride else 1 / fps
-    clips = []
-    start = 0
-    midpoints = (times[:-1] + times[1:]) / 2
-    while start < len(times) and times[start] + (num_frames - 1) * step <= times[-1] + 0.5 / source_fps:
-        frames = np.searchsorted(midpoints, times[start] + step * np.arange(num_frames))
-        if (np.diff(frames) > 0).all():
-            clips.append(frames)
-            start = int(frames[-1])
-        start += 1
-    return clips
+class _FramePicker:
+    """Picks the frames of clips at one rate from a frame range without gaps. Frames are counted from 0."""
 
+    def __init__(self, times: Seconds, fps: float, source_fps: float, cut: Cut) -> None:
+        self.fps = fps
+        self._times = times
+        self._cut = cut
+        stride = _stride(source_fps, fps)
+        self._step_seconds = stride / source_fps if stride else 1 / fps
+        self._frame_ends = np.append((times[:-1] + times[1:]) / 2, times[-1] + 0.5 / source_fps)
+        """For each frame, the latest time to which it is the nearest frame."""
 
-def _pick_short_clip(times: Seconds, cut: Cut, fps: float, source_fps: float) -> Frames | None:
-    """The longest clip of 4k + 1 frames that is shorter than the recipe's; None if not even `cut.min_frames` fit."""
-    for num_frames in range((cut.frames - 2) // 4 * 4 + 1, cut.min_frames - 1, -4):
-        if clips := _pick_clips(times, num_frames, fps, source_fps):
-            return clips[0]
-    return None
+    def pick_clips(self, rest_mode: RestMode) -> list[Frames]:
+        """Picks as many full clips as fit, and treats the leftover frames as the option `cut.keep_rest` describes."""
+        full_clips: list[Frames] = []
+        while (clip := self.pick_clip(self._start_after(full_clips), self._cut.frames)) is not None:
+            full_clips.append(clip)
+        if full_clips and not rest_mode:
+            return full_clips
+
+        # Video autoencoders take 4k + 1 frames, so such a length is preferred.
+        preferred_lengths = range((self._cut.frames - 2) // 4 * 4 + 1, self._cut.min_frames - 1, -4)
+        clips = full_clips + self._pick_longest(self._start_after(full_clips), preferred_lengths)
+        covered_share = (clips[-1][-1] + 1) / len(self._times) if clips else 0.0
+        if rest_mode == "all" or (rest_mode == "most" and covered_share < 1 - _MAX_LEFTOVER):
+            return self._extend_to_end(full_clips)
+        return clips
+
+    def pick_clip(self, earliest: int, num_frames: int) -> Frames | None:
+        """Picks distinct frames that are nearest to even steps in time, as early as possible. Returns None if they do not fit."""
+        for start in range(earliest, len(self._times)):
+            frames = np.searchsorted(self._frame_ends, self._times[start] + self._step_seconds * np.arange(num_frames))
+            if frames[-1] == len(self._times):
+                break
+            if (np.diff(frames) > 0).all():
+                return frames
+        return None
+
+    def _pick_longest(self, earliest: int, descending_lengths: range) -> list[Frames]:
+        """Returns a list with one clip of the first length that fits, or an empty list."""
+        for num_frames in descending_lengths:
+            if (clip := self.pick_clip(earliest, num_frames)) is not None:
+                return [clip]
+        return []
+
+    def _extend_to_end(self, full_clips: list[Frames]) -> list[Frames]:
+        """Adds a clip of all leftover frames. If they are too few, it takes the missing ones from the last full clip."""
+        min_frames = self._cut.min_frames
+        leftover = self._pick_longest(self._start_after(full_clips), range(self._cut.frames - 1, 0, -1))
+        if not leftover or len(leftover[0]) >= min_frames:
+            return full_clips + leftover
+
+        last_frames = np.concatenate(full_clips[-1:] + leftover)
+        if len(last_frames) < 2 * min_frames:
+            return full_clips
+        return [*full_clips[:-1], last_frames[:-min_frames], last_frames[-min_frames:]]
+
+    def _start_after(self, clips: list[Frames]) -> int:
+        """Returns the frame at which the clip after these may start."""
+        if not clips:
+            return 0
+        last_clip = clips[-1]
+        next_frame = int(last_clip[-1]) + 1
+        if not self._cut.keeps_shots_whole:
+            return next_frame
+        next_time = self._times[last_clip[0]] + self._step_seconds * len(last_clip)
+        return max(int(np.searchsorted(self._frame_ends, next_time)), next_frame)
 
 
 def _join_short(seconds: Seconds, short: list[Window], cut: Cut) -> Window:

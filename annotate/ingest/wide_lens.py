@@ -1,13 +1,14 @@
-"""The barrel distortion of a wide lens, estimated from how points move in a clip.
+"""The barrel distortion of a wide lens, estimated from how points move in the clips of a shot.
 
 The model is an equidistant fisheye, centered in the frame. Its one parameter is the angle that it spans along the long side; at 0
 it is a pinhole. The angle wins at which fundamental matrices fit the tracks best. They take any focal length, so the angle only
 says how strong the distortion is: the focal length of the undistorted frames is left to the camera stage.
 """
 
+from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from itertools import pairwise
+from itertools import islice, pairwise
 
 import numpy as np
 from jaxtyping import Bool, Float64, UInt8
@@ -28,6 +29,8 @@ _CONFIRMED_COST = 0.6
 """Above this ratio, a fisheye is uncertain: compression and moving objects can give an ordinary lens a ratio of 0.7."""
 _STARTS, _MAX_STEPS, _CORNERS = 8, 16, 250
 """The number of frames in which tracks start, a track's largest length in frames, and the number of corners in each start."""
+_MAX_CLIPS = 3
+"""The number of clips with a moving camera from which the lens of a shot is estimated."""
 _MIN_PAIRS = 4
 _MIN_TRACKS = 50
 _MIN_MOTION_PX = 3.0
@@ -52,15 +55,18 @@ class Fisheye:
     cost_ratio: float
 
 
-def undistorted(clip: Clip, *, confirm: bool) -> SourceMap | None:
-    """Returns the map that undistorts a clip, or None if the clip has no strong distortion.
+PINHOLE = Fisheye(angle=0.0, cost_ratio=1.0)
+"""A lens whose frames are left as they are."""
+
+
+def undistorted(clip: Clip, fisheye: Fisheye, *, confirm: bool) -> SourceMap | None:
+    """Returns the map that undistorts a clip with this lens, or None if the lens has no strong distortion.
 
     With `confirm`, an uncertain distortion only gives a warning. Raises InputError if the lens is too wide.
     """
     mapping = clip.source_map
     size = clip.shape[1:]
-    fisheye = find(clip.rgb, clip.overlay)
-    if mapping is None or fisheye is None:
+    if mapping is None or fisheye == PINHOLE:
         return None
     if confirm and fisheye.cost_ratio > _CONFIRMED_COST:
         report_unread(
@@ -82,19 +88,25 @@ def undistorted(clip: Clip, *, confirm: bool) -> SourceMap | None:
     )
 
 
-def find(rgb: UInt8[np.ndarray, "T H W 3"], overlay: Bool[np.ndarray, "T H W"] | None) -> Fisheye | None:
-    """Estimates the lens, if the distortion is strong and explains clearly more than a pinhole."""
-    pairs = _tracked(rgb, overlay)
-    if len(pairs) < _MIN_PAIRS:
-        return None
+def estimate(clips: Iterable[Clip]) -> Fisheye:
+    """Estimates one lens from the first few of these clips in which the camera moves.
+
+    Returns `PINHOLE` unless the distortion is strong and explains the tracks clearly better.
+    """
+    pairs_by_clip = (_tracked(clip.rgb, clip.overlay) for clip in clips)
+    with_motion = (clip_pairs for clip_pairs in pairs_by_clip if len(clip_pairs) >= _MIN_PAIRS)
+    pairs = [pair for clip_pairs in islice(with_motion, _MAX_CLIPS) for pair in clip_pairs]
+    if not pairs:
+        return PINHOLE
+
     each = np.array([_costs(pair, _ANGLES) for pair in pairs])
     costs = each.mean(0)
     votes = np.mean(_ANGLES[each.argmin(1)] > _MIN_ANGLE)
     if votes < _MIN_VOTES or costs.min() > _MAX_COST * costs[0]:
-        return None
+        return PINHOLE
     finer = _ANGLES[costs.argmin()] + np.radians(np.arange(-15.0, 16.0))
     angle = float(finer[np.mean([_costs(pair, finer) for pair in pairs], axis=0).argmin()])
-    return Fisheye(angle, float(costs.min() / costs[0])) if angle > _MIN_ANGLE else None
+    return Fisheye(angle, float(costs.min() / costs[0])) if angle > _MIN_ANGLE else PINHOLE
 
 
 def _tracked(rgb: UInt8[np.ndarray, "T H W 3"], overlay: Bool[np.ndarray, "T H W"] | None) -> list[_Pair]:

@@ -101,7 +101,7 @@ def test_cuts_are_found_to_the_frame_and_the_trim_stays_inside(tmp_path: Path) -
     path = tmp_path / "three.mp4"
     videos.write(path, [*scene(30, 1), *scene(41, 2), *scene(25, 3)], fps=24, options=H264)
     spans = spans_of(path, Cut(frames=20, fps=24, height=96, width=128, trim_frames=2))
-    assert [(span.frames[0], span.frames[-1]) for span in spans] == [(0, 19), (32, 51), (73, 92)]
+    assert [(span.frames[0], span.frames[-1]) for span in spans] == [(0, 19), (32, 51), (52, 68), (73, 92)]
     long = spans_of(path, Cut(frames=41, min_frames=41, fps=24, height=96, width=128, trim_frames=2))
     assert [(span.frames[0], span.frames[-1], span.reason[:9]) for span in long] == [
         (0, 29, "too short"),
@@ -127,7 +127,7 @@ def test_cuts_are_found_in_gray_dim_and_foggy_footage(
 def test_a_black_first_frame_is_in_no_clip(tmp_path: Path) -> None:
     path = tmp_path / "black.mp4"
     videos.write(path, [np.zeros((96, 128, 3), np.uint8), *scene(60, 0)], options=H264)
-    refused, clip = spans_of(path, Cut(frames=49, fps=24, trim_frames=0))
+    refused, clip = spans_of(path, Cut(frames=49, fps=24, trim_frames=0, keep_rest=False))
     assert refused.frames.tolist() == [0]
     assert clip.frames.tolist() == list(range(1, 50))
 

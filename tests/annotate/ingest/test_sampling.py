@@ -25,6 +25,44 @@ def test_steps_are_even_and_no_frame_is_used_twice(rate: float) -> None:
         assert UNEVEN not in window.scores
 
 
+@pytest.mark.parametrize("rate", [12.5, 23.976, 30.0, 60.0])
+def test_clips_cover_95_percent_of_a_shot_of_any_length_in_even_steps(rate: float) -> None:
+    for num_frames in [*range(17, 70, 3), *range(70, 1000, 23)]:
+        clips = windows(np.arange(num_frames) / rate, 0, num_frames, Cut()).frames
+
+        used = np.concatenate(clips)
+        assert used[-1] - used[0] >= 0.95 * (num_frames - 1)
+        assert len(set(np.diff(used))) == 1
+        assert all(17 <= len(clip) <= 49 for clip in clips)
+
+
+@pytest.mark.parametrize(
+    ("options", "num_frames", "lengths"),
+    [
+        ({}, 100, [49, 49]),
+        ({}, 110, [49, 44, 17]),
+        ({}, 120, [49, 49, 21]),
+        ({"keep_rest": "all"}, 100, [49, 34, 17]),
+        ({"keep_rest": "all"}, 120, [49, 49, 22]),
+        ({"keep_rest": "all", "min_frames": 40}, 110, [49, 49]),
+        ({"keep_rest": True}, 110, [49, 49]),
+        ({"keep_rest": True}, 120, [49, 49, 21]),
+        ({"keep_rest": False}, 120, [49, 49]),
+        ({"max_clips_per_shot": 1}, 60, [49]),
+    ],
+)
+def test_keep_rest_decides_the_lengths_of_the_last_clips(options: dict, num_frames: int, lengths: list[int]) -> None:
+    clips = windows(np.arange(num_frames) / 8, 0, num_frames, Cut(**options)).frames
+
+    assert [len(clip) for clip in clips] == lengths
+
+
+def test_without_whole_shots_a_clip_starts_at_the_next_source_frame() -> None:
+    clips = windows(np.arange(400) / 30, 0, 400, Cut(whole_shots=False)).frames
+
+    assert [(clip[0], clip[-1]) for clip in clips] == [(0, 144), (145, 289)]
+
+
 def test_variable_rates_are_sampled_by_time() -> None:
     seconds = np.cumsum(np.random.default_rng(0).uniform(0.01, 0.07, 500))
     found = windows(seconds, 0, 500, Cut(frames=12, fps=8))
@@ -67,7 +105,7 @@ def test_a_slower_source_keeps_its_rate_unless_the_recipe_fixes_one() -> None:
 )
 def test_rate_and_length_follow_the_shot(seconds: float, rate: int, frames: list[int], fps: float) -> None:
     times = np.arange(round(seconds * rate)) / rate
-    found = windows(times, 0, len(times), Cut())
+    found = windows(times, 0, len(times), Cut(keep_rest=False))
     assert [len(one) for one in found.frames] == frames
     assert found.parts[0].fps == fps
     assert found.parts[0].reason.partition(":")[0] == ("" if frames else "too short")
@@ -79,7 +117,7 @@ def test_a_fast_shot_is_sampled_faster_unless_the_recipe_fixes_the_rate() -> Non
     assert windows(times, 0, 300, Cut(), least_fps=0.0).parts[0].fps == 8
     assert windows(times, 0, 300, Cut(), least_fps=12.0).parts[0].fps == 12
     assert windows(times, 0, 300, Cut(), least_fps=99.0).parts[0].fps == 24
-    fixed = Cut(max_fps=8)
+    fixed = Cut(max_fps=8, keep_rest=False)
     assert windows(times, 0, 300, fixed, least_fps=24.0).parts[0].fps == 8
     assert [len(one) for one in windows(times, 0, 72, fixed).frames] == [21], "a short shot gives a short clip"
 
@@ -136,9 +174,9 @@ def test_jitter_of_the_clock_changes_no_clip() -> None:
 
 def test_clips_with_uneven_steps_say_so() -> None:
     fixed = windows(np.arange(300) / 30, 0, 300, Cut(fps=24, max_fps=24))
-    assert [(window.fps, window.scores[UNEVEN]) for window in fixed.parts] == [(24, pytest.approx(0.6))] * 4
+    assert [(window.fps, window.scores[UNEVEN]) for window in fixed.parts] == [(24, pytest.approx(0.6))] * 5
     seconds = np.flatnonzero(np.arange(600) % 7) / 30
-    dropping = windows(seconds, 0, len(seconds), Cut())
+    dropping = windows(seconds, 0, len(seconds), Cut(keep_rest=False))
     assert len(dropping.frames) == 4
     assert all(UNEVEN in window.scores for window in dropping.parts)
 
