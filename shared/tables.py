@@ -323,8 +323,11 @@ def names(uri: str) -> Iterator[tuple[str, str]]:
             yield f"{uri}, line {number}", text[1:-1] if re.fullmatch(r'"[^"]*"', text) else text
 
 
-def numbers(uri: str) -> Float64[np.ndarray, "N C"]:
-    """Rows of numbers, separated by blanks, commas or semicolons. Comments (#) and a header above them are left out."""
+def numbers(uri: str, is_header: Callable[[str], bool] | None = None) -> Float64[np.ndarray, "N C"]:
+    """Rows of numbers, separated by blanks, commas or semicolons. Comments (#) and a header above them are left out.
+
+    A line above the numbers belongs to the header if it begins with a letter, or if `is_header` says so.
+    """
     rows: list[list[float]] = []
     for number, line in enumerate(lines(uri), 1):
         where = f"{uri}, line {number}"
@@ -334,6 +337,8 @@ def numbers(uri: str) -> Float64[np.ndarray, "N C"]:
         words = _split_numbers(text)
         if not rows and words[0][:1].isalpha() and words[0].lower() not in ("nan", "inf", "infinity"):
             continue  # a header, in which some datasets have numbers too
+        if not rows and is_header is not None and is_header(text):
+            continue
         try:
             row = [parse_number(word, decimal_comma=True) for word in words]
         except ValueError as error:

@@ -1,23 +1,36 @@
 """Reads and writes OpenEXR, which many datasets use for depth."""
 
+import contextlib
 import io
+import math
 import tempfile
+from collections.abc import Iterator
 
 import numpy as np
 import OpenEXR
 
 from ..errors import InputError
 
+_MAX_VALUES = 1 << 29
+"""The most values in all channels of a file together. That is enough for 16 channels of an 8K image."""
+
 
 def read(data: bytes) -> dict[str, np.ndarray]:
-    """Channels of the first part by name, each H W, as stored. Raises InputError if the data is damaged or not OpenEXR."""
-    if data[:4] != b"\x76\x2f\x31\x01":
-        raise InputError("not an OpenEXR file")
-    try:
-        with OpenEXR.File(io.BytesIO(data), separate_channels=True) as file:
-            return {name: np.array(channel.pixels) for name, channel in file.channels().items()}
-    except (RuntimeError, ValueError, TypeError) as error:
-        raise InputError(f"a damaged OpenEXR file ({error})") from None
+    """Returns the channels of the first part by name, each H W, as stored.
+
+    Raises InputError if the data is damaged, is not OpenEXR, or announces an absurd size.
+    """
+    num_values = sum(math.prod(shape) for shape in _read_shapes(data))
+    if num_values > _MAX_VALUES:
+        raise InputError(f"an OpenEXR file that announces {num_values:,} values, expected {_MAX_VALUES:,} at most")
+    with _refusing_damage(), OpenEXR.File(io.BytesIO(data), separate_channels=True) as file:
+        return {name: np.array(channel.pixels) for name, channel in file.channels().items()}
+
+
+def read_size(data: bytes) -> tuple[int, int]:
+    """Returns the height and width that the header of the first part announces, without decoding any pixels."""
+    height, width, _ = _read_shapes(data)[0]
+    return height, width
 
 
 def write(channels: dict[str, np.ndarray]) -> bytes:
@@ -26,3 +39,25 @@ def write(channels: dict[str, np.ndarray]) -> bytes:
     with tempfile.NamedTemporaryFile(suffix=".exr") as file:  # the library writes to paths only
         OpenEXR.File(header, {name: np.ascontiguousarray(pixels) for name, pixels in channels.items()}).write(file.name)
         return file.read()
+
+
+def _read_shapes(data: bytes) -> list[tuple[int, int, int]]:
+    """Returns the height, width and number of channels that each part of a file announces."""
+    if data[:4] != b"\x76\x2f\x31\x01":
+        raise InputError("not an OpenEXR file")
+    shapes = []
+    with _refusing_damage(), OpenEXR.File(io.BytesIO(data), header_only=True) as file:
+        for part in file.parts:
+            (left, top), (right, bottom) = np.array(part.header["dataWindow"]).tolist()
+            shapes.append((bottom - top + 1, right - left + 1, len(part.header["channels"])))
+    if not shapes:
+        raise InputError("a damaged OpenEXR file (it has no image)")
+    return shapes
+
+
+@contextlib.contextmanager
+def _refusing_damage() -> Iterator[None]:
+    try:
+        yield
+    except (RuntimeError, ValueError, TypeError, KeyError) as error:
+        raise InputError(f"a damaged OpenEXR file ({error})") from None

@@ -44,7 +44,7 @@ class Video:
     plain_seeks: bool = True
     """Whether decoders that do not verify their seeks also find the right frame."""
     is_folder: bool = False
-    """Whether the video is a folder of numbered images."""
+    """Whether the video consists of single images: a folder of numbered images, or the frames in an npz file."""
     num_leading: int = 0
     """The number of frames before the first keyframe. No decoder shows them, so `scan` takes them out."""
     lost: Sequence[int] = ()

@@ -1,4 +1,4 @@
-"""Identifies a video, which is a file or a folder of numbered images, and reads its metadata."""
+"""Identifies a video, which is a file, a folder of numbered images or an npz of frames, and reads its metadata."""
 
 import hashlib
 from dataclasses import replace
@@ -8,7 +8,7 @@ import numpy as np
 from .. import files
 from ..files import addresses
 from ..process import heartbeat
-from . import frame_folder
+from . import frame_folder, npz_frames
 from .metadata import Decoder, Video, even_times
 
 SUFFIXES = (
@@ -45,6 +45,8 @@ def probe(
     uri = addresses.remember(uri)
     if is_frame_folder(uri):
         video = _probe_folder(uri, known_as or uri, folder_fps)
+    elif npz_frames.is_npz(uri):
+        video = npz_frames.probe(uri, known_as or uri, folder_fps)
     else:
         video = decoding.inspect(uri, known_as or uri, decoder)
     return replace(video, licence=licence, caption=caption)

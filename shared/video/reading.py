@@ -1,14 +1,15 @@
 """Reads frames of a video by number: exactly those frames, or an InputError."""
 
 import itertools
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
 from jaxtyping import Int64, UInt8
 
+from .. import files
 from ..errors import InputError
-from . import frame_folder
+from . import frame_folder, npz_frames
 from .metadata import Video
 
 if TYPE_CHECKING:
@@ -62,8 +63,8 @@ def read(video: Video, wanted: Int64[np.ndarray, " N"], fit: Fit | None = None) 
 
     first, last = min(needed), max(needed)
     if video.is_folder:
-        for number in sorted(needed):
-            take(number, read_folder_frame(video, number))
+        for number, frame in read_images(video, sorted(needed)):
+            take(number, frame)
     elif video.sequential or not decoding.decode_window(video.uri, video.pts, first, last, take):
         _decode_up_to(video, first, last, take)
     return np.stack([images[number] for number in wanted.tolist()])
@@ -92,20 +93,25 @@ def number_frames(
         follows_damage = False
 
 
-def read_folder_frame(video: Video, number: int) -> "av.VideoFrame":
-    """One image of a folder, as a decoder would return it."""
+def read_images(video: Video, numbers: Sequence[int]) -> "Iterator[tuple[int, av.VideoFrame]]":
+    """Yields these frames of a folder or an npz file with their numbers, as a decoder would return them."""
     import av
 
-    frame = av.VideoFrame.from_ndarray(frame_folder.read(video.uri, video.identity, number), format="rgb24")
-    frame.pts = int(video.pts[number])
-    return frame
+    if npz_frames.is_npz(video.uri) and not files.is_folder(video.uri):
+        images = npz_frames.read(video.uri, numbers)
+    else:
+        images = (frame_folder.read(video.uri, video.identity, number) for number in numbers)
+    for number, rgb in zip(numbers, images, strict=True):
+        frame = av.VideoFrame.from_ndarray(rgb, format="rgb24")
+        frame.pts = int(video.pts[number])
+        yield number, frame
 
 
 def _decode_all(video: Video, **options: Any) -> "Iterator[av.VideoFrame]":
     from . import decoding
 
     if video.is_folder:
-        return (read_folder_frame(video, number) for number in range(video.num_frames))
+        return (frame for _, frame in read_images(video, range(video.num_frames)))
     return decoding.decode_all(video.uri, **options)
 
 

@@ -9,7 +9,7 @@ from jaxtyping import UInt8
 
 from ..errors import InputError
 from .metadata import Video, even_times
-from .reading import number_frames, read_folder_frame
+from .reading import number_frames, read_images
 
 if TYPE_CHECKING:
     import av
@@ -101,8 +101,8 @@ def scan_range(video: Video, wanted: range, show: Callable[[Thumbnail], Any]) ->
             plain = plain and colors.is_plain(frame)
 
     if video.is_folder:
-        for number in wanted:
-            take(number, read_folder_frame(video, number))
+        for number, frame in read_images(video, wanted):
+            take(number, frame)
     elif video.sequential or not decoding.decode_window(video.uri, video.pts, wanted[0], wanted[-1], take):
         for count, frame in enumerate(decoding.decode_all(video.uri)):
             number = count if video.sequential else int(np.searchsorted(video.pts, frame.pts or 0))
@@ -122,7 +122,7 @@ def glimpses(video: Video, within: range, count: int) -> Iterator[UInt8[np.ndarr
 
     numbers = np.linspace(within.start, within.stop - 1, count + 1).astype(int)[1:]
     if video.is_folder:
-        found = (read_folder_frame(video, number) for number in numbers.tolist())
+        found = (frame for _, frame in read_images(video, numbers.tolist()))
     elif count and not video.sequential:
         found = decoding.decode_keyframes(video.uri, int(video.pts[within.start]), video.pts[numbers].tolist())
     else:

@@ -1,0 +1,26 @@
+"""Reads the cameras, depth and masks that other tools wrote. docs/reference/label-formats.md describes the formats.
+
+`open_labels` recognizes a file's format, and returns a `LabelFile`. `match_frames` decides which frame of the video each of
+its poses belongs to. The modules `vipe`, `npz_formats` and `text_formats` hold the only parsers of their formats.
+
+Bad data raises an InputError that names the file. Trouble with storage raises StorageError.
+"""
+
+from .label_file import LabelFile, LabelFormat
+from .matching import FrameMatch, match_frames
+from .opening import files_of, npz_format, open_labels
+from .text_formats import is_pose_text, text_format
+from .vipe import VipeFiles
+
+__all__ = [
+    "FrameMatch",
+    "LabelFile",
+    "LabelFormat",
+    "VipeFiles",
+    "files_of",
+    "is_pose_text",
+    "match_frames",
+    "npz_format",
+    "open_labels",
+    "text_format",
+]

@@ -1,0 +1,99 @@
+"""Relates the images that a tool labeled to their intrinsics, and to the frames of the video."""
+
+import math
+
+import numpy as np
+from jaxtyping import Float64
+
+from ..errors import InputError
+
+Size = tuple[int, int]
+"""Height and width in pixels."""
+
+_MAX_MAP_SIDE = 8192
+_MIN_FOV_DEG, _MAX_FOV_DEG = 0.5, 170.0
+_MAX_OFF_CENTER = 0.15
+"""How far a principal point usually lies from the image's center at most, as a share of half a side."""
+_ASPECT_TOLERANCE = 0.03
+"""By how much resizing may change an aspect ratio. For example, some pipelines turn 1280 x 720 into 1280 x 704."""
+_MEGASAM_PIXELS = 384 * 512
+_MEGASAM_MULTIPLE = 8
+
+
+def find_image_size(uri: str, intrinsics: Float64[np.ndarray, "N 4"], map_size: Size | None) -> Size:
+    """Returns the size of the images in whose pixels the intrinsics are given.
+
+    That is the size of the depth maps or masks. If there are none, or if they were resized without the intrinsics, the
+    principal point is taken for the image's center.
+    """
+    check_positive(uri, intrinsics)
+    cx, cy = np.median(intrinsics[:, 2:], axis=0).tolist()
+    centered_size = max(1, round(2 * cy)), max(1, round(2 * cx))
+    if map_size is None:
+        return centered_size
+
+    factor_y = 2 * cy / map_size[0]
+    factor_x = 2 * cx / map_size[1]
+    were_maps_resized = abs(factor_x - 1) > _MAX_OFF_CENTER and math.isclose(factor_x, factor_y, rel_tol=0.01)
+    return centered_size if were_maps_resized else map_size
+
+
+def to_fractions(uri: str, intrinsics: Float64[np.ndarray, "N 4"], size: Size) -> Float64[np.ndarray, "N 4"]:
+    """Divides fx and cx by the width, and fy and cy by the height. Raises InputError if no real camera has the result."""
+    height, width = size
+    fractions = intrinsics / np.array((width, height, width, height), np.float64)
+    if (fractions[:, 2:] > 1).any():
+        raise InputError(
+            f"{uri}: the principal point lies outside the images of {width} x {height} pixels. "
+            "Give the intrinsics in pixels of the depth maps."
+        )
+    check_plausible(uri, fractions)
+    return fractions
+
+
+def check_plausible(uri: str, fractions: Float64[np.ndarray, "N 4"]) -> None:
+    """Raises InputError if intrinsics, as fractions of the image, give a field of view that no pinhole camera has."""
+    check_positive(uri, fractions)
+    fov_deg = np.degrees(2 * np.arctan2(0.5, fractions[:, :2]))
+    implausible = fov_deg[(fov_deg < _MIN_FOV_DEG) | (fov_deg > _MAX_FOV_DEG)]
+    if len(implausible):
+        raise InputError(
+            f"{uri}: its intrinsics give a field of view of {implausible[0]:.3g}°, expected {_MIN_FOV_DEG:g}° to "
+            f"{_MAX_FOV_DEG:g}°. Check that the focal lengths fx and fy have the same unit as the principal point cx, cy."
+        )
+
+
+def check_positive(uri: str, intrinsics: np.ndarray) -> None:
+    """Raises InputError unless fx, fy, cx and cy are all finite and positive."""
+    if not np.isfinite(intrinsics).all() or (intrinsics <= 0).any():
+        raise InputError(f"{uri}: has intrinsics that are not positive numbers, expected fx, fy, cx and cy")
+
+
+def check_map_size(where: str, size: Size) -> None:
+    """Raises InputError if the header of a depth map or a mask announces an absurd size."""
+    height, width = size
+    if min(size) < 1 or max(size) > _MAX_MAP_SIDE:
+        raise InputError(f"{where} announces {width} x {height} pixels, expected sides of 1 to {_MAX_MAP_SIDE} pixels")
+
+
+def can_be_resized(video_size: Size, image_size: Size, rounding_px: int) -> bool:
+    """Tells whether images of this size can be the video's frames, resized with each side rounded by up to `rounding_px`."""
+    height, width = image_size
+    stretch = (width / height) / (video_size[1] / video_size[0])
+    return abs(math.log(stretch)) <= _ASPECT_TOLERANCE + rounding_px / min(height, width)
+
+
+def find_size_before_megasam_crop(video_size: Size, image_size: Size) -> tuple[float, float]:
+    """Returns the size to which MegaSaM resized the video, before it cropped the right and the bottom to `image_size`."""
+    if video_size == image_size:  # the video consists of the file's own frames
+        return float(image_size[0]), float(image_size[1])
+
+    scale = math.sqrt(_MEGASAM_PIXELS / (video_size[0] * video_size[1]))
+    height = int(scale * video_size[0])
+    width = int(scale * video_size[1])
+    if (height - height % _MEGASAM_MULTIPLE, width - width % _MEGASAM_MULTIPLE) == image_size:
+        return float(height), float(width)
+
+    # MegaSaM ran at another resolution, so assume the smallest crop that keeps the pixels square.
+    scale = max(image_size[0] / video_size[0], image_size[1] / video_size[1])
+    return scale * video_size[0], scale * video_size[1]

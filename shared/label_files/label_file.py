@@ -1,0 +1,144 @@
+"""The content of a label file, whatever its format."""
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Literal
+
+import numpy as np
+from jaxtyping import Bool, Float32, Float64, Int64
+
+from ..clip import Instances
+from ..errors import InputError
+from ..files import zips
+from ..geometry import poses
+from ..scale import ScaleSource
+from . import image_geometry
+from .image_geometry import Size
+from .maps import FrameMaps, to_instances
+
+LabelFormat = Literal["vipe", "megasam", "depth_anything_3", "worldreel", "realestate10k", "tum"]
+Positions = np.ndarray | Sequence[float | int]
+"""Indices into the poses of a file. The position 2.5 lies halfway between the poses 2 and 3."""
+FitMap = Callable[[np.ndarray], np.ndarray]
+"""Resizes a depth map or a mask as soon as it is read, so that memory never holds a whole clip at full resolution."""
+
+_ROUNDING_PX = {"megasam": 8, "depth_anything_3": 14}
+"""These tools make the sides of their images multiples of this many pixels."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class LabelFile:
+    """The cameras of one video, with access to its depth and masks. Cameras have OpenCV's axes."""
+
+    uri: str
+    format: LabelFormat
+    world_from_cam: Float64[np.ndarray, "N 4 4"]
+    """The poses, in the file's own world frame and unit."""
+    numbers: Int64[np.ndarray, " N"]
+    """The frame number of each pose, in ascending order. They count only the frames that the tool processed."""
+    seconds: Float64[np.ndarray, " N"] | None = None
+    """The time of each pose, if the format has times."""
+    intrinsics: Float64[np.ndarray, "N 4"] | None = None
+    """fx, fy, cx, cy as fractions of the width and height of the labeled images, if the format has them."""
+    size: Size | None = None
+    """The height and width of the labeled images, if the file reveals them."""
+    depth: FrameMaps | None = None
+    masks: FrameMaps | None = None
+    phrases: Mapping[int, str] = field(default_factory=dict)
+    """The class name of each instance ID in `masks`."""
+    scores: Mapping[str, float] = field(default_factory=dict)
+    """Scores for every clip of the video, such as the distortion that the pinhole intrinsics leave out."""
+
+    # Only worldreel's own export states the remaining fields.
+    fps: float | None = None
+    caption: str = ""
+    metric: bool = False
+    scale_source: ScaleSource | None = None
+
+    @property
+    def has_depth(self) -> bool:
+        return self.depth is not None
+
+    @property
+    def has_masks(self) -> bool:
+        return self.masks is not None
+
+    def find_complete_poses(self) -> Bool[np.ndarray, " N"]:
+        """Marks the poses whose frames are missing neither from the file's depth nor from its masks."""
+        is_complete = np.ones(len(self.numbers), bool)
+        for maps in (self.depth, self.masks):
+            if maps is not None:
+                is_complete &= np.isin(self.numbers, maps.numbers)
+        return is_complete
+
+    def verify(self) -> None:
+        """Raises InputError for damage that reading single clips would miss. It may read the whole file, so call it once."""
+        if zips.is_zip(self.uri):
+            zips.verify_directory(self.uri)
+        for maps in (self.depth, self.masks):
+            if maps is not None:
+                maps.verify()
+
+    def window(self, video_size: Size) -> tuple[float, float, float, float]:
+        """Returns the left, top, width and height of the rectangle that the labels cover, in pixels of the video.
+
+        Raises InputError if the labeled images have another aspect ratio, so that one of the two was cropped or rotated.
+        """
+        height, width = video_size
+        if self.size and not image_geometry.can_be_resized(video_size, self.size, _ROUNDING_PX.get(self.format, 1)):
+            raise InputError(
+                f"{self.uri}: labels images of {self.size[1]} x {self.size[0]} pixels, but the video has another aspect "
+                f"ratio, {width} x {height}. Use the video that was labeled, without cropping or rotating it."
+            )
+        if self.size and self.format == "megasam":
+            full_height, full_width = image_geometry.find_size_before_megasam_crop(video_size, self.size)
+            return 0.0, 0.0, width * self.size[1] / full_width, height * self.size[0] / full_height
+        return 0.0, 0.0, float(width), float(height)
+
+    def poses_at(self, positions: Positions) -> Float64[np.ndarray, "T 4 4"]:
+        """Returns the camera-to-world matrices at these positions, and interpolates those that lie between two poses."""
+        positions = self._check_positions(positions)
+        before = np.floor(positions).astype(np.int64)
+        world_from_cam = self.world_from_cam[before]
+
+        is_between = positions != before
+        if is_between.any():
+            neighbors = np.union1d(before[is_between], before[is_between] + 1)
+            neighbor_poses = self.world_from_cam[neighbors]
+            world_from_cam[is_between] = poses.interpolate(neighbors, neighbor_poses, positions[is_between])
+        return world_from_cam
+
+    def intrinsics_at(self, positions: Positions, video_size: Size) -> Float64[np.ndarray, "T 4"] | None:
+        """Returns fx, fy, cx, cy at these positions in pixels of the video, or None if the file has no intrinsics."""
+        if self.intrinsics is None:
+            return None
+        positions = self._check_positions(positions)
+        indices = np.arange(len(self.intrinsics))
+        fractions = np.stack([np.interp(positions, indices, column) for column in self.intrinsics.T], axis=1)
+        left, top, width, height = self.window(video_size)
+        return fractions * (width, height, width, height) + (0, 0, left, top)
+
+    def read_depth(self, positions: Positions, fit: FitMap | None = None) -> Float32[np.ndarray, "T H W"]:
+        """Reads the depth maps of the poses at these whole positions. Unknown depth is 0, but the sky may have depth."""
+        assert self.depth is not None
+        return self._read_maps(self.depth, positions, fit)
+
+    def read_instances(self, positions: Positions, fit: FitMap | None = None, source: str = "") -> Instances:
+        """Reads the masks of the poses at these whole positions. `source` names their origin, by default the format."""
+        assert self.masks is not None
+        return to_instances(self._read_maps(self.masks, positions, fit), self.phrases, source or self.format)
+
+    def _read_maps(self, maps: FrameMaps, positions: Positions, fit: FitMap | None) -> np.ndarray:
+        indices = np.rint(self._check_positions(positions)).astype(np.int64)
+        numbers, order = np.unique(self.numbers[indices], return_inverse=True)
+        fitted_maps = [fit(frame_map) if fit else frame_map for frame_map in maps.read(numbers.tolist())]
+        return np.stack([fitted_maps[index] for index in order])
+
+    def _check_positions(self, positions: Positions) -> Float64[np.ndarray, " T"]:
+        positions = np.asarray(positions, np.float64)
+        if positions.max() > len(self.numbers) - 1:
+            raise InputError(
+                f"{self.uri}: has only {len(self.numbers)} poses, so it has changed since its video was cut into clips. "
+                "Run the command again."
+            )
+        return positions

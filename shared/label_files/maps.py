@@ -1,0 +1,49 @@
+"""The depth maps and instance masks of a label file, which are read only for the frames of one clip."""
+
+from abc import ABC, abstractmethod
+from collections.abc import Iterator, Mapping, Sequence
+
+import numpy as np
+from jaxtyping import Float32, Int32, Int64
+
+from ..clip import Instances
+
+SKY = "sky"
+"""The phrase of the instances that are sky."""
+
+
+class FrameMaps(ABC):
+    """One 2-D map for each labeled frame: either depth in float32, where 0 is unknown, or instance IDs in int32."""
+
+    numbers: Int64[np.ndarray, " N"]
+    """The numbers of the frames that have a map."""
+    size: tuple[int, int]
+    """The height and width of every map."""
+
+    @abstractmethod
+    def read(self, numbers: Sequence[int]) -> Iterator[np.ndarray]:
+        """Yields the maps of these frames, one at a time."""
+
+    @abstractmethod
+    def verify(self) -> None:
+        """Raises InputError for damage that `read` would not notice when it reads only some frames."""
+
+
+def clear_unknown_depth(depth: np.ndarray, near: float = 0.0, far: float = np.inf) -> Float32[np.ndarray, "H W"]:
+    """Returns the depth with 0 wherever it does not lie strictly between `near` and `far`."""
+    with np.errstate(over="ignore", invalid="ignore"):
+        depth = depth.astype(np.float32)
+        return np.where((depth > near) & (depth < far), depth, np.float32(0))
+
+
+def to_instances(masks: Int32[np.ndarray, "T H W"], phrases: Mapping[int, str], source: str) -> Instances:
+    """Separates the sky from the objects in these masks. The objects get the IDs 1, 2, ... and their phrases as class names."""
+    pixel_counts = np.bincount(masks.ravel())
+    visible_ids = np.flatnonzero(pixel_counts).tolist()
+    object_ids = [file_id for file_id in visible_ids if file_id != 0 and phrases.get(file_id) != SKY]
+
+    new_ids = np.zeros(len(pixel_counts), np.int32)
+    new_ids[object_ids] = np.arange(1, len(object_ids) + 1)
+    ids = new_ids[masks]
+    classes = [phrases.get(file_id, "") for file_id in object_ids]
+    return Instances(ids=ids, classes=classes, sky=(masks > 0) & (ids == 0), source=source)

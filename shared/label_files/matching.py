@@ -1,0 +1,148 @@
+"""Decides which frame of a video each pose of a label file belongs to."""
+
+from dataclasses import dataclass
+
+import numpy as np
+from jaxtyping import Float64, Int64
+
+from ..errors import InputError
+from .label_file import LabelFile
+
+MAX_INTERPOLATED_SECONDS = 0.25
+"""The longest step between two poses within which frames get an interpolated pose."""
+_TIME_TOLERANCE = 0.1
+"""Times that differ by less than this share of a step are the same, because files round their times."""
+_ADVICE = (
+    "In a list of videos, give the frame of the first pose in the column `poses_start`, and the number of frames from "
+    "one pose to the next in `poses_step`."
+)
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class FrameMatch:
+    """The frames of a video that a label file covers."""
+
+    frames: Int64[np.ndarray, " M"]
+    """The numbers of the frames that clips may use, in ascending order."""
+    positions: Float64[np.ndarray, " M"]
+    """The index of each frame's pose in the file. It has a fractional part if the pose must be interpolated."""
+    note: str = ""
+    """What the user should know about the match, as words that can follow the name of the label file."""
+
+    def positions_of(self, frames: np.ndarray) -> Float64[np.ndarray, " T"]:
+        """Returns the positions of some of the matched frames."""
+        assert np.isin(frames, self.frames).all(), "a clip has frames without labels"
+        return self.positions[np.searchsorted(self.frames, frames)]
+
+
+def match_frames(
+    labels: LabelFile, video_seconds: Float64[np.ndarray, " F"], start: int | None = None, step: int | None = None
+) -> FrameMatch:
+    """Finds the frames that have labels. Frames between two poses count too, unless the file has depth or masks.
+
+    Args:
+        labels: The label file.
+        video_seconds: The time of every frame of the video, starting at 0.
+        start: The frame of the first pose, if the user gave it.
+        step: The number of frames from one pose to the next, if the user gave it.
+
+    Raises:
+        InputError: If it is not clear which frames the poses belong to, or if fewer than two frames have labels.
+    """
+    pose_seconds, notes = _place_poses(labels, video_seconds, start, step)
+    positions = _find_positions(pose_seconds, video_seconds)
+
+    is_labeled = ~np.isnan(positions)
+    if labels.has_depth or labels.has_masks:
+        is_complete = labels.find_complete_poses()
+        is_labeled = np.isin(positions, np.flatnonzero(is_complete))
+        if not is_complete.all():
+            notes.append(f"lacks the depth or the mask of {(~is_complete).sum()} of its frames, which are left out")
+
+    frames = np.flatnonzero(is_labeled)
+    if len(frames) < 2:
+        raise InputError(
+            f"{labels.uri}: has labels for only {len(frames)} of the video's {len(video_seconds)} frames, expected at "
+            f"least 2. {_ADVICE}"
+        )
+    return FrameMatch(frames=frames, positions=positions[frames], note="; ".join(notes))
+
+
+def _place_poses(
+    labels: LabelFile, video_seconds: np.ndarray, start: int | None, step: int | None
+) -> tuple[np.ndarray, list[str]]:
+    """Returns the time in the video of each pose, and notes for the user. Poses after the video's end may be left out."""
+    if start is not None or step is not None:
+        return _place_as_given(labels, video_seconds, start or 0, step)
+
+    num_frames = len(video_seconds)
+    counts = f"has {len(labels.numbers)} poses, but the video has {num_frames} frames"
+
+    # ViPE's frame numbers may have gaps, so it is the last number that must fit the length of the video.
+    frames_after_last_pose = num_frames - 1 - int(labels.numbers[-1])
+    if -1 <= frames_after_last_pose <= max(1, _usual_step(labels.numbers)):
+        notes = [] if len(labels.numbers) == num_frames else [f"{counts}; both are counted from the first frame"]
+        return video_seconds[labels.numbers[labels.numbers < num_frames]], notes
+
+    if labels.seconds is None:
+        raise InputError(f"{labels.uri}: {counts}. {_ADVICE}")
+    first, last = labels.seconds.min(), labels.seconds.max()
+    margin = (1 + _TIME_TOLERANCE) * _usual_step(video_seconds)
+    if first < -margin or last > video_seconds[-1] + margin:
+        raise InputError(
+            f"{labels.uri}: {counts}, and the poses' times from {first:.2f} to {last:.2f} s do not lie within the video. "
+            f"{_ADVICE}"
+        )
+    _check_time_order(labels.uri, labels.seconds)
+    return labels.seconds, []
+
+
+def _place_as_given(
+    labels: LabelFile, video_seconds: np.ndarray, start: int, step: int | None
+) -> tuple[np.ndarray, list[str]]:
+    """Does the work of `_place_poses` if the user gave `poses_start` or `poses_step`."""
+    num_frames = len(video_seconds)
+    if not 0 <= start < num_frames:
+        raise InputError(f"{labels.uri}: `poses_start` is {start}, but the video has the frames 0 to {num_frames - 1}")
+    if step is not None and not 1 <= step <= num_frames:
+        raise InputError(f"{labels.uri}: `poses_step` is {step}, expected 1 to the video's {num_frames} frames")
+
+    if step is None and labels.seconds is not None:
+        _check_time_order(labels.uri, labels.seconds)
+        pose_seconds = labels.seconds - labels.seconds[0] + video_seconds[start]
+        num_late = (pose_seconds > video_seconds[-1] + _usual_step(video_seconds)).sum()
+    else:
+        frames = start + labels.numbers * (step or 1)
+        pose_seconds = video_seconds[frames[frames < num_frames]]
+        num_late = len(frames) - len(pose_seconds)
+
+    notes = [f"has {len(labels.numbers)} poses, of which {num_late} lie after the video's end"] if num_late else []
+    return pose_seconds, notes
+
+
+def _find_positions(pose_seconds: np.ndarray, video_seconds: np.ndarray) -> Float64[np.ndarray, " F"]:
+    """Returns the fractional index of the pose of every frame, or NaN if no poses are close enough in time."""
+    if len(pose_seconds) == 0:
+        return np.full(len(video_seconds), np.nan)
+    positions = np.interp(video_seconds, pose_seconds, np.arange(len(pose_seconds)))
+    tolerance = _TIME_TOLERANCE * min(_usual_step(video_seconds), _usual_step(pose_seconds))
+
+    nearest = np.rint(positions).astype(np.int64)
+    has_own_pose = np.abs(pose_seconds[nearest] - video_seconds) <= tolerance
+
+    # Before the first pose and after the last, both neighbors are the same pose, so the step is 0.
+    steps = pose_seconds[np.ceil(positions).astype(np.int64)] - pose_seconds[np.floor(positions).astype(np.int64)]
+    is_within_short_step = (steps > 0) & (steps <= MAX_INTERPOLATED_SECONDS + tolerance)
+    return np.select((has_own_pose, is_within_short_step), (nearest, positions), np.nan)
+
+
+def _check_time_order(uri: str, seconds: np.ndarray) -> None:
+    backward_steps = np.flatnonzero(np.diff(seconds) < 0)
+    if len(backward_steps):
+        raise InputError(
+            f"{uri}: the time goes backward after {seconds[backward_steps[0]]:.3f} s. Sort the poses by their time."
+        )
+
+
+def _usual_step(values: np.ndarray) -> float:
+    return float(np.median(np.diff(values))) if len(values) > 1 else 0.0

@@ -1,0 +1,210 @@
+"""Parses the npz files of MegaSaM, Depth Anything 3 and `worldreel export`, each of which holds all labels of one video."""
+
+import contextlib
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import Any
+
+import numpy as np
+from jaxtyping import Float64
+
+from ..errors import InputError
+from ..files.npz import NpzFile, open_npz
+from ..geometry import poses
+from ..scale import SCALE_SOURCES
+from ..video import npz_frames
+from . import image_geometry
+from .image_geometry import Size
+from .label_file import LabelFile, LabelFormat
+from .maps import SKY, FrameMaps, clear_unknown_depth
+
+_MEGASAM_DEPTH_RANGE = (float(np.float16(0.001)), 100.0)
+"""MegaSaM clamps its depth to this range, so both ends mean that the depth is unknown."""
+_MASK_ARRAYS = ("instances", "masks", "sky")
+_MAX_INSTANCE_ID = 1 << 20
+_OTHER_DYNAMIC_ID = _MAX_INSTANCE_ID + 1
+_SKY_ID = _MAX_INSTANCE_ID + 2
+
+
+class _DepthArray(FrameMaps):
+    """An array with one depth map for each pose. Values outside of `known_range` mean that the depth is unknown."""
+
+    def __init__(
+        self, arrays: NpzFile, name: str, count: int, known_range: tuple[float, float] = (0.0, np.inf)
+    ) -> None:
+        self.numbers = np.arange(count)
+        self.size = read_map_size(arrays, name, count)
+        self._uri = arrays.uri
+        self._name = name
+        self._known_range = known_range
+
+    def read(self, numbers: Sequence[int]) -> Iterator[np.ndarray]:
+        with open_npz(self._uri) as arrays:
+            for depth in arrays.read_frames(self._name, numbers):
+                yield clear_unknown_depth(depth, *self._known_range)
+
+    def verify(self) -> None:
+        with open_npz(self._uri) as arrays:
+            arrays.verify(self._name)
+
+
+class _ExportedMasks(FrameMaps):
+    """The instances, motion masks and sky of an export, merged into one map of IDs."""
+
+    def __init__(self, arrays: NpzFile, count: int) -> None:
+        self._uri = arrays.uri
+        self._names = [name for name in _MASK_ARRAYS if name in arrays.names]
+        sizes = {read_map_size(arrays, name, count) for name in self._names}
+        if len(sizes) > 1:
+            raise InputError(f"{self._uri}: the arrays {', '.join(self._names)} differ in their shape")
+        self.numbers = np.arange(count)
+        self.size = sizes.pop()
+
+    def read(self, numbers: Sequence[int]) -> Iterator[np.ndarray]:
+        with contextlib.ExitStack() as stack:
+            # Each array gets its own stream, because alternating between them would discard what was read ahead.
+            readers = [stack.enter_context(open_npz(self._uri)).read_frames(name, numbers) for name in self._names]
+            for maps in zip(*readers, strict=True):
+                yield self._merge(dict(zip(self._names, maps)))
+
+    def verify(self) -> None:
+        with open_npz(self._uri) as arrays:
+            for name in self._names:
+                arrays.verify(name)
+
+    def _merge(self, maps: dict[str, np.ndarray]) -> np.ndarray:
+        instances, dynamic, sky = (maps.get(name, np.zeros(self.size, bool)) for name in _MASK_ARRAYS)
+        if not 0 <= instances.min().item() <= instances.max().item() <= _MAX_INSTANCE_ID:
+            raise InputError(f"{self._uri}: `instances` has IDs outside of the range from 0 to {_MAX_INSTANCE_ID:,}")
+        ids = instances.astype(np.int32)
+        return np.select((ids > 0, dynamic > 0, sky > 0), (ids, _OTHER_DYNAMIC_ID, _SKY_ID)).astype(np.int32)
+
+
+def open_megasam(arrays: NpzFile) -> LabelFile:
+    """Reads MegaSaM's final result, or the one from before its depth optimization."""
+    world_from_cam, intrinsics = _read_cameras(arrays, "cam_c2w", "intrinsic")
+    depth = None
+    if "depths" in arrays.names:
+        depth = _DepthArray(arrays, "depths", len(world_from_cam), _MEGASAM_DEPTH_RANGE)
+    return _to_label_file(arrays, "megasam", world_from_cam, intrinsics, depth)
+
+
+def open_depth_anything_3(arrays: NpzFile) -> LabelFile:
+    """Reads the export `npz` or `mini_npz` of Depth Anything 3."""
+    if "extrinsics" not in arrays.names:
+        raise InputError(
+            f"{arrays.uri}: has depth but no cameras, expected the arrays `extrinsics` and `intrinsics`. "
+            "Run a model of Depth Anything 3 that estimates cameras, not a monocular one."
+        )
+    cam_from_world, intrinsics = _read_cameras(arrays, "extrinsics", "intrinsics")
+    depth = _DepthArray(arrays, "depth", len(cam_from_world)) if "depth" in arrays.names else None
+    return _to_label_file(arrays, "depth_anything_3", poses.inverse(cam_from_world), intrinsics, depth)
+
+
+def open_export(arrays: NpzFile) -> LabelFile:
+    """Reads a file of `worldreel export --format npz`. Only its poses and intrinsics are required."""
+    world_from_cam, intrinsics = read_export_cameras(arrays)
+    count = len(world_from_cam)
+    depth = _DepthArray(arrays, "depth", count) if "depth" in arrays.names else None
+    labels = _to_label_file(arrays, "worldreel", world_from_cam, intrinsics, depth)
+
+    # A clip without depth is exported with zeros.
+    if depth is not None and not any(frame.any() for frame in arrays.read_frames("depth", range(count))):
+        depth = None
+
+    scale_source = _read_scalar(arrays, "scale_source")
+    if scale_source is not None and scale_source not in SCALE_SOURCES:
+        raise InputError(f"{arrays.uri}: `scale_source` is not one of {', '.join(SCALE_SOURCES)}")
+    return replace(
+        labels,
+        depth=depth,
+        masks=_ExportedMasks(arrays, count) if arrays.names.intersection(_MASK_ARRAYS) else None,
+        phrases={_SKY_ID: SKY},
+        fps=npz_frames.read_fps(arrays),
+        caption=str(_read_scalar(arrays, "prompt") or ""),
+        metric=bool(_read_scalar(arrays, "metric")),
+        scale_source=scale_source,
+    )
+
+
+def read_export_cameras(arrays: NpzFile) -> tuple[Float64[np.ndarray, "N 4 4"], Float64[np.ndarray, "N 4"]]:
+    """Returns the camera-to-world matrices of an export, and its intrinsics as they are stored."""
+    missing = [name for name in ("poses", "intrinsics") if name not in arrays.names]
+    if missing:
+        raise InputError(
+            f"{arrays.uri}: lacks {' and '.join(missing)}, expected the arrays of `worldreel export --format npz`"
+        )
+    return _read_cameras(arrays, "poses", "intrinsics")
+
+
+def _read_cameras(
+    arrays: NpzFile, poses_name: str, intrinsics_name: str
+) -> tuple[Float64[np.ndarray, "N 4 4"], Float64[np.ndarray, "N 4"]]:
+    """Reads rigid poses, and fx, fy, cx, cy for each. The file may hold camera matrices, and one camera for all poses."""
+    matrices = arrays.read(poses_name)
+    if matrices.shape[1:] not in ((4, 4), (3, 4)) or not matrices.size:
+        raise InputError(
+            f"{arrays.uri}: `{poses_name}` has the shape {matrices.shape}, expected a 4x4 or 3x4 matrix for each frame"
+        )
+    count = len(matrices)
+
+    intrinsics = arrays.read(intrinsics_name)
+    if intrinsics.shape in ((3, 3), (1, 3, 3), (count, 3, 3)):
+        intrinsics = intrinsics[..., (0, 1, 0, 1), (0, 1, 2, 2)]
+    if intrinsics.shape not in ((4,), (1, 4), (count, 4)):
+        raise InputError(
+            f"{arrays.uri}: `{intrinsics_name}` has the shape {intrinsics.shape}, "
+            f"expected fx, fy, cx, cy or a 3x3 matrix for {count} poses"
+        )
+    return poses.checked(arrays.uri, matrices), np.broadcast_to(intrinsics.astype(np.float64), (count, 4))
+
+
+def read_map_size(arrays: NpzFile, name: str, count: int) -> Size:
+    """Returns the height and width of the maps in an array. Raises InputError unless it holds `count` maps."""
+    shape = arrays.read_header(name).shape
+    if len(shape) != 3 or shape[0] != count or 0 in shape:
+        raise InputError(f"{arrays.uri}: `{name}` has the shape {shape}, expected one map for each of {count} poses")
+    image_geometry.check_map_size(f"{arrays.uri}: `{name}`", (shape[1], shape[2]))
+    return shape[1], shape[2]
+
+
+def _to_label_file(
+    arrays: NpzFile,
+    label_format: LabelFormat,
+    world_from_cam: np.ndarray,
+    intrinsics: np.ndarray,
+    depth: FrameMaps | None,
+) -> LabelFile:
+    """Combines the parts that all three formats have. The intrinsics may be in pixels, or fractions of the image."""
+    size = depth.size if depth else _read_frame_size(arrays)
+    if (intrinsics[:, 2:] <= 1).all():
+        image_geometry.check_plausible(arrays.uri, intrinsics)
+    else:
+        size = image_geometry.find_image_size(arrays.uri, intrinsics, size)
+        intrinsics = image_geometry.to_fractions(arrays.uri, intrinsics, size)
+    return LabelFile(
+        uri=arrays.uri,
+        format=label_format,
+        world_from_cam=world_from_cam,
+        numbers=np.arange(len(world_from_cam)),
+        intrinsics=intrinsics,
+        size=size,
+        depth=depth,
+    )
+
+
+def _read_frame_size(arrays: NpzFile) -> Size | None:
+    if arrays.names.isdisjoint(npz_frames.ARRAY_NAMES):
+        return None
+    _, height, width, _ = arrays.read_header(npz_frames.find_frames(arrays)).shape
+    return height, width
+
+
+def _read_scalar(arrays: NpzFile, name: str) -> Any:
+    """Returns the one number or text in an array, or None if the file lacks the array."""
+    if name not in arrays.names:
+        return None
+    array = arrays.read(name, allows_text=True)
+    if array.size != 1:
+        raise InputError(f"{arrays.uri}: `{name}` has the shape {array.shape}, expected one value")
+    return array.item()

@@ -1,0 +1,143 @@
+"""Parses the text files that have one pose in each line: those of RealEstate10K, and TUM trajectories.
+
+A line of RealEstate10K has the time in microseconds, fx, fy, cx, cy as fractions of the image, two zeros, and a 3 x 4
+world-to-camera matrix. A line of TUM has the time in seconds, and the camera's position and quaternion, with the real part last.
+"""
+
+import itertools
+import re
+from collections import Counter
+from typing import NamedTuple
+
+import numpy as np
+from jaxtyping import Float64
+
+from .. import tables
+from ..errors import InputError
+from ..geometry import poses
+from . import image_geometry
+from .label_file import LabelFile, LabelFormat
+
+REALESTATE10K_COLUMNS = 19
+TUM_COLUMNS = 8
+_FORMAT_BY_COLUMNS: dict[int, LabelFormat] = {REALESTATE10K_COLUMNS: "realestate10k", TUM_COLUMNS: "tum"}
+_MIN_POSE_COLUMNS = 7
+"""The fewest numbers that describe a pose: a position and a quaternion."""
+_SAMPLED_LINES = 12
+_MAX_QUATERNION_ERROR = 0.01
+
+
+class RealEstateCameras(NamedTuple):
+    """The content of a RealEstate10K file."""
+
+    microseconds: Float64[np.ndarray, " N"]
+    intrinsics: Float64[np.ndarray, "N 4"]
+    world_from_cam: Float64[np.ndarray, "N 4 4"]
+
+
+def is_pose_text(text: str) -> bool:
+    """Tells whether a text, or its start, holds camera poses instead of prose. Their format may be one that we cannot read."""
+    counts = _count_numbers_by_line(text)
+    num_pose_lines = sum(count >= _MIN_POSE_COLUMNS for count in counts)
+    num_matrix_rows = counts.count(4)
+    has_poses = num_pose_lines >= 1 or num_matrix_rows >= 3
+    return has_poses and 2 * (num_pose_lines + num_matrix_rows) >= len(counts)
+
+
+def text_format(text: str) -> LabelFormat | None:
+    """Recognizes a RealEstate10K file or a TUM trajectory by the start of its text, even if a few lines are damaged."""
+    if not is_pose_text(text):
+        return None
+    frequencies = Counter(count for count in _count_numbers_by_line(text) if count)
+    [(num_columns, _)] = frequencies.most_common(1)
+    return _FORMAT_BY_COLUMNS.get(num_columns)
+
+
+def open_text(uri: str) -> LabelFile:
+    """Reads a RealEstate10K file or a TUM trajectory. Raises InputError for any other text."""
+    rows = read_rows(uri)
+    label_format = _FORMAT_BY_COLUMNS.get(rows.shape[1])
+    if label_format is None:
+        raise InputError(
+            f"{uri}: has {rows.shape[1]} numbers in a line, expected the {REALESTATE10K_COLUMNS} of a RealEstate10K pose "
+            f"file or the {TUM_COLUMNS} of a TUM trajectory (time, x y z, qx qy qz qw)"
+        )
+    is_finite = np.isfinite(rows).all(axis=1)
+    if not is_finite.all():
+        raise InputError(f"{uri}: pose {is_finite.argmin() + 1} of {len(rows)} has a number that is not finite")
+
+    if label_format == "tum":
+        _check_quaternions(uri, rows[:, 4:])
+        seconds, world_from_cam = parse_tum(rows)
+        intrinsics = None
+    else:
+        microseconds, intrinsics, world_from_cam = parse_realestate10k(uri, rows)
+        seconds = microseconds / 1e6
+        check_fractions(uri, intrinsics)
+        image_geometry.check_plausible(uri, intrinsics)
+    return LabelFile(
+        uri=uri,
+        format=label_format,
+        world_from_cam=world_from_cam,
+        numbers=np.arange(len(rows)),
+        seconds=seconds,
+        intrinsics=intrinsics,
+    )
+
+
+def read_rows(uri: str) -> Float64[np.ndarray, "N C"]:
+    """Reads the lines of numbers in a pose file, without the video's address or path above them."""
+    return tables.numbers(uri, is_header=_is_title)
+
+
+def parse_realestate10k(uri: str, rows: Float64[np.ndarray, "N C"]) -> RealEstateCameras:
+    """Converts lines of a RealEstate10K file. Raises InputError if they have another length, or if a pose is not rigid."""
+    if rows.shape[1] != REALESTATE10K_COLUMNS:
+        raise InputError(
+            f"{uri}: has {rows.shape[1]} numbers in a line, expected the {REALESTATE10K_COLUMNS} of a RealEstate10K pose file"
+        )
+    cam_from_world = poses.checked(uri, rows[:, 7:].reshape(-1, 3, 4))
+    return RealEstateCameras(rows[:, 0], rows[:, 1:5], poses.inverse(cam_from_world))
+
+
+def check_fractions(uri: str, intrinsics: Float64[np.ndarray, "N 4"]) -> None:
+    """Raises InputError if the intrinsics of a RealEstate10K file are in pixels."""
+    if (intrinsics[:, 2:] > 1).any():
+        raise InputError(f"{uri}: has intrinsics in pixels; divide fx and cx by the width, and fy and cy by the height")
+
+
+def parse_tum(rows: Float64[np.ndarray, "N 8"]) -> tuple[Float64[np.ndarray, " N"], Float64[np.ndarray, "N 4 4"]]:
+    """Converts lines of a TUM trajectory to their times and camera-to-world matrices. It normalizes the quaternions."""
+    quaternions_wxyz = rows[:, [7, 4, 5, 6]]
+    return rows[:, 0], poses.pose(poses.rotation(quaternions_wxyz), rows[:, 1:4])
+
+
+def _check_quaternions(uri: str, quaternions: Float64[np.ndarray, "N 4"]) -> None:
+    lengths = np.linalg.norm(quaternions, axis=1)
+    worst = np.abs(lengths - 1).argmax()
+    if abs(lengths[worst] - 1) > _MAX_QUATERNION_ERROR:
+        raise InputError(
+            f"{uri}: the quaternion of pose {worst + 1} has the length {lengths[worst]:.3g}, expected 1. "
+            "Each line must have the time, x y z, and qx qy qz qw, in this order."
+        )
+
+
+def _is_title(line: str) -> bool:
+    """Tells a path such as `2024/walk.mp4` from a pose. A damaged pose is no title, since skipping it would shift the others."""
+    words = re.split(r"[\s,;]+", line)
+    num_numbers = sum(_count_numbers(word) for word in words)
+    return num_numbers < _MIN_POSE_COLUMNS - 1 and _count_numbers(line) == 0
+
+
+def _count_numbers_by_line(text: str) -> list[int]:
+    """Counts the numbers in each of the first lines that are neither empty nor comments."""
+    lines = (line.partition("#")[0].strip() for line in text.removeprefix("\ufeff").splitlines())
+    return [_count_numbers(line) for line in itertools.islice(filter(None, lines), _SAMPLED_LINES)]
+
+
+def _count_numbers(line: str) -> int:
+    """Returns how many numbers a line consists of, or 0 if it holds anything else."""
+    try:
+        return len(tables.parse_numbers(line))
+    except ValueError:
+        return 0

@@ -1,0 +1,180 @@
+"""Parses the folder that ViPE writes, in which each video has poses and intrinsics, and may have depth and masks.
+
+The files in its subfolder `vipe/` are pickles and previews, and are never read.
+"""
+
+import re
+from dataclasses import dataclass, replace
+
+import numpy as np
+from jaxtyping import Float64, Int64
+
+from .. import files, tables
+from ..errors import InputError
+from ..files.npz import NpzFile, open_npz
+from ..files.reading import refuse_broken_link
+from ..geometry import poses
+from . import image_geometry
+from .image_geometry import Size
+from .label_file import LabelFile
+from .vipe_zips import DepthZip, MaskZip
+
+_POSE_PATH = re.compile(r"(?P<folder>.*/)?pose/(?P<name>[^/]+)\.npz", re.DOTALL)
+_NUMBERED_LINE = re.compile(r"(?P<number>\d{1,9})[\s:,;]+(?P<text>.*)")
+_MAX_FRAME_NUMBER = 1_000_000_000
+
+
+@dataclass(frozen=True)
+class VipeFiles:
+    """The URIs of the files that ViPE may write for the video `name`."""
+
+    folder: str
+    name: str
+
+    @classmethod
+    def from_pose_file(cls, uri: str) -> "VipeFiles | None":
+        """Returns the files that belong to `FOLDER/pose/NAME.npz`, or None for a file in any other place."""
+        match = _POSE_PATH.fullmatch(uri)
+        return cls(match["folder"] or ".", match["name"]) if match else None
+
+    @property
+    def pose(self) -> str:
+        return files.join(self.folder, "pose", f"{self.name}.npz")
+
+    @property
+    def intrinsics(self) -> str:
+        return files.join(self.folder, "intrinsics", f"{self.name}.npz")
+
+    @property
+    def camera_models(self) -> str:
+        return files.join(self.folder, "intrinsics", f"{self.name}_camera.txt")
+
+    @property
+    def depth(self) -> str:
+        return files.join(self.folder, "depth", f"{self.name}.zip")
+
+    @property
+    def masks(self) -> str:
+        return files.join(self.folder, "mask", f"{self.name}.zip")
+
+    @property
+    def phrases(self) -> str:
+        return files.join(self.folder, "mask", f"{self.name}.txt")
+
+    @property
+    def video(self) -> str:
+        return files.join(self.folder, "rgb", f"{self.name}.mp4")
+
+
+def open_vipe(pose_arrays: NpzFile, *, with_depth: bool) -> LabelFile:
+    """Reads a pose file with the other files of its video. Outside of a folder named `pose`, it gives only its poses."""
+    uri = pose_arrays.uri
+    numbers, world_from_cam = read_poses(pose_arrays)
+    labels = LabelFile(uri=uri, format="vipe", world_from_cam=poses.checked(uri, world_from_cam), numbers=numbers)
+    paths = VipeFiles.from_pose_file(uri)
+    if paths is None:
+        return labels
+
+    intrinsics = read_intrinsics(paths, numbers)
+    depth = DepthZip(paths.depth) if with_depth and _exists(paths.depth) else None
+    masks = MaskZip(paths.masks) if _exists(paths.masks) else None
+
+    maps = depth or masks
+    size = image_geometry.find_image_size(paths.intrinsics, intrinsics[:, :4], maps.size if maps else None)
+    intrinsics, scores = to_pinhole(intrinsics, size)
+    return replace(
+        labels,
+        intrinsics=image_geometry.to_fractions(paths.intrinsics, intrinsics, size),
+        size=size,
+        depth=depth,
+        masks=masks,
+        phrases=read_phrases(paths) if masks else {},
+        scores=scores,
+    )
+
+
+def read_poses(arrays: NpzFile) -> tuple[Int64[np.ndarray, " N"], Float64[np.ndarray, "N 4 4"]]:
+    """Returns the frame numbers of a pose file, and its camera-to-world matrices as they are stored."""
+    return _read_by_frame(arrays, (4, 4), "a 4x4 pose")
+
+
+def read_intrinsics(paths: VipeFiles, numbers: Int64[np.ndarray, " N"]) -> Float64[np.ndarray, "N C"]:
+    """Returns fx, fy, cx, cy in pixels for these frames, followed by ξ if the camera follows Mei's unified model."""
+    models = {model.upper() for model in _read_numbered_lines(paths.camera_models).values()}
+    if "PANORAMA" in models:
+        raise InputError(f"{paths.camera_models}: the video is a panorama, expected the camera model PINHOLE or MEI")
+    if models not in (set(), {"PINHOLE"}, {"MEI"}):
+        raise InputError(f"{paths.camera_models}: camera model {', '.join(sorted(models))}, expected PINHOLE or MEI")
+
+    with open_npz(paths.intrinsics) as arrays:
+        if "MEI" in models:
+            known_numbers, intrinsics = _read_by_frame(arrays, (5,), "fx, fy, cx, cy and ξ of the camera model MEI")
+        else:
+            known_numbers, intrinsics = _read_by_frame(arrays, (4,), "fx, fy, cx, cy of a pinhole camera")
+    if not intrinsics.any():
+        raise InputError(f"{paths.intrinsics}: holds only zeros, so the video is a panorama, expected a pinhole camera")
+    return np.stack([np.interp(numbers, known_numbers, column) for column in intrinsics.T], axis=1)
+
+
+def to_pinhole(
+    intrinsics: Float64[np.ndarray, "N C"], size: Size
+) -> tuple[Float64[np.ndarray, "N 4"], dict[str, float]]:
+    """Approximates Mei's unified model by the pinhole camera that agrees with it at the image's center.
+
+    It also returns the score `lens_distortion_px`, which is the distance between the two models at a corner. Pinhole
+    intrinsics are returned as they are, without a score.
+    """
+    if intrinsics.shape[1] == 4:
+        return intrinsics, {}
+    focal = intrinsics[:, 0]
+    xi = intrinsics[:, 4]
+    pinhole = np.hstack((intrinsics[:, :2] / (1 + xi[:, None]), intrinsics[:, 2:4]))
+
+    # In Mei's model, a ray at the angle θ from the axis lands at the radius f sin θ / (cos θ + ξ).
+    corner_px = np.hypot(*size) / 2
+    angle = np.arctan(corner_px * (1 + xi) / focal)
+    distortion_px = np.abs(focal * np.sin(angle) / (np.cos(angle) + xi) - corner_px).max()
+    return pinhole, {"lens_distortion_px": float(distortion_px)}
+
+
+def read_phrases(paths: VipeFiles) -> dict[int, str]:
+    """Returns the class name of each instance ID, in lower case."""
+    return {instance: phrase.lower() for instance, phrase in _read_numbered_lines(paths.phrases).items()}
+
+
+def _read_by_frame(arrays: NpzFile, entry_shape: tuple[int, ...], expected: str) -> tuple[np.ndarray, np.ndarray]:
+    """Reads the frame numbers in `inds` and their entries in `data`, sorted by frame. `expected` describes one entry."""
+    numbers = arrays.read("inds")
+    entries = arrays.read("data")
+    if numbers.ndim != 1 or entries.shape != (numbers.size, *entry_shape) or not entries.size:
+        raise InputError(
+            f"{arrays.uri}: `data` has the shape {entries.shape}, expected {expected} for each of the {numbers.size} "
+            "frames in `inds`"
+        )
+    if not np.isfinite(entries).all():
+        raise InputError(f"{arrays.uri}: holds values that are not finite")
+
+    sorted_numbers, order = np.unique(numbers.astype(np.float64), return_index=True)
+    are_frame_numbers = np.array_equal(sorted_numbers, sorted_numbers.round().clip(0, _MAX_FRAME_NUMBER))
+    if len(sorted_numbers) < len(numbers) or not are_frame_numbers:
+        raise InputError(f"{arrays.uri}: `inds` has repeated, negative or invalid frame numbers")
+    return sorted_numbers.astype(np.int64), entries[order].astype(np.float64)
+
+
+def _read_numbered_lines(uri: str) -> dict[int, str]:
+    """Reads an optional file with lines such as `2: sky`."""
+    if not _exists(uri):
+        return {}
+    texts = {}
+    for where, line in tables.names(uri):
+        match = _NUMBERED_LINE.fullmatch(line)
+        if match is None:
+            raise InputError(f"{where}: holds {line[:60]!r}, expected a number, a colon and a name")
+        texts[int(match["number"])] = match["text"].partition(" #")[0].strip()
+    return texts
+
+
+def _exists(uri: str) -> bool:
+    """Tells whether an optional file exists. A broken link is an error, so that its labels are not silently estimated."""
+    refuse_broken_link(uri)
+    return files.exists(uri)

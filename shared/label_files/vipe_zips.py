@@ -1,0 +1,136 @@
+"""Reads the zip files in which ViPE stores one image for each frame: depth as `00000.exr`, and masks as `00000.png`."""
+
+import re
+import struct
+import zipfile
+from abc import abstractmethod
+from collections.abc import Iterator, Sequence
+from typing import ClassVar
+
+import numpy as np
+
+from ..errors import InputError, report_unread
+from ..files import zips
+from ..process import heartbeat
+from . import image_geometry
+from .image_geometry import Size
+from .maps import FrameMaps, clear_unknown_depth
+
+_FAR_DEPTH = 1000.0
+"""ViPE clamps its depth to this value, so such a pixel is sky or unknown."""
+_MAX_UNREADABLE_SHARE = 0.1
+"""The share of a clip's depth maps that may be unreadable. ViPE's own reader also expects an occasional one."""
+_IMAGES_TRIED_FOR_SIZE = 3
+_PNG_START = b"\x89PNG\r\n\x1a\n\0\0\0\rIHDR"
+_PNG_SIZE = struct.Struct(">16xII")
+
+
+class _ImageZip(FrameMaps):
+    """A zip file of images that are named by their frame number."""
+
+    _SUFFIX: ClassVar[str]
+
+    def __init__(self, uri: str) -> None:
+        self._uri = uri
+        pattern = re.compile(rf"(?:.*/)?(\d{{1,9}})\.{self._SUFFIX}")
+        with zips.open_zip(uri) as archive:
+            matches = filter(None, map(pattern.fullmatch, archive.namelist()))
+            self._names = {int(match[1]): match[0] for match in matches}
+            self.size = self._find_size(archive)
+        self.numbers = np.array(sorted(self._names), np.int64)
+
+    def verify(self) -> None:
+        """Does nothing, because each image has its own checksum, which `read` verifies."""
+
+    @abstractmethod
+    def _parse_size(self, data: bytes) -> Size | None:
+        """Returns the size that an image's header announces, or None if the header is damaged."""
+
+    def _find_size(self, archive: zipfile.ZipFile) -> Size:
+        for name in list(self._names.values())[:_IMAGES_TRIED_FOR_SIZE]:
+            size = self._parse_size(zips.read_member(self._uri, archive, name))
+            if size is not None:
+                image_geometry.check_map_size(f"{self._uri}: {name}", size)
+                return size
+        raise InputError(f"{self._uri}: is damaged or empty, expected readable images named like 00000.{self._SUFFIX}")
+
+    def _read_encoded(self, numbers: Sequence[int]) -> Iterator[tuple[str, bytes]]:
+        """Yields the name and the bytes of each frame's image, after checking the size that it announces."""
+        with zips.open_zip(self._uri) as archive:
+            for number in numbers:
+                name = self._names.get(number, f"{number:05d}.{self._SUFFIX}")
+                data = zips.read_member(self._uri, archive, name)
+                size = self._parse_size(data)
+                if size is not None and size != self.size:
+                    raise InputError(
+                        f"{self._uri}: {name} announces {size[1]} x {size[0]} pixels, "
+                        f"expected {self.size[1]} x {self.size[0]} like the first image"
+                    )
+                heartbeat.move_on()
+                yield name, data
+
+
+class DepthZip(_ImageZip):
+    """The depth maps of one video. An occasional unreadable map is reported and counts as unknown, unless `is_strict`."""
+
+    _SUFFIX = "exr"
+
+    def __init__(self, uri: str, *, is_strict: bool = False) -> None:
+        super().__init__(uri)
+        self._is_strict = is_strict
+
+    def read(self, numbers: Sequence[int]) -> Iterator[np.ndarray]:
+        max_unreadable = 0 if self._is_strict else max(1, _MAX_UNREADABLE_SHARE * len(numbers))
+        unreadable_names = []
+        for name, data in self._read_encoded(numbers):
+            try:
+                depth = self._decode(data)
+            except InputError as error:
+                unreadable_names.append(name)
+                if len(unreadable_names) > max_unreadable:
+                    raise InputError(f"{self._uri}: {name} is {error}. Copy or write the file again.") from None
+                depth = np.zeros(self.size, np.float32)
+            yield depth
+
+        if unreadable_names:
+            report_unread(f"{self._uri}: cannot decode {', '.join(unreadable_names)}, so the depth is unknown there")
+
+    def _decode(self, data: bytes) -> np.ndarray:
+        from ..video import exr  # imported late: listing the videos needs no image library
+
+        channels = exr.read(data)
+        if "Z" not in channels or channels["Z"].shape != self.size:
+            raise InputError(f"an image with the channels {', '.join(channels)}, expected Z at full resolution")
+        return clear_unknown_depth(channels["Z"], far=_FAR_DEPTH)
+
+    def _parse_size(self, data: bytes) -> Size | None:
+        from ..video import exr
+
+        try:
+            return exr.read_size(data)
+        except InputError:
+            return None
+
+
+class MaskZip(_ImageZip):
+    """The instance masks of one video."""
+
+    _SUFFIX = "png"
+
+    def read(self, numbers: Sequence[int]) -> Iterator[np.ndarray]:
+        import cv2
+
+        for name, data in self._read_encoded(numbers):
+            is_png = self._parse_size(data) is not None
+            mask = cv2.imdecode(np.frombuffer(data, np.uint8), cv2.IMREAD_UNCHANGED) if is_png else None
+            if mask is None or mask.ndim != 2:
+                raise InputError(
+                    f"{self._uri}: {name} is damaged or has colors, expected a grayscale PNG of instance IDs"
+                )
+            yield mask.astype(np.int32)
+
+    def _parse_size(self, data: bytes) -> Size | None:
+        if not data.startswith(_PNG_START) or len(data) < _PNG_SIZE.size:
+            return None
+        width, height = _PNG_SIZE.unpack_from(data)
+        return height, width

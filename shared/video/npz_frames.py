@@ -1,0 +1,78 @@
+"""The frames in an npz file of MegaSaM, Depth Anything 3 or `worldreel export`, read as a video."""
+
+import hashlib
+from collections.abc import Iterable, Iterator
+
+import numpy as np
+from jaxtyping import UInt8
+
+from ..errors import InputError
+from ..files.npz import NpzFile, open_npz
+from .metadata import Video, even_times
+
+ARRAY_NAMES = ("video", "images", "image")
+"""What worldreel, MegaSaM and Depth Anything 3 call the array of frames."""
+_MIN_FPS, _MAX_FPS = 0.001, 100_000
+
+
+def is_npz(uri: str) -> bool:
+    """Tells by its name whether a video is an npz file."""
+    return uri.lower().endswith(".npz")
+
+
+def probe(uri: str, known_as: str, default_fps: float) -> Video:
+    """Reads the metadata of the frames. `default_fps` applies unless the file states a frame rate."""
+    with open_npz(uri) as arrays:
+        name = find_frames(arrays)
+        shape = arrays.read_header(name).shape
+        fps = read_fps(arrays) or default_fps
+        fingerprint = f"{known_as} {shape} {arrays.checksum(name)}"
+
+    num_frames, height, width, _ = shape
+    pts, time_base = even_times(fps, num_frames)
+    return Video(
+        uri=uri,
+        fps=fps,
+        height=height,
+        width=width,
+        num_frames=num_frames,
+        identity=hashlib.blake2b(fingerprint.encode(errors="surrogateescape"), digest_size=16).hexdigest(),
+        stated_seconds=num_frames / fps,
+        bits_per_second=24.0 * height * width * fps,
+        is_folder=True,
+        time_base=time_base,
+        pts=pts,
+    )
+
+
+def read(uri: str, numbers: Iterable[int]) -> Iterator[UInt8[np.ndarray, "H W 3"]]:
+    """Yields the RGB images of these frames, whose numbers should ascend."""
+    with open_npz(uri) as arrays:
+        yield from arrays.read_frames(find_frames(arrays), numbers)
+
+
+def read_fps(arrays: NpzFile) -> float | None:
+    """Returns the frame rate that the file states, or None if it states none."""
+    if "fps" not in arrays.names:
+        return None
+    fps = arrays.read("fps")
+    if fps.size != 1 or not _MIN_FPS <= fps.item() <= _MAX_FPS:
+        raise InputError(f"{arrays.uri}: `fps` is not a frame rate, expected one positive number")
+    return float(fps.item())
+
+
+def find_frames(arrays: NpzFile) -> str:
+    """Returns the name of the array of frames, after checking its shape and type."""
+    name = next((name for name in ARRAY_NAMES if name in arrays.names), None)
+    if name is None:
+        raise InputError(
+            f"{arrays.uri}: holds no frames, expected an array `video`, `images` or `image`. To use its labels with a "
+            "video file, name it in the column `poses` of a list."
+        )
+    header = arrays.read_header(name)
+    if header.shape[3:] != (3,) or header.dtype != np.uint8 or not header.num_bytes:
+        raise InputError(
+            f"{arrays.uri}: `{name}` has the shape {header.shape} and the type {header.dtype}, "
+            "expected RGB frames of the shape (N, height, width, 3) and the type uint8"
+        )
+    return name

@@ -1,0 +1,373 @@
+"""Each label format, written by independent code and read again."""
+
+import io
+import struct
+import zipfile
+from pathlib import Path
+
+import numpy as np
+import pytest
+from numpy.testing import assert_allclose, assert_array_equal
+from scipy.spatial.transform import Rotation
+
+from tests.support import label_writers as writers
+from worldreel.shared import files, label_files
+from worldreel.shared.errors import InputError, UnreadInput
+
+COUNT, HEIGHT, WIDTH = 6, 24, 40
+SIZE = (HEIGHT, WIDTH)
+ALL = np.arange(COUNT)
+SECONDS = 70 + ALL / 24
+INTRINSICS = np.array([36.0, 34.0, 20.0, 12.0])
+DEPTH = np.random.default_rng(0).uniform(1, 9, (COUNT, *SIZE)).astype(np.float16)
+RGB = np.zeros((COUNT, *SIZE, 3), np.uint8)
+MASKS = np.zeros((COUNT, *SIZE), np.uint8)
+MASKS[:, :4] = 3
+MASKS[:, 10:, :5] = 7
+POSES = np.tile(np.eye(4), (COUNT, 1, 1))
+POSES[:, :3, :3] = Rotation.from_rotvec(np.outer(ALL + 1, (0.1, 0.2, -0.05))).as_matrix()
+POSES[:, :3, 3] = np.outer(ALL + 2, (0.3, -0.1, 0.5))
+DENSE_FORMATS = ["vipe", "megasam", "depth_anything_3", "worldreel"]
+TEXT_FORMATS = ["realestate10k", "tum"]
+
+
+def write(label_format: str, folder: Path, poses=POSES, depth=DEPTH) -> Path:
+    match label_format:
+        case "vipe":
+            phrases = {3: "sky", 7: "Red car"}
+            return writers.write_vipe(folder, "a", poses, INTRINSICS, depth=depth, masks=MASKS, phrases=phrases)
+        case "megasam":
+            return writers.write_megasam(folder / "a.npz", poses, INTRINSICS, depth, RGB)
+        case "depth_anything_3":
+            return writers.write_da3(folder / "a.npz", poses, INTRINSICS, depth)
+        case "worldreel":
+            return write_export(folder, poses=poses, depth=depth)
+        case "realestate10k":
+            return writers.write_realestate10k(folder / "a.txt", poses, INTRINSICS, SIZE, SECONDS)
+    return writers.write_tum(folder / "a.txt", poses, SECONDS)
+
+
+def write_export(folder: Path, **arrays) -> Path:
+    np.savez_compressed(folder / "a.npz", **({"poses": POSES, "intrinsics": INTRINSICS, "depth": DEPTH} | arrays))
+    return folder / "a.npz"
+
+
+def open_labels(path: Path, **options) -> label_files.LabelFile:
+    return label_files.open_labels(str(path), **options)
+
+
+def replace_members(path: Path, new_members: dict[str, bytes]) -> None:
+    with zipfile.ZipFile(path) as archive:
+        members = {name: archive.read(name) for name in archive.namelist()}
+    writers.write_zip(path, members | new_members)
+
+
+@pytest.mark.parametrize("label_format", DENSE_FORMATS + TEXT_FORMATS)
+def test_every_format_gives_camera_to_world_poses_whatever_the_file_is_called(tmp_path, label_format):
+    labels = open_labels(write(label_format, tmp_path).rename(tmp_path / "cameras.dat"))
+
+    assert labels.format == label_format
+    assert_allclose(labels.poses_at(ALL), POSES, atol=1e-6)
+
+
+@pytest.mark.parametrize("label_format", [*DENSE_FORMATS, "realestate10k"])
+def test_intrinsics_follow_the_resolution_of_the_video(tmp_path, label_format):
+    labels = open_labels(write(label_format, tmp_path))
+    assert_allclose(labels.intrinsics_at([2], (3 * HEIGHT, 3 * WIDTH)), [3 * INTRINSICS])
+
+
+@pytest.mark.parametrize("label_format", TEXT_FORMATS)
+def test_times_are_in_seconds(tmp_path, label_format):
+    assert_allclose(open_labels(write(label_format, tmp_path)).seconds, SECONDS, atol=1e-6)
+
+
+@pytest.mark.parametrize("label_format", DENSE_FORMATS)
+def test_depth_of_some_frames_keeps_its_values(tmp_path, label_format):
+    depth = open_labels(write(label_format, tmp_path)).read_depth([4, 1, 1], fit=lambda z: z[::2])
+    assert_array_equal(depth, DEPTH[[4, 1, 1], ::2])
+
+
+@pytest.mark.parametrize("label_format", DENSE_FORMATS)
+def test_depth_can_be_left_out(tmp_path, label_format):
+    assert not open_labels(write(label_format, tmp_path), with_depth=False).has_depth
+
+
+@pytest.mark.parametrize(
+    ("label_format", "expected"), [("vipe", [100, 0]), ("megasam", [0, 0]), ("depth_anything_3", [100, 1000])]
+)
+def test_clamped_and_invalid_depth_is_unknown(tmp_path, label_format, expected):
+    depth = DEPTH.copy()
+    depth[0, 0, :6] = 100, 1000, 0, -1, np.nan, np.inf
+
+    labels = open_labels(write(label_format, tmp_path, depth=depth))
+
+    assert labels.read_depth([0])[0, 0, :6].tolist() == [*expected, 0, 0, 0, 0]
+
+
+def test_megasam_leaves_a_strip_at_the_right_and_the_bottom_of_the_video(tmp_path):
+    # MegaSaM resizes 1920 x 1080 to 591 x 332, and crops that to 584 x 328.
+    intrinsics = np.array([1500, 1500, 960, 540]) * np.tile((591 / 1920, 332 / 1080), 2)
+    depth = np.ones((1, 328, 584))
+    labels = open_labels(writers.write_megasam(tmp_path / "a.npz", POSES[:1], intrinsics, depth, RGB))
+
+    assert_allclose(labels.intrinsics_at([0], (1080, 1920)), [[1500, 1500, 960, 540]], rtol=1e-6)
+    assert_allclose(labels.window((1080, 1920)), (0, 0, 1897.26, 1066.99), atol=0.01)
+    assert labels.window((328, 584)) == (0, 0, 584, 328)
+
+
+def test_depth_anything_stretches_its_images_over_the_whole_video(tmp_path):
+    path = writers.write_da3(tmp_path / "a.npz", POSES[:1], (420, 420, 252, 140), np.ones((1, 280, 504)))
+    assert_allclose(open_labels(path).intrinsics_at([0], (1080, 1920)), [[1600, 1620, 960, 540]])
+
+
+@pytest.mark.parametrize("label_format", DENSE_FORMATS)
+def test_a_rotated_video_is_refused(tmp_path, label_format):
+    with pytest.raises(InputError, match="another aspect ratio"):
+        open_labels(write(label_format, tmp_path)).window((WIDTH, HEIGHT))
+
+
+@pytest.mark.parametrize("depth", [None, DEPTH[:, ::2, ::2]], ids=["no depth", "shrunk depth"])
+def test_the_principal_point_gives_the_image_size_if_the_depth_does_not(tmp_path, depth):
+    assert open_labels(writers.write_vipe(tmp_path, "a", POSES, INTRINSICS, depth=depth)).size == SIZE
+
+
+def test_vipe_masks_become_named_instances_and_sky(tmp_path):
+    path = write("vipe", tmp_path)
+    (tmp_path / "mask/a.txt").write_bytes("\ufeff3: sky\r\n# checked\r\n\r\n7\tRed car\r\n".encode())
+
+    instances = open_labels(path).read_instances(ALL)
+
+    assert instances.classes == ["red car"]
+    assert_array_equal(instances.ids, MASKS == 7)
+    assert_array_equal(instances.sky, MASKS == 3)
+
+
+def test_vipe_frames_without_a_pose_or_without_depth_are_left_out(tmp_path):
+    path = writers.write_vipe(tmp_path, "a", POSES, INTRINSICS, depth=DEPTH[:5], inds=[0, 1, 4, 5, 7, 8])
+    labels = open_labels(path)
+
+    match = label_files.match_frames(labels, np.arange(9) / 24)
+
+    assert match.frames.tolist() == [0, 1, 4, 5, 7]
+    assert "lacks the depth or the mask of 1 of its frames" in match.note
+    assert_array_equal(labels.read_depth(match.positions_of(np.array([4, 7]))), DEPTH[[2, 4]])
+
+
+def test_vipe_wide_angle_cameras_become_pinholes_with_a_score(tmp_path):
+    labels = open_labels(writers.write_vipe(tmp_path, "a", POSES, (60, 60, 20, 12, 0.5), model="MEI"))
+
+    assert_allclose(labels.intrinsics_at([0], SIZE), [[40, 40, 20, 12]])
+    assert labels.scores["lens_distortion_px"] > 1
+
+
+@pytest.mark.parametrize("has_model_file", [True, False])
+def test_vipe_panoramas_are_refused(tmp_path, has_model_file):
+    path = writers.write_vipe(tmp_path, "a", POSES, np.zeros(4), model="PANORAMA")
+    if not has_model_file:
+        (tmp_path / "intrinsics/a_camera.txt").unlink()
+
+    with pytest.raises(InputError, match=r"intrinsics/a.* is a panorama"):
+        open_labels(path)
+
+
+def test_one_unreadable_depth_map_is_reported_and_unknown(tmp_path):
+    path = write("vipe", tmp_path)
+    replace_members(tmp_path / "depth/a.zip", {"00000.exr": b""})
+
+    with pytest.warns(UnreadInput, match=r"00000\.exr"):
+        depth = open_labels(path).read_depth(ALL)
+
+    assert not depth[0].any()
+    assert_array_equal(depth[1:], DEPTH[1:])
+
+
+def test_many_unreadable_depth_maps_are_refused(tmp_path):
+    path = write("vipe", tmp_path)
+    truncated = writers.encode_exr(DEPTH[0])[:-200]
+    replace_members(tmp_path / "depth/a.zip", {"00002.exr": truncated, "00003.exr": truncated})
+
+    with pytest.raises(InputError, match=r"a\.zip: 00003\.exr is a damaged"):
+        open_labels(path).read_depth(ALL)
+
+
+def test_a_broken_link_is_not_taken_for_absent_depth(tmp_path):
+    path = write("vipe", tmp_path)
+    (tmp_path / "depth/a.zip").unlink()
+    (tmp_path / "depth/a.zip").symlink_to(tmp_path / "unmounted.zip")
+
+    with pytest.raises(InputError, match="is a link to"):
+        open_labels(path)
+
+
+def test_all_files_of_a_vipe_result_belong_to_its_pose_file(tmp_path):
+    path = write("vipe", tmp_path)
+    assert set(label_files.files_of(str(path))) == {str(file) for file in tmp_path.glob("*/*")}
+
+
+def test_an_export_keeps_its_caption_rate_and_scale(tmp_path):
+    labels = open_labels(write_export(tmp_path, prompt="Ein Bär", fps=12.5, metric=True, scale_source="checked"))
+    assert (labels.caption, labels.fps, labels.metric, labels.scale_source) == ("Ein Bär", 12.5, True, "checked")
+
+
+def test_an_export_with_only_zeros_has_no_depth(tmp_path):
+    assert not open_labels(write_export(tmp_path, depth=0 * DEPTH)).has_depth
+
+
+def test_exported_dynamic_pixels_without_an_instance_become_one(tmp_path):
+    path = write_export(tmp_path, instances=MASKS * (MASKS == 7), masks=MASKS != 3, sky=MASKS == 3)
+
+    instances = open_labels(path).read_instances(ALL)
+
+    assert_array_equal(instances.ids, (MASKS == 7) + 2 * (MASKS == 0))
+    assert_array_equal(instances.sky, MASKS == 3)
+
+
+@pytest.mark.parametrize(("name", "cause"), [("depth", "has depth but no cameras"), ("weights", "holds weights")])
+def test_an_npz_without_cameras_is_refused(tmp_path, name, cause):
+    np.savez(tmp_path / "a.npz", **{name: DEPTH})
+    with pytest.raises(InputError, match=cause):
+        open_labels(tmp_path / "a.npz")
+
+
+@pytest.mark.parametrize("label_format", [*DENSE_FORMATS, "realestate10k"])
+@pytest.mark.parametrize(("factor", "cause"), [(1.1, "not a rotation"), (-1, "reflection"), (np.nan, "not finite")])
+def test_poses_that_are_not_rigid_are_refused(tmp_path, label_format, factor, cause):
+    poses = POSES.copy()
+    poses[3, :3, 0] *= factor
+    path = write(label_format, tmp_path, poses)
+
+    with pytest.raises(InputError, match=f"{path.name}: .*{cause}"):
+        open_labels(path)
+
+
+@pytest.mark.parametrize(
+    ("first_line", "cause"),
+    [("0 0 0 0 1 2 3 4", "has the length"), ("0 nan 0 0 0 0 0 1", "not finite"), ("0 0 0 ? 0 0 0 1", "line 1")],
+)
+def test_a_bad_tum_pose_is_refused_instead_of_skipped(tmp_path, first_line, cause):
+    (tmp_path / "a.txt").write_text(f"{first_line}\n1 0 0 0 0 0 0 1\n")
+    with pytest.raises(InputError, match=cause):
+        open_labels(tmp_path / "a.txt")
+
+
+def test_an_absurd_array_header_is_refused(tmp_path):
+    header = io.BytesIO()
+    shape = (COUNT, 900_000, 900_000)
+    np.lib.format.write_array_header_1_0(header, {"descr": "<f4", "fortran_order": False, "shape": shape})
+    path = write("megasam", tmp_path)
+    replace_members(path, {"cam_c2w.npy": header.getvalue()})
+
+    with pytest.raises(InputError, match=r"`cam_c2w` announces the shape \(6, 900000, 900000\), but holds 0 bytes"):
+        open_labels(path)
+
+
+@pytest.mark.parametrize("frame", [0, 4])
+def test_an_absurd_exr_header_is_refused(tmp_path, frame):
+    path = write("vipe", tmp_path)
+    window = struct.pack("<4i", 0, 0, WIDTH - 1, HEIGHT - 1)
+    image = writers.encode_exr(DEPTH[0]).replace(window, struct.pack("<4i", 0, 0, 89_999, 89_999))
+    replace_members(tmp_path / "depth/a.zip", {f"{frame:05d}.exr": image})
+
+    with pytest.raises(InputError, match="announces 90000 x 90000 pixels"):
+        open_labels(path).read_depth(ALL)
+
+
+@pytest.mark.parametrize("frame", [0, 4])
+def test_an_absurd_png_header_is_refused(tmp_path, frame):
+    path = write("vipe", tmp_path)
+    image = writers.encode_png(MASKS[0]).replace(struct.pack(">2I", WIDTH, HEIGHT), struct.pack(">2I", 30_000, 30_000))
+    replace_members(tmp_path / "mask/a.zip", {f"{frame:05d}.png": image})
+
+    with pytest.raises(InputError, match="announces 30000 x 30000 pixels"):
+        open_labels(path).read_instances(ALL)
+
+
+def test_pickled_arrays_are_refused(tmp_path):
+    with pytest.raises(InputError, match="`prompt` holds pickled objects"):
+        open_labels(write_export(tmp_path, prompt=np.array({}, object)))
+
+
+@pytest.mark.parametrize("label_format", DENSE_FORMATS)
+def test_a_damaged_file_is_refused_or_gives_the_original_labels(tmp_path, label_format):
+    path = write(label_format, tmp_path)
+    damaged_path = tmp_path / "depth/a.zip" if label_format == "vipe" else path
+    original = damaged_path.read_bytes()
+    random = np.random.default_rng(1)
+    anywhere = random.integers(len(original), size=25)
+    in_directory = len(original) - random.integers(1, 250, size=40)
+
+    refusals = []
+    for offset in (*anywhere, *in_directory):
+        damaged = bytearray(original)
+        damaged[offset] ^= 1 << int(random.integers(8))
+        damaged_path.write_bytes(damaged)
+        try:
+            labels = open_labels(path)
+            labels.verify()
+            depth = labels.read_depth(ALL[:4])
+        except InputError as error:
+            refusals.append(str(error))
+        else:
+            assert_array_equal(depth, DEPTH[:4])
+            assert_allclose(labels.world_from_cam, POSES, atol=1e-6)
+
+    assert {refusal.partition(": ")[0] for refusal in refusals} == {str(damaged_path)}
+
+
+TEXT_VARIANTS = {
+    "Windows": lambda text: "\ufeff" + text.replace("\n", "\r\n"),
+    "carriage returns": lambda text: text.replace("\n", "\r"),
+    "tabs": lambda text: text.replace(" ", "\t"),
+    "commas": lambda text: text.replace(" ", ","),
+    "decimal commas": lambda text: text.replace(" ", ";").replace(".", ","),
+    "comments": lambda text: "# note\n" * 30 + text.replace("\n", " # note\n\n"),
+    "no title": lambda text: text.partition("\n")[2],
+    "a path as the title": lambda text: "/data/2024 trip/01.mp4\n" + text.partition("\n")[2],
+}
+
+
+@pytest.mark.parametrize("label_format", TEXT_FORMATS)
+@pytest.mark.parametrize("variant", TEXT_VARIANTS)
+def test_text_gives_the_same_poses_however_it_was_saved(tmp_path, label_format, variant):
+    path = write(label_format, tmp_path)
+    text = TEXT_VARIANTS[variant](path.read_text())
+    path.write_bytes(text.encode())
+
+    assert label_files.text_format(text) == label_format
+    assert_allclose(open_labels(path).world_from_cam, POSES, atol=1e-6)
+
+
+@pytest.mark.parametrize("text", ["1 0 0 0 0 1 0 0 0 0 1 0\n", "1 0 0 0\n0 1 0 0\n0 0 1 0\n0 0 0 1\n"])
+def test_poses_in_other_formats_are_no_captions(text):
+    assert label_files.is_pose_text(text)
+    assert label_files.text_format(text) is None
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["", "1984", "3, 2, 1, 0", "A child counts 1 2 3 4 5 6 7 8", "A dancer counts:\n1 2 3 4 5 6 7 8\nShe turns."],
+)
+def test_captions_with_numbers_are_no_poses(text):
+    assert not label_files.is_pose_text(text)
+
+
+@pytest.mark.slow
+@pytest.mark.bucket
+@pytest.mark.parametrize("label_format", ["vipe", "megasam"])
+def test_only_the_depth_of_one_clip_is_fetched_from_a_bucket(tmp_path, bucket, monkeypatch, label_format):
+    depth = np.random.default_rng(0).uniform(1, 9, (100, 120, 200)).astype(np.float16)
+    path = write(label_format, tmp_path, np.tile(np.eye(4), (100, 1, 1)), depth)
+    for file in tmp_path.rglob("a*.*"):
+        files.write_whole(f"{bucket}/{file.relative_to(tmp_path)}", file.read_bytes())
+    fetched_parts = []
+    read_part = files.reading._read_part
+
+    def read_and_record(*arguments):
+        fetched_parts.append(read_part(*arguments))
+        return fetched_parts[-1]
+
+    monkeypatch.setattr(files.reading, "_read_part", read_and_record)
+    labels = label_files.open_labels(f"{bucket}/{path.relative_to(tmp_path)}")
+
+    assert_array_equal(labels.read_depth(np.arange(80, 85)), depth[80:85])
+    assert 0 < sum(map(len, fetched_parts)) < depth.nbytes / 5

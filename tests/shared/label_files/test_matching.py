@@ -1,0 +1,93 @@
+"""The rules that decide which frame of a video a pose belongs to."""
+
+import numpy as np
+import pytest
+from numpy.testing import assert_allclose
+from scipy.spatial.transform import Rotation
+
+from tests.support import label_writers as writers
+from worldreel.shared.errors import InputError
+from worldreel.shared.label_files import match_frames, open_labels
+
+FPS = 30
+VIDEO_SECONDS = np.arange(40) / FPS
+UNIX_TIME = 1.7e9
+
+
+def true_poses(frames) -> np.ndarray:
+    """Returns the poses of a camera that moves and turns evenly, so that interpolation is exact."""
+    poses = np.tile(np.eye(4), (len(frames), 1, 1))
+    poses[:, :3, :3] = Rotation.from_rotvec(np.outer(frames, (0.01, 0.03, 0))).as_matrix()
+    poses[:, :3, 3] = np.outer(frames, (0.1, 0, 0.2))
+    return poses
+
+
+def tum_file(folder, frames, time_offset=0.0):
+    seconds = np.array(frames) / FPS + time_offset
+    return open_labels(str(writers.write_tum(folder / "a.txt", true_poses(frames), seconds)))
+
+
+def file_with_depth(folder, frames):
+    path = writers.write_da3(folder / "a.npz", true_poses(frames), (8, 8, 4, 4), np.ones((len(frames), 8, 8)))
+    return open_labels(str(path))
+
+
+def assert_covers(labels, expected_frames, **columns) -> None:
+    match = match_frames(labels, VIDEO_SECONDS, **columns)
+    assert match.frames.tolist() == list(expected_frames)
+    assert_allclose(labels.poses_at(match.positions), true_poses(expected_frames), atol=1e-4)
+
+
+@pytest.mark.parametrize("count", [39, 40, 41])
+def test_times_are_ignored_if_there_is_about_one_pose_for_each_frame(tmp_path, count):
+    assert_covers(tum_file(tmp_path, range(count), time_offset=1 / FPS), range(min(count, 40)))
+
+
+@pytest.mark.parametrize("count", [39, 40, 41])
+def test_a_difference_of_one_frame_is_noted(tmp_path, count):
+    note = match_frames(file_with_depth(tmp_path, range(count)), VIDEO_SECONDS).note
+    assert (f"{count} poses, but the video has 40 frames" in note) == (count != 40)
+
+
+@pytest.mark.parametrize("count", [1, 38, 42])
+def test_other_counts_are_refused_with_both_numbers_and_the_columns(tmp_path, count):
+    for labels in (file_with_depth(tmp_path, range(count)), tum_file(tmp_path, range(count), UNIX_TIME)):
+        with pytest.raises(InputError, match=f"{count} poses.*40 frames.*poses_start.*poses_step"):
+            match_frames(labels, VIDEO_SECONDS)
+
+
+def test_a_file_with_depth_covers_only_its_own_frames(tmp_path):
+    assert_covers(file_with_depth(tmp_path, range(5, 30, 3)), range(5, 30, 3), start=5, step=3)
+
+
+def test_poses_alone_are_interpolated_and_a_step_overrides_their_times(tmp_path):
+    path = writers.write_tum(tmp_path / "a.txt", true_poses(range(0, 30, 3)), seconds=range(10))
+    assert_covers(open_labels(str(path)), range(28), step=3)
+
+
+def test_times_within_the_video_are_matched(tmp_path):
+    assert_covers(tum_file(tmp_path, np.arange(4.5, 30.5, 0.3)), range(5, 31))
+
+
+def test_a_start_alone_shifts_the_times(tmp_path):
+    assert_covers(tum_file(tmp_path, range(7, 60, 2), UNIX_TIME), range(7, 40), start=7)
+
+
+def test_a_long_gap_between_poses_is_not_interpolated(tmp_path):
+    assert_covers(tum_file(tmp_path, [2, 4, 11, 19, 22]), [*range(2, 12), *range(19, 23)])
+
+
+def test_poses_after_the_end_of_the_video_are_noted(tmp_path):
+    match = match_frames(file_with_depth(tmp_path, range(30)), VIDEO_SECONDS, step=2)
+    assert "10 lie after the video's end" in match.note
+
+
+def test_unsorted_times_are_refused(tmp_path):
+    with pytest.raises(InputError, match="time goes backward"):
+        match_frames(tum_file(tmp_path, [0, 2, 1, 3]), VIDEO_SECONDS)
+
+
+@pytest.mark.parametrize("columns", [{"start": -1}, {"start": 39}, {"start": 40}, {"step": 0}, {"step": 10**30}])
+def test_columns_that_leave_no_clip_are_refused(tmp_path, columns):
+    with pytest.raises(InputError, match=r"poses_start|poses_step"):
+        match_frames(file_with_depth(tmp_path, range(10)), VIDEO_SECONDS, **columns)
