@@ -1,4 +1,4 @@
-"""The Python API of worldreel: `read_clips`, `decode`, `label`, `track`, `generate`, `ClipDataset` and `stream_clips`.
+"""The Python API of worldreel, whose names are listed in `__all__`.
 
 Each is imported at first use. This file is the package `worldreel`, and the folders beside it are its subpackages.
 A wheel holds it as `worldreel/__init__.py`.
@@ -20,18 +20,34 @@ if TYPE_CHECKING:
     from .pipelines.api.clips import label, read_clips
     from .pipelines.api.decoding import decode
     from .pipelines.api.generation import generate
+    from .pipelines.api.shots import Shot, ShotFrame, read_shots
     from .pipelines.api.stream import stream_clips
     from .shared.clip import AnnotatedClip
     from .shared.labels.tracks.tracker import track
 
-__all__ = ["AnnotatedClip", "ClipDataset", "decode", "generate", "label", "read_clips", "stream_clips", "track"]
+__all__ = [
+    "AnnotatedClip",
+    "ClipDataset",
+    "Shot",
+    "ShotFrame",
+    "decode",
+    "generate",
+    "label",
+    "read_clips",
+    "read_shots",
+    "stream_clips",
+    "track",
+]
 _MODULES = {
     "AnnotatedClip": ".shared.clip",
     "ClipDataset": ".pipelines.api.clip_dataset",
+    "Shot": ".pipelines.api.shots",
+    "ShotFrame": ".pipelines.api.shots",
     "decode": ".pipelines.api.decoding",
     "generate": ".pipelines.api.generation",
     "label": ".pipelines.api.clips",
     "read_clips": ".pipelines.api.clips",
+    "read_shots": ".pipelines.api.shots",
     "stream_clips": ".pipelines.api.stream",
     "track": ".shared.labels.tracks.tracker",
 }

@@ -11,12 +11,12 @@ import numpy as np
 import torch
 from jaxtyping import Bool, Float64
 
-from ..cameras.flags import UNRELIABLE
-from ..flow.dis import Dis
 from ...shared import camera
 from ...shared.clip import AnnotatedClip
 from ...shared.errors import InputError
 from ...shared.geometry import warp
+from ..cameras.flags import UNRELIABLE
+from ..flow.dis import Dis
 
 PARTS = ("rgb", "overlay", "cameras", "depth", "motion.dynamic")
 """The members of a clip that a join reads."""

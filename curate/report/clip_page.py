@@ -3,7 +3,7 @@
 import base64
 import zlib
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 import cv2
 import jinja2
@@ -31,6 +31,15 @@ from .scene import Scene, build_scene
 
 LARGEST_PANEL = 640
 """The longer side of a label's panel, in pixels."""
+
+
+class PieceLink(NamedTuple):
+    """A link to the page of one piece of a video. A piece consists of the clips that could be joined."""
+
+    clip_id: str
+    file: str
+    first_frame: int
+    last_frame: int
 
 
 def _visible(value: Any) -> Any:
@@ -66,11 +75,21 @@ def page(
     names: Sequence[str] = ("",),
     back: str | None = None,
     scale_source: ScaleSource | None = None,
+    pieces: Sequence[PieceLink] = (),
+    notes: Sequence[str] = (),
 ) -> str:
-    """The page of one row of an index. `selected` is its row of the selection, if there is one.
+    """Returns the HTML page of a clip.
 
-    `scripts` hold the output of `labels`, or link to it. With two of them the page shows two clips, and `names` tell them apart.
-    `back` is the address of the report that the page belongs to. Give `scale_source` if the row lacks the clip's scores.
+    Args:
+        row: The clip's row of the index.
+        selected: Its row of the selection, if there is one.
+        recipe: The thresholds to show beside the scores.
+        scripts: Script elements that hold the output of `labels`, or link to it. With two, the page shows two clips.
+        names: The captions that tell those two clips apart.
+        back: The address of the report that the page belongs to.
+        scale_source: Where the unit comes from. Give it if the row lacks the clip's scores.
+        pieces: All pieces of the clip's video, which are shown as a timeline if there are several.
+        notes: Lines to show below the title.
     """
     checks = [
         {
@@ -91,6 +110,9 @@ def page(
         },
         names=names,
         back=back,
+        clip_id=row["clip_id"],
+        pieces=pieces,
+        notes=notes,
         tables=[{"title": "Clip", "rows": _clip_table(row)}, {"title": "Labels", "rows": label_rows}],
         checks=[check for check in checks if check["scores"]],
         scripts=[Markup(script) for script in scripts],

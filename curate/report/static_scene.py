@@ -13,8 +13,8 @@ from jaxtyping import Bool, Float32
 
 from .mesh import Mesh, View, join, triangulate
 
-MAX_VIEWS = 9
-"""The static scene is made of at most this many frames."""
+MIN_VIEWS, MAX_VIEWS, FRAMES_PER_VIEW = 9, 32, 6
+"""How many frames make up the static scene. A whole shot sees more than one clip does, so it gets more views."""
 VIEW_VERTICES = 120_000
 """The most vertices of one view. Frames with more pixels are subsampled."""
 OCCLUSION_RATIO = 1.2
@@ -29,9 +29,10 @@ MAX_TILT_DEG, GROUND_DEG, MIN_GROUND = 55.0, 12.0, 0.06
 
 def choose_frames(num_frames: int) -> list[int]:
     """Returns the frames that make up the static scene: the middle one, and then the others from the outside in."""
+    num_views = min(max(num_frames // FRAMES_PER_VIEW, MIN_VIEWS), MAX_VIEWS)
     middle = num_frames // 2
-    spread = set(np.linspace(0, num_frames - 1, MAX_VIEWS).round().astype(int).tolist()) - {middle}
-    return [middle, *sorted(spread, key=lambda t: -abs(t - middle))][:MAX_VIEWS]
+    spread = set(np.linspace(0, num_frames - 1, num_views).round().astype(int).tolist()) - {middle}
+    return [middle, *sorted(spread, key=lambda t: -abs(t - middle))][:num_views]
 
 
 def surfaces(views: list[View]) -> Mesh:

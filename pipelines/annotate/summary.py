@@ -1,14 +1,19 @@
 """What `annotate` reports when it has finished."""
 
+import itertools
+from contextlib import suppress
 from dataclasses import dataclass, field
 
 from ...annotate.ingest.options import Cut
+from ...shared import shards
+from ...shared.errors import InputError, StorageError
 from ...shared.process import messages
 from ...shared.process.terminal import number
 from ..engine.source_time import SourceTime
 from .formats import FormatReport
 
 RETRY_ADVICE = "After fixing the cause, repeat the `annotate` command with `--retry failed`."
+_SEARCHED_SHARDS = 8
 _NOTABLE_LEFTOVER = 0.15
 """Leftover frames are reported if they are more than this share of the footage."""
 
@@ -64,6 +69,32 @@ class Summary:
             self.formats.print_notes()
         if self.leftover_note:
             messages.note(*self.leftover_note.splitlines())
+
+    def suggest_next_step(self) -> None:
+        """Prints the commands with which users usually continue."""
+        long_videos = {}
+        with suppress(InputError, StorageError):  # the work is done, and must not fail because of a hint
+            long_videos = find_long_videos(self.out)
+        if long_videos:
+            look = f"{messages.command('look', self.out, '--shot')} to view a whole video"
+        else:
+            look = f"{messages.command('look', self.out)} to view a clip"
+        messages.next_step(f"{look}, then {messages.command('curate', self.out)}")
+
+
+def find_long_videos(dataset_folder: str) -> dict[str, str]:
+    """Maps videos that gave several clips to the ID of one of them. To stay quick, it reads only the first shards."""
+    seen_sources = set()
+    long_videos = {}
+    tables = shards.iter_index(dataset_folder, ["clip_id", "source", "status"])
+    for table in itertools.islice(tables, _SEARCHED_SHARDS):
+        for row in table.to_pylist():
+            if row["status"] != "annotated":
+                continue
+            if row["source"] in seen_sources:
+                long_videos.setdefault(row["source"], row["clip_id"])
+            seen_sources.add(row["source"])
+    return long_videos
 
 
 def describe_leftover(time: SourceTime, cut: Cut) -> str:

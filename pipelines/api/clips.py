@@ -48,14 +48,19 @@ def read_clips(
     or if you pass `kept=True` before running `worldreel curate`.
     """
     out = os.fspath(out)
-    if unknown := [name for name in labels or () if name.partition(".")[0] not in LABELS]:
-        raise InputError(f"the argument labels has {unknown[0]!r}, expected a list with some of {', '.join(LABELS)}")
+    check_label_names(labels)
     folder = shards.folder_of(out)
     left_out = Counter[str]()
     rows = ClipFilter(kept=kept).rows(out, left_out)
     if (first := next(rows, None)) is None:
         raise InputError(f"{out}: no clip can be read ({why_none(left_out)})")
     return (read_kept(folder, row, labels) for row in itertools.chain([first], rows))
+
+
+def check_label_names(labels: Collection[str] | None) -> None:
+    """Raises InputError if the argument `labels` names something that clips do not have."""
+    if unknown := [name for name in labels or () if name.partition(".")[0] not in LABELS]:
+        raise InputError(f"the argument labels has {unknown[0]!r}, expected a list with some of {', '.join(LABELS)}")
 
 
 def label(

@@ -105,4 +105,4 @@ def annotate(
         with messages.warnings_last():
             summary.report()
             captions.report_missing(out, config.plan)
-    messages.next_step(f"{messages.command('look', out)} to view a clip, then {messages.command('curate', out)}")
+    summary.suggest_next_step()

@@ -90,4 +90,5 @@ def with_licences(description: Row, licences: Mapping[str, str | None]) -> Row:
 
 def _find_scale_source(sequence: Row, rows: list[Row]) -> scale.ScaleSource:
     clip_ids = {clip["clip_id"] for clip in sequence["clips"]}
+    clip_ids.update(sequence.get("world", {}).get("clip_ids", ()))
     return scale.least_reliable(scale.source_of_row(row) for row in rows if row["clip_id"] in clip_ids)

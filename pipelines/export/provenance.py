@@ -19,7 +19,9 @@ class Provenance:
     licences: dict[str, str | None]
     """The licence of each clip, by its ID."""
     label_hashes: dict[str, str] = field(default_factory=dict)
-    """A hash of each clip's stored frames and labels, by its ID. Earlier releases did not record it."""
+    """A hash of each clip's stored frames and labels, by its ID. Earlier releases did not record it.
+
+    It includes the clips of a shot that are not exported, because they affect its cameras."""
     options_hash: str = ""
     """A hash of the format, its options, and the frames and pixels that `--kept` excluded."""
     request: str = ""
@@ -59,7 +61,8 @@ def find_obstacle(origin: Origin, existing: Provenance, new: Provenance) -> str 
     if not origin.has_identity(existing.dataset) and not has_same_labels:
         return OTHER_DATASET
 
-    if (existing.has_index and not new.has_index) or origin.lacks_shard_of(existing.clip_ids):
+    input_ids = existing.clip_ids | existing.label_hashes.keys()
+    if (existing.has_index and not new.has_index) or origin.lacks_shard_of(input_ids):
         return ABSENT_SHARD
     if any(existing.splits.values()) and not any(new.splits.values()) and origin.lacks_selection:
         return ABSENT_SELECTION

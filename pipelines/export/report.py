@@ -31,6 +31,8 @@ class Report:
     deleted: int = 0
     remaining: int = 0
     notes: list[str] = field(default_factory=list)
+    method_notes: dict[str, str] = field(default_factory=dict)
+    """Why the clips of a shot were not solved together, by the shot's name."""
     scale_sources: Counter[scale.ScaleSource] = field(default_factory=Counter)
     outdated: dict[str, str] = field(default_factory=dict)
     """Why the existing files of each clip were not replaced, by its ID."""
@@ -63,6 +65,8 @@ class Report:
                 self.new += count
             else:
                 self.old += count
+            if method_note := sequence.get("world", {}).get("note"):
+                self.method_notes[sequence["world"]["name"]] = method_note
             if len(self.notes) <= _MAX_SHOWN:
                 self.notes += (f"{sequence['name']}: {note}" for note in sequence["notes"])
 
@@ -77,6 +81,8 @@ class Report:
             messages.result(f"The folder also holds {number(self.remaining, 'clip')} from earlier exports.")
         self.show_deletions()
         self._warn(to)
+        if self.method_notes:
+            messages.note(*_name(self.method_notes))
         show_units(self.scale_sources)
         if self.held_out:
             messages.note(

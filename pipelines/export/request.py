@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from ...curate.find import find_row
 from ...shared import config
 from ...shared.errors import InputError
-from ..curate.kept import ClipFilter, Row, why_none
+from ..curate.kept import ClipFilter, why_none
 from . import shots
 
 
@@ -35,13 +35,15 @@ class Request:
         """Returns a hash of the options that choose the clips."""
         return config.digest([self.clip_id, self.shard, self.filters.kept, self.filters.commercial], 8)
 
-    def choose_groups(self, out: str, left_out: Counter[str], *, shot: bool) -> Iterator[list[Row]]:
+    def choose_groups(self, out: str, left_out: Counter[str], *, shot: bool) -> Iterator[shots.ClipGroup]:
         """Returns the index rows of the chosen clips, in the groups that are exported together.
 
         `left_out` counts the other clips by reason. Raises NoClipPasses at once if no clip is chosen.
         """
-        rows = self.filters.rows(out, left_out)
-        groups = shots.consecutive(rows) if shot else ([row] for row in rows)
+        if shot:
+            groups = shots.choose_groups(out, self.filters, left_out)
+        else:
+            groups = (shots.ClipGroup(rows=[row], solved_rows=[row]) for row in self.filters.rows(out, left_out))
         if self.clip_id is None:
             first_group = next(groups, None)
             if first_group is None:
@@ -50,7 +52,7 @@ class Request:
 
         reason = find_row(out, self.clip_id)["reason"] or "by --kept or --commercial"
         for group in groups:
-            if shots.has_clip(group, self.clip_id):
+            if shots.has_clip(group.rows, self.clip_id):
                 left_out.clear()  # the user did not ask for the other clips
                 return iter([group])
         raise NoClipPasses(f"{out}: clip {self.clip_id} is left out ({reason})")

@@ -50,7 +50,8 @@ def export(
     origin = Origin(out)
     options = config.digest([size, shot])
     with output.write(to, kinds.CLIP_EXPORT, inputs=[origin.folder]) as target, _withdraw_removed(target, origin):
-        sequence = Sequence(viewer.find_shot(out, clip_id, join=shot), parse_size(size), SourceReader(out), even=False)
+        joined = viewer.find_shot(out, clip_id, join=shot)
+        sequence = Sequence(joined, parse_size(size), SourceReader(out), even=False, undistort=False)
         rows = [origin.with_split(row) for row in sequence.shot.rows]
         staging = target.staging()
         single.write(sequence, Path(staging))

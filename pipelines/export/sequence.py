@@ -92,12 +92,25 @@ class Frame:
 class Sequence:
     """A clip or a joined shot at the size of the export. `notes` collects what the user should know about it."""
 
-    def __init__(self, shot: Shot, size: SizeChoice, sources: SourceReader, *, even: bool) -> None:
-        """`even` crops a row or a column if that makes the size even, as H.264 video needs it."""
+    def __init__(
+        self, shot: Shot, size: SizeChoice, sources: SourceReader, *, even: bool, undistort: bool = True
+    ) -> None:
+        """Prepares the export of a shot.
+
+        Args:
+            shot: The clips to export.
+            size: The size of the exported frames.
+            sources: Reads the frames from the source video, unless the size is `stored`.
+            even: Whether to crop a row or a column if that makes the size even, as H.264 video needs it.
+            undistort: Whether to remove the lens distortion that the solve of the shot found.
+        """
         self.shot = shot
+        self.k1 = 0.0 if undistort else shot.world.piece.k1
+        """The radial distortion of the exported frames, in OpenCV's model."""
+        self._undistort = undistort
         self.name = shot.name
         self.num_frames = shot.num_frames
-        first = shot.read(shot.rows[0], ("rgb",))
+        first = shot.world.read(shot.rows[0], ("rgb",))
         self.fps = first.fps
         self.caption = first.caption
         self.source = first.source
@@ -134,7 +147,7 @@ class Sequence:
     def clips(self, parts: Collection[str] = PARTS) -> Iterator[AnnotatedClip]:
         """The clips at their stored size. A clip that stores points in place of depth gets its depth from them."""
         has_depth = all("depth" in dict(row["annotators"]) for row in self.shot.rows)
-        for clip in self.shot.clips(parts if has_depth else (*parts, "points")):
+        for clip in self.shot.clips(parts if has_depth else (*parts, "points"), undistort=self._undistort):
             if clip.depth is None and (points := clip.points) is not None:
                 z = np.where(points.valid, points.p_cam[..., 2].clip(min=0), np.float32(0))
                 clip = clip.with_(depth=Depth(z=z, valid=z > 0, metric=points.metric, source=points.source))
@@ -152,7 +165,8 @@ class Sequence:
         if self._sources is None:
             return clip.rgb
         try:
-            return self._sources.frames(clip, self.view.resized)
+            undistortion = self.shot.world.undistortion if self._undistort else None
+            return self._sources.frames(clip, self.view.resized, undistortion)
         except InputError as error:
             self._without_source(error)
             return clip.rgb
@@ -172,6 +186,8 @@ class Format:
     requires: tuple[str, ...]
     """The labels without which a clip cannot be exported."""
     has_video: bool = True
+    undistorts: bool = True
+    """Whether a shot's lens distortion is removed. A format that can store it, or has no cameras, keeps the frames."""
     version: int = 2
     """A part of every sequence's fingerprint. Raise it if the same labels and options give other files than before."""
     lists: Mapping[str, Callable[[str, str], dict[str, Any]]] = field(default_factory=dict)

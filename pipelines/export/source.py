@@ -12,6 +12,7 @@ from ...shared.errors import InputError
 from ...shared.files import addresses, stamps
 from ...shared.source_map import Size
 from ..engine import manifest
+from .shots.lens import Undistortion
 
 _THUMBNAIL = (32, 32)
 _MAX_DIFFERENCE = 12.0
@@ -31,10 +32,18 @@ class SourceReader:
         self._sign(source)
         return stamps.read(source)
 
-    def frames(self, clip: Clip, size: Size | None) -> UInt8[np.ndarray, "T H W 3"]:
-        """Reads the clip's frames from its source. Raises InputError if that is gone or differs from the stored frames."""
+    def frames(
+        self, clip: Clip, size: Size | None, undistortion: Undistortion | None = None
+    ) -> UInt8[np.ndarray, "T H W 3"]:
+        """Reads the clip's frames from its source. `undistortion` is the one that was applied to the clip, if any.
+
+        Raises InputError if the source is gone or differs from the stored frames.
+        """
         self._sign(clip.source)
         rgb = source_map.load_frames(clip, size, probe=self._probe)
+        if undistortion and clip.source_map is None:  # otherwise, the source map includes the undistortion
+            rgb = undistortion.resample_rgb(rgb)
+
         read, stored = (cv2.resize(frames[0], _THUMBNAIL, interpolation=cv2.INTER_AREA) for frames in (rgb, clip.rgb))
         if cv2.absdiff(read, stored).mean() > _MAX_DIFFERENCE:
             raise InputError(f"{clip.source}: this video has changed since clip {clip.id} was cut from it")

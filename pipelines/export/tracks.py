@@ -2,6 +2,7 @@
 
 import numpy as np
 
+from ...annotate.joining.seams import sample_nearest
 from ...shared import camera
 from ...shared.clip import AnnotatedClip, Tracks
 from ...shared.geometry.resize import Resize
@@ -10,7 +11,7 @@ from ...shared.labels.tracks.queries import MOVING_QUERIES, SCENE_QUERIES, Queri
 from ...shared.labels.tracks.surfaces import Surfaces, find_missing
 from ...shared.labels.tracks.tracker import track
 from .sequence import Sequence
-from .shots import join_tracks
+from .shots.overview import join_tracks
 
 _PARTS = ("rgb", "overlay", "cameras", "depth", "flow.forward", "flow.backward", "motion")
 
@@ -18,8 +19,9 @@ _PARTS = ("rgb", "overlay", "cameras", "depth", "flow.forward", "flow.backward",
 def track_sequence(sequence: Sequence) -> tuple[Queries, Tracks]:
     """Returns queries, in the frames and pixels of the export, and their tracks.
 
-    A static point is tracked through the whole shot, and a moving point only through its own clip. The clips share the number
-    of queries, so that the size of the tracks grows with the length of a shot, not with its square.
+    A static point is tracked through the whole shot, and a moving point from the start of its own clip until it is lost.
+    The clips share the number of queries, so that the size of the tracks grows with the length of a shot, not with its
+    square.
     """
     num_clips = len(sequence.shot.rows)
     found: list[tuple[int, Tracks]] = []
@@ -43,23 +45,48 @@ def track_sequence(sequence: Sequence) -> tuple[Queries, Tracks]:
     joined = join_tracks(found, sequence.num_frames)
     if len(found) > 1:
         is_static = np.concatenate([each.valid.all(0) & ~np.ptp(each.p_world, axis=0).any(-1) for _, each in found])
-        _continue_static_points(sequence, joined, is_static, np.concatenate(colors))
+        _continue_tracks(sequence, joined, is_static, np.concatenate(colors))
     return np.concatenate(all_queries), joined
 
 
-def _continue_static_points(sequence: Sequence, tracks: Tracks, is_static: np.ndarray, colors: resting.Colors) -> None:
-    """Extends the tracks of static points, in place, into the other clips of the shot."""
+def _continue_tracks(sequence: Sequence, tracks: Tracks, is_static: np.ndarray, colors: resting.Colors) -> None:
+    """Extends the tracks, in place, into the other clips of the shot."""
     p_world = tracks.p_world[tracks.valid.argmax(0), np.arange(len(is_static))]
     frames = slice(0, 0)
+    earlier = None
     for clip in sequence.clips(_PARTS):
         frames = slice(frames.stop, frames.stop + len(clip.rgb))
         if find_missing(clip):
+            earlier = None
             continue
+
         points = np.flatnonzero(is_static & ~tracks.valid[frames].any(0))
         seen = resting.observe(Surfaces(clip), p_world[points], colors[points])
         tracks.valid[frames, points] = seen.valid
         tracks.p_world[frames, points] = np.where(seen.valid[..., None], p_world[points], 0)
         tracks.visible[frames, points] = seen.visible & _is_in_view(clip, tracks.p_world[frames, points], sequence.view)
+
+        if earlier is not None:
+            points = np.flatnonzero(~is_static & tracks.visible[frames.start - 1])
+            queries, has_crossed = _cross_seam(sequence, earlier, clip, tracks.p_world[frames.start - 1, points])
+            points = points[has_crossed]
+            continued = track(clip, queries[has_crossed])
+            tracks.valid[frames, points] = continued.valid
+            tracks.p_world[frames, points] = continued.p_world
+            tracks.visible[frames, points] = continued.visible & _is_in_view(clip, continued.p_world, sequence.view)
+        earlier = clip
+
+
+def _cross_seam(
+    sequence: Sequence, earlier: AnnotatedClip, later: AnnotatedClip, p_world: np.ndarray
+) -> tuple[Queries, np.ndarray]:
+    """Turns points in one clip's last frame into queries of the next clip. Also returns which of them are reliable."""
+    seam = sequence.shot.measure_seam(earlier, later)
+    surfaces = Surfaces(earlier)
+    uv, _ = surfaces.project(-1, p_world)
+    end_uv = uv + sample_nearest(seam.flow, uv)
+    is_reliable = sample_nearest(seam.scene_flow_valid, uv) & surfaces.is_inside(end_uv)
+    return np.column_stack((np.zeros(len(uv)), end_uv)), is_reliable
 
 
 def _is_in_view(clip: AnnotatedClip, p_world: np.ndarray, view: Resize) -> np.ndarray:

@@ -14,7 +14,7 @@ from ...shared.shards.index import INDEX, SCORE
 from ..curate.kept import Row
 from ..engine.config import Fleet
 from ..engine.tasks import Task
-from . import descriptions, upgrade
+from . import descriptions, shots, upgrade
 from .folder import ExportFolder, key_of
 from .origin import Origin
 from .provenance import ABSENT_SHARD, Provenance, find_obstacle
@@ -29,7 +29,7 @@ _IGNORED_COLUMNS = (SCORE, "embedding")
 class ExportUpdate:
     """One update of an export. Call `commit` or `fail` for each task that `plan` yields, and then `finish`.
 
-    A *result* is the files of one clip or, with `--shot`, of consecutive clips. Its key names its first clip.
+    A *result* is the files of one clip or, with `--shot`, of the chosen clips of a shot. Its key names its first clip.
     """
 
     def __init__(self, origin: Origin, folder: ExportFolder, request: Request, report: Report) -> None:
@@ -51,12 +51,13 @@ class ExportUpdate:
         self._requested_ids: set[str] = set()
         self._current_keys: set[str] = set()
 
-    def plan(self, groups: Iterable[list[Row]]) -> Iterator[Task]:
+    def plan(self, groups: Iterable[shots.ClipGroup]) -> Iterator[Task]:
         """Yields a task for each group of clips whose files must be written, and updates the other groups itself."""
         for group in groups:
-            rows = [self._origin.with_split(_without_ignored(row, needed=scale.COLUMNS)) for row in group]
+            rows = [self._origin.with_split(_without_ignored(row, needed=scale.COLUMNS)) for row in group.rows]
+            solved_rows = [_without_ignored(row, needed=scale.COLUMNS) for row in group.solved_rows]
             self._requested_ids.update(row["clip_id"] for row in rows)
-            if task := self._plan_group(rows):
+            if task := self._plan_group(shots.ClipGroup(rows=rows, solved_rows=solved_rows)):
                 yield task
 
     def commit(self, task: Task, description: Row) -> None:
@@ -69,10 +70,11 @@ class ExportUpdate:
             return
 
         key = key_of(task.key)
+        fingerprint = self._fingerprint(shots.ClipGroup(rows=rows, solved_rows=task.arguments["solved_rows"]))
         if "description" in task.arguments:
-            self._folder.amend(key, description, new, fingerprint=self._fingerprint(rows), staging=staging)
+            self._folder.amend(key, description, new, fingerprint=fingerprint, staging=staging)
         elif description["sequences"]:
-            self._folder.replace(key, description, new, fingerprint=self._fingerprint(rows), staging=staging)
+            self._folder.replace(key, description, new, fingerprint=fingerprint, staging=staging)
         if description["sequences"]:
             self._current_keys.add(key)
         self._report.add(description, is_new=True)
@@ -112,26 +114,27 @@ class ExportUpdate:
                 self._keep(key, unwanted_ids, has_failed=has_failed)
         self._folder.commit_lists(report.captions, dropped_keys, is_complete=not report.failures)
 
-    def _plan_group(self, rows: list[Row]) -> Task | None:
+    def _plan_group(self, group: shots.ClipGroup) -> Task | None:
         """Returns the task that writes the files of these clips, or None if no worker is needed."""
+        rows = group.rows
         first_id = rows[0]["clip_id"]
         key = key_of(first_id)
         description = self._folder.read_description(key)
         try:
-            new, is_reusable = self._compare(key, description, rows)
+            new, is_reusable = self._compare(key, description, group)
         except InputError as error:
             self.fail(rows, str(error))
             return None
         if self._refuse_if_blocked(rows, new):
             return None
 
-        arguments = {"rows": rows, "staging": self._folder.target.staging()}
+        arguments = {"rows": rows, "solved_rows": group.solved_rows, "staging": self._folder.target.staging()}
         if is_reusable:
             corrected = descriptions.correct(description, rows)
             has_new_caption = descriptions.captions(corrected) != descriptions.captions(description)
             if not (has_new_caption and self._folder.format.recaption):
                 new = replace(new, has_source_frames=descriptions.has_source_frames(description))
-                self._folder.amend(key, corrected, new, fingerprint=self._fingerprint(rows))
+                self._folder.amend(key, corrected, new, fingerprint=self._fingerprint(group))
                 self._current_keys.add(key)
                 self._report.add(corrected, is_new=corrected != description)
                 return None
@@ -140,17 +143,18 @@ class ExportUpdate:
         self._planned[first_id] = new
         return Task(kind="export", key=first_id, batch=rows[0]["shard"], arguments=arguments, timeout_s=self._timeout_s)
 
-    def _compare(self, key: str, description: Row, rows: list[Row]) -> tuple[Provenance, bool]:
+    def _compare(self, key: str, description: Row, group: shots.ClipGroup) -> tuple[Provenance, bool]:
         """Returns the provenance of a new export of these rows, and whether the folder has its frames and labels."""
+        rows = group.rows
         existing = self._existing.get(key)
         if existing is None:
-            return self._describe(rows), False
+            return self._describe(group), False
 
         # An unchanged fingerprint spares a read of the shard. It is also all that earlier releases have recorded.
         result = self._folder.target.results[key]
-        versions = (rows, descriptions.restore_rows(description, rows))
+        versions = (group, replace(group, rows=descriptions.restore_rows(description, rows)))
         is_unchanged = result.fingerprint in map(self._fingerprint, versions)
-        new = self._describe(rows, existing.label_hashes if is_unchanged else None)
+        new = self._describe(group, existing.label_hashes if is_unchanged else None)
         if is_unchanged:
             existing = replace(existing, label_hashes=new.label_hashes, options_hash=new.options_hash)
             self._existing[key] = existing
@@ -162,20 +166,33 @@ class ExportUpdate:
             return new, False
         if "source_stamp" in description and description["source_stamp"] != self._sources.stamp(rows[0]["source"]):
             return new, False  # the video may be back
-        return new, descriptions.has_scale_sources(description, rows)
+        return new, descriptions.has_scale_sources(description, group.solved_rows)
 
-    def _describe(self, rows: list[Row], label_hashes: dict[str, str] | None = None) -> Provenance:
+    def _describe(self, group: shots.ClipGroup, label_hashes: dict[str, str] | None = None) -> Provenance:
+        rows = group.rows
+        label_hashes = label_hashes or {row["clip_id"]: self._origin.hash_labels(row) for row in group.solved_rows}
+
         # `--kept` states its exclusions in columns that the index does not have.
         exclusions = [{name: row[name] for name in _without_ignored(row).keys() - INDEX.names} for row in rows]
         return replace(
             Provenance.of_rows(self._origin, rows, label_hashes),
-            options_hash=config.digest([self._folder.settings, self._folder.format.version, exclusions], 8),
+            options_hash=config.digest([*self._list_options(group), exclusions], 8),
             request=self._request.hash_filters(),
             has_motion=self._request.has_motion,
         )
 
-    def _fingerprint(self, rows: list[Row]) -> str:
-        return self._origin.fingerprint(map(_without_ignored, rows), self._folder.settings, self._folder.format.version)
+    def _fingerprint(self, group: shots.ClipGroup) -> str:
+        options = self._list_options(group)
+        if group.unchosen_rows:
+            options.append(self._origin.fingerprint(map(_without_ignored, group.unchosen_rows)))
+        return self._origin.fingerprint(map(_without_ignored, group.rows), *options)
+
+    def _list_options(self, group: shots.ClipGroup) -> list[object]:
+        """Returns what decides the files of a group, apart from the labels of its clips."""
+        options: list[object] = [self._folder.settings, self._folder.format.version]
+        if len(group.solved_rows) > 1:
+            options += [shots.VERSION, [row["clip_id"] for row in group.rows]]
+        return options
 
     def _refuse_if_blocked(self, rows: list[Row], new: Provenance) -> bool:
         """Reports the clips as outdated, and returns True, if a result that holds one of them must not be replaced."""

@@ -4,7 +4,7 @@ import functools
 import io
 import logging
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -26,16 +26,20 @@ from ...shared.process import messages, terminal
 from ...shared.shards.members import decode
 from ...shared.shards.selection import check_current, find_selected, in_shards, is_current, read_selection
 from ..annotate import status
-from ..curate.kept import ALL_CLIPS
+from ..annotate.summary import find_long_videos
+from ..curate.kept import ALL_CLIPS, Row
 from ..engine.batch import find_waiting
 from . import shots, upgrade
 from .formats import ply as ply_files
+from .shots.overview import overview
 
 log = logging.getLogger(__name__)
 
 
 MAX_POINTS = 400_000
 """The most points that the viewer of a laptop rotates smoothly."""
+MAX_SHOTS = 24
+"""The most shots of an edited video that one command shows."""
 MAX_SHOT_FRAMES = 200
 """The page of a longer shot shows every n-th frame."""
 _PAGE = "index.html"
@@ -53,7 +57,7 @@ def look(
     ply: str | None = None,
     rerun: str | None = None,
 ) -> paths.AnyPath:
-    """Write a clip of the dataset folder, or with `shot` its whole shot, as `to`/index.html, and return the path of the page.
+    """Write a clip of the dataset folder, or with `shot` its whole video, as `to`/index.html, and return the path of the page.
 
     `beside` is another dataset folder that has the same clip, such as its ground truth. `ply` and `rerun` are files for
     other viewers. Raises InputError if either does not have the clip, or if a file of the user's would be replaced.
@@ -62,27 +66,42 @@ def look(
     for uri, beginning in ((ply, ply_files.BEGINNING), (rerun, _RECORDING)):
         if uri is not None:
             output.check_file(uri, beginning)
+
+    row, stored_clip = find_clip(out, clip_id or (_default_id_for_shot(out) if shot else None))
+    pieces = [shots.Shot.of_clip(row, lambda row, parts: stored_clip)]
     if shot:
-        whole = find_shot(out, clip_id, join=True)
-        row = whole.rows[0]
-        clip = _as_clip(whole)
+        pieces = _join_video(out, row, with_other_shots=beside is None) or pieces
+    if clip_id is None:
+        main_piece = max(pieces, key=lambda piece: piece.num_frames)
     else:
-        row, clip = find_clip(out, clip_id)
+        main_piece = next(piece for piece in pieces if shots.has_clip(piece.rows, row["clip_id"]))
+    if beside is not None:
+        pieces = [main_piece]
+
+    # Each piece has a world of its own, so it gets a page of its own. The pages link to each other.
+    links = [
+        _link_to(piece, _PAGE if piece is main_piece else f"piece-{number}.html")
+        for number, piece in enumerate(pieces, 1)
+    ]
+    pages = {}
+    for piece, link in zip(pieces, links):
+        if piece is not main_piece:
+            pages[link.file] = _render_piece(out, piece, {"": _as_clip(piece)}, links)
+    clip = _as_clip(main_piece)
     clips = {"": clip}
     if beside is not None:
-        clips = {Path(out).name: clip, Path(beside).name: _as_clip(find_shot(beside, row["clip_id"], join=shot))}
-    if clip.id != row["clip_id"]:  # scores and verdicts belong to single clips
-        row = shards.index_row(clip, annotator_licences=row["annotator_licences"] or ())
-    recipe = CurateRecipe()
-    saved = files.join(out, "selection.yaml")
-    if files.exists(saved):
-        recipe = load(CurateRecipe, read_yaml(saved))
-    page = _write(clips, to, row, find_selected(out, row["clip_id"]) if is_current(out, warn=True) else None, recipe)
+        counterpart = find_shot(beside, main_piece.rows[0]["clip_id"], join=shot)
+        clips = {Path(out).name: clip, Path(beside).name: _as_clip(counterpart)}
+    pages[_PAGE] = _render_piece(out, main_piece, clips, links)
+    page = _write(pages, to)
+
     if ply is not None:
         files.write_whole(ply, as_ply(clip))
     if rerun is not None:
         write_rerun(clip, rerun)
     messages.result(str(page))
+    if len(pieces) > 1:
+        messages.note(f"The video is in {len(pieces)} pieces, each with its own world. The page links to all of them.")
     if geometry := clip.depth or clip.cameras:
         messages.note(f"Lengths are in {scale.describe_unit(geometry.scale_source)}.")
     messages.next_step("open that file in a browser.")
@@ -92,7 +111,7 @@ def look(
 def show(clip: AnnotatedClip, to: str, *, truth: AnnotatedClip | None = None) -> paths.AnyPath:
     """Write the same page for a clip in memory, such as a generated one, optionally with its ground truth beside it."""
     clips = {"": clip} if truth is None else {"generated": clip, "ground truth": truth}
-    return _write(clips, to, shards.index_row(clip), None, CurateRecipe())
+    return _write({_PAGE: _render(clips, shards.index_row(clip), None, CurateRecipe())}, to)
 
 
 def check_page(to: str) -> None:
@@ -120,22 +139,81 @@ def find_clip(out: str, clip_id: str | None) -> tuple[dict[str, Any], AnnotatedC
 
 
 def find_shot(out: str, clip_id: str | None, *, join: bool) -> shots.Shot:
-    """The clip of `find_clip`, alone or joined with the consecutive clips of its shot. Refused joins are printed."""
+    """Returns the clip of `find_clip`, alone or joined with the consecutive clips of its shot."""
     row, clip = find_clip(out, clip_id)
-    found = shots.Shot(rows=[row], read=lambda row, parts: clip)
-    if not join:
-        return found
-    rows = (other for other in ALL_CLIPS.rows(out, Counter()) if other["source"] == row["source"])
-    for group in filter(lambda group: shots.has_clip(group, clip.id), shots.consecutive(rows)):
-        for shot in shots.join_clips(group, functools.partial(shards.read_clip, shards.folder_of(out))):
-            if shot.refusal:
-                log.warning(terminal.plain(shot.refusal))
-            found = shot if shots.has_clip(shot.rows, clip.id) else found
-    return found
+    if join:
+        for piece in _join_video(out, row, with_other_shots=False):
+            if shots.has_clip(piece.rows, clip.id):
+                return piece
+    return shots.Shot.of_clip(row, lambda row, parts: clip)
+
+
+def _join_video(out: str, row: Row, *, with_other_shots: bool) -> list[shots.Shot]:
+    """Joins the clips of a row's shot, or of its whole video, and prints why some could not be joined.
+
+    Returns nothing for a clip that `annotate` has not packed into a shard yet.
+    """
+    video_rows = (other for other in ALL_CLIPS.rows(out, Counter()) if other["source"] == row["source"])
+    groups = list(shots.consecutive(video_rows))
+    position = next((index for index, group in enumerate(groups) if shots.has_clip(group, row["clip_id"])), None)
+    if position is None:
+        return []
+
+    count = MAX_SHOTS if with_other_shots else 1
+    first = position - position % count
+    shown_groups = groups[first : first + count]
+    if with_other_shots and len(groups) > count:
+        messages.note(
+            f"The video has {len(groups)} shots, of which numbers {first + 1} to {first + len(shown_groups)} are shown. "
+            "To see others, give the ID of one of their clips."
+        )
+
+    read = functools.partial(shards.read_clip, shards.folder_of(out))
+    pieces = [piece for group in shown_groups for piece in shots.join_clips(group, read)]
+    for piece in pieces:
+        for reason in piece.split_reasons:
+            log.warning(terminal.plain(reason))
+        if piece.world.method_note:
+            messages.note(f"{piece.name}: {piece.world.method_note}")
+    return pieces
 
 
 def _as_clip(shot: shots.Shot) -> AnnotatedClip:
-    return shots.overview(shot, MAX_SHOT_FRAMES) if shot.joins else next(shot.clips())
+    return overview(shot, MAX_SHOT_FRAMES) if len(shot.rows) > 1 else next(shot.clips())
+
+
+def _link_to(piece: shots.Shot, file: str) -> clip_page.PieceLink:
+    return clip_page.PieceLink(piece.name, file, piece.rows[0]["first_frame"], piece.rows[-1]["last_frame"])
+
+
+def _render_piece(
+    out: str, piece: shots.Shot, clips: Mapping[str, AnnotatedClip], links: Sequence[clip_page.PieceLink]
+) -> str:
+    """Returns the page of one clip or of joined clips. The first of `clips` holds the frames to show of the piece."""
+    row = piece.rows[0]
+    notes = [*piece.split_reasons, piece.world.method_note]
+    if len(piece.rows) > 1:  # scores and verdicts belong to single clips
+        clip = next(iter(clips.values()))
+        row = shards.index_row(clip, annotator_licences=row["annotator_licences"] or ())
+        row["last_frame"] = piece.rows[-1]["last_frame"]
+        notes.append(
+            f"{len(piece.rows)} clips are joined, and {len(clip.rgb)} of their {piece.num_frames} frames are shown"
+        )
+
+    recipe = CurateRecipe()
+    saved = files.join(out, "selection.yaml")
+    if files.exists(saved):
+        recipe = load(CurateRecipe, read_yaml(saved))
+    selected = find_selected(out, row["clip_id"]) if is_current(out, warn=True) else None
+    return _render(clips, row, selected, recipe, pieces=links, notes=list(filter(None, notes)))
+
+
+def _default_id_for_shot(out: str) -> str | None:
+    """Returns a clip of a video that has several clips. None means that the usual default clip is as good as any."""
+    long_videos = find_long_videos(out)
+    if not long_videos or find_row(out, _default_id(out))["source"] in long_videos:
+        return None
+    return next(iter(long_videos.values()))
 
 
 def _default_id(out: str) -> str:
@@ -216,18 +294,24 @@ def write_rerun(clip: AnnotatedClip, path: str) -> None:
     file.flush()
 
 
-def _write(
+def _render(
     clips: Mapping[str, AnnotatedClip],
-    to: str,
     row: Mapping[str, Any],
     selected: Mapping[str, Any] | None,
     recipe: CurateRecipe,
-) -> paths.AnyPath:
+    **page_options: Any,
+) -> str:
     scripts = [f"<script>{clip_page.labels(clip)}</script>" for clip in clips.values()]
     first = next(iter(clips.values()))
     geometry = first.depth or first.cameras
-    page = clip_page.page(row, selected, recipe, scripts, list(clips), scale_source=geometry and geometry.scale_source)
+    scale_source = geometry and geometry.scale_source
+    return clip_page.page(row, selected, recipe, scripts, list(clips), scale_source=scale_source, **page_options)
+
+
+def _write(pages: Mapping[str, str], to: str) -> paths.AnyPath:
+    """Replaces the pages in a folder by these, which are given by file name. Returns the path of the main page."""
+    fingerprint = digest("".join(pages.values()))
     with output.write(to, kinds.PAGE) as target:
         upgrade.adopt_page(target, _PAGE)
-        target.put(_PAGE, digest(page), {_PAGE: page.encode()})
+        target.put(_PAGE, fingerprint, {name: page.encode() for name, page in pages.items()})
     return paths.of(to) / _PAGE

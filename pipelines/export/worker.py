@@ -36,8 +36,10 @@ class Exporter:
             return self._recaption(task)
 
         description: dict[str, Any] = {"sequences": []}
-        for shot in shots.join_clips(task.arguments["rows"], self._read):
-            sequence = Sequence(shot, self._size, self._sources, even=self._format.has_video)
+        for shot in shots.join_clips(task.arguments["solved_rows"], self._read, task.arguments["rows"]):
+            sequence = Sequence(
+                shot, self._size, self._sources, even=self._format.has_video, undistort=self._format.undistorts
+            )
             try:
                 description["sequences"].append(self._write(sequence, task.arguments["staging"]))
             except MissingLabels as error:
@@ -63,7 +65,8 @@ class Exporter:
             self._format.write(sequence, Path(scratch))
             _stage(Path(scratch), staging)
         columns = ("clip_id", "first_frame", "last_frame", "num_frames", "degenerate", "licence", "annotator_licences")
-        return {
+        seams = shot.world.piece.seams[shot.first_index : shot.first_index + len(shot.rows) - 1]
+        description = {
             "name": sequence.name,
             "source": sequence.source,
             "caption": sequence.caption,
@@ -74,11 +77,26 @@ class Exporter:
             "metric": shot.metric,
             "scale_source": shot.scale_source,
             "clips": [{name: row[name] for name in columns} for row in shot.rows],
-            "joins": [
-                {name: value for name, value in vars(join).items() if isinstance(value, float)} for join in shot.joins
-            ],
-            "notes": [shot.refusal, *sequence.notes] if shot.refusal else sequence.notes,
+            "joins": [dict(seam) for seam in seams],
+            "notes": [*shot.split_reasons, *sequence.notes],
         }
+        if len(shot.world.rows) > 1:
+            description["world"] = _describe_world(sequence)
+        return description
+
+
+def _describe_world(sequence: Sequence) -> dict[str, Any]:
+    """Says how the cameras of a sequence were solved. Sequences whose worlds have the same name share coordinates."""
+    world = sequence.shot.world
+    return {
+        "name": world.name,
+        "clip_ids": [row["clip_id"] for row in world.rows],
+        "method": world.piece.method,
+        "note": world.method_note,
+        "loop_closures": world.piece.num_loops,
+        "lens_k1": world.piece.k1,
+        "undistorted": sequence.k1 != world.piece.k1,
+    }
 
 
 def _stage(scratch: Path, staging: str) -> None:

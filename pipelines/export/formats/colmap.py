@@ -66,13 +66,16 @@ def _write_clips(
     height, width = sequence.view.size
     for clip in sequence.clips():
         assert clip.cameras is not None
-        tracked = points.track(clip, sequence.view)
+        tracked = points.track(clip, sequence.view, sequence.k1)
         starts = tracked.frame.searchsorted(np.arange(len(clip.rgb) + 1))
         for t, cam_from_world in enumerate(camera.invert(clip.cameras.world_from_cam)):
             image = first_image + t
             seen = slice(starts[t], starts[t + 1])
             intrinsics = writers.numbers(sequence.view.intrinsics(clip.cameras.intrinsics[t]))
-            cameras.write(f"{image} PINHOLE {width} {height} {intrinsics}\n")
+            if sequence.k1:
+                cameras.write(f"{image} OPENCV {width} {height} {intrinsics} {sequence.k1:.9g} 0 0 0\n")
+            else:
+                cameras.write(f"{image} PINHOLE {width} {height} {intrinsics}\n")
             quaternion = Rotation.from_matrix(cam_from_world[:3, :3]).as_quat(scalar_first=True)
             images.write(
                 f"{image} {writers.numbers((*quaternion, *cam_from_world[:3, 3]))} {image} {image_name(image - 1)}\n"
@@ -92,4 +95,4 @@ def _write_clips(
         yield tracked.p_world, tracked.color
 
 
-FORMAT = Format(write=write, requires=("cameras",), has_video=False)
+FORMAT = Format(write=write, requires=("cameras",), has_video=False, undistorts=False)

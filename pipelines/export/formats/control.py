@@ -101,4 +101,4 @@ def flow_colors(flow: Float32[np.ndarray, "H W 2"]) -> UInt8[np.ndarray, "H W 3"
     return (255 * (1 - (length / (length.max() + 1e-5))[..., None] * (1 - hue))).astype(np.uint8)
 
 
-FORMAT = Format(write=write, requires=("depth", "flow", "motion"), recaption=recaption)
+FORMAT = Format(write=write, requires=("depth", "flow", "motion"), undistorts=False, recaption=recaption)

@@ -17,7 +17,7 @@ def write(sequence: Sequence, root: Path) -> None:
     folder = root / sequence.name
     write_frames(sequence, sequence.frames(), folder)
     with open(folder / colmap.POINT_CLOUD, "wb") as file:
-        clouds = (points.track(clip, sequence.view) for clip in sequence.clips())
+        clouds = (points.track(clip, sequence.view, sequence.k1) for clip in sequence.clips())
         ply.write(file, ((cloud.p_world, cloud.color) for cloud in clouds))
     colmap.note_fixed_camera(sequence)
 
@@ -43,7 +43,9 @@ def write_frames(sequence: Sequence, frames: Iterable[Frame], folder: Path) -> N
         height, width = sequence.view.size
         about = {"camera_model": "OPENCV", "w": width, "h": height, "ply_file_path": colmap.POINT_CLOUD}
         about["scale_source"] = sequence.shot.scale_source
+        if sequence.k1:
+            about |= {"k1": sequence.k1, "k2": 0.0, "p1": 0.0, "p2": 0.0}
         writers.write_json(folder / "transforms.json", about | {"frames": entries})
 
 
-FORMAT = Format(write=write, requires=("cameras",), has_video=False)
+FORMAT = Format(write=write, requires=("cameras",), has_video=False, undistorts=False)

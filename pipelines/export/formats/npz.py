@@ -8,15 +8,14 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
-from jaxtyping import Float32
 
-from ....annotate.flow.dis import Dis
 from ....shared import files
 from ....shared.process import heartbeat
 from ..sequence import PARTS, Format, Frame, Sequence
+from ..shots import seam_motion
 from ..tracks import track_sequence
 
-_MOTION_PARTS = (*PARTS, "motion.scene_flow", "motion.scene_flow_valid")
+_MOTION_PARTS = (*PARTS, *seam_motion.PARTS)
 
 
 def write(sequence: Sequence, root: Path, *, with_motion: bool) -> None:
@@ -87,23 +86,23 @@ def _of_frame(frame: Frame) -> dict[str, Any]:
 
 
 def _of_step(sequence: Sequence, frame: Frame, later: Frame) -> dict[str, Any]:
-    """The labels that lead from a frame to the next. Scene flow is not valid across a join."""
-    arrays = {
-        "scene_flow": np.zeros((*frame.view.size, 3), np.float32),
-        "scene_flow_valid": np.zeros(frame.view.size, bool),
-    }
-    if later.t and (motion := frame.clip.motion) is not None:
-        arrays["scene_flow"] = frame.view.nearest(motion.scene_flow[frame.t])
-        arrays["scene_flow_valid"] = frame.view.nearest(motion.scene_flow_valid[frame.t])
-    if sequence.has("flow"):
-        return arrays | {"flow": frame.flow if later.t else _flow_across_join(frame, later)}
-    return arrays
+    """Returns the labels that lead from a frame to the next."""
+    view = frame.view
+    flow = frame.flow
+    if later.clip is not frame.clip:
+        seam = sequence.shot.measure_seam(frame.clip, later.clip)
+        flow = view.flow(seam.flow)
+        scene_flow = seam.scene_flow
+        valid = seam.scene_flow_valid
+    elif (motion := frame.clip.motion) is not None:
+        scene_flow = motion.scene_flow[frame.t]
+        valid = motion.scene_flow_valid[frame.t]
+    else:
+        scene_flow = np.zeros((*view.source, 3), np.float32)
+        valid = np.zeros(view.source, bool)
 
-
-def _flow_across_join(last: Frame, first: Frame) -> Float32[np.ndarray, "H W 2"]:
-    """No clip stores the flow to the next clip, so it is estimated from their frames."""
-    found = Dis().load()(np.stack((last.clip.rgb[-1], first.clip.rgb[0])), np.array([(0, 1)]))
-    return last.view.flow(found.flow[0])
+    arrays = {"scene_flow": view.nearest(scene_flow), "scene_flow_valid": view.nearest(valid)}
+    return arrays | {"flow": flow} if sequence.has("flow") else arrays
 
 
 FORMAT = Format(

@@ -6,11 +6,12 @@ import numpy as np
 import torch
 from jaxtyping import Float32, Float64, Int64, UInt8
 
+from ....annotate.joining.seams import sample_nearest, static_with_depth
 from ....shared import camera
 from ....shared.clip import AnnotatedClip
 from ....shared.geometry import warp
 from ....shared.geometry.resize import Resize
-from ..joining import at, static_with_depth
+from ..shots.lens import distort_pixels, undistort_pixels
 
 POINTS_PER_FRAME = 8000
 MAX_ERROR_PX = 1.0
@@ -29,10 +30,11 @@ class Tracked:
     error_px: Float64[np.ndarray, " M"]
 
 
-def track(clip: AnnotatedClip, view: Resize) -> Tracked:
+def track(clip: AnnotatedClip, view: Resize, k1: float = 0.0) -> Tracked:
     """Starts a point from depth in every grid cell that has none, and follows it by optical flow while it reprojects there.
 
     Points with only one observation are left out. In a clip without flow, the observations are the projections.
+    `k1` is the radial distortion of the clip's frames.
     """
     assert clip.cameras is not None
     num_frames, height, width = clip.shape
@@ -47,20 +49,23 @@ def track(clip: AnnotatedClip, view: Resize) -> Tracked:
     for t, pose, intrinsics in zip(range(num_frames), clip.cameras.world_from_cam, clip.cameras.intrinsics):
         usable = static_with_depth(clip, t)
         p_cam = camera.transform(camera.invert(pose), p_world[alive])
-        projected = camera.project(p_cam, intrinsics, near=1e-9)
+        projected = distort_pixels(camera.project(p_cam, intrinsics, near=1e-9), intrinsics, k1)
         uv = uv + _sample(clip.flow.forward[t - 1], uv) if t and clip.flow else projected
-        seen = (np.linalg.norm(uv - projected, axis=1) < MAX_ERROR_PX) & at(usable, uv) & _is_inside(uv, view)
+        seen = (
+            (np.linalg.norm(uv - projected, axis=1) < MAX_ERROR_PX) & sample_nearest(usable, uv) & _is_inside(uv, view)
+        )
         alive = alive[seen]
         uv = uv[seen]
         projected = projected[seen]
         occupied = np.zeros((height // cell + 1, width // cell + 1), bool)
         occupied[tuple((uv // cell).astype(int).T[::-1])] = True
-        new = grid[~at(occupied, grid / cell) & at(usable, grid) & _is_inside(grid, view)]
+        new = grid[~sample_nearest(occupied, grid / cell) & sample_nearest(usable, grid) & _is_inside(grid, view)]
         alive = np.concatenate((alive, len(p_world) + np.arange(len(new))))
         uv = np.concatenate((uv, new))
         projected = np.concatenate((projected, new))
-        p_world = np.concatenate((p_world, camera.transform(pose, camera.unproject(new, at(z[t], new), intrinsics))))
-        color = np.concatenate((color, at(clip.rgb[t], new)))
+        new_p_cam = camera.unproject(undistort_pixels(new, intrinsics, k1), sample_nearest(z[t], new), intrinsics)
+        p_world = np.concatenate((p_world, camera.transform(pose, new_p_cam)))
+        color = np.concatenate((color, sample_nearest(clip.rgb[t], new)))
         error_px = np.linalg.norm(view.pixels(uv) - view.pixels(projected), axis=1)
         observations.append((alive, np.full(len(alive), t), view.pixels(uv), error_px))
     point, frame, uv, error_px = (np.concatenate(column) for column in zip(*observations))

@@ -84,8 +84,8 @@ def _describe_partial_tracks(
         ". Their points are lost while still in view, which TAPVid-3D would treat as occlusion. "
         "To use them, read `partial_tracks_XYZ` together with `partial_valid`."
     )
-    if sequence.shot.joins:
-        text += " With --shot, every track on a moving object ends with its clip."
+    if len(sequence.shot.rows) > 1:
+        text += " With --shot, a track on a moving object is unknown before the clip of its query."
     return text
 
 

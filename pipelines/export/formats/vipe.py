@@ -29,6 +29,7 @@ def write(sequence: Sequence, root: Path) -> None:
     poses = []
     intrinsics = []
     classes = ()
+    highest_value = 0
     with (
         writers.video(path("rgb", ".mp4"), sequence) as append,
         zipfile.ZipFile(path("depth", ".zip"), "w") as depths,
@@ -42,8 +43,16 @@ def write(sequence: Sequence, root: Path) -> None:
             depth = np.where(frame.sky, max(SKY_DEPTH, float(depth.max())), depth)
             half = depth.clip(max=np.finfo(np.float16).max).astype(np.float16)  # readers assume half floats
             depths.writestr(zipfile.ZipInfo(f"{frame.number:05d}.exr"), exr.write({"Z": half}))
-            masks.writestr(zipfile.ZipInfo(f"{frame.number:05d}.png"), writers.png(_mask(frame)))
+            mask = _mask(frame)
+            masks.writestr(zipfile.ZipInfo(f"{frame.number:05d}.png"), writers.png(mask))
             classes = frame.clip.motion.classes if frame.clip.motion else classes
+            highest_value = max(highest_value, int(mask.max()))
+    if highest_value > np.iinfo(np.uint8).max:
+        sequence.notes.append(
+            f"the instance masks have values up to {highest_value}, so some of them are 16-bit PNG images. "
+            "Tools that read masks with 8 bits will confuse the objects above 255."
+        )
+
     numbers = np.arange(sequence.num_frames)
     np.savez(path("pose", ".npz"), data=np.array(poses, np.float32), inds=numbers)
     np.savez(path("intrinsics", ".npz"), data=np.array(intrinsics, np.float32), inds=numbers)

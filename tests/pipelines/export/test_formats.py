@@ -105,7 +105,7 @@ def test_vipe_as_gen3c_reads_it(export: Export) -> None:
     assert "has 15 frames, but GEN3C needs 121" in (root / "exported" / "clip0.json").read_text()
     blank = labeling.bare(shot.ground_truth()).with_(id=NAME)
     instances = vipe_artifacts.read_labels(blank, root, "vipe").instances
-    assert instances.classes == ["box"] * 3
+    assert instances.classes == ["box"]
     assert_reprojects(read_video(root / "rgb" / f"{NAME}.mp4"), *cameras, depth, instances.ids[0] == 0)
 
 

@@ -11,7 +11,7 @@ from PIL import Image
 from tests.pipelines.export.test_formats import NAME, Export, export  # noqa: F401
 from tests.support import scene, shot
 from tests.support.command import terminal_output, worldreel
-from worldreel.pipelines.export import shots
+from worldreel.pipelines.export.shots.overview import join_tracks
 from worldreel.shared.clip import Tracks
 
 MOTION = {"flow", "scene_flow", "scene_flow_valid", "tracks", "tracks_visible", "tracks_valid"}
@@ -31,7 +31,7 @@ def project(p_cam: np.ndarray, intrinsics: np.ndarray) -> np.ndarray:
 def test_npz_has_motion_that_fits_its_other_arrays(export: Export) -> None:  # noqa: F811
     arrays = load(export("npz", "--size", "160x80") / f"{NAME}.npz")
     assert arrays["flow"].shape == (shot.FRAMES - 1, 80, 160, 2)
-    assert np.flatnonzero(~arrays["scene_flow_valid"].any((1, 2))).tolist() == JOINS
+    assert arrays["scene_flow_valid"][JOINS].mean() > 0.8
     uv = np.stack(np.meshgrid(np.arange(160), np.arange(80)), -1) + 0.5
     for t, (pose, later) in enumerate(zip(arrays["poses"], arrays["poses"][1:])):
         intrinsics = arrays["intrinsics"][t]
@@ -40,7 +40,7 @@ def test_npz_has_motion_that_fits_its_other_arrays(export: Export) -> None:  # n
         flow = project((moved - later[:3, 3]) @ later[:3, :3], arrays["intrinsics"][t + 1]) - uv
         off = np.linalg.norm(flow - arrays["flow"][t], axis=-1)
         assert np.median(off[~arrays["masks"][t]]) < 0.3
-        assert t in JOINS or np.median(off[arrays["masks"][t]]) < 0.1
+        assert np.median(off[arrays["masks"][t] & arrays["scene_flow_valid"][t]]) < 0.1
         points = (arrays["tracks"][t, arrays["tracks_visible"][t]] - pose[:3, 3]) @ pose[:3, :3]
         pixels = project(points, intrinsics)
         assert len(pixels) > 100
@@ -48,6 +48,20 @@ def test_npz_has_motion_that_fits_its_other_arrays(export: Export) -> None:  # n
         x, y = pixels.clip(0, (159, 79)).astype(int).T
         assert np.quantile(np.abs(points[:, 2] / arrays["depth"][t, y, x] - 1), 0.9) < 0.03
         assert arrays["masks"][t, y, x].any()
+
+
+@pytest.mark.slow
+def test_tracks_on_a_moving_object_cross_the_seams(export: Export) -> None:  # noqa: F811
+    arrays = load(export("npz", "--size=stored") / f"{NAME}.npz")
+    motion = shot.ground_truth().motion
+    true_travel = sum(scene_flow[dynamic].mean(0) for scene_flow, dynamic in zip(motion.scene_flow, motion.dynamic))
+
+    complete_tracks = arrays["tracks"][:, arrays["tracks_valid"].all(0)]
+    travel = complete_tracks[-1] - complete_tracks[0]
+    moving_travel = travel[travel.any(axis=1)]
+
+    assert len(moving_travel) > 20
+    assert np.linalg.norm(moving_travel.mean(0) - true_travel) < 0.15 * np.linalg.norm(true_travel)
 
 
 @pytest.mark.slow
@@ -93,7 +107,7 @@ def test_tracks_keep_their_frames_in_an_overview_of_every_third() -> None:
         known = np.ones((5, 1), bool)
         p_world = np.arange(start, start + 5, dtype=np.float32)[:, None, None].repeat(3, 2)
         parts.append((start, Tracks(p_world=p_world, valid=known, visible=known, source="test")))
-    joined = shots.join_tracks(parts, 15, 3)
+    joined = join_tracks(parts, 15, 3)
     assert joined.p_world[joined.valid][:, 0].tolist() == [0, 3, 6, 9, 12]
     assert joined.valid.argmax(1).tolist() == [0, 0, 1, 1, 2]
 

@@ -10,7 +10,9 @@ import pytest
 
 from tests.support import labeling, scene, shot
 from tests.support.command import worldreel
+from worldreel.pipelines.annotate.summary import Summary
 from worldreel.pipelines.export import shots, viewer
+from worldreel.pipelines.export.shots.overview import overview
 from worldreel.shared import shards
 from worldreel.shared.clip import AnnotatedClip
 
@@ -28,7 +30,7 @@ def joined(clips: list[AnnotatedClip]) -> list[shots.Shot]:
 def test_three_worlds_become_one(clips: list[AnnotatedClip]) -> None:
     (whole,) = joined(clips)
     truth = shot.ground_truth()
-    clip = shots.overview(whole, 100)
+    clip = overview(whole, 100)
     poses = clip.cameras.world_from_cam
     true_poses = truth.cameras.world_from_cam
     assert np.abs(poses[:, :3, 3] - true_poses[:, :3, 3]).max() < 0.02 * np.linalg.norm(true_poses[-1, :3, 3])
@@ -36,46 +38,27 @@ def test_three_worlds_become_one(clips: list[AnnotatedClip]) -> None:
     assert np.median(clip.depth.z, (1, 2)) == pytest.approx(np.median(truth.depth.z, (1, 2)), rel=0.01)
     moved, true_moved = (one.motion.scene_flow[12][one.motion.dynamic[12]].mean(0) for one in (clip, truth))
     assert moved == pytest.approx(true_moved, abs=0.002)
-    assert np.unique(clip.motion.instances[::5]).tolist() == [0, 1, 2, 3]
-    assert shots.overview(whole, 4).frames.tolist() == [0, 4, 8, 12]
+    assert np.unique(clip.motion.instances[::5]).tolist() == [0, 1]
+    assert overview(whole, 4).frames.tolist() == [0, 4, 8, 12]
 
 
 def _cut(clip: AnnotatedClip) -> AnnotatedClip:
     return replace(clip, rgb=scene.clip("dolly", frames=5, height=96, width=128, focal=120.0, seed=1).rgb)
 
 
-def _bent_depth(clip: AnnotatedClip) -> AnnotatedClip:
-    return replace(clip, depth=replace(clip.depth, z=clip.depth.z * np.geomspace(1, 4, 128, dtype=np.float32)))
+def test_a_cut_splits_the_shot_and_says_where(clips: list[AnnotatedClip]) -> None:
+    first, second = joined([*clips[:2], _cut(clips[2])])
 
-
-def _other_focal_length(clip: AnnotatedClip) -> AnnotatedClip:
-    return replace(clip, cameras=replace(clip.cameras, intrinsics=clip.cameras.intrinsics * (1.5, 1.5, 1, 1)))
-
-
-@pytest.mark.parametrize(
-    ("change", "reason"),
-    [
-        (_cut, "of the point matches|match a static point"),
-        (_bent_depth, "clips' depth differs"),
-        (_other_focal_length, "focal lengths are 120 and 180 px"),
-        (lambda clip: replace(clip, depth=None), "clip clip2 has no depth"),
-        (lambda clip: replace(clip, depth=replace(clip.depth, valid=clip.depth.z < 0)), "0.0% of the pixels"),
-        (lambda clip: replace(clip, cameras=replace(clip.cameras, degenerate="poor_fit")), "unreliable: poor_fit"),
-    ],
-)
-def test_an_uncertain_join_is_refused_by_name(clips: list[AnnotatedClip], change, reason: str) -> None:
-    first, second = joined([*clips[:2], change(clips[2])])
-    assert (first.name, first.refusal, second.name) == ("clip0-2", "", "clip2")
-    assert "video.mp4: clips clip1 and clip2 are not joined at frame 10: " in second.refusal
-    assert re.search(reason, second.refusal)
+    assert (first.name, first.split_reasons, second.name) == ("clip0-2", [], "clip2")
+    assert "video.mp4: clips clip1 and clip2 are not joined at frame 10: " in second.split_reasons[0]
 
 
 def test_only_neighbors_in_one_source_are_consecutive() -> None:
-    spans = [("a", 9, 17), ("a", 0, 8), ("a", 20, 44), ("a", 47, 71), ("b", 72, 80)]
+    spans = [("a", 9, 17), ("a", 0, 8), ("a", 20, 44), ("a", 47, 71), ("a", 72, 96), ("b", 97, 105)]
     rows = [
         {"source": source, "first_frame": first, "last_frame": last, "num_frames": 9} for source, first, last in spans
     ]
-    assert [[row["first_frame"] for row in run] for run in shots.consecutive(rows)] == [[0, 9], [20, 47], [72]]
+    assert [[row["first_frame"] for row in run] for run in shots.consecutive(rows)] == [[0, 9], [20, 47, 72], [97]]
 
 
 def test_a_long_shot_reads_each_clip_once_and_holds_few(clips: list[AnnotatedClip]) -> None:
@@ -102,6 +85,32 @@ def test_look_shows_the_shot_of_a_clip(clips: list[AnnotatedClip], tmp_path: Pat
     page = (tmp_path / "look" / "index.html").read_text()
     assert "video.mp4, frames 0 to 14" in page
     assert '"frames": 15' in page
+
+
+@pytest.mark.slow
+def test_look_links_all_pieces_and_deletes_those_of_an_earlier_page(clips: list[AnnotatedClip], tmp_path: Path) -> None:
+    out = shot.store([_cut(clips[0]), *clips[1:]], tmp_path / "out")
+    folder = tmp_path / "look"
+
+    worldreel("look", out, "--shot", "--to", folder)
+    page = (folder / "index.html").read_text()
+    assert "<h1>video.mp4, frames 5 to 14" in page
+    assert re.findall(r'href="([\w-]+\.html)"', page) == ["piece-1.html", "index.html"]
+    assert "<h1>video.mp4, frames 0 to 4" in (folder / "piece-1.html").read_text()
+
+    worldreel("look", out, "--to", folder)
+    assert [path.name for path in folder.glob("*.html")] == ["index.html"]
+
+
+@pytest.mark.parametrize(("second_source", "suggests_shot"), [("a.mp4", True), ("b.mp4", False)])
+def test_annotate_suggests_the_shot_view_only_if_a_video_gave_several_clips(
+    clips: list[AnnotatedClip], tmp_path: Path, capsys, second_source: str, suggests_shot: bool
+) -> None:
+    out = shot.store([clips[0].with_(source="a.mp4"), clips[1].with_(source=second_source)], tmp_path / "out")
+
+    Summary(videos=2, annotated=2, screened=0, failed=0, videos_partly_used=0, out=str(out)).suggest_next_step()
+
+    assert ("--shot" in "".join(capsys.readouterr())) == suggests_shot
 
 
 def test_look_names_a_refused_join(

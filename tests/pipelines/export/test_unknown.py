@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.command import worldreel
 from tests.support.training import unreliable
-from worldreel.pipelines.export.joining import static_with_depth
+from worldreel.annotate.joining.seams import static_with_depth
 from worldreel.shared import shards
 from worldreel.shared.shards import codecs
 

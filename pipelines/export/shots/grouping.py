@@ -1,0 +1,75 @@
+"""Finds the clips that follow each other in their video, from the index alone."""
+
+import itertools
+import math
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, replace
+
+from ...curate.kept import ClipFilter, Row
+
+
+@dataclass(frozen=True, kw_only=True)
+class ClipGroup:
+    """The clips that are read together: one clip, or those clips of a shot that pass the user's filters."""
+
+    rows: list[Row]
+    """The index rows of the chosen clips, with the frames and pixels that `--kept` excludes."""
+    solved_rows: list[Row]
+    """The unfiltered rows of all clips from which the shot's cameras are solved."""
+
+    @property
+    def unchosen_rows(self) -> list[Row]:
+        """The clips that affect the result although none of their frames is in it."""
+        chosen_ids = {row["clip_id"] for row in self.rows}
+        return [row for row in self.solved_rows if row["clip_id"] not in chosen_ids]
+
+
+def choose_groups(dataset_folder: str, filters: ClipFilter, left_out: Counter[str]) -> Iterator[ClipGroup]:
+    """Yields a group for each shot that has a clip which passes the filters. `left_out` counts the other clips.
+
+    A clip that `curate` did not keep still connects its neighbors, so it takes part in the solve. A clip whose licence
+    fails `--commercial` does not, because the result would be derived from it.
+    """
+    chosen_rows = filters.rows(dataset_folder, left_out)
+    next_chosen = next(chosen_rows, None)
+    for video_rows in _group_by_video(replace(filters, kept=False).rows(dataset_folder, Counter())):
+        # Both iterators follow the order of the index, so memory holds the rows of only one video.
+        video_ids = {row["clip_id"] for row in video_rows}
+        chosen_by_id = {}
+        while next_chosen is not None and next_chosen["clip_id"] in video_ids:
+            chosen_by_id[next_chosen["clip_id"]] = next_chosen
+            next_chosen = next(chosen_rows, None)
+
+        for shot_rows in consecutive(video_rows):
+            rows = [chosen_by_id[row["clip_id"]] for row in shot_rows if row["clip_id"] in chosen_by_id]
+            if rows:
+                yield ClipGroup(rows=rows, solved_rows=shot_rows)
+
+
+def consecutive(rows: Iterable[Row]) -> Iterator[list[Row]]:
+    """Groups the index rows of clips that follow each other in their video without a gap."""
+    for video_rows in _group_by_video(rows):
+        group: list[Row] = []
+        for row in sorted(video_rows, key=lambda row: row["first_frame"]):
+            if group and not _follows(group[-1], row):
+                yield group
+                group = []
+            group.append(row)
+        yield group
+
+
+def has_clip(rows: Iterable[Row], clip_id: str) -> bool:
+    return any(row["clip_id"] == clip_id for row in rows)
+
+
+def _group_by_video(rows: Iterable[Row]) -> Iterator[list[Row]]:
+    """Yields the rows of each video, which are neighbors in the index."""
+    for _, video_rows in itertools.groupby(rows, lambda row: row["source"]):
+        yield list(video_rows)
+
+
+def _follows(earlier: Row, later: Row) -> bool:
+    """Returns whether the step from one clip to the next is no longer than a step within the earlier clip."""
+    step = (earlier["last_frame"] - earlier["first_frame"]) / max(earlier["num_frames"] - 1, 1)
+    return 0 < later["first_frame"] - earlier["last_frame"] <= math.ceil(step)

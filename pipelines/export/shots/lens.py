@@ -1,0 +1,152 @@
+"""Handles the radial distortion that the solve of a shot finds in the stored frames.
+
+Formats with a distortion coefficient keep the frames as they are. Everything else gets undistorted frames and labels.
+"""
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Any
+
+import cv2
+import numpy as np
+from jaxtyping import Float, Float32, Float64, UInt8
+
+from ....shared import camera
+from ....shared.clip import AnnotatedClip, Flow
+from ....shared.geometry import distortion
+from ....shared.labels.tracks.surfaces import Corners
+from ....shared.source_map import Size, SourceMap
+
+Intrinsics = Float64[np.ndarray, " 4"]
+Pixels = Float[np.ndarray, "*batch 2"]
+
+_MODEL = "radial_tangential"
+_SAME_SURFACE = 0.03
+"""Depth is interpolated only where that changes it by less than this share, so that edges stay sharp."""
+
+
+def distort_pixels(uv: Pixels, intrinsics: Intrinsics, k1: float) -> Pixels:
+    """Returns where the lens shows the points that a pinhole with the same intrinsics shows at `uv`."""
+    if not k1:
+        return uv
+    focal, center = intrinsics[:2], intrinsics[2:]
+    return distortion.distort((uv - center) / focal, _MODEL, (k1,)) * focal + center
+
+
+def undistort_pixels(uv: Pixels, intrinsics: Intrinsics, k1: float) -> Pixels:
+    """Inverts `distort_pixels`. A point far outside the image, where the model has no inverse, stays where it is."""
+    if not k1:
+        return uv
+    focal, center = intrinsics[:2], intrinsics[2:]
+    undistorted = distortion.undistort((uv - center) / focal, _MODEL, (k1,)) * focal + center
+    return np.where(np.isnan(undistorted), uv, undistorted)
+
+
+class Undistortion:
+    """Resamples the frames and labels of a lens with radial distortion to those of a pinhole, at the same size."""
+
+    def __init__(self, lens_intrinsics: Intrinsics, k1: float, size: Size) -> None:
+        self._lens_intrinsics = lens_intrinsics
+        self._k1 = k1
+        self._size = size
+        centers = camera.pixel_centers(*size).numpy()
+        self._offsets = (undistort_pixels(centers, lens_intrinsics, k1) - centers).astype(np.float32)
+
+        # Removing pincushion distortion would leave the corners empty, so the pinhole zooms in until they are filled.
+        from_axis = centers - lens_intrinsics[2:]
+        shrinkage = np.linalg.norm(from_axis, axis=-1) / np.linalg.norm(from_axis + self._offsets, axis=-1).clip(min=1)
+        self._zoom = max(1.0, float(shrinkage.max()))
+        self.intrinsics = lens_intrinsics * (self._zoom, self._zoom, 1, 1)
+        """The intrinsics of the undistorted frames."""
+        self._stored_uv = self._to_stored(centers)
+
+    def straighten_points(self, uv: Float[np.ndarray, "N 2"]) -> Float[np.ndarray, "N 2"]:
+        """Does what `undistort_pixels` does, but many times faster, because it interpolates a table."""
+        corners = Corners.around(uv.astype(np.float32), *self._size)
+        return uv + corners.mean(corners.read(self._offsets))
+
+    def apply(self, clip: AnnotatedClip) -> AnnotatedClip:
+        """Returns the clip as the pinhole would have recorded it."""
+        cameras = clip.cameras and replace(clip.cameras, intrinsics=np.tile(self.intrinsics, (len(clip.rgb), 1)))
+        return clip.with_(
+            rgb=self.resample_rgb(clip.rgb),
+            overlay=None if clip.overlay is None else _map_frames(self._nearest, clip.overlay),
+            cameras=cameras,
+            depth=self._resample_label(clip.depth, z=self._resample_depth),
+            flow=clip.flow and self.resample_flow(clip.flow),
+            key_flow=clip.key_flow and self.resample_flow(clip.key_flow),
+            motion=self._resample_label(clip.motion),
+            source_map=clip.source_map and self._extend_source_map(clip.source_map),
+        )
+
+    def resample_rgb(self, rgb: UInt8[np.ndarray, "T H W 3"]) -> UInt8[np.ndarray, "T H W 3"]:
+        """Undistorts frames of any resolution."""
+        height, width = rgb.shape[1:3]
+        scale = np.divide((width, height), self._size[::-1])
+        uv = self._to_stored(camera.pixel_centers(height, width).numpy() / scale) * scale
+        return _map_frames(lambda image: _sample(image, uv, cv2.INTER_CUBIC), rgb)
+
+    def resample_flow(self, flow: Flow) -> Flow:
+        """Undistorts both ends of each flow vector."""
+        return self._resample_label(flow, forward=self._resample_vectors, backward=self._resample_vectors)
+
+    def _to_stored(self, uv: Pixels) -> Pixels:
+        center = self._lens_intrinsics[2:]
+        return distort_pixels((uv - center) / self._zoom + center, self._lens_intrinsics, self._k1).astype(np.float32)
+
+    def _resample_label(self, label: Any, **resamplers: Callable[[np.ndarray], np.ndarray]) -> Any:
+        """Resamples each array of a label: by the function under its name in `resamplers`, or by nearest neighbor."""
+        if label is None:
+            return None
+        arrays = {}
+        for name, value in vars(label).items():
+            if isinstance(value, np.ndarray):
+                arrays[name] = _map_frames(resamplers.get(name, self._nearest), value)
+        return replace(label, **arrays)
+
+    def _nearest(self, image: np.ndarray) -> np.ndarray:
+        numbers = image.view(np.uint8) if image.dtype == bool else image  # OpenCV has no Boolean images
+        return _sample(numbers, self._stored_uv, cv2.INTER_NEAREST).view(image.dtype)
+
+    def _resample_depth(self, z: Float32[np.ndarray, "H W"]) -> Float32[np.ndarray, "H W"]:
+        nearest = self._nearest(z)
+        smooth = _sample(z, self._stored_uv, cv2.INTER_LINEAR)
+        return np.where(np.abs(smooth - nearest) < _SAME_SURFACE * nearest, smooth, nearest)
+
+    def _resample_vectors(self, flow: Float32[np.ndarray, "H W 2"]) -> Float32[np.ndarray, "H W 2"]:
+        vectors = self._nearest(flow)
+        start_offsets = _sample(self._offsets, self._stored_uv, cv2.INTER_LINEAR)
+        end_offsets = _sample(self._offsets, self._stored_uv + vectors, cv2.INTER_LINEAR)
+        return self._zoom * (vectors + end_offsets - start_offsets)
+
+    def _extend_source_map(self, source_map: SourceMap) -> SourceMap:
+        """Returns the map with which frames that are read from the source video are undistorted in the same way."""
+        assert source_map.distortion_model is None, "the solve finds no distortion in frames that were undistorted"
+        corner = np.array(source_map.window[:2])
+        extent = np.array(source_map.window[2:])
+        source_px_per_px = extent / self._size[::-1]
+        focal = self._lens_intrinsics[:2] * source_px_per_px
+        center = self._lens_intrinsics[2:] * source_px_per_px + corner
+        window = np.concatenate((center + (corner - center) / self._zoom, extent / self._zoom))
+        return replace(
+            source_map,
+            window=tuple(window.tolist()),
+            intrinsics=(*focal.tolist(), *center.tolist()),
+            distortion_model=_MODEL,
+            distortion=(self._k1,),
+            is_estimated=True,
+        )
+
+
+def _sample(image: np.ndarray, uv: Float[np.ndarray, "H W 2"], interpolation: int) -> np.ndarray:
+    positions = np.asarray(uv - camera.CENTER, np.float32)
+    return cv2.remap(image, positions[..., 0], positions[..., 1], interpolation, borderMode=cv2.BORDER_REPLICATE)
+
+
+def _map_frames(resample: Callable[[np.ndarray], np.ndarray], frames: np.ndarray) -> np.ndarray:
+    if not any(frames.strides):  # one number stands for a label that was not read
+        return frames
+    resampled = np.empty(frames.shape, frames.dtype)
+    for t, frame in enumerate(frames):
+        resampled[t] = resample(frame)
+    return resampled

@@ -1,0 +1,180 @@
+"""Solves consecutive clips together, and reads them in their common world. The shards do not change."""
+
+import functools
+from collections.abc import Callable, Collection, Iterator, Sequence
+from dataclasses import dataclass, replace
+
+from ....annotate.joining import solve
+from ....annotate.joining.result import Piece
+from ....annotate.joining.seams import seam_flow
+from ....shared.clip import AnnotatedClip, Flow
+from ....shared.process import heartbeat
+from ....shared.scale import ScaleSource, least_reliable, source_of_row
+from ....shared.shards.kept import longest_kept_range
+from ...curate.kept import Row
+from .instances import ShotInstances, link_instances
+from .lens import Undistortion
+from .placing import cut_placement, place_clip
+from .seam_motion import SeamMotion, measure_seam
+
+VERSION = (solve.VERSION, 1)
+"""A part of the fingerprint of exported shots. Raise the second number if the same solution gives other labels."""
+
+Read = Callable[[Row, Collection[str] | None], AnnotatedClip]
+"""Reads these members of the clip of an index row, or all for None. It applies the row's exclusions."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class World:
+    """Clips that were solved together, before any filter. The first camera is the origin."""
+
+    rows: Sequence[Row]
+    piece: Piece
+    read: Read
+
+    @property
+    def name(self) -> str:
+        return _name_clips(self.rows)
+
+    @property
+    def method_note(self) -> str:
+        """Tells the user why the clips were not solved together; empty if they were."""
+        if self.piece.method != "chain":
+            return ""
+        return f"the clips keep their own cameras, and are only chained, because {self.piece.method_reason}"
+
+    @functools.cached_property
+    def undistortion(self) -> Undistortion | None:
+        """Removes the lens distortion that the solve found; None if it found none."""
+        if not self.piece.k1:
+            return None
+        size = (self.rows[0]["height"], self.rows[0]["width"])
+        return Undistortion(self.piece.placements[0].intrinsics[0], self.piece.k1, size)
+
+    @functools.cached_property
+    def instances(self) -> ShotInstances:
+        motions = (self.read(row, ("motion.instances",)).motion for row in self.rows)
+        return link_instances(motions, self.flow_after)
+
+    def flow_after(self, index: int) -> Flow:
+        """Returns the optical flow between the stored frames at the seam after the clip with this index."""
+        heartbeat.move_on()
+        return seam_flow(
+            self.read(self.rows[index], ("rgb",)).rgb[-1], self.read(self.rows[index + 1], ("rgb",)).rgb[0]
+        )
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Shot:
+    """Consecutive frames of a world. If `--kept` leaves gaps, several shots share one world."""
+
+    world: World
+    rows: Sequence[Row]
+    """The index rows of the clips. The first and the last clip may be cut to their kept frames."""
+    first_index: int = 0
+    """The position of the first clip among the world's clips."""
+    split_reasons: Sequence[str] = ()
+    """Messages that say why the shot is not in the world of the shot before it."""
+
+    @classmethod
+    def of_clip(cls, row: Row, read: Read) -> "Shot":
+        """Returns one clip as it is stored."""
+        return cls(world=World(rows=[row], piece=Piece(clips=range(1)), read=read), rows=[row])
+
+    @property
+    def name(self) -> str:
+        return _name_clips(self.rows)
+
+    @property
+    def num_frames(self) -> int:
+        return sum(row["num_frames"] for row in self.rows)
+
+    @property
+    def metric(self) -> bool:
+        return all(row["metric"] for row in self.world.rows)
+
+    @functools.cached_property
+    def scale_source(self) -> ScaleSource:
+        """Where the scale comes from. It is a mean over the world's clips, so the least reliable clip decides."""
+        return least_reliable(map(source_of_row, self.world.rows))
+
+    def clips(self, parts: Collection[str] | None = None, *, undistort: bool = True) -> Iterator[AnnotatedClip]:
+        """Yields one clip at a time, with the cameras, depth and instance IDs of the world.
+
+        `parts` names the members to read. Without `undistort`, frames and labels have the distortion `world.piece.k1`.
+        """
+        undistortion = self.world.undistortion if undistort else None
+        for index, row in enumerate(self.rows, self.first_index):
+            heartbeat.move_on()
+            clip = self._read_placed(index, row, parts) if self.world.piece.placements else self.world.read(row, parts)
+            yield undistortion.apply(clip) if undistortion else clip
+
+    def measure_seam(self, earlier: AnnotatedClip, later: AnnotatedClip) -> SeamMotion:
+        """Returns the motion between two neighbors that `clips` has yielded, with at least `seam_motion.PARTS`."""
+        index = [row["clip_id"] for row in self.world.rows].index(earlier.id)
+        flow = self.world.flow_after(index)
+        if self.world.undistortion:
+            flow = self.world.undistortion.resample_flow(flow)
+        return measure_seam(earlier, later, flow)
+
+    def _read_placed(self, index: int, row: Row, parts: Collection[str] | None) -> AnnotatedClip:
+        world = self.world
+        placement = world.piece.placements[index]
+        if kept_range := longest_kept_range(row):
+            placement = cut_placement(placement, slice(kept_range.first, kept_range.last + 1))
+
+        # Correcting scene flow needs depth and cameras, even if the caller does not ask for them.
+        slots = {part.partition(".")[0] for part in parts or ()}
+        extra_slots = {"depth", "cameras"} - slots if "motion" in slots else set()
+        clip = world.read(row, parts and (*parts, *extra_slots))
+        clip = place_clip(clip, placement, world.undistortion, metric=self.metric)
+        clip = clip.with_(**dict.fromkeys(extra_slots))
+
+        if clip.cameras is not None and world.piece.focal_source:
+            clip = clip.with_(cameras=replace(clip.cameras, focal_source=world.piece.focal_source, focal_rel_ci=None))
+        if clip.motion is not None and clip.motion.instances is not None:
+            clip = clip.with_(motion=world.instances.renumber(clip.motion, index))
+        return clip.with_scale_source(self.scale_source)
+
+
+def join_clips(rows: Sequence[Row], read: Read, chosen_rows: Sequence[Row] | None = None) -> Iterator[Shot]:
+    """Solves consecutive clips, and yields them as one shot, or as several where they cannot be joined.
+
+    Args:
+        rows: The unfiltered index rows of the clips.
+        read: Reads a clip.
+        chosen_rows: The clips and frames to yield, if not all. The world is the same as without this choice.
+    """
+    chosen_by_id = {row["clip_id"]: row for row in chosen_rows or rows}
+    split_reasons = []
+    for piece in solve.solve_shot(len(rows), lambda index, parts: read(rows[index], parts)):
+        world = World(rows=[rows[index] for index in piece.clips], piece=piece, read=read)
+        if piece.split_reason:
+            split_reasons.append(piece.split_reason)
+
+        for indices in _find_unbroken_runs(world.rows, chosen_by_id):
+            shot_rows = [chosen_by_id[world.rows[index]["clip_id"]] for index in indices]
+            yield Shot(world=world, rows=shot_rows, first_index=indices[0], split_reasons=split_reasons)
+            split_reasons = []
+
+
+def _find_unbroken_runs(rows: Sequence[Row], chosen_by_id: dict[str, Row]) -> list[list[int]]:
+    """Groups the positions of the chosen clips so that no frame is left out within a group."""
+    runs: list[list[int]] = []
+    reaches_seam = False
+    for index, row in enumerate(rows):
+        chosen = chosen_by_id.get(row["clip_id"])
+        if chosen is None:
+            reaches_seam = False
+            continue
+        if not reaches_seam or chosen["first_frame"] != row["first_frame"]:
+            runs.append([])
+        runs[-1].append(index)
+        reaches_seam = chosen["last_frame"] == row["last_frame"]
+    return runs
+
+
+def _name_clips(rows: Sequence[Row]) -> str:
+    """Returns the ID of the first clip, followed by the number of clips if there are several."""
+    first_id = rows[0]["clip_id"]
+    return first_id if len(rows) == 1 else f"{first_id}-{len(rows)}"

@@ -1,0 +1,46 @@
+"""Objects keep their IDs from one clip to the next."""
+
+import numpy as np
+import pytest
+
+from worldreel.pipelines.export.shots.instances import link_instances
+from worldreel.shared.clip import Flow, Motion
+
+
+def objects(*left_edges: int, name: str = "person", missed_frames: int = 0) -> Motion:
+    """Returns a clip's masks. Its objects are 10 pixels wide, and are numbered in the order of the arguments."""
+    ids = np.zeros((5, 4, 60), np.int32)
+    for instance_id, left in enumerate(left_edges, 1):
+        ids[missed_frames:, :, left : left + 10] = instance_id
+    return Motion.of_masks(ids > 0, "test", instances=ids, classes=[name] * len(left_edges))
+
+
+def shot_ids(*motions: Motion | None, shift_px: float = 0) -> list[list[int]]:
+    forward = np.full((1, 4, 60, 2), (shift_px, 0), np.float32)
+    linked = link_instances(motions, lambda index: Flow(forward=forward, backward=-forward, source="test"))
+    return [table[1:].tolist() for table in linked.id_tables]
+
+
+def test_objects_keep_their_ids_whatever_their_order_in_each_clip() -> None:
+    assert shot_ids(objects(0, 20), objects(40, 20, 0), objects(0, 40)) == [[1, 2], [3, 2, 1], [1, 3]]
+
+
+def test_an_object_that_moves_to_its_neighbors_place_is_followed_by_flow() -> None:
+    assert shot_ids(objects(10, 20), objects(20, 30), shift_px=10) == [[1, 2], [1, 2]]
+
+
+def test_two_objects_never_get_the_same_id() -> None:
+    assert sorted(shot_ids(objects(10), objects(5, 15))[1]) == [1, 2]
+
+
+@pytest.mark.parametrize(("left", "name", "expected"), [(4, "car", 1), (8, "car", 2), (4, "dog", 2), (1, "truck", 1)])
+def test_another_class_needs_a_larger_overlap(left: int, name: str, expected: int) -> None:
+    assert shot_ids(objects(0, name="car"), objects(left, name=name)) == [[1], [expected]]
+
+
+def test_an_object_that_is_missed_at_the_seam_keeps_its_id() -> None:
+    assert shot_ids(objects(0), objects(0, missed_frames=2)) == [[1], [1]]
+
+
+def test_objects_are_not_matched_across_a_clip_without_masks() -> None:
+    assert shot_ids(objects(0), None, objects(0)) == [[1], [], [2]]

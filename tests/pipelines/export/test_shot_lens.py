@@ -1,0 +1,114 @@
+"""Exports agree with the lens, cameras and depth that the solve of a shot returns. OpenCV is the reference.
+
+The tests prescribe the solution, because the solver would never make corrections this large to such small clips.
+"""
+
+import json
+from dataclasses import replace
+from pathlib import Path
+
+import cv2
+import numpy as np
+import pycolmap
+import pytest
+
+from tests.support import shot
+from tests.support.command import worldreel
+from worldreel import read_clips, read_shots
+from worldreel.annotate.joining import solve
+from worldreel.shared import source_map
+
+pytestmark = pytest.mark.slow
+
+NAME = "clip0-2"
+LENS = np.array([126.0, 126.0, 64.0, 48.0])
+
+
+@pytest.fixture(scope="module")
+def dataset(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Two clips. The second has no source map, like those of the first releases."""
+    folder = tmp_path_factory.mktemp("lens")
+    first, second, _ = shot.clips(folder / "video.mp4")
+    return shot.store([first, second.with_(source_map=None)], folder / "out")
+
+
+@pytest.fixture(scope="module", params=[-0.15, 0.15])
+def k1(request: pytest.FixtureRequest, dataset: Path):
+    """Makes the solver return this distortion, another focal length, and depth that is tilted by a fifth."""
+    clips = list(read_clips(dataset))
+    (piece,) = solve.solve_shot(2, lambda index, parts: clips[index])
+    tilt = np.float32([[0.9, 1.1]]) * np.float32(1.01) ** np.arange(5, dtype=np.float32)[:, None, None]
+    placements = [
+        replace(placement, intrinsics=np.tile(LENS, (5, 1)), depth_factors=placement.depth_factors.mean() * tilt)
+        for placement in piece.placements
+    ]
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(solve, "solve_shot", lambda *_: [replace(piece, placements=placements, k1=request.param)])
+        yield request.param
+
+
+def export(dataset: Path, to: Path, *options: str) -> None:
+    worldreel("export", dataset, "--shot", "--workers=1", "--to", to, *options)
+
+
+def opencv_matrix(intrinsics: np.ndarray) -> np.ndarray:
+    fx, fy, cx, cy = intrinsics
+    return np.array([[fx, 0, cx - 0.5], [0, fy, cy - 0.5], [0, 0, 1]])
+
+
+def opencv_undistort(image: np.ndarray, k1: float, pinhole: np.ndarray) -> np.ndarray:
+    lens = opencv_matrix(LENS * len(image) / shot.STORED[0])
+    return cv2.undistort(image.astype(np.float32), lens, np.array([k1, 0, 0, 0]), None, opencv_matrix(pinhole))
+
+
+@pytest.mark.parametrize("size", ["stored", "source"])
+def test_a_pinhole_format_gets_undistorted_frames(dataset: Path, k1: float, size: str, tmp_path: Path) -> None:
+    export(dataset, tmp_path, "--format=npz", "--no-motion", f"--size={size}")
+
+    arrays = dict(np.load(tmp_path / f"{NAME}.npz"))
+    for t, clip in zip((0, 5), read_clips(dataset)):
+        original = clip.rgb[0] if size == "stored" else source_map.load_frames(clip)[0]
+        pinhole = arrays["intrinsics"][t]
+        assert np.abs(arrays["video"][t] - opencv_undistort(original, k1, pinhole)).mean() < 2
+        assert opencv_undistort(np.ones(original.shape), k1, pinhole).min() > 0.5, "a corner is empty"
+
+
+def test_depth_is_corrected_and_then_undistorted(dataset: Path, k1: float) -> None:
+    frame = next(next(read_shots(dataset)).frames())
+
+    tilted = next(read_clips(dataset)).depth.z[0] * cv2.resize(np.float32([[0.9, 1.1]]), shot.STORED[::-1])
+    ratio = frame.depth / opencv_undistort(tilted, k1, frame.intrinsics)
+    assert np.quantile(np.abs(ratio / np.median(ratio) - 1), 0.9) < 0.002
+
+
+def test_scene_flow_ends_where_flow_and_the_next_depth_map_say(dataset: Path, k1: float) -> None:
+    _, clip = next(read_shots(dataset)).clips()
+    moving = clip.motion.dynamic[0] & clip.motion.scene_flow_valid[0]
+
+    pose = clip.cameras.world_from_cam[1]
+    p_cam = ((clip.pointmap()[0] + clip.motion.scene_flow[0])[moving] - pose[:3, 3]) @ pose[:3, :3]
+    projected = (p_cam / p_cam[:, 2:]) @ opencv_matrix(clip.cameras.intrinsics[1])[:2].T
+    flow_ends = np.argwhere(moving)[:, ::-1] + clip.flow.forward[0][moving]
+    columns, rows = flow_ends.round().astype(int).T
+
+    assert np.median(np.linalg.norm(projected - flow_ends, axis=1)) < 0.02
+    assert np.median(np.abs(p_cam[:, 2] / clip.depth.z[1, rows, columns] - 1)) < 0.003
+    assert not clip.motion.scene_flow[0][~clip.motion.dynamic[0]].any()
+
+
+def test_colmap_gets_the_coefficient_and_points_that_fit_it(dataset: Path, k1: float, tmp_path: Path) -> None:
+    export(dataset, tmp_path, "--format=colmap")
+
+    model = pycolmap.Reconstruction(str(tmp_path / NAME / "sparse" / "0"))
+    image = model.images[1]
+    errors = [image.project_point(model.points3D[seen.point3D_id].xyz) - seen.xy for seen in image.points2D]
+    assert image.camera.params == pytest.approx([*1.5 * LENS, k1, 0, 0, 0])
+    assert np.abs(errors).max() < 0.02
+
+
+def test_nerfstudio_gets_the_coefficient_and_unchanged_frames(dataset: Path, k1: float, tmp_path: Path) -> None:
+    export(dataset, tmp_path, "--format=nerfstudio", "--size=stored")
+
+    image = cv2.imread(str(tmp_path / NAME / "images" / "00000.png"))
+    assert json.loads((tmp_path / NAME / "transforms.json").read_text())["k1"] == k1
+    assert np.array_equal(image[..., ::-1], next(read_clips(dataset)).rgb[0])
