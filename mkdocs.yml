@@ -24,8 +24,9 @@ validation:
   links: {not_found: warn, anchors: warn, unrecognized_links: warn}
 nav:
   - Get started: index.md
+  - whole-video.md
   - Concepts: concepts.md
-  - Datasets: [annotate.md, curate.md, maintain.md, use-labels.md, export.md]
+  - Datasets: [annotate.md, import-labels.md, curate.md, maintain.md, use-labels.md, export.md]
   - Models: [train.md, wan.md, generate.md]
   - Going further: [clusters.md, evaluate.md, paper.md, extend.md, external-models.md, troubleshooting.md]
   - Background: [results.md, methods.md, training-targets.md]
@@ -35,5 +36,6 @@ nav:
       - reference/checks.md
       - reference/python-api.md
       - reference/inputs.md
+      - reference/label-formats.md
       - reference/data-format.md
   - For contributors: [contributing/engine.md, contributing/benchmark.md, contributing/heuristics.md]

@@ -102,7 +102,18 @@ def describe_leftover(time: SourceTime, cut: Cut) -> str:
     if time.leftover <= _NOTABLE_LEFTOVER * time.total:
         return ""
     found = f"{time.leftover / time.total:.0%} of the footage was left over after cutting {cut.frames}-frame clips."
-    if cut.keep_rest or cut.min_frames >= cut.frames:
+    option = suggest_rest_option(cut)
+    if option is None:
         return f"{found}\nTo use more of it, lower `cut.frames` or `cut.min_frames`, and add `--redo`."
     shorter = f"shorter clips of at least {cut.min_frames} frames"
-    return f"{found}\nTo make {shorter} from it, add `--redo --set cut.keep_rest=true`."
+    return f"{found}\nTo make {shorter} from it, add `--redo --set {option}`."
+
+
+def suggest_rest_option(cut: Cut) -> str | None:
+    """Returns the setting of `cut.keep_rest` that labels more of the leftover frames, or None if none does."""
+    if not cut.rest_mode:
+        return "cut.keep_rest=true" if cut.min_frames < cut.frames else None
+    # `all` divides the last clip and the leftover frames into two clips, and each needs `min_frames`.
+    if cut.rest_mode != "all" and 2 * cut.min_frames <= cut.frames + 1:
+        return "cut.keep_rest=all"
+    return None

@@ -78,7 +78,13 @@ def look(
     out: Out,
     clip: Clip = None,
     to: Annotated[str, typer.Option(metavar="FOLDER", help="The folder to write the page to.")] = "look",
-    shot: Shot = False,
+    shot: Annotated[
+        bool,
+        typer.Option(
+            "--shot",
+            help="Show the clip's whole video, joined into one scene. Parts that cannot be joined get linked pages.",
+        ),
+    ] = False,
     beside: Annotated[
         str | None,
         typer.Option(

@@ -25,6 +25,7 @@ def test_many_leftover_frames_are_reported_and_the_advice_makes_a_clip_of_them(t
         drawing.image(tmp_path / "frames" / f"{number}.png", texture[:, number : number + 64])
     size = [f"--set=cut.{option}" for option in ("frames=9", "min_frames=5", "fps=24", "height=48", "width=64")]
     command = ["annotate", tmp_path / "frames", tmp_path / "out", "--recipe=embedded", "--inline", KNOWN_FOCAL, *size]
+    command.append("--set=cut.keep_rest=false")
     said = terminal_output(*command)
     result, _, note, advice, next_step = said.splitlines()[-5:]
     assert result.startswith("Labeled 1 clip from 1 video in ")

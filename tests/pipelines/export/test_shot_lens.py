@@ -58,7 +58,10 @@ def opencv_matrix(intrinsics: np.ndarray) -> np.ndarray:
 
 def opencv_undistort(image: np.ndarray, k1: float, pinhole: np.ndarray) -> np.ndarray:
     lens = opencv_matrix(LENS * len(image) / shot.STORED[0])
-    return cv2.undistort(image.astype(np.float32), lens, np.array([k1, 0, 0, 0]), None, opencv_matrix(pinhole))
+    size = image.shape[1::-1]
+    maps = cv2.initUndistortRectifyMap(lens, np.array([k1, 0, 0, 0]), None, opencv_matrix(pinhole), size, cv2.CV_32F)
+    interpolation = cv2.INTER_CUBIC if image.ndim == 3 else cv2.INTER_LINEAR
+    return cv2.remap(image.astype(np.float32), *maps, interpolation)
 
 
 @pytest.mark.parametrize("size", ["stored", "source"])

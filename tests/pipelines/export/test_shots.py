@@ -71,7 +71,7 @@ def test_a_long_shot_reads_each_clip_once_and_holds_few(clips: list[AnnotatedCli
         return clip
 
     alive: weakref.WeakSet[AnnotatedClip] = weakref.WeakSet()
-    rows = [{"clip_id": str(number), "metric": False} for number in range(12)]
+    rows = [shards.index_row(clips[0]) | {"clip_id": str(number)} for number in range(12)]
     (whole,) = shots.join_clips(rows, read)
     assert len(held) == 12
     assert sum(1 for _ in whole.clips()) == 12

@@ -1,0 +1,127 @@
+"""A shot is solved from all its clips, and the user's filters choose frames afterwards."""
+
+from dataclasses import replace
+from pathlib import Path
+
+import numpy as np
+import pyarrow as pa
+import pytest
+from pyarrow import parquet
+
+from tests.pipelines.export.test_updates import (  # noqa: F401
+    NON_COMMERCIAL,
+    Clips,
+    clips,
+    correct,
+    export,
+    exported_files,
+    fresh_files,
+    listed_names,
+    store,
+)
+from tests.support import living, shot
+from worldreel import read_shots
+from worldreel.pipelines.export import shots
+from worldreel.shared import shards
+from worldreel.shared.errors import InputError
+
+pytestmark = pytest.mark.slow
+
+SHOTS = "--format=realestate10k --shot --size=stored"
+KEPT = f"{SHOTS} --kept"
+
+
+def keep_of_middle_clip(*kept_frames: dict[str, int]) -> None:
+    """Curates the dataset so that the outer clips are kept, and of `clip1` only these frame ranges."""
+    living.curate("out", min_frames=5, duplicates=None)
+    table = parquet.read_table("out/selection.parquet")
+    rows = table.to_pylist()
+    for row in rows:
+        row |= {"keep": True, "weight": 1.0}
+        if row["clip_id"] == "clip1":
+            row |= {"keep": False, "partial_weight": 1.0, "kept_frames": list(kept_frames)}
+    parquet.write_table(pa.Table.from_pylist(rows, table.schema), "out/selection.parquet")
+
+
+def test_read_shots_gives_every_frame_its_true_pose_and_depth() -> None:
+    (whole,) = read_shots("out")
+
+    truth = shot.ground_truth()
+    frames = list(whole.frames())
+    assert [frame.source_frame for frame in frames] == whole.source_frames.tolist() == list(range(shot.FRAMES))
+    assert np.array_equal([frame.world_from_cam for frame in frames], whole.world_from_cam)
+    assert whole.world_from_cam == pytest.approx(truth.cameras.world_from_cam, abs=0.03)
+    assert [np.median(frame.depth) for frame in frames] == pytest.approx(np.median(truth.depth.z, (1, 2)), rel=0.01)
+
+
+def test_read_shots_refuses_kept_before_curation_at_once() -> None:
+    with pytest.raises(InputError, match="curate"):
+        read_shots("out", kept=True)
+
+
+@pytest.mark.parametrize(
+    ("kept_frames", "expected"),
+    [
+        ([], [range(5), range(10, 15)]),
+        ([{"first": 2, "last": 4}], [range(5), range(7, 15)]),
+        ([{"first": 0, "last": 2}], [range(8), range(10, 15)]),
+    ],
+)
+def test_kept_frames_have_the_labels_of_the_whole_shot(kept_frames: list[dict], expected: list[range]) -> None:
+    keep_of_middle_clip(*kept_frames)
+    (whole,) = read_shots("out")
+    whole_clips = {clip.id: clip for clip in whole.clips()}
+
+    parts = list(read_shots("out", kept=True))
+
+    assert [part.source_frames.tolist() for part in parts] == [list(frames) for frames in expected]
+    for part in parts:
+        assert part.world == whole.world
+        assert np.array_equal(part.world_from_cam, whole.world_from_cam[part.source_frames])
+        for clip in part.clips(["motion"]):
+            scene_flow = whole_clips[clip.id].motion.scene_flow[clip.frames[:-1] % shot.CLIP_FRAMES]
+            np.testing.assert_allclose(clip.motion.scene_flow, scene_flow, atol=1e-4)
+
+
+def test_new_labels_of_a_clip_that_is_not_kept_update_its_neighbors(clips: Clips) -> None:  # noqa: F811
+    keep_of_middle_clip()
+    export(KEPT)
+    before = exported_files()
+    assert listed_names() == ["clip0", "clip2"]
+    assert "2 already there" in export(KEPT)
+
+    store([clips[0], clips[1].with_(depth=replace(clips[1].depth, z=1.2 * clips[1].depth.z)), clips[2]])
+    keep_of_middle_clip()
+    export(KEPT)
+
+    assert before != exported_files() == fresh_files(KEPT)
+
+
+def test_an_export_stays_if_the_shard_of_a_clip_that_is_not_kept_is_missing(clips: Clips) -> None:  # noqa: F811
+    store(clips[:1])
+    item = (clips[1].id, shards.encode(clips[1], shards.Store()), shards.index_row(clips[1]))
+    shards.write_shard("out/shards", "b-00", [item])
+    living.correct_index(Path("out"), "b-00", {"clip1": {"caption": "a room"}})  # this gives the folder a record
+    keep_of_middle_clip()
+    export(KEPT)
+    before = exported_files()
+    Path("out/shards/b-00.tar").unlink()
+
+    assert "a shard or its index is missing" in export(KEPT, code=1)
+    assert exported_files() == before
+
+
+def test_a_clip_that_fails_commercial_takes_no_part_in_the_solve() -> None:
+    correct("clip1", licence=NON_COMMERCIAL)
+
+    export(f"{SHOTS} --commercial")
+
+    assert listed_names() == ["clip0", "clip2"]
+    assert not living.files_with("clip1", Path("to"))
+
+
+def test_a_new_version_of_the_solve_outdates_exported_shots(monkeypatch: pytest.MonkeyPatch) -> None:
+    export(SHOTS)
+    monkeypatch.setattr(shots, "VERSION", "later")
+
+    assert "Exported 3 clips" in export(SHOTS)
