@@ -15,6 +15,7 @@ from .stage import Stage
 ReadEarlier = Callable[[Collection[str]], AnnotatedClip]
 """Reads these slots of a clip as it was stored before `--redo`."""
 
+_IMPORT = "import"
 _STORED = fields_of(name for name, label in LABELS.items() if label.is_stored)
 
 
@@ -64,6 +65,16 @@ def record(results: Mapping[Stage, Result], keys: Mapping[Stage, str]) -> dict[s
         if labels.unit is not None:
             entry["unit"] = vars(labels.unit)
     return records
+
+
+def record_import(first_pose: np.ndarray) -> dict[str, Any]:
+    """Returns the provenance of imported cameras: the clip's first pose in the label file, by which clips are joined."""
+    return {_IMPORT: {"labels": [], "first_pose": first_pose.tolist()}}
+
+
+def import_of(clip: AnnotatedClip) -> dict[str, Any]:
+    """Returns the part of a clip's provenance that `record_import` made, which labeling must keep."""
+    return {name: entry for name, entry in clip.provenance.items() if name == _IMPORT}
 
 
 def restore(read: ReadEarlier, keys: Mapping[Stage, str]) -> dict[Stage, Result]:

@@ -72,7 +72,8 @@ class Runner:
                 )
             whole |= result.labels
         whole = scale_origin.score_unaligned_depth(whole, {stage: one.labels for stage, one in work.results.items()})
-        return replace(labels.compose(clip, whole), provenance=provenance.record(work.results, keys))
+        records = provenance.import_of(clip) | provenance.record(work.results, keys)
+        return replace(labels.compose(clip, whole), provenance=records)
 
     def find_unloaded(self, clip: AnnotatedClip) -> list[str]:
         """Names the stages that this clip needs, but that were skipped when the plan was loaded."""

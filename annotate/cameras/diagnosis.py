@@ -7,7 +7,7 @@ import numpy as np
 import torch
 
 from ...shared import camera
-from ...shared.clip import Cameras
+from ...shared.clip import IMPORTED, Cameras
 from ..annotator import FlowModel
 from ..labels import Inputs, Labels
 from . import attached, bundle, degenerate, epipolar, flat, start, triangulate
@@ -20,6 +20,8 @@ WEAK_FOCAL = 0.15
 """The relative standard deviation above which a focal length is little more than a guess."""
 POOR_FIT_PX, POOR_FIT_CYCLES = 0.3, 3
 """A fit is poor if its noise exceeds both this many pixels and this multiple of the flow's forward-backward error."""
+MAX_TRIPOD_ERROR_PX = 2.0
+"""The largest median reprojection error between keyframes of imported cameras that claim to stay in one place."""
 MIN_EXPLAINED, MIN_CONFIDENT = 0.65, 0.3
 """The shares of the flow that the cameras must explain, and that must be confident."""
 
@@ -39,6 +41,8 @@ def find_flags(clip: Inputs, flow: FlowModel) -> Labels:
         views = replace(views, known_intrinsics=intrinsics)
         focal_px = float(np.median(intrinsics[:, 0]))
         flags, scores = _diagnose(views, cameras, focal_px, carried=clip.attached.region is not None)
+        if IMPORTED in clip.scores and _misses_camera_motion(views, cameras, focal_px):
+            flags.append("poor_fit")
         given_px = focal_px if cameras.focal_source == "given" else None
         if may_be_invented and "static_camera" not in flags and flat.is_planar(views.far, given_px):
             flags.append("planar")
@@ -83,6 +87,14 @@ def _diagnose(views: Views, cameras: Cameras, focal_px: float, *, carried: bool)
         "flow_unreliable": scores["confident"] < MIN_CONFIDENT,
     }
     return [flag for flag, fires in tests.items() if fires], scores
+
+
+def _misses_camera_motion(views: Views, cameras: Cameras, focal_px: float) -> bool:
+    """Detects poses without translation that the video contradicts. A tool may write them when its tracking fails."""
+    if not np.allclose(cameras.world_from_cam[:, :3, 3], 0, atol=1e-12) or degenerate.is_static(views.far):
+        return False
+    state, _ = _solve_depth(views, cameras, focal_px)
+    return degenerate.median_residual(views.far, state) > MAX_TRIPOD_ERROR_PX
 
 
 def _solve_depth(views: Views, cameras: Cameras, focal_px: float) -> tuple[State, Fit]:

@@ -39,22 +39,22 @@ def estimate_sigma(
     views = PosedFrames.of(clip).resize((2 * rows, 2 * columns))
     precision = correction.find_usable_precision(log_z, triangulation, views)
 
-    sigma = np.full(log_z.shape, NETWORK_SIGMA, np.float32)
-    for t in np.flatnonzero(precision.any((1, 2))):
-        sigma[t] = _compare_with_parallax(log_z[t], triangulation.inverse_depth[t], precision[t])
-
+    # If two frames contradict each other, both are uncertain until the parallax shows which of them is right.
     scores, contradiction = witness.compare_views(log_z, triangulation.frames, views.resize((rows, columns)))
-    return np.maximum(sigma, contradiction), scores
+    sigma = np.maximum(contradiction, np.float32(NETWORK_SIGMA))
+    for t in np.flatnonzero(precision.any((1, 2))):
+        sigma[t] = _compare_with_parallax(log_z[t], triangulation.inverse_depth[t], precision[t], sigma[t])
+    return sigma, scores
 
 
-def _compare_with_parallax(log_z: Map, inverse_depth: Map, precision: Map) -> Map:
-    """Returns the standard deviation of one frame's ln z, which is NaN outside the static scene."""
+def _compare_with_parallax(log_z: Map, inverse_depth: Map, precision: Map, prior_sigma: Map) -> Map:
+    """Updates the standard deviation of one frame's `log_z` by triangulation. `log_z` is NaN outside the static scene."""
     is_known = np.isfinite(log_z)
     log_z = np.nan_to_num(log_z, nan=np.nanmedian(log_z))
     ratio = inverse_depth * np.exp(log_z)
     log_ratio = np.log(ratio.clip(1 / _MAX_RATIO, _MAX_RATIO))
 
-    # A point is evidence if either depth implies a clear parallax. At a weight of 1, it counts as much as the prior.
+    # A point is evidence if either depth implies a clear parallax. At a weight of 1, it counts as much as a network.
     nearer_inverse_depth = np.maximum(inverse_depth, np.exp(-log_z))
     weight = precision * (nearer_inverse_depth * NETWORK_SIGMA) ** 2
 
@@ -62,5 +62,6 @@ def _compare_with_parallax(log_z: Map, inverse_depth: Map, precision: Map) -> Ma
     total, support = correction.blur_by_depth((weight * log_ratio, weight), log_z, _RADIUS)
     support = support.clip(min=1e-6)
     error = total / support
-    variance = (support * error**2 + NETWORK_SIGMA**2) / (support + 1)
-    return np.where(is_known, np.sqrt(variance), np.float32(NETWORK_SIGMA))
+    prior_weight = (NETWORK_SIGMA / prior_sigma) ** 2
+    variance = (support * error**2 + prior_weight * prior_sigma**2) / (support + prior_weight)
+    return np.where(is_known, np.sqrt(variance), prior_sigma)

@@ -63,7 +63,7 @@ class FindDynamic:
         else:
             odds = self.weigh(clip.rgb, clip.cameras, small)
             odds = np.where(warping.resized_mask(hidden, odds.shape[1:]), np.float32(-MAX_LOGIT), odds)
-        if self.segment is None or is_measured or _has_imported_instances(clip):
+        if self.segment is None or is_measured:
             dynamic = _decide_with_given(clip, odds, vote)
             instances = clip.instances
         else:
@@ -77,7 +77,7 @@ class FindDynamic:
         return Labels(dynamic=_label(dynamic, unknown, instances, sky, source), scores=_scores(dynamic, odds))
 
 
-def _has_imported_instances(clip: AnnotatedClip) -> bool:
+def has_imported_instances(clip: AnnotatedClip) -> bool:
     """Returns whether the clip's object masks came from the same file as its imported cameras."""
     if IMPORTED not in clip.scores or clip.instances is None or clip.cameras is None:
         return False

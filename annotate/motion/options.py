@@ -1,13 +1,15 @@
 """The recipe's `motion`: the options of the stages that find instances, dynamic pixels and scene flow."""
 
+from dataclasses import replace
 from functools import cache
 from typing import Annotated, Any, ClassVar, Literal
 
 from pydantic import Field
 
-from ..annotator import Annotate, Annotator
+from ..annotator import Annotate, Annotator, FlowModel
 from ..instances import detector as detectors
 from ..instances import segmenter
+from ..labels import Inputs, Labels
 from ..networks.weights import Network, device_of
 from ..stage import Stage
 
@@ -94,11 +96,11 @@ class Motion(Annotator):
         )
         detects = self.objects == "sam2" and self.detector is not None
 
-        def segment_on_demand(*arguments: Any) -> Any:
+        def segment_on_demand(rgb: segmenter.Frames) -> segmenter.Ask:
             """Uses the network that the stage `instances` has loaded. Clips with imported masks need neither."""
             segment = load_segment()
             assert segment is not None
-            return segment(*arguments)
+            return segment(rgb)
 
         dynamic = Stage(
             name="dynamic",
@@ -156,16 +158,25 @@ class Motion(Annotator):
 
     def _load_dynamic(self, segment: segmenter.Segment | None) -> Annotate:
         from . import evidence
-        from .dynamic import FindDynamic
+        from .dynamic import FindDynamic, has_imported_instances
 
         # Without SAM, every second frame gives masks as good. With it, one wrong prompt costs a whole object.
-        return FindDynamic(
-            weigh=evidence.load(device_of(self.gpus), 2 if segment is None else 1),
-            segment=segment,
+        without_sam = FindDynamic(
+            weigh=evidence.load(device_of(self.gpus), every=2),
+            segment=None,
             every=self._every,
             long_side_px=self.long_side_px,
             still_px=self.still_instance_px,
         )
+        if segment is None:
+            return without_sam
+        with_sam = replace(without_sam, weigh=evidence.load(device_of(self.gpus), every=1), segment=segment)
+
+        def find_dynamic(clip: Inputs, flow: FlowModel) -> Labels:
+            method = without_sam if has_imported_instances(clip) else with_sam
+            return method(clip, flow)
+
+        return find_dynamic
 
     def _load_scene_flow(self) -> Annotate:
         from .scene_flow import find_scene_flow

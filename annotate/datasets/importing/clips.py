@@ -8,14 +8,14 @@ from fractions import Fraction
 import numpy as np
 from jaxtyping import Bool, Float32, Float64, Int32, Int64
 
-from ....shared.clip import IMPORTED, KEY_STRIDE, AnnotatedClip, Cameras, Depth, Motion, Tracks
+from ....shared.clip import KEY_STRIDE, AnnotatedClip, Cameras, Depth, Motion, Tracks
 from ....shared.errors import InputError, report_unread
 from ....shared.geometry import poses
 from ....shared.video import Video
 from ...ingest import sampling
 from ...ingest.cut import Cut, Span, clip_size, spans_of
 from ..dataset import Facts, Field, Frame, Scene
-from . import dynamics
+from . import dynamics, estimates
 from .fitting import Fit
 from .flows import Fields, Flows
 from .inverted_poses import refuse_inverted
@@ -105,7 +105,9 @@ def load(scene: Scene, span: Span, cut: Cut, source: str) -> AnnotatedClip:
     if world_from_cam is not None and intrinsics is not None:
         first_from_cam = poses.relative_to_first(world_from_cam)
         cameras = Cameras(world_from_cam=first_from_cam, intrinsics=intrinsics, metric=facts.metric, source=source)
-        clip = clip.with_(cameras=cameras, scores={IMPORTED: 1.0} if facts.is_estimated else {})
+        clip = clip.with_(cameras=cameras)
+        if facts.is_estimated:
+            clip = estimates.mark_imported(clip, world_from_cam[0])
         if facts.is_estimated and z is None:  # with depth, the scene's self-check detects inverted poses
             refuse_inverted(clip, replace(cameras, world_from_cam=world_from_cam), facts.uri)
     flows = flows.complete(clip, static=facts.static)

@@ -3,11 +3,12 @@
 from dataclasses import replace
 
 import numpy as np
-from jaxtyping import Float32
+from jaxtyping import Float32, Float64
 
 from ....shared import scale
 from ....shared.clip import IMPORTED, AnnotatedClip, Cameras, Depth, Instances
 from ....shared.geometry import poses
+from ... import provenance
 from .inverted_poses import refuse_inverted
 
 
@@ -38,10 +39,16 @@ def attach(
     if instances is not None:
         clip = clip.with_(instances=replace(instances, source=cameras.source))
     refuse_inverted(clip, cameras, origin)
+    clip = mark_imported(clip, cameras.world_from_cam[0])
 
     metric = scale_source != "arbitrary"
     cameras = replace(cameras, world_from_cam=poses.relative_to_first(cameras.world_from_cam), metric=metric)
-    clip = clip.with_(cameras=cameras, scores={IMPORTED: 1.0, **scale.scores_for(scale_source)})
+    clip = clip.with_(cameras=cameras, scores=scale.scores_for(scale_source))
     if z is not None:
         clip = clip.with_(depth=Depth(z=z, valid=z > 0, metric=metric, source=cameras.source, from_network=refine))
     return clip.with_scale_source(scale_source)
+
+
+def mark_imported(clip: AnnotatedClip, first_pose: Float64[np.ndarray, "4 4"]) -> AnnotatedClip:
+    """Marks a clip's cameras and depth as another tool's estimates. `first_pose` is in the world frame of that tool."""
+    return clip.with_(scores={IMPORTED: 1.0}, provenance=provenance.record_import(first_pose))

@@ -21,6 +21,9 @@ _FRAME_GAPS = (1, 2, 2, 4, 4, 8)
 """How far apart the frames of each pair are. A fast camera needs short gaps, and a slow one needs long gaps."""
 _MAX_CORNERS = 200
 _MAX_ROUND_TRIP_PX = 0.5
+_STILL_PX, _STILL_SHARE = 0.3, 0.2
+"""If this share of the corners moves by less than this distance, the camera may be fixed. The pair of frames is then
+ignored, because the slightest drift of the poses could explain a passing object as a very near static one."""
 _ERROR_RATIO, _ERROR_MARGIN_PX = 3.0, 1.0
 """A track favors one reading of the poses if the other's error exceeds this multiple of its own, plus this margin."""
 _MIN_VOTES, _MIN_VOTE_SHARE, _MIN_MAJORITY = 30, 0.25, 6.0
@@ -38,6 +41,11 @@ class _CornerTracks:
     second_rays: Float64[np.ndarray, "N 3"]
     focal_px: float
 
+    @property
+    def shows_camera_motion(self) -> bool:
+        moved_px = self.focal_px * np.linalg.norm(self.second_rays - self.first_rays, axis=-1)
+        return bool(np.count_nonzero(moved_px < _STILL_PX) < _STILL_SHARE * len(moved_px))
+
 
 def refuse_inverted(clip: AnnotatedClip, cameras: Cameras, origin: str) -> None:
     """Raises InputError if the inverses of the poses fit the clip's frames much better than the poses do.
@@ -45,8 +53,10 @@ def refuse_inverted(clip: AnnotatedClip, cameras: Cameras, origin: str) -> None:
     The poses must still be in the world frame of their file `origin`, because their inverses depend on that frame.
     """
     pairs = [_track_corners(clip, cameras, first, second) for first, second in _choose_pairs(len(clip.rgb))]
+    pairs = [tracks for tracks in pairs if tracks.shows_camera_motion]
     if not pairs:
         return
+
     inverses = poses.inverse(cameras.world_from_cam)
     given_px = np.concatenate([_measure_errors(tracks, cameras.world_from_cam) for tracks in pairs])
     inverted_px = np.concatenate([_measure_errors(tracks, inverses) for tracks in pairs])
