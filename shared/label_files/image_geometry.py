@@ -12,7 +12,7 @@ Size = tuple[int, int]
 
 _MAX_MAP_SIDE = 8192
 _MIN_FOV_DEG, _MAX_FOV_DEG = 0.5, 170.0
-_MAX_OFF_CENTER = 0.15
+MAX_OFF_CENTER = 0.15
 """How far a principal point usually lies from the image's center at most, as a share of half a side."""
 _ASPECT_TOLERANCE = 0.03
 """By how much resizing may change an aspect ratio. For example, some pipelines turn 1280 x 720 into 1280 x 704."""
@@ -34,7 +34,7 @@ def find_image_size(uri: str, intrinsics: Float64[np.ndarray, "N 4"], map_size: 
 
     factor_y = 2 * cy / map_size[0]
     factor_x = 2 * cx / map_size[1]
-    were_maps_resized = abs(factor_x - 1) > _MAX_OFF_CENTER and math.isclose(factor_x, factor_y, rel_tol=0.01)
+    were_maps_resized = abs(factor_x - 1) > MAX_OFF_CENTER and math.isclose(factor_x, factor_y, rel_tol=0.01)
     return centered_size if were_maps_resized else map_size
 
 

@@ -18,9 +18,9 @@ from ..geometry import poses
 from . import image_geometry
 from .label_file import LabelFile, LabelFormat
 
-REALESTATE10K_COLUMNS = 19
+_REALESTATE10K_COLUMNS = 19
 TUM_COLUMNS = 8
-_FORMAT_BY_COLUMNS: dict[int, LabelFormat] = {REALESTATE10K_COLUMNS: "realestate10k", TUM_COLUMNS: "tum"}
+_FORMAT_BY_COLUMNS: dict[int, LabelFormat] = {_REALESTATE10K_COLUMNS: "realestate10k", TUM_COLUMNS: "tum"}
 _MIN_POSE_COLUMNS = 7
 """The fewest numbers that describe a pose: a position and a quaternion."""
 _SAMPLED_LINES = 12
@@ -55,11 +55,11 @@ def text_format(text: str) -> LabelFormat | None:
 
 def open_text(uri: str) -> LabelFile:
     """Reads a RealEstate10K file or a TUM trajectory. Raises InputError for any other text."""
-    rows = read_rows(uri)
+    rows = tables.numbers(uri, is_header=_is_title)
     label_format = _FORMAT_BY_COLUMNS.get(rows.shape[1])
     if label_format is None:
         raise InputError(
-            f"{uri}: has {rows.shape[1]} numbers in a line, expected the {REALESTATE10K_COLUMNS} of a RealEstate10K pose "
+            f"{uri}: has {rows.shape[1]} numbers in a line, expected the {_REALESTATE10K_COLUMNS} of a RealEstate10K pose "
             f"file or the {TUM_COLUMNS} of a TUM trajectory (time, x y z, qx qy qz qw)"
         )
     is_finite = np.isfinite(rows).all(axis=1)
@@ -85,17 +85,19 @@ def open_text(uri: str) -> LabelFile:
     )
 
 
-def read_rows(uri: str) -> Float64[np.ndarray, "N C"]:
-    """Reads the lines of numbers in a pose file, without the video's address or path above them."""
-    return tables.numbers(uri, is_header=_is_title)
-
-
-def parse_realestate10k(uri: str, rows: Float64[np.ndarray, "N C"]) -> RealEstateCameras:
-    """Converts lines of a RealEstate10K file. Raises InputError if they have another length, or if a pose is not rigid."""
-    if rows.shape[1] != REALESTATE10K_COLUMNS:
+def read_realestate10k_rows(uri: str) -> Float64[np.ndarray, "N 19"]:
+    """Reads the lines of numbers in a file that must be in RealEstate10K's format."""
+    rows = tables.numbers(uri, is_header=_is_title)
+    if rows.shape[1] != _REALESTATE10K_COLUMNS:
         raise InputError(
-            f"{uri}: has {rows.shape[1]} numbers in a line, expected the {REALESTATE10K_COLUMNS} of a RealEstate10K pose file"
+            f"{uri}: has {rows.shape[1]} numbers in a line, expected the {_REALESTATE10K_COLUMNS} of a RealEstate10K pose "
+            "file. To write such a file for a labeled video, run `worldreel export --format realestate10k`."
         )
+    return rows
+
+
+def parse_realestate10k(uri: str, rows: Float64[np.ndarray, "N 19"]) -> RealEstateCameras:
+    """Converts lines of a RealEstate10K file. Raises InputError if a pose is not rigid."""
     cam_from_world = poses.checked(uri, rows[:, 7:].reshape(-1, 3, 4))
     return RealEstateCameras(rows[:, 0], rows[:, 1:5], poses.inverse(cam_from_world))
 

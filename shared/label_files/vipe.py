@@ -113,6 +113,11 @@ def read_intrinsics(paths: VipeFiles, numbers: Int64[np.ndarray, " N"]) -> Float
             known_numbers, intrinsics = _read_by_frame(arrays, (4,), "fx, fy, cx, cy of a pinhole camera")
     if not intrinsics.any():
         raise InputError(f"{paths.intrinsics}: holds only zeros, so the video is a panorama, expected a pinhole camera")
+    image_geometry.check_positive(paths.intrinsics, intrinsics[:, :4])
+    if (intrinsics[:, 4:] <= -1).any():
+        raise InputError(f"{paths.intrinsics}: the distortion ξ is {intrinsics[:, 4].min():g}, expected more than -1")
+
+    # The intrinsics have their own frame numbers, which may differ from those of the poses.
     return np.stack([np.interp(numbers, known_numbers, column) for column in intrinsics.T], axis=1)
 
 

@@ -1,8 +1,5 @@
 """RealEstate10K: camera trajectories through houses. Only text is published; users extract the frames and name them by
 timestamp.
-
-`{id}.txt` holds a URL, then lines "microseconds fx fy cx cy 0 0 r11 ... t3": intrinsics as fractions of width and height,
-then cam_from_world.
 """
 
 import re
@@ -11,9 +8,9 @@ from typing import ClassVar, Literal
 
 import numpy as np
 
-from ....shared import files, tables
+from ....shared import files
 from ....shared.errors import InputError
-from ....shared.geometry import poses
+from ....shared.label_files import text_formats
 from .. import reading
 from ..dataset import About, Choice, Frame, Scene
 
@@ -46,22 +43,21 @@ class RealEstate10K(Choice):
 class _Scene(Scene):
     def __init__(self, uri: str, config: RealEstate10K) -> None:
         table = f"{uri}.txt"
-        rows = tables.numbers(table)
-        if rows.shape[1] != 19:
-            raise InputError(f"{table}: this camera file has rows of shape {rows.shape}, expected 19 numbers per line")
+        rows = text_formats.read_realestate10k_rows(table)
         self._images = _find_images(uri)
         listed = rows[:, 0].astype(np.int64).tolist()
         rows = rows[np.isin(listed, list(self._images))]
         if len(rows) < 2:
             found = f"{len(self._images)} frames, of which {len(rows)} have cameras"
             raise InputError(f"{uri}: holds {found}; expected images named by their timestamp in microseconds")
-        self._times = rows[:, 0].astype(np.int64)
-        self._world_from_cam = poses.inverse(poses.checked(table, rows[:, 7:].reshape(-1, 3, 4)))
+        cameras = text_formats.parse_realestate10k(table, rows)
+        self._times = cameras.microseconds.astype(np.int64)
+        self._world_from_cam = cameras.world_from_cam
         step = int(np.median(np.diff(self._times)))
         self.facts = reading.facts(
             uri, config, self._images, self._times, labeled=listed, fps=1e6 / step, step=step, metric=False, static=True
         )
-        self._intrinsics = rows[:, 1:5] * np.tile((self.facts.width, self.facts.height), 2)
+        self._intrinsics = cameras.intrinsics * np.tile((self.facts.width, self.facts.height), 2)
 
     def frame(self, number: int) -> Frame:
         row = int(np.searchsorted(self._times, number))

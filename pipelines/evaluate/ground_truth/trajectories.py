@@ -8,6 +8,7 @@ from jaxtyping import Float64
 from ....shared import tables
 from ....shared.errors import InputError
 from ....shared.geometry import poses
+from ....shared.label_files import text_formats
 
 _COLMAP_IMAGE = re.compile(r"\s*\d+((?:\s+[-+.\deE]+){7})\s+\d+\s+(.*[^-+.\deE\s].*)")
 """Matches an image line of COLMAP: IMAGE_ID, QW, QX, QY, QZ, TX, TY, TZ, CAMERA_ID, NAME. The next line has only numbers."""
@@ -33,7 +34,8 @@ def read(uri: str) -> Float64[np.ndarray, "T 4 4"]:
     if rows.shape[1] == 12:
         last = np.broadcast_to(np.array([0.0, 0, 0, 1]), (len(rows), 1, 4))
         return poses.checked(uri, np.concatenate((rows.reshape(-1, 3, 4), last), axis=1))
-    if rows.shape[1] != 8:
+    if rows.shape[1] != text_formats.TUM_COLUMNS:
         expected = "8 (TUM: time, x y z, qx qy qz qw), 12 (KITTI) or the images.txt of COLMAP"
         raise InputError(f"{uri}: lines of {rows.shape[1]} numbers, expected {expected}")
-    return poses.pose(poses.rotation(rows[:, [7, 4, 5, 6]]), rows[:, 1:4])
+    _, world_from_cam = text_formats.parse_tum(rows)
+    return world_from_cam

@@ -74,7 +74,7 @@ def test_a_failure_is_reported_and_the_next_clip_is_labeled(options):
     session = options.load()
     for name, kind, words in (
         ("missing", ValueError, "not 5 frames"),
-        ("torn", ValueError, "not 5 frames"),
+        ("torn", ValueError, "00001.exr is a damaged"),
         ("focal", ValueError, "implausible"),
         ("keyframes", ValueError, "IndexError"),  # more than ViPE's buffer holds
         ("crash", RuntimeError, "signal SIGSEGV"),

@@ -1,20 +1,20 @@
 """Reads the camera path that a user asks for, and fits it to a clip."""
 
 import logging
-import zipfile
-import zlib
 from dataclasses import dataclass
-from typing import Any
 
 import numpy as np
 import torch
 from jaxtyping import Float, Float64
 
-from ....shared import camera, files, tables
+from ....shared import camera
 from ....shared.clip import AnnotatedClip
 from ....shared.errors import InputError
+from ....shared.files import zips
+from ....shared.files.npz import open_npz
 from ....shared.geometry import metrics, poses
 from ....shared.geometry.resize import Resize
+from ....shared.label_files import image_geometry, npz_formats, text_formats
 from ....shared.process import messages
 from . import rays
 
@@ -22,12 +22,10 @@ log = logging.getLogger(__name__)
 
 DEPTH_FRAMES = 13
 """The number of frames whose depth gives the unit of length."""
-_POSE_FILE_COLUMNS = 19
+_MAX_DEPTH_BYTES = 16 << 30
 _NOMINAL_HEIGHT = 1080
 """A pose file gives only the shape of its images."""
 _PLAUSIBLE_FOV_DEG = (0.5, 160.0)
-_MAX_OFF_CENTER = 0.15
-"""How far from the image's center a principal point is expected to be at most, as a share of half a side."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -58,7 +56,7 @@ class CameraPath:
 
 def read(uri: str) -> CameraPath:
     """Reads an `npz` as `export` writes it, or a pose file of RealEstate10K. Raises InputError for anything else."""
-    path = _read_file(uri)
+    path = _read_npz(uri) if zips.is_zip(uri) else _read_pose_file(uri)
     fov_deg = np.degrees(2 * np.arctan(np.divide(path.size[::-1], 2 * path.intrinsics[:, :2])))
     lowest, highest = _PLAUSIBLE_FOV_DEG
     if len(implausible := fov_deg[(fov_deg < lowest) | (fov_deg > highest)]):
@@ -69,61 +67,23 @@ def read(uri: str) -> CameraPath:
     return path
 
 
-def _read_file(uri: str) -> CameraPath:
-    with files.open_input(uri) as file:
-        if file.peek(2)[:2] == b"PK":
-            try:
-                with np.load(file, allow_pickle=False) as arrays:
-                    return _from_arrays(uri, arrays)
-            except InputError:
-                raise
-            except (ValueError, EOFError, zipfile.BadZipFile, zlib.error) as error:
-                raise InputError(f"{uri}: is not an npz of plain numbers ({error}); export it again") from None
-    return _read_pose_file(uri)
-
-
 def _read_pose_file(uri: str) -> CameraPath:
-    rows = tables.numbers(uri)
-    if rows.shape[1] != _POSE_FILE_COLUMNS:
-        raise InputError(
-            f"{uri}: has {rows.shape[1]} numbers in a line, expected the {_POSE_FILE_COLUMNS} of a RealEstate10K pose file; "
-            "to use the camera path of a labeled video, run `worldreel export --format npz`"
-        )
-    world_from_cam = camera.invert(poses.checked(uri, rows[:, 7:].reshape(-1, 3, 4)))
-    if (rows[:, 3:5] > 1).any():
-        raise InputError(f"{uri}: has intrinsics in pixels; divide fx and cx by the width, and fy and cy by the height")
-    intrinsics, size = _convert_to_pixels(uri, rows[:, 1:5], None)
-    return CameraPath(name=uri, world_from_cam=world_from_cam, intrinsics=intrinsics, size=size)
+    cameras = text_formats.parse_realestate10k(uri, text_formats.read_realestate10k_rows(uri))
+    text_formats.check_fractions(uri, cameras.intrinsics)
+    intrinsics, size = _convert_to_pixels(uri, cameras.intrinsics, None)
+    return CameraPath(name=uri, world_from_cam=cameras.world_from_cam, intrinsics=intrinsics, size=size)
 
 
-def _from_arrays(uri: str, arrays: Any) -> CameraPath:
-    if missing := [name for name in ("poses", "intrinsics") if name not in arrays]:
-        raise InputError(
-            f"{uri}: lacks {' and '.join(missing)}, expected the arrays of `worldreel export --format npz`"
-        )
-    matrices = arrays["poses"]
-    count = len(matrices) if matrices.ndim else 0
-    if not count or matrices.shape[1:] not in ((4, 4), (3, 4)):
-        raise InputError(f"{uri}: `poses` has the shape {matrices.shape}, expected a 4x4 world_from_cam for each frame")
-    intrinsics = arrays["intrinsics"].astype(np.float64)
-    if intrinsics.shape[-2:] == (3, 3):
-        intrinsics = intrinsics[..., (0, 1, 0, 1), (0, 1, 2, 2)]
-    if intrinsics.shape not in ((4,), (count, 4)):
-        raise InputError(
-            f"{uri}: `intrinsics` has the shape {intrinsics.shape}, expected fx, fy, cx, cy for {count} poses"
-        )
-    intrinsics = np.broadcast_to(intrinsics, (count, 4))
-    depth = arrays["depth"].astype(np.float32) if "depth" in arrays else None
-    if depth is not None and (depth.ndim != 3 or len(depth) != count or not depth.size):
-        raise InputError(f"{uri}: `depth` has the shape {depth.shape}, expected one map for each of {count} poses")
-    intrinsics, size = _convert_to_pixels(uri, intrinsics, None if depth is None else depth.shape[1:])
-    return CameraPath(
-        name=uri,
-        world_from_cam=poses.checked(uri, matrices),
-        intrinsics=intrinsics,
-        size=size,
-        depth=depth,
-    )
+def _read_npz(uri: str) -> CameraPath:
+    depth = depth_size = None
+    with open_npz(uri) as arrays:
+        world_from_cam, intrinsics = npz_formats.read_export_cameras(arrays)
+        if "depth" in arrays.names:
+            depth_size = npz_formats.read_map_size(arrays, "depth", len(world_from_cam))
+            depth = arrays.read("depth", max_bytes=_MAX_DEPTH_BYTES).astype(np.float32)
+
+    intrinsics, size = _convert_to_pixels(uri, intrinsics, depth_size)
+    return CameraPath(name=uri, world_from_cam=world_from_cam, intrinsics=intrinsics, size=size, depth=depth)
 
 
 def _convert_to_pixels(
@@ -133,12 +93,11 @@ def _convert_to_pixels(
 
     A file does not state the unit of its intrinsics. The principal point reveals it, because it lies near the image's center.
     """
-    if not np.isfinite(intrinsics).all() or (intrinsics <= 0).any():
-        raise InputError(f"{uri}: has intrinsics that are not positive numbers, expected fx, fy, cx and cy")
+    image_geometry.check_positive(uri, intrinsics)
     fx, fy, cx, cy = intrinsics[0].tolist()
     is_normalized = (intrinsics[:, 2:] <= 1).all()
     if is_normalized:
-        if max(abs(2 * cx - 1), abs(2 * cy - 1)) > _MAX_OFF_CENTER:
+        if max(abs(2 * cx - 1), abs(2 * cy - 1)) > image_geometry.MAX_OFF_CENTER:
             log.warning(
                 f"{uri}: the principal point ({cx:.2f}, {cy:.2f}) is far from the center (0.5, 0.5). Unless the images "
                 "were cropped, divide fx and cx by the width, and fy and cy by the height."
@@ -153,7 +112,7 @@ def _convert_to_pixels(
             "Give the intrinsics in pixels of the depth maps."
         )
     relative_size = np.array((2 * cx / width, 2 * cy / height))
-    if np.abs(relative_size - 1).max() <= _MAX_OFF_CENTER:
+    if np.abs(relative_size - 1).max() <= image_geometry.MAX_OFF_CENTER:
         return intrinsics, size
     found = (
         f"{uri}: the principal point ({cx:.0f}, {cy:.0f}) is far from the center of the {height}x{width} depth maps."
