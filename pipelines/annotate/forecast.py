@@ -13,7 +13,7 @@ import numpy as np
 
 from ...annotate.datasets.dataset import Dataset
 from ...annotate.ingest import cut_list, given, sampling
-from ...shared import files, video
+from ...shared import files, label_files, video
 from ...shared.errors import InputError
 from ...shared.process import messages
 from ...shared.process.terminal import number
@@ -26,7 +26,7 @@ from ..recipes import AnnotateRecipe, for_out
 from ..sources import Entry
 from . import pools, redo
 from .overview import size
-from .worker import TaskRunner
+from .worker import TaskRunner, assumed_fps
 
 _SAMPLE_VIDEOS = 20
 _TRIAL_PIXELS, _MIN_TRIAL_FRAMES = 49 * 240 * 368, 17
@@ -63,7 +63,8 @@ def estimate(
 
     Raises InputError if the source has no videos.
     """
-    entries = sources.entries(source, recipe.source, video_folder=video_folder)
+    import_labels = for_out(recipe, out).cut.import_labels is not False
+    entries = sources.entries(source, recipe.source, video_folder=video_folder, import_labels=import_labels)
     num_videos, sample = _count_and_sample(itertools.islice(entries, limit))
     progress = _progress_of_recipe(out, for_out(recipe, out))
     if progress.complete and progress.timed_clips:
@@ -123,11 +124,19 @@ def _clip_lengths(entry: Entry, recipe: AnnotateRecipe) -> list[int]:
             return [
                 len(span.frames) for span in importing.spans(recipe.source.open(entry.uri), cut, {}) if not span.reason
             ]
-        probed = video.probe(entry.uri, folder_fps=entry.fps or cut.folder_fps)
+        probed = video.probe(entry.uri, folder_fps=assumed_fps(entry, recipe))
         used = given.frames_between(probed, *entry.time_range(probed))
+        seconds = probed.seconds
+        if entry.label_file:
+            labels = label_files.open_labels(entry.label_file, with_depth=getattr(recipe.source, "depth", True))
+            match = label_files.match_frames(labels, seconds, start=entry.poses_start, step=entry.poses_step)
+            seconds = seconds[np.intersect1d(match.frames, used)]
+            used = range(len(seconds))
     except ValueError:
         return []
-    return [len(frames) for frames in sampling.windows(probed.seconds, used.start, used.stop, cut).frames]
+    if not used:
+        return []
+    return [len(frames) for frames in sampling.windows(seconds, used.start, used.stop, cut).frames]
 
 
 def _cost_in_run(progress: Progress, out: str) -> _Cost:

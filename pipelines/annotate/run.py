@@ -75,9 +75,18 @@ def annotate(
     out_as_given = out
     out = files.absolute(out)
     recipe = for_source(recipe, source)
-    listing = sources.Listing(source, recipe.source, lambda: manifest.recorded_keys(out), video_folder)
-    _check_before_writing(listing, out, recipe, on_cluster=address is not None)
+    output.check(out, kinds.ANNOTATION)
     recipe = for_out(recipe, out)
+    import_labels = recipe.cut.import_labels is not False
+    listing = sources.Listing(
+        source, recipe.source, lambda: manifest.recorded_keys(out), video_folder, import_labels=import_labels
+    )
+    _check_source(listing, out, recipe)
+
+    skipped_stages = recipe.plan.replaced_by(listing.given_labels())
+    preflight.check_annotators(recipe, skipped_stages)
+    preflight.check_device(recipe, skipped_stages, on_cluster=address is not None)
+    preflight.check_codecs()
     if not redo:
         _refuse_other_recipe(out, recipe)
 
@@ -99,9 +108,9 @@ def annotate(
 
         artifacts = artifacts_folder(out, recipe.fleet.scratch, on_cluster=address is not None)
         folders = Folders(out=out, artifacts=artifacts)
-        revisions = _pin_revisions(target, recipe, on_cluster=address is not None, redo=redo)
+        revisions = _pin_revisions(target, recipe, skipped_stages, on_cluster=address is not None, redo=redo)
         start_pool = start_pool or pools.starter(
-            recipe, source, folders, earlier, revisions, inline=inline, address=address
+            recipe, source, folders, earlier, revisions, inline=inline, address=address, skipped_stages=skipped_stages
         )
         stored = Stored(target)
         batches = OpenBatches(stored, listing, changed, size=recipe.fleet.videos_per_shard, limit=limit)
@@ -141,8 +150,8 @@ def _without_secrets(recipe: "AnnotateRecipe") -> "AnnotateRecipe":
     return config.load(type(recipe), config.without_secrets(recipe.model_dump(mode="json")))
 
 
-def _check_before_writing(listing: sources.Listing, out: str, recipe: "AnnotateRecipe", *, on_cluster: bool) -> None:
-    """Raises InputError if the source, an annotator, the dataset folder or this machine cannot be used."""
+def _check_source(listing: sources.Listing, out: str, recipe: "AnnotateRecipe") -> None:
+    """Raises InputError if the source cannot be used."""
     try:
         is_bucket_folder = listing.source.startswith("s3://") and files.is_folder(listing.source)
         with memo.remembered(listing.source) if is_bucket_folder else nullcontext():
@@ -150,11 +159,6 @@ def _check_before_writing(listing: sources.Listing, out: str, recipe: "AnnotateR
     except files.NotFound:
         if not files.exists(files.join(out, "recipe.yaml")):  # a finished dataset needs no source
             raise
-    for annotator in recipe.annotators:
-        annotator.check()
-    output.check(out, kinds.ANNOTATION)
-    preflight.check_device(recipe, on_cluster=on_cluster)
-    preflight.check_codecs()
 
 
 def _refuse_other_recipe(out: str, recipe: "AnnotateRecipe") -> None:
@@ -188,7 +192,9 @@ def _choose_run(target: Output, source: str, recipe: "AnnotateRecipe", *, redo: 
     return run, None if current.name == run.name else current
 
 
-def _pin_revisions(target: Output, recipe: "AnnotateRecipe", *, on_cluster: bool, redo: bool) -> dict[str, str]:
+def _pin_revisions(
+    target: Output, recipe: "AnnotateRecipe", skipped_stages: tuple[str, ...], *, on_cluster: bool, redo: bool
+) -> dict[str, str]:
     """The revisions of the networks that name none, by their hub IDs. The record keeps the first one found."""
     revisions = dict(target.results.get(_REVISIONS, Result()).facts)
     for option, annotator, network in weights.needed(recipe):
@@ -205,7 +211,7 @@ def _pin_revisions(target: Output, recipe: "AnnotateRecipe", *, on_cluster: bool
         if revision := weights.find_revision(network):
             revisions[network.source] = revision
             target.commit({_REVISIONS: Result(facts=dict(revisions))})
-        elif on_cluster:
+        elif on_cluster and option not in skipped_stages:
             log.warning(
                 f"Could not look up the revision of {network.name}, so the machines may use different weights. "
                 "To prevent that, run `worldreel tools weights fetch` with your recipe on this machine."

@@ -10,6 +10,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 import cv2
+import numpy as np
 
 from ...annotate.datasets.dataset import Dataset, Footage
 from ...annotate.datasets.readers.capture import open_for_cutting
@@ -27,9 +28,12 @@ from ..engine import packing
 from ..engine.batch import read_source_hash, write_source_hash
 from ..engine.tasks import Task
 from ..engine.workers import calls
+from ..maintain.label_changes import HASH_SEPARATOR
 from ..maintain.removed import Removed
 from ..sources import Entry, datasets
+from ..sources.imports.options import ImportOptions, NpzFolder
 from . import redo
+from .importer import LabelImporter, MatchedLabels
 
 if TYPE_CHECKING:
     from ..recipes import AnnotateRecipe
@@ -37,6 +41,13 @@ if TYPE_CHECKING:
 
 
 IsWanted = Callable[[cutting.Span], bool]
+
+
+def assumed_fps(entry: Entry, recipe: "AnnotateRecipe") -> float:
+    """Returns the frame rate for a video that states none, such as a folder of frames or an npz file."""
+    if isinstance(recipe.source, NpzFolder):
+        return recipe.source.fps or recipe.cut.fps
+    return entry.fps or recipe.cut.folder_fps
 
 
 class VideoClips:
@@ -48,6 +59,7 @@ class VideoClips:
     def __init__(self, recipe: "AnnotateRecipe", footage: Footage | None = None) -> None:
         self._recipe = recipe
         self._footage = footage
+        self._importer = LabelImporter(recipe.source)
         self._cut = recipe.cut
         self._keeps_frames = footage is not None and getattr(footage, "labels_whole_frames", True)
         if self._keeps_frames:
@@ -66,18 +78,33 @@ class VideoClips:
             caption = note.caption
             scores = note.scores
         stated = {"licence": entry.licence, "caption": caption, "known_as": entry.known_as}
-        whole = video.probe(
-            entry.uri, decoder=self._cut.decoder, folder_fps=entry.fps or self._cut.folder_fps, **stated
-        )
+        whole = video.probe(entry.uri, decoder=self._cut.decoder, folder_fps=assumed_fps(entry, self._recipe), **stated)
         clips = cut_list.Writer(to, entry.dataset)
 
         def found(spans: list[cutting.Span]) -> None:
             clips.add([replace(span, scores={**span.scores, **scores}) for span in spans if is_wanted(span)])
 
         camera = KnownCamera.of(entry.camera) if entry.camera else None
+        labeled_frames = None
+        if entry.label_file:
+            matched = self._importer.match(entry, whole)
+            matched.write(to)
+            labeled_frames = np.array(matched.frames, np.int64)
+            if matched.has_intrinsics:
+                camera = None
+
         start, end = entry.time_range(whole)
         whole = cutting.find_clips(
-            whole, self._cut, self._recipe.screen, found, start=start, end=end, camera=camera, tag=entry.tag
+            whole,
+            self._cut,
+            self._recipe.screen,
+            found,
+            start=start,
+            end=end,
+            camera=camera,
+            tag=entry.tag,
+            labeled_frames=labeled_frames,
+            undistort=not self._keeps_frames,
         )
         clips.close(whole)
         return whole.unused
@@ -127,6 +154,7 @@ def clip_source(dataset: str, recipe: "AnnotateRecipe") -> VideoClips | SceneCli
     config = recipe.source
     if config is None or config.kind != dataset:
         config = datasets.DATASETS[dataset]
+    assert not isinstance(config, ImportOptions), "the entries of these sources are videos"
     return VideoClips(recipe, config) if isinstance(config, Footage) else SceneClips(recipe, config)
 
 
@@ -143,10 +171,22 @@ class TaskRunner:
         earlier: dict[str, Any] | None = None,
         shared: tuple[str, ...] = (),
         revisions: dict[str, str] | None = None,
+        skipped_stages: tuple[str, ...] = (),
     ) -> None:
-        """`source` is the folder or bucket of the videos; `earlier` has the cache keys of the setups that are replaced, by name.
+        """Prepares a worker process for the tasks of `worldreel annotate`.
 
-        Raises InputError if this machine lacks a file of `shared`, which the scheduler sees.
+        Args:
+            recipe: The recipe, as a dictionary that can be sent to another machine.
+            annotates: Whether to load the annotators. Without them, the worker only cuts videos and packs shards.
+            threads: The number of CPU threads that the worker may use.
+            source: The folder or bucket of the videos.
+            earlier: With `--redo`, the cache keys of the existing labels, by the name of their setup.
+            shared: The paths that every machine of the cluster must be able to read.
+            revisions: The hub revision of each network, so that all machines load the same weights.
+            skipped_stages: The stages that are not loaded, because the videos bring their labels.
+
+        Raises:
+            InputError: If one of the `shared` paths does not exist on this machine.
         """
         from ..recipes import AnnotateRecipe
 
@@ -162,13 +202,14 @@ class TaskRunner:
         self._earlier = earlier or {}
         self._read_removed = functools.cache(Removed)
         self._clip_source = functools.cache(functools.partial(clip_source, recipe=self._recipe))
-        self._labeler = self._load(threads) if annotates else None
+        self._importer = LabelImporter(self._recipe.source)
+        self._labeler = self._load(threads, skipped_stages) if annotates else None
 
-    def _load(self, threads: int) -> "Labeler":
+    def _load(self, threads: int, skipped_stages: tuple[str, ...]) -> "Labeler":
         from .labeler import Labeler  # not at the top: it imports torch
 
         with sharing.loading_through(sharing.Client(calls.caller) if calls.caller else None):
-            labeler = Labeler(self._recipe, threads)
+            labeler = Labeler(self._recipe, threads, skipped_stages)
         labeler.trial()
         return labeler
 
@@ -203,6 +244,7 @@ class TaskRunner:
         if (name := files.printable(listed.uri)) != listed.uri:
             raise InputError(f"{name}: its name is not UTF-8, so it cannot be stored in the dataset; rename the file")
         addresses.remember(listed.signed)
+        addresses.remember(listed.signed_label_file)
         if sha256 := listed.hash_content():
             write_source_hash(to.rpartition("/")[0], listed, sha256)
         is_wanted = self._read_removed(out).clip_filter(listed.uri, sha256)
@@ -216,18 +258,27 @@ class TaskRunner:
         assert self._labeler is not None, "a worker without models was given a clip"
         listed = Entry(**entry)
         addresses.remember(listed.signed)
+        addresses.remember(listed.signed_label_file)
         clock = calls.CallerClock(calls.caller) if calls.caller else Clock()
         source = self._clip_source(listed.dataset)
         clip = source.load(cut_uri, number)
+        key = redo.work_key(clip.id, read_source_hash(to.rpartition("/")[0], listed), self._recipe)
+        licences: set[str] = set()
+        if listed.label_file:
+            matched = MatchedLabels.read(cut_uri)
+            clip = self._importer.attach(clip, listed, matched)
+            key += HASH_SEPARATOR + matched.content_hash
+            licences.update(matched.licences)
         clock.lap("decode")
-        licences = self._labeler.licences(clip)
+
+        licences |= self._labeler.licences(clip)
         read_earlier = None
         if (keys := self._earlier.get(earlier_tar.rpartition("/")[2].partition("-")[0])) is not None:
             clip, read_earlier = redo.reuse(clip, earlier_tar, keys, self._recipe)
             licences |= redo.text_licences(clip, earlier_tar.rsplit("/", 2)[0])
             clock.lap("reuse")
         clip = self._labeler(clip, clock, read_earlier)
-        key = redo.work_key(clip.id, read_source_hash(to.rpartition("/")[0], listed), self._recipe)
+
         row = shards.index_row(clip, dataset=listed.dataset, work_key=key, annotator_licences=licences)
         row |= sketch.columns(clip)
         members = shards.encode(clip, self._recipe.store, truth=source.truth)
@@ -239,7 +290,12 @@ class TaskRunner:
 
 
 def load_networks(
-    *, recipe: dict[str, Any], stages: list[str], threads: int, revisions: dict[str, str] | None = None
+    *,
+    recipe: dict[str, Any],
+    stages: list[str],
+    threads: int,
+    revisions: dict[str, str] | None = None,
+    skipped_stages: tuple[str, ...] = (),
 ) -> sharing.Host:
     """The network process: it loads the networks of these stages, and runs them for the workers of its group."""
     import torch
@@ -252,7 +308,7 @@ def load_networks(
     host = sharing.Host()
     with sharing.loading_through(host):
         for stage in AnnotateRecipe.model_validate(recipe).plan.stages:
-            if stage.name in stages:
+            if stage.name in stages and stage.name not in skipped_stages:
                 stage.load()
     return host
 

@@ -1,8 +1,8 @@
 """Compares a dataset with its source, and brings it up to date. A video is read only if its stamp or its place is new.
 
 * A video with the same bytes keeps its clips, wherever it is now. Its index rows get its place, caption, licence and scores.
-* A video with other bytes is labeled again. Its old clips stay until the new ones are sound (`replacement`).
-* A video that is missing keeps its clips.
+* A video with other bytes or label files is labeled again. Its old clips stay until the new ones are sound (`replacement`).
+* A video that is missing, or whose label files are missing, keeps its clips.
 """
 
 import functools
@@ -22,7 +22,7 @@ from .. import upgrade
 from ..engine.batch import video_key
 from ..sources import Entry, Listing, place, sidecars, splits
 from ..sources.lists import with_stamps
-from . import incomplete, moves
+from . import incomplete, label_changes, moves
 from .edit import Edit
 from .hashes import READERS, Hashes
 from .removed import Removed
@@ -56,6 +56,10 @@ class Changes:
     """Labeled videos whose rows in the list can no longer be read."""
     with_unread_metadata: dict[str, str] = field(default_factory=dict)
     """Labeled videos that keep earlier values because a file can no longer be read, each with that file."""
+    lost_label_files: list[str] = field(default_factory=list)
+    """The label files that gave clips their labels, and can no longer be read."""
+    has_moved_with_other_labels: bool = False
+    """Whether a moved video has new label files too. It can be labeled again only once its move is recorded."""
     corrected: list[str] = field(default_factory=list)
     other_cameras: list[str] = field(default_factory=list)
     duplicates: list[Entry] = field(default_factory=list)
@@ -77,6 +81,11 @@ class Changes:
             )
         if self.with_unread_metadata:
             sentences.append(_describe_unread_metadata(self.with_unread_metadata))
+        if self.lost_label_files:
+            sentences.append(
+                f"{source}: {_count(self.lost_label_files, 'could not be updated, because a label file is missing')}. "
+                "The clips keep their imported labels. Restore the files, or annotate into a new folder."
+            )
         return sentences
 
     def show(self, source: str, out: str) -> None:
@@ -140,6 +149,9 @@ def follow(listing: Listing, target: Output) -> Changes:
     except files.NotFound:  # `annotate` refuses it later, if anything is left to do
         return _Comparison(stored, listing).apply_without_source()
     changes = _Comparison(stored, listing).apply(with_stamps(entries))
+    if changes.has_moved_with_other_labels:
+        later = _Comparison(Stored(target), listing).apply(with_stamps(listing))
+        changes = replace(later, moved=changes.moved, corrected=changes.corrected)
     if changes.missing:
         names = "".join(f"{uri}\n" for uri in dict.fromkeys(changes.to_remove))
         files.write_whole(files.join(out, MISSING), names.encode(errors="surrogateescape"))
@@ -183,16 +195,15 @@ class _Comparison:
         moved = self._match([*self._unknown, *(self._listed[video.entry.key] for video in replaced)], gone + replaced)
         has_clips = {video.entry.key for video in replaced if self._stored.clips(video)}
         moved = {video: now for video, now in moved.items() if now.key not in has_clips or self._stored.clips(video)}
-        waiting = incomplete.label_again(self._stored, self._edit, {video.entry.key for video in (*same, *moved)})
-        for video in same:
-            if video.batch not in waiting:
-                self._keep(video, self._listed[video.entry.key])
+        located = {video: self._listed[video.entry.key] for video in same} | moved
+        complete = {video.entry.key for video, now in located.items() if not self._find_lost_labels(video, now)}
+        waiting = incomplete.label_again(self._stored, self._edit, complete)
+        self._follow_labels({video: located[video] for video in same if video.batch not in waiting})
         for video in unreachable:
             now = self._listed[video.entry.key]
             self._changes.unreachable.append(now.uri)
-            self._keep(video, replace(now, stamp=video.entry.stamp))
-        for video, entry in moved.items():
-            self._keep(video, entry)
+            self._keep(video, label_changes.with_labels_of(replace(now, stamp=video.entry.stamp), video.entry))
+        self._follow_labels(moved)
         taken = {entry.key for entry in moved.values()}
         self._changes.removed = self._find_removed(replaced, taken)
         taken |= {entry.key for entry in self._changes.removed}
@@ -405,6 +416,32 @@ class _Comparison:
     def _may_be_removed(self, entry: Entry) -> bool:
         return entry.uri in self._removed.places or stamps.size(entry.stamp) in self._removed.sizes
 
+    def _follow_labels(self, entry_by_video: dict[Recorded, Entry]) -> None:
+        """Keeps these videos, whose bytes are unchanged, or labels them again if their label files have changed."""
+        imported = {video: now for video, now in entry_by_video.items() if video.entry.label_file or now.label_file}
+        compare = functools.partial(label_changes.has_same_labels, self._stored)
+        with ThreadPoolExecutor(READERS) as readers:
+            has_same_labels = dict(zip(imported, readers.map(compare, imported, imported.values())))
+
+        for video, now in entry_by_video.items():
+            before = video.entry
+            if has_same_labels.get(video, True):
+                self._keep(video, now)
+            elif (lost_file := self._find_lost_labels(video, now)) and self._stored.clips(video):
+                self._changes.lost_label_files.append(lost_file)
+                self._keep(video, label_changes.with_labels_of(now, before))
+            elif now.uri != before.uri:
+                self._changes.has_moved_with_other_labels = True
+                self._keep(video, label_changes.with_labels_of(now, before))
+            else:
+                self._listed[before.key] = replace(now, known_as=before.known_as)  # its clips keep their IDs
+                self._replace(video, is_taken=False)
+
+    def _find_lost_labels(self, video: Recorded, now: Entry) -> str | None:
+        if video.entry.label_file and not now.label_file and now.uri in self._left_out.unread_metadata:
+            return self._left_out.unread_metadata[now.uri]
+        return label_changes.find_lost_file(video.entry, now)
+
     def _keep(self, video: Recorded, now: Entry) -> None:
         before = video.entry
         now = self._restore_unread_values(before, now)
@@ -416,7 +453,7 @@ class _Comparison:
             self._changes.other_cameras.append(now.uri)
         first_place = before.known_as or before.uri
         now = replace(now, known_as="" if now.uri == first_place else first_place, camera=before.camera, fps=before.fps)
-        if now != before or now.stamp != before.stamp:
+        if now != before or _version(now) != _version(before):
             self._edit.update(video, now)
 
     def _replace(self, video: Recorded, *, is_taken: bool) -> None:
@@ -427,8 +464,8 @@ class _Comparison:
             self._edit.drop_video(video)
             return
         self._changes.replacing[now.key] = self._restore_unread_values(video.entry, now)
-        if self._stored.changed.get(video_key(video.entry), {}).get("stamp") != now.stamp:
-            self._edit.begin_change(video, now.stamp)
+        if self._stored.changed.get(video_key(video.entry), {}).get("stamp") != _version(now):
+            self._edit.begin_change(video, _version(now))
 
     def _keep_missing(self, video: Recorded) -> None:
         """Keeps a missing video, which its row in a list may still correct. One that was deleted before it gave a clip is
@@ -441,7 +478,7 @@ class _Comparison:
         # a link that had no target, or a time range that left its list
         is_void = before.stamp == stamps.ABSENT or (is_range and self._stored.is_committed(video.batch))
         if listed is not None:
-            self._keep(video, replace(listed, stamp=before.stamp))
+            self._keep(video, label_changes.with_labels_of(replace(listed, stamp=before.stamp), before))
         elif (
             self._stored.is_untouched(video) and before.dataset == "video" and stamps.read(before.uri) == stamps.ABSENT
         ):
@@ -473,11 +510,20 @@ def _describe_unread_metadata(file_by_video: dict[str, str]) -> str:
 
 def _fingerprint(entry: Entry) -> int:
     """A hash of everything that the source says of a video."""
-    return hash((entry.stamp, entry.signed, repr(entry.stated), _how_to_read(entry)))
+    return hash((_version(entry), entry.signed, entry.signed_label_file, repr(entry.stated), _how_to_read(entry)))
 
 
-def _how_to_read(entry: Entry) -> tuple[str, str, float | None]:
-    return entry.tag, repr(entry.camera), entry.fps
+def _version(entry: Entry) -> str:
+    """Returns a text that changes if the video or its imported labels may have changed."""
+    if not entry.label_file:
+        return entry.stamp
+    labels = (entry.label_file, *entry.label_stamps, entry.poses_start, entry.poses_step, entry.camera)
+    return f"{entry.stamp} {labels!a}"
+
+
+def _how_to_read(entry: Entry) -> tuple[str, str, float | None, str]:
+    separate_label_file = "" if entry.label_file == entry.uri else entry.label_file
+    return entry.tag, repr(entry.camera), entry.fps, separate_label_file
 
 
 def _size(entry: Entry) -> tuple[int | None, str]:

@@ -59,7 +59,8 @@ class Edit:
         if columns:
             self.correct(stored.rows(video), columns)
         may_be_other = now.stamp != before.stamp and not stored.is_committed(video.batch) and not stored.sha256(video)
-        if may_be_other or now.uri != before.uri:
+        may_have_other_labels = now.label_stamps != before.label_stamps and stored.is_untouched(video)
+        if may_be_other or may_have_other_labels or now.uri != before.uri:
             self._cut_again(video)
 
     def correct(self, rows: Iterable[Row], columns: Row) -> None:

@@ -15,6 +15,7 @@ from ...shared.process import terminal
 from ...shared.process.terminal import number
 from ..engine.batch import Row
 from ..engine.tars import batch_key
+from ..sources.imports import stamping
 from .edit import Edit, with_replaced
 from .stored import EVERY_ROW, Recorded, Stored
 
@@ -28,8 +29,10 @@ def find_unreadable(stored: Stored) -> dict[int, list[Recorded]]:
         return {}
     videos = [video for video in stored.videos() if video.batch in found and video.entry.followed]
     uris = [video.entry.signed or video.entry.uri for video in videos]
-    for video, stamp in zip(videos, stamps.Reader().read(uris)):
-        if stamp in (stamps.ABSENT, stamps.UNREACHABLE):
+    all_label_stamps = stamping.LabelStamper().read([video.entry for video in videos])
+    for video, stamp, label_stamps in zip(videos, stamps.Reader().read(uris), all_label_stamps):
+        lost_label_file = stamping.find_lost_file(video.entry.label_uris, video.entry.label_stamps, label_stamps)
+        if lost_label_file or stamp in (stamps.ABSENT, stamps.UNREACHABLE):
             found[video.batch].append(video)
     return found
 

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Any
 from ...annotate.annotator import Annotator
 from ...shared.config import load, without_secrets
 from .. import upgrade
+from ..sources.imports.options import VideosWithPoses, VipeFolder
 
 if TYPE_CHECKING:
     from ..recipes import AnnotateRecipe
@@ -15,6 +16,10 @@ def label_options(recipe: "AnnotateRecipe") -> dict[str, Any]:
     options = without_secrets(recipe.model_dump(mode="json")) | {
         name: one.label_options() for name, one in recipe if isinstance(one, Annotator)
     }
+    if isinstance(recipe.source, VipeFolder):
+        del options["source"]["videos"]  # videos may be moved
+    elif recipe.source == VideosWithPoses():
+        del options["source"]  # these defaults also hold without any options
     return {name: config for name, config in options.items() if name != "fleet" and config is not None}
 
 

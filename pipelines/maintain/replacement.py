@@ -18,6 +18,7 @@ from ..engine import tars
 from ..engine.batch import Row, failure_files, read_failures, remove_leftovers, video_key
 from ..engine.manifest import Run, batch_name
 from ..sources import Entry
+from ..sources.imports import stamping
 from . import incomplete
 from .edit import Edit, with_replaced
 from .stored import Recorded, Stored
@@ -38,9 +39,9 @@ def begin_retry(target: Output, retry: str) -> None:
         failed = [row for row in rows if row["status"] != "screened" and is_retried(row["reason"])]
         if (failed or retry == "failed") and any(row["unused"] for row in rows):
             failed = rows
-        if failed and _find_irreplaceable(stored, [video]):
+        if failed and (gone := _find_irreplaceable(stored, [video])):
             why = "cannot be read, so it is not retried; restore it, or delete its clips with `worldreel remove`"
-            log.warning(terminal.plain(f"{video.entry.uri}: {why}"))
+            log.warning(terminal.plain(f"{gone}: {why}"))
         elif failed:
             edit.mark(failed, is_replaced=True)
             edit.reopen(video.batch)
@@ -77,7 +78,7 @@ def refuse_losing_clips(target: Output, run: Run) -> None:
     to_cut = (each for each in stored.videos() if not stored.is_finished(batch_name(run.name, each.batch)))
     if gone := _find_irreplaceable(stored, to_cut):
         raise InputError(
-            f"{files.printable(gone.entry.uri)}: cannot be read, so --redo would lose its clips; restore it, "
+            f"{files.printable(gone)}: cannot be read, so --redo would lose its clips; restore it, "
             "or delete its clips with `worldreel remove`"
         )
 
@@ -162,13 +163,19 @@ def _overlap(clip: Row, other: Row) -> bool:
     return is_whole or (clip["first_frame"] < other["last_frame"] and other["first_frame"] < clip["last_frame"])
 
 
-def _find_irreplaceable(stored: Stored, videos: Iterable[Recorded]) -> Recorded | None:
-    """The first of these videos that has annotated clips and cannot be read any more."""
+def _find_irreplaceable(stored: Stored, videos: Iterable[Recorded]) -> str | None:
+    """Returns the URI of the first video or label file that has given clips, and cannot be read any more."""
     videos = (video for video in videos if video.entry.dataset == "video")
     reader = stamps.Reader()
+    label_stamper = stamping.LabelStamper()
     while group := list(itertools.islice(videos, 1000)):
         for video, stamp in zip(group, reader.read([video.entry.signed or video.entry.uri for video in group])):
             is_gone = stamp in (stamps.ABSENT, stamps.UNREACHABLE)
             if is_gone and stored.clips(video):
-                return video
+                return video.entry.uri
+
+        for video, label_stamps in zip(group, label_stamper.read([video.entry for video in group])):
+            lost_file = stamping.find_lost_file(video.entry.label_uris, video.entry.label_stamps, label_stamps)
+            if lost_file and stored.clips(video):
+                return lost_file
     return None

@@ -27,7 +27,7 @@ CHANGED = "changed"
 EVERY_ROW = "*"
 """Stands for all rows of a tar among those that wait for a replacement. The rows of an incomplete tar are not known."""
 _OF_CLIP = ("clip_id", "status", "reason", "first_frame", "last_frame", "num_frames", "fps")
-_COLUMNS = (*_OF_CLIP, "source", "source_sha256", "unused", "shard")
+_COLUMNS = (*_OF_CLIP, "source", "source_sha256", "unused", "shard", "work_key")
 
 
 @dataclass(frozen=True, eq=False)

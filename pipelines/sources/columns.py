@@ -31,7 +31,7 @@ TIMES = {
 }
 """The columns that select a part of a video."""
 MEANINGS = {
-    "uri": ("uri", "path", "file_name", "file", "video", "media_path", "video_path", "file_path", "url"),
+    "uri": ("uri", "path", "file_name", "file", "video", "media_path", "video_path", "file_path", "url", "clip_path"),
     "caption": tables.CAPTIONS,
     "licence": ("licence", "license"),
     "dataset": ("dataset",),

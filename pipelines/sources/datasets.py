@@ -27,6 +27,7 @@ from ...shared.config import Config, meanings
 from ...shared.errors import InputError
 from ...shared.plugins import Kinds, kinds
 from ...shared.process import messages
+from .imports.options import ImportOptions, LabelFolder, NpzFolder, VideosWithPoses, VipeFolder
 
 Source = Annotated[
     PointOdyssey
@@ -46,12 +47,18 @@ Source = Annotated[
     | Capture
     | Mujoco
     | MujocoRgb
-    | Rooms,
+    | Rooms
+    | VipeFolder
+    | NpzFolder
+    | VideosWithPoses,
     Kinds("datasets"),
 ]
 """The options of one dataset. To add a dataset, write its class in annotate/datasets and name it here."""
 
-DATASETS: dict[str, Dataset | Footage] = {dataset.kind: dataset for dataset in (cls() for cls in kinds(Source))}
+NamedSource = Dataset | Footage | LabelFolder
+"""The options of a source that is written as `KIND:FOLDER`."""
+
+DATASETS: dict[str, NamedSource] = {cls().kind: cls() for cls in kinds(Source) if not issubclass(cls, VideosWithPoses)}
 """Every dataset with its default options, by kind."""
 
 _ALIASES = {
@@ -70,7 +77,7 @@ def kind_of(name: str) -> str | None:
     return _KINDS.get(re.sub("[_-]", "", name.lower()))
 
 
-def with_options(kind: str, options: dict[str, Any] | None) -> Dataset | Footage | None:
+def with_options(kind: str, options: dict[str, Any] | None) -> NamedSource | None:
     """The dataset of this kind with the options of a recipe's `source`; None for `video`."""
     default = DATASETS.get(kind)
     return type(default).model_validate(options) if isinstance(default, Config) and options else default
@@ -98,13 +105,13 @@ def show(name: str | None = None) -> None:
     messages.result("To see the options of a dataset, run `worldreel tools datasets NAME`.")
 
 
-def _show(dataset: Dataset | Footage) -> None:
+def _show(dataset: NamedSource) -> None:
     about = dataset.about
     messages.result(f"{dataset.kind}: {about.title}")
     rows = {
         "source": f"worldreel annotate {dataset.kind}:{'COUNT' if is_generated(dataset.kind) else 'FOLDER'} OUT",
         "download": about.where,
-        "licence": dataset.licence or "not known",
+        "licence": "see source.licence" if isinstance(dataset, ImportOptions) else dataset.licence or "not known",
         "size": about.size,
         "labels": about.brings,
         "layout": about.layout,
@@ -113,7 +120,7 @@ def _show(dataset: Dataset | Footage) -> None:
         messages.result(f"  {title:8} {value}")
 
 
-def _show_options(dataset: Dataset | Footage) -> None:
+def _show_options(dataset: NamedSource) -> None:
     """Print each option as it is set on the command line, with its default."""
     assert isinstance(dataset, Config)
     values = dataset.model_dump(mode="json")

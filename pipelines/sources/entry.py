@@ -1,13 +1,14 @@
 """One video or scene of a source, with everything that the source says about it."""
 
 import hashlib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
 from ...annotate.datasets.readers import capture
 from ...annotate.ingest import given
-from ...shared import files
+from ...shared import files, label_files
+from ...shared.config import digest
 from ...shared.files import stamps
 from ...shared.shards.index import SCORE
 from ...shared.video import Video, hash_content
@@ -52,6 +53,15 @@ class Entry:
     """The file's size and time when it was last listed (`shared.files.stamps`). Only `followed` entries have one."""
     signed: str = field(default="", repr=False)
     """The address with its secrets, if it has any. It is stored in the manifest and nowhere else."""
+    label_file: str = ""
+    """The URI of a file with the video's cameras, and perhaps its depth and masks. It may be `uri` itself."""
+    poses_start: int | None = None
+    poses_step: int | None = None
+    """The frame of the label file's first pose, and the number of frames between two poses, if a list gives them."""
+    label_stamps: Sequence[str] = field(default=(), compare=False)
+    """A stamp for each of `label_uris`, from when they were last listed."""
+    signed_label_file: str = field(default="", repr=False)
+    """The counterpart of `signed` for the label file."""
 
     @property
     def followed(self) -> bool:
@@ -60,7 +70,28 @@ class Entry:
 
     def to_json(self) -> dict[str, Any]:
         """The fields that are set, as the manifest stores them."""
-        return {name: value for name, value in vars(self).items() if value}
+        fields = {name: value for name, value in vars(self).items() if value}
+        if self.poses_start == 0:  # unlike an empty cell, it decides how poses are matched to frames
+            fields["poses_start"] = 0
+        return fields
+
+    @property
+    def label_uris(self) -> list[str]:
+        """All files besides the video that may hold its labels. Only the first one has to exist."""
+        return [] if self.label_file in ("", self.uri) else label_files.files_of(self.label_file)
+
+    def hash_labels(self) -> str:
+        """Hashes the label files and how they are matched to frames. Raises InputError if one cannot be read.
+
+        This is no part of `hash_content`, so that a removed or held-out video stays so when its labels change.
+        """
+        hashes = []
+        for uri in self.label_uris:
+            try:
+                hashes.append(hash_content(uri))
+            except files.NotFound:
+                hashes.append(None)
+        return digest([hashes, self.poses_start, self.poses_step], size=8)
 
     def hash_content(self) -> str | None:
         """The SHA-256 of the video or scene; None if it is not `followed`. Raises InputError if it cannot be read."""

@@ -28,10 +28,14 @@ from ...shared.video import frame_folder, is_frame_folder
 from . import datasets, folders, label_videos, lists, own_output, sidecars, splits, tars
 from .columns import meaning_of
 from .entry import Entry, IsRecorded
+from .imports import entries as imported_entries
+from .imports import folders as label_folders
+from .imports.options import ImportOptions, LabelFolder, VideosWithPoses
 from .left_out import LeftOut, describe
 
 log = logging.getLogger(__name__)
 
+SourceOptions = datasets.NamedSource | VideosWithPoses | None
 
 NUM_CHECKED_VIDEOS = 1000
 """This many videos of a folder are checked for captions before annotation starts."""
@@ -49,15 +53,18 @@ _PREFIX = re.compile(r"^([A-Za-z][A-Za-z0-9_-]+):(?!//)(.*)$")
 
 def entries(
     source: str,
-    config: Dataset | Footage | None = None,
+    config: SourceOptions = None,
     left_out: LeftOut | None = None,
     is_recorded: IsRecorded = lambda key: False,
     video_folder: str | None = None,
+    *,
+    import_labels: bool = True,
 ) -> Iterator[Entry]:
     """The entries of SOURCE in a fixed order; `config` has the options of its dataset, None: the defaults.
 
     A list may name a video twice: the first row counts. Everything else under SOURCE is added to `left_out`, and is reported
     after the last entry. Raises InputError if there are no entries. The relative paths of a list start at `video_folder`.
+    Without `import_labels`, the column `poses` and pose files beside videos are ignored.
     """
     left_out = left_out or LeftOut()
     named = parse_dataset(source)
@@ -67,15 +74,21 @@ def entries(
         found = next(iter(left_out.better_reasons.values()), "it names no existing list")
         raise InputError(f"{source}: --video-folder needs a list of videos as the source, but {found}")
 
-    if named is not None:
-        dataset = config or datasets.DATASETS[named[0]]
+    dataset = named and (config or datasets.DATASETS[named[0]])
+    if named and isinstance(dataset, LabelFolder):
+        videos = label_folders.list_videos(dataset, _absolute_root(*named), left_out)
+        listing = map(lists.with_signature, imported_entries.complete(_with_splits(videos, source)))
+        nothing = f"{dataset.about.title}, expected {dataset.about.layout}"
+    elif named and dataset and not isinstance(dataset, ImportOptions):
         listing = _with_splits(_scenes(dataset, _absolute_root(*named), left_out), source)
         asked = f" that `only` names ({', '.join(only)})" if (only := getattr(dataset, "only", ())) else ""
         nothing = f"scene of {dataset.about.title}{asked}, expected {dataset.about.layout}"
     else:
         source = files.absolute(source)
-        videos = _videos_or_tars(source, video_list, left_out, is_recorded)
-        listing = map(lists.with_signature, _with_splits(videos, video_folder or source))
+        videos = _videos_or_tars(source, video_list, left_out, is_recorded, import_labels)
+        if not import_labels:
+            videos = imported_entries.ignore_label_files(videos, source)
+        listing = map(lists.with_signature, imported_entries.complete(_with_splits(videos, video_folder or source)))
         nothing = f"video, expected video files ({', '.join(VIDEO_SUFFIXES[:5])}, ...) or numbered images"
         if video_list:
             nothing = "video, expected a row that names one"
@@ -110,7 +123,7 @@ def _report(source: str, left_out: LeftOut) -> None:
 
 
 def _videos_or_tars(
-    source: str, video_list: lists.VideoList | None, left_out: LeftOut, is_recorded: IsRecorded
+    source: str, video_list: lists.VideoList | None, left_out: LeftOut, is_recorded: IsRecorded, import_labels: bool
 ) -> Iterator[Entry]:
     """The rows of a folder's list, then the videos that it does not name, unless the list is `videos.txt`.
 
@@ -119,13 +132,14 @@ def _videos_or_tars(
     described = video_list.uri if video_list else None
     named: set[str] = set()
     with_stills: set[str] = set()
-    for entry in _read_list(video_list, source, left_out) if video_list else ():
+    for entry in _read_list(video_list, source, left_out, import_labels) if video_list else ():
         if entry.uri.lower().endswith(frame_folder.SUFFIXES):
             left_out.add(entry.uri, _STILL)
             with_stills.add(entry.uri.rpartition("/")[0])
             continue
         if described != source:
             named.add(entry.uri)
+            left_out.used.update(entry.label_uris)
         yield entry
     if described == source:
         return
@@ -158,9 +172,9 @@ def _videos_or_tars(
         yield from keep_footage(entry for uri in uris for entry in tars.read(uri, left_out, is_recorded))
 
 
-def _read_list(video_list: lists.VideoList, source: str, left_out: LeftOut) -> Iterator[Entry]:
+def _read_list(video_list: lists.VideoList, source: str, left_out: LeftOut, import_labels: bool) -> Iterator[Entry]:
     """Reads a list. If it is a folder's metadata, the files beside each video supply what its row lacks."""
-    listed = video_list.read(left_out)
+    listed = video_list.read(left_out, import_labels=import_labels)
     if video_list.uri == source:
         return listed
     choose = functools.partial(own_output.choose_footage, source)
@@ -189,15 +203,18 @@ class Listing:
     def __init__(
         self,
         source: str,
-        config: Dataset | Footage | None = None,
+        config: SourceOptions = None,
         recorded_keys: Callable[[], Iterable[str]] = tuple,
         video_folder: str | None = None,
+        *,
+        import_labels: bool = True,
     ) -> None:
         """`recorded_keys` gives the keys of the entries that the dataset folder has. Those entries stay as they are listed."""
         self._recorded = functools.cache(lambda: set(map(hash, recorded_keys())))
         self.source = source
         self.config = config
         self._video_folder = video_folder
+        self._import_labels = import_labels
         self._known = tempfile.TemporaryFile()  # noqa: SIM115 - lives as long as we do
         """Each entry that was listed so far, as a line of JSON."""
         weakref.finalize(self, self._known.close)
@@ -210,13 +227,29 @@ class Listing:
         """A CSV of the paths under SOURCE that are not read: empty if there are none, and None until all of SOURCE is listed."""
         return self.left_out.table() if self._is_complete else None
 
+    def given_labels(self) -> frozenset[str]:
+        """Predicts which of `cameras`, `raw_depth` and `instances` all videos bring, by looking at the first few."""
+        named = parse_dataset(self.source)
+        options = self.config or (datasets.DATASETS[named[0]] if named else VideosWithPoses())
+        if not isinstance(options, ImportOptions):
+            return getattr(options, "given_labels", frozenset())
+        try:
+            return imported_entries.predict_given_labels(self, with_depth=options.depth)
+        except InputError:  # `check` reports it
+            return frozenset()
+
     def __iter__(self) -> Iterator[Entry]:
         """Iterates from the first entry. Errors of `entries` are raised by this call, not by the first `next`."""
         if self._rest is None:
             self.left_out = LeftOut()
             recorded = self._recorded
             listed = entries(
-                self.source, self.config, self.left_out, lambda key: hash(key) in recorded(), self._video_folder
+                self.source,
+                self.config,
+                self.left_out,
+                lambda key: hash(key) in recorded(),
+                self._video_folder,
+                import_labels=self._import_labels,
             )
             self._rest = itertools.islice(listed, self._num_known, None)
         return self._read()
@@ -261,15 +294,19 @@ def check(listing: Listing, *, writes_captions: bool) -> None:
         dataset = listing.config or datasets.DATASETS[named[0]]
         if isinstance(dataset, Dataset) and not datasets.is_generated(dataset.kind):
             log.info(terminal.plain(f"{source}: {_describe_sampling(dataset)}"))
-        return
+        if not isinstance(dataset, LabelFolder):
+            return
     list_uri = listing.left_out.list_uri
     is_list = list_uri is not None
-    num_videos = num_captions = 0
+    num_videos = num_captions = num_label_files = 0
     for entry in found_entries if is_list else itertools.islice(found_entries, NUM_CHECKED_VIDEOS):
         num_videos += 1
         num_captions += entry.caption != ""
+        num_label_files += entry.label_file != ""
     which = "" if is_list or num_videos < NUM_CHECKED_VIDEOS else "the first "
     videos = f"{which}{number(num_videos, 'video')}"
+    if num_label_files:
+        log.info(terminal.plain(f"{source}: found {number(num_label_files, 'label file')} for {videos}"))
     if num_captions:
         log.info(terminal.plain(f"{source}: found {number(num_captions, 'caption')} for {videos}"))
     elif writes_captions:

@@ -5,6 +5,7 @@ A list is a table (.csv, .tsv, .jsonl, .json, .parquet) or a text with a video o
 """
 
 import contextlib
+import copy
 import functools
 import itertools
 import os
@@ -20,6 +21,7 @@ from ...shared.process.terminal import number
 from . import own_output, ranges, row_parts, rows, upgrade
 from .columns import MEANINGS, TIMES, meaning_of
 from .entry import Entry, IsRecorded
+from .imports.columns import PoseColumns
 from .left_out import LeftOut
 from .presence import Presence
 
@@ -54,9 +56,14 @@ class VideoList:
         expected = f"a column that names the video: {_VIDEO_COLUMNS}"
         self._table = tables.Table(uri, lambda column: meaning_of(column) != "", expected)
         self._was_ignored = False
+        locate_label_file = functools.partial(_locate_path, _folder_of(uri))
+        self._pose_columns = PoseColumns(uri, copy.deepcopy(self._table).with_bad_rows, locate_label_file)
 
-    def read(self, left_out: LeftOut) -> Iterator[Entry]:
-        """Yields the entries of all usable rows, and adds the other rows and the unread columns to `left_out`."""
+    def read(self, left_out: LeftOut, *, import_labels: bool = True) -> Iterator[Entry]:
+        """Yields the entries of all usable rows, and adds the other rows and the unread columns to `left_out`.
+
+        Without `import_labels`, the column `poses` is not read.
+        """
         left_out.list_uri = self.uri
         num_absent = 0
         first_absent = ""
@@ -71,6 +78,8 @@ class VideoList:
             is_wanted = not is_absent or self._is_recorded(video.rpartition("/")[2])
             entries = self._read_row(row, video, left_out) if is_wanted else []
             entries = [entry for entry in entries if not is_absent or self._is_recorded(entry.key)]
+            if entries and import_labels:
+                entries = self._add_label_file(row, entries, left_out)
             if entries:
                 range_columns.update(ranges.find_columns(row).values())
                 yield from entries
@@ -87,7 +96,17 @@ class VideoList:
             left_out.main_problem = f"{self.uri}: {found}; {_FOLDER_ADVICE}"
         unread_meanings = {"", *TIMES} - {"start", "end"}
         other_columns = (name for name in self._table.columns if name and name not in range_columns)
+        other_columns = itertools.filterfalse(self._pose_columns.was_read, other_columns)
         left_out.unread_columns = [name for name in other_columns if meaning_of(name) in unread_meanings]
+
+    def _add_label_file(self, row: tables.Row, entries: list[Entry], left_out: LeftOut) -> list[Entry]:
+        """Gives a row's entries the label file that it names. If those cells are malformed, the row fails."""
+        try:
+            fields = self._pose_columns.read(row)
+        except InputError as error:
+            left_out.add_bad_row(row.where, str(error), [entry.uri for entry in entries])
+            return []
+        return [replace(entry, **fields) for entry in entries] if fields else entries
 
     def find_mismatch(self) -> str:
         """Says why a table in a folder does not describe the folder's videos. The text is empty if it does."""
@@ -97,7 +116,7 @@ class VideoList:
                 if not videos or not self._has_video_column():
                     continue
                 if not is_absent and not any(map(files.is_web, videos)):
-                    self._was_ignored = upgrade.was_ignored(self.uri, index)
+                    self._was_ignored = upgrade.was_ignored(self.uri, index, self._table.columns)
                     return ""
                 if not example and isinstance(row, tables.Row):
                     example = files.printable(videos[0])
@@ -142,18 +161,9 @@ class VideoList:
 
     def _locate(self, name: str) -> str:
         """Returns the URI of a video that the list names."""
-        name = name.strip()
-        if not name:
+        if not name.strip():
             raise InputError(f"names no video, expected one of the columns {_VIDEO_COLUMNS}")
-        if re.match(r"[A-Za-z]:[\\/]|\\\\", name):
-            raise InputError(f"{name} is a Windows path, expected the path on this machine (in WSL: /mnt/c/...)")
-        if re.search("[\0\ud800-\udc7f\udd00-\udfff]", name):
-            raise InputError("the name of the video holds a character that no file name can have")
-        if "/" not in name:
-            name = name.replace("\\", "/")
-        if name.startswith("$"):
-            name = os.path.expandvars(name)
-        return files.absolute(name if name.startswith("~") else files.join(self._video_folder, name))
+        return _locate_path(self._video_folder, name)
 
     def _read_row(self, row: tables.Row, video: str, left_out: LeftOut) -> list[Entry]:
         """Returns an entry for each usable part of a row, and reports the others."""
@@ -243,6 +253,20 @@ def with_signature(entry: Entry) -> Entry:
     """The entry with the signed address that this process has for it, if there is one."""
     signed = addresses.signed(entry.uri)
     return entry if signed == entry.uri else replace(entry, signed=signed)
+
+
+def _locate_path(folder: str, name: str) -> str:
+    """Returns the URI of a path in a list. A relative path starts at `folder`."""
+    name = name.strip()
+    if re.match(r"[A-Za-z]:[\\/]|\\\\", name):
+        raise InputError(f"{name} is a Windows path, expected the path on this machine (in WSL: /mnt/c/...)")
+    if re.search("[\0\ud800-\udc7f\udd00-\udfff]", name):
+        raise InputError("the path holds a character that no file name can have")
+    if "/" not in name:
+        name = name.replace("\\", "/")
+    if name.startswith("$"):
+        name = os.path.expandvars(name)
+    return files.absolute(name if name.startswith("~") else files.join(folder, name))
 
 
 def _has_header(uri: str) -> bool:

@@ -1,6 +1,7 @@
 """Reads the files that describe a single video: `walk.txt` with the caption of `walk.mp4`, and `walk.json` with metadata.
 
-They lie beside the video, or in a folder such as `metas/` beside the folder `videos/`.
+They lie beside the video, or in a folder such as `metas/` beside the folder `videos/`. A text file with camera poses
+is never a caption; if it has the format of RealEstate10K, it is the video's label file.
 """
 
 import functools
@@ -11,7 +12,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
-from ...shared import files, tables
+from ...shared import files, label_files, tables
 from ...shared.errors import InputError
 from ...shared.video import frame_folder
 from . import rows
@@ -89,7 +90,9 @@ def apply(
                     if described is None:
                         left_out.unread_metadata[entry.uri] = uri
                         continue
-                    values = {name: getattr(entry, name) or getattr(described, name) for name in FIELDS}
+                    values = {
+                        name: getattr(entry, name) or getattr(described, name) for name in (*FIELDS, "label_file")
+                    }
                     if prefers_text_files and not entry.tag and uri in beside and uri.lower().endswith(".txt"):
                         values["caption"] = described.caption or entry.caption
                     entry = replace(entry, **values)
@@ -111,18 +114,32 @@ def _read(uri: str, video: str) -> Entry | None:
     folder = uri.rpartition("/")[0]
     is_json = uri.lower().endswith(".json")
     try:
-        return _read_metadata(uri, video) if is_json else Entry(uri=video, caption=_read_caption(uri))
+        return _read_metadata(uri, video) if is_json else _read_text_file(uri, video)
     except InputError as error:
         purpose = "metadata" if is_json else "captions"
         rows.warn_once(f"{folder} {purpose}", f"{error}; such files are not used as {purpose}")
         return Entry(uri=video) if isinstance(error, _OtherContentError) else None
 
 
-def _read_caption(uri: str) -> str:
-    text = tables.read_text(uri)
+def sort_text(text: str, uri: str) -> tuple[str, str]:
+    """Returns the caption and the label file that a text file beside a video gives. At most one is not empty."""
+    if not label_files.is_pose_text(text):
+        return text, ""
+    if label_files.text_format(text) == "realestate10k":
+        return "", uri
+    rows.warn_once(
+        f"{uri.rpartition('/')[0]} poses",
+        f"{uri}: holds camera poses, but not in the format of RealEstate10K, so such files are not used. To import a "
+        "TUM trajectory, write a list of videos with the columns `poses` and `fx`.",
+    )
+    return "", ""
+
+
+def _read_text_file(uri: str, video: str) -> Entry:
+    text, label_file = sort_text(tables.read_text(uri), uri)
     if sum(line.strip().lower().endswith(frame_folder.SUFFIXES) for line in text.splitlines()) > 1:
         raise _OtherContentError(f"{uri}: this text file lists images, expected a caption for the video")
-    return rows.check_caption(uri, text)
+    return Entry(uri=video, caption=rows.check_caption(uri, text), label_file=label_file)
 
 
 def _read_metadata(uri: str, video: str) -> Entry:

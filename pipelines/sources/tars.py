@@ -3,13 +3,14 @@
 import os
 from collections import defaultdict
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Any
 
 from ...shared import files, shards, tables
 from ...shared.errors import InputError
 from ...shared.video import SUFFIXES as VIDEO_SUFFIXES
 from ...shared.video.frame_folder import is_label_name
-from . import rows
+from . import rows, sidecars
 from .entry import Entry, IsRecorded
 from .left_out import LeftOut
 
@@ -44,8 +45,7 @@ def read(uri: str, left_out: LeftOut, is_recorded: IsRecorded) -> Iterator[Entry
         # Joined tars may use a name twice. The members beside another video of the same name belong to that video.
         scattered = [one for group in groups if all(one["name"] != name for one in group) for one in group]
         try:
-            metadata = _read_metadata(uri, place, name, [*scattered, *sample["parts"]])
-            yield rows.read_entry(uri, rows.of_metadata(place, metadata), place)
+            yield _read_entry(uri, key, place, name, [*scattered, *sample["parts"]])
         except InputError as error:
             left_out.add_bad_row(place, str(error), [place])
 
@@ -62,7 +62,8 @@ def _choose_video(videos: dict[str, Member], is_recorded: IsRecorded) -> str:
     )
 
 
-def _read_metadata(uri: str, place: str, video_name: str, members: list[Member]) -> dict[str, Any]:
+def _read_entry(uri: str, key: str, place: str, video_name: str, members: list[Member]) -> Entry:
+    """Returns the entry of the video at `place`, with what the other members of its sample say about it."""
     by_suffix = {f".{member['name'].lower()}": member for member in members}
     stem = f".{video_name.lower()}".rpartition(".")[0]
 
@@ -71,5 +72,13 @@ def _read_metadata(uri: str, place: str, video_name: str, members: list[Member])
         return tables.decode_file(files.read_range(uri, member["offset"], member["size"]), place) if member else ""
 
     metadata = tables.parse_json(read_text(".json") or "{}", place)
-    caption = read_text(".txt") or read_text(".caption")
-    return (metadata if isinstance(metadata, dict) else {}) | ({"caption": caption} if caption else {})
+    metadata = metadata if isinstance(metadata, dict) else {}
+    caption = label_file = ""
+    if text_member := by_suffix.get(".txt") or by_suffix.get(f"{stem}.txt"):
+        text_uri = files.member(uri, f"{key}.{text_member['name']}", text_member["offset"], text_member["size"])
+        caption, label_file = sidecars.sort_text(read_text(".txt"), text_uri)
+    if caption := caption or read_text(".caption"):
+        metadata["caption"] = caption
+
+    entry = rows.read_entry(uri, rows.of_metadata(place, metadata), place)
+    return replace(entry, label_file=label_file)

@@ -1,20 +1,22 @@
 """Keeps the videos that an earlier release labeled whole, because it did not read the ranges of their rows."""
 
+from collections.abc import Iterable
 from dataclasses import replace
 
 from ...shared import tables
 from ...shared.errors import InputError
 from ...shared.files import stamps
 from . import row_parts, rows
-from .columns import columns_of
+from .columns import columns_of, meaning_of
 from .entry import Entry, IsRecorded
 
 _ROWS_ONCE_CHECKED = 20
 
 
-def was_ignored(metadata_uri: str, first_present_row: int) -> bool:
+def was_ignored(metadata_uri: str, first_present_row: int, columns: Iterable[str]) -> bool:
     """Tells whether earlier releases labeled a folder's videos without reading this table."""
-    return metadata_uri.endswith(".json") or first_present_row >= _ROWS_ONCE_CHECKED
+    video_columns = {tables.column_name(name) for name in columns if meaning_of(name) == "uri"}
+    return video_columns == {"clippath"} or metadata_uri.endswith(".json") or first_present_row >= _ROWS_ONCE_CHECKED
 
 
 def read_as_before(origin: str, row: tables.Row, video: str, *, ignores_range: bool) -> Entry | None:

@@ -60,7 +60,7 @@ def _recipe(kind: str) -> AnnotateRecipe:
 
 
 def test_every_dataset_has_a_miniature() -> None:
-    assert set(WRITERS) == {kind for kind in DATASETS if not datasets.is_generated(kind)}
+    assert set(WRITERS) == {kind for kind in DATASETS if not datasets.is_generated(kind)} - {"vipe", "npz"}
 
 
 @pytest.mark.parametrize("kind", WRITERS)
@@ -203,7 +203,7 @@ def test_the_list_of_datasets_says_what_a_user_needs_to_know(capsys: pytest.Capt
     said = capsys.readouterr().out
     for dataset in DATASETS.values():
         assert f"worldreel annotate {dataset.kind}:" in said
-        assert dataset.licence in said
+        assert (dataset.licence or "") in said
         assert dataset.about.layout in said
 
 

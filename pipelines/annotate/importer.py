@@ -1,0 +1,149 @@
+"""Brings the labels of a label file into the clips of its video.
+
+The file is checked and matched to the video's frames once, before the video is cut. The result is stored beside the
+list of clips, so that a worker that labels a clip only has to read that clip's depth and masks.
+"""
+
+import json
+from dataclasses import asdict, dataclass
+
+import numpy as np
+
+from ...annotate.cameras.vipe import Vipe
+from ...shared import files, label_files
+from ...shared.clip import AnnotatedClip, Cameras
+from ...shared.errors import InputError, report_unread
+from ...shared.label_files import LabelFile
+from ...shared.scale import ScaleSource
+from ...shared.video import Video
+from ..sources import Entry
+from ..sources.imports.exports import ExportRecords
+from ..sources.imports.options import ImportOptions
+from ..sources.imports.resampling import LabelResampler
+
+_FORMATS_WITH_ESTIMATED_FOCAL = ("vipe", "megasam", "depth_anything_3")
+_MAX_WARNINGS = 5
+"""A worker names this many files that do not cover their videos exactly. In a large dataset, most may be like that."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class MatchedLabels:
+    """What all clips of a video need to know about its label file."""
+
+    frames: list[int]
+    """The frames of the video that clips may use."""
+    positions: list[float]
+    """For each of `frames`, the index of its pose in the file. A fraction means that the pose is interpolated."""
+    has_intrinsics: bool
+    scale_source: ScaleSource
+    licences: list[str]
+    content_hash: str
+
+    def write(self, cut_uri: str) -> None:
+        files.write_whole(_uri_beside(cut_uri), json.dumps(asdict(self)).encode())
+
+    @classmethod
+    def read(cls, cut_uri: str) -> "MatchedLabels":
+        """Reads what was stored for a list of clips. `cut_uri` may be any file of that list."""
+        return cls(**json.loads(files.read_bytes(_uri_beside(cut_uri))))
+
+
+class LabelImporter:
+    """Imports label files with the options `source.*` of a recipe."""
+
+    def __init__(self, source_options: object) -> None:
+        self._options = source_options if isinstance(source_options, ImportOptions) else ImportOptions()
+        self._exports = ExportRecords()
+        self._num_warnings = 0
+
+    def match(self, entry: Entry, video: Video) -> MatchedLabels:
+        """Finds the frame of each pose. Raises InputError if the label file is damaged, or does not fit the video."""
+        labels = self._open(entry)
+        labels.window((video.height, video.width))  # it refuses labels of another shape
+        if labels.intrinsics is None and not entry.camera:
+            raise InputError(f"{labels.uri}: has poses, but no intrinsics. Add the column `fx` or `fov` to the list.")
+        if labels.intrinsics is not None and entry.camera:
+            report_unread(
+                "A calibration in the list is not used for videos whose label files have their own intrinsics."
+            )
+
+        match = label_files.match_frames(labels, video.seconds, start=entry.poses_start, step=entry.poses_step)
+        if note := match.note or _describe_partial_range(match.frames, video, entry):
+            self._warn(f"{labels.uri}: {note.removeprefix(f'{labels.uri}: ')}")
+
+        scale_source = labels.scale_source or "arbitrary"
+        licences = [Vipe.licence if labels.format == "vipe" else "unknown"]
+        if exported := self._exports.find(entry.label_file):
+            scale_source = labels.scale_source or exported.scale_source
+            licences = exported.label_licences
+        return MatchedLabels(
+            frames=match.frames.tolist(),
+            positions=match.positions.tolist(),
+            has_intrinsics=labels.intrinsics is not None,
+            scale_source=scale_source,
+            licences=[self._options.licence] if self._options.licence else licences,
+            content_hash=entry.hash_labels(),
+        )
+
+    def attach(self, clip: AnnotatedClip, entry: Entry, matched: MatchedLabels) -> AnnotatedClip:
+        """Returns the clip with the cameras, depth and masks that the label file has for its frames."""
+        from ...annotate.datasets.importing import estimates  # not at the top: it imports torch
+
+        assert clip.source_map is not None
+        labels = self._open(entry)
+        positions = np.array(matched.positions)[np.searchsorted(matched.frames, clip.frames)]
+        resampler = LabelResampler(clip.source_map, clip.shape[1:], labels.window(clip.source_map.source_size))
+
+        z = instances = None
+        if labels.has_depth:
+            z = labels.read_depth(positions, fit=resampler.depth)
+        if labels.has_masks:
+            instances = labels.read_instances(positions, fit=resampler.mask, source=labels.format)
+        return estimates.attach(
+            clip.with_(scores={**clip.scores, **labels.scores}),
+            _read_cameras(labels, positions, clip),
+            origin=entry.label_file,
+            z=z,
+            instances=instances,
+            scale_source=matched.scale_source,
+            refine=self._options.refine,
+        )
+
+    def _open(self, entry: Entry) -> LabelFile:
+        return label_files.open_labels(entry.label_file, with_depth=self._options.depth)
+
+    def _warn(self, message: str) -> None:
+        self._num_warnings += 1
+        is_named = self._num_warnings <= _MAX_WARNINGS
+        report_unread(message if is_named else "More label files do not cover exactly the frames of their videos.")
+
+
+def _read_cameras(labels: LabelFile, positions: np.ndarray, clip: AnnotatedClip) -> Cameras:
+    """Returns the cameras of a clip in the file's own world frame, with intrinsics in the clip's pixels."""
+    source_map = clip.source_map
+    assert source_map is not None
+    source_intrinsics = labels.intrinsics_at(positions, source_map.source_size)
+    if source_intrinsics is None:
+        assert source_map.intrinsics is not None
+        source_intrinsics = np.tile(source_map.intrinsics, (len(positions), 1))
+    return Cameras(
+        world_from_cam=labels.poses_at(positions),
+        intrinsics=np.stack([source_map.clip_intrinsics(row, clip.shape[1:]) for row in source_intrinsics]),
+        metric=False,
+        source=labels.format,
+        focal_source="network" if labels.format in _FORMATS_WITH_ESTIMATED_FOCAL else "given",
+    )
+
+
+def _describe_partial_range(frames: np.ndarray, video: Video, entry: Entry) -> str:
+    """Returns a sentence if the labels start late or end early in a video that was asked for as a whole."""
+    step = np.median(np.diff(frames))
+    unlabeled_at_an_end = max(frames[0], video.num_frames - 1 - frames[-1])
+    if entry.tag or unlabeled_at_an_end < max(step, entry.poses_step or 1):
+        return ""
+    return f"covers only frames {frames[0]} to {frames[-1]} of the video's {video.num_frames}; the others give no clips"
+
+
+def _uri_beside(cut_uri: str) -> str:
+    folder, _, name = cut_uri.rpartition("/")
+    return f"{folder}/{name.partition('.')[0]}.labels.json"

@@ -1,0 +1,105 @@
+"""Reads the columns of a list that name a video's label file, and say which frames its poses belong to."""
+
+import functools
+import itertools
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from ....shared import files, label_files, tables
+from ....shared.errors import InputError
+from .. import rows
+from ..columns import read_number
+
+_FILE_COLUMNS = ("poses", "posefile")
+_FRAME_COLUMNS = {"posesstart": ("poses_start", 0), "posesstep": ("poses_step", 1)}
+"""The field of an entry and its smallest value, by the normalized name of its column."""
+_MAX_FRAME = 2**31
+_CELLS_EXAMINED = 20
+_TEXT_SUFFIXES = (".txt", ".tum")
+_START_BYTES = 4096
+
+_normalize = functools.lru_cache(maxsize=1024)(tables.column_name)
+
+
+class PoseColumns:
+    """The columns `poses`, `pose_file`, `poses_start` and `poses_step` of one list.
+
+    Lists also use the name `poses` for other things, such as the skeletons of people. A column is therefore read only
+    if one of its first cells may name a file with camera poses. It is then read in every row.
+    """
+
+    def __init__(
+        self, list_uri: str, read_rows: Callable[[], Iterator[tables.Row | tables.BadRow]], locate: Callable[[str], str]
+    ) -> None:
+        """`read_rows` reads the list from its start, and `locate` turns the path in a cell into a URI."""
+        self._list_uri = list_uri
+        self._read_rows = read_rows
+        self._locate = locate
+        self._names_label_files: dict[str, bool] = {}
+
+    def read(self, row: tables.Row) -> dict[str, Any]:
+        """Returns the fields of an entry that the row gives. Raises InputError if a cell cannot be used."""
+        column = next(filter(self._is_file_column, row.cells), None)
+        if column is None:
+            return {}
+        path = row.cells[column]
+        if not isinstance(path, str):
+            raise InputError(f"{row.where}: column {column} holds {str(path)[:80]}, expected the path of a label file")
+
+        fields: dict[str, Any] = {"label_file": self._locate(path)}
+        for name in row.cells:
+            if _normalize(name) in _FRAME_COLUMNS:
+                field, minimum = _FRAME_COLUMNS[_normalize(name)]
+                fields[field] = _read_frame_count(row, name, minimum)
+        return fields
+
+    def was_read(self, column: str) -> bool:
+        """Tells whether `read` has used a column."""
+        if _normalize(column) in _FRAME_COLUMNS:
+            return any(self._names_label_files.values())
+        return self._names_label_files.get(column, False)
+
+    def _is_file_column(self, column: str) -> bool:
+        if _normalize(column) not in _FILE_COLUMNS:
+            return False
+        if column not in self._names_label_files:
+            self._names_label_files[column] = self._examine(column)
+        return self._names_label_files[column]
+
+    def _examine(self, column: str) -> bool:
+        """Decides whether a column names label files, and warns if it names other files."""
+        cells = (row.cells[column] for row in self._read_rows() if isinstance(row, tables.Row) and column in row.cells)
+        paths = [cell for cell in itertools.islice(cells, _CELLS_EXAMINED) if isinstance(cell, str)]
+        if any(map(self._may_be_label_file, paths)):
+            return True
+        if any("." in path for path in paths):
+            rows.warn_once(
+                f"{self._list_uri} {column}",
+                f"{self._list_uri}: the column {column} is not read, because it names no files of ViPE, MegaSaM, "
+                "Depth Anything 3, RealEstate10K, TUM or `worldreel export`. The recipe estimates the cameras.",
+            )
+        return False
+
+    def _may_be_label_file(self, path: str) -> bool:
+        """Recognizes a label file by its content. If it is missing or damaged, its suffix decides."""
+        name = path.strip().partition("?")[0].lower()
+        if name.endswith(_TEXT_SUFFIXES):
+            return True
+        try:
+            uri = self._locate(path)
+            with files.open_input(uri) as file:
+                start = file.read(_START_BYTES)
+            if start.startswith(b"PK") or name.endswith(".npz"):
+                return label_files.npz_format(uri) is not None
+            return label_files.is_pose_text(start.decode(errors="ignore").replace("\0", ""))
+        except InputError:
+            return name.endswith(".npz")
+
+
+def _read_frame_count(row: tables.Row, column: str, minimum: int) -> int | None:
+    value = read_number(row, column, "frames?")
+    if value is None:
+        return None
+    if not value.is_integer() or not minimum <= value < _MAX_FRAME:
+        raise InputError(f"{row.where}: {column} is {value:g}, expected a whole number of frames, at least {minimum}")
+    return int(value)

@@ -1,0 +1,68 @@
+"""Completes the entries that have a label file, and predicts which labels they bring."""
+
+import itertools
+from collections.abc import Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+
+from ....shared import files, label_files
+from ....shared.errors import InputError
+from ....shared.files import addresses
+from .. import rows
+from ..entry import Entry
+from .exports import ExportRecords
+from .stamping import LabelStamper
+
+_ENTRIES_AT_ONCE = 1000
+_REQUESTS = 32
+_FILES_EXAMINED = 8
+
+
+def complete(entries: Iterator[Entry]) -> Iterator[Entry]:
+    """Adds the stamps and signatures of label files to their entries, and the captions and licences of exports."""
+    stamper = LabelStamper()
+    records = ExportRecords()
+    for first in entries:
+        if not first.label_file:  # a source without label files is not read ahead
+            yield first
+            continue
+
+        group = [first, *itertools.islice(entries, _ENTRIES_AT_ONCE - 1)]
+        with ThreadPoolExecutor(_REQUESTS) as requests:
+            apply = requests.map if files.is_remote(first.label_file) else map
+            group = list(apply(records.describe, group))
+        for entry, label_stamps in zip(group, stamper.read(group)):
+            signed = addresses.signed(entry.label_file)
+            signed = "" if signed == entry.label_file else signed
+            yield replace(entry, label_stamps=label_stamps, signed_label_file=signed)
+
+
+def ignore_label_files(entries: Iterator[Entry], source: str) -> Iterator[Entry]:
+    """Takes the pose files out of the entries, for a dataset folder that does not import them."""
+    for entry in entries:
+        if not entry.label_file:
+            yield entry
+            continue
+        rows.warn_once(
+            f"{source} import_labels",
+            f"{files.printable(entry.label_file)}: such pose files are not imported, because cut.import_labels is "
+            "false for this dataset folder. To import them, add `--redo --set cut.import_labels=true`.",
+        )
+        yield replace(entry, label_file="")
+
+
+def predict_given_labels(entries: Iterable[Entry], *, with_depth: bool) -> frozenset[str]:
+    """Returns the names of the labels that all of the first few entries bring. Damaged files do not count."""
+    names = {"cameras", "raw_depth", "instances"}
+    for entry in itertools.islice(entries, _FILES_EXAMINED):
+        if not entry.label_file:
+            return frozenset()
+        try:
+            labels = label_files.open_labels(entry.label_file, with_depth=with_depth)
+        except InputError:
+            continue
+        if not labels.has_depth:
+            names.discard("raw_depth")
+        if not labels.has_masks:
+            names.discard("instances")
+    return frozenset(names)

@@ -1,0 +1,98 @@
+"""Reads what `worldreel export` recorded beside its label files, because their formats cannot hold it."""
+
+import functools
+import os
+from dataclasses import dataclass, replace
+
+from ....annotate.datasets import reading
+from ....shared import files, tables
+from ....shared.errors import InputError
+from ....shared.scale import ScaleSource
+from ..entry import Entry
+
+_POSE_FOLDERS = ("pose", "pose_files")
+
+
+@dataclass(frozen=True, kw_only=True)
+class ExportedSequence:
+    """The description of one exported clip or shot."""
+
+    caption: str
+    split: str
+    footage_licence: str
+    label_licences: list[str]
+    scale_source: ScaleSource
+
+
+class ExportRecords:
+    """Looks up label files in the descriptions `exported/CLIP_ID.json` of their export folders."""
+
+    def __init__(self) -> None:
+        self._exists = functools.lru_cache(maxsize=64)(_is_readable_folder)
+        self._read_all = functools.lru_cache(maxsize=1)(_read_all)
+
+    def find(self, label_file: str) -> ExportedSequence | None:
+        """Returns the description of a label file, or None if it is not in an export folder."""
+        folder, _, file_name = label_file.rpartition("/")
+        parent, _, folder_name = folder.rpartition("/")
+        descriptions = f"{parent if folder_name in _POSE_FOLDERS else folder}/exported"
+        if files.is_web(label_file) or files.split_member(label_file) or not self._exists(descriptions):
+            return None
+
+        name = os.path.splitext(file_name)[0]
+        first_clip_id = name.partition("-")[0]
+        uri = f"{descriptions}/{first_clip_id}.json"
+        # If a shot was split, its later sequences are in the description of the first one.
+        sequences = _read(uri) if files.exists(uri) else self._read_all(descriptions)
+        return sequences.get(name)
+
+    def describe(self, entry: Entry) -> Entry:
+        """Fills the entry's empty caption, licence and split with those that it was exported with."""
+        try:
+            sequence = self.find(entry.label_file) if entry.label_file else None
+        except InputError:  # the worker reads the description again, and fails the video
+            return entry
+        if sequence is None:
+            return entry
+        return replace(
+            entry,
+            caption=entry.caption or sequence.caption,
+            licence=entry.licence or sequence.footage_licence,
+            split=entry.split or sequence.split,
+        )
+
+
+def _is_readable_folder(uri: str) -> bool:
+    try:
+        return files.is_folder(uri)
+    except InputError:
+        return False
+
+
+def _read_all(folder: str) -> dict[str, ExportedSequence]:
+    sequences = {}
+    for uri in files.list_files(folder, (".json",)):
+        try:
+            sequences |= _read(uri)
+        except InputError:  # the folder may be a user's own
+            continue
+    return sequences
+
+
+def _read(uri: str) -> dict[str, ExportedSequence]:
+    """Reads the sequences of one description, by their names."""
+    sequences = {}
+    with reading.expect(uri, "a record of `worldreel export`"):
+        for sequence in tables.read_json(uri)["sequences"]:
+            clips = sequence["clips"]
+            footage_licences = {clip["licence"] for clip in clips if clip.get("licence")}
+            label_licences = {licence for clip in clips for licence in clip.get("annotator_licences") or ()}
+            assumed_scale_source = "network" if sequence["metric"] else "arbitrary"  # early releases recorded none
+            sequences[sequence["name"]] = ExportedSequence(
+                caption=sequence["caption"] or "",
+                split=sequence.get("split") or "",
+                footage_licence=" AND ".join(sorted(footage_licences)),
+                label_licences=sorted(label_licences),
+                scale_source=sequence.get("scale_source") or assumed_scale_source,
+            )
+    return sequences

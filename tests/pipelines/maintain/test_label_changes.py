@@ -1,0 +1,118 @@
+"""A dataset folder follows the label files of its videos, and never loses imported labels to an absent file."""
+
+import shutil
+
+import numpy as np
+import pytest
+
+from tests.support.command import worldreel
+from tests.support.labeled_videos import (
+    annotate,
+    ground_truth,
+    index_rows,
+    only_clip,
+    write_video_with_pose_file,
+    write_vipe,
+)
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def out(tmp_path):
+    return tmp_path / "out"
+
+
+@pytest.fixture
+def results(tmp_path, out):
+    """A folder of ViPE's results, which has been imported into `out`."""
+    write_vipe(tmp_path / "results")
+    annotate(f"vipe:{tmp_path}/results", out)
+    return tmp_path / "results"
+
+
+def stored_unit(out) -> float:
+    return round(float(np.median(only_clip(out).depth.z / ground_truth().depth.z)), 2)
+
+
+def tar_times(out) -> dict[str, int]:
+    return {path.name: path.stat().st_mtime_ns for path in out.glob("shards/*.tar")}
+
+
+@pytest.mark.parametrize("place", ["results", "moved"])
+def test_changed_labels_replace_those_of_the_same_clip(results, out, place):
+    (before,) = index_rows(out)
+    folder = results.rename(results.with_name(place))
+    write_vipe(folder, unit=2, with_video=False)
+
+    annotate(f"vipe:{folder}", out)
+
+    (after,) = index_rows(out)
+    assert stored_unit(out) == 2
+    assert after["clip_id"] == before["clip_id"]
+    assert after["work_key"] != before["work_key"]
+
+
+def test_copied_labels_and_videos_are_not_labeled_again(results, out, tmp_path):
+    before = tar_times(out)
+    shutil.copytree(results, tmp_path / "copy")
+    (tmp_path / "copy/rgb").rename(tmp_path / "videos")
+
+    annotate(f"vipe:{tmp_path}/copy", out, f"--set=source.videos={tmp_path}/videos")
+
+    assert tar_times(out) == before
+    assert index_rows(out)[0]["source"] == f"{tmp_path}/videos/walk.mp4"
+
+
+@pytest.mark.parametrize("options", [(), ("--redo", "--set=source.refine=true")])
+def test_deleted_depth_is_not_replaced_with_an_estimate(results, out, options):
+    before = tar_times(out)
+    (results / "depth/walk.zip").unlink()
+
+    output = annotate(f"vipe:{results}", out, *options, code=1)
+
+    assert "depth/walk.zip" in output
+    assert tar_times(out) == before
+
+
+def test_clips_stay_until_a_damaged_label_file_is_repaired(results, out):
+    (results / "pose/walk.npz").write_bytes(b"half a copy")
+    assert "pose/walk.npz" in annotate(f"vipe:{results}", out, code=1)
+    assert stored_unit(out) == 1
+
+    write_vipe(results, unit=2, with_video=False)
+    annotate(f"vipe:{results}", out)
+
+    assert stored_unit(out) == 2
+
+
+def test_a_removed_video_stays_out_when_its_labels_change(results, out):
+    worldreel("remove", out, results / "rgb/walk.mp4")
+    write_vipe(results, unit=2, with_video=False)
+
+    output = annotate(f"vipe:{results}", out, code=1)
+
+    assert "stays out of the dataset" in output
+    assert not tar_times(out)
+
+
+def test_a_deleted_pose_file_beside_a_video_leaves_its_cameras(tmp_path, out):
+    pose_file = write_video_with_pose_file(tmp_path / "videos")
+    annotate(tmp_path / "videos", out)
+    pose_file.unlink()
+
+    output = annotate(tmp_path / "videos", out, code=1)
+
+    assert "walk.txt" in output
+    assert only_clip(out).cameras.source == "realestate10k"
+
+
+def test_a_folder_that_began_without_pose_files_imports_them_only_on_request(tmp_path, out):
+    write_video_with_pose_file(tmp_path / "videos")
+    annotate(tmp_path / "videos", out, "--set=cut.import_labels=false", "--set=cameras.horizontal_fov_deg=56")
+    annotate(tmp_path / "videos", out)
+    assert only_clip(out).cameras.source != "realestate10k"
+
+    annotate(tmp_path / "videos", out, "--redo", "--set=cut.import_labels=true")
+
+    assert only_clip(out).cameras.source == "realestate10k"

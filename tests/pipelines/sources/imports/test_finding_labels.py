@@ -1,0 +1,141 @@
+"""A listing finds the label files of its videos, and takes nothing else for one."""
+
+import tarfile
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from tests.support import label_writers
+from tests.support.labeled_videos import ground_truth, write_video_with_pose_file, write_vipe
+from worldreel.pipelines import sources
+from worldreel.pipelines.sources.imports import stamping
+from worldreel.shared import files, label_files
+from worldreel.shared.errors import InputError
+from worldreel.shared.files import stamps
+
+
+def listing_of_table(folder: Path, text: str) -> sources.Listing:
+    for name in ("a.mp4", "b.mp4"):
+        (folder / name).touch()
+    (folder / "list.csv").write_text(text)
+    return sources.Listing(str(folder / "list.csv"))
+
+
+@pytest.mark.parametrize("cell", ["standing", "3", "skeletons.json", "b.mp4", "smpl.npz", '"[1, 2]"'])
+def test_a_column_poses_with_another_meaning_is_not_read(tmp_path, cell):
+    np.savez(tmp_path / "smpl.npz", poses=np.zeros((5, 72)), betas=np.zeros(10))
+    listing = listing_of_table(tmp_path, f"video,poses,poses_step\na.mp4,{cell},fast\n")
+
+    assert [entry.label_file for entry in listing] == [""]
+    assert listing.left_out.unread_columns == ["poses", "poses_step"]
+
+
+def test_a_column_of_label_files_is_read_in_every_row(tmp_path):
+    listing = listing_of_table(tmp_path, "video,Pose File\na.mp4,a.pkl\nb.mp4,missing.npz\n")
+
+    assert [entry.label_file for entry in listing] == [f"{tmp_path}/a.pkl", f"{tmp_path}/missing.npz"]
+    assert listing.left_out.unread_columns == []
+
+
+@pytest.mark.parametrize("cells", ["-1,1", "0,0", "1.5,1", "0,often", "1e30,1"])
+def test_a_bad_start_or_step_fails_only_its_row(tmp_path, cells):
+    listing = listing_of_table(tmp_path, f"video,poses,poses_start,poses_step\na.mp4,a.txt,{cells}\nb.mp4,b.txt,,2.0\n")
+
+    assert [(entry.file_name, entry.poses_step) for entry in listing] == [("b.mp4", 2)]
+    assert listing.left_out.num_bad_rows == 1
+
+
+def test_a_start_of_zero_survives_the_manifest(tmp_path):
+    (entry,) = listing_of_table(tmp_path, "video,poses,poses_start\na.mp4,a.txt,0\n")
+
+    assert sources.Entry(**entry.to_json()).poses_start == 0
+
+
+def test_label_paths_start_at_the_list_although_the_videos_are_elsewhere(tmp_path):
+    write_video_with_pose_file(tmp_path / "videos")
+    (tmp_path / "list.csv").write_text("video,poses\nwalk.mp4,walk.txt\n")
+
+    (entry,) = sources.entries(str(tmp_path / "list.csv"), video_folder=str(tmp_path / "videos"))
+
+    assert entry.label_file == f"{tmp_path}/walk.txt"
+
+
+def test_a_truncated_pose_file_is_still_the_label_file(tmp_path):
+    pose_file = write_video_with_pose_file(tmp_path)
+    pose_file.write_bytes(pose_file.read_bytes()[:400])
+
+    (entry,) = sources.entries(str(tmp_path))
+
+    assert (entry.caption, entry.label_file) == ("", str(pose_file))
+
+
+def test_a_tum_file_beside_a_video_is_no_caption(tmp_path):
+    pose_file = write_video_with_pose_file(tmp_path)
+    label_writers.write_tum(pose_file, ground_truth().cameras.world_from_cam, np.arange(5))
+
+    (entry,) = sources.entries(str(tmp_path))
+
+    assert (entry.caption, entry.label_file) == ("", "")
+
+
+def test_a_pose_file_in_a_tar_is_the_label_file(tmp_path):
+    write_video_with_pose_file(tmp_path)
+    with tarfile.open(tmp_path / "a.tar", "w") as tar:
+        for name in ("walk.mp4", "walk.txt"):
+            tar.add(tmp_path / name, name)
+
+    (entry,) = sources.entries(str(tmp_path / "a.tar"))
+
+    assert entry.caption == ""
+    assert len(label_files.open_labels(entry.label_file).world_from_cam) == 5
+
+
+def test_only_the_most_complete_npz_of_each_video_is_listed(tmp_path):
+    wanted = ["c/exports/npz/results.npz", "outputs/b_droid.npz", "outputs_cvd/a_sgd_cvd_hr.npz"]
+    for name in [*wanted, "outputs/a_droid.npz", "c/exports/mini_npz/results.npz"]:
+        files.write_whole(tmp_path / name, b"damaged")
+    np.savez(tmp_path / "cache.npz", flows=np.zeros(3))
+    listing = sources.Listing(f"npz:{tmp_path}")
+
+    assert [entry.uri for entry in listing] == [f"{tmp_path}/{name}" for name in wanted]
+    assert len(list(listing.left_out)) == 3
+
+
+def test_vipe_results_without_videos_ask_for_their_folder(tmp_path):
+    write_vipe(tmp_path, with_video=False)
+
+    with pytest.raises(InputError, match=r"source\.videos=FOLDER"):
+        sources.entries(f"vipe:{tmp_path}")
+
+
+def test_most_absent_videos_of_a_partly_downloaded_dataset_are_only_counted(tmp_path):
+    write_vipe(tmp_path)
+    for number in range(150):
+        (tmp_path / f"pose/{number}.npz").touch()
+    listing = sources.Listing(f"vipe:{tmp_path}")
+
+    assert list(listing)[-1].file_name == "walk.mp4"
+    assert len(list(listing.left_out)) == 50
+
+
+def test_a_label_counts_as_given_only_if_every_video_has_it(tmp_path):
+    write_vipe(tmp_path, "a")
+    write_vipe(tmp_path, "b")
+    (tmp_path / "depth/b.zip").unlink()
+
+    assert sources.Listing(f"vipe:{tmp_path}").given_labels() == {"cameras", "instances"}
+    assert sources.Listing(f"{tmp_path}/rgb").given_labels() == set()
+
+
+@pytest.mark.slow
+def test_many_label_files_in_a_bucket_are_stamped_without_a_request_for_each(bucket, monkeypatch):
+    entries = [sources.Entry(uri=f"{number}.mp4", label_file=f"{bucket}/pose/{number}.npz") for number in range(200)]
+    files.write_whole(entries[0].label_file, b"poses")
+    one_by_one = stamping.LabelStamper().read(entries[:2])
+    monkeypatch.setattr(stamps, "read", lambda uri: pytest.fail(f"asked for {uri}"))
+
+    from_listings = stamping.LabelStamper().read(entries)
+
+    assert from_listings[:2] == one_by_one
+    assert from_listings[0] != from_listings[1]

@@ -1,0 +1,181 @@
+"""`annotate` stores imported labels with their values, whichever way they are given."""
+
+import numpy as np
+import pytest
+
+from tests.support import label_writers
+from tests.support.command import worldreel
+from tests.support.labeled_videos import (
+    FPS,
+    annotate,
+    ground_truth,
+    index_rows,
+    only_clip,
+    write_video_with_pose_file,
+    write_vipe,
+)
+from worldreel.shared import files
+
+pytestmark = pytest.mark.slow
+
+
+def assert_same_cameras(clip, expected) -> None:
+    np.testing.assert_allclose(clip.cameras.world_from_cam, expected.cameras.world_from_cam, atol=1e-5)
+    np.testing.assert_allclose(clip.cameras.intrinsics, expected.cameras.intrinsics, atol=1e-3)
+
+
+def assert_same_depth(clip, expected) -> None:
+    np.testing.assert_allclose(clip.depth.z, expected.depth.z, rtol=0.005)
+
+
+def assert_same_path_up_to_scale(clip, expected_poses) -> None:
+    """Compares cameras that came without depth, whose path the recipe may rescale."""
+    poses = clip.cameras.world_from_cam.copy()
+    expected_poses = np.linalg.inv(expected_poses[0]) @ expected_poses
+    poses[:, :3, 3] *= np.linalg.norm(expected_poses[:, :3, 3]) / np.linalg.norm(poses[:, :3, 3])
+    np.testing.assert_allclose(poses, expected_poses, atol=1e-5)
+
+
+@pytest.fixture(scope="module")
+def imported(tmp_path_factory):
+    """A dataset folder from ViPE's results for one good video and three bad ones."""
+    folder = tmp_path_factory.mktemp("vipe")
+    write_vipe(folder)
+    (folder / "rgb/walk.json").write_text('{"caption": "A box sways.", "licence": "CC0-1.0"}')
+    write_vipe(folder, "no_video", with_video=False)
+    write_vipe(folder, "damaged")
+    (folder / "depth/damaged.zip").write_bytes(b"PK and no more")
+    write_vipe(folder, "panorama")
+    (folder / "intrinsics/panorama_camera.txt").write_text("0: PANORAMA\n")
+
+    out = tmp_path_factory.mktemp("imported") / "out"
+    annotate(f"vipe:{folder}", out)
+    return out
+
+
+def test_vipe_labels_keep_their_values(imported):
+    assert_same_cameras(only_clip(imported), ground_truth())
+    assert_same_depth(only_clip(imported), ground_truth())
+
+
+def test_vipe_labels_are_non_commercial_by_default(imported):
+    assert "AGPL-3.0 AND CC-BY-NC-4.0" in index_rows(imported)[0]["annotator_licences"]
+
+
+@pytest.mark.parametrize(
+    ("video", "named_file"),
+    [("no_video", "rgb/no_video.mp4"), ("damaged", "depth/damaged.zip"), ("panorama", "intrinsics/panorama")],
+)
+def test_a_bad_file_fails_its_video_before_it_is_cut(imported, video, named_file):
+    (failure,) = (row for row in index_rows(imported, "failed") if row["source"].endswith(f"/{video}.mp4"))
+
+    assert named_file in failure["reason"]
+    assert failure["first_frame"] is None
+
+
+@pytest.mark.parametrize(
+    ("export_format", "source"), [("vipe", "vipe:{}"), ("npz", "npz:{}"), ("realestate10k", "{}/annotations.json")]
+)
+def test_an_export_is_imported_with_its_labels_caption_and_licences(imported, tmp_path, export_format, source):
+    worldreel("export", imported, "--format", export_format, "--to", tmp_path / "export")
+
+    annotate(source.format(tmp_path / "export"), tmp_path / "out")
+
+    original, again = only_clip(imported), only_clip(tmp_path / "out")
+    if export_format == "realestate10k":
+        assert_same_path_up_to_scale(again, original.cameras.world_from_cam)
+        np.testing.assert_allclose(again.cameras.intrinsics, original.cameras.intrinsics, atol=1e-3)
+    else:
+        assert_same_cameras(again, original)
+        assert_same_depth(again, original)
+    assert (again.caption, again.licence) == ("A box sways.", "CC0-1.0")
+    assert "AGPL-3.0 AND CC-BY-NC-4.0" in index_rows(tmp_path / "out")[0]["annotator_licences"]
+
+
+def test_a_pose_file_beside_a_video_gives_cameras_and_no_caption(tmp_path):
+    write_video_with_pose_file(tmp_path / "videos")
+
+    annotate(tmp_path / "videos", tmp_path / "out", "--set=source.licence=CC-BY-4.0")
+
+    clip = only_clip(tmp_path / "out")
+    assert_same_path_up_to_scale(clip, ground_truth().cameras.world_from_cam)
+    assert clip.caption == ""
+    assert "CC-BY-4.0" in index_rows(tmp_path / "out")[0]["annotator_licences"]
+
+
+def test_start_and_step_place_labels_in_a_video_of_twice_their_resolution(tmp_path):
+    truth = ground_truth(12)
+    poses, depth = truth.cameras.world_from_cam[3::2], truth.depth.z[3::2]
+    label_writers.write_mp4(tmp_path / "walk.mp4", truth.rgb.repeat(2, 1).repeat(2, 2), FPS)
+    label_writers.write_da3(tmp_path / "walk.npz", poses, truth.cameras.intrinsics[0], depth)
+    (tmp_path / "list.csv").write_text("video,poses,poses_start,poses_step\nwalk.mp4,walk.npz,3,2\n")
+
+    output = annotate(tmp_path / "list.csv", tmp_path / "out")
+
+    clip = only_clip(tmp_path / "out")
+    assert clip.frames.tolist() == [3, 5, 7, 9, 11]
+    np.testing.assert_allclose(clip.cameras.world_from_cam, np.linalg.inv(poses[0]) @ poses, atol=1e-5)
+    np.testing.assert_allclose(clip.cameras.intrinsics, truth.cameras.intrinsics[3::2], atol=1e-3)
+    np.testing.assert_allclose(clip.depth.z, depth, rtol=0.005)
+    assert "covers only frames 3 to 11" in output
+
+
+def test_labels_are_cropped_with_the_black_bars_of_their_video(tmp_path):
+    truth = ground_truth()
+    bars = ((0, 0), (16, 16), (0, 0))
+    intrinsics = truth.cameras.intrinsics + np.array([0, 0, 0, 16])
+    depth = np.pad(truth.depth.z, bars, constant_values=50)
+    rgb = np.pad(truth.rgb, (*bars, (0, 0)))
+    label_writers.write_vipe(tmp_path, "walk", truth.cameras.world_from_cam, intrinsics, depth=depth, rgb=rgb, fps=FPS)
+
+    annotate(f"vipe:{tmp_path}", tmp_path / "out")
+
+    assert_same_cameras(only_clip(tmp_path / "out"), truth)
+    assert_same_depth(only_clip(tmp_path / "out"), truth)
+
+
+def test_a_tum_file_fails_until_its_row_has_a_focal_length(tmp_path):
+    truth = ground_truth()
+    label_writers.write_mp4(tmp_path / "walk.mp4", truth.rgb, FPS)
+    label_writers.write_tum(tmp_path / "path.txt", truth.cameras.world_from_cam, np.arange(5) / FPS)
+    (tmp_path / "list.csv").write_text("video,poses\nwalk.mp4,path.txt\n")
+    assert "`fx` or `fov`" in annotate(tmp_path / "list.csv", tmp_path / "out", code=1)
+
+    (tmp_path / "list.csv").write_text("video,poses,fx\nwalk.mp4,path.txt,90\n")
+    annotate(tmp_path / "list.csv", tmp_path / "out")
+
+    assert_same_path_up_to_scale(only_clip(tmp_path / "out"), truth.cameras.world_from_cam)
+    np.testing.assert_allclose(only_clip(tmp_path / "out").cameras.intrinsics, truth.cameras.intrinsics)
+
+
+def test_the_frames_of_an_npz_get_the_given_rate(tmp_path):
+    truth = ground_truth()
+    cameras = truth.cameras
+    label_writers.write_megasam(
+        tmp_path / "in/a.npz", cameras.world_from_cam, cameras.intrinsics, truth.depth.z, truth.rgb
+    )
+
+    annotate(f"npz:{tmp_path}/in", tmp_path / "out", "--set=source.fps=6")
+
+    assert only_clip(tmp_path / "out").fps == 6
+    assert_same_depth(only_clip(tmp_path / "out"), truth)
+
+
+def test_damaged_depth_is_not_read_if_depth_is_switched_off(tmp_path):
+    write_vipe(tmp_path)
+    (tmp_path / "depth/walk.zip").write_bytes(b"PK and no more")
+
+    annotate(f"vipe:{tmp_path}", tmp_path / "out", "--set=source.depth=false")
+
+    assert_same_path_up_to_scale(only_clip(tmp_path / "out"), ground_truth().cameras.world_from_cam)
+
+
+def test_labels_in_a_bucket_are_imported_for_videos_on_a_disk(tmp_path, bucket):
+    write_vipe(tmp_path / "in")
+    (tmp_path / "in/rgb").rename(tmp_path / "videos")
+    for path in (tmp_path / "in").glob("*/*"):
+        files.write_whole(f"{bucket}/{path.relative_to(tmp_path)}", path.read_bytes())
+
+    annotate(f"vipe:{bucket}/in", tmp_path / "out", f"--set=source.videos={tmp_path}/videos")
+
+    assert_same_depth(only_clip(tmp_path / "out"), ground_truth())
