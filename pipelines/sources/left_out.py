@@ -23,7 +23,9 @@ _UNNAMED = re.compile(r"\((\d+) more\)")
 class LeftOut:
     """Collects paths during a listing. They wait in a temporary file, because each of millions of videos may have some."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_reported: bool = True) -> None:
+        self.is_reported = is_reported
+        """Whether the listing warns about the paths when it ends."""
         self.used: set[str] = set()
         """Files and folders that proved to be read after all. Nothing in them counts as left out."""
         self.read_tars: set[str] = set()

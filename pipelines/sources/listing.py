@@ -118,6 +118,8 @@ def _then_report(listing: Iterator[Entry], source: str, left_out: LeftOut) -> It
 
 
 def _report(source: str, left_out: LeftOut) -> None:
+    if not left_out.is_reported:
+        return
     for line in describe(left_out):
         log.warning(terminal.plain(line if line.startswith(source) else f"{source}: {line}"))
 
@@ -234,7 +236,8 @@ class Listing:
         if not isinstance(options, ImportOptions):
             return getattr(options, "given_labels", frozenset())
         try:
-            return imported_entries.predict_given_labels(self, with_depth=options.depth)
+            listed = self._list(LeftOut(is_reported=False)) if self._rest is None else self
+            return imported_entries.predict_given_labels(listed, with_depth=options.depth)
         except InputError:  # `check` reports it
             return frozenset()
 
@@ -242,17 +245,19 @@ class Listing:
         """Iterates from the first entry. Errors of `entries` are raised by this call, not by the first `next`."""
         if self._rest is None:
             self.left_out = LeftOut()
-            recorded = self._recorded
-            listed = entries(
-                self.source,
-                self.config,
-                self.left_out,
-                lambda key: hash(key) in recorded(),
-                self._video_folder,
-                import_labels=self._import_labels,
-            )
-            self._rest = itertools.islice(listed, self._num_known, None)
+            self._rest = itertools.islice(self._list(self.left_out), self._num_known, None)
         return self._read()
+
+    def _list(self, left_out: LeftOut) -> Iterator[Entry]:
+        recorded = self._recorded
+        return entries(
+            self.source,
+            self.config,
+            left_out,
+            lambda key: hash(key) in recorded(),
+            self._video_folder,
+            import_labels=self._import_labels,
+        )
 
     def _read(self) -> Iterator[Entry]:
         offset = 0

@@ -36,9 +36,10 @@ def list_videos(options: LabelFolder, root: str, left_out: LeftOut) -> Iterator[
 def _list_vipe(root: str, video_folder: str, left_out: LeftOut) -> Iterator[sidecars.WithSidecars]:
     """Pairs ViPE's pose files with their videos and captions. It lists two folders, and opens no file."""
     pose_folder = files.join(root, "pose")
+    has_video_folder = files.is_folder(video_folder)
     if not files.is_folder(pose_folder):
         raise NotFound(f"{pose_folder}: no such folder, expected ViPE's results as {VipeFolder.about.layout}")
-    if not files.is_folder(video_folder):
+    if not has_video_folder:
         raise NotFound(f"{video_folder}: no such folder; {_VIDEOS_ADVICE}")
     names = [name.removesuffix(".npz") for name in files.list_folder(pose_folder) if name.endswith(".npz")]
     unused_files = files.list_stamps(video_folder)

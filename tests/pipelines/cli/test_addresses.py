@@ -60,10 +60,12 @@ OPTIONS = {
     "drop_list": "curate out --set=drop_list=",
     "scratch": "annotate videos new --recipe=embedded --inline --set=fleet.scratch=",
     "exclude_list": "annotate rooms:1 new --recipe=embedded --inline --set=source.exclude_list=",
+    "videos": "annotate vipe:videos new --recipe=embedded --inline --set=source.videos=",
 }
 """The options of recipes that take an address."""
 TEXT_OPTIONS = (
-    "kind weights_licence detector_licence revision prompt url why dataset source group wandb ServerCaptioner.model"
+    "kind weights_licence detector_licence revision prompt url why dataset source group wandb ServerCaptioner.model "
+    "licence"
 )
 
 
