@@ -61,6 +61,7 @@ from .engine.manifest import saved_recipe
 from .engine.workers.pool import this_machine
 from .self_tests import verdicts
 from .sources import datasets
+from .sources.imports.options import ImportOptions
 
 log = logging.getLogger(__name__)
 
@@ -79,8 +80,8 @@ class AnnotateRecipe(Config):
     """Options of `worldreel annotate`."""
 
     source: datasets.Source | None = None
-    """Options for reading a public dataset, such as `sintel:FOLDER`. `worldreel tools datasets NAME` lists them. Leave
-    this null for ordinary videos, or to use the dataset's defaults."""
+    """Options for reading a public dataset, such as `sintel:FOLDER`, or for importing labels.
+    `worldreel tools datasets NAME` lists them. Leave this null to use the defaults."""
     cut: Cut = Cut()
     screen: Screen = Screen()
     flow: FlowChoice = Dis()
@@ -123,6 +124,8 @@ _METHODS = ("flow", "cameras", "depth", "caption", "motion", "motion.objects")
 """What a user chooses by naming a built-in recipe: the methods, without their options."""
 _NETWORKS = ("flow", "depth", "motion", "caption")
 _ON_CPU = tuple(f"{part}.gpus=0" for part in _NETWORKS)
+_IMPORT_OPTIONS = tuple(f"source.{name}=" for name in ImportOptions.model_fields)
+"""The options of `source` that also apply to the label files of ordinary videos."""
 
 ANNOTATE = {
     "embedded": AnnotateRecipe(),
@@ -244,12 +247,14 @@ def annotate_recipe(
 ) -> AnnotateRecipe:
     """A built-in recipe, a YAML file or a value, with `--set` overrides. `source.NAME=VALUE` sets an option of SOURCE's dataset."""
     named = sources.parse_dataset(source)
-    if named is None and (wrong := next((o for o in overrides if o.startswith("source.")), "")):
+    source_options = [option for option in overrides if option.startswith("source.")]
+    dataset_options = [option for option in source_options if not option.startswith(_IMPORT_OPTIONS)]
+    if named is None and dataset_options:
         raise InputError(
-            f"--set {wrong}: SOURCE names no dataset, "
-            "and `source.*` options apply only to the datasets that `worldreel tools datasets` lists"
+            f"--set {dataset_options[0]}: SOURCE names no dataset, "
+            "and this option applies only to the datasets that `worldreel tools datasets` lists"
         )
-    kind = [f"source.kind={named[0]}"] if named else []
+    kind = [f"source.kind={named[0] if named else 'video'}"] if named or source_options else []
     base = _base(name_or_file, ANNOTATE) if isinstance(name_or_file, str) else name_or_file
     if isinstance(name_or_file, str) and isinstance(base, AnnotateRecipe):
         base = order.with_chosen(base, _METHODS)
@@ -281,9 +286,10 @@ def for_out(recipe: AnnotateRecipe, out: str) -> AnnotateRecipe:
 
 
 def for_source(recipe: AnnotateRecipe, source: str) -> AnnotateRecipe:
-    """The recipe with `source` set to the options of the dataset that SOURCE names, or to None for videos."""
+    """Gives the recipe the default options of SOURCE, unless it has options for that kind of source."""
     named = sources.parse_dataset(source)
-    if named is None or recipe.source is None or recipe.source.kind != named[0]:
+    kind = named[0] if named else "video"
+    if recipe.source is None or recipe.source.kind != kind:
         default = datasets.DATASETS[named[0]] if named else None
         recipe = AnnotateRecipe.model_validate(recipe.model_dump() | {"source": default})
     if isinstance(recipe.source, SpatialVID) and recipe.source.labels is None and isinstance(recipe.cameras, Vipe):

@@ -63,10 +63,11 @@ def estimate(
 
     Raises InputError if the source has no videos.
     """
-    import_labels = for_out(recipe, out).cut.import_labels is not False
+    recipe = for_out(recipe, out)
+    import_labels = recipe.cut.import_labels is not False
     entries = sources.entries(source, recipe.source, video_folder=video_folder, import_labels=import_labels)
     num_videos, sample = _count_and_sample(itertools.islice(entries, limit))
-    progress = _progress_of_recipe(out, for_out(recipe, out))
+    progress = _progress_of_recipe(out, recipe)
     if progress.complete and progress.timed_clips:
         num_clips = num_videos * progress.annotated / progress.videos
         cost = _cost_in_run(progress, out)

@@ -63,7 +63,7 @@ class FormatReport:
         if num_shorter and not cut.keep_rest:
             messages.note(
                 f"{self._share(num_shorter)} got fewer frames than cut.frames={cut.frames}.",
-                f"To skip shots that are too short, repeat `annotate` with `--redo --set cut.min_frames={cut.frames}`.",
+                f"To get only full clips, repeat `annotate` with `--redo --set cut.min_frames={cut.frames}`.",
             )
 
     def _note_other_sizes(self, cut: Cut) -> None:

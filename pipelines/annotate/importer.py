@@ -59,6 +59,7 @@ class LabelImporter:
     def match(self, entry: Entry, video: Video) -> MatchedLabels:
         """Finds the frame of each pose. Raises InputError if the label file is damaged, or does not fit the video."""
         labels = self._open(entry)
+        labels.verify()
         labels.window((video.height, video.width))  # it refuses labels of another shape
         if labels.intrinsics is None and not entry.camera:
             raise InputError(f"{labels.uri}: has poses, but no intrinsics. Add the column `fx` or `fov` to the list.")
@@ -69,7 +70,7 @@ class LabelImporter:
 
         match = label_files.match_frames(labels, video.seconds, start=entry.poses_start, step=entry.poses_step)
         if note := match.note or _describe_partial_range(match.frames, video, entry):
-            self._warn(f"{labels.uri}: {note.removeprefix(f'{labels.uri}: ')}")
+            self._warn(f"{labels.uri}: {note}")
 
         scale_source = labels.scale_source or "arbitrary"
         licences = [Vipe.licence if labels.format == "vipe" else "unknown"]
@@ -128,7 +129,7 @@ def _read_cameras(labels: LabelFile, positions: np.ndarray, clip: AnnotatedClip)
         source_intrinsics = np.tile(source_map.intrinsics, (len(positions), 1))
     return Cameras(
         world_from_cam=labels.poses_at(positions),
-        intrinsics=np.stack([source_map.clip_intrinsics(row, clip.shape[1:]) for row in source_intrinsics]),
+        intrinsics=np.stack([source_map.clip_intrinsics(tuple(row), clip.shape[1:]) for row in source_intrinsics]),
         metric=False,
         source=labels.format,
         focal_source="network" if labels.format in _FORMATS_WITH_ESTIMATED_FOCAL else "given",

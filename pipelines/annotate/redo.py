@@ -36,7 +36,10 @@ def label_keys(recipe: "AnnotateRecipe") -> dict[str, str]:
 
 def work_key(clip_id: str, source_sha256: str | None, recipe: "AnnotateRecipe") -> str:
     """A hash of everything that the clip's stored labels depend on. An uncompressed video keeps its clip IDs if it is replaced."""
-    return digest([clip_id, source_sha256, label_keys(recipe), recipe.store.model_dump(mode="json")])
+    inputs = [clip_id, source_sha256, label_keys(recipe), recipe.store.model_dump(mode="json")]
+    if recipe.cut.keeps_shots_whole:
+        inputs.append("whole_shots")  # it can give a clip another lens under the same ID
+    return digest(inputs)
 
 
 def reuse(
