@@ -64,7 +64,7 @@ def _annotate(root: Path, log: Path) -> Page:
     messages.result("Step 1 of 4, annotate: estimating the depth, cameras and motion of short real videos")
     footage.write_list(videos)
     chosen, why = recipes.choose_and_fetch(data)
-    recipe = recipes.annotate_recipe(chosen, [])
+    recipe = recipes.annotate_recipe(chosen, ["cut.keep_rest=false"])  # one clip of each shot keeps the demo short
     overview.announce(recipe, "auto", data)
     if why:
         messages.warning(why)
