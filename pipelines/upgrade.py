@@ -29,7 +29,7 @@ ANNOTATE_OPTIONS: OldOptions = {
     "fleet.spool": "fleet.scratch",
     "fleet.spool_gib": "fleet.scratch_gib",
 }
-RECIPE_FILE_DEFAULTS = {"cut": {"whole_shots": False}}
+RECIPE_FILE_DEFAULTS = {"cut": {"whole_shots": False, "soft_bars": False}}
 """The values of options that a recipe file of `annotate` omits. It may be older than they are, and must keep its clips."""
 TRAIN_RECIPES = {"rooms-painter": "rooms-renderer"}
 
@@ -50,7 +50,7 @@ def upgrade_options(options: Mapping[str, Any]) -> dict[str, Any]:
 
 def cut_options(options: Mapping[str, Any]) -> dict[str, Any]:
     """Returns the stored options of `cut` that later releases added. Each is off in a folder that is older than it."""
-    names = ("transitions", "edits", "confirm", "upright", "whole_shots", "keep_rest", "import_labels")
+    names = ("transitions", "edits", "confirm", "upright", "whole_shots", "soft_bars", "keep_rest", "import_labels")
     return {name: options.get("cut", {}).get(name, False) for name in names}
 
 

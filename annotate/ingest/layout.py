@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 import numpy as np
-from jaxtyping import Float32, Int16, UInt8
+from jaxtyping import Float32, Float64, Int16, UInt8
 
 from ...shared.config import Config
 from ...shared.source_map import Box, Size
@@ -26,6 +26,8 @@ _MIN_BAR, _MAX_BAR = 0.015, 0.42
 """The thinnest and widest bar, as shares of a side. Thinner ones are not worth a crop; portrait video in landscape has 0.34."""
 _RINGING_PX = 8
 """The distance from an edge, in pixels, within which encoding disturbs a flat color."""
+_SOFT_EDGE_PX = 4
+"""The distance, in pixels, by which a blurred edge may spread to each side."""
 _SEAM_RATIO = 1.6
 """The ratio of the luma step at a seam between two images to the steps within them."""
 _SPLITS = (1 / 2, 1 / 3, 2 / 3)
@@ -74,6 +76,7 @@ def find(
     *,
     splits: bool = False,
     confirm: bool = True,
+    soft_bars: bool = True,
 ) -> Layout:
     """Finds the layout of a video from some of its frames.
 
@@ -84,13 +87,14 @@ def find(
         options: Which layouts to crop and to refuse.
         splits: Whether a split screen in these frames refuses the whole video.
         confirm: The option `cut.confirm`.
+        soft_bars: The option `cut.soft_bars`.
     """
     shown = _without_blank(frames)
     if not shown or not (options.crop or options.screen_unsupported):
         return Layout()
     lumas = np.stack(shown).astype(np.int16)
     _, height, width = lumas.shape
-    left, top, right, bottom = scene_box(lumas, confirm=confirm)
+    left, top, right, bottom = scene_box(lumas, confirm=confirm, soft_bars=soft_bars)
     scene = lumas[:, top:bottom, left:right]
     stretch = 1.0
     reason = ""
@@ -169,13 +173,14 @@ def _without_blank(frames: Frames) -> Frames:
     return [luma for luma in frames if np.ptp(luma[::4, ::4]) > 4 * _FLAT]
 
 
-def scene_box(lumas: Lumas, *, confirm: bool = False) -> Box:
+def scene_box(lumas: Lumas, *, confirm: bool = False, soft_bars: bool = False) -> Box:
     """Finds the part of these frames that is neither bars nor blurred padding.
 
-    With `confirm`, a bar without a counterpart counts only if the scene does not reach into it.
+    With `confirm`, a bar without a counterpart counts only if the scene does not reach into it. With `soft_bars`,
+    two black bars of the same width need no sharp edges.
     """
-    top, bottom = _padding(lumas, confirm)
-    left, right = _padding(lumas[:, top:bottom].swapaxes(1, 2), confirm)
+    top, bottom = _padding(lumas, confirm, soft_bars)
+    left, right = _padding(lumas[:, top:bottom].swapaxes(1, 2), confirm, soft_bars)
     scene = lumas[:, top:bottom, left:right]
     rows, columns = max(scene.shape[1] // 16, 1), max(scene.shape[2] // 16, 1)
     corners = (scene[:, ::y, ::x][:, :rows, :columns] for y in (1, -1) for x in (1, -1))
@@ -184,13 +189,15 @@ def scene_box(lumas: Lumas, *, confirm: bool = False) -> Box:
     return left, top, right, bottom
 
 
-def _padding(lumas: Lumas, confirm: bool) -> tuple[int, int]:
+def _padding(lumas: Lumas, confirm: bool, soft_bars: bool) -> tuple[int, int]:
     """The first row of the scene and the one after its last, between bars or blurred padding."""
     height = lumas.shape[1]
     lumas = np.ascontiguousarray(lumas[:, :, :: max(lumas.shape[2] // 96, 1)])
     steps = np.abs(np.diff(lumas, axis=1)).mean((0, 2), dtype=np.float32)
     top, top_is_clean = _bar(lumas, steps)
     bottom, bottom_is_clean = _bar(lumas[:, ::-1], steps[::-1])
+    if soft_bars and not (top and bottom) and (scene_rows := _find_rows_between_soft_bars(lumas, steps)):
+        return scene_rows
     if not top and not bottom:
         blurred = _blurred_padding(lumas, steps)
         return blurred, height - blurred
@@ -205,6 +212,50 @@ def _padding(lumas: Lumas, confirm: bool) -> tuple[int, int]:
         if confirm and _scene_reaches_into(lumas[:, ::-1][:, :bottom]):
             bottom = 0
     return top, height - bottom
+
+
+def _find_rows_between_soft_bars(lumas: Lumas, steps: Float32[np.ndarray, " S"]) -> tuple[int, int] | None:
+    """Returns the first row of the scene and the one after its last, if two black bars of the same width enclose it.
+
+    Dark scenery is rarely symmetric, so it is enough that one of the bars ends at a straight edge, which may be blurred.
+    """
+    height = lumas.shape[1]
+    level = np.int16(np.median(lumas[:, 0]))
+    if level > _BLACK or height < 8 * _RINGING_PX:
+        return None
+    is_black = np.abs(lumas - level) <= _FLAT
+    black_share = np.quantile(is_black.mean(2), 0.2, axis=0, method="lower")  # a title may fill the frame
+    max_rows = int(_MAX_BAR * height)
+    top = _count_flat_rows(black_share[:max_rows])
+    bottom = _count_flat_rows(black_share[::-1][:max_rows])
+    if min(top, bottom) < max(_MIN_BAR * height, 3) or abs(top - bottom) > _RINGING_PX:
+        return None
+
+    top_edge = _find_soft_edge(black_share, steps, top)
+    bottom_edge = _find_soft_edge(black_share[::-1], steps[::-1], bottom)
+    if not (top_edge or bottom_edge):
+        return None
+    return top_edge or bottom_edge, height - (bottom_edge or top_edge)
+
+
+def _find_soft_edge(black_share: Float64[np.ndarray, " h"], steps: Float32[np.ndarray, " S"], bar_rows: int) -> int:
+    """Returns the first row after the straight edge at which a bar at the top ends, or 0 if there is no such edge."""
+    steepest = bar_rows - 1 + int(steps[bar_rows - 1 : bar_rows + _RINGING_PX].argmax())
+    scene_row = steepest + _SOFT_EDGE_PX
+    scene_step = np.median(steps[scene_row : scene_row + _RINGING_PX])
+
+    # A vignette brightens gradually, and the outline of a round image crosses only a part of each row.
+    if steps[steepest] < 1.5 * scene_step + _FLAT or black_share[scene_row] > 0.4:
+        return 0
+    is_in_edge = steps[steepest:scene_row] > scene_step + 0.2 * (steps[steepest] - scene_step)
+    return steepest + int(is_in_edge.sum())
+
+
+def _count_flat_rows(flat_share: Float64[np.ndarray, " h"]) -> int:
+    """Counts the rows at the top that may be a bar, given the share of each row that has the bar's color."""
+    # Text on a bar ends flat rows too, so the edge follows the last flat row that has mostly flat rows before it.
+    is_bar = (flat_share > 0.9) & (flat_share.cumsum() > 0.8 * np.arange(1, len(flat_share) + 1))
+    return int(np.flatnonzero(is_bar).max(initial=0)) + 1
 
 
 def _scene_reaches_into(bar: Lumas) -> bool:
@@ -225,9 +276,7 @@ def _bar(lumas: Lumas, steps: Float32[np.ndarray, " S"]) -> tuple[int, bool]:
         return 0, False
     off = np.abs(lumas[:, : limit + _RINGING_PX + 4] - level)
     flat = np.quantile((off <= _FLAT).mean(2), 0.2, axis=0, method="lower")  # a title may fill the frame
-    # Text on a bar ends flat rows too, so the edge follows the last flat row that has mostly flat rows before it.
-    is_bar = (flat > 0.9) & (flat.cumsum() > 0.8 * np.arange(1, len(flat) + 1))
-    last = int(np.flatnonzero(is_bar[:limit]).max(initial=0))
+    last = _count_flat_rows(flat[:limit]) - 1
     end = last + 1 + int(steps[last : last + _RINGING_PX + 1].argmax())
     before = off[:, max(end - 2, 0)]
     after = off[:, end + 1]

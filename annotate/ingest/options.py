@@ -63,8 +63,12 @@ class Cut(Config):
     cameras. With null, this is on for a new dataset folder, and an existing folder keeps its setting."""
     whole_shots: bool | None = None
     """Whether the clips of a shot continue each other, with evenly spaced frames and one estimate of a fisheye lens.
-    It also enables the search for a second black bar opposite a single one. With null, this is on for a new dataset
-    folder, and an existing folder keeps its setting. It is off in a recipe file that does not mention it."""
+    With null, this is on for a new dataset folder, and an existing folder keeps its setting. It is off in a recipe file
+    that does not mention it."""
+    soft_bars: bool | None = None
+    """Whether to crop two opposite black bars of the same width even if their edges are blurred, as in analog or
+    enlarged video, or if the scene beside one of them is dark. With null, this is on for a new dataset folder, and an
+    existing folder keeps its setting. It is off in a recipe file that does not mention it."""
     import_labels: bool | None = None
     """Whether to import the label files that a list names in its column `poses`, and pose files beside videos. With
     null, they are imported, except into a dataset folder that an earlier release began without them."""

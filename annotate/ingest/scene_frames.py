@@ -107,6 +107,7 @@ class SceneFrames:
             self._cut.layout,
             splits=not self._cut.finds_edits,
             confirm=self._cut.confirms,
+            soft_bars=self._cut.soft_bars is not False,
         )
 
 

@@ -18,8 +18,14 @@ CUT = Cut(frames=9, fps=24, height=96, width=128)
 H264 = {"preset": "veryfast", "crf": "23", "g": "30"}
 
 
+def without_lens_search(cut: Cut) -> Cut:
+    """Turns off the search for a fisheye lens, which takes longer than cutting a small video."""
+    return cut.changed(layout=cut.layout.changed(undistort=False))
+
+
 def spans_of(folder: Path, frames: np.ndarray, cut: Cut = CUT, fps: int = 24) -> list[Span]:
-    return screen_and_cut(video.probe(videos.write(folder / "a.mp4", frames, fps=fps, options=H264)), cut, Screen())
+    uri = videos.write(folder / "a.mp4", frames, fps=fps, options=H264)
+    return screen_and_cut(video.probe(uri), without_lens_search(cut), Screen())
 
 
 def lumas(frames: np.ndarray) -> list[np.ndarray]:
@@ -44,6 +50,34 @@ def test_bars_are_cropped(bars: tuple[int, int, int, int], color: int, tmp_path:
     assert span.scores["aspect"] == pytest.approx(4 / 3)
     expected = np.stack([cv2.resize(frame, (128, 96), interpolation=cv2.INTER_AREA) for frame in scene])
     assert np.abs(clip.rgb.astype(int) - expected).mean() < 12
+
+
+def in_soft_bars(scene: np.ndarray) -> np.ndarray:
+    return np.stack([cv2.GaussianBlur(frame, (0, 0), 3) for frame in in_bars(scene, 40, 0, 40, 0)])
+
+
+def test_bars_with_blurred_edges_are_cropped_unless_the_option_is_off(tmp_path: Path) -> None:
+    frames = in_soft_bars(panning(9))
+
+    (span,) = spans_of(tmp_path, frames)
+    (uncropped_span,) = spans_of(tmp_path, frames, CUT.changed(soft_bars=False))
+
+    assert span.source_map.crop == pytest.approx((43, 0, 197, 120), abs=2)
+    assert uncropped_span.source_map.crop == (0, 0, 240, 120)
+
+
+def test_a_bar_beside_a_dark_part_of_the_scene_is_cropped_like_the_opposite_bar() -> None:
+    scene = panning(8)
+    scene[:, :90, -30:] = 0
+
+    assert layout_of(in_bars(scene, 40, 0, 40, 0)).crop == (40, 0, 200, 120)
+
+
+def test_a_scene_that_fades_to_black_on_both_sides_is_not_cropped() -> None:
+    brightness = np.interp(np.arange(240), (20, 100, 140, 220), (0, 1, 1, 0))
+    frames = (panning(8, width=240) * brightness[:, None]).astype(np.uint8)
+
+    assert layout_of(frames) == Layout()
 
 
 def test_portrait_video_in_blurred_padding_gives_portrait_clips(tmp_path: Path) -> None:
