@@ -35,7 +35,7 @@ _LATE_CUT_FRAMES = 3
 """The largest delay, in frames, with which the detectors report a cut, unless the shortest shot is longer."""
 _LATE_END_S = 1.0
 """The seconds by which a time range may outlast its video. More is reported: the list may count frames, or the file be cut off."""
-_LENS_POSITIONS = (0.5, 0.17, 0.83, 0.33, 0.67, 0.0, 0.99)
+_LENS_POSITIONS = (0.5, 0.17, 0.83, 0.0, 0.99)
 """Where in a shot the clips lie from which its lens is estimated, in the order in which they are tried."""
 _NO_LABELS = "no labels: the imported labels cover none of these frames"
 _LEAST_KEPT = 0.745

@@ -23,6 +23,23 @@ def test_a_folder_that_is_older_than_confirm_and_upright_keeps_both_off(tmp_path
     assert (cut.confirm, cut.upright, cut.edits) == (False, False, None)
 
 
+@pytest.mark.parametrize("keep_rest", [False, True])
+def test_a_folder_that_is_older_than_whole_shots_keeps_its_way_of_cutting(keep_rest: bool, tmp_path: Path) -> None:
+    (tmp_path / "recipe.yaml").write_text(yaml.safe_dump({"cut": {"keep_rest": keep_rest}}))
+
+    cut = recipes.for_out(recipes.annotate_recipe("embedded", []), str(tmp_path)).cut
+
+    assert (cut.keeps_shots_whole, cut.soft_bars, cut.rest_mode) == (False, False, keep_rest)
+
+
+def test_a_recipe_file_that_is_older_than_whole_shots_keeps_its_way_of_cutting(tmp_path: Path) -> None:
+    (tmp_path / "my.yaml").write_text("cut: {frames: 33}")
+
+    cut = recipes.annotate_recipe(str(tmp_path / "my.yaml"), ["cut.fps=12"]).cut
+
+    assert (cut.keeps_shots_whole, cut.soft_bars, cut.rest_mode) == (False, False, False)
+
+
 @pytest.mark.slow
 def test_an_earlier_dataset_keeps_the_clips_that_a_new_one_would_skip(tmp_path: Path) -> None:
     with tarfile.open(BEFORE_EDITS) as tar:

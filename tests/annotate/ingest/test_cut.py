@@ -8,6 +8,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from tests.annotate.ingest.test_layout import without_lens_search
 from tests.support import videos
 from worldreel.annotate.ingest import cut as cutting
 from worldreel.annotate.ingest.cut import Cut, Span, load_clip, screen_and_cut
@@ -45,7 +46,7 @@ def resampled(rgb: np.ndarray, *size: int) -> np.ndarray:
 
 
 def spans_of(path: Path, cut: Cut, **gates: Range | None) -> list[Span]:
-    return screen_and_cut(video.probe(str(path)), cut, Screen(**gates))
+    return screen_and_cut(video.probe(str(path)), without_lens_search(cut), Screen(**gates))
 
 
 @pytest.mark.slow
@@ -62,8 +63,19 @@ def test_clips_are_found_while_a_long_shot_goes_on(tmp_path: Path, monkeypatch: 
 
 
 @pytest.mark.slow
+def test_a_long_shot_is_evenly_spaced_to_its_end(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    videos.write(tmp_path / "a.mp4", scene(149, seed=1), fps=8, options=H264)
+    monkeypatch.setattr(cutting, "_LONG_SHOT_S", 1.0)
+
+    spans = spans_of(tmp_path / "a.mp4", Cut(frames=9, min_frames=5, fps=4, keep_rest="all", height=96, width=128))
+
+    assert np.concatenate([span.frames for span in spans]).tolist() == list(range(0, 149, 2))
+    assert [len(span.frames) for span in spans] == [9] * 7 + [7, 5]
+
+
+@pytest.mark.slow
 def test_every_cut_of_real_footage_is_found_and_no_clip_crosses_one(bikes: str) -> None:
-    spans = screen_and_cut(video.probe(bikes), Cut(frames=8, fps=25), Screen())
+    spans = spans_of(Path(bikes), Cut(frames=8, fps=25))
     for first, end in zip((0, *BIKES_CUTS), (*BIKES_CUTS, 250)):
         assert [s for s in spans if first <= s.frames[0] and s.frames[-1] < end], f"no clip in {first} to {end - 1}"
     assert all(not (s.frames[0] < cut <= s.frames[-1]) for s in spans for cut in BIKES_CUTS)
@@ -77,7 +89,7 @@ def test_every_cut_of_real_footage_is_found_and_no_clip_crosses_one(bikes: str) 
 @pytest.mark.slow
 def test_a_clip_of_real_footage_has_the_size_and_length_asked_for(bikes: str) -> None:
     cut = Cut(frames=9, fps=8, height=120, width=240)
-    kept = [span for span in screen_and_cut(video.probe(bikes), cut, Screen()) if not span.reason]
+    kept = [span for span in spans_of(Path(bikes), cut) if not span.reason]
     clip = load_clip(kept[0], cut)
     assert clip.rgb.shape == (9, 120, 240, 3)
     assert clip.source == bikes

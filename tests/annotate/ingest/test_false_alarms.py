@@ -6,7 +6,7 @@ import cv2
 import numpy as np
 import pytest
 
-from tests.annotate.ingest.test_layout import CUT, layout_of, spans_of, sphere
+from tests.annotate.ingest.test_layout import CUT, layout_of, spans_of, sphere, without_lens_search
 from tests.support import videos
 from tests.support.disturbances import at_rate, panning
 from worldreel.annotate.ingest.cut import Cut, screen_and_cut
@@ -42,7 +42,7 @@ def with_keyframe_noise(frames: np.ndarray, interval: int) -> np.ndarray:
 
 def first_clip_frames(folder: Path, frames: np.ndarray, cut: Cut = CUT) -> list[int]:
     uri = videos.write(folder / "a.mp4", frames, options={"qp": "0", "preset": "ultrafast"})
-    return screen_and_cut(video.probe(uri), cut, Screen())[0].frames.tolist()
+    return screen_and_cut(video.probe(uri), without_lens_search(cut), Screen())[0].frames.tolist()
 
 
 def find_cuts(frames: np.ndarray, cut: Cut = CUT) -> list[int]:
@@ -196,4 +196,4 @@ def test_confirmed_repeats_are_still_dropped_in_a_calm_passage(tmp_path: Path) -
     recorded = panning(36, pace=(2, 0))[np.minimum(np.arange(64), 35)]
     frames = with_keyframe_noise(recorded, 1).repeat(2, axis=0)
 
-    assert first_clip_frames(tmp_path, frames, CUT.changed(frames=61)) == list(range(0, 122, 2))
+    assert first_clip_frames(tmp_path, frames, CUT.changed(frames=61, keep_rest=False)) == list(range(0, 122, 2))

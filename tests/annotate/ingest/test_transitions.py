@@ -8,6 +8,7 @@ import numpy as np
 import pytest
 import yaml
 
+from tests.annotate.ingest.test_layout import without_lens_search
 from tests.benchmarks.bench_transitions import H264, detect
 from tests.support import command, edits, videos
 from worldreel.annotate.ingest.cut import Cut, Span, screen_and_cut
@@ -31,7 +32,9 @@ def exposed(frames: list[np.ndarray], times: tuple, gains: tuple) -> list[np.nda
 
 
 def spans_of(frames: list[np.ndarray], folder: Path, cut: Cut) -> list[Span]:
-    return screen_and_cut(video.probe(videos.write(folder / "a.mp4", frames, options=H264)), cut, Screen())
+    return screen_and_cut(
+        video.probe(videos.write(folder / "a.mp4", frames, options=H264)), without_lens_search(cut), Screen()
+    )
 
 
 @pytest.mark.parametrize("kind", edits.KINDS)

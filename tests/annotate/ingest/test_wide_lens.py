@@ -1,5 +1,6 @@
 """Strong distortion is found and removed; mild distortion and a pinhole are left alone."""
 
+from collections.abc import Sequence
 from dataclasses import asdict
 from pathlib import Path
 
@@ -9,7 +10,8 @@ import pytest
 
 from tests.support import videos
 from tests.support.disturbances import panning
-from worldreel.annotate.ingest.cut import Cut, clip_id, load_clip, screen_and_cut
+from worldreel.annotate.ingest import cut_list
+from worldreel.annotate.ingest.cut import Cut, clip_id, find_clips, load_clip, screen_and_cut
 from worldreel.annotate.ingest.screen import Screen
 from worldreel.shared import video
 from worldreel.shared.errors import InputError, UnreadInput
@@ -19,7 +21,7 @@ HEIGHT, WIDTH = 160, 240
 CUT = Cut(frames=13, min_frames=13, fps=24, height=HEIGHT, width=WIDTH)
 
 
-def filmed(path: Path, angle_deg: float, crf: int = 10) -> video.Video:
+def filmed(path: Path, angle_deg: float, crf: int = 10, times: Sequence[float] = range(13)) -> video.Video:
     """An equidistant fisheye of this angle that moves and rotates in a textured sphere."""
     focal = WIDTH / np.radians(angle_deg)
     xy = (np.stack(np.meshgrid(np.arange(WIDTH), np.arange(HEIGHT)), -1) + 0.5 - (WIDTH / 2, HEIGHT / 2)) / focal
@@ -27,7 +29,7 @@ def filmed(path: Path, angle_deg: float, crf: int = 10) -> video.Video:
     rays = np.concatenate((xy * np.sinc(off_axis / np.pi), np.cos(off_axis)), -1)
     (texture,) = panning(1, 500, 700)
     frames = []
-    for t in np.arange(13) / focal:
+    for t in np.array(times) / focal:
         turned = rays @ cv2.Rodrigues(t * np.array((1.5, 0, 0)))[0]
         center = (0, 0.5, -0.2) + t * np.array((2.0, 0, 0))
         along = turned @ center
@@ -61,6 +63,52 @@ def test_weak_evidence_of_a_fisheye_only_warns_unless_confirmation_is_off(tmp_pa
 
     assert clip.source_map.distortion_model is None
     assert load_clip(span, CUT.changed(confirm=False)).source_map.distortion_model == "fisheye"
+
+
+@pytest.fixture(scope="module")
+def stopping_fisheye(tmp_path_factory: pytest.TempPathFactory) -> video.Video:
+    """A shot of two clips. In the second, the camera moves too little to reveal its lens."""
+    return filmed(tmp_path_factory.mktemp("fisheye"), 130, times=[*range(13), *np.linspace(12.03, 12.4, 13)])
+
+
+def load_lenses(film: video.Video, cut: Cut, folder: Path, **arguments: np.ndarray) -> list[tuple | None]:
+    """Cuts a video and loads its clips as workers do. Returns the intrinsics with which each clip was undistorted."""
+    spans = []
+    find_clips(film, cut, Screen(), spans.extend, **arguments)
+    uri = str(folder / "clips.json")
+    cut_list.write(uri, "video", film, spans)
+    return [load_clip(cut_list.read_span(uri, number), cut).source_map.intrinsics for number in range(len(spans))]
+
+
+@pytest.mark.slow
+def test_all_clips_of_a_shot_get_the_same_lens(stopping_fisheye: video.Video, tmp_path: Path) -> None:
+    moving, resting = load_lenses(stopping_fisheye, CUT, tmp_path)
+
+    assert moving is not None
+    assert resting == moving
+
+
+@pytest.mark.slow
+def test_without_whole_shots_each_clip_gets_its_own_lens(stopping_fisheye: video.Video, tmp_path: Path) -> None:
+    moving, resting = load_lenses(stopping_fisheye, CUT.changed(whole_shots=False), tmp_path)
+
+    assert moving is not None
+    assert resting is None
+
+
+@pytest.mark.slow
+def test_the_lens_of_a_shot_does_not_reach_the_next_shot(stopping_fisheye: video.Video, tmp_path: Path) -> None:
+    frames = [*video.read(stopping_fisheye, np.arange(26)), *panning(13, HEIGHT, WIDTH, seed=3)]
+    film = video.probe(videos.write(tmp_path / "two.mp4", frames, options={"crf": "10"}))
+
+    lenses = load_lenses(film, CUT.changed(trim_frames=0), tmp_path)
+
+    assert [lens is not None for lens in lenses] == [True, True, False]
+
+
+@pytest.mark.slow
+def test_a_video_with_imported_labels_is_not_undistorted(stopping_fisheye: video.Video, tmp_path: Path) -> None:
+    assert load_lenses(stopping_fisheye, CUT, tmp_path, labeled_frames=np.arange(13)) == [None]
 
 
 def test_mild_distortion_is_left_alone(tmp_path: Path) -> None:
