@@ -48,6 +48,7 @@ _NOT_WESTERN = re.compile(
 _ZERO_BYTE = "holds a zero byte, expected a text file without binary data"
 _GROUPED_NUMBER = re.compile(r"[-+]?[1-9]\d{0,2}(?P<separator>[., '])\d{3}((?P=separator)\d{3})*(?P<decimals>[.,]\d+)?")
 """Matches a number that may have separators between its thousands."""
+_QUOTED_CELL = re.compile(r'"([-+.\w]+)"')
 _SEPARATORS = ",;\t"
 _TITLE_LINES = 20
 _HEADER_LENGTH = 10_000
@@ -326,19 +327,16 @@ def names(uri: str) -> Iterator[tuple[str, str]]:
 def numbers(uri: str, is_header: Callable[[str], bool] | None = None) -> Float64[np.ndarray, "N C"]:
     """Rows of numbers, separated by blanks, commas or semicolons. Comments (#) and a header above them are left out.
 
-    A line above the numbers belongs to the header if it begins with a letter, or if `is_header` says so.
+    `is_header` tells which lines above the numbers belong to the header. By default, it is those that begin with a word.
     """
+    is_header = is_header or _begins_with_word
     rows: list[list[float]] = []
     for number, line in enumerate(lines(uri), 1):
         where = f"{uri}, line {number}"
-        text = line.partition("#")[0].strip()
-        if not text:
+        text = strip_number_line(line)
+        if not text or (not rows and is_header(text)):
             continue
         words = _split_numbers(text)
-        if not rows and words[0][:1].isalpha() and words[0].lower() not in ("nan", "inf", "infinity"):
-            continue  # a header, in which some datasets have numbers too
-        if not rows and is_header is not None and is_header(text):
-            continue
         try:
             row = [parse_number(word, decimal_comma=True) for word in words]
         except ValueError as error:
@@ -349,6 +347,18 @@ def numbers(uri: str, is_header: Callable[[str], bool] | None = None) -> Float64
     if not rows:
         raise InputError(f"{uri}: expected lines of numbers, found none")
     return np.array(rows, np.float64)
+
+
+def strip_number_line(line: str) -> str:
+    """Removes the comment from a line of numbers, and the quotes and trailing separators that spreadsheets add."""
+    text = line.partition("#")[0].strip().rstrip(",; \t")
+    return _QUOTED_CELL.sub(r"\1", text)
+
+
+def _begins_with_word(line: str) -> bool:
+    """Recognizes a header by its first word, because some datasets have numbers in their headers too."""
+    word = _split_numbers(line)[0]
+    return word[:1].isalpha() and word.lower() not in ("nan", "inf", "infinity")
 
 
 def read_text(uri: str, max_bytes: int = MAX_DOCUMENT) -> str:

@@ -1,6 +1,7 @@
 """Each label format, written by independent code and read again."""
 
 import io
+import re
 import struct
 import zipfile
 from pathlib import Path
@@ -242,7 +243,12 @@ def test_poses_that_are_not_rigid_are_refused(tmp_path, label_format, factor, ca
 
 @pytest.mark.parametrize(
     ("first_line", "cause"),
-    [("0 0 0 0 1 2 3 4", "has the length"), ("0 nan 0 0 0 0 0 1", "not finite"), ("0 0 0 ? 0 0 0 1", "line 1")],
+    [
+        ("0 0 0 0 1 2 3 4", "has the length"),
+        ("0 nan 0 0 0 0 0 1", "not finite"),
+        ("0 0 0 ? 0 0 0 1", "line 1"),
+        ("n/a 0 0 0 0 0 0 1", "line 1"),
+    ],
 )
 def test_a_bad_tum_pose_is_refused_instead_of_skipped(tmp_path, first_line, cause):
     (tmp_path / "a.txt").write_text(f"{first_line}\n1 0 0 0 0 0 0 1\n")
@@ -321,6 +327,7 @@ TEXT_VARIANTS = {
     "commas": lambda text: text.replace(" ", ","),
     "decimal commas": lambda text: text.replace(" ", ";").replace(".", ","),
     "comments": lambda text: "# note\n" * 30 + text.replace("\n", " # note\n\n"),
+    "a spreadsheet": lambda text: re.sub(r"(-?[\d.]+)", r'"\1"', text).replace(" ", ",") + ",,,,\n",
     "no title": lambda text: text.partition("\n")[2],
     "a path as the title": lambda text: "/data/2024 trip/01.mp4\n" + text.partition("\n")[2],
 }
