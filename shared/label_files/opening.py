@@ -11,7 +11,7 @@ from .label_file import LabelFile, LabelFormat
 _TELLING_ARRAYS: tuple[tuple[set[str], LabelFormat], ...] = (
     ({"data", "inds"}, "vipe"),
     ({"cam_c2w"}, "megasam"),
-    ({"poses"}, "worldreel"),
+    ({"poses", "intrinsics"}, "worldreel"),
     ({"extrinsics"}, "depth_anything_3"),
 )
 """The arrays by which each format is recognized."""
@@ -42,7 +42,7 @@ def open_labels(uri: str, with_depth: bool = True) -> LabelFile:
             case _:
                 raise InputError(
                     f"{uri}: holds {', '.join(sorted(arrays.names)[:10]) or 'nothing'}, expected the cameras of ViPE "
-                    "(data, inds), MegaSaM (cam_c2w), Depth Anything 3 (extrinsics) or `worldreel export` (poses)"
+                    "(data, inds), MegaSaM (cam_c2w), Depth Anything 3 (extrinsics) or `worldreel export` (poses, intrinsics)"
                 )
     return labels if with_depth else replace(labels, depth=None)
 

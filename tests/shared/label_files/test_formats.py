@@ -223,7 +223,7 @@ def test_exported_dynamic_pixels_without_an_instance_become_one(tmp_path):
     assert_array_equal(instances.sky, MASKS == 3)
 
 
-@pytest.mark.parametrize(("name", "cause"), [("depth", "has depth but no cameras"), ("weights", "holds weights")])
+@pytest.mark.parametrize(("name", "cause"), [("depth", "has depth but no cameras"), ("poses", "holds poses")])
 def test_an_npz_without_cameras_is_refused(tmp_path, name, cause):
     np.savez(tmp_path / "a.npz", **{name: DEPTH})
     with pytest.raises(InputError, match=cause):
