@@ -169,7 +169,13 @@ def _join_video(out: str, row: Row, *, with_other_shots: bool) -> list[shots.Sho
         )
 
     read = functools.partial(shards.read_clip, shards.folder_of(out))
-    pieces = [piece for group in shown_groups for piece in shots.join_clips(group, read)]
+    pieces = []
+    with messages.ProgressBar() as bar:
+        for num_done, group in enumerate(shown_groups):
+            if len(group) > 1:
+                bar.update(f"Joining {len(group)} clips from frame {group[0]['first_frame']} on", num_done, None)
+            pieces += shots.join_clips(group, read)
+
     for piece in pieces:
         for reason in piece.split_reasons:
             log.warning(terminal.plain(reason))
