@@ -1,7 +1,7 @@
 """The result of joining clips: new cameras, and corrections of the stored depth. It holds no frames."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Literal
 
 import cv2
@@ -26,6 +26,17 @@ class Placement:
         factors = cv2.resize(self.depth_factors[t], size[::-1], interpolation=cv2.INTER_LINEAR)
         return np.asarray(factors, np.float32)
 
+    @property
+    def log_scale(self) -> float:
+        """The mean logarithm of the depth factors."""
+        return float(np.log(self.depth_factors, dtype=np.float64).mean())
+
+    def scaled(self, factor: float) -> "Placement":
+        """Returns the placement in a world whose lengths are `factor` times as large."""
+        poses = self.world_from_cam.copy()
+        poses[:, :3, 3] *= factor
+        return replace(self, world_from_cam=poses, depth_factors=self.depth_factors * np.float32(factor))
+
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Piece:
@@ -38,13 +49,15 @@ class Piece:
     k1: float = 0.0
     """The radial distortion of the stored frames, in OpenCV's model."""
     focal_source: str | None = None
-    """The new value of `Cameras.focal_source`; None if the clips keep their intrinsics."""
+    """The new value of `Cameras.focal_source`; None unless the shot has measured the focal length."""
     method: Method = "single_clip"
     method_reason: str = ""
     """Why this method was used, as a phrase for the user."""
     num_loops: int = 0
     """The number of keyframe pairs with which loops were closed."""
     seams: Sequence[Mapping[str, float]] = ()
-    """For each step from one clip to the next: `scale`, `focal_ratio`, `inlier_share` and `depth_spread`."""
+    """For each step from one clip to the next: `scale`, `focal_ratio`, `inlier_share` and, with depth, `depth_spread`."""
+    seam_flows: Sequence[bytes] = ()
+    """For each such step, the forward and the backward flow at the stored size, as `codecs.encode_flow` packs them."""
     split_reason: str = ""
     """A message that says why the piece was not joined with the clip before it; empty for a shot's first piece."""

@@ -1,10 +1,29 @@
 """Measures the optical flow across a seam, which is the step from one clip's last frame to the next clip's first."""
 
+from dataclasses import dataclass
+
 import numpy as np
+import torch
 from jaxtyping import Bool, Float, UInt8
 
+from ...shared import camera
 from ...shared.clip import AnnotatedClip, Flow
+from ...shared.geometry import warp
 from ..flow.dis import Dis
+
+MAX_MATCHES = 4000
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class SeamMatches:
+    """A sample of the static points that both frames at a seam show. Each depth is in the unit of its own clip."""
+
+    last_uv: Float[np.ndarray, "N 2"]
+    last_depth: Float[np.ndarray, " N"]
+    first_uv: Float[np.ndarray, "N 2"]
+    first_depth: Float[np.ndarray, " N"]
+    share: float
+    """The share of a frame's pixels from which the sample was taken."""
 
 
 def seam_flow(last_rgb: UInt8[np.ndarray, "H W 3"], first_rgb: UInt8[np.ndarray, "H W 3"]) -> Flow:
@@ -14,12 +33,33 @@ def seam_flow(last_rgb: UInt8[np.ndarray, "H W 3"], first_rgb: UInt8[np.ndarray,
     return Flow(forward=flows[:1], backward=flows[1:], source=model.source)
 
 
+def find_matches(earlier: AnnotatedClip, later: AnnotatedClip, flow: Flow, *, with_depth: bool) -> SeamMatches:
+    """Matches static pixels whose flow agrees in both directions. Unless they must have depth, all get the depth 1."""
+    find_usable = static_with_depth if with_depth else _static
+    is_consistent = warp.cycle_ok(torch.from_numpy(flow.forward), torch.from_numpy(flow.backward))[0].numpy()
+    is_usable = is_consistent & find_usable(earlier, -1)
+    last_uv = np.argwhere(is_usable)[:, ::-1] + camera.CENTER
+    first_uv = last_uv + flow.forward[0][is_usable]
+    matched = np.flatnonzero(sample_nearest(find_usable(later, 0), first_uv))
+
+    sample = np.random.default_rng(0).permutation(matched)[:MAX_MATCHES]
+    last_uv, first_uv = last_uv[sample], first_uv[sample]
+    last_depth = first_depth = np.ones(len(sample))
+    if with_depth and earlier.depth is not None and later.depth is not None:
+        last_depth = sample_nearest(earlier.depth.z[-1], last_uv).astype(np.float64)
+        first_depth = sample_nearest(later.depth.z[0], first_uv).astype(np.float64)
+    share = len(matched) / is_usable.size
+    return SeamMatches(last_uv=last_uv, last_depth=last_depth, first_uv=first_uv, first_depth=first_depth, share=share)
+
+
 def static_with_depth(clip: AnnotatedClip, t: int) -> Bool[np.ndarray, "H W"]:
     """Marks the pixels of frame `t` that show the static scene and have depth."""
-    usable = np.zeros(clip.shape[1:], bool) if clip.depth is None else clip.depth.valid[t]
-    if clip.motion is not None:
-        usable = usable & clip.motion.static(t)
-    return usable if clip.overlay is None else usable & ~clip.overlay[t]
+    return np.zeros(clip.shape[1:], bool) if clip.depth is None else clip.depth.valid[t] & _static(clip, t)
+
+
+def _static(clip: AnnotatedClip, t: int) -> Bool[np.ndarray, "H W"]:
+    is_static = np.ones(clip.shape[1:], bool) if clip.motion is None else clip.motion.static(t)
+    return is_static if clip.overlay is None else is_static & ~clip.overlay[t]
 
 
 def sample_nearest(image: np.ndarray, uv: Float[np.ndarray, "N 2"]) -> np.ndarray:

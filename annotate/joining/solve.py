@@ -1,61 +1,131 @@
-"""Puts the clips of a shot into one world."""
+"""Puts the clips of a shot into one world.
 
-from collections.abc import Callable, Collection, Iterator
+`reading.py` measures each clip and seam. `adjustment.py` then solves all keyframes together, starting from the chain of
+`chain.py`. The chain stays unless there is evidence that this solution is better. A seam that neither method can
+explain splits the shot into pieces.
+"""
+
+import math
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from itertools import pairwise
 
 import numpy as np
 
-from ...shared import camera
-from ...shared.clip import AnnotatedClip, Cameras
-from ...shared.errors import InputError
-from ...shared.process import heartbeat
-from . import chain
+from . import all_frames, chain, depth_fields, seam_pose
+from .adjustment import Adjustment, adjust_clips
+from .chain import ChainLink
+from .reading import ClipSummary, ReadClip, read_groups
 from .result import Piece, Placement
 
-VERSION = 1
+VERSION = 2
 """Changes whenever the same clips give another result, so that exports of shots are written again."""
-
-ReadClip = Callable[[int, Collection[str]], AnnotatedClip]
-"""Reads these members of the clip at this position in the shot."""
 
 
 def solve_shot(num_clips: int, read_clip: ReadClip) -> Iterator[Piece]:
-    """Joins consecutive clips into one piece, or into several where a seam cannot be crossed."""
+    """Joins consecutive clips into one piece, or into several where a seam cannot be crossed.
+
+    Each clip is read once, and memory holds two at a time. The same clips always give the same result.
+    """
     if num_clips == 1:
         yield Piece(clips=range(1))
         return
-    earlier = read_clip(0, chain.PARTS)
-    cameras, joins, first, reason = [earlier.cameras], [], 0, ""
-    for index in range(1, num_clips):
-        heartbeat.move_on()
-        later = read_clip(index, chain.PARTS)
-        try:
-            joins.append(chain.join(earlier, later))
-        except InputError as error:
-            yield _chain(range(first, index), cameras, joins, reason)
-            cameras, joins, first = [], [], index
-            reason = (
-                f"{later.source}: clips {earlier.id} and {later.id} are not joined at frame {later.frames[0]}: {error}"
-            )
-        cameras.append(later.cameras)
-        earlier = later
-    yield _chain(range(first, num_clips), cameras, joins, reason)
+    for group in read_groups(num_clips, read_clip):
+        yield from _solve_group(group)
 
 
-def _chain(clips: range, cameras: list[Cameras | None], joins: list[chain.Join], split_reason: str) -> Piece:
-    if not joins:
-        return Piece(clips=clips, split_reason=split_reason)
-    scales = np.cumprod([1.0, *(join.scale for join in joins)])
-    scales /= np.exp(np.log(scales).mean())
-    placements = []
-    start = np.eye(4)
-    for index, stored in enumerate(filter(None, cameras)):
-        if index:
-            step = joins[index - 1].last_from_first.copy()
-            step[:3, 3] *= scales[index - 1]
-            start = placements[-1].world_from_cam[-1] @ step
-        poses = camera.invert(stored.world_from_cam[0]) @ stored.world_from_cam
-        poses[:, :3, 3] *= scales[index]
-        factors = np.full((len(poses), 1, 1), scales[index], np.float32)
-        placements.append(Placement(world_from_cam=start @ poses, intrinsics=stored.intrinsics, depth_factors=factors))
-    seams = [{name: value for name, value in vars(join).items() if isinstance(value, float)} for join in joins]
-    return Piece(clips=clips, placements=placements, method="chain", seams=seams, split_reason=split_reason)
+def _solve_group(clips: Sequence[ClipSummary]) -> list[Piece]:
+    if len(clips) == 1 or clips[-1].chain_reason:
+        return _chained_pieces(clips, clips[-1].chain_reason)
+    links = _links(clips)
+    if all(seam_pose.is_fixed(link.cameras) for link in links):
+        return _chained_pieces(clips, "the camera does not move")
+
+    tracks = [clip.tracks for clip in clips if clip.tracks is not None]
+    adjustment = adjust_clips(links, tracks, is_undistorted=clips[0].is_undistorted)
+
+    # A cut has also disturbed the lens and the poses around it, so the parts are solved again.
+    is_cut = [
+        clip.seam.join is None and inlier_share < seam_pose.MIN_INLIER_SHARE
+        for clip, inlier_share in zip(clips[1:], adjustment.seam_inlier_shares)
+    ]
+    if any(is_cut):
+        del adjustment  # frees its memory
+        return [piece for part in _split(clips, is_cut) for piece in _solve_group(part)]
+
+    is_chain_whole = all(clip.seam.join is not None for clip in clips[1:])
+    if objection := adjustment.find_objection(is_chain_whole=is_chain_whole):
+        return _chained_pieces(clips, objection)
+    return [_adjusted_piece(clips, adjustment, all_frames.place_clips(adjustment, tracks, links[0].size))]
+
+
+def _chained_pieces(clips: Sequence[ClipSummary], reason: str) -> list[Piece]:
+    """Chains the clips, and starts a new piece at each seam that has no join."""
+    pieces = []
+    for part in _split(clips, [clip.seam.join is None for clip in clips[1:]]):
+        if len(part) == 1:
+            pieces.append(Piece(clips=_indices(part), split_reason=part[0].seam.refusal))
+            continue
+        inlier_shares = [clip.seam.join.inlier_share for clip in part[1:] if clip.seam.join is not None]
+        piece = _make_piece(part, chain.chain_clips(_links(part)), inlier_shares, k1=0.0)
+        pieces.append(replace(piece, method="chain", method_reason=reason))
+    return pieces
+
+
+def _adjusted_piece(clips: Sequence[ClipSummary], adjustment: Adjustment, placements: Sequence[Placement]) -> Piece:
+    estimate = adjustment.estimate
+    piece = _make_piece(clips, placements, adjustment.seam_inlier_shares, k1=estimate.lens.k1(estimate.state.focal))
+    return replace(
+        piece,
+        method="bundle_adjustment",
+        method_reason=adjustment.describe_evidence(),
+        focal_source="self_calibrated" if adjustment.free.focal and adjustment.reveals_lens else None,
+        num_loops=adjustment.num_loops,
+    )
+
+
+def _make_piece(
+    clips: Sequence[ClipSummary], placements: Sequence[Placement], inlier_shares: Sequence[float], k1: float
+) -> Piece:
+    """Builds a piece from placed clips: it records how well they agree at each seam, and then blends their depth."""
+    links = _links(clips)
+    size = links[0].size
+    all_matches = [clip.seam.matches for clip in clips[1:]]
+    seams = []
+    for index, matches in enumerate(all_matches):
+        earlier, later = placements[index : index + 2]
+        seam = {
+            "scale": math.exp(later.log_scale - earlier.log_scale),
+            "focal_ratio": float(links[index + 1].cameras.intrinsics[0, 0] / links[index].cameras.intrinsics[-1, 0]),
+            "inlier_share": inlier_shares[index],
+        }
+        if matches is not None and matches.share > 0:
+            jumps = depth_fields.depth_jumps(earlier, later, matches, size, k1)
+            seam["depth_spread"] = float(np.median(np.abs(jumps)))
+        seams.append(seam)
+
+    if not any(clip.has_given_labels for clip in clips):
+        placements = depth_fields.blend_seams(placements, all_matches, size, k1)
+    return Piece(
+        clips=_indices(clips),
+        placements=placements,
+        k1=k1,
+        seams=seams,
+        seam_flows=[clip.seam.encoded_flow for clip in clips[1:]],
+        split_reason=clips[0].seam.refusal,
+    )
+
+
+def _split(clips: Sequence[ClipSummary], is_split: Sequence[bool]) -> list[Sequence[ClipSummary]]:
+    """Splits the clips at the marked seams."""
+    starts = [index for index, splits in enumerate(is_split, 1) if splits]
+    return [clips[start:stop] for start, stop in pairwise([0, *starts, len(clips)])]
+
+
+def _links(clips: Sequence[ClipSummary]) -> list[ChainLink]:
+    """Returns the links of a group's clips. A clip without one is always alone in its group."""
+    return [clip.link for clip in clips if clip.link is not None]
+
+
+def _indices(clips: Sequence[ClipSummary]) -> range:
+    return range(clips[0].index, clips[-1].index + 1)

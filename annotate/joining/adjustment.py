@@ -1,0 +1,170 @@
+"""Runs the steps of a shot's bundle adjustment, and decides whether the result is better than the chain."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+
+import numpy as np
+import torch
+from jaxtyping import Float
+from torch import Tensor
+
+from ..cameras import bundle, epipolar
+from ..cameras.bundle import Problem
+from . import chain, held_out, seam_pose, sparse_bundle
+from .chain import ChainLink
+from .features import FeatureMatcher
+from .graph import KeyframeGraph, ShotEstimate, build_graph, chained_estimate
+from .lens import MAX_DISTORTION
+from .loops import Loop, LoopFinder
+from .result import Placement
+from .sparse_bundle import FreeUnknowns
+from .tracking import ClipTracks
+
+MAX_FOCAL_SIGMA = 0.04
+"""The relative uncertainty of the focal length above which the camera's motion does not reveal the lens. Such a
+camera mostly moves straight ahead, where small errors of the flow add up to a drift of the scale."""
+HELD_OUT_MARGIN = 0.02
+"""The relative difference below which two held-out errors count as equal."""
+MIN_DISTORTION, MIN_DISTORTION_GAIN = 0.0125, 0.02
+"""Errors of the flow can mimic a distortion below the first value, so it must lower the flow's error by the second."""
+MAX_LOOP_ERROR_PX = 2.0
+"""The largest median error of a loop's edges once it is closed."""
+MAX_LOOP_STRAIN = 1.4
+"""The factor by which closing the loops may raise the error of the flow. False loops bend the path against it."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Adjustment:
+    """The adjusted keyframes of consecutive clips, with the evidence for and against them."""
+
+    chained: Sequence[Placement]
+    graph: KeyframeGraph
+    estimate: ShotEstimate
+    free: FreeUnknowns
+    static: Float[Tensor, "K N"]
+    """How well each grid point fits the static scene, from 0 to 1."""
+    seam_inlier_shares: Sequence[float]
+    num_loops: int
+    reveals_lens: bool
+    """Whether the camera turns enough to determine its focal length."""
+    held_out_errors_px: Sequence[float] | None
+    """The errors of the chain and of the estimate; None if the frames have too few features."""
+
+    def find_objection(self, *, is_chain_whole: bool) -> str:
+        """Returns why the chain should be kept, or an empty string if this result should replace it."""
+        if self.held_out_errors_px is None:
+            return "the frames have too few features to test a joint solution"
+        if is_chain_whole and not self.reveals_lens:
+            return "the camera turns too little to constrain a joint solution"
+
+        # Closing a loop or bridging a seam is a gain that tracks between nearby keyframes cannot show.
+        has_other_gain = self.reveals_lens and (self.num_loops > 0 or not is_chain_whole)
+        max_ratio = 1 + HELD_OUT_MARGIN if has_other_gain else 1 - HELD_OUT_MARGIN
+        chain_px, adjusted_px = self.held_out_errors_px
+        return "" if adjusted_px < max_ratio * chain_px else self.describe_evidence()
+
+    def describe_evidence(self) -> str:
+        assert self.held_out_errors_px is not None
+        chain_px, adjusted_px = self.held_out_errors_px
+        return f"held-out features are off by {adjusted_px:.2f} px in a joint solution, and by {chain_px:.2f} px in the chain"
+
+
+def adjust_clips(links: Sequence[ChainLink], tracks: Sequence[ClipTracks], *, is_undistorted: bool) -> Adjustment:
+    """Solves the keyframes of consecutive clips together, with one lens and with closed loops."""
+    chained = chain.chain_clips(links)
+    unweighted_graph = build_graph(links, tracks, chained)
+    start = chained_estimate(unweighted_graph, chained, links[0].size)
+    free = FreeUnknowns(
+        translations=any(seam_pose.has_translation(link.cameras) for link in links),
+        focal=not all(link.cameras.focal_source in ("given", "metadata") for link in links),
+    )
+
+    # The lens stays fixed until the guessed seams have settled.
+    estimate = start.with_focal(unweighted_graph.focal_prior_px)
+    estimate = sparse_bundle.adjust(unweighted_graph, estimate, replace(free, focal=False), iterations=3)
+    estimate = sparse_bundle.adjust(unweighted_graph, estimate, free, iterations=4)
+    static = _static_weights(unweighted_graph, estimate)
+    graph = replace(unweighted_graph, problem=epipolar.reweight(unweighted_graph.problem, static))
+    estimate = sparse_bundle.adjust(graph, estimate, free, iterations=4)
+
+    matcher = FeatureMatcher(graph.keyframes)
+    graph, estimate, num_loops = _close_loops(graph, estimate, free, LoopFinder(graph, estimate, matcher).find())
+
+    feature_tracks = held_out.find_tracks(graph, matcher)
+    reveals_lens = sparse_bundle.focal_uncertainty(graph, estimate, free) <= MAX_FOCAL_SIGMA
+    if free.focal and reveals_lens and not is_undistorted:
+        estimate = _try_distortion(graph, estimate, free, feature_tracks)
+
+    return Adjustment(
+        chained=chained,
+        graph=graph,
+        estimate=estimate,
+        free=free,
+        static=static,
+        seam_inlier_shares=_seam_inlier_shares(unweighted_graph, estimate, tracks),
+        num_loops=num_loops,
+        reveals_lens=reveals_lens,
+        held_out_errors_px=held_out.mean_errors(feature_tracks, start, estimate),
+    )
+
+
+def _static_weights(graph: KeyframeGraph, estimate: ShotEstimate) -> Float[Tensor, "K N"]:
+    """Finds the moving points that the masks missed, by their residuals."""
+    noise_px = bundle.noise_px(estimate.errors_px(graph.problem) ** 2, graph.problem.weight, bundle.MIN_SIGMA_PX)
+    return epipolar.static_by_residual(estimate.undistort(graph.problem), estimate.state, noise_px)
+
+
+def _close_loops(
+    graph: KeyframeGraph, estimate: ShotEstimate, free: FreeUnknowns, loops: Sequence[Loop]
+) -> tuple[KeyframeGraph, ShotEstimate, int]:
+    """Adds those loops that agree with each other and with the flow. Returns the new graph, estimate and their number."""
+    num_flow_edges = len(graph.problem.edges)
+    closed = estimate
+    for iterations in (7, 4):
+        if not loops:
+            return graph, estimate, 0
+        looped = graph.with_edges([edge for loop in loops for edge in loop])
+        closed = sparse_bundle.adjust(looped, closed, free, iterations)
+        loop_errors = _edge_errors(looped, closed)[num_flow_edges:].view(-1, 2).amax(1)
+        loops = [loop for loop, error in zip(loops, loop_errors) if error < MAX_LOOP_ERROR_PX]
+
+    flow_error = max(_mean_error(graph, estimate), bundle.MIN_SIGMA_PX)
+    if not loops or _mean_error(graph, closed) > MAX_LOOP_STRAIN * flow_error:
+        return graph, estimate, 0
+    return graph.with_edges([edge for loop in loops for edge in loop]), closed, len(loops)
+
+
+def _try_distortion(
+    graph: KeyframeGraph, pinhole: ShotEstimate, free: FreeUnknowns, feature_tracks: Sequence[Problem]
+) -> ShotEstimate:
+    """Returns the estimate with radial distortion if that is significant and the features agree; otherwise `pinhole`."""
+    distorted = sparse_bundle.adjust(graph, pinhole, replace(free, distortion=True), iterations=6)
+    strength = abs(distorted.lens.distortion)
+    pinhole_px, distorted_px = (_mean_error(graph, estimate) for estimate in (pinhole, distorted))
+    gain = (pinhole_px - distorted_px) / max(pinhole_px, bundle.MIN_SIGMA_PX)
+    if strength >= MAX_DISTORTION or (strength < MIN_DISTORTION and gain < MIN_DISTORTION_GAIN):
+        return pinhole
+
+    errors = held_out.mean_errors(feature_tracks, pinhole, distorted)
+    return distorted if errors and errors[1] < (1 + HELD_OUT_MARGIN / 2) * errors[0] else pinhole
+
+
+def _mean_error(graph: KeyframeGraph, estimate: ShotEstimate) -> float:
+    return float(_edge_errors(graph, estimate).nanmean())
+
+
+def _edge_errors(graph: KeyframeGraph, estimate: ShotEstimate) -> Float[Tensor, " E"]:
+    return sparse_bundle.median_errors(estimate.errors_px(graph.problem), graph.problem.weight)
+
+
+def _seam_inlier_shares(graph: KeyframeGraph, estimate: ShotEstimate, tracks: Sequence[ClipTracks]) -> list[float]:
+    """Returns the share of the confident flow across each seam that the estimate explains; 0 if hardly any is confident."""
+    ends = graph.problem.edges.sort(dim=1).values
+    shares = []
+    for first in np.cumsum([len(clip_tracks.keyframes) for clip_tracks in tracks[:-1]]).tolist():
+        seam = graph.problem.only((ends == torch.tensor([first - 1, first])).all(1))
+        is_confident = seam.weight > bundle.CONFIDENT
+        is_inlier = estimate.errors_px(seam)[is_confident] < seam_pose.INLIER_PX
+        has_matches = is_confident.float().mean() >= 2 * seam_pose.MIN_MATCHED_SHARE
+        shares.append(float(is_inlier.float().mean()) if has_matches else 0.0)
+    return shares

@@ -1,0 +1,160 @@
+"""The measurements and the unknowns of a shot's bundle adjustment, and their initial values from the chained clips."""
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+
+import numpy as np
+import torch
+from jaxtyping import Bool, Float
+from torch import Tensor
+
+from ...shared import camera
+from ..cameras import bundle
+from ..cameras.bundle import Problem, State
+from ..cameras.keyframes import point_grid
+from .chain import ChainLink
+from .lens import Lens
+from .result import Placement
+from .tracking import GRID_POINTS, ClipTracks, Edge, Keyframe
+
+MIN_DEPTH_POINTS = 10
+"""The fewest grid points with stored depth from which a keyframe's median depth is taken."""
+SCALE_SIGMA = 0.01
+"""How much the error of the stored depth's scale is expected to change between keyframes, as a logarithm."""
+GUESSED_SCALE_SIGMA = 0.3
+"""The same across a seam at which the chain could not measure the scale."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class KeyframeGraph:
+    """The measurements of a shot. Lengths are in the unit of the chained clips."""
+
+    keyframes: Sequence[Keyframe]
+    problem: Problem
+    """The edges between keyframes, in pixels of the distorted frames."""
+    has_depth: Bool[Tensor, "K N"]
+    prior: Float[Tensor, "K N"]
+    """The stored inverse depth, or `median_prior` where there is none."""
+    median_prior: Float[Tensor, "K 1"]
+    """The median stored inverse depth of each keyframe, interpolated for keyframes without depth."""
+    scale_sigmas: Float[np.ndarray, " steps"]
+    """The standard deviation of the change of `ShotEstimate.log_scale` from each keyframe to the next."""
+    focal_prior_px: float
+
+    def with_edges(self, edges: Sequence[Edge]) -> "KeyframeGraph":
+        """Returns the graph with these edges after its own."""
+        added = make_problem(edges, [keyframe.frame for keyframe in self.keyframes], self.problem.size)
+        problem = replace(
+            self.problem,
+            edges=torch.cat((self.problem.edges, added.edges)),
+            target=torch.cat((self.problem.target, added.target)),
+            weight=torch.cat((self.problem.weight, added.weight)),
+        )
+        return replace(self, problem=problem)
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class ShotEstimate:
+    """The unknowns of a shot: the keyframes' poses and depths, and one lens."""
+
+    state: State
+    lens: Lens
+    log_scale: Float[Tensor, "K 1"]
+    """The logarithm of the factor that takes each keyframe's stored inverse depth to the estimated one."""
+
+    def with_focal(self, focal_px: float) -> "ShotEstimate":
+        log_focal = torch.full_like(self.state.log_focal, math.log(focal_px))
+        return replace(self, state=replace(self.state, log_focal=log_focal))
+
+    def undistort(self, problem: Problem) -> Problem:
+        """Returns the measurements as the pinhole camera of `state` would have made them."""
+        return replace(
+            problem, points=self.lens.to_pinhole(problem.points), target=self.lens.to_pinhole(problem.target)
+        )
+
+    def errors_px(self, problem: Problem) -> Float[Tensor, "E N"]:
+        """Returns the reprojection error of every measurement."""
+        return bundle.predict(self.undistort(problem), self.state).squared_error().sqrt()
+
+    def world_from_cam(self) -> Float[np.ndarray, "K 4 4"]:
+        return camera.invert(self.state.cam_from_world().numpy())
+
+    def pinhole_intrinsics(self) -> Float[np.ndarray, " 4"]:
+        height, width = self.lens.size
+        return np.array([self.state.focal, self.state.focal, width / 2, height / 2])
+
+
+def make_problem(edges: Sequence[Edge], frames: Sequence[int], size: tuple[int, int]) -> Problem:
+    """Stacks the edges between these frames into a problem, whose cameras are numbered in the order of `frames`."""
+    index_of = {frame: index for index, frame in enumerate(frames)}
+    edges = [edge for edge in edges if edge.source_frame in index_of and edge.target_frame in index_of]
+    grid, points = point_grid(size, GRID_POINTS)
+    return Problem(
+        points=points,
+        grid=grid,
+        size=size,
+        edges=torch.tensor([(index_of[edge.source_frame], index_of[edge.target_frame]) for edge in edges]),
+        target=torch.stack([edge.uv for edge in edges]),
+        weight=torch.stack([edge.weight for edge in edges]),
+    )
+
+
+def build_graph(
+    links: Sequence[ChainLink], tracks: Sequence[ClipTracks], chained: Sequence[Placement]
+) -> KeyframeGraph:
+    """Collects the keyframes and edges of consecutive clips, with their depth in the unit of `chained`."""
+    keyframes, edges, depths, fallback_depths, scale_sigmas = [], [], [], [], []
+    for link, clip_tracks, placement in zip(links, tracks, chained):
+        scale = float(placement.depth_factors[0, 0, 0])
+        keyframes += clip_tracks.keyframes
+        edges += clip_tracks.keyframe_edges
+        depths += [scale * keyframe.stored_depth for keyframe in clip_tracks.keyframes]
+        fallback_depths += [scale * link.first_depth] * len(clip_tracks.keyframes)
+        scale_sigmas.append(GUESSED_SCALE_SIGMA if link.join is None else SCALE_SIGMA)
+        scale_sigmas += [SCALE_SIGMA] * (len(clip_tracks.keyframes) - 1)
+
+    depth = torch.stack(depths)
+    has_depth = depth > 0
+    median_depth = np.array(fallback_depths)
+    measured = np.flatnonzero(has_depth.sum(1).numpy() >= MIN_DEPTH_POINTS)
+    if len(measured):
+        medians = torch.where(has_depth, depth, torch.nan).nanmedian(1).values.numpy()
+        median_depth = np.interp(np.arange(len(depth)), measured, medians[measured])
+    median_prior = torch.from_numpy(1 / median_depth).float()[:, None]
+
+    height, width = keyframes[0].gray.shape
+    return KeyframeGraph(
+        keyframes=keyframes,
+        problem=make_problem(edges, [keyframe.frame for keyframe in keyframes], (height, width)),
+        has_depth=has_depth,
+        prior=torch.where(has_depth, 1 / depth, median_prior),
+        median_prior=median_prior,
+        scale_sigmas=np.array(scale_sigmas[1:]),
+        focal_prior_px=_median_focal_px(links) * width / links[0].size[1],
+    )
+
+
+def chained_estimate(graph: KeyframeGraph, chained: Sequence[Placement], stored_size: tuple[int, int]) -> ShotEstimate:
+    """Returns the chained clips as an estimate, in which each keyframe still has the focal length of its clip."""
+    frames = [keyframe.frame - graph.keyframes[0].frame for keyframe in graph.keyframes]
+    world_from_cam = np.concatenate([placement.world_from_cam for placement in chained])[frames]
+    cam_from_world = torch.from_numpy(camera.invert(world_from_cam))
+    stored_intrinsics = np.concatenate([placement.intrinsics for placement in chained])[frames]
+    intrinsics = camera.resized(stored_intrinsics, stored_size, graph.problem.size)
+
+    state = State(
+        rotation=cam_from_world[:, :3, :3],
+        translation=cam_from_world[:, :3, 3],
+        inverse_depth=graph.prior,
+        log_focal=torch.from_numpy(np.log(intrinsics[:, 0])),
+    )
+    fx, fy, cx, cy = intrinsics[0].tolist()
+    lens = Lens(size=graph.problem.size, principal_point=(cx, cy), aspect=fy / fx)
+    return ShotEstimate(state=state, lens=lens, log_scale=torch.zeros_like(graph.median_prior))
+
+
+def _median_focal_px(links: Sequence[ChainLink]) -> float:
+    """Returns the median focal length of the clips that measured it, or of all clips if none did."""
+    calibrated = [link for link in links if link.cameras.focal_source == "self_calibrated"]
+    return float(np.median([link.cameras.intrinsics[0, 0] for link in calibrated or links]))

@@ -1,0 +1,164 @@
+"""Reads a shot's clips one after the other, and keeps only what joining them needs."""
+
+from collections.abc import Callable, Collection, Iterator
+from dataclasses import dataclass, replace
+
+import numpy as np
+
+from ...shared.clip import AnnotatedClip, Flow
+from ...shared.errors import InputError
+from ...shared.process import heartbeat
+from ...shared.shards import codecs
+from ..cameras.flags import UNRELIABLE
+from . import seam_pose, seams
+from .chain import ChainLink
+from .seam_pose import Join
+from .seams import SeamMatches
+from .tracking import ClipTracks, GridTracker
+
+PARTS = ("rgb", "overlay", "cameras", "depth.z", "flow", "key_flow", "motion.dynamic")
+"""The members of a clip that are read."""
+MAX_KEYFRAMES = 3000
+"""The limit on the keyframes of one bundle adjustment, which bounds its memory. Longer shots are only chained."""
+
+ReadClip = Callable[[int, Collection[str]], AnnotatedClip]
+"""Reads these members of the clip at this position in the shot."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Seam:
+    """What is known about the step to a clip from the one before it."""
+
+    join: Join | None = None
+    refusal: str = ""
+    """The message for a split at this seam, if there is no join."""
+    matches: SeamMatches | None = None
+    encoded_flow: bytes = b""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class ClipSummary:
+    index: int
+    """The clip's position in the shot."""
+    seam: Seam
+    link: ChainLink | None
+    """None if the clip has no cameras or no depth."""
+    tracks: ClipTracks | None
+    chain_reason: str
+    """Why the clip must keep its cameras; empty if bundle adjustment may replace them, and it has `tracks`."""
+    has_given_labels: bool
+    """Whether its cameras or depth are not worldreel's own estimates, so that the shape of its depth must stay."""
+    is_undistorted: bool
+
+
+def read_groups(num_clips: int, read_clip: ReadClip) -> Iterator[list[ClipSummary]]:
+    """Yields groups of consecutive clips that may belong to one world. No method can cross the seam between two groups."""
+    group: list[ClipSummary] = []
+    tracker = GridTracker()
+    earlier = None
+    for index in range(num_clips):
+        heartbeat.move_on()
+        clip = read_clip(index, PARTS)
+        seam, flow = (Seam(), None) if earlier is None else _measure_seam(earlier, clip)
+        if group and flow is None:
+            yield group
+            group, tracker, earlier = [], GridTracker(), None
+
+        # One clip that must keep its cameras decides for its group, so the later ones need not be tracked.
+        chain_reason = (group[-1].chain_reason if group else "") or _reason_to_chain(clip, earlier)
+        if tracker.num_keyframes > MAX_KEYFRAMES:
+            chain_reason = f"the shot has more than {MAX_KEYFRAMES:,} keyframes"
+        summary = ClipSummary(
+            index=index,
+            seam=seam,
+            link=_make_link(clip, seam.join),
+            tracks=None if chain_reason else tracker.add(clip, flow),
+            chain_reason=chain_reason,
+            has_given_labels=_has_given_labels(clip),
+            is_undistorted=_undistortion(clip) is not None,
+        )
+        group.append(summary)
+        earlier = clip
+    yield group
+
+
+def _measure_seam(earlier: AnnotatedClip, later: AnnotatedClip) -> tuple[Seam, Flow | None]:
+    """Returns the seam between two clips and its flow. The flow is None if not even bundle adjustment may cross it."""
+    prefix = f"{later.source}: clips {earlier.id} and {later.id} are not joined at frame {later.frames[0]}: "
+    if defect := _defect(earlier) or _defect(later):
+        return Seam(refusal=prefix + defect), None
+    if earlier.shape[1:] != later.shape[1:]:
+        return Seam(refusal=prefix + "the two clips' frames differ in size"), None
+
+    flow = seams.seam_flow(earlier.rgb[-1], later.rgb[0])
+    matches = seams.find_matches(earlier, later, flow, with_depth=True)
+    seam = Seam(matches=matches, encoded_flow=codecs.encode_flow(np.concatenate((flow.forward, flow.backward))))
+    try:
+        join = seam_pose.imported_join(earlier, later) or seam_pose.estimate_join(earlier, later, flow, matches)
+    except InputError as error:
+        if not _show_same_region(earlier, later):
+            return Seam(refusal=prefix + "the two clips were cropped or undistorted differently"), None
+        may_adjust = not (_reason_to_chain(earlier) or _reason_to_chain(later))
+        return replace(seam, refusal=f"{prefix}{error}"), flow if may_adjust else None
+    return replace(seam, join=join), flow
+
+
+def _defect(clip: AnnotatedClip) -> str:
+    """Returns why the clip cannot be joined with any other, or an empty string."""
+    if clip.cameras is None:
+        return f"clip {clip.id} has no cameras"
+    if clip.depth is None:
+        return f"clip {clip.id} has no depth"
+    if flags := UNRELIABLE.intersection(clip.cameras.flags):
+        return f"the cameras of clip {clip.id} are unreliable: {', '.join(sorted(flags))}"
+    return ""
+
+
+def _reason_to_chain(clip: AnnotatedClip, earlier: AnnotatedClip | None = None) -> str:
+    """Returns why bundle adjustment must not replace the cameras of a clip after `earlier`, or an empty string."""
+    if defect := _defect(clip):
+        return defect
+    assert clip.cameras is not None
+    if _has_given_labels(clip):
+        return "their cameras or depth were measured, or come from another tool"
+    if np.ptp(np.log(clip.cameras.intrinsics[:, 0])) > 1e-3:
+        return "the camera zooms"
+    if earlier is not None and not _show_same_region(earlier, clip):
+        return "they were cropped or undistorted differently"
+    return ""
+
+
+def _has_given_labels(clip: AnnotatedClip) -> bool:
+    if clip.cameras is None or clip.depth is None:
+        return False
+    has_own_cameras = clip.cameras.source.startswith("flow_ba") and not clip.has_given_cameras
+    return not has_own_cameras or clip.depth.scale_source == "measured"
+
+
+def _show_same_region(earlier: AnnotatedClip, later: AnnotatedClip) -> bool:
+    """Returns whether each pixel of both clips comes from the same place in the video's frames."""
+    if earlier.source_map is None or later.source_map is None:
+        return True
+    return earlier.source_map.window == later.source_map.window and _undistortion(earlier) == _undistortion(later)
+
+
+def _undistortion(clip: AnnotatedClip) -> tuple | None:
+    """Returns the lens with which the clip's frames were undistorted, if any."""
+    source_map = clip.source_map
+    if source_map is None or source_map.distortion_model is None:
+        return None
+    return source_map.distortion_model, source_map.distortion, source_map.intrinsics
+
+
+def _make_link(clip: AnnotatedClip, join: Join | None) -> ChainLink | None:
+    if clip.cameras is None or clip.depth is None:
+        return None
+    coarse = np.s_[:, ::4, ::4]
+    medians = []
+    for depth, is_valid in zip(clip.depth.z[coarse], clip.depth.valid[coarse]):
+        if is_valid.mean() >= seam_pose.MIN_MATCHED_SHARE:
+            medians.append(float(np.median(depth[is_valid])))
+    medians = medians or [1.0]
+    return ChainLink(
+        cameras=clip.cameras, size=clip.shape[1:], first_depth=medians[0], last_depth=medians[-1], join=join
+    )

@@ -1,0 +1,260 @@
+"""Clips of rendered shots, with planted errors, are joined into the true world."""
+
+from dataclasses import replace
+
+import numpy as np
+import pytest
+import torch
+
+from tests.support import labeling
+from tests.support.long_shot import LongShot, circle, path_of, solve, straight
+from worldreel.annotate.datasets.synthetic import raycast
+from worldreel.annotate.joining import reading
+from worldreel.annotate.joining.result import Piece
+from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.geometry import metrics
+from worldreel.shared.source_map import SourceMap
+
+pytestmark = pytest.mark.slow
+
+WALK = LongShot(stage_from_cam=circle(27, 2.0))
+
+
+def path_error_percent(piece: Piece, shot: LongShot) -> float:
+    poses, true_poses = torch.from_numpy(path_of(piece)), torch.from_numpy(shot.world_from_cam)
+    return metrics.cameras(poses, true_poses, scene_depth=0.0)["ate_percent"]
+
+
+def rotation_errors_deg(piece: Piece, shot: LongShot) -> np.ndarray:
+    return labeling.rotation_deg(path_of(piece), shot.world_from_cam)
+
+
+def depth_over_truth(piece: Piece, clips: list[AnnotatedClip], shot: LongShot) -> np.ndarray:
+    ratios = []
+    for index, (clip, placement) in enumerate(zip(clips, piece.placements)):
+        factors = np.stack([placement.depth_factor(t, shot.size) for t in range(shot.clip_frames)])
+        ratios.append(factors * clip.depth.z / shot.measured_clip(index).depth.z)
+    return np.concatenate(ratios)
+
+
+def with_cameras(clip: AnnotatedClip, **changes) -> AnnotatedClip:
+    return clip.with_(cameras=replace(clip.cameras, **changes))
+
+
+def with_depth_times(clip: AnnotatedClip, factor: np.ndarray | float) -> AnnotatedClip:
+    depth = (clip.depth.z * factor).astype(np.float32)
+    return clip.with_(depth=replace(clip.depth, z=depth, valid=depth > 0))
+
+
+@pytest.fixture(scope="module")
+def drifting_clips() -> list[AnnotatedClip]:
+    return WALK.estimated_clips(focal_factor=1.1, scale_drift=1.15)
+
+
+@pytest.fixture(scope="module")
+def adjusted(drifting_clips) -> Piece:
+    (piece,) = solve(drifting_clips)
+    return piece
+
+
+def test_adjustment_recovers_the_path_of_drifting_clips(adjusted):
+    assert adjusted.method == "bundle_adjustment"
+    assert path_error_percent(adjusted, WALK) < 0.2
+    assert rotation_errors_deg(adjusted, WALK).max() < 0.2
+
+
+def test_adjustment_recovers_a_pinhole_lens(adjusted):
+    assert adjusted.placements[0].intrinsics[0] == pytest.approx([100, 100, 64, 48], rel=0.005)
+    assert adjusted.k1 == 0
+
+
+def test_adjusted_depth_has_the_scale_of_the_path(adjusted, drifting_clips):
+    path_scale = np.linalg.norm(path_of(adjusted)[-1, :3, 3]) / np.linalg.norm(WALK.world_from_cam[-1, :3, 3])
+
+    assert np.median(depth_over_truth(adjusted, drifting_clips, WALK), (1, 2)) == pytest.approx(path_scale, rel=0.02)
+
+
+def test_solving_again_gives_the_same_bits(adjusted, drifting_clips):
+    (again,) = solve(drifting_clips)
+
+    assert np.array_equal(path_of(again), path_of(adjusted))
+
+
+@pytest.mark.parametrize("k1", [-0.06, 0.06])
+def test_adjustment_recovers_radial_distortion(k1):
+    (piece,) = solve(replace(WALK, k1=k1).estimated_clips())
+
+    assert piece.k1 == pytest.approx(k1, abs=0.005)
+
+
+def test_a_given_calibration_is_kept():
+    clips = [
+        with_cameras(clip, focal_source="given") for clip in replace(WALK, k1=0.02).estimated_clips(scale_drift=1.5)
+    ]
+
+    (piece,) = solve(clips)
+
+    assert (piece.method, piece.k1, piece.focal_source) == ("bundle_adjustment", 0, None)
+    assert np.array_equal(piece.placements[1].intrinsics, clips[1].cameras.intrinsics)
+
+
+@pytest.mark.parametrize(("focal_factor", "depth_factor"), [(1.4, 1.0), (1.0, 0.0)], ids=["wrong lens", "no depth"])
+def test_adjustment_bridges_seams_that_the_chain_refuses(focal_factor, depth_factor):
+    clips = WALK.estimated_clips()
+    clips[1] = with_depth_times(WALK.estimated_clip(1, focal_factor=focal_factor), depth_factor)
+
+    (piece,) = solve(clips)
+
+    assert path_error_percent(piece, WALK) < 0.2
+
+
+def test_a_loop_removes_the_drift_of_biased_flow():
+    shot = LongShot(stage_from_cam=circle(78, 5.0), clip_frames=26)
+    clips = []
+    for clip in shot.estimated_clips():
+        # Both the flow and the cameras turn 1 % too far, which is 4 degrees by the end.
+        biased = replace(shot, stage_from_cam=overturned(shot.stage_from_cam, 0.05)).estimated_clip(len(clips))
+        clips.append(with_cameras(biased.with_(rgb=clip.rgb), focal_source="given"))
+
+    (piece,) = solve(clips)
+
+    assert piece.num_loops > 0
+    assert rotation_errors_deg(piece, shot)[-1] < 0.5
+
+
+def overturned(poses: np.ndarray, deg_per_frame: float) -> np.ndarray:
+    zeros = np.zeros(len(poses))
+    return raycast.poses(zeros, zeros, zeros, yaw_deg=deg_per_frame * np.arange(len(poses))) @ poses
+
+
+def test_a_corridor_with_repeated_texture_is_not_folded():
+    # The camera sways with the period of the texture, so every 16th frame looks the same.
+    phase = 2 * np.pi * np.arange(36) / 16
+    path = raycast.poses(0.1 * np.cos(phase), 0 * phase, phase / np.pi, yaw_deg=12 * np.sin(phase))
+    shot = LongShot(stage_from_cam=path, clip_frames=12, half_room_m=(1.5, 1.2, 30.0), texture_period_m=2)
+
+    (piece,) = solve(shot.estimated_clips(focal_factor=1.1))
+
+    assert piece.method == "bundle_adjustment"
+    assert path_error_percent(piece, shot) < 0.3
+
+
+def test_a_straight_ride_keeps_the_chain():
+    shot = LongShot(stage_from_cam=straight(27, 0.06))
+
+    (piece,) = solve(shot.estimated_clips())
+
+    assert piece.method == "chain"
+    assert "turns too little" in piece.method_reason
+
+
+def test_the_chain_is_kept_if_the_flow_is_worse_than_the_cameras():
+    other_motion = replace(WALK, stage_from_cam=WALK.stage_from_cam @ circle(27, 0.15, radius_m=0.0))
+    pairs = zip(WALK.estimated_clips(), other_motion.estimated_clips())
+
+    (piece,) = solve([clip.with_(flow=other.flow, key_flow=other.key_flow) for clip, other in pairs])
+
+    assert piece.method == "chain"
+    assert "held-out features" in piece.method_reason
+
+
+def test_a_zoom_keeps_its_focal_lengths():
+    shot = replace(WALK, zoom_per_frame=1.02)
+
+    (piece,) = solve(shot.estimated_clips())
+
+    assert piece.method_reason == "the camera zooms"
+    assert piece.placements[-1].intrinsics[-1, 0] == pytest.approx(100 * 1.02**26)
+    assert path_error_percent(piece, shot) < 1
+
+
+@pytest.mark.parametrize("depth_factor", [1.0, 0.0], ids=["with depth", "without depth"])
+def test_a_fixed_camera_stays_exactly_in_place(depth_factor):
+    clips = LongShot(stage_from_cam=straight(27, 0.0)).estimated_clips()
+    noise = np.random.default_rng(0).integers(4, size=clips[0].rgb.shape, dtype=np.uint8)
+
+    (piece,) = solve([with_depth_times(clip, depth_factor).with_(rgb=clip.rgb ^ noise) for clip in clips])
+
+    assert (path_of(piece) == np.eye(4)).all()
+
+
+def test_a_pan_without_depth_is_joined_without_translation():
+    shot = LongShot(stage_from_cam=circle(27, 2.0, radius_m=0.0))
+
+    (piece,) = solve([with_depth_times(clip, 0.0) for clip in shot.estimated_clips(focal_factor=1.1)])
+
+    assert not path_of(piece)[:, :3, 3].any()
+    assert rotation_errors_deg(piece, shot).max() < 0.3
+
+
+def test_depth_is_continuous_across_a_seam():
+    shot = LongShot(stage_from_cam=straight(18, 0.0))
+    clips = shot.estimated_clips()
+    clips[1] = with_depth_times(clips[1], np.geomspace(1, 1.4, shot.size[1]))
+
+    (piece,) = solve(clips)
+
+    ratios = depth_over_truth(piece, clips, shot)
+    assert np.abs(ratios[1:] / ratios[:-1] - 1).max() < 0.02
+
+
+def test_measured_clips_give_the_exact_path_and_depth():
+    clips = [WALK.measured_clip(index) for index in range(3)]
+
+    (piece,) = solve(clips)
+
+    assert path_of(piece) == pytest.approx(WALK.world_from_cam, abs=1e-3)
+    assert (depth_over_truth(piece, clips, WALK) == 1).all()
+
+
+def test_imported_cameras_give_the_path_of_their_file():
+    clips = []
+    for index in range(3):
+        provenance = {"import": {"first_pose": WALK.stage_from_cam[9 * index].tolist()}}
+        clips.append(with_depth_times(WALK.measured_clip(index), 1 + index / 10).with_(provenance=provenance))
+
+    (piece,) = solve(clips)
+
+    assert path_of(piece) == pytest.approx(WALK.world_from_cam, abs=1e-9)
+
+
+def test_a_cut_to_a_similar_room_splits_the_shot():
+    clips = WALK.estimated_clips()
+    clips[2] = replace(WALK, seed=1).estimated_clip(2)
+
+    first, second = solve(clips)
+
+    assert (first.clips, second.clips) == (range(2), range(2, 3))
+    assert second.split_reason.startswith("room.mp4: clips clip1 and clip2 are not joined at frame 18: ")
+    assert "match" in second.split_reason
+
+
+def as_fisheye(clip: AnnotatedClip) -> AnnotatedClip:
+    source_map = replace(clip.source_map, intrinsics=(70.0, 70.0, 64.0, 48.0)).undistorted("fisheye", (), WALK.size)
+    return replace(WALK, focal_px=60.0).estimated_clip(1).with_(source_map=source_map)
+
+
+@pytest.mark.parametrize(
+    ("change", "reason"),
+    [
+        (lambda clip: clip.with_(depth=None), "clip clip1 has no depth"),
+        (lambda clip: clip.with_(cameras=None), "clip clip1 has no cameras"),
+        (lambda clip: with_cameras(clip, degenerate="depth_ambiguous"), "unreliable: depth_ambiguous"),
+        (lambda clip: replace(WALK, size=(48, 64)).estimated_clip(1), "differ in size"),
+        (as_fisheye, "cropped or undistorted differently"),
+    ],
+)
+def test_a_clip_that_cannot_be_joined_is_split_off_with_the_reason(drifting_clips, change, reason):
+    clips = [clip.with_(source_map=SourceMap.centered(WALK.size, WALK.size)) for clip in drifting_clips]
+
+    _, second = solve([clips[0], change(clips[1])])
+
+    assert reason in second.split_reason
+
+
+def test_a_shot_with_too_many_keyframes_is_chained(drifting_clips, monkeypatch):
+    monkeypatch.setattr(reading, "MAX_KEYFRAMES", 3)
+
+    (piece,) = solve(drifting_clips)
+
+    assert piece.method_reason == "the shot has more than 3 keyframes"

@@ -1,0 +1,150 @@
+"""A rendered shot of any length through a lens that may zoom or distort. Its clips are rendered on demand."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from functools import cached_property
+
+import cv2
+import numpy as np
+
+from worldreel.annotate.datasets.synthetic import raycast
+from worldreel.annotate.joining.result import Piece
+from worldreel.annotate.joining.solve import solve_shot
+from worldreel.shared.clip import KEY_STRIDE, AnnotatedClip, Cameras, Depth, Flow
+
+TEXELS_PER_METER = 32
+
+
+@dataclass(frozen=True, kw_only=True)
+class LongShot:
+    """A camera in an empty room with textured walls."""
+
+    stage_from_cam: np.ndarray
+    clip_frames: int = 9
+    size: tuple[int, int] = (96, 128)
+    focal_px: float = 100.0
+    zoom_per_frame: float = 1.0
+    k1: float = 0.0
+    half_room_m: tuple[float, float, float] = (3.0, 1.2, 4.0)
+    texture_period_m: int = 16
+    seed: int = 0
+
+    @property
+    def world_from_cam(self) -> np.ndarray:
+        return np.linalg.inv(self.stage_from_cam[0]) @ self.stage_from_cam
+
+    @property
+    def num_clips(self) -> int:
+        return len(self.stage_from_cam) // self.clip_frames
+
+    def measured_clip(self, index: int) -> AnnotatedClip:
+        """Renders a clip with exact labels in meters, in the world of its first camera."""
+        frames = range(index * self.clip_frames, (index + 1) * self.clip_frames)
+        hits = {t: self._cast(t) for t in frames}
+        depth = np.stack([hits[t].z for t in frames]).astype(np.float32)
+        poses = np.linalg.inv(self.stage_from_cam[frames[0]]) @ self.stage_from_cam[frames]
+        poses[:, 3] = 0, 0, 0, 1
+        intrinsics = np.array([self._intrinsics(t) for t in frames])
+        return AnnotatedClip(
+            id=f"clip{index}",
+            source="room.mp4",
+            fps=8.0,
+            frames=np.array(frames),
+            rgb=np.stack([self._shade(hits[t]) for t in frames]),
+            cameras=Cameras(world_from_cam=poses, intrinsics=intrinsics, metric=True, source="rooms"),
+            depth=Depth(z=depth, valid=depth > 0, metric=True, source="rooms"),
+            flow=self._flow(hits, 1),
+            key_flow=self._flow(hits, KEY_STRIDE),
+        )
+
+    def estimated_clip(self, index: int, *, focal_factor: float = 1.0, scale_drift: float = 1.0) -> AnnotatedClip:
+        """Returns a clip as the camera solver might store it: in a unit of its own, and with these errors.
+
+        `scale_drift` is the factor by which lengths grow from its first frame to its last.
+        """
+        clip = self.measured_clip(index)
+        scales = np.geomspace(1, scale_drift, self.clip_frames) / np.median(clip.depth.z)
+        poses = clip.cameras.world_from_cam.copy()
+        poses[1:, :3, 3] = np.cumsum(np.diff(poses[:, :3, 3], axis=0) * scales[1:, None], axis=0)
+        cameras = Cameras(
+            world_from_cam=poses,
+            intrinsics=clip.cameras.intrinsics * (focal_factor, focal_factor, 1, 1),
+            metric=False,
+            source="flow_ba(dis)",
+            focal_source="self_calibrated",
+        )
+        depth = replace(clip.depth, z=(clip.depth.z * scales[:, None, None]).astype(np.float32), metric=False)
+        return clip.with_(cameras=cameras, depth=depth)
+
+    def estimated_clips(self, **errors: float) -> list[AnnotatedClip]:
+        return [self.estimated_clip(index, **errors) for index in range(self.num_clips)]
+
+    def _intrinsics(self, t: int) -> tuple[float, float, float, float]:
+        focal_px = self.focal_px * self.zoom_per_frame**t
+        return focal_px, focal_px, self.size[1] / 2, self.size[0] / 2
+
+    @cached_property
+    def _pixels_from_center(self) -> np.ndarray:
+        return (raycast.centers(*self.size) - np.array(self.size)[::-1, None, None] / 2).astype(np.float32)
+
+    def _cast(self, t: int) -> raycast.Hits:
+        xy = distorted = self._pixels_from_center / self._intrinsics(t)[0]
+        for _ in range(10 if self.k1 else 0):
+            xy = distorted / (1 + self.k1 * (xy**2).sum(0))
+        half = np.array(self.half_room_m)
+        room = raycast.World(
+            low=-half, high=half, bodies=(), stage_from_cam=self.stage_from_cam, intrinsics=(1.0, 1.0, 0.0, 0.0)
+        )
+        return raycast.cast(room, t, xy)
+
+    def _flow(self, hits: dict[int, raycast.Hits], stride: int) -> Flow:
+        starts = list(hits)[:-stride:stride]
+        forward = np.stack([self._displacement(hits[t], t + stride) for t in starts])
+        backward = np.stack([self._displacement(hits[t + stride], t) for t in starts])
+        return Flow(forward=forward, backward=backward, stride=stride, source="exact")
+
+    def _displacement(self, hits: raycast.Hits, t: int) -> np.ndarray:
+        pose = self.stage_from_cam[t].astype(np.float32)
+        p_cam = np.tensordot(pose[:3, :3].T, hits.local - pose[:3, 3, None, None], 1)
+        xy = p_cam[:2] / p_cam[2].clip(min=0.01)
+        pixels = self._intrinsics(t)[0] * xy * (1 + self.k1 * (xy**2).sum(0))
+        return np.stack(list(pixels - self._pixels_from_center), -1, dtype=np.float32)
+
+    @cached_property
+    def _texture(self) -> np.ndarray:
+        """Periodic gray noise with blobs of several sizes."""
+        side = self.texture_period_m * TEXELS_PER_METER
+        frequency = np.hypot(np.fft.fftfreq(side)[:, None], np.fft.rfftfreq(side))
+        spectrum = np.fft.rfft2(np.random.default_rng(self.seed).standard_normal((side, side)))
+        noise = np.fft.irfft2(spectrum * np.exp(-((frequency / 0.15) ** 2)) / (frequency + 0.04))
+        return (128 + 45 * noise / noise.std()).clip(0, 255).astype(np.uint8)
+
+    def _shade(self, hits: raycast.Hits) -> np.ndarray:
+        x, y, z = hits.local * TEXELS_PER_METER
+        shift = hits.face * np.float32(0.37 * len(self._texture))
+        column = (np.where(hits.face < 2, z, x) + shift).astype(np.float32)
+        row = (np.where(hits.face // 2 == 1, z, y) + 0.45 * shift).astype(np.float32)
+        gray = cv2.remap(self._texture, column, row, cv2.INTER_LINEAR, borderMode=cv2.BORDER_WRAP)
+        return cv2.cvtColor(gray, cv2.COLOR_GRAY2RGB)
+
+
+def circle(num_frames: int, deg_per_frame: float, radius_m: float = 1.0) -> np.ndarray:
+    """Returns the poses of a camera that walks in a circle, looks outward, and nods."""
+    yaw_deg = deg_per_frame * np.arange(num_frames)
+    x, z = radius_m * np.sin(np.radians(yaw_deg)), radius_m * np.cos(np.radians(yaw_deg))
+    nod = np.sin(yaw_deg / 17)
+    return raycast.poses(x, 0.1 * radius_m * nod, z, yaw_deg=yaw_deg, pitch_deg=6 * nod)
+
+
+def straight(num_frames: int, meters_per_frame: float) -> np.ndarray:
+    """Returns the poses of a camera that moves along its optical axis."""
+    zeros = np.zeros(num_frames)
+    return raycast.poses(zeros, zeros, meters_per_frame * np.arange(num_frames))
+
+
+def solve(clips: Sequence[AnnotatedClip]) -> list[Piece]:
+    return list(solve_shot(len(clips), lambda index, parts: clips[index]))
+
+
+def path_of(piece: Piece) -> np.ndarray:
+    return np.concatenate([placement.world_from_cam for placement in piece.placements])
