@@ -7,6 +7,7 @@ import pytest
 
 from tests.annotate.ingest.test_cut import H264, scene
 from tests.support import videos
+from tests.support.disturbances import panning
 from worldreel.annotate.ingest.cut import Cut, Span, find_clips
 from worldreel.annotate.ingest.sampling import TIME_SCORES
 from worldreel.annotate.ingest.screen import Screen
@@ -63,7 +64,7 @@ def test_a_shot_without_labels_is_skipped_with_that_reason(tmp_path: Path) -> No
 
 
 def test_a_labeled_frame_that_repeats_an_unlabeled_one_is_used(tmp_path: Path) -> None:
-    film = write_video(tmp_path, [frame for frame in scene(18, 1) for _ in range(2)])
+    film = write_video(tmp_path, [frame for frame in panning(18) for _ in range(2)])
 
     (span,) = cut_to_labels(film, np.arange(1, 36, 4))
 
