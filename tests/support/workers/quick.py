@@ -33,7 +33,7 @@ ROOT = Path(__file__).resolve().parents[3]
 class QuickWorker(worker.TaskRunner):
     """The real worker with `Labels` in the annotators' place."""
 
-    def _load(self, threads: int) -> "Labels":
+    def _load(self, threads: int, skipped_stages: tuple[str, ...]) -> "Labels":
         with sharing.loading_through(sharing.Client(calls.caller) if calls.caller else None):
             return Labels()
 
