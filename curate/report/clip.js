@@ -82,13 +82,21 @@ async function unpack(base64) {
 
 // The point that the view orbits, how far from it the eye starts, and the axes (right, down, forward) of the middle camera,
 // made level with the ground. `tilt` is the angle by which that camera looks down.
-function orbit({ poses, distance, up }) {
+function orbit({ poses, distance, up, focal }) {
   const [center, , ownDown, forward] = poses[poses.length >> 1], down = up ? up.map((x) => -x) : ownDown;
-  const right = unit(cross(down, forward));
+  const right = unit(cross(down, forward)), level = [right, down, cross(right, down)];
+
+  // If the camera travels far and turns around, no view from behind it shows the scene. Show its whole path from above.
+  const middle = poses.reduce((total, [other]) => sum(total, 1, other, 1 / poses.length), [0, 0, 0]);
+  const radius = Math.max(...poses.map(([other]) => Math.hypot(...sum(other, 1, middle, -1))));
+  if (radius > 0.5 * distance && poses.some((pose) => dot(pose[3], forward) < 0)) {
+    return { target: middle, away: (radius + 0.5 * distance) * Math.max(...focal), level, tilt: 0.9 };
+  }
+
   const behind = Math.max(...poses.map(([other]) => dot(sum(center, 1, other, -1), forward)));
   return {
     target: sum(center, 1, forward, distance), away: 1.25 * distance + Math.min(behind, 0.3 * distance),
-    level: [right, down, cross(right, down)], tilt: Math.asin(dot(forward, down)),
+    level, tilt: Math.asin(dot(forward, down)),
   };
 }
 
@@ -168,7 +176,7 @@ class Stage {
     this.share = whole || this.detail > 0.9 ? 1 : this.detail;
     this.resize(0.4 + 0.6 * this.share);
     const { eye, axes, focal } = this.look(), { width, height } = this.canvas;
-    const near = 0.01 * scene.distance, far = 100 * scene.distance;
+    const near = 0.01 * scene.distance, far = Math.max(100 * scene.distance, 10 * this.orbit.away);
     const range = [(far + near) / (far - near), (-2 * far * near) / (far - near)];
     gl.viewport(0, 0, width, height);
     this.drawBackdrop(axes, focal);

@@ -6,10 +6,10 @@ from dataclasses import dataclass, replace
 
 from ....annotate.joining import solve
 from ....annotate.joining.result import Piece
-from ....annotate.joining.seams import seam_flow
 from ....shared.clip import AnnotatedClip, Flow
 from ....shared.process import heartbeat
 from ....shared.scale import ScaleSource, least_reliable, source_of_row
+from ....shared.shards import codecs
 from ....shared.shards.kept import longest_kept_range
 from ...curate.kept import Row
 from .instances import ShotInstances, link_instances
@@ -59,9 +59,8 @@ class World:
     def flow_after(self, index: int) -> Flow:
         """Returns the optical flow between the stored frames at the seam after the clip with this index."""
         heartbeat.move_on()
-        return seam_flow(
-            self.read(self.rows[index], ("rgb",)).rgb[-1], self.read(self.rows[index + 1], ("rgb",)).rgb[0]
-        )
+        flows = codecs.decode_flow(self.piece.seam_flows[index])
+        return Flow(forward=flows[:1], backward=flows[1:], source="seam")
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
