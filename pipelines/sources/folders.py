@@ -19,6 +19,10 @@ from .stills import Stills, have_caption_files
 _EXAMINED_AT_ONCE = 16
 """The number of folders of images that are examined in parallel."""
 _OTHER_FILE = "not a video by its file extension; to read it as a video anyway, name it in a list of videos"
+_NPZ = (
+    "not a video; to import results of ViPE, pass their folder as vipe:FOLDER, and for those of MegaSaM or "
+    "Depth Anything 3, as npz:FOLDER"
+)
 _TAR = "tars are read only if the source has no videos outside of tars"
 _CAMERAS = "cameras are read only from transforms.json or a COLMAP model in sparse/, beside a folder of numbered images"
 _TEXT = (
@@ -65,6 +69,8 @@ def find_footage(found: Iterable[tuple[str, str]], root: str, left_out: LeftOut)
                 yield uri, stamp
             elif name.lower().endswith(lists.SUFFIXES):
                 left_out.add(uri, _TABLE)
+            elif name.lower().endswith(".npz"):
+                left_out.add(uri, _NPZ)
             else:
                 left_out.add(uri, _TAR if name.lower().endswith(".tar") else _OTHER_FILE)
 

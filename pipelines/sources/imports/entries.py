@@ -22,6 +22,7 @@ def complete(entries: Iterator[Entry]) -> Iterator[Entry]:
     """Adds the stamps and signatures of label files to their entries, and the captions and licences of exports."""
     stamper = LabelStamper()
     records = ExportRecords()
+    entries = map(_with_own_labels, entries)
     for first in entries:
         if not first.label_file:  # a source without label files is not read ahead
             yield first
@@ -35,6 +36,13 @@ def complete(entries: Iterator[Entry]) -> Iterator[Entry]:
             signed = addresses.signed(entry.label_file)
             signed = "" if signed == entry.label_file else signed
             yield replace(entry, label_stamps=label_stamps, signed_label_file=signed)
+
+
+def _with_own_labels(entry: Entry) -> Entry:
+    """Makes an npz file that is named as a video its own label file, unless it has another one."""
+    if entry.label_file or not entry.uri.lower().endswith(".npz"):
+        return entry
+    return replace(entry, label_file=entry.uri)
 
 
 def ignore_label_files(entries: Iterator[Entry], source: str) -> Iterator[Entry]:

@@ -2,11 +2,12 @@
 
 import itertools
 import os
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 
 from ....shared import files, label_files
 from ....shared.errors import InputError, NotFound
 from ....shared.files import stamps
+from ....shared.output import record
 from ....shared.video import SUFFIXES as VIDEO_SUFFIXES
 from .. import sidecars
 from ..entry import Entry
@@ -70,7 +71,7 @@ def _list_vipe(root: str, video_folder: str, left_out: LeftOut) -> Iterator[side
 
 def _list_npz(root: str, left_out: LeftOut) -> Iterator[Entry]:
     """Lists the npz files that hold a video with its labels. Each is its own label file."""
-    stamp_by_uri = dict(files.list_stamped(root, (".npz",), on_skip=left_out.add))
+    stamp_by_uri = dict(files.list_stamped(root, (".npz",), _without_record, left_out.add))
     for uri in [uri for uri in stamp_by_uri if any(better in stamp_by_uri for better in _better_results(uri))]:
         left_out.add(uri, _SUPERSEDED)
         del stamp_by_uri[uri]
@@ -82,6 +83,11 @@ def _list_npz(root: str, left_out: LeftOut) -> Iterator[Entry]:
                 left_out.add(uri, reason)
             else:
                 yield Entry(uri=uri, stamp=stamp_by_uri[uri], caption=caption, dataset_name="npz", label_file=uri)
+
+
+def _without_record(folder: str, names: Collection[str]) -> list[str]:
+    """Drops the hidden record of an export folder, which is not worth a warning."""
+    return [name for name in names if name.rstrip("/") != record.FOLDER]
 
 
 def _better_results(uri: str) -> list[str]:

@@ -23,11 +23,19 @@ def out(tmp_path):
     return tmp_path / "out"
 
 
+@pytest.fixture(scope="module")
+def original(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("original")
+    write_vipe(folder / "results")
+    annotate(f"vipe:{folder}/results", folder / "out")
+    return folder
+
+
 @pytest.fixture
-def results(tmp_path, out):
+def results(original, tmp_path, out):
     """A folder of ViPE's results, which has been imported into `out`."""
-    write_vipe(tmp_path / "results")
-    annotate(f"vipe:{tmp_path}/results", out)
+    shutil.copytree(original, tmp_path, dirs_exist_ok=True)
+    annotate(f"vipe:{tmp_path}/results", out)  # this only records the new place
     return tmp_path / "results"
 
 

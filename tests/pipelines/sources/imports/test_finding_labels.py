@@ -102,6 +102,14 @@ def test_only_the_most_complete_npz_of_each_video_is_listed(tmp_path):
     assert len(list(listing.left_out)) == 3
 
 
+def test_an_npz_that_a_list_names_as_a_video_brings_its_own_labels(tmp_path):
+    (tmp_path / "c.npz").touch()
+
+    (entry,) = listing_of_table(tmp_path, "video\nc.npz\n")
+
+    assert entry.label_file == entry.uri
+
+
 def test_vipe_results_without_videos_ask_for_their_folder(tmp_path):
     write_vipe(tmp_path, with_video=False)
 
@@ -132,10 +140,9 @@ def test_a_label_counts_as_given_only_if_every_video_has_it(tmp_path):
 def test_many_label_files_in_a_bucket_are_stamped_without_a_request_for_each(bucket, monkeypatch):
     entries = [sources.Entry(uri=f"{number}.mp4", label_file=f"{bucket}/pose/{number}.npz") for number in range(200)]
     files.write_whole(entries[0].label_file, b"poses")
-    one_by_one = stamping.LabelStamper().read(entries[:2])
     monkeypatch.setattr(stamps, "read", lambda uri: pytest.fail(f"asked for {uri}"))
 
-    from_listings = stamping.LabelStamper().read(entries)
+    present, absent, *_ = stamping.LabelStamper().read(entries)
 
-    assert from_listings[:2] == one_by_one
-    assert from_listings[0] != from_listings[1]
+    assert present[0] not in (stamps.ABSENT, stamps.UNREACHABLE)
+    assert {*present[1:], *absent} == {stamps.ABSENT}
