@@ -7,7 +7,7 @@ from ...annotate.stage import Stage
 from ...shared import files
 from ...shared.process import messages
 from .. import recipes, sources
-from . import forecast, gpu_memory
+from . import forecast, given_labels, gpu_memory
 from .overview import size
 
 
@@ -23,10 +23,17 @@ def show(
     """Prints the plan at once, and then the forecast, which takes some seconds. The plan needs no readable source."""
     source = sources.canonical(source)
     recipe = recipes.for_source(recipe, source)
-    missing = [network for stage in recipe.plan.stages for network in _missing(stage)]
-    messages.result(*_list_stages(recipe.plan), "")
+    given = given_labels.predict(source, recipes.for_out(recipe, files.absolute(out)), video_folder)
+    skipped_stages = recipe.plan.replaced_by(given)
+    plan = recipe.plan.without(skipped_stages)
+    messages.result(*_list_stages(plan))
+    if skipped_stages:
+        messages.result(f"Skipped, unless a video lacks these labels: {', '.join(skipped_stages)}.")
+    messages.result("")
+
+    missing = [network for stage in plan.stages for network in _missing(stage)]
     rows = [("Downloads", f"{_size(missing)}, once on each machine" if missing else "none")]
-    if parts := gpu_memory.needed(recipe):
+    if parts := gpu_memory.needed(recipe, skipped_stages):
         rows.append(("GPU memory", f"at least {size(sum(parts.values()))}"))
         if messages.is_verbose():
             rows += [("", f"{size(num_bytes)} for {purpose}") for purpose, num_bytes in parts.items()]

@@ -56,10 +56,12 @@ class Capture(Choice):
     """If true, the imported depth is corrected by triangulation, like that of a depth network. If false, it keeps its
     values, and gets a low weight where it contradicts the parallax."""
 
-    @property
-    def given_labels(self) -> frozenset[str]:
-        """The labels that a capture may bring. Their networks are loaded only once a clip lacks them."""
-        return frozenset({"cameras", "raw_depth"} if self.depth else {"cameras"})
+    def predict_labels(self, root: str, cut: Cut) -> frozenset[str]:
+        """Returns the labels that the captures below `root` are expected to bring, judging by the first one."""
+        first = next(self.scenes(root), None)
+        if self.depth and first is not None and any(view.depth for view in _read_views(first)):
+            return frozenset({"cameras", "raw_depth"})
+        return frozenset({"cameras"})
 
     def scenes(self, root: str) -> Iterator[str]:
         return _captures_below(root.rstrip("/"), _DEEPEST)

@@ -18,6 +18,7 @@ from ....shared.clip import AnnotatedClip, Cameras, Motion
 from ....shared.errors import InputError, report_unread
 from ....shared.geometry import poses
 from ....shared.video import Video, exr
+from ...ingest.options import Cut
 from .. import reading
 from ..dataset import About, Choice, Note
 from ..importing.fitting import Fit
@@ -59,10 +60,14 @@ class SpatialVID(Choice):
         brings="captions, scores, estimated cameras; depth and motion masks at 5 frames/s",
     )
 
-    @property
-    def given_labels(self) -> frozenset[str]:
-        """The labels that a video may bring. Their networks are loaded only once a clip lacks them."""
-        return frozenset() if self.labels is False else frozenset({"cameras", "raw_depth", "instances"})
+    def predict_labels(self, root: str, cut: Cut) -> frozenset[str]:
+        """Returns the labels that the clips are expected to bring, or to make unnecessary."""
+        if self.labels is False or not files.exists(files.join(root, "annotations")):
+            return frozenset()
+        if cut.fps > _ANNOTATED_FPS + 1:  # the clips then have frames between the annotated ones
+            return frozenset({"cameras"})
+        has_depth = files.exists(files.join(root, "depths"))
+        return frozenset({"cameras", "instances", "raw_depth"} if has_depth else {"cameras", "instances"})
 
     def scenes(self, root: str) -> Iterator[str]:
         videos = files.join(root, "videos")
