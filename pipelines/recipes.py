@@ -173,12 +173,14 @@ def for_cluster_and_here(name_or_file: str, overrides: Sequence[str]) -> list[An
     return [annotate_recipe(name_or_file, [*options, *overrides]) for options in ((), here)]
 
 
-def choose_and_fetch(out: str, *, fetch: bool = True) -> tuple[AnnotateRecipe | dict[str, Any], str]:
+def choose_and_fetch(
+    out: str, *, fetch: bool = True, given_labels: frozenset[str] = frozenset()
+) -> tuple[AnnotateRecipe | dict[str, Any], str]:
     """Chooses the recipe for `--recipe auto`, and downloads its weights.
 
     An existing dataset folder continues with its saved recipe. A new folder gets each network of `light` that can be
     downloaded and passes its self-test. ZoeDepth can replace MoGe-2, and the methods of `embedded` replace the rest.
-    Without `fetch`, nothing is downloaded or run.
+    Without `fetch`, nothing is downloaded or run. Neither are the networks for `given_labels`, which the source brings.
 
     Returns the recipe, and a warning about the networks that it lacks. The warning is empty if it lacks none.
     """
@@ -186,33 +188,39 @@ def choose_and_fetch(out: str, *, fetch: bool = True) -> tuple[AnnotateRecipe | 
         return saved, ""
     light = ANNOTATE["light"]
     unusable = defaultdict[str, list[str]](list)
+    needs_depth = "raw_depth" not in given_labels
+    needs_objects = "instances" not in given_labels
 
     def obtain(subject: verdicts.Subject) -> bool:
         (network,) = subject.networks
-        reason = _fetch_weights(network, dry_run=not fetch) or verdicts.why_unusable(subject, dry_run=not fetch)
-        if reason:
+        is_needed = needs_depth if subject.label == "depth" else needs_objects
+        dry_run = not (fetch and is_needed)
+        reason = _fetch_weights(network, dry_run=dry_run) or verdicts.why_unusable(subject, dry_run=dry_run)
+        if reason and is_needed:
             unusable[reason].append(network.name)
         return not reason
 
     moge, sam, detector = verdicts.subjects(light.plan, light.motion)
     zoe_depth, *_ = verdicts.subjects(light.changed(depth=_ZOE_DEPTH).plan, light.motion)
     recipe = light
-    effects = []
+    depth_effect = objects_effect = ""
     if not obtain(moge):
         if obtain(zoe_depth):
             recipe = recipe.changed(depth=_ZOE_DEPTH)
-            effects.append("ZoeDepth estimates the depth instead.")
+            depth_effect = "ZoeDepth estimates the depth instead."
         else:
             recipe = recipe.changed(depth=Multiview())
-            effects.append("Clips get depth only if their camera travels.")
+            depth_effect = "Clips get depth only if their camera travels."
     if not obtain(sam):
         recipe = recipe.changed(motion=Motion())
-        effects.append("Objects are not segmented.")
+        objects_effect = "Objects are not segmented."
     elif not obtain(detector):
         recipe = recipe.changed(motion=light.motion.changed(detector=None))
-        effects.append("Objects are found only by their motion.")
+        objects_effect = "Objects are found only by their motion."
     if not unusable:
         return recipe, ""
+
+    effects = filter(None, [depth_effect if needs_depth else "", objects_effect if needs_objects else ""])
     causes = [f"Cannot use {' or '.join(names)}, because {reason}." for reason, names in unusable.items()]
     remedy = "`worldreel tools weights list --recipe light` shows where to get the weights."
     return recipe, " ".join([*causes, *effects, remedy])

@@ -58,6 +58,8 @@ def align(clip: AnnotatedClip, flow: FlowModel) -> Labels:
         scores |= more
         if raw.from_network and flags.WITHOUT_PARALLAX.isdisjoint(cameras.flags):
             scores |= witness.compare_order(raw, found, certain(clip, found))
+    if raw.in_unit_of_cameras and is_estimate and clip.motion is not None and clip.motion.sky is not None:
+        depth = _masked(depth, clip.motion.sky)  # clouds can be triangulated
     depth = _down_weight_unknown(depth if clip.overlay is None else _masked(depth, clip.overlay), clip)
     has_imported_meters = IMPORTED in clip.scores and cameras.metric
     if not flags.FLAT.isdisjoint(cameras.flags) and not has_imported_meters:

@@ -30,7 +30,7 @@ from ..maintain import changes, folder, replacement
 from ..maintain.options import label_options, stored_options
 from ..maintain.stored import Stored
 from ..sources import left_out
-from . import pools, preflight
+from . import given_labels, pools, preflight
 from .batches import OpenBatches
 from .formats import FormatReport
 from .redo import conflicts, label_keys
@@ -83,7 +83,7 @@ def annotate(
     )
     _check_source(listing, out, recipe)
 
-    skipped_stages = recipe.plan.replaced_by(listing.given_labels())
+    skipped_stages = given_labels.choose_skipped_stages(listing, recipe)
     preflight.check_annotators(recipe, skipped_stages)
     preflight.check_device(recipe, skipped_stages, on_cluster=address is not None)
     preflight.check_codecs()

@@ -71,13 +71,16 @@ def annotate(
     from ...shared.files import addresses
     from ...shared.output import kinds
     from .. import recipes
-    from ..annotate import captions, overview, run
+    from ..annotate import captions, given_labels, overview, run
     from ..engine import manifest
 
     source = addresses.remember(source)
     with manifest.remembered(out):
         output.check(out, kinds.ANNOTATION)  # before weights are downloaded
-        base, missing_networks = recipes.choose_and_fetch(out, fetch=not dry_run) if recipe == "auto" else (recipe, "")
+        base, missing_networks = recipe, ""
+        if recipe == "auto":
+            given = given_labels.predict_for_auto(source, out, set_, video_folder)
+            base, missing_networks = recipes.choose_and_fetch(out, fetch=not dry_run, given_labels=given)
         with messages.warnings_last():
             cpu_options = recipes.without_gpu(recipe, out, on_cluster=address is not None)
             config = recipes.annotate_recipe(base, [*cpu_options, *set_], source)

@@ -154,3 +154,15 @@ def test_poses_of_frames_without_texture_are_not_refused():
     truth = scene.tiny()
 
     assert imported(truth.with_(rgb=np.zeros_like(truth.rgb))).cameras is not None
+
+
+@pytest.mark.slow
+def test_an_imported_sky_gets_no_triangulated_depth():
+    truth = render().cut(0, 4)
+    sky = np.zeros(truth.shape, bool)
+    sky[:, :40] = True
+    instances = Instances(ids=np.zeros(truth.shape, np.int32), sky=sky, source="tool")
+
+    clip = labeling.label(imported(truth, instances=instances), until="alignment")
+
+    assert not clip.depth.valid[sky].any()

@@ -24,9 +24,14 @@ def source(tmp_path_factory) -> str:
     truth = scene.clip("lateral", frames=9, height=96, width=128, focal=120.0)
     cameras = truth.cameras
     label_writers.write_vipe(
-        folder, "walk", cameras.world_from_cam, cameras.intrinsics, depth=truth.depth.z, masks=truth.motion.dynamic
+        folder,
+        "walk",
+        cameras.world_from_cam,
+        cameras.intrinsics,
+        depth=truth.depth.z,
+        masks=truth.motion.dynamic,
+        rgb=truth.rgb,
     )
-    label_writers.write_mp4(folder / "rgb" / "walk.mp4", truth.rgb)
     return f"vipe:{folder}"
 
 
