@@ -12,7 +12,7 @@ from jaxtyping import Bool, Float
 from pydantic import ConfigDict, model_validator
 
 from ..shared.config import Config
-from ..shared.labels.exclusions import ACROSS, with_dependents
+from ..shared.labels.exclusions import ACROSS, BEHIND_SCENE, UNSURE_DEPTH, Exclusion, with_dependents
 
 if TYPE_CHECKING:
     from .label_grid import View
@@ -89,7 +89,7 @@ class Thresholds(Config):
 
 
 class RegionThresholds(Thresholds):
-    """The thresholds of a score that locates an error, either in low-confidence depth or in the motion of objects."""
+    """The thresholds of a score that locates an error, either in a region of the depth or in the motion of objects."""
 
     model_config = ConfigDict(from_attributes=True)  # accepts plain `Thresholds`
     exclude_above: float | None = None
@@ -130,6 +130,8 @@ class Check(Config):
     """The labels that are excluded from training if a clip fails this check. By default, the whole clip is dropped."""
     doubts_by_score: ClassVar[Mapping[str, tuple[str, ...]]] = {}
     """Score -> the labels that replace `doubts` for this score."""
+    depth_region: ClassVar[Exclusion] = UNSURE_DEPTH
+    """The pixels that `RegionThresholds.exclude_above` excludes, if the check judges depth."""
     advice: ClassVar[Mapping[str, str]] = {}
     """For some scores, a note that tells the user what to do about the clips that the score rejects or flags."""
     notices: ClassVar[Mapping[str, tuple[str, ...]]] = {}
@@ -221,6 +223,11 @@ def meaning(check: Config, score: str, side: Side) -> tuple[tuple[str, ...], str
     return labels, check.complaints_by_score.get(score) or getattr(check, "complaint", "")
 
 
+def depth_region_of(check: Config) -> Exclusion:
+    """Returns the pixels whose depth a check can exclude. The checks of older plug-ins do not declare them."""
+    return check.depth_region if isinstance(check, Check) else UNSURE_DEPTH
+
+
 def describe_thresholds(check: Config, score: str, *, all_fail: bool) -> list[str]:
     """A line for each effect that the thresholds of a score have, set or not. `all_fail` stands for `keep=pass`."""
     thresholds = dict(check).get(score)
@@ -230,20 +237,22 @@ def describe_thresholds(check: Config, score: str, *, all_fail: bool) -> list[st
     for name in type(thresholds).model_fields:
         effect, _, side = name.partition("_")
         labels, _ = meaning(check, score, "above" if side == "above" else "below")
-        thresholds_by_effect[_describe_effect("fail" if all_fail else effect, labels)].append(name)
+        thresholds_by_effect[_describe_effect(check, "fail" if all_fail else effect, labels)].append(name)
     lines = [f"{', '.join(names)}: {effect}." for effect, names in thresholds_by_effect.items()]
     if thresholds.follower:
         lines.append(f"If you raise only flag_above, {thresholds.follower} rises with it.")
     return lines
 
 
-def _describe_effect(effect: str, labels: tuple[str, ...]) -> str:
+def _describe_effect(check: Config, effect: str, labels: tuple[str, ...]) -> str:
     if effect == "note":
         return "reports the clip as flagged, without changing its weight"
     if effect == "flag":
         return "flags the clip, so that training samples it less often (see flagged_weight)"
     if "video" in labels:
         return "drops the clip"
+    if effect == "exclude" and depth_region_of(check) == BEHIND_SCENE:
+        return "keeps the clip, and excludes the depth and scene flow of the pixels behind the background"
     if effect == "exclude":
         region = (
             "its low-confidence depth"

@@ -31,6 +31,7 @@ _FIRST = (
     "camera_path",
     "motion",
     "mask",
+    "occlusion",
     "scene_flow",
     "unseen_motion",
     "body_size",

@@ -9,7 +9,7 @@ import numpy as np
 import pyarrow as pa
 
 from ...shared.config import meanings
-from ...shared.labels.exclusions import ACROSS, LABELS, UNSURE_DEPTH, frames_with
+from ...shared.labels.exclusions import ACROSS, BEHIND_SCENE, LABELS, UNSURE_DEPTH, frames_with
 from ...shared.process import terminal
 from ...shared.shards import exclusion_columns
 from ...shared.shards.index import SCORE
@@ -165,6 +165,8 @@ def describe_usable_labels(selected: Mapping[str, Any]) -> str:
         in_part.append("scene flow without its motion in depth")
     if UNSURE_DEPTH in exclusions and usable["depth"]:
         in_part.append("without low-confidence depth")
+    if BEHIND_SCENE in exclusions and usable["depth"]:
+        in_part.append("without the moving pixels that lie behind the background")
     return "; ".join([label_words(label for label in LABELS if label not in incomplete), *in_part])
 
 

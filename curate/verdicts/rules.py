@@ -16,7 +16,7 @@ import pyarrow.compute as pc
 from jaxtyping import Bool, Float32, Int8, Int32, Int64
 
 from ...shared.config import Config
-from ...shared.labels.exclusions import ACROSS, LABELS, UNSURE_DEPTH, Exclusion
+from ...shared.labels.exclusions import ACROSS, LABELS, Exclusion
 from ...shared.shards.index import SCORE, distinct_texts
 from ...shared.shards.selection import DUPLICATE_OF_REMOVED
 from .. import frame_ranges
@@ -28,6 +28,7 @@ from ..check import (
     RegionThresholds,
     Threshold,
     Thresholds,
+    depth_region_of,
     is_beyond,
     meaning,
     thresholds_of,
@@ -107,7 +108,7 @@ class JudgedTable:
             if effect == "fail" and len(beyond):
                 self._fail(beyond, labels, self._ranges_beyond(score, threshold, beyond))
             if effect in ("fail", "exclude") and isinstance(thresholds, RegionThresholds) and "video" not in labels:
-                for exclusion, of_region in self._regions_of(score, labels):
+                for exclusion, of_region in self._regions_of(check, score, labels):
                     self.regions[exclusion][rows] |= self._is_beyond(of_region, threshold)[rows]
             self._is_flagged[beyond] |= effect == "flag"
             if len(new := beyond[~has_reason[beyond]]):
@@ -120,10 +121,10 @@ class JudgedTable:
         self.is_chosen[rows] &= bool(labels) and "video" not in labels
         self._failed[rows] |= np.outer(where, np.isin(JUDGED, labels))
 
-    def _regions_of(self, score: str, labels: tuple[str, ...]) -> list[tuple[Exclusion, str]]:
+    def _regions_of(self, check: Config, score: str, labels: tuple[str, ...]) -> list[tuple[Exclusion, str]]:
         """The regions in which a score locates errors, each with the name of the score that judges it."""
         if "depth" in labels:
-            return [(UNSURE_DEPTH, score)]
+            return [(depth_region_of(check), score)]
         stored = set(self.table.column_names)
         of_instances = [
             (Exclusion("scene_flow", region=instance), name)

@@ -40,7 +40,7 @@ class Exclusion(NamedTuple):
     label: str
     frames: Frames | None = None
     """None stands for all frames."""
-    region: Literal["all", "low_confidence"] | int = "all"
+    region: Literal["all", "low_confidence", "behind_scene"] | int = "all"
     """A number is the ID of an instance; 0 stands for the dynamic pixels outside all instances."""
 
     def touches(self, window: Frames) -> bool:
@@ -48,6 +48,8 @@ class Exclusion(NamedTuple):
 
 
 UNSURE_DEPTH = Exclusion("depth", region="low_confidence")
+BEHIND_SCENE = Exclusion("depth", region="behind_scene")
+"""The moving pixels that lie behind the static scene, as `occlusion.py` finds them. Their scene flow is excluded too."""
 
 
 def with_dependents(label: str) -> tuple[str, ...]:

@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
-from ..labels.exclusions import ACROSS, LABELS, UNSURE_DEPTH, Exclusion, Frames, frames_with, other_frames
+from ..labels.exclusions import ACROSS, BEHIND_SCENE, LABELS, UNSURE_DEPTH, Exclusion, Frames, frames_with, other_frames
 from .distinct_rows import map_rows
 
 Row = Mapping[str, Any]
@@ -27,6 +27,7 @@ OF_REGIONS = pa.schema(
     [
         ("doubted_instances", pa.list_(pa.int32())),  # their scene flow is excluded along the viewing ray
         ("doubted_depth", pa.bool_()),  # whether depth of a low confidence is excluded
+        ("behind_scene", pa.bool_()),  # whether the moving pixels that lie behind the static scene are excluded
     ]
 )
 NAMES = (*OF_LABELS.names, *OF_REGIONS.names)
@@ -48,7 +49,11 @@ def encode_labels(exclusions: Collection[Exclusion], present: Collection[str], n
 def encode_regions(exclusions: Collection[Exclusion]) -> dict[str, Any]:
     """The columns `OF_REGIONS` of a clip."""
     instances = sorted(one.region for one in exclusions if isinstance(one.region, int))
-    return {"doubted_instances": instances, "doubted_depth": UNSURE_DEPTH in exclusions}
+    return {
+        "doubted_instances": instances,
+        "doubted_depth": UNSURE_DEPTH in exclusions,
+        "behind_scene": BEHIND_SCENE in exclusions,
+    }
 
 
 def decode(row: Row) -> list[Exclusion]:
@@ -57,12 +62,19 @@ def decode(row: Row) -> list[Exclusion]:
     if "scene_flow" in usable:
         usable[ACROSS] = row.get("across_frames") or usable["scene_flow"]
     exclusions = [UNSURE_DEPTH] if row.get("doubted_depth") else []
+    if excludes_behind_scene(row):
+        exclusions.append(BEHIND_SCENE)
     for label, ranges in usable.items():
         excluded = other_frames((Frames(**one) for one in ranges), row["num_frames"]) if ranges else [None]
         exclusions += [Exclusion(label, frames) for frames in excluded]
     for instance in row.get("doubted_instances") or ():
         exclusions.append(Exclusion("scene_flow", region="all" if instance == _EVERY_INSTANCE else instance))
     return exclusions
+
+
+def excludes_behind_scene(row: Row) -> bool:
+    """Checks whether a row has the exclusion `BEHIND_SCENE`, without decoding its other exclusions."""
+    return bool(row.get("behind_scene"))
 
 
 def unusable_labels(row: Row) -> frozenset[str]:
@@ -98,6 +110,9 @@ def fingerprints(batch: pa.RecordBatch) -> pa.Array:
     partial = np.flatnonzero(~batch["keep"].to_numpy(zero_copy_only=False))
     for number, text in zip(partial, map_rows(batch.take(partial), OF_LABELS.names, _fingerprint_labels)):
         texts[number] = text
+    if "behind_scene" in batch.schema.names:
+        for number in np.flatnonzero(batch["behind_scene"].to_pylist()):
+            texts[number] += "behind_scene"
     ids = ""
     if "doubted_instances" in batch.schema.names:
         ids = pc.binary_join(batch["doubted_instances"].cast(pa.list_(pa.string())), ",")  # pyright: ignore

@@ -29,6 +29,12 @@ RANGE_COLUMNS = ("keep", "num_frames", "kept_frames", *exclusion_columns.NAMES)
 """The columns that `usable_ranges` reads."""
 NAMED_CLIPS = 3
 """The number of clips that a message about unusable clips names."""
+_OCCLUSION_PARTS = frozenset(
+    {"depth.z", "depth.confidence", "cameras", "motion.dynamic", "motion.instances", "motion.sky"}
+)
+"""The members of a shard that `mark_behind_scene` needs."""
+_ANY_CONFIDENCE = 1e-6
+"""A `min_confidence` that removes only the depth with a confidence of 0."""
 
 Needs = tuple[tuple[str, ...], ...]
 """The sets of labels with which frames are of use to a consumer, the best first. The empty set takes any frames."""
@@ -51,6 +57,9 @@ def exclusions_in(
     row: Mapping[str, Any], window: Frames, pixels: PixelFilter = NO_EXCLUSIONS.pixels
 ) -> WindowExclusions:
     """Returns what to exclude in this window of a row of the selection."""
+    if exclusion_columns.excludes_behind_scene(row):
+        # `mark_behind_scene` only sets a confidence, which masks and weights of 0 or 1 would otherwise ignore.
+        pixels = pixels.changed(min_confidence=max(pixels.min_confidence, _ANY_CONFIDENCE))
     return WindowExclusions.of([one for one in exclusion_columns.decode(row) if one.touches(window)], pixels)
 
 
@@ -118,6 +127,26 @@ def instance_parts(excluded: Sequence[int] | bool | None, parts: Collection[str]
     return {"motion.dynamic", "motion.instances"} if is_needed else set()
 
 
+def occlusion_parts(row: Mapping[str, Any], parts: Collection[str]) -> frozenset[str]:
+    """Returns the members that must be read in addition to `parts`, for `mark_behind_scene`."""
+    if not exclusion_columns.excludes_behind_scene(row):
+        return frozenset()
+    is_needed = any(part == "motion" or "scene_flow" in part or part.startswith(("depth", "points")) for part in parts)
+    return _OCCLUSION_PARTS if is_needed else frozenset()
+
+
+def mark_behind_scene(clip: AnnotatedClip, row: Mapping[str, Any]) -> AnnotatedClip:
+    """Marks the moving pixels behind the static scene as unreliable, if the clip's row excludes them.
+
+    Call it before cutting a window from the clip, because the evidence may lie in frames outside the window.
+    """
+    if not exclusion_columns.excludes_behind_scene(row):
+        return clip
+    from ..labels import occlusion  # imported late: reading other clips needs no torch
+
+    return occlusion.exclude_contradictions(clip)
+
+
 def read_kept(root: str, row: Mapping[str, Any], parts: Collection[str] | None = None) -> AnnotatedClip:
     """Reads a row's longest range of kept frames, as `shards.read_clip` does. Excluded pixels are not valid."""
     exclusions = kept_exclusions(row)
@@ -125,8 +154,14 @@ def read_kept(root: str, row: Mapping[str, Any], parts: Collection[str] | None =
         exclusions.instances or exclusions.of_all_objects, parts or ()
     )
     needed |= {"cameras"} if longest_kept_range(row) else set()
-    clip = shards.read_clip(root, row, None if parts is None else {*parts, *needed})
-    clip = _cut_to_kept(weights.mark_invalid(clip, exclusions), row)
+    needed |= occlusion_parts(row, parts or ())
+    stored = shards.read_clip(root, row, None if parts is None else {*parts, *needed})
+
+    clip = weights.mark_invalid(mark_behind_scene(stored, row), exclusions)
+    if clip.depth and stored.depth and clip.depth.confidence is not stored.depth.confidence:
+        # Ground truth must not gain a confidence, which would make it count as an estimate.
+        clip = clip.with_(depth=replace(clip.depth, confidence=stored.depth.confidence))
+    clip = _cut_to_kept(clip, row)
     if parts is None:
         return clip
     unwanted = {part.partition(".")[0] for part in needed} - {part.partition(".")[0] for part in parts}
@@ -137,7 +172,8 @@ def read_weighted(root: str, row: Mapping[str, Any], parts: Collection[str]) -> 
     """Reads the same frames as `read_kept`, for a consumer that takes weights. Excluded values stay unchanged."""
     exclusions = kept_exclusions(row)
     needed = weights.PARTS | exclusions.pixels.parts | instance_parts(exclusions.instances, weights.PARTS)
-    return Weights(_cut_to_kept(shards.read_clip(root, row, {*parts, *needed}), row), exclusions)
+    clip = shards.read_clip(root, row, {*parts, *needed, *occlusion_parts(row, needed)})
+    return Weights(_cut_to_kept(mark_behind_scene(clip, row), row), exclusions)
 
 
 def _cut_to_kept(clip: AnnotatedClip, row: Mapping[str, Any]) -> AnnotatedClip:

@@ -34,7 +34,8 @@ from ...shared.clip import KEY_STRIDE, AnnotatedClip
 from ...shared.errors import InputError
 from ...shared.files import StorageError
 from ...shared.process import heap, spawning
-from ...shared.shards.kept import exclusions_in, instance_parts, kept_exclusions
+from ...shared.shards.exclusion_columns import excludes_behind_scene
+from ...shared.shards.kept import exclusions_in, instance_parts, kept_exclusions, mark_behind_scene, occlusion_parts
 from ...shared.shards.selection import Frames
 from ..config import Generator as GeneratorStage
 from ..config import Reading, Stage
@@ -182,7 +183,7 @@ class Fetcher:
         return self._read(row, frozenset())
 
     def _read(self, row: Mapping[str, Any], wanted: frozenset[str]) -> Members:
-        wanted |= {"overlay", *instance_parts(kept_exclusions(row).instances, wanted)}
+        wanted |= {"overlay", *instance_parts(kept_exclusions(row).instances, wanted), *occlusion_parts(row, wanted)}
         parts = None if row["work_key"] == unlabeled.WORK_KEY else tuple(sorted(wanted))
         if self.cache is None:
             return shards.read_members(self.root, row, parts)
@@ -440,8 +441,12 @@ def _decode_clip(
         raise fetched.error
     if sampled.unlabeled:
         return unlabeled.decode(sampled.clip_id, fetched.members, pixels=frames is None or frames.step == 1)
-    clip = shards.decode(sampled.clip_id, fetched.members, frames)
-    caption = stream.row(sampled)["caption"]
+
+    row = stream.row(sampled)
+    if frames is not None and excludes_behind_scene(row):
+        frames = range(0, row["num_frames"], frames.step)  # frames outside the window show the hidden background too
+    clip = mark_behind_scene(shards.decode(sampled.clip_id, fetched.members, frames), row)
+    caption = row["caption"]
     return clip if caption is None else clip.with_(caption=caption)
 
 

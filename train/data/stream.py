@@ -26,7 +26,7 @@ from ...shared.labels.exclusions import LABELS
 from ...shared.labels.pixel_filter import PixelFilter
 from ...shared.process import terminal
 from ...shared.shards.enlarged import Enlarged
-from ...shared.shards.exclusion_columns import unusable_labels
+from ...shared.shards.exclusion_columns import excludes_behind_scene, unusable_labels
 from ...shared.shards.kept import GEOMETRY_IF_POSSIBLE, NAMED_CLIPS, Needs, exclusions_in, usable_ranges, windows
 from ...shared.shards.selection import Frames
 from ..config import Augmentations, Conditions, Size
@@ -261,8 +261,12 @@ class Stream:
     def _excluded_labels(self, row: Mapping[str, Any], window: Frames) -> frozenset[str]:
         exclusions = exclusions_in(row, window)
         # The set also names a window in the latent cache, so it must hold all that changes the weights of its latents.
-        changes_weights = exclusions.unsure_depth and not self.pixel_filter.soft_weights
-        return exclusions.labels | {"unsure_depth"} if changes_weights else exclusions.labels
+        names = exclusions.labels
+        if exclusions.unsure_depth and not self.pixel_filter.soft_weights:
+            names |= {"unsure_depth"}
+        if excludes_behind_scene(row):
+            names |= {"behind_scene"}
+        return names
 
     def _windows(self, row: Mapping[str, Any], size: Size) -> list[Frames]:
         return windows(row, self._needs, size.frames, partial_clips=self._partial_clips)

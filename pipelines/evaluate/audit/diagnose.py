@@ -17,8 +17,10 @@ from jaxtyping import Bool, Float64
 
 from ....annotate.datasets.importing import conventions
 from ....annotate.datasets.importing.conventions import Correction, Geometry
+from ....curate.checks.occlusion import MAX_BEHIND_SHARE
 from ....shared.clip import AnnotatedClip
 from ....shared.errors import InputError
+from ....shared.labels import occlusion
 from ..thresholds import edits
 from .evidence import MEDIUM_GAP, MIN_PIXELS, OUTLIER_SHARE, UNMARKED_SHARE, EdgeMatch, Flow, Pair
 
@@ -112,6 +114,18 @@ def audit(clip: AnnotatedClip, pairs: Sequence[Pair], edges: EdgeMatch) -> Audit
         remark = f"too little texture: no flow is reliable in {len(unseen)} of {len(by_step)} steps, first after frame {unseen[0]}"
         return Audit(verdict="not determined", agreement=agreement, remark=remark)
     return Audit(verdict="sound", agreement=agreement)
+
+
+def find_object_behind_scene(clip: AnnotatedClip) -> Finding | None:
+    """Finds a moving object behind the background that it hides. Either depth may be wrong, so there is no repair."""
+    shares = occlusion.find_contradictions(clip).worst_shares
+    frames = np.flatnonzero(shares > MAX_BEHIND_SHARE)
+    if not len(frames):
+        return None
+    return Finding(
+        cause="depth order: a moving object lies behind the background that it hides",
+        evidence=f"up to {shares[frames].max():.0%} of it, in {len(frames)} of {len(shares)} frames, first in frame {frames[0]}",
+    )
 
 
 def apply_repairs(clip: AnnotatedClip, findings: Iterable[Finding]) -> AnnotatedClip:

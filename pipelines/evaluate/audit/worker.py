@@ -45,7 +45,12 @@ class Task(NamedTuple):
 def examine(clip: AnnotatedClip) -> Audit:
     """Finds what is wrong with a clip's labels, from all of its frames. Flow is compared at a small size."""
     small = _reduce(clip)
-    return diagnose.audit(small, evidence.measure(small.rgb), evidence.match_edges(clip))
+    audit = diagnose.audit(small, evidence.measure(small.rgb), evidence.match_edges(clip))
+
+    # Other errors, such as a jump in the scale of depth, also put objects behind the scene, and are the better cause.
+    if Verdict.of(audit).is_kept and (finding := diagnose.find_object_behind_scene(clip)):
+        return Audit(verdict="wrong", findings=(finding,), agreement=audit.agreement)
+    return audit
 
 
 def audit_part(task: Task) -> None:

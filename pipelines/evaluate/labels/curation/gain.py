@@ -36,6 +36,7 @@ class CurationGain:
             return
         verdict = self._verdicts[clip.id]
         measured = measure_errors(clip, ground_truth)
+        clip = self._verdicts.mark_behind_scene(clip)
         for name, weights in weigh_pixels(clip, verdict.windows, measured).items():
             self._labels[name].add(measured[name].errors, verdict.sampling_weight * weights)
 

@@ -51,6 +51,11 @@ class Verdicts:
         windows = tuple((frames, kept.exclusions_in(row, frames, self._pixel_filter)) for frames in ranges)
         return Verdict(weight / self._full_weight, windows)
 
+    def mark_behind_scene(self, clip: AnnotatedClip) -> AnnotatedClip:
+        """Marks the excluded pixels behind the static scene, as the trainer does before it cuts windows."""
+        row, _ = self._rows[clip.id]
+        return kept.mark_behind_scene(clip, row)
+
 
 def weigh_pixels(
     clip: AnnotatedClip, windows: Windows, measured: Mapping[str, PixelErrors]

@@ -1,0 +1,212 @@
+"""Finds moving objects whose depth puts them behind the static scene that they hide.
+
+Other frames show the background that an object covers. The object must be nearer than that background, or else it
+would not be visible. This test needs no parallax, so it works for fixed cameras too. It cannot tell whether the object
+or the background has the wrong depth, and so it corrects neither.
+
+The background is taken from the latent frames only. A reader that decodes only those therefore gets the same result.
+"""
+
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import NamedTuple
+
+import cv2
+import numpy as np
+from jaxtyping import Bool, Float32, Int
+
+from .. import camera
+from ..clip import KEY_STRIDE, AnnotatedClip, Cameras, Depth, Motion
+from .pixel_filter import STEP_RATIO
+
+MAX_DEPTH_RATIO = 1.1
+"""A pixel is behind the scene if its depth exceeds that of the background by more than this factor."""
+SAME_SURFACE = 0.05
+"""The relative difference of depth up to which two points on a ray may be the same surface."""
+GRID_CELLS = 96
+"""The background is sampled on a grid with about this many cells along the long side of the image."""
+MAX_SOURCE_FRAMES = 13
+"""The number of nearest latent frames whose background is used. It keeps the cost linear in the clip's length."""
+MIN_OBJECT_CELLS = 8
+"""An object is judged only in frames in which the background behind this many of its grid cells is known."""
+SKY_DEPTH = 1e9
+"""The depth that stands for the sky, behind which no object can be."""
+
+Mask = Bool[np.ndarray, "H W"]
+Points = Float32[np.ndarray, "N 3"]
+_NEIGHBORS = np.ones((3, 3), np.uint8)
+
+
+class Contradictions(NamedTuple):
+    """The moving pixels of a clip that lie behind the static scene."""
+
+    mask: Bool[np.ndarray, "T H W"]
+    worst_shares: Float32[np.ndarray, " T"]
+    """For each frame, the largest share of one object that is behind the scene. NaN if no object could be judged."""
+
+
+def find_contradictions(clip: AnnotatedClip) -> Contradictions:
+    """Finds the moving pixels behind the static scene. A clip without depth, cameras or motion masks has none."""
+    mask = np.zeros(clip.shape, bool)
+    worst_shares = np.full(len(mask), np.nan, np.float32)
+    if clip.depth is None or clip.cameras is None or clip.motion is None or not clip.motion.dynamic.any():
+        return Contradictions(mask, worst_shares)
+
+    scene = _StaticScene(clip.depth, clip.cameras, clip.motion)
+    min_pixels = MIN_OBJECT_CELLS * scene.cell_px**2
+    for frame, z in enumerate(clip.depth.z):
+        is_moving = clip.motion.dynamic[frame] & clip.depth.valid[frame]
+        if np.count_nonzero(is_moving) < min_pixels:
+            continue
+
+        # Masks and depth edges rarely agree to the pixel, so an object's outline is not judged.
+        is_interior = _erode(is_moving)
+        background_z = scene.render_depth(frame, is_interior)
+        is_judged = is_interior & (background_z > 0)
+        is_behind = is_judged & (z > MAX_DEPTH_RATIO * background_z)
+
+        for is_object in _split_objects(clip.motion, frame, is_moving, min_pixels):
+            num_judged = np.count_nonzero(is_object & is_judged)
+            if num_judged < min_pixels:
+                continue
+            share = np.count_nonzero(is_object & is_behind) / num_judged
+            worst_shares[frame] = np.fmax(worst_shares[frame], share)
+            mask[frame] |= is_object & is_behind
+            if share > 0.5:  # the pixels that cannot be judged follow the majority of their object
+                mask[frame] |= is_object & ~is_judged
+    return Contradictions(mask, worst_shares)
+
+
+def exclude_contradictions(clip: AnnotatedClip) -> AnnotatedClip:
+    """Gives the pixels behind the static scene a depth confidence of 0, and marks their scene flow as not valid."""
+    mask = find_contradictions(clip).mask
+    depth = clip.depth
+    motion = clip.motion
+    if depth is None or motion is None or not mask.any():
+        return clip
+
+    confidence = depth.valid.astype(np.float32) if depth.confidence is None else depth.confidence
+    valid = motion.scene_flow_valid & ~_find_affected_steps(mask, motion, stride=1)
+    key_valid = motion.key_scene_flow_valid
+    if key_valid is not None:
+        key_valid = key_valid & ~_find_affected_steps(mask, motion, KEY_STRIDE)
+    return clip.with_(
+        depth=replace(depth, confidence=confidence * ~mask),
+        motion=replace(motion, scene_flow_valid=valid, key_scene_flow_valid=key_valid),
+    )
+
+
+def _find_affected_steps(mask: Bool[np.ndarray, "T H W"], motion: Motion, stride: int) -> Bool[np.ndarray, "P H W"]:
+    """Marks the scene flow that starts in `mask`, and that of the instances that mostly lie in it `stride` frames later."""
+    affected = mask[:-stride:stride].copy()
+    for step, end in enumerate(range(stride, len(mask), stride)):
+        start = end - stride
+        end_ids = _instance_ids(motion, end)
+        for instance in np.unique(end_ids[mask[end]]):
+            if mask[end][motion.dynamic[end] & (end_ids == instance)].mean() > 0.5:
+                affected[step] |= motion.dynamic[start] & (_instance_ids(motion, start) == instance)
+    return affected
+
+
+def _split_objects(motion: Motion, frame: int, is_moving: Mask, min_pixels: int) -> Iterator[Mask]:
+    """Yields the masks of a frame's objects: the instances, and the connected moving regions outside of them."""
+    ids = _instance_ids(motion, frame) * is_moving
+    _, regions = cv2.connectedComponents((is_moving & (ids == 0)).view(np.uint8))
+    for numbering in (ids, regions):
+        numbers, areas = np.unique(numbering[numbering > 0], return_counts=True)
+        for number in numbers[areas >= min_pixels]:
+            yield numbering == number
+
+
+class _Hits(NamedTuple):
+    """The points that land in a region of a frame: their indices, their pixels, and their depths in that frame."""
+
+    indices: Int[np.ndarray, " N"]
+    rows: Int[np.ndarray, " N"]
+    columns: Int[np.ndarray, " N"]
+    z: Float32[np.ndarray, " N"]
+
+
+class _StaticScene:
+    """The static surfaces that a clip's latent frames show, as a point cloud."""
+
+    def __init__(self, depth: Depth, cameras: Cameras, motion: Motion) -> None:
+        self.cell_px = max(1, round(max(depth.z.shape[1:]) / GRID_CELLS))
+        self._depth = depth
+        self._motion = motion
+        self._intrinsics = cameras.intrinsics.astype(np.float32)
+        self._world_from_cam = cameras.world_from_cam.astype(np.float32)
+        self._cam_from_world = camera.invert(self._world_from_cam)
+        self._sources = range(0, len(depth.z), KEY_STRIDE)
+
+        # An object may rest in some frames, but it is no background: a parked car can drive off into the distance.
+        moving_ids = [np.unique(_instance_ids(motion, frame)[motion.dynamic[frame]]) for frame in self._sources]
+        self._moving_ids = np.setdiff1d(np.concatenate(moving_ids), [0])
+        self._points = {frame: self._sample_points(frame) for frame in self._sources}
+        for frame in self._sources:
+            self._remove_resting_objects(frame)
+
+    def render_depth(self, frame: int, region: Mask) -> Float32[np.ndarray, "H W"]:
+        """Returns the median depth of the static points that land in a region of a frame, and 0 where none does."""
+        points = np.concatenate([self._points[source] for source in self._nearest_sources(frame)])
+        hits = self._project(points, frame, region)
+
+        grid = np.zeros_like(region[:: self.cell_px, :: self.cell_px], np.float32)
+        cells = hits.rows // self.cell_px * grid.shape[1] + hits.columns // self.cell_px
+        order = np.lexsort((hits.z, cells))
+        filled_cells, starts, counts = np.unique(cells[order], return_index=True, return_counts=True)
+        grid.flat[filled_cells] = hits.z[order[starts + counts // 2]]
+
+        # Taking the farthest neighbor closes the gaps between points, and allows for slightly wrong cameras.
+        farthest = np.asarray(cv2.dilate(grid, _NEIGHBORS), np.float32)
+        height, width = region.shape
+        return farthest.repeat(self.cell_px, axis=0).repeat(self.cell_px, axis=1)[:height, :width]
+
+    def _sample_points(self, frame: int) -> Points:
+        """Returns the world points of a frame's static surfaces, one for each grid cell."""
+        z = self._depth.z[frame] * self._depth.valid[frame]
+        if self._motion.sky is not None:
+            z[self._motion.sky[frame]] = SKY_DEPTH
+        z *= self._motion.static(frame) & ~np.isin(_instance_ids(self._motion, frame), self._moving_ids)
+
+        # Only solid surfaces count, because an object can be seen through a fence, and its mask may cover the wires.
+        window = np.ones((2 * self.cell_px + 1, 2 * self.cell_px + 1), np.uint8)
+        is_solid = cv2.dilate(z, window) < STEP_RATIO * cv2.erode(z, window, borderValue=(0,))
+
+        offset = self.cell_px // 2
+        cells = np.argwhere(is_solid[offset :: self.cell_px, offset :: self.cell_px])
+        rows, columns = (cells * self.cell_px + offset).T
+        uv = np.column_stack((columns, rows)).astype(np.float32) + camera.CENTER
+        p_cam = camera.unproject(uv, z[rows, columns], self._intrinsics[frame])
+        return camera.transform(self._world_from_cam[frame], p_cam)
+
+    def _remove_resting_objects(self, frame: int) -> None:
+        """Removes the points that lie on a surface which moves in this frame, and has no instance ID to tell it by."""
+        is_unnamed = self._motion.dynamic[frame] & (_instance_ids(self._motion, frame) == 0)
+        if not is_unnamed.any():
+            return
+        for source in self._nearest_sources(frame):
+            hits = self._project(self._points[source], frame, is_unnamed)
+            depth_ratio = self._depth.z[frame, hits.rows, hits.columns] / hits.z
+            is_on_object = np.abs(depth_ratio - 1) < SAME_SURFACE
+            self._points[source] = np.delete(self._points[source], hits.indices[is_on_object], axis=0)
+
+    def _nearest_sources(self, frame: int) -> list[int]:
+        return sorted(self._sources, key=lambda source: abs(source - frame))[:MAX_SOURCE_FRAMES]
+
+    def _project(self, points: Points, frame: int, region: Mask) -> _Hits:
+        # NumPy is several times faster if each coordinate is contiguous.
+        p_cam = np.asfortranarray(camera.transform(self._cam_from_world[frame], points))
+        u, v = camera.project(p_cam, self._intrinsics[frame], near=1e-9).T
+        height, width = region.shape
+        indices = np.flatnonzero((p_cam[:, 2] > 0) & (u >= 0) & (u < width) & (v >= 0) & (v < height))
+        indices = indices[region[v[indices].astype(int), u[indices].astype(int)]]
+        return _Hits(indices, v[indices].astype(int), u[indices].astype(int), p_cam[indices, 2])
+
+
+def _instance_ids(motion: Motion, frame: int) -> Int[np.ndarray, "H W"]:
+    return np.zeros(motion.dynamic.shape[1:], np.int32) if motion.instances is None else motion.instances[frame]
+
+
+def _erode(mask: Mask) -> Mask:
+    return cv2.erode(mask.view(np.uint8), _NEIGHBORS) > 0

@@ -1,0 +1,177 @@
+"""A moving object cannot lie behind the background that it hides."""
+
+from dataclasses import replace
+from pathlib import Path
+
+import numpy as np
+import pytest
+from pyarrow import parquet
+
+import worldreel
+from tests.support import scene
+from tests.support.curation import ALL, curate_recipe
+from tests.support.labeling import bare
+from tests.support.wrong_labels import write_run
+from worldreel.curate import measure, select
+from worldreel.pipelines.curate.score import add_scores
+from worldreel.pipelines.evaluate.audit.worker import examine
+from worldreel.shared import shards
+from worldreel.shared.clip import AnnotatedClip, Motion
+from worldreel.shared.labels.occlusion import find_contradictions
+from worldreel.train.config import Reading, Size
+from worldreel.train.data import reader
+from worldreel.train.data.stream import Stream
+
+NUM_FRAMES = 17
+WALL_Z = 10.0
+WRONG_FRAMES = slice(7, 10)
+
+
+def before_a_wall(*, speed_px: int = 3, has_instances: bool = True) -> AnnotatedClip:
+    """Returns exact labels of a fixed camera, before which two squares move sideways at half the distance of a wall."""
+    room = scene.tiny("static", frames=NUM_FRAMES)
+    ids = np.zeros(room.shape, np.int32)
+    for frame in range(NUM_FRAMES):
+        columns = slice(speed_px * frame, speed_px * frame + 14)
+        ids[frame, 4:18, columns] = 1
+        ids[frame, 26:44, columns] = 2
+
+    motion = Motion.of_masks(ids > 0, "exact", instances=ids if has_instances else None)
+    valid = np.ones_like(motion.scene_flow_valid)
+    motion = replace(
+        motion, scene_flow_valid=valid, key_scene_flow=motion.scene_flow[::4], key_scene_flow_valid=valid[::4]
+    )
+    z = np.where(ids > 0, WALL_Z / 2, WALL_Z).astype(np.float32)
+    return bare(room, cameras=room.cameras, depth=replace(room.depth, z=z), motion=motion)
+
+
+def with_depth(clip: AnnotatedClip, where: np.ndarray, z: float) -> AnnotatedClip:
+    return clip.with_(depth=replace(clip.depth, z=np.where(where, np.float32(z), clip.depth.z)))
+
+
+def upper_square(frames: slice) -> np.ndarray:
+    mask = np.zeros(before_a_wall().shape, bool)
+    mask[frames] = before_a_wall().motion.instances[frames] == 1
+    return mask
+
+
+def wrong_clip(*, has_instances: bool = True) -> AnnotatedClip:
+    return with_depth(before_a_wall(has_instances=has_instances), upper_square(WRONG_FRAMES), 1.3 * WALL_Z)
+
+
+def curate(folder: str, *options: str) -> dict:
+    options = ("duplicates=null", "splits.validation=0", "splits.test=0", *options)
+    select.curate(folder, curate_recipe(ALL, list(options)))
+    return parquet.read_table(f"{folder}/selection.parquet").to_pylist()[0]
+
+
+@pytest.fixture
+def dataset(tmp_path: Path) -> str:
+    """A curated folder with the wrong clip, in the default codec, which can decode single frames."""
+    clip = wrong_clip()
+    clip = clip.with_(scores=measure.scores(clip))
+    items = [(clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip))]
+    shards.write_shard(str(tmp_path / "shards"), "x-000000", items)
+    curate(str(tmp_path))
+    return str(tmp_path)
+
+
+@pytest.mark.parametrize("has_instances", [True, False])
+def test_only_the_wrong_object_in_the_wrong_frames_is_found(has_instances: bool) -> None:
+    mask = find_contradictions(wrong_clip(has_instances=has_instances)).mask
+
+    assert np.array_equal(mask, upper_square(WRONG_FRAMES))
+
+
+def test_an_object_is_found_only_where_it_covers_a_wall_that_is_too_near() -> None:
+    clip = before_a_wall()
+    is_patch = np.zeros(clip.shape, bool)
+    is_patch[:, :22, :30] = True
+
+    mask = find_contradictions(with_depth(clip, is_patch & ~clip.motion.dynamic, WALL_Z / 4)).mask
+
+    assert np.array_equal(mask[:5], upper_square(slice(5))[:5])
+    assert not mask[11:].any()
+
+
+@pytest.mark.parametrize(("bar_px", "mask_covers_bars"), [(1, False), (6, False), (2, True)])
+def test_an_object_behind_a_fence_passes(bar_px: int, mask_covers_bars: bool) -> None:
+    clip = before_a_wall()
+    period_px = 2 * bar_px + 2
+    is_bar = np.broadcast_to(np.arange(clip.shape[2]) % period_px < bar_px, clip.shape)
+    if mask_covers_bars:
+        is_bar = is_bar | (np.arange(clip.shape[1]) % period_px < bar_px)[:, None]
+        is_bar &= ~clip.motion.dynamic
+    motion = replace(clip.motion, dynamic=clip.motion.dynamic & ~is_bar, instances=clip.motion.instances * ~is_bar)
+
+    assert not find_contradictions(with_depth(clip.with_(motion=motion), is_bar, 2.0)).mask.any()
+
+
+@pytest.mark.parametrize("has_instances", [True, False])
+def test_a_parked_object_that_drives_away_passes(has_instances: bool) -> None:
+    clip = before_a_wall(speed_px=0, has_instances=has_instances)
+    frames_driven = (np.arange(NUM_FRAMES, dtype=np.float32) - 10).clip(min=0)[:, None, None]
+    z = clip.depth.z + 0.1 * frames_driven * clip.motion.dynamic
+    motion = replace(clip.motion, dynamic=clip.motion.dynamic & (frames_driven > 0))
+
+    assert not find_contradictions(clip.with_(depth=replace(clip.depth, z=z), motion=motion)).mask.any()
+
+
+@pytest.mark.parametrize("soft_weights", [True, False])
+def test_only_the_depth_behind_the_wall_loses_its_weight(dataset: str, soft_weights: bool) -> None:
+    row = curate(dataset, f"pixels.soft_weights={soft_weights}")
+
+    item = worldreel.ClipDataset(dataset, labels=["depth"], weights=True)[0]
+
+    assert (row["keep"], row["weight"]) == (True, 1)
+    assert np.array_equal(item["depth_weight"], ~upper_square(WRONG_FRAMES))
+    assert np.allclose(item["depth"], wrong_clip().depth.z, rtol=0.01)
+
+
+def test_kept_clips_lack_the_wrong_depth_and_the_scene_flow_that_leads_to_it(dataset: str) -> None:
+    (clip,) = worldreel.read_clips(dataset, kept=True)
+
+    assert np.array_equal(clip.depth.valid, ~upper_square(WRONG_FRAMES))
+    assert np.array_equal(clip.motion.scene_flow_valid, ~upper_square(slice(6, 10))[:-1])
+    assert clip.depth.confidence is None
+
+
+def test_the_trainer_excludes_the_same_pixels_in_every_window(dataset: str) -> None:
+    stream = Stream(dataset, batch=1, sizes=[Size(frames=9, height=48, width=64)])
+    parts = {"rgb", "depth", "cameras", "motion.key_scene_flow", "motion.key_scene_flow_valid"}
+
+    for position in range(6):
+        batch = reader.read(stream, dataset, parts, Reading(), [position]).batch
+        latent_frames = stream[position].start + np.array([0, 4, 8])
+        assert np.array_equal(batch.depth_weight[0], ~upper_square(WRONG_FRAMES)[latent_frames])
+        assert np.array_equal(batch.along_weight[0, :-1], ~upper_square(slice(4, 9))[latent_frames[:-1]])
+
+
+def test_switching_the_check_off_changes_what_checkpoints_and_the_latent_cache_record(dataset: str) -> None:
+    before = Stream(dataset, batch=1)
+    window_before = before[0].window
+
+    curate(dataset, "checks.occlusion=null")
+    after = Stream(dataset, batch=1)
+
+    assert after.hash != before.hash
+    assert after[0].window != window_before
+
+
+def test_an_older_clip_keeps_its_verdict_until_it_is_scored(tmp_path: Path) -> None:
+    folder = write_run(tmp_path, wrong_clip())
+    assert not curate(folder)["behind_scene"]
+
+    add_scores(folder)
+
+    assert curate(folder)["behind_scene"]
+
+
+@pytest.mark.slow
+def test_the_audit_reports_an_object_behind_the_room() -> None:
+    clip = scene.clip("lateral", frames=13, height=96, width=128, focal=120.0)
+
+    audit = examine(with_depth(clip, clip.motion.dynamic, 20.0))
+
+    assert audit.verdict == "wrong"
+    assert audit.findings[0].cause.startswith("depth order")
