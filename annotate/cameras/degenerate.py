@@ -25,6 +25,8 @@ MIN_ROTATION_AGREEMENT = 0.8
 """The share of the full model's inliers that the rotation model must have."""
 BORDER_QUANTILE = 0.2
 """The quantile over pairs of frames that summarizes the still share of the border."""
+MIN_TRACKED_SHARE, MAX_TRACKED_ERROR_PX = 0.05, 1.0
+"""Two keyframes are linked if this share of the image has confident flow that the cameras explain within this error."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -117,6 +119,21 @@ def agreement(problem: Problem, state: State, sigma_px: float) -> Agreement:
         agreeing_border=float(near[:, ring].sum() / problem.weight[:, ring].sum().clamp(min=1e-9)),
         inlier_separation=float(near.sum() / (problem.weight * (size < 2 * threshold)).sum().clamp(min=1e-9)),
     )
+
+
+def loses_tracking(problem: Problem, state: State) -> bool:
+    """Detects a step of the trajectory that no flow supports, so that the parts before and after it are unrelated.
+
+    Averages over the clip miss such a step, because they give no weight to flow that is not confident.
+    """
+    error_px = bundle.predict(problem, state).residual.norm(dim=1)
+    is_tracked = (problem.weight > bundle.CONFIDENT) & (error_px < MAX_TRACKED_ERROR_PX)
+    links = problem.edges[is_tracked.float().mean(1) >= MIN_TRACKED_SHARE]
+
+    first, last = links.sort(dim=1).values.T
+    steps = torch.arange(len(state.rotation) - 1, device=links.device)[:, None]
+    is_bridged = ((first <= steps) & (steps < last)).any(1)
+    return not is_bridged.all()
 
 
 def is_static(problem: Problem) -> bool:

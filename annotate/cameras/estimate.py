@@ -13,7 +13,7 @@ from jaxtyping import Float, Float64
 from torch import Tensor
 
 from ...shared.camera import world_from_cam
-from . import bundle, degenerate, epipolar, keyframes, search, start, steady, zoom
+from . import bundle, degenerate, epipolar, false_travel, keyframes, search, start, steady, zoom
 from .bundle import Solve, State
 from .focal import Focal
 from .search import Solution
@@ -31,8 +31,8 @@ class Estimate:
     focal: Focal
     zoom: Float64[np.ndarray, " T"]
     """Each frame's focal length over `focal`."""
-    is_ambiguous: bool = False
-    """Whether the scene's mirror image in depth explains the flow as well."""
+    flags: tuple[str, ...] = ()
+    """The problems that the solver noticed, as in `Cameras.flags`."""
 
 
 def estimate(views: Views, focal: Focal, *, has_attached: bool = False) -> Estimate:
@@ -52,12 +52,15 @@ def estimate(views: Views, focal: Focal, *, has_attached: bool = False) -> Estim
     if not has_attached and (zooming := zoom.on_a_tripod(views, found, focal)) is not None:
         return _solve_rotating(views, *zooming)
     if views.prior is not None:
-        return _solve_moving(views, found, focal)
+        return _solve_moving(views, found, focal, has_attached=has_attached)
     rotating = Solution.of(views.coarse, *start.rotating(views.coarse, len(views.keys), focal.px, focal))
     if degenerate.only_rotates(views.far, rotating.state, found.state, found.fit.sigma_px):
         return _solve_rotating(views, rotating, focal)
     found, is_ambiguous = search.resolve_mirror(views.coarse, found, focal)
-    return replace(_solve_moving(views, found, focal), is_ambiguous=is_ambiguous)
+    estimated = _solve_moving(views, found, focal, has_attached=has_attached)
+    if is_ambiguous and estimated.world_from_cam[:, :3, 3].any():
+        return replace(estimated, flags=(*estimated.flags, "depth_ambiguous"))
+    return estimated
 
 
 def _solve_with_prior(views: Views, focal: Focal) -> Solution:
@@ -86,8 +89,8 @@ def _prior_sigma(views: Views, found: Solution) -> float:
     return PRIOR_SIGMA * max(1.0, degenerate.parallax_spread(views.far, found.state) / FADE_PX)
 
 
-def _solve_moving(views: Views, found: Solution, focal: Focal) -> Estimate:
-    """A coarse solution with its final focal length, refined on the fine grid."""
+def _solve_moving(views: Views, found: Solution, focal: Focal, *, has_attached: bool) -> Estimate:
+    """Finds the final focal length of a coarse solution and refines it on the fine grid, unless its travel proves false."""
     coarse = views.coarse
     fine = views.fine
     how = Solve(iterations=12, prior_sigma=_prior_sigma(views, found))
@@ -95,13 +98,18 @@ def _solve_moving(views: Views, found: Solution, focal: Focal) -> Estimate:
         found = zooming
         how = replace(how, zoom_frames=views.keys)
     state, fit, found_focal = focal.solve(epipolar.reweight(coarse, found.static), found.state, how)
+
+    if not has_attached and (tripod := false_travel.find_tripod(views, found, state, focal)) is not None:
+        return _solve_rotating(views, tripod, replace(focal, px=tripod.state.focal, source="self_calibrated"))
+
     static = _resize_grid(epipolar.static_by_residual(coarse, state, fit.sigma_px), coarse.grid, fine.grid)
     state = replace(state, inverse_depth=_resize_grid(state.inverse_depth, coarse.grid, fine.grid))
     how = replace(how, iterations=6)
     if found_focal is not focal:
         how = focal.free_in(how)
     state, _ = bundle.solve(epipolar.reweight(fine, static), state, how)
-    return _solve_all_frames(views, state, static, FINE, how, found_focal)
+    estimated = _solve_all_frames(views, state, static, FINE, how, found_focal)
+    return replace(estimated, flags=("tracking_lost",)) if degenerate.loses_tracking(fine, state) else estimated
 
 
 def _solve_rotating(views: Views, found: Solution, focal: Focal, *, calibrate: bool = True) -> Estimate:

@@ -22,7 +22,7 @@ class FlowBA(Annotator):
     uses: ClassVar = ("raw_depth", "instances", "dynamic")
     scores: ClassVar = ()
     is_fallback: ClassVar[bool] = True
-    version: ClassVar[int] = 10
+    version: ClassVar[int] = 11
     skip_smoke_test: ClassVar[bool] = True
 
     kind: Literal["flow_ba"] = "flow_ba"
@@ -68,7 +68,7 @@ class _FlowBA:
             else np.tile(known, (len(clip.rgb), 1)),
             metric=False,
             source=f"flow_ba({flow.source})",
-            degenerate="depth_ambiguous" if found.is_ambiguous else None,
+            degenerate=",".join(found.flags) or None,
             focal_source=found.focal.source,
             focal_rel_ci=found.focal.rel_sigma,
         )

@@ -16,8 +16,12 @@ from ..annotator import FlowModel
 from ..flow.pairs import PairFlows, certainty
 from .bundle import Problem
 
-MIN_KEYFRAMES, MAX_KEYFRAMES = 8, 36
-"""The smallest and largest number of keyframes of a clip, if it has enough frames."""
+MIN_KEYFRAMES = 8
+"""The smallest number of keyframes of a clip, if it has enough frames."""
+MAX_KEYFRAME_SHARE = 0.75
+"""The share of a clip's frames that may be keyframes. With a fixed number, those of a long clip would not overlap."""
+KEYFRAME_LIMITS = (36, 300)
+"""The range to which that share is clamped. The solver's time grows with the cube of the number of keyframes."""
 MAX_GAP = 4
 """The longest edge, counted in keyframes."""
 NEAR_CONFIDENT, NEAR_MEDIAN, NEAR_FAST = 0.55, 0.04, 0.1
@@ -72,7 +76,8 @@ def choose(pairs: PairFlows) -> list[int]:
         keys.append(num_frames - 1)
     if len(keys) < MIN_KEYFRAMES:
         return pick_evenly(list(range(num_frames)), MIN_KEYFRAMES)
-    return pick_evenly(keys, MAX_KEYFRAMES) if len(keys) > MAX_KEYFRAMES else keys
+    max_keyframes = int(np.clip(MAX_KEYFRAME_SHARE * num_frames, *KEYFRAME_LIMITS))
+    return pick_evenly(keys, max_keyframes)
 
 
 def around(keys: list[int], t: int) -> list[int]:

@@ -10,5 +10,5 @@ ATTACHED = Stage(
     requires=("flow",),
     uses=("raw_depth", "instances", "dynamic"),
     is_fallback=True,
-    version=3,
+    version=4,
 )

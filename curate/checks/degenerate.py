@@ -18,6 +18,7 @@ class Degenerate(Check):
     complaints_by_score: ClassVar = {
         "is_drawn": "it shows a screen or a drawing",
         "is_planar": "the scene is flat",
+        "is_tracking_lost": "the camera tracking was lost between two frames",
         "is_focal_weak": "the focal length is a guess",
     }
     content: ClassVar = {
@@ -46,6 +47,9 @@ class Degenerate(Check):
     """1 if too little of the optical flow between keyframes passes the forward-backward test."""
     is_depth_ambiguous: Thresholds | None = _REJECT
     """1 if swapping near and far explains the optical flow equally well, so the depth may be inverted."""
+    is_tracking_lost: Thresholds | None = Thresholds(flag_above=0)
+    """1 if no optical flow links two parts of the clip, as after a very fast turn. Each part may be right, but the
+    camera's motion from one to the other is a guess."""
     is_static_camera: Thresholds | None = None
     """1 if the camera does not move. This is not an error, but you can set `fail_above` to 0 to drop such clips."""
     is_rotation_only: Thresholds | None = None
