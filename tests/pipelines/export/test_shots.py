@@ -42,6 +42,19 @@ def test_three_worlds_become_one(clips: list[AnnotatedClip]) -> None:
     assert overview(whole, 4).frames.tolist() == [0, 4, 8, 12]
 
 
+@pytest.mark.parametrize(("depth_ratio", "is_valid"), [(1.0, True), (1.1, False)])
+def test_a_jump_in_an_objects_depth_at_a_seam_is_not_scene_flow(
+    clips: list[AnnotatedClip], depth_ratio: float, is_valid: bool
+) -> None:
+    depth = clips[1].depth
+    z = np.where(clips[1].motion.dynamic, depth_ratio * depth.z, depth.z)
+    (whole,) = joined([clips[0], clips[1].with_(depth=replace(depth, z=z))])
+
+    seam = whole.measure_seam(*whole.clips())
+
+    assert (seam.scene_flow_valid[clips[0].motion.dynamic[-1]].mean() > 0.5) == is_valid
+
+
 def _cut(clip: AnnotatedClip) -> AnnotatedClip:
     return replace(clip, rgb=scene.clip("dolly", frames=5, height=96, width=128, focal=120.0, seed=1).rgb)
 
