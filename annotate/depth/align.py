@@ -22,6 +22,8 @@ from .witness import MIN_POINTS
 
 SPACING_PX = 4
 """The spacing of the grid on which depth is compared with triangulation, at the cameras' working size."""
+_JUDGING_SPACING_PX = 6
+"""A coarser grid suffices for depth that is only judged, and not corrected."""
 MAX_REL_SIGMA = 0.1
 """The relative standard deviation up to which a triangulated point may serve to fit a scale."""
 
@@ -85,7 +87,7 @@ def _add_confidence(clip: AnnotatedClip, raw: RawDepth, flow: FlowModel) -> tupl
     assert clip.motion is not None
     depth = raw.plain() if clip.motion.sky is None else _masked(raw.plain(), clip.motion.sky)
     pairs = with_keyframes(clip.rgb, flow, LONG_SIDE_PX)
-    triangulation = triangulate(pairs, clip.cameras, clip.shape[1:], SPACING_PX)
+    triangulation = triangulate(pairs, clip.cameras, clip.shape[1:], _JUDGING_SPACING_PX)
 
     sigma, scores = uncertainty.estimate_sigma(clip, depth, triangulation, _static(clip, triangulation))
     scores["depth_gap_frames"] = 1.0
