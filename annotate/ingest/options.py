@@ -8,7 +8,7 @@ from ...shared.config import Config
 from ...shared.video import FOLDER_FPS, Decoder
 from .layout import LayoutOptions
 
-RestMode = bool | Literal["most", "all"]
+RestMode = bool | Literal["all"]
 
 
 class Cut(Config):
@@ -23,9 +23,9 @@ class Cut(Config):
     keep_rest: RestMode | None = None
     """What to do with the leftover frames at the end of a shot. `false` drops them. `true` makes a shorter clip of
     4k + 1 frames from them, if there are at least `min_frames`. `all` uses all of them, and shortens the previous clip
-    if they are too few for a clip. `most` does so only where that is needed to cover 95% of the shot. Both imply
-    `whole_shots`. With null, an existing dataset folder keeps its setting, and a new one gets `most`, unless
-    `whole_shots` is off or `max_clips_per_shot` is set. Training skips clips that are shorter than its samples."""
+    if they are too few for a clip. It also turns on `whole_shots`. With null, an existing dataset folder keeps its
+    setting, and a new one gets `true`, unless `whole_shots` is off or `max_clips_per_shot` is set.
+    Training skips clips that are shorter than its samples."""
     fps: Annotated[float, Field(gt=0)] = 8.0
     """Lowest frame rate to which videos are subsampled, in fps. Clips take every n-th frame, so with a value of 8, a
     30 fps video gives 10 fps clips. Short or fast-moving shots get a higher rate. A slower video keeps its own rate."""
@@ -95,11 +95,11 @@ class Cut(Config):
 
     @property
     def keeps_shots_whole(self) -> bool:
-        return self.whole_shots is not False or self.keep_rest in ("most", "all")
+        return self.whole_shots is not False or self.keep_rest == "all"
 
     @property
     def rest_mode(self) -> RestMode:
         """The value of `keep_rest`, with null replaced by what it stands for."""
         if self.keep_rest is not None:
             return self.keep_rest
-        return "most" if self.keeps_shots_whole and not self.max_clips_per_shot else False
+        return self.keeps_shots_whole and not self.max_clips_per_shot

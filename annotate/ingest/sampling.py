@@ -27,8 +27,6 @@ UNEVEN = "uneven_steps"
 _SAME_RATE = 0.02
 """Rates that differ by less than this share are the same: a source of 23.976 frames/s gives every frame to a clip of 24."""
 _SAME_STEP = 0.1
-_MAX_LEFTOVER = 0.04
-"""The share of a shot that `cut.keep_rest=most` may leave over. It is below 5% because frames are also trimmed at cuts."""
 _TOO_SHORT = "too short"
 ROUNDING_SECONDS = 0.002
 """The tolerance of comparisons of times, in seconds, because files and lists round them to milliseconds."""
@@ -156,16 +154,14 @@ class _FramePicker:
         full_clips: list[Frames] = []
         while (clip := self.pick_clip(self._start_after(full_clips), self._cut.frames)) is not None:
             full_clips.append(clip)
+        if rest_mode == "all":
+            return self._extend_to_end(full_clips)
         if full_clips and not rest_mode:
             return full_clips
 
-        # Video autoencoders take 4k + 1 frames, so such a length is preferred.
-        preferred_lengths = range((self._cut.frames - 2) // 4 * 4 + 1, self._cut.min_frames - 1, -4)
-        clips = full_clips + self._pick_longest(self._start_after(full_clips), preferred_lengths)
-        covered_share = (clips[-1][-1] + 1) / len(self._times) if clips else 0.0
-        if rest_mode == "all" or (rest_mode == "most" and covered_share < 1 - _MAX_LEFTOVER):
-            return self._extend_to_end(full_clips)
-        return clips
+        # Video autoencoders take 4k + 1 frames.
+        shorter_lengths = range((self._cut.frames - 2) // 4 * 4 + 1, self._cut.min_frames - 1, -4)
+        return full_clips + self._pick_longest(self._start_after(full_clips), shorter_lengths)
 
     def pick_clip(self, earliest: int, num_frames: int) -> Frames | None:
         """Picks distinct frames that are nearest to even steps in time, as early as possible. Returns None if they do not fit."""

@@ -26,21 +26,22 @@ def test_steps_are_even_and_no_frame_is_used_twice(rate: float) -> None:
 
 
 @pytest.mark.parametrize("rate", [12.5, 23.976, 30.0, 60.0])
-def test_clips_cover_95_percent_of_a_shot_of_any_length_in_even_steps(rate: float) -> None:
+def test_keep_rest_all_covers_a_shot_of_any_length_in_even_steps(rate: float) -> None:
     for num_frames in [*range(17, 70, 3), *range(70, 1000, 23)]:
-        clips = windows(np.arange(num_frames) / rate, 0, num_frames, Cut()).frames
+        clips = windows(np.arange(num_frames) / rate, 0, num_frames, Cut(keep_rest="all")).frames
 
         used = np.concatenate(clips)
-        assert used[-1] - used[0] >= 0.95 * (num_frames - 1)
-        assert len(set(np.diff(used))) == 1
+        (stride,) = set(np.diff(used))
+        assert used[0] == 0
+        assert used[-1] + stride >= num_frames
         assert all(17 <= len(clip) <= 49 for clip in clips)
 
 
 @pytest.mark.parametrize(
     ("options", "num_frames", "lengths"),
     [
-        ({}, 100, [49, 49]),
-        ({}, 110, [49, 44, 17]),
+        ({}, 60, [49]),
+        ({}, 110, [49, 49]),
         ({}, 120, [49, 49, 21]),
         ({"keep_rest": "all"}, 100, [49, 34, 17]),
         ({"keep_rest": "all"}, 120, [49, 49, 22]),
@@ -48,7 +49,7 @@ def test_clips_cover_95_percent_of_a_shot_of_any_length_in_even_steps(rate: floa
         ({"keep_rest": True}, 110, [49, 49]),
         ({"keep_rest": True}, 120, [49, 49, 21]),
         ({"keep_rest": False}, 120, [49, 49]),
-        ({"max_clips_per_shot": 1}, 60, [49]),
+        ({"max_clips_per_shot": 1}, 90, [49]),
     ],
 )
 def test_keep_rest_decides_the_lengths_of_the_last_clips(options: dict, num_frames: int, lengths: list[int]) -> None:
