@@ -88,7 +88,7 @@ def _fit(recipe: "AnnotateRecipe", machines: list[Machine], *, grows: bool, **ar
     plan = recipe.plan
     loaded_plan = plan.without(arguments.get("skipped_stages", ()))
     has_gpus = any(machine.get("GPU") for machine in machines)
-    if not has_gpus and not any(stage.gpus for stage in loaded_plan.stages):
+    if annotator.gpus and not has_gpus and not any(stage.gpus for stage in loaded_plan.stages):
         plan = loaded_plan
         annotator = replace(annotator, gpus=0.0)
 
