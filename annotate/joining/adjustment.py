@@ -25,7 +25,7 @@ MAX_FOCAL_SIGMA = 0.04
 camera mostly moves straight ahead, where small errors of the flow add up to a drift of the scale."""
 HELD_OUT_MARGIN = 0.02
 """The relative difference below which two held-out errors count as equal."""
-MIN_DISTORTION, MIN_DISTORTION_GAIN = 0.0125, 0.02
+MIN_DISTORTION, MIN_DISTORTION_GAIN = 0.016, 0.02
 """Errors of the flow can mimic a distortion below the first value, so it must lower the flow's error by the second."""
 MAX_LOOP_ERROR_PX = 2.0
 """The largest median error of a loop's edges once it is closed."""
@@ -81,11 +81,11 @@ def adjust_clips(links: Sequence[ChainLink], tracks: Sequence[ClipTracks], *, is
 
     # The lens stays fixed until the guessed seams have settled.
     estimate = start.with_focal(unweighted_graph.focal_prior_px)
-    estimate = sparse_bundle.adjust(unweighted_graph, estimate, replace(free, focal=False), iterations=3)
+    estimate = sparse_bundle.adjust(unweighted_graph, estimate, replace(free, focal=False), iterations=4)
     estimate = sparse_bundle.adjust(unweighted_graph, estimate, free, iterations=4)
     static = _static_weights(unweighted_graph, estimate)
     graph = replace(unweighted_graph, problem=epipolar.reweight(unweighted_graph.problem, static))
-    estimate = sparse_bundle.adjust(graph, estimate, free, iterations=4)
+    estimate = sparse_bundle.adjust(graph, estimate, free, iterations=5)
 
     matcher = FeatureMatcher(graph.keyframes)
     graph, estimate, num_loops = _close_loops(graph, estimate, free, LoopFinder(graph, estimate, matcher).find())
@@ -120,7 +120,7 @@ def _close_loops(
     """Adds those loops that agree with each other and with the flow. Returns the new graph, estimate and their number."""
     num_flow_edges = len(graph.problem.edges)
     closed = estimate
-    for iterations in (7, 4):
+    for iterations in (10, 3):
         if not loops:
             return graph, estimate, 0
         looped = graph.with_edges([edge for loop in loops for edge in loop])

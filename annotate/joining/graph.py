@@ -23,7 +23,9 @@ MIN_DEPTH_POINTS = 10
 SCALE_SIGMA = 0.01
 """How much the error of the stored depth's scale is expected to change between keyframes, as a logarithm."""
 GUESSED_SCALE_SIGMA = 0.3
-"""The same across a seam at which the chain could not measure the scale."""
+"""The same across a seam at which the chain could not measure the scale, and where tracking was lost."""
+MIN_TRACKED_SHARE = 0.05
+"""Tracking is lost between two keyframes if a smaller share of their grid has confident flow."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -41,6 +43,8 @@ class KeyframeGraph:
     scale_sigmas: Float[np.ndarray, " steps"]
     """The standard deviation of the change of `ShotEstimate.log_scale` from each keyframe to the next."""
     focal_prior_px: float
+    is_lost: Bool[np.ndarray, " steps"]
+    """Whether tracking was lost between each keyframe and the next, as in a fast turn."""
 
     def with_edges(self, edges: Sequence[Edge]) -> "KeyframeGraph":
         """Returns the graph with these edges after its own."""
@@ -124,15 +128,30 @@ def build_graph(
     median_prior = torch.from_numpy(1 / median_depth).float()[:, None]
 
     height, width = keyframes[0].gray.shape
+    problem = make_problem(edges, [keyframe.frame for keyframe in keyframes], (height, width))
+    problem, is_lost = _without_lost_flow(problem, len(keyframes))
     return KeyframeGraph(
         keyframes=keyframes,
-        problem=make_problem(edges, [keyframe.frame for keyframe in keyframes], (height, width)),
+        problem=problem,
+        is_lost=is_lost,
         has_depth=has_depth,
         prior=torch.where(has_depth, 1 / depth, median_prior),
         median_prior=median_prior,
-        scale_sigmas=np.array(scale_sigmas[1:]),
+        scale_sigmas=np.where(is_lost, GUESSED_SCALE_SIGMA, scale_sigmas[1:]),
         focal_prior_px=_median_focal_px(links) * width / links[0].size[1],
     )
+
+
+def _without_lost_flow(problem: Problem, num_keyframes: int) -> tuple[Problem, Bool[np.ndarray, " steps"]]:
+    """Finds the steps at which tracking was lost, and takes the weight from all edges across them."""
+    first, last = problem.edges.sort(dim=1).values.numpy().T
+    tracked_share = (problem.weight > bundle.CONFIDENT).float().mean(1).numpy()
+    is_lost = np.ones(num_keyframes - 1, bool)
+    is_lost[first[(last == first + 1) & (tracked_share >= MIN_TRACKED_SHARE)]] = False
+
+    losses_before = np.append(0, is_lost.cumsum())
+    is_tracked = torch.from_numpy(losses_before[first] == losses_before[last])
+    return replace(problem, weight=problem.weight * is_tracked[:, None]), is_lost
 
 
 def chained_estimate(graph: KeyframeGraph, chained: Sequence[Placement], stored_size: tuple[int, int]) -> ShotEstimate:

@@ -11,6 +11,7 @@ from jaxtyping import Float, UInt8
 
 from ...shared import camera
 from ...shared.geometry import metrics, warp
+from ..cameras.keyframes import pick_evenly
 from ..flow import fields
 from .features import FeatureMatcher
 from .graph import KeyframeGraph, ShotEstimate
@@ -29,6 +30,8 @@ MIN_TRACKED_POINTS = 10
 MAX_DRIFT = 0.15
 """The largest correction that a loop may demand, as a share of the distance or rotation along it. Repeated
 architecture demands more, because it suggests that the camera has not moved at all."""
+RELOCALIZED_KEYFRAMES, MAX_SEARCHED = 24, 50
+"""After tracking was lost, the poses say little. So many keyframes are then compared with so many earlier ones."""
 WINDOW_PX = 15
 MIN_CORRELATION = 0.7
 
@@ -57,7 +60,7 @@ class LoopFinder:
         loops = []
         for later in range(MIN_SPAN, len(self._graph.keyframes), 2):
             own_loops = []
-            for earlier in self._candidates(later):
+            for earlier in self._similar_before_loss(later) or self._candidates(later):
                 forward = self._measure(earlier, later)
                 backward = forward and self._measure(later, earlier)
                 if forward and backward:
@@ -66,6 +69,14 @@ class LoopFinder:
                     break
             loops += own_loops
         return loops
+
+    def _similar_before_loss(self, later: int) -> list[int]:
+        """If tracking was lost shortly before this keyframe, returns those from before that have the most matches."""
+        losses = np.flatnonzero(self._graph.is_lost[:later])
+        if not len(losses) or later - losses[-1] > RELOCALIZED_KEYFRAMES:
+            return []
+        searched = pick_evenly(list(range(0, min(losses[-1], later - MIN_SPAN) + 1, 2)), MAX_SEARCHED)
+        return sorted(searched, key=lambda earlier: -len(self._matcher.match(earlier, later)[0]))[:MAX_CANDIDATES]
 
     def _candidates(self, later: int) -> list[int]:
         """Returns earlier keyframes whose views overlap most with this one, the oldest first."""
@@ -129,6 +140,8 @@ class LoopFinder:
 
     def _is_within_drift(self, source: int, target: int, target_from_source: Float[np.ndarray, "4 4"]) -> bool:
         """Returns whether drift along the path can explain how far this pose is from the current estimate."""
+        if self._graph.is_lost[min(source, target) : max(source, target)].any():
+            return True
         correction = self._cam_from_world[source] @ self._world_from_cam[target] @ target_from_source
         distance = abs(self._distance[target] - self._distance[source])
         rotation_deg = abs(self._rotation_deg[target] - self._rotation_deg[source])

@@ -33,8 +33,8 @@ MAX_SCALE_STEP = 0.3
 """The largest change in one iteration of a rotation in radians, and of the logarithm of a scale."""
 CONVERGED_STEP = 1e-3
 """The solver stops once no such change is larger than this."""
-MIN_EDGE_WEIGHT = 0.25
-"""An edge with larger errors than the others counts less, but enough to pull a loop together."""
+RELATIVE_POSE_DAMPING = 100.0
+"""Keeps the relative pose of keyframes that no flow connects. It is far below the weight of any measured edge."""
 FOCAL_SIGMA = 0.15
 """The standard deviation of the prior on ln f. It only matters where the flow says nothing about the lens."""
 
@@ -144,7 +144,6 @@ def _linearize_edges(problem: Problem, estimate: ShotEstimate, noise_px: float) 
     edge_error = median_errors(squared_error, problem.weight).sqrt().nan_to_num()
     kernel_px = edge_error.clamp(min=noise_px)[:, None]
     weight = problem.weight * bundle.in_front(predicted) * cauchy_weight(squared_error, kernel_px) / noise_px**2
-    weight *= (noise_px / kernel_px).clamp(min=MIN_EDGE_WEIGHT)
     linear = bundle.linearize(problem, state, predicted, weight)
 
     # At each pixel, distortion acts like a zoom, so its Jacobian follows from those of the two cameras' zooms.
@@ -197,6 +196,10 @@ def _eliminate_depths(
     coupling[:, scale] = -weight * inverse_depth
     hessian[:, scale, scale] = (weight * inverse_depth**2).sum(1)
     gradient[:, scale, 0] = -(weight * inverse_depth * residual).sum(1)
+
+    damping = torch.full((count, POSE_PARAMS), RELATIVE_POSE_DAMPING)
+    damping[:, :3] *= (graph.median_prior[keyframes] * estimate.log_scale[keyframes].exp()) ** 2
+    hessian[:, :scale, :scale] += torch.diag_embed(damping.repeat(1, degree))
 
     response = coupling / depth_hessian[:, None]
     columns, local_from_shot = _local_unknowns(keyframes, targets, linear.adjoint, len(graph.keyframes))

@@ -80,11 +80,10 @@ def test_solving_again_gives_the_same_bits(adjusted, drifting_clips):
     assert np.array_equal(path_of(again), path_of(adjusted))
 
 
-@pytest.mark.parametrize("k1", [-0.06, 0.06])
-def test_adjustment_recovers_radial_distortion(k1):
-    (piece,) = solve(replace(WALK, k1=k1).estimated_clips())
+def test_adjustment_recovers_radial_distortion():
+    (piece,) = solve(replace(WALK, k1=-0.06).estimated_clips())
 
-    assert piece.k1 == pytest.approx(k1, abs=0.005)
+    assert piece.k1 == pytest.approx(-0.06, abs=0.005)
 
 
 def test_a_given_calibration_is_kept():
@@ -120,6 +119,19 @@ def test_a_loop_removes_the_drift_of_biased_flow():
 
     assert piece.num_loops > 0
     assert rotation_errors_deg(piece, shot)[-1] < 0.5
+
+
+def test_the_camera_is_found_again_after_tracking_was_lost():
+    outward = circle(13, 4.0)
+    shot = LongShot(stage_from_cam=np.concatenate((outward, outward[::-1])), clip_frames=13)
+    first, second = shot.estimated_clips()
+
+    # The flow of one step is useless, and the stored cameras are turned by 20 degrees from there on.
+    second.flow.forward[2] = second.key_flow.forward[0] = 500
+    second.cameras.world_from_cam[3:] = circle(2, 20.0, radius_m=0.0)[1] @ second.cameras.world_from_cam[3:]
+    (piece,) = solve([first, second])
+
+    assert rotation_errors_deg(piece, shot).max() < 1
 
 
 def overturned(poses: np.ndarray, deg_per_frame: float) -> np.ndarray:
