@@ -134,7 +134,7 @@ class LoopFinder:
         if not is_found or len(inliers) < MIN_INLIERS:
             return None
 
-        inliers = inliers.ravel()
+        inliers = inliers.ravel().astype(np.intp)
         cv2.solvePnPRefineLM(p_source[inliers], uv[inliers], matrix, np.zeros(4), rotation, translation)
         return np.block([[cv2.Rodrigues(rotation)[0], translation.reshape(3, 1)], [np.eye(4)[3:]]])
 

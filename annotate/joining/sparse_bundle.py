@@ -260,7 +260,7 @@ def _assemble(
     hessian = sparse.csc_array((np.concatenate(values), (np.concatenate(rows), np.concatenate(columns))), (size, size))
 
     # The scale of the stored depth changes slowly.
-    scales = sparse.eye_array(size, format="csr")[POSE_PARAMS::KEYFRAME_PARAMS]
+    scales = sparse.csr_array(sparse.eye_array(size))[POSE_PARAMS::KEYFRAME_PARAMS]
     changes = sparse.diags_array(1 / graph.scale_sigmas) @ (scales[1:] - scales[:-1])
     gradient -= changes.T @ (np.diff(estimate.log_scale[:, 0].numpy()) / graph.scale_sigmas)
 
