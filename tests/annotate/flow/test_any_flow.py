@@ -25,7 +25,7 @@ pytestmark = pytest.mark.slow
 FLAGS = {
     "planar", "drawn",
     "static_camera", "rotation_only", "low_parallax", "focal_weak", "poor_fit", "dynamic_dominated", "flow_unreliable",
-    "depth_ambiguous", "zoom",
+    "depth_ambiguous", "zoom", "tracking_lost",
 }  # fmt: skip
 
 
