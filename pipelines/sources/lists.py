@@ -22,6 +22,7 @@ from . import own_output, ranges, row_parts, rows, upgrade
 from .columns import MEANINGS, TIMES, meaning_of
 from .entry import Entry, IsRecorded
 from .imports.columns import PoseColumns
+from .imports.entries import warn_not_imported
 from .left_out import LeftOut
 from .presence import Presence
 
@@ -80,6 +81,8 @@ class VideoList:
             entries = [entry for entry in entries if not is_absent or self._is_recorded(entry.key)]
             if entries and import_labels:
                 entries = self._add_label_file(row, entries, left_out)
+            elif entries and (column := self._pose_columns.find_file_column(row)):
+                warn_not_imported(f"{self.uri}, column {column}", self.uri)
             if entries:
                 range_columns.update(ranges.find_columns(row).values())
                 yield from entries
@@ -96,7 +99,8 @@ class VideoList:
             left_out.main_problem = f"{self.uri}: {found}; {_FOLDER_ADVICE}"
         unread_meanings = {"", *TIMES} - {"start", "end"}
         other_columns = (name for name in self._table.columns if name and name not in range_columns)
-        other_columns = itertools.filterfalse(self._pose_columns.was_read, other_columns)
+        if import_labels:
+            other_columns = itertools.filterfalse(self._pose_columns.was_read, other_columns)
         left_out.unread_columns = [name for name in other_columns if meaning_of(name) in unread_meanings]
 
     def _add_label_file(self, row: tables.Row, entries: list[Entry], left_out: LeftOut) -> list[Entry]:

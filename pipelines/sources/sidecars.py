@@ -30,6 +30,7 @@ _IN_VIDEO_FOLDER = re.compile(r"(?P<parent>.*)/(videos?|clips)/(?P<path>.+)")
 _CAPTION_FOLDERS = ("metas", "captions", "caption", "prompts", "texts")
 FIELDS = ("caption", "licence", "split", "dataset_name", "scores", "camera", "fps")
 """The fields of an entry that a sidecar file can give."""
+_START_BYTES = 4096
 _READ_AT_ONCE = 64
 """The number of videos whose files are read in parallel. In a bucket each takes a round trip."""
 
@@ -123,10 +124,10 @@ def _read(uri: str, video: str) -> Entry | None:
 
 def sort_text(text: str, uri: str) -> tuple[str, str]:
     """Returns the caption and the label file that a text file beside a video gives. At most one is not empty."""
+    if label_files.is_realestate10k_text(text):
+        return "", uri
     if not label_files.is_pose_text(text):
         return text, ""
-    if label_files.text_format(text) == "realestate10k":
-        return "", uri
     rows.warn_once(
         f"{uri.rpartition('/')[0]} poses",
         f"{uri}: holds camera poses, but not in the format of RealEstate10K, so such files are not used. To import a "
@@ -136,10 +137,24 @@ def sort_text(text: str, uri: str) -> tuple[str, str]:
 
 
 def _read_text_file(uri: str, video: str) -> Entry:
-    text, label_file = sort_text(tables.read_text(uri), uri)
+    try:
+        content = tables.read_text(uri)
+    except InputError:
+        if _begins_like_pose_file(uri):  # its video must fail, instead of getting estimated cameras
+            return Entry(uri=video, label_file=uri)
+        raise
+
+    text, label_file = sort_text(content, uri)
     if sum(line.strip().lower().endswith(frame_folder.SUFFIXES) for line in text.splitlines()) > 1:
         raise _OtherContentError(f"{uri}: this text file lists images, expected a caption for the video")
     return Entry(uri=video, caption=rows.check_caption(uri, text), label_file=label_file)
+
+
+def _begins_like_pose_file(uri: str) -> bool:
+    """Tells whether a file that is not valid text is a damaged RealEstate10K file."""
+    with files.open_input(uri) as file:
+        start = file.read(_START_BYTES)
+    return label_files.is_realestate10k_text(start.decode(errors="ignore").replace("\0", ""))
 
 
 def _read_metadata(uri: str, video: str) -> Entry:

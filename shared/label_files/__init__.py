@@ -9,7 +9,7 @@ Bad data raises an InputError that names the file. Trouble with storage raises S
 from .label_file import LabelFile, LabelFormat
 from .matching import FrameMatch, match_frames
 from .opening import files_of, npz_format, open_labels
-from .text_formats import is_pose_text, text_format
+from .text_formats import is_pose_text, is_realestate10k_text, text_format
 from .vipe import VipeFiles
 
 __all__ = [
@@ -19,6 +19,7 @@ __all__ = [
     "VipeFiles",
     "files_of",
     "is_pose_text",
+    "is_realestate10k_text",
     "match_frames",
     "npz_format",
     "open_labels",

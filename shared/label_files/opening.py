@@ -13,6 +13,10 @@ _TELLING_ARRAYS: tuple[tuple[set[str], LabelFormat], ...] = (
     ({"cam_c2w"}, "megasam"),
     ({"poses", "intrinsics"}, "worldreel"),
     ({"extrinsics"}, "depth_anything_3"),
+    # These files lack a part of their cameras, which their parsers report.
+    ({"images", "depths", "intrinsic"}, "megasam"),
+    ({"video", "depth", "poses"}, "worldreel"),
+    ({"video", "depth", "intrinsics"}, "worldreel"),
 )
 """The arrays by which each format is recognized."""
 _MONOCULAR_ARRAYS = {"depth", "conf", "image", "intrinsics"}

@@ -25,6 +25,8 @@ _MIN_POSE_COLUMNS = 7
 """The fewest numbers that describe a pose: a position and a quaternion."""
 _SAMPLED_LINES = 12
 _MAX_QUATERNION_ERROR = 0.01
+_VIDEO_ADDRESS = re.compile(r"https?://\S+|\S+\.mp4")
+"""The first line of a RealEstate10K file."""
 
 
 class RealEstateCameras(NamedTuple):
@@ -51,6 +53,14 @@ def text_format(text: str) -> LabelFormat | None:
     frequencies = Counter(count for count in _count_numbers_by_line(text) if count)
     [(num_columns, _)] = frequencies.most_common(1)
     return _FORMAT_BY_COLUMNS.get(num_columns)
+
+
+def is_realestate10k_text(text: str) -> bool:
+    """Recognizes a RealEstate10K file. If no line is sound, the address of a video above the numbers reveals it."""
+    if label_format := text_format(text):
+        return label_format == "realestate10k"
+    title, *lines = text.strip().splitlines() or [""]
+    return bool(_VIDEO_ADDRESS.fullmatch(title.strip()) and lines) and _count_numbers(lines[0]) > 1
 
 
 def open_text(uri: str) -> LabelFile:

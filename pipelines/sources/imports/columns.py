@@ -39,7 +39,7 @@ class PoseColumns:
 
     def read(self, row: tables.Row) -> dict[str, Any]:
         """Returns the fields of an entry that the row gives. Raises InputError if a cell cannot be used."""
-        column = next(filter(self._is_file_column, row.cells), None)
+        column = self.find_file_column(row)
         if column is None:
             return {}
         path = row.cells[column]
@@ -52,6 +52,10 @@ class PoseColumns:
                 field, minimum = _FRAME_COLUMNS[_normalize(name)]
                 fields[field] = _read_frame_count(row, name, minimum)
         return fields
+
+    def find_file_column(self, row: tables.Row) -> str | None:
+        """Returns the column in which the row names its label file, if it has one."""
+        return next(filter(self._is_file_column, row.cells), None)
 
     def was_read(self, column: str) -> bool:
         """Tells whether `read` has used a column."""

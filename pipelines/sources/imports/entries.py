@@ -51,12 +51,17 @@ def ignore_label_files(entries: Iterator[Entry], source: str) -> Iterator[Entry]
         if not entry.label_file:
             yield entry
             continue
-        rows.warn_once(
-            f"{source} import_labels",
-            f"{files.printable(entry.label_file)}: such pose files are not imported, because cut.import_labels is "
-            "false for this dataset folder. To import them, add `--redo --set cut.import_labels=true`.",
-        )
+        warn_not_imported(entry.label_file, source)
         yield replace(entry, label_file="")
+
+
+def warn_not_imported(where: str, source: str) -> None:
+    """Says once for each source that its pose files are ignored, and how to import them."""
+    rows.warn_once(
+        f"{source} import_labels",
+        f"{files.printable(where)}: such pose files are not imported, because cut.import_labels is "
+        "false for this dataset folder. To import them, add `--redo --set cut.import_labels=true`.",
+    )
 
 
 def predict_given_labels(entries: Iterable[Entry], *, with_depth: bool) -> frozenset[str]:

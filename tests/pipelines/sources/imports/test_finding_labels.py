@@ -70,6 +70,47 @@ def test_a_truncated_pose_file_is_still_the_label_file(tmp_path):
     assert (entry.caption, entry.label_file) == ("", str(pose_file))
 
 
+@pytest.mark.parametrize("poses", [b"0 0.9 1.", b"0.5 " * 18, b"0.5 " * 19 + bytes(500)], ids=["cut", "18", "zeros"])
+def test_a_pose_file_without_one_sound_line_is_still_the_label_file(tmp_path, poses):
+    (tmp_path / "walk.mp4").touch()
+    (tmp_path / "walk.txt").write_bytes(b"https://example.com/walk\n" + poses)
+
+    (entry,) = sources.entries(str(tmp_path))
+
+    assert (entry.caption, entry.label_file) == ("", f"{tmp_path}/walk.txt")
+
+
+@pytest.mark.parametrize("caption", ["https://example.com/walk\n2024", "Countdown\n3 2 1", "walk.mp4\nA child walks."])
+def test_a_caption_with_an_address_or_numbers_is_no_label_file(tmp_path, caption):
+    (tmp_path / "walk.mp4").touch()
+    (tmp_path / "walk.txt").write_text(caption)
+
+    (entry,) = sources.entries(str(tmp_path))
+
+    assert entry.caption.split() == caption.split()
+
+
+def test_a_folder_that_imports_no_labels_says_how_to_import_the_column_poses(tmp_path, caplog):
+    source = listing_of_table(tmp_path, "video,poses\na.mp4,a.txt\n").source
+
+    (entry,) = sources.entries(source, import_labels=False)
+
+    assert entry.label_file == ""
+    assert "cut.import_labels=true" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("names", "missing"), [(("images", "depths", "intrinsic"), "cam_c2w"), (("video", "depth", "poses"), "intrinsics")]
+)
+def test_an_npz_with_incomplete_cameras_fails_with_the_missing_array(tmp_path, names, missing):
+    np.savez(tmp_path / "a.npz", **dict.fromkeys(names, np.zeros(3)))
+
+    (entry,) = sources.entries(f"npz:{tmp_path}")
+
+    with pytest.raises(InputError, match=f"lacks .*{missing}"):
+        label_files.open_labels(entry.label_file)
+
+
 def test_a_tum_file_beside_a_video_is_no_caption(tmp_path):
     pose_file = write_video_with_pose_file(tmp_path)
     label_writers.write_tum(pose_file, ground_truth().cameras.world_from_cam, np.arange(5))

@@ -179,3 +179,15 @@ def test_labels_in_a_bucket_are_imported_for_videos_on_a_disk(tmp_path, bucket):
     annotate(f"vipe:{bucket}/in", tmp_path / "out", f"--set=source.videos={tmp_path}/videos")
 
     assert_same_depth(only_clip(tmp_path / "out"), ground_truth())
+
+
+def test_an_npz_in_a_bucket_gives_frames_and_labels(tmp_path, bucket):
+    truth = ground_truth()
+    cameras = truth.cameras
+    path = tmp_path / "a.npz"
+    label_writers.write_megasam(path, cameras.world_from_cam, cameras.intrinsics, truth.depth.z, truth.rgb)
+    files.write_whole(f"{bucket}/in/a.npz", path.read_bytes())
+
+    annotate(f"npz:{bucket}/in", tmp_path / "out")
+
+    assert_same_depth(only_clip(tmp_path / "out"), truth)
