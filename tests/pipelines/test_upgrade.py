@@ -56,3 +56,11 @@ def test_an_earlier_dataset_keeps_the_clips_that_a_new_one_would_skip(tmp_path: 
     assert not skips_split_screen(earlier)
     assert skips_split_screen(earlier, edits=True)
     assert skips_split_screen(tmp_path / "new")
+
+
+def test_a_folder_that_is_older_than_imports_keeps_estimating_its_cameras(tmp_path: Path) -> None:
+    (tmp_path / "recipe.yaml").write_text("cut: {frames: 49}")
+
+    cut = recipes.for_out(recipes.annotate_recipe("embedded", []), str(tmp_path)).cut
+
+    assert cut.import_labels is False

@@ -124,3 +124,15 @@ def test_a_folder_that_began_without_pose_files_imports_them_only_on_request(tmp
     annotate(tmp_path / "videos", out, "--redo", "--set=cut.import_labels=true")
 
     assert only_clip(out).cameras.source == "realestate10k"
+
+
+def test_another_start_in_the_list_matches_the_poses_again(tmp_path, out):
+    write_vipe(tmp_path)
+    table = tmp_path / "list.csv"
+    table.write_text("video,poses,poses_start\nrgb/walk.mp4,pose/walk.npz,99\n")
+    annotate(table, out, code=1)
+
+    table.write_text("video,poses,poses_start\nrgb/walk.mp4,pose/walk.npz,0\n")
+    annotate(table, out)
+
+    assert only_clip(out).cameras.source == "vipe"

@@ -191,3 +191,29 @@ def test_an_npz_in_a_bucket_gives_frames_and_labels(tmp_path, bucket):
     annotate(f"npz:{bucket}/in", tmp_path / "out")
 
     assert_same_depth(only_clip(tmp_path / "out"), truth)
+
+
+def write_export(path, depth, **arrays) -> None:
+    truth = ground_truth()
+    cameras = truth.cameras
+    path.parent.mkdir()
+    np.savez(path, video=truth.rgb, poses=cameras.world_from_cam, intrinsics=cameras.intrinsics, depth=depth, **arrays)
+
+
+def test_an_export_keeps_its_scale_source(tmp_path):
+    write_export(tmp_path / "in/a.npz", ground_truth().depth.z, metric=True, scale_source="network")
+
+    annotate(f"npz:{tmp_path}/in", tmp_path / "out")
+
+    assert only_clip(tmp_path / "out").cameras.scale_source == "network"
+
+
+def test_refine_corrects_tilted_depth(tmp_path):
+    true_depth = ground_truth().depth.z
+    tilt = np.linspace(0.85, 1.15, true_depth.shape[2])
+    write_export(tmp_path / "in/a.npz", true_depth * tilt)
+
+    annotate(f"npz:{tmp_path}/in", tmp_path / "out", "--set=source.refine=true")
+
+    depth = only_clip(tmp_path / "out").depth
+    assert np.log((depth.z / true_depth)[depth.valid]).std() < 0.8 * np.log(tilt).std()
