@@ -24,7 +24,7 @@ depth spills over its boundary moves like the one behind it, so the error cannot
 
 
 class DepthEdges(Check):
-    """Checks that the edges in an imported depth map line up with the boundaries of objects. Estimated depth is not
+    """Checks that the edges in ground-truth depth line up with the boundaries of objects. Estimated depth is not
     checked."""
 
     complaint: ClassVar[str] = "depth is wrong at object boundaries"

@@ -39,13 +39,13 @@ class RigidFlow(FormerRigidFlow):
     rigid_flow_worst_px: Thresholds | None = error_above(3.2)
     """The median reprojection error of static pixels in the worst pair of consecutive frames, in pixels."""
     rigid_key_px: Thresholds | None = error_above(2.2)
-    """For imported depth, the median reprojection error over four frames, in pixels. The longer baseline reveals a
+    """For ground truth, the median reprojection error over four frames, in pixels. The longer baseline reveals a
     wrong scale or focal length."""
     rigid_outliers: Thresholds | None = error_above(0.1)
-    """For imported depth, the fraction of static pixels whose reprojection error over four frames exceeds both 4
+    """For ground truth, the fraction of static pixels whose reprojection error over four frames exceeds both 4
     pixels and 5% of their flow."""
     rigid_patches: Thresholds | None = error_above(0.004)
-    """For imported depth, the fraction of the image that is covered by solid patches of large reprojection error.
+    """For ground truth, the fraction of the image that is covered by solid patches of large reprojection error.
     Such patches are usually moving objects that the mask missed."""
     estimated_key_px: Thresholds | None = error_above(4.0)
     """For estimated depth, the median reprojection error of static pixels over four frames, in pixels."""
