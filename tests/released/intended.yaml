@@ -5,6 +5,9 @@ An existing dataset folder keeps the rules by which its clips were cut.:
   folders:
   - annotate.recipe.cut.confirm was "absent", is false
   - annotate.recipe.cut.upright was "absent", is false
+  - annotate.recipe.cut.whole_shots was "absent", is false
+  - annotate.recipe.cut.soft_bars was "absent", is false
+  - annotate.recipe.cut.import_labels was "absent", is false
 
 New runs size their loader and their latent cache by themselves.:
   train:
@@ -24,3 +27,10 @@ Tracks with unknown positions are exported in arrays of their own.:
   - export tapvid3d.files.ID.npz.partial_tracks_XYZ was "absent", is "HASH"
   - export tapvid3d.files.ID.npz.partial_visibility was "absent", is "HASH"
   - export tapvid3d.files.ID.npz.partial_valid was "absent", is "HASH"
+
+These checks are new. They judge only clips that have their scores.:
+  folders:
+  - 'curate.recipe.checks.occlusion was "absent", is {"behind_scene_share": {"fail_below": null, "flag_below": null, "flag_above": null, "fail_above": null, "exclude_above": 0.3}}'
+  curate:
+  - 'recipe.checks.degenerate.is_tracking_lost was "absent", is {"fail_below": null, "flag_below": null, "flag_above": 0.0, "fail_above": null}'
+  - 'recipe.checks.occlusion was "absent", is {"behind_scene_share": {"fail_below": null, "flag_below": null, "flag_above": null, "fail_above": null, "exclude_above": 0.3}}'
