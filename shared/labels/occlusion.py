@@ -61,17 +61,20 @@ def find_contradictions(clip: AnnotatedClip) -> Contradictions:
 
         # Masks and depth edges rarely agree to the pixel, so an object's outline is not judged.
         is_interior = _erode(is_moving)
-        background_z = scene.render_depth(frame, is_interior)
-        is_judged = is_interior & (background_z > 0)
-        is_behind = is_judged & (z > MAX_DEPTH_RATIO * background_z)
+        hidden_points = scene.find_hidden_points(frame, is_interior)
 
         for is_object in _split_objects(clip.motion, frame, is_moving, min_pixels):
-            num_judged = np.count_nonzero(is_object & is_judged)
+            # Each object has its own background: what a nearer object beside it hides may be in front of it.
+            background_z = scene.render_depth(hidden_points, is_object)
+            is_judged = is_object & is_interior & (background_z > 0)
+            num_judged = np.count_nonzero(is_judged)
             if num_judged < min_pixels:
                 continue
-            share = np.count_nonzero(is_object & is_behind) / num_judged
+
+            is_behind = is_judged & (z > MAX_DEPTH_RATIO * background_z)
+            share = np.count_nonzero(is_behind) / num_judged
             worst_shares[frame] = np.fmax(worst_shares[frame], share)
-            mask[frame] |= is_object & is_behind
+            mask[frame] |= is_behind
             if share > 0.5:  # the pixels that cannot be judged follow the majority of their object
                 mask[frame] |= is_object & ~is_judged
     return Contradictions(mask, worst_shares)
@@ -146,10 +149,15 @@ class _StaticScene:
         for frame in self._sources:
             self._remove_resting_objects(frame)
 
-    def render_depth(self, frame: int, region: Mask) -> Float32[np.ndarray, "H W"]:
-        """Returns the median depth of the static points that land in a region of a frame, and 0 where none does."""
+    def find_hidden_points(self, frame: int, region: Mask) -> _Hits:
+        """Returns the static points that land in a region of a frame."""
         points = np.concatenate([self._points[source] for source in self._nearest_sources(frame)])
-        hits = self._project(points, frame, region)
+        return self._project(points, frame, region)
+
+    def render_depth(self, points: _Hits, region: Mask) -> Float32[np.ndarray, "H W"]:
+        """Returns the median depth of those points that land in a region, and 0 where none does."""
+        is_inside = region[points.rows, points.columns]
+        hits = _Hits._make(values[is_inside] for values in points)
 
         grid = np.zeros_like(region[:: self.cell_px, :: self.cell_px], np.float32)
         cells = hits.rows // self.cell_px * grid.shape[1] + hits.columns // self.cell_px
