@@ -14,7 +14,7 @@ from worldreel.annotate.ingest.screen import Screen
 from worldreel.shared import video
 from worldreel.shared.errors import InputError
 
-CUT = Cut(frames=9, min_frames=5, fps=24, height=48, width=64)
+CUT = Cut(frames=9, min_frames=5, fps=24, height=48, width=64, keep_rest="all")
 
 
 def write_video(folder: Path, frames: list[np.ndarray]) -> video.Video:
