@@ -89,9 +89,9 @@ def test_a_run_that_resumes_lists_its_source_once(tmp_path: Path, monkeypatch: p
     listings = []
     entries = sources.entries
 
-    def counted(*source: Any) -> Iterator[Entry]:
+    def counted(*source: Any, **options: Any) -> Iterator[Entry]:
         listings.append(source)
-        return entries(*source)
+        return entries(*source, **options)
 
     monkeypatch.setattr(sources.listing, "entries", counted)
     assert run_annotate(tmp_path / "in", tmp_path / "out").videos == 3
