@@ -61,3 +61,5 @@ class Piece:
     """For each such step, the forward and the backward flow at the stored size, as `codecs.encode_flow` packs them."""
     split_reason: str = ""
     """A message that says why the piece was not joined with the clip before it; empty for a shot's first piece."""
+    warnings: Sequence[str] = ()
+    """Messages about frames at which the piece's camera path cannot be trusted."""
