@@ -45,11 +45,15 @@ def write(
     """Encodes the images; `times_ms` makes the rate variable, `color` names the matrix (1: BT.709). Returns the path as a uri."""
     images = iter(images)
     first = next(images)
+    options = dict(options or {})
+    if codec == "libx264":
+        # On CPUs with AVX-512, x264 would otherwise give slightly different frames in every run.
+        options["x264-params"] = ":".join(filter(None, ["cpu-independent=1", options.get("x264-params")]))
     with av.open(str(path), "w", format=container, options=container_options or {}) as out:
         stream: Any = out.add_stream(codec, rate=fps)
         stream.codec_context.height, stream.codec_context.width = first.shape[:2]
         stream.codec_context.pix_fmt = pixel_format
-        stream.codec_context.options = options or {}
+        stream.codec_context.options = options
         stream.codec_context.thread_count = 1
         if pixel_aspect:
             stream.codec_context.sample_aspect_ratio = pixel_aspect

@@ -56,7 +56,7 @@ def test_a_fisheye_is_undistorted_and_maps_back_to_its_source(tmp_path: Path) ->
 
 @pytest.mark.slow
 def test_weak_evidence_of_a_fisheye_only_warns_unless_confirmation_is_off(tmp_path: Path) -> None:
-    (span,) = screen_and_cut(filmed(tmp_path, 130, crf=33), CUT, Screen())
+    (span,) = screen_and_cut(filmed(tmp_path, 130, crf=32), CUT, Screen())
 
     with pytest.warns(UnreadInput, match=r"a\.mp4: may have a fisheye lens"):
         clip = load_clip(span, CUT)
