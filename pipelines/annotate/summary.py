@@ -1,7 +1,6 @@
 """What `annotate` reports when it has finished."""
 
 import itertools
-from contextlib import suppress
 from dataclasses import dataclass, field
 
 from ...annotate.ingest.options import Cut
@@ -72,14 +71,22 @@ class Summary:
 
     def suggest_next_step(self) -> None:
         """Prints the commands with which users usually continue."""
-        long_videos = {}
-        with suppress(InputError, StorageError):  # the work is done, and must not fail because of a hint
-            long_videos = find_long_videos(self.out)
-        if long_videos:
+        if self._has_long_video():
             look = f"{messages.command('look', self.out, '--shot')} to view a whole video"
         else:
             look = f"{messages.command('look', self.out)} to view a clip"
         messages.next_step(f"{look}, then {messages.command('curate', self.out)}")
+
+    def _has_long_video(self) -> bool:
+        """Whether a video gave several clips. The index is read only if the counts leave that open."""
+        if self.annotated > self.videos:
+            return True
+        if self.annotated < 2:
+            return False
+        try:
+            return bool(find_long_videos(self.out))
+        except (InputError, StorageError):  # the work is done, and must not fail because of a hint
+            return False
 
 
 def find_long_videos(dataset_folder: str) -> dict[str, str]:
