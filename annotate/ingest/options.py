@@ -25,7 +25,7 @@ class Cut(Config):
     4k + 1 frames from them, if there are at least `min_frames`. `all` uses all of them, and shortens the previous clip
     if they are too few for a clip. It also turns on `whole_shots`. With null, an existing dataset folder keeps its
     setting, and a new one gets `true`, unless `whole_shots` is off or `max_clips_per_shot` is set.
-    Training skips clips that are shorter than its samples."""
+    The recipes `open` and `paper` set it to `false`, because training skips clips that are shorter than its samples."""
     fps: Annotated[float, Field(gt=0)] = 8.0
     """Lowest frame rate to which videos are subsampled, in fps. Clips take every n-th frame, so with a value of 8, a
     30 fps video gives 10 fps clips. Short or fast-moving shots get a higher rate. A slower video keeps its own rate."""

@@ -45,8 +45,8 @@ class Capture(Choice):
     """Frame rate of the images, in fps. With null, an export of worldreel keeps its recorded rate, and other
     captures are assumed to have the rate `cut.fps`."""
     metric: bool | None = None
-    """Whether the camera poses are in meters. With null, they are assumed not to be, unless worldreel exported the
-    capture in meters. If true, the cameras and the depth count as measurements, and are checked like ground truth."""
+    """Whether the camera poses were measured in meters. If true, the cameras and the depth are checked like ground
+    truth. With null, the unit is assumed to be arbitrary, unless worldreel exported the capture in meters."""
     depth: bool = True
     """Whether to use the capture's depth maps. If false, depth is estimated as for a video."""
     depth_unit: Annotated[float, Option(gt=0)] | None = None
