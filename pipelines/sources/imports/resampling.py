@@ -1,10 +1,10 @@
 """Resamples the depth maps and masks of a label file to a clip's pixels, also if the clip is cropped."""
 
 import functools
+from typing import NamedTuple
 
-import cv2
 import numpy as np
-from jaxtyping import Float32, Int32
+from jaxtyping import Float32, Float64, Int32, Int64
 
 from ....shared.source_map import Size, SourceMap
 
@@ -21,30 +21,40 @@ class LabelResampler:
         centers = np.stack(np.meshgrid(np.arange(width), np.arange(height)), -1) + 0.5
         fractions = (source_map.to_source(centers, clip_size) - window[:2]) / window[2:]
         self._is_covered = ((fractions >= 0) & (fractions <= 1)).all(-1)
-
-        @functools.cache
-        def locate(map_size: tuple[int, ...]) -> Float32[np.ndarray, "H W 2"]:
-            return (fractions * map_size[::-1] - 0.5).round(4).astype(np.float32)
-
-        self._locate = locate
+        self._locate = functools.cache(functools.partial(_locate_pixels, fractions))
 
     def mask(self, ids: Int32[np.ndarray, "h w"]) -> Int32[np.ndarray, "H W"]:
         """Gives each pixel the nearest instance ID."""
-        return np.where(self._is_covered, _sample(ids, self._locate(ids.shape), cv2.INTER_NEAREST), 0)
+        return np.where(self._is_covered, ids.take(self._locate(ids.shape).nearest), 0)
 
     def depth(self, z: Float32[np.ndarray, "h w"]) -> Float32[np.ndarray, "H W"]:
         """Interpolates inverse depth within a surface, which is exact on planes, and takes the nearest value at edges."""
-        xy = self._locate(z.shape)
-        top_left = np.floor(xy)
-        offsets = np.array([(0, 0), (1, 0), (0, 1), (1, 1)], np.float32)
-        neighbors = np.stack([_sample(z, top_left + offset, cv2.INTER_NEAREST) for offset in offsets])
+        lookup = self._locate(z.shape)
+        neighbors = z.take(lookup.neighbors)
         is_one_surface = neighbors.max(0) < _SAME_SURFACE * neighbors.min(0)
 
-        inverse = 1 / np.where(z > 0, z, np.float32(1))
-        interpolated = 1 / _sample(inverse, xy, cv2.INTER_LINEAR)
-        resampled = np.where(is_one_surface, interpolated, _sample(z, xy, cv2.INTER_NEAREST))
+        with np.errstate(divide="ignore", invalid="ignore"):  # the result is not used beside unknown depth
+            interpolated = 1 / (lookup.weights / neighbors).sum(0)
+        resampled = np.where(is_one_surface, interpolated, z.take(lookup.nearest))
         return np.where(self._is_covered, resampled, np.float32(0))
 
 
-def _sample(image: np.ndarray, xy: Float32[np.ndarray, "H W 2"], interpolation: int) -> np.ndarray:
-    return cv2.remap(image, xy[..., 0], xy[..., 1], interpolation, borderMode=cv2.BORDER_REPLICATE)
+class _Lookup(NamedTuple):
+    """For each pixel of a clip, the flat indices of the map's pixels around it, and their bilinear weights."""
+
+    nearest: Int64[np.ndarray, "H W"]
+    neighbors: Int64[np.ndarray, "4 H W"]
+    weights: Float32[np.ndarray, "4 H W"]
+
+
+def _locate_pixels(fractions: Float64[np.ndarray, "H W 2"], map_size: tuple[int, ...]) -> _Lookup:
+    """Finds positions, given as fractions of the width and height, in maps of this size. All frames share the result."""
+
+    def to_indices(whole_xy: np.ndarray) -> np.ndarray:
+        columns, rows = np.moveaxis(whole_xy.astype(np.int64), -1, 0)
+        return np.asarray(np.ravel_multi_index((rows, columns), map_size, mode="clip"))
+
+    xy = (fractions * map_size[::-1] - 0.5).round(4)
+    corners = np.stack([np.floor(xy) + offset for offset in ((0, 0), (1, 0), (0, 1), (1, 1))])
+    weights = (1 - np.abs(corners - xy)).prod(-1)
+    return _Lookup(to_indices(np.rint(xy)), to_indices(corners), weights.astype(np.float32))
