@@ -329,7 +329,7 @@ def numbers(uri: str, is_header: Callable[[str], bool] | None = None) -> Float64
 
     `is_header` tells which lines above the numbers belong to the header. By default, it is those that begin with a word.
     """
-    is_header = is_header or _begins_with_word
+    is_header = is_header or begins_with_word
     rows: list[list[float]] = []
     for number, line in enumerate(lines(uri), 1):
         where = f"{uri}, line {number}"
@@ -355,7 +355,7 @@ def strip_number_line(line: str) -> str:
     return _QUOTED_CELL.sub(r"\1", text)
 
 
-def _begins_with_word(line: str) -> bool:
+def begins_with_word(line: str) -> bool:
     """Recognizes a header by its first word, because some datasets have numbers in their headers too."""
     word = _split_numbers(line)[0]
     return word[:1].isalpha() and word.lower() not in ("nan", "inf", "infinity")

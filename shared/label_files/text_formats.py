@@ -60,7 +60,13 @@ def is_realestate10k_text(text: str) -> bool:
     if label_format := text_format(text):
         return label_format == "realestate10k"
     title, *lines = text.strip().splitlines() or [""]
-    return bool(_VIDEO_ADDRESS.fullmatch(title.strip()) and lines) and _count_numbers(lines[0]) > 1
+    if not _VIDEO_ADDRESS.fullmatch(title.strip()):
+        return False
+
+    # A caption may also begin with an address, and continue with a time range or a resolution.
+    counts = _count_numbers_by_line("\n".join(lines))
+    has_only_numbers = all(counts)
+    return max(counts, default=0) >= (3 if has_only_numbers else _MIN_POSE_COLUMNS)
 
 
 def open_text(uri: str) -> LabelFile:
@@ -97,7 +103,7 @@ def open_text(uri: str) -> LabelFile:
 
 def read_realestate10k_rows(uri: str) -> Float64[np.ndarray, "N 19"]:
     """Reads the lines of numbers in a file that must be in RealEstate10K's format."""
-    rows = tables.numbers(uri, is_header=_is_title)
+    rows = tables.numbers(uri, is_header=lambda line: _is_title(line) or tables.begins_with_word(line))
     if rows.shape[1] != _REALESTATE10K_COLUMNS:
         raise InputError(
             f"{uri}: has {rows.shape[1]} numbers in a line, expected the {_REALESTATE10K_COLUMNS} of a RealEstate10K pose "

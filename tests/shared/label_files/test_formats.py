@@ -14,6 +14,7 @@ from scipy.spatial.transform import Rotation
 from tests.support import label_writers as writers
 from worldreel.shared import files, label_files
 from worldreel.shared.errors import InputError, UnreadInput
+from worldreel.shared.label_files import text_formats
 
 COUNT, HEIGHT, WIDTH = 6, 24, 40
 SIZE = (HEIGHT, WIDTH)
@@ -378,3 +379,10 @@ def test_only_the_depth_of_one_clip_is_fetched_from_a_bucket(tmp_path, bucket, m
 
     assert_array_equal(labels.read_depth(np.arange(80, 85)), depth[80:85])
     assert 0 < sum(map(len, fetched_parts)) < depth.nbytes / 5
+
+
+def test_a_camera_path_may_have_a_header_with_many_numbers(tmp_path):
+    path = tmp_path / "path.txt"
+    path.write_text("camera 640 480 500 500 320 240\n0 0.8 1.0 0.5 0.5 0 0 1 0 0 0 0 1 0 0 0 0 1 0\n")
+
+    assert text_formats.read_realestate10k_rows(str(path)).shape == (1, 19)

@@ -80,7 +80,16 @@ def test_a_pose_file_without_one_sound_line_is_still_the_label_file(tmp_path, po
     assert (entry.caption, entry.label_file) == ("", f"{tmp_path}/walk.txt")
 
 
-@pytest.mark.parametrize("caption", ["https://example.com/walk\n2024", "Countdown\n3 2 1", "walk.mp4\nA child walks."])
+@pytest.mark.parametrize(
+    "caption",
+    [
+        "https://example.com/walk\n2024",
+        "Countdown\n3 2 1",
+        "walk.mp4\nA child walks.",
+        "https://example.com/walk\n12.5 17.0",
+        "walk.mp4\n1920 1080 30\nA child walks.",
+    ],
+)
 def test_a_caption_with_an_address_or_numbers_is_no_label_file(tmp_path, caption):
     (tmp_path / "walk.mp4").touch()
     (tmp_path / "walk.txt").write_text(caption)
