@@ -5,6 +5,7 @@ list of clips, so that a worker that labels a clip only has to read that clip's 
 """
 
 import json
+from collections import Counter
 from dataclasses import asdict, dataclass
 
 import numpy as np
@@ -23,7 +24,7 @@ from ..sources.imports.resampling import LabelResampler
 
 _FORMATS_WITH_ESTIMATED_FOCAL = ("vipe", "megasam", "depth_anything_3")
 _MAX_WARNINGS = 5
-"""A worker names this many files that do not cover their videos exactly. In a large dataset, most may be like that."""
+"""A worker names this many files with the same problem. In a large dataset, most files may have it."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -54,7 +55,7 @@ class LabelImporter:
     def __init__(self, source_options: object) -> None:
         self._options = source_options if isinstance(source_options, ImportOptions) else ImportOptions()
         self._exports = ExportRecords()
-        self._num_warnings = 0
+        self._num_warnings = Counter[str]()
 
     def match(self, entry: Entry, video: Video) -> MatchedLabels:
         """Finds the frame of each pose. Raises InputError if the label file is damaged, or does not fit the video."""
@@ -70,7 +71,9 @@ class LabelImporter:
 
         match = label_files.match_frames(labels, video.seconds, start=entry.poses_start, step=entry.poses_step)
         if note := match.note or _describe_partial_range(match.frames, video, entry):
-            self._warn(f"{labels.uri}: {note}")
+            self._warn(
+                f"{labels.uri}: {note}", summary="More label files do not cover exactly the frames of their videos."
+            )
 
         scale_source = labels.scale_source or "arbitrary"
         licences = [Vipe.licence if labels.format == "vipe" else "unknown"]
@@ -98,6 +101,12 @@ class LabelImporter:
         z = instances = None
         if labels.has_depth:
             z = labels.read_depth(positions, fit=resampler.depth)
+            if not z.any():
+                self._warn(
+                    f"{labels.uri}: has no valid depth for frames {clip.frames[0]} to {clip.frames[-1]}, so their clip "
+                    "gets none. To estimate the depth of all videos instead, add `--redo --set source.depth=false`.",
+                    summary="More label files have no valid depth for a clip.",
+                )
         if labels.has_masks:
             instances = labels.read_instances(positions, fit=resampler.mask, source=labels.format)
         return estimates.attach(
@@ -113,10 +122,10 @@ class LabelImporter:
     def _open(self, entry: Entry) -> LabelFile:
         return label_files.open_labels(entry.label_file, with_depth=self._options.depth)
 
-    def _warn(self, message: str) -> None:
-        self._num_warnings += 1
-        is_named = self._num_warnings <= _MAX_WARNINGS
-        report_unread(message if is_named else "More label files do not cover exactly the frames of their videos.")
+    def _warn(self, message: str, *, summary: str) -> None:
+        """Reports a problem of one file. Once several files have had that problem, it reports only the `summary`."""
+        self._num_warnings[summary] += 1
+        report_unread(message if self._num_warnings[summary] <= _MAX_WARNINGS else summary)
 
 
 def _read_cameras(labels: LabelFile, positions: np.ndarray, clip: AnnotatedClip) -> Cameras:

@@ -217,3 +217,11 @@ def test_refine_corrects_tilted_depth(tmp_path):
 
     depth = only_clip(tmp_path / "out").depth
     assert np.log((depth.z / true_depth)[depth.valid]).std() < 0.8 * np.log(tilt).std()
+
+
+def test_depth_without_a_valid_value_is_reported(tmp_path):
+    write_export(tmp_path / "in/a.npz", ground_truth().depth.z * np.nan)
+
+    output = annotate(f"npz:{tmp_path}/in", tmp_path / "out")
+
+    assert "a.npz: has no valid depth for frames 0 to 4" in output
