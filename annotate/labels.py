@@ -238,6 +238,13 @@ def present(labels: Labels) -> set[str]:
     return found
 
 
+def has_imported_instances(clip: AnnotatedClip) -> bool:
+    """Returns whether the clip's object masks came from the same file as its imported cameras."""
+    if IMPORTED not in clip.scores or clip.instances is None or clip.cameras is None:
+        return False
+    return clip.instances.source == clip.cameras.source
+
+
 def has_measured_geometry(clip: AnnotatedClip | Labels) -> bool:
     """Whether depth and cameras are the metric ground truth of a dataset, which shows best what moves."""
     depth = clip.depth

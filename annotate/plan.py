@@ -1,7 +1,7 @@
 """Which stages run, in which order, and which labels `--redo` can keep. All of it follows from what the stages declare."""
 
 from collections.abc import Collection, Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from ..shared.config import Config, digest
@@ -65,11 +65,20 @@ class Plan:
 
     def replaced_by(self, given: Collection[str]) -> tuple[str, ...]:
         """Names the stages that no clip needs if all clips come with the `given` labels."""
-        return tuple(stage.name for stage in self.stages if set(stage.provides).issubset(given))
+        names = [stage.name for stage in self.stages if set(stage.provides).issubset(given)]
+
+        # Without a detector, there is no stage `instances`. The name then stands for the use of SAM by another stage.
+        segments_objects = any(stage.load_for_given_instances for stage in self.stages)
+        if segments_objects and "instances" in given and "instances" not in names:
+            names.append("instances")
+        return tuple(names)
 
     def without(self, names: Collection[str]) -> "Plan":
-        """Returns the plan without the stages of these names."""
-        return Plan(tuple(stage for stage in self.stages if stage.name not in names))
+        """Returns the plan without the stages of these names. Without `instances`, no other stage segments objects."""
+        stages = [stage for stage in self.stages if stage.name not in names]
+        if "instances" in names:
+            stages = [_without_segmentation(stage) for stage in stages]
+        return Plan(tuple(stages))
 
     def stage_keys(self, source: Any = None) -> dict[Stage, str]:
         """Each stage's cache key: a hash of its options and version, and of the keys of the stages that it reads from.
@@ -109,6 +118,12 @@ class Plan:
             for label in (*stage.uses, *(stage.provides if stage.is_fallback else ())):
                 after[stage] += [other for other in givers(label, stage) if stage not in _ancestors(other, after)]
         return after
+
+
+def _without_segmentation(stage: Stage) -> Stage:
+    if stage.load_for_given_instances is None:
+        return stage
+    return replace(stage, load=stage.load_for_given_instances, networks=())
 
 
 def _without_replaced(stages: list[Stage]) -> Iterator[Stage]:

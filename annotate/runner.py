@@ -40,10 +40,12 @@ class Runner:
         """The stage that is at work, or that raised an error."""
         self._flow_stage = next(stage for stage in plan.stages if "flow" in stage.provides)
         self.flow: FlowModel = RetryingFlow(self._flow_stage.load())
-        self._loaded: dict[Stage, Annotate] = {
-            stage: slots.compute_flow if stage is self._flow_stage else stage.load()
+        self._skipped_stages = skipped_stages
+        self._loaded: dict[tuple[str, ...], Annotate] = {
+            stage.provides: slots.compute_flow if stage is self._flow_stage else stage.load()
             for stage in plan.without(skipped_stages).stages
         }
+        """Each stage's function, by the labels that only this stage provides."""
 
     def __call__(
         self, clip: AnnotatedClip, clock: Clock | None = None, earlier: ReadEarlier | None = None
@@ -78,7 +80,11 @@ class Runner:
     def find_unloaded(self, clip: AnnotatedClip) -> list[str]:
         """Names the stages that this clip needs, but that were skipped when the plan was loaded."""
         stages = self.plan.needed(labels.present(labels.brought(clip)))
-        return [stage.name for stage in stages if stage not in self._loaded]
+        needed_names = {stage.name for stage in stages}
+        segments_objects = any(stage.load_for_given_instances for stage in stages)
+        if segments_objects and not labels.has_imported_instances(clip):
+            needed_names.add("instances")
+        return [name for name in self._skipped_stages if name in needed_names]
 
     def licences(self, clip: AnnotatedClip) -> set[str]:
         """The licences of the stages that make the labels which this clip does not bring."""
@@ -93,7 +99,7 @@ class Runner:
         with warnings.catch_warnings():  # torch has no read-only tensors, and a copy would cost hundreds of megabytes
             warnings.filterwarnings("ignore", "The given NumPy array is not writable")
             try:
-                given = self._loaded[stage](inputs, flow)
+                given = self._loaded[stage.provides](inputs, flow)
             except torch.OutOfMemoryError as error:
                 advice = " or ".join(filter(None, (stage.saves_memory, "lower cut.height and cut.width")))
                 raise torch.OutOfMemoryError(f"{stage} does not fit into the GPU's free memory; {advice}") from error

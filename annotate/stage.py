@@ -19,6 +19,8 @@ class Stage:
     """The name of the stage's method, such as `moge2`."""
     load: Callable[[], Any]
     """Called once in each worker. It returns an `Annotate`; the stage that provides flow returns a `FlowModel`."""
+    load_for_given_instances: Callable[[], Any] | None = None
+    """Replaces `load` while all clips bring their object masks. It needs none of the stage's `networks`."""
     provides: tuple[str, ...]
     """Labels that the stage gives every clip."""
     offers: tuple[str, ...] = ()

@@ -13,7 +13,7 @@ import cv2
 import numpy as np
 from jaxtyping import Bool, Float32, Int, Int32
 
-from ...shared.clip import IMPORTED, AnnotatedClip, Flow, Instances
+from ...shared.clip import AnnotatedClip, Flow, Instances
 from ..annotator import FlowModel
 from ..cameras import flags, rough_depth
 from ..cameras.keyframes import with_keyframes
@@ -75,13 +75,6 @@ class FindDynamic:
         unknown = None if is_measured else _find_unknown(dynamic, instances, odds) & ~hidden
         source = f"{'rigid' if is_measured else 'motion_unet'}({flow.source})"
         return Labels(dynamic=_label(dynamic, unknown, instances, sky, source), scores=_scores(dynamic, odds))
-
-
-def has_imported_instances(clip: AnnotatedClip) -> bool:
-    """Returns whether the clip's object masks came from the same file as its imported cameras."""
-    if IMPORTED not in clip.scores or clip.instances is None or clip.cameras is None:
-        return False
-    return clip.instances.source == clip.cameras.source
 
 
 def _decide_with_given(clip: AnnotatedClip, odds: Odds, vote: voting.Vote) -> Masks:

@@ -1,7 +1,7 @@
 """The recipe's `motion`: the options of the stages that find instances, dynamic pixels and scene flow."""
 
 from dataclasses import replace
-from functools import cache
+from functools import cache, partial
 from typing import Annotated, Any, ClassVar, Literal
 
 from pydantic import Field
@@ -9,7 +9,7 @@ from pydantic import Field
 from ..annotator import Annotate, Annotator, FlowModel
 from ..instances import detector as detectors
 from ..instances import segmenter
-from ..labels import Inputs, Labels
+from ..labels import Inputs, Labels, has_imported_instances
 from ..networks.weights import Network, device_of
 from ..stage import Stage
 
@@ -95,17 +95,11 @@ class Motion(Annotator):
             networks=self.networks(),
         )
         detects = self.objects == "sam2" and self.detector is not None
-
-        def segment_on_demand(rgb: segmenter.Frames) -> segmenter.Ask:
-            """Uses the network that the stage `instances` has loaded. Clips with imported masks need neither."""
-            segment = load_segment()
-            assert segment is not None
-            return segment(rgb)
-
         dynamic = Stage(
             name="dynamic",
             kind="motion_unet+sam2" if self.objects == "sam2" else "motion_unet",
-            load=lambda: self._load_dynamic(segment_on_demand if detects else load_segment()),
+            load=lambda: self._load_dynamic(load_segment()),
+            load_for_given_instances=partial(self._load_dynamic, None) if self.objects == "sam2" else None,
             provides=("dynamic",),
             requires=("flow", "cameras", "camera_flags", "attached"),
             uses=("instances", "raw_depth"),
@@ -158,7 +152,7 @@ class Motion(Annotator):
 
     def _load_dynamic(self, segment: segmenter.Segment | None) -> Annotate:
         from . import evidence
-        from .dynamic import FindDynamic, has_imported_instances
+        from .dynamic import FindDynamic
 
         # Without SAM, every second frame gives masks as good. With it, one wrong prompt costs a whole object.
         without_sam = FindDynamic(

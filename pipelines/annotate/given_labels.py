@@ -9,6 +9,7 @@ from collections.abc import Sequence
 
 from ...annotate.datasets.readers.capture import Capture
 from ...annotate.datasets.readers.spatialvid import SpatialVID
+from ...shared import files
 from ...shared.errors import InputError
 from .. import recipes, sources
 from ..engine import manifest
@@ -40,6 +41,15 @@ def predict_for_auto(source: str, out: str, overrides: Sequence[str], video_fold
         return frozenset()
     reading_options = [option for option in overrides if option.startswith(("source.", "cut."))]
     return predict(source, recipes.annotate_recipe("embedded", reading_options, source), video_folder)
+
+
+def predict_for_overview(
+    source: str, out: str, recipe: recipes.AnnotateRecipe, video_folder: str | None
+) -> frozenset[str]:
+    """Predicts the labels for the printed list of networks. If the recipe has no networks, the source is not read."""
+    if not any(stage.networks for stage in recipe.plan.stages):
+        return frozenset()
+    return predict(source, recipes.for_out(recipe, files.absolute(out)), video_folder)
 
 
 def _predict(listing: sources.Listing, recipe: recipes.AnnotateRecipe) -> frozenset[str]:

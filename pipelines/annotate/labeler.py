@@ -34,6 +34,8 @@ class Labeler:
         torch.set_num_threads(threads)
         # Loading a stage without a network costs less than restarting the worker for it later.
         self._skipped = [name for name in skipped_stages if not _needs_no_setup(getattr(recipe, name, None))]
+
+        # The command has not checked the terms of an annotator that it expected to skip.
         preflight.check_annotators(recipe, self._skipped)
         gpu_memory.check(recipe, self._skipped)
 
@@ -71,7 +73,10 @@ class Labeler:
             return
 
         skipped = [stage for stage in self._recipe.plan.stages if stage.name in self._skipped]
-        clip = _add_stand_ins(trial_clip(), {label for stage in skipped for label in stage.provides})
+        given_labels = {label for stage in skipped for label in stage.provides}
+        if "instances" in self._skipped:  # a recipe without a detector has no stage of this name
+            given_labels.add("instances")
+        clip = _add_stand_ins(trial_clip(), given_labels)
         if not self._recipe.cameras.supports_smoke_test:
             clip = clip.with_(cameras=_still_cameras(clip))
         try:

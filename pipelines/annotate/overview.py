@@ -2,6 +2,7 @@
 
 import logging
 from collections import defaultdict
+from collections.abc import Collection
 
 from ...annotate.networks import weights
 from ...annotate.networks.weights import Network
@@ -15,16 +16,27 @@ _PURPOSES = {"motion": "Objects", "caption": "Captions", "embedding": "Embedding
 _MAX_LISTED_NETWORKS = 3
 
 
-def announce(recipe: AnnotateRecipe, name: str, out: str, *, on_cluster: bool = False) -> None:
-    """Prints which recipe will label the dataset folder `out`. `name` is the value of `--recipe`."""
-    networks = defaultdict[str, list[Network]](list)
-    for option, _, network in weights.needed(recipe):
-        networks[option].append(network)
+def announce(
+    recipe: AnnotateRecipe, name: str, out: str, *, on_cluster: bool = False, given_labels: Collection[str] = ()
+) -> None:
+    """Prints which recipe will label the dataset folder `out`. `name` is the value of `--recipe`.
+
+    It leaves out the networks for `given_labels`, which the source brings.
+    """
     if name == "auto" and saved_recipe(out):
         name = f"the one saved in {out}"
     elif name == "auto":
-        name = "light" if "depth" in networks else "embedded"
-    device = "GPU" if any(stage.gpus for stage in recipe.plan.stages) else "CPU"
+        has_depth_network = any(option == "depth" for option, _, _ in weights.needed(recipe))
+        name = "light" if has_depth_network else "embedded"
+
+    plan = recipe.plan.without(recipe.plan.replaced_by(given_labels))
+    used_networks = [network for stage in plan.stages for network in stage.networks]
+    networks = defaultdict[str, list[Network]](list)
+    for option, _, network in weights.needed(recipe):
+        if network in used_networks:
+            networks[option].append(network)
+
+    device = "GPU" if any(stage.gpus for stage in plan.stages) else "CPU"
     place = f"the cluster's {device}s" if on_cluster else f"the {device}"
     rows = [(_PURPOSES.get(option, option.capitalize()), _list(used)) for option, used in networks.items()]
     for line in (f"Recipe: {name}, on {place}", *messages.table(rows)):

@@ -307,8 +307,8 @@ def load_networks(
     weights.pin(revisions or {})
     host = sharing.Host()
     with sharing.loading_through(host):
-        for stage in AnnotateRecipe.model_validate(recipe).plan.stages:
-            if stage.name in stages and stage.name not in skipped_stages:
+        for stage in AnnotateRecipe.model_validate(recipe).plan.without(skipped_stages).stages:
+            if stage.name in stages:
                 stage.load()
     return host
 

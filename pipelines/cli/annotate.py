@@ -86,7 +86,8 @@ def annotate(
             config = recipes.annotate_recipe(base, [*cpu_options, *set_], source)
             if not redo:
                 config = recipes.with_saved_options(config, out)
-            overview.announce(config, recipe, out, on_cluster=address is not None)
+            given = given_labels.predict_for_overview(source, out, config, video_folder)
+            overview.announce(config, recipe, out, on_cluster=address is not None, given_labels=given)
         if missing_networks:
             messages.warning(missing_networks)
         if dry_run:

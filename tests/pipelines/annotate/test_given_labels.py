@@ -4,17 +4,19 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import label_writers, scene
+from tests.support import label_writers, labeling, scene
 from tests.support.command import SMALL, refusal, terminal_output, worldreel
 from worldreel.annotate.cameras.flow_ba import FlowBA
 from worldreel.annotate.depth.multiview import Multiview
 from worldreel.annotate.networks import weights
-from worldreel.pipelines import sources
+from worldreel.annotate.runner import Runner
+from worldreel.pipelines import recipes, sources
 from worldreel.shared.shards import read_clips
 
 pytestmark = pytest.mark.slow
 
 PAPER_ON_CPU = ("--recipe=paper", "--set=flow.kind=dis", "--set=motion.gpus=0", "--set=caption.kind=none")
+WITHOUT_DETECTOR = ("--recipe=light", "--set=motion.detector=null")
 
 
 @pytest.fixture(scope="module")
@@ -50,7 +52,7 @@ def expecting_depth(monkeypatch) -> None:
     monkeypatch.setattr(sources.Listing, "given_labels", lambda self: frozenset({"cameras", "raw_depth"}))
 
 
-@pytest.mark.parametrize("recipe", [("--recipe=auto",), PAPER_ON_CPU])
+@pytest.mark.parametrize("recipe", [("--recipe=auto",), PAPER_ON_CPU, WITHOUT_DETECTOR])
 def test_given_labels_need_no_weights_licence_or_installation(source, tmp_path: Path, without_weights, recipe):
     worldreel("annotate", source, tmp_path, *recipe, *SMALL, "--inline")
 
@@ -63,6 +65,15 @@ def test_a_dry_run_lists_no_download_for_given_labels(source, tmp_path: Path, wi
 
     assert "Skipped, unless a video lacks these labels: depth, instances, cameras." in output
     assert "Downloads none" in " ".join(output.split())
+    assert "MoGe" not in output
+    assert "SAM" not in output
+
+
+def test_sam_without_a_detector_is_loaded_for_a_clip_without_masks(without_weights):
+    recipe = recipes.annotate_recipe("embedded", ["motion.objects=sam2", "motion.detector=null"])
+    runner = Runner(recipe.plan, recipe.plan.replaced_by({"instances"}))
+
+    assert runner.find_unloaded(labeling.bare(scene.tiny())) == ["instances"]
 
 
 def test_a_skipped_stage_is_loaded_when_a_clip_needs_it(source, tmp_path: Path, expecting_depth, monkeypatch):
