@@ -62,7 +62,7 @@ class Shot:
     world: str
     """The name of the coordinate system. With `kept=True`, several shots can share one."""
     notes: list[str]
-    """Why the shot was not joined with the one before it, or why its clips were chained instead of solved together."""
+    """Why the shot was not joined with the one before it, where tracking was lost, and why clips were only chained."""
 
     def __init__(self, joined: shots.Shot) -> None:
         self._joined = joined
@@ -71,7 +71,7 @@ class Shot:
         self.num_frames = joined.num_frames
         self.scale_source = joined.scale_source
         self.world = joined.world.name
-        self.notes = list(filter(None, (*joined.split_reasons, joined.world.method_note)))
+        self.notes = list(filter(None, (*joined.warnings, joined.world.method_note)))
 
     def __repr__(self) -> str:
         return f"Shot(name={self.name!r}, source={self.source!r}, num_frames={self.num_frames})"
@@ -139,6 +139,6 @@ def _solve_groups(shards_folder: str, groups: Iterable[shots.ClipGroup]) -> Iter
     read = functools.partial(read_kept, shards_folder)
     for group in groups:
         for joined in shots.join_clips(group.solved_rows, read, group.rows):
-            for reason in joined.split_reasons:
-                warnings.warn(reason, stacklevel=2)
+            for message in joined.warnings:
+                warnings.warn(message, stacklevel=2)
             yield Shot(joined)

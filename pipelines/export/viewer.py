@@ -177,8 +177,8 @@ def _join_video(out: str, row: Row, *, with_other_shots: bool) -> list[shots.Sho
             pieces += shots.join_clips(group, read)
 
     for piece in pieces:
-        for reason in piece.split_reasons:
-            log.warning(terminal.plain(reason))
+        for warning in piece.warnings:
+            log.warning(terminal.plain(warning))
         if piece.world.method_note:
             messages.note(f"{piece.name}: {piece.world.method_note}")
     return pieces
@@ -197,7 +197,7 @@ def _render_piece(
 ) -> str:
     """Returns the page of one clip or of joined clips. The first of `clips` holds the frames to show of the piece."""
     row = piece.rows[0]
-    notes = [*piece.split_reasons, piece.world.method_note]
+    notes = [*piece.warnings, piece.world.method_note]
     if len(piece.rows) > 1:  # scores and verdicts belong to single clips
         clip = next(iter(clips.values()))
         row = shards.index_row(clip, annotator_licences=row["annotator_licences"] or ())

@@ -78,7 +78,7 @@ class Exporter:
             "scale_source": shot.scale_source,
             "clips": [{name: row[name] for name in columns} for row in shot.rows],
             "joins": [dict(seam) for seam in seams],
-            "notes": [*shot.split_reasons, *sequence.notes],
+            "notes": [*shot.warnings, *sequence.notes],
         }
         if len(shot.world.rows) > 1:
             description["world"] = _describe_world(sequence)

@@ -54,6 +54,7 @@ def link_instances(motions: Iterable[Motion | None], flow_after: Callable[[int],
                 min_iou = MIN_IOU_ACROSS_CLASSES if len(names) > 1 else MIN_IOU
                 if iou >= min_iou and not id_table[clip_id] and shot_id not in id_table:
                     id_table[clip_id] = shot_id
+                    shot_classes[shot_id - 1] = shot_classes[shot_id - 1] or clip_classes[clip_id - 1]
 
         for clip_id, name in enumerate(clip_classes, 1):
             if not id_table[clip_id]:

@@ -84,7 +84,7 @@ class Undistortion:
         height, width = rgb.shape[1:3]
         scale = np.divide((width, height), self._size[::-1])
         uv = self._to_stored(camera.pixel_centers(height, width).numpy() / scale) * scale
-        return _map_frames(lambda image: _sample(image, uv, cv2.INTER_CUBIC), rgb)
+        return _map_frames(lambda image: sample_image(image, uv, cv2.INTER_CUBIC), rgb)
 
     def resample_flow(self, flow: Flow) -> Flow:
         """Undistorts both ends of each flow vector."""
@@ -105,18 +105,17 @@ class Undistortion:
         return replace(label, **arrays)
 
     def _nearest(self, image: np.ndarray) -> np.ndarray:
-        numbers = image.view(np.uint8) if image.dtype == bool else image  # OpenCV has no Boolean images
-        return _sample(numbers, self._stored_uv, cv2.INTER_NEAREST).view(image.dtype)
+        return sample_image(image, self._stored_uv, cv2.INTER_NEAREST)
 
     def _resample_depth(self, z: Float32[np.ndarray, "H W"]) -> Float32[np.ndarray, "H W"]:
         nearest = self._nearest(z)
-        smooth = _sample(z, self._stored_uv, cv2.INTER_LINEAR)
+        smooth = sample_image(z, self._stored_uv, cv2.INTER_LINEAR)
         return np.where(np.abs(smooth - nearest) < _SAME_SURFACE * nearest, smooth, nearest)
 
     def _resample_vectors(self, flow: Float32[np.ndarray, "H W 2"]) -> Float32[np.ndarray, "H W 2"]:
         vectors = self._nearest(flow)
-        start_offsets = _sample(self._offsets, self._stored_uv, cv2.INTER_LINEAR)
-        end_offsets = _sample(self._offsets, self._stored_uv + vectors, cv2.INTER_LINEAR)
+        start_offsets = sample_image(self._offsets, self._stored_uv, cv2.INTER_LINEAR)
+        end_offsets = sample_image(self._offsets, self._stored_uv + vectors, cv2.INTER_LINEAR)
         return self._zoom * (vectors + end_offsets - start_offsets)
 
     def _extend_source_map(self, source_map: SourceMap) -> SourceMap:
@@ -138,7 +137,10 @@ class Undistortion:
         )
 
 
-def _sample(image: np.ndarray, uv: Float[np.ndarray, "H W 2"], interpolation: int) -> np.ndarray:
+def sample_image(image: np.ndarray, uv: Float[np.ndarray, "H W 2"], interpolation: int) -> np.ndarray:
+    """Samples an image at pixel coordinates with one of OpenCV's interpolations, replicating the border."""
+    if image.dtype == bool:  # OpenCV has no Boolean images
+        return sample_image(image.view(np.uint8), uv, interpolation).view(bool)
     positions = np.asarray(uv - camera.CENTER, np.float32)
     return cv2.remap(image, positions[..., 0], positions[..., 1], interpolation, borderMode=cv2.BORDER_REPLICATE)
 

@@ -11,6 +11,9 @@ from ....shared import camera
 from ....shared.clip import KEY_STRIDE, AnnotatedClip
 from .lens import Undistortion
 
+_SAME_SURFACE = 0.05
+"""A point is visible if its depth differs from the depth map by less than this share."""
+
 
 def cut_placement(placement: Placement, frames: slice) -> Placement:
     """Returns the placement of some of a clip's frames."""
@@ -76,16 +79,20 @@ def _place_scene_flow(
     end_uv = camera.project(p_end_cam, clip.cameras.intrinsics[end], near=1e-9)
     end_z = p_end_cam[:, 2]
 
-    def place_points(t: int, uv: np.ndarray, stored_z: np.ndarray) -> np.ndarray:
-        z = stored_z * sample_nearest(placement.depth_factor(t, size), uv)
+    # A vector that ends beside its object, or behind another surface, must not get that surface's correction.
+    start_factors = placement.depth_factor(start, size)[moves]
+    is_end_visible = np.abs(sample_nearest(clip.depth.z[end], end_uv) - end_z) < _SAME_SURFACE * end_z
+    end_factors = np.where(is_end_visible, sample_nearest(placement.depth_factor(end, size), end_uv), start_factors)
+
+    def place_points(t: int, uv: np.ndarray, z: np.ndarray) -> np.ndarray:
         pinhole_uv = uv if lens is None else lens.straighten_points(uv)
         return camera.transform(placement.world_from_cam[t], camera.unproject(pinhole_uv, z, placement.intrinsics[t]))
 
-    corrected = place_points(end, end_uv, end_z) - place_points(start, start_uv, start_z)
+    corrected = place_points(end, end_uv, end_z * end_factors) - place_points(start, start_uv, start_z * start_factors)
 
     # Without depth, as after a pixel filter, a vector can only be rotated and scaled.
     rotation = placement.world_from_cam[start, :3, :3] @ stored_poses[start, :3, :3].T
-    rotated = vectors @ rotation.T * placement.depth_factor(start, size)[moves][:, None]
+    rotated = vectors @ rotation.T * start_factors[:, None]
     has_depth = (start_z > 0) & (end_z > 0)
 
     scene_flow = np.zeros_like(stored_flow)

@@ -5,19 +5,20 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from ....annotate.joining import solve
-from ....annotate.joining.result import Piece
+from ....annotate.joining.result import Piece, Placement
 from ....shared.clip import AnnotatedClip, Flow
 from ....shared.process import heartbeat
 from ....shared.scale import ScaleSource, least_reliable, source_of_row
 from ....shared.shards import codecs
 from ....shared.shards.kept import longest_kept_range
 from ...curate.kept import Row
+from . import seam_depth
 from .instances import ShotInstances, link_instances
 from .lens import Undistortion
 from .placing import cut_placement, place_clip
 from .seam_motion import SeamMotion, measure_seam
 
-VERSION = (solve.VERSION, 1)
+VERSION = (solve.VERSION, 2)
 """A part of the fingerprint of exported shots. Raise the second number if the same solution gives other labels."""
 
 Read = Callable[[Row, Collection[str] | None], AnnotatedClip]
@@ -62,6 +63,38 @@ class World:
         flows = codecs.decode_flow(self.piece.seam_flows[index])
         return Flow(forward=flows[:1], backward=flows[1:], source="seam")
 
+    def blend_placement(self, index: int) -> Placement:
+        """Returns the placement of a clip, with depth factors that also remove the jumps at its seams."""
+        placement = self.piece.placements[index]
+        at_start = self._seam_corrections.get(index - 1)
+        at_end = self._seam_corrections.get(index)
+        if at_start is None and at_end is None:
+            return placement
+        clip = self.read(self.rows[index], seam_depth.BLENDING_PARTS)
+        return seam_depth.blend_placement(placement, clip, at_start, at_end)
+
+    @functools.cached_property
+    def _seam_corrections(self) -> dict[int, seam_depth.SeamCorrection]:
+        """The correction of the depth at each seam, by the index of the clip before it."""
+        # If the solve has only scaled the depth, as it does with measured or imported labels, its shape must stay.
+        if all(placement.depth_factors[0].size == 1 for placement in self.piece.placements):
+            return {}
+
+        corrections = {}
+        earlier_end = None
+        for index, row in enumerate(self.rows):
+            clip = self.read(row, seam_depth.MEASURING_PARTS)
+            last = len(clip.rgb) - 1
+            if earlier_end is not None:
+                start = self._place_frames(clip, index, 0, min(1, last))
+                corrections[index - 1] = seam_depth.measure_correction(earlier_end, start, self.flow_after(index - 1))
+            earlier_end = self._place_frames(clip, index, last, last)
+        return corrections
+
+    def _place_frames(self, clip: AnnotatedClip, index: int, first: int, last: int) -> AnnotatedClip:
+        placement = cut_placement(self.piece.placements[index], slice(first, last + 1))
+        return place_clip(clip.cut(first, last), placement, self.undistortion, metric=False)
+
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Shot:
@@ -83,6 +116,11 @@ class Shot:
     @property
     def name(self) -> str:
         return _name_clips(self.rows)
+
+    @property
+    def warnings(self) -> list[str]:
+        """Messages that say why the shot was split off, and where its camera path cannot be trusted."""
+        return [*self.split_reasons, *self.world.piece.warnings]
 
     @property
     def num_frames(self) -> int:
@@ -118,14 +156,15 @@ class Shot:
 
     def _read_placed(self, index: int, row: Row, parts: Collection[str] | None) -> AnnotatedClip:
         world = self.world
-        placement = world.piece.placements[index]
-        if kept_range := longest_kept_range(row):
-            placement = cut_placement(placement, slice(kept_range.first, kept_range.last + 1))
 
         # Correcting scene flow needs depth and cameras, even if the caller does not ask for them.
         slots = {part.partition(".")[0] for part in parts or ()}
         extra_slots = {"depth", "cameras"} - slots if "motion" in slots else set()
         clip = world.read(row, parts and (*parts, *extra_slots))
+
+        placement = world.piece.placements[index] if clip.depth is None else world.blend_placement(index)
+        if kept_range := longest_kept_range(row):
+            placement = cut_placement(placement, slice(kept_range.first, kept_range.last + 1))
         clip = place_clip(clip, placement, world.undistortion, metric=self.metric)
         clip = clip.with_(**dict.fromkeys(extra_slots))
 

@@ -20,7 +20,9 @@ from tests.pipelines.export.test_updates import (  # noqa: F401
     store,
 )
 from tests.support import living, shot
+from tests.support.command import terminal_output
 from worldreel import read_shots
+from worldreel.annotate.joining import solve
 from worldreel.pipelines.export import shots
 from worldreel.shared import shards
 from worldreel.shared.errors import InputError
@@ -125,3 +127,14 @@ def test_a_new_version_of_the_solve_outdates_exported_shots(monkeypatch: pytest.
     monkeypatch.setattr(shots, "VERSION", "later")
 
     assert "Exported 3 clips" in export(SHOTS)
+
+
+def test_every_reader_of_a_shot_shows_the_warnings_of_the_solve(monkeypatch: pytest.MonkeyPatch) -> None:
+    warning = "tracking was lost after frame 7"
+    solve_shot = solve.solve_shot
+    monkeypatch.setattr(solve, "solve_shot", lambda *args: [replace(*solve_shot(*args), warnings=[warning])])
+
+    assert warning in export(SHOTS)
+    assert warning in terminal_output("look", "out", "--shot")
+    with pytest.warns(UserWarning, match=warning):
+        assert warning in next(read_shots("out")).notes

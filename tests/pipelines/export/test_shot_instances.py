@@ -1,8 +1,15 @@
 """Objects keep their IDs from one clip to the next."""
 
+import zipfile
+from dataclasses import replace
+from pathlib import Path
+
+import cv2
 import numpy as np
 import pytest
 
+from tests.support import scene, shot
+from tests.support.command import terminal_output
 from worldreel.pipelines.export.shots.instances import link_instances
 from worldreel.shared.clip import Flow, Motion
 
@@ -44,3 +51,29 @@ def test_an_object_that_is_missed_at_the_seam_keeps_its_id() -> None:
 
 def test_objects_are_not_matched_across_a_clip_without_masks() -> None:
     assert shot_ids(objects(0), None, objects(0)) == [[1], [], [2]]
+
+
+def test_an_unnamed_object_gets_the_class_that_a_later_clip_detects() -> None:
+    no_flow = np.zeros((1, 4, 60, 2), np.float32)
+    motions = [objects(0, name=name) for name in ("", "dog", "")]
+
+    linked = link_instances(motions, lambda index: Flow(forward=no_flow, backward=no_flow, source="test"))
+
+    assert linked.classes == ("dog",)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("mask_value", "warns"), [(255, False), (256, True)])
+def test_vipe_warns_if_its_masks_need_16_bits(mask_value: int, warns: bool, tmp_path: Path) -> None:
+    clip = scene.tiny("lateral")
+    instance_id = mask_value - 2  # the values 1 and 2 stand for the sky and for other moving pixels
+    ids = np.zeros(clip.shape, np.int32)
+    ids[0, :4, :4] = instance_id
+    motion = replace(clip.motion, instances=ids, classes=("box",) * instance_id)
+    out = shot.store([clip.with_(motion=motion)], tmp_path / "out")
+
+    output = terminal_output("export", out, "--format=vipe", "--size=stored", "--workers=1", "--to", tmp_path / "to")
+
+    png = zipfile.Path(tmp_path / "to" / "mask" / f"{clip.id}.zip", "00000.png").read_bytes()
+    assert cv2.imdecode(np.frombuffer(png, np.uint8), cv2.IMREAD_UNCHANGED).max() == mask_value
+    assert ("16-bit" in output) == warns

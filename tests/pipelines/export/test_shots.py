@@ -43,7 +43,7 @@ def test_three_worlds_become_one(clips: list[AnnotatedClip]) -> None:
 
 
 @pytest.mark.parametrize(("depth_ratio", "is_valid"), [(1.0, True), (1.1, False)])
-def test_a_jump_in_an_objects_depth_at_a_seam_is_not_scene_flow(
+def test_a_jump_in_an_objects_given_depth_stays_and_is_not_scene_flow(
     clips: list[AnnotatedClip], depth_ratio: float, is_valid: bool
 ) -> None:
     depth = clips[1].depth

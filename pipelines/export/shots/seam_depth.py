@@ -1,0 +1,148 @@
+"""Removes the jump in depth that remains at a seam after the solve, pixel by pixel.
+
+The solve corrects depth by coarse fields that it measures on the static scene. Two clips still disagree about details,
+and about the distance of each moving object. Here they meet halfway, and optical flow carries that correction into both
+clips while it fades out.
+"""
+
+from dataclasses import dataclass, replace
+
+import cv2
+import numpy as np
+import torch
+from jaxtyping import Bool, Float32
+
+from ....annotate.joining.result import Placement
+from ....shared import camera
+from ....shared.clip import AnnotatedClip, Flow
+from ....shared.geometry import warp
+from .lens import sample_image
+
+MEASURING_PARTS = ("cameras", "depth.z", "motion.dynamic", "motion.scene_flow", "motion.scene_flow_valid")
+BLENDING_PARTS = ("depth.z", "flow.forward", "flow.backward", "motion.dynamic")
+FADE_FRAMES = 24
+"""The length of the fade. It is long, because the change of an object's correction adds to its scene flow."""
+MAX_LOG_JUMP = 0.4
+"""A larger jump is taken for a false match or a failure of one clip, which must not spread to the other."""
+_SAME_SURFACE = 0.15
+"""The most that the logarithm of depth changes on one surface, between neighboring pixels or frames."""
+_FILL_WINDOW_PX = (13, 13)
+
+Field = Float32[np.ndarray, "H W"]
+Mask = Bool[np.ndarray, "H W"]
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class SeamCorrection:
+    """The logarithms of the factors on the depth of the two frames at a seam."""
+
+    before: Field
+    after: Field
+
+
+def measure_correction(earlier: AnnotatedClip, later: AnnotatedClip, flow: Flow) -> SeamCorrection:
+    """Finds the correction that makes the depth of two clips in one world continuous. `flow` leads across their seam."""
+    assert earlier.cameras is not None
+    assert later.cameras is not None
+    uv = camera.pixel_centers(*earlier.shape[1:]).numpy()
+    end_uv = uv + flow.forward[0]
+    last_z, last_dynamic = _read_frame(earlier, -1)
+    first_z, first_dynamic = _read_frame(later, 0)
+
+    # Predict the depth of each point after the seam. A moving point is assumed to have the speed of its next step.
+    p_cam = camera.unproject(uv, last_z, earlier.cameras.intrinsics[-1])
+    p_world = camera.transform(earlier.cameras.world_from_cam[-1], p_cam)
+    is_usable_end = _is_inside_surface(first_z)
+    if later.motion is not None and len(later.rgb) > 1:
+        p_world += sample_image(later.motion.scene_flow[0], end_uv, cv2.INTER_NEAREST)
+        is_usable_end &= ~first_dynamic | later.motion.scene_flow_valid[0]
+    predicted_z = camera.transform(camera.invert(later.cameras.world_from_cam[0]), p_world)[..., 2]
+    jumps = _log(sample_image(first_z, end_uv, cv2.INTER_LINEAR)) - _log(predicted_z)
+
+    is_measured = warp.cycle_ok(torch.from_numpy(flow.forward), torch.from_numpy(flow.backward))[0].numpy()
+    is_measured &= _is_inside_surface(last_z) & sample_image(is_usable_end, end_uv, cv2.INTER_NEAREST)
+    is_measured &= last_dynamic == sample_image(first_dynamic, end_uv, cv2.INTER_NEAREST)
+    is_measured &= np.abs(jumps) < MAX_LOG_JUMP
+    before = _fill_gaps(jumps / 2, is_measured, last_dynamic)
+
+    start_uv = uv + flow.backward[0]
+    is_carried = sample_image(is_measured, start_uv, cv2.INTER_NEAREST)
+    is_carried &= first_dynamic == sample_image(last_dynamic, start_uv, cv2.INTER_NEAREST)
+    after = _fill_gaps(-sample_image(before, start_uv, cv2.INTER_LINEAR), is_carried, first_dynamic)
+    return SeamCorrection(before=before, after=after)
+
+
+def blend_placement(
+    placement: Placement, clip: AnnotatedClip, at_start: SeamCorrection | None, at_end: SeamCorrection | None
+) -> Placement:
+    """Adds the corrections of a clip's seams to its placement, which then has a depth factor for each pixel.
+
+    Args:
+        placement: The placement that the solve has given the clip.
+        clip: All frames of the stored clip, with `BLENDING_PARTS`.
+        at_start: The correction of the seam before the clip, if there is one.
+        at_end: The correction of the seam after the clip, if there is one.
+    """
+    if clip.flow is None:
+        return placement
+    frames = range(len(clip.rgb))
+    factors = np.stack([placement.depth_factor(t, clip.shape[1:]) for t in frames])
+    if at_start is not None:
+        _fade_into_clip(factors, at_start.after, clip, frames, clip.flow.backward)
+    if at_end is not None:
+        _fade_into_clip(factors, at_end.before, clip, frames[::-1], clip.flow.forward[::-1])
+    return replace(placement, depth_factors=factors)
+
+
+def _fade_into_clip(
+    factors: Float32[np.ndarray, "T H W"],
+    correction: Field,
+    clip: AnnotatedClip,
+    frames: range,
+    flows_to_seam: Float32[np.ndarray, "T-1 H W 2"],
+) -> None:
+    """Multiplies `factors` in place by a correction that follows its surfaces. `frames` count away from the seam."""
+    uv = camera.pixel_centers(*clip.shape[1:]).numpy().astype(np.float32)
+    length = min(FADE_FRAMES, len(frames) - 1)  # the frame at the clip's other seam must not change
+    for distance, t in enumerate(frames[:length]):
+        if distance:
+            z, dynamic = _read_frame(clip, t)
+            source_z, source_dynamic = _read_frame(clip, frames[distance - 1])
+            source_uv = uv + flows_to_seam[distance - 1]
+
+            # Background that an object uncovers must not inherit the object's correction.
+            is_carried = np.abs(_log(sample_image(source_z, source_uv, cv2.INTER_NEAREST)) - _log(z)) < _SAME_SURFACE
+            is_carried &= sample_image(source_dynamic.astype(np.float32), source_uv, cv2.INTER_LINEAR) == dynamic
+            correction = _fill_gaps(sample_image(correction, source_uv, cv2.INTER_LINEAR), is_carried, dynamic)
+        factors[t] *= np.exp(correction * (1 - distance / length))
+
+
+def _fill_gaps(values: Field, is_known: Mask, dynamic: Mask) -> Field:
+    """Fills in unknown values from nearby ones, separately for static and moving pixels. Far from all, they become 0."""
+    filled = values.copy()
+    for layer in (dynamic, ~dynamic):
+        gaps = layer & ~is_known
+        if not gaps.any():
+            continue
+        weights = (layer & is_known).astype(np.float32)
+        weighted_means = cv2.blur(values * weights, _FILL_WINDOW_PX)
+        known_shares = cv2.blur(weights, _FILL_WINDOW_PX)
+        filled[gaps] = weighted_means[gaps] / (known_shares[gaps] + 1e-4)
+    return filled
+
+
+def _read_frame(clip: AnnotatedClip, t: int) -> tuple[Field, Mask]:
+    """Returns a frame's depth, which is 0 where it is unknown, and its mask of moving pixels."""
+    assert clip.depth is not None
+    dynamic = np.zeros(clip.shape[1:], bool) if clip.motion is None else clip.motion.dynamic[t]
+    return clip.depth.z[t] * clip.depth.valid[t], dynamic
+
+
+def _is_inside_surface(z: Field) -> Mask:
+    """Marks the pixels with depth that are not at an edge, where a small error of the flow would look like a jump."""
+    local_range = cv2.morphologyEx(_log(z), cv2.MORPH_GRADIENT, np.ones((3, 3), np.uint8))
+    return (z > 0) & (local_range < _SAME_SURFACE)
+
+
+def _log(z: np.ndarray) -> Field:
+    return np.log(z.clip(min=1e-9), dtype=np.float32)

@@ -1,0 +1,77 @@
+"""Depth is continuous at a seam, even if the two clips disagree about a moving object or about details."""
+
+from dataclasses import replace
+
+import numpy as np
+import pytest
+
+from tests.pipelines.export.test_shots import clips, joined  # noqa: F401
+from worldreel.pipelines.export import shots
+from worldreel.shared.clip import AnnotatedClip
+
+pytestmark = pytest.mark.slow
+
+PATCH = np.s_[8:20, 8:20]
+"""A part of the static background."""
+
+
+@pytest.fixture(scope="module")
+def exact(clips: list[AnnotatedClip]) -> shots.Shot:  # noqa: F811
+    """Two clips with exact labels."""
+    return joined(clips[:2])[0]
+
+
+def with_depth_error(exact: shots.Shot, region: np.ndarray, ratio: float) -> shots.Shot:
+    """Multiplies a region of the second clip's depth. The solve is as before, but has a grid of factors, as for estimates."""
+    first, second = (exact.world.read(row, None) for row in exact.rows)
+    z = np.where(region, ratio * second.depth.z, second.depth.z)
+    clips_by_id = {first.id: first, second.id: second.with_(depth=replace(second.depth, z=z))}
+    placements = [
+        replace(placement, depth_factors=np.tile(placement.depth_factors, (1, 2, 2)))
+        for placement in exact.world.piece.placements
+    ]
+    piece = replace(exact.world.piece, placements=placements)
+    return replace(exact, world=replace(exact.world, piece=piece, read=lambda row, parts: clips_by_id[row["clip_id"]]))
+
+
+def depth_of(shot: shots.Shot) -> np.ndarray:
+    return np.concatenate([clip.depth.z for clip in shot.clips()])
+
+
+@pytest.fixture(scope="module")
+def dynamic(exact: shots.Shot) -> np.ndarray:
+    return np.concatenate([clip.motion.dynamic for clip in exact.clips()])
+
+
+def test_a_jump_in_an_objects_distance_is_spread_over_both_clips(exact: shots.Shot, dynamic: np.ndarray) -> None:
+    ratios = depth_of(with_depth_error(exact, dynamic[5:], 1.2)) / depth_of(exact)
+
+    expected = 1.2 ** (np.array([0, 1, 2, 3, 4, 4, 5, 6, 7, 8]) / 8)
+    for ratio, mask, expected_ratio in zip(ratios, dynamic, expected):
+        assert np.quantile(ratio[mask], [0.1, 0.9]) == pytest.approx(expected_ratio, abs=0.01)
+
+
+def test_the_correction_of_an_object_leaves_the_background_alone(exact: shots.Shot, dynamic: np.ndarray) -> None:
+    ratios = depth_of(with_depth_error(exact, dynamic[5:], 1.2)) / depth_of(with_depth_error(exact, dynamic[5:], 1.0))
+
+    assert np.quantile(np.abs(ratios[~dynamic] - 1), 0.999) < 0.01
+
+
+@pytest.mark.parametrize(("ratio", "is_valid"), [(1.1, True), (2.0, False)])
+def test_an_object_has_scene_flow_at_a_seam_unless_its_jump_is_huge(
+    exact: shots.Shot, dynamic: np.ndarray, ratio: float, is_valid: bool
+) -> None:
+    shot = with_depth_error(exact, dynamic[5:], ratio)
+
+    seam = shot.measure_seam(*shot.clips())
+
+    assert (seam.scene_flow_valid[dynamic[4]].mean() > 0.5) == is_valid
+
+
+def test_a_static_detail_meets_the_other_clip_halfway(exact: shots.Shot, dynamic: np.ndarray) -> None:
+    region = np.zeros(dynamic.shape[1:], bool)
+    region[PATCH] = True
+
+    ratios = depth_of(with_depth_error(exact, region, 1.21)) / depth_of(exact)
+
+    assert np.median(ratios[5][PATCH]) == pytest.approx(1.1, abs=0.01)
