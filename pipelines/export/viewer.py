@@ -202,8 +202,9 @@ def _render_piece(
         clip = next(iter(clips.values()))
         row = shards.index_row(clip, annotator_licences=row["annotator_licences"] or ())
         row["last_frame"] = piece.rows[-1]["last_frame"]
+        num_shown = "all" if len(clip.rgb) == piece.num_frames else len(clip.rgb)
         notes.append(
-            f"{len(piece.rows)} clips are joined, and {len(clip.rgb)} of their {piece.num_frames} frames are shown"
+            f"{len(piece.rows)} clips are joined, and {num_shown} of their {piece.num_frames} frames are shown"
         )
 
     recipe = CurateRecipe()

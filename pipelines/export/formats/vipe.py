@@ -21,10 +21,10 @@ def write(sequence: Sequence, root: Path) -> None:
         return writers.new_file(root / folder / f"{sequence.name}{ending}")
 
     if sequence.num_frames < GEN3C_FRAMES:
+        advice = " For longer sequences, export with --shot." if len(sequence.shot.world.rows) == 1 else ""
         sequence.notes.append(
             f"the exported sequence has {sequence.num_frames} frames, "
-            f"but GEN3C needs {GEN3C_FRAMES} and will repeat the last frame. "
-            "For longer sequences, export with --shot."
+            f"but GEN3C needs {GEN3C_FRAMES} and will repeat the last frame.{advice}"
         )
     poses = []
     intrinsics = []

@@ -138,3 +138,10 @@ def test_every_reader_of_a_shot_shows_the_warnings_of_the_solve(monkeypatch: pyt
     assert warning in terminal_output("look", "out", "--shot")
     with pytest.warns(UserWarning, match=warning):
         assert warning in next(read_shots("out")).notes
+
+
+def test_vipe_does_not_suggest_joining_a_joined_shot() -> None:
+    output = export("--format=vipe --shot --size=stored")
+
+    assert "GEN3C needs 121" in output
+    assert "export with --shot" not in output
