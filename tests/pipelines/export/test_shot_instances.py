@@ -77,3 +77,10 @@ def test_vipe_warns_if_its_masks_need_16_bits(mask_value: int, warns: bool, tmp_
     png = zipfile.Path(tmp_path / "to" / "mask" / f"{clip.id}.zip", "00000.png").read_bytes()
     assert cv2.imdecode(np.frombuffer(png, np.uint8), cv2.IMREAD_UNCHANGED).max() == mask_value
     assert ("16-bit" in output) == warns
+
+
+def test_an_object_is_matched_where_it_is_at_the_end_of_its_clip() -> None:
+    ids = np.concatenate((objects(0).instances, objects(30).instances))
+    walking = Motion.of_masks(ids > 0, "test", instances=ids, classes=["person"])
+
+    assert shot_ids(walking, objects(0, 30)) == [[1], [2, 1]]

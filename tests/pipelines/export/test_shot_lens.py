@@ -16,6 +16,7 @@ from tests.support import shot
 from tests.support.command import worldreel
 from worldreel import read_clips, read_shots
 from worldreel.annotate.joining import solve
+from worldreel.pipelines.export import viewer
 from worldreel.shared import source_map
 
 pytestmark = pytest.mark.slow
@@ -115,3 +116,27 @@ def test_nerfstudio_gets_the_coefficient_and_unchanged_frames(dataset: Path, k1:
     image = cv2.imread(str(tmp_path / NAME / "images" / "00000.png"))
     assert json.loads((tmp_path / NAME / "transforms.json").read_text())["k1"] == k1
     assert np.array_equal(image[..., ::-1], next(read_clips(dataset)).rgb[0])
+
+
+def test_an_export_without_a_format_gets_the_coefficient(dataset: Path, k1: float, tmp_path: Path) -> None:
+    worldreel("export", dataset, "--shot", "--size=stored", "--to", tmp_path)
+
+    assert json.loads((tmp_path / "transforms.json").read_text())["k1"] == k1
+
+
+def test_the_flow_across_a_seam_is_undistorted(dataset: Path, k1: float) -> None:
+    joined = viewer.find_shot(str(dataset), None, join=True)
+    earlier, later = joined.clips()
+    stored_flow = joined.world.flow_after(0).forward[0]
+    stored_pixels = np.dstack(np.indices(shot.STORED)[::-1]).astype(np.float32)
+    lens = (opencv_matrix(LENS), np.array([k1, 0, 0, 0]))
+    pinhole = earlier.cameras.intrinsics[0]
+    starts, ends = (
+        cv2.undistortPoints(pixels.reshape(-1, 1, 2), *lens, P=opencv_matrix(pinhole))
+        for pixels in (stored_pixels, stored_pixels + stored_flow)
+    )
+    expected = opencv_undistort((ends - starts).reshape(stored_flow.shape), k1, pinhole)
+
+    flow = joined.measure_seam(earlier, later).flow
+
+    assert np.median(np.linalg.norm(flow - expected, axis=-1)) < 0.015
