@@ -89,14 +89,28 @@ def exclude_contradictions(clip: AnnotatedClip) -> AnnotatedClip:
         return clip
 
     confidence = depth.valid.astype(np.float32) if depth.confidence is None else depth.confidence
+    return clip.with_(depth=replace(depth, confidence=confidence * ~mask), motion=_exclude_scene_flow(motion, mask))
+
+
+def remove_contradictions(clip: AnnotatedClip) -> AnnotatedClip:
+    """Deletes the depth of the pixels behind the static scene, and marks their scene flow as not valid."""
+    if clip.depth is None or clip.motion is None:
+        return clip
+
+    mask = find_contradictions(clip).mask
+    return clip.with_(
+        depth=replace(clip.depth, z=clip.depth.z * ~mask, valid=clip.depth.valid & ~mask),
+        points=clip.points and replace(clip.points, valid=clip.points.valid & ~mask),
+        motion=_exclude_scene_flow(clip.motion, mask),
+    )
+
+
+def _exclude_scene_flow(motion: Motion, mask: Bool[np.ndarray, "T H W"]) -> Motion:
     valid = motion.scene_flow_valid & ~_find_affected_steps(mask, motion, stride=1)
     key_valid = motion.key_scene_flow_valid
     if key_valid is not None:
         key_valid = key_valid & ~_find_affected_steps(mask, motion, KEY_STRIDE)
-    return clip.with_(
-        depth=replace(depth, confidence=confidence * ~mask),
-        motion=replace(motion, scene_flow_valid=valid, key_scene_flow_valid=key_valid),
-    )
+    return replace(motion, scene_flow_valid=valid, key_scene_flow_valid=key_valid)
 
 
 def _find_affected_steps(mask: Bool[np.ndarray, "T H W"], motion: Motion, stride: int) -> Bool[np.ndarray, "P H W"]:

@@ -50,6 +50,8 @@ MAX_SMOOTH_RANGE_PX = 0.25
 """A pixel is at a motion boundary if the difference between two flows varies by more than this around it."""
 MIN_MOVING_AREA, MAX_MARKED_CHANGE = 0.01, 0.4
 """A mask is wrong if this share of a frame moves outside of it, while its own colors change by less than this share as much."""
+MIN_BEHIND_AREA = 0.01
+"""The share of a frame that must lie behind the background for the clip to be wrong. `curate` excludes less too."""
 MIN_FLOW_PX, MIN_FLOW_ERROR = 0.2, 0.12
 """The length of labeled flow is compared where flow is this long. It is wrong if it is off by this share."""
 MIN_CAPTION_FLOW_PX, MIN_CAPTION_AREA = 1.0, 0.25
@@ -117,14 +119,19 @@ def audit(clip: AnnotatedClip, pairs: Sequence[Pair], edges: EdgeMatch) -> Audit
 
 
 def find_object_behind_scene(clip: AnnotatedClip) -> Finding | None:
-    """Finds a moving object behind the background that it hides. Either depth may be wrong, so there is no repair."""
-    shares = occlusion.find_contradictions(clip).worst_shares
-    frames = np.flatnonzero(shares > MAX_BEHIND_SHARE)
+    """Finds a large moving object behind the background that it hides.
+
+    Either depth may be the wrong one, so the repair only removes the labels of the contradicting pixels.
+    """
+    mask, shares = occlusion.find_contradictions(clip)
+    is_large = mask.mean(axis=(1, 2)) >= MIN_BEHIND_AREA
+    frames = np.flatnonzero(is_large & (shares > MAX_BEHIND_SHARE))
     if not len(frames):
         return None
     return Finding(
         cause="depth order: a moving object lies behind the background that it hides",
         evidence=f"up to {shares[frames].max():.0%} of it, in {len(frames)} of {len(shares)} frames, first in frame {frames[0]}",
+        repair=occlusion.remove_contradictions,
     )
 
 
