@@ -65,7 +65,8 @@ def _kept_row(folder: str, row: Row, frames: Frames | None, exclusions: Row, pix
         options = pixels.model_dump(exclude={"soft_weights"})
         row = row | {"pixels": options, "work_key": f"{row['work_key']}:{config.digest(options)}"}
     for column, excluded in exclusions.items():
-        row = row | {column: excluded, "work_key": f"{row['work_key']}:{excluded}"}
+        suffix = column if column == "behind_scene" else excluded  # in existing exports, "True" means `doubted_depth`
+        row = row | {column: excluded, "work_key": f"{row['work_key']}:{suffix}"}
     if frames is None:
         return row
     numbers = shards.read_clip(folder, row, ()).frames

@@ -57,10 +57,16 @@ def exclusions_in(
     row: Mapping[str, Any], window: Frames, pixels: PixelFilter = NO_EXCLUSIONS.pixels
 ) -> WindowExclusions:
     """Returns what to exclude in this window of a row of the selection."""
-    if exclusion_columns.excludes_behind_scene(row):
-        # `mark_behind_scene` only sets a confidence, which masks and weights of 0 or 1 would otherwise ignore.
-        pixels = pixels.changed(min_confidence=max(pixels.min_confidence, _ANY_CONFIDENCE))
-    return WindowExclusions.of([one for one in exclusion_columns.decode(row) if one.touches(window)], pixels)
+    exclusions = [exclusion for exclusion in exclusion_columns.decode(row) if exclusion.touches(window)]
+    return WindowExclusions.of(exclusions, pixel_filter_of(row, pixels))
+
+
+def pixel_filter_of(row: Mapping[str, Any], pixels: PixelFilter) -> PixelFilter:
+    """Extends the selection's pixel filter, so that it also removes what `mark_behind_scene` marks in this row's clip."""
+    if not exclusion_columns.excludes_behind_scene(row):
+        return pixels
+    # `mark_behind_scene` only sets a confidence, which masks and weights of 0 or 1 would otherwise ignore.
+    return pixels.changed(min_confidence=max(pixels.min_confidence, _ANY_CONFIDENCE))
 
 
 def usable_ranges(row: Mapping[str, Any], needs: Needs, min_frames: int, *, partial_clips: bool) -> list[Frames]:

@@ -1,6 +1,7 @@
 """Counts the moving pixels of a clip that reach each loss, and what becomes of the others.
 
-Counting reads the clip, but does not depend on verdicts. So a caller can keep the counts, and try other thresholds without a shard.
+Counting reads the clip, and depends on no verdict except that of the check `occlusion`. So a caller can keep the counts,
+and try other thresholds without a shard.
 """
 
 from collections import Counter
@@ -15,7 +16,8 @@ from ...shared.config import digest
 from ...shared.labels import weights
 from ...shared.labels.pixel_filter import PixelFilter
 from ...shared.labels.weights import ACROSS, Weights, WindowExclusions
-from ...shared.shards.kept import kept_exclusions
+from ...shared.shards.exclusion_columns import excludes_behind_scene
+from ...shared.shards.kept import kept_exclusions, mark_behind_scene, pixel_filter_of
 from ...shared.shards.selection import Frames
 from . import targets
 
@@ -56,6 +58,8 @@ class Count(NamedTuple):
     """Those that have a weight without the pixel filter."""
     filtered: int
     """Those that have a weight with it."""
+    behind_scene: int = 0
+    """Those of `filtered` that lose their weight because they lie behind the static scene."""
 
 
 ClipCounts = dict[str, list[Count]]
@@ -64,7 +68,10 @@ ClipCounts = dict[str, list[Count]]
 
 def fingerprint(row: Mapping[str, Any], pixels: PixelFilter) -> str:
     """A hash of all that decides the counts of a row of the selection."""
-    return digest([targets.VERSION, repr(pixels), *(row[name] for name in ("clip_id", "shard", "work_key", "parts"))])
+    inputs = [targets.VERSION, repr(pixels), *(row[name] for name in ("clip_id", "shard", "work_key", "parts"))]
+    if excludes_behind_scene(row):
+        inputs.append("behind_scene")
+    return digest(inputs)
 
 
 def count(root: str, row: Mapping[str, Any], pixels: PixelFilter) -> ClipCounts:
@@ -76,18 +83,21 @@ def count(root: str, row: Mapping[str, Any], pixels: PixelFilter) -> ClipCounts:
     motion = clip.motion
     if motion is None or not motion.dynamic.any():
         return counts
+
     without_filter = Weights(clip, WindowExclusions(pixels=PixelFilter(soft_weights=pixels.soft_weights)))
     with_filter = Weights(clip, WindowExclusions(pixels=pixels))
+    with_occlusion = Weights(mark_behind_scene(clip, row), WindowExclusions(pixels=pixel_filter_of(row, pixels)))
     for name, target in TARGETS.items():
         weighted = target.weigh(without_filter) >= MIN_WEIGHT
         filtered = target.weigh(with_filter) >= MIN_WEIGHT if pixels.parts else weighted
+        remaining = target.weigh(with_occlusion) >= MIN_WEIGHT if excludes_behind_scene(row) else filtered
+
         for key, frame in enumerate(range(0, len(clip.rgb) - KEY_STRIDE, KEY_STRIDE)):
             moving = motion.dynamic[frame]
             ids = np.zeros(moving.sum(), int) if motion.instances is None else motion.instances[frame][moving]
             instances, index = np.unique(ids, return_inverse=True)
-            sums = (
-                np.bincount(index, mask[moving]).astype(int).tolist() for mask in (moving, weighted[key], filtered[key])
-            )
+            masks = (moving, weighted[key], filtered[key], filtered[key] & ~remaining[key])
+            sums = (np.bincount(index, mask[moving]).astype(int).tolist() for mask in masks)
             counts[name] += [Count(frame, *numbers) for numbers in zip(instances.tolist(), *sums)]
     return counts
 
@@ -112,5 +122,6 @@ def fates(name: str, counts: ClipCounts, row: Mapping[str, Any], windows: list[F
         else:
             found["their labels are missing or have low confidence"] += one.moving - one.weighted
             found["the pixel filter removes them"] += one.weighted - one.filtered
-            found[REACHED] += one.filtered
+            found["they lie behind the background"] += one.behind_scene
+            found[REACHED] += one.filtered - one.behind_scene
     return found

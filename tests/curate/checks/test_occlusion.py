@@ -1,5 +1,6 @@
 """A moving object cannot lie behind the background that it hides."""
 
+from collections import Counter
 from dataclasses import replace
 from pathlib import Path
 
@@ -13,13 +14,17 @@ from tests.support.curation import ALL, curate_recipe
 from tests.support.labeling import bare
 from tests.support.wrong_labels import write_run
 from worldreel.curate import measure, select
+from worldreel.pipelines.curate.kept import ClipFilter
 from worldreel.pipelines.curate.score import add_scores
+from worldreel.pipelines.evaluate.audit.diagnose import apply_repairs
 from worldreel.pipelines.evaluate.audit.worker import examine
 from worldreel.shared import shards
 from worldreel.shared.clip import AnnotatedClip, Motion
 from worldreel.shared.labels.occlusion import find_contradictions
+from worldreel.shared.labels.pixel_filter import PixelFilter
+from worldreel.shared.shards.selection import Frames
 from worldreel.train.config import Reading, Size
-from worldreel.train.data import reader
+from worldreel.train.data import moving_pixels, reader
 from worldreel.train.data.stream import Stream
 
 NUM_FRAMES = 17
@@ -167,11 +172,64 @@ def test_an_older_clip_keeps_its_verdict_until_it_is_scored(tmp_path: Path) -> N
     assert curate(folder)["behind_scene"]
 
 
-@pytest.mark.slow
-def test_the_audit_reports_an_object_behind_the_room() -> None:
-    clip = scene.clip("lateral", frames=13, height=96, width=128, focal=120.0)
+@pytest.mark.parametrize("soft_weights", [True, False])
+def test_the_summary_of_losses_counts_the_excluded_pixels(dataset: str, soft_weights: bool) -> None:
+    row = curate(dataset)
 
-    audit = examine(with_depth(clip, clip.motion.dynamic, 20.0))
+    counts = moving_pixels.count(dataset, row, PixelFilter(soft_weights=soft_weights))
+    fates = moving_pixels.fates("depth", counts, row, [Frames(0, NUM_FRAMES - 1)])
+
+    num_behind = upper_square(WRONG_FRAMES)[:-1:4].sum()
+    num_moving = wrong_clip().motion.dynamic[:-1:4].sum()
+    assert +fates == {"they lie behind the background": num_behind, "reached": num_moving - num_behind}
+
+
+def test_pixels_are_counted_again_after_the_check_is_switched_off(dataset: str) -> None:
+    with_check = moving_pixels.fingerprint(curate(dataset), PixelFilter())
+
+    without_check = moving_pixels.fingerprint(curate(dataset, "checks.occlusion=null"), PixelFilter())
+
+    assert with_check != without_check
+
+
+def test_exports_tell_this_exclusion_from_that_of_low_confidence_depth(dataset: str) -> None:
+    (before,) = ClipFilter(kept=True).rows(dataset, Counter())
+    path = f"{dataset}/selection.parquet"
+    table = parquet.read_table(path)
+    swapped = table.rename_columns({"behind_scene": "doubted_depth", "doubted_depth": "behind_scene"})
+    parquet.write_table(swapped.replace_schema_metadata(table.schema.metadata), path)
+
+    (after,) = ClipFilter(kept=True).rows(dataset, Counter())
+
+    assert after["work_key"] != before["work_key"]
+
+
+def audited_room() -> AnnotatedClip:
+    return scene.clip("lateral", frames=13, height=96, width=128, focal=120.0)
+
+
+@pytest.mark.slow
+def test_the_audit_reports_an_object_behind_the_room_and_removes_only_its_depth() -> None:
+    room = audited_room()
+    clip = with_depth(room, room.motion.dynamic, 20.0)
+
+    audit = examine(clip)
+    repaired = apply_repairs(clip, audit.findings)
 
     assert audit.verdict == "wrong"
     assert audit.findings[0].cause.startswith("depth order")
+    assert np.array_equal(repaired.depth.valid, room.depth.valid & ~room.motion.dynamic)
+    assert repaired.depth.confidence is None
+    assert examine(repaired).verdict == "sound"
+
+
+@pytest.mark.slow
+def test_the_audit_tolerates_a_small_object_behind_the_room() -> None:
+    room = audited_room()
+    is_small_object = np.zeros(room.shape, bool)
+    is_small_object[6, 10:18, 60:68] = True
+    motion = replace(room.motion, dynamic=room.motion.dynamic | is_small_object)
+    clip = with_depth(room.with_(motion=motion), is_small_object, 20.0)
+
+    assert find_contradictions(clip).worst_shares[6] == 1
+    assert examine(clip).verdict == "sound"
