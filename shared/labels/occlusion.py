@@ -66,17 +66,17 @@ def find_contradictions(clip: AnnotatedClip) -> Contradictions:
         for is_object in _split_objects(clip.motion, frame, is_moving, min_pixels):
             # Each object has its own background: what a nearer object beside it hides may be in front of it.
             background_z = scene.render_depth(hidden_points, is_object)
-            is_judged = is_object & is_interior & (background_z > 0)
+            is_judged = is_interior[is_object] & (background_z > 0)
             num_judged = np.count_nonzero(is_judged)
             if num_judged < min_pixels:
                 continue
 
-            is_behind = is_judged & (z > MAX_DEPTH_RATIO * background_z)
+            is_behind = is_judged & (z[is_object] > MAX_DEPTH_RATIO * background_z)
             share = np.count_nonzero(is_behind) / num_judged
             worst_shares[frame] = np.fmax(worst_shares[frame], share)
-            mask[frame] |= is_behind
             if share > 0.5:  # the pixels that cannot be judged follow the majority of their object
-                mask[frame] |= is_object & ~is_judged
+                is_behind |= ~is_judged
+            mask[frame][is_object] = is_behind
     return Contradictions(mask, worst_shares)
 
 
@@ -127,12 +127,20 @@ def _find_affected_steps(mask: Bool[np.ndarray, "T H W"], motion: Motion, stride
 
 def _split_objects(motion: Motion, frame: int, is_moving: Mask, min_pixels: int) -> Iterator[Mask]:
     """Yields the masks of a frame's objects: the instances, and the connected moving regions outside of them."""
-    ids = _instance_ids(motion, frame) * is_moving
-    _, regions = cv2.connectedComponents((is_moving & (ids == 0)).view(np.uint8))
-    for numbering in (ids, regions):
-        numbers, areas = np.unique(numbering[numbering > 0], return_counts=True)
-        for number in numbers[areas >= min_pixels]:
-            yield numbering == number
+    ids = _instance_ids(motion, frame)
+    for instance in _find_frequent(ids[is_moving], min_pixels):
+        is_instance = is_moving & (ids == instance)
+        if instance != 0:
+            yield is_instance
+            continue
+        _, regions = cv2.connectedComponents(is_instance.view(np.uint8))
+        for region in _find_frequent(regions[is_instance], min_pixels):
+            yield regions == region
+
+
+def _find_frequent(values: np.ndarray, min_count: int) -> np.ndarray:
+    distinct, counts = np.unique(values, return_counts=True)
+    return distinct[counts >= min_count]
 
 
 class _Hits(NamedTuple):
@@ -168,8 +176,8 @@ class _StaticScene:
         points = np.concatenate([self._points[source] for source in self._nearest_sources(frame)])
         return self._project(points, frame, region)
 
-    def render_depth(self, points: _Hits, region: Mask) -> Float32[np.ndarray, "H W"]:
-        """Returns the median depth of those points that land in a region, and 0 where none does."""
+    def render_depth(self, points: _Hits, region: Mask) -> Float32[np.ndarray, " pixels"]:
+        """Returns, for each pixel of a region, the median depth of the points that land there, and 0 if none does."""
         is_inside = region[points.rows, points.columns]
         hits = _Hits._make(values[is_inside] for values in points)
 
@@ -181,8 +189,8 @@ class _StaticScene:
 
         # Taking the farthest neighbor closes the gaps between points, and allows for slightly wrong cameras.
         farthest = np.asarray(cv2.dilate(grid, _NEIGHBORS), np.float32)
-        height, width = region.shape
-        return farthest.repeat(self.cell_px, axis=0).repeat(self.cell_px, axis=1)[:height, :width]
+        rows, columns = np.divmod(np.flatnonzero(region), region.shape[1])
+        return farthest[rows // self.cell_px, columns // self.cell_px]
 
     def _sample_points(self, frame: int) -> Points:
         """Returns the world points of a frame's static surfaces, one for each grid cell."""
@@ -217,8 +225,9 @@ class _StaticScene:
         return sorted(self._sources, key=lambda source: abs(source - frame))[:MAX_SOURCE_FRAMES]
 
     def _project(self, points: Points, frame: int, region: Mask) -> _Hits:
-        # NumPy is several times faster if each coordinate is contiguous.
-        p_cam = np.asfortranarray(camera.transform(self._cam_from_world[frame], points))
+        # Unlike `camera.transform`, this makes each coordinate contiguous, with which NumPy is several times faster.
+        cam_from_world = self._cam_from_world[frame]
+        p_cam = (cam_from_world[:3, :3] @ points.T + cam_from_world[:3, 3:]).T
         u, v = camera.project(p_cam, self._intrinsics[frame], near=1e-9).T
         height, width = region.shape
         indices = np.flatnonzero((p_cam[:, 2] > 0) & (u >= 0) & (u < width) & (v >= 0) & (v < height))
