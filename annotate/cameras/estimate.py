@@ -34,6 +34,9 @@ class Estimate:
     flags: tuple[str, ...] = ()
     """The problems that the solver noticed, as in `Cameras.flags`."""
 
+    def with_flag(self, flag: str) -> "Estimate":
+        return replace(self, flags=(*self.flags, flag))
+
 
 def estimate(views: Views, focal: Focal, *, has_attached: bool = False) -> Estimate:
     """Estimates the cameras of a clip. `focal` is the prior on the focal length.
@@ -47,7 +50,7 @@ def estimate(views: Views, focal: Focal, *, has_attached: bool = False) -> Estim
         return still
     if not has_attached and (steadied := steady.rotations(views, focal.px)) is not None:
         found = Solution.of(views.coarse, *steadied)
-        return still if steady.is_still(found.state) else _solve_rotating(views, found, focal, calibrate=False)
+        return still if steady.is_still(found.state) else _solve_rotating(views, found, focal, is_steady=True)
     found = search.search(views, focal) if views.prior is None else _solve_with_prior(views, focal)
     if not has_attached and (zooming := zoom.on_a_tripod(views, found, focal)) is not None:
         return _solve_rotating(views, *zooming)
@@ -59,7 +62,7 @@ def estimate(views: Views, focal: Focal, *, has_attached: bool = False) -> Estim
     found, is_ambiguous = search.resolve_mirror(views.coarse, found, focal)
     estimated = _solve_moving(views, found, focal, has_attached=has_attached)
     if is_ambiguous and estimated.world_from_cam[:, :3, 3].any():
-        return replace(estimated, flags=(*estimated.flags, "depth_ambiguous"))
+        return estimated.with_flag("depth_ambiguous")
     return estimated
 
 
@@ -109,20 +112,27 @@ def _solve_moving(views: Views, found: Solution, focal: Focal, *, has_attached: 
         how = focal.free_in(how)
     state, _ = bundle.solve(epipolar.reweight(fine, static), state, how)
     estimated = _solve_all_frames(views, state, static, FINE, how, found_focal)
-    return replace(estimated, flags=("tracking_lost",)) if degenerate.loses_tracking(fine, state) else estimated
+    return estimated.with_flag("tracking_lost") if degenerate.loses_tracking(fine, state) else estimated
 
 
-def _solve_rotating(views: Views, found: Solution, focal: Focal, *, calibrate: bool = True) -> Estimate:
-    """The rotation model, solved once more on its inliers."""
+def _solve_rotating(views: Views, found: Solution, focal: Focal, *, is_steady: bool = False) -> Estimate:
+    """Solves the rotation model once more on its inliers.
+
+    A steady camera turns too little to reveal its focal length. It was recognized by comparing frames directly, so it
+    does not depend on flow to link them.
+    """
     inliers = epipolar.reweight(views.coarse, found.static)
     how = start.ROTATING
     state = found.state
     if state.zoom > 1:
         how = replace(how, zoom_frames=views.keys)
-    if calibrate:
+    if not is_steady:
         state, _, focal = focal.solve(inliers, state, how)
+
     estimated = _solve_all_frames(views, state, found.static, COARSE, how, focal)
     estimated.world_from_cam[:, :3, 3] = 0
+    if not is_steady and degenerate.loses_tracking(views.coarse, state):
+        return estimated.with_flag("tracking_lost")
     return estimated
 
 

@@ -83,3 +83,11 @@ def test_a_jump_to_an_unrelated_view_is_flagged() -> None:
     cameras = estimate_cameras(np.concatenate((room, 255 - room[:, ::-1])))
 
     assert "tracking_lost" in cameras.flags
+
+
+def test_a_jump_in_a_pan_is_flagged() -> None:
+    pan = film(pan_deg=6)
+
+    cameras = estimate_cameras(np.concatenate((pan, 255 - pan[:, ::-1])))
+
+    assert {"rotation_only", "tracking_lost"} <= set(cameras.flags)
