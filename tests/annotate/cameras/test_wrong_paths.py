@@ -1,15 +1,22 @@
 """A pan is not taken for travel, and a trajectory does not fall apart unnoticed."""
 
+from dataclasses import replace
+from pathlib import Path
+
 import cv2
 import numpy as np
 import pytest
+from pyarrow import parquet
 from scipy.spatial.transform import Rotation
 
 from tests.support import scene
+from tests.support.curation import ALL, curate_recipe
 from tests.support.labeling import label
+from tests.support.wrong_labels import write_run
 from worldreel.annotate.cameras import keyframes
 from worldreel.annotate.flow.dis import Dis, DisFlow
 from worldreel.annotate.flow.pairs import PairFlows
+from worldreel.curate import measure, select
 from worldreel.shared.clip import AnnotatedClip, Cameras, RawDepth
 
 pytestmark = pytest.mark.slow
@@ -62,6 +69,12 @@ def test_a_step_toward_a_real_wall_remains_travel(network_z: np.ndarray | None) 
     assert "tracking_lost" not in cameras.flags
 
 
+def test_a_slight_zoom_has_no_translation_if_the_network_sees_no_wall() -> None:
+    cameras = estimate_cameras(film(magnification=1.06), ROCK_BEFORE_FOREST)
+
+    assert not cameras.world_from_cam[:, :3, 3].any()
+
+
 def test_travel_along_a_real_wall_remains_travel() -> None:
     cameras = estimate_cameras(film(slide_px=70), WALL)
 
@@ -91,3 +104,14 @@ def test_a_jump_in_a_pan_is_flagged() -> None:
     cameras = estimate_cameras(np.concatenate((pan, 255 - pan[:, ::-1])))
 
     assert {"rotation_only", "tracking_lost"} <= set(cameras.flags)
+
+
+def test_curate_reports_lost_tracking(tmp_path: Path) -> None:
+    clip = scene.tiny("lateral")
+    clip = clip.with_(cameras=replace(clip.cameras, degenerate="tracking_lost"))
+    folder = write_run(tmp_path, clip.with_(scores=measure.scores(clip)))
+
+    select.curate(folder, curate_recipe(ALL, []))
+
+    (row,) = parquet.read_table(f"{folder}/selection.parquet").to_pylist()
+    assert "degenerate: is_tracking_lost is 1, above 0" in row["reasons"]

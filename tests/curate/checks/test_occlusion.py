@@ -122,6 +122,31 @@ def test_a_parked_object_that_drives_away_passes(has_instances: bool) -> None:
     assert not find_contradictions(clip.with_(depth=replace(clip.depth, z=z), motion=motion)).mask.any()
 
 
+def test_the_background_follows_a_camera_that_moves_backward() -> None:
+    clip = before_a_wall()
+    distance = np.arange(NUM_FRAMES, dtype=np.float32)
+    poses = clip.cameras.world_from_cam.copy()
+    poses[:, 2, 3] = -distance
+    depth = replace(clip.depth, z=clip.depth.z + distance[:, None, None])
+
+    contradictions = find_contradictions(clip.with_(depth=depth, cameras=replace(clip.cameras, world_from_cam=poses)))
+
+    assert np.nanmax(contradictions.worst_shares) == 0
+
+
+def test_an_object_is_not_compared_with_what_a_nearer_object_beside_it_hides() -> None:
+    clip = before_a_wall()
+    ids = np.zeros(clip.shape, np.int32)
+    ids[:, 10:30, 10:20] = 1  # a distant walker, whose background is never visible
+    ids[6, 10:30, 20] = 1
+    ids[6, 10:30, 21:30] = 2  # a near person, who hides furniture
+    depth_by_id = np.array([3, 5, 2], np.float32)
+    z = depth_by_id[ids]
+    motion = replace(clip.motion, dynamic=ids > 0, instances=ids)
+
+    assert not find_contradictions(clip.with_(depth=replace(clip.depth, z=z), motion=motion)).mask.any()
+
+
 @pytest.mark.parametrize("soft_weights", [True, False])
 def test_only_the_depth_behind_the_wall_loses_its_weight(dataset: str, soft_weights: bool) -> None:
     row = curate(dataset, f"pixels.soft_weights={soft_weights}")
