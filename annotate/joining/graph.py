@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 import numpy as np
 import torch
 from jaxtyping import Bool, Float
+from scipy.cluster.hierarchy import DisjointSet
 from torch import Tensor
 
 from ...shared import camera
@@ -56,6 +57,13 @@ class KeyframeGraph:
             weight=torch.cat((self.problem.weight, added.weight)),
         )
         return replace(self, problem=problem)
+
+    def find_gaps(self) -> Bool[np.ndarray, " steps"]:
+        """Marks the steps at which tracking was lost, and whose two sides no loop has connected again."""
+        parts = DisjointSet(range(len(self.keyframes)))
+        for source, target in self.problem.edges[self.problem.weight.sum(1) > 0].tolist():
+            parts.merge(source, target)
+        return np.array([not parts.connected(step, step + 1) for step in range(len(self.is_lost))])
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

@@ -40,6 +40,7 @@ class Seam:
 class ClipSummary:
     index: int
     """The clip's position in the shot."""
+    source: str
     seam: Seam
     link: ChainLink | None
     """None if the clip has no cameras or no depth."""
@@ -70,6 +71,7 @@ def read_groups(num_clips: int, read_clip: ReadClip) -> Iterator[list[ClipSummar
             chain_reason = f"the shot has more than {MAX_KEYFRAMES:,} keyframes"
         summary = ClipSummary(
             index=index,
+            source=clip.source,
             seam=seam,
             link=_make_link(clip, seam.join),
             tracks=None if chain_reason else tracker.add(clip, flow),

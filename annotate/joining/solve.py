@@ -6,7 +6,7 @@ explain splits the shot into pieces.
 """
 
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from itertools import pairwise
 
@@ -18,7 +18,7 @@ from .chain import ChainLink
 from .reading import ClipSummary, ReadClip, read_groups
 from .result import Piece, Placement
 
-VERSION = 2
+VERSION = 3
 """Changes whenever the same clips give another result, so that exports of shots are written again."""
 
 
@@ -55,8 +55,32 @@ def _solve_group(clips: Sequence[ClipSummary]) -> list[Piece]:
 
     is_chain_whole = all(clip.seam.join is not None for clip in clips[1:])
     if objection := adjustment.find_objection(is_chain_whole=is_chain_whole):
-        return _chained_pieces(clips, objection)
-    return [_adjusted_piece(clips, adjustment, all_frames.place_clips(adjustment, tracks, links[0].size))]
+        pieces = _chained_pieces(clips, objection)
+        is_gap = adjustment.graph.is_lost
+    else:
+        pieces = [_adjusted_piece(clips, adjustment, all_frames.place_clips(adjustment, tracks, links[0].size))]
+        is_gap = adjustment.graph.find_gaps()
+
+    lost_frames = {adjustment.graph.keyframes[step].video_frame for step in np.flatnonzero(is_gap)}
+    return [_warn_of_lost_tracking(piece, clips, lost_frames) for piece in pieces]
+
+
+def _warn_of_lost_tracking(piece: Piece, clips: Sequence[ClipSummary], lost_frames: Collection[int]) -> Piece:
+    """Adds a warning if the piece continues after any of these frames of the video."""
+    tracks = [clip.tracks for clip in clips if clip.tracks is not None and clip.index in piece.clips]
+    first_frame = tracks[0].keyframes[0].video_frame
+    last_frame = tracks[-1].keyframes[-1].video_frame
+    frames = sorted(frame for frame in lost_frames if first_frame <= frame < last_frame)
+    if not frames:
+        return piece
+
+    warning = (
+        f"{clips[0].source}: tracking was lost after frame {frames[0]}, "
+        "so the cameras before and after it may not fit together"
+    )
+    if len(frames) > 1:
+        warning += f" (it was lost {len(frames)} times, last after frame {frames[-1]})"
+    return replace(piece, warnings=[warning])
 
 
 def _chained_pieces(clips: Sequence[ClipSummary], reason: str) -> list[Piece]:

@@ -45,6 +45,8 @@ class Edge(NamedTuple):
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Keyframe:
     frame: int
+    video_frame: int
+    """The frame's number in its video, for messages."""
     gray: UInt8[np.ndarray, "H W"]
     is_static: Bool[np.ndarray, "H W"]
     """False on and near moving objects and overlays."""
@@ -186,6 +188,7 @@ def _make_keyframe(
     depth = sample_nearest(clip.depth.z[t] * static_with_depth(clip, t), stored_uv)
     return Keyframe(
         frame=offset + t,
+        video_frame=int(clip.frames[t]),
         gray=cv2.cvtColor(flows.rgb[t], cv2.COLOR_RGB2GRAY),
         is_static=weight == 1,
         weight=torch.from_numpy(sample_nearest(weight, points.numpy())),

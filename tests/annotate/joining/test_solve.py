@@ -132,6 +132,23 @@ def test_the_camera_is_found_again_after_tracking_was_lost():
     (piece,) = solve([first, second])
 
     assert rotation_errors_deg(piece, shot).max() < 1
+    assert not piece.warnings
+
+
+@pytest.mark.parametrize(
+    ("path", "method"), [(circle(18, 2.0), "bundle_adjustment"), (straight(18, 0.06), "chain")], ids=["walk", "ride"]
+)
+def test_tracking_that_stays_lost_gives_a_warning(path, method):
+    clips = LongShot(stage_from_cam=path).estimated_clips(focal_factor=1.1)
+    for flow, step in ((clips[1].flow, 6), (clips[1].key_flow, 1)):
+        flow.forward[step] = 500
+    clips[1].rgb[7:] = 0
+
+    (piece,) = solve([clip.with_(frames=100 + 2 * clip.frames) for clip in clips])
+
+    assert piece.method == method
+    (warning,) = piece.warnings
+    assert warning.startswith("room.mp4: tracking was lost after frame 130, ")
 
 
 def overturned(poses: np.ndarray, deg_per_frame: float) -> np.ndarray:
