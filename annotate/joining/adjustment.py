@@ -50,11 +50,11 @@ class Adjustment:
     held_out_errors_px: Sequence[float] | None
     """The errors of the chain and of the estimate; None if the frames have too few features."""
 
-    def find_objection(self, *, is_chain_whole: bool) -> str:
+    def find_objection(self, *, is_chain_whole: bool, has_conflicting_clips: bool) -> str:
         """Returns why the chain should be kept, or an empty string if this result should replace it."""
         if self.held_out_errors_px is None:
             return "the frames have too few features to test a joint solution"
-        if is_chain_whole and not self.reveals_lens:
+        if not self.reveals_lens and not has_conflicting_clips:
             return "the camera turns too little to constrain a joint solution"
 
         # Closing a loop or bridging a seam is a gain that tracks between nearby keyframes cannot show.

@@ -112,6 +112,11 @@ def is_fixed(cameras: Cameras) -> bool:
     return bool(np.ptp(cameras.world_from_cam, axis=0).max() < 1e-9)
 
 
+def focal_lengths_agree(earlier: Cameras, later: Cameras) -> bool:
+    ratio = later.intrinsics[0, 0] / earlier.intrinsics[-1, 0]
+    return bool(max(ratio, 1 / ratio) <= MAX_FOCAL_RATIO)
+
+
 def _imported_scale(clip: AnnotatedClip) -> float:
     """Returns the factor by which labeling has scaled the lengths of imported cameras."""
     unit = clip.provenance.get("alignment", {}).get("unit") or {}
@@ -119,10 +124,9 @@ def _imported_scale(clip: AnnotatedClip) -> float:
 
 
 def _check_focal_lengths(earlier: Cameras, later: Cameras) -> None:
-    last_px, first_px = earlier.intrinsics[-1, 0], later.intrinsics[0, 0]
-    if max(last_px / first_px, first_px / last_px) > MAX_FOCAL_RATIO:
+    if not focal_lengths_agree(earlier, later):
         raise InputError(
-            f"the two clips' focal lengths are {last_px:.0f} and {first_px:.0f} px, "
+            f"the two clips' focal lengths are {earlier.intrinsics[-1, 0]:.0f} and {later.intrinsics[0, 0]:.0f} px, "
             f"expected a ratio of at most {MAX_FOCAL_RATIO}"
         )
 

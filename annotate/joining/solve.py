@@ -1,8 +1,8 @@
 """Puts the clips of a shot into one world.
 
 `reading.py` measures each clip and seam. `adjustment.py` then solves all keyframes together, starting from the chain of
-`chain.py`. The chain stays unless there is evidence that this solution is better. A seam that neither method can
-explain splits the shot into pieces.
+`chain.py`. The chain stays unless there is evidence that this solution is better, and `bridging.py` then fills in
+the seams that it could not measure. A seam that neither method can explain splits the shot into pieces.
 """
 
 import math
@@ -12,11 +12,12 @@ from itertools import pairwise
 
 import numpy as np
 
-from . import all_frames, chain, depth_fields, seam_pose
+from . import all_frames, bridging, chain, depth_fields, seam_pose
 from .adjustment import Adjustment, adjust_clips
 from .chain import ChainLink
 from .reading import ClipSummary, ReadClip, read_groups
 from .result import Piece, Placement
+from .tracking import ClipTracks
 
 VERSION = 3
 """Changes whenever the same clips give another result, so that exports of shots are written again."""
@@ -41,8 +42,7 @@ def _solve_group(clips: Sequence[ClipSummary]) -> list[Piece]:
     if all(seam_pose.is_fixed(link.cameras) for link in links):
         return _chained_pieces(clips, "the camera does not move")
 
-    tracks = [clip.tracks for clip in clips if clip.tracks is not None]
-    adjustment = adjust_clips(links, tracks, is_undistorted=clips[0].is_undistorted)
+    adjustment = adjust_clips(links, _tracks(clips), is_undistorted=clips[0].is_undistorted)
 
     # A cut has also disturbed the lens and the poses around it, so the parts are solved again.
     is_cut = [
@@ -53,12 +53,23 @@ def _solve_group(clips: Sequence[ClipSummary]) -> list[Piece]:
         del adjustment  # frees its memory
         return [piece for part in _split(clips, is_cut) for piece in _solve_group(part)]
 
+    return _choose_pieces(clips, adjustment)
+
+
+def _choose_pieces(clips: Sequence[ClipSummary], adjustment: Adjustment) -> list[Piece]:
+    """Returns the adjusted clips, or their chain if the evidence favors it. The adjustment has explained every seam."""
     is_chain_whole = all(clip.seam.join is not None for clip in clips[1:])
-    if objection := adjustment.find_objection(is_chain_whole=is_chain_whole):
+    objection = adjustment.find_objection(
+        is_chain_whole=is_chain_whole, has_conflicting_clips=bridging.has_conflicting_clips(_links(clips))
+    )
+    if objection:
+        # Frames without features look alike across a cut too, so their seams are not bridged.
+        if not is_chain_whole and adjustment.held_out_errors_px is not None:
+            clips = bridging.bridge_seams(clips, _place_adjusted(clips, adjustment), adjustment.seam_inlier_shares)
         pieces = _chained_pieces(clips, objection)
         is_gap = adjustment.graph.is_lost
     else:
-        pieces = [_adjusted_piece(clips, adjustment, all_frames.place_clips(adjustment, tracks, links[0].size))]
+        pieces = [_adjusted_piece(clips, adjustment)]
         is_gap = adjustment.graph.find_gaps()
 
     lost_frames = {adjustment.graph.keyframes[step].video_frame for step in np.flatnonzero(is_gap)}
@@ -67,7 +78,7 @@ def _solve_group(clips: Sequence[ClipSummary]) -> list[Piece]:
 
 def _warn_of_lost_tracking(piece: Piece, clips: Sequence[ClipSummary], lost_frames: Collection[int]) -> Piece:
     """Adds a warning if the piece continues after any of these frames of the video."""
-    tracks = [clip.tracks for clip in clips if clip.tracks is not None and clip.index in piece.clips]
+    tracks = _tracks([clip for clip in clips if clip.index in piece.clips])
     first_frame = tracks[0].keyframes[0].video_frame
     last_frame = tracks[-1].keyframes[-1].video_frame
     frames = sorted(frame for frame in lost_frames if first_frame <= frame < last_frame)
@@ -96,7 +107,12 @@ def _chained_pieces(clips: Sequence[ClipSummary], reason: str) -> list[Piece]:
     return pieces
 
 
-def _adjusted_piece(clips: Sequence[ClipSummary], adjustment: Adjustment, placements: Sequence[Placement]) -> Piece:
+def _place_adjusted(clips: Sequence[ClipSummary], adjustment: Adjustment) -> list[Placement]:
+    return all_frames.place_clips(adjustment, _tracks(clips), _links(clips)[0].size)
+
+
+def _adjusted_piece(clips: Sequence[ClipSummary], adjustment: Adjustment) -> Piece:
+    placements = _place_adjusted(clips, adjustment)
     estimate = adjustment.estimate
     piece = _make_piece(clips, placements, adjustment.seam_inlier_shares, k1=estimate.lens.k1(estimate.state.focal))
     return replace(
@@ -149,6 +165,11 @@ def _split(clips: Sequence[ClipSummary], is_split: Sequence[bool]) -> list[Seque
 def _links(clips: Sequence[ClipSummary]) -> list[ChainLink]:
     """Returns the links of a group's clips. A clip without one is always alone in its group."""
     return [clip.link for clip in clips if clip.link is not None]
+
+
+def _tracks(clips: Sequence[ClipSummary]) -> list[ClipTracks]:
+    """Returns the tracks of a group's clips. Every clip has them, unless the group has a reason to be chained."""
+    return [clip.tracks for clip in clips if clip.tracks is not None]
 
 
 def _indices(clips: Sequence[ClipSummary]) -> range:

@@ -18,6 +18,7 @@ from worldreel.shared.source_map import SourceMap
 pytestmark = pytest.mark.slow
 
 WALK = LongShot(stage_from_cam=circle(27, 2.0))
+RIDE = LongShot(stage_from_cam=straight(27, 0.06))
 
 
 def path_error_percent(piece: Piece, shot: LongShot) -> float:
@@ -169,12 +170,39 @@ def test_a_corridor_with_repeated_texture_is_not_folded():
 
 
 def test_a_straight_ride_keeps_the_chain():
-    shot = LongShot(stage_from_cam=straight(27, 0.06))
-
-    (piece,) = solve(shot.estimated_clips())
+    (piece,) = solve(RIDE.estimated_clips())
 
     assert piece.method == "chain"
     assert "turns too little" in piece.method_reason
+
+
+@pytest.mark.parametrize("frames_without_depth", [3, 9], ids=["at the seam", "in the whole clip"])
+def test_a_ride_that_lacks_depth_is_bridged_and_keeps_its_cameras(frames_without_depth):
+    clips = RIDE.estimated_clips()
+    has_depth = np.arange(9) >= frames_without_depth
+    clips[2] = with_depth_times(clips[2], has_depth[:, None, None])
+
+    (piece,) = solve(clips)
+
+    assert piece.method == "chain"
+    step_lengths = np.diff(path_of(piece)[:, 2, 3])
+    assert step_lengths == pytest.approx(step_lengths[0], rel=0.05)
+
+
+def test_a_ride_is_adjusted_if_one_clip_missed_the_travel():
+    clips = RIDE.estimated_clips()
+    clips[0] = with_depth_times(clips[0], 0.0)
+    clips[0].cameras.world_from_cam[:, :3, 3] = 0
+
+    (piece,) = solve(clips)
+
+    assert path_error_percent(piece, RIDE) < 0.5
+
+
+def test_a_ride_gets_one_lens_if_its_clips_disagree():
+    (piece,) = solve([RIDE.estimated_clip(0), RIDE.estimated_clip(1, focal_factor=1.4)])
+
+    assert np.array_equal(piece.placements[0].intrinsics, piece.placements[1].intrinsics)
 
 
 def test_the_chain_is_kept_if_the_flow_is_worse_than_the_cameras():

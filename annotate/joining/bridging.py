@@ -1,0 +1,60 @@
+"""Completes a chain by taking only the steps across its refused seams from bundle adjustment."""
+
+import math
+from collections.abc import Sequence
+from dataclasses import replace
+from itertools import pairwise
+
+from ...shared import camera
+from ...shared.clip import Cameras
+from . import seam_pose
+from .chain import ChainLink
+from .reading import ClipSummary
+from .result import Placement
+from .seam_pose import Join
+
+
+def has_conflicting_clips(links: Sequence[ChainLink]) -> bool:
+    """Returns whether the clips at a refused seam disagree on the lens, or on whether the camera travels.
+
+    One of them is then probably wrong as a whole, which no step across the seam can correct.
+    """
+    for earlier, later in pairwise(links):
+        if later.join is not None:
+            continue
+        if not seam_pose.focal_lengths_agree(earlier.cameras, later.cameras):
+            return True
+        if seam_pose.has_translation(earlier.cameras) != seam_pose.has_translation(later.cameras):
+            return True
+    return False
+
+
+def bridge_seams(
+    clips: Sequence[ClipSummary], adjusted: Sequence[Placement], inlier_shares: Sequence[float]
+) -> list[ClipSummary]:
+    """Returns the clips with a join at each refused seam, except where their focal lengths disagree."""
+    bridged = list(clips)
+    for index, (earlier, later) in enumerate(pairwise(clips)):
+        assert earlier.link and later.link  # noqa: PT018
+        if later.seam.join is not None or not seam_pose.focal_lengths_agree(earlier.link.cameras, later.link.cameras):
+            continue
+
+        earlier_unit = _adjusted_unit(earlier.link.cameras, adjusted[index])
+        later_unit = _adjusted_unit(later.link.cameras, adjusted[index + 1])
+        step = camera.invert(adjusted[index].world_from_cam[-1]) @ adjusted[index + 1].world_from_cam[0]
+        step[:3, 3] /= earlier_unit
+        join = Join(last_from_first=step, scale=later_unit / earlier_unit, inlier_share=inlier_shares[index])
+
+        seam = replace(later.seam, join=join, refusal="")
+        bridged[index + 1] = replace(later, seam=seam, link=replace(later.link, join=join))
+    return bridged
+
+
+def _adjusted_unit(cameras: Cameras, adjusted: Placement) -> float:
+    """Returns the length of a clip's unit in the adjusted world. The camera path shows it more precisely than the depth."""
+    if not seam_pose.has_translation(cameras):
+        return math.exp(adjusted.log_scale)
+
+    adjusted_variance = adjusted.world_from_cam[:, :3, 3].var(0).sum()
+    stored_variance = cameras.world_from_cam[:, :3, 3].var(0).sum()
+    return math.sqrt(adjusted_variance / stored_variance)
