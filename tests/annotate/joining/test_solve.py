@@ -9,7 +9,10 @@ import torch
 from tests.support import labeling
 from tests.support.long_shot import LongShot, circle, path_of, solve, straight
 from worldreel.annotate.datasets.synthetic import raycast
-from worldreel.annotate.joining import reading
+from worldreel.annotate.joining import chain, reading, tracking
+from worldreel.annotate.joining.features import FeatureMatcher
+from worldreel.annotate.joining.graph import build_graph, chained_estimate
+from worldreel.annotate.joining.loops import LoopFinder
 from worldreel.annotate.joining.result import Piece
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.geometry import metrics
@@ -85,6 +88,41 @@ def test_adjustment_recovers_radial_distortion():
     (piece,) = solve(replace(WALK, k1=-0.06).estimated_clips())
 
     assert piece.k1 == pytest.approx(-0.06, abs=0.005)
+
+
+def test_undistorted_frames_get_no_second_distortion():
+    source_map = replace(SourceMap.centered(WALK.size, WALK.size), intrinsics=(70.0, 70.0, 64.0, 48.0))
+    source_map = source_map.undistorted("fisheye", (), WALK.size)
+    clips = replace(WALK, k1=-0.06).estimated_clips(focal_factor=1.2)
+
+    (piece,) = solve([clip.with_(source_map=source_map) for clip in clips[:2]])
+
+    assert (piece.method, piece.k1) == ("bundle_adjustment", 0)
+
+
+def test_frames_above_the_working_size_get_intrinsics_in_their_own_pixels(drifting_clips, monkeypatch):
+    monkeypatch.setattr(tracking, "LONG_SIDE_PX", 112)
+
+    (piece,) = solve(drifting_clips[:2])
+
+    assert piece.placements[0].intrinsics[0] == pytest.approx([100, 100, 64, 48], rel=0.02)
+
+
+def test_the_world_has_the_mean_unit_of_its_clips():
+    first, second = LongShot(stage_from_cam=straight(18, 0.0)).estimated_clips()
+
+    (piece,) = solve([first, with_depth_times(second, 4.0)])
+
+    assert piece.placements[0].depth_factors == pytest.approx(2.0, rel=0.01)
+
+
+def test_points_on_an_overlay_are_not_tracked(drifting_clips):
+    clip = drifting_clips[0]
+    covered = clip.with_(overlay=np.ones(clip.shape, bool))
+
+    tracks = tracking.GridTracker().add(covered, seam_flow=None)
+
+    assert max(edge.weight.max() for edge in tracks.keyframe_edges + tracks.frame_edges) == 0
 
 
 def test_a_given_calibration_is_kept():
@@ -167,6 +205,19 @@ def test_a_corridor_with_repeated_texture_is_not_folded():
 
     assert piece.method == "bundle_adjustment"
     assert path_error_percent(piece, shot) < 0.3
+
+
+def test_a_view_that_repeats_further_along_a_corridor_is_no_loop(monkeypatch):
+    # Every frame is a keyframe, and the texture repeats after eight of them.
+    monkeypatch.setattr(tracking, "MAX_KEYFRAME_GAP", 1)
+    shot = LongShot(stage_from_cam=straight(9, 0.25), half_room_m=(1.5, 1.2, 30.0), texture_period_m=2)
+    ((clip,),) = reading.read_groups(1, lambda index, parts: shot.estimated_clip(index))
+    chained = chain.chain_clips([clip.link])
+    graph = build_graph([clip.link], [clip.tracks], chained)
+
+    finder = LoopFinder(graph, chained_estimate(graph, chained, shot.size), FeatureMatcher(graph.keyframes))
+
+    assert finder.find() == []
 
 
 def test_a_straight_ride_keeps_the_chain():
