@@ -72,7 +72,7 @@ def _choose_pieces(clips: Sequence[ClipSummary], adjustment: Adjustment) -> list
         pieces = [_adjusted_piece(clips, adjustment)]
         is_gap = adjustment.graph.find_gaps()
 
-    lost_frames = {adjustment.graph.keyframes[step].video_frame for step in np.flatnonzero(is_gap)}
+    lost_frames = {adjustment.graph.keyframes[step].video_frame for step in np.flatnonzero(is_gap).tolist()}
     return [_warn_of_lost_tracking(piece, clips, lost_frames) for piece in pieces]
 
 
@@ -85,10 +85,7 @@ def _warn_of_lost_tracking(piece: Piece, clips: Sequence[ClipSummary], lost_fram
     if not frames:
         return piece
 
-    warning = (
-        f"{clips[0].source}: tracking was lost after frame {frames[0]}, "
-        "so the cameras before and after it may not fit together"
-    )
+    warning = f"{clips[0].source}: tracking was lost after frame {frames[0]}, so the camera's motion there is a guess"
     if len(frames) > 1:
         warning += f" (it was lost {len(frames)} times, last after frame {frames[-1]})"
     return replace(piece, warnings=[warning])
