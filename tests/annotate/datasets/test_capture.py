@@ -14,6 +14,7 @@ import pytest
 from tests.support import scene, shot
 from tests.support.command import worldreel
 from tests.support.miniatures import capture, drawing, imported
+from worldreel.annotate import labels
 from worldreel.annotate.datasets.readers.capture import Capture
 from worldreel.shared import shards
 from worldreel.shared.errors import InputError
@@ -257,3 +258,12 @@ def test_the_cameras_of_an_export_do_not_confirm_their_own_guessed_scale(tmp_pat
     worldreel("annotate", f"capture:{tmp_path}/to", tmp_path / "again", *settings)
     (again,) = shards.read_clips(tmp_path / "again")
     assert again.depth.scale_source == "network"
+
+
+@pytest.mark.parametrize(("metric", "is_judged"), [(None, True), (True, False)])
+def test_a_capture_is_judged_as_an_estimate_unless_it_is_measured(tmp_path: Path, metric, is_judged) -> None:
+    capture.write(tmp_path / "room")
+
+    brought = labels.brought(imported.clip(Capture(metric=metric), tmp_path, 8))
+
+    assert labels.present(brought).isdisjoint({"camera_flags", "depth"}) == is_judged

@@ -166,3 +166,15 @@ def test_an_imported_sky_gets_no_triangulated_depth():
     clip = labeling.label(imported(truth, instances=instances), until="alignment")
 
     assert not clip.depth.valid[sky].any()
+
+
+@pytest.mark.slow
+def test_depth_that_jumps_in_one_frame_of_a_fixed_camera_gets_a_low_confidence():
+    truth = render("static").cut(0, 8)
+    z = truth.depth.z.copy()
+    z[WRONG_PATCH][1] /= 2
+
+    clip = labeling.label(imported(truth, z=z), until="alignment")
+
+    confidence = clip.depth.confidence[WRONG_PATCH].mean((1, 2))
+    assert confidence[1] < 0.75 * confidence[-1]

@@ -9,6 +9,7 @@ import pytest
 
 from tests.support.miniatures import drawing
 from tests.support.miniatures import spatialvid as miniature
+from worldreel.annotate import labels
 from worldreel.annotate.datasets.readers.panda70m import Panda70M
 from worldreel.annotate.datasets.readers.spatialvid import SpatialVID
 from worldreel.annotate.ingest import cut as cutting
@@ -20,11 +21,11 @@ from worldreel.shared.errors import InputError, UnreadInput
 from worldreel.shared.geometry import poses
 
 
-def _clip(uri: str, fps: float, frames: int, height: int = 96, width: int = 128) -> AnnotatedClip:
+def _clip(uri: str, fps: float, frames: int, height: int = 96, width: int = 128, **options) -> AnnotatedClip:
     cut = Cut(frames=frames, fps=fps, max_fps=fps, height=height, width=width)
     spans = cutting.screen_and_cut(video.probe(uri), cut, Screen())
     clip = AnnotatedClip.of(cutting.load_clip(spans[0], cut))
-    return SpatialVID().complete(clip, spans[0].video)
+    return SpatialVID(**options).complete(clip, spans[0].video)
 
 
 def test_a_video_gets_its_cameras_depth_and_masks(tmp_path: Path) -> None:
@@ -170,3 +171,10 @@ def test_a_null_caption_of_panda_is_no_caption(tmp_path: Path) -> None:
     miniature.panda(tmp_path, "0000001_00002", video=False, caption=None, matching_score=None, desirable_filtering=None)
     (uri,) = Panda70M().scenes(str(tmp_path))
     assert Panda70M().describe(uri).caption == ""
+
+
+@pytest.mark.parametrize("refine", [False, True])
+def test_the_depth_of_spatialvid_may_be_corrected_only_on_request(tmp_path: Path, refine: bool) -> None:
+    clip = _clip(str(miniature.write(tmp_path)), 30.0, drawing.FRAMES, refine=refine)
+
+    assert labels.brought(clip).raw_depth.in_unit_of_cameras != refine

@@ -6,6 +6,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -234,3 +235,14 @@ def test_a_worker_reuses_the_memory_of_earlier_clips_and_gives_it_back_when_idle
             time.sleep(0.1)
     finally:
         guard.close()
+
+
+@pytest.mark.slow
+def test_a_worker_and_its_network_process_restart_with_the_stage_that_a_task_needs() -> None:
+    worker = _worker(arguments={"skipped_stages": ("cameras", "depth")})
+    worker = replace(worker, factory="tests.support.workers.skipping:SkippingWorker")
+
+    with closing(Guard(worker)) as networks, closing(Guard(worker, networks=networks)) as guard:
+        outcomes = [guard.run(_task("a", needs="depth")), networks.run(_task("b"))]
+
+    assert [outcome.value["skipped"] for outcome in outcomes] == [("cameras",), ("cameras",)]
