@@ -7,7 +7,7 @@ import typer
 from ...shared.errors import InputError
 from ...shared.process import messages
 from ...shared.process.terminal import number
-from .common import LOCAL, RESULTS, Clip, Out, Verbose, app
+from .common import LOCAL, RESULTS, Address, Clip, Out, Verbose, Workers, app
 
 Kept = Annotated[bool, typer.Option("--kept", help="Use only the clips and frames that `worldreel curate` kept.")]
 Commercial = Annotated[
@@ -155,9 +155,8 @@ def export(
             "or from an input that is now missing, such as a source video.",
         ),
     ] = False,
-    workers: Annotated[
-        int | None, typer.Option(min=1, help="The number of worker processes. Default: one per CPU core.")
-    ] = None,
+    workers: Workers = None,
+    address: Address = None,
     verbose: Verbose = False,
 ) -> None:
     """Write clips in the format of another tool. Run it again to resume.
@@ -168,6 +167,8 @@ def export(
         raise InputError(
             "--kept and --commercial filter many clips, so they need a --format. `worldreel export --help` lists the formats."
         )
+    if format_ is None and address is not None:
+        raise InputError("--address spreads many clips over a cluster, so it needs a --format")
     if no_motion and format_ != "npz":
         raise InputError("--no-motion leaves arrays out of an npz file, so it needs --format npz")
     from ..export import run
@@ -176,7 +177,9 @@ def export(
         run.export(out, clip, to, size=size or "stored", shot=shot, redo=redo)
     else:
         options = {"kept": kept, "commercial": commercial, "shot": shot, "motion": not no_motion, "redo": redo}
-        run.export_all(out, to, format_, clip_id=clip, size=size or "source", workers=workers, **options)
+        run.export_all(
+            out, to, format_, clip_id=clip, size=size or "source", workers=workers, address=address, **options
+        )
 
 
 @app.command(rich_help_panel=RESULTS)

@@ -10,13 +10,13 @@ from .config import Fleet
 LOG_BYTES = 4000
 """A failure keeps at most this much of the worker's last output."""
 
-TaskKind = Literal["pack", "annotate", "cut", "describe", "export"]
+TaskKind = Literal["pack", "annotate", "cut", "describe", "process"]
 TIME_LIMITS: dict[TaskKind, str] = {
     "pack": "video_timeout_s",
     "annotate": "clip_timeout_s",
     "cut": "video_timeout_s",
     "describe": "clip_timeout_s",
-    "export": "clip_timeout_s",
+    "process": "clip_timeout_s",
 }
 """The options of `fleet` that limit the time in which a task makes no progress."""
 FailureKind = Literal[
@@ -66,7 +66,10 @@ MAX_WAIT_S = 30.0
 
 @dataclass(frozen=True, kw_only=True)
 class Task:
-    """One unit of work: cut and screen a video, pack a shard, or annotate, describe (caption or embed) or export a clip."""
+    """One unit of work: cut and screen a video, pack a shard, or annotate or describe (caption or embed) a clip.
+
+    All tasks of `cpu_workers`, such as exporting a clip, have the kind `process`.
+    """
 
     kind: TaskKind
     key: str
@@ -76,6 +79,8 @@ class Task:
     timeout_s: float
     num_bytes: int = 0
     """The estimated memory of the task."""
+    num_clips: int = 1
+    """The number of clips that the task adds to the progress bar of `cpu_workers`."""
 
 
 @dataclass(frozen=True, kw_only=True)

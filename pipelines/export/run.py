@@ -6,7 +6,7 @@ resumes an interrupted export.
 
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 
@@ -15,13 +15,11 @@ from ...shared import config, files, output
 from ...shared.errors import InputError
 from ...shared.output import Output, kinds
 from ...shared.process import messages
-from ...shared.process.terminal import number
 from ...shared.shards import current
 from ..curate.kept import ClipFilter
 from ..engine import journal
-from ..engine.parallel import map_tasks
-from ..engine.tasks import Done, Worker
-from ..engine.workers.pool import InlinePool, LocalPool, this_machine
+from ..engine.cpu_workers import CpuWorkers
+from ..engine.tasks import Done
 from . import upgrade, viewer
 from .folder import ExportFolder, splits_file
 from .formats import single
@@ -124,6 +122,7 @@ def export_all(
     motion: bool = True,
     redo: bool = False,
     workers: int | None = None,
+    address: str | None = None,
 ) -> None:
     """Writes clips in the format of another tool, or updates an earlier export, and prints the result.
 
@@ -139,6 +138,7 @@ def export_all(
         motion: Whether `npz` files get flow, scene flow and tracks.
         redo: Whether to replace files that came from other options, another dataset, or an input that is now missing.
         workers: The number of worker processes. The default is one per CPU core.
+        address: The address of a Ray cluster. By default, the workers run on this machine.
 
     Raises:
         InputError: If no clip passes the filters, if `to` holds something else, or if some clips are not up to date.
@@ -172,23 +172,23 @@ def export_all(
             report.show_deletions()
         raise
 
-    num_workers = 1 if clip_id is not None else workers or int(this_machine(with_gpus=False)["CPU"])
-    arguments = {"out": out, "format_name": format_name, "size": size, "motion": motion}
-    worker = Worker(factory=f"{Exporter.__module__}:Exporter", arguments=arguments, kinds=frozenset(("export",)))
-    with (
-        output.write(to, kinds.EXPORT, inputs=[origin.folder]) as target,
-        closing(InlinePool(worker) if num_workers == 1 else LocalPool([worker] * num_workers)) as pool,
-        messages.ProgressBar() as bar,
-    ):
+    with output.write(files.absolute(to), kinds.EXPORT, inputs=[origin.folder]) as target:
         folder = ExportFolder(target, settings, format_, redo=redo)
-        journal.record(out, "exported", to=files.absolute(to), format=format_name)
+        journal.record(out, "exported", to=target.folder, format=format_name)
         update = ExportUpdate(origin, folder, request, report)
-        for task, outcome in map_tasks(pool, update.plan(groups)):
-            if isinstance(outcome, Done):
-                update.commit(task, outcome.value)
-            else:
-                update.fail(task.arguments["rows"], outcome.message)
-            num_done = report.new + report.old
-            bar.update(f"Exporting: {number(num_done, 'clip')} done", num_done, None)
+        with CpuWorkers(
+            Exporter,
+            {"out": out, "format_name": format_name, "size": size, "motion": motion},
+            activity="Exporting",
+            workers=workers if clip_id is None else 1,
+            address=address,
+            inputs=[origin.folder],
+            outputs=[target],
+        ) as cpu_workers:
+            for task, outcome in cpu_workers.run(update.plan(groups)):
+                if isinstance(outcome, Done):
+                    update.commit(task, outcome.value)
+                else:
+                    update.fail(task.arguments["rows"], outcome.message)
         update.finish()
     report.show(to)

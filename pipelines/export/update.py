@@ -12,7 +12,7 @@ from ...shared import config, files, scale
 from ...shared.errors import InputError
 from ...shared.shards.index import INDEX, SCORE
 from ..curate.kept import Row
-from ..engine.config import Fleet
+from ..engine.cpu_workers import make_task
 from ..engine.tasks import Task
 from . import descriptions, shots, upgrade
 from .folder import ExportFolder, key_of
@@ -38,7 +38,6 @@ class ExportUpdate:
         self._request = request
         self._report = report
         self._sources = SourceReader(origin.out)
-        self._timeout_s = Fleet().clip_timeout_s
 
         self._existing = upgrade.read_provenances(folder.target, folder.list_keys(), origin, request)
         """The provenance of each result before this update, by its key."""
@@ -141,7 +140,7 @@ class ExportUpdate:
             arguments |= {"description": corrected, "export_folder": self._folder.target.folder}
 
         self._planned[first_id] = new
-        return Task(kind="export", key=first_id, batch=rows[0]["shard"], arguments=arguments, timeout_s=self._timeout_s)
+        return make_task(first_id, arguments, num_clips=len(rows))
 
     def _compare(self, key: str, description: Row, group: shots.ClipGroup) -> tuple[Provenance, bool]:
         """Returns the provenance of a new export of these rows, and whether the folder has its frames and labels."""

@@ -47,6 +47,11 @@ def fit_workers(
     return workers + [assistant] * num_assistants
 
 
+def count_default_workers(machines: list[Machine], worker: Worker) -> int:
+    """Returns how many workers without a network process fit on the machines, but at least one."""
+    return max(sum(_count_unshared(machine, worker) for machine in machines), 1)
+
+
 def count_gpus(workers: list[Worker]) -> int:
     """The number of GPUs that these workers and their network processes use."""
     networks = {worker.group: worker.networks for worker in workers if worker.networks}
@@ -70,7 +75,7 @@ def _fit_unshared(
     fit = sum(_count_fitting(machine, worker.cpus, worker.gpus) for machine in machines)
     if not grows:
         _check_fit(fit, worker.cpus, worker.gpus, per_gpu if worker.gpus else None, fleet, machines)
-    count = fleet.workers or max(sum(_count_unshared(machine, worker) for machine in machines), 1)
+    count = fleet.workers or count_default_workers(machines, worker)
     return [worker] * count, count * worker.cpus, count <= fit
 
 

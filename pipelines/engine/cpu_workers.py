@@ -1,0 +1,176 @@
+"""Runs the CPU work of a command on many clips: on all cores of this machine, or on a Ray cluster."""
+
+import os
+import pkgutil
+import socket
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import ExitStack
+from itertools import chain, islice
+from typing import Any
+
+from ...shared import files
+from ...shared.errors import InputError
+from ...shared.files import buckets
+from ...shared.output import Output
+from ...shared.process import messages
+from ...shared.process.terminal import number
+from .config import Fleet
+from .parallel import map_tasks
+from .ray_pool import RayPool
+from .tasks import Outcome, Task, Worker
+from .workers.pool import InlinePool, LocalPool, WorkerPool, this_machine
+from .workers.sizing import count_default_workers
+
+_LIMITS = Fleet()
+_WORKER_BYTES = 2 << 30
+"""The estimated peak memory of a worker that holds one clip with all its labels."""
+
+TaskRunner = Callable[[Task], dict[str, Any]]
+
+
+def make_task(key: str, arguments: dict[str, Any], *, num_clips: int = 1) -> Task:
+    """Creates a task for `CpuWorkers`. Its key must be unique, and appears in error messages."""
+    timeout_s = _LIMITS.clip_timeout_s
+    return Task(kind="process", key=key, batch="", arguments=arguments, timeout_s=timeout_s, num_clips=num_clips)
+
+
+class CpuWorkers:
+    """The workers and the progress bar of one command. Both end with the `with` block."""
+
+    def __init__(
+        self,
+        factory: Callable[..., TaskRunner],
+        arguments: dict[str, Any],
+        *,
+        activity: str,
+        total_clips: int | None = None,
+        workers: int | None = None,
+        address: str | None = None,
+        inputs: Sequence[str] = (),
+        outputs: Sequence[Output] = (),
+        max_inline_clips: int = 1,
+    ) -> None:
+        """Describes the workers. None of them starts before there is a task for it.
+
+        Args:
+            factory: A class that each worker imports and instantiates once. The instance is called with each task.
+            arguments: The keyword arguments of `factory`. Paths must be absolute.
+            activity: The first word of the progress line, such as "Exporting".
+            total_clips: The number of clips at which the progress bar is full, if it is known.
+            workers: The number of workers. The default is one per core. With 1 and no cluster, this process does the work.
+            address: The address of a Ray cluster. By default, the workers run on this machine.
+            inputs: The files and folders that every machine of the cluster must be able to read.
+            outputs: The folders to which the workers write.
+            max_inline_clips: By default, this process does a job of at most this many clips itself, because a new
+                process takes about a second to start.
+        """
+        self._factory = f"{factory.__module__}:{factory.__qualname__}"
+        self._arguments = arguments
+        self._activity = activity
+        self._total_clips = total_clips
+        self._num_workers = workers
+        self._address = address
+        self._inputs = inputs
+        self._outputs = outputs
+        self._max_inline_clips = max_inline_clips
+
+        self._cleanup = ExitStack()
+        self._bar = self._cleanup.enter_context(messages.ProgressBar())
+        self._pool: WorkerPool | None = None
+        self._follow_ups = deque[Task]()
+        self._num_done = 0
+
+    def __enter__(self) -> "CpuWorkers":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._cleanup.close()
+
+    def run(self, tasks: Iterable[Task]) -> Iterator[tuple[Task, Outcome]]:
+        """Yields each task with its outcome, as they finish. A task runs again if its worker is lost.
+
+        Raises:
+            InputError: If the workers cannot start, for example because their machine does not see a folder.
+            StorageError: If storage stays unavailable.
+        """
+        tasks = iter(tasks)
+        first_tasks = list(islice(tasks, self._max_inline_clips + 1))
+        if not first_tasks:
+            return
+
+        pool = self._pool or self._choose_pool(first_tasks)
+        self.advance(0)
+        for task, outcome in map_tasks(pool, chain(first_tasks, tasks), self._follow_ups):
+            yield task, outcome
+            self.advance(task.num_clips)
+
+    def add(self, task: Task) -> None:
+        """Adds a task to the current `run`, ahead of the tasks that wait."""
+        self._follow_ups.append(task)
+
+    def advance(self, num_clips: int) -> None:
+        """Counts clips as done in the progress bar. `run` does this itself for the clips of its tasks."""
+        self._num_done += num_clips
+        if self._total_clips is None:
+            count = number(self._num_done, "clip")
+        else:
+            count = f"{self._num_done:,} of {number(self._total_clips, 'clip')}"
+        self._bar.update(f"{self._activity}: {count} done", self._num_done, self._total_clips)
+
+    def _choose_pool(self, first_tasks: Sequence[Task]) -> WorkerPool:
+        is_tiny = sum(max(task.num_clips, 1) for task in first_tasks) <= self._max_inline_clips
+        if self._address is None and (self._num_workers == 1 or (self._num_workers is None and is_tiny)):
+            return InlinePool(Worker(factory=self._factory, arguments=self._arguments))
+
+        arguments = {
+            "factory": self._factory,
+            "arguments": self._arguments,
+            "required_paths": self._prepare_required_paths() if self._address else {},
+            "storage_patience_s": buckets.patience_seconds,
+        }
+        worker = Worker(
+            factory=f"{__name__}:{load_runner.__name__}",
+            arguments=arguments,
+            kinds=frozenset(["process"]),
+            memory_bytes=_WORKER_BYTES,
+        )
+        self._pool = start_pool(worker, self._num_workers, self._address)
+        self._cleanup.callback(self._pool.close)
+        return self._pool
+
+    def _prepare_required_paths(self) -> dict[str, str]:
+        """Maps each input and output on a disk to a path that exists on the machines which share it."""
+        required_paths = {path: path for path in map(files.absolute, self._inputs) if os.path.exists(path)}
+        for target in self._outputs:
+            if not files.is_remote(target.folder):
+                # Another machine may have a folder of the same name on its own disk, but it cannot have this new file.
+                marker = files.absolute(files.join(target.staging(), "shared"))
+                files.write_whole(marker, b"")
+                required_paths[target.folder] = marker
+        return required_paths
+
+
+def start_pool(worker: Worker, workers: int | None, address: str | None) -> WorkerPool:
+    """Creates a pool of guarded workers. By default, it has as many as the machines' cores and memory allow."""
+    if address is None:
+        return LocalPool([worker] * (workers or count_default_workers([this_machine(with_gpus=False)], worker)))
+    pool = RayPool(address)
+    pool.workers = [worker] * (workers or count_default_workers(pool.machines(), worker))
+    return pool
+
+
+def load_runner(
+    *, factory: str, arguments: dict[str, Any], required_paths: dict[str, str], storage_patience_s: float
+) -> TaskRunner:
+    """Prepares a new worker process, and returns the object that runs its tasks."""
+    for name, path in required_paths.items():
+        if not os.path.exists(path):
+            raise InputError(
+                f"{name}: the machine {socket.gethostname()} of the cluster does not see the same files at this path; "
+                "use a disk that all machines share, or a bucket"
+            )
+
+    # `map_tasks` stops at the first storage error, so the worker itself waits for a bucket to recover.
+    buckets.patience_seconds = storage_patience_s
+    return pkgutil.resolve_name(factory)(**arguments)
