@@ -57,10 +57,11 @@ Settings = tuple[str | None, ...]
 T = TypeVar("T")
 
 _TRANSIENT_ERRNOS = {errno.EAGAIN, errno.EINTR, errno.EIO, errno.ESTALE, errno.ETIMEDOUT, errno.ECONNRESET}
-_BUSY_WORDS = re.compile(r"SLOW_DOWN|THROTTLING|INTERNAL_FAILURE|HTTP status (5\d\d|429)", re.I)
+_BUSY_WORDS = re.compile(r"SLOW_DOWN|THROTTLING|INTERNAL_FAILURE|HTTP status (5\d\d|429)|Status\(INTERNAL", re.I)
 """Matches errors in which a server asks the client to back off."""
 _TRANSIENT_WORDS = re.compile(
-    r"REQUEST_TIMEOUT|NETWORK_CONNECTION|UNAVAILABLE|curlCode|connection reset|broken pipe|timed? ?out|DEADLINE_EXCEEDED",
+    r"REQUEST_TIMEOUT|NETWORK_CONNECTION|UNAVAILABLE|curlCode|connection reset|broken pipe|timed? ?out|DEADLINE_EXCEEDED"
+    r"|Retry policy exhausted",
     re.I,
 )
 _answered: set[Settings] = set()
@@ -158,11 +159,13 @@ def connect(scheme: str, pid: int, settings: Settings) -> "FileSystem":
     server = settings[0] or ""
     endpoint = urlsplit(server if "://" in server else f"http://{server}")
     if scheme == "gs":
+        from .google_storage import GoogleStorage
+
         timeout = timedelta(seconds=_GOOGLE_TIMEOUT_SECONDS)
-        if not server:
-            return fs.GcsFileSystem(retry_time_limit=timeout)
-        emulator = {"scheme": endpoint.scheme, "endpoint_override": endpoint.netloc}
-        return fs.GcsFileSystem(anonymous=True, retry_time_limit=timeout, **emulator)
+        emulator = {}
+        if server:
+            emulator = {"anonymous": True, "scheme": endpoint.scheme, "endpoint_override": endpoint.netloc}
+        return cast("FileSystem", GoogleStorage(retry_time_limit=timeout, **emulator))
     options: dict[str, Any] = {
         "allow_delayed_open": True,  # small objects in one request
         "retry_strategy": fs.AwsDefaultS3RetryStrategy(max_attempts=2),  # `retry` repeats whole operations
@@ -311,12 +314,14 @@ def _sleep(seconds: float) -> None:
 
 def _patience(server: Settings, error: OSError) -> float:
     """Returns for how many seconds an operation that fails with this error is retried."""
-    if isinstance(error, FileNotFoundError | PermissionError):
+    if isinstance(error, FileNotFoundError):
         return 0.0
-    if server and _BUSY_WORDS.search(str(error)):
-        return patience_seconds
     refusals = (_DENIED_WORDS, _EXPIRED_WORDS, _REFUSED_HEAD)
     if server and _WAITS_FOR_ACCESS in os.environ and any(words.search(str(error)) for words in refusals):
+        return patience_seconds
+    if isinstance(error, PermissionError):
+        return 0.0
+    if server and _BUSY_WORDS.search(str(error)):
         return patience_seconds
     if error.errno in _TRANSIENT_ERRNOS or _TRANSIENT_WORDS.search(str(error)) or _REDIRECT_WORDS.search(str(error)):
         return patience_seconds if server in _answered and server else min(BRIEF_SECONDS, patience_seconds)

@@ -1,14 +1,27 @@
 """As much of Google's storage protocol (JSON) as its client speaks with us: a bucket in memory, on a port of this machine."""
 
 import json
+import os
 import re
 from collections.abc import Iterator
+from contextlib import closing
+from http.client import HTTPConnection
 from http.server import ThreadingHTTPServer
 from itertools import count
 from typing import ClassVar
 from urllib.parse import parse_qs, quote, unquote, urlsplit
 
 from tests.support.servers.http_handler import Handler
+
+
+def plan_failures(statuses: list[int]) -> list[int]:
+    """Sets the HTTP status of the server's next answers, where 200 means the normal answer.
+
+    Returns the statuses of the previous plan that no request has used.
+    """
+    with closing(HTTPConnection(urlsplit(os.environ["STORAGE_EMULATOR_HOST"]).netloc)) as connection:
+        connection.request("PLAN", "/", json.dumps(statuses))
+        return json.load(connection.getresponse())["unused"]
 
 
 class Bucket(Handler):
@@ -18,7 +31,26 @@ class Bucket(Handler):
     objects: ClassVar[dict[str, bytes]] = {}
     begun: ClassVar[dict[str, bytes]] = {}
     numbers: ClassVar[Iterator[int]] = count()
+    planned_statuses: ClassVar[list[int]] = []
     name = "bucket"
+
+    def parse_request(self) -> bool:
+        """Returns False if the request has been answered with a planned failure."""
+        if not super().parse_request():
+            return False
+        if self.command == "PLAN" or not self.planned_statuses:
+            return True
+
+        status = self.planned_statuses.pop(0)
+        if status != 200:
+            self.body()
+            self.answer(status, {"error": {"code": status, "message": "planned failure"}})
+        return status == 200
+
+    def do_PLAN(self) -> None:
+        unused = self.planned_statuses
+        Bucket.planned_statuses = json.loads(self.body())
+        self.answer(200, {"unused": unused})
 
     def do_GET(self) -> None:
         path, query = self.parts()
