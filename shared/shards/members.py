@@ -218,6 +218,8 @@ def is_part(suffix: str, parts: Collection[str] | None) -> bool:
     stem = _stem(suffix)
     if parts is None or suffix == "json" or _ADDED.get(stem) in parts:
         return True
+    if stem == "depth.z" and "depth.confidence" in parts:  # only the depth tells which pixels are valid
+        return True
     return any(p == suffix or f"{stem}.".startswith(f"{p}.") for p in parts)
 
 

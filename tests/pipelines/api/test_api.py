@@ -55,6 +55,17 @@ def test_only_some_labels_are_read(out: Path) -> None:
         worldreel.read_clips(out / "missing")
 
 
+def test_the_confidence_of_depth_is_read_with_its_depth(tmp_path: Path) -> None:
+    clip = scene.tiny("orbit")
+    depth = replace(clip.depth, confidence=np.full(clip.shape, 0.5, np.float32))
+    folder = shot.store([clip.with_(depth=depth)], tmp_path / "out")
+
+    (read,) = worldreel.read_clips(folder, labels=["depth.confidence"])
+
+    np.testing.assert_allclose(read.depth.confidence, 0.5, rtol=0.05)
+    np.testing.assert_allclose(read.depth.z, depth.z, rtol=0.01)
+
+
 @pytest.mark.slow
 def test_a_video_gets_the_labels_of_the_command(annotated: Path) -> None:
     with pytest.warns(UserWarning, match="0.08 s are left over after cutting 9-frame clips"):
