@@ -19,7 +19,7 @@ from ....shared.geometry import warp
 from .lens import sample_image
 
 MEASURING_PARTS = ("cameras", "depth.z", "motion.dynamic", "motion.scene_flow", "motion.scene_flow_valid")
-BLENDING_PARTS = ("depth.z", "flow.forward", "flow.backward", "motion.dynamic")
+BLENDING_PARTS = ("depth.z", "flow.forward", "flow.backward", "motion.dynamic", "motion.instances")
 FADE_FRAMES = 24
 """The length of the fade. It is long, because the change of an object's correction adds to its scene flow."""
 MAX_LOG_JUMP = 0.4
@@ -104,17 +104,32 @@ def _fade_into_clip(
     """Multiplies `factors` in place by a correction that follows its surfaces. `frames` count away from the seam."""
     uv = camera.pixel_centers(*clip.shape[1:]).numpy().astype(np.float32)
     length = min(FADE_FRAMES, len(frames) - 1)  # the frame at the clip's other seam must not change
+    is_object = _find_moving_objects(clip)
     for distance, t in enumerate(frames[:length]):
         if distance:
-            z, dynamic = _read_frame(clip, t)
-            source_z, source_dynamic = _read_frame(clip, frames[distance - 1])
+            source = frames[distance - 1]
             source_uv = uv + flows_to_seam[distance - 1]
+            source_z = sample_image(_read_depth(clip, source), source_uv, cv2.INTER_NEAREST)
 
             # Background that an object uncovers must not inherit the object's correction.
-            is_carried = np.abs(_log(sample_image(source_z, source_uv, cv2.INTER_NEAREST)) - _log(z)) < _SAME_SURFACE
-            is_carried &= sample_image(source_dynamic.astype(np.float32), source_uv, cv2.INTER_LINEAR) == dynamic
-            correction = _fill_gaps(sample_image(correction, source_uv, cv2.INTER_LINEAR), is_carried, dynamic)
+            is_carried = np.abs(_log(source_z) - _log(_read_depth(clip, t))) < _SAME_SURFACE
+            is_carried &= (
+                sample_image(is_object[source].astype(np.float32), source_uv, cv2.INTER_LINEAR) == is_object[t]
+            )
+            correction = _fill_gaps(sample_image(correction, source_uv, cv2.INTER_LINEAR), is_carried, is_object[t])
         factors[t] *= np.exp(correction * (1 - distance / length))
+
+
+def _find_moving_objects(clip: AnnotatedClip) -> Bool[np.ndarray, "T H W"]:
+    """Marks the objects that move at any time, also while they rest. Their depth must not jump when they stop."""
+    motion = clip.motion
+    if motion is None:
+        return np.zeros(clip.shape, bool)
+    if motion.instances is None:
+        return motion.dynamic
+
+    moving_ids = np.unique(motion.instances[motion.dynamic])
+    return motion.dynamic | np.isin(motion.instances, moving_ids[moving_ids > 0])
 
 
 def _fill_gaps(values: Field, is_known: Mask, dynamic: Mask) -> Field:
@@ -132,10 +147,15 @@ def _fill_gaps(values: Field, is_known: Mask, dynamic: Mask) -> Field:
 
 
 def _read_frame(clip: AnnotatedClip, t: int) -> tuple[Field, Mask]:
-    """Returns a frame's depth, which is 0 where it is unknown, and its mask of moving pixels."""
-    assert clip.depth is not None
+    """Returns a frame's depth and its mask of moving pixels."""
     dynamic = np.zeros(clip.shape[1:], bool) if clip.motion is None else clip.motion.dynamic[t]
-    return clip.depth.z[t] * clip.depth.valid[t], dynamic
+    return _read_depth(clip, t), dynamic
+
+
+def _read_depth(clip: AnnotatedClip, t: int) -> Field:
+    """Returns a frame's depth, which is 0 where it is unknown."""
+    assert clip.depth is not None
+    return clip.depth.z[t] * clip.depth.valid[t]
 
 
 def _is_inside_surface(z: Field) -> Mask:

@@ -2,7 +2,7 @@
 
 import functools
 from collections.abc import Callable, Collection, Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 from ....annotate.joining import solve
 from ....annotate.joining.result import Piece, Placement
@@ -18,8 +18,10 @@ from .lens import Undistortion
 from .placing import cut_placement, place_clip
 from .seam_motion import SeamMotion, measure_seam
 
-VERSION = (solve.VERSION, 2)
+VERSION = (solve.VERSION, 3)
 """A part of the fingerprint of exported shots. Raise the second number if the same solution gives other labels."""
+_MAX_CACHED_SEAMS = 16
+"""Exports read a shot several times, but the corrections of a long shot's seams would fill the memory."""
 
 Read = Callable[[Row, Collection[str] | None], AnnotatedClip]
 """Reads these members of the clip of an index row, or all for None. It applies the row's exclusions."""
@@ -32,6 +34,7 @@ class World:
     rows: Sequence[Row]
     piece: Piece
     read: Read
+    _seam_corrections: dict[int, seam_depth.SeamCorrection] = field(default_factory=dict, init=False, repr=False)
 
     @property
     def name(self) -> str:
@@ -66,34 +69,32 @@ class World:
     def blend_placement(self, index: int) -> Placement:
         """Returns the placement of a clip, with depth factors that also remove the jumps at its seams."""
         placement = self.piece.placements[index]
-        at_start = self._seam_corrections.get(index - 1)
-        at_end = self._seam_corrections.get(index)
-        if at_start is None and at_end is None:
+
+        # If the solve has only scaled the depth, as it does with measured or imported labels, its shape must stay.
+        if all(other.depth_factors[0].size == 1 for other in self.piece.placements):
             return placement
+
+        at_start = self._correction_after(index - 1) if index > 0 else None
+        at_end = self._correction_after(index) if index + 1 < len(self.rows) else None
         clip = self.read(self.rows[index], seam_depth.BLENDING_PARTS)
         return seam_depth.blend_placement(placement, clip, at_start, at_end)
 
-    @functools.cached_property
-    def _seam_corrections(self) -> dict[int, seam_depth.SeamCorrection]:
-        """The correction of the depth at each seam, by the index of the clip before it."""
-        # If the solve has only scaled the depth, as it does with measured or imported labels, its shape must stay.
-        if all(placement.depth_factors[0].size == 1 for placement in self.piece.placements):
-            return {}
+    def _correction_after(self, index: int) -> seam_depth.SeamCorrection:
+        """Returns the correction of the depth at the seam after the clip with this index."""
+        cache = self._seam_corrections
+        if index not in cache:
+            if len(cache) == _MAX_CACHED_SEAMS:
+                cache.popitem()  # keeps the first seams, with which the next pass begins
+            earlier_end = self._read_placed_frames(index, slice(-1, None))
+            later_start = self._read_placed_frames(index + 1, slice(2))
+            cache[index] = seam_depth.measure_correction(earlier_end, later_start, self.flow_after(index))
+        return cache[index]
 
-        corrections = {}
-        earlier_end = None
-        for index, row in enumerate(self.rows):
-            clip = self.read(row, seam_depth.MEASURING_PARTS)
-            last = len(clip.rgb) - 1
-            if earlier_end is not None:
-                start = self._place_frames(clip, index, 0, min(1, last))
-                corrections[index - 1] = seam_depth.measure_correction(earlier_end, start, self.flow_after(index - 1))
-            earlier_end = self._place_frames(clip, index, last, last)
-        return corrections
-
-    def _place_frames(self, clip: AnnotatedClip, index: int, first: int, last: int) -> AnnotatedClip:
-        placement = cut_placement(self.piece.placements[index], slice(first, last + 1))
-        return place_clip(clip.cut(first, last), placement, self.undistortion, metric=False)
+    def _read_placed_frames(self, index: int, frames: slice) -> AnnotatedClip:
+        clip = self.read(self.rows[index], seam_depth.MEASURING_PARTS)
+        positions = range(len(clip.rgb))[frames]
+        placement = cut_placement(self.piece.placements[index], frames)
+        return place_clip(clip.cut(positions[0], positions[-1]), placement, self.undistortion, metric=False)
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

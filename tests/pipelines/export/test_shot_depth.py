@@ -7,6 +7,7 @@ import pytest
 
 from tests.pipelines.export.test_shots import clips, joined  # noqa: F401
 from worldreel.pipelines.export import shots
+from worldreel.pipelines.export.shots import seam_depth
 from worldreel.shared.clip import AnnotatedClip
 
 pytestmark = pytest.mark.slow
@@ -75,3 +76,44 @@ def test_a_static_detail_meets_the_other_clip_halfway(exact: shots.Shot, dynamic
     ratios = depth_of(with_depth_error(exact, region, 1.21)) / depth_of(exact)
 
     assert np.median(ratios[5][PATCH]) == pytest.approx(1.1, abs=0.01)
+
+
+def test_an_object_keeps_its_correction_when_it_stops_moving(exact: shots.Shot, dynamic: np.ndarray) -> None:
+    clip = exact.world.read(exact.rows[1], None)
+    is_object = dynamic[5:]
+    moves = is_object.copy()
+    moves[1:] = False
+    clip = clip.with_(motion=replace(clip.motion, dynamic=moves))
+    placement = exact.world.piece.placements[1]
+    correction = np.float32(0.2) * is_object[0]
+    at_start = seam_depth.SeamCorrection(before=-correction, after=correction)
+
+    blended = seam_depth.blend_placement(placement, clip, at_start, None)
+
+    corrections = np.log(blended.depth_factors / placement.depth_factors)
+    medians = [np.median(field[mask]) for field, mask in zip(corrections, is_object)]
+    assert medians == pytest.approx([0.2, 0.15, 0.1, 0.05, 0], abs=0.01)
+
+
+def test_given_depth_is_only_scaled(exact: shots.Shot) -> None:
+    for row, clip in zip(exact.rows, exact.clips()):
+        stored = exact.world.read(row, None).depth
+        ratios = clip.depth.z[stored.valid] / stored.z[stored.valid]
+        assert ratios.max() == pytest.approx(ratios.min(), rel=1e-5)
+
+
+def test_blending_hardly_changes_depth_that_is_right(exact: shots.Shot, dynamic: np.ndarray) -> None:
+    ratios = depth_of(with_depth_error(exact, dynamic[5:], 1.0)) / depth_of(exact)
+
+    assert np.quantile(np.abs(ratios - 1), 0.99) < 0.005
+
+
+def test_memory_does_not_grow_with_the_number_of_seams(exact: shots.Shot, dynamic: np.ndarray) -> None:
+    world = with_depth_error(exact, dynamic[5:], 1.1).world
+    piece = replace(world.piece, placements=world.piece.placements * 20, seam_flows=world.piece.seam_flows * 39)
+    world = replace(world, rows=world.rows * 20, piece=piece)
+
+    for index in range(40):
+        world.blend_placement(index)
+
+    assert len(world._seam_corrections) < 20
