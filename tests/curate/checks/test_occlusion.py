@@ -245,6 +245,7 @@ def test_the_audit_reports_an_object_behind_the_room_and_removes_only_its_depth(
     assert audit.findings[0].cause.startswith("depth order")
     assert np.array_equal(repaired.depth.valid, room.depth.valid & ~room.motion.dynamic)
     assert repaired.depth.confidence is None
+    assert not repaired.motion.scene_flow_valid[room.motion.dynamic[:-1]].any()
     assert examine(repaired).verdict == "sound"
 
 

@@ -8,6 +8,7 @@ import pytest
 from tests.pipelines.export.test_shots import clips, joined  # noqa: F401
 from worldreel.pipelines.export import shots
 from worldreel.pipelines.export.shots import seam_depth
+from worldreel.pipelines.export.shots.placing import place_clip
 from worldreel.shared.clip import AnnotatedClip
 
 pytestmark = pytest.mark.slow
@@ -117,3 +118,18 @@ def test_memory_does_not_grow_with_the_number_of_seams(exact: shots.Shot, dynami
         world.blend_placement(index)
 
     assert len(world._seam_corrections) < 20
+
+
+def test_scene_flow_that_ends_behind_another_surface_ignores_its_correction(exact: shots.Shot) -> None:
+    clip = exact.world.read(exact.rows[0], None)
+    z = clip.depth.z.copy()
+    z[1] /= 10  # something near the camera covers the second frame
+    clip = clip.with_(depth=replace(clip.depth, z=z))
+    placement = exact.world.piece.placements[0]
+    factors = placement.depth_factors.copy()
+    factors[1] *= 1.2
+
+    corrected = place_clip(clip, replace(placement, depth_factors=factors), None, metric=False)
+
+    uncorrected = place_clip(clip, placement, None, metric=False)
+    np.testing.assert_array_equal(corrected.motion.scene_flow[0], uncorrected.motion.scene_flow[0])
