@@ -216,6 +216,8 @@ def publish(
         bool,
         typer.Option("--dry-run", help="Only print the README that would be published. This needs no account."),
     ] = False,
+    workers: Workers = None,
+    address: Address = None,
 ) -> None:
     """Publish a dataset or a trained model, with a README that shows how to load it without worldreel."""
     from ...shared import output
@@ -225,6 +227,8 @@ def publish(
     from ..export.publish import clips
 
     if output.kind_of(out) is kinds.TRAINING or kinds.holds_model(out):
+        if address is not None:
+            raise InputError(f"{out}: holds a model, which is published from this machine; leave out --address")
         from ..export.publish import model  # it imports torch
 
         card = model.publish(out, dest, step, private=private, dry_run=dry_run)
@@ -234,10 +238,13 @@ def publish(
         if dry_run:
             found = clips.describe(out, dest, which, codec)
         else:
-            found = clips.publish(out, dest, which, codec=codec, private=private, redo=redo)
+            found = clips.publish(
+                out, dest, which, codec=codec, private=private, redo=redo, workers=workers, address=address
+            )
         _show_publication(number(found.clips, "clip"), dest, found.card, dry_run=dry_run)
         report.show_filtered(found.left_out)
         report.show_units(found.scale_sources)
+        clips.raise_if_incomplete(found)
     if dry_run:
         messages.next_step("repeat the command without `--dry-run` to publish.")
     else:

@@ -3,6 +3,7 @@
 
 from collections import Counter
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -13,12 +14,16 @@ from ...curate.config import Licences
 from ...curate.corpus.sorted_rows import hash_texts
 from ...curate.verdicts import licences
 from ...shared import config, shards
+from ...shared.errors import InputError
 from ...shared.labels.pixel_filter import PixelFilter
 from ...shared.shards import exclusion_columns
 from ...shared.shards.kept import EXCLUSION_COLUMNS, WEIGHTING, kept_exclusions, longest_kept_range, sampling_weights
+from ...shared.shards.read_ahead import map_ahead
 from ...shared.shards.selection import Frames, check_current, iter_row_groups, read_schema
 
 Row = dict[str, Any]
+_ROWS_AHEAD = 64
+"""The number of rows that are prepared at once in a bucket, where each partly usable clip costs a request."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -46,9 +51,11 @@ class ClipFilter:
             ranges |= {row["clip_id"]: longest_kept_range(row) for row in used.filter(~pc.field("keep")).to_pylist()}
             excluded |= {row["clip_id"]: exclusions for row in used.to_pylist() if (exclusions := _exclusions_of(row))}
         rows = clips_of(out, np.concatenate(hashes), left_out, commercial=self.commercial)
-        return (
-            _kept_row(folder, row, ranges.get(row["clip_id"]), excluded.get(row["clip_id"], {}), pixels) for row in rows
-        )
+
+        def make_kept_row(row: Row) -> Row:
+            return _kept_row(folder, row, ranges.get(row["clip_id"]), excluded.get(row["clip_id"], {}), pixels)
+
+        return map_ahead(make_kept_row, rows, folder, depth=_ROWS_AHEAD)
 
 
 ALL_CLIPS = ClipFilter()
@@ -69,12 +76,14 @@ def _kept_row(folder: str, row: Row, frames: Frames | None, exclusions: Row, pix
         row = row | {column: excluded, "work_key": f"{row['work_key']}:{suffix}"}
     if frames is None:
         return row
-    numbers = shards.read_clip(folder, row, ()).frames
+
+    # A damaged clip must not end the list of rows. Whoever reads its labels gets the same error, and reports it.
+    with suppress(InputError):
+        numbers = shards.read_clip(folder, row, ()).frames
+        row = row | {"first_frame": int(numbers[frames.first]), "last_frame": int(numbers[frames.last])}
     return row | {
         "keep": False,
         "kept_frames": [frames._asdict()],
-        "first_frame": int(numbers[frames.first]),
-        "last_frame": int(numbers[frames.last]),
         "num_frames": frames.length,
         "work_key": f"{row['work_key']}:{frames.first}-{frames.last}",
     }

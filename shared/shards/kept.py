@@ -163,15 +163,20 @@ def read_kept(root: str, row: Mapping[str, Any], parts: Collection[str] | None =
     needed |= occlusion_parts(row, parts or ())
     stored = shards.read_clip(root, row, None if parts is None else {*parts, *needed})
 
-    clip = weights.mark_invalid(mark_behind_scene(stored, row), exclusions)
-    if clip.depth and stored.depth and clip.depth.confidence is not stored.depth.confidence:
-        # Ground truth must not gain a confidence, which would make it count as an estimate.
-        clip = clip.with_(depth=replace(clip.depth, confidence=stored.depth.confidence))
-    clip = _cut_to_kept(clip, row)
+    clip = apply_kept(stored, row)
     if parts is None:
         return clip
     unwanted = {part.partition(".")[0] for part in needed} - {part.partition(".")[0] for part in parts}
     return clip.with_(**dict.fromkeys(unwanted))
+
+
+def apply_kept(stored: AnnotatedClip, row: Mapping[str, Any]) -> AnnotatedClip:
+    """Cuts a stored clip to its row's longest range of kept frames, and marks the excluded pixels as not valid."""
+    clip = weights.mark_invalid(mark_behind_scene(stored, row), kept_exclusions(row))
+    if clip.depth and stored.depth and clip.depth.confidence is not stored.depth.confidence:
+        # Ground truth must not gain a confidence, which would make it count as an estimate.
+        clip = clip.with_(depth=replace(clip.depth, confidence=stored.depth.confidence))
+    return _cut_to_kept(clip, row)
 
 
 def read_weighted(root: str, row: Mapping[str, Any], parts: Collection[str]) -> Weights:

@@ -8,6 +8,7 @@ import json
 import zlib
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import MISSING, fields
+from types import MappingProxyType
 from typing import Any
 
 import numpy as np
@@ -81,28 +82,32 @@ _ADDED = {"motion.unknown": "motion.dynamic"}
 `crc32_added` and names them in no slot, so that earlier releases, which would fail on them, skip them."""
 
 
-def encode(clip: AnnotatedClip, store: Store, truth: str = "") -> dict[str, bytes]:
+def encode(
+    clip: AnnotatedClip, store: Store, truth: str = "", *, reuse: Members = MappingProxyType({})
+) -> dict[str, bytes]:
     """The clip's members by suffix, in the order of the tar. Raises InputError for values that cannot be encoded.
 
     Depth and flow from the source `truth` are ground truth, and are stored with finer steps. Flow that a stage estimated is
-    stored with coarser ones, because it is most of a clip's bytes.
+    stored with coarser ones, because it is most of a clip's bytes. The members in `reuse` are taken as they are; see
+    `find_unchanged`.
     """
     exact = store.codec == "plain"
     slots = {slot: part for slot in _SLOTS if (part := getattr(clip, slot)) is not None}
     if store.pointmaps == "dense" and "points" not in slots and "cameras" in slots and "depth" in slots:
         slots["points"] = _unproject_depth(slots["depth"], slots["cameras"])
     arrays = {name: array for slot, part in slots.items() for name, array in _arrays(slot, part).items()}
-    members = {"rgb.mp4": codecs.encode_rgb(clip.rgb, clip.fps, 0 if exact else store.rgb_crf)}
+    members = {"rgb.mp4": reuse.get("rgb.mp4") or codecs.encode_rgb(clip.rgb, clip.fps, 0 if exact else store.rgb_crf)}
     if clip.cameras is not None:
         members["cameras.npz"] = codecs.encode_cameras(clip.cameras.world_from_cam, clip.cameras.intrinsics)
     has_estimated_flow = any("flow" in stage.get("labels", ()) for stage in clip.provenance.values())
+    extension = "npy" if exact else "wrz"
     for name, array in arrays.items():
         fine = bool(truth) and slots[name.partition(".")[0]].source == truth
-        members[f"{name}.{'npy' if exact else 'wrz'}"] = _encode_array(
-            clip.id, name, array, exact, fine, has_estimated_flow
-        )
+        suffix = f"{name}.{extension}"
+        members[suffix] = reuse.get(suffix) or _encode_array(clip.id, name, array, exact, fine, has_estimated_flow)
     if clip.overlay is not None:
-        members[f"overlay.{'npy' if exact else 'wrz'}"] = _encode_array(clip.id, "overlay", clip.overlay, exact, False)
+        suffix = f"overlay.{extension}"
+        members[suffix] = reuse.get(suffix) or _encode_array(clip.id, "overlay", clip.overlay, exact, False)
     if clip.input_image is not None:
         members["input_image.png"] = codecs.encode_image(clip.input_image)
     facts = {
@@ -131,6 +136,31 @@ def encode(clip: AnnotatedClip, store: Store, truth: str = "") -> dict[str, byte
     return {suffix: members[suffix] for suffix in ordered(members)}
 
 
+def find_unchanged(edited: AnnotatedClip, stored: AnnotatedClip, stored_members: Members) -> dict[str, bytes]:
+    """Returns the members of a stored clip whose arrays are the same in an edited copy of the clip.
+
+    Encoding them again would take time, and the video would lose quality.
+    """
+    edited_arrays = _arrays_of_clip(edited)
+    unchanged_names = set()
+    for name, array in _arrays_of_clip(stored).items():
+        if name in edited_arrays and (edited_arrays[name] is array or np.array_equal(edited_arrays[name], array)):
+            unchanged_names.add(name)
+    return {suffix: data for suffix, data in stored_members.items() if suffix.rpartition(".")[0] in unchanged_names}
+
+
+def verify_members(clip_id: str, members: Members) -> dict[str, Any]:
+    """Compares members with their checksums, and returns the content of `json`. Raises InputError if one is damaged."""
+    facts = _read_facts(clip_id, members)
+    expected = facts["crc32"] | facts.get("crc32_added", {})
+    for suffix, data in members.items():
+        if suffix in expected and checksum(data) != expected[suffix]:
+            raise InputError(
+                f"clip {clip_id}: {suffix} is corrupt or belongs to another clip, because its checksum differs"
+            )
+    return facts
+
+
 def decode(clip_id: str, members: Mapping[str, bytes], frames: range | None = None) -> AnnotatedClip:
     """The clip with the labels that `members` hold. `json` must be one of them; unknown members are ignored.
 
@@ -139,15 +169,11 @@ def decode(clip_id: str, members: Mapping[str, bytes], frames: range | None = No
 
     `frames` are the only frames whose labels are needed. The depth, flows and instances of others may then be 0.
     """
-    facts = _read_facts(clip_id, members)
+    facts = verify_members(clip_id, members)
     arrays: dict[str, dict[str, np.ndarray]] = {}
     expected = facts["crc32"] | facts.get("crc32_added", {})
     for suffix, data in members.items():
         if suffix in expected:
-            if checksum(data) != expected[suffix]:
-                raise InputError(
-                    f"clip {clip_id}: {suffix} is corrupt or belongs to another clip, because its checksum differs"
-                )
             slot, decoded = _decode_fields(clip_id, suffix, data, frames)
             arrays.setdefault(slot, {}).update(decoded)
     try:
@@ -297,6 +323,17 @@ def _arrays(slot: str, part: Any) -> dict[str, np.ndarray]:
         return {"depth": np.where(part.valid, part.z, np.float32(0)), **confidence}
     names = [f.name for f in fields(part) if isinstance(getattr(part, f.name), np.ndarray)]
     return {f"{slot}.{name}": getattr(part, name) for name in names}
+
+
+def _arrays_of_clip(clip: AnnotatedClip) -> dict[str, np.ndarray]:
+    """Returns the frames and the label arrays of a clip, by the names of their members without the extension."""
+    arrays = {"rgb": clip.rgb}
+    if clip.overlay is not None:
+        arrays["overlay"] = clip.overlay
+    for slot in _SLOTS:
+        if getattr(clip, slot) is not None:
+            arrays |= _arrays(slot, getattr(clip, slot))
+    return arrays
 
 
 def _encode_array(

@@ -15,6 +15,7 @@ from .current import Current, folder_of, split_uri, uris_of
 from .index import INDEX, VERSION, Row, without_secrets
 from .index_file import SHA256_KEY, read_facts, read_table
 from .members import decode, is_part
+from .read_ahead import map_ahead
 
 LOCAL_GAP_BYTES = 0
 REMOTE_GAP_BYTES = 4 << 20
@@ -50,8 +51,8 @@ def iter_index(shards_uri: files.Uri, columns: Collection[str] | None = None) ->
         raise InputError(
             f"{os.fspath(shards_uri)}: holds no clips: run `worldreel annotate` first, or fetch a tar of the dataset"
         )
-    for shard in listing.present.values():
-        table = _read_rows(shard, columns)
+    tables = map_ahead(lambda shard: _read_rows(shard, columns), listing.present.values(), folder)
+    for table, shard in zip(tables, listing.present.values()):
         has_version = VERSION in (columns or ())
         yield table.append_column(VERSION, pa.repeat(shard.version, len(table))) if has_version else table
 

@@ -3,9 +3,9 @@
 import json
 import re
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Hashable, Mapping
 from dataclasses import dataclass, field
-from typing import Literal
+from typing import Any, Literal
 
 import yaml
 
@@ -52,24 +52,45 @@ class Published:
     splits: Counter[tuple[str, str]] = field(default_factory=Counter)
     """Counts the clips by table and split."""
     previewed: list[Row] = field(default_factory=list)
+    failures: dict[str, str] = field(default_factory=dict)
+    """The reason why each failed clip could not be taken from the dataset, by its ID."""
+    carried_over: set[str] = field(default_factory=set)
+    """The IDs of the failed clips that are published nonetheless, because the publication already had them."""
 
     def add(self, row: Row) -> str:
         """Counts a clip, and returns the name prefix of the shards of its table and split."""
-        self.clips += 1
-        self.num_bytes += sum(part["size"] for part in row["parts"])
-        self.seconds += row["num_frames"] / row["fps"]
-        self.licences[row["licence"] or "not stated"] += 1
-        self.annotators.update(f"{slot}: {source}" for slot, source in dict(row["annotators"] or {}).items())
-        self.scale_sources[scale.source_of_row(row)] += 1
-        rule = Licences(commercial_ok=True)
-        reasons = refusal(rule, row["licence"], ()), refusal(rule, "own", row["annotator_licences"] or ())
-        self.restrictions.update(reason.removeprefix("licences: ") for reason in reasons if reason)
-        labels = tuple(sorted({part["name"].rpartition(".")[0] for part in row["parts"]} - {"", "facts"}))
+        labels = _labels_of(row)
         if {"depth", "motion.dynamic"} <= set(labels) and len(self.previewed) < _MAX_PREVIEWS:
             self.previewed.append(row)
-        name = self.tables.setdefault(labels, f"clips-{len(self.tables) + 1}" if self.tables else "clips")
-        self.splits[name, split := row["split"] or "train"] += 1
-        return _prefix(name, split)
+
+        table_name = self.tables.setdefault(labels, f"clips-{len(self.tables) + 1}" if self.tables else "clips")
+        self._count(row, table_name, 1)
+        return _prefix(table_name, row["split"] or "train")
+
+    def remove(self, row: Row) -> None:
+        """Counts a clip as left out because it has failed. Call it only after all clips were added."""
+        labels = _labels_of(row)
+        self._count(row, self.tables[labels], -1)
+        self.left_out["could not be read or converted"] += 1
+
+        if all(table_name != self.tables[labels] for table_name, _ in self.splits):
+            del self.tables[labels]
+
+    def _count(self, row: Row, table_name: str, change: int) -> None:
+        self.clips += change
+        self.num_bytes += change * sum(part["size"] for part in row["parts"])
+        self.seconds += change * row["num_frames"] / row["fps"]
+
+        _change_count(self.splits, (table_name, row["split"] or "train"), change)
+        _change_count(self.licences, row["licence"] or "not stated", change)
+        _change_count(self.scale_sources, scale.source_of_row(row), change)
+        for slot, source in dict(row["annotators"] or {}).items():
+            _change_count(self.annotators, f"{slot}: {source}", change)
+
+        rule = Licences(commercial_ok=True)
+        for reason in (refusal(rule, row["licence"], ()), refusal(rule, "own", row["annotator_licences"] or ())):
+            if reason:
+                _change_count(self.restrictions, reason.removeprefix("licences: "), change)
 
     @property
     def card(self) -> str:
@@ -77,6 +98,7 @@ class Published:
         configs = {name: [] for name in self.tables.values()}
         for name, split in sorted(self.splits, key=lambda pair: (pair[1] != "train", pair)):
             configs[name].append({"split": split, "path": f"shards/{_prefix(name, split)}-0*.tar"})
+        first_split = next(iter(configs.values()))[0]["split"]
         title = (repository or files.absolute(self.dest).rstrip("/")).rpartition("/")[2]
         about = {
             "pretty_name": title,
@@ -103,7 +125,7 @@ Plain arrays take about ten times as much.
 
 ## Load it
 
-{_usage(self, configs["clips"][0]["split"], repository)}
+{_usage(self, first_split, repository)}
 
 ## Units
 
@@ -134,6 +156,17 @@ says where that unit comes from.
         if is_plain and (name == "not-stated" or _HUB_LICENCES.fullmatch(name)):
             return {"license": name.replace("not-stated", "unknown")}
         return {"license": "other", "license_name": "see-the-card"}
+
+
+def _labels_of(row: Row) -> tuple[str, ...]:
+    return tuple(sorted({part["name"].rpartition(".")[0] for part in row["parts"]} - {"", "facts"}))
+
+
+def _change_count(counts: Counter[Any], key: Hashable, change: int) -> None:
+    """Changes a count, and drops it at 0, so that the card does not list it."""
+    counts[key] += change
+    if not counts[key]:
+        del counts[key]
 
 
 def _prefix(name: str, split: str) -> str:
@@ -181,7 +214,7 @@ from datasets import Video, load_dataset
 
 names = {json.dumps([*published.tables.values()])}  # clips with the same labels share a table
 tables = {{name: load_dataset({dataset}, name, streaming=True) for name in names}}
-clips = tables["clips"]["{split}"]  # each table has its splits, which are listed below
+clips = tables["{published.tables[group]}"]["{split}"]  # each table has its splits, which are listed below
 clip = next(iter(clips.cast_column("rgb.mp4", Video(decode=False))))
 {code}
 ```

@@ -18,7 +18,7 @@ from tests.support import scene
 from tests.support.command import refusal, worldreel
 from tests.support.published import held_out_run
 from tests.support.servers import hub_server
-from worldreel.pipelines.export.publish import clips as publishing
+from worldreel.pipelines.export.publish import plan
 from worldreel.pipelines.export.publish.hub import create
 from worldreel.pipelines.train import generate
 from worldreel.shared import shards
@@ -106,7 +106,7 @@ def test_the_code_of_a_data_card_runs_without_worldreel(hub: hub_server.Hub, tmp
 
 
 def test_an_upload_that_broke_off_resumes(hub: hub_server.Hub, out: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(publishing, "CLIPS_PER_SHARD", 1)
+    monkeypatch.setattr(plan, "CLIPS_PER_SHARD", 1)
     dest = "hf://datasets/someone/worlds"
     hub.accepts = 2
     assert "has arrived is not sent again" in refusal("publish", out, dest)

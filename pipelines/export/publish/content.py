@@ -1,0 +1,138 @@
+"""What is published of one clip: its members and its index row.
+
+Most clips are copied. A clip must be converted if `--kept` excludes a part of it, or if it has another codec.
+"""
+
+import json
+import re
+from typing import Any, NamedTuple
+
+from ....shared import config, files, scale, shards
+from ....shared.clip import AnnotatedClip
+from ....shared.errors import InputError
+from ....shared.labels.weights import NO_EXCLUSIONS
+from ....shared.shards.index import INDEX, SCORE
+from ....shared.shards.kept import apply_kept, kept_exclusions, longest_kept_range
+from ....shared.shards.members import PUBLISHED_FACTS, find_unchanged, seal, unseal, verify_members
+from ...curate.kept import Row
+from .data_card import Codec
+
+CORRECTABLE = ("source", "caption", "caption_source", "licence")
+"""The facts of a clip that may have been corrected in the index since its tar was written."""
+_VERBATIM = ("clip_id", "caption", "licence", "embedding", "shard", "parts")
+"""The fields of a clip that are published unchanged, even if they look like paths."""
+_FOLDERS = re.compile(r"""(?:file://|(?<![^\s(='":]))/(?=[^\s/])(?:[^(),]*/)?""")
+"""Matches the folders of an absolute path within a text, such as the name of a model that was loaded from a disk."""
+
+ShardItem = tuple[str, dict[str, bytes], Row]
+"""The ID, the members and the index row of a clip, as `shards.write_shard` takes them."""
+
+
+class Conversion(NamedTuple):
+    """How a converted clip differs from the stored one."""
+
+    members: dict[str, bytes]
+    """The members that were encoded again, and `json`, which lists all members of the converted clip."""
+    columns: Row
+    """The new scores and motion columns of the index. It is empty if only the codec has changed."""
+
+
+def needs_conversion(row: Row, codec: Codec) -> bool:
+    """Returns whether a clip's labels must be decoded to publish it, which takes much longer than copying them."""
+    return _has_exclusions(row) or _has_other_codec(row, codec)
+
+
+def convert(folder: str, row: Row, codec: Codec) -> Conversion:
+    """Applies the exclusions of an index row to its clip, and encodes the frames and labels that have changed."""
+    stored_members = _read_verified(folder, row)
+    stored = shards.decode(row["clip_id"], stored_members)
+
+    clip = stored
+    columns = {}
+    if _has_exclusions(row):
+        clip = _score_again(apply_kept(stored, row), stored)
+        columns = shards.motion_columns(clip) | {SCORE + name: float(score) for name, score in clip.scores.items()}
+
+    unchanged = {} if _has_other_codec(row, codec) else find_unchanged(clip, stored, stored_members)
+    members = shards.encode(clip, shards.Store(codec=codec), truth=row["dataset"], reuse=unchanged)
+    return Conversion({suffix: data for suffix, data in members.items() if suffix not in unchanged}, columns)
+
+
+def assemble(folder: str, row: Row, conversion: Conversion | None) -> ShardItem:
+    """Reads a stored clip, and combines it with its conversion and with the current facts of its index row."""
+    members = _read_verified(folder, row) if conversion is None else _complete_members(folder, row, conversion)
+    if conversion is not None and conversion.columns:
+        # `things` is the former name of `instances`, and is filled in again when the index is written.
+        row = {name: row.get(name) for name in INDEX.names if name != "things"} | conversion.columns
+
+    corrected = {name: row[name] or "" for name in CORRECTABLE}
+    members["json"] = seal(without_paths(unseal(members["json"]) | corrected))
+
+    facts = {name: row[name] for name in ("clip_id", "dataset", "fps", "num_frames", "height", "width")}
+    facts |= {"annotator_licences": list(row["annotator_licences"] or ()), "split": row["split"] or "train"}
+    facts["scale_source"] = scale.source_of_row(row)
+    members[PUBLISHED_FACTS] = json.dumps(facts | corrected).encode()
+
+    index_names = set(INDEX.names)
+    columns = {name: value for name, value in row.items() if name in index_names or name.startswith(SCORE)}
+    return row["clip_id"], members, columns
+
+
+def without_paths(facts: Row) -> Row:
+    """Removes this machine's folders, which often hold the user's name, from an index row or a clip's JSON member.
+
+    A hash takes the place of the source's folder, so that videos of the same name stay apart.
+    """
+    source = public_source = facts["source"]
+    if _FOLDERS.search(source) and not files.is_remote(source):
+        folder, _, name = source.rstrip("/").rpartition("/")
+        public_source = f"{config.digest(folder, 4)}/{name}"
+
+    def shorten(value: Any) -> Any:
+        if isinstance(value, float):  # first, because nearly all values are scores or coordinates
+            return value
+        if isinstance(value, str):
+            return public_source if value == source else _FOLDERS.sub("", value)
+        if isinstance(value, dict):
+            return {name: shorten(each) for name, each in value.items()}
+        if isinstance(value, (list, tuple)):
+            return type(value)(map(shorten, value))
+        return value
+
+    return facts | {name: shorten(value) for name, value in facts.items() if name not in _VERBATIM}
+
+
+def _has_exclusions(row: Row) -> bool:
+    return longest_kept_range(row) is not None or kept_exclusions(row) != NO_EXCLUSIONS
+
+
+def _has_other_codec(row: Row, codec: Codec) -> bool:
+    other_suffix = ".wrz" if codec == "plain" else ".npy"
+    return any(part["name"].endswith(other_suffix) for part in row["parts"])
+
+
+def _read_verified(folder: str, row: Row, parts: set[str] | None = None) -> dict[str, bytes]:
+    """Reads members of a stored clip. Raises InputError if one of them is damaged."""
+    members = shards.read_members(folder, row, parts)
+    try:
+        verify_members(row["clip_id"], members)
+    except InputError as error:
+        raise InputError(f"{files.join(folder, row['shard'])}: {error}") from None
+    return members
+
+
+def _complete_members(folder: str, row: Row, conversion: Conversion) -> dict[str, bytes]:
+    """Returns all members of a converted clip. Those that the conversion did not change are read from the dataset."""
+    facts = unseal(conversion.members["json"])
+    unchanged_suffixes = {*facts["crc32"], *facts.get("crc32_added", ())} - conversion.members.keys()
+    return _read_verified(folder, row, unchanged_suffixes) | conversion.members
+
+
+def _score_again(kept: AnnotatedClip, stored: AnnotatedClip) -> AnnotatedClip:
+    """Measures the scores on what is kept of a clip. Scores that only `annotate` can measure are carried over."""
+    from ....curate import measure  # imported late: copying a clip needs no torch
+    from ....curate.frame_ranges import SEPARATOR
+
+    whole_clip_scores = {name: score for name, score in stored.scores.items() if SEPARATOR not in name}
+    kept = kept.with_(scores=whole_clip_scores)
+    return kept.with_(scores=measure.scores(kept))

@@ -1,0 +1,131 @@
+"""Divides the clips of a publication into shards, and finds the shards that must be written.
+
+The index rows of a large dataset do not fit into memory. So the rows of each unwritten shard go to a staged file, from
+which the workers read them.
+"""
+
+import json
+from collections import Counter, defaultdict
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from ....shared import files
+from ....shared.output import Output
+from ....shared.shards import current
+from ...curate.kept import ClipFilter, Row, why_none
+from ..origin import Origin
+from ..request import NoClipPasses
+from . import content
+from .data_card import Codec, Published
+
+CLIPS_PER_SHARD = 256
+_VERSION = 2
+"""A part of each shard's fingerprint. `datasets` needs the same facts in all shards, so raise it if one is added."""
+_PLAIN_BYTES_PER_PIXEL = 45
+"""The approximate size of all labels of one pixel of one frame, as plain arrays."""
+
+RowGroup = tuple[str, list[Row]]
+"""The stem of a shard, and the index rows of its clips."""
+
+
+class PlannedClip(NamedTuple):
+    """A clip of a planned shard. `offset` and `size` locate its index row in the shard's file of rows."""
+
+    id: str
+    offset: int
+    size: int
+    needs_conversion: bool
+
+
+@dataclass(frozen=True, kw_only=True)
+class PlannedShard:
+    """A shard of the publication. If it is up to date, it has no `clips` and no file of rows."""
+
+    stem: str
+    """The shard's table, split and number, such as `clips-validation-000003`."""
+    fingerprint: str
+    rows_uri: str = ""
+    clips: tuple[PlannedClip, ...] = ()
+    estimated_bytes: int = 0
+    pixels_to_convert: int = 0
+
+
+def group_rows(origin: Origin, which: ClipFilter, published: Published) -> Iterator[RowGroup]:
+    """Yields the stem of each shard with its index rows, and counts the clips in `published`.
+
+    Raises:
+        NoClipPasses: If the filters leave no clip.
+    """
+    unfilled_shards = defaultdict[str, list[Row]](list)
+    clip_counts = Counter[str]()
+    for stored_row in which.rows(origin.out, published.left_out):
+        row = content.without_paths(origin.with_split(stored_row))
+        prefix = published.add(row)
+        stem = f"{prefix}-{clip_counts[prefix] // CLIPS_PER_SHARD:06d}"
+        clip_counts[prefix] += 1
+
+        unfilled_shards[stem].append(row)
+        if len(unfilled_shards[stem]) == CLIPS_PER_SHARD:
+            yield stem, unfilled_shards.pop(stem)
+
+    if not published.clips:
+        raise NoClipPasses(f"{origin.out}: no clip can be published ({why_none(published.left_out)})")
+    yield from unfilled_shards.items()
+
+
+def plan_shard(target: Output, origin: Origin, codec: Codec, group: RowGroup) -> PlannedShard:
+    """Plans the shard for one result of `group_rows`, and stages its rows unless it is up to date."""
+    stem, rows = group
+    fingerprint = origin.fingerprint(rows, codec, _VERSION)
+    if is_written(target, stem, fingerprint):
+        return PlannedShard(stem=stem, fingerprint=fingerprint)
+
+    lines = bytearray()
+    clips = []
+    for row in rows:
+        line = f"{json.dumps(row)}\n".encode()
+        clips.append(PlannedClip(row["clip_id"], len(lines), len(line), content.needs_conversion(row, codec)))
+        lines += line
+
+    return PlannedShard(
+        stem=stem,
+        fingerprint=fingerprint,
+        rows_uri=target.stage(bytes(lines)),
+        clips=tuple(clips),
+        estimated_bytes=sum(_estimate_bytes(row, codec) for row in rows),
+        pixels_to_convert=sum(_count_pixels(row) for row, clip in zip(rows, clips) if clip.needs_conversion),
+    )
+
+
+def read_rows(rows_uri: str, clips: list[PlannedClip]) -> Iterator[Row]:
+    """Reads the staged index rows of some clips of one shard, with one request. The clips must be in their order."""
+    start = clips[0].offset
+    lines = files.read_range(rows_uri, start, clips[-1].offset + clips[-1].size - start)
+    for clip in clips:
+        offset = clip.offset - start
+        row = json.loads(lines[offset : offset + clip.size])
+        if row["annotators"] is not None:
+            row["annotators"] = dict(row["annotators"])  # JSON has made lists of its pairs, which Arrow rejects
+        yield row
+
+
+def shard_name(stem: str, fingerprint: str) -> str:
+    """Returns the name of a shard's files. It changes with their content, so that no current tar is rewritten."""
+    return f"{stem}.{fingerprint[:8]}"
+
+
+def is_written(target: Output, stem: str, fingerprint: str) -> bool:
+    """Returns whether an earlier command has written this shard, even if it was interrupted afterwards."""
+    result = target.results.get(f"shards/{shard_name(stem, fingerprint)}")
+    return result is not None and current.version(result) == fingerprint and target.is_whole(result)
+
+
+def _count_pixels(row: Row) -> int:
+    return row["num_frames"] * row["height"] * row["width"]
+
+
+def _estimate_bytes(row: Row, codec: Codec) -> int:
+    if codec == "plain":
+        return _PLAIN_BYTES_PER_PIXEL * _count_pixels(row)
+    return sum(part["size"] for part in row["parts"])

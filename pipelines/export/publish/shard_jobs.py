@@ -1,0 +1,267 @@
+"""Gives the planned shards of a publication to the workers, and commits each one when it is written.
+
+Converting a clip is slow, so each conversion is a task of its own. One further task then packs the shard. If packing
+fails, each clip is checked alone, and the shard is packed again without those that fail. A failed clip that is already
+published with the same labels is taken from the publication instead, which may hold its last intact copy.
+"""
+
+import functools
+import shutil
+import tempfile
+from collections import deque
+from collections.abc import Collection, Iterator
+
+from ....shared import config, files
+from ....shared.errors import InputError
+from ....shared.output import Output
+from ....shared.shards import current
+from ...engine.cpu_workers import CpuWorkers, make_task
+from ...engine.tasks import Done, Failure, Task
+from ..origin import Origin
+from . import existing, plan
+from .data_card import Published
+from .plan import PlannedClip, PlannedShard
+from .worker import Publisher, conversion_name, conversions_folder
+
+_MAX_INLINE_BYTES = 64 << 20
+_MAX_INLINE_PIXELS = 4_000_000
+"""Copying so many bytes, and converting so many pixels, takes less time than starting a worker process."""
+
+
+def write_shards(
+    target: Output,
+    origin: Origin,
+    planned: list[PlannedShard],
+    published: Published,
+    *,
+    workers: int | None,
+    address: str | None,
+) -> list[str]:
+    """Writes the shards that are not up to date. Readers ignore them until the caller makes them current.
+
+    Args:
+        target: The locked folder of the publication.
+        origin: The dataset.
+        planned: All shards of the publication.
+        published: The counts of the planned clips. Clips that fail are noted in it.
+        workers: The number of worker processes. The default is one per CPU core.
+        address: The address of a Ray cluster, or None to work on this machine.
+
+    Returns:
+        The keys that the shards of the new publication have in the folder's record.
+    """
+    converted_names = files.sizes(conversions_folder(target.folder))
+    jobs = [_ShardJob(shard, converted_names) for shard in planned]
+    unwritten_jobs = [job for job in jobs if job.shard.clips]
+
+    dataset_shards = files.absolute(origin.shards)
+    with CpuWorkers(
+        Publisher,
+        {"dataset_shards": dataset_shards, "publication_folder": target.folder, "codec": published.codec},
+        activity="Publishing",
+        total_clips=published.clips,
+        workers=workers,
+        address=address,
+        inputs=[dataset_shards],
+        outputs=[target],
+        max_inline_clips=published.clips if _is_tiny(planned) else 0,
+    ) as cpu_workers:
+        cpu_workers.advance(published.clips - sum(len(shard.clips) for shard in planned))
+        if unwritten_jobs:
+            _JobRunner(target, unwritten_jobs, cpu_workers).run()
+
+    files.remove_folder(conversions_folder(target.folder))
+    files.sweep(target.uri("shards"))  # a worker that was killed leaves a temporary file
+    for job in unwritten_jobs:
+        job.report_failures(published)
+    return [job.key for job in jobs if not job.has_lost_all_clips]
+
+
+class _ShardJob:
+    """What remains to be done for one shard, and which of its clips have failed."""
+
+    def __init__(self, shard: PlannedShard, converted_names: Collection[str]) -> None:
+        self.shard = shard
+        self.to_convert = [
+            clip
+            for clip in shard.clips
+            if clip.needs_conversion and conversion_name(shard.fingerprint, clip) not in converted_names
+        ]
+        self.to_check: list[PlannedClip] = []
+        self.has_failed_to_pack = False
+        self.is_committed = False
+        self.num_open_tasks = 0
+        self.num_uncounted_clips = len(shard.clips)
+        """The number of clips that no task has added to the progress bar yet."""
+        self.failures: dict[str, str] = {}
+        """The reason why each failed clip could not be taken from the dataset, by its ID."""
+        self.published_tars: dict[str, str] = {}
+        """The tar of the existing publication from which a failed clip is taken instead, by the clip's ID."""
+
+    @property
+    def fingerprint(self) -> str:
+        """The planned fingerprint, or another one if clips have failed, so that the next command tries them again."""
+        if not self.failures:
+            return self.shard.fingerprint
+        return config.digest([self.shard.fingerprint, sorted(self.failures), sorted(self.published_tars)])
+
+    @property
+    def name(self) -> str:
+        return plan.shard_name(self.shard.stem, self.fingerprint)
+
+    @property
+    def key(self) -> str:
+        return f"shards/{self.name}"
+
+    @property
+    def remaining_clips(self) -> list[PlannedClip]:
+        return [clip for clip in self.shard.clips if not self._is_lost(clip)]
+
+    @property
+    def has_lost_all_clips(self) -> bool:
+        return bool(self.failures) and not self.remaining_clips
+
+    def open_task(self, step: str, clips: list[PlannedClip]) -> Task:
+        """Returns a task for `Publisher`, and notes that the shard waits for it."""
+        num_counted = min(len(clips), self.num_uncounted_clips)
+        self.num_uncounted_clips -= num_counted
+        self.num_open_tasks += 1
+
+        arguments = {
+            "step": step,
+            "stem": self.shard.stem,
+            "name": self.name,
+            "fingerprint": self.shard.fingerprint,
+            "rows_uri": self.shard.rows_uri,
+            "clips": [tuple(clip) for clip in clips],
+            "published_tars": dict(self.published_tars),
+        }
+        return make_task(f"{step} {self.name} {clips[0].id}", arguments, num_clips=num_counted)
+
+    def report_failures(self, published: Published) -> None:
+        """Notes the failed clips in `published`, and takes those that the shard lacks out of its counts."""
+        published.failures |= dict(sorted(self.failures.items()))
+        published.carried_over.update(self.published_tars)
+
+        lost_clips = list(filter(self._is_lost, self.shard.clips))
+        if lost_clips:
+            for row in plan.read_rows(self.shard.rows_uri, lost_clips):
+                published.remove(row)
+
+    def _is_lost(self, clip: PlannedClip) -> bool:
+        return clip.id in self.failures and clip.id not in self.published_tars
+
+
+class _JobRunner:
+    """Moves each shard to its next step when all tasks of the previous step have finished."""
+
+    def __init__(self, target: Output, jobs: list[_ShardJob], cpu_workers: CpuWorkers) -> None:
+        self._target = target
+        self._jobs = {job.shard.stem: job for job in jobs}
+        self._cpu_workers = cpu_workers
+        self._ready_to_pack = deque[_ShardJob]()
+        self._free_packing_slots = _count_packing_slots(target, [job.shard for job in jobs])
+
+    def run(self) -> None:
+        """Writes and commits all shards."""
+        self._target.reserve([file for job in self._jobs.values() for file in current.files_of(job.name)])
+
+        for task, outcome in self._cpu_workers.run(self._first_tasks()):
+            job = self._jobs[task.arguments["stem"]]
+            job.num_open_tasks -= 1
+            if task.arguments["step"] == "pack":
+                self._finish_packing(job, outcome)
+            elif isinstance(outcome, Failure):
+                self._fail_clip(job, PlannedClip(*task.arguments["clips"][0]), outcome)
+
+            if not job.num_open_tasks:
+                for next_task in self._next_tasks(job):
+                    self._cpu_workers.add(next_task)
+
+    def _first_tasks(self) -> Iterator[Task]:
+        # Clips that failed last time are checked first. If they still fail, their shard need not be written again.
+        failed_ids = {clip_id for result in self._target.results.values() for clip_id in result.facts.get("failed", ())}
+        for job in self._jobs.values():
+            job.to_check = [clip for clip in job.shard.clips if clip.id in failed_ids]
+            yield from self._next_tasks(job)
+
+    def _next_tasks(self, job: _ShardJob) -> list[Task]:
+        """Returns the tasks of a shard's next step, and those of all shards that may be packed now."""
+        tasks = []
+        job.to_convert = [clip for clip in job.to_convert if clip not in job.to_check]  # a check converts too
+        if job.to_check:
+            tasks = [job.open_task("check", [clip]) for clip in job.to_check]
+            job.to_check = []
+        elif (
+            job.is_committed or job.has_lost_all_clips or plan.is_written(self._target, job.shard.stem, job.fingerprint)
+        ):
+            self._cpu_workers.advance(job.num_uncounted_clips)
+        elif job.to_convert:
+            tasks = [job.open_task("convert", [clip]) for clip in job.to_convert]
+            job.to_convert = []
+        else:
+            self._ready_to_pack.append(job)
+
+        while self._ready_to_pack and self._free_packing_slots:
+            tasks.append(self._start_packing(self._ready_to_pack.popleft()))
+        return tasks
+
+    def _start_packing(self, job: _ShardJob) -> Task:
+        self._free_packing_slots -= 1
+        if job.failures:  # they have changed the shard's name
+            self._target.reserve(current.files_of(job.name))
+        return job.open_task("pack", job.remaining_clips)
+
+    def _finish_packing(self, job: _ShardJob, outcome: Done | Failure) -> None:
+        self._free_packing_slots += 1
+        if isinstance(outcome, Done):
+            self._commit(job)
+        elif job.has_failed_to_pack:
+            raise InputError(
+                f"{self._target.uri(job.key)}.tar: could not be written, although each of its clips can be read "
+                f"({outcome.message}). Fix the cause, and repeat the command to resume."
+            )
+        else:
+            job.has_failed_to_pack = True
+            job.to_check = job.remaining_clips
+
+    def _commit(self, job: _ShardJob) -> None:
+        previous = self._target.results.get(job.key)
+        is_current = previous is not None and previous.is_current
+        facts = {"failed": sorted(job.failures)} if job.failures else {}
+        self._target.commit({job.key: current.result_of(job.name, job.fingerprint, is_current=is_current, facts=facts)})
+        self._target.snapshot_if_due()
+        job.is_committed = True
+
+    def _fail_clip(self, job: _ShardJob, clip: PlannedClip, failure: Failure) -> None:
+        if clip.id in job.published_tars:  # its published copy is of no use either
+            del job.published_tars[clip.id]
+            return
+
+        job.failures[clip.id] = failure.message
+        if clip.id in self._published_tars:
+            job.published_tars[clip.id] = self._published_tars[clip.id]
+            job.to_check.append(clip)
+
+    @functools.cached_property
+    def _published_tars(self) -> dict[str, str]:
+        return existing.find_tars_of_clips(self._target)
+
+
+def _is_tiny(planned: list[PlannedShard]) -> bool:
+    num_bytes = sum(shard.estimated_bytes for shard in planned)
+    num_pixels = sum(shard.pixels_to_convert for shard in planned)
+    return num_bytes <= _MAX_INLINE_BYTES and num_pixels <= _MAX_INLINE_PIXELS
+
+
+def _count_packing_slots(target: Output, planned: list[PlannedShard]) -> int:
+    """Returns how many shards may be packed at once.
+
+    A shard for a bucket is first written to a temporary file, and may take 10 GB. All workers that pack could be on one
+    machine, so together they may fill half of the temporary disk of this one.
+    """
+    if not files.is_remote(target.folder):
+        return len(planned)
+    free_bytes = shutil.disk_usage(tempfile.gettempdir()).free
+    largest_bytes = max(shard.estimated_bytes for shard in planned)
+    return max(free_bytes // 2 // largest_bytes, 1)

@@ -1,0 +1,98 @@
+"""The worker process of `worldreel publish`."""
+
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from typing import Any
+
+from ....shared import files, shards
+from ....shared.errors import InputError
+from ....shared.output import kinds, record
+from ....shared.process import heartbeat
+from ....shared.shards.members import PUBLISHED_NAMES
+from ...curate.kept import Row
+from ...engine.tasks import Task
+from . import content, plan
+from .content import Conversion, ShardItem
+from .data_card import Codec
+from .plan import PlannedClip
+
+
+def conversions_folder(publication_folder: str) -> str:
+    """Returns the folder in which converted clips wait for their shard. It survives an interruption."""
+    return files.join(record.place(publication_folder, kinds.PUBLICATION), "converted")
+
+
+def conversion_name(shard_fingerprint: str, clip: PlannedClip) -> str:
+    """Returns the name of a clip's file in `conversions_folder`."""
+    return f"{shard_fingerprint}-{clip.offset}"
+
+
+class Publisher:
+    """Converts clips, checks them, and packs them into the shards of a publication."""
+
+    def __init__(self, *, dataset_shards: str, publication_folder: str, codec: Codec) -> None:
+        self._dataset_shards = dataset_shards
+        self._published_shards = files.join(publication_folder, "shards")
+        self._conversions = conversions_folder(publication_folder)
+        self._codec: Codec = codec
+
+    def __call__(self, task: Task) -> dict[str, Any]:
+        """Does one step for some clips of a shard: `convert`, `check` or `pack`. See `shard_jobs` for their order."""
+        arguments = task.arguments
+        clips = [PlannedClip(*fields) for fields in arguments["clips"]]
+        rows = list(plan.read_rows(arguments["rows_uri"], clips))
+        conversion_uris = {
+            clip.id: files.join(self._conversions, conversion_name(arguments["fingerprint"], clip))
+            for clip in clips
+            if clip.needs_conversion
+        }
+        items = self._read_items(rows, conversion_uris, arguments["published_tars"])
+
+        match arguments["step"]:
+            case "convert":
+                self._convert(rows[0], conversion_uris[clips[0].id])
+            case "check":
+                next(items)
+            case "pack":
+                shards.write_shard(self._published_shards, arguments["name"], items, names=PUBLISHED_NAMES)
+                files.for_each(files.remove, list(conversion_uris.values()))
+        return {}
+
+    def _read_items(
+        self, rows: list[Row], conversion_uris: Mapping[str, str], published_tars: Mapping[str, str]
+    ) -> Iterator[ShardItem]:
+        for row in rows:
+            heartbeat.move_on()
+            clip_id = row["clip_id"]
+            if clip_id in published_tars:
+                yield self._read_published_copy(row, published_tars[clip_id])
+            elif clip_id in conversion_uris:
+                yield content.assemble(self._dataset_shards, row, self._load_conversion(row, conversion_uris[clip_id]))
+            else:
+                yield content.assemble(self._dataset_shards, row, None)
+
+    def _convert(self, row: Row, uri: str) -> Conversion:
+        conversion = content.convert(self._dataset_shards, row, self._codec)
+        shards.write_artifact(uri, row["clip_id"], conversion.members, conversion.columns)
+        return conversion
+
+    def _load_conversion(self, row: Row, uri: str) -> Conversion:
+        """Reads the conversion of a clip, or repeats it if its file is missing or damaged."""
+        with suppress(InputError):
+            _, members, columns = shards.read_artifact(uri)
+            return Conversion(members, columns)
+        return self._convert(row, uri)
+
+    def _read_published_copy(self, row: Row, tar: str) -> ShardItem:
+        """Reads a clip from a tar of the existing publication, and gives it the current caption, licences and split."""
+        index = shards.read_index(tar)
+        position = index["clip_id"].to_pylist().index(row["clip_id"])
+        (published_row,) = index.slice(position, 1).to_pylist()
+        if published_row["work_key"] != row["work_key"]:
+            raise InputError(f"{tar}: has the clip {row['clip_id']} with other labels or exclusions")
+
+        published_row |= {name: row[name] for name in (*content.CORRECTABLE, "annotator_licences", "split")}
+        conversion = None
+        if content.needs_conversion(published_row, self._codec):
+            conversion = content.convert(self._published_shards, published_row, self._codec)
+        return content.assemble(self._published_shards, published_row, conversion)

@@ -1,0 +1,191 @@
+"""What a damaged clip or an interruption costs `worldreel publish`, and which work it avoids."""
+
+import shutil
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pyarrow.parquet as pq
+import pytest
+
+from tests.support import living, published, scene, shot
+from tests.support.command import refusal, worldreel
+from tests.support.crashing_publisher import CrashingPublisher
+from tests.support.published import visible_files
+from worldreel.pipelines.export.publish import content, plan, shard_jobs
+from worldreel.pipelines.export.publish.clips import publish
+from worldreel.shared import shards
+from worldreel.shared.shards import codecs
+
+
+@pytest.fixture(scope="module")
+def original(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A curated dataset of the clips c0, c1 and c2, each with one dynamic instance."""
+    clip = scene.tiny("orbit", frames=9)
+    motion = replace(clip.motion, instances=clip.motion.dynamic.astype(np.int32), classes=("box",))
+    clips = [clip.with_(id=f"c{number}", source=f"{number}.mp4", licence="CC0", motion=motion) for number in range(3)]
+    folder = shot.store(clips, tmp_path_factory.mktemp("original"))
+    published.select(folder, validation=0)
+    return folder
+
+
+@pytest.fixture
+def dataset(original: Path, tmp_path: Path) -> Path:
+    return shutil.copytree(original, tmp_path / "dataset")
+
+
+@pytest.fixture
+def dest(tmp_path: Path) -> Path:
+    return tmp_path / "publication"
+
+
+def rows_by_id(folder: Path) -> dict[str, dict[str, Any]]:
+    return {row["clip_id"]: row for row in shards.read_index(folder).to_pylist()}
+
+
+def flip_bit(dataset: Path, clip_id: str, member: str = "depth.wrz") -> None:
+    """Damages a clip. A second call repairs it."""
+    row = rows_by_id(dataset)[clip_id]
+    (part,) = (part for part in row["parts"] if part["name"] == member)
+    tar = dataset / "shards" / row["shard"]
+    data = bytearray(tar.read_bytes())
+    data[part["offset"] + part["size"] // 2] ^= 1
+    tar.write_bytes(data)
+
+
+def edit_selection(dataset: Path, clip_id: str, **columns: Any) -> None:
+    table = pq.read_table(dataset / "selection.parquet")
+    rows = [row | columns if row["clip_id"] == clip_id else row for row in table.to_pylist()]
+    pq.write_table(table.from_pylist(rows, table.schema), dataset / "selection.parquet")
+
+
+def must_not_run(*_: object, **__: object) -> None:
+    pytest.fail("this work is needless")
+
+
+def interrupt(*_: object, **__: object) -> None:
+    raise KeyboardInterrupt
+
+
+@pytest.mark.parametrize("codec", ["compact", "plain"])
+def test_a_damaged_clip_is_reported_and_the_others_are_published(dataset: Path, dest: Path, codec: str) -> None:
+    flip_bit(dataset, "c1")
+
+    message = refusal("publish", dataset, dest, "--codec", codec)
+
+    assert "clip c1: depth.wrz is corrupt" in message
+    assert [clip.id for clip in shards.read_clips(dest)] == ["c0", "c2"]
+    assert "| CC0 | 2 |" in (dest / "README.md").read_text()
+
+
+def test_a_partly_usable_clip_with_damaged_metadata_costs_only_itself(dataset: Path, dest: Path) -> None:
+    edit_selection(dataset, "c1", keep=False, partial_weight=1.0, kept_frames=[{"first": 0, "last": 4}])
+    flip_bit(dataset, "c1", "json")
+
+    assert "clip c1" in refusal("publish", dataset, dest, "--kept")
+    assert list(rows_by_id(dest)) == ["c0", "c2"]
+
+
+@pytest.mark.slow
+def test_a_clip_that_crashes_its_worker_costs_only_itself(dataset: Path, dest: Path, monkeypatch) -> None:
+    monkeypatch.setattr(shard_jobs, "Publisher", CrashingPublisher)
+
+    result = publish(str(dataset), str(dest), workers=2)
+
+    assert list(result.failures) == ["c1"]
+    assert list(rows_by_id(dest)) == ["c0", "c2"]
+
+
+def test_the_card_omits_a_table_whose_only_clip_is_damaged(tmp_path: Path, dest: Path) -> None:
+    clip = scene.tiny("orbit", frames=9)
+    dataset = shot.store([clip.with_(id="c0"), clip.with_(id="c1", depth=None)], tmp_path / "dataset")
+    flip_bit(dataset, "c0")
+
+    refusal("publish", dataset, dest)
+
+    card = (dest / "README.md").read_text()
+    assert 'names = ["clips-2"]' in card
+    assert 'tables["clips-2"]' in card
+    assert "previews.jpg" not in card
+
+
+def test_nothing_is_published_if_all_clips_are_damaged(dataset: Path, dest: Path) -> None:
+    for clip_id in rows_by_id(dataset):
+        flip_bit(dataset, clip_id)
+
+    assert "3 clips of the dataset could not be published" in refusal("publish", dataset, dest)
+    assert not visible_files(dest)
+
+
+def test_publishing_after_a_repair_gives_the_files_of_a_new_publication(dataset: Path, dest: Path) -> None:
+    flip_bit(dataset, "c1")
+    refusal("publish", dataset, dest)
+    flip_bit(dataset, "c1")
+    fresh = dest.parent / "fresh" / dest.name
+
+    worldreel("publish", dataset, dest)
+    worldreel("publish", dataset, fresh)
+
+    assert visible_files(dest) == visible_files(fresh)
+
+
+def test_a_clip_that_is_still_damaged_does_not_rewrite_its_shard(dataset: Path, dest: Path, monkeypatch) -> None:
+    flip_bit(dataset, "c1")
+    refusal("publish", dataset, dest)
+    monkeypatch.setattr(shards, "write_shard", must_not_run)
+
+    assert "clip c1" in refusal("publish", dataset, dest)
+
+
+def test_the_published_copy_of_a_damaged_clip_stays_and_gets_its_new_licence(dataset: Path, dest: Path) -> None:
+    worldreel("publish", dataset, dest)
+    flip_bit(dataset, "c1")
+    living.correct_index(dataset, "a-00", {"c1": {"licence": "MIT"}})
+
+    assert "clip c1" in refusal("publish", dataset, dest)
+    assert [clip.licence for clip in shards.read_clips(dest)] == ["CC0", "MIT", "CC0"]
+
+
+def test_the_published_copy_of_a_damaged_clip_is_dropped_if_it_lacks_an_exclusion(dataset: Path, dest: Path) -> None:
+    worldreel("publish", dataset, dest)
+    flip_bit(dataset, "c1")
+    edit_selection(dataset, "c1", doubted_instances=[1])
+
+    refusal("publish", dataset, dest, "--kept")
+
+    assert list(rows_by_id(dest)) == ["c0", "c2"]
+
+
+def test_converted_clips_survive_an_interruption(dataset: Path, dest: Path, monkeypatch) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr(shards, "write_shard", interrupt)
+        with pytest.raises(KeyboardInterrupt):
+            publish(str(dataset), str(dest), codec="plain")
+    monkeypatch.setattr(content, "convert", must_not_run)
+
+    worldreel("publish", dataset, dest, "--codec=plain")
+
+    assert len(list(shards.read_clips(dest))) == 3
+    assert not list(dest.rglob("converted"))
+
+
+def test_excluding_an_instance_encodes_only_the_validity_of_scene_flow(dataset: Path, monkeypatch) -> None:
+    monkeypatch.setattr(codecs, "encode_rgb", must_not_run)
+    row = rows_by_id(dataset)["c1"] | {"doubted_instances": [1]}
+
+    conversion = content.convert(str(dataset / "shards"), row, "compact")
+
+    encoded_arrays = {suffix for suffix in conversion.members if suffix.endswith(".wrz")}
+    assert encoded_arrays == {"motion.scene_flow_valid.wrz", "motion.key_scene_flow_valid.wrz"}
+
+
+def test_all_shards_are_written_if_only_one_may_be_packed_at_a_time(dataset: Path, dest: Path, monkeypatch) -> None:
+    monkeypatch.setattr(plan, "CLIPS_PER_SHARD", 1)
+    monkeypatch.setattr(shard_jobs, "_count_packing_slots", lambda *_: 1)
+    flip_bit(dataset, "c0")
+
+    refusal("publish", dataset, dest)
+
+    assert list(rows_by_id(dest)) == ["c1", "c2"]
+    assert len(list(dest.glob("shards/*.tar"))) == 2
