@@ -4,7 +4,7 @@ import os
 from typing import Any
 
 from worldreel.pipelines.engine.tasks import Task
-from worldreel.pipelines.export.publish.plan import PlannedClip
+from worldreel.pipelines.export.publish.staged_rows import PlannedClip
 from worldreel.pipelines.export.publish.worker import Publisher
 
 

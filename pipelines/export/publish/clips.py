@@ -25,7 +25,8 @@ from ..origin import Origin
 from ..request import NoClipPasses
 from ..withdrawal import withdraw_on_refusal
 from . import existing, hub, plan
-from .data_card import PREVIEWS, READER, Codec, Published
+from .content import Codec
+from .data_card import PREVIEWS, READER, Published
 from .shard_jobs import write_shards
 from .worker import conversions_folder
 

@@ -5,7 +5,7 @@ Most clips are copied. A clip must be converted if `--kept` excludes a part of i
 
 import json
 import re
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 from ....shared import config, files, scale, shards
 from ....shared.clip import AnnotatedClip
@@ -15,7 +15,6 @@ from ....shared.shards.index import INDEX, SCORE
 from ....shared.shards.kept import apply_kept, kept_exclusions, longest_kept_range
 from ....shared.shards.members import PUBLISHED_FACTS, find_unchanged, seal, unseal, verify_members
 from ...curate.kept import Row
-from .data_card import Codec
 
 CORRECTABLE = ("source", "caption", "caption_source", "licence")
 """The facts of a clip that may have been corrected in the index since its tar was written."""
@@ -24,6 +23,7 @@ _VERBATIM = ("clip_id", "caption", "licence", "embedding", "shard", "parts")
 _FOLDERS = re.compile(r"""(?:file://|(?<![^\s(='":]))/(?=[^\s/])(?:[^(),]*/)?""")
 """Matches the folders of an absolute path within a text, such as the name of a model that was loaded from a disk."""
 
+Codec = Literal["compact", "plain"]
 ShardItem = tuple[str, dict[str, bytes], Row]
 """The ID, the members and the index row of a clip, as `shards.write_shard` takes them."""
 

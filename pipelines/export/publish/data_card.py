@@ -5,7 +5,7 @@ import re
 from collections import Counter
 from collections.abc import Hashable, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Literal
+from typing import Any
 
 import yaml
 
@@ -15,8 +15,8 @@ from ....shared import files, scale
 from ....shared.process import terminal
 from ...curate.kept import Row
 from . import hub
+from .content import Codec
 
-Codec = Literal["compact", "plain"]
 READER = "read_member.py"
 PREVIEWS = "previews.jpg"
 _MAX_PREVIEWS = 6

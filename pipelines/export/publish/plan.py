@@ -1,23 +1,18 @@
-"""Divides the clips of a publication into shards, and finds the shards that must be written.
+"""Divides the clips of a publication into shards, and finds the shards that must be written."""
 
-The index rows of a large dataset do not fit into memory. So the rows of each unwritten shard go to a staged file, from
-which the workers read them.
-"""
-
-import json
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import NamedTuple
 
-from ....shared import files
 from ....shared.output import Output
 from ....shared.shards import current
 from ...curate.kept import ClipFilter, Row, why_none
 from ..origin import Origin
 from ..request import NoClipPasses
 from . import content
-from .data_card import Codec, Published
+from .content import Codec
+from .data_card import Published
+from .staged_rows import PlannedClip, encode_rows
 
 CLIPS_PER_SHARD = 256
 _VERSION = 2
@@ -27,15 +22,6 @@ _PLAIN_BYTES_PER_PIXEL = 45
 
 RowGroup = tuple[str, list[Row]]
 """The stem of a shard, and the index rows of its clips."""
-
-
-class PlannedClip(NamedTuple):
-    """A clip of a planned shard. `offset` and `size` locate its index row in the shard's file of rows."""
-
-    id: str
-    offset: int
-    size: int
-    needs_conversion: bool
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -81,33 +67,15 @@ def plan_shard(target: Output, origin: Origin, codec: Codec, group: RowGroup) ->
     if is_written(target, stem, fingerprint):
         return PlannedShard(stem=stem, fingerprint=fingerprint)
 
-    lines = bytearray()
-    clips = []
-    for row in rows:
-        line = f"{json.dumps(row)}\n".encode()
-        clips.append(PlannedClip(row["clip_id"], len(lines), len(line), content.needs_conversion(row, codec)))
-        lines += line
-
+    lines, clips = encode_rows(rows, codec)
     return PlannedShard(
         stem=stem,
         fingerprint=fingerprint,
-        rows_uri=target.stage(bytes(lines)),
+        rows_uri=target.stage(lines),
         clips=tuple(clips),
         estimated_bytes=sum(_estimate_bytes(row, codec) for row in rows),
         pixels_to_convert=sum(_count_pixels(row) for row, clip in zip(rows, clips) if clip.needs_conversion),
     )
-
-
-def read_rows(rows_uri: str, clips: list[PlannedClip]) -> Iterator[Row]:
-    """Reads the staged index rows of some clips of one shard, with one request. The clips must be in their order."""
-    start = clips[0].offset
-    lines = files.read_range(rows_uri, start, clips[-1].offset + clips[-1].size - start)
-    for clip in clips:
-        offset = clip.offset - start
-        row = json.loads(lines[offset : offset + clip.size])
-        if row["annotators"] is not None:
-            row["annotators"] = dict(row["annotators"])  # JSON has made lists of its pairs, which Arrow rejects
-        yield row
 
 
 def shard_name(stem: str, fingerprint: str) -> str:

@@ -20,7 +20,8 @@ from ...engine.tasks import Done, Failure, Task
 from ..origin import Origin
 from . import existing, plan
 from .data_card import Published
-from .plan import PlannedClip, PlannedShard
+from .plan import PlannedShard
+from .staged_rows import PlannedClip, read_rows
 from .worker import Publisher, conversion_name, conversions_folder
 
 _MAX_INLINE_BYTES = 64 << 20
@@ -145,7 +146,7 @@ class _ShardJob:
 
         lost_clips = list(filter(self._is_lost, self.shard.clips))
         if lost_clips:
-            for row in plan.read_rows(self.shard.rows_uri, lost_clips):
+            for row in read_rows(self.shard.rows_uri, lost_clips):
                 published.remove(row)
 
     def _is_lost(self, clip: PlannedClip) -> bool:

@@ -11,10 +11,9 @@ from ....shared.process import heartbeat
 from ....shared.shards.members import PUBLISHED_NAMES
 from ...curate.kept import Row
 from ...engine.tasks import Task
-from . import content, plan
-from .content import Conversion, ShardItem
-from .data_card import Codec
-from .plan import PlannedClip
+from . import content
+from .content import Codec, Conversion, ShardItem
+from .staged_rows import PlannedClip, read_rows
 
 
 def conversions_folder(publication_folder: str) -> str:
@@ -40,7 +39,7 @@ class Publisher:
         """Does one step for some clips of a shard: `convert`, `check` or `pack`. See `shard_jobs` for their order."""
         arguments = task.arguments
         clips = [PlannedClip(*fields) for fields in arguments["clips"]]
-        rows = list(plan.read_rows(arguments["rows_uri"], clips))
+        rows = list(read_rows(arguments["rows_uri"], clips))
         conversion_uris = {
             clip.id: files.join(self._conversions, conversion_name(arguments["fingerprint"], clip))
             for clip in clips

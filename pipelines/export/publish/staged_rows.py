@@ -1,0 +1,44 @@
+"""The file from which workers read the index rows of one shard, with one line of JSON for each clip.
+
+Tasks do not carry these rows, because those of all waiting and running shards would not fit into memory.
+"""
+
+import json
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from ....shared import files
+from ...curate.kept import Row
+from . import content
+
+
+class PlannedClip(NamedTuple):
+    """A clip of a planned shard. `offset` and `size` locate its index row in the shard's file of rows."""
+
+    id: str
+    offset: int
+    size: int
+    needs_conversion: bool
+
+
+def encode_rows(rows: list[Row], codec: content.Codec) -> tuple[bytes, list[PlannedClip]]:
+    """Returns the content of the file, and the place of each clip in it."""
+    lines = bytearray()
+    clips = []
+    for row in rows:
+        line = f"{json.dumps(row)}\n".encode()
+        clips.append(PlannedClip(row["clip_id"], len(lines), len(line), content.needs_conversion(row, codec)))
+        lines += line
+    return bytes(lines), clips
+
+
+def read_rows(rows_uri: str, clips: list[PlannedClip]) -> Iterator[Row]:
+    """Reads the staged index rows of some clips of one shard, with one request. The clips must be in their order."""
+    start = clips[0].offset
+    lines = files.read_range(rows_uri, start, clips[-1].offset + clips[-1].size - start)
+    for clip in clips:
+        offset = clip.offset - start
+        row = json.loads(lines[offset : offset + clip.size])
+        if row["annotators"] is not None:
+            row["annotators"] = dict(row["annotators"])  # JSON has made lists of its pairs, which Arrow rejects
+        yield row
