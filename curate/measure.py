@@ -1,17 +1,21 @@
 """All scores of an annotated clip. They are measured once and stored; thresholds are applied to them later."""
 
 import math
+from collections.abc import Collection
 
 from ..shared.clip import AnnotatedClip
 from .checks import Checks
 from .upgrade import former_scores
 
 
-def scores(clip: AnnotatedClip) -> dict[str, float]:
-    """The scores of every check, without those that need a label which the clip lacks."""
+def scores(clip: AnnotatedClip, checks: Collection[str] | None = None) -> dict[str, float]:
+    """Measures the scores of the named checks, or of all. Scores that need a label which the clip lacks are left out."""
     from .label_grid import View
 
     view = View(clip)
-    measured = {name: score for _, check in Checks() for name, score in check.measure(view).items()}
+    measured = {}
+    for name, check in Checks():
+        if checks is None or name in checks:
+            measured.update(check.measure(view))
     measured |= former_scores(measured)
     return {name: score for name, score in measured.items() if score is not None and math.isfinite(score)}

@@ -12,6 +12,7 @@ from .common import (
     Out,
     SetAnnotate,
     SetTrain,
+    Workers,
     set_option,
     tools_app,
 )
@@ -54,11 +55,11 @@ def embed(
 
 
 @tools_app.command(rich_help_panel=_ADD)
-def score(out: Out) -> None:
+def score(out: Out, workers: Workers = None, address: Address = None) -> None:
     """Add the quality scores of checks that were installed after the clips were labeled. Existing scores stay."""
     from ..curate.score import add_scores
 
-    add_scores(out)
+    add_scores(out, workers=workers, address=address)
 
 
 @tools_app.command(rich_help_panel=_PREPARE)

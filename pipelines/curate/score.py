@@ -1,34 +1,248 @@
-"""`worldreel tools score`: compute the scores and motion words that clips lack because they are older."""
+"""`worldreel tools score`: adds the scores and motion words that clips lack, because they are older than a check.
 
+Workers measure single clips. The main process commits the index of a shard once all its clips are measured, so an
+interrupted command loses only the shards in progress.
+"""
+
+import socket
+import time
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from ...curate import measure
-from ...shared import shards
-from ...shared.process import messages, terminal
-from ...shared.shards.index import SCORE
+from ...curate.missing_scores import InstalledChecks, Missing
+from ...shared import files, shards
+from ...shared.config import digest
+from ...shared.errors import InputError
+from ...shared.output import Output, Result
+from ...shared.process import messages
+from ...shared.process.terminal import number
+from ...shared.shards import current
+from ...shared.shards.index import SCORE, Row
+from ...shared.shards.read_ahead import map_ahead
+from ..engine import sums
+from ..engine.cpu_workers import CpuWorkers, make_task
+from ..engine.tasks import Done, Task
+
+_ATTEMPTS = "score_attempts"
+"""This fact of a shard's result has a hash for each clip that still lacked a score after it was measured."""
+_MAX_SHARDS_PER_COMMIT = 64
+_MAX_INLINE_CLIPS = 8
+_MAX_COMMIT_SHARE = 0.1
+"""The share of its time that the main process may spend on commits, during which it hands out no task."""
 
 
-def add_scores(out: str) -> int:
-    """Add the missing scores and motion words of every annotated clip to the index, shard by shard. Returns the number of clips.
+def add_scores(out: str, *, workers: int | None = None, address: str | None = None) -> int:
+    """Adds the missing scores and motion words to a dataset's index, and returns the number of annotated clips.
 
     Existing scores stay, because they were measured before the labels were compressed.
+
+    Args:
+        out: The dataset folder.
+        workers: The number of worker processes. The default is one per core.
+        address: The address of a Ray cluster. By default, the workers run on this machine.
+
+    Raises:
+        InputError: If some clips could not be measured. The scores of all others are stored first.
     """
-    folder = shards.folder_of(out)
-    total = 0
+    folder = files.absolute(shards.folder_of(out))
+    checks = InstalledChecks()
     with shards.amend(out) as target:
-        for table in shards.iter_index(out):
-            rows = table.to_pylist()
-            changes = {row["clip_id"]: _missing(folder, row) for row in rows if row["status"] == "annotated"}
-            if changes:
-                name = rows[0]["shard"].removesuffix(".tar")
-                if any(changes.values()):
-                    shards.update_index(target, name, changes)
-                total += len(changes)
-                messages.result(f"Shard {name}: {terminal.number(len(changes), 'clip')} scored")
-    return total
+        indexes = _Indexes(target, folder, only_shard=current.split_uri(out)[1])
+        with CpuWorkers(
+            Scorer,
+            {"folder": folder, "versions": checks.versions},
+            activity="Scoring",
+            total_clips=indexes.count_clips(),
+            workers=workers,
+            address=address,
+            inputs=[folder],
+            max_inline_clips=_MAX_INLINE_CLIPS,
+        ) as cpu_workers:
+            counts = _Scoring(indexes, checks, cpu_workers).run()
+
+    messages.result(
+        f"Added scores to {number(counts['scored'], 'clip')}. {number(counts['complete'], 'clip')} needed none."
+    )
+    if counts["scored"]:
+        messages.next_step(f"{messages.command('curate', out)} to apply the thresholds to the new scores")
+    if counts["failed"]:
+        raise InputError(
+            f"{out}: {number(counts['failed'], 'clip')} could not be scored, for the reasons above. "
+            "Restore or remove damaged clips, or fix the check that failed. Then repeat the command."
+        )
+    return counts.total()
 
 
-def _missing(folder: str, row: dict[str, Any]) -> dict[str, Any]:
-    clip = shards.read_clip(folder, row)
-    columns = {SCORE + name: value for name, value in measure.scores(clip).items()} | shards.motion_columns(clip)
-    return {name: value for name, value in columns.items() if row.get(name) is None and value is not None}
+class Scorer:
+    """Measures clips in a worker."""
+
+    def __init__(self, *, folder: str, versions: dict[str, str]) -> None:
+        """Raises InputError unless this machine has the checks of the main process, in the same `versions`."""
+        import torch
+
+        torch.set_num_threads(1)  # otherwise, sums would depend on the number of cores
+        self._folder = folder
+        own_versions = InstalledChecks().versions
+        for name, version in versions.items():
+            if own_versions.get(name) != version:
+                raise InputError(
+                    f"The check {name} is missing or different on the machine {socket.gethostname()}. "
+                    "Install the same versions of worldreel and of its plug-ins on all machines."
+                )
+
+    def __call__(self, task: Task) -> dict[str, Any]:
+        """Returns the values that the clip's index row lacks, by their columns."""
+        row = task.arguments["row"]
+        clip = shards.read_clip(self._folder, row)
+        scores = measure.scores(clip, task.arguments["checks"])
+
+        values: dict[str, Any] = {SCORE + name: float(score) for name, score in scores.items()}
+        if task.arguments["is_outdated"]:
+            values |= shards.motion_columns(clip)
+        return {column: value for column, value in values.items() if row.get(column) is None and value is not None}
+
+
+@dataclass
+class _ShardUpdate:
+    """What has been measured in one shard so far."""
+
+    name: str
+    num_waiting_clips: int = 0
+    values: dict[str, Row] = field(default_factory=dict)
+    """The new values of the index, by clip ID."""
+    attempts: set[str] = field(default_factory=set)
+    """The new content of the fact `_ATTEMPTS`."""
+
+
+class _Indexes:
+    """Reads and commits the indexes of many shards at once, because each request to a bucket costs a round trip."""
+
+    def __init__(self, target: Output, folder: str, only_shard: str | None) -> None:
+        self._target = target
+        self._folder = folder
+        self._prefix = current.locate(folder)[1]
+        self._names = [only_shard] if only_shard else list(current.list_current(folder))
+        self._keys = {current.name_of(result): key for key, result in target.results.items() if result.is_current}
+
+    def count_clips(self) -> int | None:
+        """Returns the number of annotated clips, or None if the folder's record does not have it."""
+        facts = [self._result(name).facts for name in self._names]
+        if not all(sums.FACT in of_shard for of_shard in facts):
+            return None
+        return sum(of_shard[sums.FACT].get("annotated", 0) for of_shard in facts)
+
+    def read(self) -> Iterator[tuple[str, list[Row], set[str]]]:
+        """Yields the name of each shard, the rows of its annotated clips, and its recorded attempts."""
+        tables = map_ahead(shards.read_index, map(self._tar_uri, self._names), self._folder)
+        for name, table in zip(self._names, tables, strict=True):
+            rows = [row for row in table.to_pylist() if row["status"] == "annotated"]
+            yield name, rows, set(self._result(name).facts.get(_ATTEMPTS, "").split())
+
+    def commit(self, updates: list[_ShardUpdate]) -> None:
+        """Stores the new values and attempts of these shards in one atomic step."""
+        # A shard that was copied into the folder must be in the record before its index may be replaced.
+        self._target.commit({self._key(update.name): self._result(update.name) for update in updates})
+
+        results = {}
+        for update in updates:
+            # The shard's new version must not depend on the order in which its clips finished.
+            result = current.corrected(self._result(update.name), dict(sorted(update.values.items())))
+            facts = {name: fact for name, fact in result.facts.items() if name != _ATTEMPTS}
+            if update.attempts:
+                facts[_ATTEMPTS] = " ".join(sorted(update.attempts))
+            results[self._key(update.name)] = replace(result, facts=facts)
+
+        changed = {self._tar_uri(update.name): update for update in updates if update.values}
+        staged_indexes = files.for_each(lambda uri: self._stage_index(changed[uri]), changed)
+        self._target.commit(results, dict(staged_indexes))
+        self._target.snapshot_if_due()
+
+    def _stage_index(self, update: _ShardUpdate) -> tuple[str, str]:
+        index_file, _ = current.files_of(update.name, self._prefix)
+        return index_file, self._target.stage(shards.edit_index(self._folder, update.name, update.values))
+
+    def _tar_uri(self, name: str) -> str:
+        return current.uris_of(self._folder, name)[0]
+
+    def _key(self, name: str) -> str:
+        return self._keys.get(name, f"shards/{name}")
+
+    def _result(self, name: str) -> Result:
+        return self._target.results.get(self._key(name), Result(files=current.files_of(name, self._prefix)))
+
+
+class _Scoring:
+    """Gives the incomplete clips to the workers, and collects their scores shard by shard."""
+
+    def __init__(self, indexes: _Indexes, checks: InstalledChecks, cpu_workers: CpuWorkers) -> None:
+        self._indexes = indexes
+        self._checks = checks
+        self._cpu_workers = cpu_workers
+        self._updates_by_task: dict[str, _ShardUpdate] = {}
+        self._counts = Counter[str]()
+
+    def run(self) -> Counter[str]:
+        """Returns how many clips were `scored`, were `complete` already, or `failed`."""
+        finished_updates = []
+        next_commit_time = 0.0
+        for task, outcome in self._cpu_workers.run(self._make_tasks()):
+            update = self._updates_by_task.pop(task.key)
+            row = task.arguments["row"]
+            if isinstance(outcome, Done):
+                self._add_values(update, row, outcome.value)
+            else:
+                self._counts["failed"] += 1
+                messages.warning(f"Clip {row['clip_id']} was not scored: {outcome.message}")
+
+            update.num_waiting_clips -= 1
+            if not update.num_waiting_clips:
+                finished_updates.append(update)
+
+            now = time.monotonic()
+            if len(finished_updates) >= _MAX_SHARDS_PER_COMMIT or (finished_updates and now >= next_commit_time):
+                self._indexes.commit(finished_updates)
+                finished_updates = []
+                next_commit_time = now + (time.monotonic() - now) / _MAX_COMMIT_SHARE
+
+        self._indexes.commit(finished_updates)
+        return self._counts
+
+    def _make_tasks(self) -> Iterator[Task]:
+        for name, rows, earlier_attempts in self._indexes.read():
+            update = _ShardUpdate(name)
+            tasks = []
+            for row in rows:
+                missing = self._checks.find_missing(row)
+                if not missing.checks:
+                    continue
+                attempt = self._hash_attempt(row, missing)
+                if attempt in earlier_attempts:
+                    update.attempts.add(attempt)
+                else:
+                    arguments = {"row": row, "checks": missing.checks, "is_outdated": missing.is_outdated}
+                    tasks.append(make_task(f"{name}/{row['clip_id']}", arguments))
+
+            num_complete = len(rows) - len(tasks)
+            self._counts["complete"] += num_complete
+            self._cpu_workers.advance(num_complete)
+            update.num_waiting_clips = len(tasks)
+            self._updates_by_task |= {task.key: update for task in tasks}
+            yield from tasks
+
+    def _add_values(self, update: _ShardUpdate, row: Row, values: Row) -> None:
+        self._counts["scored" if values else "complete"] += 1
+        if values:
+            update.values[row["clip_id"]] = values
+
+        # What is still missing cannot be measured on this clip, so it is tried again only if a check changes.
+        missing = self._checks.find_missing({**row, **values})
+        if missing.checks:
+            update.attempts.add(self._hash_attempt(row, missing))
+
+    def _hash_attempt(self, row: Row, missing: Missing) -> str:
+        """Hashes what decides whether the missing scores can be measured. Captions and embeddings may come later."""
+        versions = [self._checks.versions[check] for check in missing.checks]
+        return digest([row["clip_id"], row["caption"], bool(row["embedding"]), missing.names, versions], size=6)

@@ -1,18 +1,56 @@
 """New checks on old clips: the index is brought up to date, the tar is not touched."""
 
+import functools
+import inspect
+import os
+import shutil
+import subprocess
+import sys
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from tests.support import scene
-from worldreel.curate import measure
+from tests.support import living, scene
+from tests.support.command import worldreel
+from worldreel.curate import measure, missing_scores
+from worldreel.curate.check import Check, Thresholds
+from worldreel.curate.checks import Checks
 from worldreel.pipelines.curate import score
 from worldreel.shared import shards
+from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.errors import InputError
+from worldreel.shared.shards import current
 
 STORE = shards.Store(codec="plain")
 
 
-def test_scores_are_added_and_tars_stay(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.fixture
+def read_ids(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """The IDs of the clips that this process reads."""
+    clip_ids = []
+    read_clip = shards.read_clip
+
+    def read_and_note(folder: str, row: dict) -> AnnotatedClip:
+        clip_ids.append(row["clip_id"])
+        return read_clip(folder, row)
+
+    monkeypatch.setattr(shards, "read_clip", read_and_note)
+    return clip_ids
+
+
+@functools.cache
+def scored(name: str) -> AnnotatedClip:
+    clip = scene.tiny(name)
+    return clip.with_(scores=measure.scores(clip))
+
+
+def write_shard(out: Path, name: str, *clips: AnnotatedClip) -> None:
+    items = [(clip.id, shards.encode(clip, STORE), shards.index_row(clip)) for clip in clips]
+    shards.write_shard(out / "shards", name, items)
+
+
+def test_scores_are_added_and_tars_stay(tmp_path: Path) -> None:
     clips = [scene.tiny("orbit").with_(scores={"luminance": 99.0, "fb_ok": 0.123}), scene.tiny("dolly")]
     failed = {"clip_id": "broken", "status": "failed", "reason": "x"}
     items = [(clip.id, shards.encode(clip, STORE), shards.index_row(clip)) for clip in clips]
@@ -28,10 +66,112 @@ def test_scores_are_added_and_tars_stay(tmp_path: Path, monkeypatch: pytest.Monk
     assert rows[clips[0].id]["score.luminance"] == 99.0
     assert rows["broken"]["score.fb_ok"] is None
     shards.verify(tmp_path / "shards", "a-000000")
-    before = (tmp_path / "shards" / "a-000000.parquet").read_bytes()
-    monkeypatch.setattr(measure, "scores", lambda clip: {"redness": float(clip.rgb[..., 0].mean())})
+
+
+def test_a_complete_clip_is_not_read(tmp_path: Path, read_ids: list[str]) -> None:
+    write_shard(tmp_path, "a", scored("orbit"), scored("dolly"))
+
+    assert "Added scores to 0 clips. 2 clips needed none." in worldreel("tools", "score", tmp_path)
+    assert read_ids == []
+
+
+@pytest.mark.slow
+def test_a_dataset_that_was_just_labeled_is_complete(annotated: Path, tmp_path: Path, read_ids: list[str]) -> None:
+    score.add_scores(str(shutil.copytree(annotated / "data", tmp_path / "out")), workers=1)
+
+    assert read_ids == []
+
+
+def test_only_the_clip_that_lacks_a_score_is_read(tmp_path: Path, read_ids: list[str]) -> None:
+    older = scored("dolly")
+    older = replace(older, scores={name: value for name, value in older.scores.items() if name != "fb_ok"})
+    write_shard(tmp_path, "a", scored("orbit"), older)
+
     score.add_scores(str(tmp_path))
-    rows = shards.read_index(tmp_path).to_pylist()
-    assert [row["score.redness"] for row in rows] == [*(pytest.approx(c.rgb[..., 0].mean()) for c in clips), None]
-    assert rows[0]["score.fb_ok"] is not None
-    assert (tmp_path / "shards" / "a-000000.parquet").read_bytes() != before
+
+    assert read_ids == [older.id]
+    assert shards.read_index(tmp_path)["score.fb_ok"].null_count == 0
+
+
+def test_a_damaged_clip_costs_only_itself(tmp_path: Path) -> None:
+    write_shard(tmp_path, "a", scene.tiny("orbit"), scene.tiny("dolly"))
+    damaged = shards.read_index(tmp_path).to_pylist()[0]
+    with (tmp_path / "shards" / "a.tar").open("r+b") as tar:
+        tar.seek(damaged["parts"][-1]["offset"])
+        tar.write(b"damage")
+
+    for _ in range(2):  # a failure is not remembered as an attempt
+        with pytest.raises(InputError, match="1 clip could not be scored"):
+            score.add_scores(str(tmp_path))
+
+    assert shards.read_index(tmp_path)["score.fb_ok"].is_valid().to_pylist() == [False, True]
+
+
+def test_a_killed_command_does_not_measure_its_finished_shards_again(tmp_path: Path, read_ids: list[str]) -> None:
+    write_shard(tmp_path, "a", scene.tiny("orbit"))
+    write_shard(tmp_path, "b", scene.tiny("dolly"))
+
+    def kill_at_second_clip(_: str) -> None:
+        if len(read_ids) == 2:
+            raise living.Killed
+
+    with pytest.raises(living.Killed), living.before_each_change(kill_at_second_clip):
+        score.add_scores(str(tmp_path))
+    read_ids.clear()
+    score.add_scores(str(tmp_path))
+
+    assert read_ids == [scene.tiny("dolly").id]
+
+
+class Unmeasurable(Check):
+    redness: Thresholds | None = None
+
+    @staticmethod
+    def measure(view):
+        return {"redness": None}
+
+
+def install(check: Check, monkeypatch: pytest.MonkeyPatch) -> None:
+    for module in (measure, missing_scores):
+        monkeypatch.setattr(module, "Checks", lambda: [*Checks(), ("plug_in", check)])
+
+
+def test_a_score_that_cannot_be_measured_is_tried_once(
+    tmp_path: Path, read_ids: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write_shard(tmp_path, "a", scored("orbit"))
+    install(Unmeasurable(), monkeypatch)
+
+    score.add_scores(str(tmp_path))
+    score.add_scores(str(tmp_path))
+
+    assert len(read_ids) == 1
+    assert current.list_current(str(tmp_path / "shards"))["a"].version == ""  # so a selection stays valid
+
+
+def test_a_worker_refuses_to_start_without_a_plug_in_of_the_main_process(tmp_path: Path) -> None:
+    versions = missing_scores.InstalledChecks().versions | {"exposure": "0123"}
+
+    with pytest.raises(InputError, match="The check exposure is missing or different on the machine"):
+        score.Scorer(folder=str(tmp_path), versions=versions)
+
+
+@pytest.mark.slow
+def test_workers_measure_a_plug_in_again_after_its_code_was_fixed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write_shard(tmp_path / "out", "a", scored("orbit"))
+    install(Unmeasurable(), monkeypatch)
+    score.add_scores(str(tmp_path / "out"))
+
+    package = tmp_path / "redness-1.dist-info"
+    package.mkdir()
+    (package / "METADATA").write_text("Name: redness\nVersion: 1\n")
+    (package / "entry_points.txt").write_text("[worldreel.checks]\nplug_in = redness:Unmeasurable\n")
+    source = f"from worldreel.curate.check import Check, Thresholds\n{inspect.getsource(Unmeasurable)}"
+    (tmp_path / "redness.py").write_text(source.replace('"redness": None', '"redness": 0.5'))
+    command = [Path(sys.executable).with_name("worldreel"), "tools", "score", tmp_path / "out", "--workers", "2"]
+
+    subprocess.run(command, env=os.environ | {"PYTHONPATH": str(tmp_path)}, check=True)
+
+    assert shards.read_index(tmp_path / "out")["score.redness"].to_pylist() == [0.5]

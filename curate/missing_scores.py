@@ -1,0 +1,117 @@
+"""Tells from a clip's index row which scores it lacks, so that `tools score` need not read complete clips.
+
+No clip has every score. For example, a clip without moving objects has no score for their speed. The tables below say
+when a built-in score can be expected. A score that they do not name is expected of every clip, so a new one is measured.
+"""
+
+import contextlib
+import inspect
+from dataclasses import dataclass
+
+from ..shared.config import Config, digest
+from ..shared.shards.index import SCORE, Row
+from .check import Check, Thresholds
+from .checks import Checks
+from .checks.degenerate import Degenerate
+
+_NEEDS_LABEL = {
+    **dict.fromkeys(Degenerate.model_fields, "cameras"),
+    **dict.fromkeys(("focal_drift", "fov_deg", "pose_turn_deg", "rot_angle_rad", "traj_turns"), "cameras"),
+    **dict.fromkeys(("fb_ok", "fb_ok_worst", "flow_px"), "flow"),
+    "dyn_ratio": "motion",
+}
+"""Maps a score to the label from which it is measured."""
+
+_NEEDS_SCORE = {
+    **dict.fromkeys(("parallax", "move_dist", "sf_static", "depth_ratio_1", "depth_ratio_worst"), "depth_cover"),
+    **dict.fromkeys(("rigid_flow_px", "rigid_flow_worst_px"), "depth_cover"),
+    **dict.fromkeys(("dolly", "truck", "pedestal"), "dist_level"),
+    **dict.fromkeys(("behind_scene_share", "sf_speed", "mask_error"), "sf_kept"),
+    "depth_cover": "parallax",
+    "depth_error": "depth_held_out",
+}
+"""Maps a score to another one, which is above zero if the clip shows what the first one measures."""
+
+_OF_INSTANCES = ("num_dynamic_instances", "largest_dynamic_share", "mask_detected")
+"""The scores of clips that have instances."""
+
+_NEVER_EXPECTED = {
+    # These come from annotators, from other scores or from earlier releases.
+    *("depth_held_out", "depth_held_out_alone", "motion_mask_stability", "large_size_error", "body_size_error"),
+    *("rigid_flow_p90_px", "estimated_outliers", "estimated_patches", "mask_flicker", "mask_held_out"),
+    # Only the labels can tell whether these exist. A clip that is older than one of them lacks an expected score too.
+    *("ground_cue", "static_cover", "doubted_cover", "is_without_parallax", "uncertainty", "uncertain"),
+    *("rigid_key_px", "rigid_outliers", "rigid_patches", "estimated_key_px", "edge_outliers", "scale_drift"),
+    *("depth_ratio_4", "depth_ratio_8", "focal_rel_ci", "pose_anomaly", "pose_jerk", "motion_strength", "mask_lost"),
+    *("sf_reproj_px", "sf_kept", "unseen_share", "size_error"),
+}
+
+
+@dataclass(frozen=True)
+class Missing:
+    """What one clip lacks."""
+
+    names: list[str]
+    """The missing scores and motion columns."""
+    checks: list[str]
+    """The checks that must run to add them. It is empty if the clip is complete."""
+    is_outdated: bool
+    """Whether the clip is older than a built-in score or motion column, so that everything is measured again."""
+
+
+class InstalledChecks:
+    """The checks of this installation that measure scores, including plug-ins."""
+
+    def __init__(self) -> None:
+        checks = {name: check for name, check in Checks() if check.measure is not Check.measure}
+        self.versions = {name: _hash_code(check) for name, check in checks.items()}
+        """A hash of each check's code, by the check's name."""
+
+        self._built_in_scores: list[str] = []
+        self._plug_in_scores: dict[str, list[str]] = {}
+        for name, check in checks.items():
+            scores = [score for score, value in check if isinstance(value, Thresholds | None)]
+            if type(check).__module__.startswith(f"{__package__}."):
+                self._built_in_scores += [score for score in scores if score not in _NEVER_EXPECTED]
+            else:
+                self._plug_in_scores[name] = scores
+
+    def find_missing(self, row: Row) -> Missing:
+        """Returns what the clip of an index row lacks, as far as the row can tell."""
+        absent_scores = [score for score in self._built_in_scores if row.get(SCORE + score) is None]
+        names = [score for score in absent_scores if _is_expected(score, row)] + _find_missing_motion_columns(row)
+        is_outdated = bool(names)
+
+        plug_ins = []
+        for check, scores in self._plug_in_scores.items():
+            absent_scores = [score for score in scores if row.get(SCORE + score) is None]
+            if absent_scores or not scores:  # a check without thresholds does not say what it measures
+                plug_ins.append(check)
+                names += absent_scores
+        return Missing(names, list(self.versions) if is_outdated else plug_ins, is_outdated)
+
+
+def _is_expected(score: str, row: Row) -> bool:
+    if score in _NEEDS_LABEL:
+        return _NEEDS_LABEL[score] in dict(row["annotators"] or ())
+    if score in _NEEDS_SCORE:
+        return bool(row.get(SCORE + _NEEDS_SCORE[score]))
+    if score in _OF_INSTANCES:
+        return row["instances"] is not None
+    return True
+
+
+def _find_missing_motion_columns(row: Row) -> list[str]:
+    expected_columns = []
+    if row.get(SCORE + "parallax") is not None:
+        expected_columns.append("camera_motion")
+    if row.get(SCORE + "num_dynamic_instances") is not None:
+        expected_columns += ["object_motion", "instances"]
+    return [column for column in expected_columns if row[column] is None]
+
+
+def _hash_code(check: Config) -> str:
+    source = ""
+    with contextlib.suppress(OSError, TypeError):  # a package may come without its source
+        source = inspect.getsource(inspect.getmodule(type(check)) or type(check))
+    return digest([list(type(check).model_fields), source])
