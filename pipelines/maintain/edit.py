@@ -6,25 +6,27 @@ Waiting clips and failed attempts are changed before that commit. They are work 
 import contextlib
 import json
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any
 
 from ...shared import files, shards
 from ...shared.errors import InputError
 from ...shared.output import Result
-from ...shared.shards import current
-from ..engine import manifest, sums, tars
+from ..engine import manifest, tars
 from ..engine.batch import Row, failure_files, video_key
 from ..engine.manifest import Run
 from ..sources import Entry
+from . import rewriting
 from .stored import CHANGED, EVERY_ROW, Recorded, Stored
 
 
 class Edit:
     """Collects changes; `apply` makes them."""
 
-    def __init__(self, stored: Stored) -> None:
+    def __init__(self, stored: Stored, *, is_resumable: bool = False) -> None:
+        """With `is_resumable`, rewritten tars survive an interruption, so that the same edit can use them later."""
+        self._is_resumable = is_resumable
         self._stored = stored
         self._target = stored.target
         self.results: dict[str, Result | None] = {}
@@ -127,9 +129,18 @@ class Edit:
 
     def prepare(self) -> None:
         """Writes the new tars and indexes of the changes so far, so that these need no memory until the commit."""
+        changes = []
         for key in sorted(self._dropped.keys() | self._columns.keys()):
-            if (result := self.result(key)) is not None:
-                self.results[key] = self._edit_tar(result, self._dropped.pop(key, set()), self._columns.pop(key, {}))
+            result = self.result(key)
+            if result is None:
+                continue
+            dropped = self._dropped.pop(key, set())
+            result = with_replaced(result, set(result.facts.get("replaced", ())) - dropped)
+            changes.append(rewriting.ShardChange(key, result, dropped, self._columns.pop(key, {})))
+
+        rewriter = rewriting.ShardRewriter(self._target, is_resumable=self._is_resumable)
+        self.results |= rewriter.rewrite(changes)
+        self._contents |= rewriter.staged_indexes
 
     def apply(self) -> None:
         """Raises InputError, and changes nothing, if the rows of a changed video may be in a tar that is incomplete."""
@@ -139,6 +150,7 @@ class Edit:
         if self.entries or self.batches or self.run:
             self._edit_manifest()
         self.results[CHANGED] = Result(facts=self._changed) if self._changed else None
+        self.results |= dict.fromkeys(rewriting.list_drafts(self._target))
         self._target.commit(self.results, self._contents)
 
     def _check_complete(self) -> None:
@@ -151,35 +163,19 @@ class Edit:
     def _cut_again(self, video: Recorded) -> None:
         self._unwanted[video.batch] |= {video_key(video.entry), files.printable(video.entry.uri)}
 
-    def _edit_tar(self, result: Result, dropped: set[str], columns: Mapping[str, Row]) -> Result | None:
-        name = current.name_of(result) or ""
-        folder = self._stored.folder
-        rows = shards.read_index(files.join(folder, f"{name}.tar")).to_pylist()
-        kept = [row for row in rows if row["clip_id"] not in dropped]
-        if not kept:
-            return None
-        result = replace(result, facts={name: fact for name, fact in result.facts.items() if name != sums.FACT})
-        result = current.corrected(with_replaced(result, set(result.facts.get("replaced", ())) - dropped), columns)
-        loses_members = any(row["parts"] for row in rows if row["clip_id"] in dropped)
-        if not loses_members or not files.exists(self._target.uri(result.files[1])):
-            self._contents[result.files[0]] = self._target.stage(shards.edit_index(folder, name, columns, dropped))
-            return result
-        stem, _, revision = name.partition(".")
-        name = f"{stem}.{int(revision or 0) + 1}"
-        clips = ((row["clip_id"], shards.read_members(folder, row) if row["parts"] else {}, row) for row in kept)
-        result = replace(result, files=shards.add_shard(self._target, name, clips, "").files)
-        if columns:
-            files.write_whole(self._target.uri(result.files[0]), shards.edit_index(folder, name, columns))
-        return result
-
     def _edit_artifacts(self) -> None:
+        failures = self._target.uri("failures")
+        batches_with_failures = set[str]()
+        if self._unwanted and files.exists(failures):
+            batches_with_failures = {name.rstrip("/") for name in files.list_folder(failures)}
+
         for batch, unwanted in self._unwanted.items():
             for folder in self._stored.artifact_folders(batch):
                 files.sweep(folder)
                 for name in files.sizes(folder):
                     if name.partition(".")[0] in unwanted:
                         files.remove(files.join(folder, name))
-            for name in self._stored.names(batch):
+            for name in batches_with_failures.intersection(self._stored.names(batch)):
                 for failure in failure_files(self._target.uri("failures", name)):
                     if json.loads(files.read_bytes(failure))["video"] in unwanted:
                         files.remove(failure)

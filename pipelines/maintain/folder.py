@@ -11,7 +11,7 @@ from ...shared.process.terminal import number
 from ..engine import manifest
 from ..engine.tars import Tars
 from ..sources import left_out
-from . import upgrade
+from . import rewriting, upgrade
 from .changes import MISSING
 
 _WORKING = (
@@ -21,11 +21,16 @@ _WORKING = (
 
 
 @contextlib.contextmanager
-def write(out: str) -> Iterator[Output]:
-    """Locks the dataset and upgrades its layout. Tars and indexes that were replaced, and have come back, are set aside."""
+def write(out: str, *, keep_drafts: bool = False) -> Iterator[Output]:
+    """Locks the dataset and upgrades its layout. Tars and indexes that were replaced, and have come back, are set aside.
+
+    The tars that an interrupted `remove` has rewritten are deleted, unless `keep_drafts` is set.
+    """
     with output.write(out, kinds.ANNOTATION, working=_WORKING) as target:
         upgrade.upgrade_run(target)
         _check_manifest(target)
+        if not keep_drafts:
+            target.commit(dict.fromkeys(rewriting.list_drafts(target)))
         if moved := target.set_aside_superseded("shards"):
             messages.warning(
                 f"{out}: has {number(len(moved), 'outdated shard file')} with clips that were replaced or removed. "

@@ -55,7 +55,7 @@ def remove(out: str, names: Collection[str] = (), *, listed: str | None = None, 
         raise InputError(f"{listed or out}: there is nothing to remove. Give the paths of videos or the IDs of clips.")
     if output.kind_of(out) is not kinds.ANNOTATION:
         raise InputError(f"{out}: was not written by worldreel annotate, so no clips can be removed from it")
-    with folder.write(out) as target:
+    with folder.write(out, keep_drafts=True) as target:
         stored = Stored(target)
         found = _find(stored, names)
         full_ids = _expand_prefixes(stored, typed_names - found.names)
@@ -63,7 +63,7 @@ def remove(out: str, names: Collection[str] = (), *, listed: str | None = None, 
             names = [full_ids.get(name, name) for name in names]
             found = _find(stored, names)
 
-        edit = Edit(stored)
+        edit = Edit(stored, is_resumable=True)
         rows = [*(row for video in found.videos for row in stored.rows(video)), *(row for _, row in found.clips)]
         if has_incomplete_tars := incomplete.is_blocked_by(stored, found.videos):
             rows += incomplete.drop_videos(stored, edit, found.videos)

@@ -198,14 +198,15 @@ class Stored(Tars):
         return progress
 
     def _read_tars(self, batch: int) -> list[Row]:
+        keys = [key for key in self.by_batch.get(batch, ()) if self.target.is_whole(self.target.results[key])]
+        uris = [self.target.uri(self.target.results[key].files[1]) for key in keys]
+        tables = files.for_each(lambda uri: next(shards.iter_index(uri, _COLUMNS)), uris)
+
         rows: list[Row] = []
-        for key in self.by_batch.get(batch, ()):
+        for key, table in zip(keys, tables):
             result = self.target.results[key]
-            if not self.target.is_whole(result):
-                continue
             marked = set(result.facts.get("replaced", ()))
             is_outdated = EVERY_ROW in marked or (self.is_redo and result.is_current)
-            (table,) = shards.iter_index(self.target.uri(result.files[1]), _COLUMNS)
             for row in table.to_pylist():
                 is_replaced = is_outdated or row["clip_id"] in marked
                 is_valid = not (is_outdated or row["reason"])

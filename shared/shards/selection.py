@@ -367,7 +367,7 @@ def follow_clips(out: str) -> None:
     now = listing.present
     by_stem = {name.partition(".")[0]: name for name in now}
 
-    @functools.cache
+    @functools.lru_cache(maxsize=64)  # the rows of a shard follow each other
     def read_parts(name: str) -> dict[str, Any]:
         (index,) = shards.iter_index(files.join(folder, f"{name}.tar"), ("clip_id", "parts"))
         return dict(zip(index["clip_id"].to_pylist(), index["parts"].to_pylist()))
