@@ -3,6 +3,7 @@
 import os
 import uuid
 from collections.abc import Callable, Collection, Iterable, Mapping
+from itertools import compress
 from types import MappingProxyType
 from typing import Any, BinaryIO
 
@@ -11,10 +12,12 @@ from ..errors import InputError, NotFound
 from ..files import paths
 from ..files.lock import Lock
 from . import aside, checksums, kinds, record
+from .listings import Listings
 from .record import Commit, Record, Result
+from .staging import StagedFile, move_into_place
 
-Content = bytes | Callable[[BinaryIO], None] | str
-"""Bytes, a function that writes them, or the URI of a file below `Output.staging`."""
+Content = bytes | Callable[[BinaryIO], None] | str | StagedFile
+"""Bytes, a function that writes them, or a file below `Output.staging`, which may be given by its URI."""
 _NOTHING: Mapping[str, Any] = MappingProxyType({})
 _STAGED = "staged"
 _MIN_COMMITS = 4
@@ -23,13 +26,14 @@ _RESULTS_PER_COMMIT = 400
 
 
 class Output:
-    """A locked folder. One process writes through it; workers write only reserved files, or below `staging`."""
+    """A locked folder. One process writes through it; workers write only reserved, staged and committed files."""
 
     def __init__(self, state: Record, lock: Lock, working: Collection[str]) -> None:
         self.folder = state.folder
         self.lock = lock
         self._record = state
-        self._listings: dict[str, dict[str, int]] = {}
+        self._listings = Listings(self.folder)
+        self._superseded: list[str] = []
         self._is_claimed_now = not state.load()
         self._is_inherited = not state.working and kinds.has_mark(self.folder, state.kind)
         new = sorted(set(working) - state.working)
@@ -56,18 +60,17 @@ class Output:
 
     def is_whole(self, result: Result) -> bool:
         """Whether all files of a result exist. Each folder is listed once, so this is cheap for many results."""
-        unlisted = (name for name in result.files if os.path.basename(name) not in self._list(os.path.dirname(name)))
+        unlisted = (name for name in result.files if not self._listings.has(name))
         return all(files.exists(self.uri(name)) for name in unlisted)
 
     def set_aside_superseded(self, parent: str) -> list[str]:
         """Renames the files in a subfolder that were deleted here and have come back, and returns their new URIs."""
         moved = []
-        for entry in sorted(self._list(parent)):
-            name = f"{parent}/{entry}"
+        for name in self._listings.read(parent):
             if name not in self._record.uses and self._record.checksum(name) is not None:
                 moved.append(str(aside.free_name(paths.of(self.uri(name)))))
                 files.move(self.uri(name), moved[-1])
-                del self._listings[parent][entry]
+                self._listings.mark_removed(name)
         return moved
 
     def check_names(self, names: Iterable[str]) -> None:
@@ -99,6 +102,8 @@ class Output:
 
     def stage(self, content: Content) -> str:
         """Writes the content for a later commit, so that it need not be kept in memory."""
+        if isinstance(content, StagedFile):
+            return content.uri
         if isinstance(content, str):
             files.sync(content)
             return content
@@ -121,17 +126,34 @@ class Output:
         Each file of a result is in `contents`, is reserved and written, or belongs to the folder already. A working file may be in
         `contents` too. Raises InputError, and changes nothing, if a file of the user's would be replaced.
         """
+        if self.begin_commit(results, contents):
+            self.finish_commit()
+
+    def begin_commit(self, results: Mapping[str, Result | None], contents: Mapping[str, Content]) -> bool:
+        """Makes the atomic step of `commit`, and returns whether anything has changed.
+
+        Workers may then call `move_into_place` for the staged files. Call `finish_commit` afterwards.
+        """
         results = {key: result for key, result in results.items() if self.results.get(key) != result}
         if not results and not contents:
-            return
-        self.check_names(contents)
+            return False
+
+        self.check_names(name for name, content in contents.items() if not self._was_checked(name, content))
         written = self._write_in_place(results, contents)
         staged = {name: self.stage(each) for name, each in contents.items() if name not in written}
         moves = {name: uri.removeprefix(f"{self._record.place}/") for name, uri in staged.items()}
         sums = self._checksums(contents, written | staged)
         superseded = [name for key in results for name in self.results.get(key, Result()).files]
         self._append(Commit(results=results, moves=moves, checksums=sums))
+        self._superseded += superseded
+        return True
+
+    def finish_commit(self, *, are_files_moved: bool = False) -> None:
+        """Moves the files of the last commit into place, unless workers have, and deletes the superseded files."""
+        if are_files_moved:
+            self._record.moves = {}
         self._move()
+        superseded, self._superseded = self._superseded, []
         self._delete(superseded)
 
     def snapshot_if_due(self) -> None:
@@ -150,10 +172,9 @@ class Output:
         if is_refused and self._is_claimed_now and self._record.version == 0 and is_untouched:
             files.remove(files.join(self._record.place, record.SNAPSHOT))
 
-    def _list(self, parent: str) -> dict[str, int]:
-        if parent not in self._listings:
-            self._listings[parent] = files.sizes(self.uri(parent))
-        return self._listings[parent]
+    def _was_checked(self, name: str, content: Content) -> bool:
+        """Returns whether the worker that staged a file has seen that it replaces no file of the user's."""
+        return isinstance(content, StagedFile) and content.replaced_checksum in (None, self._record.checksum(name))
 
     def _write_in_place(self, results: Mapping[str, Result | None], contents: Mapping[str, Content]) -> dict[str, str]:
         """Writes the streamed files that replace nothing under their own names, because a move in a bucket is a copy.
@@ -180,6 +201,8 @@ class Output:
                 continue
             if isinstance(content, bytes):
                 found[name] = checksums.of_bytes(content)
+            elif isinstance(content, StagedFile):
+                found[name] = content.checksum
             else:
                 to_read[name] = uris[name]
         return found | dict(zip(to_read, files.for_each(checksums.of_file, to_read.values())))
@@ -209,7 +232,7 @@ class Output:
     def _move(self) -> None:
         def move(uri: str) -> None:
             if (staged := self._record.uri(uri.removeprefix(f"{self.folder}/"))) != uri:
-                files.move(staged, uri)
+                move_into_place(staged, uri)
 
         files.for_each(move, [self.uri(name) for name in self._record.moves])
         self._record.moves = {}
@@ -217,14 +240,16 @@ class Output:
     def _delete(self, names: Iterable[str]) -> None:
         """Deletes those of these files that no result has. Indexes go first, so that none is left without its tar."""
         unused = {name for name in names if not self._record.uses[name]}
-        ours = set(filter(self._is_ours, unused))
+        names_by_uri = {self.uri(name): name for name in unused}
+        are_ours = files.for_each(lambda uri: self._is_ours(names_by_uri[uri]), names_by_uri)
+        ours = set(compress(names_by_uri.values(), are_ours))
         indexes = {name for name in ours if name.endswith(".parquet")}
         for group in (indexes, ours - indexes):
             files.for_each(files.remove, [self.uri(name) for name in sorted(group)])
         for parent in {os.path.dirname(name) for name in unused}:
             files.remove_empty(self.uri(parent), up_to=self.folder)
         for name in unused:
-            self._listings.get(os.path.dirname(name), {}).pop(os.path.basename(name), None)
+            self._listings.mark_removed(name)
             self._record.forget(name)
 
     def _tidy(self) -> None:

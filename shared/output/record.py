@@ -2,23 +2,51 @@
 
 A commit is the atomic creation of its file, so its cost does not depend on the size of the record. A command folds the
 commits into the snapshot when it ends, and `annotate` regularly. Readers need no lock.
+
+Each file is one JSON object. Only a very large snapshot, such as that of an export with a result for each clip, is
+divided into parts, one on each line, so that its text never has to fit into memory.
 """
 
 import json
 import os
+import re
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import ItemsView, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, BinaryIO
 
 from .. import files
 from ..errors import InputError, NotFound
 from .checksums import of_bytes
-from .kinds import FOLDER, SNAPSHOT, Kind
+from .kinds import EXPORT, FOLDER, SNAPSHOT, Kind
 
 SHARD_SUFFIXES = (".tar", ".parquet")
 """Files with these suffixes get no checksum: nobody edits them by hand, and a damaged one must be replaceable."""
 _FORMAT = 2
+_PARTS_HEADER = re.compile(rb'\{"version": \d+, "parts": \d+\}\n')
+_MAX_UNDIVIDED_RESULTS = 50_000
+_RESULTS_PER_PART = 1000
+
+
+class PackedFacts(Mapping[str, Any]):
+    """The facts of a result as JSON text, which takes a fraction of the memory. Every access parses the text."""
+
+    __slots__ = ("_text",)
+
+    def __init__(self, facts: Mapping[str, Any]) -> None:
+        self._text = json.dumps(facts, separators=(",", ":"))
+
+    def __getitem__(self, name: str) -> Any:
+        return json.loads(self._text)[name]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(json.loads(self._text))
+
+    def __len__(self) -> int:
+        return len(json.loads(self._text))
+
+    def items(self) -> ItemsView[str, Any]:
+        return json.loads(self._text).items()
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -74,32 +102,41 @@ class Record:
         last = max(self._list_commits(), default=0)  # first, because a writer deletes commits after their snapshot
         if not files.exists(uri := files.join(self.place, SNAPSHOT)):
             return False
-        version, snapshot = _read(uri)
+        version, snapshot_parts = _read(uri, self.kind)
+
+        def read_commit(commit_uri: str) -> Commit:
+            commit_version, (commit,) = _read(commit_uri, self.kind)
+            if commit_version < last:  # its files are in place, so a move matters only if it drops a checksum
+                commit.moves = {name: path for name, path in commit.moves.items() if name not in commit.checksums}
+            return commit
+
         try:
-            commits = files.for_each(_read, [self._commit_uri(each) for each in range(version + 1, last + 1)])
+            commits = files.for_each(read_commit, [self._commit_uri(each) for each in range(version + 1, last + 1)])
         except NotFound:
-            if _read(uri)[0] == version:
+            if _read(uri, self.kind)[0] == version:
                 raise
             return self.load()
         self.snapshot_version = version
-        for self.version, commit in ((version, snapshot), *commits):
+        self.version = version + len(commits)
+        for commit in (*snapshot_parts, *commits):
             self.apply(commit)
         return True
 
     def append(self, commit: Commit) -> None:
         """Makes a commit. The writer must hold the lock."""
-        _write(self._commit_uri(self.version + 1), self.version + 1, commit)
+        files.write_whole(self._commit_uri(self.version + 1), _encode(commit, self.version + 1))
         self.version += 1
         self.apply(commit)
 
     def save(self) -> None:
         """Writes the snapshot, and deletes the commits that it holds. All moves must be done."""
-        unused = sorted(name for name, count in self.uses.items() if not count)
-        results = dict(sorted(self.results.items()))
-        checksums = dict(sorted(self.checksums.items()))
-        whole = Commit(results=results, working=sorted(self.working), reserved=unused, checksums=checksums)
-        whole.deleted = dict(sorted(self._deleted.items()))
-        _write(files.join(self.place, SNAPSHOT), self.version, whole)
+        if len(self.results) > _MAX_UNDIVIDED_RESULTS:
+            files.write_whole(files.join(self.place, SNAPSHOT), self._write_snapshot_in_parts)
+        else:
+            snapshot = self._snapshot_without_results()
+            snapshot.results = dict(sorted(self.results.items()))
+            snapshot.checksums = dict(sorted(self.checksums.items()))
+            files.write_whole(files.join(self.place, SNAPSHOT), _encode(snapshot, self.version))
         self.snapshot_version = self.version
         files.for_each(files.remove, [self._commit_uri(each) for each in self._list_commits()])
 
@@ -137,6 +174,26 @@ class Record:
             return staged
         return files.join(self.folder, name)
 
+    def _snapshot_without_results(self) -> Commit:
+        return Commit(
+            working=sorted(self.working),
+            reserved=sorted(name for name, count in self.uses.items() if not count),
+            checksums={name: checksum for name, checksum in self.checksums.items() if not self.uses[name]},
+            deleted=dict(sorted(self._deleted.items())),
+        )
+
+    def _write_snapshot_in_parts(self, file: BinaryIO) -> None:
+        keys = sorted(self.results)
+        starts = range(0, len(keys), _RESULTS_PER_PART)
+        header = {"version": self.version, "parts": len(starts) + 1}
+        file.write(json.dumps(header).encode() + b"\n")
+        for start in starts:
+            results = {key: self.results[key] for key in keys[start : start + _RESULTS_PER_PART]}
+            names = (name for result in results.values() for name in result.files)
+            checksums = {name: self.checksums[name] for name in names if name in self.checksums}
+            file.write(_encode(Commit(results=results, checksums=checksums), self.version) + b"\n")
+        file.write(_encode(self._snapshot_without_results(), self.version))
+
     def _commit_uri(self, version: int) -> str:
         return files.join(self.place, f"{version:09d}.json")
 
@@ -150,33 +207,60 @@ def place(folder: str, kind: Kind) -> str:
     return files.join(folder, FOLDER, kind.name)
 
 
-def _write(uri: str, version: int, commit: Commit) -> None:
+def _encode(commit: Commit, version: int) -> bytes:
     content = {"format": _FORMAT, "version": version, **{name: each for name, each in vars(commit).items() if each}}
-    files.write_whole(uri, json.dumps(content, default=vars).encode())
+    return json.dumps(content, default=_to_dict).encode()
 
 
-def _read(uri: str) -> tuple[int, Commit]:
-    data = files.read_bytes(uri)
+def _to_dict(value: Any) -> dict[str, Any]:
+    return dict(value.items()) if isinstance(value, PackedFacts) else vars(value)
+
+
+def _read(uri: str, kind: Kind) -> tuple[int, list[Commit]]:
+    """Reads a commit or a snapshot. Returns its version and its parts."""
+    first_line = b""
     try:
-        content = json.loads(data)
-        if (found := content.pop("format")) > _FORMAT:
-            raise InputError(f"{uri}: has format version {found}, expected at most {_FORMAT}; update worldreel")
-        results = {key: each and Result(**each) for key, each in content.pop("results", {}).items()}
-        version = content.pop("version")
-        commit = Commit(results=results, **content)
-        names = [name for result in results.values() if result for name in result.files]
-        for name in (*names, *commit.working, *commit.reserved, *commit.moves, *commit.moves.values()):
-            if name.startswith("/") or "://" in name or ".." in name.split("/"):  # a folder may come from anybody
-                raise InputError(
-                    f"{uri}: names {name!r}, which leads out of its folder. The file is damaged or forged."
-                )
+        with files.explain_errors(uri, "read"), files.open_input(uri) as file:
+            first_line = file.readline()
+            if not _PARTS_HEADER.fullmatch(first_line):
+                version, commit = _decode(first_line + file.read(), uri, kind)
+                return version, [commit]
+            parts = [_decode(line, uri, kind) for line in file]
+
+        header = json.loads(first_line)
+        if len(parts) == header["parts"] and all(version == header["version"] for version, _ in parts):
+            return header["version"], [commit for _, commit in parts]
     except InputError:
         raise
     except (ValueError, TypeError, KeyError, AttributeError):
-        if files.read_bytes(uri) != data:  # an object that was rewritten while it was read
-            return _read(uri)
-        advice = f"restore it, or delete {FOLDER} to use the files of its folder as they are"
-        raise InputError(
-            f"{uri}: is damaged, expected worldreel's record of the files in this folder; {advice}"
-        ) from None
+        pass
+
+    with files.open_input(uri) as file:
+        was_rewritten_meanwhile = file.readline() != first_line
+    if was_rewritten_meanwhile:
+        return _read(uri, kind)
+    advice = f"restore it, or delete {FOLDER} to use the files of its folder as they are"
+    raise InputError(f"{uri}: is damaged, expected worldreel's record of the files in this folder; {advice}")
+
+
+def _decode(data: bytes, uri: str, kind: Kind) -> tuple[int, Commit]:
+    content = json.loads(data)
+    if (found := content.pop("format")) > _FORMAT:
+        raise InputError(f"{uri}: has format version {found}, expected at most {_FORMAT}; update worldreel")
+    version = content.pop("version")
+
+    fields_by_key = content.pop("results", {})
+    if kind is EXPORT:  # it has a result for each clip, where other folders have one for each shard
+        for fields in filter(None, fields_by_key.values()):
+            fields["facts"] = PackedFacts(fields.get("facts", {}))
+    results = {key: fields and Result(**fields) for key, fields in fields_by_key.items()}
+    commit = Commit(results=results, **content)
+
+    names = {name: name for result in results.values() if result for name in result.files}
+    for name in (*names, *commit.working, *commit.reserved, *commit.moves, *commit.moves.values()):
+        if name.startswith("/") or "://" in name or ".." in name.split("/"):  # a folder may come from anybody
+            raise InputError(f"{uri}: names {name!r}, which leads out of its folder. The file is damaged or forged.")
+
+    # Keep only one copy of each name in memory.
+    commit.checksums = {names.get(name, name): checksum for name, checksum in commit.checksums.items()}
     return version, commit

@@ -1,0 +1,42 @@
+"""The part of a commit that workers can do, so that the process with the lock sends no request for each file."""
+
+import functools
+import shutil
+from pathlib import Path
+from typing import NamedTuple
+
+from .. import files
+from ..errors import NotFound, StorageError
+from . import checksums
+
+
+class StagedFile(NamedTuple):
+    """A file below `Output.staging`, with everything that a commit must know about it."""
+
+    uri: str
+    checksum: str
+    replaced_checksum: str | None
+    """The checksum of the file that it would replace. It is None if the name is free, and empty for a folder."""
+
+
+def stage_file(path: Path, uri: str, *, destination: str) -> StagedFile:
+    """Copies a local file to `uri`, for a commit that moves it to `destination`."""
+    with open(path, "rb") as file:
+        files.write_whole(uri, functools.partial(shutil.copyfileobj, file))
+
+    replaced_checksum = None
+    if files.exists(destination):
+        try:
+            replaced_checksum = checksums.of_file(destination)
+        except NotFound:
+            replaced_checksum = ""
+    return StagedFile(uri, checksums.of_file(str(path)), replaced_checksum)
+
+
+def move_into_place(staged_uri: str, destination: str) -> None:
+    """Moves a committed file to its destination, unless an earlier attempt or another process has moved it."""
+    try:
+        files.move(staged_uri, destination)
+    except (NotFound, StorageError):
+        if files.exists(staged_uri):
+            raise
