@@ -4,9 +4,22 @@ import copy
 import json
 from collections.abc import Mapping
 
-from ...shared import files, scale
+from ...shared import config, files, scale
 from ...shared.errors import InputError, NotFound
 from ..curate.kept import Row
+
+DESCRIPTIONS = "exported"
+_SUMMARY_OF_SEQUENCE = ("name", "source", "caption", "split", "scale_source", "notes", "world")
+_SUMMARY_OF_CLIP = ("clip_id", "licence", "annotator_licences")
+
+
+def key_of(clip_id: str) -> str:
+    """Returns the key of the result that begins with this clip. It is also the name of the result's description."""
+    return f"{DESCRIPTIONS}/{clip_id}.json"
+
+
+def encode(description: Row) -> bytes:
+    return json.dumps(description, indent=1).encode()
 
 
 def read(uri: str) -> Row:
@@ -68,6 +81,21 @@ def correct(description: Row, rows: list[Row], *, with_captions: bool = True) ->
         if with_captions and first_row["caption"] is not None:
             sequence["caption"] = first_row["caption"]
     return corrected
+
+
+def hash_summary(description: Row) -> str:
+    """Hashes those entries of a description that a repeated export checks, lists or reports."""
+    sequences = [[sequence.get(name) for name in _SUMMARY_OF_SEQUENCE] for sequence in description["sequences"]]
+    clips = [[clip.get(name) for name in _SUMMARY_OF_CLIP] for clip in list_clips(description)]
+    return config.digest([description | {"sequences": sequences}, clips], 8)
+
+
+def predict_summary(rows: list[Row]) -> Row:
+    """Returns the entries of `hash_summary` that these clips have if they were exported singly and without warnings."""
+    sequences = [
+        {"name": row["clip_id"], "caption": "", "notes": [], "clips": [{"clip_id": row["clip_id"]}]} for row in rows
+    ]
+    return correct({"sequences": sequences}, rows)
 
 
 def restore_rows(description: Row, rows: list[Row]) -> list[Row]:

@@ -5,20 +5,22 @@ The files of a clip, or of consecutive clips, are one result. It includes `expor
 
 import json
 import re
-from collections.abc import Mapping
-from typing import Any
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import replace
+from functools import partial
+from typing import Any, BinaryIO
 
-from ...shared import config, files, output
+from ...shared import config, files
 from ...shared.errors import InputError
-from ...shared.output import Content, Output, Result
+from ...shared.output import Content, Output, PackedFacts, Result, StagedFile
 from ..curate.kept import Row
 from . import descriptions, upgrade
+from .commit_queue import CommitQueue
 from .formats import realestate10k
 from .provenance import Provenance
 from .sequence import Format
 
 SETTINGS = "export.json"
-DESCRIPTIONS = "exported"
 SPLITS = "splits.json"
 _LISTS = "lists"
 """The key of the result with the files that list many clips."""
@@ -36,6 +38,7 @@ class ExportFolder:
         self.target = target
         self.settings = settings
         self.format = format_
+        self.queue = CommitQueue(target)
         other_settings = self._describe_other_settings()
         self.has_other_settings = other_settings is not None
         if self.has_other_settings and not redo:
@@ -86,26 +89,35 @@ class ExportFolder:
         description["sequences"] = [each for each in description["sequences"] if each["name"] != sequence_name]
         names = [name for name in self.target.results[key].files if name == key or not _is_file_of(sequence_name, name)]
         facts = _to_facts(provenance, description) | {"options_hash": _OUTDATED}
-        self.target.commit({key: Result(fingerprint=_OUTDATED, files=names, facts=facts)}, {key: _to_json(description)})
+        self.target.commit(
+            {key: Result(fingerprint=_OUTDATED, files=names, facts=facts)}, {key: descriptions.encode(description)}
+        )
 
-    def replace(self, key: str, description: Row, provenance: Provenance, *, fingerprint: str, staging: str) -> None:
-        """Replaces all files of a result by those that a worker has written to the folder `staging`."""
-        contents = output.staged_files(staging) | {key: _to_json(description)}
-        upgrade.adopt_exported(self.target, key, contents, marker=_LISTS)
-        self.target.put(key, fingerprint, contents, _to_facts(provenance, description))
-
-    def amend(
-        self, key: str, description: Row, provenance: Provenance, *, fingerprint: str = "", staging: str = ""
+    def queue_result(
+        self,
+        key: str,
+        description: Row,
+        provenance: Provenance,
+        *,
+        fingerprint: str,
+        staged_files: Mapping[str, StagedFile],
+        keeps_other_files: bool,
     ) -> None:
-        """Gives a result a new description, and the files in the folder `staging`, if any. Its other files stay."""
-        contents: dict[str, Content] = {**output.staged_files(staging)} if staging else {}
-        if not self.target.has_written(key, _to_json(description)) and description != self.read_description(key):
-            contents[key] = _to_json(description)
+        """Queues the commit of a result with the files that a worker has staged for it."""
+        if keeps_other_files:
+            names = self.target.results[key].files
+        else:
+            names = sorted(staged_files)
+            upgrade.adopt_exported(self.target, key, names, marker=_LISTS)
+        facts = PackedFacts(_to_facts(provenance, description))
+        self.queue.add(key, Result(fingerprint=fingerprint, files=names, facts=facts), staged_files)
 
-        existing = self.target.results[key]
-        facts = _to_facts(provenance, description)
-        amended = Result(fingerprint=fingerprint or existing.fingerprint, files=existing.files, facts=facts)
-        self.target.commit({key: amended}, contents)
+    def amend(self, key: str, description: Row, provenance: Provenance) -> None:
+        """Gives a result a new description at once. Its fingerprint and its other files stay."""
+        content = descriptions.encode(description)
+        is_unchanged = self.target.has_written(key, content) or description == self.read_description(key)
+        amended = replace(self.target.results[key], facts=PackedFacts(_to_facts(provenance, description)))
+        self.target.commit({key: amended}, {} if is_unchanged else {key: content})
 
     def commit_lists(self, captions: Mapping[str, str], dropped: set[str], *, is_complete: bool) -> None:
         """Drops these results, lists the sequences that `captions` names, and writes the splits of all sequences.
@@ -114,11 +126,16 @@ class ExportFolder:
         """
         facts = (result.facts for key, result in self.target.results.items() if key not in dropped)
         splits = dict(sorted(pair for each in facts for pair in each.get("splits", {}).items() if pair[1]))
-        contents = splits_file(splits)
-        marks = {name: {"split": split} for name, split in splits.items()}
-        for file, entry in self.format.lists.items():
-            contents[file] = _to_json([entry(name, captions[name]) | marks.get(name, {}) for name in sorted(captions)])
-        lists = Result(fingerprint=config.digest([captions, splits]), files=sorted(contents))
+        contents: dict[str, Content] = {**splits_file(splits)}
+
+        def list_entries(make_entry: Callable[[str, str], Row]) -> Iterator[Row]:
+            for name in sorted(captions):
+                yield make_entry(name, captions[name]) | ({"split": splits[name]} if name in splits else {})
+
+        for file, make_entry in self.format.lists.items():
+            contents[file] = self.target.stage(partial(_write_json_list, list_entries(make_entry)))
+        caption_hashes = sorted(config.digest(pair, 8) for pair in captions.items())
+        lists = Result(fingerprint=config.digest([caption_hashes, splits]), files=sorted(contents))
         self.target.commit({**dict.fromkeys(dropped), _LISTS: lists}, contents)
         if self.has_other_settings and is_complete:
             self._commit_settings()
@@ -141,14 +158,9 @@ class ExportFolder:
         return "--format, --size or --shot" if has_clips else None
 
 
-def key_of(clip_id: str) -> str:
-    """The key of the result that begins with this clip. It is also the name of the result's description."""
-    return f"{DESCRIPTIONS}/{clip_id}.json"
-
-
 def splits_file(splits: Mapping[str, str | None]) -> dict[str, bytes]:
     """The file that maps the name of each sequence to its split. There is no file if the clips were not curated."""
-    return {SPLITS: _to_json(splits)} if any(splits.values()) else {}
+    return {SPLITS: json.dumps(splits, indent=1).encode()} if any(splits.values()) else {}
 
 
 def _is_file_of(sequence_name: str, file_name: str) -> bool:
@@ -157,8 +169,17 @@ def _is_file_of(sequence_name: str, file_name: str) -> bool:
 
 
 def _to_facts(provenance: Provenance, description: Row) -> Row:
-    return vars(provenance) | {"splits": descriptions.splits(description)}
+    return vars(provenance) | {
+        "splits": descriptions.splits(description),
+        "summary_hash": descriptions.hash_summary(description),
+    }
 
 
-def _to_json(value: Any) -> bytes:
-    return json.dumps(value, indent=1).encode()
+def _write_json_list(entries: Iterable[Row], file: BinaryIO) -> None:
+    """Writes an indented JSON list entry by entry, so that it need not fit into memory."""
+    is_empty = True
+    for entry in entries:
+        file.write(b"[\n " if is_empty else b",\n ")
+        file.write(json.dumps(entry, indent=1).replace("\n", "\n ").encode())
+        is_empty = False
+    file.write(b"[]" if is_empty else b"\n]")

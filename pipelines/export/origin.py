@@ -46,6 +46,9 @@ class Origin:
         facts = unseal(shards.read_members(self.shards, row, ())["json"])
         return config.digest([facts.get(name) for name in _LABEL_FACTS], 8)
 
+    def hash_labels_by_id(self, rows: Iterable[Row]) -> dict[str, str]:
+        return {row["clip_id"]: self.hash_labels(row) for row in rows}
+
     def has_identity(self, recorded_identity: Iterable[str]) -> bool:
         """Returns whether this is the dataset whose `identity` an earlier command has recorded."""
         return not set(recorded_identity).isdisjoint(self.identity)

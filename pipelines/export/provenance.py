@@ -4,8 +4,11 @@ An export follows its dataset. `find_obstacle` has the few exceptions, in which 
 fails. `--redo` overrides them.
 """
 
+from collections.abc import KeysView, Mapping
 from dataclasses import dataclass, field
+from typing import Any
 
+from ...shared.output import PackedFacts
 from ..curate.kept import Row
 from .origin import Origin, has_index
 
@@ -28,6 +31,8 @@ class Provenance:
     """A hash of the filters that chose the clips."""
     splits: dict[str, str | None] = field(default_factory=dict)
     """The split of each sequence, by its name."""
+    summary_hash: str = ""
+    """See `descriptions.hash_summary`. It lets a repeated export skip reading most descriptions."""
     num_frames: int = 0
     has_index: bool = True
     has_source_frames: bool = True
@@ -36,10 +41,12 @@ class Provenance:
     @classmethod
     def of_rows(cls, origin: Origin, rows: list[Row], label_hashes: dict[str, str] | None = None) -> "Provenance":
         """Describes an export of these index rows. Without `label_hashes`, it reads the hashes from the shards."""
+        if label_hashes is None:
+            label_hashes = origin.hash_labels_by_id(rows)
         return cls(
             dataset=origin.identity,
             licences={row["clip_id"]: row["licence"] for row in rows},
-            label_hashes=label_hashes or {row["clip_id"]: origin.hash_labels(row) for row in rows},
+            label_hashes=label_hashes,
             splits={row["clip_id"]: row["split"] for row in rows},
             num_frames=sum(row["num_frames"] for row in rows),
             has_index=all(map(has_index, rows)),
@@ -48,6 +55,23 @@ class Provenance:
     @property
     def clip_ids(self) -> set[str]:
         return set(self.licences)
+
+
+class Provenances:
+    """The provenances of an export's results, by their keys. They stay packed, and share memory with the record."""
+
+    def __init__(self, facts_by_key: dict[str, Mapping[str, Any]]) -> None:
+        self._facts_by_key = facts_by_key
+
+    def __getitem__(self, key: str) -> Provenance:
+        return Provenance(**dict(self._facts_by_key[key].items()))
+
+    def __setitem__(self, key: str, provenance: Provenance) -> None:
+        self._facts_by_key[key] = PackedFacts(vars(provenance))
+
+    @property
+    def keys(self) -> KeysView[str]:
+        return self._facts_by_key.keys()
 
 
 OTHER_DATASET = "the folder has different labels from another dataset; choose another folder"

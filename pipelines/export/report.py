@@ -10,7 +10,8 @@ from ...shared.process import messages
 from ...shared.process.terminal import number
 from ..curate.kept import Row
 from . import descriptions
-from .folder import DESCRIPTIONS, SPLITS
+from .descriptions import DESCRIPTIONS
+from .folder import SPLITS
 
 REDO_ADVICE = "or add --redo to replace the existing files"
 _MAX_SHOWN = 10

@@ -19,7 +19,6 @@ from ...shared.shards import current
 from ..curate.kept import ClipFilter
 from ..engine import journal
 from ..engine.cpu_workers import CpuWorkers
-from ..engine.tasks import Done
 from . import upgrade, viewer
 from .folder import ExportFolder, splits_file
 from .formats import single
@@ -172,23 +171,19 @@ def export_all(
             report.show_deletions()
         raise
 
-    with output.write(files.absolute(to), kinds.EXPORT, inputs=[origin.folder]) as target:
+    with output.write(to, kinds.EXPORT, inputs=[origin.folder]) as target:
         folder = ExportFolder(target, settings, format_, redo=redo)
-        journal.record(out, "exported", to=target.folder, format=format_name)
+        journal.record(out, "exported", to=files.absolute(to), format=format_name)
         update = ExportUpdate(origin, folder, request, report)
         with CpuWorkers(
             Exporter,
-            {"out": out, "format_name": format_name, "size": size, "motion": motion},
+            {"out": out, "to": target.folder, "format_name": format_name, "size": size, "motion": motion},
             activity="Exporting",
             workers=workers if clip_id is None else 1,
             address=address,
             inputs=[origin.folder],
             outputs=[target],
         ) as cpu_workers:
-            for task, outcome in cpu_workers.run(update.plan(groups)):
-                if isinstance(outcome, Done):
-                    update.commit(task, outcome.value)
-                else:
-                    update.fail(task.arguments["rows"], outcome.message)
+            update.write(groups, cpu_workers)
         update.finish()
     report.show(to)

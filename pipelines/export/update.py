@@ -6,16 +6,20 @@ Removals and changed licences also reach the clips that the command did not requ
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
-from dataclasses import replace
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field, replace
+from itertools import islice
 
 from ...shared import config, files, scale
 from ...shared.errors import InputError
+from ...shared.output import StagedFile
 from ...shared.shards.index import INDEX, SCORE
 from ..curate.kept import Row
-from ..engine.cpu_workers import make_task
-from ..engine.tasks import Task
-from . import descriptions, shots, upgrade
-from .folder import ExportFolder, key_of
+from ..engine.cpu_workers import CpuWorkers, make_task
+from ..engine.tasks import Done, Task
+from . import commit_queue, descriptions, shots, upgrade
+from .descriptions import key_of
+from .folder import ExportFolder
 from .origin import Origin
 from .provenance import ABSENT_SHARD, Provenance, find_obstacle
 from .report import Report
@@ -24,10 +28,32 @@ from .source import SourceReader
 
 _IGNORED_COLUMNS = (SCORE, "embedding")
 """Prefixes of the index columns that no format exports, so that their changes outdate no export."""
+_INDEX_COLUMNS = frozenset(INDEX.names)
+_GROUPS_PER_BATCH = 128
+_COMPARING_THREADS = 32
+
+
+@dataclass(kw_only=True)
+class _Plan:
+    """A requested group of clips, and how it compares with what the folder has."""
+
+    group: shots.ClipGroup
+    fingerprint: str
+    provenance: Provenance
+    """The provenance of a new export. It lacks the label hashes until they are needed or a worker has read them."""
+    description: Row = field(default_factory=dict)
+    """The existing description, or only its summary if that needs no correction."""
+    is_reusable: bool = False
+    """Whether the folder has the group's frames and labels."""
+    error: str | None = None
+
+    @property
+    def first_id(self) -> str:
+        return self.group.rows[0]["clip_id"]
 
 
 class ExportUpdate:
-    """One update of an export. Call `commit` or `fail` for each task that `plan` yields, and then `finish`.
+    """One update of an export. Call `write` with the requested clips, and then `finish`.
 
     A *result* is the files of one clip or, with `--shot`, of the chosen clips of a shot. Its key names its first clip.
     """
@@ -42,46 +68,27 @@ class ExportUpdate:
         self._existing = upgrade.read_provenances(folder.target, folder.list_keys(), origin, request)
         """The provenance of each result before this update, by its key."""
         self._keys_by_clip = defaultdict[str, list[str]](list)
-        for key, existing in self._existing.items():
-            for clip_id in existing.clip_ids:
+        for key in self._existing.keys:
+            for clip_id in self._existing[key].clip_ids:
                 self._keys_by_clip[clip_id].append(key)
 
-        self._planned: dict[str, Provenance] = {}
+        self._planned: dict[str, _Plan] = {}
         self._requested_ids: set[str] = set()
         self._current_keys: set[str] = set()
 
-    def plan(self, groups: Iterable[shots.ClipGroup]) -> Iterator[Task]:
-        """Yields a task for each group of clips whose files must be written, and updates the other groups itself."""
-        for group in groups:
-            rows = [self._origin.with_split(_without_ignored(row, needed=scale.COLUMNS)) for row in group.rows]
-            solved_rows = [_without_ignored(row, needed=scale.COLUMNS) for row in group.solved_rows]
-            self._requested_ids.update(row["clip_id"] for row in rows)
-            if task := self._plan_group(shots.ClipGroup(rows=rows, solved_rows=solved_rows)):
-                yield task
-
-    def commit(self, task: Task, description: Row) -> None:
-        """Commits the files that a worker has staged, unless the existing files must stay."""
-        rows = task.arguments["rows"]
-        staging = task.arguments["staging"]
-        new = replace(self._planned.pop(task.key), has_source_frames=descriptions.has_source_frames(description))
-        if self._refuse_if_blocked(rows, new):
-            files.remove_folder(staging)
-            return
-
-        key = key_of(task.key)
-        fingerprint = self._fingerprint(shots.ClipGroup(rows=rows, solved_rows=task.arguments["solved_rows"]))
-        if "description" in task.arguments:
-            self._folder.amend(key, description, new, fingerprint=fingerprint, staging=staging)
-        elif description["sequences"]:
-            self._folder.replace(key, description, new, fingerprint=fingerprint, staging=staging)
-        if description["sequences"]:
-            self._current_keys.add(key)
-        self._report.add(description, is_new=True)
-
-    def fail(self, rows: list[Row], reason: str) -> None:
-        """Reports these clips as failed. Their existing files stay."""
-        self._planned.pop(rows[0]["clip_id"], None)
-        self._report.failures |= {row["clip_id"]: reason for row in rows}
+    def write(self, groups: Iterable[shots.ClipGroup], cpu_workers: CpuWorkers) -> None:
+        """Lets the workers write the files of the groups that are not up to date, and commits them."""
+        queue = self._folder.queue
+        for task, outcome in cpu_workers.run(self._make_tasks(groups, cpu_workers)):
+            if commit_queue.is_move(task):
+                queue.finish_move(outcome)
+            elif isinstance(outcome, Done):
+                self._accept(self._planned.pop(task.key), outcome.value, task.arguments["staging"])
+            else:
+                self._fail(self._planned.pop(task.key), outcome.message)
+            for move in queue.commit_batch():
+                cpu_workers.add(move)
+        queue.commit_batch()  # only results without new files can be left
 
     def finish(self, *, knows_clips: bool = True) -> None:
         """Deletes or corrects the results that this update has not made current, and writes the lists.
@@ -93,7 +100,7 @@ class ExportUpdate:
             report.captions = self._folder.read_listed_captions()
 
         dropped_keys = set()
-        for key in sorted(self._existing.keys() - self._current_keys):
+        for key in sorted(self._existing.keys - self._current_keys):
             existing = self._existing[key]
             unwanted_ids = existing.clip_ids & self._origin.removed_ids
             if knows_clips and self._is_responsible_for(existing):
@@ -113,68 +120,139 @@ class ExportUpdate:
                 self._keep(key, unwanted_ids, has_failed=has_failed)
         self._folder.commit_lists(report.captions, dropped_keys, is_complete=not report.failures)
 
-    def _plan_group(self, group: shots.ClipGroup) -> Task | None:
-        """Returns the task that writes the files of these clips, or None if no worker is needed."""
-        rows = group.rows
-        first_id = rows[0]["clip_id"]
-        key = key_of(first_id)
-        description = self._folder.read_description(key)
+    def _make_tasks(self, groups: Iterable[shots.ClipGroup], cpu_workers: CpuWorkers) -> Iterator[Task]:
+        """Yields a task for each group that needs a worker, and counts the other groups as done."""
+        is_remote = files.is_remote(self._folder.target.folder) or files.is_remote(self._origin.folder)
+        plans = map(self._begin_plan, groups)
+        while batch := list(islice(plans, _GROUPS_PER_BATCH)):
+            with ThreadPoolExecutor(_COMPARING_THREADS if is_remote else 1) as threads:
+                list(threads.map(self._compare, filter(self._overlaps_existing, batch)))
+            for plan in batch:
+                if task := self._make_task(plan):
+                    yield task
+                else:
+                    cpu_workers.advance(len(plan.group.rows))
+
+    def _begin_plan(self, group: shots.ClipGroup) -> _Plan:
+        rows = [self._origin.with_split(_without_ignored(row, needed=scale.COLUMNS)) for row in group.rows]
+        solved_rows = [_without_ignored(row, needed=scale.COLUMNS) for row in group.solved_rows]
+        self._requested_ids.update(row["clip_id"] for row in rows)
+        group = shots.ClipGroup(rows=rows, solved_rows=solved_rows)
+        return _Plan(group=group, fingerprint=self._fingerprint(group), provenance=self._describe(group))
+
+    def _overlaps_existing(self, plan: _Plan) -> bool:
+        has_exported_clip = any(clip_id in self._keys_by_clip for clip_id in plan.provenance.clip_ids)
+        return has_exported_clip or key_of(plan.first_id) in self._existing.keys
+
+    def _compare(self, plan: _Plan) -> None:
+        """Completes a plan with what must be read from storage. Several threads do this at once."""
+        key = key_of(plan.first_id)
+        plan.description = descriptions.predict_summary(plan.group.rows)
+        recorded_hash = self._existing[key].summary_hash if key in self._existing.keys else None
+        if recorded_hash != descriptions.hash_summary(plan.description):
+            plan.description = self._folder.read_description(key)
+
         try:
-            new, is_reusable = self._compare(key, description, group)
+            if key in self._existing.keys:
+                plan.provenance, plan.is_reusable = self._compare_with_result(key, plan)
+            else:
+                label_hashes = self._origin.hash_labels_by_id(plan.group.solved_rows)
+                plan.provenance = replace(plan.provenance, label_hashes=label_hashes)
         except InputError as error:
-            self.fail(rows, str(error))
-            return None
-        if self._refuse_if_blocked(rows, new):
-            return None
+            plan.error = str(error)
 
-        arguments = {"rows": rows, "solved_rows": group.solved_rows, "staging": self._folder.target.staging()}
-        if is_reusable:
-            corrected = descriptions.correct(description, rows)
-            has_new_caption = descriptions.captions(corrected) != descriptions.captions(description)
-            if not (has_new_caption and self._folder.format.recaption):
-                new = replace(new, has_source_frames=descriptions.has_source_frames(description))
-                self._folder.amend(key, corrected, new, fingerprint=self._fingerprint(group))
-                self._current_keys.add(key)
-                self._report.add(corrected, is_new=corrected != description)
-                return None
-            arguments |= {"description": corrected, "export_folder": self._folder.target.folder}
-
-        self._planned[first_id] = new
-        return make_task(first_id, arguments, num_clips=len(rows))
-
-    def _compare(self, key: str, description: Row, group: shots.ClipGroup) -> tuple[Provenance, bool]:
-        """Returns the provenance of a new export of these rows, and whether the folder has its frames and labels."""
-        rows = group.rows
-        existing = self._existing.get(key)
-        if existing is None:
-            return self._describe(group), False
+    def _compare_with_result(self, key: str, plan: _Plan) -> tuple[Provenance, bool]:
+        """Returns the provenance of a new export of the group, and whether the folder has its frames and labels."""
+        group = plan.group
+        description = plan.description
+        existing = self._existing[key]
+        result = self._folder.target.results[key]
 
         # An unchanged fingerprint spares a read of the shard. It is also all that earlier releases have recorded.
-        result = self._folder.target.results[key]
-        versions = (group, replace(group, rows=descriptions.restore_rows(description, rows)))
-        is_unchanged = result.fingerprint in map(self._fingerprint, versions)
-        new = self._describe(group, existing.label_hashes if is_unchanged else None)
-        if is_unchanged:
-            existing = replace(existing, label_hashes=new.label_hashes, options_hash=new.options_hash)
-            self._existing[key] = existing
+        as_exported = replace(group, rows=descriptions.restore_rows(description, group.rows))
+        is_unchanged = result.fingerprint == plan.fingerprint or result.fingerprint == self._fingerprint(as_exported)
+        known_hashes = existing.label_hashes if is_unchanged else None
+        new = replace(plan.provenance, label_hashes=known_hashes or self._origin.hash_labels_by_id(group.solved_rows))
+        if (existing.label_hashes, existing.options_hash) != (new.label_hashes, new.options_hash):
+            if not is_unchanged:
+                return new, False
+            self._existing[key] = replace(existing, label_hashes=new.label_hashes, options_hash=new.options_hash)
 
-        has_same_labels = (existing.label_hashes, existing.options_hash) == (new.label_hashes, new.options_hash)
-        if has_same_labels and self._request.clip_id:  # the clip remains a part of the export that chose it
+        if self._request.clip_id:  # the clip remains a part of the export that chose it
             new = replace(new, request=existing.request)
-        if not has_same_labels or not self._folder.target.is_whole(result):
+        if not self._folder.target.is_whole(result):
             return new, False
-        if "source_stamp" in description and description["source_stamp"] != self._sources.stamp(rows[0]["source"]):
+        source = group.rows[0]["source"]
+        if "source_stamp" in description and description["source_stamp"] != self._sources.stamp(source):
             return new, False  # the video may be back
         return new, descriptions.has_scale_sources(description, group.solved_rows)
 
-    def _describe(self, group: shots.ClipGroup, label_hashes: dict[str, str] | None = None) -> Provenance:
+    def _make_task(self, plan: _Plan) -> Task | None:
+        """Returns the task that writes the files of a group, or None if no worker is needed."""
+        rows = plan.group.rows
+        if plan.error is not None:
+            self._fail(plan, plan.error)
+            return None
+        if self._refuse_if_blocked(rows, plan.provenance):
+            return None
+
+        arguments: Row = {"rows": rows, "solved_rows": plan.group.solved_rows}
+        if plan.is_reusable:
+            corrected = descriptions.correct(plan.description, rows)
+            if corrected == plan.description:
+                self._queue_result(plan, corrected, {})
+                return None
+            has_new_caption = descriptions.captions(corrected) != descriptions.captions(plan.description)
+            arguments = {"description": corrected, "has_new_caption": has_new_caption}
+
+        self._planned[plan.first_id] = plan
+        return make_task(plan.first_id, arguments | {"staging": self._folder.target.staging()}, num_clips=len(rows))
+
+    def _accept(self, plan: _Plan, answer: Row, staging: str) -> None:
+        """Queues the files that a worker has staged, unless the existing files must stay. See `Exporter` for `answer`."""
+        description = answer["description"]
+        plan.provenance = replace(
+            plan.provenance,
+            label_hashes=answer.get("label_hashes", plan.provenance.label_hashes),
+            has_source_frames=descriptions.has_source_frames(description),
+        )
+        source = plan.group.rows[0]["source"]
+        if answer.get("is_source_missing") and files.exists(source):
+            advice = "put the videos on a disk that all machines share, or use --size stored"
+            self._fail(plan, f"{source}: a machine of the cluster does not see this video; {advice}")
+            files.remove_folder(staging)
+        elif self._refuse_if_blocked(plan.group.rows, plan.provenance):
+            files.remove_folder(staging)
+        else:
+            self._queue_result(plan, description, answer["staged_files"])
+
+    def _queue_result(self, plan: _Plan, description: Row, staged_files: dict[str, StagedFile]) -> None:
+        self._report.add(description, is_new=bool(staged_files))
+        if not description["sequences"]:
+            return
+        key = key_of(plan.first_id)
+        self._current_keys.add(key)
+        self._folder.queue_result(
+            key,
+            description,
+            replace(plan.provenance, has_source_frames=descriptions.has_source_frames(description)),
+            fingerprint=plan.fingerprint,
+            staged_files=staged_files,
+            keeps_other_files=plan.is_reusable,
+        )
+
+    def _fail(self, plan: _Plan, reason: str) -> None:
+        """Reports the clips of a group as failed. Their existing files stay."""
+        self._report.failures |= {row["clip_id"]: reason for row in plan.group.rows}
+
+    def _describe(self, group: shots.ClipGroup) -> Provenance:
+        """Returns the provenance of a new export of a group, without the label hashes."""
         rows = group.rows
-        label_hashes = label_hashes or {row["clip_id"]: self._origin.hash_labels(row) for row in group.solved_rows}
 
         # `--kept` states its exclusions in columns that the index does not have.
-        exclusions = [{name: row[name] for name in _without_ignored(row).keys() - INDEX.names} for row in rows]
+        exclusions = [{name: row[name] for name in _without_ignored(row).keys() - _INDEX_COLUMNS} for row in rows]
         return replace(
-            Provenance.of_rows(self._origin, rows, label_hashes),
+            Provenance.of_rows(self._origin, rows, label_hashes={}),
             options_hash=config.digest([*self._list_options(group), exclusions], 8),
             request=self._request.hash_filters(),
             has_motion=self._request.has_motion,

@@ -15,7 +15,7 @@ from ..curate.kept import ClipFilter, Row
 from ..engine import journal
 from . import descriptions
 from .origin import Origin, has_index
-from .provenance import Provenance
+from .provenance import Provenance, Provenances
 from .request import Request
 
 _PAGE = rb'(?s)<!doctype html>\n<html lang="en">.*(<div id="stages" class=|<input id="scrub" type="range")'
@@ -53,11 +53,11 @@ def adopt_exported(target: Output, key: str, names: Iterable[str], *, marker: st
         target.commit({key: Result(files=sorted({*before.files, *names}), facts=before.facts)})
 
 
-def read_provenances(target: Output, keys: set[str], origin: Origin, request: Request) -> dict[str, Provenance]:
+def read_provenances(target: Output, keys: set[str], origin: Origin, request: Request) -> Provenances:
     """Returns the provenance of these results of an export. For an earlier release, it comes from their descriptions."""
     facts = {key: target.results[key].facts for key in keys}
-    provenances = {key: Provenance(**facts[key]) for key in keys if "dataset" in facts[key]}
-    old_keys = keys - provenances.keys()
+    provenances = Provenances({key: facts[key] for key in keys if "dataset" in facts[key]})
+    old_keys = keys - provenances.keys
     if not old_keys:
         return provenances
 

@@ -1,69 +1,116 @@
 """The worker process of `worldreel export --format`."""
 
 import functools
+import itertools
 import re
-import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager
 from importlib import import_module
 from pathlib import Path
 from typing import Any
 
-from ...shared import files, shards
+from ...shared import files, output
 from ...shared.errors import InputError
 from ...shared.process import heartbeat
 from ...shared.shards.kept import read_kept
 from ..engine.tasks import Task
-from . import descriptions, shots
+from . import commit_queue, descriptions, shots
+from .origin import Origin
 from .sequence import Format, MissingLabels, Sequence, SizeChoice
 from .source import SourceReader
+
+
+class _Stager:
+    """Collects the files of one task in its staging folder, which may be in a bucket."""
+
+    def __init__(self, staging: str, export_folder: str) -> None:
+        self.staged_files: dict[str, output.StagedFile] = {}
+        self._uris = (files.join(staging, str(number)) for number in itertools.count())
+        self._export_folder = export_folder
+
+    @contextmanager
+    def scratch_folder(self) -> Iterator[Path]:
+        """Yields an empty local folder, and then stages the files that were written to it."""
+        with files.scratch_folder() as scratch:
+            yield Path(scratch)
+            for path in filter(Path.is_file, sorted(Path(scratch).rglob("*"))):
+                heartbeat.move_on()
+                name = path.relative_to(scratch).as_posix()
+                destination = files.join(self._export_folder, name)
+                self.staged_files[name] = output.stage_file(path, next(self._uris), destination=destination)
 
 
 class Exporter:
     """Stages the files of one clip, or of consecutive clips, for the command to commit."""
 
-    def __init__(self, *, out: str, format_name: str, size: str, motion: bool) -> None:
-        self._read = functools.partial(read_kept, shards.folder_of(out))
+    def __init__(self, *, out: str, to: str, format_name: str, size: str, motion: bool) -> None:
+        self._origin = Origin(out)
+        self._export_folder = to
+        self._read = functools.partial(read_kept, self._origin.shards)
         self._format = load_format(format_name, motion=motion)
         self._sources = SourceReader(out)
         self._size: SizeChoice = parse_size(size)
 
     def __call__(self, task: Task) -> dict[str, Any]:
-        """Returns the description of the clips, which becomes their file in `exported/`.
+        """Exports clips, corrects their exported files if the task has a description, or moves committed files.
+
+        Returns:
+            The `description` of the clips, and their `staged_files` by name. An export also returns the `label_hashes`,
+            and `is_source_missing` if the source video should be on a disk, but this machine does not have it.
+        """
+        if commit_queue.is_move(task):
+            commit_queue.move_files(task)
+            return {}
+
+        stager = _Stager(task.arguments["staging"], self._export_folder)
+        answer: dict[str, Any] = {}
+        if "description" in task.arguments:
+            description = task.arguments["description"]
+            if task.arguments["has_new_caption"]:
+                self._recaption(description, stager)
+        else:
+            answer["label_hashes"] = self._origin.hash_labels_by_id(task.arguments["solved_rows"])
+            description = self._export(task, stager)
+            source = task.arguments["rows"][0]["source"]
+            answer["is_source_missing"] = "source_stamp" in description and _is_missing_from_disk(source)
+
+        if description["sequences"]:
+            with stager.scratch_folder() as scratch:
+                (scratch / descriptions.DESCRIPTIONS).mkdir()
+                (scratch / descriptions.key_of(task.key)).write_bytes(descriptions.encode(description))
+        return answer | {"description": description, "staged_files": stager.staged_files}
+
+    def _export(self, task: Task, stager: _Stager) -> dict[str, Any]:
+        """Stages the frames and labels of the clips, and returns their description.
 
         It has `left_out` if sequences lack labels, and `source_stamp` if the source video could not be read.
-        A task that comes with a description only writes the captions of that description into the existing files.
         """
-        if "description" in task.arguments:
-            return self._recaption(task)
-
         description: dict[str, Any] = {"sequences": []}
         for shot in shots.join_clips(task.arguments["solved_rows"], self._read, task.arguments["rows"]):
             sequence = Sequence(
                 shot, self._size, self._sources, even=self._format.has_video, undistort=self._format.undistorts
             )
             try:
-                description["sequences"].append(self._write(sequence, task.arguments["staging"]))
+                description["sequences"].append(self._write(sequence, stager))
             except MissingLabels as error:
                 description.setdefault("left_out", {}).update({row["clip_id"]: str(error) for row in shot.rows})
             if self._size != "stored" and not sequence.has_source_frames:
                 description["source_stamp"] = self._sources.stamp(sequence.source)
         return description
 
-    def _recaption(self, task: Task) -> dict[str, Any]:
-        assert self._format.recaption is not None
-        description = task.arguments["description"]
-        with files.scratch_folder() as scratch:
+    def _recaption(self, description: dict[str, Any], stager: _Stager) -> None:
+        if self._format.recaption is None:
+            return
+        with stager.scratch_folder() as scratch:
             for name, caption in descriptions.captions(description).items():
-                self._format.recaption(name, caption, task.arguments["export_folder"], Path(scratch))
-            _stage(Path(scratch), task.arguments["staging"])
-        return description
+                self._format.recaption(name, caption, self._export_folder, scratch)
 
-    def _write(self, sequence: Sequence, staging: str) -> dict[str, Any]:
+    def _write(self, sequence: Sequence, stager: _Stager) -> dict[str, Any]:
         shot = sequence.shot
         if missing := [label for label in self._format.requires if not sequence.has(label)]:
             raise MissingLabels(f"it has no {' and no '.join(missing)}, which this format needs")
-        with files.scratch_folder() as scratch:
-            self._format.write(sequence, Path(scratch))
-            _stage(Path(scratch), staging)
+        with stager.scratch_folder() as scratch:
+            self._format.write(sequence, scratch)
         columns = ("clip_id", "first_frame", "last_frame", "num_frames", "degenerate", "licence", "annotator_licences")
         seams = shot.world.piece.seams[shot.first_index : shot.first_index + len(shot.rows) - 1]
         description = {
@@ -99,13 +146,8 @@ def _describe_world(sequence: Sequence) -> dict[str, Any]:
     }
 
 
-def _stage(scratch: Path, staging: str) -> None:
-    """Copies the files of a local folder to the staging folder, which may be in a bucket."""
-    for path in filter(Path.is_file, sorted(scratch.rglob("*"))):
-        heartbeat.move_on()
-        with open(path, "rb") as file:
-            uri = files.join(staging, path.relative_to(scratch).as_posix())
-            files.write_whole(uri, functools.partial(shutil.copyfileobj, file))
+def _is_missing_from_disk(source: str) -> bool:
+    return source.startswith("/") and not files.exists(source)
 
 
 def load_format(name: str, *, motion: bool) -> Format:

@@ -14,7 +14,10 @@ from tests.support import living, scene, shot
 from tests.support.command import refusal, terminal_output, worldreel
 from tests.support.published import held_out_run, select, visible_files
 from worldreel.curate.config import Licences
+from worldreel.pipelines.engine.tasks import Task
+from worldreel.pipelines.export import descriptions
 from worldreel.pipelines.export import run as exporting
+from worldreel.pipelines.export.worker import Exporter
 from worldreel.shared import files, shards, video
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.errors import InputError
@@ -196,6 +199,13 @@ def test_a_refused_join_splits_the_shot(run: Path, tmp_path: Path, capsys: pytes
     assert list(listed(tmp_path)) == ["clip0", "clip1", "clip2"]
 
 
+def test_a_repeated_export_reads_no_description(run: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    export(run, tmp_path, "clip0")
+    monkeypatch.setattr(descriptions, "read", pytest.fail)
+
+    assert "1 already there" in export(run, tmp_path, "clip0")
+
+
 def test_a_source_is_probed_once(run: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     probed = []
     probe = video.probe
@@ -244,3 +254,20 @@ def test_a_damaged_clip_costs_only_itself(clips: list[AnnotatedClip], tmp_path: 
         tar.write(b"damage")
     assert "1 clip could not be exported" in export(out, tmp_path / "to", code=1)
     assert list(listed(tmp_path / "to")) == ["clip1"]
+
+
+def test_a_clip_fails_if_only_the_main_process_sees_its_video(
+    clips: list[AnnotatedClip], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    out = shot.store([replace(clips[0], source=str(tmp_path / "a.mp4"))], tmp_path / "out")
+    run_task = Exporter.__call__
+
+    def run_without_video(exporter: Exporter, task: Task) -> dict[str, object]:
+        answer = run_task(exporter, task)
+        shutil.copy(clips[0].source, tmp_path / "a.mp4")
+        return answer
+
+    monkeypatch.setattr(Exporter, "__call__", run_without_video)
+
+    assert "a machine of the cluster does not see this video" in export(out, tmp_path / "to", code=1)
+    assert listed(tmp_path / "to") == {}

@@ -1,0 +1,66 @@
+"""An export commits its clips in batches, and workers move their files."""
+
+from pathlib import Path
+
+import pytest
+
+from tests.support.published import visible_files
+from worldreel.pipelines.engine.tasks import Done, Failure
+from worldreel.pipelines.export.commit_queue import CommitQueue, move_files
+from worldreel.shared import files, output
+from worldreel.shared.errors import InputError
+from worldreel.shared.output import Output, Result, kinds
+
+
+def add_clip(queue: CommitQueue, target: Output, name: str) -> None:
+    staged = output.stage_file(Path(__file__), files.join(target.staging(), "0"), destination=target.uri(name))
+    queue.add(name, Result(files=[name]), {name: staged})
+
+
+def test_clips_that_finish_during_a_move_share_the_next_commit(tmp_path: Path) -> None:
+    with output.write(tmp_path, kinds.EXPORT) as target:
+        queue = CommitQueue(target)
+        add_clip(queue, target, "a")
+        (move,) = queue.commit_batch()
+        for name in "bc":
+            add_clip(queue, target, name)
+            assert queue.commit_batch() == []
+
+        move_files(move)
+        queue.finish_move(Done())
+
+        assert [task.key for task in queue.commit_batch()] == ["b", "c"]
+        assert output.read(tmp_path).version == 2
+
+
+def test_a_move_can_be_repeated_after_its_worker_is_lost(tmp_path: Path) -> None:
+    with output.write(tmp_path, kinds.EXPORT) as target:
+        queue = CommitQueue(target)
+        add_clip(queue, target, "a")
+        (move,) = queue.commit_batch()
+
+        move_files(move)
+        move_files(move)
+
+        assert list(visible_files(tmp_path)) == ["a"]
+
+
+def test_the_main_process_makes_up_for_a_failed_move(tmp_path: Path) -> None:
+    with output.write(tmp_path, kinds.EXPORT) as target:
+        queue = CommitQueue(target)
+        add_clip(queue, target, "a")
+        queue.commit_batch()
+
+        queue.finish_move(Failure(kind="crash", message=""))
+
+        assert list(visible_files(tmp_path)) == ["a"]
+
+
+def test_a_staged_file_does_not_replace_a_file_of_the_user(tmp_path: Path) -> None:
+    (tmp_path / "a").write_text("mine")
+    with output.write(tmp_path, kinds.EXPORT) as target:
+        queue = CommitQueue(target)
+        add_clip(queue, target, "a")
+
+        with pytest.raises(InputError, match="was not written by worldreel"):
+            queue.commit_batch()
