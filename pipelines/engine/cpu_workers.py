@@ -3,6 +3,7 @@
 import os
 import pkgutil
 import socket
+import sys
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack
@@ -44,6 +45,7 @@ class CpuWorkers:
         arguments: dict[str, Any],
         *,
         activity: str,
+        unit: str = "clip",
         total_clips: int | None = None,
         workers: int | None = None,
         address: str | None = None,
@@ -57,6 +59,7 @@ class CpuWorkers:
             factory: A class that each worker imports and instantiates once. The instance is called with each task.
             arguments: The keyword arguments of `factory`. Paths must be absolute.
             activity: The first word of the progress line, such as "Exporting".
+            unit: What the progress line counts, if not clips.
             total_clips: The number of clips at which the progress bar is full, if it is known.
             workers: The number of workers. The default is one per core. With 1 and no cluster, this process does the work.
             address: The address of a Ray cluster. By default, the workers run on this machine.
@@ -68,6 +71,7 @@ class CpuWorkers:
         self._factory = f"{factory.__module__}:{factory.__qualname__}"
         self._arguments = arguments
         self._activity = activity
+        self._unit = unit
         self._total_clips = total_clips
         self._num_workers = workers
         self._address = address
@@ -113,14 +117,18 @@ class CpuWorkers:
         """Counts clips as done in the progress bar. `run` does this itself for the clips of its tasks."""
         self._num_done += num_clips
         if self._total_clips is None:
-            count = number(self._num_done, "clip")
+            count = number(self._num_done, self._unit)
         else:
-            count = f"{self._num_done:,} of {number(self._total_clips, 'clip')}"
+            count = f"{self._num_done:,} of {number(self._total_clips, self._unit)}"
         self._bar.update(f"{self._activity}: {count} done", self._num_done, self._total_clips)
 
     def _choose_pool(self, first_tasks: Sequence[Task]) -> WorkerPool:
         is_tiny = sum(max(task.num_clips, 1) for task in first_tasks) <= self._max_inline_clips
         if self._address is None and (self._num_workers == 1 or (self._num_workers is None and is_tiny)):
+            # A worker process has one thread, and the sums of torch depend on the number of threads.
+            if torch := sys.modules.get("torch"):
+                self._cleanup.callback(torch.set_num_threads, torch.get_num_threads())
+                torch.set_num_threads(1)
             return InlinePool(Worker(factory=self._factory, arguments=self._arguments))
 
         arguments = {
@@ -173,4 +181,5 @@ def load_runner(
 
     # `map_tasks` stops at the first storage error, so the worker itself waits for a bucket to recover.
     buckets.patience_seconds = storage_patience_s
+    os.environ["OPENCV_FOR_THREADS_NUM"] = "1"  # otherwise, every worker starts a thread for each core
     return pkgutil.resolve_name(factory)(**arguments)

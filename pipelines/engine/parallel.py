@@ -1,18 +1,15 @@
 """Runs independent work in parallel. Unlike the scheduler, it knows no shards and stores nothing.
 
-`map_tasks` uses guarded workers, so a task that fails costs only itself. `for_each` calls a plain function and stops at an error.
+A task that fails costs only itself. Commands that need no GPU use this module through `cpu_workers`.
 """
 
 from collections import Counter, deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator
 from concurrent.futures import Future
 from itertools import islice
 from queue import SimpleQueue
-from typing import Any
 
 from ...shared.errors import InputError, StorageError
-from ...shared.process import limits, spawning
-from . import ray_pool
 from .tasks import RULES, Done, Failure, Outcome, Task
 from .workers.pool import WorkerPool
 
@@ -102,26 +99,3 @@ class _Dispatcher:
         self._start(worker)
         self._blameless_failures[task.key] += 1
         return self._blameless_failures[task.key] < (rule.attempts or 1)
-
-
-def for_each(items: Sequence[Any], work: Callable[[Any], None], *, address: str | None, workers: int | None) -> None:
-    """Calls `work` with every item: on the cluster at `address`, or without one in `workers` processes (None: one for each core).
-
-    An exception of `work` ends everything. If a machine of the cluster dies, its items are done on another.
-    """
-    if address is not None:
-        ray, _ = ray_pool.connect(address)
-        task = ray.remote(num_cpus=1, max_retries=5)(work)
-        running = []
-        for item in items:
-            if len(running) >= 2 * max(1, int(ray.cluster_resources().get("CPU", 1))):
-                done, running = ray.wait(running)
-                ray.get(done)
-            running.append(task.remote(item))
-        ray.get(running)
-    elif (count := workers or limits.num_cores()) == 1:
-        for item in items:
-            work(item)
-    else:
-        with spawning.pool(count) as pool:
-            list(pool.map(work, items))

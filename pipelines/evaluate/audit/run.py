@@ -5,24 +5,24 @@ errors, and its pages show the others. Work is done in parts; a part is reused a
 """
 
 import contextlib
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from ....curate.report.summary import Summary
 from ....shared import files, output, shards
 from ....shared.errors import InputError
 from ....shared.output import Output, kinds
-from ....shared.process import limits, messages
+from ....shared.process import messages
 from ....shared.shards import absent, current, selection
 from ... import sources
-from ...engine import parallel
+from ...engine import tasks as engine_tasks
+from ...engine.cpu_workers import CpuWorkers, make_task
 from ...export.origin import Origin
 from ...export.withdrawal import withdraw_on_refusal
 from . import parts, report, worker
 from .parts import Part
 from .worker import Task
 
-_PARTS_PER_WORKER, _PARTS_PER_CLUSTER = 4, 512
-"""Finished parts are committed in batches of this size."""
+_PARTS_PER_RESERVATION = 512
 
 
 def audit(
@@ -55,7 +55,7 @@ def audit(
         repaired = None if repair is None else stack.enter_context(output.write(repair, kinds.REPAIR))
         if repaired is not None:
             _check_repaired_clips_stay(repaired, wanted, origin, is_sample=sample is not None)
-        _audit_parts(wanted, findings, repaired, workers, address)
+        _audit_parts(source, wanted, findings, repaired, workers=workers, address=address)
         summary, verdicts = report.write(findings, wanted, extent)
     messages.result(*report.describe(summary, verdicts, extent))
     if repair is not None:
@@ -103,23 +103,54 @@ def _check_repaired_clips_stay(
 
 
 def _audit_parts(
-    wanted: Sequence[Part], findings: Output, repaired: Output | None, workers: int | None, address: str | None
+    source: str,
+    wanted: Sequence[Part],
+    findings: Output,
+    repaired: Output | None,
+    *,
+    workers: int | None,
+    address: str | None,
 ) -> None:
     """Audits the parts that are not up to date. They replace the shards of an earlier audit only when all are finished."""
     targets = [findings] if repaired is None else [findings, repaired]
     tasks = [Task(part, _folder_if_stale(part, findings), _folder_if_stale(part, repaired)) for part in wanted]
     tasks = [task for task in tasks if task.report or task.repair]
-    size = _PARTS_PER_CLUSTER if address else _PARTS_PER_WORKER * (workers or limits.num_cores())
-    for first in range(0, len(tasks), size):
-        batch = tasks[first : first + size]
-        for target in targets:
-            target.reserve([name for part in _parts_for(target, batch) for name in current.files_of(part.name)])
-        parallel.for_each(batch, worker.audit_part, address=address, workers=workers)
-        for target in targets:
-            _commit_finished(target, _parts_for(target, batch))
+    place = sources.place(source)
+    failures = []
+    with CpuWorkers(
+        worker.Auditor,
+        {},
+        activity="Auditing",
+        workers=workers,
+        address=address,
+        inputs=[place] if place else [],
+        outputs=targets,
+        unit="clip" if sources.parse_dataset(source) is None else "scene",
+    ) as cpu_workers:
+        for finished, outcome in cpu_workers.run(_reserve_shards(tasks, targets)):
+            task = Task(**finished.arguments)
+            if isinstance(outcome, engine_tasks.Done):
+                for target in targets:
+                    _commit_finished(target, _parts_for(target, [task]))
+            else:
+                failures.append(outcome.message)
+                messages.warning(f"{task.part.place}: could not be audited: {outcome.message}")
+    if failures:
+        raise InputError(f"The audit is incomplete ({failures[0]}). Fix the cause, and repeat the command to resume.")
+
     for target in targets:
         earlier = dict.fromkeys(key for key in target.results if key.startswith("shards/"))
         target.commit(earlier | {part.key: current.result_of(part.name, part.fingerprint) for part in wanted})
+
+
+def _reserve_shards(tasks: Sequence[Task], targets: Sequence[Output]) -> Iterator[engine_tasks.Task]:
+    """Yields the tasks for the workers, each after the names of its shards have been reserved."""
+    for first in range(0, len(tasks), _PARTS_PER_RESERVATION):
+        batch = tasks[first : first + _PARTS_PER_RESERVATION]
+        for target in targets:
+            target.reserve([name for part in _parts_for(target, batch) for name in current.files_of(part.name)])
+        for task in batch:
+            yield make_task(task.part.name, task._asdict(), num_clips=len(task.part.clip_ids) or 1)
 
 
 def _folder_if_stale(part: Part, target: Output | None) -> str | None:
@@ -133,9 +164,4 @@ def _parts_for(target: Output, tasks: Sequence[Task]) -> list[Part]:
 
 def _commit_finished(target: Output, finished: Sequence[Part]) -> None:
     """Records the shards of these parts, so that a resumed audit keeps them. Readers do not see them yet."""
-    if not all(files.exists(target.uri(f"{part.key}.parquet")) for part in finished):
-        advice = "use a disk that all machines share, or a bucket"
-        raise InputError(
-            f"{target.folder}: this path leads to another folder on other machines of the cluster; {advice}"
-        )
     target.commit({part.key: current.result_of(part.name, part.fingerprint, is_current=False) for part in finished})

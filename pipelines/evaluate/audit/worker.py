@@ -12,6 +12,8 @@ import torch
 from ....shared import files, shards
 from ....shared.clip import AnnotatedClip
 from ....shared.config import digest
+from ....shared.process import heartbeat
+from ...engine import tasks as engine_tasks
 from . import diagnose, evidence, parts
 from .diagnose import Audit
 from .parts import Part
@@ -53,9 +55,17 @@ def examine(clip: AnnotatedClip) -> Audit:
     return audit
 
 
+class Auditor:
+    """Runs the tasks of an audit in a worker."""
+
+    def __call__(self, task: engine_tasks.Task) -> dict[str, Any]:
+        torch.set_num_threads(1)
+        audit_part(Task(**task.arguments))
+        return {}
+
+
 def audit_part(task: Task) -> None:
     """Writes the shards that the task asks for. Repaired clips are written one by one, so that they do not fill the memory."""
-    torch.set_num_threads(1)
     cv2.setNumThreads(1)
     audited: list[_Item] = []
     examined = _examine_all(task.part, audited)
@@ -74,6 +84,7 @@ def _examine_all(part: Part, audited: list[_Item]) -> Iterator[_Examined]:
     """
     num_stored = 0
     for number, (name, columns, read) in enumerate(part.readers()):
+        heartbeat.move_on()
         try:
             clip = read()
         except ValueError as error:

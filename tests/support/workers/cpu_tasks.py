@@ -1,0 +1,22 @@
+"""A runner for `CpuWorkers` that starts quickly, because it does not import torch."""
+
+import os
+import signal
+import sys
+from pathlib import Path
+from typing import Any
+
+from worldreel.pipelines.engine.tasks import Task
+
+
+class Probe:
+    """Describes its process. The task `crash` ends the process, and `killed` is killed at its first attempt."""
+
+    def __call__(self, task: Task) -> dict[str, Any]:
+        if task.key == "crash":
+            os._exit(3)
+        if task.key == "killed" and not os.path.exists(task.arguments["marker"]):
+            Path(task.arguments["marker"]).touch()
+            os.kill(os.getpid(), signal.SIGKILL)
+        torch = sys.modules.get("torch")
+        return {"pid": os.getpid(), "threads": torch and torch.get_num_threads()}
