@@ -125,10 +125,7 @@ class CpuWorkers:
     def _choose_pool(self, first_tasks: Sequence[Task]) -> WorkerPool:
         is_tiny = sum(max(task.num_clips, 1) for task in first_tasks) <= self._max_inline_clips
         if self._address is None and (self._num_workers == 1 or (self._num_workers is None and is_tiny)):
-            # A worker process has one thread, and the sums of torch depend on the number of threads.
-            if torch := sys.modules.get("torch"):
-                self._cleanup.callback(torch.set_num_threads, torch.get_num_threads())
-                torch.set_num_threads(1)
+            self._use_one_thread()
             return InlinePool(Worker(factory=self._factory, arguments=self._arguments))
 
         arguments = {
@@ -146,6 +143,21 @@ class CpuWorkers:
         self._pool = start_pool(worker, self._num_workers, self._address)
         self._cleanup.callback(self._pool.close)
         return self._pool
+
+    def _use_one_thread(self) -> None:
+        """Gives torch one thread, as in a worker process, because its sums depend on the number of threads."""
+        if torch := sys.modules.get("torch"):
+            self._cleanup.callback(torch.set_num_threads, torch.get_num_threads())
+            torch.set_num_threads(1)
+            return
+
+        # Importing torch takes seconds. If a task needs it, it reads these variables then.
+        for name in ("OMP_NUM_THREADS", "MKL_NUM_THREADS"):
+            if name in os.environ:
+                self._cleanup.callback(os.environ.update, {name: os.environ[name]})
+            else:
+                self._cleanup.callback(os.environ.pop, name)
+            os.environ[name] = "1"
 
     def _prepare_required_paths(self) -> dict[str, str]:
         """Maps each input and output on a disk to a path that exists on the machines which share it."""
