@@ -7,6 +7,8 @@ import json
 from collections.abc import Iterator
 from typing import NamedTuple
 
+import pydantic_core
+
 from ....shared import files
 from ...curate.kept import Row
 from . import content
@@ -26,7 +28,7 @@ def encode_rows(rows: list[Row], codec: content.Codec) -> tuple[bytes, list[Plan
     lines = bytearray()
     clips = []
     for row in rows:
-        line = f"{json.dumps(row)}\n".encode()
+        line = pydantic_core.to_json(row) + b"\n"  # `json.dumps` is several times slower for so many floats
         clips.append(PlannedClip(row["clip_id"], len(lines), len(line), content.needs_conversion(row, codec)))
         lines += line
     return bytes(lines), clips
