@@ -15,16 +15,14 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, TypeVar
 
-import psutil
-
 from ....shared.errors import InputError, StorageError, is_refusal
 from ....shared.process import messages, signals, spawning, system
 from ....shared.process.terminal import number
 from .. import ray_pool
+from . import network
 
 Outcome = TypeVar("Outcome")
 
-_LOOPBACK = "127.0.0.1"
 _GRACE_S = 30.0
 """How long the other ranks of this machine may take to end after one has failed."""
 _DIED = "a rank died ({}): run the same command again to resume"
@@ -38,9 +36,7 @@ class _Rank:
 
     def find_address(self) -> tuple[str, int]:
         """Host and a free port, where the other ranks can reach this one."""
-        with socket.socket() as free:
-            free.bind(("", 0))  # torch binds the port on all addresses, so it must be free on all
-            return _own_address(), free.getsockname()[1]
+        return _own_address(), network.find_free_port()
 
     def train(
         self, environment: dict[str, str], folder: str, train: Callable[..., Outcome]
@@ -63,20 +59,12 @@ def _own_address() -> str:
     return ray.util.get_node_ip_address()
 
 
-def _interface(address: str) -> str | None:
-    """The network interface with this address. Gloo would take the one of the machine's name, which is often 127.0.1.1."""
-    for name, entries in psutil.net_if_addrs().items():
-        if any(entry.address == address for entry in entries):
-            return name
-    return None
-
-
 def _train_rank(
     train: Callable[[], Outcome], environment: dict[str, str], address: str
 ) -> Outcome | InputError | StorageError:
     """Trains as the rank that the environment describes. The other ranks reach it at `address`."""
     os.environ.update(environment)
-    if interface := _interface(address):
+    if interface := network.find_interface(address):  # Gloo would go by the machine's name
         os.environ.setdefault("GLOO_SOCKET_IFNAME", interface)
     if environment.get("RANK") == "0":
         messages.show()
@@ -99,10 +87,10 @@ def run_here(train: Callable[[], Outcome], ranks: int) -> Outcome:
     spawning.check_main_guard()
     if 0 < (gpus := cuda.device_count()) < ranks:
         raise InputError(f"--ranks {ranks}: this machine has {number(gpus, 'GPU')}, expected one for each rank")
-    listener = socket.create_server((_LOOPBACK, 0))  # torch itself would listen on every address
+    listener = socket.create_server((network.LOOPBACK, 0))  # torch itself would listen on every address
     port = listener.getsockname()[1]
-    store = distributed.TCPStore(_LOOPBACK, port, is_master=True, master_listen_fd=listener.detach())
-    common = {"MASTER_ADDR": _LOOPBACK, "MASTER_PORT": str(store.port), "TORCHELASTIC_USE_AGENT_STORE": "True"}
+    store = distributed.TCPStore(network.LOOPBACK, port, is_master=True, master_listen_fd=listener.detach())
+    common = {"MASTER_ADDR": network.LOOPBACK, "MASTER_PORT": str(store.port), "TORCHELASTIC_USE_AGENT_STORE": "True"}
     common |= {"WORLD_SIZE": str(ranks), "LOCAL_WORLD_SIZE": str(ranks)}
     outcomes = multiprocessing.get_context("spawn").SimpleQueue()
     with signals.hidden_from_children(signal.SIGINT), spawning.parcel(train) as parcel:
@@ -127,7 +115,7 @@ def _local_rank(rank: int, train: Callable[[], Any], common: dict[str, str], out
     system.die_with(os.getppid())
     if "OMP_NUM_THREADS" not in os.environ:
         torch.set_num_threads(1)
-    outcome = _train_rank(train, common | {"RANK": str(rank), "LOCAL_RANK": str(rank)}, _LOOPBACK)
+    outcome = _train_rank(train, common | {"RANK": str(rank), "LOCAL_RANK": str(rank)}, network.LOOPBACK)
     is_refused = isinstance(outcome, InputError | StorageError)
     if is_refused or rank == 0:
         outcomes.put(outcome)

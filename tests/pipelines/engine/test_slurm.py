@@ -1,54 +1,85 @@
-"""The scripts for Slurm, with small ones in the place of Slurm, the launchers and the command that they start."""
+"""The parts of the Slurm scripts that need no Slurm. `make walk-through` runs whole jobs on a real one."""
 
 import os
 import re
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
 from tests.hosts import example
 from worldreel import pipelines
+from worldreel.pipelines.engine.cluster.slurm import controller, job, launch
+from worldreel.pipelines.engine.cluster.slurm.step import Node
 
-FOLDER = Path(pipelines.__file__).parent
-PROGRAMS = {
-    "scontrol": "echo first",
-    "srun": 'while [[ $1 == --* ]]; do shift; done; exec "$@"',
-    "torchrun": 'printf "%s\\n" "$@"',
-    # like Ray, it exits with 0 if the cluster does not start, and otherwise with the status of the command after the dashes
-    "ray": "[[ $RAY_AUTH_MODE == token ]] || exit 1; "
-    '[[ $1 == symmetric-run && $RAY_STARTS == True ]] || exit 0; while [[ $1 != -- ]]; do shift; done; "${@:2}"',
-    "worldreel": 'printf "%s|" "$RAY_SYMMETRIC_RUN_CLUSTER_WAIT_TIMEOUT" "$@"; exit "$STATUS"',
-}
+SCRIPTS = sorted(Path(pipelines.__file__).parent.glob("slurm*.sh"))
+each_script = pytest.mark.parametrize("script", SCRIPTS, ids=lambda script: script.name)
+NODES = [Node("first", "10.0.0.1", "eth0", cores=8, gpus=2), Node("second", "10.0.0.2", "eth1", cores=8, gpus=1)]
 
 
-def submit(folder: Path, name: str, **variables: str) -> subprocess.CompletedProcess[str]:
-    for program, code in PROGRAMS.items():
-        (folder / program).write_text(f"#!/bin/bash\n{code}\n")
-        (folder / program).chmod(0o755)
-    job = {"SLURM_JOB_NODELIST": "first", "SLURM_JOB_NUM_NODES": "2", "SLURM_JOB_ID": "7"}
-    environment = {"PATH": f"{folder}:{os.defpath}", "HOME": str(folder), **job, **variables}
-    return subprocess.run(["bash", FOLDER / name, "my videos", "out"], env=environment, capture_output=True, text=True)
+def read_rank_variable(name: str) -> list[str]:
+    return [variables[name] for _, variables in launch.describe_ranks(NODES)]
 
 
-@pytest.mark.parametrize(("ray_starts", "status", "expected"), [(True, 0, 0), (True, 3, 3), (False, 0, 1)])
-def test_the_job_succeeds_only_if_the_command_did(tmp_path: Path, ray_starts: bool, status: int, expected: int) -> None:
-    job = submit(tmp_path, "slurm.sh", RAY_STARTS=str(ray_starts), STATUS=str(status))
-    assert job.returncode == expected
-    assert job.stdout == ("600|annotate|my videos|out|--address|auto|" if ray_starts else "")
-    assert ("did not run to its end" in job.stderr) == (not ray_starts)
-    assert {path.name for path in tmp_path.iterdir()} == set(PROGRAMS)
+@pytest.mark.parametrize("videos", ["my videos", "export", "publish", "worldreel"])
+def test_a_video_folder_is_annotated_whatever_its_name(videos: str, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path(videos).mkdir()
+
+    assert job.build_ray_command([videos, "out"]) == ["worldreel", "annotate", videos, "out"]
 
 
-def test_the_installed_torchrun_takes_the_options_of_the_training_script(tmp_path: Path) -> None:
-    from torch.distributed.run import parse_args
+@pytest.mark.parametrize("name", ["annotate", "export", "publish", "tools score"])
+def test_a_whole_command_is_run_as_given_even_beside_a_checkout(name: str, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("worldreel").mkdir()
+    command = ["worldreel", *name.split(), "out"]
 
-    given = parse_args(submit(tmp_path, "slurm_train.sh", SLURM_GPUS_ON_NODE="8").stdout.splitlines())
-    assert (given.nnodes, given.nproc_per_node, given.shutdown_timeout) == ("2", "8", 280)
-    assert given.training_script_args == ["train", "my videos", "out"]
+    assert job.build_ray_command(command) == command
 
 
-@pytest.mark.parametrize("script", sorted(FOLDER.glob("slurm*.sh")), ids=lambda script: script.name)
+@pytest.mark.parametrize("address", [["--address", "auto"], ["--address=auto"]])
+def test_the_users_address_is_dropped(address: list[str]) -> None:
+    assert job.build_ray_command(["videos", *address, "out"]) == ["worldreel", "annotate", "videos", "out"]
+
+
+def test_ranks_are_numbered_across_nodes_with_different_numbers_of_gpus() -> None:
+    assert read_rank_variable("RANK") == ["0", "1", "2"]
+    assert read_rank_variable("WORLD_SIZE") == ["3", "3", "3"]
+    assert read_rank_variable("LOCAL_RANK") == ["0", "1", "0"]
+    assert read_rank_variable("LOCAL_WORLD_SIZE") == ["2", "2", "1"]
+
+
+def test_gloo_uses_the_interface_of_each_node(monkeypatch) -> None:
+    monkeypatch.delenv("GLOO_SOCKET_IFNAME", raising=False)
+
+    assert read_rank_variable("GLOO_SOCKET_IFNAME") == ["eth0", "eth0", "eth1"]
+
+
+@pytest.mark.parametrize(("name", "value"), [("GLOO_SOCKET_IFNAME", "ib0"), ("MASTER_PORT", "29501")])
+def test_ranks_keep_the_users_network_settings(name: str, value: str, monkeypatch) -> None:
+    monkeypatch.setenv(name, value)
+
+    assert set(read_rank_variable(name)) == {value}
+
+
+@pytest.mark.parametrize(("text", "seconds"), [("00:05:00", 300), ("2-01:00:07", 176_407), ("UNLIMITED", None)])
+def test_slurms_durations_are_converted_to_seconds(text: str, seconds: int | None) -> None:
+    assert controller.parse_duration(text) == seconds
+
+
+@each_script
+def test_a_script_that_is_run_directly_asks_for_sbatch(script: Path) -> None:
+    environment = {"PATH": f"{Path(sys.executable).parent}:{os.defpath}"}
+
+    process = subprocess.run(["bash", script, "videos", "out"], env=environment, capture_output=True, text=True)
+
+    assert process.returncode == 1
+    assert "`sbatch`" in process.stderr
+
+
+@each_script
 def test_a_script_asks_for_whole_machines_and_is_used_in_the_manual(script: Path) -> None:
     header = script.read_text().partition("\nset ")[0]  # sbatch reads no option after the first command
     assert {"--exclusive", "--mem=0"} <= set(" ".join(re.findall(r"^#SBATCH ([^#\n]*)", header, re.MULTILINE)).split())
