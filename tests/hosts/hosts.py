@@ -22,7 +22,8 @@ ROOT = Path(__file__).resolve().parents[2]
 PATIENCE_S = 300.0
 _NETWORK = "10.77.0"
 BRIDGE = f"{_NETWORK}.1"
-_NAMESPACES = ("unshare", "-rnmpf", "--mount-proc", "--kill-child")
+_AS_ROOT = () if os.geteuid() == 0 else ("--map-root-user",)
+_NAMESPACES = ("unshare", *_AS_ROOT, "-nmpf", "--mount-proc", "--kill-child")
 _TRIAL = "mount -t tmpfs tmpfs /mnt && ip link add name a type bridge && ip link add name b type veth"
 DISK = "/mnt"
 _RAY = {
@@ -142,8 +143,8 @@ def _answers(host: str, port: int) -> bool:
     return False
 
 
-def wait_until(holds: Callable[[], bool]) -> None:
-    end = time.monotonic() + PATIENCE_S
+def wait_until(holds: Callable[[], bool], patience_s: float = PATIENCE_S) -> None:
+    end = time.monotonic() + patience_s
     while not holds():
         assert time.monotonic() < end, "nothing happens"
         time.sleep(0.5)

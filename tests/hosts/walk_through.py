@@ -1,113 +1,35 @@
-"""Runs the two examples of docs/clusters.md on Ray and MinIO: `make walk-through`.
+"""Runs the examples of docs/clusters.md on real Slurm, Ray and MinIO: `make walk-through`.
 
-Each command runs as the page has it, followed by options that make it small enough for a CPU. The Slurm example runs
-first, undisturbed, and writes to other folders. During the Ray example, one of two machines breaks and the credentials
-expire. Both examples must give the same shards. The test takes over 15 minutes, which is the shortest life of credentials.
+Each command runs as the page has it, with changes that make it small enough for a CPU. The arguments name the
+scenarios to run, by default all. Everything runs in the namespaces of `hosts.main`, which have no route out.
 """
 
 import os
-import re
-import shlex
-import shutil
-import subprocess
 import sys
 import time
 from pathlib import Path
 
-from tests.hosts import example, hosts
-from tests.hosts.hosts import DISK, ROOT, Host
-from tests.support import scene
-from tests.support.command import KNOWN_FOCAL, SMALL
+from tests.hosts import example, hosts, slurm_scenarios, small_example
+from tests.hosts.hosts import DISK, Host
+from tests.hosts.small_example import BUCKET, call
 from tests.support.servers import minio
 from worldreel.shared import files
-from worldreel.shared.shards import codecs
 
 KEY_SECONDS = 900
-WITHOUT_NETWORKS = (
-    "--set flow.kind=dis --set depth.kind=multiview --set motion.objects=none --set motion.gpus=0 "
-    "--set caption.kind=none"
-)
-TINY_WAN = (
-    f"--set model.base={DISK}/wan --set model.decoder=tiny --set 'sizes=[{{frames: 9, height: 32, width: 64}}]' "
-    "--set phases.0.steps=1 --set phases.1.steps=1 --set phases.2.steps=1 --set batch=2 --set reading.workers=0"
-)
-SMALLER = {
-    "--recipe open": f"{WITHOUT_NETWORKS} --set fleet.storage_patience_s=10",
-    "--limit": f"--limit 1 {shlex.join((*SMALL, KNOWN_FOCAL))}",
-    "--recipe wan-2.2": TINY_WAN,
-    "--ranks": "--ranks 2",
-    "worldreel generate": "--steps 1",
-}
-"""The options that are appended to each command which contains the key."""
-
-_RUN_AFTER_OPTIONS = 'while [[ $1 == --* ]]; do shift; done; exec {}"$@"'
-SLURM_PROGRAMS = {
-    "sbatch": _RUN_AFTER_OPTIONS.format(f"bash {ROOT}/"),
-    "srun": _RUN_AFTER_OPTIONS.format(""),
-    "scontrol": "echo 127.0.0.1",
-    "ray": '[[ $1 == symmetric-run ]] || exit 0; unset RAY_AUTH_MODE; while [[ $1 != -- ]]; do shift; done; "${@:2}"',
-}
-"""Scripts that run a job on the calling host. The job's `ray symmetric-run` uses the cluster that is running already."""
-SLURM_JOB = {
-    "SLURM_JOB_NODELIST": "head",
-    "SLURM_JOB_NUM_NODES": "1",
-    "SLURM_JOB_ID": "1",
-    "PET_LOCAL_ADDR": "127.0.0.1",
-}
+"""The shortest life that temporary credentials can have."""
 
 
-def read_commands(heading: str) -> list[str]:
-    return [
-        " ".join([command, *(options for words, options in SMALLER.items() if words in command)])
-        for command in example.read_commands(heading)
-    ]
+def run_ray_example() -> None:
+    """Runs the Ray example, during which one of two machines breaks and the credentials expire."""
+    endpoint = os.environ["AWS_ENDPOINT_URL"]
+    key = minio.limited_key(endpoint, BUCKET, 7200)
+    expiring_key = minio.limited_key(endpoint, BUCKET, KEY_SECONDS)
+    expires_at = time.monotonic() + KEY_SECONDS
+    head = hosts.start_head()
+    Host("good", 12).join(head)
+    Host("bad", 13).join(head, PYTHONPATH=f"{DISK}/libraries")
 
-
-def call(host: Host, key: dict[str, str], command: str, status: int = 0) -> str:
-    """Returns what the command prints. Raises AssertionError unless it ends with this status."""
-    variables = {name: os.environ[name] for name in ("AWS_ENDPOINT_URL", "AWS_EC2_METADATA_DISABLED")}
-    variables |= key | {"PYTHONPATH": str(ROOT), "HF_HUB_OFFLINE": "1"}
-    process = host.start("sh", "-c", f"cd {DISK}; {command} 2>&1", stdout=subprocess.PIPE, **variables)
-    said = process.communicate()[0].decode()
-    print(f"{time.strftime('%T')} $ {command}\n{said}", flush=True)
-    assert process.returncode == status, command
-    return said
-
-
-def read_shards(out: str) -> dict[str, bytes]:
-    return {uri.rpartition("/")[2]: files.read_bytes(uri) for uri in files.list_files(f"s3://bucket/{out}/shards")}
-
-
-def write_inputs(bucket: str) -> None:
-    from tests.support.training import tiny_bases
-
-    for seed in range(4):
-        clip = scene.clip("follow", frames=27, height=96, width=128, focal=120.0, seed=seed)
-        files.write_whole(f"{bucket}/videos/{seed}.mp4", codecs.encode_rgb(clip.rgb[::3].copy(), 24.0, crf=14))
-    shutil.copy(ROOT / "train" / "weights" / "rooms" / "room.png", Path(DISK, "first_frame.png"))
-    tiny_bases.write("wan-2.2", Path(DISK, "wan"))
-
-
-def take_generated_clip() -> None:
-    """Checks that a video was generated, and frees its folder for the next example."""
-    assert list(Path(DISK, "new").rglob("*.mp4"))
-    shutil.rmtree(Path(DISK, "new"))
-
-
-def run_slurm_example(head: Host) -> None:
-    programs = Path(DISK, "slurm")
-    for name, code in SLURM_PROGRAMS.items():
-        files.write_whole(programs / name, f"#!/bin/bash\n{code}\n".encode())
-        (programs / name).chmod(0o755)
-    path = f"{programs}:{Path(sys.executable).parent}:{os.environ['PATH']}"
-    for command in read_commands(example.SLURM):
-        elsewhere = re.sub("bucket/(out|run)", r"bucket/slurm-\1", command)
-        call(head, minio.CREDENTIALS | SLURM_JOB | {"PATH": path}, elsewhere)
-    take_generated_clip()
-
-
-def run_ray_example(head: Host, key: dict[str, str], expiring_key: dict[str, str], expires_at: float) -> None:
-    fetch, check, trial, status, look, forecast, everything, *rest = read_commands(example.RAY)
+    fetch, check, trial, status, look, forecast, everything, *rest = small_example.read_commands(example.RAY)
     call(head, key, fetch)
     assert call(head, key, check).count(": ready") == 2
     started_at = time.monotonic()
@@ -125,30 +47,32 @@ def run_ray_example(head: Host, key: dict[str, str], expiring_key: dict[str, str
     broken_library.unlink()
     for command in rest:
         call(head, key, command)
-    take_generated_clip()
+
+    small_example.take_generated_clip()
+    small_example.check_dataset(f"{BUCKET}/out")
 
 
-def walk(endpoint: str) -> None:
-    bucket = minio.create_bucket(endpoint, "bucket")
-    key = minio.limited_key(endpoint, bucket, 7200)
-    expiring_key = minio.limited_key(endpoint, bucket, KEY_SECONDS)
-    expires_at = time.monotonic() + KEY_SECONDS
-    write_inputs(bucket)
-    head = hosts.start_head()
-    Host("good", 12).join(head)
-    Host("bad", 13).join(head, PYTHONPATH=f"{DISK}/libraries")
-    run_slurm_example(head)
-    run_ray_example(head, key, expiring_key, expires_at)
-    assert read_shards("out") == read_shards("slurm-out")
-    assert not files.exists(f"{bucket}/out/failures")
-    print("Both examples generated a clip, and their shards have the same bytes.", flush=True)
+SCENARIOS = slurm_scenarios.SCENARIOS | {"ray": run_ray_example}
 
 
-def run(_: hosts.BucketServer) -> None:
+def run_scenarios(names: list[str]) -> None:
     with minio.serve(hosts.BRIDGE) as endpoint:
         os.environ["AWS_ENDPOINT_URL"] = endpoint
-        walk(endpoint)
+        minio.create_bucket(endpoint, "bucket")
+        small_example.write_inputs()
+        for name in names:
+            SCENARIOS[name]()
+            print(f"The scenario {name} passed.", flush=True)
+
+
+def main() -> None:
+    names = sys.argv[1:] or list(SCENARIOS)
+    if unknown_names := [name for name in names if name not in SCENARIOS]:
+        sys.exit(f"There is no scenario {unknown_names[0]}. Choose from {', '.join(SCENARIOS)}.")
+    if os.geteuid() != 0 and names != ["ray"]:
+        sys.exit("Slurm's daemons need root. Run the walk-through as root, or run only the scenario ray.")
+    hosts.main(lambda _: run_scenarios(names))
 
 
 if __name__ == "__main__":
-    hosts.main(run)
+    main()

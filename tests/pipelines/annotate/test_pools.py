@@ -25,7 +25,7 @@ def plan(command: str, machines: list[Machine]) -> list[int]:
 @pytest.mark.parametrize("machines", [LARGE, MODEST], ids=["large", "modest"])
 @pytest.mark.parametrize("heading", [example.RAY, example.SLURM, "Other kinds of cluster"])
 def test_the_manuals_options_give_each_of_32_gpus_four_workers(heading, machines, capsys):
-    commands = [command for command in example.read_commands(heading) if re.search(r"annotate|slurm\.sh", command)]
+    commands = [command for command in example.read_commands(heading) if re.search(r"annotate|slurm\.sh s3", command)]
     assert commands
     for command in commands:
         per_gpu = plan(command, machines)
