@@ -129,5 +129,6 @@ class Job:
         assert last_line.startswith(f"Job {self.id}: ")
         assert outcome in last_line
         assert "Traceback" not in log
+        assert "SIGTERM received" not in log  # the start of a stack trace from Ray's native code
         assert f" ExitCode={status}:" in self.cluster.run(f"scontrol show job {self.id}")
         return log

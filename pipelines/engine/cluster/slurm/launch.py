@@ -122,7 +122,9 @@ def _start_ray(step: Step, head: Node, workers: list[Node]) -> dict[str, str]:
     for worker in workers:
         start_node(worker, f"--address={address}")
     _wait_for_start(step, lambda: len(step.ray_nodes) == len(step.nodes), "Ray did not start on every node")
-    return variables | {"RAY_ADDRESS": address}
+
+    # Ray's signal handler would print a stack trace of the command when Slurm stops the job.
+    return variables | {"RAY_ADDRESS": address, "RAY_DISABLE_FAILURE_SIGNAL_HANDLER": "1"}
 
 
 def _choose_ray_folder() -> str:
