@@ -29,7 +29,9 @@ from ..engine.tasks import Done, Task
 _ATTEMPTS = "score_attempts"
 """This fact of a shard's result has a hash for each clip that still lacked a score after it was measured."""
 _MAX_SHARDS_PER_COMMIT = 64
-_MAX_INLINE_CLIPS = 8
+_TINY_DATASET_BYTES = 10 << 20
+_MAX_INLINE_CLIPS = 32
+"""In a tiny dataset, measuring this many clips takes about as long as starting the workers."""
 _MAX_COMMIT_SHARE = 0.1
 """The share of its time that the main process may spend on commits, during which it hands out no task."""
 
@@ -51,6 +53,7 @@ def add_scores(out: str, *, workers: int | None = None, address: str | None = No
     checks = InstalledChecks()
     with shards.amend(out) as target:
         indexes = _Indexes(target, folder, only_shard=current.split_uri(out)[1])
+        is_tiny = sum(files.sizes(folder).values()) <= _TINY_DATASET_BYTES
         with CpuWorkers(
             Scorer,
             {"folder": folder, "versions": checks.versions},
@@ -59,7 +62,7 @@ def add_scores(out: str, *, workers: int | None = None, address: str | None = No
             workers=workers,
             address=address,
             inputs=[folder],
-            max_inline_clips=_MAX_INLINE_CLIPS,
+            max_inline_clips=_MAX_INLINE_CLIPS if is_tiny else 1,
         ) as cpu_workers:
             counts = _Scoring(indexes, checks, cpu_workers).run()
 
