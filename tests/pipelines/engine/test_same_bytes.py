@@ -50,7 +50,7 @@ def test_workers_and_kills_do_not_change_the_output(
             shutil.rmtree(folder)
         shutil.copytree(dataset, "out")
         with living.killed_after(len(changes) // (4 if is_on_ray else 3)) as kills:
-            worldreel(*line.split(), "--workers=1")
+            worldreel(*line.split(), "--workers=1", code=130)
         assert kills
         assert visible_files(tmp_path / COMMANDS[line]) != expected
 
