@@ -4,7 +4,8 @@ The commands, the indexes, the record and MinIO are real, and each request is de
 simulated: they answer at once and write nothing. Ray's time for a call is not included. All clips are copies of one tiny
 synthetic clip, so transfers take no time. `remove` has no workers, and really rewrites its shards.
 
-`--disk --clips 400000` measures the memory for a large dataset, without a bucket.
+`--disk --clips 400000` measures the memory for a large dataset, without a bucket. The dataset is curated only if
+`publish-kept` is among the commands. The memory includes the modules of all commands, and torch.
 """
 
 import argparse
@@ -23,8 +24,9 @@ from unittest import mock
 
 import pyarrow as pa
 
-from tests.benchmarks import bench_fleet
-from worldreel.curate import select
+from tests.benchmarks import bench_export, bench_fleet
+from tests.support import scene
+from worldreel.curate import measure, select
 from worldreel.curate.config import CurateRecipe
 from worldreel.pipelines import sources
 from worldreel.pipelines.curate import score
@@ -34,6 +36,7 @@ from worldreel.pipelines.engine.manifest import Manifest
 from worldreel.pipelines.engine.tasks import Done, Outcome, Task, Worker
 from worldreel.pipelines.engine.workers.pool import completed_future
 from worldreel.pipelines.export.publish import clips
+from worldreel.pipelines.export.run import export_all
 from worldreel.pipelines.maintain import folder, remove
 from worldreel.pipelines.maintain.stored import Stored
 from worldreel.shared import config, files, output, shards
@@ -61,6 +64,11 @@ class SimulatedPool:
         pass
 
 
+def export(dataset: str, num_clips: int) -> None:
+    with mock.patch.object(cpu_workers, "start_pool", bench_export.SimulatedPool):
+        export_all(dataset, f"{dataset}-exported", "realestate10k", workers=WORKERS)
+
+
 def add_scores(dataset: str, num_clips: int) -> None:
     with mock.patch.object(cpu_workers, "start_pool", partial(SimulatedPool, {f"score.{MISSING_SCORE}": 0.0})):
         score.add_scores(dataset, workers=WORKERS)
@@ -79,6 +87,7 @@ def remove_random_clips(dataset: str, num_clips: int) -> None:
 
 
 COMMANDS: dict[str, Callable[[str, int], None]] = {
+    "export": export,
     "publish": publish,
     "publish-kept": partial(publish, kept=True),
     "remove": remove_random_clips,
@@ -89,9 +98,6 @@ COMMANDS: dict[str, Callable[[str, int], None]] = {
 
 def write_template(root: Path) -> None:
     """Writes the shard `template`, whose only clip lacks one score."""
-    from tests.support import scene  # imported late, so that the measured processes do not load torch
-    from worldreel.curate import measure
-
     clip = scene.tiny("orbit").with_(caption="A person walks slowly through a bright room. " * 6)
     scores = measure.scores(clip)
     del scores[MISSING_SCORE]
