@@ -55,6 +55,8 @@ class Missing:
     """The missing scores and motion columns."""
     checks: list[str]
     """The checks that must run to add them. It is empty if the clip is complete."""
+    plug_ins: list[str]
+    """The plug-in checks that name a missing score."""
     is_outdated: bool
     """Whether the clip is older than a built-in score or motion column, so that everything is measured again."""
 
@@ -85,10 +87,14 @@ class InstalledChecks:
         plug_ins = []
         for check, scores in self._plug_in_scores.items():
             absent_scores = [score for score in scores if row.get(SCORE + score) is None]
-            if absent_scores or not scores:  # a check without thresholds does not say what it measures
+            if absent_scores:
                 plug_ins.append(check)
                 names += absent_scores
-        return Missing(names, list(self.versions) if is_outdated else plug_ins, is_outdated)
+
+        # A check without thresholds does not say what it measures, so it always runs.
+        undeclared = [check for check, scores in self._plug_in_scores.items() if not scores]
+        checks = list(self.versions) if is_outdated else plug_ins + undeclared
+        return Missing(names, checks, plug_ins, is_outdated)
 
 
 def _is_expected(score: str, row: Row) -> bool:

@@ -186,6 +186,7 @@ class _Scoring:
         self._cpu_workers = cpu_workers
         self._updates_by_task: dict[str, _ShardUpdate] = {}
         self._counts = Counter[str]()
+        self._skipped_clips_by_plug_in = Counter[str]()
 
     def run(self) -> Counter[str]:
         """Returns how many clips were `scored`, were `complete` already, or `failed`."""
@@ -211,7 +212,15 @@ class _Scoring:
                 next_commit_time = now + (time.monotonic() - now) / _MAX_COMMIT_SHARE
 
         self._indexes.commit(finished_updates)
+        self._report_skipped_plug_ins()
         return self._counts
+
+    def _report_skipped_plug_ins(self) -> None:
+        for check, num_clips in self._skipped_clips_by_plug_in.items():
+            messages.note(
+                f"The check {check} was skipped for {number(num_clips, 'clip')}, where it could not measure a score "
+                "earlier. To try again, make any change to the file that defines the check."
+            )
 
     def _make_tasks(self) -> Iterator[Task]:
         for name, rows, earlier_attempts in self._indexes.read():
@@ -224,6 +233,7 @@ class _Scoring:
                 attempt = self._hash_attempt(row, missing)
                 if attempt in earlier_attempts:
                     update.attempts.add(attempt)
+                    self._skipped_clips_by_plug_in.update(missing.plug_ins)
                 else:
                     arguments = {"row": row, "checks": missing.checks, "is_outdated": missing.is_outdated}
                     tasks.append(make_task(f"{name}/{row['clip_id']}", arguments))

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.support import living, scene
-from tests.support.command import worldreel
+from tests.support.command import terminal_output, worldreel
 from worldreel.curate import measure, missing_scores
 from worldreel.curate.check import Check, Thresholds
 from worldreel.curate.checks import Checks
@@ -147,6 +147,27 @@ def test_a_score_that_cannot_be_measured_is_tried_once(
 
     assert len(read_ids) == 1
     assert current.list_current(str(tmp_path / "shards"))["a"].version == ""  # so a selection stays valid
+
+
+def test_the_user_learns_why_a_plug_in_is_not_tried_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    write_shard(tmp_path, "a", scored("orbit"))
+    install(Unmeasurable(), monkeypatch)
+    score.add_scores(str(tmp_path))
+
+    assert "The check plug_in was skipped for 1 clip" in terminal_output("tools", "score", tmp_path)
+
+
+def test_a_score_that_could_not_be_measured_is_tried_again_with_a_new_caption(
+    tmp_path: Path, read_ids: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write_shard(tmp_path, "a", scored("orbit"))
+    install(Unmeasurable(), monkeypatch)
+    score.add_scores(str(tmp_path))
+    living.correct_index(tmp_path, "a", {scored("orbit").id: {"caption": "A red box."}})
+
+    score.add_scores(str(tmp_path))
+
+    assert len(read_ids) == 2
 
 
 def test_a_worker_refuses_to_start_without_a_plug_in_of_the_main_process(tmp_path: Path) -> None:
