@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 
 from ...curate.find import expand_prefix
 from ...curate.report import gallery
-from ...shared import files, output, shards
+from ...shared import files, output
 from ...shared.errors import InputError
 from ...shared.files import addresses, stamps
 from ...shared.output import kinds
@@ -20,7 +20,7 @@ from ..engine.batch import Row
 from ..engine.progress import Progress
 from ..sources import Entry
 from ..sources.lists import with_stamps
-from . import folder, incomplete, removed
+from . import folder, incomplete, publications, removed
 from .edit import Edit
 from .hashes import Hashes
 from .removed import Removal, Removed
@@ -75,7 +75,7 @@ def remove(out: str, names: Collection[str] = (), *, listed: str | None = None, 
         if not dry_run:
             _plan(edit, stored, found)
             with _leaving_selection(out, {row["clip_id"] for row in rows}):
-                _remove_staged(out, {row["clip_id"] for row in rows})
+                publications.clear_hub_copies(out, {row["clip_id"] for row in rows})
                 edit.apply()
             if files.exists(files.join(out, "progress.json")) and Progress.read(out).complete:
                 Stored(target).count_again()  # an unfinished dataset is counted when it resumes
@@ -207,23 +207,6 @@ def _leaving_selection(out: str, clip_ids: set[str]) -> Iterator[None]:
         selection.drop_clips(out, clip_ids)
         yield
         selection.follow_clips(out)
-
-
-def _remove_staged(out: str, clip_ids: set[str]) -> None:
-    """Removes the local copies of datasets on the hub that hold one of these clips. `publish` writes them again."""
-    copies = files.join(out, "published")
-    for name in files.list_folder(copies) if files.exists(copies) else ():
-        if output.kind_of(staged := files.join(copies, name.rstrip("/"))) is kinds.PUBLICATION:
-            with output.write(staged, kinds.PUBLICATION) as target:
-                tars = [
-                    target.uri(each)
-                    for result in target.results.values()
-                    for each in result.files
-                    if each.endswith(".tar")
-                ]
-                tables = (table for tar in tars for table in shards.iter_index(tar, ["clip_id"]))
-                if any(clip_ids.intersection(table["clip_id"].to_pylist()) for table in tables):
-                    target.keep_only(())
 
 
 def _warn_of_copies(out: str) -> None:

@@ -1,8 +1,9 @@
 """`worldreel publish` for clips: tar files that others load without worldreel, with a card and a reader in one file."""
 
+import contextlib
 import functools
 import itertools
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from pathlib import Path
 
@@ -20,15 +21,14 @@ from ....shared.shards.kept import read_kept
 from ....shared.shards.read_ahead import map_ahead
 from ...curate.kept import ALL_CLIPS, ClipFilter, Row
 from ...engine import journal
+from ...maintain.publications import discard_unfinished
 from .. import upgrade
 from ..origin import Origin
-from ..request import NoClipPasses
 from ..withdrawal import withdraw_on_refusal
 from . import existing, hub, plan
 from .content import Codec
 from .data_card import PREVIEWS, READER, Published
 from .shard_jobs import write_shards
-from .worker import conversions_folder
 
 _PREVIEW_WIDTH = 960
 
@@ -80,8 +80,8 @@ def publish(
     folder = _local_folder(out, dest)
     repository = hub.repository(dest, "dataset")
 
-    with withdraw_on_refusal(origin, folder, kinds.PUBLICATION):
-        groups = _start_grouping(origin, which, published, folder)
+    with withdraw_on_refusal(origin, folder, kinds.PUBLICATION), _discard_on_refusal(origin, folder):
+        groups = _start_grouping(origin, which, published)
         if repository:
             hub.create(repository, "dataset", private=private)
 
@@ -118,14 +118,21 @@ def raise_if_incomplete(published: Published) -> None:
     )
 
 
-def _start_grouping(origin: Origin, which: ClipFilter, published: Published, folder: str) -> Iterable[plan.RowGroup]:
+@contextlib.contextmanager
+def _discard_on_refusal(origin: Origin, folder: str) -> Iterator[None]:
+    """If the block raises InputError, deletes the removed clips that an interrupted command has left in the folder."""
+    try:
+        yield
+    except InputError:
+        with contextlib.suppress(InputError):  # the first error is the one to report
+            discard_unfinished(folder, origin.removed_ids)
+        raise
+
+
+def _start_grouping(origin: Origin, which: ClipFilter, published: Published) -> Iterable[plan.RowGroup]:
     """Returns the rows of each shard lazily, but refuses at once if no clip is left, before any folder is made."""
     groups = plan.group_rows(origin, which, published)
-    try:
-        return itertools.chain([next(groups)], groups)
-    except NoClipPasses:
-        files.remove_folder(conversions_folder(folder))  # an interrupted command may have left removed clips there
-        raise
+    return itertools.chain([next(groups)], groups)
 
 
 def _check_update(target: Output, origin: Origin, *, is_for_hub: bool, redo: bool) -> None:

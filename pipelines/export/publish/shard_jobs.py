@@ -17,12 +17,13 @@ from ....shared.output import Output
 from ....shared.shards import current
 from ...engine.cpu_workers import CpuWorkers, make_task
 from ...engine.tasks import Done, Failure, Task
+from ...maintain.publications import conversions_folder
 from ..origin import Origin
 from . import existing, plan
 from .data_card import Published
 from .plan import PlannedShard
 from .staged_rows import PlannedClip, read_rows
-from .worker import Publisher, conversion_name, conversions_folder
+from .worker import Publisher, conversion_name
 
 _MAX_INLINE_BYTES = 64 << 20
 _MAX_INLINE_PIXELS = 4_000_000

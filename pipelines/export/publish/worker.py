@@ -6,19 +6,14 @@ from typing import Any
 
 from ....shared import files, shards
 from ....shared.errors import InputError
-from ....shared.output import kinds, record
 from ....shared.process import heartbeat
 from ....shared.shards.members import PUBLISHED_NAMES
 from ...curate.kept import Row
 from ...engine.tasks import Task
+from ...maintain.publications import conversions_folder
 from . import content
 from .content import Codec, Conversion, ShardItem
 from .staged_rows import PlannedClip, read_rows
-
-
-def conversions_folder(publication_folder: str) -> str:
-    """Returns the folder in which converted clips wait for their shard. It survives an interruption."""
-    return files.join(record.place(publication_folder, kinds.PUBLICATION), "converted")
 
 
 def conversion_name(shard_fingerprint: str, clip: PlannedClip) -> str:

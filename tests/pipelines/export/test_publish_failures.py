@@ -170,6 +170,21 @@ def test_converted_clips_survive_an_interruption(dataset: Path, dest: Path, monk
     assert not list(dest.rglob("converted"))
 
 
+def test_a_converted_clip_is_not_reused_after_its_exclusions_have_changed(
+    dataset: Path, dest: Path, monkeypatch
+) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr(shards, "write_shard", interrupt)
+        with pytest.raises(KeyboardInterrupt):
+            publish(str(dataset), str(dest), codec="plain")
+    edit_selection(dataset, "c0", doubted_instances=[1])
+
+    worldreel("publish", dataset, dest, "--codec=plain", "--kept")
+
+    motion = next(shards.read_clips(dest)).motion
+    assert not motion.scene_flow_valid[motion.dynamic[:-1]].any()
+
+
 def test_excluding_an_instance_encodes_only_the_validity_of_scene_flow(dataset: Path, monkeypatch) -> None:
     monkeypatch.setattr(codecs, "encode_rgb", must_not_run)
     row = rows_by_id(dataset)["c1"] | {"doubted_instances": [1]}

@@ -1,0 +1,43 @@
+"""Deletes removed clips from the files that `worldreel publish` keeps for its own later use."""
+
+from ...shared import files, output, shards
+from ...shared.output import Output, kinds, record
+
+
+def conversions_folder(publication_folder: str) -> str:
+    """Returns the folder in which converted clips wait for their shard. It survives an interruption."""
+    return files.join(record.place(publication_folder, kinds.PUBLICATION), "converted")
+
+
+def clear_hub_copies(out: str, removed_ids: set[str]) -> None:
+    """Empties the local copies of datasets on the hub that hold one of these clips. `publish` writes them again."""
+    copies_folder = files.join(out, "published")
+    if not files.exists(copies_folder):
+        return
+
+    for name in files.list_folder(copies_folder):
+        folder = files.join(copies_folder, name.rstrip("/"))
+        if output.kind_of(folder) is not kinds.PUBLICATION:
+            continue
+        with output.write(folder, kinds.PUBLICATION) as target:
+            files.remove_folder(conversions_folder(folder))
+            if any(_holds_any(target, key, removed_ids) for key in target.results):
+                target.keep_only(())
+
+
+def discard_unfinished(folder: str, removed_ids: set[str]) -> None:
+    """Deletes the work of an interrupted `publish` that may hold one of these clips. The current shards stay."""
+    if not removed_ids or kinds.recorded_kind(folder) is not kinds.PUBLICATION:
+        return
+
+    with output.write(folder, kinds.PUBLICATION) as target:  # opening the folder deletes its staged index rows
+        files.remove_folder(conversions_folder(folder))
+        unfinished_keys = [key for key, result in target.results.items() if not result.is_current]
+        target.commit({key: None for key in unfinished_keys if _holds_any(target, key, removed_ids)})
+
+
+def _holds_any(target: Output, key: str, clip_ids: set[str]) -> bool:
+    """Returns whether the result with this key is a shard with one of these clips."""
+    tars = [target.uri(name) for name in target.results[key].files if name.endswith(".tar")]
+    tables = (table for tar in tars for table in shards.iter_index(tar, ["clip_id"]))
+    return any(clip_ids.intersection(table["clip_id"].to_pylist()) for table in tables)

@@ -1,0 +1,75 @@
+"""The work that an interrupted `worldreel publish` leaves behind must not keep removed clips."""
+
+import shutil
+from pathlib import Path
+from types import ModuleType
+from unittest.mock import patch
+
+import pytest
+
+from tests.support import living
+from tests.support.command import refusal
+from tests.support.workers.threads import run_annotate
+from worldreel.pipelines.export.publish import clips
+from worldreel.pipelines.maintain.remove import remove
+from worldreel.shared import shards
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(scope="module")
+def original(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    root = tmp_path_factory.mktemp("leftovers")
+    living.put(root / "in", a=0)
+    run_annotate(root / "in", root / "out")
+    return root / "out"
+
+
+@pytest.fixture
+def dataset(original: Path, tmp_path: Path) -> Path:
+    """A dataset of two clips that was not curated, so that `publish --kept` is refused."""
+    return shutil.copytree(original, tmp_path / "dataset")
+
+
+@pytest.fixture
+def clip_id(dataset: Path) -> str:
+    return shards.read_index(dataset)["clip_id"][0].as_py()
+
+
+def publish_until(module: ModuleType, function: str, dataset: Path, dest: Path) -> None:
+    with patch.object(module, function, side_effect=KeyboardInterrupt), pytest.raises(KeyboardInterrupt):
+        clips.publish(str(dataset), str(dest), codec="plain")
+
+
+def test_remove_deletes_the_clips_that_were_converted_for_the_hub(dataset: Path, clip_id: str) -> None:
+    copy_for_hub = dataset / "published" / "me--set"
+    publish_until(shards, "write_shard", dataset, copy_for_hub)
+    assert living.files_with(clip_id, copy_for_hub)
+
+    remove(str(dataset), [clip_id])
+
+    assert not living.files_with(clip_id, copy_for_hub)
+
+
+@pytest.mark.parametrize(("module", "function"), [(shards, "write_shard"), (clips, "_commit")])
+def test_a_refused_update_deletes_unfinished_work_with_a_removed_clip(
+    dataset: Path, clip_id: str, module: ModuleType, function: str
+) -> None:
+    dest = dataset.with_name("publication")
+    publish_until(module, function, dataset, dest)
+    remove(str(dataset), [clip_id])
+    assert living.files_with(clip_id, dest)
+
+    refusal("publish", dataset, dest, "--kept")
+
+    assert not living.files_with(clip_id, dest)
+
+
+def test_a_refused_update_keeps_unfinished_shards_without_a_removed_clip(dataset: Path, clip_id: str) -> None:
+    dest = dataset.with_name("publication")
+    remove(str(dataset), [clip_id])
+    publish_until(clips, "_commit", dataset, dest)
+
+    refusal("publish", dataset, dest, "--kept")
+
+    assert len(list(dest.glob("shards/*.tar"))) == 1
