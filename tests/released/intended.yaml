@@ -20,6 +20,11 @@ These options are new.:
   - options.worldreel.export.--redo was "absent", is "False"
   - options.worldreel.publish.--redo was "absent", is "False"
   - options.worldreel.generate.--redo was "absent", is "False"
+  - options.worldreel.export.--address was "absent", is "None"
+  - options.worldreel.publish.--workers was "absent", is "None"
+  - options.worldreel.publish.--address was "absent", is "None"
+  - options.worldreel.tools.score.--workers was "absent", is "None"
+  - options.worldreel.tools.score.--address was "absent", is "None"
 
 Tracks with unknown positions are exported in arrays of their own.:
   commands:
