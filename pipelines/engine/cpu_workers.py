@@ -23,7 +23,8 @@ from .tasks import Outcome, Task, Worker
 from .workers.pool import InlinePool, LocalPool, WorkerPool, this_machine
 from .workers.sizing import count_default_workers
 
-_LIMITS = Fleet()
+_LIMITS = Fleet(attempts=2)
+"""One retry is enough, because a repeated command tries its failed clips again."""
 _WORKER_BYTES = 2 << 30
 """The estimated peak memory of a worker that holds one clip with all its labels."""
 
@@ -92,7 +93,7 @@ class CpuWorkers:
         self._cleanup.close()
 
     def run(self, tasks: Iterable[Task]) -> Iterator[tuple[Task, Outcome]]:
-        """Yields each task with its outcome, as they finish. A task runs again if its worker is lost.
+        """Yields each task with its outcome, as they finish. A task runs again if its worker crashes or is lost.
 
         Raises:
             InputError: If the workers cannot start, for example because their machine does not see a folder.
@@ -123,7 +124,9 @@ class CpuWorkers:
         self._bar.update(f"{self._activity}: {count} done", self._num_done, self._total_clips)
 
     def _choose_pool(self, first_tasks: Sequence[Task]) -> WorkerPool:
-        is_tiny = sum(max(task.num_clips, 1) for task in first_tasks) <= self._max_inline_clips
+        # Clips that are already done count too: the last clip of a large job may be one that crashes its process.
+        num_clips = self._num_done + sum(task.num_clips for task in first_tasks)
+        is_tiny = max(num_clips, len(first_tasks)) <= self._max_inline_clips
         if self._address is None and (self._num_workers == 1 or (self._num_workers is None and is_tiny)):
             self._use_one_thread()
             return InlinePool(Worker(factory=self._factory, arguments=self._arguments))
@@ -139,6 +142,7 @@ class CpuWorkers:
             arguments=arguments,
             kinds=frozenset(["process"]),
             memory_bytes=_WORKER_BYTES,
+            limits=_LIMITS,
         )
         self._pool = start_pool(worker, self._num_workers, self._address)
         self._cleanup.callback(self._pool.close)

@@ -10,15 +10,16 @@ from itertools import islice
 from queue import SimpleQueue
 
 from ...shared.errors import InputError, StorageError
-from .tasks import RULES, Done, Failure, Outcome, Task
+from .tasks import RULES, Done, Failure, Outcome, Pending, Task, is_given_up
 from .workers.pool import WorkerPool
 
 
 def map_tasks(
     pool: WorkerPool, tasks: Iterator[Task], follow_ups: deque[Task] | None = None
 ) -> Iterator[tuple[Task, Outcome]]:
-    """Yields each task with its outcome, as they finish. A task that is not to blame for a failure is tried again.
+    """Yields each task with its outcome, as they finish.
 
+    A task is tried again if its worker crashes, hangs or is lost. After a lack of memory, it gets a machine to itself.
     No worker starts unless there is a task for it. Tasks that the caller appends to `follow_ups` run before the others.
 
     Raises:
@@ -34,7 +35,7 @@ def map_tasks(
 
 
 class _Dispatcher:
-    """Keeps the workers of a pool busy. Its work for one task does not grow with the number of workers."""
+    """Keeps the workers of a pool busy, and retries failed tasks."""
 
     def __init__(self, pool: WorkerPool) -> None:
         self.waiting = deque[Task]()
@@ -44,20 +45,26 @@ class _Dispatcher:
         self._idle: list[int] = []
         self._running: dict[int, Task] = {}
         self._answers = SimpleQueue[tuple[int, Future[Outcome]]]()
-        self._blameless_failures = Counter[str]()
+        self._machines: dict[int, str] = {}
+        """The name of the machine on which each worker was started last."""
+        self._waiting_alone = deque[Task]()
+        self._running_alone: set[int] = set()
+        self._retried: dict[str, Pending] = {}
+        """The unfinished tasks that have failed before, by their keys."""
         self._failed_starts = Counter[int]()
         """How often in a row each worker has failed to start. A lost machine fails many workers, but each only once."""
 
     def dispatch(self, tasks: Iterator[Task]) -> bool:
         """Gives tasks to idle workers, and starts workers for the others. Returns whether any task is unfinished."""
         self.waiting.extend(islice(tasks, max(len(self._pool.workers) - len(self.waiting), 0)))
-        while self.waiting and self._idle:
-            worker = self._idle.pop()
-            self._running[worker] = self.waiting.popleft()
-            self._watch(worker, self._pool.submit(worker, self._running[worker]))
+        reserved_machines = self._dispatch_alone()
+        free_workers = [worker for worker in self._idle if self._machines[worker] not in reserved_machines]
+        while self.waiting and free_workers:
+            self._submit(free_workers.pop(), self.waiting.popleft())
+
         while self._unstarted and len(self._starting) < len(self.waiting):
             self._start(self._unstarted.pop())
-        return bool(self.waiting or self._running)
+        return bool(self.waiting or self._waiting_alone or self._running)
 
     def collect(self) -> tuple[Task, Outcome] | None:
         """Waits for the next answer of a worker. Returns its task and the outcome, if that is final."""
@@ -65,14 +72,45 @@ class _Dispatcher:
         outcome = future.result()
         task = self._running.pop(worker, None)
         self._starting.discard(worker)
+        self._running_alone.discard(worker)
 
         if isinstance(outcome, Done):
             self._idle.append(worker)
             del self._failed_starts[worker]
-        elif self._recover(worker, task, outcome) and task is not None:
-            self.waiting.appendleft(task)
+            if task is None:
+                self._machines[worker] = outcome.value.get("node", "")
+        else:
+            self._recover(worker, outcome, was_starting=task is None or outcome.starting)
+
+        if task is None or (isinstance(outcome, Failure) and self._retry(task, outcome)):
             return None
-        return None if task is None else (task, outcome)
+        self._retried.pop(task.key, None)
+        return task, outcome
+
+    def _dispatch_alone(self) -> set[str]:
+        """Reserves a machine for each task that needs one to itself, and submits the task when its machine is idle.
+
+        Returns the reserved machines, which must get no other task.
+        """
+        reserved_machines = {self._machines[worker] for worker in self._running_alone}
+        if not self._waiting_alone:
+            return reserved_machines
+
+        busy_machines = {self._machines[worker] for worker in self._running}
+        idle_workers = {self._machines[worker]: worker for worker in self._idle}
+
+        # The order is fixed, so that the same machines stay reserved until their other tasks have finished.
+        for machine in sorted(idle_workers.keys() - reserved_machines)[: len(self._waiting_alone)]:
+            reserved_machines.add(machine)
+            if machine not in busy_machines:
+                self._running_alone.add(idle_workers[machine])
+                self._submit(idle_workers[machine], self._waiting_alone.popleft())
+        return reserved_machines
+
+    def _submit(self, worker: int, task: Task) -> None:
+        self._idle.remove(worker)
+        self._running[worker] = task
+        self._watch(worker, self._pool.submit(worker, task))
 
     def _start(self, worker: int) -> None:
         self._starting.add(worker)
@@ -81,21 +119,40 @@ class _Dispatcher:
     def _watch(self, worker: int, future: Future[Outcome]) -> None:
         future.add_done_callback(lambda done: self._answers.put((worker, done)))
 
-    def _recover(self, worker: int, task: Task | None, failure: Failure) -> bool:
-        """Makes the worker available again after a failure. Returns whether its task gets another attempt."""
+    def _recover(self, worker: int, failure: Failure, *, was_starting: bool) -> None:
+        """Makes a worker available again after a failure, or raises the error that ends the command."""
         rule = RULES[failure.kind]
         if failure.kind == "storage":
             raise StorageError(f"{failure.message}; run the same command again to resume")
-        if task is None or failure.starting:
+        if was_starting:
             self._failed_starts[worker] += 1
             if self._failed_starts[worker] >= rule.starts:
                 raise InputError(failure.message)
-            self._start(worker)
-            return True
-        if rule.blames:
+
+        if rule.blames and not was_starting:
             self._idle.append(worker)  # its guard starts a new process if it has to
+        else:
+            self._start(worker)
+
+    def _retry(self, task: Task, failure: Failure) -> bool:
+        """Queues a failed task again, unless it has no attempt left. Returns whether it was queued."""
+        pending = self._retried.setdefault(task.key, Pending(task=task, uri=""))
+        if not failure.starting and not self._use_attempt(pending, failure):
             return False
 
-        self._start(worker)
-        self._blameless_failures[task.key] += 1
-        return self._blameless_failures[task.key] < (rule.attempts or 1)
+        queue = self._waiting_alone if pending.alone else self.waiting
+        queue.appendleft(task)
+        return True
+
+    def _use_attempt(self, pending: Pending, failure: Failure) -> bool:
+        """Counts a failed attempt of a task, and returns whether another one is left."""
+        if failure.kind == "exception":  # it would only recur
+            return False
+
+        rule = RULES[failure.kind]
+        pending.alone |= rule.alone
+        if rule.blames:
+            pending.failures.append(failure)
+            return not is_given_up(pending.failures, self._pool.workers[0].limits)
+        pending.blameless_failures[failure.kind] += 1
+        return pending.blameless_failures.total() < (rule.attempts or 1)

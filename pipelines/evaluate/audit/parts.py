@@ -53,6 +53,11 @@ class Part:
     def key(self) -> str:
         return f"shards/{self.name}"
 
+    @property
+    def size(self) -> int:
+        """The number of clips, or 1 for a scene."""
+        return len(self.clip_ids) or 1
+
     def readers(self) -> Iterator[Reader]:
         if (named := sources.parse_dataset(self.source)) is not None:
             yield from _scene_readers(named[0], self.place)

@@ -115,6 +115,7 @@ def _audit_parts(
     targets = [findings] if repaired is None else [findings, repaired]
     tasks = [Task(part, _folder_if_stale(part, findings), _folder_if_stale(part, repaired)) for part in wanted]
     tasks = [task for task in tasks if task.report or task.repair]
+    num_done = sum(part.size for part in wanted) - sum(task.part.size for task in tasks)
     place = sources.place(source)
     failures = []
     with CpuWorkers(
@@ -127,6 +128,8 @@ def _audit_parts(
         outputs=targets,
         unit="clip" if sources.parse_dataset(source) is None else "scene",
     ) as cpu_workers:
+        if tasks:
+            cpu_workers.advance(num_done)
         for finished, outcome in cpu_workers.run(_reserve_shards(tasks, targets)):
             task = Task(**finished.arguments)
             if isinstance(outcome, engine_tasks.Done):
@@ -150,7 +153,7 @@ def _reserve_shards(tasks: Sequence[Task], targets: Sequence[Output]) -> Iterato
         for target in targets:
             target.reserve([name for part in _parts_for(target, batch) for name in current.files_of(part.name)])
         for task in batch:
-            yield make_task(task.part.name, task._asdict(), num_clips=len(task.part.clip_ids) or 1)
+            yield make_task(task.part.name, task._asdict(), num_clips=task.part.size)
 
 
 def _folder_if_stale(part: Part, target: Output | None) -> str | None:

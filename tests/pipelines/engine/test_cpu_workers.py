@@ -13,7 +13,7 @@ from tests.support.workers.cpu_tasks import Probe
 from worldreel.pipelines.engine import cpu_workers
 from worldreel.pipelines.engine.cpu_workers import CpuWorkers, make_task
 from worldreel.pipelines.engine.parallel import map_tasks
-from worldreel.pipelines.engine.tasks import Done, Failure, Outcome, Task, Worker
+from worldreel.pipelines.engine.tasks import Done, Failure, FailureKind, Outcome, Task, Worker
 from worldreel.pipelines.engine.workers.pool import InlinePool, completed_future
 from worldreel.shared import output
 from worldreel.shared.errors import InputError
@@ -86,3 +86,68 @@ def test_losing_a_machine_with_many_workers_costs_no_task(was_idle: bool) -> Non
     finished = map_tasks(pool, (make_task(str(number), {}) for number in range(100)))
 
     assert sorted(int(task.key) for task, outcome in finished if isinstance(outcome, Done)) == list(range(100))
+
+
+@pytest.mark.slow
+def test_the_last_clip_of_a_larger_job_gets_a_guarded_worker() -> None:
+    """It may be left because it has crashed its worker in the previous command."""
+    with CpuWorkers(Probe, {}, activity="Probing") as workers:
+        workers.advance(99)
+        ((_, outcome),) = workers.run([make_task("a", {})])
+
+    assert outcome.value["pid"] != os.getpid()
+
+
+class RecordingPool:
+    """Two machines with three workers each. The first attempts of task 0 fail, and all other tasks succeed."""
+
+    def __init__(self, kind: FailureKind, *, num_failures: int) -> None:
+        self.workers = [Worker(factory="")] * 6
+        self.num_attempts = 0
+        self.machines_by_key: dict[str, int] = {}
+        """The machine of each task in progress."""
+        self.busy_machines: set[int] = set()
+        """The machines that have run other tasks during the last attempt of task 0."""
+        self._failure = Failure(kind=kind, message="")
+        self._num_failures = num_failures
+
+    def start(self, number: int) -> Future[Outcome]:
+        return completed_future(Done(value={"node": str(number % 2)}))
+
+    def submit(self, number: int, task: Task) -> Future[Outcome]:
+        if task.key == "0":
+            self.num_attempts += 1
+            if self.num_attempts <= self._num_failures:
+                return completed_future(self._failure)
+
+        self.machines_by_key[task.key] = number % 2
+        if "0" in self.machines_by_key:
+            self.busy_machines |= {machine for key, machine in self.machines_by_key.items() if key != "0"}
+        return completed_future(Done())
+
+    def close(self) -> None:
+        pass
+
+
+@pytest.mark.parametrize("kind", ["out of memory", "no memory left"])
+def test_a_task_that_lacked_memory_gets_a_machine_to_itself_while_the_other_works_on(kind: FailureKind) -> None:
+    pool = RecordingPool(kind, num_failures=1)
+
+    machines = {}
+    for task, outcome in map_tasks(pool, (make_task(str(number), {}) for number in range(40))):
+        assert isinstance(outcome, Done)
+        machines[task.key] = pool.machines_by_key.pop(task.key)
+
+    assert len(machines) == 40
+    assert pool.busy_machines == {0, 1} - {machines["0"]}
+
+
+@pytest.mark.parametrize(
+    ("kind", "num_attempts"), [("crash", 3), ("timeout", 3), ("out of memory", 3), ("exception", 1), ("refused", 1)]
+)
+def test_only_a_task_that_ends_its_worker_is_retried(kind: FailureKind, num_attempts: int) -> None:
+    pool = RecordingPool(kind, num_failures=100)
+
+    ((_, outcome),) = map_tasks(pool, iter([make_task("0", {})]))
+
+    assert (outcome.kind, pool.num_attempts) == (kind, num_attempts)
