@@ -1,8 +1,11 @@
 """A law: a command that is killed, and then resumed on any workers, writes the bytes of one undisturbed process."""
 
 import contextlib
+import random
 import shutil
+from concurrent.futures import Future
 from pathlib import Path
+from typing import NamedTuple
 
 import pytest
 
@@ -10,6 +13,9 @@ from tests.pipelines.engine.test_cluster import cluster  # noqa: F401
 from tests.support import living, scene
 from tests.support.command import worldreel
 from tests.support.published import visible_files
+from worldreel.pipelines.engine import cpu_workers
+from worldreel.pipelines.engine.tasks import Failure, Outcome, Task, Worker
+from worldreel.pipelines.engine.workers.pool import InlinePool, completed_future
 from worldreel.shared import shards
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")]
@@ -33,27 +39,68 @@ def dataset(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder
 
 
-@pytest.mark.parametrize("line", COMMANDS)
-@pytest.mark.parametrize("is_on_ray", [False, True])
-def test_workers_and_kills_do_not_change_the_output(
-    line: str, is_on_ray: bool, dataset: Path, tmp_path: Path, request: pytest.FixtureRequest
+class Reference(NamedTuple):
+    """A command, and what it does in one undisturbed process."""
+
+    arguments: list[str]
+    folder: str
+    files: dict[str, bytes]
+    num_changes: int
+
+
+@pytest.fixture(scope="module", params=COMMANDS, ids=lambda line: line.split()[0])
+def reference(request: pytest.FixtureRequest, dataset: Path, tmp_path_factory: pytest.TempPathFactory) -> Reference:
+    arguments = request.param.split()
+    folder = COMMANDS[request.param]
+    changes: list[str] = []
+    with contextlib.chdir(tmp_path_factory.mktemp("reference")), living.before_each_change(changes.append):
+        shutil.copytree(dataset, "out")
+        worldreel(*arguments, "--workers=1")
+        return Reference(arguments, folder, visible_files(Path.cwd() / folder), len(changes))
+
+
+@pytest.fixture(autouse=True)
+def _work_on_a_copy(dataset: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    shutil.copytree(dataset, tmp_path / "out")
+    monkeypatch.chdir(tmp_path)
+
+
+class UnreliablePool(InlinePool):
+    """Three workers in this process that are often lost, so that tasks run twice and finish out of order."""
+
+    def __init__(self, worker: Worker, rng: random.Random) -> None:
+        super().__init__(worker)
+        self.workers = [worker] * 3
+        self._rng = rng
+
+    def submit(self, number: int, task: Task) -> Future[Outcome]:
+        if self._rng.random() < 0.6:
+            return super().submit(number, task)
+        if self._rng.random() < 0.5:
+            super().submit(number, task)
+        return completed_future(Failure(kind="vanished", message="lost"))
+
+
+@pytest.mark.parametrize("percent_done", [25, 45, 65])
+def test_kills_and_lost_workers_do_not_change_the_output(
+    reference: Reference, percent_done: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    placement = ["--workers=1", "--address", request.getfixturevalue("cluster")[0]] if is_on_ray else ["--workers=2"]
-    with contextlib.chdir(tmp_path):
-        shutil.copytree(dataset, "out")
-        changes: list[str] = []
-        with living.before_each_change(changes.append):
-            worldreel(*line.split(), "--workers=1")
-        expected = visible_files(tmp_path / COMMANDS[line])
+    rng = random.Random(percent_done)
+    monkeypatch.setattr(cpu_workers, "start_pool", lambda worker, *_: UnreliablePool(worker, rng))
+    monkeypatch.setenv("OPENCV_FOR_THREADS_NUM", "1")  # the workers set it, and it must be restored
+    with living.killed_after(reference.num_changes * percent_done // 100):
+        worldreel(*reference.arguments, "--workers=3", code=130)
 
-        for folder in tmp_path.iterdir():
-            shutil.rmtree(folder)
-        shutil.copytree(dataset, "out")
-        with living.killed_after(len(changes) // (4 if is_on_ray else 3)) as kills:
-            worldreel(*line.split(), "--workers=1", code=130)
-        assert kills
-        assert visible_files(tmp_path / COMMANDS[line]) != expected
+    worldreel(*reference.arguments, "--workers=3")
 
-        worldreel(*line.split(), *placement)
+    assert visible_files(tmp_path / reference.folder) == reference.files
 
-    assert visible_files(tmp_path / COMMANDS[line]) == expected
+
+def test_a_killed_command_resumes_on_ray(reference: Reference, cluster: tuple[str, str], tmp_path: Path) -> None:  # noqa: F811
+    with living.killed_after(reference.num_changes // 4):
+        worldreel(*reference.arguments, "--workers=1", code=130)
+    assert visible_files(tmp_path / reference.folder) != reference.files
+
+    worldreel(*reference.arguments, "--workers=1", "--address", cluster[0])
+
+    assert visible_files(tmp_path / reference.folder) == reference.files

@@ -64,3 +64,14 @@ def test_a_staged_file_does_not_replace_a_file_of_the_user(tmp_path: Path) -> No
 
         with pytest.raises(InputError, match="was not written by worldreel"):
             queue.commit_batch()
+
+
+def test_a_staged_file_does_not_replace_a_file_that_the_user_has_edited(tmp_path: Path) -> None:
+    with output.write(tmp_path, kinds.EXPORT) as target:
+        target.put("a", "1", {"a": b"ours"})
+        (tmp_path / "a").write_text("edited")
+        queue = CommitQueue(target)
+        add_clip(queue, target, "a")
+
+        with pytest.raises(InputError, match="was changed after worldreel wrote it"):
+            queue.commit_batch()
