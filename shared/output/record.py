@@ -24,7 +24,7 @@ SHARD_SUFFIXES = (".tar", ".parquet")
 """Files with these suffixes get no checksum: nobody edits them by hand, and a damaged one must be replaceable."""
 _FORMAT = 2
 _PARTS_HEADER = re.compile(rb'\{"version": \d+, "parts": \d+\}\n')
-_MAX_UNDIVIDED_RESULTS = 50_000
+_MAX_UNDIVIDED_FILES = 150_000
 _RESULTS_PER_PART = 1000
 
 
@@ -130,7 +130,7 @@ class Record:
 
     def save(self) -> None:
         """Writes the snapshot, and deletes the commits that it holds. All moves must be done."""
-        if len(self.results) > _MAX_UNDIVIDED_RESULTS:
+        if len(self.uses) > _MAX_UNDIVIDED_FILES:
             files.write_whole(files.join(self.place, SNAPSHOT), self._write_snapshot_in_parts)
         else:
             snapshot = self._snapshot_without_results()

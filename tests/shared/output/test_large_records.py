@@ -1,4 +1,4 @@
-"""The snapshot of a record with very many results is stored in parts."""
+"""The snapshot of a record with very many files is stored in parts."""
 
 from pathlib import Path
 
@@ -11,7 +11,7 @@ from worldreel.shared.output import checksums, kinds, record
 
 @pytest.fixture
 def snapshot(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    monkeypatch.setattr(record, "_MAX_UNDIVIDED_RESULTS", 2)
+    monkeypatch.setattr(record, "_MAX_UNDIVIDED_FILES", 2)
     monkeypatch.setattr(record, "_RESULTS_PER_PART", 2)
     with output.write(tmp_path, kinds.EXPORT) as target:
         for name in "abcd":
@@ -33,3 +33,12 @@ def test_a_snapshot_that_lacks_a_part_is_reported_as_damaged(snapshot: Path, tmp
 
     with pytest.raises(InputError, match="is damaged"):
         output.read(tmp_path)
+
+
+def test_a_few_results_with_many_files_are_divided_too(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(record, "_MAX_UNDIVIDED_FILES", 2)
+
+    with output.write(tmp_path, kinds.EXPORT) as target:
+        target.put("clip", "1", dict.fromkeys("abc", b""))
+
+    assert len((tmp_path / ".worldreel/export/record.json").read_bytes().splitlines()) > 1
