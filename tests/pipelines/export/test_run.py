@@ -271,3 +271,13 @@ def test_a_clip_fails_if_only_the_main_process_sees_its_video(
 
     assert "a machine of the cluster does not see this video" in export(out, tmp_path / "to", code=1)
     assert listed(tmp_path / "to") == {}
+
+
+def test_a_new_licence_alone_reaches_the_description(run: Path, tmp_path: Path) -> None:
+    out = shutil.copytree(run, tmp_path / "out")
+    export(out, tmp_path / "to", "clip0")
+    living.correct_index(out, "a-00", {"clip0": {"licence": "CC-BY-NC-4.0"}})
+
+    export(out, tmp_path / "to", "clip0")
+
+    assert "CC-BY-NC-4.0" in (tmp_path / "to/exported/clip0.json").read_text()

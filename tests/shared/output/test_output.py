@@ -201,3 +201,14 @@ def test_the_record_decides_whether_a_folder_holds_a_model(tmp_path: Path, name:
     assert kinds.holds_model(str(tmp_path))
     with output.write(tmp_path, kinds.TRAINING):
         assert not kinds.holds_model(str(tmp_path))
+
+
+def test_a_result_is_not_whole_after_its_listed_file_was_deleted(tmp_path: Path) -> None:
+    with output.write(tmp_path, kinds.EXPORT) as target:
+        target.put("a", "1", {"a": b""})
+        result = target.results["a"]
+        assert target.is_whole(result)
+
+        target.commit({"a": None})
+
+        assert not target.is_whole(result)
