@@ -23,8 +23,8 @@ def without_lens_search(cut: Cut) -> Cut:
     return cut.changed(layout=cut.layout.changed(undistort=False))
 
 
-def spans_of(folder: Path, frames: np.ndarray, cut: Cut = CUT, fps: int = 24) -> list[Span]:
-    uri = videos.write(folder / "a.mp4", frames, fps=fps, options=H264)
+def spans_of(folder: Path, frames: np.ndarray, cut: Cut = CUT, fps: int = 24, crf: str = H264["crf"]) -> list[Span]:
+    uri = videos.write(folder / "a.mp4", frames, fps=fps, options=H264 | {"crf": crf})
     return screen_and_cut(video.probe(uri), without_lens_search(cut), Screen())
 
 
@@ -139,9 +139,11 @@ def sphere(count: int) -> np.ndarray:
 @pytest.mark.parametrize("name", ["360° video", "split screen"])
 def test_what_no_pinhole_explains_is_screened_out_by_name(name: str, tmp_path: Path) -> None:
     frames = sphere(9) if name == "360° video" else np.concatenate((panning(9), panning(9, seed=1, pace=(1, 2))), 2)
-    (span,) = spans_of(tmp_path, frames)
+    # In so small a 360° video, stronger compression hides that the borders meet.
+    crf = "18" if name == "360° video" else H264["crf"]
+    (span,) = spans_of(tmp_path, frames, crf=crf)
     assert span.reason.startswith(f"{name}: ")
-    (span,) = spans_of(tmp_path, frames, CUT.changed(layout={"screen_unsupported": False}))
+    (span,) = spans_of(tmp_path, frames, CUT.changed(layout={"screen_unsupported": False}), crf=crf)
     assert span.reason == ""
 
 
