@@ -16,8 +16,13 @@
 #SBATCH --requeue --open-mode=append
 
 set -euo pipefail
-if ! command -v worldreel >/dev/null; then
+if ! program=$(command -v worldreel); then
   echo "The job did not find worldreel; activate its Python environment, and submit the job again." >&2
   exit 1
 fi
-exec python3 -P -m worldreel.pipelines.engine.cluster.slurm.job ray "$@"
+
+# After an installation with pipx or uv, `python3` is not worldreel's Python. Look in the program's first line, then beside it.
+python=$(sed -nE '1s|^#!(/[^ ]*/python[0-9.]*)( .*)?$|\1|p' "$program")
+[[ -x $python ]] || python=$(dirname "$(readlink -f "$program")")/python3
+[[ -x $python ]] || python=python3
+exec "$python" -P -m worldreel.pipelines.engine.cluster.slurm.job ray "$@"

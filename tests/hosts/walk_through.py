@@ -9,7 +9,7 @@ import sys
 import time
 from pathlib import Path
 
-from tests.hosts import example, hosts, slurm_scenarios, small_example
+from tests.hosts import example, hosts, slurm_launches, slurm_scenarios, small_example
 from tests.hosts.hosts import DISK, Host
 from tests.hosts.small_example import BUCKET, call
 from tests.support.servers import minio
@@ -52,7 +52,7 @@ def run_ray_example() -> None:
     small_example.check_dataset(f"{BUCKET}/out")
 
 
-SCENARIOS = slurm_scenarios.SCENARIOS | {"ray": run_ray_example}
+SCENARIOS = slurm_launches.SCENARIOS | slurm_scenarios.SCENARIOS | {"ray": run_ray_example}
 
 
 def run_scenarios(names: list[str]) -> None:

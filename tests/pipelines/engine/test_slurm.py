@@ -22,6 +22,12 @@ def read_rank_variable(name: str) -> list[str]:
     return [variables[name] for _, variables in launch.describe_ranks(NODES)]
 
 
+def write_program(path: Path, text: str) -> None:
+    path.parent.mkdir(exist_ok=True)
+    path.write_text(f"{text}\n")
+    path.chmod(0o755)
+
+
 @pytest.mark.parametrize("videos", ["my videos", "export", "publish", "worldreel"])
 def test_a_video_folder_is_annotated_whatever_its_name(videos: str, tmp_path: Path, monkeypatch) -> None:
     monkeypatch.chdir(tmp_path)
@@ -51,6 +57,14 @@ def test_ranks_are_numbered_across_nodes_with_different_numbers_of_gpus() -> Non
     assert read_rank_variable("LOCAL_WORLD_SIZE") == ["2", "2", "1"]
 
 
+@pytest.mark.parametrize(("requested_gpus", "num_ranks"), [(0, 8), (2, 2)])
+def test_a_job_uses_all_gpus_unless_it_requests_some(requested_gpus: int, num_ranks: int, monkeypatch) -> None:
+    monkeypatch.setenv("SLURM_GPUS_ON_NODE", "8")
+    node = Node("first", "10.0.0.1", "eth0", cores=8, gpus=requested_gpus)
+
+    assert len(launch.describe_ranks([node])) == num_ranks
+
+
 def test_gloo_uses_the_interface_of_each_node(monkeypatch) -> None:
     monkeypatch.delenv("GLOO_SOCKET_IFNAME", raising=False)
 
@@ -76,6 +90,22 @@ def test_a_script_that_is_run_directly_asks_for_sbatch(script: Path) -> None:
     process = subprocess.run(["bash", script, "videos", "out"], env=environment, capture_output=True, text=True)
 
     assert process.returncode == 1
+    assert "`sbatch`" in process.stderr
+
+
+@each_script
+@pytest.mark.parametrize("installer", ["pipx", "pip --user", "a shell wrapper"])
+def test_a_script_finds_worldreels_python_when_python3_is_another(script: Path, installer: str, tmp_path: Path) -> None:
+    program = tmp_path / "environment" / "worldreel"
+    first_lines = {"pipx": f"#!{sys.executable} -E", "pip --user": f"#!{sys.executable}"}
+    write_program(program, first_lines.get(installer, "#!/bin/sh"))
+    if installer == "a shell wrapper":
+        write_program(program.with_name("python3"), f'#!/bin/sh\nexec "{sys.executable}" "$@"')
+    write_program(tmp_path / "python3", "#!/bin/sh\nexit 1")
+    (tmp_path / "worldreel").symlink_to(program)
+
+    process = subprocess.run(["bash", script], env={"PATH": f"{tmp_path}:{os.defpath}"}, capture_output=True, text=True)
+
     assert "`sbatch`" in process.stderr
 
 

@@ -43,8 +43,10 @@ class Agent:
         """Starts a Ray node, and reports when it is ready and when it ends. Its output stays out of the job's log."""
         self._ray_folder = variables["RAY_TMPDIR"]
         os.makedirs(self._ray_folder, mode=0o700, exist_ok=True)
+        # pipx and uv put only worldreel's own program on the PATH.
+        ray = shutil.which("ray") or os.path.join(os.path.dirname(sys.executable), "ray")
         process = subprocess.Popen(
-            ["ray", "start", "--block", *options],
+            [ray, "start", "--block", *options],
             env=os.environ | variables,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,

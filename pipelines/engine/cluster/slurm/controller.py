@@ -46,10 +46,15 @@ def read_kill_wait_s() -> int:
     return int(match[1]) if match else _DEFAULT_KILL_WAIT_S
 
 
+def own_node() -> str | None:
+    """Returns the name of this node, or None on the login node, where `salloc` runs the job's script."""
+    return os.environ.get("SLURMD_NODENAME")
+
+
 def find_other_host() -> str | None:
     """Returns the host name or address of another node of the job, or None if the job has only this node."""
     for node in _scontrol("show", "hostnames", os.environ["SLURM_JOB_NODELIST"]).split():
-        if node != os.environ["SLURMD_NODENAME"]:
+        if node != own_node():
             return _show("node", node).get("NodeAddr", node)
     return None
 

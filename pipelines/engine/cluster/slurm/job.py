@@ -22,8 +22,8 @@ def main(launcher: str, arguments: list[str]) -> int:
         arguments: The arguments that the user gave to that script.
     """
     messages.show()
-    if "SLURMD_NODENAME" not in os.environ:
-        messages.error("this script must run on the nodes of a Slurm job; submit it with `sbatch`")
+    if "SLURM_JOB_NODELIST" not in os.environ:
+        messages.error("this script must run in a Slurm job; submit it with `sbatch`")
         return 1
 
     is_training = launcher == "ranks"
@@ -71,12 +71,21 @@ def _run(command: list[str], is_training: bool) -> tuple[int, str]:
             failure = f"failed, because {error}"
     if status == 0:
         return 0, "finished successfully"
+    return _conclude_unfinished(step, status, failure, is_training)
 
+
+def _conclude_unfinished(step: Step, status: int, failure: str, is_training: bool) -> tuple[int, str]:
+    """Tells a stop from a failure, and requeues a preempted job. Returns the same values as `_run`."""
     job = controller.read_job_state()
     has_saved = is_training and status == launch.STOPPED_STATUS
     if not (step.is_stopping or job.is_being_killed or has_saved):
         shell_status = 128 - status if status < 0 else status
         return shell_status, f"{failure}; see the messages above"
+
+    # When an agent dies, srun sends the other nodes the same signal as `scancel` does.
+    has_other_cause = job.is_being_killed or job.is_preempted or step.is_near_time_limit
+    if step.has_lost_agent and not (has_other_cause or has_saved):
+        return 1, f"failed, because {launch.LOST_PROCESSES}; see the messages above"
 
     is_requeued = job.is_requeued
     if job.is_preempted and not job.is_being_killed:

@@ -6,11 +6,14 @@ import signal
 import tempfile
 from collections.abc import Callable
 
+from .....shared.process import messages
 from .. import network
+from . import controller
 from .step import Node, Step
 
 STOPPED_STATUS = 128 + signal.SIGTERM
 """The exit status of a job that was stopped early, and of a rank that has saved its checkpoint after a signal."""
+LOST_PROCESSES = "the job lost its processes on a node"
 
 _START_TIMEOUT_S = 600.0
 _GRACE_S = 20.0
@@ -32,11 +35,11 @@ def run_with_ray(step: Step, command: list[str]) -> int:
         command = [*command, "--address", variables["RAY_ADDRESS"]]
     step.request("start_command", head, command=command, variables=variables)
 
-    # The command survives the loss of any node but the head.
+    # The command survives the end of Ray on any node but the head.
     step.wait_until(lambda: bool(step.exit_statuses) or step.is_stopping or head.name in step.failed_ray_nodes)
     step.wait_until(lambda: bool(step.exit_statuses), _GRACE_S)
     if not step.exit_statuses:
-        raise LaunchError("the job lost its processes on a node")
+        raise LaunchError(LOST_PROCESSES)
     return step.exit_statuses[0]
 
 
@@ -60,13 +63,13 @@ def run_ranks(step: Step, command: list[str]) -> int:
     if failures := find_failures():
         return failures[0]
     if not have_all_ended():
-        raise LaunchError("the job lost its processes on a node")
+        raise LaunchError(LOST_PROCESSES)
     return max(step.exit_statuses)
 
 
 def describe_ranks(nodes: list[Node]) -> list[tuple[Node, dict[str, str]]]:
-    """Returns the node of each rank, and the variables that torchrun would set. A node without GPUs gets one rank."""
-    ranks_per_node = {node: max(1, node.gpus) for node in nodes}
+    """Returns the node of each rank, and the variables that torchrun would set."""
+    ranks_per_node = _count_ranks(nodes)
     job_variables = {
         "MASTER_ADDR": nodes[0].address,
         "MASTER_PORT": os.environ.get("MASTER_PORT") or str(network.find_free_port()),
@@ -88,11 +91,19 @@ def describe_ranks(nodes: list[Node]) -> list[tuple[Node, dict[str, str]]]:
     return ranks
 
 
+def _count_ranks(nodes: list[Node]) -> dict[Node, int]:
+    """Returns the number of ranks on each node: one for each GPU, or one if it has none."""
+    # A job that requests no GPUs owns all those of its nodes, but Slurm tells their number only to the job's script.
+    has_requested_gpus = any(node.gpus for node in nodes)
+    unrequested_gpus = 0 if has_requested_gpus else int(os.environ.get("SLURM_GPUS_ON_NODE", 0))
+    return {node: node.gpus or unrequested_gpus or 1 for node in nodes}
+
+
 def _wait_for_nodes(step: Step) -> list[Node]:
     """Returns the job's nodes once their agents run. The head comes first."""
     num_nodes = int(os.environ["SLURM_JOB_NUM_NODES"])
     _wait_for_start(step, lambda: len(step.nodes) == num_nodes, "worldreel did not start on every node")
-    return sorted(step.nodes, key=lambda node: (node.name != os.environ["SLURMD_NODENAME"], node.name))
+    return sorted(step.nodes, key=lambda node: (node.name != controller.own_node(), node.name))
 
 
 def _start_ray(step: Step, head: Node, workers: list[Node]) -> dict[str, str]:
@@ -106,7 +117,7 @@ def _start_ray(step: Step, head: Node, workers: list[Node]) -> dict[str, str]:
         "RAY_TMPDIR": _choose_ray_folder(),
         "RAY_USAGE_STATS_ENABLED": "0",
         "RAY_AUTH_MODE": "token",  # otherwise any user of the cluster could run code in this job
-        "RAY_AUTH_TOKEN": secrets.token_hex(32),
+        "RAY_AUTH_TOKEN": os.environ.get("RAY_AUTH_TOKEN") or secrets.token_hex(32),
     }
 
     def start_node(node: Node, *role_options: str) -> None:
@@ -130,6 +141,8 @@ def _start_ray(step: Step, head: Node, workers: list[Node]) -> dict[str, str]:
 def _choose_ray_folder() -> str:
     parent = os.environ.get("RAY_TMPDIR") or tempfile.gettempdir()
     if len(os.fsencode(parent)) > _MAX_TMPDIR_BYTES:
+        if os.environ.get("RAY_TMPDIR"):
+            messages.warning(f"RAY_TMPDIR is longer than {_MAX_TMPDIR_BYTES} bytes, so Ray writes to /tmp instead.")
         parent = "/tmp"
     return os.path.join(parent, f"ray-{secrets.token_hex(4)}")
 

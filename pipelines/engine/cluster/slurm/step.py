@@ -35,7 +35,7 @@ class Node:
 
 
 class Step:
-    """The head's connection to the agents. Its attributes are updated during `wait_until`."""
+    """The head's connection to the agents. Its attributes are updated during `wait_until` and `close`."""
 
     def __init__(self, head_address: str, saving_time_s: float) -> None:
         """Starts the agents. The commands will be asked to stop `saving_time_s` before the job's time limit."""
@@ -45,6 +45,7 @@ class Step:
         self.exit_statuses: list[int] = []
         self.is_stopping = False
         self.is_near_time_limit = False
+        self.has_lost_agent = False
 
         self._saving_time_s = saving_time_s
         self._kill_wait_s = controller.read_kill_wait_s()
@@ -52,13 +53,17 @@ class Step:
         self._next_time_check = 0.0 if saving_time_s else math.inf
         self._ray_output: dict[str, list[str]] = defaultdict(list)
         self._events: queue.SimpleQueue[dict[str, Any]] = queue.SimpleQueue()
-        signal.signal(signal.SIGTERM, lambda *_: self._events.put({"kind": "script_signaled"}))
+        for number in (signal.SIGTERM, signal.SIGINT):
+            signal.signal(number, lambda *_: self._events.put({"kind": "script_signaled"}))
 
-        srun = ["srun", "--cpu-bind=none", "--kill-on-bad-exit=1", "--input=all"]
+        srun = ["srun", "--cpu-bind=none", "--kill-on-bad-exit=1", "--input=all", "--export=ALL"]
         one_task_per_node = [f"--ntasks={os.environ['SLURM_JOB_NUM_NODES']}", "--ntasks-per-node=1"]
         program = [sys.executable, "-P", "-m", agent.__name__, head_address]
         self._srun = subprocess.Popen(
-            [*srun, *one_task_per_node, *program], stdin=subprocess.PIPE, stdout=subprocess.PIPE
+            [*srun, *one_task_per_node, *program],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            start_new_session=True,  # if a signal for the script reached srun, srun would kill the commands at once
         )
         self._reader = threading.Thread(target=self._read_output, daemon=True)
         self._reader.start()
@@ -84,6 +89,7 @@ class Step:
         """Ends all processes of the step, and waits for their last output."""
         self.request("quit", keep_ray_logs=bool(self.failed_ray_nodes))
         self._reader.join(_CLOSING_S)
+        self.has_lost_agent = self._srun.returncode not in (None, 0, 128 + signal.SIGTERM)
         self._srun.kill()
 
     def _read_output(self) -> None:
