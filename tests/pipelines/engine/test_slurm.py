@@ -65,6 +65,14 @@ def test_a_job_uses_all_gpus_unless_it_requests_some(requested_gpus: int, num_ra
     assert len(launch.describe_ranks([node])) == num_ranks
 
 
+def test_ranks_that_share_a_node_get_one_thread_each(monkeypatch) -> None:
+    monkeypatch.delenv("OMP_NUM_THREADS", raising=False)
+
+    threads = [variables.get("OMP_NUM_THREADS") for _, variables in launch.describe_ranks(NODES)]
+
+    assert threads == ["1", "1", None]
+
+
 def test_gloo_uses_the_interface_of_each_node(monkeypatch) -> None:
     monkeypatch.delenv("GLOO_SOCKET_IFNAME", raising=False)
 
