@@ -25,6 +25,8 @@ These options are new.:
   - options.worldreel.publish.--address was "absent", is "None"
   - options.worldreel.tools.score.--workers was "absent", is "None"
   - options.worldreel.tools.score.--address was "absent", is "None"
+  - options.worldreel.score.--workers was "absent", is "None"
+  - options.worldreel.score.--address was "absent", is "None"
 
 Tracks with unknown positions are exported in arrays of their own.:
   commands:
