@@ -7,8 +7,6 @@ a job's log has no traceback, and that it ends with the outcome.
 import functools
 import json
 import re
-import shutil
-import sys
 from pathlib import Path
 
 from tests.hosts import example, small_example
@@ -153,21 +151,19 @@ def share_node_with_another_ray() -> None:
 
 
 def submit_with_faulty_ray(node: str, fault: str) -> Job:
-    """Submits a job in which one node runs the shell command `fault` before it starts Ray."""
-    wrapper = Path(DISK, "faulty", "ray")
-    ray = Path(sys.executable).with_name("ray")
-    script = f'#!/bin/sh\nif [ $SLURMD_NODENAME = {node} ]; then {fault}; fi\nexec {ray} "$@"\n'
-    files.write_whole(wrapper, script.encode())
-    shutil.copymode(ray, wrapper)
-    return cluster().submit(f"PATH={wrapper.parent}:$PATH {build_scoring_command()}")
+    """Submits a job in which one node runs the Python statement `fault` at the beginning of `ray start`."""
+    hook = Path(DISK, "faulty", "sitecustomize.py")
+    is_starting_ray = f"'--block' in sys.orig_argv and os.environ['SLURMD_NODENAME'] == {node!r}"
+    files.write_whole(hook, f"import os, sys, time\nif {is_starting_ray}: {fault}\n".encode())
+    return cluster().submit(f"PYTHONPATH={hook.parent}:$PYTHONPATH {build_scoring_command()}")
 
 
 def start_head_slowly() -> None:
-    submit_with_faulty_ray("node1", "sleep 90").expect()
+    submit_with_faulty_ray("node1", "time.sleep(90)").expect()
 
 
 def break_ray_on_one_node() -> None:
-    job = submit_with_faulty_ray("node2", "echo No space left on device; exit 1")
+    job = submit_with_faulty_ray("node2", "print('No space left on device', flush=True); os._exit(1)")
 
     assert "No space left on device" in job.expect("failed, because Ray did not start on every node", status=1)
 

@@ -1,5 +1,6 @@
 """The parts of the Slurm scripts that need no Slurm. `make walk-through` runs whole jobs on a real one."""
 
+import json
 import os
 import re
 import subprocess
@@ -10,7 +11,7 @@ import pytest
 
 from tests.hosts import example
 from worldreel import pipelines
-from worldreel.pipelines.engine.cluster.slurm import controller, job, launch
+from worldreel.pipelines.engine.cluster.slurm import agent, controller, job, launch
 from worldreel.pipelines.engine.cluster.slurm.step import Node
 
 SCRIPTS = sorted(Path(pipelines.__file__).parent.glob("slurm*.sh"))
@@ -122,3 +123,24 @@ def test_a_script_asks_for_whole_machines_and_is_used_in_the_manual(script: Path
     header = script.read_text().partition("\nset ")[0]  # sbatch reads no option after the first command
     assert {"--exclusive", "--mem=0"} <= set(" ".join(re.findall(r"^#SBATCH ([^#\n]*)", header, re.MULTILINE)).split())
     assert any(f" pipelines/{script.name} " in command for command in example.read_commands(example.SLURM))
+
+
+def test_under_salloc_a_node_of_the_job_knows_its_own_name(monkeypatch) -> None:
+    monkeypatch.delenv("SLURMD_NODENAME", raising=False)
+    monkeypatch.setattr("socket.gethostname", lambda: "first.example.org")
+
+    assert controller.own_node() == "first"
+
+
+def test_an_agent_that_loses_its_head_ends_its_commands() -> None:
+    arguments = {"command": [sys.executable, "-c", "import time; time.sleep(30); print('survived')"], "variables": {}}
+    request = json.dumps({"node": None, "method": "start_command", "arguments": arguments})
+
+    output = subprocess.check_output(
+        [sys.executable, "-m", agent.__name__, "127.0.0.1"],
+        input=request + "\n",
+        env=os.environ | {"SLURMD_NODENAME": "first"},
+        text=True,
+    )
+
+    assert "survived" not in output

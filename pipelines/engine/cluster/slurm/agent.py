@@ -43,8 +43,8 @@ class Agent:
         """Starts a Ray node, and reports when it is ready and when it ends. Its output stays out of the job's log."""
         self._ray_folder = variables["RAY_TMPDIR"]
         os.makedirs(self._ray_folder, mode=0o700, exist_ok=True)
-        # pipx and uv put only worldreel's own program on the PATH.
-        ray = shutil.which("ray") or os.path.join(os.path.dirname(sys.executable), "ray")
+        # After an installation with pipx or uv, the PATH has no Ray, or that of another environment.
+        ray = shutil.which("ray", path=os.path.dirname(sys.executable)) or "ray"
         process = subprocess.Popen(
             [ray, "start", "--block", *options],
             env=os.environ | variables,
@@ -106,6 +106,7 @@ def main(head_address: str) -> None:
         request = json.loads(line)
         if request["node"] in (None, os.environ["SLURMD_NODENAME"]):
             getattr(agent, request["method"])(**request["arguments"])
+    agent.quit(keep_ray_logs=False)  # the job's script has died
 
 
 if __name__ == "__main__":

@@ -4,6 +4,7 @@ import math
 import os
 import re
 import signal
+import socket
 import subprocess
 from dataclasses import dataclass
 
@@ -46,9 +47,9 @@ def read_kill_wait_s() -> int:
     return int(match[1]) if match else _DEFAULT_KILL_WAIT_S
 
 
-def own_node() -> str | None:
-    """Returns the name of this node, or None on the login node, where `salloc` runs the job's script."""
-    return os.environ.get("SLURMD_NODENAME")
+def own_node() -> str:
+    """Returns the name of this machine. Under `salloc`, Slurm does not tell it, and it need not be a node of the job."""
+    return os.environ.get("SLURMD_NODENAME") or socket.gethostname().partition(".")[0]
 
 
 def find_other_host() -> str | None:
