@@ -57,7 +57,7 @@ class Balance(Config):
 
 
 class Best(Config):
-    """Keeps only the clips with the highest label quality, counted over all splits. Clips that failed any check are
+    """Keeps only the clips with the most consistent labels, counted over all splits. Clips that failed any check are
     then dropped entirely."""
 
     clips: Annotated[int, Field(ge=1)] | None = None

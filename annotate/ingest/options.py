@@ -16,7 +16,8 @@ class Cut(Config):
     shot."""
 
     frames: Annotated[int, Field(ge=1)] = 49
-    """Number of frames in a clip. For training, it must have the form 4k + 1, such as 17, 49 or 81."""
+    """Number of frames in a clip. Training shortens a clip to one of its `sizes`, whose lengths are 1 more than a
+    multiple of 8. Choose such a length, for example 17, 49 or 81."""
     min_frames: Annotated[int, Field(ge=1)] = 17
     """Smallest number of frames in a clip. A shot that is too short for `frames` gives a shorter clip, and a shot
     with fewer frames than this is skipped."""
@@ -31,7 +32,8 @@ class Cut(Config):
     30 fps video gives 10 fps clips. Short or fast-moving shots get a higher rate. A slower video keeps its own rate."""
     max_fps: Annotated[float, Field(gt=0)] | None = None
     """Highest frame rate of a clip, in fps. With null, the video's own rate is the limit. Set it equal to `fps` to
-    give every clip exactly that rate; slower videos are then skipped."""
+    give every clip exactly that rate. Slower videos are then skipped, and frames are unevenly spaced unless the video's
+    rate is a multiple of `fps`."""
     height: Annotated[int, Field(ge=16)] = 240
     """Height of a landscape clip in pixels."""
     width: Annotated[int, Field(ge=16)] = 368

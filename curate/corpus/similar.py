@@ -75,7 +75,7 @@ def _index(vectors: Vectors, ranked: Rows) -> Any:
         import faiss
     except ImportError:
         raise InputError(
-            "Finding duplicates by their embeddings needs FAISS. Run `pip install 'worldreel[duplicates]'`, "
+            "Finding duplicates by their embeddings needs FAISS. Run `pip install faiss-cpu`, "
             "or ignore the embeddings with `--set duplicates.min_similarity=null`."
         ) from None
     size = vectors.shape[1]

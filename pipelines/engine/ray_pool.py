@@ -355,7 +355,7 @@ def _check_address(address: str) -> None:
             f"--address {address}: expected auto or HOST:6379 on a machine of the cluster, or ray://HOST:10001 from outside"
         )
     if from_elsewhere and importlib.util.find_spec("grpc") is None:
-        raise InputError(f"--address {address}: this address needs Ray's client: pip install 'worldreel[cluster]'")
+        raise InputError(f"--address {address}: this address needs Ray's client: pip install 'ray[client]'")
     try:
         socket.create_connection((host, int(port)), timeout=10).close()
     except OSError as error:

@@ -267,7 +267,7 @@ def write_rerun(clip: AnnotatedClip, path: str) -> None:
     try:
         import rerun as rr  # pyright: ignore[reportMissingImports]
     except ImportError:
-        raise InputError("--rerun needs the package rerun-sdk: pip install 'worldreel[rerun]'") from None
+        raise InputError("--rerun needs the package rerun-sdk: pip install rerun-sdk") from None
     file = rr.RecordingStream("worldreel", recording_id=clip.id)
     file.save(path)
     scene = build_scene(clip)

@@ -296,9 +296,7 @@ def _convert_to_float8(transformer: nn.Module, device: torch.device) -> None:
     try:
         from torchao import float8  # pyright: ignore[reportMissingImports]
     except ImportError:
-        raise InputError(
-            "parallel.precision=float8 needs the package torchao: pip install 'worldreel[float8]'"
-        ) from None
+        raise InputError("parallel.precision=float8 needs the package torchao: pip install torchao") from None
     # the weight gradient is a product over the tokens, whose number must be a multiple of 16 like the widths
     config = float8.Float8LinearConfig(pad_inner_dim=True)
     for block in blocks(transformer):

@@ -89,7 +89,7 @@ def test_a_duplicate_with_another_hash_yields_to_the_clip_with_the_users_caption
     assert "looks like original" in worldreel("clips", out, "--reason", "duplicates")
     assert len(kept(write(tmp_path / "one source", rows[:2]))) == 2
     monkeypatch.setitem(sys.modules, "faiss", None)
-    assert "worldreel[duplicates]" in refusal("curate", out)
+    assert "pip install faiss-cpu" in refusal("curate", out)
     assert len(kept(out, "duplicates.min_similarity=null")) == 4
 
 

@@ -63,7 +63,7 @@ def test_a_wrong_id_names_the_nearest(run: str, tmp_path: Path) -> None:
 
 def test_rerun_is_asked_for_by_name(truth: AnnotatedClip, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setitem(sys.modules, "rerun", None)
-    with pytest.raises(InputError, match=r"pip install 'worldreel\[rerun\]'"):
+    with pytest.raises(InputError, match="pip install rerun-sdk"):
         viewer.write_rerun(truth, str(tmp_path / "clip.rrd"))
 
 

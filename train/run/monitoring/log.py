@@ -35,7 +35,7 @@ def check(config: Logging) -> None:
     if not config.wandb:
         return
     if find_spec("wandb") is None:
-        raise InputError("logging.wandb is set, but W&B is not installed: pip install 'worldreel[wandb]'")
+        raise InputError("logging.wandb is set, but W&B is not installed: pip install wandb")
     import wandb  # pyright: ignore[reportMissingImports]
 
     if os.environ.get("WANDB_MODE", "online") == "online" and not wandb.login(prompt=False):

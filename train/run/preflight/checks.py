@@ -70,7 +70,7 @@ def check_machine(recipe: TrainRecipe, num_ranks: int) -> None:
     parallel.check(recipe.schedule, recipe.parallel, num_ranks)
     check_trackers(recipe.logging)
     if recipe.adam.bits == 8 and find_spec("torchao") is None:
-        raise InputError("adam.bits=8 needs the package torchao: pip install 'worldreel[float8]'")
+        raise InputError("adam.bits=8 needs the package torchao: pip install torchao")
 
 
 def check_folders(outs: Sequence[str], run: str, *, unlabeled: bool) -> None:

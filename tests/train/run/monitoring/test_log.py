@@ -143,7 +143,7 @@ def test_wandb_takes_steps_that_are_done_again(tmp_path, monkeypatch):
 def test_wandb_that_cannot_be_is_one_sentence(monkeypatch):
     found = find_spec("wandb")
     monkeypatch.setattr("worldreel.train.run.monitoring.log.find_spec", lambda _: None)
-    with pytest.raises(InputError, match="pip install 'worldreel\\[wandb\\]'"):
+    with pytest.raises(InputError, match="pip install wandb"):
         check(Logging(wandb="project"))
     if found:
         monkeypatch.undo()
