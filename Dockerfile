@@ -1,4 +1,4 @@
-# worldreel with its locked dependencies, for one machine or for pipelines/kuberay.yaml. See docs/clusters.md.
+# worldreel with its locked dependencies, for one machine or for pipelines/kuberay.yaml. See docs/install.md.
 # Its torch runs on a CPU, and on NVIDIA GPUs with driver 580 or newer.
 FROM python:3.12-slim
 

@@ -24,11 +24,12 @@ validation:
   links: {not_found: warn, anchors: warn, unrecognized_links: warn}
 nav:
   - Get started: index.md
+  - install.md
   - whole-video.md
   - Concepts: concepts.md
   - Datasets: [annotate.md, import-labels.md, curate.md, maintain.md, use-labels.md, export.md]
   - Models: [train.md, wan.md, generate.md]
-  - Going further: [clusters.md, evaluate.md, paper.md, extend.md, external-models.md, troubleshooting.md]
+  - Going further: [clusters.md, buckets.md, licences.md, evaluate.md, paper.md, extend.md, external-models.md, troubleshooting.md]
   - Background: [results.md, methods.md, training-targets.md]
   - Reference:
       - reference/commands.md

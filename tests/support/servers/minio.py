@@ -72,7 +72,7 @@ def limited_key(endpoint: str, bucket: str, seconds: int = 3600) -> dict[str, st
     """The variables of a temporary key with the policy of the manual. It lives for at least 900 seconds."""
     import boto3
 
-    manual = (Path(__file__).parents[3] / "docs" / "clusters.md").read_text()
+    manual = (Path(__file__).parents[3] / "docs" / "buckets.md").read_text()
     (policy,) = re.findall(r"```json\n(.*?)```", manual, re.DOTALL)
     service = boto3.client(
         "sts",
