@@ -7,8 +7,8 @@ from typing import Any
 from ..shared.config import Config, digest
 from ..shared.errors import InputError
 from .annotator import Annotator
+from .cameras.attached_stage import ATTACHED
 from .cameras.flags import FLAGS
-from .cameras.stage import ATTACHED
 from .depth.stage import ALIGNMENT
 from .labels import LABELS
 from .stage import Stage

@@ -20,7 +20,7 @@ _STORED = fields_of(name for name, label in LABELS.items() if label.is_stored)
 
 
 @dataclass(frozen=True)
-class Result:
+class StageOutput:
     """The output of one stage for one clip."""
 
     labels: Labels
@@ -48,7 +48,7 @@ def _leaves(value: Any) -> Iterator[Any]:
         yield value
 
 
-def record(results: Mapping[Stage, Result], keys: Mapping[Stage, str]) -> dict[str, Any]:
+def record(results: Mapping[Stage, StageOutput], keys: Mapping[Stage, str]) -> dict[str, Any]:
     """The value of `AnnotatedClip.provenance`: each stage's key and outputs, and what composing the clip overwrites."""
     records = {}
     for stage, result in results.items():
@@ -77,7 +77,7 @@ def import_of(clip: AnnotatedClip) -> dict[str, Any]:
     return {name: entry for name, entry in clip.provenance.items() if name == _IMPORT}
 
 
-def restore(read: ReadEarlier, keys: Mapping[Stage, str]) -> dict[Stage, Result]:
+def restore(read: ReadEarlier, keys: Mapping[Stage, str]) -> dict[Stage, StageOutput]:
     """The stored results of the stages whose keys have not changed. Clips of releases up to 53f2311 have no provenance."""
     records = read(()).provenance
     same = {stage: records[stage.name] for stage, key in keys.items() if records.get(stage.name, {}).get("key") == key}
@@ -95,5 +95,5 @@ def restore(read: ReadEarlier, keys: Mapping[Stage, str]) -> dict[Stage, Result]
             labels = replace(labels, unit=Unit(**entry["unit"]))
         missing = frozenset(entry["labels"]).difference(labels.by_name())
         if missing.isdisjoint(_STORED):  # a captioner that failed is asked again
-            results[stage] = Result(labels, missing)
+            results[stage] = StageOutput(labels, missing)
     return results

@@ -19,12 +19,12 @@ from ..shared.process.clock import Clock
 from . import labels, provenance, upgrade
 from .annotator import Annotate, FlowModel
 from .depth import scale_origin
-from .flow import slots
+from .flow import stage as flow_stage
 from .flow.pairs import PairFlows
 from .flow.retrying import RetryingFlow
 from .labels import LABELS, Inputs, Labels, fields_of
 from .plan import Plan
-from .provenance import ReadEarlier, Result
+from .provenance import ReadEarlier, StageOutput
 from .stage import Stage
 
 T = TypeVar("T")
@@ -42,7 +42,7 @@ class Runner:
         self.flow: FlowModel = RetryingFlow(self._flow_stage.load())
         self._skipped_stages = skipped_stages
         self._loaded: dict[tuple[str, ...], Annotate] = {
-            stage.provides: slots.compute_flow if stage is self._flow_stage else stage.load()
+            stage.provides: flow_stage.compute_flow if stage is self._flow_stage else stage.load()
             for stage in plan.without(skipped_stages).stages
         }
         """Each stage's function, by the labels that only this stage provides."""
@@ -128,14 +128,14 @@ class _Work:
         self._brought = labels.brought(clip)
         self._flow = PairFlows(clip.rgb, runner.flow)  # stages need overlapping pairs: each is computed once
         self._lent: dict[Stage, Labels] = {}
-        self.results: dict[Stage, Result] = {}
+        self.results: dict[Stage, StageOutput] = {}
 
     def present(self, before: Stage) -> set[str]:
         """The names of the labels that exist before the stage `before` runs."""
         earlier = (self.results[stage].names for stage in self._plan.before(before) if stage in self.results)
         return labels.present(self._brought).union(*earlier)
 
-    def keep(self, stage: Stage, result: Result) -> None:
+    def keep(self, stage: Stage, result: StageOutput) -> None:
         self.results[stage] = result
         self._lent[stage] = _map_arrays(_read_only, scale_origin.mark_labels(result.labels, stage))
         if "flow" in stage.provides:
@@ -155,7 +155,7 @@ class _Work:
                 f"{self._clip.id}: {stage} gave no {name}, although the recipe relies on this stage for that label"
             )
         owned = _map_arrays(partial(np.require, requirements="W"), given.only(fields_of(taken)))
-        self.keep(stage, Result(owned))
+        self.keep(stage, StageOutput(owned))
         self._clock.lap(stage.name)
 
 

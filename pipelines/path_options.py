@@ -14,7 +14,7 @@ from ..annotate.text.transformers import TransformersCaptioner
 from ..shared import config, files
 from ..shared.config import Config
 from ..shared.errors import InputError
-from ..shared.files import addresses, paths
+from ..shared.files import paths, url_secrets
 from ..train.config.model import TextConfig
 from ..train.config.run import Reading, TrainRecipe, Validating
 
@@ -55,7 +55,7 @@ def check(options: Config, saved: Config | None = None, prefix: str = "") -> Non
 def _require_disk_or_bucket(value: str, option: str) -> None:
     if "://" in value and not value.startswith(("s3://", "gs://")):
         raise InputError(
-            f"{addresses.public(value)}: is a URL that cannot be written to. "
+            f"{url_secrets.public(value)}: is a URL that cannot be written to. "
             f"Set {option} to a local path, or to an s3:// or gs:// address."
         )
 
@@ -63,7 +63,7 @@ def _require_disk_or_bucket(value: str, option: str) -> None:
 def _refuse_stored_address(value: object, option: str) -> None:
     """Raises InputError for an address that was stored without its parameters, and so no longer leads where it did."""
     for text in value if isinstance(value, tuple) else (value,):
-        if isinstance(text, str) and re.search(rf"://\S*[?&]{addresses.DIGEST}=", text):
+        if isinstance(text, str) and re.search(rf"://\S*[?&]{url_secrets.DIGEST}=", text):
             raise InputError(
                 f"{option}: has a URL whose query parameters were not stored, because they may be secret ({text}); "
                 f"give it again with --set {option}=VALUE"

@@ -30,7 +30,7 @@ from ..annotate.text.server import ServerCaptioner
 from ..annotate.text.transformers import TransformersCaptioner
 from ..curate.config import CurateRecipe
 from ..shared import config
-from ..shared.config import Config, load, order
+from ..shared.config import Config, load, precedence
 from ..shared.config.store import Store
 from ..shared.errors import InputError, NotFound
 from ..shared.files import paths
@@ -265,10 +265,10 @@ def annotate_recipe(
     kind = [f"source.kind={named[0] if named else 'video'}"] if named or source_options else []
     base = _base(name_or_file, ANNOTATE) if isinstance(name_or_file, str) else name_or_file
     if isinstance(name_or_file, str) and isinstance(base, AnnotateRecipe):
-        base = order.with_chosen(base, _METHODS)
+        base = precedence.with_chosen(base, _METHODS)
     recipe = load(AnnotateRecipe, base, [*kind, *overrides], advise=isinstance(name_or_file, str))
     if not isinstance(base, AnnotateRecipe | dict):
-        recipe = order.fill(recipe, upgrade.RECIPE_FILE_DEFAULTS)
+        recipe = precedence.fill(recipe, upgrade.RECIPE_FILE_DEFAULTS)
     path_options.check(recipe)
     return recipe
 
@@ -279,8 +279,8 @@ def with_saved_options(recipe: AnnotateRecipe, out: str) -> AnnotateRecipe:
         return recipe
     values = dict(load(AnnotateRecipe, saved))
     del values["fleet"]
-    filled = order.fill(recipe, values)
-    if kept := order.describe_kept(out, for_out(recipe, out), for_out(filled, out)):
+    filled = precedence.fill(recipe, values)
+    if kept := precedence.describe_kept(out, for_out(recipe, out), for_out(filled, out)):
         log.info(kept)
     return filled
 
@@ -353,7 +353,7 @@ def train_recipe(name_or_file: str, overrides: Sequence[str]) -> TrainRecipe:
 def recipe_of_run(run: str, name_or_file: str, overrides: Sequence[str]) -> TrainRecipe:
     """The recipe for training in the folder `run`. An existing run keeps the options that the user does not set."""
     if name_or_file in (*TRAIN, FINETUNE) and (saved := saved_options.find_recipe(run)):
-        base = order.as_defaults(load(TrainRecipe, saved))
+        base = precedence.as_defaults(load(TrainRecipe, saved))
         saved_options.say(f"Using the options that are saved in {saved}. Change them with `--set`.")
     else:
         base = _train_base(name_or_file, overrides)
@@ -385,12 +385,12 @@ def _train_base(name_or_file: str, overrides: Sequence[str]) -> TrainRecipe | pa
         return _base(name_or_file, TRAIN, FINETUNE)
     from ..train.run import finetuning  # imported late: it loads torch
 
-    return order.as_defaults(finetuning.derive_recipe(overrides))
+    return precedence.as_defaults(finetuning.derive_recipe(overrides))
 
 
 def _base(name_or_file: str, built_in: dict[str, R], *derived: str) -> R | paths.AnyPath:
     if name_or_file in built_in:
-        return order.as_defaults(built_in[name_or_file])
+        return precedence.as_defaults(built_in[name_or_file])
     if config.is_file_name(name_or_file):
         return paths.of(name_or_file)
     raise InputError(f"recipe {name_or_file!r}: expected one of {', '.join((*built_in, *derived))}, or a .yaml file")

@@ -10,7 +10,7 @@ from typing import Any
 
 from ..shared import files, shards
 from ..shared.old_names import OldOptions
-from .engine import journal, sums
+from .engine import journal, shard_statistics
 from .engine.progress import Progress
 
 ANNOTATE_OPTIONS: OldOptions = {
@@ -70,7 +70,9 @@ def count_progress(out: str) -> Progress | None:
     if not blocks:
         return None
     progress = Progress(shards_committed=len(finished_batches(files.sizes(files.join(out, "shards")))))
-    sums.add_batch(progress, (sums.of_rows(table.to_pylist()) for table in shards.iter_index(out)))
+    shard_statistics.add_batch(
+        progress, (shard_statistics.of_rows(table.to_pylist()) for table in shards.iter_index(out))
+    )
     progress.videos = len(blocks)
     progress.shards = len(set(blocks))
     progress.complete = progress.shards_committed == progress.shards

@@ -24,7 +24,7 @@ from jaxtyping import Float64
 
 from . import files
 from .errors import InputError
-from .files import addresses
+from .files import url_secrets
 
 MAX_CELL = 100_000
 """Maximum number of characters in one cell."""
@@ -533,5 +533,5 @@ def _reason(error: Exception) -> str:
 
 
 def _shorten(text: str) -> str:
-    text = " ".join(addresses.redact(text).split())
+    text = " ".join(url_secrets.redact(text).split())
     return text if len(text) <= 100 else f"{text[:97]}..."

@@ -10,7 +10,7 @@ from ...shared import camera
 from ...shared.clip import IMPORTED, Cameras
 from ..annotator import FlowModel
 from ..labels import Inputs, Labels
-from . import attached, bundle, degenerate, epipolar, flat, start, triangulate
+from . import attached, bundle, degenerate, epipolar, flat, initialization, triangulate
 from .bundle import Fit, Solve, State
 from .search import COMMON_NOISE_PX
 from .views import LONG_SIDE_PX, Views
@@ -77,7 +77,7 @@ def _diagnose(views: Views, cameras: Cameras, focal_px: float, *, carried: bool)
     if not cameras.world_from_cam[:, :3, 3].any():
         misses_scene = carried and degenerate.agreement(far, state, COMMON_NOISE_PX).is_unreliable(MIN_EXPLAINED)
         return ["rotation_only", "dynamic_dominated"] if misses_scene else ["rotation_only"], scores
-    rotating, _ = start.rotating(views.coarse, len(views.keys), state.focal)
+    rotating, _ = initialization.rotating(views.coarse, len(views.keys), state.focal)
     only_rotates = degenerate.only_rotates(far, rotating, state, fit.sigma_px)
     tests = {
         "rotation_only": only_rotates,

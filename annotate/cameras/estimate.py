@@ -13,7 +13,7 @@ from jaxtyping import Float, Float64
 from torch import Tensor
 
 from ...shared.camera import world_from_cam
-from . import bundle, degenerate, epipolar, false_travel, keyframes, search, start, steady, zoom
+from . import bundle, degenerate, epipolar, false_travel, initialization, keyframes, search, steady, zoom
 from .bundle import Solve, State
 from .focal import Focal
 from .search import Solution
@@ -56,7 +56,7 @@ def estimate(views: Views, focal: Focal, *, has_attached: bool = False) -> Estim
         return _solve_rotating(views, *zooming)
     if views.prior is not None:
         return _solve_moving(views, found, focal, has_attached=has_attached)
-    rotating = Solution.of(views.coarse, *start.rotating(views.coarse, len(views.keys), focal.px, focal))
+    rotating = Solution.of(views.coarse, *initialization.rotating(views.coarse, len(views.keys), focal.px, focal))
     if degenerate.only_rotates(views.far, rotating.state, found.state, found.fit.sigma_px):
         return _solve_rotating(views, rotating, focal)
     found, is_ambiguous = search.resolve_mirror(views.coarse, found, focal)
@@ -80,7 +80,7 @@ def _solve_from_prior(views: Views, focal: Focal) -> Solution:
     """The solution that starts from the network's depth."""
     problem = views.coarse
     assert problem.prior is not None
-    state, fit = start.from_depth(problem, torch.where(problem.prior > 0, problem.prior, 1e-3), focal.px)
+    state, fit = initialization.from_depth(problem, torch.where(problem.prior > 0, problem.prior, 1e-3), focal.px)
     found = Solution.of(problem, state, fit)
     for sigma in (PRIOR_SIGMA, None):
         how = focal.free_in(Solve(iterations=12, prior_sigma=sigma or _prior_sigma(views, found), tolerance=1e-3))
@@ -122,7 +122,7 @@ def _solve_rotating(views: Views, found: Solution, focal: Focal, *, is_steady: b
     does not depend on flow to link them.
     """
     inliers = epipolar.reweight(views.coarse, found.static)
-    how = start.ROTATING
+    how = initialization.ROTATING
     state = found.state
     if state.zoom > 1:
         how = replace(how, zoom_frames=views.keys)

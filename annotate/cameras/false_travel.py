@@ -11,7 +11,7 @@ import torch
 from jaxtyping import Float
 from torch import Tensor
 
-from . import bundle, degenerate, flat, search, start
+from . import bundle, degenerate, flat, initialization, search
 from .bundle import State
 from .focal import Focal
 from .search import TIE_RATIO, Solution
@@ -70,9 +70,11 @@ def _measure_relief(views: Views, travel: Solution, inverse_depth: Float[Tensor,
 
 def _fit_tripod(views: Views, focal: Focal, start_px: float) -> Solution:
     problem = views.coarse
-    how = replace(start.ROTATING, zoom_frames=views.keys, tolerance=1e-3)
-    state, _ = start.solve_roughly(problem, State.start(problem, len(views.keys), start_px), how)
-    return Solution.of(problem, *start.solve_roughly(problem, state, focal.free_in(replace(how, iterations=30))))
+    how = replace(initialization.ROTATING, zoom_frames=views.keys, tolerance=1e-3)
+    state, _ = initialization.solve_roughly(problem, State.start(problem, len(views.keys), start_px), how)
+    return Solution.of(
+        problem, *initialization.solve_roughly(problem, state, focal.free_in(replace(how, iterations=30)))
+    )
 
 
 def _mainly_pans(state: State, long_side_px: int) -> bool:

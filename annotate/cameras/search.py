@@ -11,7 +11,7 @@ import torch
 from jaxtyping import Float
 from torch import Tensor
 
-from . import bundle, degenerate, epipolar, start
+from . import bundle, degenerate, epipolar, initialization
 from .bundle import Fit, Problem, Solve, State
 from .focal import Focal
 from .views import Views
@@ -91,7 +91,7 @@ def resolve_mirror(problem: Problem, found: Solution, focal: Focal) -> tuple[Sol
     mirrored = (2 * d.median(1, keepdim=True).values - d).clamp(0.1, 3)
     inliers = epipolar.reweight(problem, found.static)
     twin = refit_on_inliers(
-        problem, Solution.of(problem, *start.from_depth(inliers, mirrored, found.state.focal)), focal
+        problem, Solution.of(problem, *initialization.from_depth(inliers, mirrored, found.state.focal)), focal
     )
     ours = explained(problem, found.state)
     theirs = explained(problem, twin.state)
@@ -108,10 +108,10 @@ def resolve_mirror(problem: Problem, found: Solution, focal: Focal) -> tuple[Sol
 def solve_parts(problem: Problem, found: Solution, focal: Focal) -> Iterator[Solution]:
     """Yields solutions fitted to the outliers of `found`, and to the slowest points, which are mostly the background."""
     outliers = epipolar.reweight(problem, 1 - found.static)
-    slowest = start.slowest(problem)
+    slowest = initialization.slowest(problem)
     focals = _focals(focal)
     for part, focal_px in ((outliers, focals[0]), *((slowest, f) for f in focals[:2])):
-        first = _first_solution(part, start.before_a_plane(part, len(found.static), focal_px), focal)
+        first = _first_solution(part, initialization.before_a_plane(part, len(found.static), focal_px), focal)
         yield _refit_at_fixed_noise(problem, refit_on_inliers(problem, Solution.of(problem, *first), focal), focal)
 
 
@@ -120,7 +120,10 @@ def _starts(views: Views, focal: Focal) -> Iterator[Solution]:
     problem = views.coarse
     num_keys = len(views.keys)
     focals = _focals(focal)
-    begins = [(start.before_a_plane, focals[0]), *((start.by_two_views, f) for f in (*focals[1:], focals[0]))]
+    begins = [
+        (initialization.before_a_plane, focals[0]),
+        *((initialization.by_two_views, f) for f in (*focals[1:], focals[0])),
+    ]
     seen: list[Tensor] = []
     for begin, focal_px in begins:
         found = Solution.of(problem, *_first_solution(problem, begin(problem, num_keys, focal_px), focal))

@@ -9,7 +9,7 @@ import torch
 from jaxtyping import Float, Float32, UInt8
 from torch import Tensor
 
-from . import bundle, degenerate, epipolar, keyframes, start
+from . import bundle, degenerate, epipolar, initialization, keyframes
 from .bundle import Fit, State
 from .views import Views
 
@@ -36,7 +36,9 @@ def rotations(views: Views, focal_px: float) -> tuple[State, Fit] | None:
     if border_share < MIN_BORDER_SHARE:
         return None
     steady = epipolar.reweight(problem, often.to(problem.weight).expand(len(views.keys), -1))
-    state, fit = bundle.solve(steady, State.start(steady, len(views.keys), focal_px, inverse_depth=0.0), start.ROTATING)
+    state, fit = bundle.solve(
+        steady, State.start(steady, len(views.keys), focal_px, inverse_depth=0.0), initialization.ROTATING
+    )
     return (state, fit) if degenerate.median_residual(steady, state) < STEADY_PX else None
 
 

@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from . import bundle, degenerate, epipolar, search, start
+from . import bundle, degenerate, epipolar, initialization, search
 from .bundle import Solve
 from .focal import Focal
 from .search import Solution
@@ -22,10 +22,12 @@ def on_a_tripod(views: Views, moving: Solution, focal: Focal) -> tuple[Solution,
     if focal.is_given:
         return None
     problem = views.coarse
-    how = replace(start.ROTATING, zoom_frames=views.keys, tolerance=1e-3)
+    how = replace(initialization.ROTATING, zoom_frames=views.keys, tolerance=1e-3)
     state = bundle.State.start(problem, len(views.keys), focal.px)
     for is_free in (False, True):
-        state, fit = start.solve_roughly(problem, state, focal.free_in(replace(how, iterations=30)) if is_free else how)
+        state, fit = initialization.solve_roughly(
+            problem, state, focal.free_in(replace(how, iterations=30)) if is_free else how
+        )
         if state.zoom < MIN_ZOOM:
             break
         if degenerate.only_rotates(views.far, state, moving.state, moving.fit.sigma_px):

@@ -16,9 +16,10 @@ from ..cameras.triangulate import Triangulation, triangulate
 from ..cameras.views import LONG_SIDE_PX
 from ..flow import warping
 from ..labels import Labels, Unit
-from . import meters, scale_origin, sky, uncertainty, witness
-from .layers import assemble
-from .witness import MIN_POINTS
+from . import meters, scale_origin, sky, uncertainty
+from . import scores as depth_scores
+from .scene_layers import assemble
+from .scores import MIN_POINTS
 
 SPACING_PX = 4
 """The spacing of the grid on which depth is compared with triangulation, at the cameras' working size."""
@@ -59,7 +60,7 @@ def align(clip: AnnotatedClip, flow: FlowModel) -> Labels:
         depth = replace(depth, z=depth.z * np.float32(unit.scale), metric=unit.metric)
         scores |= more
         if raw.from_network and flags.WITHOUT_PARALLAX.isdisjoint(cameras.flags):
-            scores |= witness.compare_order(raw, found, certain(clip, found))
+            scores |= depth_scores.compare_order(raw, found, certain(clip, found))
     if raw.in_unit_of_cameras and is_estimate and clip.motion is not None and clip.motion.sky is not None:
         depth = _masked(depth, clip.motion.sky)  # clouds can be triangulated
     depth = _down_weight_unknown(depth if clip.overlay is None else _masked(depth, clip.overlay), clip)
@@ -92,7 +93,7 @@ def _add_confidence(clip: AnnotatedClip, raw: RawDepth, flow: FlowModel) -> tupl
     sigma, scores = uncertainty.estimate_sigma(clip, depth, triangulation, _static(clip, triangulation))
     scores["depth_gap_frames"] = 1.0
     if flags.WITHOUT_PARALLAX.isdisjoint(clip.cameras.flags):
-        scores |= witness.compare_order(raw, triangulation, certain(clip, triangulation))
+        scores |= depth_scores.compare_order(raw, triangulation, certain(clip, triangulation))
     return replace(depth, confidence=confidence(sigma, depth.valid)), scores
 
 
@@ -106,7 +107,7 @@ def _down_weight_unknown(depth: Depth, clip: AnnotatedClip) -> Depth:
     """Lowers the confidence of unknown pixels. They got the depth of the static scene, but may show a limb in front of it."""
     if depth.confidence is None or clip.motion is None or (unknown := clip.motion.unknown) is None:
         return depth
-    low = np.float32(1 / (1 + witness.MAX_ERROR / MAX_REL_SIGMA))
+    low = np.float32(1 / (1 + depth_scores.MAX_ERROR / MAX_REL_SIGMA))
     return replace(depth, confidence=np.minimum(depth.confidence, low, out=depth.confidence.copy(), where=unknown))
 
 
@@ -180,7 +181,7 @@ def _corrected(clip: AnnotatedClip, raw: RawDepth, found: Triangulation) -> tupl
     valid = layered.z > 0
     assert clip.motion is not None
     may_be_sky = warping.resized_mask(sky.find_uncertain(clip, raw) & ~clip.motion.dynamic, layered.sigma.shape[1:])
-    sigma = np.maximum(layered.sigma, may_be_sky * np.float32(witness.MAX_ERROR))
+    sigma = np.maximum(layered.sigma, may_be_sky * np.float32(depth_scores.MAX_ERROR))
     facts = {"metric": raw.metric, "source": raw.source, "confidence": confidence(sigma, valid)}
     scores = layered.scores | {"depth_gap_frames": (len(valid) - 1) / max(len(seen) - 1, 1)}
     return Depth(z=layered.z, valid=valid, from_network=True, **facts), layered.log_unit, scores

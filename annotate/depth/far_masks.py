@@ -9,7 +9,7 @@ from jaxtyping import Bool, Float32, UInt8
 from ...shared.geometry.nearest import box_of
 from ...shared.geometry.solver import cauchy_weight
 from ..flow import warping
-from .layers.static import COLOR_NOISE
+from .scene_layers.static import COLOR_NOISE
 from .views import Map, PosedFrames
 
 COLOR_BINS = 16

@@ -122,7 +122,7 @@ class Loaded:
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> Labels:
         """The clip's raw depth in meters. Frames without a valid pixel have none."""
         from ..networks.moge import focal_px
-        from .between import seen_frames
+        from .frame_selection import seen_frames
 
         config = self._config
         num_frames = len(clip.rgb)

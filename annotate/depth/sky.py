@@ -18,7 +18,7 @@ from ..cameras.flags import WITHOUT_PARALLAX
 from ..flow import warping
 from ..flow.fields import read
 from . import far_masks
-from .layers.static import COLOR_NOISE, choose_anchors
+from .scene_layers.static import COLOR_NOISE, choose_anchors
 from .views import Map, PosedFrames
 
 MIN_BLUE, BLUE_RATIO = 120, 1.35

@@ -99,7 +99,7 @@ class Loaded:
         self._relative = kind == "relative" if config.relative is None else config.relative
 
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> Labels:
-        from .between import seen_frames
+        from .frame_selection import seen_frames
 
         config = self._config
         num_frames = len(clip.rgb)

@@ -12,9 +12,9 @@ from ...shared.clip import AnnotatedClip, Depth
 from ..cameras.rough_depth import to_log
 from ..cameras.triangulate import Triangulation
 from ..flow import warping
-from . import witness
-from .layers import correction
-from .layers.correction import NETWORK_SIGMA
+from . import scores as depth_scores
+from .scene_layers import correction
+from .scene_layers.correction import NETWORK_SIGMA
 from .views import Map, PosedFrames
 
 _RADIUS = 0.025
@@ -40,7 +40,7 @@ def estimate_sigma(
     precision = correction.find_usable_precision(log_z, triangulation, views)
 
     # If two frames contradict each other, both are uncertain until the parallax shows which of them is right.
-    scores, contradiction = witness.compare_views(log_z, triangulation.frames, views.resize((rows, columns)))
+    scores, contradiction = depth_scores.compare_views(log_z, triangulation.frames, views.resize((rows, columns)))
     sigma = np.maximum(contradiction, np.float32(NETWORK_SIGMA))
     for t in np.flatnonzero(precision.any((1, 2))):
         sigma[t] = _compare_with_parallax(log_z[t], triangulation.inverse_depth[t], precision[t], sigma[t])

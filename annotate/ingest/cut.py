@@ -18,8 +18,7 @@ from ...shared.errors import InputError
 from ...shared.source_map import Size, SourceMap
 from ...shared.video import Video
 from ...shared.video.frame_folder import JITTER
-from . import given, overlays, sampling, wide_lens
-from .given import KnownCamera
+from . import overlays, sampling, video_options, wide_lens
 from .layout import SPLIT_SCREEN, Layout
 from .options import Cut
 from .sampling import Frames, Windows
@@ -27,6 +26,7 @@ from .scene_frames import SceneFrames
 from .screen import Meter, Screen
 from .shots import Shots
 from .split_screens import SplitScreens
+from .video_options import KnownCamera
 
 _MIN_SIDE_PX = 32
 _LONG_SHOT_S = 30.0
@@ -112,11 +112,11 @@ def find_clips(
     parts: list[_Part] = []
     """The parts whose clips have not all been passed to `found`."""
     seconds = video.seconds
-    tag = tag or given.range_tag(start, end)
+    tag = tag or video_options.range_tag(start, end)
 
-    wanted = given.frames_between(video, start, end)
+    wanted = video_options.frames_between(video, start, end)
     if labeled_frames is not None:
-        wanted = given.narrow_to_labels(video, wanted, labeled_frames)
+        wanted = video_options.narrow_to_labels(video, wanted, labeled_frames)
         steps = np.diff(labeled_frames)
         if np.count_nonzero(steps > 1) > len(steps) / 2:
             # The labels skip frames. One that repeats an unlabeled frame is still needed.
@@ -457,4 +457,4 @@ def clip_id(video: Video, frames: list[int], fps: float, cut: Cut, mapping: Sour
         content += " without overlays"
     if not cut.layout.undistort:
         content += " distorted"
-    return hashlib.blake2b(content.encode(), digest_size=given.ID_DIGITS // 2).hexdigest()
+    return hashlib.blake2b(content.encode(), digest_size=video_options.ID_DIGITS // 2).hexdigest()

@@ -6,7 +6,7 @@ import numpy as np
 
 from ...shared.clip import AnnotatedClip, Instances
 from ..annotator import FlowModel
-from ..flow.slots import refined_flow
+from ..flow.stage import refined_flow
 from ..labels import Labels
 from ..networks.cpu.idle_cores import map_frames
 from .detector import Detect

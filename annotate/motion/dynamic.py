@@ -19,7 +19,7 @@ from ..cameras import flags, rough_depth
 from ..cameras.keyframes import with_keyframes
 from ..depth.sky import find_sky
 from ..flow import warping
-from ..flow.slots import refined_flow
+from ..flow.stage import refined_flow
 from ..instances import prompts
 from ..instances.segmenter import Segment
 from ..instances.tracking import Tracker

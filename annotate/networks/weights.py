@@ -17,7 +17,7 @@ from typing import Any, BinaryIO, Protocol, runtime_checkable
 from ...shared import files
 from ...shared.config import Config
 from ...shared.errors import InputError, NotFound, StorageError
-from ...shared.files import addresses
+from ...shared.files import url_secrets
 from ...shared.process import device, heartbeat
 from . import download_errors
 
@@ -99,7 +99,7 @@ class Network:
     """The URL as a user gave it, which only the download sees. `source` then has lost its secrets."""
 
     def __post_init__(self) -> None:
-        if self.cache is None and (public := addresses.public(self.source)) != self.source:
+        if self.cache is None and (public := url_secrets.public(self.source)) != self.source:
             object.__setattr__(self, "signed", self.source)
             object.__setattr__(self, "source", public)
 

@@ -11,7 +11,7 @@ from typing import Any
 
 from ...shared import shards
 from ...shared.errors import InputError
-from ...shared.output import Content, Output, Result
+from ...shared.output import Content, Output, RecordEntry
 from ...shared.shards import codecs, exclusion_columns
 from ...shared.shards.index import VERSION, WORDS
 from ...shared.shards.selection import USABILITY, iter_selection
@@ -166,7 +166,7 @@ def _write_pages(
             script = f'<script src="{name}.js"></script>'
             html = clip_page.page(index[row["clip_id"]], row, recipe, [script], back="../index.html")
             contents[f"{_FOLDER}{name}.html"] = html.encode()
-    target.commit({name: Result(files=[name]) for name in contents}, contents)
+    target.commit({name: RecordEntry(files=[name]) for name in contents}, contents)
     return names, damage
 
 

@@ -12,7 +12,7 @@ from jaxtyping import Bool
 
 from ...shared import files, shards, tables
 from ...shared.errors import InputError
-from ...shared.files import addresses
+from ...shared.files import url_secrets
 from ...shared.process import messages, terminal
 from ...shared.shards import absent, removals
 from ...shared.shards.selection import selection_uri
@@ -59,7 +59,7 @@ def _read_list(out_uri: str, option: str, uri: str) -> ClipList:
         )
     names = frozenset(_read_names(uri, option))
     ids, unknown = _find(out_uri, uri, names)
-    example = f", such as {addresses.redact(min(unknown))[-200:]}" if unknown else ""
+    example = f", such as {url_secrets.redact(min(unknown))[-200:]}" if unknown else ""
     expected = (
         f"List clip IDs or videos as `worldreel clips` prints them, or stop using the list with `--set {option}=null`."
     )

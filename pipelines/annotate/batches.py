@@ -9,10 +9,10 @@ from typing import Any
 from ...shared import files
 from .. import sources
 from ..engine.batch import video_key
-from ..engine.manifest import Batch, Manifest
+from ..engine.manifest import Manifest, VideoBatch
 from ..engine.progress import Progress
 from ..maintain.changes import Changes
-from ..maintain.stored import Stored
+from ..maintain.stored import DatasetContents
 from ..sources.lists import Entry
 
 log = logging.getLogger(__name__)
@@ -22,7 +22,7 @@ class OpenBatches:
     """A dataset's uncommitted batches: those of its manifest, then new ones with the source's other videos."""
 
     def __init__(
-        self, stored: Stored, listing: sources.Listing, changed: Changes, *, size: int, limit: int | None
+        self, stored: DatasetContents, listing: sources.Listing, changed: Changes, *, size: int, limit: int | None
     ) -> None:
         assert stored.run is not None
         self.run = stored.run
@@ -41,7 +41,7 @@ class OpenBatches:
         """True if the batch of this name belongs to this run and is not committed."""
         return name.startswith(self.run.name) and not self.stored.is_finished(name)
 
-    def find(self, retry_storage: Callable[[Callable[[], Any]], Any]) -> Iterator[Batch]:
+    def find(self, retry_storage: Callable[[Callable[[], Any]], Any]) -> Iterator[VideoBatch]:
         """Yields each batch with the videos to label. It runs beside the scheduler, and sets only the totals."""
         for batch in self._manifest.batches(retry_storage):
             self._manifest.report(self.progress)
@@ -65,7 +65,7 @@ class OpenBatches:
             )
             return iter(())
 
-    def _without_finished_videos(self, batch: Batch) -> Batch:
+    def _without_finished_videos(self, batch: VideoBatch) -> VideoBatch:
         """A reopened batch with only the videos that have rows to replace, and the rows of the others."""
         to_label = []
         finished_rows = []

@@ -12,7 +12,7 @@ from statistics import fmean
 import numpy as np
 
 from ...annotate.datasets.dataset import Dataset
-from ...annotate.ingest import cut_list, given, sampling
+from ...annotate.ingest import cut_list, sampling, video_options
 from ...shared import files, label_files, video
 from ...shared.errors import InputError
 from ...shared.process import messages
@@ -126,7 +126,7 @@ def _clip_lengths(entry: Entry, recipe: AnnotateRecipe) -> list[int]:
                 len(span.frames) for span in importing.spans(recipe.source.open(entry.uri), cut, {}) if not span.reason
             ]
         probed = video.probe(entry.uri, folder_fps=assumed_fps(entry, recipe))
-        used = given.frames_between(probed, *entry.time_range(probed))
+        used = video_options.frames_between(probed, *entry.time_range(probed))
         seconds = probed.seconds
         if entry.label_file:
             labels = label_files.open_labels(entry.label_file, with_depth=getattr(recipe.source, "depth", True))

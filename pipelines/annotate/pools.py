@@ -6,12 +6,12 @@ from typing import TYPE_CHECKING, Any
 
 from ...annotate.plan import Plan
 from ...shared import files
-from ...shared.files import addresses
+from ...shared.files import url_secrets
 from ...shared.process import messages
 from ...shared.process.terminal import number
 from .. import sources
 from ..engine.batch import Folders
-from ..engine.manifest import Run
+from ..engine.manifest import LabelingSetup
 from ..engine.tasks import Worker
 from ..engine.workers.pool import InlinePool, LocalPool, WorkerPool, this_machine
 from ..engine.workers.sizing import Machine, count_gpus, fit_workers
@@ -37,7 +37,7 @@ def starter(
     recipe: "AnnotateRecipe",
     source: str,
     folders: Folders,
-    earlier: Run | None,
+    earlier: LabelingSetup | None,
     revisions: dict[str, str],
     *,
     inline: bool,
@@ -52,7 +52,7 @@ def starter(
         uri for uri in (place, video_folder, files.join(folders.out, "recipe.yaml")) if uri and files.has_path(uri)
     )
     shared = () if address is None else tuple(filter(files.exists, local))
-    arguments: dict[str, Any] = {"source": addresses.signed(place), "earlier": reused, "shared": shared}
+    arguments: dict[str, Any] = {"source": url_secrets.signed(place), "earlier": reused, "shared": shared}
     arguments["revisions"] = revisions
     if skipped_stages:
         arguments["skipped_stages"] = skipped_stages

@@ -13,22 +13,22 @@ from ...annotate.networks import weights
 from ...shared import config, files, output
 from ...shared.errors import InputError
 from ...shared.files import memo
-from ...shared.output import Output, Result, kinds
+from ...shared.output import Output, RecordEntry, kinds
 from ...shared.process import messages
 from ...shared.process.terminal import number
 from .. import sources, upgrade
-from ..engine import manifest, sums
+from ..engine import manifest, shard_statistics
 from ..engine.batch import Folders, artifacts_folder, artifacts_folders, remove_leftovers
 from ..engine.display import Display
 from ..engine.journal import Journal
-from ..engine.manifest import Run
+from ..engine.manifest import LabelingSetup
 from ..engine.progress import Progress
 from ..engine.scheduling.scheduler import Scheduler
 from ..engine.tars import Tars
 from ..engine.workers.pool import WorkerPool
 from ..maintain import changes, folder, replacement
 from ..maintain.options import label_options, stored_options
-from ..maintain.stored import Stored
+from ..maintain.stored import DatasetContents
 from ..sources import left_out
 from . import given_labels, pools, preflight
 from .batches import OpenBatches
@@ -112,7 +112,7 @@ def annotate(
         start_pool = start_pool or pools.starter(
             recipe, source, folders, earlier, revisions, inline=inline, address=address, skipped_stages=skipped_stages
         )
-        stored = Stored(target)
+        stored = DatasetContents(target)
         batches = OpenBatches(stored, listing, changed, size=recipe.fleet.videos_per_shard, limit=limit)
         timed_before = batches.progress.timed_clips
         progress = _label_batches(batches, recipe, folders, start_pool, Display(out_as_given), address is not None)
@@ -124,9 +124,9 @@ def annotate(
             _refuse_no_clips(progress, source)
         if stored.is_redo or any(map(stored.is_replacing, stored.by_batch)):
             troubles = replacement.commit(target, changed.replacing)
-            progress = Stored(target).count_again()
-        source_time = sums.count_source_time(out, target.results)
-        formats, is_sample = sums.count_formats(out, target.results)
+            progress = DatasetContents(target).count_again()
+        source_time = shard_statistics.count_source_time(out, target.results)
+        formats, is_sample = shard_statistics.count_formats(out, target.results)
         for place in (out, folders.shards, target.uri("manifest")):
             files.sweep(place)  # partial files of killed workers and schedulers
     _refuse_no_clips(progress, source)
@@ -172,19 +172,21 @@ def _refuse_other_recipe(out: str, recipe: "AnnotateRecipe") -> None:
         raise InputError(f"{out}: was annotated with another recipe ({path}: {old}, now {new}); {advice}")
 
 
-def _choose_run(target: Output, source: str, recipe: "AnnotateRecipe", *, redo: bool) -> tuple[Run, Run | None]:
+def _choose_run(
+    target: Output, source: str, recipe: "AnnotateRecipe", *, redo: bool
+) -> tuple[LabelingSetup, LabelingSetup | None]:
     """The setup for this recipe, new or resumed, and the setup of another recipe that it replaces."""
     tars = Tars(target)
     options = label_options(recipe)
     versions = recipe.plan.versions()
     current = tars.current_run
     if current is None:
-        return Run.of(source, options, versions, label_keys(recipe)), None
+        return LabelingSetup.of(source, options, versions, label_keys(recipe)), None
     existing = [run for run in (tars.run, current) if run is not None]
     resumable = [run for run in existing if stored_options(run.recipe) == options and run.versions == versions]
     if not resumable and not redo:
         resumable = [run for run in existing if not conflicts(run.recipe, recipe)]
-    run = resumable[0] if resumable else Run.of(existing[0].source, options, versions, label_keys(recipe))
+    run = resumable[0] if resumable else LabelingSetup.of(existing[0].source, options, versions, label_keys(recipe))
     changed = ", ".join(name for name, version in versions.items() if run.versions.get(name) != version)
     if changed:
         advice = "Finished clips keep their labels. To update them, add `--redo`."
@@ -196,7 +198,7 @@ def _pin_revisions(
     target: Output, recipe: "AnnotateRecipe", skipped_stages: tuple[str, ...], *, on_cluster: bool, redo: bool
 ) -> dict[str, str]:
     """The revisions of the networks that name none, by their hub IDs. The record keeps the first one found."""
-    revisions = dict(target.results.get(_REVISIONS, Result()).facts)
+    revisions = dict(target.results.get(_REVISIONS, RecordEntry()).facts)
     for option, annotator, network in weights.needed(recipe):
         if redo and network.is_unpinned and (kept := revisions.get(network.source)):
             advice = f"To use other weights, give their file in the options of `{option}`."
@@ -210,7 +212,7 @@ def _pin_revisions(
             continue
         if revision := weights.find_revision(network):
             revisions[network.source] = revision
-            target.commit({_REVISIONS: Result(facts=dict(revisions))})
+            target.commit({_REVISIONS: RecordEntry(facts=dict(revisions))})
         elif on_cluster and option not in skipped_stages:
             log.warning(
                 f"Could not look up the revision of {network.name}, so the machines may use different weights. "

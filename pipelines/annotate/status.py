@@ -14,7 +14,7 @@ from ...shared.process.terminal import number
 from ...shared.shards import absent, current
 from ...shared.shards.clip_formats import ClipFormats
 from .. import upgrade
-from ..engine import manifest, source_time, sums, tars
+from ..engine import manifest, shard_statistics, source_time, tars
 from ..engine.progress import Progress, describe_left_out
 from ..sources import left_out
 from .formats import FormatReport
@@ -84,16 +84,16 @@ def _sum_shards(out: str) -> tuple[source_time.SourceTime, FormatReport]:
     """Sums the duration of the footage, and counts the formats of the clips, over the current shards."""
     record = output.read(out)
     if record is not None and tars.RUN in record.results:
-        time = sums.count_source_time(out, record.results)
-        formats, is_sample = sums.count_formats(out, record.results)
+        time = shard_statistics.count_source_time(out, record.results)
+        formats, is_sample = shard_statistics.count_formats(out, record.results)
         return time, FormatReport(formats=formats, is_sample=is_sample, cut=_read_cut_options(out))
 
     # The first releases kept no record, so every index must be read.
     time = source_time.SourceTime()
     formats = ClipFormats()
     if files.exists(files.join(out, "shards")):
-        for table in shards.iter_index(out, sums.COLUMNS):
-            shard_sums = sums.of_rows(table.to_pylist())
+        for table in shards.iter_index(out, shard_statistics.COLUMNS):
+            shard_sums = shard_statistics.of_rows(table.to_pylist())
             time.add(shard_sums["time"])
             formats.merge(shard_sums["formats"])
     return time, FormatReport(formats=formats, is_sample=False, cut=_read_cut_options(out))

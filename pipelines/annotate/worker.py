@@ -16,12 +16,12 @@ from ...annotate.datasets.dataset import Dataset, Footage
 from ...annotate.datasets.readers.capture import open_for_cutting
 from ...annotate.ingest import cut as cutting
 from ...annotate.ingest import cut_list
-from ...annotate.ingest.given import KnownCamera
+from ...annotate.ingest.video_options import KnownCamera
 from ...annotate.networks import sharing, weights
 from ...shared import files, shards, video
 from ...shared.clip import AnnotatedClip
 from ...shared.errors import InputError, UnreadInput
-from ...shared.files import addresses
+from ...shared.files import url_secrets
 from ...shared.process.clock import Clock
 from ...shared.shards import sketch
 from ..engine import packing
@@ -198,7 +198,7 @@ class TaskRunner:
         weights.pin(revisions or {})
         cv2.setNumThreads(threads)
         self._recipe = AnnotateRecipe.model_validate(recipe)
-        self._source = addresses.remember(source)
+        self._source = url_secrets.remember(source)
         self._earlier = earlier or {}
         self._read_removed = functools.cache(Removed)
         self._clip_source = functools.cache(functools.partial(clip_source, recipe=self._recipe))
@@ -243,8 +243,8 @@ class TaskRunner:
         listed = Entry(**entry)
         if (name := files.printable(listed.uri)) != listed.uri:
             raise InputError(f"{name}: its name is not UTF-8, so it cannot be stored in the dataset; rename the file")
-        addresses.remember(listed.signed)
-        addresses.remember(listed.signed_label_file)
+        url_secrets.remember(listed.signed)
+        url_secrets.remember(listed.signed_label_file)
         if sha256 := listed.hash_content():
             write_source_hash(to.rpartition("/")[0], listed, sha256)
         is_wanted = self._read_removed(out).clip_filter(listed.uri, sha256)
@@ -257,8 +257,8 @@ class TaskRunner:
         """Annotate one clip and write it as an artifact. `earlier_tar` is the URI of a tar that has it under another recipe."""
         assert self._labeler is not None, "a worker without models was given a clip"
         listed = Entry(**entry)
-        addresses.remember(listed.signed)
-        addresses.remember(listed.signed_label_file)
+        url_secrets.remember(listed.signed)
+        url_secrets.remember(listed.signed_label_file)
         clock = calls.CallerClock(calls.caller) if calls.caller else Clock()
         source = self._clip_source(listed.dataset)
         clip = source.load(cut_uri, number)

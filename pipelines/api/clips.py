@@ -18,7 +18,7 @@ from ...shared.errors import InputError
 from ...shared.process import system
 from ...shared.process.clock import Clock
 from ...shared.shards.kept import read_kept
-from ..curate.kept import ClipFilter, why_none
+from ..common.clip_filter import ClipFilter, why_none
 
 if TYPE_CHECKING:
     from ...annotate.ingest.cut import Span

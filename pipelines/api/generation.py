@@ -12,9 +12,9 @@ from ...shared.errors import InputError
 from ...shared.video import photo
 from ...train.config.inputs import registered_conditions
 from ...train.generate.sampling import Sampler
-from ..export import viewer
-from ..train import generate as command
-from ..train import lists, test_sets
+from ..common import viewer
+from ..generate import lists, test_sets
+from ..generate import run as command
 
 PathLike = str | os.PathLike[str]
 

@@ -15,7 +15,7 @@ from ...shared.clip import AnnotatedClip, Motion
 from ...shared.errors import InputError
 from ...shared.geometry.resize import Resize
 from ...shared.labels.pixel_filter import PixelFilter
-from ...shared.labels.weights import Weights
+from ...shared.labels.weights import LabelWeights
 from ...shared.shards.enlarged import Enlarged
 from ...shared.shards.kept import (
     EXCLUSION_COLUMNS,
@@ -196,7 +196,7 @@ class Items:
             yield "scene_flow", resize_frames(view.nearest, motion.scene_flow)
             yield "scene_flow_valid", resize_frames(view.nearest, motion.scene_flow_valid)
 
-    def _weight_arrays(self, weights: Weights) -> Iterator[tuple[str, np.ndarray]]:
+    def _weight_arrays(self, weights: LabelWeights) -> Iterator[tuple[str, np.ndarray]]:
         resize = Resize.covering(weights.clip.shape[1:], self.size).nearest_frames
         frames = slice(self.frames)
         steps = slice(self.frames - 1)

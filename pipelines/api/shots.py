@@ -17,7 +17,7 @@ from ...shared.errors import InputError
 from ...shared.scale import ScaleSource
 from ...shared.shards.kept import read_kept
 from ...shared.short_repr import ShortRepr
-from ..curate.kept import ClipFilter, why_none
+from ..common.clip_filter import ClipFilter, why_none
 from ..export import shots
 from .clips import check_label_names
 

@@ -7,6 +7,18 @@ from .entry_point import main, run
 
 __all__ = ["app", "main", "run"]
 
-_FILES = ("annotate", "curate", "clips", "remove", "train", "generate", "config", "evaluate", "experiments", "tools")
+_FILES = (
+    "annotate",
+    "curate",
+    "clips",
+    "export",
+    "remove",
+    "train",
+    "generate",
+    "config",
+    "evaluate",
+    "experiments",
+    "tools",
+)
 for _name in (*_FILES, "old_commands"):
     import_module(f"{__name__}.{_name}")  # registers its commands, in the order of `--help`

@@ -68,13 +68,13 @@ def annotate(
 ) -> None:
     """Cut videos into clips, label them, and write WebDataset shards. Run it again to resume."""
     from ...shared import output
-    from ...shared.files import addresses
+    from ...shared.files import url_secrets
     from ...shared.output import kinds
     from .. import recipes
     from ..annotate import captions, given_labels, overview, run
     from ..engine import manifest
 
-    source = addresses.remember(source)
+    source = url_secrets.remember(source)
     with manifest.remembered(out):
         output.check(out, kinds.ANNOTATION)  # before weights are downloaded
         base, missing_networks = recipe, ""

@@ -108,6 +108,7 @@ JudgeWith = "The recipe of `annotate` that labels the generated videos."
 Address = Annotated[
     str | None, typer.Option(help="The address of a running Ray cluster. Default: work on this machine.")
 ]
+Kept = Annotated[bool, typer.Option("--kept", help="Use only the clips and frames that `worldreel curate` kept.")]
 Workers = Annotated[int | None, typer.Option(min=1, help="The number of worker processes. Default: one per CPU core.")]
 Inline = Annotated[
     bool,

@@ -133,8 +133,8 @@ def generate(
 ) -> None:
     """Generate a video with depth, pointmaps, cameras, scene flow and motion masks from an image and a prompt."""
     from ...shared.video import photo
-    from ..export.publish import hub
-    from ..train import lists, test_sets
+    from ..common import hub
+    from ..generate import lists, test_sets
 
     *run, out = run_and_out
     if len(run) > 1:
@@ -153,8 +153,8 @@ def generate(
     model = str(hub.model_folder(run[0])) if run else None
     # imported late: they take seconds to load, and a bad image or folder is refused at once
     from ...train.generate.sampling import Sampler
-    from ..export import viewer
-    from ..train import generate as command
+    from ..common import viewer
+    from ..generate import run as command
 
     options = Sampler(
         method=sampler,

@@ -132,10 +132,10 @@ def weights_list(recipe: WeightsRecipe = "paper", set_: SetAnnotate = []) -> Non
     """List a recipe's networks with their size, licence, source, and path on this machine."""
     from .. import recipes
     from ..annotate import weights
-    from ..evaluate.model import published
+    from ..evaluate.model import vbench_weights
 
     if recipe == "evaluate":
-        weights.show(published.rows())
+        weights.show(vbench_weights.rows())
         return
     if _is_training_recipe(recipe):
         from ..train import base_weights
@@ -167,10 +167,10 @@ def weights_fetch(
     """Download the networks that are missing. Some licences must first be accepted with --set; the error message says how."""
     from .. import recipes
     from ..annotate import weights
-    from ..evaluate.model import published
+    from ..evaluate.model import vbench_weights
 
     if recipe == "evaluate":
-        weights.show(published.rows(fetched=True))
+        weights.show(vbench_weights.rows(fetched=True))
         return
     if _is_training_recipe(recipe):
         from ..train import base_weights
@@ -190,11 +190,11 @@ def weights_check(recipe: WeightsRecipe = "paper", set_: SetAnnotate = []) -> No
     """Check that all weights are downloaded and complete, and test the networks on a synthetic scene."""
     from .. import recipes
     from ..annotate import weights
-    from ..evaluate.model import published
+    from ..evaluate.model import vbench_weights
 
     if recipe == "evaluate":
-        published.check()
-        weights.show(published.rows())
+        vbench_weights.check()
+        weights.show(vbench_weights.rows())
         return
     if _is_training_recipe(recipe):
         from ..train import base_weights

@@ -12,7 +12,7 @@ from ...curate.check import RegionThresholds, thresholds_of
 from ...curate.config import CurateRecipe
 from ...curate.verdicts import clip_lists, reviews
 from ...shared import files
-from ...shared.config import differences, load, order
+from ...shared.config import differences, load, precedence
 from ...shared.errors import InputError
 from ...shared.shards import selection
 from .. import recipes
@@ -60,7 +60,7 @@ def resolve(
     else:
         recipe = _with_absolute_files(recipes.curate_recipe(recipe_name or "default", overrides))
         if saved is not None and saved.splits.given is True:  # else videos that were trained on would be held out
-            recipe = order.fill(recipe, {"splits": {"given": True}})
+            recipe = precedence.fill(recipe, {"splits": {"given": True}})
         if saved is not None and (dropped := _name_changes(recipe, saved)):
             notes.append(f"`--recipe` replaces the options of the previous run ({dropped}).")
 

@@ -16,13 +16,13 @@ from ...curate.missing_scores import InstalledChecks, Missing
 from ...shared import files, shards
 from ...shared.config import digest
 from ...shared.errors import InputError
-from ...shared.output import Output, Result
+from ...shared.output import Output, RecordEntry
 from ...shared.process import messages
 from ...shared.process.terminal import number
 from ...shared.shards import current
 from ...shared.shards.index import SCORE, Row
 from ...shared.shards.read_ahead import map_ahead
-from ..engine import sums
+from ..engine import shard_statistics
 from ..engine.cpu_workers import CpuWorkers, make_task
 from ..engine.tasks import Done, Task
 
@@ -133,9 +133,9 @@ class _Indexes:
     def count_clips(self) -> int | None:
         """Returns the number of annotated clips, or None if the folder's record does not have it."""
         facts = [self._result(name).facts for name in self._names]
-        if not all(sums.FACT in of_shard for of_shard in facts):
+        if not all(shard_statistics.FACT in of_shard for of_shard in facts):
             return None
-        return sum(of_shard[sums.FACT].get("annotated", 0) for of_shard in facts)
+        return sum(of_shard[shard_statistics.FACT].get("annotated", 0) for of_shard in facts)
 
     def read(self) -> Iterator[tuple[str, list[Row], set[str]]]:
         """Yields the name of each shard, the rows of its annotated clips, and its recorded attempts."""
@@ -173,8 +173,8 @@ class _Indexes:
     def _key(self, name: str) -> str:
         return self._keys.get(name, f"shards/{name}")
 
-    def _result(self, name: str) -> Result:
-        return self._target.results.get(self._key(name), Result(files=current.files_of(name, self._prefix)))
+    def _result(self, name: str) -> RecordEntry:
+        return self._target.results.get(self._key(name), RecordEntry(files=current.files_of(name, self._prefix)))
 
 
 class _Scoring:

@@ -8,7 +8,7 @@ from ...shared import shards
 from ...shared.config import load
 from ...train.config import TrainRecipe
 from ...train.config.model import SHIPPED
-from ...train.models import parts
+from ...train.models import world_model
 from ...train.run.monitoring import motion, predictions, sheet
 from ...train.step import stages
 from .page import MOTION, Motion
@@ -25,7 +25,7 @@ def read_motion(root: Path, clip_id: str) -> Motion | None:
     clip = shards.read_clip(folder, row)
     if None in (clip.depth, clip.flow, clip.cameras, clip.motion):
         return None
-    models = parts.load(SHIPPED / "model")
+    models = world_model.load(SHIPPED / "model")
     size = load(TrainRecipe, SHIPPED / "recipe.yaml").sizes[0]
     windows = motion.cut_windows(clip, size)
     predicted = [models.dpt(stages.clean(models, window)) for window in windows]

@@ -6,8 +6,8 @@ from ...annotate.datasets.synthetic import rooms
 from ...shared.clip import KEY_STRIDE
 from ...train.inputs.camera import paths
 from ...train.run.monitoring import sheet
-from ..export import viewer
-from ..train import generate
+from ..common import viewer
+from ..generate import run as generate
 from ..train.rooms import HELD_OUT
 from .page import PATHS, ROOM
 

@@ -18,8 +18,9 @@ from ...shared.shards import selection
 from .. import recipes
 from ..annotate import overview
 from ..annotate.run import annotate
+from ..common import viewer
 from ..curate.run import report
-from ..export import viewer
+from ..export import look
 from . import footage, training
 from .page import INDEX, MOTION, PATHS, UPDATE, Page, Training, describe_clip
 
@@ -71,7 +72,7 @@ def _annotate(root: Path, log: Path) -> Page:
     page = Page(root=root, has_depth_network=not isinstance(recipe.depth, Multiview))
 
     def show_first_clip() -> None:
-        _, clip = viewer.find_clip(data, None)
+        _, clip = look.find_clip(data, None)
         viewer.show(clip, str(root / "look"))
         page.write()
         messages.result(f"You can open {page.path} now. It shows the first clip in 3-D, and updates as the demo runs.")
@@ -115,7 +116,7 @@ def _curate(root: Path, log: Path, when_selected: Callable[[], None]) -> list[ga
         report(data, summary, recipe)
         with selection.write(data) as target:
             cards = sorted(gallery.cards(target, recipe), key=_showing_order)
-        viewer.look(data, cards[0].clip_id, str(root / "look"))
+        look.look(data, cards[0].clip_id, str(root / "look"))
     rows = []
     for card in cards:
         rows.append((card.verdict, describe_clip(card)))

@@ -22,16 +22,16 @@ from ...shared.config import digest
 from ...shared.files import local_copy
 from ...shared.shards.index import SCORE
 from ..sources import Entry
-from . import sums
+from . import shard_statistics
 from .config import Fleet
-from .manifest import Batch, estimate_bytes, saved_recipe
+from .manifest import VideoBatch, estimate_bytes, saved_recipe
 from .progress import Progress
 from .tars import NAME
 from .tasks import TIME_LIMITS, Failure, Pending, Task, TaskKind, is_given_up
 
 Row = dict[str, Any]
-FindRows = Callable[[Batch, Entry], list[Row]]
-"""Gives the rows that the tars had of a video when the command began; see `pipelines.maintain.stored.Stored.rows`."""
+FindRows = Callable[[VideoBatch, Entry], list[Row]]
+"""Gives the rows that the tars had of a video when the command began; see `pipelines.maintain.stored.DatasetContents.rows`."""
 
 _CUT_BYTES = 512 << 20
 """Memory for a decoder and the few frames that it holds at once."""
@@ -106,7 +106,7 @@ class OpenBatch:
     may call and repeat them.
     """
 
-    def __init__(self, batch: Batch, folders: Folders, fleet: Fleet, clip_bytes: int, progress: Progress) -> None:
+    def __init__(self, batch: VideoBatch, folders: Folders, fleet: Fleet, clip_bytes: int, progress: Progress) -> None:
         """`clip_bytes` is the estimated memory for annotating one clip. Everything found or done is counted in `progress`."""
         self.name = batch.name
         self._folders = folders
@@ -168,7 +168,7 @@ class OpenBatch:
         """Counts what earlier commands left, and returns the tasks that remain."""
         self._sizes = leftovers.sizes
         self._failures = leftovers.failures
-        sums.add_batch(self._progress, [sums.of_rows(self._batch.finished_rows)])
+        shard_statistics.add_batch(self._progress, [shard_statistics.of_rows(self._batch.finished_rows)])
         tasks: list[Pending] = []
         for key in self.entries:
             self._add_found(key, leftovers.rows[key])

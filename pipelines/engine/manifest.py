@@ -4,7 +4,7 @@
 file for every 10,000 videos. A resumed `annotate` finishes the recorded videos, then lists the source again for new ones. A
 file changes only if its videos change or are removed (`pipelines/maintain/`). It alone has the secrets of signed addresses.
 
-HASH is a hash of the source and the first recipe. The header has the setup (`Run`) whose labels are current.
+HASH is a hash of the source and the first recipe. The header has the setup (`LabelingSetup`) whose labels are current.
 """
 
 import hashlib
@@ -20,7 +20,7 @@ import numpy as np
 from ...shared import files
 from ...shared.config import digest, read_yaml
 from ...shared.errors import InputError
-from ...shared.files import addresses, memo, stamps
+from ...shared.files import memo, stamps, url_secrets
 from ...shared.output import record
 from ..sources import Entry
 from ..sources.lists import with_stamps
@@ -34,7 +34,7 @@ _BYTES_PER_SECOND = 500_000
 
 
 @dataclass(frozen=True, kw_only=True)
-class Batch:
+class VideoBatch:
     """A batch: videos whose clips may share a tar."""
 
     name: str
@@ -45,7 +45,7 @@ class Batch:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Run:
+class LabelingSetup:
     """The setup of a dataset folder: its source, recipe and stage versions."""
 
     name: str
@@ -59,7 +59,7 @@ class Run:
     """The cache key of each label."""
 
     @classmethod
-    def of(cls, source: str, recipe: dict[str, Any], versions: dict[str, int], keys: dict[str, str]) -> "Run":
+    def of(cls, source: str, recipe: dict[str, Any], versions: dict[str, int], keys: dict[str, str]) -> "LabelingSetup":
         name = digest([source, recipe, versions], size=5)
         return cls(name=name, source=source, recipe=recipe, versions=versions, keys=keys)
 
@@ -73,7 +73,7 @@ class Manifest:
     def __init__(
         self,
         out: str,
-        run: Run,
+        run: LabelingSetup,
         listing: Callable[[], Iterator[Entry]],
         *,
         videos_per_shard: int,
@@ -113,7 +113,7 @@ class Manifest:
         progress.shards = self.num_batches
         progress.open_bytes = self.open_bytes
 
-    def batches(self, retry: Callable[[Callable[[], Any]], Any] = lambda action: action()) -> Iterator[Batch]:
+    def batches(self, retry: Callable[[Callable[[], Any]], Any] = lambda action: action()) -> Iterator[VideoBatch]:
         """Every unfinished batch in order. `retry` calls what needs storage, and calls it again while storage is unavailable."""
         for number in itertools.count():
             if number == len(self._files) and not retry(self.extend):
@@ -121,7 +121,7 @@ class Manifest:
             rows = retry(lambda uri=self._files[number]: list(read(uri)))
             for batch, group in itertools.groupby(rows, key=lambda row: row[0]):
                 if not self._is_finished(name := batch_name(self.run.name, batch)):
-                    yield Batch(name=name, entries=tuple(entry for _, entry in group))
+                    yield VideoBatch(name=name, entries=tuple(entry for _, entry in group))
 
     def extend(self) -> bool:
         """Writes the next file of the manifest; False if the source holds no new video."""
@@ -198,9 +198,9 @@ def saved_recipe(out: str) -> dict[str, Any]:
     return saved if isinstance(saved, dict) else {}  # a user's file of this name is refused before the first write
 
 
-def runs(out: str) -> dict[str, Run]:
+def runs(out: str) -> dict[str, LabelingSetup]:
     """The setup of the manifest, by the name of its files. Earlier releases had two manifests during a `--redo`."""
-    by_name: dict[str, Run] = {}
+    by_name: dict[str, LabelingSetup] = {}
     for uri in list_files(out):
         name = uri.rpartition("/")[2].rpartition("-")[0]
         if name not in by_name:
@@ -215,28 +215,30 @@ def list_files(out: str, run: str = "") -> list[str]:
     return [uri for uri in uris if uri.rpartition("/")[2].startswith(run)]
 
 
-def encode(run: Run, videos: Iterable[tuple[int, Entry]]) -> bytes:
+def encode(run: LabelingSetup, videos: Iterable[tuple[int, Entry]]) -> bytes:
     """One file of the manifest from pairs of batch number and video."""
     lines = [{"format": _FORMAT, **asdict(run)}, *({"shard": batch, **entry.to_json()} for batch, entry in videos)]
     # JSON escapes the bytes of a file name that are not UTF-8, so that they are read back unchanged
     return b"".join(json.dumps(line).encode() + b"\n" for line in lines)
 
 
-def read_header(uri: str) -> Run:
+def read_header(uri: str) -> LabelingSetup:
     """The setup that a file of the manifest states in its first line."""
     with files.open_input(uri) as file:
         header = json.loads(file.readline())
     if (version := header.pop("format")) != _FORMAT:
         raise InputError(f"{uri}: the manifest has format {version}, expected {_FORMAT}; update worldreel")
     header.pop("version", None)  # early releases had one for all stages
-    return Run(**header)
+    return LabelingSetup(**header)
 
 
 def read(uri: str) -> Iterator[tuple[int, Entry]]:
     """The pairs of batch number and video in one file of the manifest."""
     for line in files.read_bytes(uri).splitlines()[1:]:
         row = json.loads(line)
-        if (address := addresses.public(row["uri"])) != row["uri"]:  # an earlier release knew it by its signed address
+        if (address := url_secrets.public(row["uri"])) != row[
+            "uri"
+        ]:  # an earlier release knew it by its signed address
             row |= {
                 "uri": address,
                 "signed": row.get("signed") or row["uri"],

@@ -9,7 +9,7 @@ from ...shared.process import heartbeat
 from ...shared.shards import lone_tars
 from ...shared.shards.members import restate
 from ..sources import Entry
-from . import sums
+from . import shard_statistics
 from .batch import Row, clip_uri, read_source_hash
 
 Item = tuple[str, Mapping[str, bytes], Row]
@@ -28,7 +28,7 @@ def pack(*, name: str, folder: str, shards_uri: str, videos: list[dict[str, Any]
             shards.write_shard(shards_uri, name, (clip for video in videos for clip in _read_video(folder, video)))
         except _Damaged as damaged:
             return {"missing": list(damaged.args)}
-    of_index = sums.read(files.join(shards_uri, f"{name}.tar"))
+    of_index = shard_statistics.read(files.join(shards_uri, f"{name}.tar"))
     return {"missing": [], "sha256": shards.tar_sha256(shards_uri, name), "sums": of_index}
 
 

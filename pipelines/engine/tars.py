@@ -8,13 +8,13 @@ import re
 from collections import defaultdict
 from dataclasses import asdict
 
-from ...shared.output import Output, Result
+from ...shared.output import Output, RecordEntry
 from . import manifest
-from .manifest import Run
+from .manifest import LabelingSetup
 
 RUN = "run"
 """The record's key of the setup in progress. During a `--redo` that differs from the manifest's, whose clips are still current."""
-REOPENED = Result(facts={"reopened": True})
+REOPENED = RecordEntry(facts={"reopened": True})
 """The state of a finished batch of which some videos are labeled again."""
 NAME = re.compile(r"(?P<run>[0-9a-f]+)-(?P<batch>\d{6,})(-[0-9a-f_]+(\.\d+)?)?")
 """Matches the name of a batch, and that of a tar. The number after the dot counts how often clips were taken out of the tar."""
@@ -28,7 +28,7 @@ class Tars:
         self.out = target.folder
         self.folder = target.uri("shards")
         self.current_run = next(iter(manifest.runs(self.out).values()), None)
-        self.run = Run(**target.results[RUN].facts) if RUN in target.results else self.current_run
+        self.run = LabelingSetup(**target.results[RUN].facts) if RUN in target.results else self.current_run
         self.is_redo = bool(self.run and self.current_run and self.run.name != self.current_run.name)
         self.by_batch: dict[int, list[str]] = defaultdict(list)
         """The keys of the tars of each batch number, under any setup."""
@@ -40,12 +40,12 @@ class Tars:
         """The names of the batch with this number: under the setup in progress, and then under the one that it replaces."""
         return [*dict.fromkeys(manifest.batch_name(run.name, batch) for run in (self.run, self.current_run) if run)]
 
-    def state(self, name: str) -> Result | None:
+    def state(self, name: str) -> RecordEntry | None:
         """The record's entry of a batch; None if it was never finished."""
         return self.target.results.get(batch_key(name))
 
     def is_finished(self, name: str) -> bool:
-        return self.state(name) == Result()
+        return self.state(name) == RecordEntry()
 
     def is_replacing(self, batch: int) -> bool:
         """Whether new tars of a batch are staged."""
@@ -57,8 +57,8 @@ class Tars:
         return tar_key(tar) in self.target.results
 
 
-def run_result(run: Run) -> Result:
-    return Result(facts=asdict(run))
+def run_result(run: LabelingSetup) -> RecordEntry:
+    return RecordEntry(facts=asdict(run))
 
 
 def batch_key(name: str) -> str:

@@ -1,1 +1,1 @@
-"""Takes clips out of a dataset folder: `worldreel export` (see `run`), `look` (see `viewer`) and `publish`."""
+"""Takes clips out of a dataset folder: `worldreel export` (see `run`), `look` and `publish`."""

@@ -8,7 +8,7 @@ import os
 from collections.abc import Mapping
 
 from ...shared import files, output
-from ...shared.output import Output, Result, StagedFile
+from ...shared.output import Output, RecordEntry, StagedFile
 from ...shared.process import heartbeat
 from ..engine.cpu_workers import make_task
 from ..engine.tasks import Done, Outcome, Task
@@ -19,12 +19,12 @@ class CommitQueue:
 
     def __init__(self, target: Output) -> None:
         self._target = target
-        self._results: dict[str, Result] = {}
+        self._results: dict[str, RecordEntry] = {}
         self._files_by_key: dict[str, Mapping[str, StagedFile]] = {}
         self._num_moving = 0
         self._have_moves_succeeded = True
 
-    def add(self, key: str, result: Result, staged_files: Mapping[str, StagedFile]) -> None:
+    def add(self, key: str, result: RecordEntry, staged_files: Mapping[str, StagedFile]) -> None:
         """Queues a result, together with those of its files that are new."""
         if staged_files:
             self._files_by_key[key] = staged_files

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from ...shared import config, files, scale
 from ...shared.errors import InputError, NotFound
-from ..curate.kept import Row
+from ..common.clip_filter import Row
 
 DESCRIPTIONS = "exported"
 _SUMMARY_OF_SEQUENCE = ("name", "source", "caption", "split", "scale_source", "notes", "world")

@@ -12,8 +12,8 @@ from typing import Any, BinaryIO
 
 from ...shared import config, files
 from ...shared.errors import InputError
-from ...shared.output import Content, Output, PackedFacts, Result, StagedFile
-from ..curate.kept import Row
+from ...shared.output import Content, Output, PackedFacts, RecordEntry, StagedFile
+from ..common.clip_filter import Row
 from . import descriptions, upgrade
 from .commit_queue import CommitQueue
 from .formats import realestate10k
@@ -90,7 +90,7 @@ class ExportFolder:
         names = [name for name in self.target.results[key].files if name == key or not _is_file_of(sequence_name, name)]
         facts = _to_facts(provenance, description) | {"options_hash": _OUTDATED}
         self.target.commit(
-            {key: Result(fingerprint=_OUTDATED, files=names, facts=facts)}, {key: descriptions.encode(description)}
+            {key: RecordEntry(fingerprint=_OUTDATED, files=names, facts=facts)}, {key: descriptions.encode(description)}
         )
 
     def queue_result(
@@ -110,7 +110,7 @@ class ExportFolder:
             names = sorted(staged_files)
             upgrade.adopt_exported(self.target, key, names, marker=_LISTS)
         facts = PackedFacts(_to_facts(provenance, description))
-        self.queue.add(key, Result(fingerprint=fingerprint, files=names, facts=facts), staged_files)
+        self.queue.add(key, RecordEntry(fingerprint=fingerprint, files=names, facts=facts), staged_files)
 
     def amend(self, key: str, description: Row, provenance: Provenance) -> None:
         """Gives a result a new description at once. Its fingerprint and its other files stay."""
@@ -135,7 +135,7 @@ class ExportFolder:
         for file, make_entry in self.format.lists.items():
             contents[file] = self.target.stage(partial(_write_json_list, list_entries(make_entry)))
         caption_hashes = sorted(config.digest(pair, 8) for pair in captions.items())
-        lists = Result(fingerprint=config.digest([caption_hashes, splits]), files=sorted(contents))
+        lists = RecordEntry(fingerprint=config.digest([caption_hashes, splits]), files=sorted(contents))
         self.target.commit({**dict.fromkeys(dropped), _LISTS: lists}, contents)
         if self.has_other_settings and is_complete:
             self._commit_settings()

@@ -9,7 +9,7 @@ from ...shared import config, files, shards
 from ...shared.output import kinds, record
 from ...shared.shards import absent, current, lone_tars, removals, selection
 from ...shared.shards.members import unseal
-from ..curate.kept import Row
+from ..common.clip_filter import Row
 from ..engine import journal
 
 _LABEL_FACTS = ("fps", "frames", "source_map", "slots", "crc32", "crc32_added")

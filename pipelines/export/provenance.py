@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from ...shared.output import PackedFacts
-from ..curate.kept import Row
+from ..common.clip_filter import Row
 from .origin import Origin, has_index
 
 

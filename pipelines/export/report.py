@@ -8,7 +8,7 @@ from ...shared import files, scale
 from ...shared.errors import InputError
 from ...shared.process import messages
 from ...shared.process.terminal import number
-from ..curate.kept import Row
+from ..common.clip_filter import Row
 from . import descriptions
 from .descriptions import DESCRIPTIONS
 from .folder import SPLITS

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from ...curate.find import find_row
 from ...shared import config
 from ...shared.errors import InputError
-from ..curate.kept import ClipFilter, why_none
+from ..common.clip_filter import ClipFilter, why_none
 from . import shots
 
 

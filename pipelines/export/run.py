@@ -16,17 +16,17 @@ from ...shared.errors import InputError
 from ...shared.output import Output, kinds
 from ...shared.process import messages
 from ...shared.shards import current
-from ..curate.kept import ClipFilter
+from ..common.clip_filter import ClipFilter
 from ..engine import journal
 from ..engine.cpu_workers import CpuWorkers
-from . import upgrade, viewer
+from . import look, upgrade
 from .folder import ExportFolder, splits_file
 from .formats import single
 from .origin import Origin
 from .provenance import Provenance, find_obstacle
 from .report import REDO_ADVICE, Report, show_units
 from .request import NoClipPasses, Request
-from .sequence import Sequence
+from .sequence import ExportSequence
 from .source import SourceReader
 from .update import ExportUpdate
 from .worker import Exporter, load_format, parse_size
@@ -37,7 +37,7 @@ def export(
 ) -> Path:
     """Writes all labels of one clip, or of its shot, into the local folder `to`.
 
-    The arguments are those of `export_all`. See `viewer.find_clip` for the default clip.
+    The arguments are those of `export_all`. See `look.find_clip` for the default clip.
 
     Raises:
         InputError: If the dataset does not have the clip, or if `to` holds an export that must not be replaced.
@@ -47,8 +47,8 @@ def export(
     origin = Origin(out)
     options = config.digest([size, shot])
     with output.write(to, kinds.CLIP_EXPORT, inputs=[origin.folder]) as target, _withdraw_removed(target, origin):
-        joined = viewer.find_shot(out, clip_id, join=shot)
-        sequence = Sequence(joined, parse_size(size), SourceReader(out), even=False, undistort=False)
+        joined = look.find_shot(out, clip_id, join=shot)
+        sequence = ExportSequence(joined, parse_size(size), SourceReader(out), even=False, undistort=False)
         rows = [origin.with_split(row) for row in sequence.shot.rows]
         staging = target.staging()
         single.write(sequence, Path(staging))
@@ -60,7 +60,7 @@ def export(
         new = replace(Provenance.of_rows(origin, rows), has_source_frames=has_source_frames)
         if not redo:
             _check_replacement(target, origin, options, new)
-        result = output.Result(fingerprint=options, files=sorted(contents), facts=vars(new))
+        result = output.RecordEntry(fingerprint=options, files=sorted(contents), facts=vars(new))
         target.commit({**dict.fromkeys(target.results), key: result}, contents)
 
     messages.result_path(to, f"Exported {sequence.name} with all its labels to {to}.")

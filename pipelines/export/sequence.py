@@ -89,7 +89,7 @@ class Frame:
         return np.zeros(self.view.size, dtype) if label is None else self.view.nearest(label[self.t])
 
 
-class Sequence:
+class ExportSequence:
     """A clip or a joined shot at the size of the export. `notes` collects what the user should know about it."""
 
     def __init__(
@@ -181,7 +181,7 @@ class Sequence:
 
 @dataclass(frozen=True, kw_only=True)
 class Format:
-    write: Callable[[Sequence, Path], None]
+    write: Callable[[ExportSequence, Path], None]
     """Writes the files of a sequence into a folder that stands for the root of the export."""
     requires: tuple[str, ...]
     """The labels without which a clip cannot be exported."""

@@ -9,7 +9,7 @@ from jaxtyping import UInt8
 from ...shared import files, source_map, video
 from ...shared.clip import Clip
 from ...shared.errors import InputError
-from ...shared.files import addresses, stamps
+from ...shared.files import stamps, url_secrets
 from ...shared.source_map import Size
 from ..engine import manifest
 from .shots.lens import Undistortion
@@ -51,4 +51,4 @@ class SourceReader:
 
     def _sign(self, source: str) -> None:
         if files.is_web(source):
-            addresses.remember(self._signed().get(source, source))
+            url_secrets.remember(self._signed().get(source, source))

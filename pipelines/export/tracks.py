@@ -10,13 +10,13 @@ from ...shared.labels.tracks import resting
 from ...shared.labels.tracks.queries import MOVING_QUERIES, SCENE_QUERIES, Queries, choose_queries
 from ...shared.labels.tracks.surfaces import Surfaces, find_missing
 from ...shared.labels.tracks.tracker import track
-from .sequence import Sequence
+from .sequence import ExportSequence
 from .shots.overview import join_tracks
 
 _PARTS = ("rgb", "overlay", "cameras", "depth", "flow.forward", "flow.backward", "motion")
 
 
-def track_sequence(sequence: Sequence) -> tuple[Queries, Tracks]:
+def track_sequence(sequence: ExportSequence) -> tuple[Queries, Tracks]:
     """Returns queries, in the frames and pixels of the export, and their tracks.
 
     A static point is tracked through the whole shot, and a moving point from the start of its own clip until it is lost.
@@ -49,7 +49,7 @@ def track_sequence(sequence: Sequence) -> tuple[Queries, Tracks]:
     return np.concatenate(all_queries), joined
 
 
-def _continue_tracks(sequence: Sequence, tracks: Tracks, is_static: np.ndarray, colors: resting.Colors) -> None:
+def _continue_tracks(sequence: ExportSequence, tracks: Tracks, is_static: np.ndarray, colors: resting.Colors) -> None:
     """Extends the tracks, in place, into the other clips of the shot."""
     p_world = tracks.p_world[tracks.valid.argmax(0), np.arange(len(is_static))]
     frames = slice(0, 0)
@@ -78,7 +78,7 @@ def _continue_tracks(sequence: Sequence, tracks: Tracks, is_static: np.ndarray, 
 
 
 def _cross_seam(
-    sequence: Sequence, earlier: AnnotatedClip, later: AnnotatedClip, p_world: np.ndarray
+    sequence: ExportSequence, earlier: AnnotatedClip, later: AnnotatedClip, p_world: np.ndarray
 ) -> tuple[Queries, np.ndarray]:
     """Turns points in one clip's last frame into queries of the next clip. Also returns which of them are reliable."""
     seam = sequence.shot.measure_seam(earlier, later)

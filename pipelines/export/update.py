@@ -14,7 +14,7 @@ from ...shared import config, files, scale
 from ...shared.errors import InputError
 from ...shared.output import StagedFile
 from ...shared.shards.index import INDEX, SCORE
-from ..curate.kept import Row
+from ..common.clip_filter import Row
 from ..engine.cpu_workers import CpuWorkers, make_task
 from ..engine.tasks import Done, Task
 from . import commit_queue, descriptions, shots, upgrade

@@ -1,46 +1,20 @@
-"""Reads the pages, publications and exports of earlier releases, which have no record, or fewer facts in it."""
+"""Reads the exports of earlier releases, which have no record, or fewer facts in it."""
 
 import itertools
 import os
-import re
 import shutil
 from collections.abc import Iterable
 from dataclasses import replace
 from pathlib import Path
 
-from ...shared import config, files
-from ...shared.errors import InputError
-from ...shared.output import Output, Result
-from ..curate.kept import ClipFilter, Row
+from ...shared import config
+from ...shared.output import Output, RecordEntry
+from ..common.clip_filter import ClipFilter, Row
 from ..engine import journal
 from . import descriptions
 from .origin import Origin, has_index
 from .provenance import Provenance, Provenances
 from .request import Request
-
-_PAGE = rb'(?s)<!doctype html>\n<html lang="en">.*(<div id="stages" class=|<input id="scrub" type="range")'
-_CARD = rb"(?s)---\npretty_name: .* with worldreel\. .*\n(No annotated clip was left out\.|\| left out bec[^#]*\|)\n"
-_MODEL_CARD = rb"(?s)(?!.*<!-- worldreel)---\n.* It was trained with worldreel from `.*"
-
-
-def adopt_page(target: Output, name: str) -> None:
-    """Enters the page of a clip in the record, unless the file is something else."""
-    if not target.results and files.exists(uri := target.uri(name)) and re.match(_PAGE, files.read_bytes(uri)):
-        target.commit({name: Result(files=[name])})
-
-
-def is_old_card(content: bytes) -> bool:
-    """Whether a README.md is the card of a dataset or a model, as an earlier release wrote it."""
-    return any(re.fullmatch(pattern, content) for pattern in (_CARD, _MODEL_CARD))
-
-
-def check_card(target: Output, name: str) -> None:
-    """Raises InputError if the user has replaced or extended the card of a publication that had no record."""
-    uri = target.uri(name)
-    if name in target.results and files.exists(uri) and not re.fullmatch(_CARD, files.read_bytes(uri)):
-        raise InputError(
-            f"{uri}: is not the Hugging Face card that worldreel wrote, and would be replaced; move it away"
-        )
 
 
 def adopt_exported(target: Output, key: str, names: Iterable[str], *, marker: str) -> None:
@@ -49,8 +23,8 @@ def adopt_exported(target: Output, key: str, names: Iterable[str], *, marker: st
     That release wrote the same names, but did not list them.
     """
     if any(each in target.results and not target.results[each].fingerprint for each in (key, marker)):
-        before = target.results.get(key, Result())
-        target.commit({key: Result(files=sorted({*before.files, *names}), facts=before.facts)})
+        before = target.results.get(key, RecordEntry())
+        target.commit({key: RecordEntry(files=sorted({*before.files, *names}), facts=before.facts)})
 
 
 def read_provenances(target: Output, keys: set[str], origin: Origin, request: Request) -> Provenances:
@@ -130,7 +104,7 @@ def _recognize_choices(
     return requests
 
 
-def read_single_provenance(clip_id: str, result: Result, origin: Origin) -> Provenance:
+def read_single_provenance(clip_id: str, result: RecordEntry, origin: Origin) -> Provenance:
     """Returns the provenance of an export without `--format`. Earlier releases did not record its dataset."""
     if "dataset" in result.facts:
         return Provenance(**result.facts)

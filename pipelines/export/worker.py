@@ -16,7 +16,7 @@ from ...shared.shards.kept import read_kept
 from ..engine.tasks import Task
 from . import commit_queue, descriptions, shots
 from .origin import Origin
-from .sequence import Format, MissingLabels, Sequence, SizeChoice
+from .sequence import ExportSequence, Format, MissingLabels, SizeChoice
 from .source import SourceReader
 
 
@@ -87,7 +87,7 @@ class Exporter:
         """
         description: dict[str, Any] = {"sequences": []}
         for shot in shots.join_clips(task.arguments["solved_rows"], self._read, task.arguments["rows"]):
-            sequence = Sequence(
+            sequence = ExportSequence(
                 shot, self._size, self._sources, even=self._format.has_video, undistort=self._format.undistorts
             )
             try:
@@ -105,7 +105,7 @@ class Exporter:
             for name, caption in descriptions.captions(description).items():
                 self._format.recaption(name, caption, self._export_folder, scratch)
 
-    def _write(self, sequence: Sequence, stager: _Stager) -> dict[str, Any]:
+    def _write(self, sequence: ExportSequence, stager: _Stager) -> dict[str, Any]:
         shot = sequence.shot
         if missing := [label for label in self._format.requires if not sequence.has(label)]:
             raise MissingLabels(f"it has no {' and no '.join(missing)}, which this format needs")
@@ -132,7 +132,7 @@ class Exporter:
         return description
 
 
-def _describe_world(sequence: Sequence) -> dict[str, Any]:
+def _describe_world(sequence: ExportSequence) -> dict[str, Any]:
     """Says how the cameras of a sequence were solved. Sequences whose worlds have the same name share coordinates."""
     world = sequence.shot.world
     return {

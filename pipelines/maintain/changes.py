@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 
 from ...shared import files
 from ...shared.errors import InputError
-from ...shared.files import addresses, stamps
+from ...shared.files import stamps, url_secrets
 from ...shared.output import Output
 from ...shared.process import messages
 from ...shared.process.terminal import number
@@ -26,7 +26,7 @@ from . import incomplete, label_changes, moves
 from .edit import Edit
 from .hashes import READERS, Hashes
 from .removed import Removed
-from .stored import Recorded, Stored
+from .stored import DatasetContents, StoredVideo
 
 MISSING = "missing.txt"
 """This file in the dataset names the videos that the last listing lacked."""
@@ -140,7 +140,7 @@ class Changes:
 
 def follow(listing: Listing, target: Output) -> Changes:
     """Brings the dataset up to date with its source, and says what changed."""
-    stored = Stored(target)
+    stored = DatasetContents(target)
     out = target.folder
     if stored.current_run is None:
         return Changes()
@@ -150,7 +150,7 @@ def follow(listing: Listing, target: Output) -> Changes:
         return _Comparison(stored, listing).apply_without_source()
     changes = _Comparison(stored, listing).apply(with_stamps(entries))
     if changes.has_moved_with_other_labels:
-        later = _Comparison(Stored(target), listing).apply(with_stamps(listing))
+        later = _Comparison(DatasetContents(target), listing).apply(with_stamps(listing))
         changes = replace(later, moved=changes.moved, corrected=changes.corrected)
     if changes.missing:
         names = "".join(f"{uri}\n" for uri in dict.fromkeys(changes.to_remove))
@@ -164,7 +164,7 @@ def follow(listing: Listing, target: Output) -> Changes:
 class _Comparison:
     """Compares the manifest with a listing. Memory holds two numbers for each video, and the entries of those that differ."""
 
-    def __init__(self, stored: Stored, listing: Listing) -> None:
+    def __init__(self, stored: DatasetContents, listing: Listing) -> None:
         self._left_out = listing.left_out
         self._source_root = place(listing.source)
         self._stored = stored
@@ -230,7 +230,7 @@ class _Comparison:
                 self._edit.reopen(video.batch)
         self._edit.apply()
 
-    def _find_differences(self, entries: Iterator[Entry]) -> list[Recorded]:
+    def _find_differences(self, entries: Iterator[Entry]) -> list[StoredVideo]:
         """The recorded videos whose entry in the source has changed or is gone."""
         recorded: dict[int, int] = {}
         batches: set[int] = set()
@@ -255,7 +255,7 @@ class _Comparison:
             return []
         return [video for video in self._stored.videos() if not is_same.get(hash(video.entry.key))]
 
-    def _refuse_lost_ranges(self, gone: list[Recorded]) -> None:
+    def _refuse_lost_ranges(self, gone: list[StoredVideo]) -> None:
         """Raises InputError if an unreadable table has lost the ranges of a video, which would now be labeled whole."""
         unread_tables = {self._left_out.list_uri, *self._left_out.better_reasons}
         table_by_video = {}
@@ -282,11 +282,11 @@ class _Comparison:
         """Returns the split of an entry, or "" if it merely follows from the name of a folder."""
         return "" if entry.split == splits.of_folders(self._source_root, entry.uri) else entry.split
 
-    def _is_gone(self, video: Recorded) -> bool:
+    def _is_gone(self, video: StoredVideo) -> bool:
         now = self._listed.get(video.entry.key)
         return now is None or now.stamp == stamps.ABSENT
 
-    def _add_moves_by_name(self, gone: list[Recorded]) -> None:
+    def _add_moves_by_name(self, gone: list[StoredVideo]) -> None:
         """Finds the new folder of videos that have no stamp, so that they are compared like those that stayed."""
         without_stamp = [video for video in gone if not video.entry.stamp]
         if not without_stamp or not self._unknown:
@@ -305,7 +305,7 @@ class _Comparison:
                 unknown.append(entry)
         self._unknown = unknown
 
-    def _has_same_bytes(self, video: Recorded) -> bool | None:
+    def _has_same_bytes(self, video: StoredVideo) -> bool | None:
         """Whether the file is the one that was labeled; None if it cannot be read."""
         before = video.entry
         now = self._listed[video.entry.key]
@@ -329,17 +329,17 @@ class _Comparison:
     def _started(self) -> float:
         return upgrade.start_time(self._stored.out)
 
-    def _match(self, arrivals: list[Entry], vacated: list[Recorded]) -> dict[Recorded, Entry]:
+    def _match(self, arrivals: list[Entry], vacated: list[StoredVideo]) -> dict[StoredVideo, Entry]:
         """Pairs videos that left their place with the files that have their bytes. The cheapest comparison comes first."""
-        moved: dict[Recorded, Entry] = {}
+        moved: dict[StoredVideo, Entry] = {}
         for pair in (_pair_by_stamp, self._pair_by_hash, self._pair_by_clips, self._pair_by_name):
             taken = {entry.key for entry in moved.values()}
             files_left = [entry for entry in arrivals if entry.key not in taken and stamps.size(entry.stamp)]
             moved |= pair(files_left, [video for video in vacated if video not in moved])
         return moved
 
-    def _pair_by_hash(self, arrivals: list[Entry], vacated: list[Recorded]) -> dict[Recorded, Entry]:
-        by_hash: dict[tuple[str | None, str], list[Recorded]] = defaultdict(list)
+    def _pair_by_hash(self, arrivals: list[Entry], vacated: list[StoredVideo]) -> dict[StoredVideo, Entry]:
+        by_hash: dict[tuple[str | None, str], list[StoredVideo]] = defaultdict(list)
         sizes = set(map(_size, arrivals))
         for video in vacated:
             if _size(video.entry) in sizes and (sha256 := self._stored.sha256(video)):
@@ -349,13 +349,13 @@ class _Comparison:
         hashed = zip(candidates, self._hashes.read_all(candidates))
         return {by_hash[sha256, entry.tag].pop(0): entry for entry, sha256 in hashed if by_hash[sha256, entry.tag]}
 
-    def _pair_by_clips(self, arrivals: list[Entry], vacated: list[Recorded]) -> dict[Recorded, Entry]:
+    def _pair_by_clips(self, arrivals: list[Entry], vacated: list[StoredVideo]) -> dict[StoredVideo, Entry]:
         """Pairs moved videos by their clip IDs. Those of earlier releases have no hash, and no size until they are listed again."""
         by_size: dict[tuple[int | None, str], list[Entry]] = defaultdict(list)
         for entry in arrivals:
             by_size[_size(entry)].append(entry)
         are_few = len(arrivals) * sum(not video.entry.stamp for video in vacated) <= _MAX_PAIRS
-        moved: dict[Recorded, Entry] = {}
+        moved: dict[StoredVideo, Entry] = {}
         taken: set[str] = set()
         for video in vacated:
             before = video.entry
@@ -370,7 +370,7 @@ class _Comparison:
                     break
         return moved
 
-    def _pair_by_name(self, arrivals: list[Entry], vacated: list[Recorded]) -> dict[Recorded, Entry]:
+    def _pair_by_name(self, arrivals: list[Entry], vacated: list[StoredVideo]) -> dict[StoredVideo, Entry]:
         """Pairs by name and size the videos whose hashes are lost with a tar or an index. They are labeled again anyway."""
 
         def identify(entry: Entry) -> tuple[str, tuple[int | None, str]]:
@@ -381,14 +381,14 @@ class _Comparison:
         by_name = {identify(video.entry): video for video in unknown}
         return {by_name.pop(identify(entry)): entry for entry in arrivals if identify(entry) in by_name}
 
-    def _find_removed(self, replaced: list[Recorded], taken: set[str]) -> list[Entry]:
+    def _find_removed(self, replaced: list[StoredVideo], taken: set[str]) -> list[Entry]:
         """The removed videos among the new and changed files that no recorded video has moved to."""
         arrivals = (*self._unknown, *(self._listed[video.entry.key] for video in replaced))
         suspects = [each for each in arrivals if each.key not in taken and self._may_be_removed(each)]
         hashed = zip(suspects, self._hashes.read_all(suspects))
         return [entry for entry, sha256 in hashed if self._removed.has_video(entry.uri, sha256)]
 
-    def _count_new(self, replaced: list[Recorded], moved: dict[Recorded, Entry], taken: set[str]) -> None:
+    def _count_new(self, replaced: list[StoredVideo], moved: dict[StoredVideo, Entry], taken: set[str]) -> None:
         """Sorts the files that are neither moved nor removed videos into duplicates and new videos."""
         changes = self._changes
         changes.duplicates = self._find_duplicates([entry for entry in self._unknown if entry.key not in taken])
@@ -405,7 +405,7 @@ class _Comparison:
         sizes = {_size(entry) for entry in entries if stamps.size(entry.stamp)}
         if not sizes:
             return []
-        stored = Stored(self._stored.target)  # as it is after the edit
+        stored = DatasetContents(self._stored.target)  # as it is after the edit
         known = [video for video in stored.videos() if _size(video.entry) in sizes]
         labeled = {(stored.sha256(each) or self._hashes.read(each.entry), _how_to_read(each.entry)) for each in known}
         sizes = {_size(video.entry) for video in known}
@@ -416,7 +416,7 @@ class _Comparison:
     def _may_be_removed(self, entry: Entry) -> bool:
         return entry.uri in self._removed.places or stamps.size(entry.stamp) in self._removed.sizes
 
-    def _follow_labels(self, entry_by_video: dict[Recorded, Entry]) -> None:
+    def _follow_labels(self, entry_by_video: dict[StoredVideo, Entry]) -> None:
         """Keeps these videos, whose bytes are unchanged, or labels them again if their label files have changed."""
         imported = {video: now for video, now in entry_by_video.items() if video.entry.label_file or now.label_file}
         compare = functools.partial(label_changes.has_same_labels, self._stored)
@@ -437,12 +437,12 @@ class _Comparison:
                 self._listed[before.key] = replace(now, known_as=before.known_as)  # its clips keep their IDs
                 self._replace(video, is_taken=False)
 
-    def _find_lost_labels(self, video: Recorded, now: Entry) -> str | None:
+    def _find_lost_labels(self, video: StoredVideo, now: Entry) -> str | None:
         if video.entry.label_file and not now.label_file and now.uri in self._left_out.unread_metadata:
             return self._left_out.unread_metadata[now.uri]
         return label_changes.find_lost_file(video.entry, now)
 
-    def _keep(self, video: Recorded, now: Entry) -> None:
+    def _keep(self, video: StoredVideo, now: Entry) -> None:
         before = video.entry
         now = self._restore_unread_values(before, now)
         if now.uri != before.uri:
@@ -456,25 +456,25 @@ class _Comparison:
         if now != before or _version(now) != _version(before):
             self._edit.update(video, now)
 
-    def _replace(self, video: Recorded, *, is_taken: bool) -> None:
+    def _replace(self, video: StoredVideo, *, is_taken: bool) -> None:
         """Marks a changed video for replacement. `is_taken`: a labeled or a removed video is in its place, and needs no labels."""
         self._changes.changed.append(video.entry.uri)
         now = self._listed[video.entry.key]
-        if is_taken or not any(map(Stored.is_current, self._stored.clips(video))):
+        if is_taken or not any(map(DatasetContents.is_current, self._stored.clips(video))):
             self._edit.drop_video(video)
             return
         self._changes.replacing[now.key] = self._restore_unread_values(video.entry, now)
         if self._stored.changed.get(video_key(video.entry), {}).get("stamp") != _version(now):
             self._edit.begin_change(video, _version(now))
 
-    def _keep_missing(self, video: Recorded) -> None:
+    def _keep_missing(self, video: StoredVideo) -> None:
         """Keeps a missing video, which its row in a list may still correct. One that was deleted before it gave a clip is
         forgotten."""
         before = video.entry
         listed = self._listed.get(video.entry.key)
         is_range = listed is None and bool(before.tag)  # other rows may still use its file
         # with another signature of an unknown kind, it is listed as new
-        is_renewed = f"{addresses.DIGEST}=" in before.uri
+        is_renewed = f"{url_secrets.DIGEST}=" in before.uri
         # a link that had no target, or a time range that left its list
         is_void = before.stamp == stamps.ABSENT or (is_range and self._stored.is_committed(video.batch))
         if listed is not None:
@@ -531,7 +531,7 @@ def _size(entry: Entry) -> tuple[int | None, str]:
     return stamps.size(entry.stamp), entry.tag
 
 
-def _pair_by_stamp(arrivals: list[Entry], vacated: list[Recorded]) -> dict[Recorded, Entry]:
+def _pair_by_stamp(arrivals: list[Entry], vacated: list[StoredVideo]) -> dict[StoredVideo, Entry]:
     """Pairs moved files by name and stamp, which both survive renaming a folder above. Times in whole seconds prove nothing."""
 
     def identify(entry: Entry) -> tuple[str, str, str]:

@@ -12,29 +12,29 @@ from typing import Any
 
 from ...shared import files, shards
 from ...shared.errors import InputError
-from ...shared.output import Result
+from ...shared.output import RecordEntry
 from ..engine import manifest, tars
 from ..engine.batch import Row, failure_files, video_key
-from ..engine.manifest import Run
+from ..engine.manifest import LabelingSetup
 from ..sources import Entry
 from . import rewriting
-from .stored import CHANGED, EVERY_ROW, Recorded, Stored
+from .stored import CHANGED, EVERY_ROW, DatasetContents, StoredVideo
 
 
 class Edit:
     """Collects changes; `apply` makes them."""
 
-    def __init__(self, stored: Stored, *, is_resumable: bool = False) -> None:
+    def __init__(self, stored: DatasetContents, *, is_resumable: bool = False) -> None:
         """With `is_resumable`, rewritten tars survive an interruption, so that the same edit can use them later."""
         self._is_resumable = is_resumable
         self._stored = stored
         self._target = stored.target
-        self.results: dict[str, Result | None] = {}
+        self.results: dict[str, RecordEntry | None] = {}
         self.entries: dict[tuple[int, str], Entry | None] = {}
         """The new manifest entry of a video, by its batch and its key; None drops it."""
         self.batches: dict[int, list[Entry]] = {}
         """For each batch, the videos that replace all those that it has."""
-        self.run: Run | None = None
+        self.run: LabelingSetup | None = None
         """A new setup for the manifest's header."""
         self._changed = dict(stored.changed)
         self._contents: dict[str, str] = {}
@@ -46,7 +46,7 @@ class Edit:
         self._moved: dict[str, Row] = {}
         """The new source of waiting clips, by the URI of their artifact."""
 
-    def update(self, video: Recorded, now: Entry) -> None:
+    def update(self, video: StoredVideo, now: Entry) -> None:
         """Gives a video another place, stamp, caption, licence or scores. Its clips stay."""
         before = video.entry
         stored = self._stored
@@ -71,13 +71,13 @@ class Edit:
             if "tar" in row:
                 self._columns[row["tar"]][row["clip_id"]] = columns
 
-    def drop_video(self, video: Recorded) -> None:
+    def drop_video(self, video: StoredVideo) -> None:
         """Takes a video out of the manifest, with all its clips."""
         self.entries[video.batch, video.entry.key] = None
         self._changed.pop(video_key(video.entry), None)
         self.drop_clips(video, self._stored.rows(video))
 
-    def drop_clips(self, video: Recorded, rows: Iterable[Row]) -> None:
+    def drop_clips(self, video: StoredVideo, rows: Iterable[Row]) -> None:
         rows = list(rows)
         self.drop_rows(rows)
         self._unwanted[video.batch].update(row["clip_id"] for row in rows)
@@ -103,27 +103,27 @@ class Edit:
         if self.result(key := tars.batch_key(self._stored.names(batch)[0])) is not None:
             self.results[key] = tars.REOPENED
 
-    def begin_change(self, video: Recorded, stamp: str) -> None:
+    def begin_change(self, video: StoredVideo, stamp: str) -> None:
         """Starts to replace the clips of a video by those of its file with this stamp."""
         self.cancel_change(video)
         was_finished = self.result(tars.batch_key(self._stored.names(video.batch)[-1])) is not None
         self._changed[video_key(video.entry)] = {"stamp": stamp, "was_finished": was_finished}
-        self.mark(filter(Stored.is_current, self._stored.rows(video)), is_replaced=True)
+        self.mark(filter(DatasetContents.is_current, self._stored.rows(video)), is_replaced=True)
         self.reopen(video.batch)
 
-    def cancel_change(self, video: Recorded) -> None:
+    def cancel_change(self, video: StoredVideo) -> None:
         """Drops the staged and waiting clips of a video, and keeps its current ones."""
         rows = self._stored.rows(video)
-        self.drop_clips(video, (row for row in rows if not Stored.is_current(row)))
+        self.drop_clips(video, (row for row in rows if not DatasetContents.is_current(row)))
         self.mark(rows, is_replaced=False)
         if not self._changed.pop(video_key(video.entry), {}).get("was_finished", True):
             self.results[tars.batch_key(self._stored.names(video.batch)[-1])] = None
 
-    def end_change(self, video: Recorded, now: Entry) -> None:
+    def end_change(self, video: StoredVideo, now: Entry) -> None:
         del self._changed[video_key(video.entry)]
         self.entries[video.batch, video.entry.key] = now
 
-    def result(self, key: str) -> Result | None:
+    def result(self, key: str) -> RecordEntry | None:
         """A result as the changes so far leave it."""
         return self.results.get(key, self._target.results.get(key))
 
@@ -149,7 +149,7 @@ class Edit:
         self.prepare()
         if self.entries or self.batches or self.run:
             self._edit_manifest()
-        self.results[CHANGED] = Result(facts=self._changed) if self._changed else None
+        self.results[CHANGED] = RecordEntry(facts=self._changed) if self._changed else None
         self.results |= dict.fromkeys(rewriting.list_drafts(self._target))
         self._target.commit(self.results, self._contents)
 
@@ -160,7 +160,7 @@ class Edit:
                 if result is not None and EVERY_ROW not in result.facts.get("replaced", ()):
                     raise InputError(self._stored.describe_incomplete(batch))
 
-    def _cut_again(self, video: Recorded) -> None:
+    def _cut_again(self, video: StoredVideo) -> None:
         self._unwanted[video.batch] |= {video_key(video.entry), files.printable(video.entry.uri)}
 
     def _edit_artifacts(self) -> None:
@@ -200,7 +200,7 @@ class Edit:
                     self.results |= dict.fromkeys(map(tars.batch_key, self._stored.names(batch)))
 
 
-def with_replaced(result: Result, clip_ids: Iterable[str]) -> Result:
+def with_replaced(result: RecordEntry, clip_ids: Iterable[str]) -> RecordEntry:
     """The result of a tar in which exactly these rows wait for a replacement."""
     facts = {**result.facts, "replaced": sorted(clip_ids)}
     return replace(result, facts={name: value for name, value in facts.items() if value})

@@ -10,21 +10,21 @@ from collections.abc import Collection
 
 from ...shared import files, shards
 from ...shared.errors import InputError
-from ...shared.files import addresses, stamps
+from ...shared.files import stamps, url_secrets
 from ...shared.process import terminal
 from ...shared.process.terminal import number
 from ..engine.batch import Row
 from ..engine.tars import batch_key
 from ..sources.imports import stamping
 from .edit import Edit, with_replaced
-from .stored import EVERY_ROW, Recorded, Stored
+from .stored import EVERY_ROW, DatasetContents, StoredVideo
 
 log = logging.getLogger(__name__)
 
 
-def find_unreadable(stored: Stored) -> dict[int, list[Recorded]]:
+def find_unreadable(stored: DatasetContents) -> dict[int, list[StoredVideo]]:
     """For each batch with an incomplete tar, the videos that cannot be read at their recorded places."""
-    found: dict[int, list[Recorded]] = {batch: [] for batch in stored.by_batch if stored.find_incomplete(batch)}
+    found: dict[int, list[StoredVideo]] = {batch: [] for batch in stored.by_batch if stored.find_incomplete(batch)}
     if not found:
         return {}
     videos = [video for video in stored.videos() if video.batch in found and video.entry.followed]
@@ -37,7 +37,7 @@ def find_unreadable(stored: Stored) -> dict[int, list[Recorded]]:
     return found
 
 
-def label_again(stored: Stored, edit: Edit, located: Collection[str]) -> list[int]:
+def label_again(stored: DatasetContents, edit: Edit, located: Collection[str]) -> list[int]:
     """Reopens each batch with an incomplete tar whose videos are all there, and returns the other such batches.
 
     `located` has the keys of videos that the source has elsewhere. Raises InputError for a batch that is unfinished and lacks
@@ -62,14 +62,14 @@ def label_again(stored: Stored, edit: Edit, located: Collection[str]) -> list[in
     return kept
 
 
-def is_blocked_by(stored: Stored, videos: Collection[Recorded]) -> bool:
+def is_blocked_by(stored: DatasetContents, videos: Collection[StoredVideo]) -> bool:
     """Whether there are incomplete tars, and only the absence of these videos keeps them from being labeled again."""
     places = {video.entry.uri for video in videos}
     blockers = [{video.entry.uri for video in unreadable} for unreadable in find_unreadable(stored).values()]
     return bool(blockers) and all(uris and uris <= places for uris in blockers)
 
 
-def drop_videos(stored: Stored, edit: Edit, videos: Collection[Recorded]) -> list[Row]:
+def drop_videos(stored: DatasetContents, edit: Edit, videos: Collection[StoredVideo]) -> list[Row]:
     """Drops the rows of these videos from all incomplete tars, and returns those rows.
 
     The rows of other videos stay until `annotate` has labeled them again. Raises InputError if a tar without an index has
@@ -82,7 +82,7 @@ def drop_videos(stored: Stored, edit: Edit, videos: Collection[Recorded]) -> lis
             result = stored.target.results[key]
             index, tar = map(stored.target.uri, result.files)
             rows = _read_remaining_rows(index, tar)
-            of_videos = [row | {"tar": key} for row in rows if addresses.public(row["source"]) in sources]
+            of_videos = [row | {"tar": key} for row in rows if url_secrets.public(row["source"]) in sources]
             if files.exists(tar) and 0 < len(of_videos) < len(rows):
                 raise InputError(
                     f"{index}: is missing, and its tar also holds {number(len(rows) - len(of_videos), 'clip')} of other "
@@ -104,7 +104,7 @@ def _read_remaining_rows(index: str, tar: str) -> list[Row]:
     return table.to_pylist()
 
 
-def drop_replaced(stored: Stored, edit: Edit, batch: int, new: list[Row]) -> None:
+def drop_replaced(stored: DatasetContents, edit: Edit, batch: int, new: list[Row]) -> None:
     """Drops the incomplete tars of a batch that was labeled again into the rows `new`.
 
     Raises InputError if trouble has left fewer clips than those tars still hold.
@@ -119,7 +119,7 @@ def drop_replaced(stored: Stored, edit: Edit, batch: int, new: list[Row]) -> Non
     edit.results |= dict.fromkeys(keys)
 
 
-def _count_clips(stored: Stored, key: str) -> int:
+def _count_clips(stored: DatasetContents, key: str) -> int:
     tar = stored.target.uri(stored.target.results[key].files[1])
     with contextlib.suppress(InputError):  # a damaged tar holds nothing to keep
         if files.exists(tar):
@@ -127,11 +127,11 @@ def _count_clips(stored: Stored, key: str) -> int:
     return 0
 
 
-def _reopen(stored: Stored, edit: Edit, batch: int) -> None:
+def _reopen(stored: DatasetContents, edit: Edit, batch: int) -> None:
     edit.results |= dict.fromkeys(map(batch_key, stored.names(batch)))
 
 
-def _warn(stored: Stored, batches: list[int], effect: str) -> None:
+def _warn(stored: DatasetContents, batches: list[int], effect: str) -> None:
     num_tars = sum(len(stored.find_incomplete(batch)) for batch in batches)
     found = f"lacks the tar or the index of {number(num_tars, 'shard')}, such as {stored.find_missing_file(batches[0])}"
     log.warning(terminal.plain(f"{stored.out}: {found}. {effect}"))

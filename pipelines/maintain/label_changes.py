@@ -6,13 +6,13 @@ from ...shared.errors import InputError
 from ...shared.files import stamps
 from ..sources import Entry
 from ..sources.imports import stamping
-from .stored import Recorded, Stored
+from .stored import DatasetContents, StoredVideo
 
 HASH_SEPARATOR = "-"
 """The `work_key` of a clip with imported labels ends with this character and the hash of its label files."""
 
 
-def has_same_labels(stored: Stored, video: Recorded, now: Entry) -> bool:
+def has_same_labels(stored: DatasetContents, video: StoredVideo, now: Entry) -> bool:
     """Tells whether the source still gives a video the same labels. Files are read only if their stamps differ."""
     before = video.entry
     if not before.label_file or not now.label_file:
@@ -31,7 +31,7 @@ def has_same_labels(stored: Stored, video: Recorded, now: Entry) -> bool:
         ending = HASH_SEPARATOR + now.hash_labels()
     except InputError:
         return False
-    current_clips = list(filter(Stored.is_current, clips)) or clips
+    current_clips = list(filter(DatasetContents.is_current, clips)) or clips
     return any(clip["work_key"].endswith(ending) for clip in current_clips)
 
 

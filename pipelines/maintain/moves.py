@@ -18,7 +18,7 @@ from ...shared.errors import InputError
 from ...shared.source_map import SourceMap
 from ..sources import datasets
 from ..sources.lists import Entry
-from .stored import Recorded, Stored
+from .stored import DatasetContents, StoredVideo
 
 _NUM_COMPARED = 3
 """This many videos are compared with their clips before the whole folder counts as moved."""
@@ -40,7 +40,7 @@ class Move:
         return f"{self.before}{uri.removeprefix(self.now)}" if uri.startswith(f"{self.now}/") else uri
 
 
-def find(unknown: list[str], known: Iterable[Recorded], stored: Stored) -> Move | None:
+def find(unknown: list[str], known: Iterable[StoredVideo], stored: DatasetContents) -> Move | None:
     """Looks for earlier videos with the names of unknown ones."""
     by_name = _by_name(unknown)
     depth = next(iter(by_name)).count("/")

@@ -9,7 +9,7 @@ from ...curate.find import expand_prefix
 from ...curate.report import gallery
 from ...shared import files, output
 from ...shared.errors import InputError
-from ...shared.files import addresses, stamps
+from ...shared.files import stamps, url_secrets
 from ...shared.output import kinds
 from ...shared.process import messages, terminal
 from ...shared.process.terminal import number
@@ -24,7 +24,7 @@ from . import folder, incomplete, publications, removed
 from .edit import Edit
 from .hashes import Hashes
 from .removed import Removal, Removed
-from .stored import Recorded, Stored
+from .stored import DatasetContents, StoredVideo
 
 _MAX_SHOWN = 20
 """The number of removed videos that the command lists."""
@@ -34,8 +34,8 @@ _MAX_SHOWN = 20
 class _Found:
     """The videos and clips that the names given to `remove` match."""
 
-    videos: list[Recorded] = field(default_factory=list)
-    clips: list[tuple[Recorded, Row]] = field(default_factory=list)
+    videos: list[StoredVideo] = field(default_factory=list)
+    clips: list[tuple[StoredVideo, Row]] = field(default_factory=list)
     """Single clips, each with its video."""
     names: set[str] = field(default_factory=set)
     """The names that matched something."""
@@ -50,13 +50,13 @@ def remove(out: str, names: Collection[str] = (), *, listed: str | None = None, 
     given = out
     out = files.absolute(out)
     typed_names = set(names)
-    names = [addresses.remember(name) for name in (*names, *(_read_names(listed) if listed else ()))]
+    names = [url_secrets.remember(name) for name in (*names, *(_read_names(listed) if listed else ()))]
     if not names:
         raise InputError(f"{listed or out}: there is nothing to remove. Give the paths of videos or the IDs of clips.")
     if output.kind_of(out) is not kinds.ANNOTATION:
         raise InputError(f"{out}: was not written by worldreel annotate, so no clips can be removed from it")
     with folder.write(out, keep_drafts=True) as target:
-        stored = Stored(target)
+        stored = DatasetContents(target)
         found = _find(stored, names)
         full_ids = _expand_prefixes(stored, typed_names - found.names)
         if full_ids:
@@ -78,7 +78,7 @@ def remove(out: str, names: Collection[str] = (), *, listed: str | None = None, 
                 publications.clear_hub_copies(out, {row["clip_id"] for row in rows})
                 edit.apply()
             if files.exists(files.join(out, "progress.json")) and Progress.read(out).complete:
-                Stored(target).count_again()  # an unfinished dataset is counted when it resumes
+                DatasetContents(target).count_again()  # an unfinished dataset is counted when it resumes
             journal.record(out, "removed", videos=len(videos), clips=num_clips)
     counts = f"{number(len(videos), 'video')} and {number(num_clips, 'clip')}"
     messages.result(f"{counts} {'would be removed' if dry_run else 'removed'} from {given}.")
@@ -105,7 +105,7 @@ def _read_names(uri: str) -> list[str]:
     return [os.fsdecode(line) for line in lines if line]
 
 
-def _find(stored: Stored, names: list[str]) -> _Found:
+def _find(stored: DatasetContents, names: list[str]) -> _Found:
     """The videos and clips with these names, and the videos that have the same bytes as a named one."""
     found = _Found()
     by_place = {files.absolute(name): name for name in names}
@@ -131,7 +131,7 @@ def _find(stored: Stored, names: list[str]) -> _Found:
     return found
 
 
-def _expand_prefixes(stored: Stored, names: set[str]) -> dict[str, str]:
+def _expand_prefixes(stored: DatasetContents, names: set[str]) -> dict[str, str]:
     """Returns the whole clip ID for each of these names that abbreviates one. The name of a file is never a prefix."""
     earlier = Removed(stored.out)
     prefixes = [name for name in names if not os.path.lexists(name) and files.absolute(name) not in earlier.places]
@@ -159,12 +159,12 @@ def _removed_earlier(out: str, names: list[str]) -> int:
     return len(names)
 
 
-def _plan(plan: Edit, stored: Stored, found: _Found) -> None:
+def _plan(plan: Edit, stored: DatasetContents, found: _Found) -> None:
     """Lets an edit drop the videos and clips. The removals are written down at once, so that no clip is labeled again."""
     hashes = Hashes(stored.out)
     removals = list[Removal]()
     for video in (*found.videos, *(video for video, _ in found.clips)):
-        addresses.remember(video.entry.signed)
+        url_secrets.remember(video.entry.signed)
     places = (Entry(uri=video.entry.uri, dataset=video.entry.dataset) for video in found.videos)
     for video, now in zip(found.videos, with_stamps(places)):
         plan.drop_video(video)

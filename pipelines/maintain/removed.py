@@ -8,7 +8,7 @@ from typing import Any
 
 from ...annotate.ingest.cut import Span
 from ...shared import files
-from ...shared.files import addresses
+from ...shared.files import url_secrets
 from ...shared.shards.removals import read, removed_uri
 
 
@@ -32,7 +32,7 @@ class Removal:
         fields: dict[str, Any] = {
             name: tuple(each) if isinstance(each, list) else each for name, each in values.items()
         }
-        fields["video"] = addresses.public(fields["video"])  # earlier releases knew fewer secrets
+        fields["video"] = url_secrets.public(fields["video"])  # earlier releases knew fewer secrets
         return cls(**fields)
 
     def overlaps(self, first_frame: int, last_frame: int) -> bool:

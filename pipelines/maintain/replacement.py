@@ -12,23 +12,23 @@ from dataclasses import replace
 from ...shared import files
 from ...shared.errors import InputError
 from ...shared.files import stamps
-from ...shared.output import Output, Result
+from ...shared.output import Output, RecordEntry
 from ...shared.process import terminal
 from ..engine import tars
 from ..engine.batch import Row, failure_files, read_failures, remove_leftovers, video_key
-from ..engine.manifest import Run, batch_name
+from ..engine.manifest import LabelingSetup, batch_name
 from ..sources import Entry
 from ..sources.imports import stamping
 from . import incomplete
 from .edit import Edit, with_replaced
-from .stored import Recorded, Stored
+from .stored import DatasetContents, StoredVideo
 
 log = logging.getLogger(__name__)
 
 
 def begin_retry(target: Output, retry: str) -> None:
     """Marks the rows that failed, and forgets their attempts. With `failed`, videos that were used only in part are cut again."""
-    stored = Stored(target)
+    stored = DatasetContents(target)
     edit = Edit(stored)
 
     def is_retried(reason: str) -> bool:
@@ -51,13 +51,13 @@ def begin_retry(target: Output, retry: str) -> None:
     edit.apply()
 
 
-def begin_run(target: Output, run: Run) -> None:
+def begin_run(target: Output, run: LabelingSetup) -> None:
     """Records the setup in progress. If it is not the manifest's, all current rows count as replaced.
 
     What was staged under another setup is dropped, and its batches are reopened.
     """
-    stored = Stored(target)
-    results: dict[str, Result | None] = {tars.RUN: tars.run_result(run)}
+    stored = DatasetContents(target)
+    results: dict[str, RecordEntry | None] = {tars.RUN: tars.run_result(run)}
     if stored.run is not None and stored.run.name != run.name:
         for batch, keys in stored.by_batch.items():
             staged = [key for key in keys if not target.results[key].is_current]
@@ -69,9 +69,9 @@ def begin_run(target: Output, run: Run) -> None:
     target.commit(results)
 
 
-def refuse_losing_clips(target: Output, run: Run) -> None:
+def refuse_losing_clips(target: Output, run: LabelingSetup) -> None:
     """Raises InputError if a video with clips is unreadable, because `--redo` cuts every video again and would lose them."""
-    stored = Stored(target)
+    stored = DatasetContents(target)
     for batch, unreadable in incomplete.find_unreadable(stored).items():
         if unreadable:
             raise InputError(stored.describe_incomplete(batch))
@@ -88,7 +88,7 @@ def commit(target: Output, changed: Mapping[str, Entry]) -> list[str]:
 
     `changed` has the new entry of each changed video, by its key. Returns a sentence for each one that keeps its old clips.
     """
-    stored = Stored(target)
+    stored = DatasetContents(target)
     troubles = []
     edit = Edit(stored)
     for batch, videos in itertools.groupby(stored.videos(), key=lambda video: video.batch):
@@ -163,7 +163,7 @@ def _overlap(clip: Row, other: Row) -> bool:
     return is_whole or (clip["first_frame"] < other["last_frame"] and other["first_frame"] < clip["last_frame"])
 
 
-def _find_irreplaceable(stored: Stored, videos: Iterable[Recorded]) -> str | None:
+def _find_irreplaceable(stored: DatasetContents, videos: Iterable[StoredVideo]) -> str | None:
     """Returns the URI of the first video or label file that has given clips, and cannot be read any more."""
     videos = (video for video in videos if video.entry.dataset == "video")
     reader = stamps.Reader()

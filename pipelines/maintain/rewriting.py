@@ -14,10 +14,10 @@ from dataclasses import dataclass, replace
 from ...shared import files, shards
 from ...shared.config import digest
 from ...shared.errors import InputError
-from ...shared.output import Output, Result
+from ...shared.output import Output, RecordEntry
 from ...shared.process import messages
 from ...shared.shards import current
-from ..engine import sums
+from ..engine import shard_statistics
 from ..engine.batch import Row
 from ..engine.packing import Item
 
@@ -33,7 +33,7 @@ class ShardChange:
 
     key: str
     """The shard's key in the folder's record."""
-    result: Result
+    result: RecordEntry
     dropped: set[str]
     """The IDs of the clips to drop."""
     columns: Mapping[str, Row]
@@ -61,7 +61,7 @@ class ShardRewriter:
         self._record_lock = threading.Lock()
         self._is_stopping = threading.Event()
 
-    def rewrite(self, changes: Sequence[ShardChange]) -> dict[str, Result | None]:
+    def rewrite(self, changes: Sequence[ShardChange]) -> dict[str, RecordEntry | None]:
         """Returns the result to commit for each shard, or None for a shard that has no row left.
 
         Raises InputError if a clip that should stay is truncated, but only after all other shards are written.
@@ -69,7 +69,7 @@ class ShardRewriter:
         if len(changes) < 2:
             return {change.key: self._rewrite_shard(change) for change in changes}
 
-        results: dict[str, Result | None] = dict.fromkeys(change.key for change in changes)
+        results: dict[str, RecordEntry | None] = dict.fromkeys(change.key for change in changes)
         errors = []
         with ThreadPoolExecutor(self._count_threads()) as threads, messages.ProgressBar() as bar:
             try:
@@ -98,7 +98,7 @@ class ShardRewriter:
         largest_tar_bytes = max([1, *files.sizes(self._folder).values()])
         return max(1, min(_MAX_THREADS, usable_bytes // largest_tar_bytes))
 
-    def _rewrite_shard(self, change: ShardChange) -> Result | None:
+    def _rewrite_shard(self, change: ShardChange) -> RecordEntry | None:
         name = current.name_of(change.result) or ""
         index_file, tar_file = change.result.files
         rows = shards.read_index(self._target.uri(tar_file)).to_pylist()
@@ -106,7 +106,7 @@ class ShardRewriter:
         if not kept_rows:
             return None
 
-        facts = {fact: value for fact, value in change.result.facts.items() if fact != sums.FACT}
+        facts = {fact: value for fact, value in change.result.facts.items() if fact != shard_statistics.FACT}
         result = current.corrected(replace(change.result, facts=facts), change.columns)
         loses_members = any(row["parts"] for row in rows if row["clip_id"] in change.dropped)
         if not loses_members or not files.exists(self._target.uri(tar_file)):

@@ -9,13 +9,13 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import Any
 
-from ...annotate.ingest.given import tag_of
+from ...annotate.ingest.video_options import tag_of
 from ...curate.find import index_rows
 from ...shared import files, shards
 from ...shared.errors import InputError
-from ...shared.files import addresses
-from ...shared.output import Output, Result
-from ..engine import manifest, sums
+from ...shared.files import url_secrets
+from ...shared.output import Output, RecordEntry
+from ..engine import manifest, shard_statistics
 from ..engine.batch import Row, artifacts_folders, read_source_hash, video_key
 from ..engine.progress import Progress
 from ..engine.tars import Tars, batch_key, batch_number
@@ -31,7 +31,7 @@ _COLUMNS = (*_OF_CLIP, "source", "source_sha256", "unused", "shard", "work_key")
 
 
 @dataclass(frozen=True, eq=False)
-class Recorded:
+class StoredVideo:
     """A video of the manifest, with the number of its batch."""
 
     batch: int
@@ -40,12 +40,12 @@ class Recorded:
     """The URIs of all videos of the same batch."""
 
 
-class Stored(Tars):
+class DatasetContents(Tars):
     """A snapshot of the videos, rows and artifacts of a locked dataset."""
 
     def __init__(self, target: Output) -> None:
         super().__init__(target)
-        self.changed = target.results.get(CHANGED, Result()).facts
+        self.changed = target.results.get(CHANGED, RecordEntry()).facts
         self._open: dict[str, list[str]] = defaultdict(list)
         """The folders with the artifacts of each batch, by its name."""
         for folder in filter(files.exists, artifacts_folders(self.out)):
@@ -58,13 +58,13 @@ class Stored(Tars):
         """The recipes of the current setup and of the one in progress, under today's option names."""
         return [stored_options(run.recipe) for run in (self.current_run, self.run) if run]
 
-    def videos(self) -> Iterator[Recorded]:
+    def videos(self) -> Iterator[StoredVideo]:
         """Every video of the manifest, in the order of the batches."""
         for uri in manifest.list_files(self.out):
             for batch, group in itertools.groupby(manifest.read(uri), key=lambda row: row[0]):
                 entries = [entry for _, entry in group]
                 places = frozenset(entry.uri for entry in entries)
-                yield from (Recorded(batch, entry, places) for entry in entries)
+                yield from (StoredVideo(batch, entry, places) for entry in entries)
 
     def is_committed(self, batch: int) -> bool:
         """Whether the batch with this number was ever finished."""
@@ -74,7 +74,7 @@ class Stored(Tars):
     def is_current(row: Row) -> bool:
         return row.get("is_current", False)
 
-    def is_untouched(self, video: Recorded) -> bool:
+    def is_untouched(self, video: StoredVideo) -> bool:
         """Whether the dataset holds no row of a video yet, and its batch was never finished."""
         return not self.is_committed(video.batch) and not self.rows(video)
 
@@ -100,7 +100,7 @@ class Stored(Tars):
     def artifact_folders(self, batch: int) -> list[str]:
         return [folder for name in self.names(batch) for folder in self._open.get(name, ())]
 
-    def rows(self, video: Recorded, *, with_waiting: bool = True) -> list[Row]:
+    def rows(self, video: StoredVideo, *, with_waiting: bool = True) -> list[Row]:
         """The rows of a video's clips, or of its failure, the current ones first.
 
         A waiting clip has `artifact`, its URI. A row of a tar has `tar`, that tar's key, and `is_current`. It `is_replaced` if it
@@ -111,7 +111,7 @@ class Stored(Tars):
             return [row | {"is_valid": False} for row in rows]
         return rows
 
-    def _find_rows(self, video: Recorded, with_waiting: bool) -> list[Row]:
+    def _find_rows(self, video: StoredVideo, with_waiting: bool) -> list[Row]:
         by_source = self._rows(video.batch, with_waiting)
         entry = video.entry
         if rows := by_source.get((files.printable(entry.uri), entry.tag)):
@@ -126,17 +126,17 @@ class Stored(Tars):
         closest = max(former, key=lambda source: _count_shared_names(source, entry.uri), default="")
         return by_source.get((closest, entry.tag), [])
 
-    def find_rows(self, batch: manifest.Batch, entry: Entry) -> list[Row]:
+    def find_rows(self, batch: manifest.VideoBatch, entry: Entry) -> list[Row]:
         """The rows in tars, for the engine. The old clips of a changed video are left out, so that no label of them is reused."""
-        video = Recorded(batch_number(batch.name), entry, frozenset(each.uri for each in batch.entries))
+        video = StoredVideo(batch_number(batch.name), entry, frozenset(each.uri for each in batch.entries))
         rows = self.rows(video, with_waiting=False)
         return [row for row in rows if not (row["is_replaced"] and video_key(entry) in self.changed)]
 
-    def clips(self, video: Recorded) -> list[Row]:
+    def clips(self, video: StoredVideo) -> list[Row]:
         """The rows of a video's annotated clips."""
         return [row for row in self.rows(video) if row["status"] == "annotated"]
 
-    def sha256(self, video: Recorded) -> str | None:
+    def sha256(self, video: StoredVideo) -> str | None:
         """The hash that a video had when it was cut. It is None if it was not cut yet, or by an earlier release."""
         rows = [row for row in self.rows(video) if self.is_current(row) or video_key(video.entry) not in self.changed]
         rows.sort(key=lambda row: row["status"] == "annotated" and bool(row["reason"]))  # it may be of earlier bytes
@@ -146,7 +146,7 @@ class Stored(Tars):
         in_artifacts = (read_source_hash(folder, video.entry) for folder in self.artifact_folders(video.batch))
         return in_rows or next(filter(None, in_artifacts), None)
 
-    def find_clip(self, video: Recorded) -> dict[str, Any] | None:
+    def find_clip(self, video: StoredVideo) -> dict[str, Any] | None:
         """The `json` member of an annotated clip of this video."""
         for row in self.clips(video):
             with contextlib.suppress(InputError):  # another one may be intact
@@ -169,10 +169,14 @@ class Stored(Tars):
         for batch in sorted(finished):
             results = [self.target.results[key] for key in self.by_batch.get(batch, ())]
             if any(result.facts.get("replaced") for result in results):
-                tars = [sums.of_rows([row for row in self._read_tars(batch) if not row["is_replaced"]])]
+                tars = [shard_statistics.of_rows([row for row in self._read_tars(batch) if not row["is_replaced"]])]
             else:
-                tars = [result.facts[sums.FACT] for result in results if not (self.is_redo and result.is_current)]
-            sums.add_batch(progress, tars)
+                tars = [
+                    result.facts[shard_statistics.FACT]
+                    for result in results
+                    if not (self.is_redo and result.is_current)
+                ]
+            shard_statistics.add_batch(progress, tars)
         progress.shards_committed = len(finished)
         if progress.shards_committed:
             progress.keep_timing(self.out)
@@ -181,9 +185,9 @@ class Stored(Tars):
     def _add_missing_sums(self) -> None:
         keys = [key for of_batch in self.by_batch.values() for key in of_batch]
         results = {key: self.target.results[key] for key in keys if not self.is_replaced_whole(key)}
-        lacking = {key: result for key, result in results.items() if sums.FACT not in result.facts}
-        for (key, result), found in zip(lacking.items(), sums.of_tars(self.out, list(lacking.values()))):
-            lacking[key] = replace(result, facts={**result.facts, sums.FACT: found})
+        lacking = {key: result for key, result in results.items() if shard_statistics.FACT not in result.facts}
+        for (key, result), found in zip(lacking.items(), shard_statistics.of_tars(self.out, list(lacking.values()))):
+            lacking[key] = replace(result, facts={**result.facts, shard_statistics.FACT: found})
         self.target.commit(lacking)
 
     def count_again(self) -> Progress:
@@ -226,7 +230,7 @@ class Stored(Tars):
                     rows.append({name: row.get(name) for name in _COLUMNS} | {"artifact": uri})
         by_source = defaultdict(list)
         for row in rows:
-            by_source[addresses.public(row["source"]), tag_of(row["clip_id"])].append(row)
+            by_source[url_secrets.public(row["source"]), tag_of(row["clip_id"])].append(row)
         return by_source
 
 

@@ -7,15 +7,15 @@ from pathlib import Path
 from typing import Any
 
 from ...shared import files
-from ...shared.output import Output, Result
+from ...shared.output import Output, RecordEntry
 from ...shared.shards.current import EDIT_PLAN, result_of
 from ..engine import journal, manifest, tars
-from ..engine.manifest import Run
+from ..engine.manifest import LabelingSetup
 from ..sources.lists import Entry
 from ..upgrade import finished_batches, plan_files
 from . import removed
 from .edit import Edit
-from .stored import Stored
+from .stored import DatasetContents
 
 _UNUSED = "unused"
 """The key under which files that only earlier releases needed are taken over, to be deleted."""
@@ -54,7 +54,7 @@ def _record_tars(target: Output) -> None:
     unused = [
         f"shards/{name}" for name in set(names) - {f"{stem}.{end}" for stem in stems for end in ("tar", "parquet")}
     ]
-    results = {tars.batch_key(name): Result() for name in finished_batches(names)}
+    results = {tars.batch_key(name): RecordEntry() for name in finished_batches(names)}
     for stem in stems:
         result = target.results.get(tars.tar_key(stem), result_of(stem, ""))
         results[tars.tar_key(stem)] = replace(result, is_current=len(runs) == 1 or stem.startswith(first))
@@ -69,7 +69,7 @@ def _record_tars(target: Output) -> None:
         outdated |= {entry.key for _, entry in videos if entry.stamp.endswith(" outdated")}
         if kept != first:
             contents[name] = manifest.encode(runs[first], videos)
-    target.commit({**results, _UNUSED: Result(files=unused), tars.RUN: tars.run_result(runs[last])}, contents)
+    target.commit({**results, _UNUSED: RecordEntry(files=unused), tars.RUN: tars.run_result(runs[last])}, contents)
     target.commit({_UNUSED: None})
     if outdated:
         _drop_successors(target, outdated)
@@ -77,7 +77,7 @@ def _record_tars(target: Output) -> None:
 
 def _drop_successors(target: Output, keys: set[str]) -> None:
     """Leaves each of these changed videos with its old clips, so that the change is noticed again."""
-    edit = Edit(stored := Stored(target))
+    edit = Edit(stored := DatasetContents(target))
     for video in (video for video in stored.videos() if video.entry.key in keys):
         if not video.entry.stamp.endswith(" outdated"):
             edit.drop_video(video)
@@ -88,7 +88,7 @@ def _finish_edit(target: Output, content: dict[str, Any]) -> None:
     """Carries out the plan of a removal or a correction that was interrupted."""
     if content["removals"]:
         removed.add(target.folder, map(removed.Removal.from_json, content["removals"]))
-    edit = Edit(stored := Stored(target))
+    edit = Edit(stored := DatasetContents(target))
     plans = {int(number): plan for number, plan in content["shards"].items()}
     for batch, videos in itertools.groupby(stored.videos(), key=lambda video: video.batch):
         if (plan := plans.get(batch)) is not None:
@@ -106,7 +106,7 @@ def _write_manifest(out: str) -> None:
     """Writes the first release's plan as a manifest, and keeps the clips that wait for their shard."""
     for uri in plan_files(out):
         header, *videos = map(json.loads, files.read_bytes(uri).splitlines())
-        run = Run(name=header["run"], source=header["source"], recipe=header["knobs"])
+        run = LabelingSetup(name=header["run"], source=header["source"], recipe=header["knobs"])
         content = manifest.encode(run, ((row.pop("block"), Entry(**row)) for row in videos))
         files.write_whole(files.join(out, "manifest", uri.rpartition("/")[2]), content)
         files.remove(uri)

@@ -105,7 +105,7 @@ def rate(row: tables.Row, columns: Mapping[str, str]) -> float | None:
 
 
 def camera(row: tables.Row, columns: Mapping[str, str]) -> dict[str, Any]:
-    """The fields of `annotate.ingest.given.KnownCamera` that the row gives; empty if it gives none."""
+    """The fields of `annotate.ingest.video_options.KnownCamera` that the row gives; empty if it gives none."""
     names = (name for name in ("fov", "fx", "fy", "cx", "cy", *_COEFFICIENTS) if name in columns)
     numbers = {name: read_number(row, columns[name], "°|deg|degrees" if name == "fov" else "px") for name in names}
     values: dict[str, Any] = {name: value for name, value in numbers.items() if value is not None}

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from ...annotate.datasets.readers import capture
-from ...annotate.ingest import given
+from ...annotate.ingest import video_options
 from ...shared import files, label_files
 from ...shared.config import digest
 from ...shared.files import stamps
@@ -48,7 +48,7 @@ class Entry:
     fps: float | None = None
     """The rate of a folder of frames; None: the recipe's."""
     camera: Mapping[str, Any] = field(default_factory=dict)
-    """The fields of `annotate.ingest.given.KnownCamera`; empty if the camera is not known."""
+    """The fields of `annotate.ingest.video_options.KnownCamera`; empty if the camera is not known."""
     stamp: str = field(default="", compare=False)
     """The file's size and time when it was last listed (`shared.files.stamps`). Only `followed` entries have one."""
     signed: str = field(default="", repr=False)
@@ -107,8 +107,8 @@ class Entry:
     def tag(self) -> str:
         """Distinguishes the time ranges of one video; empty for the whole video. The ids of its clips end with it."""
         if self.has_frame_range:
-            return given.frame_range_tag(self.start_frame, self.end_frame)
-        return given.range_tag(self.start, self.end)
+            return video_options.frame_range_tag(self.start_frame, self.end_frame)
+        return video_options.range_tag(self.start, self.end)
 
     @property
     def has_frame_range(self) -> bool:
@@ -117,7 +117,7 @@ class Entry:
     def time_range(self, video: Video) -> tuple[float, float | None]:
         """Returns the start and the end of the used range in seconds, once the video has been opened."""
         if self.has_frame_range:
-            return given.frames_to_seconds(video, self.start_frame, self.end_frame)
+            return video_options.frames_to_seconds(video, self.start_frame, self.end_frame)
         return self.start, self.end
 
     @property

@@ -16,7 +16,7 @@ from dataclasses import replace
 
 from ...shared import files, tables
 from ...shared.errors import InputError
-from ...shared.files import addresses, stamps
+from ...shared.files import stamps, url_secrets
 from ...shared.process.terminal import number
 from . import own_output, ranges, row_parts, rows, upgrade
 from .columns import MEANINGS, TIMES, meaning_of
@@ -255,7 +255,7 @@ def stamp_tree(folder: str) -> str:
 
 def with_signature(entry: Entry) -> Entry:
     """The entry with the signed address that this process has for it, if there is one."""
-    signed = addresses.signed(entry.uri)
+    signed = url_secrets.signed(entry.uri)
     return entry if signed == entry.uri else replace(entry, signed=signed)
 
 
@@ -304,6 +304,6 @@ def _without_comment(name: str) -> str:
 
 def _folder_of(uri: str) -> str:
     if files.is_web(uri):  # the list's login holds for its videos, and its signature does not
-        login, address = addresses.split_login(addresses.signed(uri))
+        login, address = url_secrets.split_login(url_secrets.signed(uri))
         uri = address.partition("?")[0].replace("://", f"://{login}@" if login else "://", 1)
     return uri.rpartition("/")[0]

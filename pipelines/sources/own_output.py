@@ -33,7 +33,7 @@ def choose_footage(
 
 def _written_names(folder: str, kind: Kind) -> set[str]:
     """The names directly in a folder under which a command of this kind writes."""
-    (state := record.Record(folder, kind)).load()
+    (state := record.FolderRecord(folder, kind)).load()
     return _top_names(" ".join((*kind.marks, kind.inherits, *state.working)))
 
 

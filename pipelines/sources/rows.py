@@ -9,7 +9,7 @@ from typing import Any
 
 from ...shared import files, tables
 from ...shared.errors import InputError
-from ...shared.files import addresses
+from ...shared.files import url_secrets
 from ...shared.process import terminal
 from ...shared.video import SUFFIXES as VIDEO_SUFFIXES
 from . import columns, ranges, splits
@@ -65,7 +65,7 @@ def read_text(origin: str, row: tables.Row, meaning: str) -> str:
     texts = _find_texts(cell, meaning, row.where)
 
     if None in texts:
-        problem = f"{row.where}: column {column} holds {addresses.redact(str(cell))[:80]}, expected a text"
+        problem = f"{row.where}: column {column} holds {url_secrets.redact(str(cell))[:80]}, expected a text"
         if meaning == "uri" or (meaning == "licence" and any(texts)):
             raise InputError(problem)
         warn_once(f"{origin} {column} no text", f"{problem}. Such values count as empty.")

@@ -1,1 +1,1 @@
-"""`worldreel train` and `worldreel generate`."""
+"""`worldreel train`, and the commands that prepare a training run or report on it."""

@@ -15,12 +15,12 @@ from ...train import bases, loop
 from ...train.config import TrainRecipe
 from ...train.data import clips, prompts
 from ...train.encoding import text_encoders
-from ...train.models import origin, parts, text_cache
+from ...train.models import origin, text_cache, world_model
 from ...train.run import saved_options
 from ...train.run.preflight import checks, dry_run
 from ...train.run.request import Command
+from ..common import viewer
 from ..engine.cluster.ranks import run_here, run_on_cluster
-from ..export import viewer
 from . import rooms, status
 
 STOPPED_STATUS = 143
@@ -104,7 +104,7 @@ def cache_text(out: str, folder: str, recipe: TrainRecipe) -> None:
     selection = clips.Selection(out, shards_elsewhere=True)  # no shard is read
     captions = sorted(set(prompts.of_selection(selection, recipe)))
     model = origin.inherit(recipe).model
-    encoder = parts.text_encoder(model)
+    encoder = world_model.text_encoder(model)
     assert isinstance(encoder, text_encoders.T5)
     encoder.encoder.to(device.announce(is_large=bases.is_published(recipe.model.base)))
     if too_long := prompts.describe_long(captions, encoder.fits):

@@ -8,7 +8,7 @@ from typing import Any, ClassVar, TypeVar
 
 from pydantic import BaseModel, ConfigDict, field_validator
 
-from ..files import addresses, paths
+from ..files import paths, url_secrets
 from ..old_names import OldOptions
 
 R = TypeVar("R", bound="Config")
@@ -84,7 +84,7 @@ def without_secrets(options: Any) -> Any:
         return {name: without_secrets(value) for name, value in options.items()}
     if isinstance(options, list):
         return list(map(without_secrets, options))
-    return addresses.redact(options) if isinstance(options, str) else options
+    return url_secrets.redact(options) if isinstance(options, str) else options
 
 
 def digest(value: Any, size: int = 16) -> str:

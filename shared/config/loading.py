@@ -11,7 +11,7 @@ from pydantic import ValidationError
 
 from ..errors import InputError
 from ..old_names import replace_old
-from . import order, yaml_text
+from . import precedence, yaml_text
 from .base import Config, R, differences
 from .refusals import explain
 from .yaml_text import parse_yaml
@@ -32,7 +32,7 @@ def load(
     Raises InputError, one sentence that names the option, what was found and what was expected.
     """
     name, text, tree = _read_tree(base)
-    chosen = order.chosen(base if isinstance(base, Config) else tree)
+    chosen = precedence.chosen(base if isinstance(base, Config) else tree)
     if overrides:
         with suppress(ValidationError):  # an override may add what is missing
             before = _validate(model, name, tree, chosen, advise)
@@ -49,7 +49,7 @@ def load(
                 if earlier.startswith(path.removesuffix("kind")) and not earlier.startswith(path):
                     _set_option(tree, earlier)
     try:
-        return order.with_chosen(_validate(model, name, tree, chosen, advise), chosen)
+        return precedence.with_chosen(_validate(model, name, tree, chosen, advise), chosen)
     except ValidationError as error:
         hint = next(filter(None, map(yaml_text.describe_odd_space, (text, *overrides))), "")
         raise InputError(f"{name}: {explain(model, tree, error)}{hint}") from None
@@ -76,7 +76,7 @@ def _also_chosen(chosen: set[str], path: str, value: Any) -> set[str]:
     parts = path.split(".")
     above = {".".join(parts[:end]) for end in range(1, len(parts) + 1)}
     beside = {other for other in chosen if not other.startswith(f"{path}.")}
-    return beside | above | order.chosen(value, f"{path}.")
+    return beside | above | precedence.chosen(value, f"{path}.")
 
 
 def _find_implied(recipe: Config, override: str) -> Iterator[str]:

@@ -28,7 +28,7 @@ from urllib.parse import unquote, urlsplit
 
 from ..errors import InputError, NotFound, StorageError
 from ..process import heartbeat
-from . import addresses
+from . import url_secrets
 
 if TYPE_CHECKING:
     from pyarrow.fs import FileInfo, FileSystem
@@ -112,7 +112,7 @@ def split(uri: Uri) -> tuple[str, str]:
         return scheme, rest
     if scheme not in ("s3", "gs"):
         raise InputError(
-            f"{addresses.public(text)}: expected a local path, file://, s3:// or gs://, or https:// for a video"
+            f"{url_secrets.public(text)}: expected a local path, file://, s3:// or gs://, or https:// for a video"
         )
     if not rest.strip("/"):
         raise InputError(f"{text}: names no bucket, expected an address such as s3://BUCKET/FOLDER")
@@ -343,8 +343,8 @@ def explain_errors(uri: Uri, verb: str) -> Iterator[None]:
 
 def explain(uri: Uri, verb: str, error: OSError) -> NotFound | StorageError:
     """The error to raise instead of an OSError."""
-    name = addresses.public(os.fspath(uri))
-    text = " ".join(addresses.redact(str(error)).split())
+    name = url_secrets.public(os.fspath(uri))
+    text = " ".join(url_secrets.redact(str(error)).split())
     if split(uri)[0] == "s3" and (fault := _find_fault_of_key(name, text)):
         key = "the key in AWS_ACCESS_KEY_ID" if os.environ.get("AWS_ACCESS_KEY_ID") else "this machine's AWS key"
         return StorageError(f"{name}: cannot {verb} it, because {key} {fault}; get a new key")

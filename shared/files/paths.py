@@ -8,7 +8,7 @@ from pathlib import Path
 
 from .. import files
 from ..errors import InputError, NotFound
-from . import addresses
+from . import url_secrets
 
 
 @dataclass(frozen=True, order=True)
@@ -99,11 +99,11 @@ def canonical(uri: files.Uri) -> str:
 def is_same(left: str, right: str) -> bool:
     """Whether two texts are equal, or are two spellings of one path."""
     if "://" in left or "://" in right:
-        return addresses.public(left).rstrip("/") == addresses.public(right).rstrip("/")
+        return url_secrets.public(left).rstrip("/") == url_secrets.public(right).rstrip("/")
     return left == right or (bool(left and right) and canonical(left) == canonical(right))
 
 
 def require_local(text: str, name: str) -> None:
     """Raises InputError if the value of the argument or option `name` is an address."""
     if "://" in text:
-        raise InputError(f"{addresses.public(text)}: is a URL, but {name} must be on a disk; give a local path")
+        raise InputError(f"{url_secrets.public(text)}: is a URL, but {name} must be on a disk; give a local path")

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from ..errors import InputError, NotFound
 from ..process import system
-from . import addresses, memo
+from . import memo, url_secrets
 from .buckets import Settings, Uri, connect, explain_errors, is_web, resolve, retry, settings, split
 from .uris import MEMBER, has_path, is_remote
 
@@ -211,7 +211,7 @@ def _open_remote(uri: Uri) -> Any:
     if is_web(uri):
         from . import web  # imported late: few commands need an HTTP client
 
-        return retry(uri, "read", lambda: web.open_file(addresses.signed(os.fspath(uri))))
+        return retry(uri, "read", lambda: web.open_file(url_secrets.signed(os.fspath(uri))))
     filesystem, path = resolve(uri)
     return retry(uri, "read", lambda: filesystem.open_input_file(path))
 

@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from .. import files
 from ..errors import InputError, NotFound, StorageError
-from . import addresses, buckets
+from . import buckets, url_secrets
 
 ABSENT = "absent"
 """The stamp of a file that does not exist."""
@@ -103,7 +103,7 @@ def _ask_server(uri: str) -> str:
     """The stamp of a URL, by one GET of one byte: a signed URL refuses HEAD. It never retries, so a busy server stalls nothing."""
     from . import web  # imported late: few commands need an HTTP client
 
-    with web.request(addresses.signed(uri), "bytes=0-0") as response:
+    with web.request(url_secrets.signed(uri), "bytes=0-0") as response:
         headers = response.headers
     total = headers.get("Content-Range", "").rpartition("/")[2] or headers.get("Content-Length", "unknown")
     if etag := headers.get("ETag"):

@@ -4,7 +4,7 @@ import os
 import re
 from urllib.parse import unquote, urlsplit
 
-from . import addresses
+from . import url_secrets
 from .buckets import Uri, split
 
 MEMBER = re.compile(r"(?P<tar>.+\.tar)/[^#]*#(?P<offset>\d+)\+(?P<size>\d+)")
@@ -42,7 +42,7 @@ def absolute(uri: str) -> str:
     """Returns an absolute local path without `file://`. An address loses its secrets, and can still be read: see `addresses`."""
     if uri.startswith("file://"):
         uri = unquote(urlsplit(uri).path)
-    return addresses.remember(uri) if "://" in uri else split(uri)[1]
+    return url_secrets.remember(uri) if "://" in uri else split(uri)[1]
 
 
 def printable(uri: Uri) -> str:

@@ -23,7 +23,7 @@ from urllib.parse import quote, unquote_to_bytes
 
 from ..errors import NotFound
 from ..process import heartbeat, system
-from . import addresses
+from . import url_secrets
 
 _TIMEOUT_SECONDS = 30.0
 _CHUNK_BYTES = 1 << 20
@@ -130,8 +130,8 @@ class _Login(urllib.request.BaseHandler):
 def request(address: str, byte_range: str | None, target: str = "") -> Iterator[http.client.HTTPResponse]:
     """Requests an address, or the `target` to which it has redirected before. Errors name the public address."""
     headers = {"User-Agent": "worldreel"} | ({"Range": byte_range} if byte_range else {})
-    name = addresses.public(address)
-    login, address = addresses.split_login(address)
+    name = url_secrets.public(address)
+    login, address = url_secrets.split_login(address)
     target = target or address
     server = "/".join(address.split("/")[:3])
     send = urllib.request.build_opener(_Login(login, server)).open if login else urllib.request.urlopen

@@ -99,7 +99,7 @@ class CameraWeights(NamedTuple):
     field_of_view: float
 
 
-class Weights:
+class LabelWeights:
     """The weights of a clip's targets, at the clip's size. A label that was not read has the weight 0.
 
     A method's `stride` is 1 for all frames, or `KEY_STRIDE` for the latent frames.

@@ -11,14 +11,14 @@ then deletes what they supersede. A file that worldreel did not write is never r
 from .commits import Content, Output, staged_files
 from .folders import check, check_file, is_busy, is_settled, read, write
 from .kinds import kind_of
-from .record import PackedFacts, Result
+from .record import PackedFacts, RecordEntry
 from .staging import StagedFile, move_into_place, stage_file
 
 __all__ = [
     "Content",
     "Output",
     "PackedFacts",
-    "Result",
+    "RecordEntry",
     "StagedFile",
     "check",
     "check_file",

@@ -13,7 +13,7 @@ from ..files import paths
 from ..files.lock import Lock
 from . import aside, checksums, kinds, record
 from .listings import Listings
-from .record import Commit, Record, Result
+from .record import Commit, FolderRecord, RecordEntry
 from .staging import StagedFile, move_into_place
 
 Content = bytes | Callable[[BinaryIO], None] | str | StagedFile
@@ -28,7 +28,7 @@ _RESULTS_PER_COMMIT = 400
 class Output:
     """A locked folder. One process writes through it; workers write only reserved, staged and committed files."""
 
-    def __init__(self, state: Record, lock: Lock, working: Collection[str]) -> None:
+    def __init__(self, state: FolderRecord, lock: Lock, working: Collection[str]) -> None:
         self.folder = state.folder
         self.lock = lock
         self._record = state
@@ -46,7 +46,7 @@ class Output:
             state.append(Commit(working=new))
 
     @property
-    def results(self) -> Mapping[str, Result]:
+    def results(self) -> Mapping[str, RecordEntry]:
         """All results by their keys, also those that are not current."""
         return self._record.results
 
@@ -58,7 +58,7 @@ class Output:
         result = self.results.get(key)
         return result is not None and result.fingerprint == fingerprint and self.is_whole(result)
 
-    def is_whole(self, result: Result) -> bool:
+    def is_whole(self, result: RecordEntry) -> bool:
         """Whether all files of a result exist. Each folder is listed once, so this is cheap for many results."""
         unlisted = (name for name in result.files if not self._listings.has(name))
         return all(files.exists(self.uri(name)) for name in unlisted)
@@ -114,13 +114,13 @@ class Output:
         self, key: str, fingerprint: str, contents: Mapping[str, Content], facts: Mapping[str, Any] = _NOTHING
     ) -> None:
         """Commits one result with the contents of its files. They replace all files that it had."""
-        self.commit({key: Result(fingerprint=fingerprint, files=sorted(contents), facts=dict(facts))}, contents)
+        self.commit({key: RecordEntry(fingerprint=fingerprint, files=sorted(contents), facts=dict(facts))}, contents)
 
     def keep_only(self, keys: Collection[str]) -> None:
         """Drops all other results."""
         self.commit(dict.fromkeys(self.results.keys() - set(keys)))
 
-    def commit(self, results: Mapping[str, Result | None], contents: Mapping[str, Content] = _NOTHING) -> None:
+    def commit(self, results: Mapping[str, RecordEntry | None], contents: Mapping[str, Content] = _NOTHING) -> None:
         """Sets or drops (None) results, and gives files new contents, all in one atomic step. Then deletes superseded files.
 
         Each file of a result is in `contents`, is reserved and written, or belongs to the folder already. A working file may be in
@@ -129,7 +129,7 @@ class Output:
         if self.begin_commit(results, contents):
             self.finish_commit()
 
-    def begin_commit(self, results: Mapping[str, Result | None], contents: Mapping[str, Content]) -> bool:
+    def begin_commit(self, results: Mapping[str, RecordEntry | None], contents: Mapping[str, Content]) -> bool:
         """Makes the atomic step of `commit`, and returns whether anything has changed.
 
         Workers may then call `move_into_place` for the staged files. Call `finish_commit` afterwards.
@@ -143,7 +143,7 @@ class Output:
         staged = {name: self.stage(each) for name, each in contents.items() if name not in written}
         moves = {name: uri.removeprefix(f"{self._record.place}/") for name, uri in staged.items()}
         sums = self._checksums(contents, written | staged)
-        superseded = [name for key in results for name in self.results.get(key, Result()).files]
+        superseded = [name for key in results for name in self.results.get(key, RecordEntry()).files]
         self._append(Commit(results=results, moves=moves, checksums=sums))
         self._superseded += superseded
         return True
@@ -176,7 +176,9 @@ class Output:
         """Returns whether the worker that staged a file has seen that it replaces no file of the user's."""
         return isinstance(content, StagedFile) and content.replaced_checksum in (None, self._record.checksum(name))
 
-    def _write_in_place(self, results: Mapping[str, Result | None], contents: Mapping[str, Content]) -> dict[str, str]:
+    def _write_in_place(
+        self, results: Mapping[str, RecordEntry | None], contents: Mapping[str, Content]
+    ) -> dict[str, str]:
         """Writes the streamed files that replace nothing under their own names, because a move in a bucket is a copy.
 
         Returns their URIs by name.
@@ -214,14 +216,14 @@ class Output:
             return any(entry != "lost+found" for entry in os.listdir(uri))
         return files.exists(uri)
 
-    def _inherit(self) -> dict[str, Result]:
+    def _inherit(self) -> dict[str, RecordEntry]:
         """The results that an earlier release left in the folder: each file under its name, and a shard without suffix."""
         kind = self._record.kind
         names = (name for pattern in kind.inherits.split() for name in kinds.find(self.folder, pattern))
-        results = {name: Result(files=[name]) for name in names}
+        results = {name: RecordEntry(files=[name]) for name in names}
         for index in [name for name in results if name.startswith("shards/")]:
             stem = index.removesuffix(".parquet")
-            results[stem] = Result(files=[*results.pop(index).files, f"{stem}.tar"])
+            results[stem] = RecordEntry(files=[*results.pop(index).files, f"{stem}.tar"])
         return results
 
     def _append(self, commit: Commit) -> None:

@@ -12,7 +12,7 @@ from ..files.lock import Lock, is_locked
 from . import kinds, record
 from .commits import Output
 from .kinds import Kind, kind_of
-from .record import Record
+from .record import FolderRecord
 
 _OWN_SUBFOLDERS = (
     "shards",
@@ -44,7 +44,7 @@ def write(
     try:
         with Lock(folder, record.place(folder, kind)) as lock:
             check(folder, kind)  # another command may have started in the meantime
-            output = Output(Record(folder, kind), lock, working)
+            output = Output(FolderRecord(folder, kind), lock, working)
             try:
                 yield output
             except InputError:
@@ -72,10 +72,10 @@ def check(folder: files.Uri, kind: Kind, *, inputs: Iterable[files.Uri] = ()) ->
         raise InputError(f"{folder}: is a part of {parent}, which holds {outer.title}; choose another folder")
 
 
-def read(folder: files.Uri) -> Record | None:
+def read(folder: files.Uri) -> FolderRecord | None:
     """The record of a folder, if it has one."""
     kind = kinds.recorded_kind(os.fspath(folder))
-    return found if kind is not None and (found := Record(os.fspath(folder), kind)).load() else None
+    return found if kind is not None and (found := FolderRecord(os.fspath(folder), kind)).load() else None
 
 
 def is_busy(folder: files.Uri, kind: Kind) -> bool:

@@ -50,7 +50,7 @@ class PackedFacts(Mapping[str, Any]):
 
 
 @dataclass(frozen=True, kw_only=True)
-class Result:
+class RecordEntry:
     """Files that are made and replaced together, such as a tar and its index."""
 
     fingerprint: str = ""
@@ -67,7 +67,7 @@ class Result:
 class Commit:
     """One atomic change. A snapshot is the commit that makes the whole record from nothing."""
 
-    results: Mapping[str, Result | None] = field(default_factory=dict)
+    results: Mapping[str, RecordEntry | None] = field(default_factory=dict)
     """The results that the commit sets, by their keys; None drops a result."""
     working: Sequence[str] = ()
     """Files and folders that the command changes in place, such as a log or checkpoints."""
@@ -80,14 +80,14 @@ class Commit:
     """The checksum of each deleted file, by a hash of its name. A mirror that deletes nothing still has these files."""
 
 
-class Record:
+class FolderRecord:
     """The state of one folder after all its commits."""
 
     def __init__(self, folder: str, kind: Kind) -> None:
         self.folder = folder
         self.kind = kind
         self.place = place(folder, kind)
-        self.results: dict[str, Result] = {}
+        self.results: dict[str, RecordEntry] = {}
         self.working: set[str] = set()
         self.uses: Counter[str] = Counter()
         """The reference count of each file that worldreel has written or reserved. A file that no result uses is deleted."""
@@ -143,7 +143,7 @@ class Record:
     def apply(self, commit: Commit) -> None:
         """Applies a commit to the state in memory, without writing it."""
         for key, result in commit.results.items():
-            self.uses.subtract(self.results.pop(key, Result()).files)
+            self.uses.subtract(self.results.pop(key, RecordEntry()).files)
             if result is not None:
                 self.results[key] = result
                 self.uses.update(result.files)
@@ -253,7 +253,7 @@ def _decode(data: bytes, uri: str, kind: Kind) -> tuple[int, Commit]:
     if kind is EXPORT:  # it has a result for each clip, where other folders have one for each shard
         for fields in filter(None, fields_by_key.values()):
             fields["facts"] = PackedFacts(fields.get("facts", {}))
-    results = {key: fields and Result(**fields) for key, fields in fields_by_key.items()}
+    results = {key: fields and RecordEntry(**fields) for key, fields in fields_by_key.items()}
     commit = Commit(results=results, **content)
 
     names = {name: name for result in results.values() if result for name in result.files}

@@ -15,8 +15,8 @@ from typing import Any, NamedTuple
 
 from .. import files, output
 from ..errors import InputError
-from ..output import Result, kinds
-from ..output.record import Record
+from ..output import RecordEntry, kinds
+from ..output.record import FolderRecord
 from . import lone_tars
 
 CORRECTED = "+"
@@ -102,7 +102,7 @@ def _unrecorded(folder: str, listed: Collection[str]) -> dict[str, str]:
     return dict.fromkeys([*indexed, *map(_stem, lone)], "")
 
 
-def _recorded(record: Record, prefix: str, listed: Collection[str]) -> dict[str, str]:
+def _recorded(record: FolderRecord, prefix: str, listed: Collection[str]) -> dict[str, str]:
     """The version of each current shard of a folder with a record."""
     unknown = (prefix + file for file in listed if file.endswith(".parquet") and record.checksum(prefix + file) is None)
     versions = {_stem(index): "" for index in unknown if files.exists(record.uri(index))}
@@ -148,17 +148,17 @@ def files_of(name: str, prefix: str = "shards/") -> list[str]:
     return [f"{prefix}{name}.parquet", f"{prefix}{name}.tar"]
 
 
-def result_of(name: str, fingerprint: str, **more: Any) -> Result:
+def result_of(name: str, fingerprint: str, **more: Any) -> RecordEntry:
     """The result that commits a shard."""
-    return Result(fingerprint=fingerprint, files=files_of(name), **more)
+    return RecordEntry(fingerprint=fingerprint, files=files_of(name), **more)
 
 
-def name_of(result: Result) -> str | None:
+def name_of(result: RecordEntry) -> str | None:
     """The name of the shard among the files of a result, if there is one."""
     return next((_stem(name) for name in result.files if name.endswith(".tar")), None)
 
 
-def corrected(result: Result, changes: Mapping[str, Mapping[str, Any]]) -> Result:
+def corrected(result: RecordEntry, changes: Mapping[str, Mapping[str, Any]]) -> RecordEntry:
     """The result of a shard after these changes of its index (clip ID -> column -> value)."""
     if all(_NOT_JUDGED.issuperset(columns) for columns in changes.values()):
         return result
@@ -166,7 +166,7 @@ def corrected(result: Result, changes: Mapping[str, Mapping[str, Any]]) -> Resul
     return replace(result, facts={**result.facts, "corrections": corrections})
 
 
-def version(result: Result) -> str:
+def version(result: RecordEntry) -> str:
     corrections = result.facts.get("corrections")
     return f"{result.fingerprint}{CORRECTED}{corrections}" if corrections else result.fingerprint
 

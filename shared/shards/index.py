@@ -12,7 +12,7 @@ import pyarrow as pa
 from jaxtyping import Int32
 
 from ..errors import InputError
-from ..files import addresses
+from ..files import url_secrets
 from ..old_names import FORMER_FIELDS
 
 Row = Mapping[str, Any]
@@ -117,7 +117,7 @@ def without_secrets(table: pa.Table) -> pa.Table:
         return table
     sources = table["source"]
     suspects = sources.filter(pc.match_substring_regex(sources, "://.*[?@#]"))  # pyright: ignore
-    if all(addresses.public(source) == source for source in suspects.unique().to_pylist()):
+    if all(url_secrets.public(source) == source for source in suspects.unique().to_pylist()):
         return table
     for column in {"source", "reason", "unused", "reasons"} & set(table.column_names):
         texts = map(_redact, table[column].to_pylist(), sources.to_pylist())
@@ -129,7 +129,7 @@ def without_secrets(table: pa.Table) -> pa.Table:
 def _redact(value: str | list | None, source: str | None) -> str | list | None:
     if isinstance(value, list):
         return [_redact(text, source) for text in value]
-    return addresses.redact(value.replace(source, addresses.public(source))) if value and source else value
+    return url_secrets.redact(value.replace(source, url_secrets.public(source))) if value and source else value
 
 
 def check_paths(table: pa.Table, uri: str, tar_bytes: int | None = None) -> pa.Table:

@@ -18,7 +18,7 @@ from ..clip import KEY_STRIDE, AnnotatedClip
 from ..labels import weights
 from ..labels.exclusions import Exclusion, Frames, frames_with, other_frames
 from ..labels.pixel_filter import PixelFilter
-from ..labels.weights import NO_EXCLUSIONS, Weights, WindowExclusions
+from ..labels.weights import NO_EXCLUSIONS, LabelWeights, WindowExclusions
 from . import exclusion_columns
 
 WEIGHTING = ("keep", "weight", "partial_weight", "num_frames", "kept_frames", exclusion_columns.SUMMARY)
@@ -179,12 +179,12 @@ def apply_kept(stored: AnnotatedClip, row: Mapping[str, Any]) -> AnnotatedClip:
     return _cut_to_kept(clip, row)
 
 
-def read_weighted(root: str, row: Mapping[str, Any], parts: Collection[str]) -> Weights:
+def read_weighted(root: str, row: Mapping[str, Any], parts: Collection[str]) -> LabelWeights:
     """Reads the same frames as `read_kept`, for a consumer that takes weights. Excluded values stay unchanged."""
     exclusions = kept_exclusions(row)
     needed = weights.PARTS | exclusions.pixels.parts | instance_parts(exclusions.instances, weights.PARTS)
     clip = shards.read_clip(root, row, {*parts, *needed, *occlusion_parts(row, needed)})
-    return Weights(_cut_to_kept(mark_behind_scene(clip, row), row), exclusions)
+    return LabelWeights(_cut_to_kept(mark_behind_scene(clip, row), row), exclusions)
 
 
 def _cut_to_kept(clip: AnnotatedClip, row: Mapping[str, Any]) -> AnnotatedClip:

@@ -16,7 +16,7 @@ import numpy as np
 from ..clip import KEY_STRIDE, AnnotatedClip, Cameras, Depth, Flow, Motion, Points, Tracks
 from ..config.store import Store
 from ..errors import InputError
-from ..files import addresses
+from ..files import url_secrets
 from ..scale import ScaleSource, source_of_meters
 from ..source_map import SourceMap
 from . import codecs
@@ -185,7 +185,7 @@ def decode(clip_id: str, members: Mapping[str, bytes], frames: range | None = No
             id=facts["id"],
             rgb=rgb,
             fps=facts["fps"],
-            source=addresses.public(facts["source"]),  # earlier releases stored its signature
+            source=url_secrets.public(facts["source"]),  # earlier releases stored its signature
             frames=np.array(facts["frames"], np.int64),
             caption=facts["caption"],
             caption_source=facts.get("caption_source", ""),

@@ -6,7 +6,7 @@ from typing import Any, TypeVar
 
 from .. import files
 from ..errors import InputError
-from ..files import addresses
+from ..files import url_secrets
 
 T = TypeVar("T")
 
@@ -39,4 +39,4 @@ def clip_ids(out: str) -> set[str]:
 
 def videos(out: str) -> set[str]:
     """Returns the paths of the videos that were removed, or that a removed clip came from."""
-    return set(read(out, lambda removal: addresses.public(removal["video"])))
+    return set(read(out, lambda removal: url_secrets.public(removal["video"])))

@@ -12,7 +12,7 @@ import pyarrow as pa
 from .. import files, output
 from ..errors import InputError
 from ..old_names import with_both_names
-from ..output import Output, Result, kinds
+from ..output import Output, RecordEntry, kinds
 from . import absent, current
 from .current import folder_of, uris_of
 from .index import FORMAT, INDEX, SCORE, Row
@@ -48,7 +48,7 @@ def write_shard(
     files.write_whole(index_uri, to_parquet(make_table(name, rows), facts))
 
 
-def add_shard(target: Output, name: str, items: Iterable[tuple[str, Members, Row]], fingerprint: str) -> Result:
+def add_shard(target: Output, name: str, items: Iterable[tuple[str, Members, Row]], fingerprint: str) -> RecordEntry:
     """Writes a shard into an output folder, and returns the result that commits it.
 
     A current tar is never rewritten, so the name must change with the content: put the start of the fingerprint into it.
@@ -73,9 +73,9 @@ def update_index(target: Output, name: str, changes: Mapping[str, Mapping[str, A
     folder = folder_of(target.folder)
     key = f"shards/{name.partition('.')[0]}"
     names = current.files_of(name, current.locate(folder)[1])
-    if target.results.get(key, Result()).files != names:
+    if target.results.get(key, RecordEntry()).files != names:
         key = next((key for key, result in target.results.items() if current.name_of(result) == name), f"shards/{name}")
-        target.commit({key: target.results.get(key, Result(files=names))})
+        target.commit({key: target.results.get(key, RecordEntry(files=names))})
     target.commit({key: current.corrected(target.results[key], changes)}, {names[0]: edit_index(folder, name, changes)})
 
 

@@ -6,7 +6,7 @@ from dataclasses import replace
 import numpy as np
 
 from .. import files
-from ..files import addresses
+from ..files import url_secrets
 from ..process import heartbeat
 from . import frame_folder, npz_frames
 from .metadata import Decoder, Video, even_times
@@ -42,7 +42,7 @@ def probe(
     """
     from . import decoding
 
-    uri = addresses.remember(uri)
+    uri = url_secrets.remember(uri)
     if is_frame_folder(uri):
         video = _probe_folder(uri, known_as or uri, folder_fps)
     elif npz_frames.is_npz(uri):

@@ -24,7 +24,7 @@ from worldreel.annotate.depth.transformers import Transformers
 from worldreel.pipelines.evaluate import tables
 from worldreel.pipelines.evaluate.ground_truth import layouts
 from worldreel.pipelines.evaluate.ground_truth.filmed import RealSequence
-from worldreel.pipelines.train.generate import size_of
+from worldreel.pipelines.generate.run import size_of
 from worldreel.shared import camera, video
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.errors import InputError

@@ -24,7 +24,7 @@ from tests.support import labeling, scene
 from worldreel.annotate.datasets.synthetic.simulated import Mujoco
 from worldreel.pipelines.evaluate.ground_truth.truth import GroundTruth
 from worldreel.pipelines.evaluate.labels.compare import compare
-from worldreel.pipelines.evaluate.labels.right import Criterion, Rule
+from worldreel.pipelines.evaluate.labels.criteria import Criterion, Rule
 from worldreel.shared.clip import AnnotatedClip
 
 CAMERAS = Rule(

@@ -29,8 +29,8 @@ from tests.support import scene
 from worldreel.curate import measure, select
 from worldreel.curate.config import CurateRecipe
 from worldreel.pipelines import sources
+from worldreel.pipelines.common.clip_filter import ClipFilter
 from worldreel.pipelines.curate import score
-from worldreel.pipelines.curate.kept import ClipFilter
 from worldreel.pipelines.engine import cpu_workers, tars
 from worldreel.pipelines.engine.manifest import Manifest
 from worldreel.pipelines.engine.tasks import Done, Outcome, Task, Worker
@@ -38,7 +38,7 @@ from worldreel.pipelines.engine.workers.pool import completed_future
 from worldreel.pipelines.export.publish import clips
 from worldreel.pipelines.export.run import export_all
 from worldreel.pipelines.maintain import folder, remove
-from worldreel.pipelines.maintain.stored import Stored
+from worldreel.pipelines.maintain.stored import DatasetContents
 from worldreel.shared import config, files, output, shards
 from worldreel.shared.shards import current, index_file
 
@@ -136,13 +136,13 @@ def write_dataset(root: Path, num_clips: int, is_curated: bool) -> None:
         Path(dataset, "shards").mkdir()
         results = {}
         for batch in Manifest(dataset, setup, partial(sources.entries, source), videos_per_shard=64).batches():
-            results[tars.batch_key(batch.name)] = output.Result()
+            results[tars.batch_key(batch.name)] = output.RecordEntry()
             for start in range(0, len(batch.entries), bench_fleet.VIDEOS_PER_TAR):
                 name = f"{batch.name}-{start:02d}"
                 write_shard(name, batch.entries[start : start + bench_fleet.VIDEOS_PER_TAR])
                 results[tars.tar_key(name)] = current.result_of(name, config.digest(name, size=8))
         target.commit(results)
-        Stored(target).count_again()
+        DatasetContents(target).count_again()
 
     if is_curated:
         select.curate(dataset, CurateRecipe())

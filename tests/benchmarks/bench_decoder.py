@@ -11,7 +11,7 @@ from pathlib import Path
 
 from worldreel.pipelines.evaluate.experiments.filmed import RealWindows
 from worldreel.pipelines.evaluate.model import decoder
-from worldreel.pipelines.train.generator import locate
+from worldreel.pipelines.generate.generator import locate
 from worldreel.shared import shards
 from worldreel.shared.config import load
 from worldreel.shared.geometry import metrics

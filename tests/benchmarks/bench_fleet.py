@@ -26,7 +26,7 @@ from tests.support.servers import latency, minio
 from worldreel.annotate.ingest.cut_list import Listed
 from worldreel.pipelines import sources
 from worldreel.pipelines.annotate import run, status
-from worldreel.pipelines.engine import sums, tars
+from worldreel.pipelines.engine import shard_statistics, tars
 from worldreel.pipelines.engine.manifest import Manifest
 from worldreel.pipelines.engine.tasks import Done, Outcome, Task, Worker
 from worldreel.pipelines.engine.workers.pool import completed_future
@@ -112,7 +112,7 @@ def answer(task: Task) -> dict[str, Any]:
         return {"bytes": CLIP_BYTES, "video_seconds": 6.0}
     if task.kind == "pack":
         rows = [row for video in task.arguments["videos"] for row in video["rows"]]
-        return {"missing": [], "sha256": "0" * 64, "sums": sums.of_rows(rows)}
+        return {"missing": [], "sha256": "0" * 64, "sums": shard_statistics.of_rows(rows)}
     rows = enumerate(rows_of(task.key, task.arguments["entry"]["uri"]))
     return {"clips": [Listed(clip_id=row["clip_id"], reason="", row=row, uri="", number=n) for n, row in rows]}
 
@@ -226,11 +226,13 @@ def finish_at_once(source: str, out: str) -> None:
         setup = tars.Tars(target).run
         assert setup is not None
         *batches, _ = Manifest(out, setup, partial(sources.entries, source), videos_per_shard=64).batches()
-        of_tar = sums.of_rows([row for entry in batches[0].entries[:VIDEOS_PER_TAR] for row in rows_of("", entry.uri)])
-        results = {tars.batch_key(batch.name): output.Result() for batch in batches}
+        of_tar = shard_statistics.of_rows(
+            [row for entry in batches[0].entries[:VIDEOS_PER_TAR] for row in rows_of("", entry.uri)]
+        )
+        results = {tars.batch_key(batch.name): output.RecordEntry() for batch in batches}
         Path(out, "shards").mkdir()
         for name in (f"{batch.name}-{number:02d}" for batch in batches for number in range(64 // VIDEOS_PER_TAR)):
-            results[tars.tar_key(name)] = current.result_of(name, "0" * 16, facts={sums.FACT: of_tar})
+            results[tars.tar_key(name)] = current.result_of(name, "0" * 16, facts={shard_statistics.FACT: of_tar})
             for file in current.files_of(name):
                 Path(out, file).touch()
         target.commit(results)

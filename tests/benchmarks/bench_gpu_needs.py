@@ -25,7 +25,8 @@ from torch.utils._pytree import tree_leaves
 
 from tests.support.networks import tiny_networks
 from worldreel.annotate.depth import geometry_crafter
-from worldreel.annotate.flow import sea_raft_video, slots
+from worldreel.annotate.flow import sea_raft_video
+from worldreel.annotate.flow import stage as flow_stage
 from worldreel.annotate.instances import detector, segmenter
 from worldreel.annotate.networks import geometry_crafter as gc
 from worldreel.annotate.networks import moge, moge2, sam2, sea_raft, sharing
@@ -161,7 +162,7 @@ def host() -> None:
         seconds.clear()
         rgb = np.random.default_rng(seed).integers(0, 255, (FRAMES, HEIGHT, WIDTH, 3), np.uint8)
         clip = AnnotatedClip(id="a", rgb=rgb, fps=8.0, source="", frames=np.arange(FRAMES))
-        clip = clip.with_(flow=slots.compute_flow(clip, flow).flow)
+        clip = clip.with_(flow=flow_stage.compute_flow(clip, flow).flow)
         depth(clip, flow)
         seen = rgb[:: recipe.motion.every]
         detect(seen)

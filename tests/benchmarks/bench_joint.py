@@ -18,8 +18,8 @@ import torch
 
 from worldreel.pipelines.evaluate.experiments import arms
 from worldreel.pipelines.evaluate.model import measures
+from worldreel.pipelines.generate.run import SHIPPED
 from worldreel.pipelines.train import rooms
-from worldreel.pipelines.train.generate import SHIPPED
 from worldreel.shared.geometry import metrics
 from worldreel.train.config import L2_OVER_L1, LABELS, DepthConsistencyTerm, Joint, Regularizing, SmoothFlowTerm
 from worldreel.train.data import reader
@@ -28,8 +28,8 @@ from worldreel.train.data.sample import Batch
 from worldreel.train.data.stream import Stream
 from worldreel.train.encoding import latents
 from worldreel.train.experiments.recipes import ROOMS
-from worldreel.train.models import parts
-from worldreel.train.models.parts import Models
+from worldreel.train.models import world_model
+from worldreel.train.models.world_model import Models
 from worldreel.train.step import stages
 
 SUMS = Regularizing(
@@ -61,7 +61,7 @@ WARMUP = 10
 
 def shipped() -> Models:
     """The shipped model at the size of its training, and without warping."""
-    models = parts.load(SHIPPED / "model")
+    models = world_model.load(SHIPPED / "model")
     return replace(models, config=models.config.changed(warp=False, upscale=1))
 
 

@@ -17,7 +17,7 @@ from tests.support.networks import filling
 from worldreel.annotate.annotator import PairFlow
 from worldreel.annotate.depth import geometry_crafter, moge2
 from worldreel.annotate.flow import sea_raft
-from worldreel.annotate.flow.slots import compute_flow
+from worldreel.annotate.flow.stage import compute_flow
 from worldreel.annotate.instances import segmenter
 from worldreel.annotate.networks.clip_vision import ClipVision
 from worldreel.annotate.networks.geometry_crafter import Networks

@@ -33,7 +33,7 @@ from worldreel.pipelines.evaluate import tables
 from worldreel.pipelines.evaluate.ground_truth import filmed, layouts
 from worldreel.pipelines.evaluate.ground_truth.truth import GroundTruth, OnDemand
 from worldreel.pipelines.evaluate.labels.compare import compare
-from worldreel.pipelines.evaluate.labels.right import REAL
+from worldreel.pipelines.evaluate.labels.criteria import REAL
 from worldreel.shared import camera, files, video
 from worldreel.shared.clip import AnnotatedClip, RawDepth
 from worldreel.shared.config import load

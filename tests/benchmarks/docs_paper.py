@@ -21,7 +21,7 @@ from tests.support.miniatures import bedlam, drawing, dynamic_replica, omniworld
 from tests.support.networks import fake_vipe, scripted, tiny_networks
 from worldreel.curate.checks import Checks
 from worldreel.pipelines import recipes
-from worldreel.pipelines.evaluate.model import published, report
+from worldreel.pipelines.evaluate.model import report, vbench_weights
 from worldreel.shared import shards
 
 FRAMES, SIDE = 9, 128
@@ -133,8 +133,8 @@ def _write_networks(here: Path, patch: pytest.MonkeyPatch) -> None:
     for name in ("inception.pt", "i3d.pt", "weights/features.pt"):
         scripted.mean_color(here / name)
     scripted.blend(here / "weights/blend.pt")
-    for option, network in published.NETWORKS.items():
+    for option, network in vbench_weights.NETWORKS.items():
         file = "blend.pt" if option == "interpolator" else "features.pt"
         patch.setitem(
-            published.NETWORKS, option, replace(network, files={file: f"file://{file}"}, place=file, unpacked=None)
+            vbench_weights.NETWORKS, option, replace(network, files={file: f"file://{file}"}, place=file, unpacked=None)
         )

@@ -16,7 +16,7 @@ from worldreel.pipelines.evaluate.ground_truth import filmed
 from worldreel.pipelines.evaluate.ground_truth.filmed import RealSequence
 from worldreel.pipelines.evaluate.ground_truth.truth import GroundTruth
 from worldreel.pipelines.evaluate.labels.compare import compare
-from worldreel.pipelines.evaluate.labels.right import REAL
+from worldreel.pipelines.evaluate.labels.criteria import REAL
 from worldreel.pipelines.evaluate.labels.tracks import compare_tracks
 from worldreel.shared import files
 from worldreel.shared.clip import AnnotatedClip

@@ -6,7 +6,7 @@ from pathlib import Path
 import numpy as np
 
 from tests.benchmarks.filmed_report import COLUMNS, ERRORS
-from worldreel.annotate.depth.between import seen_frames
+from worldreel.annotate.depth.frame_selection import seen_frames
 from worldreel.annotate.flow.dis import Dis
 from worldreel.pipelines.evaluate import tables
 from worldreel.pipelines.evaluate.ground_truth import filmed

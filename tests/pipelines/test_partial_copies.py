@@ -121,7 +121,7 @@ def test_no_tar_is_no_success(whole: Path, tmp_path: Path) -> None:
 
 
 def test_the_default_clip_of_look_is_there(whole: Path, tmp_path: Path) -> None:
-    from worldreel.pipelines.export.viewer import find_clip
+    from worldreel.pipelines.export.look import find_clip
 
     for gone in "ab":
         out = copy(whole, tmp_path / gone, [f"shards/{gone}.tar"])

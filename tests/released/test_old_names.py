@@ -131,6 +131,7 @@ DOCUMENTED = {
         shared.clip: RawDepth
         shared.errors: InputError
         shared.source_map: load_frames
+        train.models.parts: build
         worldreel: decode
     """,
 }

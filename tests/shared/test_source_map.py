@@ -11,8 +11,8 @@ import torch
 from tests.support import videos
 from tests.support.disturbances import in_bars, panning
 from worldreel.annotate.ingest.cut import Cut, find_clips, load_clip
-from worldreel.annotate.ingest.given import KnownCamera
 from worldreel.annotate.ingest.screen import Screen
+from worldreel.annotate.ingest.video_options import KnownCamera
 from worldreel.shared import video
 from worldreel.shared.clip import AnnotatedClip, Clip
 from worldreel.shared.config.store import Store

@@ -9,7 +9,7 @@ from worldreel.shared.errors import InputError
 from worldreel.train.config import Decoder, Generator, Joint, ModelConfig, Parallel
 from worldreel.train.data.noise import Noise
 from worldreel.train.encoding import latents
-from worldreel.train.models import parts
+from worldreel.train.models import world_model
 from worldreel.train.run.preflight import checks
 from worldreel.train.step import parallel, stages
 from worldreel.train.step.costs import activations, memory
@@ -95,7 +95,7 @@ def test_kept_latents_train_the_same_bits(root, tmp_path):
 @pytest.mark.parametrize("stage", [Generator(), Decoder(), Joint()], ids=lambda stage: stage.kind)
 def test_no_stage_waits_for_the_device(stage):
     """CUDA itself tells: whatever makes the host wait is an error."""
-    built = parts.build(ModelConfig())
+    built = world_model.build(ModelConfig())
     for module in built.modules:
         module.to("cuda")
     batch = examples.batch("orbit", "lateral").map_tensors(torch.Tensor.pin_memory).to("cuda")
@@ -131,7 +131,7 @@ def test_attention_is_kept_whatever_its_kernel():
 
 
 def test_the_forecast_of_the_vaes_memory_holds_under_autocast():
-    models = parts.build(ranks.BASE.model)
+    models = world_model.build(ranks.BASE.model)
     recipe = ranks.BASE
     device = torch.device("cuda")
     size = memory.largest_size(recipe.sizes)

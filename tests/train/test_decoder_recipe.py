@@ -14,7 +14,7 @@ from worldreel.pipelines.train import rooms
 from worldreel.train import loop
 from worldreel.train.config import Size
 from worldreel.train.encoding import latents
-from worldreel.train.models import parts
+from worldreel.train.models import world_model
 from worldreel.train.run.checkpoint import record
 from worldreel.train.run.monitoring import log, sheet
 
@@ -49,7 +49,7 @@ def test_samples_in_memory_are_encoded_once_and_train_the_same_weights(out: str,
         with patch.object(latents, "encode", wraps=latents.encode) as encode:
             loop.train(recipe, out, str(tmp_path / memory_gb))
         num_encoded.append(sum(len(call.args[1]) for call in encode.call_args_list))
-        weights.append((tmp_path / memory_gb / "model" / "decoder" / parts.WEIGHTS).read_bytes())
+        weights.append((tmp_path / memory_gb / "model" / "decoder" / world_model.WEIGHTS).read_bytes())
     assert num_encoded[0] - num_encoded[1] == 6 * 2 - 2
     assert weights[0] == weights[1]
 

@@ -31,7 +31,7 @@ from worldreel.train import loop
 from worldreel.train.config import Adam, Parallel, Size
 from worldreel.train.data import reader
 from worldreel.train.generate.sampling import generate
-from worldreel.train.models import parts
+from worldreel.train.models import world_model
 from worldreel.train.run.callbacks import previews
 from worldreel.train.run.checkpoint.checkpoints import committed
 from worldreel.train.run.monitoring.log import read
@@ -73,7 +73,7 @@ def test_a_run_leaves_what_it_promises(stages):
     assert [record["learning_rate"] for record in read(stages / "metrics.jsonl")] == [pytest.approx(1e-2 / 3)] * 3
     assert len(list((stages / "checkpoints").iterdir())) == 3
     assert load(loop.TrainRecipe, stages / "recipe.yaml") == ranks.recipe(preflight=True)
-    exported = parts.load(stages / "model")
+    exported = world_model.load(stages / "model")
     assert_equal(dict(exported.dpt.state_dict()), weights(stages, "decoder"))
 
 
@@ -87,7 +87,7 @@ def test_preflight_changes_nothing(root, stages, tmp_path):
 
 @pytest.mark.slow
 def test_each_stage_moves_its_own_weights(root, stages, four, tmp_path):
-    start = parts.build(ranks.BASE.model)
+    start = world_model.build(ranks.BASE.model)
     assert_equal(weights(four, "decoder"), dict(start.dpt.state_dict()))
     trained = weights(four)
     first = dict(start.dit.state_dict())
@@ -271,7 +271,7 @@ def test_a_loss_that_is_not_finite_names_its_terms_and_its_sample(root, tmp_path
 def test_the_average_of_the_weights_is_what_is_exported(root, tmp_path):
     """avg_n = d avg_{n-1} + (1 - d) w_n with d = (n + 1) / (n + 10) at first; and it survives a resume."""
     adam = Adam(warmup_steps=3, ema_decay=0.75)
-    start = dict(parts.build(ranks.BASE.model).dit.state_dict())
+    start = dict(world_model.build(ranks.BASE.model).dit.state_dict())
     raw = []
     for steps in (1, 2):
         train(ranks.generator(steps, adam=adam), root, tmp_path)
@@ -286,7 +286,7 @@ def test_the_average_of_the_weights_is_what_is_exported(root, tmp_path):
 
 def test_the_memory_a_run_takes_is_known_before_it_starts():
     """Float32 weights of what is trained, a gradient and two moments of the largest phase; and all that is only read."""
-    built = parts.build(ranks.BASE.model)
+    built = world_model.build(ranks.BASE.model)
     cpu = torch.device("cpu")
     count = {name: sum(p.numel() for p in getattr(built, name).parameters()) for name in ("dit", "dpt", "vae")}
     text = sum(p.numel() for p in built.text.encoder.parameters())
@@ -300,7 +300,7 @@ def test_the_memory_a_run_takes_is_known_before_it_starts():
 @pytest.mark.slow
 def test_less_memory_is_needed_with_fewer_bits_and_on_a_host():
     """Of a recipe whose weights take most of it."""
-    built = parts.build(ranks.BASE.model)
+    built = world_model.build(ranks.BASE.model)
     world = World(rank=0, size=1, device=torch.device("cuda"), group=None)
     plain = memory.of_step(ranks.BASE, built, world)
     moments = 2 * sum(p.numel() for module in (built.dit, built.dpt) for p in module.parameters())
@@ -352,7 +352,7 @@ def test_prompts_give_videos_by_the_weights_that_are_exported(root, tmp_path):
     assert {name: clip.shape for name, clip in clips.items()} == {"00000002-0": (9, 32, 48), "00000002-1": (9, 48, 32)}
     with torch.no_grad():
         made = generate(
-            parts.load(run / "model"),
+            world_model.load(run / "model"),
             cv2.imread(str(tmp_path / "wide.png"))[..., ::-1],
             "a <red> ball",
             **sizes[0],

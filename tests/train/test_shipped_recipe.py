@@ -10,7 +10,7 @@ from tests.support.training.runs import after_backward
 from worldreel.train import loop
 from worldreel.train.config import Size
 from worldreel.train.experiments.recipes import SHIPPED
-from worldreel.train.models import parts
+from worldreel.train.models import world_model
 
 BATCHES = (1, 1, 3, 2)
 SHORT = SHIPPED.changed(
@@ -44,7 +44,7 @@ def test_a_resumed_run_has_the_same_weights_and_statistics(root, whole, tmp_path
     assert batches == [1, 1, 1, 3, 2]
     assert SHORT.num_samples(4) == 6
     for part in ("vae", "transformer", "decoder"):
-        resumed, expected = (load_file(run / "model" / part / parts.WEIGHTS) for run in (tmp_path, whole))
+        resumed, expected = (load_file(run / "model" / part / world_model.WEIGHTS) for run in (tmp_path, whole))
         assert all(torch.equal(resumed[name], expected[name]) for name in expected)
 
 

@@ -15,7 +15,7 @@ from ...shared.clip import KEY_STRIDE
 from ...shared.config import digest
 from ...shared.labels import weights
 from ...shared.labels.pixel_filter import PixelFilter
-from ...shared.labels.weights import ACROSS, Weights, WindowExclusions
+from ...shared.labels.weights import ACROSS, LabelWeights, WindowExclusions
 from ...shared.shards.exclusion_columns import excludes_behind_scene
 from ...shared.shards.kept import kept_exclusions, mark_behind_scene, pixel_filter_of
 from ...shared.shards.selection import Frames
@@ -31,7 +31,7 @@ class Target(NamedTuple):
     """A target that moving pixels have."""
 
     loss: str
-    weigh: Callable[[Weights], np.ndarray]
+    weigh: Callable[[LabelWeights], np.ndarray]
     """Returns its weights in the latent frames."""
     labels: tuple[str, ...] = ()
     """The labels that moving pixels need beside those of the loss."""
@@ -84,9 +84,9 @@ def count(root: str, row: Mapping[str, Any], pixels: PixelFilter) -> ClipCounts:
     if motion is None or not motion.dynamic.any():
         return counts
 
-    without_filter = Weights(clip, WindowExclusions(pixels=PixelFilter(soft_weights=pixels.soft_weights)))
-    with_filter = Weights(clip, WindowExclusions(pixels=pixels))
-    with_occlusion = Weights(mark_behind_scene(clip, row), WindowExclusions(pixels=pixel_filter_of(row, pixels)))
+    without_filter = LabelWeights(clip, WindowExclusions(pixels=PixelFilter(soft_weights=pixels.soft_weights)))
+    with_filter = LabelWeights(clip, WindowExclusions(pixels=pixels))
+    with_occlusion = LabelWeights(mark_behind_scene(clip, row), WindowExclusions(pixels=pixel_filter_of(row, pixels)))
     for name, target in TARGETS.items():
         weighted = target.weigh(without_filter) >= MIN_WEIGHT
         filtered = target.weigh(with_filter) >= MIN_WEIGHT if pixels.parts else weighted

@@ -70,14 +70,14 @@ class Failure:
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class Loaded:
+class LoadedBatch:
     """A batch, the positions of its samples in the stream, and those that could not be read."""
 
     batch: Batch
     positions: tuple[int, ...]
     failures: tuple[Failure, ...]
 
-    def pin_memory(self) -> "Loaded":
+    def pin_memory(self) -> "LoadedBatch":
         """Copies the batch to page-locked memory, from which a GPU copies while it computes. `DataLoader` calls it."""
         return replace(self, batch=self.batch.map_tensors(Tensor.pin_memory))
 
@@ -124,7 +124,7 @@ class Cache:
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class Fetched:
+class SampleBytes:
     """The bytes of a sample, not decoded yet."""
 
     members: Members = field(default_factory=dict)
@@ -159,11 +159,11 @@ class Fetcher:
         self.latents = latents
         self.cache = Cache(Path(config.cache), int(config.cache_gb * 2**30)) if config.cache else None
 
-    def __call__(self, sampled: SampledWindow, row: Mapping[str, Any], use_latents: bool = True) -> Fetched:
+    def __call__(self, sampled: SampledWindow, row: Mapping[str, Any], use_latents: bool = True) -> SampleBytes:
         """The members that the sample needs, and its latents if they are cached and used."""
         try:
             if self.latents is None:
-                return Fetched(members=self._read(row, self.parts))
+                return SampleBytes(members=self._read(row, self.parts))
             members = self.read_record(row)
             name = self.latents.name(members, sampled.window)
             cached = self.latents.read(name) if use_latents else None
@@ -171,9 +171,9 @@ class Fetcher:
             if parts and not sampled.unlabeled:
                 members = self._read(row, parts)
             first_frame = None if cached is None or "rgb" in parts else cached.first_frame
-            return Fetched(members=members, cached=cached, first_frame=first_frame, cache_name=name)
+            return SampleBytes(members=members, cached=cached, first_frame=first_frame, cache_name=name)
         except DATA_ERRORS as error:
-            return Fetched(error=error)
+            return SampleBytes(error=error)
 
     def read_record(self, row: Mapping[str, Any]) -> Members:
         """Reads the members that identify a clip in the latent cache.
@@ -231,12 +231,12 @@ class Samples(Dataset):
         memory_gb = config.memory_gb if repeats_clips and latents is None else 0
         self._free_bytes = math.inf if config.keep else memory_gb * 2**30
         self._pool: ThreadPoolExecutor | None = None
-        self._pending: dict[int, list[Future[Fetched]]] = {}
+        self._pending: dict[int, list[Future[SampleBytes]]] = {}
 
     def __len__(self) -> int:
         return self.length
 
-    def __getitem__(self, item: int) -> Loaded:
+    def __getitem__(self, item: int) -> LoadedBatch:
         sampled_windows = self._sampled_windows(item)
         if self.config.keep:
             sampled_windows = [self.stream.at_each_window(sampled)[0] for sampled in sampled_windows]
@@ -317,7 +317,7 @@ class ListedSamples(Samples):
         return [self._streams[stream_index][position]]
 
 
-def read(stream: Stream, root: str, parts: Collection[str], config: Reading, positions: Collection[int]) -> Loaded:
+def read(stream: Stream, root: str, parts: Collection[str], config: Reading, positions: Collection[int]) -> LoadedBatch:
     """The samples at these positions, read now and without cached latents."""
     fetcher = Fetcher(root, config, stream.pixel_filter.parts.union(stream.input_parts, parts))
     sampled_windows = [stream[position] for position in positions]
@@ -334,13 +334,13 @@ def read_for_conditions(stream: Stream, root: str, sampled: SampledWindow) -> Ba
 
 
 def _blank_first_frame(sampled: SampledWindow, parts: frozenset[str]) -> Tensor | None:
-    """Returns a stand-in for `Fetched.first_frame`, to decode a sample as if its latents were cached."""
+    """Returns a stand-in for `SampleBytes.first_frame`, to decode a sample as if its latents were cached."""
     return None if "rgb" in parts else torch.zeros(sampled.size.height, sampled.size.width, 3, dtype=torch.uint8)
 
 
 def read_as_in_step(
     stream: Stream, root: str, stage: Stage, sampled: SampledWindow, *, is_cached: bool
-) -> tuple[Loaded, int]:
+) -> tuple[LoadedBatch, int]:
     """Reads and decodes as much of a sample as a stage needs with or without cached latents, in order to time that.
 
     Also returns the number of bytes that were read.
@@ -361,7 +361,9 @@ def _parts_of(stream: Stream, stages: Sequence[Stage]) -> tuple[frozenset[str], 
     return parts, beside_latents | filtered if beside_latents else beside_latents
 
 
-def _load(stream: Stream, sampled_windows: list[SampledWindow], fetched: list[Fetched], fetcher: Fetcher) -> Loaded:
+def _load(
+    stream: Stream, sampled_windows: list[SampledWindow], fetched: list[SampleBytes], fetcher: Fetcher
+) -> LoadedBatch:
     """Decodes a batch. It uses cached latents only if all its samples have them, because a batch has one shape."""
     cached = [one.cached for one in fetched if one.cached is not None]
     if 0 < len(cached) < len(fetched):
@@ -381,20 +383,20 @@ def _load(stream: Stream, sampled_windows: list[SampledWindow], fetched: list[Fe
     return replace(loaded, batch=replace(loaded.batch, cache_names=names))
 
 
-def _collate(sampled_windows: list[SampledWindow], samples: list[tuple[Sample, Failure | None]]) -> Loaded:
+def _collate(sampled_windows: list[SampledWindow], samples: list[tuple[Sample, Failure | None]]) -> LoadedBatch:
     """Stacks samples into a batch. Motion words are added only here, because a sample in memory gets them only in some samples."""
     prompted = [
         replace(sample, caption=augmentation.reword(sampled.motion_prompt or sample.caption, sampled.variants))
         for sampled, (sample, _) in zip(sampled_windows, samples)
     ]
-    return Loaded(
+    return LoadedBatch(
         batch=collate(prompted),
         positions=tuple(sampled.position for sampled in sampled_windows),
         failures=tuple(failure for _, failure in samples if failure is not None),
     )
 
 
-def _decode(stream: Stream, sampled: SampledWindow, fetched: Fetched) -> tuple[Sample, Failure | None]:
+def _decode(stream: Stream, sampled: SampledWindow, fetched: SampleBytes) -> tuple[Sample, Failure | None]:
     """The sample; if that fails, a placeholder at the same position, because skipping it would shift all later samples."""
     size = (sampled.size.frames, sampled.size.height, sampled.size.width)
     cached = fetched.cached
@@ -409,7 +411,7 @@ def _decode(stream: Stream, sampled: SampledWindow, fetched: Fetched) -> tuple[S
         return placeholder(*size, id=sampled.clip_id, first_frame=first_frame), failure
 
 
-def _decode_window(stream: Stream, sampled: SampledWindow, fetched: Fetched, first_frame: Tensor | None) -> Sample:
+def _decode_window(stream: Stream, sampled: SampledWindow, fetched: SampleBytes, first_frame: Tensor | None) -> Sample:
     """Decodes only the sample's window; beside cached latents, which bring `first_frame`, only its latent frames."""
     frames = range(sampled.start, sampled.start + sampled.size.frames, 1 if first_frame is None else KEY_STRIDE)
     return _cut(stream, sampled, _decode_clip(stream, sampled, fetched, frames), first_frame)
@@ -434,7 +436,7 @@ def _cut(stream: Stream, sampled: SampledWindow, clip: AnnotatedClip, first_fram
 
 
 def _decode_clip(
-    stream: Stream, sampled: SampledWindow, fetched: Fetched, frames: range | None = None
+    stream: Stream, sampled: SampledWindow, fetched: SampleBytes, frames: range | None = None
 ) -> AnnotatedClip:
     """The clip with the caption of the selection, which may have been corrected since the tar was written."""
     if fetched.error is not None:
@@ -450,7 +452,7 @@ def _decode_clip(
     return clip if caption is None else clip.with_(caption=caption)
 
 
-def batches(samples: Samples, *, pin: bool = False) -> Generator[Loaded, None, None]:
+def batches(samples: Samples, *, pin: bool = False) -> Generator[LoadedBatch, None, None]:
     """The micro-batches in order, decoded ahead by `workers` processes, or in this one if there are none."""
     if not samples.config.workers:
         yield from _loader(samples, len(samples), pin)

@@ -16,7 +16,7 @@ from ...shared import camera
 from ...shared.clip import KEY_STRIDE, AnnotatedClip, Flow, num_keys
 from ...shared.errors import InputError
 from ...shared.geometry.resize import Resize
-from ...shared.labels.weights import NO_EXCLUSIONS, Weights, WindowExclusions
+from ...shared.labels.weights import NO_EXCLUSIONS, LabelWeights, WindowExclusions
 from ..inputs.augmentation import Variant
 from . import holes
 from .sample import FPS, Sample, check_size, prompt, resize_rgb
@@ -56,7 +56,7 @@ def from_clip(
     clip = clip.cut(start, start + frames - 1)
     for variant in variants:
         clip = variant.augmentation(clip, variant.number)
-    weights = Weights(clip, exclusions)
+    weights = LabelWeights(clip, exclusions)
     clip = weights.clip
     crop = Resize.covering(clip.shape[1:], (height, width), exact_ties=False)
     is_cached = first_frame is not None
@@ -103,7 +103,7 @@ def _overlay(clip: AnnotatedClip, crop: Resize) -> Bool[Tensor, "K H W"]:
     return resize_rgb(groups[..., None] * np.uint8(255), crop)[..., 0] > 0
 
 
-def _geometry_inputs(weights: Weights, crop: Resize, num_frames: int) -> dict[str, Any]:
+def _geometry_inputs(weights: LabelWeights, crop: Resize, num_frames: int) -> dict[str, Any]:
     """The fields of a sample that the first frames of its geometry video are made from."""
     clip = weights.clip
     known = crop.nearest_frames(weights.has_depth[:num_frames])
@@ -125,7 +125,7 @@ def _geometry_inputs(weights: Weights, crop: Resize, num_frames: int) -> dict[st
     }
 
 
-def _is_rigid(weights: Weights, frames: slice) -> Bool[np.ndarray, "P H W"]:
+def _is_rigid(weights: LabelWeights, frames: slice) -> Bool[np.ndarray, "P H W"]:
     """True where depth and pinhole cameras give the best flow: on the confirmed static scene, and behind an overlay."""
     clip = weights.clip
     if clip.cameras is None or clip.depth is None or clip.points is not None:
@@ -134,13 +134,13 @@ def _is_rigid(weights: Weights, frames: slice) -> Bool[np.ndarray, "P H W"]:
     return is_rigid if clip.overlay is None else is_rigid | clip.overlay[frames]
 
 
-def _geometry_weight(weights: Weights, crop: Resize) -> Float32[Tensor, "K H W"]:
+def _geometry_weight(weights: LabelWeights, crop: Resize) -> Float32[Tensor, "K H W"]:
     weight = weights.geometry()
     later = weight[1:].reshape(-1, KEY_STRIDE, *weight.shape[1:]).mean(1)
     return _resize(np.concatenate((weight[:1], later)), crop)
 
 
-def _scene(weights: Weights, crop: Resize) -> dict[str, Any]:
+def _scene(weights: LabelWeights, crop: Resize) -> dict[str, Any]:
     """The fields of a sample for depth, points, cameras and the sky, and its unit of length."""
     clip = weights.clip
     counts = _resize(weights.has_own_depth[_KEYS], crop)
@@ -179,7 +179,7 @@ def _scene(weights: Weights, crop: Resize) -> dict[str, Any]:
     }
 
 
-def _motion(weights: Weights, crop: Resize, scale: Float32[Tensor, ""]) -> dict[str, Any]:
+def _motion(weights: LabelWeights, crop: Resize, scale: Float32[Tensor, ""]) -> dict[str, Any]:
     """The fields of a sample for the motion mask, the instances, scene flow and the flow between latent frames."""
     clip = weights.clip
     dynamic = _resize(weights.is_dynamic[_KEYS], crop)
@@ -203,7 +203,7 @@ def _motion(weights: Weights, crop: Resize, scale: Float32[Tensor, ""]) -> dict[
     }
 
 
-def _scene_flow(weights: Weights, crop: Resize, scale: Float32[Tensor, ""]) -> Float32[Tensor, "K H W 3"]:
+def _scene_flow(weights: LabelWeights, crop: Resize, scale: Float32[Tensor, ""]) -> Float32[Tensor, "K H W 3"]:
     """Scene flow in the coordinates of the first camera; 0 where it is not valid, as on the sky."""
     clip = weights.clip
     vectors = clip.motion and clip.motion.key_scene_flow

@@ -12,7 +12,7 @@ from torch.nn import functional as F
 
 from ..data.sample import Predicted
 from ..models import outputs
-from ..models.parts import Models
+from ..models.world_model import Models
 
 
 def decode(models: Models, x0: Float[Tensor, "B F Z h w"]) -> tuple[Float[Tensor, "B T H W 3"], Predicted]:

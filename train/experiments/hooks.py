@@ -13,8 +13,8 @@ from .. import bases
 from ..config import ModelConfig
 from ..generate import sampling
 from ..generate.sampling import Sampler
-from ..models import outputs, parts, upgrade
-from ..models.parts import Models
+from ..models import outputs, upgrade, world_model
+from ..models.world_model import Models
 from ..step import stages
 from . import detail, inbetween, matching, warping
 from .bases.rooms import Rooms, Rooms2
@@ -28,7 +28,7 @@ def register() -> None:
     rooms = Rooms2(), Rooms()
     bases.VARIANTS.fill(rooms)
     bases.UNTRAINED.fill({**{base.name: base for base in rooms}, **dict.fromkeys(SHAPES, SmallCogVideoX())})
-    parts.RENDERER.fill(build_renderer)
+    world_model.RENDERER.fill(build_renderer)
     stages.RENDERER_LOSSES.fill(stage.losses)
     sampling.POSTPROCESSING.fill(decode)
 

@@ -23,7 +23,7 @@ from ..encoding import latents
 from ..generate import sampling
 from ..generate.sampling import NOTHING, Requested, Sampler, denoise
 from ..models import dit
-from ..models.parts import Models
+from ..models.world_model import Models
 from . import splatting
 from .detail import downscale_video
 

@@ -14,7 +14,7 @@ from torch._subclasses.fake_tensor import FakeTensorMode
 from ...shared.errors import InputError
 from ..config import Parallel, Size
 from ..models import dpt
-from ..models.parts import Models
+from ..models.world_model import Models
 from ..step import parallel
 from ..step.costs import activations
 

@@ -20,7 +20,7 @@ from ..data import sample
 from ..data.noise import Noise
 from ..extensions import Slot
 from ..models import conditioning, dit, outputs
-from ..models.parts import Models
+from ..models.world_model import Models
 
 Requested = Mapping[str, np.ndarray]
 """The values that the user gave to conditions, by their names: one for each frame of the clip, see `Condition.read`."""

@@ -10,7 +10,7 @@ from ..data.noise import Noise
 from ..data.sample import Batch, unit
 from ..encoding.geometry import geometry_video
 from ..loss import GEOMETRY
-from ..models.parts import Models
+from ..models.world_model import Models
 from .reduce import masked_mean
 
 SQUARED_WEIGHT = 4.0

@@ -47,7 +47,7 @@ _BUILD_RANDOM_BASE = """\
 from pathlib import Path
 from worldreel.shared.config import load
 from worldreel.train.config import ModelConfig
-from worldreel.train.models.parts import build
+from worldreel.train.models.world_model import build
 
 transformer = build(load(ModelConfig, Path("model.yaml"), ["lora_rank=0"])).dit"""
 

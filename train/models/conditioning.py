@@ -12,7 +12,7 @@ from ...shared.errors import InputError
 from ..bases.base import ImageChannels
 from ..data.noise import Noise
 from ..data.sample import Batch, sent, unit
-from .parts import Models
+from .world_model import Models
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

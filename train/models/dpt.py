@@ -260,10 +260,10 @@ class Heads(nn.Module):
         self.shared = nn.Conv2d(config.features, half, 3, padding=1)
         self.tasks = nn.ModuleDict(
             {
-                "depth": Task(half, last, 1),
-                "points": Task(half, last, 3),
+                "depth": DenseHead(half, last, 1),
+                "points": DenseHead(half, last, 3),
                 "scene_flow": SceneFlowTask(half, last),
-                "dynamic": Task(half, last, 1),
+                "dynamic": DenseHead(half, last, 1),
             }
         )
         self.camera = nn.Sequential(nn.Linear(config.width, config.width), nn.GELU(), nn.Linear(config.width, 9))
@@ -319,7 +319,7 @@ class Heads(nn.Module):
         return pose.row(offset, *pose.REST) + offset * pose.row(offset, *pose.SPREAD)
 
 
-class Task(nn.Sequential):
+class DenseHead(nn.Sequential):
     """The head of one dense task: two convolutions. Before training their output is nearly 0: depth is 1 and nothing moves."""
 
     def __init__(self, features: int, hidden: int, channels: int) -> None:
@@ -338,7 +338,7 @@ class Task(nn.Sequential):
         return self[1](hidden)
 
 
-class SceneFlowTask(Task):
+class SceneFlowTask(DenseHead):
     """The head of the scene flow, which is 0 at most pixels and short at the others.
 
     With a plain ReLU the head reaches that 0 by switching off all its units, and never learns motion. So the ReLU leaks. The
@@ -361,11 +361,11 @@ class SceneFlowTask(Task):
         return F.prelu(hidden, self.leak.to(hidden.dtype))
 
 
-def sky_head(config: DecoderConfig) -> Task:
+def sky_head(config: DecoderConfig) -> DenseHead:
     """An untrained head of the sky, which marks no pixel. It has a seed of its own, so it can be added to an earlier model."""
     with torch.random.fork_rng(devices=[]):
         torch.default_generator.manual_seed(0)
-        head = Task(config.features // 2, config.head_features, 1)
+        head = DenseHead(config.features // 2, config.head_features, 1)
     nn.init.zeros_(head[-1].get_parameter("weight"))
     nn.init.constant_(head[-1].get_parameter("bias"), NO_SKY_LOGIT)
     return head

@@ -4,7 +4,7 @@ from collections.abc import Collection
 from pathlib import Path
 
 from ...shared import config
-from ...shared.config import order
+from ...shared.config import precedence
 from ...shared.errors import InputError
 from .. import bases
 from ..bases import snapshot
@@ -53,7 +53,7 @@ def inherit(recipe: TrainRecipe, place: str = "", resumed: ModelConfig | None = 
     values = {name: getattr(resumed or base, name) for name in names}
     conditions = resumed.conditions if resumed else with_dropout(base.conditions)
     values["conditions"] = {name: one for name, one in conditions.active.items() if name not in model.conditions.active}
-    recipe = order.fill(recipe, {"model": values})
+    recipe = precedence.fill(recipe, {"model": values})
     model = recipe.model
     if has_decoder and not loads_decoder(model, found):
         raise InputError(
@@ -91,8 +91,8 @@ def unset_defaults(recipe: TrainRecipe, names: Collection[str]) -> TrainRecipe:
         is_changed = any(other.startswith(f"{path}.") or path.startswith(other) for other in changed)
         return is_changed or path.partition(".")[0] not in names
 
-    chosen = set(filter(is_choice, order.chosen(recipe.model)))
-    return recipe.changed(model=order.with_chosen(recipe.model, chosen))
+    chosen = set(filter(is_choice, precedence.chosen(recipe.model)))
+    return recipe.changed(model=precedence.with_chosen(recipe.model, chosen))
 
 
 def loads_decoder(model: ModelConfig, base: tuple[Path, ModelConfig]) -> bool:

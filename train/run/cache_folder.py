@@ -11,7 +11,7 @@ from ...shared.files import local_copy, paths
 from ...shared.files.paths import AnyPath
 from ..config import TrainRecipe
 from ..data.latent_cache import existing_parent
-from ..models.parts import Models
+from ..models.world_model import Models
 from ..step.costs import memory
 from ..step.parallel import World
 from .checkpoint import checkpoints

@@ -53,7 +53,7 @@ class Data:
         except InputError:
             return None
 
-    def read(self, stream: Stream, positions: Collection[int], parts: Collection[str] = LABELS) -> reader.Loaded:
+    def read(self, stream: Stream, positions: Collection[int], parts: Collection[str] = LABELS) -> reader.LoadedBatch:
         """Reads the samples at these positions of a stream, in this process and without the latent cache."""
         return reader.read(stream, self.folders[0], parts, self.reading, positions)
 
@@ -130,7 +130,7 @@ class Loader:
             latents=None if needs_pixels or self.latents is None else self.latents.cache,
         )
 
-    def _next_batch(self, phase: ScheduledPhase, source: Iterator[reader.Loaded]) -> Iterator[MicroBatch]:
+    def _next_batch(self, phase: ScheduledPhase, source: Iterator[reader.LoadedBatch]) -> Iterator[MicroBatch]:
         world = self.world
         for num_left in reversed(range(phase.num_micro_batches(world.data_size))):
             started = time.perf_counter()

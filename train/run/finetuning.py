@@ -4,7 +4,7 @@ import math
 from collections.abc import Sequence
 
 from ...shared import config
-from ...shared.config import order
+from ...shared.config import precedence
 from ...shared.errors import InputError
 from ..bases import snapshot
 from ..config import Autoencoder, Decoder, Joint, ModelConfig, Phase, Reading, Saving, TrainRecipe
@@ -62,14 +62,16 @@ def derive_recipe(overrides: Sequence[str]) -> TrainRecipe:
 def fit_to_ranks(recipe: TrainRecipe, num_ranks: int) -> TrainRecipe:
     """Rounds the batch up and the micro-batch down, so that all ranks get equal work. Options that the user set stay."""
     num_shares = max(1, num_ranks // recipe.parallel.sequence_parallel)
-    is_micro_batch_set = "parallel.micro_batch" in order.chosen(recipe)
+    is_micro_batch_set = "parallel.micro_batch" in precedence.chosen(recipe)
     multiple = num_shares * (recipe.largest_micro_batch if is_micro_batch_set else 1)
-    recipe = order.fill(recipe, {"batch": math.ceil(recipe.batch / multiple) * multiple})
+    recipe = precedence.fill(recipe, {"batch": math.ceil(recipe.batch / multiple) * multiple})
 
     samples_per_rank = recipe.batch // num_shares
     if samples_per_rank % recipe.largest_micro_batch == 0:
         return recipe
-    return order.fill(recipe, {"parallel": {"micro_batch": math.gcd(samples_per_rank, recipe.parallel.micro_batch)}})
+    return precedence.fill(
+        recipe, {"parallel": {"micro_batch": math.gcd(samples_per_rank, recipe.parallel.micro_batch)}}
+    )
 
 
 def _shorten(phase: Phase) -> Phase:

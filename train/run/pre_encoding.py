@@ -20,7 +20,7 @@ from ...shared.process.terminal import number
 from ..config import Autoencoder, Reading, Rendering, ScheduledPhase
 from ..data import latent_cache, reader
 from ..data.used_windows import FirstUse, StreamRange, UsedWindows
-from ..models.parts import Models
+from ..models.world_model import Models
 from ..step import parallel
 from ..step.costs import encoders
 from ..step.networks import Networks
@@ -181,7 +181,7 @@ class PreEncoder:
         world.wait()  # no loader may look for a window that another rank is still writing
         return num_done
 
-    def _encode_window(self, loaded: reader.Loaded | None) -> None:
+    def _encode_window(self, loaded: reader.LoadedBatch | None) -> None:
         """Encodes a window exactly as a step would. In the last round, some ranks have none left."""
         if loaded is None or loaded.failures:
             return

@@ -27,7 +27,7 @@ from ..models import origin
 from ..step.parallel import World
 from . import saved_options
 from .checkpoint import checkpoints, pins, record
-from .checkpoint.record import Record
+from .checkpoint.record import TrainingHistory
 
 WENT_BACK = "went-back.json"
 """The file in the run folder with the last `Command` that had `--back-to`."""
@@ -99,7 +99,7 @@ class Start:
 
     checkpoint: AnyPath | None
     """The checkpoint to restore; None to start at step 0."""
-    record: Record
+    record: TrainingHistory
     """The checkpoint's record, with the options and the data of the remaining steps."""
     goes_back: bool = False
     changes: str = ""
@@ -158,7 +158,7 @@ class Request:
         goes_back = self._goes_back()
         path = self._find_checkpoint(goes_back, world)
         if path is None:
-            new = Record(
+            new = TrainingHistory(
                 recipe=self._first_recipe(),
                 selection=self.selection,
                 pins=pins.read(self.run),
@@ -245,7 +245,7 @@ class Request:
         has_same_base = saved is not None and saved.model.base == self.recipe.model.base
         return origin.inherit(self.recipe, self._base, saved.model if saved and has_same_base else None)
 
-    def _recipe_for(self, done: Record) -> TrainRecipe:
+    def _recipe_for(self, done: TrainingHistory) -> TrainRecipe:
         recipe = self.recipe
         if recipe.model == done.recipe.model:
             return recipe
@@ -255,20 +255,20 @@ class Request:
             recipe = origin.unset_defaults(recipe, origin.INHERITED)
         return origin.inherit(recipe, self._base, done.recipe.model)
 
-    def _changes_data(self, done: Record) -> bool:
+    def _changes_data(self, done: TrainingHistory) -> bool:
         return any(_declared(option) is Change.DATA for option in self._changes(done))
 
-    def _changes(self, done: Record) -> dict[str, tuple[Any, Any]]:
+    def _changes(self, done: TrainingHistory) -> dict[str, tuple[Any, Any]]:
         """Each option that differs from the record, and the selection, with both values."""
         changes = config.differences(_options(done.recipe), _options(self._recipe_for(done)))
         if done.selection not in (None, self.selection):
             changes["the selection"] = (done.selection[:8], self.selection[:8])
         return changes
 
-    def _amendments(self, done: Record) -> dict[str, tuple[Any, Any]]:
+    def _amendments(self, done: TrainingHistory) -> dict[str, tuple[Any, Any]]:
         return {option: pair for option, pair in self._changes(done).items() if _declared(option) is not Change.FREE}
 
-    def _conflicts(self, done: Record) -> Iterator[tuple[str, str]]:
+    def _conflicts(self, done: TrainingHistory) -> Iterator[tuple[str, str]]:
         """Each changed option that would change the meaning of a step that is done, or apply to no step, with the reason."""
         current = done.recipe.phase_at(done.step - 1)
         for option in self._amendments(done):
@@ -296,7 +296,7 @@ class Request:
             elif change is Change.DATA and not self.recipe.allow_other_selection:
                 yield option, "a run keeps its data unless you set allow_other_selection=true"
 
-    def _check(self, done: Record) -> None:
+    def _check(self, done: TrainingHistory) -> None:
         """Raises InputError for the first conflict, with the command that does what was probably meant."""
         conflicts = dict(self._conflicts(done))
         if not conflicts:
@@ -314,7 +314,7 @@ class Request:
             f"{self.run}: this run was trained {found}. The change cannot be applied, because {conflicts[option]}. {advice}"
         )
 
-    def _advise_in_place(self, done: Record, option: str) -> str:
+    def _advise_in_place(self, done: TrainingHistory, option: str) -> str:
         recipe = self.recipe
         parts = option.split(".")
         index = int(parts[1]) if parts[0] == "phases" else len(done.recipe.phases) - 1
@@ -345,7 +345,7 @@ class Request:
             f"`{terminal.command(*self._back_to_words(step, self.command.options))}` to your command."
         )
 
-    def _advise_new_run(self, done: Record) -> str:
+    def _advise_new_run(self, done: TrainingHistory) -> str:
         model = f"{self.run}/model"
         before = ""
         if not paths.of(model).exists():
@@ -358,7 +358,7 @@ class Request:
             f"You can start a new run from its model with {before}`{self._command(_unused(str(self.run)), *options)}`."
         )
 
-    def _as_options(self, done: Record, saved: TrainRecipe | None = None) -> list[str]:
+    def _as_options(self, done: TrainingHistory, saved: TrainRecipe | None = None) -> list[str]:
         """Returns the `--set` arguments for the changes outside the phases, relative to `saved` or else to the
         record."""
         options = _options(self._recipe_for(done))

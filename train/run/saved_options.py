@@ -5,7 +5,7 @@ import os
 from contextlib import suppress
 
 from ...shared import config, output
-from ...shared.config import order
+from ...shared.config import precedence
 from ...shared.errors import InputError
 from ...shared.files import paths
 from ...shared.files.paths import AnyPath
@@ -36,8 +36,8 @@ def fill(recipe: TrainRecipe, run: str) -> TrainRecipe:
         return recipe
     values = dict(saved)
     del values["allow_other_selection"]  # that permission was given for one change
-    filled = order.fill(recipe, values)
-    if kept := order.describe_kept(run, recipe, filled):
+    filled = precedence.fill(recipe, values)
+    if kept := precedence.describe_kept(run, recipe, filled):
         say(kept)
     return filled
 

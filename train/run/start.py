@@ -17,7 +17,7 @@ from ...shared.process import messages, signals, spawning
 from .. import bases
 from ..config import TrainRecipe
 from ..models import camera_range
-from ..models.parts import Models
+from ..models.world_model import Models
 from ..step import parallel, stages
 from ..step.networks import Networks
 from . import cache_folder, saved_options
@@ -33,7 +33,7 @@ from .callbacks import (
     validation,
 )
 from .checkpoint import checkpoints, export, lineage, pins, trained_on
-from .checkpoint.record import Record
+from .checkpoint.record import TrainingHistory
 from .data import Data, Loader
 from .monitoring import first_samples, predictions, waiting
 from .preflight import checks, overview
@@ -202,7 +202,7 @@ def _load_networks(start: Start, folder: paths.AnyPath, data: Data, world: paral
     return networks
 
 
-def _complete_record(record: Record, folder: paths.AnyPath, data: Data, world: parallel.World) -> None:
+def _complete_record(record: TrainingHistory, folder: paths.AnyPath, data: Data, world: parallel.World) -> None:
     """Pins the base model, and records what the trained model will inherit from it and from the data."""
     model = record.recipe.model
     record.pins = world.gather(world.on_first(lambda: pins.secure(model, folder, record.pins)))[0]

@@ -8,7 +8,7 @@ from torch import Tensor, nn
 
 from ..config import Parallel, Stage
 from ..encoding import text_encoders
-from ..models.parts import Models
+from ..models.world_model import Models
 from . import parallel, stages
 
 

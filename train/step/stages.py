@@ -23,7 +23,7 @@ from ..extensions import Slot
 from ..loss import GEOMETRY
 from ..losses import autoencoder, subsample, supervised, terms
 from ..models import conditioning, dit, lora
-from ..models.parts import Models
+from ..models.world_model import Models
 
 Losses = dict[str, Tensor]
 RENDERER_LOSSES = Slot[Callable[[Rendering, Models, Batch, Noise], Losses]]("the losses of the stage `renderer`")

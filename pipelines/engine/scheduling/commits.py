@@ -3,9 +3,9 @@
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from ....shared.output import Result
+from ....shared.output import RecordEntry
 from ....shared.shards import current
-from ..sums import FACT, Sums
+from ..shard_statistics import FACT, Sums
 from ..tars import Tars, batch_key, batch_number, tar_key
 from .background import Background
 
@@ -13,7 +13,7 @@ from .background import Background
 @dataclass
 class _Group:
     reserved: list[str] = field(default_factory=list)
-    results: dict[str, Result] = field(default_factory=dict)
+    results: dict[str, RecordEntry] = field(default_factory=dict)
     callbacks: list[Callable[[], None]] = field(default_factory=list)
 
 
@@ -39,7 +39,7 @@ class Commits:
 
     def finish(self, batch: str, then: Callable[[], None]) -> None:
         """Records that all tars of a batch are committed."""
-        self._next.results[batch_key(batch)] = Result()
+        self._next.results[batch_key(batch)] = RecordEntry()
         self._enqueue(then)
 
     def _enqueue(self, then: Callable[[], None]) -> None:

@@ -28,7 +28,7 @@ from ..batch import FindRows, FirstClips, Folders, Leftovers, OpenBatch
 from ..config import Fleet
 from ..display import Display
 from ..journal import Journal
-from ..manifest import Batch
+from ..manifest import VideoBatch
 from ..progress import Progress, describe_left_out
 from ..tars import Tars
 from ..tasks import RULES, Device, Done, Failure, FailureKind, Outcome, Pending, TaskKind, wait_before
@@ -90,7 +90,7 @@ class Scheduler:
         self._commits = Commits(tars, self.background)
         self._placement = Placement(fleet, on_cluster=on_cluster)
         self._pool: WorkerPool | None = None
-        self._batches: Iterator[Batch] | None = None
+        self._batches: Iterator[VideoBatch] | None = None
         """The batches that are not opened yet. It is None while the next one is fetched, and after the last."""
         self._open: dict[str, OpenBatch] = {}
         self._opening_videos = 0
@@ -121,7 +121,7 @@ class Scheduler:
         """The time of the last search for clips of videos that are still being cut."""
         self._report_due = 0.0
 
-    def run(self, batches: Iterator[Batch]) -> None:
+    def run(self, batches: Iterator[VideoBatch]) -> None:
         """Works until every batch is committed. Without a task, no worker is started.
 
         Raises InputError if too many tasks fail, and StorageError if storage stays unavailable.
@@ -189,7 +189,7 @@ class Scheduler:
         self._batches = None
         self.background.run(lambda: next(batches, None), partial(self._open_batch, batches), retries=False)
 
-    def _open_batch(self, rest: Iterator[Batch], batch: Batch | None) -> None:
+    def _open_batch(self, rest: Iterator[VideoBatch], batch: VideoBatch | None) -> None:
         if batch is None:
             return
         self._batches = rest

@@ -8,7 +8,7 @@ import traceback
 
 from ....annotate.drivers import protocol
 from ....shared.errors import InputError, StorageError, is_refusal
-from ....shared.files import addresses
+from ....shared.files import url_secrets
 from ..tasks import LOG_BYTES, Failure, FailureKind
 
 _STORAGE_ERRORS = {errno.ENOSPC, errno.EDQUOT, errno.EIO, errno.ESTALE, errno.ETIMEDOUT, errno.EROFS, errno.ENOTCONN}
@@ -43,11 +43,11 @@ def _classify(error: Exception, is_fatal: bool) -> FailureKind:
 
 def _with_root_cause(error: Exception) -> str:
     is_quoted = str(protocol.causes(error)[-1]) in str(error)
-    return addresses.redact(f"{type(error).__name__}: {error if is_quoted else protocol.describe(error)}")
+    return url_secrets.redact(f"{type(error).__name__}: {error if is_quoted else protocol.describe(error)}")
 
 
 def _format_traceback(error: Exception) -> str:
     """A long traceback loses its middle, because the root cause comes first and the final error last."""
-    text = addresses.redact("".join(traceback.format_exception(error)))
+    text = url_secrets.redact("".join(traceback.format_exception(error)))
     kept = 2 * LOG_BYTES
     return text if len(text) <= 2 * kept else f"{text[:kept]}\n[...]\n{text[-kept:]}"

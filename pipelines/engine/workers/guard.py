@@ -25,7 +25,7 @@ from typing import Any
 import worldreel_old_imports
 
 from ....shared import files
-from ....shared.files import addresses
+from ....shared.files import url_secrets
 from ....shared.process import heartbeat, system
 from ....shared.process.limits import memory_gib
 from ..tasks import LOG_BYTES, TIME_LIMITS, Call, Done, Failure, Outcome, Task, Worker
@@ -302,7 +302,7 @@ class Guard:
         log = _MODULE_LIST.sub(b"", self._log.read())[-LOG_BYTES:].decode(errors="replace").strip()
         if end > 1 << 20:
             self._log.truncate(0)
-        return addresses.redact(log)
+        return url_secrets.redact(log)
 
     def _kill_with_stack(self) -> None:
         """Kills a process that hangs. SIGABRT makes it write its stack to the log first."""

@@ -20,7 +20,7 @@ import yaml
 
 from ....shared import output
 from ....shared.clip import AnnotatedClip
-from ....shared.config import differences, digest, dump, load, order, to_inline_yaml
+from ....shared.config import differences, digest, dump, load, precedence, to_inline_yaml
 from ....shared.errors import InputError
 from ....shared.geometry import metrics
 from ....shared.output import kinds
@@ -30,10 +30,11 @@ from ....train import loop
 from ....train.config import ARMS, TrainRecipe
 from ....train.data.sample import Batch
 from ....train.data.stream import Stream
-from ....train.models import origin, parts
+from ....train.models import origin, world_model
 from ....train.run import saved_options
+from ...generate import run as generate
 from ...recipes import AnnotateRecipe
-from ...train import generate, rooms
+from ...train import rooms
 from ...train.run import STOPPED_STATUS
 from ..model.decoder import read_batches
 from ..model.judge import Judge, Networks, fingerprint
@@ -139,14 +140,14 @@ def _with_saved_options(folder: Path, recipe: TrainRecipe) -> TrainRecipe:
         else:
             now = origin.inherit(now)  # as the run's own recipe has
         recipe = load(TrainRecipe, recipe, list(_find_kept_options(recipe, now, saved)))
-    if kept := order.describe_kept(str(folder), asked, recipe):
+    if kept := precedence.describe_kept(str(folder), asked, recipe):
         messages.note(kept)
     return recipe
 
 
 def _find_kept_options(recipe: TrainRecipe, of_arm: TrainRecipe, saved: TrainRecipe) -> Iterator[str]:
     """The overrides of `recipe` for the options that one of its arms takes from what was saved for that arm."""
-    filled = order.fill(of_arm, saved)
+    filled = precedence.fill(of_arm, saved)
     for path, (_, value) in differences(of_arm.model_dump(mode="json"), filled.model_dump(mode="json")).items():
         match path.split(".", 2):
             case ["phases", index, option]:
@@ -195,7 +196,7 @@ def _train_and_measure(
     messages.result(f"{folder.name}: {outcome.message}")
     if outcome.was_asked_to_stop:
         raise SystemExit(STOPPED_STATUS)
-    models = parts.load(folder / "model")
+    models = world_model.load(folder / "model")
     models = replace(models, config=models.config.changed(warp=False, upscale=1))  # a trained base passes them on
     has_decoder = arms.has_decoder(recipe)
     for module in models.modules:

@@ -17,7 +17,7 @@ from ....train.data.noise import Noise
 from ....train.data.sample import Batch, Predicted, unit
 from ....train.encoding import latents
 from ....train.generate.sampling import generate
-from ....train.models.parts import Models
+from ....train.models.world_model import Models
 from ....train.step import stages
 from ..model.decoder import measure_prediction, predict_constant
 

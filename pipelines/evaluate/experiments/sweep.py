@@ -21,9 +21,9 @@ from ....curate import select
 from ....curate.config import CurateRecipe
 from ....curate.verdicts import clip_lists, reviews
 from ....shared import files, output, shards
-from ....shared.config import dump, load, order
+from ....shared.config import dump, load, precedence
 from ....shared.errors import InputError
-from ....shared.files import addresses
+from ....shared.files import url_secrets
 from ....shared.geometry import metrics
 from ....shared.output import kinds
 from ....shared.process import device, messages
@@ -98,7 +98,7 @@ def sweep(out: str, folder: str, recipe: SweepRecipe) -> list[dict[str, Any]]:
 def _with_public_lists(recipe: SweepRecipe) -> SweepRecipe:
     """The recipe as it may be stored: only this process knows the signatures of its lists and reviews."""
     named = {option: getattr(recipe.curate, option) for option in ("reviews", *clip_lists.OPTIONS)}
-    public = {option: addresses.remember(uri) for option, uri in named.items() if uri}
+    public = {option: url_secrets.remember(uri) for option, uri in named.items() if uri}
     return recipe.changed(curate=recipe.curate.changed(**public)) if public else recipe
 
 
@@ -107,8 +107,8 @@ def _with_saved_options(root: Path, recipe: SweepRecipe) -> SweepRecipe:
     path = root / "sweep.json"
     if not path.exists():
         return recipe
-    filled = order.fill(recipe, load(SweepRecipe, yaml.safe_load(json.loads(path.read_text())["recipe"])))
-    if kept := order.describe_kept(str(root), recipe, filled):
+    filled = precedence.fill(recipe, load(SweepRecipe, yaml.safe_load(json.loads(path.read_text())["recipe"])))
+    if kept := precedence.describe_kept(str(root), recipe, filled):
         messages.note(kept)
     return filled
 

@@ -17,7 +17,7 @@ from ....train.data.sample import Batch, Predicted
 from ....train.data.stream import Stream
 from ....train.encoding import latents
 from ....train.encoding.geometry import depth_and_flow, flow_target, geometry_video
-from ....train.models import parts, pose
+from ....train.models import pose, world_model
 from ....train.step import parallel, stages
 
 log = logging.getLogger(__name__)
@@ -60,7 +60,7 @@ def read_batches(
 @contextmanager
 def load_decoder(model: Path, recipe: TrainRecipe) -> Iterator[Predict]:
     """A trained decoder that reads the clean latent of a batch."""
-    models = parts.load(model)
+    models = world_model.load(model)
     with parallel.inference(models.modules, recipe.parallel):
         yield lambda batch: models.dpt(stages.clean(models, batch.to(models.device))).cpu()
 

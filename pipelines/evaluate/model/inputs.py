@@ -18,7 +18,7 @@ from ....shared.process.terminal import number
 from ....shared.shards.kept import read_kept
 from ....shared.shards.selection import check_current, has_selection
 from ....shared.video import frame_folder, photo
-from ...train import test_sets
+from ...generate import test_sets
 
 log = logging.getLogger(__name__)
 

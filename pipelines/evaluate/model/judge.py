@@ -14,7 +14,7 @@ from ....shared.errors import InputError
 from ....shared.process.clock import Clock
 from ...annotate.labeler import Labeler
 from ...recipes import AnnotateRecipe
-from . import measures, networks, published
+from . import measures, networks, vbench_weights
 
 VERSION = 2
 """The version of the measures. Raise it when one changes, so that stored results are measured again."""
@@ -42,7 +42,9 @@ class Networks:
 
     def with_fetched(self) -> "Networks":
         """Fills in the published networks that are on this machine, where none is given."""
-        return replace(self, **{name: getattr(self, name) or one.find() for name, one in published.NETWORKS.items()})
+        return replace(
+            self, **{name: getattr(self, name) or one.find() for name, one in vbench_weights.NETWORKS.items()}
+        )
 
     def hashes(self) -> dict[str, str]:
         """A hash of the weights of each network that is given."""
@@ -58,7 +60,11 @@ class Judge:
     """The loaded annotators and networks. Raises InputError if one cannot be loaded."""
 
     def __init__(self, recipe: AnnotateRecipe, options: Networks) -> None:
-        loaded = {name: published.load(name, path) for name in published.NETWORKS if (path := getattr(options, name))}
+        loaded = {
+            name: vbench_weights.load(name, path)
+            for name in vbench_weights.NETWORKS
+            if (path := getattr(options, name))
+        }
         self._backbones = {
             column: networks.backbone(loaded[name], view)
             for column, (name, view) in _BACKBONES.items()

@@ -9,7 +9,7 @@ from ....shared.process import messages
 from ....shared.process.terminal import number
 from ...recipes import AnnotateRecipe
 from .. import tables
-from . import baselines, measures, published
+from . import baselines, measures, vbench_weights
 from .judge import Networks
 
 QUALITY = ("dynamic", "object dynamic", "m.s.", "i2v-s", "i2v-b", "s.c.", "b.c.", "FVD", "FID")
@@ -115,9 +115,9 @@ def print_setup(options: Networks, recipe: AnnotateRecipe) -> None:
     messages.note(
         f"The reference labels for these metrics were estimated from the clips' frames, with {annotators}.", *used
     )
-    if absent := [one for option, one in published.NETWORKS.items() if getattr(options, option) is None]:
+    if absent := [one for option, one in vbench_weights.NETWORKS.items() if getattr(options, option) is None]:
         columns = (f"{network.columns}: {network.name}" for network in absent)
-        messages.note(f"These metrics need networks that `{published.FETCH}` downloads:", *columns)
+        messages.note(f"These metrics need networks that `{vbench_weights.FETCH}` downloads:", *columns)
     if missing := [name for name in ("fvd", "fid") if getattr(options, name) is None]:
         flags = ", ".join(f"--{name}" for name in missing)
         messages.note(f"To measure {' and '.join(map(str.upper, missing))}, pass {flags} and --real.")

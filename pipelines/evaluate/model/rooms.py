@@ -22,14 +22,14 @@ from ....shared.clip import KEY_STRIDE, AnnotatedClip
 from ....shared.config import digest, load
 from ....shared.geometry import metrics
 from ....shared.labels import visualize
-from ....shared.output import Result, kinds
+from ....shared.output import RecordEntry, kinds
 from ....shared.shards import codecs
 from ....train.config import Size, TrainRecipe
 from ....train.run.monitoring import motion
-from ...train.generate import generator, size_of
-from ...train.generator import ClipGenerator, locate
+from ...generate.generator import ClipGenerator, locate
+from ...generate.run import generator, size_of
 from ...train.rooms import HELD_OUT
-from . import decoder, tours
+from . import camera_control, decoder
 
 NUM_SHOWN, COLUMNS = 10, 5
 """The number of rooms that are shown, and how many of them are side by side in the animation."""
@@ -161,13 +161,13 @@ def evaluate(
         means, shown = _score_rooms(generate, size_of(run), count)
         means |= metrics.prefixed("other_motion_", score_other_motion(run, count))
         if "camera" in generate.conditions:
-            means |= tours.evaluate(generate, size_of(run), count)
+            means |= camera_control.evaluate(generate, size_of(run), count)
         released = {"thing_obeys": means["object_obeys"]}  # the key's name in the releases up to 4adf171
         scores = json.dumps({"rooms": count} | means | released, indent=1).encode()
         rows = [_draw_row(*pair) for pair in shown]
         sheet = codecs.encode_image(np.concatenate([_draw_titles(rows[0].shape[1]), *rows]))
         contents: dict[str, bytes] = dict(zip(_FILES, (scores, sheet, _animate(shown))))
-        target.commit({name: Result(fingerprint=fingerprint, files=[name]) for name in _FILES}, contents)
+        target.commit({name: RecordEntry(fingerprint=fingerprint, files=[name]) for name in _FILES}, contents)
     return means
 
 

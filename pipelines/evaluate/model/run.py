@@ -18,7 +18,7 @@ from ....shared.process import device, messages
 from ....shared.shards.selection import check_current
 from ....train.config import LATENT, TrainRecipe
 from ....train.data.stream import Stream
-from ....train.models import parts
+from ....train.models import world_model
 from ...engine import progress
 from ...recipes import AnnotateRecipe
 from . import baselines, decoder, inputs, measures, report
@@ -74,7 +74,7 @@ def evaluate_latents(out: str, recipe: TrainRecipe, clips: int) -> dict[str, flo
     place = device.announce(is_large=True)
     check_current(out)
     stream = Stream(out, batch=1, sizes=recipe.sizes, splits=("train", "validation", "test"))
-    vae = parts.build(recipe.model).vae.to(place)
+    vae = world_model.build(recipe.model).vae.to(place)
     batches = decoder.read_batches(stream, out, recipe, clips, LATENT)
     per_clip = [decoder.measure_round_trip(vae, batch.to(place), recipe.model.latent) for batch in batches]
     errors = metrics.average(per_clip)

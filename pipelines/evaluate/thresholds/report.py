@@ -21,7 +21,7 @@ from ....curate.verdicts.rules import JudgedTable
 from ....shared.shards.index import distinct_texts
 from ....shared.shards.selection import LABELS
 from .. import tables
-from ..labels.right import Criterion, Rule
+from ..labels.criteria import Criterion, Rule
 
 MAX_FOLDS = 25
 """The most folds of the cross-validation. Up to this many sources, each is held out alone."""

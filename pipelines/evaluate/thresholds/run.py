@@ -16,7 +16,7 @@ from ....shared import files, output, shards
 from ....shared.errors import InputError
 from ....shared.process import messages
 from ..ground_truth import filmed, layouts
-from ..labels import right
+from ..labels import criteria
 from ..labels.compare import compare
 from ..labels.run import evaluate_labels
 from . import corruption_report, report
@@ -51,7 +51,7 @@ def compare_with_truth(clips: str, truth: str, recipe: CurateRecipe, to: str | N
     messages.result(*table.splitlines(), "")
     judged, ids = _judge(clips, result["clips"], recipe)
     errors = [{name: value for name, value in result["clips"][i].items() if isinstance(value, float)} for i in ids]
-    reference = Reference.from_errors(errors, right.EXACT)
+    reference = Reference.from_errors(errors, criteria.EXACT)
     return _print_page(
         report.page(judged, reference, recipe, f"worldreel evaluate calibrate {clips} --truth {truth}"), to
     )
@@ -73,7 +73,7 @@ def compare_with_real(
     errors = {}
     is_held_out = {}
     for name, clip, truth in filmed.read_clips(Path(clips), rows, sequences, static):
-        if right.REAL.has_ground_truth(measured := compare(clip, truth)):
+        if criteria.REAL.has_ground_truth(measured := compare(clip, truth)):
             errors[clip.id] = measured
             is_held_out[clip.id] = name in held_out
     if not errors:
@@ -81,7 +81,7 @@ def compare_with_real(
     if len(errors) < len(rows):
         messages.warning(f"Clips without ground truth, which are not scored: {len(rows) - len(errors)}")
     judged, ids = _judge(clips, errors, recipe)
-    reference = Reference.from_errors([errors[clip_id] for clip_id in ids], right.REAL)
+    reference = Reference.from_errors([errors[clip_id] for clip_id in ids], criteria.REAL)
     command = f"worldreel evaluate calibrate {clips} --filmed {folder}"
     return _print_page(report.page(judged, reference, recipe, command, np.array([is_held_out[i] for i in ids])), to)
 

@@ -9,20 +9,20 @@ from scipy.spatial.transform import Rotation
 
 from ....annotate.cameras.flags import WITHOUT_PARALLAX
 from ....shared import camera
-from ..sequence import Format, Frame, Sequence
+from ..sequence import ExportSequence, Format, Frame
 from . import ply, points, writers
 
 POINT_CLOUD = "points.ply"
 
 
-def write(sequence: Sequence, root: Path) -> None:
+def write(sequence: ExportSequence, root: Path) -> None:
     for frame in sequence.frames():
         write_image_and_mask(frame, root / sequence.name)
     write_model(sequence, root / sequence.name)
     note_fixed_camera(sequence)
 
 
-def note_fixed_camera(sequence: Sequence) -> None:
+def note_fixed_camera(sequence: ExportSequence) -> None:
     """Adds a note if the camera stays in one place. nerfstudio and gsplat divide the scene by the spread of its cameras."""
     cameras = [clip.cameras for clip in sequence.clips(("cameras", "depth")) if clip.cameras is not None]
     centers = np.concatenate([one.world_from_cam[:, :3, 3] for one in cameras])
@@ -45,7 +45,7 @@ def write_image_and_mask(frame: Frame, folder: Path) -> None:
     writers.new_file(folder / "masks" / name).write_bytes(writers.png(mask))
 
 
-def write_model(sequence: Sequence, folder: Path) -> None:
+def write_model(sequence: ExportSequence, folder: Path) -> None:
     """Writes `sparse/0`, and the same points as a PLY file."""
     model = folder / "sparse" / "0"
     with (
@@ -58,7 +58,7 @@ def write_model(sequence: Sequence, folder: Path) -> None:
 
 
 def _write_clips(
-    sequence: Sequence, cameras: TextIO, images: TextIO, points_3d: TextIO
+    sequence: ExportSequence, cameras: TextIO, images: TextIO, points_3d: TextIO
 ) -> Iterator[tuple[np.ndarray, np.ndarray]]:
     """Appends each clip to the three files, and yields its points and their colors. Each image has its own camera."""
     first_image = 1

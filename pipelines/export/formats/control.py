@@ -9,7 +9,7 @@ import numpy as np
 from jaxtyping import Bool, Float32, UInt8
 from scipy import ndimage
 
-from ..sequence import Format, Frame, MissingLabels, Sequence
+from ..sequence import ExportSequence, Format, Frame, MissingLabels
 from . import writers
 
 _WHEEL_STEPS = (0, 15, 21, 25, 36, 49, 55)
@@ -21,7 +21,7 @@ MAX_HOLE_WIDTH = 0.04
 """Holes in depth are filled where no square of this width fits into them. It is a share of the frame's shorter side."""
 
 
-def write(sequence: Sequence, root: Path) -> None:
+def write(sequence: ExportSequence, root: Path) -> None:
     folder = root / sequence.name
     far, near = _inverse_depth_range(sequence)
     with ExitStack() as stack:
@@ -57,7 +57,7 @@ def _write_prompts(name: str, caption: str, root: Path) -> None:
     )
 
 
-def _inverse_depth_range(sequence: Sequence) -> tuple[float, float]:
+def _inverse_depth_range(sequence: ExportSequence) -> tuple[float, float]:
     """The smallest and largest inverse depth of the whole sequence. One range for all frames keeps the video from flickering."""
     ranges = [
         np.percentile(1 / clip.depth.z[clip.depth.valid], (0.5, 99.5))

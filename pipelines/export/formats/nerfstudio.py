@@ -5,7 +5,7 @@ from pathlib import Path
 
 import numpy as np
 
-from ..sequence import Format, Frame, Sequence
+from ..sequence import ExportSequence, Format, Frame
 from . import colmap, ply, points, writers
 
 OPENCV_FROM_OPENGL = np.diag([1.0, -1.0, -1.0, 1.0])
@@ -13,7 +13,7 @@ DEPTH_PNG_SCALE = 1000.0
 """Values of 16-bit PNG depth per unit of the cameras, as nerfstudio expects. Depth that does not fit is written as unknown."""
 
 
-def write(sequence: Sequence, root: Path) -> None:
+def write(sequence: ExportSequence, root: Path) -> None:
     folder = root / sequence.name
     write_frames(sequence, sequence.frames(), folder)
     with open(folder / colmap.POINT_CLOUD, "wb") as file:
@@ -22,7 +22,7 @@ def write(sequence: Sequence, root: Path) -> None:
     colmap.note_fixed_camera(sequence)
 
 
-def write_frames(sequence: Sequence, frames: Iterable[Frame], folder: Path) -> None:
+def write_frames(sequence: ExportSequence, frames: Iterable[Frame], folder: Path) -> None:
     """Writes everything but the point cloud."""
     entries = []
     has_depth = sequence.has("depth")

@@ -11,14 +11,14 @@ import numpy as np
 
 from ....shared import files
 from ....shared.process import heartbeat
-from ..sequence import PARTS, Format, Frame, Sequence
+from ..sequence import PARTS, ExportSequence, Format, Frame
 from ..shots import seam_motion
 from ..tracks import track_sequence
 
 _MOTION_PARTS = (*PARTS, *seam_motion.PARTS)
 
 
-def write(sequence: Sequence, root: Path, *, with_motion: bool) -> None:
+def write(sequence: ExportSequence, root: Path, *, with_motion: bool) -> None:
     """Appends each frame to arrays on disk, and zips them at the end."""
     with tempfile.TemporaryDirectory(dir=root) as folder:
         arrays = Path(folder)
@@ -85,7 +85,7 @@ def _of_frame(frame: Frame) -> dict[str, Any]:
     }
 
 
-def _of_step(sequence: Sequence, frame: Frame, later: Frame) -> dict[str, Any]:
+def _of_step(sequence: ExportSequence, frame: Frame, later: Frame) -> dict[str, Any]:
     """Returns the labels that lead from a frame to the next."""
     view = frame.view
     flow = frame.flow

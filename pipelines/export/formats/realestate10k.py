@@ -10,14 +10,14 @@ from pathlib import Path
 import numpy as np
 
 from ....shared import camera, files
-from ..sequence import Format, Sequence
+from ..sequence import ExportSequence, Format
 from . import writers
 
 VIDEO = "video_clips/{}.mp4"
 POSES = "pose_files/{}.txt"
 
 
-def write(sequence: Sequence, root: Path) -> None:
+def write(sequence: ExportSequence, root: Path) -> None:
     """Writes a video and its pose file, whose first line names the video. Each other line has the time in microseconds,
     intrinsics as shares of the width and height, two zeros, and the first three rows of cam_from_world."""
     lines = [VIDEO.format(sequence.name)]

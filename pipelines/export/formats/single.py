@@ -7,11 +7,11 @@ import numpy as np
 
 from ....shared.video import exr
 from .. import upgrade
-from ..sequence import Frame, Sequence
+from ..sequence import ExportSequence, Frame
 from . import colmap, nerfstudio, writers
 
 
-def write(sequence: Sequence, folder: Path) -> None:
+def write(sequence: ExportSequence, folder: Path) -> None:
     """Writes the labels that the sequence has."""
     nerfstudio.write_frames(sequence, (_with_labels_written(frame, folder) for frame in sequence.frames()), folder)
     if sequence.has("cameras"):

@@ -8,7 +8,7 @@ from jaxtyping import Bool, Float32
 
 from ....shared import camera
 from ....shared.clip import Tracks
-from ..sequence import Format, MissingLabels, Sequence
+from ..sequence import ExportSequence, Format, MissingLabels
 from ..tracks import is_inside, track_sequence
 
 _JPEG_QUALITY = 95
@@ -16,7 +16,7 @@ _NOTED_ZOOM = 0.01
 """The relative change of the focal length from which the export warns that the layout cannot hold it."""
 
 
-def write(sequence: Sequence, root: Path) -> None:
+def write(sequence: ExportSequence, root: Path) -> None:
     queries, tracks = track_sequence(sequence)
     if not len(queries):
         raise MissingLabels("it has no tracks, which need pixels with depth and valid scene flow")
@@ -71,7 +71,7 @@ def write(sequence: Sequence, root: Path) -> None:
 
 
 def _describe_partial_tracks(
-    sequence: Sequence, is_partial: Bool[np.ndarray, " N"], is_moving: Bool[np.ndarray, " N"]
+    sequence: ExportSequence, is_partial: Bool[np.ndarray, " N"], is_moving: Bool[np.ndarray, " N"]
 ) -> str:
     """Returns the warning about the tracks that a reader of TAPVid-3D's own arrays does not get."""
     text = f"{is_partial.sum()} of {len(is_partial)} tracks were left out of `tracks_XYZ`"

@@ -6,7 +6,7 @@ from pathlib import Path
 import numpy as np
 
 from ....shared.video import exr
-from ..sequence import Format, Frame, Sequence
+from ..sequence import ExportSequence, Format, Frame
 from . import writers
 
 _FIRST_PHRASES = ("background", "sky", "dynamic")
@@ -16,7 +16,7 @@ SKY_DEPTH = 1000.0
 GEN3C_FRAMES = 121
 
 
-def write(sequence: Sequence, root: Path) -> None:
+def write(sequence: ExportSequence, root: Path) -> None:
     def path(folder: str, ending: str) -> Path:
         return writers.new_file(root / folder / f"{sequence.name}{ending}")
 

@@ -13,7 +13,7 @@ import numpy as np
 from av.video.reformatter import ColorRange, Colorspace, VideoReformatter
 
 from ....shared.shards import codecs
-from ..sequence import Sequence
+from ..sequence import ExportSequence
 
 _X264 = {"crf": "14", "preset": "veryfast", "threads": "1", "x264-params": codecs.X264}
 
@@ -25,7 +25,7 @@ def new_file(path: Path) -> Path:
 
 
 @contextmanager
-def video(path: Path, sequence: Sequence) -> Iterator[Callable[[np.ndarray], None]]:
+def video(path: Path, sequence: ExportSequence) -> Iterator[Callable[[np.ndarray], None]]:
     """Gives a function that appends an RGB or gray frame to an H.264 video, in the color space that readers assume (BT.601)."""
     with av.open(str(new_file(path)), "w", options={"fflags": "+bitexact"}) as container:
         stream: Any = container.add_stream("libx264", Fraction(sequence.fps).limit_denominator(1001), _X264)

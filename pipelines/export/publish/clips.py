@@ -13,19 +13,19 @@ import numpy as np
 from ....shared import config, files, output, read_member
 from ....shared.errors import InputError
 from ....shared.labels import visualize
-from ....shared.output import Output, Result, kinds
+from ....shared.output import Output, RecordEntry, kinds
 from ....shared.process import messages
 from ....shared.process.terminal import number
 from ....shared.shards import absent
 from ....shared.shards.kept import read_kept
 from ....shared.shards.read_ahead import map_ahead
-from ...curate.kept import ALL_CLIPS, ClipFilter, Row
+from ...common import hub, upgrade
+from ...common.clip_filter import ALL_CLIPS, ClipFilter, Row
 from ...engine import journal
 from ...maintain.publications import discard_unfinished
-from .. import upgrade
 from ..origin import Origin
 from ..withdrawal import withdraw_on_refusal
-from . import existing, hub, plan
+from . import existing, plan
 from .content import Codec
 from .data_card import PREVIEWS, READER, Published
 from .shard_jobs import write_shards
@@ -173,9 +173,9 @@ def _commit(target: Output, origin: Origin, shard_keys: list[str], published: Pu
         contents[PREVIEWS] = previews
     fingerprint = config.digest([content.hex() for content in contents.values()])
 
-    results: dict[str, Result | None] = dict.fromkeys(target.results)
+    results: dict[str, RecordEntry | None] = dict.fromkeys(target.results)
     results |= {key: replace(target.results[key], is_current=True) for key in shard_keys}
-    results["card"] = Result(fingerprint=fingerprint, files=sorted(contents), facts={"dataset": origin.identity})
+    results["card"] = RecordEntry(fingerprint=fingerprint, files=sorted(contents), facts={"dataset": origin.identity})
     target.commit(results, {} if target.is_up_to_date("card", fingerprint) else contents)
 
 

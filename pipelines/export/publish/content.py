@@ -14,7 +14,7 @@ from ....shared.labels.weights import NO_EXCLUSIONS
 from ....shared.shards.index import INDEX, SCORE
 from ....shared.shards.kept import apply_kept, kept_exclusions, longest_kept_range
 from ....shared.shards.members import PUBLISHED_FACTS, find_unchanged, seal, unseal, verify_members
-from ...curate.kept import Row
+from ...common.clip_filter import Row
 
 CORRECTABLE = ("source", "caption", "caption_source", "licence")
 """The facts of a clip that may have been corrected in the index since its tar was written."""

@@ -13,8 +13,8 @@ from ....curate.config import Licences
 from ....curate.verdicts.licences import refusal
 from ....shared import files, scale
 from ....shared.process import terminal
-from ...curate.kept import Row
-from . import hub
+from ...common import hub
+from ...common.clip_filter import Row
 from .content import Codec
 
 READER = "read_member.py"

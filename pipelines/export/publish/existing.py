@@ -4,10 +4,10 @@ from collections.abc import Iterable, Iterator
 
 from ....shared import shards
 from ....shared.errors import InputError
-from ....shared.output import Output, Result
+from ....shared.output import Output, RecordEntry
 from ....shared.shards import absent, current
 from ....shared.shards.read_ahead import map_ahead
-from ...curate.kept import Row
+from ...common.clip_filter import Row
 from ..origin import Origin, has_index
 from ..provenance import ABSENT_SELECTION, ABSENT_SHARD, OTHER_DATASET
 from ..report import REDO_ADVICE
@@ -42,7 +42,7 @@ def check_same_clips(target: Output, origin: Origin) -> None:
 
 def check_same_labels(target: Output, origin: Origin) -> None:
     """Raises InputError if another dataset was published here, with labels that this dataset does not have."""
-    publisher = target.results.get("card", Result()).facts.get("dataset")  # earlier releases did not record it
+    publisher = target.results.get("card", RecordEntry()).facts.get("dataset")  # earlier releases did not record it
     if publisher is None or origin.has_identity(publisher):
         return
 

@@ -24,11 +24,12 @@ from ....train import bases
 from ....train.config import ModelConfig, TrainRecipe
 from ....train.config.model import SHIPPED
 from ....train.data import sample
-from ....train.models import integrity, parts, upgrade
+from ....train.models import integrity, upgrade, world_model
 from ....train.run.checkpoint import export, lineage, record
 from ....train.run.checkpoint.lineage import Licensed
-from ....train.run.checkpoint.record import Ancestry, EarlierRun, Record
-from . import hub, model_licence
+from ....train.run.checkpoint.record import Ancestry, EarlierRun, TrainingHistory
+from ...common import hub
+from . import model_licence
 from .data_card import as_markdown, table
 from .model_licence import Licence
 
@@ -94,7 +95,7 @@ def _copy(path: Path, to: BinaryIO) -> None:
 
 def _card(
     model: Path,
-    done: Record,
+    done: TrainingHistory,
     clips: Licensed,
     ancestry: Ancestry,
     licence: Licence,
@@ -223,7 +224,7 @@ def _in_todays_layout(folder: Path) -> Iterator[Path]:
         yield folder
         return
     with TemporaryDirectory() as temporary:
-        parts.load(folder).save(temporary)
+        world_model.load(folder).save(temporary)
         if (folder / "adapters").is_dir():  # those of a loaded model are new
             shutil.copytree(folder / "adapters", Path(temporary, "adapters"), dirs_exist_ok=True)
         about = json.loads((folder / record.TRAINING).read_text()) | integrity.describe_files(Path(temporary))

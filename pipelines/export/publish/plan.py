@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from ....shared.output import Output
 from ....shared.shards import current
-from ...curate.kept import ClipFilter, Row, why_none
+from ...common.clip_filter import ClipFilter, Row, why_none
 from ..origin import Origin
 from ..request import NoClipPasses
 from . import content

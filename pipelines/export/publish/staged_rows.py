@@ -10,7 +10,7 @@ from typing import NamedTuple
 import pydantic_core
 
 from ....shared import files
-from ...curate.kept import Row
+from ...common.clip_filter import Row
 from . import content
 
 

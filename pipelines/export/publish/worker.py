@@ -8,7 +8,7 @@ from ....shared import files, shards
 from ....shared.errors import InputError
 from ....shared.process import heartbeat
 from ....shared.shards.members import PUBLISHED_NAMES
-from ...curate.kept import Row
+from ...common.clip_filter import Row
 from ...engine.tasks import Task
 from ...maintain.publications import conversions_folder
 from . import content

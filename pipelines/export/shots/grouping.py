@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 
-from ...curate.kept import ClipFilter, Row
+from ...common.clip_filter import ClipFilter, Row
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -11,7 +11,7 @@ from ....shared.process import heartbeat
 from ....shared.scale import ScaleSource, least_reliable, source_of_row
 from ....shared.shards import codecs
 from ....shared.shards.kept import longest_kept_range
-from ...curate.kept import Row
+from ...common.clip_filter import Row
 from . import seam_depth
 from .instances import ShotInstances, link_instances
 from .lens import Undistortion

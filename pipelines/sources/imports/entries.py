@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from ....shared import files, label_files
 from ....shared.errors import InputError
-from ....shared.files import addresses
+from ....shared.files import url_secrets
 from .. import rows
 from ..entry import Entry
 from .exports import ExportRecords
@@ -33,7 +33,7 @@ def complete(entries: Iterator[Entry]) -> Iterator[Entry]:
             apply = requests.map if files.is_remote(first.label_file) else map
             group = list(apply(records.describe, group))
         for entry, label_stamps in zip(group, stamper.read(group)):
-            signed = addresses.signed(entry.label_file)
+            signed = url_secrets.signed(entry.label_file)
             signed = "" if signed == entry.label_file else signed
             yield replace(entry, label_stamps=label_stamps, signed_label_file=signed)
 

@@ -8,7 +8,7 @@ import pytest
 import torch
 
 from tests.support.labeling import rotation_deg
-from worldreel.annotate.cameras import bundle, keyframes, search, start
+from worldreel.annotate.cameras import bundle, initialization, keyframes, search
 from worldreel.annotate.cameras.bundle import Fit, Problem, Solve, State
 from worldreel.annotate.cameras.focal import Focal
 from worldreel.annotate.cameras.search import Solution
@@ -114,7 +114,7 @@ def test_a_scene_that_is_inside_out_is_turned_back_or_flagged(problem: Problem, 
     noise = 0.2 * torch.randn(problem.target.shape, generator=torch.Generator().manual_seed(0))
     problem = replace(problem, target=problem.target - bundle.predict(problem, true).residual.mT + noise)
     lens = Focal.known(true.focal, None, max(SIZE))
-    mirrored = Solution.of(problem, *start.from_depth(problem, 2 - ground, true.focal))
+    mirrored = Solution.of(problem, *initialization.from_depth(problem, 2 - ground, true.focal))
     mirrored = search.refit_on_inliers(problem, mirrored, lens)
     assert np.corrcoef(mirrored.state.inverse_depth.flatten(), ground.flatten())[0, 1] < -0.5
     found, is_ambiguous = search.resolve_mirror(problem, mirrored, lens)

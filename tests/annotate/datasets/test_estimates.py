@@ -13,7 +13,7 @@ from worldreel.shared.clip import AnnotatedClip, Instances, RawDepth
 from worldreel.shared.config.store import Store
 from worldreel.shared.errors import InputError
 from worldreel.shared.geometry import poses
-from worldreel.shared.labels.weights import Weights
+from worldreel.shared.labels.weights import LabelWeights
 from worldreel.shared.scale import SCALE_SOURCES
 
 WRONG_PATCH = np.s_[:, 14:48, 8:53]
@@ -70,7 +70,7 @@ class TestImportedLabels:
         assert [reason for outcome, reason in verdicts.values() if outcome == "fail"] == []
 
     def test_a_wrong_patch_of_depth_gets_less_than_half_the_weight(self, labeled):
-        weight = Weights(labeled).depth()
+        weight = LabelWeights(labeled).depth()
         is_right = labeled.depth.valid.copy()
         is_right[WRONG_PATCH] = False
 

@@ -9,9 +9,9 @@ import pytest
 from tests.support import scene
 from tests.support.labeling import bare, label
 from tests.support.networks.stand_in import StandIn
-from worldreel.annotate.depth import between
+from worldreel.annotate.depth import frame_selection
 from worldreel.annotate.depth.moge2 import Loaded, MoGe2
-from worldreel.curate.checks.held_out import HeldOut
+from worldreel.curate.checks.depth_error import HeldOut
 from worldreel.shared.clip import AnnotatedClip, Flow, RawDepth
 
 FLAGS = {"static": "static_camera", "pure_rotation": "rotation_only"}
@@ -193,8 +193,8 @@ def test_metric_depth_of_a_dataset_makes_estimated_cameras_metric():
 def test_a_network_sees_more_frames_where_the_view_changes_fast(step_px: int, frames: list[int]):
     forward = np.broadcast_to(np.float32([step_px, 0]), (16, 48, 64, 2)).copy()
     clip = scene.tiny(frames=17).with_(flow=Flow(forward=forward, backward=-forward, source="pan"))
-    assert between.seen_frames(clip, None) == frames
-    assert between.seen_frames(clip, 16) == [0, 16]
+    assert frame_selection.seen_frames(clip, None) == frames
+    assert frame_selection.seen_frames(clip, 16) == [0, 16]
 
 
 @pytest.mark.slow

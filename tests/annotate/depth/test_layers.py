@@ -11,8 +11,8 @@ from tests.support.labeling import bare, label
 from worldreel.annotate.cameras.rough_depth import to_log
 from worldreel.annotate.cameras.triangulate import Triangulation
 from worldreel.annotate.depth import sky
-from worldreel.annotate.depth.layers import correction, distance
-from worldreel.annotate.depth.layers.trust import MAX_FLICKER
+from worldreel.annotate.depth.scene_layers import correction, distance
+from worldreel.annotate.depth.scene_layers.trust import MAX_FLICKER
 from worldreel.annotate.depth.views import PosedFrames
 from worldreel.shared.clip import AnnotatedClip, Cameras, Flow, Instances, Motion, RawDepth
 

@@ -16,7 +16,7 @@ from tests.support import labeling, scene
 from worldreel.annotate import drivers
 from worldreel.annotate.annotator import CHAINING_VERSION
 from worldreel.annotate.external.annotators import External, ExternalFlow
-from worldreel.annotate.flow import slots as flow_slots
+from worldreel.annotate.flow import stage as flow_slots
 from worldreel.annotate.flow.dis import Dis
 from worldreel.pipelines.engine.tasks import Done, Worker
 from worldreel.pipelines.engine.workers.guard import Guard

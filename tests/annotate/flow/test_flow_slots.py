@@ -6,7 +6,7 @@ from tests.support import scene
 from worldreel.annotate.annotator import PairFlow
 from worldreel.annotate.flow.dis import Dis
 from worldreel.annotate.flow.pairs import PairFlows
-from worldreel.annotate.flow.slots import compute_flow
+from worldreel.annotate.flow.stage import compute_flow
 from worldreel.shared.clip import AnnotatedClip
 
 

@@ -15,7 +15,8 @@ from worldreel.annotate.annotator import PairFlow
 from worldreel.annotate.cameras import keyframes
 from worldreel.annotate.cameras.bundle import Problem
 from worldreel.annotate.datasets.importing.flows import UNKNOWN_FLOW_PX
-from worldreel.annotate.flow import slots, warping
+from worldreel.annotate.flow import stage as flow_stage
+from worldreel.annotate.flow import warping
 from worldreel.annotate.flow.pairs import PairFlows
 from worldreel.shared.clip import AnnotatedClip, Cameras, Flow
 from worldreel.shared.geometry import warp
@@ -119,7 +120,7 @@ def with_lost_object() -> tuple[AnnotatedClip, Model]:
     rgb[:, 20:44, 36:60] = sliding()[0, :24, :24]
     clip = AnnotatedClip(id="a", rgb=rgb, fps=8.0, source="", frames=np.arange(3))
     model = Model(lambda first, last: 2 * exact(first, last) + 0.15)
-    return clip.with_(flow=slots.compute_flow(clip, model).flow), model
+    return clip.with_(flow=flow_stage.compute_flow(clip, model).flow), model
 
 
 def test_masks_read_the_motion_of_an_object_that_the_network_lost() -> None:
@@ -138,7 +139,7 @@ def test_masks_read_the_motion_of_an_object_that_the_network_lost() -> None:
 def test_masks_read_the_flow_of_a_dataset_as_it_came() -> None:
     clip, model = with_lost_object()
     brought = replace(clip.flow, source="dataset")
-    assert slots.refined_flow(clip.with_(flow=brought), model, 384) is brought
+    assert flow_stage.refined_flow(clip.with_(flow=brought), model, 384) is brought
 
 
 @pytest.mark.parametrize(("error_px", "left_px"), [(0.0, 1e-4), (0.3, 0.2)])
@@ -152,5 +153,5 @@ def test_the_drift_of_large_frames_is_removed_at_half_their_size(error_px: float
 def test_both_mask_stages_share_one_reduction_of_the_refined_flow() -> None:
     clip, model = with_lost_object()
     pairs = PairFlows.of(clip.rgb, model)
-    first, second = (warping.reduced(slots.refined_flow(clip, pairs, 384), (16, 24)) for _ in range(2))
+    first, second = (warping.reduced(flow_stage.refined_flow(clip, pairs, 384), (16, 24)) for _ in range(2))
     assert first is second

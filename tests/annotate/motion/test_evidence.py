@@ -11,7 +11,7 @@ from tests.benchmarks.motion_unet import train_motion_unet
 from tests.support import scene
 from worldreel.annotate.datasets.synthetic import rooms
 from worldreel.annotate.flow.dis import Dis
-from worldreel.annotate.flow.slots import compute_flow
+from worldreel.annotate.flow.stage import compute_flow
 from worldreel.annotate.motion import cues, evidence, filters
 from worldreel.shared.clip import AnnotatedClip
 

@@ -13,7 +13,7 @@ from tests.support.networks import filling
 from tests.support.networks.stand_in import StandIn
 from worldreel.annotate.annotator import PairFlow
 from worldreel.annotate.cameras import rough_depth
-from worldreel.annotate.depth import between
+from worldreel.annotate.depth import frame_selection
 from worldreel.annotate.depth import moge2 as annotator
 from worldreel.annotate.depth.moge2 import Loaded
 from worldreel.annotate.networks import moge
@@ -148,7 +148,7 @@ def test_flow_carries_depth_to_the_frames_between():
     off = np.abs(ratio / np.median(ratio[0]) - 1)
     assert np.median(off[4]) < 0.005
     assert (off[4] > 0.05).mean() < 0.05
-    assert between.seen_frames(bare, 6) == [0, 4, 8]
+    assert frame_selection.seen_frames(bare, 6) == [0, 4, 8]
 
 
 def test_frames_and_clips_in_which_nothing_is_valid_have_no_depth():

@@ -14,7 +14,7 @@ from tests.support.curation import ALL, curate_recipe
 from tests.support.labeling import bare
 from tests.support.wrong_labels import write_run
 from worldreel.curate import measure, select
-from worldreel.pipelines.curate.kept import ClipFilter
+from worldreel.pipelines.common.clip_filter import ClipFilter
 from worldreel.pipelines.curate.score import add_scores
 from worldreel.pipelines.evaluate.audit.diagnose import apply_repairs
 from worldreel.pipelines.evaluate.audit.worker import examine

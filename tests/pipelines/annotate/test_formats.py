@@ -10,7 +10,7 @@ from tests.support.command import terminal_output
 from tests.support.workers import quick
 from worldreel.pipelines.annotate import run as annotation
 from worldreel.pipelines.annotate.summary import Summary
-from worldreel.pipelines.engine import sums
+from worldreel.pipelines.engine import shard_statistics
 from worldreel.pipelines.engine.workers.pool import InlinePool
 from worldreel.shared import config, shards
 
@@ -99,7 +99,7 @@ def test_status_reports_the_formats_of_an_earlier_release(folder):
 def test_status_samples_a_large_dataset_of_an_earlier_release(folder, monkeypatch):
     annotate(folder)
     forget_formats(folder / "out")
-    monkeypatch.setattr(sums, "_MAX_INDEXES_FOR_FORMATS", 1)
+    monkeypatch.setattr(shard_statistics, "_MAX_INDEXES_FOR_FORMATS", 1)
 
     assert "counted in a sample of 1 clip" in terminal_output("status", folder / "out")
 

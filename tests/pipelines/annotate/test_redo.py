@@ -9,7 +9,7 @@ import pytest
 from tests.support import scene
 from tests.support.command import KNOWN_FOCAL, SMALL, worldreel
 from worldreel.annotate.labels import Labels
-from worldreel.annotate.provenance import Result, record
+from worldreel.annotate.provenance import StageOutput, record
 from worldreel.pipelines.annotate.redo import conflicts, label_keys, text_licences
 from worldreel.pipelines.maintain.options import label_options
 from worldreel.pipelines.recipes import annotate_recipe
@@ -88,7 +88,7 @@ def test_only_options_of_speed_and_memory_may_change_on_resume(name, option, res
 
 def test_a_clip_records_a_chunk_that_changes_its_numbers() -> None:
     plan = annotate_recipe("paper", ["depth.decode_chunk=4", "depth.low_memory=true"]).plan
-    recorded = record({stage: Result(Labels()) for stage in plan.stages}, plan.stage_keys())
+    recorded = record({stage: StageOutput(Labels()) for stage in plan.stages}, plan.stage_keys())
     assert {name: one["options"] for name, one in recorded.items() if "options" in one} == {
         "depth": {"decode_chunk": 4}
     }

@@ -38,7 +38,7 @@ from worldreel.pipelines.engine import manifest, tasks
 from worldreel.pipelines.engine.scheduling import scheduler
 from worldreel.pipelines.engine.tasks import Failure, FailureKind, Outcome, Task
 from worldreel.pipelines.engine.workers.pool import InlinePool
-from worldreel.pipelines.export import viewer
+from worldreel.pipelines.export import look
 from worldreel.pipelines.recipes import AnnotateRecipe
 from worldreel.shared import files, output, shards
 from worldreel.shared.config import load
@@ -222,8 +222,8 @@ def test_the_first_clips_of_a_film_can_be_looked_at_while_the_rest_is_still_cut(
         while not list(out.glob("artifacts/*/*.clip")):
             assert time.monotonic() < end
             time.sleep(0.05)
-        seen.append(viewer.find_clip(str(out), None)[1])
-        seen.append(viewer.find_clip(str(out), seen[0].id)[1])
+        seen.append(look.find_clip(str(out), None)[1])
+        seen.append(look.find_clip(str(out), seen[0].id)[1])
         close(self, video)
 
     monkeypatch.setattr(cut_list.Writer, "close", close_late)

@@ -15,7 +15,7 @@ from worldreel.annotate.datasets import reading
 from worldreel.pipelines import sources
 from worldreel.pipelines.annotate import run as annotation
 from worldreel.pipelines.annotate import status
-from worldreel.pipelines.engine import manifest, sums
+from worldreel.pipelines.engine import manifest, shard_statistics
 from worldreel.pipelines.engine.display import Display
 from worldreel.pipelines.engine.progress import Progress
 from worldreel.pipelines.engine.tasks import Done
@@ -81,7 +81,7 @@ def test_progress_agrees_with_the_index(out: Path) -> None:
     assert (found.shards, found.shards_committed, found.complete) == (3, 3, True)
     assert found.video_seconds == pytest.approx(6 * 5 / 8)
     again = Progress()
-    sums.add_batch(again, [sums.of_rows([row]) for row in rows])  # as the next run begins
+    shard_statistics.add_batch(again, [shard_statistics.of_rows([row]) for row in rows])  # as the next run begins
     assert (again.videos_cut, again.videos_failed, again.clips_found) == (5, 1, found.clips_found)
     assert (again.screened, again.failed, again.annotated) == (found.screened, found.failed, found.annotated)
 
@@ -188,7 +188,7 @@ def test_totals_are_lower_bounds_until_the_source_is_listed(
     out: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(manifest, "FILE_VIDEOS", 4)
-    run = manifest.Run(name="run", source="", recipe={})
+    run = manifest.LabelingSetup(name="run", source="", recipe={})
     listed = manifest.Manifest(str(tmp_path), run, lambda: sources.entries(str(out.parent / "in")), videos_per_shard=4)
     progress = Progress()
     totals = []

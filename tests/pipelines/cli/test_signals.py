@@ -15,10 +15,10 @@ from tests.support.processes import forked
 from tests.support.training import runs
 from worldreel.pipelines import cli
 from worldreel.pipelines.curate import run as curation
-from worldreel.pipelines.export import viewer
+from worldreel.pipelines.export import look
 from worldreel.train.run.callbacks.metrics import Metrics
 
-MODULES = {"curate": curation, "look": viewer}
+MODULES = {"curate": curation, "look": look}
 
 
 def terminate(command: str, folder: Path) -> None:

@@ -14,7 +14,7 @@ from tests.support.servers.http_handler import Handler
 from worldreel.curate.verdicts import reviews
 from worldreel.pipelines.curate import decisions
 from worldreel.shared import shards
-from worldreel.shared.files import addresses, web
+from worldreel.shared.files import url_secrets, web
 
 
 @pytest.fixture
@@ -103,7 +103,7 @@ def test_the_signature_of_an_address_is_not_stored(out: str, monkeypatch: pytest
         address = f"http://127.0.0.1:{server.server_port}/%s?signature=SECRET"
         assert kept(out, f"--set=keep_list={address % 'list.txt'}", f"--reviews={address % 'marks.json'}") == {"a"}
         assert not [path for path in Path(out).rglob("*") if path.is_file() and b"SECRET" in path.read_bytes()]
-        monkeypatch.setattr(addresses, "_signed", {})  # as in a new process
+        monkeypatch.setattr(url_secrets, "_signed", {})  # as in a new process
         web.open_file.cache_clear()
         assert "--set keep_list=" in refusal("curate", out)
         assert kept(out, "--set=keep_list=null") == {"a", "private"}

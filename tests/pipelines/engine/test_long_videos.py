@@ -13,7 +13,7 @@ from tests.support.workers.threads import run_annotate
 from worldreel.annotate.ingest import cut_list
 from worldreel.pipelines.engine.batch import Folders, OpenBatch
 from worldreel.pipelines.engine.display import Display
-from worldreel.pipelines.engine.manifest import Batch
+from worldreel.pipelines.engine.manifest import VideoBatch
 from worldreel.pipelines.engine.progress import Progress
 from worldreel.pipelines.engine.scheduling.backlog import Backlog
 from worldreel.pipelines.engine.workers.pool import InlinePool
@@ -91,7 +91,7 @@ def being_cut(tmp_path: Path) -> tuple[OpenBatch, Progress]:
     entries = tuple(Entry(uri=str(quick.video(tmp_path / f"{seed}.mp4", seed, frames=32))) for seed in (0, 1))
     folders = Folders(out=str(tmp_path), artifacts=str(tmp_path / "artifacts"))
     progress = Progress(open_bytes=2)
-    batch = OpenBatch(Batch(name="run-000000", entries=entries), folders, RECIPE.fleet, 0, progress)
+    batch = OpenBatch(VideoBatch(name="run-000000", entries=entries), folders, RECIPE.fleet, 0, progress)
     pool = InlinePool(quick.quick_worker(RECIPE))
     pool.start(0)
     for pending in batch.open(batch.read_leftovers(lambda *_: [])):

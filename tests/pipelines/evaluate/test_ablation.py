@@ -22,7 +22,7 @@ from worldreel.shared.config import dump, load
 from worldreel.shared.errors import InputError
 from worldreel.train.config import TrainRecipe
 from worldreel.train.experiments.recipes import ROOMS_ARMS, SMALL, TINY
-from worldreel.train.models import parts
+from worldreel.train.models import world_model
 
 ARMS = ("without_joint", "base_finetuned", "frozen_backbone")
 
@@ -71,7 +71,9 @@ def test_all_arms_one_table_nothing_twice(root, tmp_path, draw_plot, capsys):
     assert "diffusion_geometry" not in rows["base_finetuned"]
     assert not any("depth" in name for name in rows["base_finetuned"])
     assert "made dynamic" in rows["base_finetuned"]
-    before, after = (parts.load(tmp_path / f"{arm}-0" / "model").dpt for arm in ("without_joint", "frozen_backbone"))
+    before, after = (
+        world_model.load(tmp_path / f"{arm}-0" / "model").dpt for arm in ("without_joint", "frozen_backbone")
+    )
     kept = {name for name, value in before.named_parameters() if torch.equal(value, after.get_parameter(name))}
     assert kept == {name for name in before.state_dict() if name.startswith("backbone.")}  # the heads learned
     events = [json.loads(line) for line in (tmp_path / "frozen_backbone-0" / "events.jsonl").read_text().splitlines()]
@@ -134,7 +136,7 @@ def test_a_generated_clip_is_held_against_the_true_one():
 @pytest.mark.parametrize(("gate", "static_error"), [(True, 0), (False, 0.1 * 3**0.5)])
 def test_scene_flow_is_gated_only_if_the_model_asks_for_it(gate, static_error, monkeypatch):
     batch = examples.batch("many_moving")
-    models = parts.build(TINY.model.changed(gate_scene_flow=gate))
+    models = world_model.build(TINY.model.changed(gate_scene_flow=gate))
     truth = examples.truth(batch)
     monkeypatch.setattr(models.dpt, "forward", lambda _: examples.changed(truth, scene_flow=truth.scene_flow + 0.1))
     monkeypatch.setattr(arms, "NUM_TIMES", 1)

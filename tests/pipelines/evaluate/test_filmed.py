@@ -15,7 +15,7 @@ from tests.support import command, scene
 from worldreel.pipelines.evaluate.ground_truth import layouts, npz
 from worldreel.pipelines.evaluate.ground_truth.truth import GroundTruth
 from worldreel.pipelines.evaluate.labels.compare import compare
-from worldreel.pipelines.evaluate.labels.right import REAL
+from worldreel.pipelines.evaluate.labels.criteria import REAL
 from worldreel.shared import shards
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.errors import InputError

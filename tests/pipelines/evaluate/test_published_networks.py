@@ -14,7 +14,7 @@ import pytest
 import torch
 from torch import Tensor, nn
 
-from worldreel.pipelines.evaluate.model import amt, dreamsim, judge, networks, published
+from worldreel.pipelines.evaluate.model import amt, dreamsim, judge, networks, vbench_weights
 from worldreel.shared.errors import InputError
 
 AMT = 0.569382, 0.022503, 0.229307, 0.595947
@@ -41,7 +41,7 @@ def pattern(height: int, width: int, phase: float = 0.0) -> Tensor:
 @torch.no_grad()
 def test_amt_makes_the_original_frame(tmp_path: Path) -> None:
     torch.save({"state_dict": filled(amt.AMT())}, tmp_path / "amt-s.pth")
-    network = published.load("interpolator", str(tmp_path / "amt-s.pth"))
+    network = vbench_weights.load("interpolator", str(tmp_path / "amt-s.pth"))
     assert isinstance(network, nn.Module)
     made = network(pattern(136, 150), pattern(136, 150, 0.3)).flatten()
     found = made.mean(), made[100], made[len(made) // 2], made[-100]
@@ -74,7 +74,7 @@ def dreamsim_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 @torch.no_grad()
 def test_dreamsim_gives_the_original_features(dreamsim_folder: Path) -> None:
-    network = published.load("image_background", str(dreamsim_folder))
+    network = vbench_weights.load("image_background", str(dreamsim_folder))
     assert isinstance(network, nn.Module)
     found = network(pattern(224, 224))[0]
     assert found.shape == (48 + 2 * 32,)
@@ -91,20 +91,20 @@ def test_fetched_networks_are_taken_without_being_named(
             archive.write(path, path.relative_to(dreamsim_folder))
     places = {"dreamsim/pretrained.zip": "pretrained.zip", "amt-s.pth": "amt-s.pth"}
     for option in ("image_background", "interpolator"):
-        network = published.NETWORKS[option]
+        network = vbench_weights.NETWORKS[option]
         files = {file: f"{server_url}/{places[file]}" for file in network.files if file in places}
-        monkeypatch.setitem(published.NETWORKS, option, replace(network, files=files))
-        assert published.NETWORKS[option].find() is None
-        assert published.NETWORKS[option].fetch() == published.NETWORKS[option].find()
+        monkeypatch.setitem(vbench_weights.NETWORKS, option, replace(network, files=files))
+        assert vbench_weights.NETWORKS[option].find() is None
+        assert vbench_weights.NETWORKS[option].fetch() == vbench_weights.NETWORKS[option].find()
     with pytest.raises(
         InputError, match="CLIP ViT-B/32: not on this machine, run `worldreel tools weights fetch --recipe evaluate`"
     ):
-        published.check()
+        vbench_weights.check()
     (tmp_path / "amt-s.pth").unlink()
     given = judge.Networks().with_fetched()
     assert given.background is None
-    assert given.interpolator == published.NETWORKS["interpolator"].fetch()
-    assert isinstance(published.load("image_background", str(given.image_background)), nn.Module)
+    assert given.interpolator == vbench_weights.NETWORKS["interpolator"].fetch()
+    assert isinstance(vbench_weights.load("image_background", str(given.image_background)), nn.Module)
 
 
 def test_backbones_that_normalize_by_themselves_see_what_vbench_shows() -> None:
@@ -142,7 +142,7 @@ def server_url(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]
 )
 def test_a_broken_download_is_refused(option: str, name: str, complaint: str, server_url: str, tmp_path: Path) -> None:
     (tmp_path / name).write_bytes(bytes(1000))
-    network = replace(published.NETWORKS[option], files={name: f"{server_url}/{name}"})
+    network = replace(vbench_weights.NETWORKS[option], files={name: f"{server_url}/{name}"})
 
     with pytest.raises(InputError, match=complaint):
         network.fetch()

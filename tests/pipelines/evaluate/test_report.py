@@ -8,7 +8,7 @@ from worldreel.curate.checks import Checks
 from worldreel.curate.checks.rigid_flow import RigidFlow
 from worldreel.curate.config import CurateRecipe
 from worldreel.curate.verdicts import rules
-from worldreel.pipelines.evaluate.labels.right import EXACT, Usable
+from worldreel.pipelines.evaluate.labels.criteria import EXACT, Usable
 from worldreel.pipelines.evaluate.thresholds import report
 from worldreel.pipelines.evaluate.thresholds.report import Reference
 from worldreel.shared.shards.index import INDEX

@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 from worldreel.annotate.datasets.synthetic import rooms
-from worldreel.pipelines.evaluate.model import tours
+from worldreel.pipelines.evaluate.model import camera_control
 
 SIZE = {"frames": 17, "height": 128, "width": 192}
 
@@ -13,9 +13,9 @@ SIZE = {"frames": 17, "height": 128, "width": 192}
 def test_the_camera_is_that_of_the_video_and_not_that_of_the_request():
     requested = rooms.clip(2, **SIZE, path=0)
     taken = rooms.clip(2, **SIZE, path=3)
-    assert tours._angle(requested.cameras.world_from_cam[-1], taken.cameras.world_from_cam[-1]) > 5
+    assert camera_control._angle(requested.cameras.world_from_cam[-1], taken.cameras.world_from_cam[-1]) > 5
     for clip in (requested, taken):
-        found = tours.locate_last_camera(clip.rgb, requested)
-        assert tours._angle(found, clip.cameras.world_from_cam[-1]) < 0.5
-    still = tours.locate_last_camera(requested.rgb[:1].repeat(3, 0), requested)
+        found = camera_control.locate_last_camera(clip.rgb, requested)
+        assert camera_control._angle(found, clip.cameras.world_from_cam[-1]) < 0.5
+    still = camera_control.locate_last_camera(requested.rgb[:1].repeat(3, 0), requested)
     np.testing.assert_allclose(still, np.eye(4), atol=1e-3)

@@ -9,12 +9,12 @@ from worldreel.pipelines.engine.tasks import Done, Failure
 from worldreel.pipelines.export.commit_queue import CommitQueue, move_files
 from worldreel.shared import files, output
 from worldreel.shared.errors import InputError
-from worldreel.shared.output import Output, Result, kinds
+from worldreel.shared.output import Output, RecordEntry, kinds
 
 
 def add_clip(queue: CommitQueue, target: Output, name: str) -> None:
     staged = output.stage_file(Path(__file__), files.join(target.staging(), "0"), destination=target.uri(name))
-    queue.add(name, Result(files=[name]), {name: staged})
+    queue.add(name, RecordEntry(files=[name]), {name: staged})
 
 
 def test_clips_that_finish_during_a_move_share_the_next_commit(tmp_path: Path) -> None:

@@ -18,9 +18,9 @@ from tests.support import scene
 from tests.support.command import refusal, worldreel
 from tests.support.published import held_out_run
 from tests.support.servers import hub_server
+from worldreel.pipelines.common.hub import create
 from worldreel.pipelines.export.publish import plan
-from worldreel.pipelines.export.publish.hub import create
-from worldreel.pipelines.train import generate
+from worldreel.pipelines.generate import run as generate
 from worldreel.shared import shards
 from worldreel.shared.errors import InputError
 from worldreel.shared.shards import selection

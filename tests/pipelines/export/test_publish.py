@@ -17,8 +17,8 @@ from tests.support.published import held_out_run, visible_files
 from worldreel.curate import measure
 from worldreel.curate.config import CurateRecipe
 from worldreel.curate.select import curate as select
-from worldreel.pipelines.curate.kept import ClipFilter
-from worldreel.pipelines.export import viewer
+from worldreel.pipelines.common.clip_filter import ClipFilter
+from worldreel.pipelines.export import look
 from worldreel.pipelines.export.publish import clips as publishing
 from worldreel.pipelines.export.publish import data_card
 from worldreel.pipelines.export.run import export_all
@@ -202,7 +202,7 @@ def test_an_outdated_selection_is_refused_with_kept_and_named_otherwise(
     for write in (
         lambda: publishing.publish(str(run), str(tmp_path / "b")),
         lambda: export_all(str(run), str(tmp_path / "c"), "npz", clip_id="c0"),
-        lambda: viewer.look(str(run), "c0", str(tmp_path / "d")),
+        lambda: look.look(str(run), "c0", str(tmp_path / "d")),
     ):
         write()
         assert capsys.readouterr().err.count("run `worldreel curate") == 1

@@ -16,7 +16,7 @@ from tests.support import shot
 from tests.support.command import worldreel
 from worldreel import read_clips, read_shots
 from worldreel.annotate.joining import solve
-from worldreel.pipelines.export import viewer
+from worldreel.pipelines.export import look
 from worldreel.shared import source_map
 
 pytestmark = pytest.mark.slow
@@ -125,7 +125,7 @@ def test_an_export_without_a_format_gets_the_coefficient(dataset: Path, k1: floa
 
 
 def test_the_flow_across_a_seam_is_undistorted(dataset: Path, k1: float) -> None:
-    joined = viewer.find_shot(str(dataset), None, join=True)
+    joined = look.find_shot(str(dataset), None, join=True)
     earlier, later = joined.clips()
     stored_flow = joined.world.flow_after(0).forward[0]
     stored_pixels = np.dstack(np.indices(shot.STORED)[::-1]).astype(np.float32)

@@ -11,7 +11,7 @@ import pytest
 from tests.support import labeling, scene, shot
 from tests.support.command import worldreel
 from worldreel.pipelines.annotate.summary import Summary
-from worldreel.pipelines.export import shots, viewer
+from worldreel.pipelines.export import look, shots
 from worldreel.pipelines.export.shots.overview import overview
 from worldreel.shared import shards
 from worldreel.shared.clip import AnnotatedClip
@@ -130,5 +130,5 @@ def test_look_names_a_refused_join(
     clips: list[AnnotatedClip], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     out = shot.store([*clips[:2], _cut(clips[2])], tmp_path / "out")
-    assert viewer.find_shot(str(out), "clip1", join=True).name == "clip0-2"
+    assert look.find_shot(str(out), "clip1", join=True).name == "clip0-2"
     assert "clips clip1 and clip2 are not joined" in capsys.readouterr().err

@@ -16,9 +16,10 @@ from tests.support import scene, shot
 from tests.support.browser import CHROMIUM, Browser
 from worldreel.curate.config import CurateRecipe
 from worldreel.pipelines import cli
+from worldreel.pipelines.common import viewer
 from worldreel.pipelines.curate import run as curation
 from worldreel.pipelines.curate import search
-from worldreel.pipelines.export import viewer
+from worldreel.pipelines.export import look
 from worldreel.shared.clip import AnnotatedClip
 
 pytestmark = pytest.mark.slow
@@ -55,7 +56,7 @@ PIXELS = """new Promise((done) => requestAnimationFrame(() => requestAnimationFr
 def test_the_world_is_drawn_and_moves_with_the_slider(
     run: str, truth: AnnotatedClip, browser: Browser, tmp_path: Path
 ) -> None:
-    page = viewer.look(run, truth.id, str(tmp_path))
+    page = look.look(run, truth.id, str(tmp_path))
     browser.open(f"{page.as_uri()}#0")
     share, first = browser.run(PIXELS)
     assert share > 0.1
@@ -101,7 +102,7 @@ def test_an_instance_is_named_by_its_class(
 def test_an_instance_can_be_hidden_isolated_and_frozen(
     run: str, truth: AnnotatedClip, browser: Browser, tmp_path: Path
 ) -> None:
-    browser.open(f"{viewer.look(run, truth.id, str(tmp_path)).as_uri()}#4")
+    browser.open(f"{look.look(run, truth.id, str(tmp_path)).as_uri()}#4")
 
     def click(action: str) -> list[float]:
         browser.run(f"document.querySelector('#instances [data-action={action}]').click()")
@@ -123,7 +124,7 @@ def test_an_instance_can_be_hidden_isolated_and_frozen(
 
 
 def test_a_clip_without_depth_says_so_and_what_others_wrote_is_text(run: str, browser: Browser, tmp_path: Path) -> None:
-    browser.open(viewer.look(run, "blind", str(tmp_path)).as_uri())
+    browser.open(look.look(run, "blind", str(tmp_path)).as_uri())
     assert "no pixel with depth" in browser.run("document.querySelector('.space').textContent")
     assert browser.run("document.title") != "gotcha"
     assert "gotcha" in browser.run("document.body.textContent")

@@ -22,7 +22,7 @@ from worldreel.pipelines.export.publish.clips import publish
 from worldreel.pipelines.export.run import export_all
 from worldreel.shared import shards
 from worldreel.shared.errors import InputError
-from worldreel.shared.files import addresses, web
+from worldreel.shared.files import url_secrets, web
 
 
 class Signed(SimpleHTTPRequestHandler):
@@ -44,7 +44,7 @@ class Signed(SimpleHTTPRequestHandler):
 @pytest.fixture
 def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ThreadingHTTPServer]:
     monkeypatch.setenv("no_proxy", "127.0.0.1")
-    monkeypatch.setattr(addresses, "_signed", {})
+    monkeypatch.setattr(url_secrets, "_signed", {})
     living.put(tmp_path / "site", a=0, b=1)
     with ThreadingHTTPServer(("127.0.0.1", 0), partial(Signed, directory=tmp_path / "site")) as server:
         server.address = f"http://127.0.0.1:{server.server_port}"
@@ -66,7 +66,7 @@ FORMS = {
 def sign(site: ThreadingHTTPServer, listed: Path, signature: str, *names: str, form: str = "s3") -> Path:
     """Lets earlier signatures expire, forgets them as a new process would, and writes a list with the new one."""
     site.signature = signature
-    addresses._signed.clear()
+    url_secrets._signed.clear()
     web.open_file.cache_clear()
     host = site.address.removeprefix("http://")
     listed.write_text(
@@ -94,7 +94,7 @@ def test_a_signature_is_only_in_the_manifest_and_may_be_renewed(
     assert run_annotate(sign(site, listed, "SECRET2", "a", "b", "gone", form=form), out, **no_work).failed == 1
     assert living.ids_in_tars(out) == ids
 
-    addresses._signed.clear()
+    url_secrets._signed.clear()
     export_all(str(out), str(made / "x"), "realestate10k", workers=1)
     publish(str(out), str(made / "set"))
     living.curate(out)
@@ -151,7 +151,7 @@ def test_what_an_earlier_release_stored_is_cleaned(site: ThreadingHTTPServer, tm
         publish(str(out), str(made / "set"))
 
     with pytest.MonkeyPatch.context() as earlier:
-        earlier.setattr(addresses, "public", lambda uri: uri)
+        earlier.setattr(url_secrets, "public", lambda uri: uri)
         run_annotate(sign(site, listed, "SECRET1", "a", "gone", form=form), out)
         living.as_earlier_release(out)
         share()
@@ -214,6 +214,6 @@ def test_signed_weights_are_fetched_once_and_named_without_their_secret(
 
 
 def test_a_driver_is_not_given_an_address_that_lost_its_parameters() -> None:
-    option = ADDRESS_OPTIONS["external"] % addresses.public("http://127.0.0.1:9/get?item=model")
+    option = ADDRESS_OPTIONS["external"] % url_secrets.public("http://127.0.0.1:9/get?item=model")
     with pytest.raises(InputError, match=r"give it again with --set depth\.command="):
         recipes.annotate_recipe("embedded", [option])

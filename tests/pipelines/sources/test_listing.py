@@ -10,7 +10,7 @@ import pytest
 from tests.support.miniatures import capture
 from worldreel.pipelines import sources
 from worldreel.pipelines.engine import manifest
-from worldreel.pipelines.engine.manifest import Manifest, Run
+from worldreel.pipelines.engine.manifest import LabelingSetup, Manifest
 from worldreel.shared import files, output
 from worldreel.shared.errors import InputError
 from worldreel.shared.output import kinds
@@ -108,7 +108,7 @@ def test_a_bucket_is_listed_as_a_folder_is(bucket: str) -> None:
 
 
 def _shards(out: Path, source: Path, limit: int | None = None) -> list[tuple[str, list[str]]]:
-    run = Run(name="run", source=str(source), recipe={})
+    run = LabelingSetup(name="run", source=str(source), recipe={})
     listed = Manifest(str(out), run, lambda: sources.entries(str(source)), videos_per_shard=2, limit=limit)
     return [(batch.name, [Path(entry.uri).name for entry in batch.entries]) for batch in listed.batches()]
 
@@ -128,7 +128,7 @@ def test_videos_are_listed_again_if_the_manifest_could_not_be_written(
     def refuse(uri: str, content: bytes) -> None:
         raise files.StorageError(f"{uri}: no space left")
 
-    run = Run(name="run", source=str(folder), recipe={})
+    run = LabelingSetup(name="run", source=str(folder), recipe={})
     listed = Manifest(str(tmp_path / "out"), run, lambda: sources.entries(str(folder)), videos_per_shard=2)
     with monkeypatch.context() as full_disk:
         full_disk.setattr(files, "write_whole", refuse)

@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.workers import quick
 from tests.support.workers.threads import run_annotate
-from worldreel.annotate.ingest import given
+from worldreel.annotate.ingest import video_options
 from worldreel.pipelines import sources
 from worldreel.shared import files, shards, video
 from worldreel.shared.errors import InputError
@@ -119,7 +119,7 @@ def test_a_row_selects_its_frames(folder: Path, cells: dict[str, Any], frames: r
     (entry,) = sources.entries(write_rows(folder / "list.jsonl", {"video": "a.mp4", **cells}))
     probed = video.probe(entry.uri)
 
-    assert given.frames_between(probed, *entry.time_range(probed)) == frames
+    assert video_options.frames_between(probed, *entry.time_range(probed)) == frames
 
 
 def test_unread_columns_that_look_like_a_range_get_a_warning(folder: Path, capsys: pytest.CaptureFixture[str]) -> None:

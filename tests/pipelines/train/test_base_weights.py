@@ -10,7 +10,7 @@ from tests.support.servers import hub_server
 from tests.support.training import tiny_bases
 from worldreel.pipelines import recipes
 from worldreel.train.bases import snapshot
-from worldreel.train.models import parts
+from worldreel.train.models import world_model
 
 WAN = recipes.TRAIN["wan-2.2"].model
 
@@ -37,7 +37,7 @@ def test_a_fetched_base_loads_without_a_network(hub, monkeypatch):
     monkeypatch.setattr(constants, "HF_HUB_OFFLINE", True)
 
     assert "not downloaded" not in worldreel("tools", "weights", "check", "--recipe=wan-2.2")
-    assert "transformer" not in parts.build(WAN.changed(decoder="tiny")).new_parts
+    assert "transformer" not in world_model.build(WAN.changed(decoder="tiny")).new_parts
 
 
 @pytest.mark.slow

@@ -8,10 +8,11 @@ import numpy as np
 import pytest
 
 from worldreel.annotate.datasets.synthetic import rooms as made_rooms
+from worldreel.pipelines.evaluate.model import camera_control
 from worldreel.pipelines.evaluate.model import rooms as rooms_evaluation
-from worldreel.pipelines.evaluate.model import tours
-from worldreel.pipelines.train import generate, rooms
-from worldreel.pipelines.train.generator import ClipGenerator
+from worldreel.pipelines.generate import run as generate
+from worldreel.pipelines.generate.generator import ClipGenerator
+from worldreel.pipelines.train import rooms
 from worldreel.shared import shards
 from worldreel.shared.config import load
 from worldreel.shared.errors import InputError
@@ -52,9 +53,11 @@ def test_the_shipped_model_moves_what_the_caption_says():
 def test_the_shipped_model_follows_a_camera_path():
     generate_clip = generate.generator(None)
     true = made_rooms.clip(rooms.HELD_OUT[1], **generate.size_of(None).model_dump(), path=0)
-    clip = generate_clip(true.rgb[0], true.caption, tours._request(true))
+    clip = generate_clip(true.rgb[0], true.caption, camera_control._request(true))
     last = true.cameras.world_from_cam[-1]
-    assert tours._angle(tours.locate_last_camera(clip.rgb, true), last) < 0.15 * tours._angle(np.eye(4), last)
+    assert camera_control._angle(
+        camera_control.locate_last_camera(clip.rgb, true), last
+    ) < 0.15 * camera_control._angle(np.eye(4), last)
 
 
 def test_the_shipped_model_was_trained_by_its_recipes():

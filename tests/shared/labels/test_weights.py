@@ -7,12 +7,12 @@ import pytest
 
 from tests.support import scene
 from tests.support.training import unreliable
-from worldreel.shared.labels.weights import ACROSS, Weights, WindowExclusions
+from worldreel.shared.labels.weights import ACROSS, LabelWeights, WindowExclusions
 
 
 def test_exact_labels_have_the_weight_one():
     clip = scene.tiny("many_moving")
-    weights = Weights(clip)
+    weights = LabelWeights(clip)
     for weight in (
         weights.depth(),
         weights.points(),
@@ -29,7 +29,7 @@ def test_exact_labels_have_the_weight_one():
 def test_confidence_lowers_the_weight_of_depth(confidence, expected):
     clip = scene.tiny("orbit")
     clip = clip.with_(depth=replace(clip.depth, confidence=np.full(clip.shape, confidence, np.float32)))
-    assert (Weights(clip).depth() == expected).all()
+    assert (LabelWeights(clip).depth() == expected).all()
 
 
 @pytest.mark.parametrize(
@@ -37,7 +37,7 @@ def test_confidence_lowers_the_weight_of_depth(confidence, expected):
 )
 def test_a_verdict_on_scene_flow_leaves_the_static_zeros(unusable_labels, across):
     clip = scene.tiny("many_moving")
-    weights = Weights(clip, WindowExclusions(labels=frozenset(unusable_labels))).scene_flow()
+    weights = LabelWeights(clip, WindowExclusions(labels=frozenset(unusable_labels))).scene_flow()
     dynamic = clip.motion.dynamic[:-1]
     valid = clip.motion.scene_flow_valid
     assert np.array_equal(weights.along, valid & ~dynamic)
@@ -46,7 +46,7 @@ def test_a_verdict_on_scene_flow_leaves_the_static_zeros(unusable_labels, across
 
 def test_an_excluded_instance_loses_only_its_motion_along_the_ray():
     clip = scene.tiny("many_moving")
-    weights = Weights(clip, WindowExclusions(instances=(1,))).scene_flow()
+    weights = LabelWeights(clip, WindowExclusions(instances=(1,))).scene_flow()
     is_doubted = (clip.motion.dynamic & (clip.motion.instances == 1))[:-1]
     assert is_doubted.any()
     assert np.array_equal(weights.across, clip.motion.scene_flow_valid)
@@ -56,7 +56,7 @@ def test_an_excluded_instance_loses_only_its_motion_along_the_ray():
 @pytest.mark.parametrize(("flags", "pose"), [(None, 0.5), ("static_camera", 1)])
 def test_a_guessed_focal_length_costs_only_what_depends_on_it(flags, pose):
     clip = scene.tiny("many_moving")
-    weights = Weights(clip.with_(cameras=replace(clip.cameras, focal_source="prior", degenerate=flags)))
+    weights = LabelWeights(clip.with_(cameras=replace(clip.cameras, focal_source="prior", degenerate=flags)))
     assert weights.cameras() == pytest.approx((pose, pose, 0.25))
     assert (weights.points() == 0.5).all()
     assert (weights.geometry() == 1).all()
@@ -66,4 +66,4 @@ def test_a_guessed_focal_length_costs_only_what_depends_on_it(flags, pose):
 
 def test_the_sky_is_supervised_to_stand_still():
     made = unreliable.make()
-    assert (Weights(made.clip).scene_flow().along[made.sky[:-1]] == 1).all()
+    assert (LabelWeights(made.clip).scene_flow().along[made.sky[:-1]] == 1).all()

@@ -24,7 +24,9 @@ def test_a_divided_snapshot_keeps_all_results_and_checksums(snapshot: Path, tmp_
     state = output.read(tmp_path)
 
     assert len(snapshot.read_bytes().splitlines()) > 2
-    assert state.results == {name: output.Result(fingerprint="1", files=[name], facts={"name": name}) for name in "abc"}
+    assert state.results == {
+        name: output.RecordEntry(fingerprint="1", files=[name], facts={"name": name}) for name in "abc"
+    }
     assert [state.checksum(name) for name in "abcd"] == [checksums.of_bytes(name.encode()) for name in "abcd"]
 
 

@@ -9,7 +9,7 @@ import pytest
 from tests.support.living import killed_after
 from worldreel.shared import files, output
 from worldreel.shared.errors import InputError
-from worldreel.shared.output import Result, kinds
+from worldreel.shared.output import RecordEntry, kinds
 
 
 @pytest.fixture(params=["disk", "bucket"])
@@ -87,7 +87,7 @@ def test_a_commit_that_is_killed_at_any_write_is_whole_or_absent(tmp_path: Path)
             if not target.is_up_to_date("r", "2"):
                 target.reserve(["big-2"])
                 files.write_whole(target.uri("big-2"), b"2")
-                target.commit({"r": Result(fingerprint="2", files=["a", "big-2"])}, {"a": b"2"})
+                target.commit({"r": RecordEntry(fingerprint="2", files=["a", "big-2"])}, {"a": b"2"})
 
     seen = []
     for writes in itertools.count():
@@ -133,15 +133,15 @@ def test_data_is_synced_before_it_is_committed(tmp_path: Path, monkeypatch: pyte
         Path(staging := target.staging()).mkdir(parents=True)
         Path(staging, "by a library").write_bytes(b"2")
         contents_ = {"small": b"3", **output.staged_files(staging)}
-        target.commit({"r": Result(files=["large", *contents_])}, contents_)
+        target.commit({"r": RecordEntry(files=["large", *contents_])}, contents_)
         assert is_safe(f"{place}/000000002.json")
 
 
 def test_a_commit_writes_as_much_however_many_results_there_are(tmp_path: Path) -> None:
     with output.write(tmp_path, kinds.EXPORT) as target:
         for number in (1000, 2000):
-            target.commit({f"{number}": Result(fingerprint="1")})
-            target.commit({str(other): Result() for other in range(number + 1, number + 1000)})
+            target.commit({f"{number}": RecordEntry(fingerprint="1")})
+            target.commit({str(other): RecordEntry() for other in range(number + 1, number + 1000)})
         first, _, later, _ = (path.stat().st_size for path in sorted(tmp_path.glob(".worldreel/export/0*.json")))
     assert first == later < 200
     assert os.listdir(tmp_path / ".worldreel" / "export") == ["record.json"]

@@ -12,7 +12,7 @@ from worldreel.pipelines import recipes
 from worldreel.shared.process import heap
 from worldreel.train import loop
 from worldreel.train.config import SIZES, Conditions, Size, TrainRecipe
-from worldreel.train.models import origin, parts
+from worldreel.train.models import origin, world_model
 from worldreel.train.run.monitoring import first_samples, log, predictions
 
 TINY_BASES = {"paper": "cogvideox", "wan-2.1": "wan-2.1", "wan-2.2": "wan-2.2"}
@@ -45,7 +45,7 @@ def shrink(name: str, folder: Path) -> TrainRecipe:
 def inherit_conditions(recipe: TrainRecipe, names: list[str], base_folder: Path) -> TrainRecipe:
     """Saves a base model that has these conditions, and returns a recipe that starts from it without naming them."""
     model = origin.inherit(recipe).model
-    parts.build(model.changed(conditions=Conditions(**{name: {} for name in names}))).save(base_folder)
+    world_model.build(model.changed(conditions=Conditions(**{name: {} for name in names}))).save(base_folder)
     return recipe.changed(model=model.changed(base=str(base_folder), conditions=Conditions()))
 
 

@@ -9,8 +9,8 @@ from tests.support import scene
 from worldreel.train.config import ModelConfig
 from worldreel.train.data import sample, targets
 from worldreel.train.data.sample import Batch, Predicted
-from worldreel.train.models import parts, pose
-from worldreel.train.models.parts import Models
+from worldreel.train.models import pose, world_model
+from worldreel.train.models.world_model import Models
 
 FRAMES, HEIGHT, WIDTH = 9, 48, 64
 """Three latent frames of 6 x 8 cells."""
@@ -25,7 +25,7 @@ def batch(*kinds: str) -> Batch:
 @cache
 def built(**config) -> Models:
     """A tiny model; leave its weights as they are."""
-    return parts.build(ModelConfig(**config))
+    return world_model.build(ModelConfig(**config))
 
 
 def truth(of: Batch, dtype: torch.dtype = torch.float32) -> Predicted:

@@ -33,7 +33,7 @@ from worldreel.train.data.noise import Noise
 from worldreel.train.encoding import latents
 from worldreel.train.generate.sampling import Sampler, denoise
 from worldreel.train.inputs.camera.condition import Camera
-from worldreel.train.models import conditioning, dit, lora, parts
+from worldreel.train.models import conditioning, dit, lora, world_model
 from worldreel.train.run.preflight import checks as preflight
 from worldreel.train.step import parallel
 
@@ -50,12 +50,12 @@ def _config(folder: Path | str, **changes) -> ModelConfig:
     return ModelConfig(base=str(folder), text=TextConfig(dtype="float32"), **changes)
 
 
-def _noisy(built: parts.Models, count: int) -> torch.Tensor:
+def _noisy(built: world_model.Models, count: int) -> torch.Tensor:
     height, width = (side // built.base.cell for side in SIZE)
     return torch.randn(count, 3, 2 * built.base.channels, height, width, generator=torch.Generator().manual_seed(2))
 
 
-def _image(built: parts.Models, count: int) -> torch.Tensor:
+def _image(built: world_model.Models, count: int) -> torch.Tensor:
     pixels = torch.rand(count, *SIZE, 3, generator=torch.Generator().manual_seed(3))
     return built.base.image_condition(built.vae, pixels, 3, Noise(seed=0, positions=tuple(range(count))), blur=False)
 
@@ -79,7 +79,7 @@ def test_a_size_that_the_base_would_crop_is_refused(folder):
         preflight.check_sizes(recipe)
 
 
-def _plain_transformer(built: parts.Models, folder: Path) -> Any:
+def _plain_transformer(built: world_model.Models, folder: Path) -> Any:
     """The folder's transformer as diffusers loads it, with the folder's noise schedule."""
     plain = base_of.pretrained(built.base.transformer, folder, "transformer", torch.float32)
     plain.schedule = snapshot.read_json(folder, snapshot.SCHEDULER)
@@ -87,7 +87,7 @@ def _plain_transformer(built: parts.Models, folder: Path) -> Any:
 
 
 def test_at_step_0_rgb_is_the_base_bit_for_bit_and_all_that_is_new_learns(folder):
-    built = parts.build(_config(folder))
+    built = world_model.build(_config(folder))
     plain = _plain_transformer(built, folder)
     noisy = _noisy(built, 2)
     image = _image(built, 2)
@@ -112,8 +112,8 @@ def test_at_step_0_rgb_is_the_base_bit_for_bit_and_all_that_is_new_learns(folder
 @pytest.mark.parametrize("lora_rank", [0, 2])
 def test_a_condition_changes_nothing_at_first_and_is_learned_saved_and_removed(folder, tmp_path, lora_rank):
     conditions = Conditions(camera=Camera())
-    plain = parts.build(_config(folder))
-    steered = parts.build(_config(folder, conditions=conditions, lora_rank=lora_rank))
+    plain = world_model.build(_config(folder))
+    steered = world_model.build(_config(folder, conditions=conditions, lora_rank=lora_rank))
     batch = sample.collate([targets.from_clip(scene.tiny("orbit"), 9, *SIZE)])
     noise = Noise(seed=0, positions=(0,))
     inputs = conditioning.Inputs(first=sample.unit(batch.rgb[:, 0]), prompts=["a red ball"])
@@ -136,11 +136,11 @@ def test_a_condition_changes_nothing_at_first_and_is_learned_saved_and_removed(f
     torch.nn.init.normal_(weight.data[:, of_rays], std=0.1)
     steered.save(tmp_path)
     with torch.no_grad():
-        loaded = parts.load(tmp_path)
+        loaded = world_model.load(tmp_path)
         assert (predict(loaded, with_path) - before).abs().max() > 0.01
         assert torch.allclose(predict(loaded, with_path), predict(steered, with_path), atol=1e-4)
         assert torch.allclose(predict(loaded, inputs), before, atol=1e-4)
-        assert torch.allclose(predict(parts.build(_config(tmp_path)), inputs), before, atol=1e-4)
+        assert torch.allclose(predict(world_model.build(_config(tmp_path)), inputs), before, atol=1e-4)
 
 
 def _by_plain_diffusers(folder: Path, image: np.ndarray, noise: torch.Tensor, frames: int) -> Any:
@@ -172,7 +172,7 @@ def test_it_trains_all_stages_and_plain_diffusers_generates_the_same(folder, roo
     assert "\nlicense: other\n" in card
     assert (tmp_path / "model" / "LICENSE").read_text() == "the terms of the base"
     assert str(folder) not in (tmp_path / "model" / "transformer" / "config.json").read_text()
-    trained = parts.load(tmp_path / "model")
+    trained = world_model.load(tmp_path / "model")
     has_table = isinstance(trained.base, bases.CogVideoX)
     assert ("makers of CogVideoX" in card) == has_table
     assert has_table or trained.base.scheduler(trained.dit).config.flow_shift == 5
@@ -191,7 +191,9 @@ def test_it_trains_all_stages_and_plain_diffusers_generates_the_same(folder, roo
 @pytest.mark.filterwarnings("default")
 @pytest.mark.parametrize("geometry_latent", [True, False])
 def test_plain_diffusers_asks_nothing_of_a_models_conditions(folder, tmp_path, geometry_latent):
-    steered = parts.build(_config(folder, conditions=Conditions(camera=Camera()), geometry_latent=geometry_latent))
+    steered = world_model.build(
+        _config(folder, conditions=Conditions(camera=Camera()), geometry_latent=geometry_latent)
+    )
     torch.nn.init.normal_(steered.dit.get_submodule(steered.base.input_layer).weight, std=0.1)
     steered.save(tmp_path)
     rgb = sample.image(scene.tiny("orbit").rgb[0], *SIZE)
@@ -216,13 +218,13 @@ def test_a_base_with_other_conventions_is_refused(tmp_path, file, change, senten
     examples.built(geometry_latent=False).save(tmp_path)
     (tmp_path / file).write_text(json.dumps(json.loads((tmp_path / file).read_text()) | change))
     with pytest.raises(InputError, match=sentence):
-        parts.load(tmp_path)
+        world_model.load(tmp_path)
 
 
 def test_a_rank_without_weights_has_the_noise_schedule_of_the_first(folder):
     with torch.device("meta"):
-        empty = parts.build(_config(folder))
-    assert torch.equal(empty.alpha_bar, parts.build(_config(folder)).alpha_bar)
+        empty = world_model.build(_config(folder))
+    assert torch.equal(empty.alpha_bar, world_model.build(_config(folder)).alpha_bar)
 
 
 def test_a_mask_before_the_image_is_refused():
@@ -242,8 +244,8 @@ def test_a_cached_base_loads_by_its_name_without_a_network(folder, tmp_path, mon
     (cached / "refs").mkdir()
     (cached / "refs" / "main").write_text(revision)
     monkeypatch.setattr(huggingface_hub.constants, "HF_HUB_CACHE", str(tmp_path))
-    by_name = parts.build(_config("someone/base"))
-    by_folder = parts.build(_config(folder))
+    by_name = world_model.build(_config("someone/base"))
+    by_folder = world_model.build(_config(folder))
     image = torch.zeros(1, *SIZE, 3)
     assert torch.equal(by_name.context(["a red ball"], image), by_folder.context(["a red ball"], image))
     assert torch.equal(by_name.dit.proj_out.weight, by_folder.dit.proj_out.weight)
@@ -295,9 +297,9 @@ def test_a_base_with_a_second_transformer_is_refused(tmp_path):
     assert isinstance(bases.find(tmp_path), bases.Wan)
     (tmp_path / "model_index.json").write_text(json.dumps(index | {"transformer_2": index["transformer"]}))
     with pytest.raises(InputError, match="has a part `transformer_2`, which worldreel cannot load"):
-        parts.build(_config(tmp_path))
+        world_model.build(_config(tmp_path))
 
 
 def test_what_is_missing_is_named(tmp_path):
     with pytest.raises(InputError, match="no transformer in the diffusers layout"):
-        parts.build(_config(tmp_path))
+        world_model.build(_config(tmp_path))

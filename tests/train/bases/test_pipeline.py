@@ -7,7 +7,7 @@ from PIL import Image
 
 from tests.support.training import tiny_bases
 from worldreel.train.config import ModelConfig
-from worldreel.train.models import parts
+from worldreel.train.models import world_model
 
 
 @pytest.mark.slow
@@ -22,7 +22,7 @@ def test_a_pipeline_that_diffusers_saved_in_bfloat16_loads_and_runs(base, tmp_pa
         image = Image.new("RGB", (64, 32), "red")
         return pipeline(image=image, prompt="a ball", generator=torch.Generator().manual_seed(0), **options).frames
 
-    parts.build(ModelConfig(base=str(tiny_bases.write(base, tmp_path / "base")))).save(tmp_path / "model")
+    world_model.build(ModelConfig(base=str(tiny_bases.write(base, tmp_path / "base")))).save(tmp_path / "model")
     load("model", torch_dtype=torch.bfloat16).save_pretrained(tmp_path / "saved")
     expected = generate(load("saved", torch_dtype=torch.float32))
     assert torch.allclose(generate(load("saved")), expected, atol=0.05)

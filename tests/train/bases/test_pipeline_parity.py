@@ -12,11 +12,11 @@ from worldreel.train.data import sample
 from worldreel.train.data.noise import Noise
 from worldreel.train.encoding import text_encoders
 from worldreel.train.generate.sampling import Sampler, denoise
-from worldreel.train.models import parts
+from worldreel.train.models import world_model
 
 
 def test_sampling_equals_the_pipeline(tmp_path):
-    built = parts.build(ModelConfig(geometry_latent=False, seed=7))
+    built = world_model.build(ModelConfig(geometry_latent=False, seed=7))
     built.vae.encoder.conv_out.conv.bias.data[16:] = -60.0  # a posterior without spread: both draw the mean
     built.save(tmp_path)
     assert isinstance(built.text, text_encoders.T5)

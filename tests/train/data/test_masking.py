@@ -35,7 +35,7 @@ from worldreel.train.data import clips, reader, sample, targets
 from worldreel.train.data.noise import Noise
 from worldreel.train.data.stream import Stream
 from worldreel.train.losses import supervised
-from worldreel.train.models import parts
+from worldreel.train.models import world_model
 from worldreel.train.run.monitoring.log import read
 from worldreel.train.step import stages
 
@@ -59,9 +59,9 @@ def _clip() -> AnnotatedClip:
 
 
 @cache
-def _models() -> parts.Models:
+def _models() -> world_model.Models:
     """With noise on the layers that start at zero, which would otherwise hide what depends on them."""
-    models = parts.build(ModelConfig(renderer=True))
+    models = world_model.build(ModelConfig(renderer=True))
     with torch.no_grad():
         for weight in (*models.dit.proj_out.parameters(), *models.renderer.parameters()):
             weight += 0.02 * torch.randn(weight.shape, generator=torch.Generator().manual_seed(0))

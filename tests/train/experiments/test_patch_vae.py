@@ -8,14 +8,14 @@ from worldreel.train.data.sample import unit
 from worldreel.train.encoding import latents
 from worldreel.train.experiments.bases.patch_vae import BatchRenorm, PatchVAE
 from worldreel.train.experiments.recipes import ROOMS_TEXT
-from worldreel.train.models import parts
+from worldreel.train.models import world_model
 
 DCT = ModelConfig(base="rooms", vae="dct", text=ROOMS_TEXT)
 
 
 def test_a_vae_that_starts_as_dct_reconstructs_before_any_training(tmp_path):
     video = unit(torch.from_numpy(rooms.clip(0).rgb))[None]
-    vae = parts.build(DCT).vae
+    vae = world_model.build(DCT).vae
     vae.save_pretrained(tmp_path)
 
     def error(one: PatchVAE) -> torch.Tensor:

@@ -19,7 +19,7 @@ from worldreel.shared.errors import InputError
 from worldreel.train.config import Rendering
 from worldreel.train.experiments.renderer.network import Renderer
 from worldreel.train.generate.sampling import generate
-from worldreel.train.models import parts, upgrade
+from worldreel.train.models import upgrade, world_model
 from worldreel.train.run.checkpoint import checkpoints
 from worldreel.train.run.checkpoint.checkpoints import Checkpoints
 
@@ -43,14 +43,14 @@ def model(tmp_path_factory) -> Path:
     shapes = {released_name(name): tuple(value.shape) for name, value in Renderer(32, 16, 8).state_dict().items()}
     weights = {name: torch.from_numpy(filling.value(name, shape, gain=0.5)) for name, shape in shapes.items()}
     (model / "painter").mkdir()
-    save_file(weights, model / "painter" / parts.WEIGHTS)
+    save_file(weights, model / "painter" / world_model.WEIGHTS)
     return model
 
 
 def test_a_model_generates_what_it_did(model):
     """The numbers are those that 4adf171 generates with this model."""
     image = scene.tiny("orbit").rgb[0]
-    clip = generate(parts.load(model), image, "a room", frames=17, height=32, width=64, steps=1, guidance=1.0)
+    clip = generate(world_model.load(model), image, "a room", frames=17, height=32, width=64, steps=1, guidance=1.0)
     last = clip.rgb[-1], clip.depth.z[-1], clip.motion.dynamic[-1], clip.flow.forward[-1], clip.motion.scene_flow[-1]
     assert [np.abs(array).mean() for array in last] == pytest.approx(
         [127.32, 1.0003, 0.0019531, 0.24022, 5.3888e-05], rel=2e-3
@@ -58,16 +58,18 @@ def test_a_model_generates_what_it_did(model):
 
 
 def test_a_renderer_continues_from_that_of_its_base(model):
-    loaded = parts.load(model)
+    loaded = world_model.load(model)
     config = loaded.config.changed(base=str(model))
     kept = loaded.renderer.state_dict()
-    assert all(torch.equal(value, kept[name]) for name, value in parts.build(config).renderer.state_dict().items())
+    assert all(
+        torch.equal(value, kept[name]) for name, value in world_model.build(config).renderer.state_dict().items()
+    )
     with pytest.raises(InputError, match=r"is not a renderer for model\.detail=1"):
-        parts.build(config.changed(detail=1))
+        world_model.build(config.changed(detail=1))
 
 
 def test_a_checkpoint_is_restored(model, tmp_path):
-    released = load_file(model / "painter" / parts.WEIGHTS)
+    released = load_file(model / "painter" / world_model.WEIGHTS)
     tensors = {f"model/painter.{name}": value for name, value in released.items()}
     save_file(tensors, tmp_path / "rank-00000.safetensors", metadata={"rows": json.dumps(dict.fromkeys(tensors, 0))})
     checkpoints._write_state(tmp_path, {"ranks": 1})

@@ -12,7 +12,7 @@ from pydantic import ValidationError
 
 from tests.support import scene
 from tests.support.training import examples
-from worldreel.pipelines.train.generate import SHIPPED
+from worldreel.pipelines.generate.run import SHIPPED
 from worldreel.shared import camera
 from worldreel.shared.config import load
 from worldreel.shared.errors import InputError
@@ -26,7 +26,7 @@ from worldreel.train.experiments.recipes import ROOMS_RENDERER, TINY
 from worldreel.train.experiments.renderer import losses
 from worldreel.train.experiments.renderer.network import Renderer
 from worldreel.train.generate.sampling import Sampler, decode, denoise, generate
-from worldreel.train.models import parts
+from worldreel.train.models import world_model
 from worldreel.train.step import parallel, stages
 
 SAMPLER = Sampler(steps=1, guidance=1.0)
@@ -76,7 +76,7 @@ def test_a_new_renderer_renders_the_world_of_the_decoder():
 
 @pytest.mark.slow
 def test_a_renderer_learns_a_clip():
-    models = parts.build(ModelConfig(renderer=True))
+    models = world_model.build(ModelConfig(renderer=True))
     of = examples.batch("orbit")
     for frozen in models.frozen(["renderer"]):
         frozen.requires_grad_(False)
@@ -113,7 +113,7 @@ def test_a_generated_clip_begins_with_the_given_image(tmp_path):
         return decode(of, denoise(of, first, "a room", 9, sampler), first, "a room", sampler)
 
     with torch.no_grad():
-        rendered, again = (made(of, SAMPLER) for of in (models, parts.load(tmp_path)))
+        rendered, again = (made(of, SAMPLER) for of in (models, world_model.load(tmp_path)))
         soft = made(models, replace(SAMPLER, render=False))
     assert np.array_equal(rendered.rgb[0], image)
     assert np.array_equal(rendered.rgb, again.rgb)
@@ -128,7 +128,7 @@ def test_in_the_half_precision_of_a_gpu_it_renders_the_same_world(renderer):
     config = load(ModelConfig, SHIPPED / "model" / "model.yaml")
     half = Parallel(precision="bfloat16")
     with_renderer = config.changed(base=str(SHIPPED / "model"), renderer=True, detail=2, warp=False, upscale=1)
-    models = parts.build(with_renderer) if renderer else parts.load(SHIPPED / "model")
+    models = world_model.build(with_renderer) if renderer else world_model.load(SHIPPED / "model")
     image = photo.read(str(SHIPPED / "room.png"))
     size = ROOMS_RENDERER.sizes[0].model_dump()
     exact = generate(models, image, "the camera orbits left", **size, steps=1, guidance=1.0)

@@ -7,15 +7,15 @@ from worldreel.train import bases
 from worldreel.train.bases import diffusion
 from worldreel.train.config import ModelConfig
 from worldreel.train.experiments.recipes import ROOMS_TEXT
-from worldreel.train.models import dit, parts
+from worldreel.train.models import dit, world_model
 
 
-def build(base: str) -> parts.Models:
-    return parts.build(ModelConfig(base=base, text=ROOMS_TEXT, geometry_rows="copy"))
+def build(base: str) -> world_model.Models:
+    return world_model.build(ModelConfig(base=base, text=ROOMS_TEXT, geometry_rows="copy"))
 
 
 @torch.no_grad()
-def clean(models: parts.Models, seed: int, t: int, size: tuple[int, int, int] = (3, 8, 12)) -> torch.Tensor:
+def clean(models: world_model.Models, seed: int, t: int, size: tuple[int, int, int] = (3, 8, 12)) -> torch.Tensor:
     """The predicted clean latents of a plain image."""
     noisy = torch.randn(1, size[0], 32, *size[1:], generator=torch.Generator().manual_seed(seed))
     v = dit.predict(models.dit, noisy, torch.ones_like(noisy[:, :, :16]), models.text(["red ball"]), torch.tensor([t]))
@@ -25,7 +25,7 @@ def clean(models: parts.Models, seed: int, t: int, size: tuple[int, int, int] = 
 @pytest.mark.parametrize(("base", "sees_pure_noise"), [("rooms", True), ("rooms2", False)])
 def test_a_saved_model_keeps_its_version(base, sees_pure_noise, tmp_path):
     build(base).save(tmp_path)
-    models = parts.load(tmp_path)
+    models = world_model.load(tmp_path)
     assert models.base is bases.of(models.dit) is bases.find(base)
     assert torch.allclose(clean(models, 0, 999), clean(build(base), 0, 999), atol=1e-5)
     assert torch.allclose(clean(models, 0, 999), clean(models, 1, 999), atol=1e-5) != sees_pure_noise

@@ -20,7 +20,7 @@ from worldreel.train.encoding.geometry import geometry_video
 from worldreel.train.experiments import matching
 from worldreel.train.experiments.recipes import TINY
 from worldreel.train.generate.sampling import Sampler, denoise, generate
-from worldreel.train.models import outputs, parts
+from worldreel.train.models import outputs, world_model
 
 SIZE = {"frames": 17, "height": 48, "width": 64}
 
@@ -152,8 +152,8 @@ def test_the_frame_rate_of_training_is_that_of_generation(tmp_path, monkeypatch)
     root = corpus.write(tmp_path / "root", height=32, width=48, clip_fps=24.0)
     run = tmp_path / "run"
     read_by_model = []
-    context = parts.Models.context
-    monkeypatch.setattr(parts.Models, "context", lambda *a: read_by_model.extend(a[1]) or context(*a))
+    context = world_model.Models.context
+    monkeypatch.setattr(world_model.Models, "context", lambda *a: read_by_model.extend(a[1]) or context(*a))
     loop.train(ranks.generator(1), str(root), str(run))
     assert {text.rpartition("(")[2] for text in read_by_model if text} == {"24 frames a second)"}
     cv2.imwrite(str(tmp_path / "first.png"), np.zeros((32, 48, 3), np.uint8))

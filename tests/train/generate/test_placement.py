@@ -14,7 +14,7 @@ from worldreel.train.config import PAPER_MODEL, ModelConfig, Parallel, Size, Tex
 from worldreel.train.encoding import text_encoders
 from worldreel.train.generate import placement
 from worldreel.train.generate.sampling import generate
-from worldreel.train.models import dit, parts
+from worldreel.train.models import dit, world_model
 from worldreel.train.models.dpt import TemporalDPT
 from worldreel.train.step import parallel
 from worldreel.train.step.costs.activations import Peak
@@ -31,7 +31,7 @@ def test_a_small_gpu_gives_the_same_clip_or_refuses():
         text = TextConfig(kind="bytes", length=16, width=256, dtype="float32")
         with memory(free) as counted:
             before = counted.now
-            models = placement.place(parts.build(ModelConfig(base="small", text=text)), config, [SIZE], device)
+            models = placement.place(world_model.build(ModelConfig(base="small", text=text)), config, [SIZE], device)
             with parallel.precision(config, device):
                 clip = generate(models, np.full((16, 32, 3), 90, np.uint8), "a room", steps=1, **SIZE.model_dump())
             return clip.rgb, models.swaps_on, counted.peak - before
@@ -58,7 +58,7 @@ def test_the_papers_model_fits_into_20_gib():
         t5 = T5Config(d_model=4096, d_ff=10240, num_layers=24, num_heads=64, feed_forward_proj="gated-gelu")
         networks = {"vae": AutoencoderKLCogVideoX(), "dit": _transformer(42), "dpt": TemporalDPT()}
         text = text_encoders.T5(None, T5EncoderModel(t5), 226)
-    models = parts.Models(
+    models = world_model.Models(
         config=PAPER_MODEL, base=CogVideoX(), text=text, alpha_bar=torch.ones(1, dtype=torch.float64), **networks
     )
     for module in models.modules:

@@ -13,13 +13,13 @@ from worldreel.train.config import (
 )
 from worldreel.train.generate import sampling
 from worldreel.train.losses import terms
-from worldreel.train.models import parts
+from worldreel.train.models import world_model
 
 
 @pytest.fixture(scope="module")
 def fitted():
     """A model whose decoder has seen one clip with sky, and the latents of that clip."""
-    models = parts.build(ModelConfig())
+    models = world_model.build(ModelConfig())
     batch = unreliable.batch(unreliable.make().clip)
     latents = models.latents(batch)
     optimizer = torch.optim.Adam(models.dpt.parameters(), lr=5e-3)

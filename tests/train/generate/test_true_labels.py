@@ -22,7 +22,7 @@ from worldreel.shared.clip import AnnotatedClip
 from worldreel.train.data import sample, targets
 from worldreel.train.encoding.geometry import geometry_video
 from worldreel.train.generate import sampling
-from worldreel.train.models.parts import Models
+from worldreel.train.models.world_model import Models
 
 FRAMES, HEIGHT, WIDTH = 9, 96, 128
 SCENES = {"room": 12.0, "deep": 300.0, "sky": 1e5}

@@ -11,7 +11,7 @@ from tests.support import manual
 from tests.support.training import tiny_bases
 from worldreel.train.config import Conditions, ModelConfig, TextConfig
 from worldreel.train.config.recipes import WAN_2_2
-from worldreel.train.models import adapter_card, lora, parts
+from worldreel.train.models import adapter_card, lora, world_model
 
 
 def generate(pipeline):
@@ -29,7 +29,7 @@ def test_the_code_gives_the_merged_model(tmp_path, monkeypatch, base, camera):
     config = ModelConfig(lora_rank=2, conditions=Conditions(camera=camera))
     if base != "tiny":
         config = config.changed(base=str(tiny_bases.write(base, tmp_path / "base")), text=TextConfig(dtype="float32"))
-    models = parts.build(config)
+    models = world_model.build(config)
     for weight in lora.trainable(models.dit).parameters():
         torch.nn.init.normal_(weight, std=0.2)
     models.save(tmp_path / "model")
@@ -51,5 +51,7 @@ def test_the_code_gives_the_merged_model(tmp_path, monkeypatch, base, camera):
 
 def test_the_code_loads_the_revision_that_was_trained_on(tmp_path, monkeypatch):
     monkeypatch.setattr(adapter_card, "_list_checksums", lambda _: "")
-    adapter_card.write(tmp_path, parts.build(ModelConfig()).dit, ModelConfig(base="maker/model"), "maker/model@abc")
+    adapter_card.write(
+        tmp_path, world_model.build(ModelConfig()).dit, ModelConfig(base="maker/model"), "maker/model@abc"
+    )
     assert "revision='abc'" in (tmp_path / "README.md").read_text()

@@ -15,13 +15,13 @@ from tests.support.training.runs import train
 from worldreel.shared import shards
 from worldreel.shared.errors import InputError
 from worldreel.train.config.model import SHIPPED
-from worldreel.train.models import parts
+from worldreel.train.models import world_model
 from worldreel.train.run.preflight import dry_run
 
 pytestmark = pytest.mark.slow
 
 IMAGE = SHIPPED / "room.png"
-DECODER = f"decoder/{parts.WEIGHTS}"
+DECODER = f"decoder/{world_model.WEIGHTS}"
 
 
 @pytest.fixture(scope="module")
@@ -75,7 +75,7 @@ def test_every_file_that_is_missing_or_damaged_is_named(copied, harm, has_checks
         content = path.read_bytes()
         harm(path)
         with pytest.raises(InputError, match=f"{path.parent}/.*{path.suffix}: is (missing|damaged)"):
-            parts.load(copied)
+            world_model.load(copied)
         path.write_bytes(content)
 
 
@@ -94,17 +94,17 @@ def test_no_command_uses_a_model_that_is_not_whole(copied, small, tmp_path):
 def test_other_weights_are_refused_until_their_checksum_is_deleted(copied):
     flip_a_bit(copied / DECODER)
     with pytest.raises(InputError, match=f"{DECODER}: has changed since training wrote it"):
-        parts.load(copied)
+        world_model.load(copied)
     record = json.loads((copied / "training.json").read_text())
     del record["checksums"][DECODER]
     (copied / "training.json").write_text(json.dumps(record))
-    parts.load(copied)
+    world_model.load(copied)
 
 
 def test_edited_options_are_named_and_used(copied, caplog):
     options = copied / "model.yaml"
     options.write_text(options.read_text().replace("sampling_steps: 2", "sampling_steps: 3"))
-    assert parts.load(copied).config.sampling_steps == 3
+    assert world_model.load(copied).config.sampling_steps == 3
     assert [record.message.partition(": ")[0] for record in caplog.records] == [str(options)]
 
 

@@ -17,7 +17,7 @@ from worldreel.train.data.noise import Noise
 from worldreel.train.data.sample import Batch, collate
 from worldreel.train.data.targets import from_clip
 from worldreel.train.losses import subsample, supervised
-from worldreel.train.models import motion, parts
+from worldreel.train.models import motion, world_model
 from worldreel.train.models.dpt import TemporalDPT
 from worldreel.train.step import stages
 
@@ -104,9 +104,9 @@ def test_a_trained_decoder_gets_a_branch_and_keeps_its_weights(tmp_path):
     phases = [f"{{stage: {{kind: decoder, trains: {part}}}, steps: 2}}" for part in ("motion_branch", "motion_blend")]
     after = [f"model.base={tmp_path}/base/model", f"model.decoder={with_branch}", f"phases=[{', '.join(phases)}]"]
     worldreel("train", "worlds:1", "rooms:1", tmp_path / "run", *(f"--set={option}" for option in small + after))
-    old, new = (load_file(tmp_path / run / "model" / "decoder" / parts.WEIGHTS) for run in ("base", "run"))
+    old, new = (load_file(tmp_path / run / "model" / "decoder" / world_model.WEIGHTS) for run in ("base", "run"))
     assert all(torch.equal(new[name], value) for name, value in old.items())
     assert {name.partition(".")[0] for name in new.keys() - old.keys()} == {"motion_branch", "motion_blend"}
     assert new["motion_branch.mask_out.bias"].any()
     assert new["motion_blend.shares.2.bias"].any()
-    assert parts.load(tmp_path / "run" / "model").dpt.config.motion_branch == 8
+    assert world_model.load(tmp_path / "run" / "model").dpt.config.motion_branch == 8

@@ -21,7 +21,7 @@ from worldreel.pipelines.train.run import cache_text
 from worldreel.shared import config, shards
 from worldreel.shared.errors import InputError
 from worldreel.train.config import ModelConfig, TrainRecipe
-from worldreel.train.models import parts
+from worldreel.train.models import world_model
 
 pytestmark = pytest.mark.slow
 
@@ -117,7 +117,7 @@ def test_an_option_for_speed_gives_the_same_model(options, is_exact, plain, smal
 
 @pytest.mark.parametrize("is_named", [True, False])
 def test_the_cache_of_another_encoder_is_refused(is_named, plain, small, tmp_path):
-    parts.build(ModelConfig(seed=9)).save("other")
+    world_model.build(ModelConfig(seed=9)).save("other")
     cache_text(str(small), "scratch", with_options("model.base=other"))
     if not is_named:  # as earlier releases wrote it
         Path("scratch/encoder.yaml").unlink()
@@ -142,4 +142,6 @@ def test_a_model_that_an_earlier_release_saved_without_its_encoder_gets_it_back(
     del record["files"], record["checksums"]
     Path("run/model/training.json").write_text(json.dumps(record))
     worldreel("publish", "run", "published")
-    assert parts.load(Path("published")).text([PROMPT]).equal(parts.load(plain / "run/model").text([PROMPT]))
+    assert (
+        world_model.load(Path("published")).text([PROMPT]).equal(world_model.load(plain / "run/model").text([PROMPT]))
+    )

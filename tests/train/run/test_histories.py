@@ -26,7 +26,7 @@ from worldreel.shared.errors import InputError
 from worldreel.shared.output import kinds
 from worldreel.train import loop
 from worldreel.train.config import ModelConfig
-from worldreel.train.models import parts
+from worldreel.train.models import world_model
 from worldreel.train.run import request
 from worldreel.train.run.callbacks import Callbacks
 from worldreel.train.run.callbacks.divergence import Diverged, Divergence, LossLevel
@@ -107,7 +107,7 @@ class Scripted:
                         state.checkpoints.save({}, None, {}, saved, wait=True)
         if record.step < recipe.num_steps:
             return "stopped"
-        export._write(Mock(parts.Models, save=self._save), self.run / "model", record, target=target)
+        export._write(Mock(world_model.Models, save=self._save), self.run / "model", record, target=target)
         return "trained"
 
     def check(self, model: Model, is_last: bool) -> None:
@@ -185,7 +185,7 @@ class Real:
         monkeypatch.setattr(checkpoints.Checkpoints, "save", lambda *given, wait: save(*given, wait=True))
 
     def change_base(self, version: int) -> None:
-        parts.build(ModelConfig(seed=version)).save(self.base)
+        world_model.build(ModelConfig(seed=version)).save(self.base)
 
     def recipe(self, options: histories.Options):
         return recipe_of(options, self.base).changed(mixture={"data": 1, "rooms": 1})
@@ -319,7 +319,7 @@ def disturb(rng: random.Random, trainer, model: Model, issue) -> None:
 def scripted(tmp_path_factory):
     """Makes a scripted trainer in a folder. Its base has only the configuration of a transformer."""
     base = tmp_path_factory.mktemp("base")
-    parts.build(ModelConfig()).dit.save_config(base / "transformer")
+    world_model.build(ModelConfig()).dit.save_config(base / "transformer")
     with parallel.join() as world, pytest.MonkeyPatch.context() as patch:
         # JSON is YAML, and is written many times faster
         patch.setattr(config, "save", lambda recipe: recipe.model_dump_json().encode())

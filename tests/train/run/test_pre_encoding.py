@@ -17,9 +17,9 @@ from worldreel.shared import files
 from worldreel.shared.files import local_copy, paths
 from worldreel.train import loop
 from worldreel.train.encoding import latents
-from worldreel.train.models import parts
+from worldreel.train.models import world_model
 from worldreel.train.run import cache_folder, request
-from worldreel.train.run.checkpoint.record import Record
+from worldreel.train.run.checkpoint.record import TrainingHistory
 from worldreel.train.run.preflight import cache_plan, checks
 from worldreel.train.step.costs import memory
 
@@ -60,7 +60,7 @@ def encodings(monkeypatch):
 @pytest.fixture
 def earlier_release(monkeypatch):
     """Starts runs with the record of a release that did not know `encodes_whole_batches`."""
-    monkeypatch.setattr(request, "Record", lambda encodes_whole_batches, **fields: Record(**fields))
+    monkeypatch.setattr(request, "TrainingHistory", lambda encodes_whole_batches, **fields: TrainingHistory(**fields))
 
 
 @pytest.fixture(scope="module")
@@ -194,7 +194,7 @@ def test_a_resumed_run_reserves_room_for_the_larger_checkpoints_of_a_later_phase
     saving = {"every": 1, "keep": 2}
     train(recipe(2, checkpoints=saving), small, tmp_path)
     longer_recipe = ranks.quick(("generator", 2), ("joint", 3), checkpoints=saving)
-    models = parts.build(longer_recipe.model)
+    models = world_model.build(longer_recipe.model)
     saved_bytes = sum(path.stat().st_size for path in tmp_path.glob("checkpoints/*/*.safetensors"))
 
     reserved_bytes = cache_folder.reserved_bytes(tmp_path / "latents", tmp_path, longer_recipe, models)
@@ -211,7 +211,7 @@ def test_the_forecast_counts_only_the_runs_own_entries_as_room(small, tmp_path, 
     options = recipe(latent_cache=cache)
     data = checks.open_data(options, (str(small),), checks.open_selection(options, [str(small)]))
 
-    plan = cache_plan.plan_cache(options, run, data, parts.build(options.model), torch.float32)
+    plan = cache_plan.plan_cache(options, run, data, world_model.build(options.model), torch.float32)
 
     assert plan.room_bytes == room_bytes
 

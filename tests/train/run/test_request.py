@@ -22,7 +22,7 @@ from worldreel.train import loop
 from worldreel.train.config import Change, ModelConfig, Phase, TrainRecipe
 from worldreel.train.data import reader
 from worldreel.train.encoding import text_encoders
-from worldreel.train.models import origin, parts
+from worldreel.train.models import origin, world_model
 from worldreel.train.run.callbacks import damaged_clips
 from worldreel.train.run.checkpoint import export, pins, record
 from worldreel.train.run.preflight import checks
@@ -114,10 +114,10 @@ def test_a_model_is_not_trained_again_because_its_checkpoints_are_gone(small, ru
 @pytest.mark.slow
 def test_the_model_of_a_step_is_never_that_of_abandoned_weights(small, run):
     def of_step(step):
-        return load_file(export.folder(run, step) / "transformer" / parts.WEIGHTS)
+        return load_file(export.folder(run, step) / "transformer" / world_model.WEIGHTS)
 
     assert_equal(of_step(2), weights(run))
-    file = run / "model-2" / "transformer" / parts.WEIGHTS
+    file = run / "model-2" / "transformer" / world_model.WEIGHTS
     assert file.stat().st_mode & 0o777 == file.parent.stat().st_mode & 0o666  # colleagues can read it
     with pytest.raises(InputError, match="expected a checkpoint of step 4, but the saved steps are: 1, 2, 3"):
         of_step(4)
@@ -129,7 +129,7 @@ def test_the_model_of_a_step_is_never_that_of_abandoned_weights(small, run):
 
 def test_the_model_of_a_step_has_the_averaged_weights(small, tmp_path):
     train(quick(("generator", 2), adam={"ema_decay": 0.5}), small, tmp_path)
-    assert_equal(load_file(export.folder(tmp_path, 2) / "transformer" / parts.WEIGHTS), weights(tmp_path))
+    assert_equal(load_file(export.folder(tmp_path, 2) / "transformer" / world_model.WEIGHTS), weights(tmp_path))
 
 
 @pytest.mark.slow
@@ -183,7 +183,7 @@ def test_a_damaged_clip_is_reported_once_and_moves_nothing(small, tmp_path, monk
     clip = corpus.damage(out, stream[0].row)
     monkeypatch.setattr(damaged_clips, "NUM_TOLERATED", 1)
     train(recipe, out, run)
-    assert_equal(weights(run), dict(parts.build(recipe.model).dit.state_dict()))
+    assert_equal(weights(run), dict(world_model.build(recipe.model).dit.state_dict()))
     assert "(2 skipped)" in train(quick(("generator", 6), mixture={"a": 1}), out, run).message
     (event,) = events(run, "corrupt")
     assert event["clip"] == clip
@@ -222,17 +222,17 @@ def test_a_run_keeps_the_frozen_weights_of_its_first_start(small, tmp_path):
     """With LoRA, nearly all of the transformer is read from the base."""
     base = tmp_path / "base"
     run = tmp_path / "run"
-    first = parts.build(ModelConfig(seed=1))
+    first = world_model.build(ModelConfig(seed=1))
     first.save(base)
     train(quick(("generator", 1), model={"base": str(base), "lora_rank": 2}), small, run)
     shutil.rmtree(run / pins.FOLDER / pins.read(run)[str(base)])
     worldreel("train", small, run, "--set", "phases.0.steps=2")  # the base is as it was, so it is copied again
-    parts.build(ModelConfig(seed=2)).save(base)
+    world_model.build(ModelConfig(seed=2)).save(base)
     worldreel("train", small, run, "--set", "phases.0.steps=3")
     for model in (run / "model", export.folder(run, 2)):
-        assert_equal(load_file(model / "decoder" / parts.WEIGHTS), first.dpt.state_dict())
-        assert_equal(load_file(model / "vae" / parts.WEIGHTS), first.vae.state_dict())
-    next(run.glob(f"{pins.FOLDER}/*/vae/{parts.WEIGHTS}")).write_bytes(b"damaged")
+        assert_equal(load_file(model / "decoder" / world_model.WEIGHTS), first.dpt.state_dict())
+        assert_equal(load_file(model / "vae" / world_model.WEIGHTS), first.vae.state_dict())
+    next(run.glob(f"{pins.FOLDER}/*/vae/{world_model.WEIGHTS}")).write_bytes(b"damaged")
     assert "no longer holds that model" in refusal("train", small, run, "--set", "phases.0.steps=4")
 
 
@@ -243,10 +243,10 @@ def test_a_run_keeps_the_revision_of_a_base_on_the_hub(small, tmp_path, monkeypa
     monkeypatch.setattr(huggingface_hub.constants, "HF_HUB_CACHE", str(tmp_path))
     (cached / "refs").mkdir(parents=True)
     for steps in (1, 2):
-        parts.build(ModelConfig(seed=steps)).save(cached / "snapshots" / (str(steps) * 40))
+        world_model.build(ModelConfig(seed=steps)).save(cached / "snapshots" / (str(steps) * 40))
         (cached / "refs" / "main").write_text(str(steps) * 40)
         train(quick(("decoder", steps), model={"base": "someone/base"}), small, run)
-    assert_equal(weights(run), parts.build(ModelConfig(seed=1)).dit.state_dict())
+    assert_equal(weights(run), world_model.build(ModelConfig(seed=1)).dit.state_dict())
 
 
 def test_what_a_user_put_into_the_model_is_not_deleted_with_it(small, run):
@@ -258,11 +258,11 @@ def test_what_a_user_put_into_the_model_is_not_deleted_with_it(small, run):
 def test_every_part_of_a_base_comes_along_with_its_options(tmp_path):
     decoder = ModelConfig().decoder_config.changed(patch=1)
     options = {"decoder": decoder, "renderer": True, "text": {"kind": "bytes", "length": 24, "dtype": "float32"}}
-    base = parts.build(ModelConfig(**options, latent={"depth_high": 0.9}, lora_rank=2, seed=5))
+    base = world_model.build(ModelConfig(**options, latent={"depth_high": 0.9}, lora_rank=2, seed=5))
     base.save(tmp_path)
     model = origin.inherit(quick(("joint", 1), model={"base": str(tmp_path)})).model
     assert model == base.config.changed(base=str(tmp_path), lora_rank=0, seed=0)
-    built = parts.build(model)
+    built = world_model.build(model)
     assert "decoder, renderer, adapters (merged into the transformer); new: nothing" in built.describe_origin()
     for name in ("vae", "dpt", "renderer"):
         assert_equal(getattr(built, name).state_dict(), getattr(base, name).state_dict())
@@ -272,7 +272,7 @@ def test_every_part_of_a_base_comes_along_with_its_options(tmp_path):
 
 
 def test_captions_are_cached_with_the_text_options_of_a_trained_base(small, tmp_path):
-    base = parts.build(ModelConfig(text={"kind": "bytes", "length": 24, "dtype": "float32"}))
+    base = world_model.build(ModelConfig(text={"kind": "bytes", "length": 24, "dtype": "float32"}))
     base.save(tmp_path / "base")
     cache_text(str(small), str(tmp_path / "text"), quick(("joint", 1), model={"base": str(tmp_path / "base")}))
     assert text_encoders.CachedText(tmp_path / "text")([""]).equal(base.text([""]))

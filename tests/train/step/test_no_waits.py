@@ -15,7 +15,7 @@ from torch._subclasses.fake_tensor import FakeTensorMode, unset_fake_temporarily
 from tests.support.training import examples
 from worldreel.train.config import Decoder, Generator, Joint, ModelConfig, SelfSupervised
 from worldreel.train.data.noise import Noise
-from worldreel.train.models import parts
+from worldreel.train.models import world_model
 from worldreel.train.step import stages
 
 DEVICE = torch.device("meta")
@@ -85,7 +85,7 @@ def moved(mode, module):
 @pytest.mark.parametrize("stage", [Generator(), Decoder(), Joint(), SelfSupervised()], ids=lambda stage: stage.kind)
 def test_a_step_waits_for_nothing(stage, mode):
     with unset_fake_temporarily():
-        built = parts.build(ModelConfig())
+        built = world_model.build(ModelConfig())
         batch = examples.batch("orbit", "lateral")
         text = built.text([""] * 2)
     for module in stages.trainable(stage, built).values():

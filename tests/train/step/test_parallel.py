@@ -21,7 +21,7 @@ from worldreel.train import loop
 from worldreel.train.bases import sequence
 from worldreel.train.config import Autoencoder, Generator, Joint, ModelConfig, Parallel, Phase, Rendering, Size
 from worldreel.train.data.noise import Noise
-from worldreel.train.models import parts
+from worldreel.train.models import world_model
 from worldreel.train.run.checkpoint import record
 from worldreel.train.run.checkpoint.checkpoints import committed
 from worldreel.train.run.monitoring.log import read
@@ -117,7 +117,7 @@ def test_a_rehearsal_of_paper_does_all_that_the_recipe_asks_for(two_ranks):
 
 @pytest.mark.slow
 def test_each_stage_changes_every_tensor_that_it_trains_and_no_other(two_ranks):
-    built = parts.build(launched.FULL.model)
+    built = world_model.build(launched.FULL.model)
     before = {
         f"model/{name}": parameter.detach()
         for network in ("dit", "dpt")
@@ -270,7 +270,7 @@ def test_gradients_are_sharded_after_every_micro_batch(root, tmp_path):
 
 
 def test_a_model_with_offloaded_weights_computes_on_the_device_of_its_mesh():
-    built = parts.build(ModelConfig())
+    built = world_model.build(ModelConfig())
     with parallel.join() as world:
         parallel.place(built.dit, SHARDED.changed(offload=True), world)
         weight = next(built.dit.parameters())
@@ -318,7 +318,7 @@ def test_tokens_are_padded_only_where_ranks_do_not_divide_them(tokens, padded):
 
 def test_heads_that_ranks_cannot_share_are_refused():
     with pytest.raises(InputError, match="the transformer's 2 heads do not divide among so many ranks"):
-        sequence.divide_tokens(parts.build(ModelConfig()).dit, None, 3)
+        sequence.divide_tokens(world_model.build(ModelConfig()).dit, None, 3)
 
 
 @pytest.mark.slow
@@ -342,7 +342,7 @@ def batch(root):
 
 
 def gradient(batch, what):
-    built = parts.build(ModelConfig())
+    built = world_model.build(ModelConfig())
     with parallel.join() as world:
         for module in (built.dit, built.dpt):
             parallel.place(module, Parallel(activation_checkpointing=what), world)
@@ -375,7 +375,7 @@ def test_attention_is_not_run_again(batch, monkeypatch):
             return function(*args, **(kwargs or {}))
 
     def attentions(what):
-        built = parts.build(ModelConfig())
+        built = world_model.build(ModelConfig())
         parallel.checkpoint_activations(built.dit, what)
         Counting.calls = 0
         with Counting():
@@ -385,7 +385,7 @@ def test_attention_is_not_run_again(batch, monkeypatch):
     plain = attentions("none")
     full = attentions("full")
     selective = attentions("selective")
-    layers = parts.build(ModelConfig()).dit.config.num_layers
+    layers = world_model.build(ModelConfig()).dit.config.num_layers
     assert full == plain + layers
     assert selective == plain
 
@@ -413,7 +413,7 @@ def test_batches_that_ranks_cannot_share_are_refused():
 
 
 def test_every_repeated_block_is_found():
-    built = parts.build(ModelConfig())
+    built = world_model.build(ModelConfig())
     assert set(built.dit.transformer_blocks) <= set(parallel.blocks(built.dit))
     assert set(built.dpt.backbone.blocks) <= set(parallel.blocks(built.dpt))
 

@@ -26,8 +26,8 @@ from worldreel.train.config import (
 )
 from worldreel.train.data import sample, targets
 from worldreel.train.data.noise import Noise
-from worldreel.train.models import parts
-from worldreel.train.models.parts import Models
+from worldreel.train.models import world_model
+from worldreel.train.models.world_model import Models
 from worldreel.train.step import stages
 
 ALL = (Autoencoder(), Generator(), Decoder(), Joint(), SelfSupervised(), Rendering(), Rendering(latent_weight=1.0))
@@ -43,7 +43,7 @@ def _batch(*kinds: str) -> sample.Batch:
 @cache
 def _models() -> Models:
     """Past the start, where zero rows would hide what depends on them."""
-    built = parts.build(ModelConfig(seed=3, renderer=True))
+    built = world_model.build(ModelConfig(seed=3, renderer=True))
     with torch.no_grad():
         for weight in (*built.dit.proj_out.parameters(), *built.renderer.parameters()):
             weight += 0.02 * torch.randn(weight.shape, generator=torch.Generator().manual_seed(0))
@@ -180,9 +180,9 @@ def test_stages_are_chosen_by_their_kind():
 @pytest.mark.slow
 @pytest.mark.parametrize("lora_rank", [0, 2])
 def test_a_saved_model_does_the_same(tmp_path, lora_rank):
-    of = parts.build(ModelConfig(lora_rank=lora_rank))
+    of = world_model.build(ModelConfig(lora_rank=lora_rank))
     of.save(tmp_path)
-    again = parts.load(tmp_path)
+    again = world_model.load(tmp_path)
     batch = _batch("many_moving", "orbit")
     assert again.config == of.config
     first, second = (stages.loss(Joint(), one, batch, NOISE)["total"] for one in (of, again))
@@ -202,13 +202,13 @@ def test_the_saved_folder_is_a_diffusers_pipeline_of_parts(tmp_path):
 
 def test_a_folder_without_a_model_is_refused(tmp_path):
     with pytest.raises(InputError, match=r"model\.yaml: is missing"):
-        parts.load(tmp_path)
+        world_model.load(tmp_path)
     examples.built().save(tmp_path)
     shutil.rmtree(tmp_path / "transformer")
     with pytest.raises(InputError, match=r"transformer/\*\.safetensors: is missing"):
-        parts.load(tmp_path)
+        world_model.load(tmp_path)
 
 
 def test_a_base_that_is_not_there_is_refused(tmp_path):
     with pytest.raises(InputError, match="no transformer in the diffusers layout"):
-        parts.build(ModelConfig(base=str(tmp_path)))
+        world_model.build(ModelConfig(base=str(tmp_path)))

@@ -15,7 +15,7 @@ from ...encoding import latents
 from ...encoding.geometry import cell_weights, geometry_video
 from ...losses import supervised
 from ...models import conditioning, dit
-from ...models.parts import Models
+from ...models.world_model import Models
 from .. import detail
 from .losses import Losses, weighted_losses
 from .network import Renderer

@@ -3,7 +3,7 @@
 from dataclasses import dataclass, field
 
 from ...models import camera_range
-from ...models.parts import Models
+from ...models.world_model import Models
 from ...step import stages
 from . import Callback, MicroBatch, Optimizer, ScheduledPhase, Step
 

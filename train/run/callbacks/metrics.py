@@ -9,7 +9,7 @@ from torch import Tensor
 
 from ....shared.process import messages
 from ...config import Generator, Joint, ScheduledPhase
-from ...models.parts import Models
+from ...models.world_model import Models
 from ...step import stages
 from ...step.costs.flops import Meter
 from ...step.sums import Sums

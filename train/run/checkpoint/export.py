@@ -23,14 +23,14 @@ from ....shared import files, output
 from ....shared.errors import InputError
 from ....shared.files import local_copy
 from ....shared.files.paths import AnyPath, BucketPath
-from ....shared.output import Output, Result, aside, checksums, kinds
+from ....shared.output import Output, RecordEntry, aside, checksums, kinds
 from ...bases import snapshot
-from ...models import integrity, parts
-from ...models.parts import Models
+from ...models import integrity, world_model
+from ...models.world_model import Models
 from ...step import parallel, stages
 from ...step.parallel import World
 from . import checkpoints, history, pins, record
-from .record import TRAINING, Record
+from .record import TRAINING, TrainingHistory
 
 log = logging.getLogger(__name__)
 
@@ -81,9 +81,9 @@ def _of_checkpoint(run: AnyPath, step: int | None) -> Path:
     return path
 
 
-def build(run: AnyPath, done: Record) -> Models:
+def build(run: AnyPath, done: TrainingHistory) -> Models:
     """Builds the model with which the run started, from the base that it pinned."""
-    models = parts.build(pins.locate(done.recipe, run, done.pins).model.changed(fps=done.fps))
+    models = world_model.build(pins.locate(done.recipe, run, done.pins).model.changed(fps=done.fps))
     return replace(models, config=done.recipe.model.changed(fps=done.fps))
 
 
@@ -96,7 +96,7 @@ def abandon_after(run: AnyPath, step: int, target: Output | None) -> None:
             is_ours = re.fullmatch(r"model(-\d+)?", model.name)  # people keep copies under other names
             if is_ours and _read_about(model).get("step", 0) > step:
                 _delete(_discard(model))
-    elif target is not None and int(target.results.get("model", Result()).fingerprint or 0) > step:
+    elif target is not None and int(target.results.get("model", RecordEntry()).fingerprint or 0) > step:
         _rescue_in_bucket(run / "model", ())
         files.remove(run / "model" / TRAINING)  # first, so that a half-deleted model is never taken for whole
         target.commit({"model": None})
@@ -130,7 +130,7 @@ def save(
     learned: Mapping[str, nn.Module],
     ema: Mapping[str, Tensor],
     run: AnyPath,
-    done: Record,
+    done: TrainingHistory,
     world: World,
     target: Output | None,
 ) -> AnyPath:
@@ -158,7 +158,7 @@ def save(
     return path
 
 
-def _upload(models: Models, local: Path, done: Record, target: Output) -> None:
+def _upload(models: Models, local: Path, done: TrainingHistory, target: Output) -> None:
     """Commits the model to a bucket through a local folder. Files that the user has added there stay."""
 
     def copy(name: str, to: BinaryIO) -> None:
@@ -175,7 +175,9 @@ def _upload(models: Models, local: Path, done: Record, target: Output) -> None:
     shutil.rmtree(local)
 
 
-def _write(models: Models, path: Path, done: Record, checkpoint: str = "", target: Output | None = None) -> None:
+def _write(
+    models: Models, path: Path, done: TrainingHistory, checkpoint: str = "", target: Output | None = None
+) -> None:
     """Writes the whole model or nothing. It comes from a checkpoint with this checksum, or is the finished one of `target`."""
     if path.exists() and not (path / TRAINING).exists():
         raise InputError(f"{path}: is not a model that worldreel wrote, and would be replaced; move it away")
@@ -188,7 +190,7 @@ def _write(models: Models, path: Path, done: Record, checkpoint: str = "", targe
     _delete(old)
 
 
-def _fill(models: Models, path: Path, done: Record, checkpoint: str = "") -> bytes:
+def _fill(models: Models, path: Path, done: TrainingHistory, checkpoint: str = "") -> bytes:
     """Writes a model and its record into an emptied folder, and returns the record."""
     shutil.rmtree(path, ignore_errors=True)
     models.save(path)

@@ -16,7 +16,7 @@ from dataclasses import replace
 from ....shared import output
 from ....shared.errors import NotFound
 from ....shared.files.paths import AnyPath
-from ....shared.output import Output, Result, checksums
+from ....shared.output import Output, RecordEntry, checksums
 
 
 def enter(target: Output, name: str, content: bytes, passed: range = range(0)) -> None:
@@ -61,7 +61,7 @@ def find_abandoned(run: AnyPath, name: str, folders: Iterable[AnyPath]) -> list[
     return found
 
 
-def _read_entries(target: Output, name: str) -> dict[str, Result]:
+def _read_entries(target: Output, name: str) -> dict[str, RecordEntry]:
     return {key: result for key, result in target.results.items() if key.startswith(f"{name}/")}
 
 
@@ -69,5 +69,5 @@ def _key(name: str, content: bytes) -> str:
     return f"{name}/{checksums.of_bytes(content)}"
 
 
-def _entry(content: bytes) -> Result:
-    return Result(fingerprint=checksums.of_bytes(content), facts={"step": json.loads(content)["step"]})
+def _entry(content: bytes) -> RecordEntry:
+    return RecordEntry(fingerprint=checksums.of_bytes(content), facts={"step": json.loads(content)["step"]})

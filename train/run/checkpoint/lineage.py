@@ -24,7 +24,7 @@ from ...config import ModelConfig
 from ...config.model import SHIPPED
 from ...models import origin
 from . import pins, record, trained_on
-from .record import Ancestry, EarlierRun, LicensedClips, Record
+from .record import Ancestry, EarlierRun, LicensedClips, TrainingHistory
 
 Terms = tuple[str, tuple[str, ...]]
 """The licence of a clip's pixels, and those of its annotators."""
@@ -34,12 +34,12 @@ _COLUMNS = ("clip_id", "status", "licence", "annotator_licences")
 _INDEXES_AT_ONCE = 256
 
 
-def ancestry_of(done: Record) -> Ancestry:
+def ancestry_of(done: TrainingHistory) -> Ancestry:
     """Returns the origin of a run's first weights, from its record or else from its base model."""
     return done.ancestry or _trace(done.recipe.model, frozenset())
 
 
-def remember(done: Record, run: AnyPath, outs: Sequence[str]) -> None:
+def remember(done: TrainingHistory, run: AnyPath, outs: Sequence[str]) -> None:
     """Lists the clips of the present data, which is in `outs`, and adds today's licences to the record. One process calls it."""
     assert done.selection is not None
     ancestry = ancestry_of(done)
@@ -59,7 +59,7 @@ def remember(done: Record, run: AnyPath, outs: Sequence[str]) -> None:
             done.licences[selection] = list(filter(None, clips))
 
 
-def find_licences(done: Record, run: AnyPath) -> tuple[Ancestry, Licensed]:
+def find_licences(done: TrainingHistory, run: AnyPath) -> tuple[Ancestry, Licensed]:
     """The earlier runs and the run's own data, each with the licences that were recorded and those of today."""
     ancestry = ancestry_of(done)
     listed = _list_clips(done, run, ancestry)
@@ -93,7 +93,7 @@ def _update_ancestry(ancestry: Ancestry, listed: pa.Table) -> Ancestry:
     return ancestry.model_copy(update={"runs": runs})
 
 
-def _selections(done: Record, places: Collection[str | None]) -> list[str | None]:
+def _selections(done: TrainingHistory, places: Collection[str | None]) -> list[str | None]:
     """The hashes of a run's data. The spans of the first releases have none, so there every start counts."""
     names = [span.selection for span in done.spans]
     if None in names and places:
@@ -101,7 +101,7 @@ def _selections(done: Record, places: Collection[str | None]) -> list[str | None
     return list(dict.fromkeys(names))
 
 
-def _list_clips(done: Record, run: AnyPath, ancestry: Ancestry) -> pa.Table:
+def _list_clips(done: TrainingHistory, run: AnyPath, ancestry: Ancestry) -> pa.Table:
     """Returns the run's list of clips. Missing entries are restored from unchanged selections, and from the run of
     its base model."""
     number = len(ancestry.runs)
@@ -150,7 +150,7 @@ def _trace(model: ModelConfig, seen: frozenset[str]) -> Ancestry:
     return before.model_copy(update={"runs": [*before.runs, run]})
 
 
-def _read_record(model: str) -> Record | None:
+def _read_record(model: str) -> TrainingHistory | None:
     path = snapshot.find_file(model, record.TRAINING)
     try:
         return path and record.of_model(path.parent)
@@ -166,7 +166,7 @@ def _stated_licence(base: str) -> str | None:
     return stated[1] if stated else "other"
 
 
-def _count_selection(done: Record, clips: pa.Table, selection: str | None) -> Licensed:
+def _count_selection(done: TrainingHistory, clips: pa.Table, selection: str | None) -> Licensed:
     present = _count(clips)
     recorded = done.licences.get(selection or "")
     return _unite(recorded, present) if recorded else present or [None]

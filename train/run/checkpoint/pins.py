@@ -23,7 +23,7 @@ from ...bases import snapshot
 from ...bases.base import network_config
 from ...config import ModelConfig, TrainRecipe
 from ...encoding import text_encoders
-from ...models import integrity, origin, parts, text_cache
+from ...models import integrity, origin, text_cache, world_model
 
 log = logging.getLogger(__name__)
 
@@ -93,7 +93,7 @@ def secure(model: ModelConfig, run: AnyPath, known: Pins) -> Pins:
 def _check_cache(model: ModelConfig, located: ModelConfig) -> None:
     """Raises InputError unless the model's own encoder wrote its cached text. The encoder is loaded for this, on the CPU."""
     folder = Path(model.text.folder)
-    encoder = parts.encoder_behind_cache(located)
+    encoder = world_model.encoder_behind_cache(located)
     if encoder is None and bases.is_published(model.base):
         log.warning(
             f"{model.base} has no text encoder, so the trained model will take only the prompts that are cached in {folder}."

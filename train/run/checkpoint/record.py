@@ -59,7 +59,7 @@ class EarlierRun(BaseModel):
 
     model: str
     steps: list[str]
-    """The lines of `Record.describe`."""
+    """The lines of `TrainingHistory.describe`."""
     clips: list[LicensedClips | None]
     """The run's data. None stands for data whose licences are not known."""
 
@@ -75,7 +75,7 @@ class Ancestry(BaseModel):
     """The runs since then, the earliest first."""
 
 
-class Record(BaseModel):
+class TrainingHistory(BaseModel):
     """The state of a run beside its tensors."""
 
     step: int = 0
@@ -127,19 +127,19 @@ class Record(BaseModel):
         return [*map(str, self.spans), *([f"left out as damaged: {damaged}"] if damaged else [])]
 
 
-def of_checkpoint(path: AnyPath) -> Record:
+def of_checkpoint(path: AnyPath) -> TrainingHistory:
     """Reads the record of a checkpoint. Raises InputError if it is damaged."""
     return _parse(read_state(path), path.parent.parent)
 
 
-def of_model(folder: AnyPath) -> Record | None:
+def of_model(folder: AnyPath) -> TrainingHistory | None:
     """Reads the record of a run's `model` or `model-STEP`. Returns None if that model is missing or abandoned."""
     if not (folder / TRAINING).exists() or is_abandoned(folder):
         return None
     return read_model(folder)
 
 
-def read_model(folder: AnyPath) -> Record:
+def read_model(folder: AnyPath) -> TrainingHistory:
     """The record in the folder of a model, wherever that is. Raises InputError if it is missing or damaged."""
     state = tables.read_json(str(folder / TRAINING))
     run = folder.parent
@@ -155,6 +155,6 @@ def is_abandoned(model: AnyPath) -> bool:
     return model.name == "model" and bool(history.find_abandoned(model.parent, TRAINING, [model]))
 
 
-def _parse(state: dict[str, Any], run: AnyPath) -> Record:
+def _parse(state: dict[str, Any], run: AnyPath) -> TrainingHistory:
     state["recipe"] = config.load(TrainRecipe, state["recipe"])
-    return Record.model_validate(state if "spans" in state else upgrade.add_record(state, run))
+    return TrainingHistory.model_validate(state if "spans" in state else upgrade.add_record(state, run))

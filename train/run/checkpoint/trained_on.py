@@ -22,7 +22,7 @@ from ...data.clips import Selection
 from ...data.combined import CombinedSelection
 from ...data.stream import Stream
 from ..monitoring import log
-from .record import Record
+from .record import TrainingHistory
 
 FILE_NAME = "trained-on.parquet"
 _TEXTS = ("selection", "out", "shards", "clip_id")
@@ -80,7 +80,7 @@ def find_places(run: AnyPath) -> dict[str | None, list[str]]:
     return {event["selection"]: event.get("outs") or [event.get("data") or ""] for event in starts}
 
 
-def is_unchanged(selection: str, outs: Sequence[str], done: Record) -> bool:
+def is_unchanged(selection: str, outs: Sequence[str], done: TrainingHistory) -> bool:
     """Whether these dataset folders still have the selection with this hash."""
     recipe = done.recipe
     with suppress(InputError):

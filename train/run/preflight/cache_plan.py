@@ -13,7 +13,7 @@ from ....shared.files.paths import AnyPath
 from ...config import ScheduledPhase, Size, TrainRecipe
 from ...data import latent_cache
 from ...data.used_windows import StreamRange, UsedWindows
-from ...models.parts import Models
+from ...models.world_model import Models
 from ...step.costs import encoders
 from .. import cache_folder, pre_encoding
 from ..data import Data

@@ -30,7 +30,7 @@ from ...data.combined import CombinedSelection
 from ...data.noise import Noise
 from ...data.sample import check_size
 from ...data.stream import Stream
-from ...models.parts import Models
+from ...models.world_model import Models
 from ...step import parallel, stages
 from ...step.costs import memory
 from ...step.networks import Networks

@@ -15,7 +15,7 @@ from ....shared.process.terminal import number
 from ...config import TrainRecipe
 from ...data import latent_cache, supervision, worker_count
 from ...data.clips import Selection
-from ...models import integrity, parts
+from ...models import integrity, world_model
 from ...step import parallel
 from ...step.costs import memory
 from ...step.parallel import World
@@ -71,7 +71,7 @@ def report(
         previews.read_examples(recipe.validation.prompts, recipe.clip_sizes, data)
     checks.check_sizes(recipe)
     with torch.device("meta"):
-        models = parts.build(recipe.model)
+        models = world_model.build(recipe.model)
 
     rows, findings = overview.describe(recipe, data, models, has_shards=has_shards)
     counts = supervision.count_pixels(recipe, outs[0], data.selection) if has_shards else {}
@@ -129,14 +129,16 @@ def _resolve(request: Request) -> TrainRecipe:
     return pins.locate(recipe, request.run, pinned)
 
 
-def _uses_gpus(recipe: TrainRecipe, models: parts.Models, typed: Command | None) -> bool:
+def _uses_gpus(recipe: TrainRecipe, models: world_model.Models, typed: Command | None) -> bool:
     """People plan large runs on machines without a GPU, so a run that is too large for a CPU counts too."""
     is_on_cluster = typed is not None and any(word.startswith("--address") for word in typed.launch)
     is_large = sum(parameter.numel() for parameter in models.dit.parameters()) > MAX_CPU_PARAMETERS
     return is_on_cluster or is_large or checks.is_long(recipe) or device.default().type == "cuda"
 
 
-def _describe_memory(recipe: TrainRecipe, data: Data, models: parts.Models, world: World) -> Iterator[tuple[str, str]]:
+def _describe_memory(
+    recipe: TrainRecipe, data: Data, models: world_model.Models, world: World
+) -> Iterator[tuple[str, str]]:
     used = recipe.changed(sizes=data.sizes)
     where = "for weights, optimizer and activations"
     if world.device.type == "cuda":
@@ -152,7 +154,9 @@ def _describe_memory(recipe: TrainRecipe, data: Data, models: parts.Models, worl
         yield "", f"{_gib(memory.of_host(recipe, models))} of host memory, over all machines"
 
 
-def _describe_disk(recipe: TrainRecipe, models: parts.Models, run_folder: paths.AnyPath) -> Iterator[tuple[str, str]]:
+def _describe_disk(
+    recipe: TrainRecipe, models: world_model.Models, run_folder: paths.AnyPath
+) -> Iterator[tuple[str, str]]:
     in_run_folder = f"{_gib(memory.on_disk(recipe, models))} for checkpoints and the model"
     local_gib, free_gib = checks.disk_gib(recipe, models, run_folder)
     if files.is_remote(run_folder):

@@ -18,7 +18,7 @@ from ...config import Autoencoder, Decoder, Generator, ScheduledPhase, SelfSuper
 from ...data import timing
 from ...data.stream import Stream
 from ...data.worker_count import Machine
-from ...models.parts import Models
+from ...models.world_model import Models
 from ...step import parallel, stages
 from ...step.costs import encoders, flops
 from ..data import Data

@@ -10,7 +10,7 @@ from ....shared.shards.index import WORDS
 from ...config import Size, TrainRecipe
 from ...data import coverage, prompts
 from ...encoding import text_encoders
-from ...models.parts import Models
+from ...models.world_model import Models
 from ...step import stages
 from ..data import Data
 from .stored_formats import StoredFormats

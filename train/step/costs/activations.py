@@ -23,7 +23,7 @@ from ...encoding import latents
 from ...encoding.geometry import geometry_video
 from ...losses import terms
 from ...models import dpt
-from ...models.parts import Models
+from ...models.world_model import Models
 from .. import parallel
 
 MAX_COMPUTED_PIXELS = 250_000

@@ -14,7 +14,7 @@ from ....shared.clip import num_keys
 from ...bases.base import Base
 from ...config import Size
 from ...encoding import latents, text_encoders
-from ...models.parts import Models
+from ...models.world_model import Models
 
 _ENTRY_HEADER_BYTES = 3300
 """The approximate size of the headers and checksums in a file of the latent cache."""

@@ -16,7 +16,7 @@ from ....shared.clip import num_keys
 from ....shared.process import system
 from ...config import DecoderConfig, Size
 from ...models import dpt
-from ...models.parts import Models
+from ...models.world_model import Models
 
 TEXT_TOKENS = 226
 

@@ -7,7 +7,7 @@ from torch import nn
 
 from ...config import Decoder, Joint, ScheduledPhase, SelfSupervised, Size, Stage, TrainRecipe
 from ...encoding import text_encoders
-from ...models.parts import Models
+from ...models.world_model import Models
 from .. import parallel, stages
 from ..parallel import World
 from . import activations

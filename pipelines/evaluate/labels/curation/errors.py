@@ -10,7 +10,7 @@ from jaxtyping import Bool, Float, Int
 from .....shared import camera
 from .....shared.clip import KEY_STRIDE, AnnotatedClip
 from .....shared.geometry import metrics
-from .....shared.labels.weights import Weights
+from .....shared.labels.weights import LabelWeights
 from ...ground_truth.truth import GroundTruth, stack
 from ..tracks import TruePoints, find_static_scale
 
@@ -28,21 +28,21 @@ class Label(NamedTuple):
     unit: str
     max_error: float
     """Errors are capped at this value, so that a few pixels cannot decide a mean."""
-    weigh: Callable[[Weights], np.ndarray]
+    weigh: Callable[[LabelWeights], np.ndarray]
     """Returns the trainer's weight of every pixel."""
 
 
-def _weigh_rotation(weights: Weights) -> np.ndarray:
+def _weigh_rotation(weights: LabelWeights) -> np.ndarray:
     return np.broadcast_to(weights.cameras().rotation, weights.clip.shape)
 
 
 LABELS = {
-    "depth": Label("depth", "AbsRel", 2.0, Weights.depth),
-    "masks": Label("motion masks", "1 - IoU", 1.0, Weights.dynamic),
+    "depth": Label("depth", "AbsRel", 2.0, LabelWeights.depth),
+    "masks": Label("motion masks", "1 - IoU", 1.0, LabelWeights.dynamic),
     "scene_flow_across": Label("scene flow across the ray", "relative", 2.0, lambda of: of.scene_flow().across),
     "scene_flow_along": Label("scene flow along the ray", "relative", 2.0, lambda of: of.scene_flow().along),
     "rotation": Label("camera rotation", "degrees", 10.0, _weigh_rotation),
-    "flow": Label("optical flow", "pixels", 20.0, Weights.flow),
+    "flow": Label("optical flow", "pixels", 20.0, LabelWeights.flow),
 }
 
 

@@ -9,7 +9,7 @@ from jaxtyping import Float
 from .....shared.clip import AnnotatedClip
 from .....shared.labels.exclusions import Frames
 from .....shared.labels.pixel_filter import PixelFilter
-from .....shared.labels.weights import Weights, WindowExclusions
+from .....shared.labels.weights import LabelWeights, WindowExclusions
 from .....shared.shards import kept, selection
 from .errors import LABELS, PixelErrors
 
@@ -63,7 +63,7 @@ def weigh_pixels(
     """Returns the loss weight of each measured pixel, by label. The clip's sampling weight is not included."""
     weights = {name: np.zeros(len(one.errors)) for name, one in measured.items()}
     for frames, exclusions in windows:
-        of_window = Weights(clip.cut(*frames), exclusions)
+        of_window = LabelWeights(clip.cut(*frames), exclusions)
         for name, one in measured.items():
             maps = LABELS[name].weigh(of_window)
             frame, row, column = one.pixels

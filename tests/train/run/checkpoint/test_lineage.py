@@ -13,7 +13,7 @@ from tests.support.training.runs import train
 from worldreel.curate.config import Licences, Splits
 from worldreel.pipelines.export.publish.model import publish
 from worldreel.train.config import ModelConfig
-from worldreel.train.models import parts
+from worldreel.train.models import world_model
 from worldreel.train.run.checkpoint import lineage, trained_on
 
 pytestmark = pytest.mark.slow
@@ -130,7 +130,7 @@ def test_a_correction_reaches_the_models_that_started_from_a_deleted_run(tmp_pat
 
 
 def test_a_base_with_unknown_data_is_not_called_free(tmp_path):
-    parts.build(ModelConfig()).save(tmp_path / "base")
+    world_model.build(ModelConfig()).save(tmp_path / "base")
     assert "may be non-commercial" in card_of(trained(tmp_path, "MIT", tmp_path / "base"))
 
 
@@ -138,4 +138,4 @@ def test_adapters_name_the_weights_that_they_fit(tmp_path):
     first = trained(tmp_path / "first", "MIT", lora_rank=2)
     note = (trained(tmp_path / "second", "MIT", first, lora_rank=2) / "adapters" / "README.md").read_text()
     assert f"`{first}`" in note
-    assert hashlib.sha256((first / "transformer" / parts.WEIGHTS).read_bytes()).hexdigest() in note
+    assert hashlib.sha256((first / "transformer" / world_model.WEIGHTS).read_bytes()).hexdigest() in note

@@ -11,7 +11,7 @@ from tests.support.processes import forked
 from tests.support.training import ranks
 from worldreel.shared.errors import InputError
 from worldreel.shared.files import paths
-from worldreel.train.models import parts
+from worldreel.train.models import world_model
 from worldreel.train.run.preflight import checks
 from worldreel.train.step import parallel
 
@@ -24,7 +24,7 @@ def checkpoint_bytes(models):
 
 
 def check_with_room_for(num_checkpoints, monkeypatch):
-    models = parts.build(ranks.BASE.model)
+    models = world_model.build(ranks.BASE.model)
     usage = SimpleNamespace(free=num_checkpoints * checkpoint_bytes(models))
     monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
     checks.check_disk(ranks.BASE, models, paths.of(RUN))
@@ -42,7 +42,7 @@ def test_the_cache_folder_needs_no_room_for_older_checkpoints(monkeypatch):
 def check_share(rank, folder, disk, share):
     os.environ["XDG_CACHE_HOME"] = str(folder / disk)
     dist.init_process_group("gloo", init_method=(folder / "ranks").as_uri(), rank=rank, world_size=2)
-    models = parts.build(ranks.BASE.model)
+    models = world_model.build(ranks.BASE.model)
     with parallel.join() as world:
         needed_gib, _ = checks.disk_gib(ranks.BASE, models, paths.of(RUN), world)
     assert rank == 0 or needed_gib * 2**30 == share * checkpoint_bytes(models)

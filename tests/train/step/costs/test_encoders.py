@@ -12,7 +12,7 @@ from worldreel.train.config.model import SHIPPED
 from worldreel.train.data import sample, targets
 from worldreel.train.data.latent_cache import LatentCache, LatentWriter
 from worldreel.train.data.noise import Noise
-from worldreel.train.models import conditioning, parts
+from worldreel.train.models import conditioning, world_model
 from worldreel.train.step.costs import encoders
 
 pytestmark = pytest.mark.slow
@@ -23,9 +23,9 @@ SIZE = Size(frames=9, height=128, width=128)
 @pytest.fixture(scope="module", params=[*tiny_bases.PARTS, "included"])
 def models(request, tmp_path_factory):
     if request.param == "included":
-        return parts.load(SHIPPED / "model")
+        return world_model.load(SHIPPED / "model")
     base = tiny_bases.write(request.param, tmp_path_factory.mktemp("base"))
-    return parts.build(ModelConfig(base=str(base), text=TextConfig(length=8, dtype="float32")))
+    return world_model.build(ModelConfig(base=str(base), text=TextConfig(length=8, dtype="float32")))
 
 
 @pytest.fixture

@@ -6,7 +6,7 @@ import torch
 from tests.benchmarks import bench_memory_forecast
 from tests.support.training import ranks
 from worldreel.train.config import ModelConfig, Parallel, Size
-from worldreel.train.models import parts
+from worldreel.train.models import world_model
 from worldreel.train.step.costs import activations, memory
 from worldreel.train.step.parallel import World
 
@@ -25,7 +25,7 @@ def test_the_forecast_of_a_joint_step_is_near_its_real_allocations():
 
 @pytest.mark.slow
 def test_a_second_micro_batch_adds_the_gradient_to_the_forecast():
-    models = parts.build(ranks.BASE.model)
+    models = world_model.build(ranks.BASE.model)
     world = World(rank=0, size=2, device=CPU, group=None)
     sizes = (Size(frames=9, height=64, width=96),)
 
@@ -35,7 +35,7 @@ def test_a_second_micro_batch_adds_the_gradient_to_the_forecast():
 
 
 def test_the_recomputed_block_is_counted_beside_the_stored_activations():
-    models = parts.build(ranks.BASE.model)
+    models = world_model.build(ranks.BASE.model)
     size = Size(frames=9, height=128, width=192)
 
     stored, recomputed = (

@@ -8,7 +8,7 @@ from torch.utils._pytree import tree_leaves
 from tests.support.training import tiny_bases
 from worldreel.pipelines import recipes
 from worldreel.train.generate import placement
-from worldreel.train.models import dpt, parts
+from worldreel.train.models import dpt, world_model
 from worldreel.train.step import parallel
 from worldreel.train.step.costs import memory
 
@@ -48,7 +48,7 @@ def recipe(request, tmp_path):
 @pytest.fixture
 def models(recipe):
     with torch.device("meta"):
-        return parts.build(recipe.model)
+        return world_model.build(recipe.model)
 
 
 def test_training_fits_eight_80_gb_cards_and_their_kernels(recipe, models):

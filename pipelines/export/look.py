@@ -18,7 +18,7 @@ from ...curate.report import clip_page
 from ...curate.report.scene import build_scene
 from ...shared import files, output, scale, shards
 from ...shared.clip import AnnotatedClip
-from ...shared.config import digest, load, read_yaml
+from ...shared.config import load, read_yaml
 from ...shared.errors import InputError
 from ...shared.files import paths
 from ...shared.output import kinds
@@ -27,9 +27,10 @@ from ...shared.shards.members import decode
 from ...shared.shards.selection import check_current, find_selected, in_shards, is_current, read_selection
 from ..annotate import status
 from ..annotate.summary import find_long_videos
-from ..curate.kept import ALL_CLIPS, Row
+from ..common.clip_filter import ALL_CLIPS, Row
+from ..common.viewer import MAIN_PAGE, render_page, write_pages
 from ..engine.batch import find_waiting
-from . import shots, upgrade
+from . import shots
 from .formats import ply as ply_files
 from .shots.overview import overview
 
@@ -42,7 +43,6 @@ MAX_SHOTS = 24
 """The most shots of an edited video that one command shows."""
 MAX_SHOT_FRAMES = 200
 """The page of a longer shot shows every n-th frame."""
-_PAGE = "index.html"
 _RECORDING = rb"(?s)RRF.*worldreel"
 """The beginning of a file of Rerun that names worldreel as its application."""
 
@@ -80,7 +80,7 @@ def look(
 
     # Each piece has a world of its own, so it gets a page of its own. The pages link to each other.
     links = [
-        _link_to(piece, _PAGE if piece is main_piece else f"piece-{number}.html")
+        _link_to(piece, MAIN_PAGE if piece is main_piece else f"piece-{number}.html")
         for number, piece in enumerate(pieces, 1)
     ]
     pages = {}
@@ -92,8 +92,8 @@ def look(
     if beside is not None:
         counterpart = find_shot(beside, main_piece.rows[0]["clip_id"], join=shot)
         clips = {Path(out).name: clip, Path(beside).name: _as_clip(counterpart)}
-    pages[_PAGE] = _render_piece(out, main_piece, clips, links)
-    page = _write(pages, to)
+    pages[MAIN_PAGE] = _render_piece(out, main_piece, clips, links)
+    page = write_pages(pages, to)
 
     if ply is not None:
         files.write_whole(ply, as_ply(clip))
@@ -106,21 +106,6 @@ def look(
         messages.note(f"Lengths are in {scale.describe_unit(geometry.scale_source)}.")
     messages.next_step("open that file in a browser.")
     return page
-
-
-def show(clip: AnnotatedClip, to: str, *, truth: AnnotatedClip | None = None) -> paths.AnyPath:
-    """Write the same page for a clip in memory, such as a generated one, optionally with its ground truth beside it."""
-    clips = {"": clip} if truth is None else {"generated": clip, "ground truth": truth}
-    return _write({_PAGE: _render(clips, shards.index_row(clip), None, CurateRecipe())}, to)
-
-
-def check_page(to: str) -> None:
-    """Raises InputError if `show` would refuse this folder, so that a command can ask before its work."""
-    output.check(to, kinds.PAGE)
-    if files.exists(files.join(to, _PAGE)):
-        with output.write(to, kinds.PAGE) as target:
-            upgrade.adopt_page(target, _PAGE)
-            target.check_names([_PAGE])
 
 
 def find_clip(out: str, clip_id: str | None) -> tuple[dict[str, Any], AnnotatedClip]:
@@ -212,7 +197,7 @@ def _render_piece(
     if files.exists(saved):
         recipe = load(CurateRecipe, read_yaml(saved))
     selected = find_selected(out, row["clip_id"]) if is_current(out, warn=True) else None
-    return _render(clips, row, selected, recipe, pieces=links, notes=list(filter(None, notes)))
+    return render_page(clips, row, selected, recipe, pieces=links, notes=list(filter(None, notes)))
 
 
 def _default_id_for_shot(out: str) -> str | None:
@@ -299,26 +284,3 @@ def write_rerun(clip: AnnotatedClip, path: str) -> None:
                 shape = rr.Points3D(p_world, colors=colors)
             file.log(f"world/{layer.name}/{layer.instance}", shape)
     file.flush()
-
-
-def _render(
-    clips: Mapping[str, AnnotatedClip],
-    row: Mapping[str, Any],
-    selected: Mapping[str, Any] | None,
-    recipe: CurateRecipe,
-    **page_options: Any,
-) -> str:
-    scripts = [f"<script>{clip_page.labels(clip)}</script>" for clip in clips.values()]
-    first = next(iter(clips.values()))
-    geometry = first.depth or first.cameras
-    scale_source = geometry and geometry.scale_source
-    return clip_page.page(row, selected, recipe, scripts, list(clips), scale_source=scale_source, **page_options)
-
-
-def _write(pages: Mapping[str, str], to: str) -> paths.AnyPath:
-    """Replaces the pages in a folder by these, which are given by file name. Returns the path of the main page."""
-    fingerprint = digest("".join(pages.values()))
-    with output.write(to, kinds.PAGE) as target:
-        upgrade.adopt_page(target, _PAGE)
-        target.put(_PAGE, fingerprint, {name: page.encode() for name, page in pages.items()})
-    return paths.of(to) / _PAGE

@@ -6,11 +6,11 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Literal
 
-from ....shared.config import digest
-from ....shared.errors import InputError
-from ....shared.files import paths
-from ....shared.output import kinds, record
-from .. import upgrade
+from ...shared.config import digest
+from ...shared.errors import InputError
+from ...shared.files import paths
+from ...shared.output import kinds, record
+from . import upgrade
 
 Kind = Literal["dataset", "model"]
 _PREFIXES = {"dataset": "hf://datasets/", "model": "hf://"}

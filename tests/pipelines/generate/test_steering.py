@@ -10,7 +10,7 @@ from scipy.spatial.transform import Rotation
 
 import worldreel as api
 from tests.support.command import refusal, terminal_output, worldreel
-from worldreel.pipelines.train import steering
+from worldreel.pipelines.generate import steering
 from worldreel.shared.shards import read_clips
 from worldreel.train.config.model import SHIPPED
 from worldreel.train.models import camera_range

@@ -12,7 +12,7 @@ from ....shared.geometry.nearest import nearest
 from ...cameras.rough_depth import to_log
 from ...cameras.triangulate import Triangulation
 from ...flow import warping
-from .. import witness
+from .. import scores as depth_scores
 from ..views import Map, PosedFrames
 from . import bodies, correction, static
 from .trust import EDGE_STEP, HALO_SHARE, measure_blur
@@ -48,7 +48,7 @@ def build(clip: AnnotatedClip, seen: Float32[np.ndarray, "K H W"], found: Triang
     coarse = warping.resized(scene, grid, cv2.INTER_NEAREST_EXACT)
     corrected = correction.correct(coarse, frames, found, views.resize((2 * grid[0], 2 * grid[1])))
     coarse_views = views.resize(grid)
-    scores, contradiction = witness.compare_views(corrected.log_z, frames, coarse_views)
+    scores, contradiction = depth_scores.compare_views(corrected.log_z, frames, coarse_views)
     merged, flicker = static.merge(corrected.log_z, frames, coarse_views)
     changes = merged - coarse
     for k, change in enumerate(changes):

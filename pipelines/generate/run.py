@@ -18,7 +18,6 @@ from ...shared.output import Output, kinds
 from ...shared.process import messages, terminal
 from ...shared.process.terminal import number
 from ...train.config import Size
-from ...train.config.model import SHIPPED as SHIPPED
 from ...train.generate.sampling import Sampler
 from ...train.step import parallel
 from . import resuming, steering

@@ -28,10 +28,10 @@ from ...train.generate import placement, requests, sampling
 from ...train.generate.sampling import NOTHING, Requested, Sampler
 from ...train.inputs.camera import paths as camera_paths
 from ...train.inputs.camera.condition import Camera
-from ...train.models import camera_range, integrity, parts
+from ...train.models import camera_range, integrity, world_model
 from ...train.run.checkpoint import export, record
 from ...train.step import parallel
-from ..export.publish import hub
+from ..common import hub
 
 log = logging.getLogger(__name__)
 
@@ -70,7 +70,7 @@ class ClipGenerator:
         found = (path for entry in integrity.LOADED for path in (folder / entry, *folder.glob(f"{entry}/*")))
         paths = sorted(path for path in found if path.is_file())
         self._device = device.announce(is_large=sum(path.stat().st_size for path in paths) > LARGE_MODEL_BYTES)
-        models = parts.load(folder)
+        models = world_model.load(folder)
         trained = snapshot.read_json(folder, record.TRAINING)
         self._recipe = _with_used_sizes(read_recipe(root), trained)
         self.is_shipped = folder.resolve().is_relative_to(SHIPPED.resolve())

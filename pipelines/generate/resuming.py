@@ -15,7 +15,7 @@ from ...shared import files, output, shards, tables
 from ...shared.clip import AnnotatedClip
 from ...shared.config import digest
 from ...shared.errors import InputError
-from ...shared.output import Output, Result
+from ...shared.output import Output, RecordEntry
 from ...shared.process import messages
 from ...shared.process.terminal import number
 from ...train.config.inputs import registered_conditions
@@ -121,7 +121,9 @@ def find_missing(target: Output, clips: Sequence[PlannedClip], generator: ClipGe
     return missing
 
 
-def _describe_other_options(target: Output, earlier: Result, clip: PlannedClip, generator: ClipGenerator) -> str | None:
+def _describe_other_options(
+    target: Output, earlier: RecordEntry, clip: PlannedClip, generator: ClipGenerator
+) -> str | None:
     """Says how the options of an earlier clip differ from the command's. Returns None if only the row has changed."""
     if unread := set(earlier.facts.get("read_columns", ())) & set(clip.item.unread_columns):
         return f"the column `{min(unread)}`, whose files cannot be found now"
@@ -142,7 +144,9 @@ def _describe_other_options(target: Output, earlier: Result, clip: PlannedClip, 
     return "other settings, although its row is the same" if earlier.facts["row"] == clip.row else None
 
 
-def _compare_unrecorded_conditions(target: Output, earlier: Result, item: Item, generator: ClipGenerator) -> str | None:
+def _compare_unrecorded_conditions(
+    target: Output, earlier: RecordEntry, item: Item, generator: ClipGenerator
+) -> str | None:
     """Earlier releases did not record options such as `--camera`, so they are compared through the ID of the stored clip."""
     names = generator.conditions.keys() - item.conditions.keys()
     shard = f"shards/generated-{earlier.fingerprint}"

@@ -7,11 +7,11 @@ import math
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from ...annotate.ingest.given import tag_of
+from ...annotate.ingest.video_options import tag_of
 from ...shared import files, shards
 from ...shared.config import digest
 from ...shared.errors import InputError
-from ...shared.output import Result
+from ...shared.output import RecordEntry
 from ...shared.shards.clip_formats import ClipFormats
 from . import source_time
 from .progress import MAX_EXAMPLES, Progress
@@ -58,14 +58,14 @@ def read(tar: str) -> Sums:
     return of_rows(table.to_pylist())
 
 
-def of_tars(out: str, results: Sequence[Result]) -> list[Sums]:
+def of_tars(out: str, results: Sequence[RecordEntry]) -> list[Sums]:
     """The sums of these tars of the dataset folder."""
     uris = [files.join(out, result.files[1]) for result in results if FACT not in result.facts]
     missing = iter(files.for_each(read, uris))
     return [result.facts.get(FACT) or next(missing) for result in results]
 
 
-def count_source_time(out: str, results: Mapping[str, Result]) -> source_time.SourceTime:
+def count_source_time(out: str, results: Mapping[str, RecordEntry]) -> source_time.SourceTime:
     """Sums the videos' time over the current tars among the results of a dataset folder's record."""
     time = source_time.SourceTime()
     for of_tar in of_tars(out, _current_tars(results)):
@@ -73,7 +73,7 @@ def count_source_time(out: str, results: Mapping[str, Result]) -> source_time.So
     return time
 
 
-def count_formats(out: str, results: Mapping[str, Result]) -> tuple[ClipFormats, bool]:
+def count_formats(out: str, results: Mapping[str, RecordEntry]) -> tuple[ClipFormats, bool]:
     """Counts the formats of the clips in the current tars. The second value is true if only a sample was counted.
 
     The sums of earlier releases lack the formats, which must then be read from each tar's index. If that concerns many
@@ -105,7 +105,7 @@ def _read_formats(tar: str) -> Mapping[str, Mapping[str, int]]:
         return {}
 
 
-def _current_tars(results: Mapping[str, Result]) -> list[Result]:
+def _current_tars(results: Mapping[str, RecordEntry]) -> list[RecordEntry]:
     return [result for key, result in results.items() if key.startswith("shards/") and result.is_current]
 
 

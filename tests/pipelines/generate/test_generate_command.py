@@ -13,9 +13,9 @@ import worldreel as api
 from tests.support.command import worldreel
 from tests.support.gpu.card import needs_gpu
 from tests.support.training import corpus, examples
-from worldreel.pipelines.train import test_sets
-from worldreel.pipelines.train.generate import generator
-from worldreel.pipelines.train.generator import ClipGenerator
+from worldreel.pipelines.generate import test_sets
+from worldreel.pipelines.generate.generator import ClipGenerator
+from worldreel.pipelines.generate.run import generator
 from worldreel.shared import config, files, shards
 from worldreel.shared.errors import InputError
 from worldreel.shared.shards import codecs

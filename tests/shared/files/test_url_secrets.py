@@ -6,7 +6,7 @@ from urllib.parse import quote
 
 import pytest
 
-from worldreel.shared.files import addresses
+from worldreel.shared.files import url_secrets
 
 SIGNATURES = {
     "s3": "X-Amz-Algorithm=AWS4&X-Amz-Credential={0}%2F1&X-Amz-Security-Token={0}&X-Amz-Signature={0}&x-id=GetObject",
@@ -25,8 +25,8 @@ SIGNATURES = {
 @pytest.mark.parametrize("store", SIGNATURES)
 def test_a_known_signature_leaves_no_trace(store: str) -> None:
     signature = SIGNATURES[store].format("SECRET")
-    assert addresses.public(f"https://host/a.mp4?{signature}") == "https://host/a.mp4"
-    assert addresses.public(f"https://host/a.mp4?versionId=3&{signature}") == "https://host/a.mp4?versionId=3"
+    assert url_secrets.public(f"https://host/a.mp4?{signature}") == "https://host/a.mp4"
+    assert url_secrets.public(f"https://host/a.mp4?versionId=3&{signature}") == "https://host/a.mp4?versionId=3"
 
 
 def test_no_secret_is_public_and_different_videos_stay_different() -> None:
@@ -47,11 +47,11 @@ def test_no_secret_is_public_and_different_videos_stay_different() -> None:
         )
         rest = rest.replace("{name}", name).replace("{inner}", quote("https://cdn/a?t="))
         one, two = (f"https://{login}{host}/a.mp4{rest.format(each)}" for each in (secret, other))
-        public = addresses.public(one)
+        public = url_secrets.public(one)
         assert public.startswith(f"https://{host}/a.mp4?"), one
-        assert secret not in public + addresses.redact(f"{one}: is gone, see '{one}'."), one
-        assert public != addresses.public(two), one
-        assert addresses.public(public) == public, one
+        assert secret not in public + url_secrets.redact(f"{one}: is gone, see '{one}'."), one
+        assert public != url_secrets.public(two), one
+        assert url_secrets.public(public) == public, one
 
 
 @pytest.mark.parametrize(
@@ -67,16 +67,16 @@ def test_no_secret_is_public_and_different_videos_stay_different() -> None:
     ],
 )
 def test_what_only_looks_like_a_secret_stays(uri: str) -> None:
-    assert addresses.public(uri) == uri
+    assert url_secrets.public(uri) == uri
 
 
 def test_what_may_be_a_password_or_a_path_is_hidden_and_requested_as_it_is() -> None:
     one, two = (f"http://store:9000/{name}@home.example/a.mp4" for name in ("alice", "bob"))
-    assert "alice" not in addresses.public(one)
-    assert addresses.public(one) != addresses.public(two)
-    assert addresses.split_login(one) == ("", one)
+    assert "alice" not in url_secrets.public(one)
+    assert url_secrets.public(one) != url_secrets.public(two)
+    assert url_secrets.split_login(one) == ("", one)
 
 
 def test_the_message_of_an_earlier_release_loses_the_password() -> None:
-    said = addresses.redact("https://me:pa/ss@host/a.mp4: not a valid address (nonnumeric port: 'pa')")
+    said = url_secrets.redact("https://me:pa/ss@host/a.mp4: not a valid address (nonnumeric port: 'pa')")
     assert said == "https://host/a.mp4: not a valid address"

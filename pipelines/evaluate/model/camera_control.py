@@ -18,7 +18,7 @@ from ....shared.clip import AnnotatedClip
 from ....shared.geometry import metrics, poses
 from ....train.config import Size
 from ....train.inputs.camera import paths
-from ...train.generator import ClipGenerator
+from ...generate.generator import ClipGenerator
 from ...train.rooms import HELD_OUT
 
 BLURS_PX = (2.0, 2.0, 1.0, 1.0, 1.0)

@@ -10,7 +10,7 @@ from PIL import Image
 import worldreel as api
 from tests.support.command import refusal, terminal_output, worldreel
 from tests.support.training import examples
-from worldreel.pipelines.train import generator
+from worldreel.pipelines.generate import generator
 from worldreel.shared import config, shards
 from worldreel.shared.errors import InputError
 from worldreel.train.config import Conditions, Size

@@ -12,7 +12,7 @@ import pytest
 from tests.support import scene, shot
 from worldreel.curate import measure, select
 from worldreel.curate.config import CurateRecipe
-from worldreel.pipelines.export import viewer
+from worldreel.pipelines.export import look
 from worldreel.shared import shards
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.errors import InputError
@@ -29,7 +29,7 @@ def run(truth: AnnotatedClip, tmp_path_factory: pytest.TempPathFactory) -> str:
 
 
 def test_ply_points_lie_in_the_world(truth: AnnotatedClip) -> None:
-    head, _, body = viewer.as_ply(truth).partition(b"end_header\n")
+    head, _, body = look.as_ply(truth).partition(b"end_header\n")
     count = int(re.search(rb"element vertex (\d+)", head).group(1))
     rows = np.frombuffer(body, [("p", "<f4", 3), ("color", "u1", 3)])
     assert len(rows) == count
@@ -47,24 +47,24 @@ def test_only_files_that_look_wrote_are_replaced(run: str, truth: AnnotatedClip,
     for mine in (page, points):
         mine.write_text("mine")
         with pytest.raises(InputError, match=f"{mine.name}: .*move it away"):
-            viewer.look(run, "blind", str(tmp_path), ply=str(points))
+            look.look(run, "blind", str(tmp_path), ply=str(points))
         assert [(path, path.read_text()) for path in tmp_path.iterdir()] == [(mine, "mine")]
         mine.unlink()
-    before = viewer.look(run, "blind", str(tmp_path)).read_bytes()
+    before = look.look(run, "blind", str(tmp_path)).read_bytes()
     shutil.rmtree(tmp_path / ".worldreel")  # as an earlier release left it
-    points.write_bytes(viewer.as_ply(truth))
-    assert viewer.look(run, truth.id, str(tmp_path), ply=str(points)).read_bytes() != before
+    points.write_bytes(look.as_ply(truth))
+    assert look.look(run, truth.id, str(tmp_path), ply=str(points)).read_bytes() != before
 
 
 def test_a_wrong_id_names_the_nearest(run: str, tmp_path: Path) -> None:
     with pytest.raises(InputError, match="no clip blond; the nearest is blind"):
-        viewer.look(run, "blond", str(tmp_path))
+        look.look(run, "blond", str(tmp_path))
 
 
 def test_rerun_is_asked_for_by_name(truth: AnnotatedClip, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setitem(sys.modules, "rerun", None)
     with pytest.raises(InputError, match="pip install rerun-sdk"):
-        viewer.write_rerun(truth, str(tmp_path / "clip.rrd"))
+        look.write_rerun(truth, str(tmp_path / "clip.rrd"))
 
 
 @pytest.mark.slow
@@ -79,4 +79,4 @@ def test_without_an_id_the_least_unreliable_clip_is_shown(truth: AnnotatedClip, 
         rows = [(clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip)) for clip in judged]
         shards.write_shard(f"{folder}/{at}/shards", "a-000000", rows)
         assert select.curate(f"{folder}/{at}", CurateRecipe()).kept == 2
-        assert viewer.find_clip(f"{folder}/{at}", None)[1].id != at
+        assert look.find_clip(f"{folder}/{at}", None)[1].id != at

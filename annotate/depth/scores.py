@@ -10,7 +10,7 @@ from jaxtyping import Bool, Float32, Int64
 from ...shared.clip import RawDepth
 from ..cameras.triangulate import Triangulation
 from ..flow import warping
-from .layers import static
+from .scene_layers import static
 from .views import Map, PosedFrames
 
 MIN_POINTS = 100

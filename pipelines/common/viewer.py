@@ -1,0 +1,53 @@
+"""Writes the web page that shows a clip in 3-D. The page opens from disk, without a server or a network."""
+
+from collections.abc import Mapping
+from typing import Any
+
+from ...curate.config import CurateRecipe
+from ...curate.report import clip_page
+from ...shared import files, output, shards
+from ...shared.clip import AnnotatedClip
+from ...shared.config import digest
+from ...shared.files import paths
+from ...shared.output import kinds
+from . import upgrade
+
+MAIN_PAGE = "index.html"
+
+
+def show(clip: AnnotatedClip, to: str, *, truth: AnnotatedClip | None = None) -> paths.AnyPath:
+    """Write the same page for a clip in memory, such as a generated one, optionally with its ground truth beside it."""
+    clips = {"": clip} if truth is None else {"generated": clip, "ground truth": truth}
+    return write_pages({MAIN_PAGE: render_page(clips, shards.index_row(clip), None, CurateRecipe())}, to)
+
+
+def check_page(to: str) -> None:
+    """Raises InputError if `show` would refuse this folder, so that a command can ask before its work."""
+    output.check(to, kinds.PAGE)
+    if files.exists(files.join(to, MAIN_PAGE)):
+        with output.write(to, kinds.PAGE) as target:
+            upgrade.adopt_page(target, MAIN_PAGE)
+            target.check_names([MAIN_PAGE])
+
+
+def render_page(
+    clips: Mapping[str, AnnotatedClip],
+    row: Mapping[str, Any],
+    selected: Mapping[str, Any] | None,
+    recipe: CurateRecipe,
+    **page_options: Any,
+) -> str:
+    scripts = [f"<script>{clip_page.labels(clip)}</script>" for clip in clips.values()]
+    first = next(iter(clips.values()))
+    geometry = first.depth or first.cameras
+    scale_source = geometry and geometry.scale_source
+    return clip_page.page(row, selected, recipe, scripts, list(clips), scale_source=scale_source, **page_options)
+
+
+def write_pages(pages: Mapping[str, str], to: str) -> paths.AnyPath:
+    """Replaces the pages in a folder by these, which are given by file name. Returns the path of the main page."""
+    fingerprint = digest("".join(pages.values()))
+    with output.write(to, kinds.PAGE) as target:
+        upgrade.adopt_page(target, MAIN_PAGE)
+        target.put(MAIN_PAGE, fingerprint, {name: page.encode() for name, page in pages.items()})
+    return paths.of(to) / MAIN_PAGE
