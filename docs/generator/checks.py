@@ -9,12 +9,12 @@ from . import options
 from .markdown import summary, table
 
 _INTRODUCTION = """\
-While `worldreel annotate` labels a clip, it measures *scores*, which estimate the quality of the labels without ground truth.
-A *check* is a group of related scores. `worldreel curate` compares each score with its thresholds to decide what to train on.
-If a clip lacks a score, that score's thresholds do not apply to the clip. [Curate a dataset](../curate.md) explains the results.
+This page lists the [scores and checks](../concepts.md#scores-checks-and-the-selection) by which `worldreel curate` judges a clip.
+[Change a threshold](../curate.md#change-a-threshold) shows how to adjust or turn off each of them.
 
-To change a threshold, pass `--set checks.CHECK.SCORE.THRESHOLD=VALUE` to `curate`. The value `null` turns off a threshold,
-a score or a whole check, as in `--set checks.coverage=null`. A score without default thresholds has no effect until you set one."""
+`flag_above` and `flag_below` flag a clip, so that training samples it less often (see the option `flagged_weight`). The tables
+give the effect of every other threshold. If a threshold excludes some labels from training, the other labels stay usable.
+A score without default thresholds has no effect until you set one."""
 
 
 def blocks() -> Iterator[str]:
@@ -39,6 +39,13 @@ def _list_effects(check: Check, score: str) -> str:
     for line in describe_thresholds(check, score, all_fail=False):
         names, _, effect = line.partition(": ")
         effects |= dict.fromkeys(names.split(", "), effect)
-    return (
-        "<br>".join(f"`{name}={value:g}` {effects[name]}" for name, value in thresholds if value is not None) or "none"
-    )
+    lines = [_describe_threshold(name, value, effects[name]) for name, value in thresholds if value is not None]
+    return "<br>".join(lines) or "none"
+
+
+def _describe_threshold(name: str, value: float, effect: str) -> str:
+    """Formats a threshold with its effect, leaving out what the page's introduction says about all thresholds."""
+    setting = f"`{name}={value:g}`"
+    if name.startswith("flag_"):
+        return setting
+    return f"{setting} {effect.replace(' from training; the other labels stay usable', '')}"

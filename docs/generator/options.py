@@ -22,13 +22,13 @@ ROOTS = {
     "evaluate sweep": SweepRecipe,
 }
 _INTRODUCTION = """\
-A *recipe* is a named set of options for one command. Choose a built-in recipe or a YAML file with `--recipe`, and change
-single options with `--set NAME=VALUE`. [Concepts](../concepts.md#recipes-and-options) has examples.
+This page lists the built-in recipes and all options. [Concepts](../concepts.md#recipes-and-options) shows how to use them.
 
 Some groups of options have a `kind`, which selects a method. Each method has its own section below. In an option's name, `N`
 stands for a position in a list, counted from 0. A built-in recipe may replace the defaults shown here; to see the values that
 it really uses, run for example `worldreel config train --recipe paper`."""
 _LONGEST_DEFAULT = 100
+_Row = tuple[str, str, str, str]
 
 
 def blocks() -> Iterator[str]:
@@ -37,13 +37,16 @@ def blocks() -> Iterator[str]:
     yield "\n".join(f"* {link(name)}" for name in ("Built-in recipes", *(f"Options of {name}" for name in ROOTS)))
     yield from built_in_recipes.blocks()
     headings: dict[type[Config], str] = {}
+    first_headings: dict[_Row, str] = {}
     for command, root in ROOTS.items():
         headings[root] = f"Options of {command}"
         yield f"## {headings[root]}"
-        yield from _describe_group(root, None, "", headings)
+        yield from _describe_group(root, None, "", headings, first_headings)
 
 
-def _describe_group(group: type[Config], default: Any, prefix: str, headings: dict[type[Config], str]) -> Iterator[str]:
+def _describe_group(
+    group: type[Config], default: Any, prefix: str, headings: dict[type[Config], str], first_headings: dict[_Row, str]
+) -> Iterator[str]:
     """The table of a group's options, and a section for each of its subgroups that has no entry in `headings` yet."""
     schema = group.model_json_schema()
     rows = []
@@ -67,11 +70,28 @@ def _describe_group(group: type[Config], default: Any, prefix: str, headings: di
         allowed = ", ".join(links) or help_text.describe_values(schema["properties"][name], schema.get("$defs", {}))
         shown = "required" if field.is_required() and type(default) is not group else _format_default(value)
         rows.append((f"`{prefix}{name}`", shown, allowed, describe(group, name)))
-    yield table(("Option", "Default", "Values", "Description"), rows)
+    yield from _list_options(rows, headings[group], first_headings)
     for subgroup, value, path in sections:
         yield f"### {headings[subgroup]}"
         yield summary(subgroup)
-        yield from _describe_group(subgroup, value, f"{path}.", headings)
+        yield from _describe_group(subgroup, value, f"{path}.", headings, first_headings)
+
+
+def _list_options(rows: list[_Row], heading: str, first_headings: dict[_Row, str]) -> Iterator[str]:
+    """Yields the table of a section. A row that an earlier section already has is replaced by a link to that section.
+
+    `first_headings` maps each row to the heading under which it first appeared, and gains this section's new rows.
+    """
+    rows_by_heading: dict[str, list[_Row]] = {}
+    for row in rows:
+        first_heading = first_headings.setdefault(row, heading)
+        rows_by_heading.setdefault(first_heading, []).append(row)
+
+    if heading in rows_by_heading:
+        yield table(("Option", "Default", "Values", "Description"), rows_by_heading.pop(heading))
+    for earlier_heading, repeated_rows in rows_by_heading.items():
+        names = ", ".join(name for name, *_ in repeated_rows)
+        yield f"Options shared with {link(earlier_heading)}: {names}."
 
 
 def describe(group: type[Config], name: str) -> str:
