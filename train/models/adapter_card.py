@@ -52,16 +52,20 @@ from worldreel.train.models.world_model import build
 transformer = build(load(ModelConfig, Path("model.yaml"), ["lora_rank=0"])).dit"""
 
 
-def write(folder: Path, transformer: Transformer, model: ModelConfig, place: str) -> None:
-    """Writes README.md into the folder of the adapters. `place` is where `model.base` was read."""
+def write(folder: Path, transformer: Transformer, model: ModelConfig, base_location: str) -> None:
+    """Writes a README.md beside saved LoRA adapters, which names their base weights and shows how to load them.
+
+    `base_location` is where `model.base` was actually read, such as a local copy or a pinned hub revision.
+    """
     if bases.is_published(model.base):
-        weights = f"the transformer of `{model.base}`.{_list_checksums(place)}"
-        is_pinned_on_hub = place.startswith(f"{model.base.partition('@')[0]}@")
-        base = place if is_pinned_on_hub else model.base
+        weights = f"the transformer of `{model.base}`.{_list_checksums(base_location)}"
+        is_pinned_on_hub = base_location.startswith(f"{model.base.partition('@')[0]}@")
+        base = base_location if is_pinned_on_hub else model.base
         load_base = _code_that_loads(base, type(transformer).__name__, folder.parent)
     else:
         weights = f"the random weights of `model.base={model.base}` with `model.seed={model.seed}`."
         load_base = _BUILD_RANDOM_BASE
+
     card = _CARD.format(weights=weights, load_base=load_base, widened=WIDENED, config=transformer.config)
     if model.conditions.active:
         card += _CONDITIONS.format(names=", ".join(model.conditions.active))
@@ -69,7 +73,7 @@ def write(folder: Path, transformer: Transformer, model: ModelConfig, place: str
 
 
 def _code_that_loads(base: str, class_name: str, model_folder: Path) -> str:
-    """Returns the Python code that loads the transformer of a base in a folder, in a bucket or on the hub."""
+    """Returns Python code that loads the base model's transformer from a folder, a bucket or the hub."""
     options = 'subfolder="transformer"'
     if files.is_remote(base):
         source = f'base = "base"  # first download {base!r} into this folder'
@@ -85,10 +89,16 @@ def _code_that_loads(base: str, class_name: str, model_folder: Path) -> str:
 
 
 def _list_checksums(base: str) -> str:
-    """Returns a sentence with the checksums of a base's transformer, because its name may later stand for other weights."""
-    index = snapshot.find_file(base, "transformer/config.json")
+    """Formats the SHA-256 sums of the base transformer's weight files for a README, or returns "" if it has none.
+
+    They identify the base model even if its name later refers to other weights.
+    """
+    config_file = snapshot.find_file(base, "transformer/config.json")
+    if config_file is None:
+        return ""
+
     lines = []
-    for path in sorted(index.parent.glob("*.safetensors")) if index else ():
+    for path in sorted(config_file.parent.glob("*.safetensors")):
         with path.open("rb") as file:
             lines.append(f"    {hashlib.file_digest(file, 'sha256').hexdigest()}  transformer/{path.name}")
     return "\n".join([" Its files have these SHA-256 sums:\n", *lines]) if lines else ""

@@ -13,9 +13,10 @@ from .motion import small_head
 
 
 class Blend(nn.Module):
-    """Mixes the predictions of the DPT and of the branch, with shares that it learns from how far the two disagree on a clip.
+    """A learned weighted average of two geometry predictions: that of the DPT and that of the motion branch.
 
-    The DPT is sharper on clips like those that it was trained on. On others it recalls a motion that the flow contradicts.
+    An MLP chooses the weights from how much the two disagree on a clip. The DPT is sharper on clips like its training
+    data, but on others it predicts memorized motion that contradicts the optical flow.
     """
 
     def __init__(self) -> None:
@@ -23,48 +24,54 @@ class Blend(nn.Module):
         self.shares = nn.Sequential(nn.Linear(5, 32), nn.SiLU(), small_head(32, 3))
 
     def forward(self, dpt: Predicted, branch: Predicted) -> Predicted:
+        """Interpolates between the two predictions, with separate weights for the scene, the camera and the objects."""
         with nullcontext() if dpt.depth.is_meta else torch.autocast(dpt.depth.device.type, enabled=False):
-            of_scene, of_camera, of_objects = (4 * self.shares(_disagreement(dpt, branch))).sigmoid().unbind(-1)
+            dpt_shares = (4 * self.shares(_disagreement(dpt, branch))).sigmoid()
+            scene_share, camera_share, object_share = dpt_shares.unbind(-1)
 
         def mix(name: str, share: Float[Tensor, " B"]) -> Tensor:
-            sharp = getattr(dpt, name)
-            return torch.lerp(getattr(branch, name), sharp, share.reshape(-1, *[1] * (sharp.ndim - 1)))
+            dpt_value = getattr(dpt, name)
+            return torch.lerp(getattr(branch, name), dpt_value, share.reshape(-1, *[1] * (dpt_value.ndim - 1)))
 
         return Predicted(
-            depth=mix("depth", of_scene),
-            points=mix("points", of_scene),
-            camera=mix("camera", of_camera),
-            dynamic_logit=mix("dynamic_logit", of_objects),
-            sky_logit=mix("sky_logit", of_scene),
-            scene_flow=mix("scene_flow", of_objects),
+            depth=mix("depth", scene_share),
+            points=mix("points", scene_share),
+            camera=mix("camera", camera_share),
+            dynamic_logit=mix("dynamic_logit", object_share),
+            sky_logit=mix("sky_logit", scene_share),
+            scene_flow=mix("scene_flow", object_share),
             key_flow=branch.key_flow,
         )
 
 
 @torch.no_grad()
 def _disagreement(dpt: Predicted, branch: Predicted) -> Float[Tensor, "B 5"]:
-    """Logarithms of the differences in depth, in the camera's flow, in the mask and in scene flow, and of that flow's length."""
+    """Computes five log-scaled features that say how much two geometry predictions of a clip differ.
 
-    def mean(values: Tensor) -> Float[Tensor, " B"]:
+    They are the relative differences in depth, camera-induced flow, motion mask and scene flow, followed by the
+    magnitude of the branch's camera-induced flow.
+    """
+
+    def mean_abs(values: Tensor) -> Float[Tensor, " B"]:
         return values.abs().flatten(1).mean(1)
 
-    def relative(one: Tensor, other: Tensor, floor: float) -> Float[Tensor, " B"]:
-        return mean(one - other) / (mean(one) + mean(other) + floor)
+    def relative_difference(first: Tensor, second: Tensor, floor: float) -> Float[Tensor, " B"]:
+        return mean_abs(first - second) / (mean_abs(first) + mean_abs(second) + floor)
 
     dpt_flow = _camera_flow(dpt)
     branch_flow = _camera_flow(branch)
     differences = (
-        relative(dpt.depth, branch.depth, 1e-3),
-        relative(dpt_flow, branch_flow, 1e-2),
-        relative(dpt.dynamic_logit.sigmoid(), branch.dynamic_logit.sigmoid(), 1e-3),
-        relative(dpt.scene_flow[:, :-1], branch.scene_flow[:, :-1], 1e-4),
-        mean(branch_flow),
+        relative_difference(dpt.depth, branch.depth, 1e-3),
+        relative_difference(dpt_flow, branch_flow, 1e-2),
+        relative_difference(dpt.dynamic_logit.sigmoid(), branch.dynamic_logit.sigmoid(), 1e-3),
+        relative_difference(dpt.scene_flow[:, :-1], branch.scene_flow[:, :-1], 1e-4),
+        mean_abs(branch_flow),
     )
     return (torch.stack(differences, dim=-1) + 1e-2).log() + 2
 
 
 def _camera_flow(predicted: Predicted) -> Float[Tensor, "B Q y x 2"]:
-    """The flow of a static scene at some pixels, as a share of the image's width."""
+    """Computes the optical flow that the predicted cameras induce, on a coarse grid and in units of the image width."""
     z = predicted.depth[:, :-1, 2::4, 2::4]
     world_from_cam, intrinsics = pose.decode(predicted.camera, *z.shape[2:])
     next_from_cam = camera.invert(world_from_cam[:, 1:]) @ world_from_cam[:, :-1]

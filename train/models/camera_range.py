@@ -1,6 +1,7 @@
-"""How far the cameras of a model's training samples moved and turned. `generate` warns about a path that goes farther.
+"""Records how far the cameras of a model's training samples moved and turned.
 
-Training counts its samples in the run's record, which the exported model keeps as `training.json`.
+`generate` warns about a camera path that goes farther. Training counts its samples in the run's history, which the
+exported model keeps as `training.json`.
 """
 
 from collections.abc import Iterable, Mapping
@@ -23,11 +24,11 @@ from ..inputs.camera.condition import Camera
 from .integrity import TRAINING
 
 QUANTILE = 0.95
-"""The share of the samples that a range covers. Longer paths are too rare to be learned, or come from wrong cameras."""
+"""The share of the samples that a range covers. Longer paths are too rare to be learned, or have wrong cameras."""
 
 
 class Extent(BaseModel, frozen=True):
-    """How far a camera gets from its first pose."""
+    """The largest translation and rotation of a camera path, relative to its first pose."""
 
     move: float = 0.0
     """The largest translation, in units of the scene's mean distance from the first camera."""
@@ -36,7 +37,10 @@ class Extent(BaseModel, frozen=True):
 
 
 class CameraRange(BaseModel):
-    """Histograms of the extents of a run's samples. Each maps a rounded value to its number of samples."""
+    """Histograms of how far the cameras of a run's training samples moved and turned.
+
+    They show which camera paths the model has learned to follow. Each maps a rounded value to its number of samples.
+    """
 
     moves: dict[float, int] = {}
     turns_deg: dict[float, int] = {}
@@ -52,20 +56,20 @@ class CameraRange(BaseModel):
 
     @property
     def extent(self) -> Extent | None:
-        """The extent that the model has learned; None if it is not known."""
+        """The camera motion that covers most training samples and the base model's range, or None if it is unknown."""
         if not self.moves:
             return self.base
-        own = Extent(move=_find_quantile(self.moves), turn_deg=_find_quantile(self.turns_deg))
-        return cover([own, self.base or own])
+        run_extent = Extent(move=_find_quantile(self.moves), turn_deg=_find_quantile(self.turns_deg))
+        return cover([run_extent, self.base or run_extent])
 
 
 def cover(extents: list[Extent]) -> Extent:
     """Returns the smallest extent that includes all of these."""
-    return Extent(move=max(one.move for one in extents), turn_deg=max(one.turn_deg for one in extents))
+    return Extent(move=max(extent.move for extent in extents), turn_deg=max(extent.turn_deg for extent in extents))
 
 
 def measure_path(values: Float[Tensor, "T 20"]) -> Extent:
-    """Measures a path, which is given as the values of the camera condition."""
+    """Measures how far a camera path moves and turns. `values` is the path as the camera condition packs it."""
     world_from_cam = rays.unpack(values.double())[0]
     first_from_cam = camera.invert(world_from_cam[0]) @ world_from_cam
     move = first_from_cam[:, :3, 3].norm(dim=-1).max()
@@ -73,17 +77,18 @@ def measure_path(values: Float[Tensor, "T 20"]) -> Extent:
 
 
 def measure_batch(conditions: Conditions, batch: Batch) -> list[Extent]:
-    """Measures the samples of a batch that can receive the camera condition."""
+    """Measures how far the camera moves and turns in each sample of a batch that can be conditioned on its cameras."""
     condition = conditions.active.get("camera")
     if not isinstance(condition, Camera):
         return []
+
     is_counted = condition.is_available(batch) & (batch.weight > 0)
     paths = condition.from_batch(batch).cpu()[is_counted.cpu()]
     return [measure_path(values) for values in paths if values.isfinite().all()]
 
 
 def inherit(base: str) -> CameraRange | None:
-    """Returns the range with which a new run starts from this base.
+    """Creates the camera motion statistics of a new run, starting from the range that its base model was trained on.
 
     Returns None if the base has learned to follow cameras, but does not record how far. The range of the new model is
     then unknown too, because it may follow longer paths than those of its own samples.

@@ -1,4 +1,4 @@
-"""Assembles all that the transformer is shown beside the noisy latents: for training, previews and generation alike."""
+"""Builds the transformer's conditioning inputs, in the same way for training, previews and generation."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -17,14 +17,17 @@ from .world_model import Models
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Inputs:
-    """What clips are generated from. One image may have several prompts, as guidance needs."""
+    """The conditioning of video generation: first frames, prompts, and optional conditions such as a camera path.
+
+    One image may have several prompts, as classifier-free guidance needs.
+    """
 
     first: Float[Tensor, "B H W 3"]
     prompts: Sequence[str]
     values: Mapping[str, Tensor] = field(default_factory=dict)
     """The values of the conditions that are given, by their names."""
     shown: Mapping[str, Tensor] = field(default_factory=dict)
-    """For `image` and for a condition, True for the samples that get it. All get what is not named."""
+    """For `image` or a condition, a mask of the samples that receive it. Without an entry, all samples do."""
     first_latent: Float[Tensor, "B G C h w"] | None = None
     """The latent of `first`, if it is known already."""
 
@@ -32,23 +35,27 @@ class Inputs:
 def from_batch(
     models: Models, batch: Batch, noise: Noise, *, caption_dropout: float = 0.0, image_dropout: float = 0.0
 ) -> Inputs:
-    """The inputs of a training batch. Each is dropped at random, and a condition also if its labels are excluded."""
-    first = unit(batch.rgb[:, 0])
-    host = torch.empty(0)  # a draw that decides about text must not wait for a device
-    draws = noise.uniform("caption_dropout", host).tolist()
+    """Extracts the first frames, prompts and other conditions from a training batch, and applies their dropout.
+
+    A sample also loses a condition if the labels that it needs are excluded.
+    """
+    first_frame = unit(batch.rgb[:, 0])
+    on_cpu = torch.empty(0)  # a draw that decides about text must not wait for a device
+    draws = noise.uniform("caption_dropout", on_cpu).tolist()
     prompts = ["" if draw < caption_dropout else caption for draw, caption in zip(draws, batch.captions)]
-    shown = {"image": noise.uniform("image_dropout", first) >= image_dropout}
+    shown = {"image": noise.uniform("image_dropout", first_frame) >= image_dropout}
+
     values = {}
     for name, condition in models.config.conditions.active.items():
         dropout = torch.tensor([condition.dropout_of(prompt) for prompt in prompts])
-        is_kept = noise.uniform(f"{name}_dropout", host) >= dropout
-        shown[name] = sent(is_kept, first.device) & condition.is_available(batch)
+        is_kept = noise.uniform(f"{name}_dropout", on_cpu) >= dropout
+        shown[name] = sent(is_kept, first_frame.device) & condition.is_available(batch)
         values[name] = _at_latent_frames(name, condition.from_batch(batch), batch)[:, :: models.config.detail]
-    return Inputs(first=first, prompts=prompts, values=values, shown=shown)
+    return Inputs(first=first_frame, prompts=prompts, values=values, shown=shown)
 
 
 def _at_latent_frames(name: str, values: Tensor, batch: Batch) -> Tensor:
-    """Returns a condition's values for the latent frames, also if it has given one for every frame."""
+    """Checks the shape of a conditioning tensor, and subsamples it to the latent frames if it covers every frame."""
     if values.ndim < 2 or len(values) != len(batch.ids):
         raise InputError(
             f"`from_batch` of the condition `{name}` returned the shape {tuple(values.shape)}. It must begin with the "
@@ -58,7 +65,12 @@ def _at_latent_frames(name: str, values: Tensor, batch: Batch) -> Tensor:
 
 
 def assemble(models: Models, inputs: Inputs, frames: int, noise: Noise, *, blur: bool) -> tuple[ImageChannels, Tensor]:
-    """The input channels and the tokens for each prompt. `frames` counts latent frames; see `Base.image_condition` for `blur`."""
+    """Encodes the conditioning inputs for the transformer, with one row for each prompt.
+
+    `frames` is the number of latent frames. `blur` adds noise to the first frame if the base model was trained so.
+
+    Returns the extra input channels (the first frame, then the other conditions) and the context tokens for attention.
+    """
     image = models.base.image_condition(models.vae, inputs.first, frames, noise, blur=blur, latent=inputs.first_latent)
     channels = {"image": image}
     for name, condition in models.config.conditions.active.items():
@@ -66,8 +78,11 @@ def assemble(models: Models, inputs: Inputs, frames: int, noise: Noise, *, blur:
         if name in inputs.values:
             maps.copy_(condition.maps(inputs.values[name], *image.shape[3:]))
         channels[name] = maps
+
+    # A dropped input is represented by zeros.
     for name, is_shown in inputs.shown.items():
         channels[name] = channels[name] * is_shown[:, None, None, None, None]
-    count = len(inputs.prompts)
-    context = models.context(inputs.prompts, inputs.first.expand(count, -1, -1, -1))
-    return torch.cat(list(channels.values()), dim=2).expand(count, -1, -1, -1, -1), context
+
+    num_prompts = len(inputs.prompts)
+    context = models.context(inputs.prompts, inputs.first.expand(num_prompts, -1, -1, -1))
+    return torch.cat(list(channels.values()), dim=2).expand(num_prompts, -1, -1, -1, -1), context

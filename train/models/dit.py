@@ -1,9 +1,9 @@
-"""The denoiser: a published video transformer, widened to denoise a geometry-motion latent together with the RGB latent.
+"""Widens a published video transformer, so that it denoises a geometry-motion latent together with the RGB latent.
 
-Its input channels are [ noisy rgb | first frame | conditions | noisy geometry ]; the paper has no conditions, and most bases have
-16 channels of each of the others. Its output channels are [ rgb | geometry ]. Only the first convolution and the last linear layer
-change. Their new weights start at zero, so at step 0 the RGB half equals the base model bit for bit, and all new weights still
-receive gradients.
+Its input channels are [ noisy rgb | first frame | conditions | noisy geometry ]; the paper has no conditions, and most
+bases have 16 channels of each of the others. Its output channels are [ rgb | geometry ]. Only the first convolution and
+the last linear layer change. Their new weights start at zero, so at step 0 the RGB half equals the base model bit for
+bit, and all new weights still receive gradients.
 """
 
 import copy
@@ -31,9 +31,9 @@ def widen(
 ) -> Transformer:
     """Returns the model with `extra_in` more input channels and `extra_out` more output channels.
 
-    New input weights are zero; `rows` makes new output weights zero, or copies of the RGB ones. Exactly three tensors change. All
-    others are shared with the given model, because memory would not hold 5 billion weights twice. Raises InputError for a model
-    that is widened already, and for unsupported versions of a base.
+    New input weights are zero; `rows` makes new output weights zero, or copies of the RGB ones. Exactly three tensors
+    change. The other layers are shared with the given model, because memory would not hold 5 billion weights twice.
+    Raises InputError for a model that is widened already, and for unsupported versions of a base.
     """
     base = bases.of(transformer)
     base.check(transformer)
@@ -42,6 +42,7 @@ def widen(
             f"the transformer has {transformer.config.out_channels} output channels, expected {base.channels}. "
             "It seems to have been widened with geometry channels already; use the original base model."
         )
+
     weight = _input_weight(transformer)
     wide = _with_input_weights(transformer, weight, _zeros_like(weight, extra_in))
     last = _widen_output(transformer.proj_out, base.channels, extra_out, rows, by_channel=base.rows_by_channel)
@@ -51,9 +52,14 @@ def widen(
 
 
 def remove_conditions(transformer: Transformer, conditions: Conditions) -> tuple[Transformer, dict[str, Tensor]]:
-    """The transformer without the input channels of the conditions that it has, and their weights by name."""
-    if not (sizes := {name: condition.channels for name, condition in conditions.active.items()}):
+    """Removes the input channels of extra conditions, such as the camera path, from the transformer's first layer.
+
+    Returns the narrower transformer and the removed weights by condition name, which `add_conditions` can restore.
+    """
+    sizes = {name: condition.channels for name, condition in conditions.active.items()}
+    if not sizes:
         return transformer, {}
+
     weight = _input_weight(transformer)
     base = bases.of(transformer)
     start = base.channels + base.image_channels
@@ -64,19 +70,29 @@ def remove_conditions(transformer: Transformer, conditions: Conditions) -> tuple
             f"the transformer has {weight.shape[1]} input channels, expected {expected} with the conditions "
             f"{', '.join(sizes)}: install the version of their plug-in package that the model was trained with"
         )
+
     removed = dict(zip(sizes, weight[:, start:end].split(list(sizes.values()), dim=1)))
     return _with_input_weights(transformer, weight[:, :start], weight[:, end:]), removed
 
 
-def add_conditions(transformer: Transformer, conditions: Conditions, known: Mapping[str, Tensor]) -> Transformer:
-    """The transformer with input channels for the conditions. Their weights are zero, unless they are `known`."""
+def add_conditions(
+    transformer: Transformer, conditions: Conditions, trained_weights: Mapping[str, Tensor]
+) -> Transformer:
+    """Returns the transformer with additional input channels for conditions such as the camera path.
+
+    The new weights are zero, unless `trained_weights` has them under the condition's name.
+    """
     if not conditions.active:
         return transformer
+
     weight = _input_weight(transformer)
     base = bases.of(transformer)
     start = base.channels + base.image_channels
-    added = [known.get(name, _zeros_like(weight, one.channels)) for name, one in conditions.active.items()]
-    return _with_input_weights(transformer, weight[:, :start], *added, weight[:, start:])
+    added_weights = [
+        trained_weights.get(name, _zeros_like(weight, condition.channels))
+        for name, condition in conditions.active.items()
+    ]
+    return _with_input_weights(transformer, weight[:, :start], *added_weights, weight[:, start:])
 
 
 def has_geometry(transformer: Transformer) -> bool:
@@ -89,13 +105,14 @@ def predict(transformer: Transformer, noisy: Noisy, image: ImageChannels, text: 
     return bases.of(transformer).predict(transformer, noisy, image, text, t)
 
 
-def _replace_part(module: nn.Module, path: str, part: nn.Module) -> Any:
-    """A copy of the module with another part at `path`. All other parts are shared; the given module does not change."""
+def _replace_part(module: nn.Module, path: str, replacement: nn.Module) -> Any:
+    """Returns a shallow copy of a module in which the submodule at the dotted `path` is replaced."""
     replaced: Any = copy.copy(module)
-    for members in ("_modules", "_parameters", "_buffers"):
-        replaced.__dict__[members] = module.__dict__[members].copy()
+    for attribute in ("_modules", "_parameters", "_buffers"):
+        replaced.__dict__[attribute] = module.__dict__[attribute].copy()
+
     name, _, rest = path.partition(".")
-    setattr(replaced, name, _replace_part(module.get_submodule(name), rest, part) if rest else part)
+    setattr(replaced, name, _replace_part(module.get_submodule(name), rest, replacement) if rest else replacement)
     return replaced
 
 
@@ -108,11 +125,12 @@ def _zeros_like(weight: Tensor, channels: int) -> Tensor:
 
 
 def _with_input_weights(transformer: Transformer, *weights: Tensor) -> Transformer:
-    """A copy of the transformer whose first convolution has these groups of input channels."""
+    """Returns a shallow copy of the transformer whose first convolution has `weights`, joined along input channels."""
     path = bases.of(transformer).input_layer
     conv = copy.deepcopy(transformer.get_submodule(path))
     conv.weight = nn.Parameter(torch.cat(weights, dim=1))
     conv.in_channels = conv.weight.shape[1]
+
     changed = _replace_part(transformer, path, conv)
     changed.register_to_config(in_channels=conv.in_channels)
     return changed
@@ -121,11 +139,16 @@ def _with_input_weights(transformer: Transformer, *weights: Tensor) -> Transform
 def _widen_output(
     linear: nn.Linear, channels: int, extra: int, rows: Literal["zero", "copy"], *, by_channel: bool
 ) -> nn.Linear:
-    """Adds `extra` output channels to the last linear layer. They follow the old ones, in the base's order of rows."""
+    """Returns a copy of the transformer's output layer with `extra` more latent channels after its `channels`.
+
+    The new weights are zero or copies of the first channels, as `rows` says. `by_channel` means that the layer's
+    outputs are ordered (channel, patch pixel), rather than (patch pixel, channel).
+    """
     wide = copy.deepcopy(linear)
     pixels = linear.out_features // channels
     axis = 0 if by_channel else 1
     wide.out_features += extra * pixels
+
     for name in ("weight", "bias"):
         old = getattr(linear, name).detach().unflatten(0, (channels, pixels) if by_channel else (pixels, channels))
         shape = [extra if index == axis else size for index, size in enumerate(old.shape)]

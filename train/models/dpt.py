@@ -1,9 +1,9 @@
-"""The temporal DPT decodes a geometry-motion latent into depth, points, camera, motion mask and scene flow of each latent frame.
+"""The temporal DPT, which decodes a geometry-motion latent into depth, points, cameras, motion masks and scene flow.
 
-Patches of 2x2 latent cells are the tokens of a transformer, with one camera token for each frame. Its blocks attend within a frame
-and over all frames in turn. The outputs of four blocks (taps) become a feature pyramid, which convolutions fuse from coarse to
-fine. Attention over time makes the two coarse levels consistent. All tasks share this backbone; each head is two convolutions in
-float32.
+Patches of 2x2 latent cells are the tokens of a transformer, with one camera token for each frame. Its blocks attend
+within a frame and over all frames in turn. The outputs of four blocks (taps) become a feature pyramid, which
+convolutions fuse from coarse to fine. Attention over time makes the two coarse levels consistent. All tasks share this
+backbone; each head is two convolutions in float32.
 
 Axes: B batch, K latent frames, h w latent cells, p q tokens (h/2, w/2), L tokens, D width, C features.
 """
@@ -36,10 +36,17 @@ MAX_HEAD_ELEMENTS = 2**28
 
 
 class TemporalDPT(nn.Module):
-    """Decodes latents into maps of `cell` times their size, all in the first camera's frame and in units of the scene."""
+    """A dense prediction transformer that decodes video latents into depth, pointmaps, cameras, masks and scene flow.
+
+    It predicts them for each latent frame, at `cell` times the latent's resolution. The first camera defines the world
+    frame, and lengths are relative to the scene's scale.
+    """
 
     def __init__(self, config: DecoderConfig | str = "paper", *, in_channels: int = 16, cell: int = 8) -> None:
-        """`config` may be the name of a size: tiny, small, medium or paper. `cell` is the side of a latent cell in pixels."""
+        """Builds the network from a config, or from the name of a size: tiny, small, medium or paper.
+
+        `cell` is the VAE's spatial downsampling factor.
+        """
         super().__init__()
         self.cell = cell
         self.config = SIZES[config] if isinstance(config, str) else config
@@ -50,10 +57,14 @@ class TemporalDPT(nn.Module):
             self.motion_blend = Blend()
 
     def forward(self, latent: Float[Tensor, "B K C h w"], *, only_branch: bool = False) -> Predicted:
-        """`only_branch` gives the prediction of the motion branch alone, at its own resolution: half the height and width."""
+        """Predicts the geometry and motion of each latent frame.
+
+        With `only_branch`, only the lightweight motion branch runs, and the maps have half the height and width.
+        """
         size = latent.shape[-2] * self.cell, latent.shape[-1] * self.cell
         if only_branch:
             return self.motion_branch(latent, (size[0] // 2, size[1] // 2))
+
         fused, camera = self.backbone(latent)
         predicted = self.heads(fused, camera, latent.shape[:2], size)
         if not self.config.motion_branch:
@@ -62,13 +73,13 @@ class TemporalDPT(nn.Module):
 
 
 def example(config: DecoderConfig, size: Size, channels: int, cell: int) -> tuple[TemporalDPT, Tensor]:
-    """A decoder and the latent of a sample of this size, by which its cost can be counted."""
+    """Builds a decoder and an uninitialized input for a video of this size, for counting FLOPs and memory."""
     latent = torch.empty(1, num_keys(size.frames), channels, size.height // cell, size.width // cell)
     return TemporalDPT(config, in_channels=channels, cell=cell), latent
 
 
 class Backbone(nn.Module):
-    """The part that all tasks share: tokens, pyramid and fusion."""
+    """The transformer and the feature pyramid of the temporal DPT, which all prediction heads share."""
 
     gradient_checkpointing = False
     """Whether each block's activations are recomputed in the backward pass instead of stored."""
@@ -84,31 +95,39 @@ class Backbone(nn.Module):
         self.camera_norm = nn.LayerNorm(config.width)
 
     def forward(self, latent: Float[Tensor, "B K C h w"]) -> tuple[Float[Tensor, "N D H W"], Float[Tensor, "B K D2"]]:
-        """Fused features of every frame (N = B·K) at four times the token grid, and the camera tokens."""
+        """Extracts the features for the dense heads and for the camera head from video latents.
+
+        Returns a feature map of each frame (N = B·K) at four times the token grid, and a camera token of each frame.
+        """
         batch, frames = latent.shape[:2]
         patches = self.embed(latent.flatten(0, 1))
         rows, columns = patches.shape[-2:]
         tokens = patches.flatten(2).transpose(1, 2) + positions(rows, columns, self.config.width, patches)
+
+        # Put a camera token before each frame's patches, and add the frame's position in time.
         to_token, to_head = self.overview(_overview(latent)).chunk(2, dim=-1)
         camera = self._camera_tokens(batch, frames) + to_token.flatten(0, 1)[:, None]
         tokens = torch.cat((camera, tokens), dim=1)
         tokens = tokens.unflatten(0, (batch, frames)) + _sinusoids(frames, self.config.width, patches)[:, None]
+
         taps = []
         for index, block in enumerate(self.blocks):
             tokens = self._attend(block, tokens, within_frame=index % 2 == 0)
             if index in self.config.taps:
                 taps.append(tokens)
+
         maps = [tap[:, :, 1:].flatten(0, 1).transpose(1, 2).unflatten(2, (rows, columns)) for tap in taps]
         return self.pyramid(maps, batch), self.camera_norm(taps[-1][:, :, 0]) + to_head
 
     def _camera_tokens(self, batch: int, frames: int) -> Float[Tensor, "N 1 D"]:
-        """The camera token of each frame. The first frame has its own, because its camera is the world; all others share one."""
+        """Returns the learned camera tokens. The first frame has its own, because its camera defines the world."""
         tokens = torch.cat((self.camera_token[:1], self.camera_token[1:].expand(frames - 1, -1)))
         return tokens.repeat(batch, 1)[:, None]
 
     def _attend(
         self, block: nn.Module, tokens: Float[Tensor, "B K L D"], *, within_frame: bool
     ) -> Float[Tensor, "B K L D"]:
+        """Runs a transformer block with attention within each frame, or over the tokens of all frames."""
         flat = tokens.flatten(0, 1) if within_frame else tokens.flatten(1, 2)
         if self.gradient_checkpointing and torch.is_grad_enabled():
             return checkpoint(block, flat, use_reentrant=False).view_as(tokens)
@@ -116,16 +135,18 @@ class Backbone(nn.Module):
 
 
 def _overview(latent: Float[Tensor, "B K C h w"]) -> Float[Tensor, "B K G"]:
-    """Coarse versions of each frame's latent, of the first frame's, and of the sum of all frames so far.
+    """Pools the latents to a coarse grid, as input features for predicting each frame's camera pose.
 
-    A camera's pose is nearly a linear function of these, because motion adds up to it. They go into the camera token, and also
-    directly to the camera head.
+    Each frame gets its own pooled latent, that of the first frame, and the running sum over frames. A pose is nearly
+    linear in these, because motion adds up to it. They go into the camera token, and directly to the camera head.
     """
     coarse = F.adaptive_avg_pool2d(latent.flatten(0, 1), OVERVIEW_GRID).flatten(1).unflatten(0, latent.shape[:2])
     return torch.cat((coarse, coarse[:, :1].expand_as(coarse), coarse.cumsum(1) / latent.shape[1] ** 0.5), dim=-1)
 
 
 class Block(nn.Module):
+    """A pre-norm transformer block, with self-attention and an MLP."""
+
     def __init__(self, width: int, num_heads: int) -> None:
         super().__init__()
         self.norm1 = nn.LayerNorm(width)
@@ -139,7 +160,7 @@ class Block(nn.Module):
 
 
 class Attention(nn.Module):
-    """Self-attention over the second axis."""
+    """Multi-head self-attention over a batch of token sequences."""
 
     def __init__(self, width: int, num_heads: int) -> None:
         super().__init__()
@@ -155,7 +176,10 @@ class Attention(nn.Module):
 
 
 class Pyramid(nn.Module):
-    """Resizes four taps to 4x, 2x, 1x and 1/2 of the token grid, and fuses them from coarse to fine into one map."""
+    """The DPT's feature pyramid, which fuses the outputs of four transformer blocks into one feature map.
+
+    It resizes them to 4, 2, 1 and 1/2 times the token grid, and applies temporal attention at the two coarse levels.
+    """
 
     def __init__(self, config: DecoderConfig) -> None:
         super().__init__()
@@ -179,6 +203,7 @@ class Pyramid(nn.Module):
         )
 
     def forward(self, taps: list[Float[Tensor, "N D p q"]], batch: int) -> Float[Tensor, "N C H W"]:
+        """Fuses the feature maps of four transformer blocks from coarse to fine. `batch` is the number of videos."""
         first, second, third, fourth = (
             resize(project(tap)) for tap, project, resize in zip(taps, self.project, self.resize)
         )
@@ -187,6 +212,7 @@ class Pyramid(nn.Module):
         level1, level2, level3, level4 = (
             reduce(level) for reduce, level in zip(self.reduce, (first, second, third, fourth))
         )
+
         path = self.over_time["path_4"](self.fuse[3](None, level4, level3.shape[-2:]), batch)
         path = self.over_time["path_3"](self.fuse[2](path, level3, level2.shape[-2:]), batch)
         path = self.fuse[1](path, level2, level1.shape[-2:])
@@ -194,7 +220,10 @@ class Pyramid(nn.Module):
 
 
 class Fusion(nn.Module):
-    """Adds a level to the path from the coarser ones (the coarsest level has none), refines it and resizes it to the next level."""
+    """A DPT fusion block: adds a pyramid level to the features from coarser levels, then refines and resizes the sum.
+
+    `merges` is False for the coarsest level, which has nothing to be added to.
+    """
 
     def __init__(self, features: int, *, merges: bool) -> None:
         super().__init__()
@@ -211,6 +240,8 @@ class Fusion(nn.Module):
 
 
 class Residual(nn.Module):
+    """Two 3x3 convolutions, each after a ReLU, with a skip connection."""
+
     def __init__(self, features: int) -> None:
         super().__init__()
         self.conv1 = nn.Conv2d(features, features, 3, padding=1)
@@ -221,7 +252,10 @@ class Residual(nn.Module):
 
 
 class OverTime(nn.Module):
-    """Attention over the frames, for each pixel alone. It starts as the identity."""
+    """A residual block in which each pixel attends to the same pixel of all frames.
+
+    It is initialized to the identity.
+    """
 
     def __init__(self, channels: int, num_heads: int) -> None:
         super().__init__()
@@ -236,10 +270,12 @@ class OverTime(nn.Module):
         nn.init.zeros_(self.out.bias)
 
     def forward(self, x: Float[Tensor, "N C H W"], batch: int) -> Float[Tensor, "N C H W"]:
+        """Applies temporal attention and a gated MLP to the stacked frame features of `batch` videos."""
         frames = len(x) // batch
         height, width = x.shape[-2:]
         by_pixel = self.norm(x).unflatten(0, (batch, frames)).permute(0, 3, 4, 1, 2).flatten(0, 2)
         tokens = self.into(by_pixel) + _sinusoids(frames, x.shape[1], x)
+
         for norm, attention in zip(self.norms, self.attentions):
             tokens = tokens + attention(norm(tokens))
         value, gate = self.gate(self.norms[-1](tokens)).chunk(2, dim=-1)
@@ -248,7 +284,7 @@ class OverTime(nn.Module):
 
 
 class Heads(nn.Module):
-    """Outputs of the paper's five tasks and of the sky, always in float32. Depth is e^x; points are sign(x) (e^|x| - 1)."""
+    """The prediction heads for depth, points, scene flow, motion mask, sky and camera. They always run in float32."""
 
     gradient_checkpointing = False
     """Whether large feature maps are recomputed in the backward pass instead of stored."""
@@ -280,7 +316,12 @@ class Heads(nn.Module):
         frames: torch.Size,
         size: tuple[int, int],
     ) -> Predicted:
-        # a decoder without storage, whose operations are only counted, knows no half precision
+        """Predicts the dense maps from the `fused` features, and the camera poses from the `camera` tokens.
+
+        `frames` is the shape (batch, latent frames), and `size` the output resolution. A head's raw output x becomes
+        e^x for depth, and sign(x) (e^|x| - 1) for points.
+        """
+        # The device `meta`, on which FLOPs are counted, does not support autocast.
         with nullcontext() if fused.is_meta else torch.autocast(fused.device.type, enabled=False):
             maps = self._predict_in_groups(fused, size)
             maps = {name: values.unflatten(0, frames) for name, values in maps.items()}
@@ -314,13 +355,16 @@ class Heads(nn.Module):
         return {name: task(shared) for name, task in self.tasks.items()}
 
     def _camera(self, token: Float[Tensor, "B K D"]) -> Float[Tensor, "B K 9"]:
-        """Predicts each camera's pose encoding (`train.models.pose`). Before training it is nearly that of a camera at rest."""
+        """Predicts each camera's pose encoding, as an offset from that of a camera at rest."""
         offset = self.camera(token) + self.camera_linear(token)
         return pose.row(offset, *pose.REST) + offset * pose.row(offset, *pose.SPREAD)
 
 
 class DenseHead(nn.Sequential):
-    """The head of one dense task: two convolutions. Before training their output is nearly 0: depth is 1 and nothing moves."""
+    """A head of two convolutions that predicts a per-pixel output, such as depth.
+
+    Its initial output is nearly 0, which means a depth of 1 and no motion.
+    """
 
     def __init__(self, features: int, hidden: int, channels: int) -> None:
         last = nn.Conv2d(hidden, channels, 1)
@@ -329,7 +373,7 @@ class DenseHead(nn.Sequential):
         super().__init__(nn.Conv2d(features, hidden, 3, padding=1), nn.ReLU(), last)
 
     def forward(self, input: Float[Tensor, "N C H W"]) -> Float[Tensor, "N H W D"]:
-        """Runs the head. Its last convolution is computed as a linear layer, so that no tensor has to change its memory layout."""
+        """Runs the head. The 1x1 convolution is computed as a linear layer, which avoids a change of memory layout."""
         first, _, last = self
         hidden = self._activate(first(input).permute(0, 2, 3, 1))
         return F.linear(hidden, last.get_parameter("weight").flatten(1), last.get_parameter("bias"))
@@ -339,11 +383,11 @@ class DenseHead(nn.Sequential):
 
 
 class SceneFlowTask(DenseHead):
-    """The head of the scene flow, which is 0 at most pixels and short at the others.
+    """The scene flow head, which has a leaky ReLU and a scaled-down output because its targets are mostly 0.
 
-    With a plain ReLU the head reaches that 0 by switching off all its units, and never learns motion. So the ReLU leaks. The
-    output is scaled down, because otherwise the optimizer's steps are longer than the targets. Both numbers are stored with the
-    weights, since earlier decoders have others.
+    With a plain ReLU the head reaches that 0 by switching off all its units, and never learns motion. Without the
+    scaling, the optimizer's steps are longer than the targets. The slope and the scale are stored with the weights,
+    since earlier decoders have other values.
     """
 
     leak: Tensor
@@ -362,7 +406,10 @@ class SceneFlowTask(DenseHead):
 
 
 def sky_head(config: DecoderConfig) -> DenseHead:
-    """An untrained head of the sky, which marks no pixel. It has a seed of its own, so it can be added to an earlier model."""
+    """Builds an untrained sky segmentation head, which marks no pixel as sky.
+
+    It uses its own random seed, so it can be added to a model of an earlier release.
+    """
     with torch.random.fork_rng(devices=[]):
         torch.default_generator.manual_seed(0)
         head = DenseHead(config.features // 2, config.head_features, 1)
@@ -372,7 +419,7 @@ def sky_head(config: DecoderConfig) -> DenseHead:
 
 
 def positions(rows: int, columns: int, width: int, like: Tensor) -> Float[Tensor, "L D"]:
-    """Position embeddings: sines and cosines of each token's row and column, for grids of any size."""
+    """Returns 2-D sinusoidal position embeddings for a token grid of any size."""
     half = width // 2
     by_row = _sinusoids(rows, half, like)[:, None].expand(-1, columns, -1)
     by_column = _sinusoids(columns, width - half, like)[None].expand(rows, -1, -1)

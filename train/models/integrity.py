@@ -1,7 +1,8 @@
 """Checks the folder of a model that worldreel saved, before anything is loaded from it.
 
-The libraries would replace some missing parts by random ones, and fail on damaged files without naming them. A model's record has
-the names and checksums of its files. Earlier releases recorded only names, or nothing, so every file is also opened.
+The libraries would replace some missing parts by random ones, and fail on damaged files without naming them. A model's
+`training.json` has the names and checksums of its files. Earlier releases recorded only names, or nothing, so every
+file is also opened.
 """
 
 import itertools
@@ -23,20 +24,20 @@ from . import origin, upgrade
 log = logging.getLogger(__name__)
 
 TRAINING = "training.json"
-"""The name of a model's record."""
+"""The file that records how a model was trained, and the checksums of its other files."""
 LOADED = ("model.yaml", *snapshot.PARTS, "scheduler", "decoder", "renderer", "painter")
 """The files and subfolders that decide what a model generates."""
 _ADVICE = "restore it, or copy the model again"
 
 
 def list_files(model: Path) -> list[str]:
-    """The names of all files and links below a folder."""
-    found = (path for path in model.rglob("*") if path.is_symlink() or not path.is_dir())
-    return sorted(path.relative_to(model).as_posix() for path in found)
+    """Lists the relative paths of all files and links below a folder."""
+    paths = (path for path in model.rglob("*") if path.is_symlink() or not path.is_dir())
+    return sorted(path.relative_to(model).as_posix() for path in paths)
 
 
 def describe_files(model: Path) -> dict[str, Any]:
-    """The entries of a record that describe the files of a model that was just saved."""
+    """Returns the file names and checksums of a newly saved model, as entries for its `training.json`."""
     names = list_files(model)
     return {
         "files": sorted([TRAINING, *names]),
@@ -46,15 +47,17 @@ def describe_files(model: Path) -> dict[str, Any]:
 
 
 def check(model: Path, entries: Collection[str] = LOADED) -> None:
-    """Raises InputError for the first file among these files and subfolders that is missing or damaged.
+    """Raises InputError if a file of a saved model is missing or damaged. `entries` names the files and subfolders.
 
-    Weights that differ from their checksum count as damaged. Other files are edited by people, so their change is only named.
-    So is that of weights whose record is not `strict`: release 27e8fa2 wrote checksums, but used any weights.
+    Weights that differ from their checksum count as damaged. People edit the other files, so a change there only causes
+    a warning. So do changed weights if `training.json` is not marked `strict`, because release 27e8fa2 wrote checksums
+    but did not enforce them.
     """
     record = _read_json(model / TRAINING) if (model / TRAINING).exists() else {}
     for pattern in itertools.chain(record.get("files", ()), _list_needed(model)):
         if pattern.partition("/")[0] in entries and not any(path.is_file() for path in model.glob(pattern)):
             raise InputError(f"{model / pattern}: is missing, so the model is incomplete; {_ADVICE}")
+
     for entry in entries:
         for path in sorted([model / entry, *model.glob(f"{entry}/[!.]*")]):
             if path.is_file():
@@ -63,9 +66,13 @@ def check(model: Path, entries: Collection[str] = LOADED) -> None:
 
 
 def check_base(model: ModelConfig) -> None:
-    """Checks the base of a new run, if worldreel has saved it. A decoder or a renderer may be left out, to train a new one."""
+    """Checks the base model of a new run for missing or damaged files, if it is a model that worldreel saved.
+
+    Its decoder or renderer may be absent, so that users can train a new one.
+    """
     if not snapshot.find_file(model.base, "model.yaml") and not snapshot.find_file(model.base, TRAINING):
         return
+
     folder = snapshot.fetch(model.base, (*snapshot.PATTERNS, *origin.TRAINED_PATTERNS, TRAINING))
     optional = {"decoder", "renderer", "painter"}
     if model.text.kind == "cached":
@@ -74,15 +81,17 @@ def check_base(model: ModelConfig) -> None:
 
 
 def _list_needed(model: Path) -> Iterator[str]:
-    """Patterns of the files that every model with these options has."""
+    """Yields glob patterns of the files that a saved model must have, given the options in its `model.yaml`."""
     yield "model.yaml"
     options = config.load(ModelConfig, model / "model.yaml")
+
     networks = ["vae", "transformer", "decoder"]
     if options.text.kind != "cached":
         networks.append("text_encoder")
     for name in networks:
         yield f"{name}/*.safetensors"
         yield f"{name}/config.json"
+
     if options.text.kind == "t5":
         yield "tokenizer/tokenizer_config.json"
     if options.renderer:
@@ -90,15 +99,20 @@ def _list_needed(model: Path) -> Iterator[str]:
 
 
 def _check_file(path: Path, checksum: str | None, *, is_strict: bool) -> None:
+    """Checks that a model's JSON or safetensors file can be parsed, and compares any file with its checksum.
+
+    A checksum mismatch raises InputError for weights if `is_strict`, and otherwise logs a warning.
+    """
     if path.suffix == ".json":
         _read_json(path)
     if path.suffix == ".safetensors":
         _open_weights(path)
+
     if checksum in (None, checksums.of_file(str(path))):
         return
     if is_strict and path.suffix == ".safetensors":
-        purpose = f"if you have replaced it yourself, delete its line among the checksums in {TRAINING}"
-        raise InputError(f"{path}: has changed since training wrote it, and may be damaged; {_ADVICE}; {purpose}")
+        hint = f"if you have replaced it yourself, delete its line among the checksums in {TRAINING}"
+        raise InputError(f"{path}: has changed since training wrote it, and may be damaged; {_ADVICE}; {hint}")
     log.warning(f"{path}: was changed after training. The changed file is used.")
 
 
@@ -110,7 +124,7 @@ def _read_json(path: Path) -> Any:
 
 
 def _open_weights(path: Path) -> None:
-    """Reads the header of a file of weights, which also states its length."""
+    """Raises InputError if a safetensors file has a damaged header, or another length than the header states."""
     try:
         with safe_open(path, "pt"):
             pass

@@ -25,27 +25,32 @@ def add(transformer: Transformer, rank: int) -> Transformer:
 
 
 def merge(transformer: Transformer) -> Transformer:
-    """The transformer with its adapters merged into the weights; the transformer itself if it has none."""
+    """Returns a copy of the transformer with its LoRA adapters merged into the weights, or itself if it has none."""
     if not _adapted_layers(transformer):
         return transformer
-    plain = copy.deepcopy(transformer)
-    plain.fuse_lora()
-    plain.unload_lora()
-    return plain
+    merged = copy.deepcopy(transformer)
+    merged.fuse_lora()
+    merged.unload_lora()
+    return merged
 
 
 def trainable(transformer: Transformer) -> nn.Module:
-    """What training changes: the adapters and the widened layers, or the whole transformer if it has no adapters."""
-    if not (layers := _adapted_layers(transformer)):
+    """Returns the modules to train: the LoRA adapters and the first and last layers, or without LoRA all of them."""
+    layers = _adapted_layers(transformer)
+    if not layers:
         return transformer
     adapters = [adapter for layer in layers for adapter in (layer.lora_A, layer.lora_B)]
     return nn.ModuleList([*adapters, *_widened_layers(transformer).values()])
 
 
 def save(transformer: Transformer, pipeline: str, folder: Path) -> None:
-    """Saves the adapters for `load_lora_weights` of a pipeline of diffusers, and the widened layers in a file beside them."""
+    """Saves the LoRA adapters in diffusers' format, and the fully trained first and last layers in a file beside them.
+
+    `pipeline` is the name of the diffusers pipeline whose `load_lora_weights` will read the adapters.
+    """
     layers = get_peft_model_state_dict(transformer)
     getattr(diffusers, pipeline).save_lora_weights(folder, transformer_lora_layers=layers)
+
     widened = {
         f"{name}.{key}": value.contiguous()
         for name, layer in _widened_layers(transformer).items()

@@ -1,13 +1,14 @@
-"""The motion branch: a short path from the latent to cameras and scene flow, beside the DPT. The paper does not have it.
+"""The motion branch, a small network beside the DPT that predicts cameras and scene flow. It is not in the paper.
 
-A small DPT loses the flow before its heads, and recalls the speeds of its training clips. The branch has the geometry built in:
+A small DPT loses the optical flow before its heads, and memorizes the speeds of its training clips. The branch has the
+geometry built in:
 
-1. A few blocks read depth and flow from each latent frame and the next one.
-2. The geometry video is normalized, so its flow lacks a scale. The right one carries the edges of depth onto the next ones.
-3. Weighted least squares gives the step of the camera that explains the flow.
-4. More blocks read the flow that it does not explain. They give the motion mask, the motion in depth, and correct the step.
+1. A few blocks predict depth and flow from each latent frame and the next one.
+2. The flow of the geometry video is normalized. Its scale is the one that warps depth edges onto the next frame's.
+3. Weighted least squares gives the relative camera pose (the step) that explains the flow.
+4. More blocks read the residual flow. They predict the motion mask and the motion in depth, and correct the step.
 
-Axes: B batch, K latent frames, Q steps between them, h w latent cells, a b grid points, D width, S candidates for the scale.
+Axes: B batch, K latent frames, Q steps between them, h w latent cells, a b grid points, D width, S candidate scales.
 """
 
 import math
@@ -27,7 +28,7 @@ from . import pose
 GRID, FINE_GRID = 2, 4
 """The points along a side of a latent cell: for flow, and for depth and masks."""
 FLOW_UNIT = 0.04
-"""The flow between latent frames that the normalized flow 1 stands for in a slow clip, as a share of the image diagonal."""
+"""The flow between latent frames, in image diagonals, that a normalized flow of 1 stands for in a slow clip."""
 MIN_SCALE, MAX_SCALE, NUM_SCALES = 0.6, 12.0, 14
 """The candidates for the factor on that unit."""
 EDGE_WINDOW = 7
@@ -39,7 +40,7 @@ STEP_UNIT = 0.05
 INLIER_FLOW = 0.1
 """Flow that a step misses by this share of the mean flow has half its weight in the next fit."""
 DAMPING = (1e-5, 1e-5, 1e-5, 3e-4, 3e-4, 3e-4)
-"""The pull of rotation and translation towards 0. It is stronger on translation, which a flat or far scene does not reveal."""
+"""The damping of rotation and translation. It is stronger on translation, which a flat or far scene does not show."""
 MIN_Z = 0.2
 """The least depth of a point in the next camera, as a share of its depth. It keeps points in front of the camera."""
 RARE_LOGIT = -2.0
@@ -47,7 +48,10 @@ RARE_LOGIT = -2.0
 
 
 class _Fit(NamedTuple):
-    """The camera's steps, and what they leave of the flow. Lengths at grid points are divided by their depth."""
+    """The relative camera poses that were fitted to optical flow, with the terms of the residual flow.
+
+    Each 3-D point is divided by its depth in the earlier frame.
+    """
 
     steps: Float[Tensor, "B Q 6"]
     """The rotation vector and the translation of `next_from_cam`."""
@@ -62,7 +66,10 @@ class _Fit(NamedTuple):
 
 
 class MotionBranch(nn.Module):
-    """Predicts all that the DPT does, and the optical flow. It always computes in float32."""
+    """A small network that predicts depth and optical flow from latents, and derives cameras and scene flow from them.
+
+    It has all outputs of the DPT, and always computes in float32.
+    """
 
     def __init__(self, width: int, in_channels: int) -> None:
         super().__init__()
@@ -85,21 +92,24 @@ class MotionBranch(nn.Module):
             return self._predict(latent.float(), size)
 
     def _predict(self, latent: Float[Tensor, "B K C h w"], size: tuple[int, int]) -> Predicted:
+        """Predicts depth and flow, fits the camera motion to them, and explains the residual flow by object motion."""
         features = self._embed(latent)
         for block in self.reading:
             features = block(features)
         scene = _to_grid(self.scene_out(features), FINE_GRID)
         log_z = _pool(scene[..., :1].clamp(-5, 5), FINE_GRID // GRID)
         unit_flow, fit_logit, match_logit = _to_grid(self.flow_out(features[:, :-1]), GRID).split((2, 1, 1), dim=-1)
-        of_clip = 0.2 * _moments(features).mean(1)
+        clip_features = 0.2 * _moments(features).mean(1)
 
+        # Recover the scale of the flow, and fit the camera motion.
         unit_flow = unit_flow * FLOW_UNIT * math.hypot(*log_z.shape[2:4])
-        scale = self._find_scale(unit_flow, scene[..., :1], match_logit, self.scale_out(of_clip))
+        scale = self._find_scale(unit_flow, scene[..., :1], match_logit, self.scale_out(clip_features))
         flow = unit_flow * scale[:, None, None, None, None]
         # The latent hardly reveals the focal length, so its error would only add noise to the features.
-        focal = self.focal_out(of_clip.detach())[:, 0].clamp(-2, 2).exp() * 0.75 * math.hypot(*log_z.shape[2:4])
+        focal = self.focal_out(clip_features.detach())[:, 0].clamp(-2, 2).exp() * 0.75 * math.hypot(*log_z.shape[2:4])
         fit = _fit_steps(flow, log_z[:, :-1], focal, fit_logit.sigmoid())
 
+        # Use the residuals to refine the cameras and to predict how objects move.
         with torch.no_grad():
             cues = _with_last_frame(_cues(fit, flow, log_z, scale))
         features = features + self.cues_in(cues)
@@ -110,6 +120,7 @@ class MotionBranch(nn.Module):
         motion = _object_motion(fit, _to_grid(self.object_out(features[:, :-1]), GRID))
         motion = (motion.flatten(2, 3) @ world_from_cam[:, 1:, :3, :3].mT).view(motion.shape)
 
+        # Upsample to the output resolution.
         to_pixels = size[0] / log_z.shape[2]
         intrinsics = _intrinsics(focal * to_pixels, size)[:, None].expand(-1, latent.shape[1], -1)
         depth = _enlarge(scene[..., :1], size)[..., 0].clamp(-10, 10).exp()
@@ -126,7 +137,10 @@ class MotionBranch(nn.Module):
         )
 
     def _embed(self, latent: Float[Tensor, "B K C h w"]) -> Float[Tensor, "B K h w D"]:
-        """Each cell with its position, and with that cell of the next latent frame, which holds three of a step's four flows."""
+        """Embeds each latent cell together with its position and with the same cell of the next latent frame.
+
+        The next latent frame is needed because it encodes three of the four flow fields between the two.
+        """
         cells = latent.movedim(2, -1)
         following = torch.cat((cells[:, 1:], cells[:, -2:-1]), dim=1)
         pairs = torch.cat((cells, following, _positions(cells).expand(*cells.shape[:-1], 2)), dim=-1)
@@ -139,10 +153,15 @@ class MotionBranch(nn.Module):
         match_logit: Float[Tensor, "B Q a b 1"],
         prior_logit: Float[Tensor, "B S"],
     ) -> Float[Tensor, " B"]:
-        """The factor on each clip's flow: a mean of the candidates, weighted by how well they match edges."""
+        """Estimates the unknown scale of each clip's normalized optical flow.
+
+        The result is a soft argmax over candidate scales. It favors those at which the flow warps each frame's depth
+        edges onto the next frame's. `match_logit` weights the pixels, and `prior_logit` the candidates.
+        """
         log_scales = torch.linspace(math.log(MIN_SCALE), math.log(MAX_SCALE), NUM_SCALES, device=flow.device)
         with torch.no_grad():
             difference, contrast = _match_edges(flow, log_z, log_scales.exp())
+
         weight = match_logit.sigmoid()
         mismatch = (weight * difference).mean((1, 2, 3)) / ((weight * contrast).mean((1, 2, 3)) + 1e-4)
         logit = prior_logit - 30 * self.log_sharpness.exp() * mismatch
@@ -150,7 +169,10 @@ class MotionBranch(nn.Module):
 
 
 class Mixer(nn.Module):
-    """Mixes each cell with its neighbors and with the whole frame. Its gate multiplies features, as projection does."""
+    """A residual block that mixes each position's features with its 3x3 neighborhood and with frame-wide averages.
+
+    Its gated MLP can multiply features with each other, as a perspective projection does.
+    """
 
     def __init__(self, width: int) -> None:
         super().__init__()
@@ -172,10 +194,15 @@ class Mixer(nn.Module):
 def _match_edges(
     flow: Float[Tensor, "B Q a b 2"], log_z: Float[Tensor, "B K y x 1"], scales: Float[Tensor, " S"]
 ) -> tuple[Float[Tensor, "B Q a b S"], Float[Tensor, "B Q a b S"]]:
-    """For each scale of the flow: how far the edges at its two ends differ, and how strong they are. Longer flow counts more."""
+    """Compares each frame's depth edges with those of the next frame, warped by the flow at each candidate scale.
+
+    Returns the absolute difference of the two edge maps, and the sum of their magnitudes. Both are weighted by the
+    length of the flow, and are 0 where it leaves the image.
+    """
     edges = (log_z - _blur(log_z)).clamp(-MAX_EDGE, MAX_EDGE)
     starts = camera.pixel_centers(*flow.shape[2:4], like=flow)
     ends = starts[:, :, None] + flow[..., None, :] * scales[:, None]
+
     factor = FINE_GRID // GRID
     before = _pool(edges[:, :-1], factor)
     after = warp.sample(edges[:, 1:], factor * ends)[..., 0]
@@ -189,74 +216,99 @@ def _fit_steps(
     focal: Float[Tensor, " B"],
     weight: Float[Tensor, "B Q a b 1"],
 ) -> _Fit:
-    """The steps of the camera that move the points onto the rays where their flow ends. Flow and focal length are in grid points.
+    """Fits the relative camera pose of each pair of frames to its optical flow and depth, by reweighted least squares.
 
-    A point on the ray p, at the inverse depth d, moves to p + ω × p + d t. That is linear in the step (ω, t).
+    A point on the ray p, at the inverse depth d, moves to p + ω × p + d t. That is linear in the rotation ω and the
+    translation t. `flow` and `focal` are in pixels of the flow's grid.
     """
     intrinsics = _intrinsics(focal, flow.shape[2:4])[:, None, None, None]
     uv = camera.pixel_centers(*flow.shape[2:4], like=flow)
     starts = camera.rays(uv, intrinsics).expand(*flow.shape[:-1], 3)
     ends = camera.rays(uv + flow, intrinsics)
-    nearness = (-log_z).exp()
-    jacobian = _jacobian(starts, ends, nearness)
-    moved = (ends - starts)[..., :2].movedim(-1, 2).flatten(3)
+    inverse_depth = (-log_z).exp()
+    jacobian = _jacobian(starts, ends, inverse_depth)
+    ray_flow = (ends - starts)[..., :2].movedim(-1, 2).flatten(3)
     weight = weight.flatten(2)
+
+    # A first fit finds the outliers, which get less weight in the second.
     with torch.no_grad():
-        explained = _solve(jacobian, moved, weight)[:, :, None] @ jacobian.flatten(3)
-        missed = (explained.view(moved.shape) - moved).square().sum(2)
-        tolerance = INLIER_FLOW * moved.square().sum(2).sqrt().mean(2, keepdim=True) + 1e-3
-    steps = _solve(jacobian, moved, weight / (1 + missed / tolerance.square()))
+        fitted_flow = _solve(jacobian, ray_flow, weight)[:, :, None] @ jacobian.flatten(3)
+        squared_error = (fitted_flow.view(ray_flow.shape) - ray_flow).square().sum(2)
+        tolerance = INLIER_FLOW * ray_flow.square().sum(2).sqrt().mean(2, keepdim=True) + 1e-3
+    steps = _solve(jacobian, ray_flow, weight / (1 + squared_error / tolerance.square()))
+
     rotated = starts.flatten(2, 3) @ _rotation(steps[..., :3]).mT
-    static = rotated.view(ends.shape) + nearness * steps[:, :, None, None, 3:]
+    static = rotated.view(ends.shape) + inverse_depth * steps[:, :, None, None, 3:]
     return _Fit(steps=steps, static=static, ends=ends)
 
 
 def _jacobian(
-    starts: Float[Tensor, "B Q a b 3"], ends: Float[Tensor, "B Q a b 3"], nearness: Float[Tensor, "B Q a b 1"]
+    starts: Float[Tensor, "B Q a b 3"], ends: Float[Tensor, "B Q a b 3"], inverse_depth: Float[Tensor, "B Q a b 1"]
 ) -> Float[Tensor, "B Q 6 2 N"]:
-    """For each of the six numbers of a step, the flow of all points along x and y, in units of the focal length."""
+    """Returns the Jacobian of each point's optical flow with respect to the camera's rotation and translation.
+
+    `starts` and `ends` are the rays at both ends of the flow, which is measured in focal lengths.
+    """
     x, y, _ = starts.flatten(2, 3).unbind(-1)
     u, v, _ = ends.flatten(2, 3).unbind(-1)
-    d = nearness.flatten(2)
+    d = inverse_depth.flatten(2)
     zero = torch.zeros_like(d)
-    of_rotation = (-u * y, -1 - v * y, 1 + u * x, v * x, -y, x)
-    of_translation = (d, zero, zero, d, -u * d, -v * d)
-    return torch.stack((*of_rotation, *of_translation), dim=2).unflatten(2, (6, 2))
+
+    rotation_terms = (-u * y, -1 - v * y, 1 + u * x, v * x, -y, x)
+    translation_terms = (d, zero, zero, d, -u * d, -v * d)
+    return torch.stack((*rotation_terms, *translation_terms), dim=2).unflatten(2, (6, 2))
 
 
 def _solve(
-    jacobian: Float[Tensor, "B Q 6 2 N"], moved: Float[Tensor, "B Q 2 N"], weight: Float[Tensor, "B Q N"]
+    jacobian: Float[Tensor, "B Q 6 2 N"], ray_flow: Float[Tensor, "B Q 2 N"], weight: Float[Tensor, "B Q N"]
 ) -> Float[Tensor, "B Q 6"]:
-    """Damped, weighted least squares."""
+    """Solves for the 6-DoF camera motion that best explains the flow, by damped and weighted least squares."""
     weight = weight / (weight.sum(2, keepdim=True) + 1e-6)
     weighted = (jacobian * weight[:, :, None, None]).flatten(3)
-    normal = weighted @ jacobian.flatten(3).mT + pose.row(moved, *DAMPING).diag_embed()
-    return torch.linalg.solve_ex(normal, weighted @ moved.flatten(2)[..., None]).result[..., 0]
+    normal = weighted @ jacobian.flatten(3).mT + pose.row(ray_flow, *DAMPING).diag_embed()
+    return torch.linalg.solve_ex(normal, weighted @ ray_flow.flatten(2)[..., None]).result[..., 0]
 
 
 def _cues(
     fit: _Fit, flow: Float[Tensor, "B Q a b 2"], log_z: Float[Tensor, "B K a b 1"], scale: Float[Tensor, " B"]
 ) -> Float[Tensor, "B Q h w F"]:
-    """What tells objects from the static scene: the flow and the change of depth that the camera's step does not explain."""
+    """Builds features that reveal moving objects: the flow and the depth change that camera motion does not explain.
+
+    The depth, the fitted camera motion and the flow's scale are included as context.
+    """
     residual = fit.residual / (STEP_UNIT * scale[:, None, None, None, None])
     length = (residual.square().sum(-1, keepdim=True) + 1e-3).log() / 4 + 1
+
+    # Compare the change of log depth along the flow with that of a static point.
     static_growth = fit.static[..., 2:].clamp_min(MIN_Z).log()
     growth = warp.sample(log_z[:, 1:], warp.targets(flow.flatten(0, 1)).view_as(flow)) - log_z[:, :-1]
-    of_points = (2 * residual.asinh(), length, (10 * (growth - static_growth)).tanh(), 5 * static_growth, log_z[:, :-1])
-    cells = _to_cells(torch.cat(of_points, dim=-1), GRID)
-    of_steps = torch.cat(((fit.steps / STEP_UNIT).asinh(), scale.log()[:, None, None].expand(-1, flow.shape[1], 1)), -1)
-    return torch.cat((cells, of_steps[:, :, None, None].expand(*cells.shape[:-1], -1)), dim=-1)
+    point_cues = (
+        2 * residual.asinh(),
+        length,
+        (10 * (growth - static_growth)).tanh(),
+        5 * static_growth,
+        log_z[:, :-1],
+    )
+    cells = _to_cells(torch.cat(point_cues, dim=-1), GRID)
+
+    frame_cues = torch.cat(
+        ((fit.steps / STEP_UNIT).asinh(), scale.log()[:, None, None].expand(-1, flow.shape[1], 1)), -1
+    )
+    return torch.cat((cells, frame_cues[:, :, None, None].expand(*cells.shape[:-1], -1)), dim=-1)
 
 
 def _object_motion(fit: _Fit, learned: Float[Tensor, "B Q a b 5"]) -> Float[Tensor, "B Q a b 3"]:
-    """Scene flow over depth, along the axes of the next camera. A point ends on the ray of its flow; how far along is learned."""
+    """Computes scene flow divided by depth, along the axes of the next camera.
+
+    The optical flow gives the ray on which a point ends, and the network's output `learned` its distance along it.
+    """
     gain, keeps_distance, offset = learned.split((1, 1, 3), dim=-1)
     growth = torch.lerp(fit.static[..., 2:], torch.ones_like(gain), keeps_distance) + STEP_UNIT * offset[..., 2:]
     return (1 + gain) * (growth * fit.ends - fit.static) + 0.2 * STEP_UNIT * F.pad(offset[..., :2], (0, 1))
 
 
 def _chain(steps: Float[Tensor, "B Q 6"]) -> Float[Tensor, "B K 4 4"]:
-    """`world_from_cam` of the first camera and of those after each step."""
+    """Accumulates relative camera motions into `world_from_cam` poses, starting from the identity."""
     identity = torch.eye(4, device=steps.device).expand(len(steps), 4, 4)
     top = torch.cat((_rotation(steps[..., :3]), steps[..., 3:, None]), dim=-1)
     poses = [identity]
@@ -266,7 +318,7 @@ def _chain(steps: Float[Tensor, "B Q 6"]) -> Float[Tensor, "B K 4 4"]:
 
 
 def _rotation(vector: Float[Tensor, "B Q 3"]) -> Float[Tensor, "B Q 3 3"]:
-    """The rotation about a vector by 2 atan(length / 2), which is nearly its length."""
+    """Converts rotation vectors to matrices. The angle is 2 atan(length / 2), which is nearly the length."""
     return pose.rotation_of(F.pad(vector / 2, (0, 1), value=1.0))
 
 
@@ -276,14 +328,14 @@ def _intrinsics(focal: Float[Tensor, " B"], size: tuple[int, ...]) -> Float[Tens
 
 
 def _positions(cells: Float[Tensor, "B K h w D"]) -> Float[Tensor, "h w 2"]:
-    """The cells' coordinates from the image's center; its diagonal is 4 long."""
+    """Returns each cell's coordinates relative to the image center, scaled so that the diagonal has the length 4."""
     rows, columns = cells.shape[2:4]
     from_center = camera.pixel_centers(rows, columns, like=cells) - pose.row(cells, columns / 2, rows / 2)
     return from_center * 4 / math.hypot(rows, columns)
 
 
 def _moments(features: Float[Tensor, "B K h w D"]) -> Float[Tensor, "B K M"]:
-    """Each frame's means of the features, and of their products with both coordinates. A camera's step is nearly linear in them."""
+    """Averages each frame's features with the weights 1, x and y. Camera motion is nearly linear in these moments."""
     basis = F.pad(_positions(features), (1, 0), value=1.0).flatten(0, 1)
     return ((basis.T / len(basis)) @ features.flatten(2, 3)).flatten(2)
 
@@ -315,7 +367,7 @@ def _blur(grid: Float[Tensor, "B K a b C"]) -> Float[Tensor, "B K a b C"]:
 
 
 def _enlarge(grid: Float[Tensor, "B K a b C"], size: tuple[int, int]) -> Float[Tensor, "B K H W C"]:
-    """Interpolates bilinearly."""
+    """Resizes channels-last maps to `size` by bilinear interpolation."""
     if grid.shape[2:4] == size:
         return grid
     rows, columns = (torch.eye(length, device=grid.device)[None] for length in grid.shape[2:4])
@@ -327,12 +379,12 @@ def _enlarge(grid: Float[Tensor, "B K a b C"], size: tuple[int, int]) -> Float[T
 def _filter(
     grid: Float[Tensor, "B K a b C"], rows: Float[Tensor, "a H"], columns: Float[Tensor, "b W"]
 ) -> Float[Tensor, "B K H W C"]:
-    """A separable filter as two matrix products. On a CPU, they are several times as fast as torch's own filters."""
+    """Applies a separable filter as two matrix products, which on a CPU is several times as fast as torch's filters."""
     return (rows.T @ (grid.movedim(-1, 2) @ columns)).movedim(2, -1)
 
 
 def small_head(width: int, channels: int) -> nn.Linear:
-    """A linear layer whose output is nearly 0 before training."""
+    """Builds a linear layer whose initial output is nearly 0."""
     layer = nn.Linear(width, channels)
     nn.init.normal_(layer.weight, std=1e-3)
     nn.init.zeros_(layer.bias)

@@ -1,4 +1,4 @@
-"""Starts a run from a model that worldreel trained: it inherits the parts, and the options that their weights need."""
+"""Lets a run that fine-tunes a worldreel model inherit its networks, and the options that their weights need."""
 
 from collections.abc import Collection
 from pathlib import Path
@@ -11,18 +11,18 @@ from ..bases import snapshot
 from ..config import Conditions, Decoder, ModelConfig, TrainRecipe
 
 INHERITED = ("text", "latent", "conditions", "decoder", "renderer", "detail")
-"""The options of a model without which its weights would be lost, or would read other inputs than they were trained on."""
+"""The options without which a model's weights would be lost, or would get other inputs than they were trained on."""
 SAMPLING = ("sampling_steps", "guidance", "gate_scene_flow")
 WARPING = ("warp", "upscale", "object_paths")
 """Without these and `SAMPLING`, the same weights would generate other clips."""
 _ONLY_PRINTED_TOGETHER = ("text", "latent", "decoder", "geometry_rows", "dtype", "seed")
-"""A file with all of these was printed or stored. Its defaults do not ask to discard the weights of a base."""
+"""A recipe that sets all of these is a full dump, so its default values must not override those of the base model."""
 TRAINED_PATTERNS = ("model.yaml", "text_encoder/*", "decoder/*", "renderer/*", "painter/*")
 """The files that are read only from a base that worldreel trained."""
 
 
 def find(base: str) -> tuple[Path, ModelConfig] | None:
-    """The folder and the options of a base that worldreel trained; None for any other base."""
+    """Returns the folder and the options of a base model that worldreel trained, or None for any other base."""
     if not bases.is_published(base) or snapshot.find_file(base, "model.yaml") is None:
         return None
     folder = snapshot.fetch(base, TRAINED_PATTERNS)
@@ -30,32 +30,49 @@ def find(base: str) -> tuple[Path, ModelConfig] | None:
 
 
 def inherit(recipe: TrainRecipe, place: str = "", resumed: ModelConfig | None = None) -> TrainRecipe:
-    """The recipe with its base's values for the options of `INHERITED`, `SAMPLING` and `WARPING` that it does not set.
+    """Fills the model options that a fine-tuning recipe leaves unset with the values of its base model.
 
-    `place` is a copy of the base to read. `resumed` is the model of a resumed run, whose values come before the base's.
-    Raises InputError if it asks for another decoder than the base has.
+    The recipe is returned unchanged unless worldreel trained that base.
+
+    Args:
+        recipe: The training recipe.
+        place: A copy of the base model to read instead of `model.base`.
+        resumed: The model options of a resumed run, which take precedence over those of the base.
+
+    Raises:
+        InputError: If the recipe asks for a different decoder than the base has.
     """
-    if (found := find(place or recipe.model.base)) is None:
+    trained_base = find(place or recipe.model.base)
+    if trained_base is None:
         return recipe
-    folder, base = found
+    folder, base = trained_base
     if recipe.model.model_fields_set.issuperset(_ONLY_PRINTED_TOGETHER):
         recipe = unset_defaults(recipe, INHERITED)
+
     model = recipe.model
     has_decoder = (folder / "decoder").is_dir() and base.geometry_latent == model.geometry_latent
     can_warp = model.geometry_latent and not model.renderer
+
     # A built-in recipe keeps what it exists for, such as a renderer. Only the shapes of trained weights come first.
     names = {"text", "latent", "decoder"} if has_decoder else {"text", "latent"}
-    for name in (*INHERITED, *SAMPLING, *(WARPING if can_warp else ())):
+    inheritable_names = [*INHERITED, *SAMPLING]
+    if can_warp:
+        inheritable_names += WARPING
+    for name in inheritable_names:
         if getattr(model, name) == getattr(ModelConfig(), name):
             names.add(name)
     if resumed is None and adds_motion_branch(model, base) and _trains_branch_alone(recipe):
         names.discard("decoder")
+
     values = {name: getattr(resumed or base, name) for name in names}
     conditions = resumed.conditions if resumed else with_dropout(base.conditions)
-    values["conditions"] = {name: one for name, one in conditions.active.items() if name not in model.conditions.active}
+    values["conditions"] = {
+        name: condition for name, condition in conditions.active.items() if name not in model.conditions.active
+    }
     recipe = precedence.fill(recipe, {"model": values})
+
     model = recipe.model
-    if has_decoder and not loads_decoder(model, found):
+    if has_decoder and not loads_decoder(model, trained_base):
         raise InputError(
             f"{model.base}: this model's decoder does not match the option model.decoder, "
             "so the trained decoder would be lost. To keep it, add "
@@ -66,9 +83,10 @@ def inherit(recipe: TrainRecipe, place: str = "", resumed: ModelConfig | None = 
 
 
 def with_dropout(conditions: Conditions) -> Conditions:
-    """Returns a base's conditions for a new run. A dropout of 0 suited the base's data, and is replaced with the default.
+    """Returns the conditions that a new run inherits from its base model, with any dropout of 0 reset to the default.
 
-    Otherwise the model would never see the new clips without the condition, and could not generate their like without it.
+    A dropout of 0 suited the base's data. If it were kept, the model would never see the new clips without the
+    condition, and could not generate similar ones without it.
     """
     changed = {
         name: condition.changed(dropout=type(condition).model_fields["dropout"].default)
@@ -83,22 +101,23 @@ def _trains_branch_alone(recipe: TrainRecipe) -> bool:
 
 
 def unset_defaults(recipe: TrainRecipe, names: Collection[str]) -> TrainRecipe:
-    """An equal recipe in which these options of the model count as set only where they differ from the default."""
+    """Marks the model options in `names` as unset where they equal their defaults, so that they can be inherited."""
     default = ModelConfig().model_dump(mode="json")
-    changed = [f"{path}." for path in config.differences(default, recipe.model.model_dump(mode="json"))]
+    changed_paths = [f"{path}." for path in config.differences(default, recipe.model.model_dump(mode="json"))]
 
-    def is_choice(path: str) -> bool:
-        is_changed = any(other.startswith(f"{path}.") or path.startswith(other) for other in changed)
+    def stays_set(path: str) -> bool:
+        is_changed = any(other.startswith(f"{path}.") or path.startswith(other) for other in changed_paths)
         return is_changed or path.partition(".")[0] not in names
 
-    chosen = set(filter(is_choice, precedence.chosen(recipe.model)))
+    chosen = set(filter(stays_set, precedence.chosen(recipe.model)))
     return recipe.changed(model=precedence.with_chosen(recipe.model, chosen))
 
 
 def loads_decoder(model: ModelConfig, base: tuple[Path, ModelConfig]) -> bool:
-    """Whether a model starts with the decoder of its base. A renderer learns behind that one, whatever its size."""
-    is_same = model.decoder_config == base[1].decoder_config
-    return (base[0] / "decoder").is_dir() and (model.renderer or is_same or adds_motion_branch(model, base[1]))
+    """Returns whether a model starts with its base's decoder. A model with a renderer does so whatever its size."""
+    base_folder, base_config = base
+    is_same = model.decoder_config == base_config.decoder_config
+    return (base_folder / "decoder").is_dir() and (model.renderer or is_same or adds_motion_branch(model, base_config))
 
 
 def adds_motion_branch(model: ModelConfig, base: ModelConfig) -> bool:

@@ -37,7 +37,7 @@ HIDDEN_WEIGHT = 0.01
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class LatentLabels:
-    """The decoder's output at the latent frames, in the world frame of the first camera."""
+    """The predicted cameras, depth and motion of a clip at its latent frames, in the first camera's world frame."""
 
     world_from_cam: Float[Tensor, "K 4 4"]
     intrinsics: Float[Tensor, "K 4"]
@@ -50,26 +50,33 @@ class LatentLabels:
     scores: dict[str, float]
 
     def depth_with_far_sky(self) -> Float[Tensor, "K H W"]:
-        """The depth, with the sky behind every surface, because no loss decides its depth."""
+        """Returns the depth with the sky placed at the farthest surface, because no loss supervises the sky's depth."""
         farthest = self.depth.masked_fill(self.sky, 0).max()
         return torch.where(self.sky, farthest, self.depth).clamp_min(MIN_DEPTH)
 
     def key_flow(self) -> Float[Tensor, "Q H W 2"]:
-        """Optical flow from each latent frame to the next. No loss decides the depth of the sky, so it is put far away."""
+        """Computes the optical flow from each latent frame to the next, treating the sky as far away."""
         centers = self.world_from_cam[:, None, None, :3, 3]
         moved = torch.where(self.sky[..., None], SKY_DISTANCE * (self.points - centers), self.points + self.scene_flow)
         return flow_to_next(moved, self.world_from_cam, self.intrinsics)
 
 
 def at_latent_frames(predicted: Predicted, *, gate: bool = False) -> LatentLabels:
-    """The labels of a prediction (a batch of one). `gate` sets scene flow to 0 where the mask is static, as in training labels."""
+    """Converts the decoder's raw prediction for one clip into cameras, depth, pointmaps, masks and scene flow.
+
+    The results are relative to the first camera. With `gate`, scene flow is set to 0 outside the motion mask, as it is
+    in the training labels.
+    """
     predicted = Predicted(**{name: value.cpu().double() for name, value in predicted.tensors().items()})
     world_from_cam, intrinsics = pose.decode(predicted.camera[0], *predicted.depth.shape[2:])
     first_from_world = camera.invert(world_from_cam[0])  # the first camera is the world, wherever it was predicted
     world_from_cam = first_from_world @ world_from_cam
+
     dynamic = predicted.dynamic_logit[0] > 0
     scene_flow = predicted.scene_flow[0] @ first_from_world[:3, :3].transpose(0, 1)
     points = camera.pointmap(predicted.depth[0], world_from_cam, intrinsics)
+
+    # Measure how far the pointmap head disagrees with the unprojected depth.
     points_gap = (camera.transform(first_from_world, predicted.points[0]) - points).norm(dim=-1)
     points_gap = (points_gap / points.norm(dim=-1).clamp_min(1e-6)).median()
     return LatentLabels(
@@ -87,7 +94,7 @@ def at_latent_frames(predicted: Predicted, *, gate: bool = False) -> LatentLabel
 def annotate(
     clip: Clip, keys: LatentLabels, geometry: Float[Tensor, "T H W 3"] | None, min_flow_diagonals: float
 ) -> AnnotatedClip:
-    """The clip with depth, cameras, flow, key flow and motion at every frame. Nothing is metric."""
+    """Labels every frame of a generated clip with depth, cameras, flow and motion. The scale is not metric."""
     clip = with_scene(clip, keys, geometry, min_flow_diagonals)
     dynamic = _propagate_masks(keys.dynamic, clip.flow)
     return with_motion(clip, dynamic, keys.scene_flow, keys.key_flow())
@@ -96,10 +103,15 @@ def annotate(
 def with_scene(
     clip: Clip, keys: LatentLabels, geometry: Float[Tensor, "T H W 3"] | None, min_flow_diagonals: float
 ) -> AnnotatedClip:
-    """The clip with depth and cameras, and with optical flow if there is a geometry video."""
+    """Adds depth, cameras and optical flow to a generated clip, from the predictions `keys` at its latent frames.
+
+    `geometry` is the generated video of normalized depth and flow. Without it, there is no flow, and depth is valid
+    only at latent frames. `min_flow_diagonals` is the smallest scale of that flow, in image diagonals.
+    """
     frames = len(clip.rgb)
     stride = (frames - 1) // (len(keys.depth) - 1)
     cameras = _cameras(keys.world_from_cam, keys.intrinsics, frames, stride)
+
     z = torch.zeros(clip.shape)
     z[::stride] = keys.depth_with_far_sky()
     flow = None
@@ -107,6 +119,7 @@ def with_scene(
         geometry = geometry.cpu().float()
         _fill_depth(z, keys, cameras, geometry[..., 0], stride)
         flow = _both_ways(_flow(geometry, keys.key_flow().float(), min_flow_diagonals), z, 1)
+
     depth = Depth(z=z.numpy(), valid=z.numpy() > 0, metric=False, source=SOURCE)
     return AnnotatedClip.of(clip, depth=depth, cameras=cameras, flow=flow, scores=keys.scores)
 
@@ -117,12 +130,16 @@ def with_motion(
     scene_flow: Float[Tensor, "K H W 3"],
     key_flow: Float[Tensor, "Q H W 2"],
 ) -> AnnotatedClip:
-    """The clip with these masks, and flows over `KEY_STRIDE` frames. A quarter of the scene flow is that of a single step."""
+    """Adds motion masks, scene flow and the optical flow between latent frames to a generated clip.
+
+    `scene_flow` and `key_flow` span `KEY_STRIDE` frames. The scene flow between consecutive frames is derived by
+    assuming a constant velocity.
+    """
     assert clip.depth is not None
-    steps, valid = _propagate_scene_flow(scene_flow.float() / KEY_STRIDE, dynamic, clip.flow)
+    frame_scene_flow, valid = _propagate_scene_flow(scene_flow.float() / KEY_STRIDE, dynamic, clip.flow)
     motion = Motion(
         dynamic=dynamic.numpy(),
-        scene_flow=steps.numpy(),
+        scene_flow=frame_scene_flow.numpy(),
         scene_flow_valid=valid.numpy(),
         key_scene_flow=scene_flow[:-1].float().numpy(),
         key_scene_flow_valid=valid[::KEY_STRIDE].numpy().copy(),
@@ -132,13 +149,17 @@ def with_motion(
 
 
 def with_sky(clip: AnnotatedClip, sky_logit: Float[Tensor, "K H W"]) -> AnnotatedClip:
-    """The clip with the sky that the decoder found in its latent frames. The sky has no valid depth, and does not move."""
+    """Adds a sky mask to a generated clip, and clears the depth and the motion of sky pixels.
+
+    The mask is propagated to all frames from `sky_logit`, the prediction at the latent frames.
+    """
     assert clip.depth is not None
     assert clip.motion is not None
-    keys = sky_logit.cpu() > 0
-    if not keys.any():
+    latent_sky = sky_logit.cpu() > 0
+    if not latent_sky.any():
         return clip.with_(motion=replace(clip.motion, sky=np.zeros(clip.shape, bool)))
-    sky = _propagate_masks(keys, clip.flow).numpy()
+
+    sky = _propagate_masks(latent_sky, clip.flow).numpy()
     key_scene_flow = clip.motion.key_scene_flow
     motion = replace(
         clip.motion,
@@ -156,19 +177,20 @@ def between(keys: Float[Tensor, "B K *map"], stride: int = KEY_STRIDE) -> Float[
 
 
 def interpolate(keys: Float[Tensor, " K *map"], frames: int, stride: int = KEY_STRIDE) -> Float[Tensor, " T *map"]:
-    """Values of every frame: linear in time between latent frames, exact at them."""
-    place = torch.arange(frames, dtype=keys.dtype, device=keys.device) / stride
-    before = place.floor().long().clamp_max(len(keys) - 1)
+    """Interpolates values that are given at every `stride`-th frame linearly to all frames."""
+    position = torch.arange(frames, dtype=keys.dtype, device=keys.device) / stride
+    before = position.floor().long().clamp_max(len(keys) - 1)
     after = (before + 1).clamp_max(len(keys) - 1)
-    share = (place - before).reshape(-1, *[1] * (keys.ndim - 1))
+    share = (position - before).reshape(-1, *[1] * (keys.ndim - 1))
     return keys[before] * (1 - share) + keys[after] * share
 
 
 def scene_flow_leak(scene_flow: Float[Tensor, "Q H W 3"], dynamic: Bool[Tensor, "Q H W"], unit: float = 1.0) -> float:
-    """Mean |F3d| of static pixels over that of moving ones, at most 1.
+    """Returns the mean scene flow magnitude of static pixels divided by that of dynamic pixels, capped at 1.
 
-    Pixels that the mask calls static should not move. A high value means that camera motion was taken for scene motion, or that the
-    edges of moving objects are blurred. The divisor is at least `MIN_SPEED` units, so that an almost static world has no leak.
+    Static pixels should not move. A high value means that camera motion was taken for scene motion, or that the edges
+    of moving objects are blurred. The divisor is at least `MIN_SPEED * unit`, so that an almost static world has no
+    leak.
     """
     speed = scene_flow.norm(dim=-1)
     static_speed = float(speed[~dynamic].mean()) if (~dynamic).any() else 0.0
@@ -179,11 +201,15 @@ def scene_flow_leak(scene_flow: Float[Tensor, "Q H W 3"], dynamic: Bool[Tensor, 
 def _cameras(
     world_from_key: Float[Tensor, "K 4 4"], intrinsics: Float[Tensor, "K 4"], frames: int, stride: int
 ) -> Cameras:
-    """The cameras of every frame: positions and intrinsics are interpolated linearly, rotations along the shorter arc."""
+    """Interpolates the cameras of every `stride`-th frame to all frames.
+
+    Positions and intrinsics are interpolated linearly, and rotations along the shorter arc.
+    """
     quaternion = pose.quaternion_of(world_from_key[:, :3, :3])
     for k in range(1, len(quaternion)):
         if quaternion[k] @ quaternion[k - 1] < 0:
             quaternion[k] = -quaternion[k]
+
     world_from_cam = torch.eye(4, dtype=torch.float64).repeat(frames, 1, 1)
     world_from_cam[:, :3, :3] = pose.rotation_of(interpolate(quaternion, frames, stride))
     world_from_cam[:, :3, 3] = interpolate(world_from_key[:, :3, 3], frames, stride)
@@ -200,24 +226,32 @@ def _cameras(
 def _fill_depth(
     z: Float32[Tensor, "T H W"], keys: LatentLabels, cameras: Cameras, video: Float32[Tensor, "T H W"], stride: int
 ) -> None:
-    """Fills in the frames between the latent frames of `z`. `video` is the depth channel of the geometry video."""
+    """Fills in the depth maps `z` between latent frames, in place, by reprojecting the neighboring latent frames.
+
+    The result is corrected with `video`, the generated video of normalized depth, as far as that is reliable.
+    """
     video_depth = VideoDepth.fit(video[::stride][~keys.sky], z[::stride][~keys.sky])
     poses = torch.from_numpy(cameras.world_from_cam).float()
     intrinsics = torch.from_numpy(cameras.intrinsics).float()
     points = camera.pointmap(z[::stride], poses[::stride], intrinsics[::stride])
     scene_flow = keys.scene_flow.float() * keys.dynamic[..., None]
+
     for t in range(len(z)):
-        k, past = divmod(t, stride)
-        if past == 0:
+        k, offset = divmod(t, stride)
+        if offset == 0:
             continue
-        share = past / stride
+        share = offset / stride
         view = poses[t], intrinsics[t]
+
+        # Objects move along their scene flow. The static scene is rendered from both latent frames.
         objects = _render_log_depth(points[k] + share * scene_flow[k], keys.dynamic[k], *view)
         earlier, later = (_render_log_depth(points[key], ~keys.dynamic[key], *view) for key in (k, k + 1))
         agree = (earlier - later).abs() < SAME_SURFACE_LOG_Z
         static = torch.where(agree, torch.lerp(earlier, later, share), torch.minimum(earlier, later))
-        seen = torch.minimum(static, objects).exp()
-        z[t] = torch.where(seen.isfinite(), seen, torch.maximum(z[t - past], z[t - past + stride]))
+        rendered_z = torch.minimum(static, objects).exp()
+
+        # A hole gets the farther depth of the two latent frames.
+        z[t] = torch.where(rendered_z.isfinite(), rendered_z, torch.maximum(z[t - offset], z[t - offset + stride]))
         if video_depth is not None:
             z[t] = video_depth.correct(z[t], video[t])
 
@@ -228,12 +262,14 @@ def _render_log_depth(
     world_from_cam: Float32[Tensor, "4 4"],
     intrinsics: Float32[Tensor, " 4"],
 ) -> Float32[Tensor, "H W"]:
-    """The log depth at which a camera sees the masked part of a pointmap; infinite where it sees none of it."""
+    """Renders the masked points of a pointmap into a camera as a log depth map, which is infinite in holes."""
     with torch.autocast("cpu", enabled=False):
         p_cam = camera.transform(camera.invert(world_from_cam), p_world)
     grid = camera.pixel_centers(*mask.shape, like=p_cam)
     flow = camera.project(p_cam, intrinsics, near=MIN_DEPTH) - grid
     z = p_cam[..., 2]
+
+    # Find the source pixel that is visible at each target pixel, and sample its depth.
     backward, is_seen = tracking.invert(flow, torch.where(mask & (z > MIN_DEPTH), z, torch.inf))
     source = grid + backward
     is_seen &= warp.sample(mask[..., None].float(), source, mode="nearest")[..., 0] > 0
@@ -247,7 +283,10 @@ def project(
     intrinsics: Float[Tensor, "B T 4"],
     min_z: float,
 ) -> tuple[Float[Tensor, "B T N 2"], Float[Tensor, "B T N"]]:
-    """Pixel coordinates and depth of points in each camera. The coordinates of points nearer than `min_z` mean nothing."""
+    """Projects world points into each camera, and returns their pixel coordinates and their depth.
+
+    The coordinates of points nearer than `min_z` are meaningless.
+    """
     with torch.autocast(p_world.device.type, enabled=False):  # in half precision they would be a pixel off
         p_cam = (p_world - world_from_cam[:, :, None, :3, 3]) @ world_from_cam[..., :3, :3]
     return camera.project(p_cam, intrinsics[:, :, None], near=min_z), p_cam[..., 2]
@@ -258,7 +297,10 @@ def flow_to_next(
     world_from_key: Float[Tensor, "K 4 4"],
     intrinsics: Float[Tensor, "K 4"],
 ) -> Float[Tensor, "Q H W 2"]:
-    """Flow to the next of these frames, where the points moved by their scene flow are projected; 0 for those behind the camera."""
+    """Computes the optical flow from each frame to the next, by projecting 3-D points into the next camera.
+
+    `p_world_next` is each frame's pointmap moved by its scene flow. Points behind the camera get a flow of 0.
+    """
     height, width = p_world_next.shape[1:3]
     points = p_world_next[None, :-1].flatten(2, 3)
     uv, z = project(points, world_from_key[None, 1:], intrinsics[None, 1:], MIN_DEPTH)
@@ -269,26 +311,31 @@ def flow_to_next(
 def _flow(
     geometry: Float[Tensor, "T H W 3"], key_flow: Float[Tensor, "Q H W 2"], min_flow_diagonals: float
 ) -> Float[Tensor, "P H W 2"]:
-    """The geometry video's flow in pixels. Its unknown scale is fitted to the key flow, and at least the floor of the encoding."""
+    """Converts the normalized optical flow of a generated depth-and-flow video to pixels.
+
+    The unknown scale is fitted so that the chained flow matches `key_flow`, the flow between latent frames in pixels.
+    It is at least `min_flow_diagonals` image diagonals, as in the encoding.
+    """
     normalized = geometry[:-1, ..., 1:]
     intervals = normalized.unflatten(0, (len(key_flow), -1))
-    floor = min_flow_diagonals * math.hypot(*key_flow.shape[1:3])
-    moves = intervals[:, 0].norm(dim=-1) > MIN_VIDEO_FLOW
-    if not moves.any():
-        return normalized * floor
-    grid = camera.pixel_centers(*moves.shape[1:], like=normalized)
-    starts = [grid[mask] for mask in moves]
+    min_scale = min_flow_diagonals * math.hypot(*key_flow.shape[1:3])
+    is_moving = intervals[:, 0].norm(dim=-1) > MIN_VIDEO_FLOW
+    if not is_moving.any():
+        return normalized * min_scale
 
-    def fit(displacements: Float[Tensor, "N 2"]) -> float:
+    grid = camera.pixel_centers(*is_moving.shape[1:], like=normalized)
+    starts = [grid[mask] for mask in is_moving]
+
+    def fit_scale(displacements: Float[Tensor, "N 2"]) -> float:
         length = displacements.norm(dim=-1).clamp_min(1e-9)
-        along = (key_flow[moves] * displacements).sum(-1) / length
-        return max(align.lad_scale(length, along), floor)
+        along = (key_flow[is_moving] * displacements).sum(-1) / length
+        return max(align.lad_scale(length, along), min_scale)
 
     # Key flow follows a point, whose trajectory depends on the scale. The first fit assumes a constant velocity.
-    scale = fit(intervals[:, 0][moves] * intervals.shape[1])
+    scale = fit_scale(intervals[:, 0][is_moving] * intervals.shape[1])
     for _ in range(NUM_SCALE_FITS):
         moved = [tracking.follow(steps * scale, uv) - uv for steps, uv in zip(intervals, starts)]
-        scale = fit(torch.cat(moved) / scale)
+        scale = fit_scale(torch.cat(moved) / scale)
     return normalized * scale
 
 
@@ -298,7 +345,7 @@ def _both_ways(flow: Float32[Tensor, "P H W 2"], z: Float32[Tensor, "T H W"], st
 
 
 def _track(flow: Flow, start: int, end: int) -> tuple[Float32[Tensor, "H W 2"], Bool[Tensor, "H W"]]:
-    """Where the pixels of frame `start` are in frame `end`, and whether they are visible until then."""
+    """Tracks the pixels of frame `start` to frame `end`. Returns their positions, and whether they stay visible."""
     steps = slice(min(start, end), max(start, end))
     forward = torch.from_numpy(flow.forward[steps])
     backward = torch.from_numpy(flow.backward[steps])
@@ -306,40 +353,47 @@ def _track(flow: Flow, start: int, end: int) -> tuple[Float32[Tensor, "H W 2"], 
 
 
 def _propagate_masks(masks: Bool[Tensor, "K H W"], flow: Flow | None) -> Bool[Tensor, "T H W"]:
-    """The mask of every frame: a weighted vote of the two latent frames around it, to which its pixels are tracked."""
+    """Propagates masks from the latent frames to all frames along the optical flow.
+
+    Each pixel is tracked to the two latent frames around it, which vote with weights for their nearness in time and for
+    visibility. Without flow, a frame gets the mask of the nearest latent frame.
+    """
     frames = range((len(masks) - 1) * KEY_STRIDE + 1)
-    result = torch.stack([masks[(t + KEY_STRIDE // 2) // KEY_STRIDE] for t in frames])
+    frame_masks = torch.stack([masks[(t + KEY_STRIDE // 2) // KEY_STRIDE] for t in frames])
     for t in frames:
-        before, past = divmod(t, KEY_STRIDE)
-        if past == 0 or flow is None:
+        before, offset = divmod(t, KEY_STRIDE)
+        if offset == 0 or flow is None:
             continue
+
         votes = torch.zeros(masks.shape[1:])
-        for key, weight in (before, KEY_STRIDE - past), (before + 1, past):
+        for key, weight in (before, KEY_STRIDE - offset), (before + 1, offset):
             uv, is_visible = _track(flow, t, key * KEY_STRIDE)
             vote = warp.sample(masks[key, ..., None].float(), uv)[..., 0] - 0.5
             votes += weight * torch.where(is_visible, 1.0, HIDDEN_WEIGHT) * vote
-        result[t] = votes > 0
-    return result
+        frame_masks[t] = votes > 0
+    return frame_masks
 
 
 def _propagate_scene_flow(
-    key_steps: Float32[Tensor, "K H W 3"], dynamic: Bool[Tensor, "T H W"], flow: Flow | None
+    key_velocities: Float32[Tensor, "K H W 3"], dynamic: Bool[Tensor, "T H W"], flow: Flow | None
 ) -> tuple[Float32[Tensor, "P H W 3"], Bool[Tensor, "P H W"]]:
-    """The scene flow of every frame, and where it is valid. A point keeps its velocity until the next latent frame.
+    """Propagates scene flow from the latent frames to all frames, assuming that each point keeps its velocity.
 
-    It is not valid for a dynamic pixel that the latent frame before does not show as one.
+    Returns the scene flow and its validity mask. A dynamic pixel is valid only if it can be tracked back to a dynamic
+    pixel of the previous latent frame. Without optical flow, only the latent frames are valid.
     """
-    steps = torch.zeros(*dynamic[1:].shape, 3)
+    scene_flow = torch.zeros(*dynamic[1:].shape, 3)
     valid = torch.zeros_like(dynamic[1:])
-    steps[::KEY_STRIDE] = key_steps[:-1]
+    scene_flow[::KEY_STRIDE] = key_velocities[:-1]
     valid[::KEY_STRIDE] = True
-    for t in range(len(steps)):
-        before, past = divmod(t, KEY_STRIDE)
-        if past == 0 or flow is None:
+
+    for t in range(len(scene_flow)):
+        before, offset = divmod(t, KEY_STRIDE)
+        if offset == 0 or flow is None:
             continue
-        uv, is_visible = _track(flow, t, t - past)
-        was_dynamic = warp.sample(dynamic[t - past, ..., None].float(), uv, mode="nearest")[..., 0] > 0
-        moves = dynamic[t] & was_dynamic & is_visible
-        steps[t][moves] = warp.sample(key_steps[before], uv[moves], mode="nearest")
-        valid[t] = moves | ~dynamic[t]
-    return steps, valid
+        uv, is_visible = _track(flow, t, t - offset)
+        was_dynamic = warp.sample(dynamic[t - offset, ..., None].float(), uv, mode="nearest")[..., 0] > 0
+        is_tracked = dynamic[t] & was_dynamic & is_visible
+        scene_flow[t][is_tracked] = warp.sample(key_velocities[before], uv[is_tracked], mode="nearest")
+        valid[t] = is_tracked | ~dynamic[t]
+    return scene_flow, valid

@@ -1,5 +1,8 @@
-"""Encodes a camera as nine numbers: the translation of `world_from_cam` (3), its rotation as a quaternion xyzw with w >= 0 (4), and
-the vertical and horizontal field of view in radians (2). The principal point is the image's center."""
+"""Encodes a camera as nine numbers.
+
+They are the translation of `world_from_cam` (3), its rotation as a quaternion xyzw with w >= 0 (4), and the vertical
+and horizontal field of view in radians (2). The principal point is the image's center.
+"""
 
 import torch
 from jaxtyping import Float
@@ -14,25 +17,28 @@ SPREAD = (0.1, 0.1, 0.1, 0.05, 0.05, 0.05, 0.005, 0.1, 0.1)
 def encode(
     world_from_cam: Float[Tensor, "*batch 4 4"], intrinsics: Float[Tensor, "*batch 4"], height: int, width: int
 ) -> Float[Tensor, "*batch 9"]:
-    """The pose encoding of cameras with images of height x width pixels."""
+    """Encodes each camera as its translation, quaternion and two fields of view, for images of this size."""
     fov = 2 * torch.atan(row(intrinsics, height, width) / 2 / intrinsics[..., :2].flip(-1))
     quaternion = quaternion_of(world_from_cam[..., :3, :3])
     return torch.cat((world_from_cam[..., :3, 3], quaternion, fov), dim=-1)
 
 
 def decode(
-    nine: Float[Tensor, "*batch 9"], height: int, width: int
+    encoding: Float[Tensor, "*batch 9"], height: int, width: int
 ) -> tuple[Float[Tensor, "*batch 4 4"], Float[Tensor, "*batch 4"]]:
-    """`world_from_cam` and intrinsics. The quaternion may have any length; the fields of view are clamped to 1..179 degrees."""
-    top = torch.cat((rotation_of(nine[..., 3:7]), nine[..., :3, None]), dim=-1)
-    bottom = row(nine, 0, 0, 0, 1).expand(*nine.shape[:-1], 1, 4)
-    focal = row(nine, height, width) / 2 / torch.tan(nine[..., 7:].clamp(0.0175, 3.124) / 2)
-    center = row(nine, width / 2, height / 2).expand(*nine.shape[:-1], 2)
+    """Converts 9-D camera encodings (translation, quaternion, fields of view) to `world_from_cam` and intrinsics.
+
+    The quaternion need not be normalized. The fields of view are clamped to between 1 and 179 degrees.
+    """
+    top = torch.cat((rotation_of(encoding[..., 3:7]), encoding[..., :3, None]), dim=-1)
+    bottom = row(encoding, 0, 0, 0, 1).expand(*encoding.shape[:-1], 1, 4)
+    focal = row(encoding, height, width) / 2 / torch.tan(encoding[..., 7:].clamp(0.0175, 3.124) / 2)
+    center = row(encoding, width / 2, height / 2).expand(*encoding.shape[:-1], 2)
     return torch.cat((top, bottom), dim=-2), torch.cat((focal.flip(-1), center), dim=-1)
 
 
 def quaternion_of(rotation: Float[Tensor, "*batch 3 3"]) -> Float[Tensor, "*batch 4"]:
-    """The quaternion xyzw of a rotation matrix, with w >= 0. Of four formulas it uses the one with the largest divisor."""
+    """Converts rotation matrices to unit quaternions xyzw with w >= 0."""
     m = rotation
     xx = m[..., 0, 0]
     yy = m[..., 1, 1]
@@ -47,6 +53,8 @@ def quaternion_of(rotation: Float[Tensor, "*batch 3 3"]) -> Float[Tensor, "*batc
     wx = m[..., 2, 1] - m[..., 1, 2]
     wy = m[..., 0, 2] - m[..., 2, 0]
     wz = m[..., 1, 0] - m[..., 0, 1]
+
+    # Each row is a multiple of the quaternion. The one with the largest diagonal entry is the most accurate.
     rows = (
         torch.stack((x_first, xy, xz, wx), dim=-1),
         torch.stack((xy, y_first, yz, wy), dim=-1),
@@ -60,7 +68,7 @@ def quaternion_of(rotation: Float[Tensor, "*batch 3 3"]) -> Float[Tensor, "*batc
 
 
 def rotation_of(quaternion: Float[Tensor, "*batch 4"]) -> Float[Tensor, "*batch 3 3"]:
-    """The rotation of a quaternion xyzw of any length above zero."""
+    """Converts quaternions xyzw of any nonzero length to rotation matrices."""
     x, y, z, w = torch.nn.functional.normalize(quaternion, dim=-1).unbind(-1)
     rows = (
         torch.stack((1 - 2 * (y * y + z * z), 2 * (x * y - z * w), 2 * (x * z + y * w)), dim=-1),
@@ -71,5 +79,5 @@ def rotation_of(quaternion: Float[Tensor, "*batch 4"]) -> Float[Tensor, "*batch 
 
 
 def row(like: Tensor, *numbers: float | int) -> Float[Tensor, " n"]:
-    """A tuple of constants as a tensor, created on the device of `like`: copying it there would wait for the device."""
+    """Creates a vector of constants directly on the device of `like`, because a copy would synchronize the GPU."""
     return torch.stack([like.new_full((), number) for number in numbers])

@@ -1,4 +1,4 @@
-"""Ties a cache of text embeddings to the encoder that wrote it, so that a model is the same with and without the cache."""
+"""Records which encoder wrote a cache of text embeddings, so that a model is the same with and without the cache."""
 
 from pathlib import Path
 
@@ -22,7 +22,7 @@ class Encoder(configs.Config):
 
 
 def claim(folder: Path, encoder: T5, model: ModelConfig) -> None:
-    """Records that the cache is of this model's encoder. Raises InputError if another encoder has written into it."""
+    """Records this model's text encoder as the cache's writer. Raises InputError if another encoder wrote into it."""
     if CachedText.exists(folder) and not is_written_by(folder, encoder):
         raise InputError(f"{describe_mismatch(folder, model)}; choose another folder")
     files.write_whole(folder / _ENCODER, configs.save(Encoder(base=model.base, text=model.text)))
@@ -34,17 +34,20 @@ def is_written_by(folder: Path, encoder: T5) -> bool:
 
 
 def describe_mismatch(folder: Path, model: ModelConfig) -> str:
-    named = _read(folder)
-    writer = f" ({named.text.kind} of {named.base}, {named.text.length} tokens)" if named else ""
+    recorded = _read(folder)
+    writer = f" ({recorded.text.kind} of {recorded.base}, {recorded.text.length} tokens)" if recorded else ""
     return f"{folder}: holds the embeddings of another text encoder{writer} than this recipe's, that of {model.base}"
 
 
 def without_cache(model: ModelConfig) -> ModelConfig:
-    """The options of the same model with its own text encoder. Text options that are not set are those of the cache."""
+    """Returns the model's options with the embedding cache replaced by the text encoder that wrote it.
+
+    Text options that differ from their defaults are kept.
+    """
     if model.text.kind != "cached":
         return model
-    named = _read(Path(model.text.folder))
-    text = named.text if named else _infer_options(model)
+    recorded = _read(Path(model.text.folder))
+    text = recorded.text if recorded else _infer_options(model)
     return model.changed(text=text.changed(**model.text.model_dump(exclude={"kind", "folder"}, exclude_defaults=True)))
 
 
@@ -53,7 +56,7 @@ def _read(folder: Path) -> Encoder | None:
 
 
 def _infer_options(model: ModelConfig) -> TextConfig:
-    """The encoder's options for a cache of the releases up to 30c196c, which does not name them."""
+    """Infers which text encoder wrote an embedding cache. Releases up to 30c196c did not record that."""
     embedding = CachedText(Path(model.text.folder))([""])[0]
     trained = origin.find(model.base)
     if trained and trained[1].text.kind != "cached":

@@ -1,4 +1,4 @@
-"""Reads models of earlier releases in today's form: their decoders, and the renderers of 4adf171."""
+"""Converts the decoders and renderers that earlier releases saved to the current format."""
 
 from collections.abc import Mapping
 from pathlib import Path
@@ -29,35 +29,38 @@ _RENDERER_NAMES = {
 
 
 def renderer_folder(model: Path) -> Path:
-    """The folder of a model's renderer."""
+    """Returns the folder of a model's renderer, which release 4adf171 called `painter`."""
     return model / ("painter" if (model / "painter").is_dir() else "renderer")
 
 
 def rename_renderer_weight(stored: str) -> str:
-    """Today's name of one of a renderer's weights."""
-    return next(
-        (new + stored.removeprefix(old) for old, new in _RENDERER_NAMES.items() if stored.startswith(old)), stored
-    )
+    """Translates the stored name of a renderer's weight to its current name."""
+    for old_prefix, new_prefix in _RENDERER_NAMES.items():
+        if stored.startswith(old_prefix):
+            return new_prefix + stored.removeprefix(old_prefix)
+    return stored
 
 
 def upgrade_decoder(weights: Mapping[str, Tensor], config: DecoderConfig) -> dict[str, Tensor]:
-    """Converts the weights of an old decoder to today's, with the same output. Current ones are returned unchanged.
+    """Converts the state dict of an earlier release's decoder to the current layout, preserving its output.
 
-    The camera head gave the nine numbers themselves. Today it gives their difference from a camera at rest, in units of
-    `pose.SPREAD`, and two linear layers add to it, which are 0 here. Decoders up to 30c196c lack the head of the sky.
+    The old camera head predicted the pose encoding directly. The current one predicts the offset from a camera at rest,
+    in units of `pose.SPREAD`, and has two more linear layers, which are set to 0. Decoders up to 30c196c also get an
+    untrained sky head. Current weights are returned unchanged.
     """
     with torch.device("cpu"):
-        plain = {name: torch.tensor([value]) for name, value in PLAIN_SCENE_FLOW_HEAD.items()}
-        weights = {**sky_head(config).state_dict(prefix=SKY_HEAD), **plain, **weights}
+        scene_flow_buffers = {name: torch.tensor([value]) for name, value in PLAIN_SCENE_FLOW_HEAD.items()}
+        weights = {**sky_head(config).state_dict(prefix=SKY_HEAD), **scene_flow_buffers, **weights}
     if "heads.camera_linear.weight" in weights:
         return dict(weights)
+
     with torch.device("meta"):
-        names = TemporalDPT(config).state_dict()
+        template = TemporalDPT(config).state_dict()
     unit = torch.tensor(pose.SPREAD)
     weight = weights[f"{CAMERA_OUTPUT_LAYER}weight"]
     bias = weights[f"{CAMERA_OUTPUT_LAYER}bias"]
     return {
-        **{name: torch.zeros(value.shape, dtype=weight.dtype) for name, value in names.items()},
+        **{name: torch.zeros(value.shape, dtype=weight.dtype) for name, value in template.items()},
         **weights,
         f"{CAMERA_OUTPUT_LAYER}weight": (weight / unit[:, None]).to(weight.dtype),
         f"{CAMERA_OUTPUT_LAYER}bias": ((bias - torch.tensor(pose.REST)) / unit).to(bias.dtype),
@@ -65,6 +68,6 @@ def upgrade_decoder(weights: Mapping[str, Tensor], config: DecoderConfig) -> dic
 
 
 def has_old_layout(folder: Path) -> bool:
-    """True for a model that b531e8c exported, or that lacks its text encoder. Loading and saving it gives today's layout."""
+    """Returns whether b531e8c exported a model, or it lacks its text encoder. Loading and saving it upgrades it."""
     options = (folder / "model.yaml").read_text()
     return "learned_positions" in options or "kind: cached" in options

@@ -22,7 +22,10 @@ INLIER_SHARE = 0.99
 
 @dataclass(frozen=True, kw_only=True)
 class VideoDepth:
-    """The meaning of a video's depth channel: z = scale · value + shift."""
+    """An affine map from a generated video of normalized depth to actual depth, used to correct other depth maps.
+
+    The map is z = scale · value + shift.
+    """
 
     scale: float
     shift: float
@@ -32,20 +35,29 @@ class VideoDepth:
 
     @classmethod
     def fit(cls, values: Float[Tensor, " N"], z: Float[Tensor, " N"]) -> "VideoDepth | None":
-        """Fits the video's values to the decoder's depth of the same pixels. None if they say nothing about it."""
+        """Robustly fits the scale and shift that map normalized depth `values` to the depth `z` of the same pixels.
+
+        Returns None if the unclipped values are too few, are constant, or do not increase with depth.
+        """
         is_inside = values.abs() < UNCLIPPED
         if is_inside.sum() < 100 or values[is_inside].std() < 1e-3:
             return None
-        every = max(1, int(is_inside.sum()) // MAX_FITTED_PIXELS)
-        scale, shift = align.lad_scale_shift(values[is_inside][::every].double(), z[is_inside][::every].double())
+
+        stride = max(1, int(is_inside.sum()) // MAX_FITTED_PIXELS)
+        scale, shift = align.lad_scale_shift(values[is_inside][::stride].double(), z[is_inside][::stride].double())
         if scale <= 0:
             return None
+
         errors = _error(z, values, scale, shift).abs()
         tolerance = errors.kthvalue(round(INLIER_SHARE * len(errors))).values
         return cls(scale=scale, shift=shift, tolerance=float(tolerance), min_depth=float(z.min()))
 
     def correct(self, z: Float[Tensor, "H W"], values: Float[Tensor, "H W"]) -> Float[Tensor, "H W"]:
-        """Keeps the depth that a frame of the video allows. Other pixels take a neighbor's, or else the video's own."""
+        """Corrects the pixels of the depth map `z` that disagree with the normalized depth `values` of the same frame.
+
+        Such a pixel takes the nearest or farthest depth of its 3x3 neighborhood if that agrees, and otherwise the depth
+        that `values` implies.
+        """
         nearest = -F.max_pool2d(-z[None], 3, stride=1, padding=1)[0]
         farthest = F.max_pool2d(z[None], 3, stride=1, padding=1)[0]
         corrected = (self.scale * values.clamp(-1, 1) + self.shift).clamp_min(self.min_depth)

@@ -1,4 +1,4 @@
-"""The parts of a WorldReel model: how they are built, saved and loaded. On disk they have the folder layout of diffusers."""
+"""Builds, saves and loads the networks of a WorldReel model. On disk they have the folder layout of diffusers."""
 
 import copy
 import json
@@ -67,15 +67,17 @@ class Models:
     """Whether the VAE gets whole micro-batches if there is no cache. Only runs that an earlier release started do that,
     because the rounding of a sample's latents then depends on its batch."""
     swaps_on: torch.device | None = None
-    """The GPU on which the transformer and the text encoder take turns because its memory is short; None if they need not."""
+    """The GPU on which the transformer and the text encoder take turns to save memory; None if they need not."""
 
     def activate(self, network: nn.Module | None) -> None:
-        """With `swaps_on`, moves one of the `swapped` networks, or none, to the GPU, and the others to the host."""
-        if self.swaps_on is not None:
-            for idle in (module for module in self.swapped if module is not network):
-                nn.Module.to(idle, "cpu")
-            if network is not None:
-                nn.Module.to(network, self.swaps_on)
+        """Moves `network` to the GPU and offloads the other large networks to the CPU, if `swaps_on` enables that."""
+        if self.swaps_on is None:
+            return
+        for module in self.swapped:
+            if module is not network:
+                nn.Module.to(module, "cpu")
+        if network is not None:
+            nn.Module.to(network, self.swaps_on)
 
     @property
     def swapped(self) -> list[nn.Module]:
@@ -96,7 +98,10 @@ class Models:
         return (self.config.fps or FPS) * self.config.upscale
 
     def latents(self, batch: Batch) -> latents.Latents:
-        """The latents of the batch's two videos. They are encoded only if the batch does not contain them."""
+        """Returns the VAE latents of a batch's RGB and geometry videos.
+
+        If the batch does not contain them, they are encoded now, and stored in the latent cache if there is one.
+        """
         encoded = batch.encoded
         if encoded is None:
             one_by_one = self.cache is not None or not self.encodes_whole_batches
@@ -113,23 +118,24 @@ class Models:
         return x0[:, :, :channels] if self.dpt.config.reads == "rgb" else x0[:, :, channels:]
 
     def decode(self, x0: Float[Tensor, "B F Z h w"]) -> tuple[Float[Tensor, "B T H W 3"], Predicted]:
-        """The video and the DPT's output for clean latents."""
+        """Decodes clean latents. Returns the RGB video and the DPT's geometry prediction."""
         self.activate(None)
-        # first, because ranks may share the weights of the DPT: one whose memory the VAE exceeds must not leave the others waiting
+        # The DPT may be sharded, so it runs first. A rank that runs out of memory in the VAE then blocks no other.
         predicted = self.dpt(self.decoder_input(x0))
         return latents.decode(self.vae, x0[:, :, : self.base.channels]), predicted
 
     def geometry_video(self, x0: Float[Tensor, "1 F Z h w"]) -> Float[Tensor, "T H W 3"] | None:
-        """The video of depth and flow that the VAE decodes from clean latents; None for a model without a geometry latent."""
+        """Decodes the video of depth and flow with the VAE. Returns None for a model without a geometry latent."""
         return latents.decode(self.vae, x0[:, :, self.base.channels :])[0] if dit.has_geometry(self.dit) else None
 
     def describe_origin(self) -> str:
-        """A sentence that says which parts were loaded from the base, and which are new."""
+        """Returns a log line that says which networks were loaded from the base model, and which are new."""
         absent = {"renderer": self.renderer is None, "text_encoder": not isinstance(self.text, text_encoders.T5)}
         loaded = [part for part in (*PARTS, *self.extra_parts) if not absent.get(part) and part not in self.new_parts]
         if loaded and (Path(self.config.base) / "adapters").is_dir():
             loaded.append("adapters (merged into the transformer)")
         new = [part for part in self.new_parts if not absent.get(part)]
+
         source = self.config.base if bases.is_published(self.config.base) else self.config.vae
         was_loaded = f"loaded from {source}: {', '.join(loaded)}" if loaded else "no pretrained weights"
         return f"model: {was_loaded}; new: {', '.join(new) or 'nothing'}"
@@ -154,33 +160,40 @@ class Models:
         return [part for part in self.extra_parts.values() if isinstance(part, nn.Module)]
 
     def context(self, captions: Sequence[str], image: Float[Tensor, "B H W 3"]) -> Float[Tensor, "B N D"]:
-        """The tokens that attention reads beside the video: the captions, and for some bases the first frame too."""
+        """Encodes the context tokens for attention: the captions, and for some base models the first frame too."""
         self.activate(getattr(self.text, "encoder", None))
         return self.base.context(sent(self.text(captions), image.device), self.extra_parts, image)
 
     def with_text_encoder(self) -> "Models":
-        """The model with its own text encoder in place of cached captions, if that encoder can be found."""
+        """Returns the model with its text embedding cache replaced by the encoder that wrote it.
+
+        If the base model lacks that encoder, it logs a warning and keeps the cache.
+        """
         if not isinstance(self.text, text_encoders.CachedText):
             return self
-        located = self.built_from or self.config
-        encoder = encoder_behind_cache(located)
+
+        source_config = self.built_from or self.config
+        encoder = encoder_behind_cache(source_config)
         if encoder is None or not text_cache.is_written_by(self.text.folder, encoder):
             log.warning(
                 f"{self.config.base}: lacks the text encoder that wrote the embedding cache {self.text.folder}, "
                 "so the model takes only the prompts that are cached there"
             )
             return self
-        return replace(self, text=encoder, config=self.config.changed(text=text_cache.without_cache(located).text))
+        return replace(
+            self, text=encoder, config=self.config.changed(text=text_cache.without_cache(source_config).text)
+        )
 
     def save(self, folder: str | Path) -> None:
-        """Writes each part in a folder of its own.
+        """Saves the model in the layout of diffusers, with one subfolder for each network.
 
-        Adapters are merged into the transformer's weights, so that diffusers alone can load it, and are also saved separately in
-        `adapters`. A model that was trained on cached captions gets its text encoder.
+        LoRA adapters are merged into the transformer's weights, so that diffusers alone can load it, and are also saved
+        separately in `adapters`. A model that was trained on cached text embeddings gets its text encoder.
         """
         self.with_text_encoder()._write(Path(folder))
 
     def _write(self, folder: Path) -> None:
+        """Writes the model's options, licences, scheduler and network weights into `folder`."""
         dtype = getattr(torch, self.config.export_dtype)
         folder.mkdir(parents=True, exist_ok=True)
         (folder / "model.yaml").write_bytes(configs.save(self.config))
@@ -189,16 +202,19 @@ class Models:
         self._save_scheduler(folder / "scheduler")
         if self.base.pipeline:
             self._save_index(folder)
+
         _save(self.vae, dtype, folder / "vae")
         if isinstance(self.text, text_encoders.T5):
             _in_dtype(self.text.encoder, dtype).save_pretrained(folder / "text_encoder")
             self.text.tokenizer.save_pretrained(folder / "tokenizer")
         for name, part in self.extra_parts.items():
             part.save_pretrained(folder / name)
+
         _save(lora.merge(self.dit), dtype, folder / "transformer")
         if self.config.lora_rank and self.base.pipeline:
             lora.save(self.dit, self.base.pipeline, folder / "adapters")
             adapter_card.write(folder / "adapters", self.dit, self.config, (self.built_from or self.config).base)
+
         _save_weights(self.dpt, dtype, folder / "decoder")
         (folder / "decoder" / "config.json").write_text(json.dumps(self.dpt.config.model_dump(), indent=2))
         if self.renderer is not None:
@@ -206,36 +222,41 @@ class Models:
         files.open_to_readers(folder)
 
     def _save_scheduler(self, folder: Path) -> None:
-        """The pipeline finds the model's sampler there. Diffusers keeps a key with an underscore, and says nothing of it."""
+        """Saves the noise scheduler, with the number of steps and the guidance scale that the pipeline defaults to."""
         scheduler = self.base.scheduler(self.dit)
         guidance = self.config.guidance or self.base.guidance
         sampler = {"num_inference_steps": self.config.sampling_steps, "guidance_scale": guidance}
+
+        # Diffusers keeps an unknown key without a warning if it begins with an underscore.
         scheduler.register_to_config(_sampler=sampler)
         scheduler.save_pretrained(folder)
 
     def _save_index(self, folder: Path) -> None:
-        """Writes what `DiffusionPipeline.from_pretrained` reads: the classes of all parts, and that of the pipeline."""
+        """Writes `model_index.json`, which tells diffusers the classes of the pipeline and of its components."""
         text = self.text if isinstance(self.text, text_encoders.T5) else None
-        of_diffusers = {"vae": self.vae, "transformer": self.dit, "scheduler": self.base.scheduler(self.dit)}
-        of_transformers = {
+        diffusers_parts = {"vae": self.vae, "transformer": self.dit, "scheduler": self.base.scheduler(self.dit)}
+        transformers_parts = {
             "tokenizer": text.tokenizer if text else None,
             "text_encoder": text.encoder if text else None,
             **dict.fromkeys(self.base.extra_parts),
             **self.extra_parts,
         }
-        index: dict[str, Any] = {name: ["diffusers", type(part).__name__] for name, part in of_diffusers.items()}
-        for name, part in of_transformers.items():
+
+        index: dict[str, Any] = {name: ["diffusers", type(part).__name__] for name, part in diffusers_parts.items()}
+        for name, part in transformers_parts.items():
             index[name] = [None, None] if part is None else ["transformers", type(part).__name__]
         index |= {"_diffusers_version": diffusers.__version__, "_class_name": self.base.pipeline}
         index |= self.base.pipeline_options
-        if own := self.base.wide_pipeline if dit.has_geometry(self.dit) else self.base.video_pipeline:
-            index["_class_name"] = ["pipeline", own]
+
+        custom_pipeline = self.base.wide_pipeline if dit.has_geometry(self.dit) else self.base.video_pipeline
+        if custom_pipeline:
+            index["_class_name"] = ["pipeline", custom_pipeline]
             shutil.copy(Path(bases.__file__).with_name("pipeline.py"), folder)
         (folder / "model_index.json").write_text(json.dumps(index, indent=2, sort_keys=True))
 
 
 RENDERER = Slot[Callable[[ModelConfig, int, int, Path], nn.Module]]("the renderer")
-"""Builds it from the options, the latent's channels, the side of a latent cell, and the file of its weights."""
+"""Builds the renderer from the options, the latent's channels, the side of a latent cell, and its weight file."""
 
 
 def build(config: ModelConfig) -> Models:
@@ -244,41 +265,55 @@ def build(config: ModelConfig) -> Models:
 
 
 def _build(config: ModelConfig, source: str | Path, trained: tuple[Path, ModelConfig] | None) -> Models:
-    """Loads the parts that `source` has, and initializes the others. `trained` is what `origin.find` says of it."""
+    """Loads the networks that the model at `source` has, and initializes the others from `config.seed`.
+
+    `trained` is the folder and the options of that model if worldreel trained it, and otherwise None.
+    """
     folder = trained[0] if trained else Path(source)
     base = bases.find(source)
     uncached = text_cache.without_cache(config)
     is_random = not bases.is_published(str(source))
     has_new_text = is_random or (uncached.text.kind == "bytes" and not (folder / "text_encoder").is_dir())
+
     with torch.random.fork_rng(devices=[]):
         torch.manual_seed(config.seed)
         vae, transformer = base.networks(source, uncached)
         if config.text.kind == "cached" and has_new_text:
             _text(uncached, base, folder)  # the random weights that follow must be those of a run without the cache
         text = _text(config, base, folder)
-        transformer, learned = dit.remove_conditions(transformer, trained[1].conditions if trained else Conditions())
+
+        transformer, condition_weights = dit.remove_conditions(
+            transformer, trained[1].conditions if trained else Conditions()
+        )
         # text-to-video models lack the input channels for the first frame
-        missing = base.channels + base.image_channels - transformer.config.in_channels
-        geometry = base.channels if config.geometry_latent else 0
-        if missing + geometry:
-            transformer = dit.widen(transformer, missing + geometry, geometry, rows=config.geometry_rows)
+        missing_channels = base.channels + base.image_channels - transformer.config.in_channels
+        geometry_channels = base.channels if config.geometry_latent else 0
+        if missing_channels + geometry_channels:
+            transformer = dit.widen(
+                transformer, missing_channels + geometry_channels, geometry_channels, rows=config.geometry_rows
+            )
         base.check(transformer, vae)
-        transformer = dit.add_conditions(transformer, config.conditions, learned)
+        transformer = dit.add_conditions(transformer, config.conditions, condition_weights)
         if config.lora_rank:
             transformer = lora.add(transformer, config.lora_rank)
+
         dpt = TemporalDPT(config.decoder_config, in_channels=base.channels, cell=base.cell)
-        known = upgrade.renderer_folder(folder) / WEIGHTS
+        renderer_file = upgrade.renderer_folder(folder) / WEIGHTS
         renderer = None
         if config.renderer:
-            renderer = RENDERER.get()(config, transformer.config.out_channels, base.cell, known)
+            renderer = RENDERER.get()(config, transformer.config.out_channels, base.cell, renderer_file)
         adds_branch = trained is not None and origin.adds_motion_branch(config, trained[1])
-        if has_decoder := trained is not None and origin.loads_decoder(config, trained):
+        has_decoder = trained is not None and origin.loads_decoder(config, trained)
+        if has_decoder:
             dpt = _load_decoder(folder, base, config.decoder_config if adds_branch else None)
-    if text.width != (expected := base.text_width(transformer)):
+
+    expected_width = base.text_width(transformer)
+    if text.width != expected_width:
         raise InputError(
-            f"The text embeddings are {text.width} wide, the transformer expects {expected}. "
+            f"The text embeddings are {text.width} wide, the transformer expects {expected_width}. "
             "Set model.text.kind=t5 to use the base model's own text encoder."
         )
+
     with torch.device("cpu"):  # the networks can be on `meta`
         alpha_bar = base.alpha_bar(transformer)
     dtype = getattr(torch, config.dtype)
@@ -286,12 +321,12 @@ def _build(config: ModelConfig, source: str | Path, trained: tuple[Path, ModelCo
         "vae": is_random and not base.loads_vae(config),
         "text_encoder": has_new_text,
         "transformer": is_random,
-        "the transformer's added channels": not is_random and missing + geometry,
-        **{f"the condition {name}": name not in learned for name in config.conditions.active},
+        "the transformer's added channels": not is_random and missing_channels + geometry_channels,
+        **{f"the condition {name}": name not in condition_weights for name in config.conditions.active},
         "adapters": config.lora_rank,
         "decoder": not has_decoder,
         "the decoder's motion branch": has_decoder and adds_branch,
-        "renderer": not known.exists(),
+        "renderer": not renderer_file.exists(),
     }
     return Models(
         config=config,
@@ -306,7 +341,7 @@ def _build(config: ModelConfig, source: str | Path, trained: tuple[Path, ModelCo
         extra_parts=base.load_extra_parts(source),
         licences={} if is_random else snapshot.read_licences(source),
         new_parts=tuple(part for part, new in is_new.items() if new),
-        new_conditions=tuple(name for name in config.conditions.active if name not in learned),
+        new_conditions=tuple(name for name in config.conditions.active if name not in condition_weights),
     )
 
 
@@ -323,7 +358,7 @@ def text_encoder(config: ModelConfig) -> text_encoders.TextEncoder:
 
 
 def encoder_behind_cache(config: ModelConfig) -> text_encoders.T5 | None:
-    """The text encoder that a model with cached captions has without the cache; None if its base has no such encoder."""
+    """Builds the text encoder that a model's embedding cache stands in for. Returns None if the base lacks it."""
     uncached = text_cache.without_cache(config)
     try:
         encoder = text_encoder(uncached)
@@ -341,7 +376,10 @@ def load(folder: Path) -> Models:
 
 
 def _load_decoder(folder: Path, base: Base, with_branch: DecoderConfig | None) -> TemporalDPT:
-    """The stored decoder; with the options `with_branch`, it gets a new motion branch."""
+    """Loads the geometry decoder of a saved model.
+
+    If `with_branch` is given, the decoder is built with these options, and its added motion branch is untrained.
+    """
     config = DecoderConfig.model_validate_json((folder / "decoder" / "config.json").read_text())
     with torch.device("cpu"):  # it is small: every rank can read it
         dpt = TemporalDPT(with_branch or config, in_channels=base.channels, cell=base.cell)
@@ -351,9 +389,14 @@ def _load_decoder(folder: Path, base: Base, with_branch: DecoderConfig | None) -
 
 
 def _text(config: ModelConfig, base: Base, folder: Path) -> text_encoders.TextEncoder:
+    """Builds the configured text encoder: an embedding cache, the base model's T5, or a tiny byte-level T5.
+
+    The byte-level T5 is loaded from `folder` if it was saved there, and otherwise gets random weights.
+    """
     text = config.text
     if text.kind == "cached":
         return text_encoders.CachedText(Path(text.folder))
+
     from transformers import ByT5Tokenizer, T5Config, T5EncoderModel
     from transformers.utils.logging import disable_progress_bar
 
@@ -364,6 +407,7 @@ def _text(config: ModelConfig, base: Base, folder: Path) -> text_encoders.TextEn
     if (folder / "text_encoder").is_dir():
         encoder = pretrained(T5EncoderModel, folder, "text_encoder", getattr(torch, text.dtype))
         return text_encoders.T5(ByT5Tokenizer(), encoder, text.length)
+
     t5 = T5Config(
         vocab_size=384, d_model=text.width, d_kv=text.width // 2, d_ff=2 * text.width, num_layers=1, num_heads=2
     )
