@@ -1,4 +1,4 @@
-"""The interface between the trainer and a published model. Everything special to one model is in the file of its name."""
+"""Defines the interface between the trainer and a pretrained video model. Each model implements it in its own file."""
 
 import logging
 from abc import ABC, abstractmethod
@@ -31,10 +31,10 @@ Guide = Callable[[Tensor], Tensor]
 
 
 class Base(ABC):
-    """An image-to-video model as the trainer sees it.
+    """The trainer's interface to a pretrained image-to-video model.
 
-    Its latents have a standard deviation near 1. It predicts the velocity of `train.bases.diffusion` at 1000 times; a subclass
-    converts whatever the published model predicts.
+    Its latents have a standard deviation near 1. It predicts the velocity of `train.bases.diffusion` at 1000 timesteps;
+    a subclass converts whatever the published model predicts.
     """
 
     transformer: ClassVar[Any]
@@ -46,7 +46,7 @@ class Base(ABC):
     wide_pipeline: ClassVar[str]
     """The name of the pipeline for two latents, in `train.bases.pipeline`."""
     video_pipeline: ClassVar[str] = ""
-    """The pipeline in `train.bases.pipeline` for a model without geometry; empty if that of diffusers gives the same result."""
+    """The pipeline in `train.bases.pipeline` for a model without geometry; empty if that of diffusers suffices."""
     pipeline_options: ClassVar[Mapping[str, Any]] = {}
     """Options with which diffusers opens the pipeline."""
     other_pipelines: ClassVar[tuple[str, ...]] = ()
@@ -77,21 +77,28 @@ class Base(ABC):
 
     @classmethod
     def fits(cls, config: Mapping[str, Any]) -> bool:
-        """Whether the config of a transformer of this class is that of this base: several can share a class."""
+        """Returns whether a transformer config belongs to this base model. Several can share a transformer class."""
         return True
 
     @abstractmethod
     def check(self, transformer: Any, vae: Any = None) -> None:
         """Raises InputError for another version of the model, which would otherwise run with wrong conventions."""
 
-    def _check_channels(self, transformer: Any, *also: int) -> None:
-        """Raises InputError unless the input channels are the published ones, those `also` named, or widened by geometry."""
-        found = transformer.config.in_channels
+    def _check_channels(self, transformer: Any, *other_in_channels: int) -> None:
+        """Raises InputError if the transformer's channel counts show that it is an unsupported variant of the model.
+
+        It may be the published image-to-video model, with or without added geometry channels, or have one of
+        `other_in_channels` with the published output channels.
+        """
+        in_channels = transformer.config.in_channels
         published = self.channels + self.image_channels
-        known = {self.channels: (published, *also), 2 * self.channels: (published + self.channels,)}
-        if found not in known.get(transformer.config.out_channels, ()):
+        inputs_by_outputs = {
+            self.channels: (published, *other_in_channels),
+            2 * self.channels: (published + self.channels,),
+        }
+        if in_channels not in inputs_by_outputs.get(transformer.config.out_channels, ()):
             raise InputError(
-                f"the transformer has {found} input and {transformer.config.out_channels} output channels, expected "
+                f"the transformer has {in_channels} input and {transformer.config.out_channels} output channels, expected "
                 f"{published} and {self.channels}: this variant is not supported. Use the original image-to-video model."
             )
 
@@ -100,7 +107,7 @@ class Base(ABC):
         return ""
 
     def sampling_method(self, transformer: Any) -> str:
-        """How the base's own scheduler denoises: by "ddim" or "dpm" of `train.bases.diffusion`, or else by `sample`."""
+        """Names the sampler: "ddim" or "dpm" of `train.bases.diffusion`. Any other name selects the method `sample`."""
         return "ddim"
 
     def sample(
@@ -141,11 +148,11 @@ class Base(ABC):
         """Predicts the velocity of the noisy latents, in float32."""
 
     def image_latent(self, vae: Any, image: Float[Tensor, "B H W 3"], frames: int) -> Float[Tensor, "B F C h w"] | None:
-        """The latent that shows the first frame; None for a base that encodes it under fresh noise, so that it cannot be kept."""
+        """Encodes the conditioning image. Returns None if that involves fresh noise, so that it cannot be cached."""
         return None
 
     def num_image_latent_frames(self, frames: int) -> int:
-        """Returns the number of latent frames of `image_latent`, for a video with this many. It is 0 if there is none."""
+        """Returns the length of `image_latent` for a video of `frames` latent frames, or 0 if there is none."""
         return 0
 
     def image_condition(
@@ -158,10 +165,10 @@ class Base(ABC):
         blur: bool,
         latent: Float[Tensor, "B G D h w"] | None = None,
     ) -> ImageChannels:
-        """The channels that show the first frame to the transformer; zeros show none.
+        """Builds the input channels that condition the transformer on the first frame. All zeros mean no image.
 
-        `blur` adds noise to the frame, if the base was trained so. It is never set when sampling. `latent` is the `image_latent`,
-        if that is known already.
+        `blur` adds noise to the frame if the base model was trained so, and is never set when sampling. `latent` is the
+        result of `image_latent`, if that is known already.
         """
         latent = self.image_latent(vae, image, frames) if latent is None else latent
         if latent is None:
@@ -169,11 +176,11 @@ class Base(ABC):
         return self._show(latent, frames, noise if blur else None)
 
     def _show(self, latent: Float[Tensor, "B G D h w"], frames: int, noise: Noise | None) -> ImageChannels:
-        """The transformer's image channels for an `image_latent`: by default the latent itself, blurred if there is `noise`."""
+        """Converts an `image_latent` to input channels. By default it only adds noise, if `noise` is given."""
         return latent if noise is None else latents.add_image_noise(latent, noise)
 
     def with_image(self, x0: Noisy, image: ImageChannels) -> Noisy:
-        """The clean latents, with the first latent frame replaced by the image's for a base that takes that frame as given."""
+        """Puts the image's latent into the first latent frame, for base models that are conditioned in this way."""
         return x0
 
     def load_extra_parts(self, folder: str | Path) -> dict[str, Any]:
@@ -183,7 +190,7 @@ class Base(ABC):
     def context(
         self, text: Text, extra_parts: Mapping[str, Any], image: Float[Tensor, "B H W 3"]
     ) -> Float[Tensor, "B N D"]:
-        """The tokens that attention reads beside the video: the text, and for some bases the first frame too."""
+        """Returns the context tokens for attention: the text, and for some base models the first frame too."""
         return text
 
     def transformer_input(self, noisy: Noisy, image: ImageChannels) -> Float[Tensor, "B F Y h w"]:
@@ -199,7 +206,7 @@ class Base(ABC):
         return transformer.config.max_text_seq_length
 
     def layer_weights(self, transformer: Any) -> float:
-        """Weights of a layer that multiply every video token, in units of its width squared: 4 of attention, 8 of the MLP."""
+        """Returns a block's weights per video token, divided by its width squared: 4 in attention, 8 in the MLP."""
         return 12.0
 
     def divide_tokens(self, transformer: nn.Module, group: Any, ranks: int) -> None:
@@ -212,43 +219,56 @@ def schedule_of(transformer: Any) -> dict[str, Any]:
     return vars(transformer).get("schedule", {})
 
 
-def check_schedule(transformer: Any, known: Mapping[str, tuple[Any, ...]]) -> None:
-    """Raises InputError if an option of the transformer's scheduler has none of the `known` values."""
-    for name, found in schedule_of(transformer).items():
-        if found not in known.get(name, (found,)):
+def check_schedule(transformer: Any, allowed: Mapping[str, tuple[Any, ...]]) -> None:
+    """Raises InputError if the noise scheduler that came with a transformer has an unsupported setting.
+
+    `allowed` lists the supported values by option name. Other options are not checked.
+    """
+    for name, value in schedule_of(transformer).items():
+        if name in allowed and value not in allowed[name]:
             raise InputError(
-                f"the base's {snapshot.SCHEDULER} has {name}={found}, expected {' or '.join(map(str, known[name]))}: "
+                f"the base's {snapshot.SCHEDULER} has {name}={value}, expected {' or '.join(map(str, allowed[name]))}: "
                 "worldreel does not support this noise schedule. Use a base model with its original scheduler."
             )
 
 
 def pretrained(kind: Any, folder: str | Path, subfolder: str, dtype: torch.dtype | None = None) -> Any:
-    """Loads a part of a model from a folder, or from the hub if there is no such folder. A network needs a `dtype`.
+    """Loads a component of a diffusers model, such as its VAE or tokenizer, from a folder, a bucket or the hub.
 
-    On the device `meta` the weights of a network are not read. Raises InputError if the part does not exist.
+    `kind` is the component's class. Pass a `dtype` exactly if it is a network. On the device `meta`, weights are not
+    read. Raises InputError if the component does not exist.
     """
     config_only = dtype is not None and torch.get_default_device().type == "meta"
     with _explain_missing(folder, subfolder):
         path = str(snapshot.fetch(folder, [f"{subfolder}/{'config.json' if config_only else '*'}"]))
         if dtype is None:
             return kind.from_pretrained(path, subfolder=subfolder)
+
         if not config_only:
             network, report = kind.from_pretrained(
                 path, subfolder=subfolder, torch_dtype=dtype, output_loading_info=True
             )
             _check_weights(f"{folder}/{subfolder}", report, may_have_more=hasattr(kind, "config_class"))
             return network
+
         if hasattr(kind, "config_class"):  # a network of transformers
             return kind(kind.config_class.from_pretrained(path, subfolder=subfolder)).to(dtype)
-        return nn.Module.to(
-            kind.from_config(network_config(kind, path, subfolder)), dtype
-        )  # the `to` of diffusers warns
+        network = kind.from_config(network_config(kind, path, subfolder))
+        return nn.Module.to(network, dtype)  # the `to` of diffusers warns
 
 
 def _check_weights(part: str, report: Mapping[str, Any], *, may_have_more: bool) -> None:
-    """Raises InputError for weights that the libraries leave random or skip. An encoder's file may also hold a decoder."""
-    for kind, problem in (("missing_keys", "lacks"), *([] if may_have_more else [("unexpected_keys", "has unknown")])):
-        if names := sorted(report[kind]):
+    """Raises InputError if the loading report of `from_pretrained` lists missing or unexpected weights.
+
+    `may_have_more` allows unexpected ones, because an encoder's file may also hold a decoder.
+    """
+    problems = {"missing_keys": "lacks"}
+    if not may_have_more:
+        problems["unexpected_keys"] = "has unknown"
+
+    for key, problem in problems.items():
+        names = sorted(report[key])
+        if names:
             raise InputError(
                 f"{part}: {problem} weights ({len(names)}, such as {names[0]}); download it again, "
                 "or use the published base model"
@@ -256,17 +276,17 @@ def _check_weights(part: str, report: Mapping[str, Any], *, may_have_more: bool)
 
 
 def network_config(kind: Any, folder: str | Path, subfolder: str) -> dict[str, Any]:
-    """The config of a network of diffusers; `kind` can be any class of diffusers. Raises InputError if it does not exist."""
+    """Reads a network's `config.json` through any diffusers class `kind`. Raises InputError if it does not exist."""
     with _explain_missing(folder, subfolder):
         return kind.load_config(str(snapshot.fetch(folder, [f"{subfolder}/config.json"])), subfolder=subfolder)
 
 
 @contextmanager
 def _explain_missing(folder: str | Path, subfolder: str) -> Iterator[None]:
-    """Raises InputError with one sentence if files are missing, and silences the hub client's warnings about each attempt."""
-    client = logging.getLogger("huggingface_hub")
-    level = client.level
-    client.setLevel(logging.ERROR)
+    """Turns an OSError from loading a model into a short InputError, and silences the hub client's retry warnings."""
+    hub_logger = logging.getLogger("huggingface_hub")
+    level = hub_logger.level
+    hub_logger.setLevel(logging.ERROR)
     try:
         yield
     except OSError as error:
@@ -276,4 +296,4 @@ def _explain_missing(folder: str | Path, subfolder: str) -> Iterator[None]:
             "give the folder of a complete diffusers model"
         ) from None
     finally:
-        client.setLevel(level)
+        hub_logger.setLevel(level)

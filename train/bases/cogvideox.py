@@ -1,4 +1,7 @@
-"""CogVideoX 1.0: it predicts v, has one scale for all latents, sees the first frame in extra channels, and reads padding."""
+"""Adapts CogVideoX 1.0 to the trainer.
+
+It predicts v, has one scale for all latents, gets the first frame in extra channels, and does not mask text padding.
+"""
 
 from pathlib import Path
 from typing import Any, cast
@@ -30,7 +33,7 @@ _SCHEDULE: dict[str, Any] = {
 
 
 class CogVideoX(Base):
-    """CogVideoX-5b-I2V. The text-to-video models work too: they are widened by the input channels for the first frame."""
+    """The base model CogVideoX-5b-I2V. The text-to-video models work too, with added channels for the first frame."""
 
     transformer = CogVideoXTransformer3DModel
     vae = AutoencoderKLCogVideoX
@@ -60,8 +63,11 @@ class CogVideoX(Base):
         return diffusion.alpha_bar(snr_shift_scale=_snr_shift(transformer))
 
     def scheduler(self, transformer: Any) -> Any:
-        kind = CogVideoXDPMScheduler if self.sampling_method(transformer) == "dpm" else CogVideoXDDIMScheduler
-        return kind(
+        """Builds the DDIM or DPM scheduler of diffusers that this CogVideoX transformer was published with."""
+        scheduler_class = (
+            CogVideoXDPMScheduler if self.sampling_method(transformer) == "dpm" else CogVideoXDDIMScheduler
+        )
+        return scheduler_class(
             **_SCHEDULE,
             prediction_type=cast(Any, self.prediction_type),
             timestep_spacing="trailing",
@@ -79,6 +85,7 @@ class CogVideoX(Base):
         return transformer.config.text_embed_dim
 
     def predict(self, transformer: Any, noisy: Noisy, image: ImageChannels, text: Text, t: Times) -> Noisy:
+        """Runs the CogVideoX transformer on noisy latents, and returns its v-prediction in float32."""
         _, frames, _, height, width = noisy.shape
         _fit_positions(transformer, frames, height, width)
         return transformer(
@@ -96,14 +103,19 @@ class CogVideoX(Base):
 def rotary(
     transformer: Any, frames: int, height: int, width: int, device: torch.device
 ) -> tuple[Float[Tensor, "N D"], Float[Tensor, "N D"]] | None:
-    """Cosines and sines of every video token of `frames` x `height` x `width` latent cells; None for models that use none."""
+    """Returns the cosines and sines of the 3-D rotary position embedding, or None if the transformer uses none.
+
+    `frames`, `height` and `width` are the size of the latent video.
+    """
     if not transformer.config.use_rotary_positional_embeddings:
         return None
+
     patch = transformer.config.patch_size
     grid = (height // patch, width // patch)
     base_height = transformer.config.sample_height // patch
     base_width = transformer.config.sample_width // patch
     crop = get_resize_crop_region_for_grid(grid, base_width, base_height)
+
     cosines, sines = get_3d_rotary_pos_embed(
         embed_dim=transformer.config.attention_head_dim,
         crops_coords=crop,
@@ -115,10 +127,10 @@ def rotary(
 
 
 def _fit_positions(transformer: Any, frames: int, height: int, width: int) -> None:
-    """Uses the learned position table only at the size that it was made for. At all others, rotary positions must do.
+    """Enables the transformer's learned position embeddings only if the latents have the size they were trained for.
 
-    The table is nearly zero, so results hardly differ without it. diffusers would refuse other sizes, or silently replace the table
-    by sines. The exported pipeline does the same as this function.
+    At other sizes, the rotary embeddings suffice, because the learned table is nearly zero. diffusers would refuse
+    those sizes, or silently replace the table by sines. The exported pipeline does the same as this function.
     """
     config = transformer.config
     if config.use_learned_positional_embeddings:
@@ -128,6 +140,6 @@ def _fit_positions(transformer: Any, frames: int, height: int, width: int) -> No
 
 
 def _snr_shift(transformer: Any) -> float:
-    """The scheduler's shift of the signal-to-noise ratio. Without one: 1, or 3 for the 2B model, which has no rotary positions."""
+    """Returns the scheduler's SNR shift. The default is 1, or 3 for the 2B model, which has no rotary embeddings."""
     published = 1.0 if transformer.config.use_rotary_positional_embeddings else 3.0
     return float(schedule_of(transformer).get("snr_shift_scale", published))

@@ -19,9 +19,9 @@ BETA_END = 0.012
 
 
 def alpha_bar(snr_shift_scale: float = 1.0) -> Float64[Tensor, " steps"]:
-    """Share of signal at each time: scaled-linear betas, a shift of the signal-to-noise ratio, and no signal at the last time.
+    """Computes alpha_bar at each timestep, from scaled-linear betas with an SNR shift and zero terminal SNR.
 
-    `snr_shift_scale` is 1 for the 5B models and 3 for the 2B one.
+    `snr_shift_scale` is 1 for the 5B models of CogVideoX, and 3 for the 2B one.
     """
     betas = torch.linspace(BETA_START**0.5, BETA_END**0.5, NUM_TIMESTEPS, dtype=torch.float64) ** 2
     signal = torch.cumprod(1 - betas, dim=0)
@@ -78,7 +78,10 @@ def ddim(
     a: Float[Tensor, " B"],
     a_next: Float[Tensor, " B"],
 ) -> Float[Tensor, "B ..."]:
-    """One DDIM step: the predicted x_0, noised to the next time with the predicted eps. The last step has `a_next` = 1."""
+    """Takes one deterministic DDIM step, given the predicted velocity `v` of the noisy latent `xt`.
+
+    `a` and `a_next` are alpha_bar at the current and the next timestep. The last step has `a_next` = 1.
+    """
     return add_noise(x0_of(xt, v, a), eps_of(xt, v, a), a_next)
 
 
@@ -90,16 +93,20 @@ def dpm(
     fresh: Float[Tensor, "B ..."],
     before: tuple[Float[Tensor, "B ..."], Float[Tensor, " B"]] | None = None,
 ) -> Float[Tensor, "B ..."]:
-    """x at the next, less noisy time by SDE-DPM-Solver++ (2M), arXiv 2211.01095. Every step needs `fresh` noise.
+    """Takes one sampling step of SDE-DPM-Solver++ (2M), arXiv 2211.01095, and returns the less noisy latent x'.
 
-    With l = ln sqrt(a / (1 - a)), the step h of l to the next time, the previous step r h, and x_0' and a of the time `before`:
+    `x0` is the predicted clean latent, `a` and `a_next` are alpha_bar now and at the next timestep, and `fresh` is new
+    Gaussian noise eps. `before` holds the previous step's prediction x_0' and its alpha_bar. Let s = sqrt(1 - a), and
+    let ln(sqrt(a) / s) change by h in this step and by r h in the previous one. Then
 
-        x' = (s' / s) exp(-h) x + sqrt(a') (1 - exp(-2h)) D + s' sqrt(1 - exp(-2h)) eps      D = x_0 + (x_0 - x_0') / (2 r)
+        x' = (s' / s) exp(-h) x + sqrt(a') (1 - exp(-2h)) D + s' sqrt(1 - exp(-2h)) eps
+        D = x_0 + (x_0 - x_0') / (2 r)
 
-    with s = sqrt(1 - a). The first step, from pure noise, and the last, to `a_next` = 1, are of first order: D = x_0.
+    The first step, from pure noise, and the last, to `a_next` = 1, are of first order: D = x_0.
     """
     if bool((a_next == 1).all()):
         return x0
+
     signal, _ = _roots(a, xt)
     signal_next, noise_next = _roots(a_next, xt)
     step = _log_ratio(a_next, xt) - _log_ratio(a, xt)  # infinite from pure noise
@@ -108,11 +115,12 @@ def dpm(
         x0_before, a_before = before
         step_before = _log_ratio(a, xt) - _log_ratio(a_before, xt)
         direction = x0 + (x0 - x0_before) * (step / (2 * step_before)).to(x0.dtype)
+
     decay = torch.exp(-2 * step)
     # (s' / s) exp(-h) = sqrt(a) s'^2 / (sqrt(a') s^2), which is 0 and not 0/0 from pure noise
-    kept = signal * noise_next.square() / (signal_next * (1 - signal.square()))
+    xt_weight = signal * noise_next.square() / (signal_next * (1 - signal.square()))
     return (
-        kept * xt
+        xt_weight * xt
         + signal_next * (1 - decay).to(x0.dtype) * direction
         + noise_next * (1 - decay).sqrt().to(x0.dtype) * fresh
     )
@@ -132,6 +140,7 @@ def _log_ratio(a: Float[Tensor, " B"], like: Tensor) -> Tensor:
 
 
 def _roots(a: Float[Tensor, " B"], like: Tensor) -> tuple[Tensor, Tensor]:
+    """Returns sqrt(a) and sqrt(1 - a), shaped to broadcast with `like`."""
     if like.dtype in (torch.bfloat16, torch.float16) or a.dtype in (torch.bfloat16, torch.float16):
         raise ValueError(f"diffusion in {like.dtype}: noise, targets and loss belong in float32")
     a = a.double().reshape(-1, *[1] * (like.ndim - 1))

@@ -42,13 +42,14 @@ def is_published(name: str) -> bool:
 
 
 def find(name: str | Path) -> Base:
-    """The base of a model: by the name of one that needs no file, or by the transformer class in a folder or on the hub.
+    """Identifies which supported base model, such as CogVideoX or Wan, a folder or a hub name holds.
 
-    Raises InputError if the model has another transformer or a part that we would leave out, or does not have the
-    diffusers layout.
+    `name` may also be that of a built-in model with random weights. Raises InputError if the model has an unsupported
+    transformer, component or pipeline, or does not have the diffusers layout.
     """
     if name in NEW_BASES:
         return UNTRAINED.get()[str(name)]
+
     config = network_config(BASES[0].transformer, name, "transformer")
     index = snapshot.read_json(name, snapshot.INDEX)
     for part, kind in index.items():
@@ -57,8 +58,9 @@ def find(name: str | Path) -> Base:
                 f"{name}: has a part `{part}`, which worldreel cannot load, so the model would be incomplete; "
                 "use a base with one transformer, such as Wan-AI/Wan2.2-TI2V-5B-Diffusers"
             )
+
     if all(base.transformer.__name__ != config["_class_name"] for base in _known()):
-        VARIANTS.get()
+        VARIANTS.get()  # imports the experimental bases
     for base in _known():
         if base.transformer.__name__ == config["_class_name"] and base.fits(config):
             pipeline = index.get("_class_name")  # a list in the models that worldreel exports
@@ -68,5 +70,6 @@ def find(name: str | Path) -> Base:
                     f"use a model for {base.pipeline}"
                 )
             return base
-    known = dict.fromkeys(base.transformer.__name__ for base in _known())
-    raise InputError(f"{name}: holds a {config['_class_name']}, expected {' or '.join(known)}")
+
+    supported_classes = dict.fromkeys(base.transformer.__name__ for base in _known())
+    raise InputError(f"{name}: holds a {config['_class_name']}, expected {' or '.join(supported_classes)}")

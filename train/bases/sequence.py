@@ -1,8 +1,9 @@
-"""Sequence parallelism: several ranks share the tokens of one sample, for clips whose activations do not fit one device.
+"""Implements sequence parallelism, for clips whose activations do not fit on one device.
 
-DeepSpeed-Ulysses (Jacobs et al. 2023, arXiv 2309.14509): outside of attention, a rank holds some of the tokens with all heads. For
-attention, an all-to-all exchange gives it all tokens with some of the heads. Text and video tokens are divided separately, because
-blocks treat them differently. Each is padded to a multiple of the ranks, and the padding is removed before attention.
+It follows DeepSpeed-Ulysses (Jacobs et al. 2023, arXiv 2309.14509). Outside of attention, a rank holds some of the
+tokens with all heads. For attention, an all-to-all exchange gives it all tokens with some of the heads. Text and video
+tokens are divided separately, because blocks treat them differently. Each is padded to a multiple of the ranks, and the
+padding is removed before attention.
 """
 
 from typing import Any
@@ -18,9 +19,10 @@ from ...shared.errors import InputError
 
 
 def divide_tokens(transformer: nn.Module, group: Any, ranks: int) -> None:
-    """Makes the blocks of a transformer work on this rank's part of the tokens, in place. The layers around them see all tokens.
+    """Enables Ulysses sequence parallelism in place, so that each rank runs the blocks on its share of the tokens.
 
-    All ranks of the group must get the same samples. Raises InputError if the heads do not divide among the ranks.
+    The layers around the blocks see all tokens, and all ranks of the group must get the same samples. Raises InputError
+    if the attention heads do not divide among the ranks.
     """
     heads = transformer.config.num_attention_heads  # pyright: ignore[reportAttributeAccessIssue]
     if heads % ranks:  # pyright: ignore[reportOperatorIssue]
@@ -28,6 +30,7 @@ def divide_tokens(transformer: nn.Module, group: Any, ranks: int) -> None:
             f"parallel.sequence_parallel={ranks}: the transformer's {heads} heads do not divide among so many ranks. "
             f"Choose a divisor of {heads}."
         )
+
     attention = _UlyssesAttention(group, ranks)
     transformer.set_attn_processor(attention)  # pyright: ignore[reportCallIssue]
     transformer.transformer_blocks[0].register_forward_pre_hook(attention.divide, with_kwargs=True)  # pyright: ignore
@@ -42,17 +45,21 @@ class _UlyssesAttention:
         self.ranks = ranks
         self.num_text = self.num_video = 0
 
-    def divide(self, _block: nn.Module, inputs: tuple[Any, ...], named: dict[str, Any]) -> tuple[Any, dict[str, Any]]:
-        """Before the first block: keeps this rank's tokens of video and text, which are positional or keyword arguments."""
+    def divide(self, _block: nn.Module, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, dict[str, Any]]:
+        """Keeps only this rank's share of the video and text tokens. It is a forward pre-hook of the first block."""
         names = ("hidden_states", "encoder_hidden_states")
-        video, text = inputs[:2] if inputs else (named[name] for name in names)
+        video, text = args[:2] if args else (kwargs[name] for name in names)
         self.num_video = video.shape[1]
         self.num_text = text.shape[1]
-        own = [_pad(tokens, self.ranks, 1).chunk(self.ranks, 1)[dist.get_rank(self.group)] for tokens in (video, text)]
-        return ((*own, *inputs[2:]), named) if inputs else ((), named | dict(zip(names, own)))
+
+        rank = dist.get_rank(self.group)
+        local_tokens = [_pad(tokens, self.ranks, 1).chunk(self.ranks, 1)[rank] for tokens in (video, text)]
+        if args:
+            return (*local_tokens, *args[2:]), kwargs
+        return (), kwargs | dict(zip(names, local_tokens))
 
     def gather(self, _norm: nn.Module, inputs: tuple[Tensor, ...]) -> tuple[Tensor]:
-        """After the last block: all video tokens, on every rank."""
+        """Gathers the video tokens of all ranks. It is a forward pre-hook of the norm after the last block."""
         return (_AllGather.apply(inputs[0], self.group, self.ranks)[:, : self.num_video],)  # pyright: ignore
 
     def __call__(
@@ -72,32 +79,34 @@ class _UlyssesAttention:
         )
         query = query if attn.norm_q is None else attn.norm_q(query)
         key = key if attn.norm_k is None else attn.norm_k(key)
+
         query, key, value = (self._all_tokens(part, num_text) for part in (query, key, value))
         if image_rotary_emb is not None:
             for part in (query, key):
                 rotated: Any = apply_rotary_emb(part[:, :, self.num_text :], image_rotary_emb)
                 part[:, :, self.num_text :] = rotated
+
         output = self._all_heads(F.scaled_dot_product_attention(query, key, value)).transpose(1, 2).flatten(2)
         output = attn.to_out[1](attn.to_out[0](output))
         return output[:, num_text:], output[:, :num_text]
 
-    def _all_tokens(self, own: Float[Tensor, "B H s d"], num_text: int) -> Float[Tensor, "B h S d"]:
-        """This rank's tokens with all heads -> all tokens, text first, with this rank's heads."""
-        by_rank = own.unflatten(1, (self.ranks, -1)).movedim(1, 0)
+    def _all_tokens(self, local_tokens: Float[Tensor, "B H s d"], num_text: int) -> Float[Tensor, "B h S d"]:
+        """Exchanges this rank's tokens with all heads for all tokens, text first, with this rank's heads."""
+        by_rank = local_tokens.unflatten(1, (self.ranks, -1)).movedim(1, 0)
         by_rank = _AllToAll.apply(by_rank, self.group).movedim(0, 2)  # pyright: ignore
         text = by_rank[..., :num_text, :].flatten(2, 3)
         video = by_rank[..., num_text:, :].flatten(2, 3)
         return torch.cat((text[:, :, : self.num_text], video[:, :, : self.num_video]), dim=2)
 
     def _all_heads(self, tokens: Float[Tensor, "B h S d"]) -> Float[Tensor, "B H s d"]:
-        """All tokens with this rank's heads -> this rank's tokens with all heads."""
+        """Exchanges all tokens with this rank's heads for this rank's tokens with all heads."""
         parts = tokens.split((self.num_text, self.num_video), dim=2)
         by_rank = torch.cat([_pad(part, self.ranks, axis=2).unflatten(2, (self.ranks, -1)) for part in parts], dim=3)
         return _AllToAll.apply(by_rank.movedim(2, 0), self.group).movedim(0, 1).flatten(1, 2)  # pyright: ignore
 
 
 class _AllToAll(torch.autograd.Function):
-    """Sends part r of the first axis to rank r. The backward pass does the same exchange."""
+    """A differentiable all-to-all exchange, which sends slice r of the first axis to rank r."""
 
     @staticmethod
     def forward(context: Any, parts: Tensor, group: Any) -> Tensor:
@@ -113,24 +122,27 @@ class _AllToAll(torch.autograd.Function):
 
 
 class _AllGather(torch.autograd.Function):
-    """Gathers the tokens of all ranks. Each rank computes the same loss of them, so the gradient is the sum of `ranks` equal ones,
-    which the trainer averages."""
+    """A differentiable all-gather of the ranks' tokens.
+
+    Every rank computes the same loss from them, so the backward pass needs no exchange. It multiplies the local
+    gradient by the number of ranks, over which the trainer later averages.
+    """
 
     @staticmethod
-    def forward(context: Any, own: Tensor, group: Any, ranks: int) -> Tensor:
+    def forward(context: Any, local_tokens: Tensor, group: Any, ranks: int) -> Tensor:
         context.group = group
         context.ranks = ranks
-        parts = [torch.empty_like(own, memory_format=torch.contiguous_format) for _ in range(ranks)]
-        dist.all_gather(parts, own.contiguous(), group=group)
+        parts = [torch.empty_like(local_tokens, memory_format=torch.contiguous_format) for _ in range(ranks)]
+        dist.all_gather(parts, local_tokens.contiguous(), group=group)
         return torch.cat(parts, dim=1)
 
     @staticmethod
     def backward(context: Any, gradient: Tensor) -> tuple[Tensor, None, None]:  # pyright: ignore[reportIncompatibleMethodOverride]
-        own = gradient.chunk(context.ranks, dim=1)[dist.get_rank(context.group)]
-        return own * context.ranks, None, None
+        local_gradient = gradient.chunk(context.ranks, dim=1)[dist.get_rank(context.group)]
+        return local_gradient * context.ranks, None, None
 
 
 def _pad(tokens: Tensor, ranks: int, axis: int) -> Tensor:
     """Appends zeros, so that the axis divides among the ranks."""
-    short = -tokens.shape[axis] % ranks
-    return F.pad(tokens, [0, 0] * (tokens.ndim - 1 - axis) + [0, short]) if short else tokens
+    num_missing = -tokens.shape[axis] % ranks
+    return F.pad(tokens, [0, 0] * (tokens.ndim - 1 - axis) + [0, num_missing]) if num_missing else tokens

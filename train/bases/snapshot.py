@@ -1,6 +1,7 @@
-"""Where the files of a published base model are on this machine.
+"""Finds or downloads the files of a published base model.
 
-A base is always loaded from a folder. Given a name instead, diffusers and transformers ask the hub even if every file is cached.
+A base is always loaded from a folder. Given a name instead, diffusers and transformers ask the hub even if every file
+is cached.
 """
 
 from collections.abc import Sequence
@@ -21,7 +22,7 @@ PATTERNS = (*(f"{part}/*" for part in PARTS), INDEX, SCHEDULER, *LICENCES, "READ
 
 
 def find_file(base: str | Path, name: str) -> Path | None:
-    """A file that not every base has; None if this one has none, or if it is neither cached nor can be downloaded."""
+    """Returns the local path of a base model's optional file, or None if it is absent or cannot be downloaded."""
     try:
         path = fetch(base, [name]) / name
     except OSError:
@@ -30,13 +31,13 @@ def find_file(base: str | Path, name: str) -> Path | None:
 
 
 def read_json(base: str | Path, name: str) -> dict[str, Any]:
-    """The content of a JSON file that not every base has; empty if this one has none."""
+    """Reads an optional JSON file of a base model. Returns an empty dictionary if it is absent."""
     path = find_file(base, name)
     return tables.read_json(str(path)) if path else {}
 
 
 def read_licences(base: str | Path) -> dict[str, bytes]:
-    """The licence files of a base by their names; none if it has none, or cannot be reached."""
+    """Reads the licence files of a base model by name. The result is empty if the model cannot be reached."""
     try:
         folder = fetch(base, LICENCES)
     except OSError:
@@ -45,14 +46,16 @@ def read_licences(base: str | Path) -> dict[str, bytes]:
 
 
 def fetch(base: str | Path, patterns: Sequence[str] = PATTERNS, *, local_files_only: bool = False) -> Path:
-    """The folder `base`, the copy of one in a bucket, or the snapshot in the hub's cache, with the files that match `patterns`.
+    """Returns a local folder with a model's files that match `patterns`, and downloads those that are missing.
 
-    Missing files are downloaded; without a network the cached snapshot is used. Raises OSError if there is none.
+    `base` is a folder, a bucket URL, or a hub name with an optional `@revision`. Without a network, the hub's cached
+    snapshot is used. Raises OSError if there is none.
     """
     if files.is_remote(base):
         return _download(paths.of(base), patterns)
     if Path(base).is_dir():
         return Path(base)
+
     from huggingface_hub import snapshot_download
     from huggingface_hub.errors import HFValidationError
 
@@ -65,7 +68,7 @@ def fetch(base: str | Path, patterns: Sequence[str] = PATTERNS, *, local_files_o
 
 
 def without_address(base: str) -> str:
-    """The copy on this machine of a base that is in a bucket; any other base as it is."""
+    """Downloads a base model from a bucket URL and returns its local path. Any other name is returned unchanged."""
     return str(fetch(base)) if files.is_remote(base) else base
 
 

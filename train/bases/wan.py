@@ -1,8 +1,11 @@
-"""Wan 2.1 image-to-video: flow matching, whitened latents, a mask that marks the first frame, and CLIP features of that frame.
+"""Adapts Wan 2.1 image-to-video to the trainer.
+
+It uses flow matching, whitened latents, a mask that marks the first frame, and CLIP features of that frame.
 
 Wan has x = (1 - s) x_0 + s eps and v = eps - x_0. Divided by c = sqrt((1 - s)^2 + s^2), x is the noisy latent of
-`train.bases.diffusion` with alpha_bar = ((1 - s) / c)^2, and its velocity is (1 - 2 s) x / c + c v. So the rest of the trainer is
-the same for both kinds of diffusion. The loss is that of flow matching times c^2, which lies between 1/2 and 1.
+`train.bases.diffusion` with alpha_bar = ((1 - s) / c)^2, and its velocity is (1 - 2 s) x / c + c v. So the rest of the
+trainer is the same for both kinds of diffusion. The loss is that of flow matching times c^2, which lies between 1/2 and
+1.
 """
 
 import html
@@ -49,7 +52,10 @@ MASK_CHANNELS = 4
 
 
 class AutoencoderKLWan(diffusers.AutoencoderKLWan):
-    """Wan's VAE with latents in the transformer's units. Saved models load as diffusers' class, because the names are the same."""
+    """Wan's VAE, with latents normalized by their per-channel mean and standard deviation as the transformer expects.
+
+    It has the same name as the class of diffusers, so a saved model loads as that class.
+    """
 
     def encode(self, x: Tensor, return_dict: bool = True) -> Any:
         encoded: Any = super().encode(x)
@@ -93,10 +99,11 @@ class Wan(Base):
     rows_by_channel = False
     extra_parts = ("image_encoder", "image_processor")
     shift: ClassVar[float] = 3.0
-    """The flow-matching shift of timesteps towards noise, for a model without a scheduler: the published value for 480p."""
+    """The flow-matching timestep shift for a model without a scheduler. It is the published value for 480p."""
     guidance = 5.0
 
     def check(self, transformer: Any, vae: Any = None) -> None:
+        """Raises InputError unless the networks and the noise schedule are those of a supported Wan model."""
         takes_last_frame = transformer.config.pos_embed_seq_len is not None
         is_text_to_video = transformer.config.in_channels < self.channels + self.image_channels
         if (vae and vae.config.z_dim != self.channels) or is_text_to_video or takes_last_frame:
@@ -104,9 +111,14 @@ class Wan(Base):
                 "this is not the 14B image-to-video model of Wan 2.1: use Wan-AI/Wan2.1-I2V-14B-480P-Diffusers"
             )
         self._check_channels(transformer)
-        known = {"prediction_type": ("flow_prediction",), "use_flow_sigmas": (True,), "use_dynamic_shifting": (False,)}
+
+        allowed = {
+            "prediction_type": ("flow_prediction",),
+            "use_flow_sigmas": (True,),
+            "use_dynamic_shifting": (False,),
+        }
         classes = (UniPCMultistepScheduler.__name__, "FlowMatchEulerDiscreteScheduler")
-        check_schedule(transformer, known | {"_class_name": classes, "num_train_timesteps": (NUM_TIMESTEPS,)})
+        check_schedule(transformer, allowed | {"_class_name": classes, "num_train_timesteps": (NUM_TIMESTEPS,)})
 
     def negative_prompt(self) -> str:
         from .pipeline import wan_negative_prompt  # imported late: it loads the pipelines of diffusers
@@ -119,6 +131,10 @@ class Wan(Base):
     def sample(
         self, transformer: Any, start: Sample, image: ImageChannels, text: Text, steps: int, guide: Guide
     ) -> Sample:
+        """Denoises one video from the noise `start` with Wan's flow-matching scheduler.
+
+        `image` and `text` have a row for each prompt, and `guide` combines the predictions for these prompts.
+        """
         scheduler = self.scheduler(transformer)
         x = start
         scheduler.set_timesteps(steps)
@@ -134,6 +150,7 @@ class Wan(Base):
         return ((1 - sigma) / _norm(sigma)) ** 2
 
     def scheduler(self, transformer: Any) -> Any:
+        """Builds the noise scheduler that the transformer was published with, or by default a flow-matching UniPC."""
         if schedule := schedule_of(transformer):
             return getattr(diffusers, schedule["_class_name"]).from_config(schedule)
         return UniPCMultistepScheduler(
@@ -161,7 +178,10 @@ class Wan(Base):
     def _flow(
         self, transformer: Any, x: Noisy, image: ImageChannels, text: Text, times: Float[Tensor, " B *tokens"]
     ) -> Noisy:
-        """Wan's prediction of eps - x_0, for latents with Wan's noise. `times` are in 0..1000, for each sample or each token."""
+        """Runs the Wan transformer on noisy latents, and returns its flow-matching prediction eps - x_0.
+
+        `x` follows Wan's own noise schedule. `times` are between 0 and 1000, for each sample or for each token.
+        """
         width = transformer.config.image_dim
         flow = transformer(
             hidden_states=self.transformer_input(x, image).transpose(1, 2).to(transformer.dtype),
@@ -181,7 +201,7 @@ class Wan(Base):
         return latents.encode(vae, torch.cat((image[:, None], gray), dim=1)).mean
 
     def _show(self, latent: Float[Tensor, "B G D h w"], frames: int, noise: Noise | None) -> ImageChannels:
-        """A mask that marks the first frame, and the `image_latent`, which is never blurred."""
+        """Prepends mask channels that mark the first frame to the `image_latent`. Wan adds no noise to it."""
         mask = torch.zeros_like(latent[:, :, :MASK_CHANNELS])
         mask[:, 0] = 1
         return torch.cat((mask, latent), dim=2)
@@ -195,6 +215,7 @@ class Wan(Base):
         return 4 + 2 + 2 * config.ffn_dim / (config.num_attention_heads * config.attention_head_dim)
 
     def load_extra_parts(self, folder: str | Path) -> dict[str, Any]:
+        """Loads the CLIP image encoder and its processor, if the transformer takes image embeddings."""
         if not network_config(self.transformer, folder, "transformer").get("image_dim"):
             return {}
         from transformers import CLIPImageProcessor, CLIPVisionModel
@@ -205,14 +226,16 @@ class Wan(Base):
     def context(
         self, text: Text, extra_parts: Mapping[str, Any], image: Float[Tensor, "B H W 3"]
     ) -> Float[Tensor, "B N D"]:
-        """CLIP's tokens of the image, padded to the width of the text tokens; then the text.
+        """Builds the cross-attention context by prepending the image's CLIP tokens to the text embeddings.
 
-        As the model's image processor says, CLIP sees either the central square or the whole image resized to a square.
+        The CLIP tokens are zero-padded to the width of the text. Depending on the model's image processor, CLIP sees
+        the central square or the whole image resized to a square.
         """
         if not extra_parts:
             return text
         encoder = extra_parts["image_encoder"]
         processor = extra_parts["image_processor"]
+
         if processor.do_center_crop and processor.size.get("shortest_edge"):
             height, width = image.shape[1:3]
             side = min(height, width)
@@ -221,6 +244,7 @@ class Wan(Base):
         size = encoder.config.image_size
         pixels = F.interpolate((image.movedim(-1, 1) + 1) / 2, (size, size), mode="bicubic", antialias=True).clamp(0, 1)
         mean, std = sent(torch.tensor([processor.image_mean, processor.image_std]), image.device)[:, :, None, None]
+
         with torch.no_grad():
             states = encoder(((pixels - mean) / std).to(encoder.dtype), output_hidden_states=True).hidden_states[-2]
         return torch.cat((F.pad(states, (0, text.shape[-1] - states.shape[-1])).to(text.dtype), text), dim=1)

@@ -1,7 +1,8 @@
-"""Wan 2.2 TI2V-5B: latents of 48 channels and 16 x 16 pixels, and a first frame that is part of the video.
+"""Adapts Wan 2.2 TI2V-5B to the trainer. Its latents have 48 channels, and cells of 16 x 16 pixels.
 
-The other bases see the first frame in channels of its own. Here its clean latent takes the place of the first latent frame, whose
-tokens get the time 0. The geometry of that frame is still noisy, so the transformer learns to infer its time from the others.
+The other bases get the first frame in separate channels. Here its clean latent takes the place of the first latent
+frame, whose tokens get the timestep 0. The geometry of that frame is still noisy, so the transformer learns to infer
+its timestep from the others.
 """
 
 from collections.abc import Mapping
@@ -36,11 +37,11 @@ class Wan22(Wan):
         return config["out_channels"] in (cls.channels, 2 * cls.channels)
 
     def predict(self, transformer: Any, noisy: Noisy, image: ImageChannels, text: Text, t: Times) -> Noisy:
+        """Predicts the velocity of the noisy latents. For the given first frame, it returns the exact velocity."""
         v = super().predict(transformer, noisy, image, text, t)
         signal = sent(self.alpha_bar(transformer), noisy.device)[t]
-        return torch.where(
-            self._known(v, image), diffusion.velocity_of(noisy, self.with_image(noisy, image), signal), v
-        )
+        exact_v = diffusion.velocity_of(noisy, self.with_image(noisy, image), signal)
+        return torch.where(self._known(v, image), exact_v, v)
 
     def _flow(
         self, transformer: Any, x: Noisy, image: ImageChannels, text: Text, times: Float[Tensor, " B *tokens"]
@@ -68,7 +69,7 @@ class Wan22(Wan):
         first = torch.cat((torch.ones_like(latent[:, :, :1]), latent), dim=2)
         return torch.cat((first, first.new_zeros(len(first), frames - 1, *first.shape[2:])), dim=1)
 
-    def _known(self, of: Noisy, image: ImageChannels) -> Tensor:
+    def _known(self, like: Noisy, image: ImageChannels) -> Tensor:
         """A mask of the given latents: True in the RGB channels of the first latent frame, False elsewhere."""
-        known = (image[:, :, :1] > 0).expand(-1, -1, self.channels, -1, -1)
-        return torch.cat((known, torch.zeros_like(of[:, :, self.channels :], dtype=torch.bool)), 2)
+        rgb_mask = (image[:, :, :1] > 0).expand(-1, -1, self.channels, -1, -1)
+        return torch.cat((rgb_mask, torch.zeros_like(like[:, :, self.channels :], dtype=torch.bool)), 2)
