@@ -1,7 +1,8 @@
-"""Judges each step by those before it: whether its gradient is a spike, and whether training has diverged.
+"""Detects gradient spikes and divergence, by comparing each step with those before it.
 
-The arithmetic mean of the loss in its best window is the `level`. Recent steps are compared with it by their geometric mean. That
-is below the arithmetic mean by a factor that grows with the noise, so a noisy loss, such as that of one sample, gets more room.
+The arithmetic mean of the loss in its best window is the `level`. Recent steps are compared with it by their geometric
+mean. That is below the arithmetic mean by a factor that grows with the noise, so a noisy loss, such as that of one
+sample, gets more room.
 """
 
 import math
@@ -30,7 +31,10 @@ PATIENCE = 100
 
 
 class Health(BaseModel):
-    """Statistics of the recent losses and gradient norms. They are the same on every rank, and part of a checkpoint."""
+    """Detects gradient spikes and divergence from the recent losses and gradient norms.
+
+    Its state is the same on every rank, and is part of a checkpoint.
+    """
 
     level: float | None = None
     """The loss level: the running minimum of the mean loss. None after a change of stage, loss weights or data."""
@@ -41,7 +45,7 @@ class Health(BaseModel):
     losses: list[float] = []
     norms: list[float] = []
     ratios: list[float] = []
-    """The loss of each recent step relative to the loss level; or the same ratio of its gradient norm, scaled down, if larger."""
+    """Each recent step's loss over the loss level, or its scaled-down relative gradient norm if that is larger."""
     num_diverged: int = 0
     """The number of steps since the run diverged; 0 if it has not, or has recovered."""
     num_spikes: int = 0
@@ -53,24 +57,36 @@ class Health(BaseModel):
         return bool(self.num_diverged) or max(self.ratios[-EXPLOSION_STEPS:], default=0) > EXPLOSION_FACTOR
 
     def for_other_loss(self, old_stage: str, new_stage: str) -> "Health":
-        """The statistics after a change of stage, loss weights or data. Suspect weights are not measured anew."""
+        """Returns fresh statistics for use after a change of training stage, loss weights or data.
+
+        A run that may be diverging keeps its statistics within a stage, so that its high loss is not taken as normal.
+        """
         if self.is_suspect and old_stage == new_stage:
             return self
         levels = self.stage_levels | ({old_stage: self.level} if self.level else {})
         return Health(stage_levels=levels, inherited=levels.get(new_stage))
 
     def set_level(self, losses: Sequence[float]) -> None:
-        """Sets the loss level from these losses, which are measured before any step with the current stage and data."""
-        if not (losses := [loss for loss in losses if loss > 0]):
+        """Sets the baseline loss against which divergence is detected.
+
+        `losses` are measured before any optimizer step with the current stage and data.
+        """
+        losses = [loss for loss in losses if loss > 0]
+        if not losses:
             return
+
         mean = fmean(min(loss, MAX_LOSS) for loss in losses)
-        if self.inherited:  # the cap is for weights that the last step has destroyed
+        if self.inherited:
+            # The cap matters if the last step has destroyed the weights.
             self.level = min(max(mean, self.inherited), EXPLOSION_FACTOR * self.inherited)
-        else:  # a few losses can be low by chance, at timesteps with little noise; an untrained model has a loss near 1
-            self.level = max(mean, 1.0) if len(losses) < WINDOW / 2 else mean
+        elif len(losses) < WINDOW / 2:
+            # A few losses can be low by chance, at timesteps with little noise. An untrained model has a loss near 1.
+            self.level = max(mean, 1.0)
+        else:
+            self.level = mean
 
     def is_spike(self, norm: float, factor: float | None) -> bool:
-        """Whether the norm is more than `factor` times the usual one. Call it once for each step."""
+        """Returns whether a gradient norm exceeds `factor` times the recent median. Call it once for each step."""
         is_spike = factor is not None and len(self.norms) >= WINDOW and norm > factor * median_low(self.norms)
         self.num_spikes = self.num_spikes + 1 if is_spike else 0
         if self.num_spikes >= MAX_SPIKES and not self.num_diverged:
@@ -78,10 +94,11 @@ class Health(BaseModel):
         return is_spike
 
     def add(self, loss: float, norm: float, divergence: float) -> bool:
-        """Takes the loss and the gradient norm of a step. Returns True if the weights before the step were healthy.
+        """Records a step's loss and gradient norm, and updates whether training has diverged.
 
-        They were if the last n steps were near the level, for every n up to the window. A divergence ends only if the mean of the
-        whole window is near the level too.
+        `divergence` is the threshold, as a multiple of the baseline loss. Returns True if the weights before the step
+        were healthy, which means that the last n steps were near the baseline for every n up to `WINDOW`. A divergence
+        ends only when the mean of the whole window is near the baseline too.
         """
         if loss <= 0:  # its samples have no label for this stage
             return False
@@ -89,8 +106,12 @@ class Health(BaseModel):
         if self.level is None:
             self.set_level([loss])
         assert self.level is not None
-        ratio = max(loss / self.level, norm / max(1.0, median_low(self.norms or [norm])) / NORM_FACTOR)
+
+        usual_norm = max(1.0, median_low(self.norms or [norm]))
+        ratio = max(loss / self.level, norm / usual_norm / NORM_FACTOR)
         self.ratios = [*self.ratios, ratio][-WINDOW:]
+
+        # A run diverges by a few extreme steps, or by a whole window of high ones.
         explosion = EXPLOSION_FACTOR * divergence
         logs = [math.log(min(max(ratio, 1 / EXPLOSION_FACTOR), explosion)) for ratio in reversed(self.ratios)]
         is_healthy = max(accumulate(log / math.log(divergence) - DRIFT for log in logs)) <= 1 - DRIFT
@@ -99,6 +120,8 @@ class Health(BaseModel):
         has_recovered = is_healthy and fmean(map(math.exp, logs)) <= divergence**DRIFT
         is_diverged = has_exploded or is_high or (self.num_diverged > 0 and not has_recovered)
         self.num_diverged = self.num_diverged + 1 if is_diverged else 0
+
+        # Update the baselines, but keep outliers from distorting them.
         self.losses = [*self.losses, min(loss, divergence * self.level)][-BASELINE_STEPS:]
         if ratio <= divergence:
             self.norms = [*self.norms, norm][-BASELINE_STEPS:]

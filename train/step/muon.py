@@ -1,6 +1,7 @@
-"""Muon (Jordan et al., 2024): the update of each weight matrix is its momentum, with all singular values set to about 1.
+"""The Muon optimizer (Jordan et al., 2024), which updates each weight matrix by its orthogonalized momentum.
 
-`torch.optim.Muon` takes neither convolution kernels nor biases, and always iterates in bfloat16, which most CPUs only emulate.
+`torch.optim.Muon` takes neither convolution kernels nor biases, and always iterates in bfloat16, which most CPUs only
+emulate.
 """
 
 import math
@@ -21,7 +22,10 @@ MIN_SIDE = 16
 
 
 class Muon(torch.optim.AdamW):
-    """Muon for the hidden matrices and kernels of `networks`, and AdamW for all other weights. Muon's momentum is `betas[0]`."""
+    """An optimizer that applies Muon to the hidden matrices and kernels of `networks`, and AdamW to all other weights.
+
+    Muon's momentum is `betas[0]`.
+    """
 
     def __init__(
         self,
@@ -37,6 +41,7 @@ class Muon(torch.optim.AdamW):
 
     @torch.no_grad()
     def step(self, closure: None = None) -> None:  # pyright: ignore[reportIncompatibleMethodOverride]
+        """Updates the hidden matrices with Muon, and then the remaining weights with AdamW."""
         for group in self.param_groups:
             for weight in group["params"]:
                 if weight.grad is not None and id(weight) in self._hidden:
@@ -45,12 +50,15 @@ class Muon(torch.optim.AdamW):
         super().step()
 
     def _update(self, weight: Tensor, gradient: Tensor, group: dict[str, Any]) -> None:
+        """Applies one Muon update to a weight: orthogonalized Nesterov momentum, with decoupled weight decay."""
         state = self.state[weight]
         beta = group["betas"][0]
         if not state:
             state.update(step=torch.zeros(()), momentum=torch.zeros_like(weight))
         state["step"] += 1
         nesterov = gradient.lerp(state["momentum"].lerp_(gradient, 1 - beta), beta)
+
+        # Orthogonalization needs the whole matrix, so a sharded one is gathered.
         whole = nesterov.full_tensor() if isinstance(nesterov, DTensor) else nesterov
         matrix = whole.flatten(1)
         update = (orthogonalize(matrix, self._dtype) * ADAM_RMS * math.sqrt(max(matrix.shape))).reshape(whole.shape)
@@ -60,7 +68,10 @@ class Muon(torch.optim.AdamW):
 
 
 def orthogonalize(matrix: Tensor, dtype: torch.dtype = torch.float32) -> Tensor:
-    """The matrix with the same singular vectors, and singular values between 0.68 and 1.2 unless they were nearly 0."""
+    """Approximately orthogonalizes a matrix by Newton-Schulz iterations in `dtype`.
+
+    The singular vectors stay the same. The singular values end between 0.68 and 1.2, unless they were nearly 0.
+    """
     if len(matrix) > matrix.shape[1]:
         return orthogonalize(matrix.T, dtype).T
     a, b, c = NEWTON_SCHULZ
@@ -72,6 +83,9 @@ def orthogonalize(matrix: Tensor, dtype: torch.dtype = torch.float32) -> Tensor:
 
 
 def _is_hidden_matrix(name: str, weight: Tensor) -> bool:
-    """Whether Muon updates a weight: a matrix of a numbered layer. Input and output layers need large updates of low rank."""
+    """Returns whether a weight is a matrix of a numbered layer, which Muon updates.
+
+    Input and output layers are left to AdamW, because they need large updates of low rank.
+    """
     is_numbered = any(part.isdigit() for part in name.split("."))
     return is_numbered and weight.ndim >= 2 and min(len(weight), weight.numel() // len(weight)) >= MIN_SIDE

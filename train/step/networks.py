@@ -52,7 +52,7 @@ class Networks:
         return parallel.precision(self.config, self.world.device)
 
     def accumulating(self, *, is_last: bool = True) -> AbstractContextManager[None]:
-        """Returns the context for both passes of a micro-batch. Replicas exchange gradients only in a step's last one."""
+        """Returns the context for a micro-batch's forward and backward pass. Replicas synchronize only if `is_last`."""
         parallel.set_gradient_sync(self.trained.values(), self.config, last=is_last)
         return parallel.attention(self.config, self.world.device)
 

@@ -25,7 +25,7 @@ class Optimizer:
         self._check: update_check.UpdateCheck | None = None
 
     def clip_gradient(self, batch_weight: float) -> float:
-        """Makes the gradient a mean over the samples that could be read, and clips it. Returns its norm before clipping."""
+        """Rescales the gradient to a mean over the readable samples, and clips it. Returns its norm before clipping."""
         if batch_weight and batch_weight != self.phase.batch:
             for parameter in self.parameters:
                 if parameter.grad is not None:
@@ -39,7 +39,10 @@ class Optimizer:
         return self.phase.options.learning_rate * min(warmup, self.phase.options.cooling(phase_step))
 
     def step(self, step: int, learning_rate: float) -> None:
-        """Applies the gradient. In the first steps of the phase, it raises InputError if a trained tensor does not change."""
+        """Takes an optimizer step at this learning rate.
+
+        In the first steps of a training phase, it raises InputError if a tensor that should change does not.
+        """
         set_rate(self.torch_optimizer, learning_rate)
         if step == self.phase.steps.start:
             modules = stages.trainable(self.phase.stage, self.networks.models)
@@ -50,18 +53,20 @@ class Optimizer:
             self.torch_optimizer.step()
 
     def update_ema(self, step: int) -> None:
-        """Moves the averages toward the new weights. The decay starts low, so that the first weights are soon forgotten."""
-        if self.config.ema_decay is not None:
-            phase_step = step - self.phase.steps.start
-            decay = min(self.config.ema_decay, (1 + phase_step) / (10 + phase_step))
-            updated = {id(parameter) for parameter in self.parameters}
-            for name, parameter in self.networks.parameters().items():
-                if id(parameter) in updated:
-                    self.networks.ema[name].lerp_(parameter.detach(), 1 - decay)
+        """Updates the EMA of the trained weights. The decay starts low, so that early weights are soon forgotten."""
+        if self.config.ema_decay is None:
+            return
+
+        phase_step = step - self.phase.steps.start
+        decay = min(self.config.ema_decay, (1 + phase_step) / (10 + phase_step))
+        trained_ids = {id(parameter) for parameter in self.parameters}
+        for name, parameter in self.networks.parameters().items():
+            if id(parameter) in trained_ids:
+                self.networks.ema[name].lerp_(parameter.detach(), 1 - decay)
 
 
 def build(config: Adam, phase: Phase, parameters: list[nn.Parameter], *, networks: Networks) -> torch.optim.Optimizer:
-    """Builds the torch optimizer that a phase asks for."""
+    """Builds the torch optimizer of a training phase: AdamW, 8-bit AdamW or Muon."""
     options = {"lr": phase.learning_rate, "betas": config.betas, "weight_decay": config.weight_decay}
     if config.bits == 8:
         from torchao.optim import AdamW8bit  # pyright: ignore[reportMissingImports]
@@ -83,23 +88,23 @@ def set_rate(optimizer: torch.optim.Optimizer, learning_rate: float) -> None:
 
 
 def create_state(optimizer: torch.optim.Optimizer, parameters: Iterable[nn.Parameter]) -> None:
-    """Creates what the optimizer keeps of these parameters, by a step that changes none of them."""
-    chosen = list(parameters)
+    """Makes the optimizer allocate its state for these parameters, by a dummy step with a learning rate of 0."""
+    parameter_list = list(parameters)
     learning_rate = float(optimizer.param_groups[0]["lr"])
     set_rate(optimizer, 0.0)
-    for parameter in chosen:
+    for parameter in parameter_list:
         parameter.grad = torch.zeros_like(parameter)
     optimizer.step()
-    for parameter in chosen:
+    for parameter in parameter_list:
         parameter.grad = None
     set_rate(optimizer, learning_rate)
 
 
-def restore_quantized(mean: Any, values: Tensor, scale: Tensor) -> None:
-    """Sets an 8-bit running mean to what it was, from its dequantized values and the scales of its blocks.
+def restore_quantized(moment: Any, values: Tensor, scale: Tensor) -> None:
+    """Restores a moment of 8-bit Adam exactly, from its dequantized values and its per-block scales.
 
     `copy_` would choose new scales, and so round the values again.
     """
-    mean.scale.copy_(scale)
-    scaled = values.to(mean.device).view(len(scale), -1) / mean.scale[:, None]
-    mean.codes.copy_(torch.bucketize(scaled, (mean.qmap[1:] + mean.qmap[:-1]) / 2).view_as(mean.codes))
+    moment.scale.copy_(scale)
+    scaled = values.to(moment.device).view(len(scale), -1) / moment.scale[:, None]
+    moment.codes.copy_(torch.bucketize(scaled, (moment.qmap[1:] + moment.qmap[:-1]) / 2).view_as(moment.codes))

@@ -1,8 +1,8 @@
-"""How a model runs on one or many ranks: process groups, sharding, precision, compilation and activation checkpointing.
+"""Runs a model on one or many ranks: process groups, sharding, precision, compilation and activation checkpointing.
 
-There is always a process group, of one rank if there is only one, so that training, saving and tests take a single path. Sharding
-is FSDP2; replicas are its hybrid form with shards of one rank. Weights, gradients and their reduction are float32. On GPUs the
-arithmetic is bfloat16.
+There is always a process group, even for a single rank, so that training, saving and tests take the same path. Sharding
+is FSDP2; replicas are its hybrid form with shards of one rank. Weights, gradients and their reduction are float32. On
+GPUs the arithmetic is bfloat16.
 """
 
 import math
@@ -48,7 +48,7 @@ FLOAT32_PARTS = (
     *("heads", "motion_branch", "motion_blend"),
     *("dense_out", "inpaint_out", "intrinsics_out", "pose_out", "motion_out"),
 )
-"""Submodules that compute in float32 whatever the rest does: of the decoder, and the last layers of the geometry head."""
+"""Submodules that always compute in float32: parts of the decoder, and the last layers of the geometry head."""
 STEP_TIMEOUT = timedelta(minutes=30)
 """How long a rank waits for the others during training steps, before it concludes that one of them hangs."""
 TRANSFER_TIMEOUT = timedelta(hours=24)
@@ -107,8 +107,8 @@ class World:
         return values
 
     def gather_samples(self, items: list[T]) -> list[T]:
-        """Concatenates the ranks' lists about their samples. Of the ranks that share samples, only the first counts."""
-        return [item for of_rank in self.gather(items)[:: self.sequence] for item in of_rank]
+        """Concatenates the ranks' per-sample lists, counting each sequence-parallel group once."""
+        return [item for rank_items in self.gather(items)[:: self.sequence] for item in rank_items]
 
     def wait(self) -> None:
         dist.barrier(group=self._current_group)
@@ -123,7 +123,10 @@ class World:
 
     @contextmanager
     def _using_group(self, group: Any) -> Iterator[None]:
-        """Switches to a process group. The ranks meet at both ends, so its timeout covers exactly the enclosed work."""
+        """Temporarily uses another process group.
+
+        Barriers at both ends make its timeout cover only the enclosed work.
+        """
         self.wait()
         self._entered_groups.append(group)
         try:
@@ -138,13 +141,18 @@ class World:
 
     @contextmanager
     def together(self) -> Iterator[None]:
-        """If one rank raises an InputError or a storage error in this block, all raise it. The block must have no collective."""
+        """Propagates an InputError or StorageError that any rank raises in this block to all ranks.
+
+        The block must not contain a collective operation.
+        """
         error = None
         try:
             yield
         except (InputError, StorageError) as raised:
             error = raised
-        if self.sum([float(error is not None)])[0]:
+
+        (num_failed,) = self.sum([float(error is not None)])
+        if num_failed:
             errors = self.gather(error)
             raise error or next(filter(None, errors))
 
@@ -154,7 +162,10 @@ class World:
             return work() if self.is_first else None
 
     def all_failed_at(self, step: int) -> bool:
-        """Called after an error: whether every rank calls it soon, and with this step."""
+        """Returns whether all ranks failed at the same training step. A rank calls it after its own error.
+
+        The result is False if another rank does not call it within `RESCUE_TIMEOUT`.
+        """
         extremes = torch.tensor([step, -step])
         try:
             dist.all_reduce(extremes, dist.ReduceOp.MAX, group=self.rescue_group)
@@ -165,16 +176,22 @@ class World:
 
 @contextmanager
 def join() -> Iterator[World]:
-    """Joins the ranks that torchrun or Ray Train started, or makes a group of one. A group that was there is not destroyed."""
+    """Initializes torch.distributed, and yields this process's rank, device and process groups.
+
+    It joins the ranks that torchrun or Ray Train started, or else creates a group of one. On exit, it destroys the
+    default process group only if it created it.
+    """
     device = default_device()
-    cuda = device.type == "cuda"
-    if cuda:
+    is_cuda = device.type == "cuda"
+    if is_cuda:
         torch.cuda.set_device(device)
+
     creates_group = not dist.is_initialized()
     if creates_group:
-        backend = "cpu:gloo,cuda:nccl" if cuda else "gloo"
-        single = {} if "WORLD_SIZE" in os.environ else {"store": dist.HashStore(), "rank": 0, "world_size": 1}
-        dist.init_process_group(backend, timeout=STEP_TIMEOUT, **single)
+        backend = "cpu:gloo,cuda:nccl" if is_cuda else "gloo"
+        options = {} if "WORLD_SIZE" in os.environ else {"store": dist.HashStore(), "rank": 0, "world_size": 1}
+        dist.init_process_group(backend, timeout=STEP_TIMEOUT, **options)
+
     try:
         yield World(
             rank=dist.get_rank(),
@@ -199,13 +216,17 @@ def with_sequence_parallel(world: World, config: Parallel) -> World:
 
 
 def check(schedule: Iterable[ScheduledPhase], config: Parallel, world_size: int) -> None:
-    """Raises InputError for a batch that ranks cannot share evenly: unequal work would hang collectives."""
+    """Raises InputError unless each training phase's batch divides evenly among the ranks and into micro-batches.
+
+    Unequal work would hang the collective operations.
+    """
     sequence = config.sequence_parallel
     if world_size % sequence:
         raise InputError(
             f"parallel.sequence_parallel is {sequence}, which does not divide {world_size} ranks. "
             "Set it to a divisor of the number of GPUs."
         )
+
     shares = world_size // sequence
     for phase in schedule:
         share, remainder = divmod(phase.batch, shares)
@@ -222,7 +243,7 @@ def check(schedule: Iterable[ScheduledPhase], config: Parallel, world_size: int)
 
 
 def computes_in(config: Parallel, device: torch.device) -> torch.dtype:
-    """The precision of arithmetic. Weights, gradients and their reduction are always float32."""
+    """Returns the dtype of the arithmetic. Trained weights, gradients and their reduction are always float32."""
     if config.precision == "float32" or (config.precision == "auto" and device.type != "cuda"):
         return torch.float32
     return torch.bfloat16
@@ -236,28 +257,30 @@ def precision(config: Parallel, device: torch.device) -> torch.autocast:
 
 @contextmanager
 def attention(config: Parallel, device: torch.device) -> Iterator[None]:
-    """On a CPU in bfloat16, computes attention by plain matrix products: the fused kernel takes four times as long there.
+    """Selects the math backend of attention for bfloat16 on a CPU, where the fused kernel takes four times as long.
 
-    It must enclose the backward pass too, in which checkpointed blocks are computed again.
+    The context must enclose the backward pass too, in which checkpointed blocks are recomputed.
     """
     if device.type != "cpu" or computes_in(config, device) == torch.float32:
         yield
         return
-    before = torch.backends.cuda.fp16_bf16_reduction_math_sdp_allowed()  # despite its name, for all devices
+
+    was_allowed = torch.backends.cuda.fp16_bf16_reduction_math_sdp_allowed()  # despite its name, for all devices
     torch.backends.cuda.allow_fp16_bf16_reduction_math_sdp(True)
     try:
         with sdpa_kernel(SDPBackend.MATH):
             yield
     finally:
-        torch.backends.cuda.allow_fp16_bf16_reduction_math_sdp(before)
+        torch.backends.cuda.allow_fp16_bf16_reduction_math_sdp(was_allowed)
 
 
 def place(module: nn.Module, config: Parallel, world: World) -> None:
-    """Moves a module that will be trained to its device; checkpoints, compiles and shards its blocks as configured.
+    """Prepares a network for training, in place, and moves it to its device.
 
-    Only the first rank needs to have the weights, see `receive`. All in place: the names of the weights, and so of checkpoints, are
-    the same for any number of ranks.
-    Raises InputError for weights that are not float32: small updates would be rounded away.
+    It applies sequence parallelism, activation checkpointing, float8, compilation and FSDP as configured. Parameter
+    names stay the same, so checkpoints fit any number of ranks. Only the first rank needs to have the weights.
+
+    Raises InputError for weights that are not float32, because small updates would be rounded away.
     """
     for name, parameter in module.named_parameters():
         if parameter.dtype != torch.float32:
@@ -266,6 +289,7 @@ def place(module: nn.Module, config: Parallel, world: World) -> None:
             )
     if world.size > 1:
         world.wait()  # the first rank may still be downloading the weights
+
     if world.sequence > 1 and bases.is_transformer(module):
         bases.of(module).divide_tokens(module, world.sequence_group, world.sequence)
     checkpoint_activations(module, config.activation_checkpointing)
@@ -273,6 +297,7 @@ def place(module: nn.Module, config: Parallel, world: World) -> None:
         _convert_to_float8(module, world.device)
     if config.compile and bases.is_transformer(module):
         _compile_blocks(module)
+
     if uses_fsdp(config, world):
         _shard(module, config, world)
     else:
@@ -285,9 +310,9 @@ def uses_fsdp(config: Parallel, world: World) -> bool:
 
 
 def _convert_to_float8(transformer: nn.Module, device: torch.device) -> None:
-    """Lets the linear layers of the blocks multiply in 8 bits; their weights and names stay.
+    """Converts the linear layers of the transformer's blocks to float8 training, keeping their weights and names.
 
-    Raises InputError for a device that cannot, and without the package torchao.
+    Raises InputError if the GPU does not support float8, or if torchao is not installed.
     """
     if device.type != "cuda" or torch.cuda.get_device_capability(device) < (8, 9):
         raise InputError(
@@ -297,6 +322,7 @@ def _convert_to_float8(transformer: nn.Module, device: torch.device) -> None:
         from torchao import float8  # pyright: ignore[reportMissingImports]
     except ImportError:
         raise InputError("parallel.precision=float8 needs the package torchao: pip install torchao") from None
+
     # the weight gradient is a product over the tokens, whose number must be a multiple of 16 like the widths
     config = float8.Float8LinearConfig(pad_inner_dim=True)
     for block in blocks(transformer):
@@ -308,10 +334,10 @@ def _convert_to_float8(transformer: nn.Module, device: torch.device) -> None:
 
 
 def _compile_blocks(transformer: nn.Module) -> None:
-    """Compiles the computation of each block, but not the gathering of its weights around it. All blocks share one graph.
+    """Applies `torch.compile` to each transformer block, leaving FSDP's hooks outside. All blocks share one graph.
 
-    Activation checkpointing lies inside the compiled part: from outside it could not choose single operators. The decoder is not
-    compiled: its many small parts would take minutes, for a twentieth of the work.
+    Activation checkpointing lies inside the compiled part, because from outside it could not select single operators.
+    The decoder is not compiled: its many small parts would take minutes, for a twentieth of the work.
     """
     torch.compiler.config.recompile_limit = max(torch.compiler.config.recompile_limit, MAX_GRAPHS)
     for block in blocks(transformer):
@@ -319,14 +345,15 @@ def _compile_blocks(transformer: nn.Module) -> None:
 
 
 def _shard(module: nn.Module, config: Parallel, world: World) -> None:
-    """Shards by FSDP2: each block gathers its weights just before it runs, in the precision of the arithmetic.
+    """Shards a network with FSDP2, so that each block gathers its weights in the compute dtype just before it runs.
 
-    Blocks come to the device one after the other, so that it never holds the whole module. The outermost module is resharded after
-    its forward pass like all others. By default it would stay gathered until a backward pass, which validation and previews do not
-    have: `parameters()` would then give temporary copies to the next optimizer or checkpoint.
+    Blocks are moved to the device one at a time, so that it never holds the whole network. The root module is resharded
+    after its forward pass like all others. By default it would stay gathered until a backward pass, which validation
+    and previews do not have. `parameters()` would then give temporary copies to the next optimizer or checkpoint.
     """
-    # it warns of writing into outputs, which nothing here does
+    # The warning is about modifying outputs in place, which nothing here does.
     warnings.filterwarnings("ignore", message="FSDP2-wrapped module .* returned a view tensor")
+
     if config.mode == "ddp":
         mesh = init_device_mesh(world.device.type, (world.size, 1), mesh_dim_names=("replica", "shard"))
     else:
@@ -335,6 +362,7 @@ def _shard(module: nn.Module, config: Parallel, world: World) -> None:
     policy = MixedPrecisionPolicy(param_dtype=dtype, reduce_dtype=torch.float32, cast_forward_inputs=False)
     offload = CPUOffloadPolicy(pin_memory=world.device.type == "cuda") if config.offload else OffloadPolicy()
     shard = partial(fully_shard, mesh=mesh, offload_policy=offload, reshard_after_forward=True)
+
     for name, part in module.named_modules():
         if name.rpartition(".")[2] in FLOAT32_PARTS:
             receive(part, world)
@@ -344,14 +372,19 @@ def _shard(module: nn.Module, config: Parallel, world: World) -> None:
         shard(block, mp_policy=policy)
     if hasattr(module, "encode"):
         _register_vae_methods(module)
-    # FSDP2 takes the precision of gradients from the weights that are trainable at its first forward pass. If that came while an
-    # earlier stage has the module frozen, as in a preview of a resumed run, its later backward passes would fail.
+
+    # FSDP2 takes the precision of gradients from the weights that are trainable at its first forward pass. If that came
+    # while an earlier stage has the module frozen, as in a preview of a resumed run, its later backward passes would
+    # fail.
     module.requires_grad_(True)
     _initialize_sharding(module)
 
 
 def _initialize_sharding(module: Any) -> None:
-    """Does now what FSDP2 does before a first forward pass. The public way costs a gathering of all weights."""
+    """Triggers FSDP2's lazy initialization, which would otherwise happen in the first forward pass.
+
+    It tries a private method first, because the public way gathers all weights.
+    """
     try:
         module._get_fsdp_state()._lazy_init()
     except (AttributeError, TypeError):
@@ -362,10 +395,10 @@ def _initialize_sharding(module: Any) -> None:
 
 
 def _register_vae_methods(vae: Any) -> None:
-    """Lets FSDP2 gather the weights of a VAE, which is called by `encode` and `decode` instead of `forward`.
+    """Registers a VAE's `encode` and `decode` as forward methods, so that FSDP2 gathers the weights for them.
 
-    The backward pass gathers them when it reaches a tensor that the method returned. FSDP2 finds none inside the posterior that
-    `encode` returns, so it is shown the posterior's moments too.
+    FSDP2 attaches its backward hooks to the tensors that a method returns. It finds none inside the posterior that
+    `encode` returns, so a wrapper also returns the posterior's moments.
     """
     encode = vae.encode
     vae.encode_with_moments = lambda video: (output := encode(video), output.latent_dist.parameters)
@@ -375,7 +408,10 @@ def _register_vae_methods(vae: Any) -> None:
 
 
 def copy_unsharded(network: Any, device: torch.device) -> Any:
-    """A frozen copy of a sharded network of diffusers, which a rank can run without the others. Every rank must call it."""
+    """Returns a frozen, full copy of a sharded diffusers network, which a rank can run alone.
+
+    All ranks must call it.
+    """
     with torch.random.fork_rng(devices=[]):
         copy = type(network).from_config(network.config)
     copy.load_state_dict({name: whole(tensor) for name, tensor in network.state_dict().items()})
@@ -393,27 +429,30 @@ def recover(modules: Iterable[nn.Module]) -> None:
 
 
 def receive(module: nn.Module, world: World) -> None:
-    """Moves a module to its device on every rank, with the weights of the first: the others can be on `meta`, and need no file.
+    """Broadcasts a module's weights from rank 0, and moves them to each rank's device.
 
-    Parts that are sharded already stay as they are.
+    The other ranks may have built the module on `meta`, and so need no weight file. Tensors that are already sharded
+    are left alone.
     """
-    places: dict[Tensor, list[tuple[dict[str, Any], str]]] = {}  # a weight that layers share has several
+    owners_by_tensor: dict[Tensor, list[tuple[dict[str, Any], str]]] = {}  # a tied weight has several
     for part in module.modules():
         for tensors in (part._parameters, part._buffers):
             for name, tensor in tensors.items():
                 if tensor is not None and not isinstance(tensor, DTensor):
-                    places.setdefault(tensor, []).append((tensors, name))
-    dtypes = [[tensor.dtype for tensor in places]]
+                    owners_by_tensor.setdefault(tensor, []).append((tensors, name))
+
+    dtypes = [[tensor.dtype for tensor in owners_by_tensor]]
     if world.size > 1:
         dist.broadcast_object_list(dtypes, group=world.group)
-    for (tensor, shown), dtype in zip(places.items(), dtypes[0], strict=True):
+
+    for (tensor, owners), dtype in zip(owners_by_tensor.items(), dtypes[0], strict=True):
         old = tensor.detach()
         new = torch.empty_like(old, dtype=dtype, device=world.device) if old.is_meta else old.to(world.device)
         if world.size > 1:
             dist.broadcast(new, src=0)
         if old.is_meta:
             weight = nn.Parameter(new, tensor.requires_grad) if isinstance(tensor, nn.Parameter) else new
-            for tensors, name in shown:
+            for tensors, name in owners:
                 tensors[name] = weight
         else:
             tensor.data = new
@@ -425,16 +464,22 @@ def freeze(module: nn.Module, config: Parallel, device: torch.device) -> None:
     `FLOAT32_PARTS` stay float32, and so do the parts that diffusers keeps in float32, such as rotary tables.
     """
     module.requires_grad_(False).eval()
-    if (dtype := computes_in(config, device)) != torch.float32:
-        kept = {*FLOAT32_PARTS, *(getattr(module, "_keep_in_fp32_modules", None) or ())}
-        for name, tensor in (*module.named_parameters(), *module.named_buffers()):
-            if tensor.is_floating_point() and kept.isdisjoint(name.split(".")):
-                tensor.data = tensor.data.to(dtype)
+    dtype = computes_in(config, device)
+    if dtype == torch.float32:
+        return
+
+    float32_names = {*FLOAT32_PARTS, *(getattr(module, "_keep_in_fp32_modules", None) or ())}
+    for name, tensor in (*module.named_parameters(), *module.named_buffers()):
+        if tensor.is_floating_point() and float32_names.isdisjoint(name.split(".")):
+            tensor.data = tensor.data.to(dtype)
 
 
 @contextmanager
 def inference(modules: Iterable[nn.Module], config: Parallel) -> Iterator[None]:
-    """Freezes modules and moves them to the GPU, if there is one, to compute in the precision of training; on a CPU in float32."""
+    """Freezes the modules, moves them to the default device, and enters autocast without gradients.
+
+    A GPU computes in the precision of training, and a CPU in float32.
+    """
     device = default_device()
     if device.type == "cpu":
         config = config.model_copy(update={"precision": "float32"})
@@ -446,7 +491,10 @@ def inference(modules: Iterable[nn.Module], config: Parallel) -> Iterator[None]:
 
 
 def blocks(module: nn.Module) -> Iterator[nn.Module]:
-    """Yields the members of a network's outermost module lists. Each of `FLOAT32_PARTS` is sharded whole, so it has none."""
+    """Yields the blocks of a network, which are the modules with parameters in its outermost `ModuleList`s.
+
+    `FLOAT32_PARTS` are skipped, because each is sharded as a whole.
+    """
     for name, child in module.named_children():
         if isinstance(child, nn.ModuleList):
             yield from (part for part in child if any(True for _ in part.parameters()))
@@ -455,18 +503,19 @@ def blocks(module: nn.Module) -> Iterator[nn.Module]:
 
 
 def checkpoint_activations(module: nn.Module, mode: str) -> None:
-    """Sets what the backward pass computes again: "none", all of a block ("full"), or the cheap operators ("selective").
+    """Enables activation checkpointing for a network, in place.
 
-    It applies to every block of a transformer; other networks have a switch of their own for it.
+    `mode` says what is recomputed: "none", whole blocks ("full"), or only cheap operators ("selective"). The diffusion
+    transformer's blocks are wrapped here, while other networks have their own switch.
     """
     if mode == "none":
         return
     options: dict[str, Any] = {"context_fn": _selective_contexts} if mode == "selective" else {}
 
-    def run_checkpointed(function: Callable[..., Any], *inputs: Any, **named: Any) -> Any:
+    def run_checkpointed(function: Callable[..., Any], *inputs: Any, **kwargs: Any) -> Any:
         if not torch.is_grad_enabled():
-            return function(*inputs, **named)
-        return recomputation.checkpoint(function, *inputs, use_reentrant=False, **options, **named)
+            return function(*inputs, **kwargs)
+        return recomputation.checkpoint(function, *inputs, use_reentrant=False, **options, **kwargs)
 
     if bases.is_transformer(module):
         for block in blocks(module):
@@ -484,8 +533,10 @@ def _selective_contexts() -> tuple[Any, Any]:
 
 
 def _save_or_recompute(_context: Any, operator: Any, *inputs: Any, **_: Any) -> recomputation.CheckpointPolicy:
-    """The policy of selective checkpointing: saves the outputs of attention and of matrix products that narrow their input, which
-    are small and costly to recompute."""
+    """Decides whether selective activation checkpointing saves an operator's output or recomputes it.
+
+    It saves the outputs of attention and of down-projections, which are small and costly to recompute.
+    """
     is_attention = ATTENTION in str(operator)
     if is_attention or (operator in MATRIX_PRODUCTS and inputs[-2].shape[1] > inputs[-1].shape[1]):
         return recomputation.CheckpointPolicy.MUST_SAVE
@@ -495,8 +546,8 @@ def _save_or_recompute(_context: Any, operator: Any, *inputs: Any, **_: Any) -> 
 def set_gradient_sync(modules: Iterable[nn.Module], config: Parallel, *, last: bool) -> None:
     """Sets whether the next backward pass reduces gradients over the ranks.
 
-    Replicas do so only in the `last` micro-batch of a step. Shards do it in each: until then every device would hold the whole
-    gradient in float32, even with `offload`.
+    Replicas do so only in the `last` micro-batch of a step. Shards do it in each, because otherwise every device would
+    hold the whole gradient in float32, even with `offload`.
     """
     for module in modules:
         if isinstance(module, FSDPModule):
@@ -504,19 +555,22 @@ def set_gradient_sync(modules: Iterable[nn.Module], config: Parallel, *, last: b
 
 
 @torch.no_grad()
-def clip(parameters: Iterable[nn.Parameter], largest: float) -> Tensor:
-    """Scales gradients to a global norm of at most `largest` and returns the norm before. Call it once a step, on the sum.
+def clip(parameters: Iterable[nn.Parameter], max_norm: float) -> Tensor:
+    """Clips possibly sharded gradients to a global norm of `max_norm`, and returns the norm before clipping.
 
-    It works on the shards themselves: `clip_grad_norm_` takes seconds to find out how hundreds of sharded norms are stacked.
+    Call it once a step, after gradient accumulation. It works on the local shards, because `clip_grad_norm_` takes
+    seconds to stack hundreds of sharded norms.
     """
     parameters = list(parameters)
     gradients = [parameter.grad for parameter in parameters if parameter.grad is not None]
     if not gradients or not isinstance(first := gradients[0], DTensor):
-        return nn.utils.clip_grad_norm_(parameters, largest)
+        return nn.utils.clip_grad_norm_(parameters, max_norm)
+
     shards = [local(gradient) for gradient in gradients]
     summed = [Partial() if placement.is_shard() else placement for placement in first.placements]
     norm = DTensor.from_local(nn.utils.get_total_norm(shards) ** 2, first.device_mesh, summed).full_tensor().sqrt()
-    factor = (largest / (norm + 1e-6)).clamp(max=1).to(shards[0].device)
+
+    factor = (max_norm / (norm + 1e-6)).clamp(max=1).to(shards[0].device)
     for shard in shards:
         shard.mul_(factor)
     return norm

@@ -1,8 +1,8 @@
-"""What each stage of training minimizes, and which weights it moves.
+"""Defines which losses each stage of training minimizes, and which weights it updates.
 
-A training loop calls only `loss(stage, models, batch, noise)`. It returns every loss as one number, and `total` to differentiate.
-Means over the batch are Σ weight · loss / Σ weight, so a sample of weight 0 contributes exactly nothing. Each loss is averaged
-over the samples that have its labels.
+A training loop calls only `loss(stage, models, batch, noise)`. It returns every loss as one number, and `total` to
+differentiate. Means over the batch are Σ weight · loss / Σ weight, so a sample of weight 0 contributes exactly nothing.
+Each loss is averaged over the samples that have its labels.
 """
 
 from collections.abc import Callable, Iterable
@@ -30,7 +30,7 @@ RENDERER_LOSSES = Slot[Callable[[Rendering, Models, Batch, Noise], Losses]]("the
 
 
 def trainable(stage: Stage, models: Models) -> dict[str, nn.Module]:
-    """The modules that a stage trains, by their place in `Models`."""
+    """Returns the modules that a training stage updates, by their attribute path in `Models`, such as "dpt.heads"."""
     if isinstance(stage, Decoder) and stage.trains != "all":
         if not models.dpt.config.motion_branch:
             raise InputError(
@@ -42,6 +42,7 @@ def trainable(stage: Stage, models: Models) -> dict[str, nn.Module]:
         return {"dpt": models.dpt}
     if isinstance(stage, Autoencoder):
         return {"vae": models.vae}
+
     if isinstance(stage, Rendering):
         if models.renderer is None:
             raise InputError(
@@ -49,6 +50,7 @@ def trainable(stage: Stage, models: Models) -> dict[str, nn.Module]:
             )
         renderer: dict[str, nn.Module] = {"renderer": models.renderer}
         return renderer | ({"dit": lora.trainable(models.dit)} if stage.latent_weight else {})
+
     transformer: dict[str, nn.Module] = {"dit": lora.trainable(models.dit)}
     if isinstance(stage, Generator):
         return transformer
@@ -61,9 +63,10 @@ def networks(phases: Iterable[Phase], models: Models) -> set[str]:
 
 
 def loss(stage: Stage, models: Models, batch: Batch, noise: Noise, total_weight: Tensor | None = None) -> Losses:
-    """Every loss of the stage as a mean over the batch, and `total`.
+    """Runs the forward pass of a training stage, and returns each loss as a weighted mean over the batch.
 
-    `total_weight` replaces the batch's Σ weight as the divisor. With W ranks, each passes the Σ of all ranks over W.
+    The entry `total` is the one to backpropagate. `total_weight` replaces the sum of the batch's sample weights as the
+    divisor. With W ranks, each passes the sum over all ranks divided by W.
     """
     match stage:
         case Autoencoder():
@@ -91,7 +94,7 @@ def loss(stage: Stage, models: Models, batch: Batch, noise: Noise, total_weight:
 
 
 def divisors(names: Iterable[str], stage: Stage, models: Models, batch: Batch) -> Losses:
-    """What the batch adds to the divisor of each loss in a mean over several steps. A sample without the loss adds nothing."""
+    """Returns the batch's weight in each loss's mean over several steps. Samples without its labels add nothing."""
     return {name: (batch.weight * _factor(stage.labels_of(name, models.config), batch)).sum() for name in names}
 
 
@@ -101,7 +104,10 @@ def _among_labeled(losses: Losses, stage: Stage, models: Models, batch: Batch) -
 
 
 def _factor(labels: tuple[str, ...], batch: Batch) -> Float[Tensor, " B"]:
-    """0 for a sample that lacks one of the labels. For the others, the step's number of samples over the number that have them."""
+    """Returns per-sample factors that turn a mean over all samples into a mean over those that have these labels.
+
+    A factor is 0 if the sample lacks a label, and otherwise the step's number of samples over that of labeled ones.
+    """
     has_labels = batch.has(labels).float()
     if not batch.unusable_in_step:
         return has_labels * batch.weight.sum() / (has_labels * batch.weight).sum().clamp_min(1e-6)
@@ -110,12 +116,17 @@ def _factor(labels: tuple[str, ...], batch: Batch) -> Float[Tensor, " B"]:
 
 
 def _joint(stage: Joint, models: Models, batch: Batch, noise: Noise) -> tuple[Losses, Float[Tensor, " B"]]:
-    """L_diff + ᾱ_t (λ_dpt L_dpt + λ_reg L_reg), with geometry decoded from the predicted clean latent."""
+    """Computes the losses for training the diffusion transformer and the geometry decoder together.
+
+    The decoder reads the predicted clean latent. Returns the per-sample losses by name, and their total L_diff + ᾱ_t
+    (λ_dpt L_dpt + λ_reg L_reg). The factor ᾱ_t applies only with `weigh_by_signal`.
+    """
     denoised = denoise(stage, models, batch, noise)
     predicted = models.dpt(models.decoder_input(denoised.x0))
     denoising = _among_labeled(denoised.losses, stage, models, batch)
     decoding = _among_labeled(terms.decoding(stage.decoding, predicted, batch), stage, models, batch)
     regularizing = _among_labeled(terms.regularizing(stage.regularizing, predicted, batch, noise), stage, models, batch)
+
     geometry = torch.zeros_like(denoised.signal)
     if decoding:
         geometry = geometry + stage.dpt_weight * terms.weighted_sum(stage.decoding, decoding)
@@ -128,7 +139,7 @@ def _joint(stage: Joint, models: Models, batch: Batch, noise: Noise) -> tuple[Lo
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Denoised:
-    """The result of one denoising step."""
+    """The diffusion losses and the predicted clean latents of a training batch."""
 
     losses: Losses
     x0: Float[Tensor, "B F Z h w"]
@@ -138,26 +149,32 @@ class Denoised:
 
 
 def denoise(stage: Generator | Joint, models: Models, batch: Batch, noise: Noise) -> Denoised:
-    """Adds independent noise to both latents, at one random time for each sample, and predicts the clean ones."""
+    """Noises a batch's RGB and geometry latents, runs the transformer, and computes the v-prediction losses.
+
+    Each sample gets one random timestep, and independent noise for its two latents.
+    """
     encoded = models.latents(batch)
     inputs = conditioning.from_batch(
         models, batch, noise, caption_dropout=stage.caption_dropout, image_dropout=stage.image_dropout
     )
     inputs = replace(inputs, first_latent=encoded.image)
     image, context = conditioning.assemble(models, inputs, encoded.rgb.mean.shape[1], noise, blur=True)
+
     x0 = models.base.with_image(_sample_latents(models, encoded, noise), image)
     t = noise.times(len(models.alpha_bar), x0, stage.least_time)
     signal = sent(models.alpha_bar, x0.device)[t]
     eps = noise.normal("diffusion", tuple(x0.shape[1:]), x0)
     xt = diffusion.add_noise(x0, eps, signal)
     target = diffusion.velocity(x0, eps, signal)
+
     has_geometry = batch.has(GEOMETRY)
     channels = models.base.channels
     if dit.has_geometry(models.dit):
-        # A clip without geometry shows pure noise instead, at all times: sampling never meets the latent of missing labels.
-        shown = has_geometry[:, None, None, None, None]
-        geometry = torch.where(shown, xt[:, :, channels:], eps[:, :, channels:])
+        # A clip without geometry labels gets pure noise, because the latent of missing labels never occurs in sampling.
+        is_labeled = has_geometry[:, None, None, None, None]
+        geometry = torch.where(is_labeled, xt[:, :, channels:], eps[:, :, channels:])
         xt = torch.cat((xt[:, :, :channels], geometry), dim=2)
+
     v = dit.predict(models.dit, xt, image, context, t)
     losses = {"diffusion_rgb": supervised.diffusion(v[:, :, :channels], target[:, :, :channels], batch.overlay)}
     if dit.has_geometry(models.dit):
@@ -182,7 +199,10 @@ def _sample_latents(models: Models, encoded: latents.Latents, noise: Noise) -> F
 
 
 def clean(models: Models, batch: Batch) -> Float[Tensor, "B F C h w"]:
-    """The mean of the latent that the decoder reads. The other latent is encoded only if the cache will keep it."""
+    """Returns the noise-free latent that the geometry decoder reads, as the mean of the VAE's posterior.
+
+    Of the RGB and geometry videos, the one that the decoder does not read is encoded only if the cache will keep it.
+    """
     if batch.encoded is None and (models.cache is None or models.cache.is_full):
         return _encode_once(models, batch)
     encoded = models.latents(batch)
@@ -190,18 +210,23 @@ def clean(models: Models, batch: Batch) -> Float[Tensor, "B F C h w"]:
 
 
 def _encode_once(models: Models, batch: Batch) -> Float[Tensor, "B F C h w"]:
-    """Returns the mean latents. Each sample is encoded alone, so that it has the same bits as in a cache."""
-    known = models.clean_latents
+    """Encodes the geometry decoder's input videos with the VAE, reusing latents that are kept in memory.
+
+    Each sample is encoded alone, so that the result is bit-identical to the latent cache's. Only runs that an earlier
+    release started encode whole batches.
+    """
+    kept_latents = models.clean_latents
     windows = batch.windows
-    if known is None and models.encodes_whole_batches:
+    if kept_latents is None and models.encodes_whole_batches:
         return latents.encode(models.vae, _decoder_video(models, batch)).mean
-    if known is None or not windows:
+    if kept_latents is None or not windows:
         return torch.cat([latents.encode(models.vae, video).mean for video in _decoder_video(models, batch).split(1)])
-    if not known.keys() >= set(windows):
+
+    if not kept_latents.keys() >= set(windows):
         for window, video in zip(windows, _decoder_video(models, batch).split(1)):
-            if window not in known:
-                known[window] = latents.encode(models.vae, video).mean.cpu()
-    return sent(torch.cat([known[window] for window in windows]), batch.weight.device)
+            if window not in kept_latents:
+                kept_latents[window] = latents.encode(models.vae, video).mean.cpu()
+    return sent(torch.cat([kept_latents[window] for window in windows]), batch.weight.device)
 
 
 def _decoder_video(models: Models, batch: Batch) -> Float[Tensor, "B T H W 3"]:
@@ -214,10 +239,10 @@ def _sum(losses: Losses) -> Float[Tensor, " B"]:
 
 
 def _means(losses: Losses, total: Float[Tensor, " B"], batch: Batch, total_weight: Tensor | None) -> Losses:
-    """Each loss as Σ weight · loss / `total_weight`.
+    """Reduces the per-sample losses and their `total` to weighted means over the batch.
 
-    No value is read here, because a GPU would stop in the middle of its step. Instead, a `total` that is not finite is multiplied
-    by nan. Then no gradient of it is finite, and the optimizer step refuses the gradient and names the loss.
+    A non-finite total becomes NaN in a way that also makes its gradients NaN, so that the optimizer step refuses them
+    and reports the loss. Checking the value here would synchronize the GPU in the middle of a step.
     """
     losses = losses | {"total": total}
     per_sample = torch.stack([loss.float() for loss in losses.values()])

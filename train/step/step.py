@@ -30,7 +30,10 @@ class MicroBatch:
 
 @dataclass
 class Step:
-    """One optimizer step. After `sum_over_ranks`, everything but `micro_batches` is the same on every rank."""
+    """The losses, gradient norm and read failures of one optimizer step, collected over its micro-batches.
+
+    After `sum_over_ranks`, everything but `micro_batches` is the same on every rank.
+    """
 
     phase: ScheduledPhase
     number: int
@@ -57,9 +60,13 @@ class Step:
         self.failures += micro.failures
 
     def sum_over_ranks(self, world: World, asks_to_stop: bool = False) -> None:
-        """Combines what the ranks have recorded. Every rank must call it, after its last micro-batch."""
+        """Combines the step's loss, sample weight, read failures and stop requests across all ranks.
+
+        Every rank must call it after its last micro-batch.
+        """
         loss = sum(float(losses["total"]) for losses, _ in self.micro_batches) * self.phase.batch / world.data_size
         weight, loss, num_failures, num_stops = world.sum([self.weight, loss, len(self.failures), asks_to_stop])
+
         self.weight = weight / world.sequence
         self.loss = loss / weight if weight else 0.0
         self.failures = world.gather_samples(self.failures) if num_failures else []

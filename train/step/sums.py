@@ -8,7 +8,10 @@ from .parallel import World
 
 
 class Sums:
-    """Sums of named scalars and of their weights. They stay on the device, because reading a value would stall a GPU."""
+    """Accumulates weighted means of named scalars, such as losses, over steps and ranks.
+
+    The sums stay on the device, because reading a value would stall a GPU.
+    """
 
     def __init__(self) -> None:
         self._sums: dict[tuple[str, str], Tensor] = {}

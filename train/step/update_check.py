@@ -1,4 +1,7 @@
-"""Checks that the first optimizer steps of a phase change the weights that it trains. The loss would fall without some of them."""
+"""Checks that the first optimizer steps of a phase change all weights that it trains.
+
+The loss would not reveal such a bug, because it also falls if only some of the weights learn.
+"""
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -11,7 +14,7 @@ from . import parallel
 from .parallel import World
 
 NUM_STEPS = 3
-"""The number of steps that are checked. One is too few: layers before a zero-initialized one get their first gradient later."""
+"""The number of checked steps. One is too few, since layers before a zero-initialized one get no gradient at first."""
 NUM_PROBES = 4096
 """About so many values of each tensor are compared, because a copy of all weights may not fit into memory."""
 ADAM_EPSILON = 1e-8
@@ -20,9 +23,9 @@ MIN_RELATIVE_UPDATE = 1e-6
 
 
 class UpdateCheck:
-    """Watches every tensor of some modules until it has changed once.
+    """Verifies that the optimizer really updates each trained parameter, by watching it until it has changed once.
 
-    A tensor may stay as it is if its gradient is zero or too small to move it, as that of a head whose labels a batch lacks.
+    A parameter may stay unchanged if its gradient is zero or too small, as in a head whose labels a batch lacks.
     """
 
     def __init__(self, modules: Mapping[str, nn.Module], optimizer: torch.optim.Optimizer, world: World) -> None:
@@ -33,8 +36,10 @@ class UpdateCheck:
 
     @contextmanager
     def step(self, description: str) -> Iterator[None]:
-        """Wraps an optimizer step. Raises InputError on every rank if the step leaves a tensor unchanged. Every rank must
-        call it."""
+        """Wraps an optimizer step, and raises InputError on all ranks if a parameter that should change does not.
+
+        Every rank must call it. `description` begins the error message.
+        """
         group = self._optimizer.param_groups[0]
         optimized = {id(parameter) for parameter in group["params"] if parameter.requires_grad}
         watched = {
@@ -49,10 +54,13 @@ class UpdateCheck:
             for name, parameter in watched.items()
             if id(parameter) not in optimized or _must_move(parameter, float(group["lr"]))
         ]
+
         yield
+
         self._changed |= {name for name, values in before.items() if not torch.equal(values, _probes(watched[name]))}
         missed = [name for name in expected if name not in self._changed]
-        if names := sorted({name for of_rank in self._world.gather(missed) for name in of_rank}):
+        names = sorted({name for rank_names in self._world.gather(missed) for name in rank_names})
+        if names:
             raise InputError(
                 f"{description} did not change {len(names)} of the tensors that it trains, such as {names[0]}. "
                 "This is a bug. Please report it with the run's recipe.yaml and your version of torch."

@@ -34,7 +34,7 @@ _TEMPLATE_SIZE = Size(frames=25, height=32, width=48)
 
 @dataclass(frozen=True)
 class Workload:
-    """The samples that one rank processes at once, and how it computes."""
+    """The video size, micro-batch size, parallelism options and device for which activation memory is estimated."""
 
     size: Size
     micro_batch: int
@@ -43,7 +43,10 @@ class Workload:
 
     @contextmanager
     def counting(self) -> Iterator[None]:
-        """Provides the context for building and running a network. Tensors have no data, unless computing is faster."""
+        """Provides the context in which a network is built and run to measure its memory.
+
+        It uses fake tensors, except for small CPU workloads, for which real computation is faster.
+        """
         num_pixels = self.micro_batch * self.size.frames * self.size.height * self.size.width
         is_computed = self.device.type == "cpu" and num_pixels <= MAX_COMPUTED_PIXELS
         tensor_mode = nullcontext() if is_computed else _without_data()
@@ -58,7 +61,7 @@ class Workload:
 
 @dataclass(frozen=True, kw_only=True)
 class TransformerBytes:
-    """The transformer's activations at three moments of a training step."""
+    """The transformer's activation memory in bytes, at three moments of a training step."""
 
     stored: float = 0.0
     """What the forward pass leaves for the backward pass."""
@@ -69,7 +72,7 @@ class TransformerBytes:
 
 
 def of_transformer(models: Models, workload: Workload) -> TransformerBytes:
-    """Counts the transformer's forward and backward pass. Its blocks are alike, so it extrapolates from one and two."""
+    """Estimates the transformer's activation memory in training, by extrapolating from one and two blocks."""
     stored_by_one, peak_of_one = _train_transformer(models, workload, num_layers=1)
     stored_by_two, peak_of_two = _train_transformer(models, workload, num_layers=2)
     stored_by_others = (models.dit.config.num_layers - 2) * (stored_by_two - stored_by_one)
@@ -83,7 +86,10 @@ def of_transformer(models: Models, workload: Workload) -> TransformerBytes:
 
 
 def _train_transformer(models: Models, workload: Workload, num_layers: int) -> tuple[float, float]:
-    """Returns the bytes that a transformer of this depth stores in its forward pass, and the peak of both passes."""
+    """Measures the activation memory of a transformer with `num_layers` blocks.
+
+    Returns the bytes that the forward pass stores, and the peak bytes of the forward and backward passes.
+    """
     with workload.counting():
         transformer = _build_transformer(models, num_layers)
         _prepare_for_training(transformer, workload)
@@ -144,7 +150,10 @@ def of_decoder(models: Models, stage: Decoder | Joint | SelfSupervised, workload
 
 
 def _sum_losses(stage: Decoder | Joint | SelfSupervised, predicted: Predicted, batch: Batch) -> Tensor:
-    """Sums a stage's losses on the decoder's output. Plug-ins may need data, so the sum of the depth stands in for them."""
+    """Sums a training stage's losses on the decoder's output, in order to measure the memory of backpropagation.
+
+    Plug-in losses may not work on fake tensors, so the sum of the depth stands in for them.
+    """
     if isinstance(stage, SelfSupervised):
         losses = terms.self_supervising(stage.supervision, predicted, batch)
     else:
@@ -158,7 +167,7 @@ def _sum_losses(stage: Decoder | Joint | SelfSupervised, predicted: Predicted, b
 
 
 def _prepare_for_training(network: nn.Module, workload: Workload) -> None:
-    """Gives a network the precision and the checkpointing of training. Its gradients are dropped, and so not counted."""
+    """Gives a network the precision and checkpointing of training, and drops its gradients so they are not counted."""
     parallel.freeze(network, workload.config, workload.device)
     parallel.checkpoint_activations(network, workload.config.activation_checkpointing)
     for parameter in network.requires_grad_(True).train().parameters():
@@ -210,7 +219,7 @@ def of_sample(size: Size) -> float:
 
 
 def empty_batch(size: Size, num_samples: int) -> Batch:
-    """Returns a batch on the device `meta`. It takes the axes and types from a small real sample."""
+    """Builds a training batch of this size on the device `meta`, with the layout and dtypes of a small real sample."""
     template = targets.placeholder(**_TEMPLATE_SIZE.model_dump(), id="template")
     new_lengths = dict(zip(_axis_lengths(_TEMPLATE_SIZE), _axis_lengths(size)))
 
@@ -243,17 +252,17 @@ class Peak(TorchDispatchMode):
         self._alive = set[int]()
 
     def __torch_dispatch__(self, function: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
-        made = function(*args, **(kwargs or {}))
+        result = function(*args, **(kwargs or {}))
         if function.is_view:  # of a weight, for example, which is counted elsewhere
-            return made
-        outputs = made if isinstance(made, tuple | list) else [made]
+            return result
+        outputs = result if isinstance(result, tuple | list) else [result]
         for tensor in outputs:
             if isinstance(tensor, Tensor) and id(storage := tensor.untyped_storage()) not in self._alive:
                 self._alive.add(id(storage))
                 self.now += storage.nbytes()
                 self.most = max(self.most, self.now)
                 weakref.finalize(storage, self._remove, id(storage), storage.nbytes())
-        return made
+        return result
 
     def _remove(self, key: int, num_bytes: int) -> None:
         self._alive.discard(key)

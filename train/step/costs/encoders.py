@@ -22,18 +22,18 @@ _ENTRY_HEADER_BYTES = 3300
 
 @dataclass(frozen=True, kw_only=True)
 class EncoderFlops:
-    """The operations of the frozen encoders for one sample."""
+    """The FLOPs that the frozen VAE, text encoder and image encoder need for one training sample."""
 
     video: float
     """Encoding one video with the VAE."""
     window: float
-    """Encoding all that the latent cache holds: the RGB video, the geometry video, and for most bases the first frame."""
+    """Encoding all that the latent cache holds: the RGB and geometry videos, and for most bases the first frame."""
     conditioning: float
     """What every step of the transformer encodes anew: the prompt, and for some bases the first frame."""
 
 
 def count_flops(models: Models, size: Size) -> EncoderFlops:
-    """Counts the operations at one size. It only propagates shapes, and needs no weights."""
+    """Counts the FLOPs of the frozen VAE, text encoder and image encoder for one sample. It needs no weights."""
     video = _count_vae(models.vae, size.frames, size)
     num_latent_frames = num_keys(size.frames)
     num_image_frames = models.base.num_image_latent_frames(num_latent_frames)
@@ -49,7 +49,7 @@ def count_flops(models: Models, size: Size) -> EncoderFlops:
 
 
 def cache_entry_bytes(base: Base, size: Size, dtype: torch.dtype) -> int:
-    """Returns the size of one window's file in the latent cache, if the VAE computes in this precision."""
+    """Estimates the file size of one training sample in the latent cache, if the VAE computes in `dtype`."""
     num_latent_frames = num_keys(size.frames)
     cells_per_frame = (size.height // base.cell) * (size.width // base.cell)
     # Both videos have a mean and a standard deviation.

@@ -26,7 +26,7 @@ PEAK_TFLOPS = {"H200": 989.0, "H100": 989.0, "H800": 989.0, "A100": 312.0, "A800
 
 @dataclass(frozen=True, kw_only=True)
 class Transformer:
-    """The shape of a diffusion transformer, as far as its cost depends on it; the defaults are the base model's."""
+    """Computes the FLOPs of a video diffusion transformer from its dimensions, which default to the paper's model."""
 
     layers: int = 42
     width: int = 3072
@@ -36,7 +36,7 @@ class Transformer:
     detail: int = 1
     """The renderer's upsampling factor over the generated video: see `ModelConfig`."""
     layer_weights: float = 12.0
-    """Weights of a layer that multiply every video token, in units of width squared: 4 of attention and 8 of the MLP."""
+    """A block's weights per video token, divided by its width squared: 4 in attention and 8 in the MLP."""
 
     def tokens(self, size: Size) -> int:
         """Text and video tokens of one sample. A video token covers four frames; the first frame has its own."""
@@ -61,7 +61,7 @@ class Transformer:
 
     def executed(self, tokens: int, checkpointing: str) -> float:
         """FLOPs of a step, including what the backward pass recomputes under this `activation_checkpointing`."""
-        # Selective checkpointing keeps the results of attention and of each MLP's last layer, a third of the projections.
+        # Selective checkpointing skips attention, and each MLP's last layer, which is a third of the projections.
         recomputed = {"none": 0.0, "selective": self.linear(tokens) * 2 / 3, "full": self.forward(tokens)}
         return self.step(tokens) + recomputed[checkpointing]
 
@@ -75,6 +75,7 @@ def peak(device: torch.device) -> float | None:
 
 
 def transformer(models: Models) -> Transformer:
+    """Reads the dimensions of a model's transformer, from which its FLOPs can be computed."""
     config = models.dit.config
     width = config.num_attention_heads * config.attention_head_dim
     return Transformer(
@@ -89,7 +90,7 @@ def transformer(models: Models) -> Transformer:
 
 @cache  # every step asks
 def decoder_forward(config: DecoderConfig, size: Size, channels: int = 16, cell: int = 8) -> float:
-    """FLOPs of the temporal DPT on one sample, counted operator by operator on tensors without storage."""
+    """Counts the FLOPs of the temporal DPT's forward pass on one sample, by running it on the device `meta`."""
     # the counter does not know the fused attention of CPUs, hence MATH
     with torch.device("meta"), sdpa_kernel(SDPBackend.MATH), FlopCounterMode(display=False) as counter:
         decoder, latent = dpt.example(config, size, channels, cell)
@@ -98,7 +99,7 @@ def decoder_forward(config: DecoderConfig, size: Size, channels: int = 16, cell:
 
 
 def per_sample(models: Models, trained: set[str], size: Size) -> float:
-    """FLOPs of a training step on one sample, counting the transformer and the decoder if they are trained."""
+    """Returns the FLOPs of a training step on one sample, counting the transformer and the decoder if trained."""
     total = 0.0
     if "dit" in trained:
         shape = transformer(models)
@@ -111,7 +112,7 @@ def per_sample(models: Models, trained: set[str], size: Size) -> float:
 
 
 class Meter:
-    """Measures the speed of all ranks together since it was last read."""
+    """Measures the training throughput of all ranks together since it was last read."""
 
     def __init__(self, models: Models, trained: set[str], device: torch.device, ranks: int) -> None:
         self._models = models
@@ -136,9 +137,9 @@ class Meter:
         self._flops += samples * per_sample(self._models, self._trained, size)
 
     def read(self) -> dict[str, float]:
-        """Rates since the last reading. `tflops` and `mfu` are of one device.
+        """Returns the training throughput since the last call and the memory use, and starts a new measurement.
 
-        `data_wait` is the share of the time that was spent waiting for data.
+        `tflops` and `mfu` are per device. `data_wait` is the share of the time that was spent waiting for data.
         """
         seconds = time.perf_counter() - self._started
         tflops = self._flops / seconds / self._ranks / 1e12

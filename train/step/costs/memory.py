@@ -13,25 +13,28 @@ from ..parallel import World
 from . import activations
 
 GATHERED_BLOCKS = 3
-"""The copies of a block's weights that FSDP holds: one computes, and the next is gathered into a buffer and copied out."""
+"""The copies of block weights that FSDP holds: one computes, and the next is gathered into a buffer and copied out."""
 
 
 def of_step(recipe: TrainRecipe, models: Models, world: World) -> float:
-    """Returns the peak bytes of tensors on each device, in the costliest phase and at the largest size."""
+    """Estimates the peak bytes of tensors on each device in a training step, over all phases and video sizes."""
     size = largest_size(recipe.sizes)
     weights = frozen_bytes(recipe, models, world.device) + _device_share(recipe, world) * _weight_bytes(recipe, models)
     encoding = activations.of_encoding(models, size, parallel.computes_in(recipe.parallel, world.device))
 
     peaks = []
     for phase in _costliest_phases(recipe):
-        held = weights + optimizer_bytes(recipe, phase.stage, models, world)
-        held += phase.micro_batch * activations.of_sample(size)
-        peaks.append(held + _working_bytes(recipe, phase, models, world, phase.micro_batch * encoding))
+        resident = weights + optimizer_bytes(recipe, phase.stage, models, world)
+        resident += phase.micro_batch * activations.of_sample(size)
+        peaks.append(resident + _working_bytes(recipe, phase, models, world, phase.micro_batch * encoding))
     return max(peaks)
 
 
 def _costliest_phases(recipe: TrainRecipe) -> list[ScheduledPhase]:
-    """Leaves out the phases that do only a part of a joint phase's work, because counting one takes seconds."""
+    """Returns the training phases that may need the most memory, because estimating every phase would be slow.
+
+    A phase that trains only the transformer or the decoder is skipped if another trains both with no smaller batch.
+    """
     joint_batches = [
         phase.batch for phase in recipe.schedule if isinstance(phase.stage, Joint) and not phase.stage.freeze_backbone
     ]
@@ -44,7 +47,10 @@ def _costliest_phases(recipe: TrainRecipe) -> list[ScheduledPhase]:
 
 
 def _working_bytes(recipe: TrainRecipe, phase: ScheduledPhase, models: Models, world: World, encoding: float) -> float:
-    """Returns the peak bytes of a step's activations, gradients and gathered weights. The VAE needs `encoding` bytes."""
+    """Estimates the peak bytes of a training step's activations, gradients and FSDP-gathered weights.
+
+    `encoding` is the peak bytes of encoding a micro-batch with the VAE.
+    """
     workload = activations.Workload(largest_size(recipe.sizes), phase.micro_batch, recipe.parallel, world.device)
     transformer = activations.TransformerBytes()
     if "dit" in stages.trainable(phase.stage, models):
@@ -102,7 +108,7 @@ def _device_share(recipe: TrainRecipe, world: World) -> float:
 
 
 def of_video(recipe: TrainRecipe, models: Models, world: World) -> float:
-    """Bytes that a device needs to generate a video between two steps, when it holds no gradient."""
+    """Estimates the bytes that a device needs to generate a video between two steps, when it holds no gradient."""
     state = state_bytes(recipe, models) - 4.0 * _largest_phase(recipe, models)
     dtype = parallel.computes_in(recipe.parallel, world.device)
     decoding = activations.of_vae_decoder(models, largest_size(recipe.sizes), dtype)
@@ -141,7 +147,7 @@ def _weight_bytes(recipe: TrainRecipe, models: Models) -> float:
 
 
 def frozen_bytes(recipe: TrainRecipe, models: Models, device: torch.device) -> float:
-    """Bytes of the frozen networks, which every rank holds in full, in the compute precision; the text encoder has its own."""
+    """Returns the bytes of the frozen networks, which every rank holds in full. The text encoder keeps its dtype."""
     itemsize = parallel.computes_in(recipe.parallel, device).itemsize
     networks = *models.frozen(stages.networks(recipe.phases, models)), *models.extra_networks
     text = models.text.encoder.parameters() if isinstance(models.text, text_encoders.T5) else ()
