@@ -24,6 +24,7 @@ def test_a_pipeline_that_diffusers_saved_in_bfloat16_loads_and_runs(base, tmp_pa
 
     world_model.build(ModelConfig(base=str(tiny_bases.write(base, tmp_path / "base")))).save(tmp_path / "model")
     load("model", torch_dtype=torch.bfloat16).save_pretrained(tmp_path / "saved")
+
     expected = generate(load("saved", torch_dtype=torch.float32))
     assert torch.allclose(generate(load("saved")), expected, atol=0.05)
     assert generate(load("saved", torch_dtype=torch.bfloat16)).isfinite().all()

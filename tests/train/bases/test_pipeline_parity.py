@@ -1,4 +1,4 @@
-"""Our sampler, on an unwidened model, against diffusers' whole image-to-video pipeline with the same weights and noise."""
+"""Compares our sampler with diffusers' image-to-video pipeline, on an RGB-only model with the same noise."""
 
 import numpy as np
 import torch
@@ -15,7 +15,7 @@ from worldreel.train.generate.sampling import Sampler, denoise
 from worldreel.train.models import world_model
 
 
-def test_sampling_equals_the_pipeline(tmp_path):
+def test_sampler_gives_the_same_latents_as_the_cogvideox_pipeline_of_diffusers(tmp_path):
     built = world_model.build(ModelConfig(geometry_latent=False, seed=7))
     built.vae.encoder.conv_out.conv.bias.data[16:] = -60.0  # a posterior without spread: both draw the mean
     built.save(tmp_path)
@@ -30,6 +30,7 @@ def test_sampling_equals_the_pipeline(tmp_path):
     pipeline.set_progress_bar_config(disable=True)
     rgb = scene.tiny("orbit").rgb[0]
     start = Noise(seed=5, positions=(0,)).normal("start", (3, 16, 6, 8), torch.zeros(()))
+
     theirs = pipeline(
         image=Image.fromarray(rgb),
         prompt="a room",
@@ -44,6 +45,9 @@ def test_sampling_equals_the_pipeline(tmp_path):
     ).frames
     first = sample.image(rgb, 48, 64)
     ours = denoise(built, first, "a room", 9, Sampler(steps=5, guidance=3.0, seed=5))
+
     assert np.abs((ours - theirs).detach().numpy()).max() < 1e-3
+
+    # The comparison is sensitive enough to notice another prompt.
     other = denoise(built, first, "a house", 9, Sampler(steps=5, guidance=3.0, seed=5))
     assert (other - ours).abs().max() > 1e-2

@@ -1,4 +1,4 @@
-"""The recipes `wan-2.1` and `wan-2.2`, on networks with Wan's architecture: tiny ones train, and full-size ones are counted."""
+"""Tests the recipes `wan-2.1` and `wan-2.2`, by training tiny networks and estimating the memory of full-size ones."""
 
 import re
 import threading
@@ -28,12 +28,12 @@ def selection_of_shape(root, frames, height, width):
     return pa.Table.from_pylist([row | shape for row in table.to_pylist()], schema=table.schema)
 
 
-def test_every_size_is_valid_for_the_base(name):
+def test_wan_recipe_resolutions_are_multiples_of_the_patch_size(name):
     side = {"wan-2.1": bases.Wan(), "wan-2.2": bases.Wan22()}[name].side
     assert all(size.height % side == size.width % side == 0 for size in recipes.TRAIN[name].sizes)
 
 
-def test_usual_clips_keep_their_frames_and_nearly_all_pixels(small, name):
+def test_wan_recipe_trains_common_clip_sizes_with_all_frames_and_nearly_full_resolution(small, name):
     default = [(frames, OPEN.height, OPEN.width) for frames in (OPEN.frames, OPEN.min_frames)]
     for frames, *sides in PUBLISHED[name], (49, 480, 832), *default:
         for height, width in sides, sides[::-1]:
@@ -45,9 +45,9 @@ def test_usual_clips_keep_their_frames_and_nearly_all_pixels(small, name):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("at_full_size", [False, pytest.param(True, marks=pytest.mark.release)])
-def test_it_trains_every_phase_resumes_and_generates(tmp_path, name, at_full_size):
-    """The clip has the frames and the aspect ratio of `open`. At full size, the recipe's own sizes enlarge it to 480 rows."""
-    out = corpus.write(
+def test_wan_recipe_trains_every_phase_resumes_and_generates(tmp_path, name, at_full_size):
+    """The clip has the length and aspect ratio of the recipe `open`. At full size, it is enlarged to 480 rows."""
+    dataset_folder = corpus.write(
         tmp_path / "out",
         frames=OPEN.frames,
         height=OPEN.height // 15,
@@ -62,23 +62,28 @@ def test_it_trains_every_phase_resumes_and_generates(tmp_path, name, at_full_siz
     options += [f"phases.{index}.steps=1" for index in range(3)]
     options += ["batch=1", "reading.workers=0", "preflight=false", "logging.every=1"]
     options += [] if at_full_size else ["sizes=[{frames: 49, height: 32, width: 64}]"]
-    run = tmp_path / "run"
+    run_folder = tmp_path / "run"
+
+    # Stop after the first step, and resume from the command line.
     stop = threading.Event()
     stop.set()
-    assert loop.train(recipes.train_recipe(name, options), str(out), str(run), stop).step == 1
-    worldreel("train", out, run, "--recipe", name)
-    assert [step for step, _ in runs.losses(run)] == [1, 2, 3]
-    worldreel("generate", run, tmp_path / "new", "--image", SHIPPED / "room.png", "--prompt", "a red ball")
+    assert loop.train(recipes.train_recipe(name, options), str(dataset_folder), str(run_folder), stop).step == 1
+    worldreel("train", dataset_folder, run_folder, "--recipe", name)
+    assert [step for step, _ in runs.losses(run_folder)] == [1, 2, 3]
+
+    worldreel("generate", run_folder, tmp_path / "new", "--image", SHIPPED / "room.png", "--prompt", "a red ball")
     (clip,) = shards.read_clips(tmp_path / "new")
     assert clip.depth.z.shape[:2] == (49, 480 if at_full_size else 32)
 
 
 @pytest.mark.slow
-def test_the_dry_run_forecasts_memory_at_the_published_size(small, tmp_path, name):
-    """Weights, gradients and AdamW take 16 bytes for each parameter, divided among 8 GPUs. The text encoder takes 10.6 GiB."""
+def test_dry_run_forecasts_plausible_gpu_memory_for_full_size_wan(small, tmp_path, name):
+    """Weights, gradients and AdamW take 16 bytes per parameter, over 8 GPUs. The text encoder takes 10.6 GiB."""
     base = tiny_bases.write_published_configs(name, tmp_path / "base")
     recipe = recipes.train_recipe(name, [f"model.base={base}", "reading.workers=0"])
+
     report = dry_run.report(recipe, str(small), str(tmp_path / "run"), 8, selection_of_shape(small, *PUBLISHED[name]))
+
     num_parameters = {"wan-2.1": 16.4e9, "wan-2.2": 5.0e9}[name]
     gib = int(re.findall(r"(?i)memory\D+(\d+) GiB", str(report))[0])
     assert 16 * num_parameters / 8 / 2**30 + 10.6 < gib < 80

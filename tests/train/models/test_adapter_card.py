@@ -17,15 +17,16 @@ from worldreel.train.models import adapter_card, lora, world_model
 def generate(pipeline):
     options = {"height": 32, "width": 64, "num_frames": 9, "num_inference_steps": 1, "output_type": "latent"}
     image = Image.new("RGB", (64, 32), "red")
-    made = pipeline(image=image, prompt="a red ball", generator=torch.Generator().manual_seed(0), **options)
-    return torch.cat((made.frames, made.geometry))
+    output = pipeline(image=image, prompt="a red ball", generator=torch.Generator().manual_seed(0), **options)
+    return torch.cat((output.frames, output.geometry))
 
 
 @pytest.mark.slow
 @pytest.mark.filterwarnings("default")  # those of diffusers
 @pytest.mark.parametrize("camera", [None, {}], ids=["plain", "camera"])
 @pytest.mark.parametrize("base", [*tiny_bases.PARTS, "tiny"])
-def test_the_code_gives_the_merged_model(tmp_path, monkeypatch, base, camera):
+def test_lora_readme_code_reproduces_the_merged_model(tmp_path, monkeypatch, base, camera):
+    """Runs the README's snippet, which loads the adapters onto the base model, and compares the generated latents."""
     config = ModelConfig(lora_rank=2, conditions=Conditions(camera=camera))
     if base != "tiny":
         config = config.changed(base=str(tiny_bases.write(base, tmp_path / "base")), text=TextConfig(dtype="float32"))
@@ -33,23 +34,29 @@ def test_the_code_gives_the_merged_model(tmp_path, monkeypatch, base, camera):
     for weight in lora.trainable(models.dit).parameters():
         torch.nn.init.normal_(weight, std=0.2)
     models.save(tmp_path / "model")
+
     (code,) = re.findall(r"```python\n(.*?)```", (tmp_path / "model/adapters/README.md").read_text(), re.DOTALL)
     if (base, camera) == ("wan-2.2", None):
         assert code.replace(repr(config.base), f'"{WAN_2_2.model.base}"') in (manual.ROOT / "docs/wan.md").read_text()
+
     monkeypatch.chdir(tmp_path / "model")
     variables = {}
     exec(code, variables)
     adapted = variables["pipeline"]
+
     merged = diffusers.DiffusionPipeline.from_pretrained(".", trust_remote_code=True)
-    first_layers = (one.transformer.get_submodule(models.base.input_layer).weight for one in (adapted, merged))
+    first_layers = (
+        pipeline.transformer.get_submodule(models.base.input_layer).weight for pipeline in (adapted, merged)
+    )
     assert torch.equal(*first_layers)  # also the camera's channels, which the pipeline fills with zeros
     expected = generate(merged)
     assert torch.allclose(generate(adapted), expected, atol=1e-3)
+
     adapted.disable_lora()
     assert (generate(adapted) - expected).abs().max() > 0.01
 
 
-def test_the_code_loads_the_revision_that_was_trained_on(tmp_path, monkeypatch):
+def test_lora_readme_pins_the_hub_revision_of_the_base_model(tmp_path, monkeypatch):
     monkeypatch.setattr(adapter_card, "_list_checksums", lambda _: "")
     adapter_card.write(
         tmp_path, world_model.build(ModelConfig()).dit, ModelConfig(base="maker/model"), "maker/model@abc"

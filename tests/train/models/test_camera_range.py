@@ -14,7 +14,7 @@ from worldreel.train.models import camera_range
 from worldreel.train.models.camera_range import CameraRange, Extent
 
 
-def test_one_wild_camera_does_not_widen_the_range_but_the_base_does():
+def test_camera_range_ignores_one_outlier_and_includes_the_base_models_range():
     counted = CameraRange(base=Extent(move=0.05, turn_deg=30))
     counted.add([Extent(move=0.1, turn_deg=5)] * 180 + [Extent(move=0.3, turn_deg=9)] * 19)
     resumed = CameraRange.model_validate_json(counted.model_dump_json())
@@ -22,7 +22,7 @@ def test_one_wild_camera_does_not_widen_the_range_but_the_base_does():
     assert resumed.extent == Extent(move=0.3, turn_deg=30)
 
 
-def test_only_samples_that_can_get_the_condition_are_counted():
+def test_camera_range_skips_samples_without_cameras_or_weight():
     batch = examples.batch("orbit", "orbit", "orbit")
     batch = replace(batch, has_cameras=torch.tensor([True, False, True]), weight=torch.tensor([1.0, 1.0, 0.0]))
     (extent,) = camera_range.measure_batch(Conditions(camera={}), batch)
@@ -30,7 +30,7 @@ def test_only_samples_that_can_get_the_condition_are_counted():
     assert camera_range.measure_batch(Conditions(), batch) == []
 
 
-def test_a_run_inherits_the_range_of_its_base_if_that_has_one(tmp_path):
+def test_finetuning_inherits_the_camera_range_of_its_base_model(tmp_path):
     assert 0.15 < camera_range.inherit(str(SHIPPED / "model")).extent.move < 0.35
     (tmp_path / "training.json").write_text('{"step": 4}')
     assert camera_range.inherit(str(tmp_path)).extent is None
@@ -38,7 +38,10 @@ def test_a_run_inherits_the_range_of_its_base_if_that_has_one(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("base_follows_cameras", [False, True])
-def test_the_range_is_unknown_if_the_base_follows_cameras_but_records_no_range(small, tmp_path, base_follows_cameras):
+def test_camera_range_is_unknown_after_finetuning_a_camera_model_that_recorded_none(
+    small, tmp_path, base_follows_cameras
+):
+    """The range says how far the training cameras moved, and must also cover what the base model has learned."""
     examples.built(conditions=Conditions(camera={} if base_follows_cameras else None)).save(tmp_path / "base")
     recipe = ranks.quick(("generator", 1), model={"base": str(tmp_path / "base"), "conditions": {"camera": {}}})
 
@@ -48,7 +51,7 @@ def test_the_range_is_unknown_if_the_base_follows_cameras_but_records_no_range(s
 
 
 @pytest.mark.slow
-def test_training_counts_each_sample_once(small, tmp_path):
+def test_camera_motion_histogram_counts_each_training_sample_once(small, tmp_path):
     recipe = ranks.quick(("generator", 3), model={"conditions": {"camera": {}}})
 
     train(recipe, small, tmp_path)

@@ -56,7 +56,7 @@ def flip_a_bit(path):
     path.write_bytes(content[:-1] + bytes([content[-1] ^ 1]))
 
 
-def test_a_copy_of_the_model_is_generated_from_and_published(run, copied, tmp_path):
+def test_copied_and_published_models_generate_the_same_video_as_their_run(run, copied, tmp_path):
     worldreel("publish", copied, tmp_path / "published")
     expected = generate(run, tmp_path / "of run")
     for model in (copied, tmp_path / "published"):
@@ -66,11 +66,12 @@ def test_a_copy_of_the_model_is_generated_from_and_published(run, copied, tmp_pa
 
 @pytest.mark.parametrize("harm", [lambda path: path.unlink(), cut_off], ids=["missing", "cut off"])
 @pytest.mark.parametrize("has_checksums", [True, False])
-def test_every_file_that_is_missing_or_damaged_is_named(copied, harm, has_checksums):
+def test_loading_a_model_reports_any_missing_or_truncated_file(copied, harm, has_checksums):
     if not has_checksums:
         (copied / "training.json").write_text('{"step": 1}')
     paths = [path for path in copied.glob("*/*") if has_checksums or path.parent.name not in ("scheduler", "tokenizer")]
     assert len(paths) >= 8
+
     for path in paths:
         content = path.read_bytes()
         harm(path)
@@ -79,42 +80,45 @@ def test_every_file_that_is_missing_or_damaged_is_named(copied, harm, has_checks
         path.write_bytes(content)
 
 
-def test_no_command_uses_a_model_that_is_not_whole(copied, small, tmp_path):
+def test_generate_publish_and_train_reject_a_model_with_a_missing_text_encoder(copied, small, tmp_path):
     shutil.rmtree(copied / "text_encoder")
-    said = f"{copied}/text_encoder/config.json: is missing"
-    assert said in refusal("generate", copied, tmp_path / "new", "--image", IMAGE)
-    assert said in refusal("publish", copied, tmp_path / "published")
+    message = f"{copied}/text_encoder/config.json: is missing"
+
+    assert message in refusal("generate", copied, tmp_path / "new", "--image", IMAGE)
+    assert message in refusal("publish", copied, tmp_path / "published")
+
     recipe = quick(("generator", 1), model={"base": str(copied)})
-    with pytest.raises(InputError, match=said):
+    with pytest.raises(InputError, match=message):
         dry_run.report(recipe, str(small), str(tmp_path / "run"), 1)
-    with pytest.raises(InputError, match=said):
+    with pytest.raises(InputError, match=message):
         train(recipe, small, tmp_path / "run")
 
 
-def test_other_weights_are_refused_until_their_checksum_is_deleted(copied):
+def test_loading_rejects_modified_weights_until_their_checksum_is_deleted(copied):
     flip_a_bit(copied / DECODER)
     with pytest.raises(InputError, match=f"{DECODER}: has changed since training wrote it"):
         world_model.load(copied)
+
     record = json.loads((copied / "training.json").read_text())
     del record["checksums"][DECODER]
     (copied / "training.json").write_text(json.dumps(record))
     world_model.load(copied)
 
 
-def test_edited_options_are_named_and_used(copied, caplog):
+def test_edited_model_options_are_used_with_a_warning(copied, caplog):
     options = copied / "model.yaml"
     options.write_text(options.read_text().replace("sampling_steps: 2", "sampling_steps: 3"))
     assert world_model.load(copied).config.sampling_steps == 3
     assert [record.message.partition(": ")[0] for record in caplog.records] == [str(options)]
 
 
-def test_a_base_without_its_decoder_gets_a_new_one(copied, small, tmp_path):
+def test_finetuning_accepts_a_base_model_whose_decoder_was_deleted(copied, small, tmp_path):
     shutil.rmtree(copied / "decoder")
     assert train(quick(("generator", 1), model={"base": str(copied)}), small, tmp_path / "run").finished
 
 
 @pytest.mark.filterwarnings("default")  # theirs are not ours to fix
-def test_plain_diffusers_has_the_models_sampler_and_its_own_options(copied, tmp_path):
+def test_exported_pipeline_defaults_to_the_models_sampler_settings_and_supports_diffusers_options(copied, tmp_path):
     def call(pipeline, **options):
         size = {"height": 16, "width": 16, "num_frames": 9}
         return pipeline(Image.open(IMAGE), "a room", generator=torch.Generator().manual_seed(0), **size, **options)
@@ -122,13 +126,18 @@ def test_plain_diffusers_has_the_models_sampler_and_its_own_options(copied, tmp_
     pipeline = DiffusionPipeline.from_pretrained(copied, trust_remote_code=True)
     call(pipeline, num_inference_steps=1, guidance_scale=1.0)
     assert (pipeline.num_timesteps, pipeline.guidance_scale) == (1, 1.0)
-    made = call(pipeline)
+
+    # Without arguments, the steps and the guidance are those of the training recipe.
+    output = call(pipeline)
     assert (pipeline.num_timesteps, pipeline.guidance_scale) == (2, 1.5)
+
     latents = call(pipeline, output_type="latent")
     assert latents.frames.shape == latents.geometry.shape == (1, 3, 16, 2, 2)
+
+    # The pipeline survives being saved by diffusers.
     pipeline.save_pretrained(tmp_path / "saved")
     frames, geometry = call(
         DiffusionPipeline.from_pretrained(tmp_path / "saved", trust_remote_code=True), return_dict=False
     )
-    assert np.array_equal(frames, made.frames)
-    assert np.array_equal(geometry, made.geometry)
+    assert np.array_equal(frames, output.frames)
+    assert np.array_equal(geometry, output.geometry)

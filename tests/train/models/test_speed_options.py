@@ -1,4 +1,4 @@
-"""An option for speed or memory never changes what the model is: each is followed from `train` to plain diffusers."""
+"""Tests that options for speed or memory do not change the model, from training to generating with diffusers."""
 
 import json
 import shutil
@@ -92,23 +92,26 @@ def plain(once, small) -> Path:
     ids=str,
 )
 @pytest.mark.filterwarnings("ignore:The .grad attribute")  # the compiler inspects its inputs
-def test_an_option_for_speed_gives_the_same_model(options, is_exact, plain, small, tmp_path, monkeypatch):
+def test_speed_and_memory_options_do_not_change_the_trained_model(
+    options, is_exact, plain, small, tmp_path, monkeypatch
+):
+    """With `is_exact`, the trained weights must be identical. The generated videos must always be close."""
     monkeypatch.setattr(torch, "compile", partial(torch.compile, backend="eager"))  # kernels take minutes to build
     if "adam.bits=8" in options:
         pytest.importorskip("torchao")
     if options == CACHED:
         cache_text(str(small), "scratch", RECIPE)
+
     follow(with_options(*options), small, tmp_path)
-    found = visible_files(tmp_path / "published")
+
+    actual = visible_files(tmp_path / "published")
     expected = visible_files(plain / "published")
-    assert {name for name in found if not name.startswith("adapters/")} == set(expected)
-    same = (
-        "text_encoder/",
-        "vae/",
-        "model_index.json",
-        *(("transformer/", "decoder/", "model.yaml") if is_exact else ()),
-    )
-    assert [name for name in expected if name.startswith(same) and found[name] != expected[name]] == []
+    assert {name for name in actual if not name.startswith("adapters/")} == set(expected)
+    identical = ("text_encoder/", "vae/", "model_index.json")
+    if is_exact:
+        identical += ("transformer/", "decoder/", "model.yaml")
+    assert [name for name in expected if name.startswith(identical) and actual[name] != expected[name]] == []
+
     (clip,) = shards.read_clips(tmp_path / "new")
     (plain_clip,) = shards.read_clips(plain / "new")
     assert np.abs(clip.rgb.astype(int) - plain_clip.rgb).mean() < 5
@@ -116,16 +119,17 @@ def test_an_option_for_speed_gives_the_same_model(options, is_exact, plain, smal
 
 
 @pytest.mark.parametrize("is_named", [True, False])
-def test_the_cache_of_another_encoder_is_refused(is_named, plain, small, tmp_path):
+def test_training_rejects_a_text_embedding_cache_from_another_encoder(is_named, plain, small, tmp_path):
     world_model.build(ModelConfig(seed=9)).save("other")
     cache_text(str(small), "scratch", with_options("model.base=other"))
     if not is_named:  # as earlier releases wrote it
         Path("scratch/encoder.yaml").unlink()
+
     with pytest.raises(InputError, match="another text encoder " + (r"\(bytes of other" if is_named else "than")):
         train(with_options(f"model.base={plain}/run/model", *CACHED), small, tmp_path / "run")
 
 
-def test_a_loaded_encoder_and_its_cache_train_the_same_weights(plain, small, tmp_path):
+def test_cached_text_embeddings_train_the_same_weights_as_the_live_encoder(plain, small, tmp_path):
     options = [f"model.base={plain}/run/model", "model.lora_rank=2"]
     cache_text(str(small), "scratch", with_options(*options))
     train(with_options(*options), small, tmp_path / "live")
@@ -133,7 +137,8 @@ def test_a_loaded_encoder_and_its_cache_train_the_same_weights(plain, small, tmp
     assert_equal(weights(tmp_path / "cached"), weights(tmp_path / "live"))
 
 
-def test_a_model_that_an_earlier_release_saved_without_its_encoder_gets_it_back(plain, small):
+def test_publish_restores_the_text_encoder_that_an_earlier_release_did_not_save(plain, small):
+    """Earlier releases saved no text encoder with a model that was trained on cached embeddings."""
     cache_text(str(small), "scratch", RECIPE)
     Path("scratch/encoder.yaml").unlink()
     shutil.copytree(plain / "run", "run", ignore=shutil.ignore_patterns("text_encoder", "tokenizer"))
@@ -141,7 +146,9 @@ def test_a_model_that_an_earlier_release_saved_without_its_encoder_gets_it_back(
     record = json.loads(Path("run/model/training.json").read_text())
     del record["files"], record["checksums"]
     Path("run/model/training.json").write_text(json.dumps(record))
+
     worldreel("publish", "run", "published")
+
     assert (
         world_model.load(Path("published")).text([PROMPT]).equal(world_model.load(plain / "run/model").text([PROMPT]))
     )

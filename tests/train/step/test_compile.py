@@ -18,31 +18,36 @@ from worldreel.train.step import parallel
 
 
 def loss_and_gradients(net, base, config):
+    """Runs a transformer forward and backward on fixed inputs. Returns the loss and all gradients as one vector."""
     generator = torch.Generator().manual_seed(0)
     latent = torch.randn(1, 3, 2 * base.channels, 8, 12, generator=generator)
     image = torch.randn(1, 3, base.image_channels or 1 + base.channels, 8, 12, generator=generator)
     text = torch.randn(1, 16, base.text_width(net), generator=generator)
+
     with parallel.join() as world:
         parallel.place(net, config, world)
         with parallel.precision(config, world.device):
             loss = (dit.predict(net, latent, image, text, torch.tensor([500])) - latent).square().mean()
         loss.backward()
     return loss.item(), torch.cat(
-        [parallel.whole(one.grad).flatten() for one in net.parameters() if one.grad is not None]
+        [parallel.whole(parameter.grad).flatten() for parameter in net.parameters() if parameter.grad is not None]
     )
 
 
 def compare(name, backend, options):
+    """Asserts that a compiled transformer needs only one graph, and has the loss and gradients of eager mode."""
     torch.compile = partial(torch.compile, backend=backend, fullgraph=True)
     torch.manual_seed(0)
     net = BASES[name].transformer(**WIDENED[name], **TINY[name])
     config = Parallel(activation_checkpointing="selective", **options)
+
     loss, gradients = loss_and_gradients(copy.deepcopy(net), BASES[name], config)
-    found_loss, found = loss_and_gradients(net, BASES[name], config.changed(compile=True))
+    compiled_loss, compiled_gradients = loss_and_gradients(net, BASES[name], config.changed(compile=True))
+
     assert torch._dynamo.utils.counters["stats"]["unique_graphs"] == 1  # all blocks share it
     tolerance = 0.02 if options.get("precision") else 1e-4
-    assert found_loss == pytest.approx(loss, rel=tolerance)
-    assert (found - gradients).norm() < tolerance * gradients.norm()
+    assert compiled_loss == pytest.approx(loss, rel=tolerance)
+    assert (compiled_gradients - gradients).norm() < tolerance * gradients.norm()
 
 
 @pytest.mark.slow

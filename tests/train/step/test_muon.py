@@ -14,7 +14,7 @@ OPTIONS = {"lr": 0.01, "weight_decay": 0.1}
 
 
 @pytest.mark.parametrize("shape", [(16, 16), (24, 96), (96, 24)])
-def test_singular_values_come_near_one(shape):
+def test_orthogonalize_brings_singular_values_near_one(shape):
     matrix = torch.randn(shape, generator=torch.Generator().manual_seed(0)) * 1e-3
     singular_values = torch.linalg.svdvals(orthogonalize(matrix))
     assert singular_values.min() > 0.6
@@ -22,7 +22,7 @@ def test_singular_values_come_near_one(shape):
     assert not orthogonalize(0 * matrix).any()
 
 
-def test_hidden_matrices_follow_muon_and_the_rest_adamw():
+def test_muon_matches_torch_muon_on_hidden_matrices_and_adamw_on_other_weights():
     torch.manual_seed(0)
     ours = nn.ModuleDict({"embed": nn.Linear(16, 32), "blocks": nn.ModuleList([nn.Linear(32, 48)])})
     theirs = copy.deepcopy(ours)
@@ -33,12 +33,14 @@ def test_hidden_matrices_follow_muon_and_the_rest_adamw():
         torch.optim.Muon([hidden], momentum=0.9, adjust_lr_fn="match_rms_adamw", **OPTIONS),
         torch.optim.AdamW([*others, bias], betas=(0.9, 0.95), **OPTIONS),
     )
+
     for _ in range(3):
-        for one, other in zip(ours.parameters(), theirs.parameters()):
-            one.grad = torch.randn_like(one)
-            other.grad = one.grad.clone()
+        for our_weight, their_weight in zip(ours.parameters(), theirs.parameters()):
+            our_weight.grad = torch.randn_like(our_weight)
+            their_weight.grad = our_weight.grad.clone()
         for optimizer in optimizers:
             optimizer.step()
+
     # torch iterates in bfloat16
     assert (ours["blocks"][0].weight - hidden).norm() < 0.05 * (hidden - start).norm()
     assert torch.equal(ours["embed"].weight, theirs["embed"].weight)

@@ -1,7 +1,7 @@
-"""No step asks a device for a number, or for how many there are: either would stop a GPU in the middle of its work (defect 13).
+"""Tests that computing a loss and its gradient never synchronizes the host with the device, which would stall a GPU.
 
-The whole loss and its gradient run on tensors that have a shape and a device but no numbers, so that every `.item()`, `.tolist()`,
-`bool()`, `nonzero` and index by a mask raises, and so does every operation between that device and the host.
+They run on fake tensors, which have a shape and a device but no data. Every `.item()`, `.tolist()`, `bool()`, `nonzero`
+and index by a mask then raises, and so does every operation between that device and the host.
 """
 
 import contextlib
@@ -23,33 +23,34 @@ DEVICE = torch.device("meta")
 
 @pytest.fixture
 def mode(monkeypatch):
+    """Enables fake tensors, and fails the test on any blocking copy between the host and the device."""
     monkeypatch.setattr(torch, "autocast", lambda *_, **__: contextlib.nullcontext())  # knows no device without numbers
     copy = Tensor.to
     tensor = torch.tensor
-    monkeypatch.setattr(Tensor, "to", lambda self, *where, **how: copied(copy, self, *where, **how))
-    monkeypatch.setattr(torch, "tensor", lambda *what, **how: made(tensor, *what, **how))
+    monkeypatch.setattr(Tensor, "to", lambda self, *args, **kwargs: copied(copy, self, *args, **kwargs))
+    monkeypatch.setattr(torch, "tensor", lambda *args, **kwargs: made(tensor, *args, **kwargs))
     monkeypatch.setattr(Tensor, "new_tensor", lambda self, *_, **__: pytest.fail(f"a copy of numbers to {self.device}"))
     with FakeTensorMode(allow_non_fake_inputs=True) as fake:
         yield fake
 
 
-def copied(plain, tensor, *where, **how):
-    """Only copies that do not wait."""
-    found = plain(tensor, *where, **how)
-    if found.device != tensor.device and not how.get("non_blocking"):
-        pytest.fail(f"a copy of {tuple(tensor.shape)} to {found.device} that waits")
-    return found
+def copied(original, tensor, *args, **kwargs):
+    """Calls `Tensor.to`, and fails the test if that is a blocking copy to another device."""
+    result = original(tensor, *args, **kwargs)
+    if result.device != tensor.device and not kwargs.get("non_blocking"):
+        pytest.fail(f"a copy of {tuple(tensor.shape)} to {result.device} that waits")
+    return result
 
 
-def made(plain, *what, device=None, **how):
-    """On the host only: numbers are copied to a device, and that waits."""
+def made(original, *args, device=None, **kwargs):
+    """Calls `torch.tensor`, and fails the test if it targets the device, which would be a blocking copy."""
     if device is not None and torch.device(device) == DEVICE:
-        pytest.fail(f"a copy of {what} to {device}")
-    return plain(*what, **how)
+        pytest.fail(f"a copy of {args} to {device}")
+    return original(*args, **kwargs)
 
 
 class Text:
-    """Embeddings that are there, on the host, as of cached captions."""
+    """A stand-in text encoder that returns fixed embeddings on the host, as an embedding cache does."""
 
     width = 32
 
@@ -61,7 +62,7 @@ class Text:
 
 
 class HostNoise(Noise):
-    """As `Noise`; what is drawn for the host has numbers, as the host has."""
+    """A noise source whose uniform samples on the CPU are real tensors, even while fake tensors are enabled."""
 
     def uniform(self, purpose, like):
         if like.device == DEVICE:
@@ -71,6 +72,7 @@ class HostNoise(Noise):
 
 
 def moved(mode, module):
+    """Replaces a module's parameters and buffers by fake tensors on the simulated device."""
     for part in module.modules():
         for name, value in part._parameters.items():
             if value is not None:
@@ -83,7 +85,8 @@ def moved(mode, module):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("stage", [Generator(), Decoder(), Joint(), SelfSupervised()], ids=lambda stage: stage.kind)
-def test_a_step_waits_for_nothing(stage, mode):
+def test_forward_and_backward_pass_need_no_host_device_synchronization(stage, mode):
+    """They run on fake tensors, on which reading a value or making a blocking copy fails."""
     with unset_fake_temporarily():
         built = world_model.build(ModelConfig())
         batch = examples.batch("orbit", "lateral")
@@ -94,16 +97,18 @@ def test_a_step_waits_for_nothing(stage, mode):
         moved(mode, module)
     built = replace(built, text=Text(mode.from_tensor(text)))
     batch = batch.map_tensors(mode.from_tensor).to(DEVICE)
+
     losses = stages.loss(
         stage, built, batch, HostNoise(seed=0, positions=(3, 4)), torch.ones(()).to(DEVICE, non_blocking=True)
     )
     assert {loss.device for loss in losses.values()} == {DEVICE}
+
     losses["total"].backward()
     trained = [p for module in stages.trainable(stage, built).values() for p in module.parameters()]
     assert sum(p.grad is not None for p in trained) > 0.9 * len(trained)
 
 
 @pytest.mark.parametrize("ask", [Tensor.item, Tensor.tolist, bool, lambda x: x[x > 0], Tensor.nonzero, Tensor.numpy])
-def test_the_tensors_refuse_what_waits(ask, mode):
+def test_fake_tensors_raise_on_operations_that_would_synchronize(ask, mode):
     with pytest.raises((RuntimeError, NotImplementedError)):
         ask(mode.from_tensor(torch.ones(1)).to(DEVICE, non_blocking=True))

@@ -72,8 +72,8 @@ def assert_close(left, right, tolerance):
 
 
 @pytest.mark.slow
-def test_two_ranks_train_what_one_trains(two_ranks, one_rank):
-    """Every stage; the same samples and noise, and reductions in another order."""
+def test_two_ranks_have_the_same_losses_as_one_rank(two_ranks, one_rank):
+    """Every stage gets the same samples and noise. Only the order of the reductions differs."""
     assert losses(two_ranks / "stages") == pytest.approx(losses(one_rank / "stages"), rel=2e-5)
 
 
@@ -92,8 +92,7 @@ def test_muon_orthogonalizes_whole_matrices_on_two_ranks(root, two_ranks, tmp_pa
 
 
 @pytest.mark.slow
-def test_replicas_train_what_shards_train(two_ranks):
-    """And shards that wait in the memory of the host."""
+def test_ddp_and_cpu_offload_have_the_same_loss_as_fsdp(two_ranks):
     assert losses(two_ranks / "replicas") == pytest.approx(losses(two_ranks / "two")[:1], rel=2e-5)
     assert losses(two_ranks / "offloaded") == pytest.approx(losses(two_ranks / "two")[:1], rel=2e-5)
 
@@ -106,7 +105,7 @@ def checkpoint(run: Path, step: int) -> dict[str, torch.Tensor]:
 
 
 @pytest.mark.slow
-def test_a_rehearsal_of_paper_does_all_that_the_recipe_asks_for(two_ranks):
+def test_scaled_down_paper_recipe_validates_previews_resumes_and_caches_latents_on_two_ranks(two_ranks):
     run = two_ranks / "full"
     assert [record["step"] for record in read(run / "metrics.jsonl") if "validation.total" in record] == STAGE_ENDS
     assert sorted(int(path.stem) for path in run.glob("samples/*.mp4")) == STAGE_ENDS
@@ -116,13 +115,15 @@ def test_a_rehearsal_of_paper_does_all_that_the_recipe_asks_for(two_ranks):
 
 
 @pytest.mark.slow
-def test_each_stage_changes_every_tensor_that_it_trains_and_no_other(two_ranks):
+def test_each_training_stage_updates_exactly_the_networks_that_it_trains(two_ranks):
+    """The three stages train the transformer, the decoder, and then both."""
     built = world_model.build(launched.FULL.model)
     before = {
         f"model/{name}": parameter.detach()
         for network in ("dit", "dpt")
         for name, parameter in getattr(built, network).named_parameters(network)
     }
+
     for step, trained in zip(STAGE_ENDS, ("model/dit.", "model/dpt.", "model/")):
         after = checkpoint(two_ranks / "full", step)
         assert {tensor.dtype for tensor in after.values()} == {torch.float32}
@@ -134,7 +135,7 @@ def test_each_stage_changes_every_tensor_that_it_trains_and_no_other(two_ranks):
 @pytest.mark.slow
 @pytest.mark.parametrize("step", STAGE_ENDS)
 def test_validating_previewing_saving_and_resuming_change_no_weight(two_ranks, step):
-    """Nor an average or a moment of the optimizer."""
+    """The EMA and the optimizer's moments must not change either."""
     full, plain = (checkpoint(two_ranks / name, step) for name in ("full", "plain"))
     assert full.keys() == plain.keys()
     assert [name for name in full if not torch.equal(full[name], plain[name])] == []
@@ -149,25 +150,26 @@ def test_all_ranks_stop_a_run_that_has_diverged(two_ranks):
 
 
 @pytest.mark.slow
-def test_a_damaged_clip_and_an_error_of_one_rank_cost_nothing_else(two_ranks, tmp_path):
-    """Both ranks saved the step before the error, and resumed from it. One rank that nothing interrupts trains the same."""
+def test_two_rank_run_with_a_corrupt_clip_resumes_after_a_storage_error_with_unchanged_losses(two_ranks, tmp_path):
+    """Only one rank gets the error, but both save and resume. The reference is an uninterrupted run on one rank."""
     run = two_ranks / "damaged"
     assert {(two_ranks / f"damaged-{rank}.txt").read_text() for rank in range(2)} == {"the bucket is gone"}
     assert [event["step"] for event in runs.events(run, "start")] == [0, 3]
     assert len(runs.events(run, "corrupt")) == 1
+
     runs.train(launched.DAMAGED, two_ranks / "out", tmp_path)
     assert record.of_model(run / "model").damaged == record.of_model(tmp_path / "model").damaged
     assert losses(run) == pytest.approx(losses(tmp_path), rel=1e-4)
 
 
 @pytest.mark.slow
-def test_ranks_remember_different_latents_of_a_vae_that_they_trained(two_ranks, tmp_path):
+def test_two_ranks_that_keep_latents_of_a_trained_vae_have_the_losses_of_one_rank(two_ranks, tmp_path):
     runs.train(launched.OWN_VAE, two_ranks / "out", tmp_path)
     assert losses(two_ranks / "own_vae") == pytest.approx(losses(tmp_path), rel=1e-3)
 
 
 @pytest.mark.slow
-def test_ranks_divide_the_windows_of_a_shared_cache(two_ranks):
+def test_ranks_split_the_encoding_of_clips_into_a_shared_latent_cache(two_ranks):
     """One of the six clips is damaged."""
     first, second = ((two_ranks / f"one_cache-{rank}.txt").read_text().split() for rank in range(2))
 
@@ -187,7 +189,7 @@ def test_ranks_with_separate_caches_warn_and_encode_during_the_steps(two_ranks):
 
 @pytest.mark.slow
 def test_a_run_resumes_with_another_number_of_ranks(root, two_ranks, tmp_path):
-    """A step by two ranks, one more by one: the samples and noise of the run that never changed."""
+    """Two ranks take the first step, and one rank the second. The losses match a run on two ranks throughout."""
     shutil.copytree(two_ranks / "two", tmp_path / "run", ignore=shutil.ignore_patterns("00000002", "model"))
     loop.train(ranks.RECIPES["two"], str(root), str(tmp_path / "run"))
     assert losses(tmp_path / "run") == pytest.approx(losses(two_ranks / "two"), rel=1e-4)
@@ -195,19 +197,24 @@ def test_a_run_resumes_with_another_number_of_ranks(root, two_ranks, tmp_path):
 
 
 @pytest.mark.slow
-def test_validation_ends_though_ranks_do_not_divide_it(two_ranks, one_rank):
-    """Three samples on two ranks: the fourth place only keeps the ranks together."""
-    found = {}
+def test_validation_loss_matches_one_rank_if_samples_do_not_divide_among_ranks(two_ranks, one_rank):
+    """There are three samples for two ranks, so a fourth is added as padding and must not count."""
+    validation_losses = {}
     for folder in (two_ranks, one_rank):
         (record,) = (r for r in read(folder / "validated" / "metrics.jsonl") if "validation.total" in r)
-        found[folder] = {name: value for name, value in record.items() if name.startswith("validation.")}
-    assert set(found[two_ranks]) == {"validation.total", "validation.diffusion_rgb", "validation.diffusion_geometry"}
-    assert found[two_ranks] == pytest.approx(found[one_rank], rel=1e-4)
+        validation_losses[folder] = {name: value for name, value in record.items() if name.startswith("validation.")}
+
+    assert set(validation_losses[two_ranks]) == {
+        "validation.total",
+        "validation.diffusion_rgb",
+        "validation.diffusion_geometry",
+    }
+    assert validation_losses[two_ranks] == pytest.approx(validation_losses[one_rank], rel=1e-4)
 
 
 @pytest.mark.slow
-def test_a_preview_that_runs_out_of_memory_leaves_no_weight_gathered(root, tmp_path, monkeypatch):
-    """It fails in the middle of the sharded transformer, while the averaged weights are in place."""
+def test_out_of_memory_in_a_preview_video_does_not_change_the_trained_weights(root, tmp_path, monkeypatch):
+    """The error occurs inside the sharded transformer, while the EMA weights are swapped in."""
     forward = CogVideoXBlock.forward
 
     def fail_in_previews(self, **inputs):
@@ -217,26 +224,34 @@ def test_a_preview_that_runs_out_of_memory_leaves_no_weight_gathered(root, tmp_p
 
     monkeypatch.setattr(CogVideoXBlock, "forward", fail_in_previews)
     recipe = ranks.generator(2, parallel=SHARDED, adam={"ema_decay": 0.5})
+
     loop.train(recipe, str(root), str(tmp_path / "plain"))
     loop.train(recipe.changed(logging=recipe.logging.changed(sample_every=1)), str(root), str(tmp_path / "failing"))
+
     assert [event["event"] for event in read(tmp_path / "failing" / "events.jsonl")].count("no_sample") == 2
     assert_close(tmp_path / "failing", tmp_path / "plain", 0)
 
 
 @pytest.mark.slow
-def test_the_stages_beside_the_papers_have_the_same_gradients_when_sharded(root, tmp_path):
-    """The VAE is not called by `forward`, the renderer returns dataclasses, and adapters and heads train inside frozen networks."""
-    others = Autoencoder(), Joint(freeze_backbone=True), Rendering(latent_weight=1.0)
+def test_fsdp_keeps_the_gradient_norms_of_vae_lora_and_renderer_training(root, tmp_path):
+    """These stages are special cases for FSDP.
+
+    The VAE is not called by `forward`, the renderer returns dataclasses, and adapters and heads train inside frozen
+    networks.
+    """
+    special_stages = Autoencoder(), Joint(freeze_backbone=True), Rendering(latent_weight=1.0)
     recipe = ranks.recipe(
         batch=1,
         sizes=(Size(frames=9, height=16, width=32),),
         model=ModelConfig(renderer=True, lora_rank=2),
-        phases=[Phase(stage=stage, steps=1) for stage in others],
+        phases=[Phase(stage=stage, steps=1) for stage in special_stages],
     )
+
     norms = {}
     for name, config in (("whole", recipe.parallel), ("sharded", SHARDED)):
         loop.train(recipe.changed(parallel=config), str(root), str(tmp_path / name))
         norms[name] = [record["grad_norm"] for record in read(tmp_path / name / "metrics.jsonl")]
+
     assert norms["sharded"] == pytest.approx(norms["whole"], rel=1e-3)
 
 
@@ -248,6 +263,7 @@ def test_a_decoder_with_a_motion_branch_has_the_same_gradients_when_sharded(root
         {"stage": {"kind": "decoder", "trains": part}, "steps": 1} for part in ("motion_branch", "motion_blend", "all")
     ]
     recipe = ranks.recipe(batch=1, model=model, phases=phases)
+
     norms = {}
     for name, config in (
         ("whole", recipe.parallel),
@@ -256,6 +272,7 @@ def test_a_decoder_with_a_motion_branch_has_the_same_gradients_when_sharded(root
     ):
         loop.train(recipe.changed(parallel=config), str(root), str(tmp_path / name))
         norms[name] = [record["grad_norm"] for record in read(tmp_path / name / "metrics.jsonl")]
+
     assert norms["sharded"] == pytest.approx(norms["whole"], rel=1e-4)
     assert norms["half"] == pytest.approx(norms["whole"], rel=0.2)
 
@@ -269,7 +286,7 @@ def test_gradients_are_sharded_after_every_micro_batch(root, tmp_path):
     assert gradients == [{DTensor}, {DTensor}]
 
 
-def test_a_model_with_offloaded_weights_computes_on_the_device_of_its_mesh():
+def test_model_reports_the_gpu_as_its_device_while_weights_are_offloaded_to_the_cpu():
     built = world_model.build(ModelConfig())
     with parallel.join() as world:
         parallel.place(built.dit, SHARDED.changed(offload=True), world)
@@ -282,20 +299,22 @@ def test_a_model_with_offloaded_weights_computes_on_the_device_of_its_mesh():
 
 
 def test_float8_computes_gradients_for_any_number_of_tokens(monkeypatch):
-    """On the device `meta`, which checks shapes as a GPU does."""
+    """The 257 tokens are no multiple of 16. The device `meta` checks shapes as a GPU does."""
     pytest.importorskip("torchao")
     monkeypatch.setattr(torch.cuda, "get_device_capability", lambda _: (9, 0))
     transformer = nn.ModuleDict({"blocks": nn.ModuleList([nn.Sequential(nn.Linear(32, 64, device="meta"))])})
+
     parallel._convert_to_float8(transformer, torch.device("cuda"))
     (layer,) = transformer.blocks[0]
     assert type(layer) is not nn.Linear
+
     layer(torch.empty(257, 32, device="meta", requires_grad=True)).sum().backward()
     assert layer.weight.grad.shape == (64, 32)
 
 
 @pytest.mark.slow
-def test_half_precision_is_close_and_its_weights_stay_whole(two_ranks):
-    """bfloat16 arithmetic, recomputed blocks, two ranks: the same loss within half precision, and float32 weights."""
+def test_bfloat16_training_has_nearly_the_float32_loss_and_keeps_float32_weights(two_ranks):
+    """The run uses two ranks and activation checkpointing."""
     assert losses(two_ranks / "half")[0] == pytest.approx(losses(two_ranks / "two")[0], rel=0.01)
     assert math.isfinite(losses(two_ranks / "half")[1])  # of both networks
     assert losses(two_ranks / "half")[0] != losses(two_ranks / "two")[0]
@@ -303,12 +322,12 @@ def test_half_precision_is_close_and_its_weights_stay_whole(two_ranks):
 
 
 @pytest.mark.slow
-def test_two_ranks_that_share_a_sample_train_what_one_trains(two_ranks, one_rank):
-    """Losses and lengths of gradients; also of 27 video tokens, which two ranks cannot divide, with blocks recomputed."""
-    mine, theirs = (read(folder / "metrics.jsonl") for folder in (two_ranks / "shared", one_rank / "odd"))
-    assert len(mine) == len(theirs) == 2
+def test_sequence_parallelism_has_the_losses_and_gradient_norms_of_one_rank(two_ranks, one_rank):
+    """The run uses activation checkpointing, and 27 video tokens, which two ranks cannot divide evenly."""
+    actual, expected = (read(folder / "metrics.jsonl") for folder in (two_ranks / "shared", one_rank / "odd"))
+    assert len(actual) == len(expected) == 2
     for name in ("loss.total", "grad_norm"):
-        assert [r[name] for r in mine] == pytest.approx([r[name] for r in theirs], rel=2e-4), name
+        assert [r[name] for r in actual] == pytest.approx([r[name] for r in expected], rel=2e-4), name
 
 
 @pytest.mark.parametrize(("tokens", "padded"), [(4, 4), (5, 6), (6, 6), (1, 2)])
@@ -316,15 +335,16 @@ def test_tokens_are_padded_only_where_ranks_do_not_divide_them(tokens, padded):
     assert sequence._pad(torch.ones(1, tokens, 3), 2, axis=1).shape == (1, padded, 3)
 
 
-def test_heads_that_ranks_cannot_share_are_refused():
+def test_sequence_parallelism_rejects_heads_that_do_not_divide_among_ranks():
     with pytest.raises(InputError, match="the transformer's 2 heads do not divide among so many ranks"):
         sequence.divide_tokens(world_model.build(ModelConfig()).dit, None, 3)
 
 
 @pytest.mark.slow
-def test_the_first_rank_alone_writes_logs(two_ranks):
+def test_two_ranks_log_each_step_and_event_only_once(two_ranks):
     steps = [record["step"] for record in read(two_ranks / "two" / "metrics.jsonl")]
     assert steps == [1, 2]
+
     events = [json.loads(line) for line in (two_ranks / "full" / "events.jsonl").read_text().splitlines()]
     ends = [event for event in events if event["event"] in ("start", "finished")]
     assert [(event["event"], event.get("step"), event.get("ranks")) for event in ends] == [
@@ -341,29 +361,29 @@ def batch(root):
     return reader.read(stream, str(root), Joint().parts, ranks.BASE.reading, [0]).batch
 
 
-def gradient(batch, what):
+def gradient(batch, checkpointing):
     built = world_model.build(ModelConfig())
     with parallel.join() as world:
         for module in (built.dit, built.dpt):
-            parallel.place(module, Parallel(activation_checkpointing=what), world)
+            parallel.place(module, Parallel(activation_checkpointing=checkpointing), world)
         stages.loss(Joint(), built, batch, Noise(seed=0, positions=(0,)))["total"].backward()
     return {n: p.grad for part in (built.dit, built.dpt) for n, p in part.named_parameters() if p.grad is not None}
 
 
 @pytest.mark.slow
-def test_what_is_recomputed_is_what_was_computed(batch):
-    """Gradients are the same bits whether blocks are kept, recomputed, or recomputed but for attention."""
-    kept = gradient(batch, "none")
-    assert len(kept) > 50
-    for what in ("full", "selective"):
-        again = gradient(batch, what)
-        assert again.keys() == kept.keys()
-        assert all(torch.equal(again[name], kept[name]) for name in kept), what
+def test_full_and_selective_activation_checkpointing_give_bit_identical_gradients(batch):
+    expected = gradient(batch, "none")
+    assert len(expected) > 50
+
+    for checkpointing in ("full", "selective"):
+        actual = gradient(batch, checkpointing)
+        assert actual.keys() == expected.keys()
+        assert all(torch.equal(actual[name], expected[name]) for name in expected), checkpointing
 
 
 @pytest.mark.slow
-def test_attention_is_not_run_again(batch, monkeypatch):
-    """Counts attention calls of the transformer: twice as many with full recomputation, no more with selective."""
+def test_selective_checkpointing_does_not_recompute_attention(batch, monkeypatch):
+    """Full checkpointing, in contrast, adds one attention call for each layer."""
     from torch.utils._python_dispatch import TorchDispatchMode
 
     class Counting(TorchDispatchMode):
@@ -374,23 +394,24 @@ def test_attention_is_not_run_again(batch, monkeypatch):
             Counting.calls += parallel.ATTENTION in name and "backward" not in name
             return function(*args, **(kwargs or {}))
 
-    def attentions(what):
+    def count_attention_calls(checkpointing):
         built = world_model.build(ModelConfig())
-        parallel.checkpoint_activations(built.dit, what)
+        parallel.checkpoint_activations(built.dit, checkpointing)
         Counting.calls = 0
         with Counting():
             stages.loss(Generator(), built, batch, Noise(seed=0, positions=(0,)))["total"].backward()
         return Counting.calls
 
-    plain = attentions("none")
-    full = attentions("full")
-    selective = attentions("selective")
+    plain = count_attention_calls("none")
+    full = count_attention_calls("full")
+    selective = count_attention_calls("selective")
+
     layers = world_model.build(ModelConfig()).dit.config.num_layers
     assert full == plain + layers
     assert selective == plain
 
 
-def test_half_precision_masters_are_refused():
+def test_training_rejects_bfloat16_master_weights():
     """Small updates would be rounded away."""
     with (
         parallel.join() as world,
@@ -399,26 +420,35 @@ def test_half_precision_masters_are_refused():
         parallel.place(nn.Linear(2, 2).bfloat16(), Parallel(), world)
 
 
-def test_batches_that_ranks_cannot_share_are_refused():
+def test_batch_size_must_divide_among_the_ranks():
     with pytest.raises(InputError, match="batch is 2, which does not divide among 3 ranks"):
         checks.check_machine(ranks.BASE, 3)
+
+
+def test_batch_size_per_rank_must_be_a_multiple_of_the_micro_batch():
     with pytest.raises(
         InputError, match=r"is 6, not a multiple of parallel\.micro_batch=4: set parallel\.micro_batch=2"
     ):
         checks.check_machine(ranks.recipe(batch=12, parallel=Parallel(micro_batch=4)), 2)
+
+
+def test_sequence_parallel_size_must_divide_the_number_of_ranks():
     with pytest.raises(InputError, match=r"parallel\.sequence_parallel is 2, which does not divide 3 ranks"):
         checks.check_machine(ranks.recipe(parallel=Parallel(sequence_parallel=2)), 3)
+
+
+def test_sequence_parallelism_cannot_be_combined_with_compilation():
     with pytest.raises(ValueError, match=r"with compile=true is not supported: set parallel\.compile=false"):
         Parallel(sequence_parallel=2, compile=True)
 
 
-def test_every_repeated_block_is_found():
+def test_blocks_finds_all_transformer_blocks_of_the_dit_and_the_decoder():
     built = world_model.build(ModelConfig())
     assert set(built.dit.transformer_blocks) <= set(parallel.blocks(built.dit))
     assert set(built.dpt.backbone.blocks) <= set(parallel.blocks(built.dpt))
 
 
-def test_a_group_that_is_there_is_joined_and_left_alone():
+def test_join_reuses_an_existing_process_group():
     """As under Ray Train, which makes the group itself."""
     with parallel.join() as outer, parallel.join() as inner:
         assert (inner.rank, inner.size) == (outer.rank, outer.size) == (0, 1)
@@ -426,6 +456,6 @@ def test_a_group_that_is_there_is_joined_and_left_alone():
     assert not torch.distributed.is_initialized()
 
 
-def test_float8_is_refused_where_no_device_has_it(root, tmp_path):
+def test_float8_is_rejected_without_a_supporting_gpu(root, tmp_path):
     with pytest.raises(InputError, match="needs an H100"):
         loop.train(ranks.recipe(parallel=Parallel(precision="float8")), str(root), str(tmp_path))

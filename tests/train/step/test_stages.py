@@ -1,4 +1,4 @@
-"""Every stage: what it moves, what it leaves, and that a sample's part in it is its own."""
+"""Tests which weights each training stage updates, and how each sample contributes to its losses."""
 
 import shutil
 from dataclasses import replace
@@ -42,7 +42,7 @@ def _batch(*kinds: str) -> sample.Batch:
 
 @cache
 def _models() -> Models:
-    """Past the start, where zero rows would hide what depends on them."""
+    """Builds a tiny model and perturbs its zero-initialized weights, which would otherwise block gradients."""
     built = world_model.build(ModelConfig(seed=3, renderer=True))
     with torch.no_grad():
         for weight in (*built.dit.proj_out.parameters(), *built.renderer.parameters()):
@@ -50,128 +50,160 @@ def _models() -> Models:
     return built
 
 
-def _gradients(stage: Config, of: Models, batch: sample.Batch, noise: Noise, **more) -> dict[str, torch.Tensor]:
-    everything = torch.nn.ModuleDict({"dit": of.dit, "dpt": of.dpt, "vae": of.vae, "renderer": of.renderer})
-    everything.requires_grad_(False).zero_grad(set_to_none=True)
-    for module in stages.trainable(stage, of).values():
+def _gradients(stage: Config, models: Models, batch: sample.Batch, noise: Noise, **options) -> dict[str, torch.Tensor]:
+    """Backpropagates a training stage's total loss, and returns the gradients by parameter name."""
+    networks = torch.nn.ModuleDict(
+        {"dit": models.dit, "dpt": models.dpt, "vae": models.vae, "renderer": models.renderer}
+    )
+    networks.requires_grad_(False).zero_grad(set_to_none=True)
+    for module in stages.trainable(stage, models).values():
         module.requires_grad_(True)
-    stages.loss(stage, of, batch, noise, **more)["total"].backward()
-    found = {name: value.grad for name, value in everything.named_parameters() if value.grad is not None}
-    everything.requires_grad_(False)
-    return found
+
+    stages.loss(stage, models, batch, noise, **options)["total"].backward()
+    gradients = {name: value.grad for name, value in networks.named_parameters() if value.grad is not None}
+    networks.requires_grad_(False)
+    return gradients
 
 
 @pytest.mark.parametrize("stage", ALL, ids=lambda stage: stage.kind)
-def test_a_stage_moves_what_it_names_and_nothing_else(stage):
-    of = _models()
+def test_each_training_stage_gives_finite_gradients_to_exactly_its_trainable_networks(stage):
+    models = _models()
     batch = _batch("many_moving", "orbit")
-    gradients = _gradients(stage, of, batch, NOISE)
-    named = {part.split(".")[0] for part in stages.trainable(stage, of)}
-    assert {name.split(".")[0] for name in gradients} == named
+
+    gradients = _gradients(stage, models, batch, NOISE)
+
+    trained = {part.split(".")[0] for part in stages.trainable(stage, models)}
+    assert {name.split(".")[0] for name in gradients} == trained
     assert all(torch.isfinite(value).all() for value in gradients.values())
-    for part in named:
+    for part in trained:
         assert any(value.any() for name, value in gradients.items() if name.startswith(part))
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("stage", ALL, ids=lambda stage: stage.kind)
-def test_a_sample_of_weight_zero_contributes_exactly_nothing(stage):
-    of = _models()
+def test_sample_with_zero_weight_does_not_affect_the_gradients(stage):
+    models = _models()
     batch = _batch("many_moving", "orbit")
-    silent = replace(batch, weight=torch.tensor([1.0, 0.0]))
-    other = replace(silent, rgb=silent.rgb.clone(), scene_flow=silent.scene_flow.clone())
-    other.rgb[1] ^= 255
-    other.scene_flow[1] += 3
-    first, second = (_gradients(stage, of, one, NOISE) for one in (silent, other))
+    original = replace(batch, weight=torch.tensor([1.0, 0.0]))
+    altered = replace(original, rgb=original.rgb.clone(), scene_flow=original.scene_flow.clone())
+    altered.rgb[1] ^= 255
+    altered.scene_flow[1] += 3
+
+    first, second = (_gradients(stage, models, variant, NOISE) for variant in (original, altered))
+
     assert all(torch.equal(first[name], second[name]) for name in first)
 
 
 @pytest.mark.parametrize("stage", [Generator(), Joint()], ids=lambda stage: stage.kind)
-def test_a_batch_is_the_mean_of_its_samples_whatever_the_split(stage):
-    of = _models()
+def test_losses_are_the_same_for_a_whole_batch_and_summed_over_micro_batches(stage):
+    models = _models()
     batch = _batch("many_moving", "orbit")
-    together = stages.loss(stage, of, batch, NOISE)
+
+    together = stages.loss(stage, models, batch, NOISE)
     alone = [
-        stages.loss(stage, of, _batch(kind), Noise(seed=0, positions=(position,)), torch.tensor(2.0))
+        stages.loss(stage, models, _batch(kind), Noise(seed=0, positions=(position,)), torch.tensor(2.0))
         for kind, position in (("many_moving", 4), ("orbit", 5))
     ]
+
     for name, value in together.items():
-        assert value.item() == pytest.approx(sum(one[name].item() for one in alone), rel=1e-4, abs=1e-6)
+        assert value.item() == pytest.approx(sum(losses[name].item() for losses in alone), rel=1e-4, abs=1e-6)
 
 
 @pytest.mark.slow
-def test_a_batch_of_placeholders_costs_nothing():
+def test_batch_of_placeholder_samples_has_zero_loss():
     empty = sample.collate([targets.placeholder(9, 16, 48, id="a"), targets.placeholder(9, 16, 48, id="b")])
     for stage in ALL:
         assert all(value.item() == 0 for value in stages.loss(stage, _models(), empty, NOISE).values())
 
 
-def test_the_joint_loss_is_equation_four():
-    of = _models()
+def test_joint_loss_is_the_weighted_sum_of_diffusion_geometry_and_regularization_losses():
+    """The weights are those of equation 4 of the paper."""
+    models = _models()
     batch = _batch("many_moving")
-    one = Noise(seed=0, positions=(4,))
-    found = stages.loss(Joint(weigh_by_signal=False), of, batch, one)
-    dpt = found["depth"] + found["points"] + found["cameras"] + found["mask"] + 5 * found["scene_flow"] + found["sky"]
+    noise = Noise(seed=0, positions=(4,))
+
+    losses = stages.loss(Joint(weigh_by_signal=False), models, batch, noise)
+
+    dpt = (
+        losses["depth"]
+        + losses["points"]
+        + losses["cameras"]
+        + losses["mask"]
+        + 5 * losses["scene_flow"]
+        + losses["sky"]
+    )
     pixels = (480 * 720) ** 0.5  # of the paper, which adds up norms
-    reg = 12 / pixels * found["depth_consistency"] + found["smooth_flow"] / pixels
-    diffusion = found["diffusion_rgb"] + found["diffusion_geometry"]
-    assert found["total"].item() == pytest.approx((diffusion + 0.1 * dpt + 0.5 * reg).item(), rel=1e-5)
-    signal = of.alpha_bar[one.times(1000, torch.zeros(()))].item()
-    weighed = stages.loss(Joint(), of, batch, one)["total"].item()
+    reg = 12 / pixels * losses["depth_consistency"] + losses["smooth_flow"] / pixels
+    diffusion = losses["diffusion_rgb"] + losses["diffusion_geometry"]
+    assert losses["total"].item() == pytest.approx((diffusion + 0.1 * dpt + 0.5 * reg).item(), rel=1e-5)
+
+    # By default, the geometry terms are also multiplied by alpha_bar.
+    signal = models.alpha_bar[noise.times(1000, torch.zeros(()))].item()
+    weighed = stages.loss(Joint(), models, batch, noise)["total"].item()
     assert weighed == pytest.approx((diffusion + signal * (0.1 * dpt + 0.5 * reg)).item(), rel=1e-5)
 
 
-def test_geometry_losses_reach_the_transformer_also_with_a_frozen_backbone():
-    of = _models()
+def test_geometry_losses_backpropagate_to_the_transformer_through_a_frozen_decoder_backbone():
+    models = _models()
     batch = _batch("many_moving", "orbit")
     frozen = Joint(freeze_backbone=True, weigh_by_signal=False)
-    with_geometry = _gradients(frozen, of, batch, NOISE)
-    without = _gradients(frozen.changed(dpt_weight=0.0, reg_weight=0.0), of, batch, NOISE)
-    moved = [name for name in with_geometry if name.startswith("dit.")]
-    assert any(not torch.equal(with_geometry[name], without[name]) for name in moved)
+
+    with_geometry = _gradients(frozen, models, batch, NOISE)
+    without = _gradients(frozen.changed(dpt_weight=0.0, reg_weight=0.0), models, batch, NOISE)
+
+    transformer_names = [name for name in with_geometry if name.startswith("dit.")]
+    assert any(not torch.equal(with_geometry[name], without[name]) for name in transformer_names)
     assert not any(name.startswith("dpt.backbone") for name in with_geometry)
     assert any(name.startswith("dpt.heads") for name in with_geometry)
 
 
-def test_clips_without_geometry_still_supervise_rgb():
-    of = _models()
+def test_clip_without_depth_labels_trains_only_the_rgb_diffusion_loss():
+    models = _models()
     batch = _batch("orbit")
-    bare = replace(batch, has_depth=torch.tensor([False]))
-    found = stages.loss(Generator(), of, bare, Noise(seed=0, positions=(0,)))
-    assert found["diffusion_geometry"] == 0
-    assert found["diffusion_rgb"] > 0
-    nearer = replace(bare, depth=bare.depth / 2 + bare.depth.square(), flow=-bare.flow)
+    unlabeled = replace(batch, has_depth=torch.tensor([False]))
+
+    losses = stages.loss(Generator(), models, unlabeled, Noise(seed=0, positions=(0,)))
+    assert losses["diffusion_geometry"] == 0
+    assert losses["diffusion_rgb"] > 0
+
+    # The unused depth and flow values must not leak into the RGB loss.
+    altered = replace(unlabeled, depth=unlabeled.depth / 2 + unlabeled.depth.square(), flow=-unlabeled.flow)
     assert (
-        stages.loss(Generator(), of, nearer, Noise(seed=0, positions=(0,)))["diffusion_rgb"] == found["diffusion_rgb"]
+        stages.loss(Generator(), models, altered, Noise(seed=0, positions=(0,)))["diffusion_rgb"]
+        == losses["diffusion_rgb"]
     )
 
 
-def test_a_loss_that_is_not_finite_leaves_no_gradient_that_is():
-    """Nothing may ask for its value in the middle of a step; the step meets it at its end, in the length of the gradient."""
-    of = _models()
+def test_nan_loss_makes_every_gradient_non_finite():
+    """Reading the loss would stall a GPU, so the error must show in the gradient norm at the end of the step."""
+    models = _models()
     batch = _batch("orbit")
-    torn = replace(batch, scene_flow=torch.full_like(batch.scene_flow, float("nan")))
-    gradients = _gradients(Decoder(), of, torn, Noise(seed=0, positions=(0,)))
+    nan_batch = replace(batch, scene_flow=torch.full_like(batch.scene_flow, float("nan")))
+    gradients = _gradients(Decoder(), models, nan_batch, Noise(seed=0, positions=(0,)))
     assert not any(torch.isfinite(value).all() for value in gradients.values())
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ARMS)
-def test_every_arm_of_the_ablation_trains(name):
+def test_every_ablation_variant_has_a_finite_loss_and_uses_its_configured_latent(name):
     arm = ARMS[name]
-    of = examples.built(geometry_latent=arm.geometry_latent)
+    models = examples.built(geometry_latent=arm.geometry_latent)
     batch = _batch("many_moving", "orbit")
+
     for stage in arm.stages:
-        found = stages.loss(stage, of, batch, NOISE)
-        assert torch.isfinite(found["total"])
-        assert ("diffusion_geometry" in found) == (arm.geometry_latent and stage.kind in ("generator", "joint"))
-    assert of.dpt.config.reads == ("geometry" if arm.geometry_latent else "rgb")
+        losses = stages.loss(stage, models, batch, NOISE)
+        assert torch.isfinite(losses["total"])
+        assert ("diffusion_geometry" in losses) == (arm.geometry_latent and stage.kind in ("generator", "joint"))
+    assert models.dpt.config.reads == ("geometry" if arm.geometry_latent else "rgb")
 
 
-def test_stages_are_chosen_by_their_kind():
-    choose = TypeAdapter(Stage)
+def test_stage_configs_survive_serialization():
+    adapter = TypeAdapter(Stage)
     for stage in ALL:
-        assert choose.validate_python(stage.model_dump()) == stage
+        assert adapter.validate_python(stage.model_dump()) == stage
+
+
+def test_stages_declare_the_labels_that_they_read():
     assert all(stage.parts >= LATENT for stage in ALL)
     assert "key_flow" in SelfSupervised().parts
     assert "motion.key_scene_flow" not in SelfSupervised().parts
@@ -179,28 +211,31 @@ def test_stages_are_chosen_by_their_kind():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("lora_rank", [0, 2])
-def test_a_saved_model_does_the_same(tmp_path, lora_rank):
-    of = world_model.build(ModelConfig(lora_rank=lora_rank))
-    of.save(tmp_path)
-    again = world_model.load(tmp_path)
+def test_saved_and_reloaded_model_has_the_same_config_and_loss(tmp_path, lora_rank):
+    models = world_model.build(ModelConfig(lora_rank=lora_rank))
+    models.save(tmp_path)
+    loaded = world_model.load(tmp_path)
+
     batch = _batch("many_moving", "orbit")
-    assert again.config == of.config
-    first, second = (stages.loss(Joint(), one, batch, NOISE)["total"] for one in (of, again))
+    assert loaded.config == models.config
+    first, second = (stages.loss(Joint(), model, batch, NOISE)["total"] for model in (models, loaded))
     assert first.item() == pytest.approx(second.item(), rel=1e-6)
 
 
-def test_the_saved_folder_is_a_diffusers_pipeline_of_parts(tmp_path):
+def test_diffusers_loads_the_vae_and_the_scheduler_of_a_saved_model(tmp_path):
     from diffusers.models.autoencoders.autoencoder_kl_cogvideox import AutoencoderKLCogVideoX
     from diffusers.schedulers.scheduling_ddim_cogvideox import CogVideoXDDIMScheduler
 
     examples.built().save(tmp_path)
+
     vae = AutoencoderKLCogVideoX.from_pretrained(tmp_path, subfolder="vae", low_cpu_mem_usage=False)
     scheduler = CogVideoXDDIMScheduler.from_pretrained(tmp_path, subfolder="scheduler")
+
     assert vae.config.scaling_factor == 0.7
     assert torch.allclose(scheduler.alphas_cumprod.double(), examples.built().alpha_bar, atol=1e-7)
 
 
-def test_a_folder_without_a_model_is_refused(tmp_path):
+def test_loading_rejects_a_folder_without_model_options_or_transformer(tmp_path):
     with pytest.raises(InputError, match=r"model\.yaml: is missing"):
         world_model.load(tmp_path)
     examples.built().save(tmp_path)
@@ -209,6 +244,6 @@ def test_a_folder_without_a_model_is_refused(tmp_path):
         world_model.load(tmp_path)
 
 
-def test_a_base_that_is_not_there_is_refused(tmp_path):
+def test_building_rejects_an_empty_base_folder(tmp_path):
     with pytest.raises(InputError, match="no transformer in the diffusers layout"):
         world_model.build(ModelConfig(base=str(tmp_path)))

@@ -47,7 +47,9 @@ def timeouts_after(monkeypatch, owner, name):
 
 
 @pytest.mark.parametrize(("owner", "name"), [(pins, "secure"), (export, "build"), (export, "_write")])
-def test_copying_loading_and_exporting_a_model_may_take_hours(small, tmp_path, monkeypatch, owner, name):
+def test_collective_timeout_is_hours_while_a_model_is_copied_loaded_or_exported(
+    small, tmp_path, monkeypatch, owner, name
+):
     timeouts = timeouts_after(monkeypatch, owner, name)
 
     runs.train(ranks.quick(("generator", 1)), small, tmp_path)
@@ -55,7 +57,7 @@ def test_copying_loading_and_exporting_a_model_may_take_hours(small, tmp_path, m
     assert min(timeouts) > timedelta(hours=10)
 
 
-def test_writing_a_checkpoint_between_steps_may_take_hours(tmp_path, monkeypatch):
+def test_collective_timeout_is_hours_while_a_checkpoint_is_written(tmp_path, monkeypatch):
     with parallel.join() as world, world.stepping():
         saver = checkpoints.Checkpoints(tmp_path / "checkpoints", world)
         saver.save({"dit": torch.nn.Linear(1, 1)}, None, {}, {"step": 1})
@@ -66,7 +68,7 @@ def test_writing_a_checkpoint_between_steps_may_take_hours(tmp_path, monkeypatch
 
 
 @pytest.mark.parametrize(("owner", "name"), [(stages, "loss"), (reader.Samples, "__getitem__")])
-def test_reading_and_computing_a_step_may_take_only_minutes(small, tmp_path, monkeypatch, owner, name):
+def test_collective_timeout_is_30_minutes_during_a_training_step(small, tmp_path, monkeypatch, owner, name):
     timeouts = timeouts_after(monkeypatch, owner, name)
 
     runs.train(ranks.quick(("generator", 2), checkpoints={"every": 1}), small, tmp_path)
@@ -75,6 +77,7 @@ def test_reading_and_computing_a_step_may_take_only_minutes(small, tmp_path, mon
 
 
 def hang_in_a_step(rank, folder):
+    """Runs one of two ranks. Rank 1 hangs forever, and rank 0 asserts that its all-reduce times out."""
     dist.init_process_group("gloo", init_method=(folder / "ranks").as_uri(), rank=rank, world_size=2)
     with parallel.join() as world, world.stepping():
         if rank == 1:
@@ -85,6 +88,6 @@ def hang_in_a_step(rank, folder):
         os._exit(0)
 
 
-def test_a_rank_that_hangs_in_a_step_is_noticed(tmp_path):
+def test_collective_times_out_if_another_rank_hangs_in_a_step(tmp_path):
     with forked.started(hang_in_a_step, 1, tmp_path):
         forked.run(hang_in_a_step, 0, tmp_path)

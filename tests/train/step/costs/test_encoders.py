@@ -33,7 +33,7 @@ def batch():
     return sample.collate([targets.placeholder(SIZE.frames, SIZE.height, SIZE.width, id="clip")])
 
 
-def test_the_size_of_a_cache_entry_is_that_of_its_file(models, batch, tmp_path):
+def test_estimated_latent_cache_entry_size_equals_the_real_file_size(models, batch, tmp_path):
     writer = LatentWriter(LatentCache(folder=tmp_path, identity="vae"), None)
     replace(models, cache=writer).latents(replace(batch, cache_names=("window",)))
     writer.finish()
@@ -41,15 +41,15 @@ def test_the_size_of_a_cache_entry_is_that_of_its_file(models, batch, tmp_path):
     assert encoders.cache_entry_bytes(models.base, SIZE, models.vae.dtype) == writer.cache.num_bytes()
 
 
-def test_the_operations_are_those_of_encoding_a_window_and_its_inputs(models, batch):
+def test_estimated_encoder_flops_match_those_of_a_real_encoding(models, batch):
     noise = Noise(seed=0, positions=(0,))
-    with torch.no_grad(), FlopCounterMode(display=False) as of_window:
+    with torch.no_grad(), FlopCounterMode(display=False) as latent_counter:
         latents = models.latents(batch)
-    with torch.no_grad(), FlopCounterMode(display=False) as of_inputs:
+    with torch.no_grad(), FlopCounterMode(display=False) as conditioning_counter:
         inputs = replace(conditioning.from_batch(models, batch, noise), first_latent=latents.image)
         conditioning.assemble(models, inputs, 3, noise, blur=True)
 
     counts = encoders.count_flops(models, SIZE)
 
-    assert counts.window == pytest.approx(of_window.get_total_flops(), rel=0.05)
-    assert counts.conditioning == pytest.approx(of_inputs.get_total_flops(), rel=0.1)
+    assert counts.window == pytest.approx(latent_counter.get_total_flops(), rel=0.05)
+    assert counts.conditioning == pytest.approx(conditioning_counter.get_total_flops(), rel=0.1)

@@ -14,7 +14,7 @@ CPU = torch.device("cpu")
 
 
 @pytest.mark.slow
-def test_the_forecast_of_a_joint_step_is_near_its_real_allocations():
+def test_memory_forecast_of_a_training_step_is_within_10_percent_of_real_allocations():
     size = Size(frames=9, height=128, width=192)
     recipe = ranks.quick(("joint", 1), sizes=(size,), model=ModelConfig(decoder="medium"))
 
@@ -24,17 +24,19 @@ def test_the_forecast_of_a_joint_step_is_near_its_real_allocations():
 
 
 @pytest.mark.slow
-def test_a_second_micro_batch_adds_the_gradient_to_the_forecast():
+def test_gradient_accumulation_adds_one_gradient_shard_to_the_memory_forecast():
     models = world_model.build(ranks.BASE.model)
     world = World(rank=0, size=2, device=CPU, group=None)
     sizes = (Size(frames=9, height=64, width=96),)
 
-    one, two = (memory.of_step(ranks.generator(1, batch=batch, sizes=sizes), models, world) for batch in (2, 4))
+    single, accumulated = (
+        memory.of_step(ranks.generator(1, batch=batch, sizes=sizes), models, world) for batch in (2, 4)
+    )
 
-    assert two - one == sum(parameter.nbytes for parameter in models.dit.parameters()) / world.size
+    assert accumulated - single == sum(parameter.nbytes for parameter in models.dit.parameters()) / world.size
 
 
-def test_the_recomputed_block_is_counted_beside_the_stored_activations():
+def test_memory_forecast_with_activation_checkpointing_includes_the_recomputed_block():
     models = world_model.build(ranks.BASE.model)
     size = Size(frames=9, height=128, width=192)
 

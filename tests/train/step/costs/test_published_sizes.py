@@ -51,7 +51,7 @@ def models(recipe):
         return world_model.build(recipe.model)
 
 
-def test_training_fits_eight_80_gb_cards_and_their_kernels(recipe, models):
+def test_training_fits_eight_80_gb_gpus_and_cuda_kernel_limits(recipe, models):
     with CudaLimits() as limits:
         peak = memory.of_step(recipe, models, parallel.World(rank=0, size=8, device=GPU, group=None))
 
@@ -59,7 +59,7 @@ def test_training_fits_eight_80_gb_cards_and_their_kernels(recipe, models):
     assert peak < USABLE_BYTES
 
 
-def test_generation_fits_one_80_gb_card_and_its_kernels_without_tiles(recipe, models):
+def test_generation_fits_one_80_gb_gpu_and_cuda_kernel_limits_without_vae_tiling(recipe, models):
     for network in models.modules:
         parallel.freeze(network, recipe.parallel, GPU)
 
@@ -70,7 +70,7 @@ def test_generation_fits_one_80_gb_card_and_its_kernels_without_tiles(recipe, mo
     assert not plan.tiles
 
 
-def test_the_limits_refuse_heads_that_upsample_all_frames_of_wan_at_once(monkeypatch):
+def test_upsampling_all_frames_of_wan_at_once_would_exceed_cuda_kernel_limits(monkeypatch):
     monkeypatch.setattr(dpt, "MAX_HEAD_ELEMENTS", 2**40)
 
     with torch.device("meta"), CudaLimits() as limits:
