@@ -1,9 +1,9 @@
 """The interfaces of annotators.
 
-An annotator is a class of options with a `kind`, the labels that it reads and writes, and `load()`. That returns the loaded
-model: a `FlowModel` for flow, an `Annotate` for everything else. It runs once in each worker, or once for each GPU if it is marked
-`@shareable` (`annotate.networks.sharing`). To add a method, write one file in `annotate/flow`, `annotate/depth` or
-`annotate/cameras`; recipes find it there by its `kind`.
+An annotator is a class of options with a `kind`, the labels that it reads and writes, and `load()`. That returns the
+loaded model: a `FlowModel` for flow, an `Annotate` for everything else. It runs once in each worker, or once for each
+GPU if it is marked `@shareable` (`annotate.networks.sharing`). To add a method, write one file in `annotate/flow`,
+`annotate/depth` or `annotate/cameras`; recipes find it there by its `kind`.
 """
 
 from dataclasses import dataclass
@@ -21,7 +21,7 @@ from .networks.weights import HasNetworks
 from .stage import Stage
 
 CHAINING_VERSION = 2
-"""The version of the code in `annotate.flow` that makes labels of any model's flow. It is added to that of every flow stage."""
+"""The version of the code that turns any model's flow into labels. It is added to the version of every flow stage."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -34,9 +34,10 @@ class PairFlow:
 
 @runtime_checkable
 class FlowModel(Protocol):
-    """A loaded flow annotator. It gets all pairs of adjacent frames of a clip in one call, so that it can share work.
+    """The interface of a loaded optical flow model: it takes a clip's frames and index pairs, and returns their flow.
 
-    The flow model that a stage is given takes any pairs.
+    A flow annotator gets all pairs of adjacent frames in one call, so that it can share work between them. Other
+    labeling stages receive a wrapper with this interface, which they may ask for any pair of frames.
     """
 
     source: str
@@ -46,7 +47,10 @@ class FlowModel(Protocol):
 
 @runtime_checkable
 class Annotate(Protocol):
-    """A loaded annotator. It returns the labels and scores that it declares, and is not called for a clip that has them."""
+    """The interface of a loaded annotator: it takes a clip, and returns the labels and scores that it declares.
+
+    It is not called for a clip that already has those labels.
+    """
 
     def __call__(self, clip: Inputs, flow: FlowModel) -> Labels: ...
 
@@ -58,7 +62,10 @@ class Annotator(Config):
     """The licence of the annotator's code and published weights."""
 
     provides: ClassVar[tuple[str, ...]] = ()
-    """The labels that the annotator gives. Empty: the defaults of its recipe key. `Stage` explains the fields up to `version`."""
+    """The labels that the annotator gives.
+
+    Empty: the defaults of its recipe key. `Stage` explains the fields up to `version`.
+    """
     offers: ClassVar[tuple[str, ...]] = ()
     requires: ClassVar[tuple[str, ...]] = ()
     uses: ClassVar[tuple[str, ...]] = ()
@@ -84,7 +91,10 @@ class Annotator(Config):
     """Whether workers can share its networks (see `Stage`). It need not be set if `load` itself is marked."""
 
     saves_memory: ClassVar[str] = ""
-    """Advice for out-of-memory errors: the options that lower the annotator's GPU memory. Batches shrink by themselves."""
+    """Advice for out-of-memory errors: the options that lower the annotator's GPU memory.
+
+    Batches shrink by themselves.
+    """
 
     cpus: Annotated[float, RECORDED] = 1.0
     """Number of CPU cores that a worker reserves for this annotator."""
@@ -98,29 +108,37 @@ class Annotator(Config):
                 setattr(cls, new, vars(cls)[old])
 
     def terms(self) -> str:
-        """The licence of the weights in use, which the index row of every clip names."""
+        """Returns the licence of the weights in use, which is stored in the index row of every clip."""
         return self.licence
 
     def check(self) -> None:
         """Raises InputError if the terms are not accepted. Called before any worker starts."""
 
     def load(self) -> Any:
-        """The loaded model. Raises InputError if it cannot be loaded."""
+        """Loads and returns the model. Raises InputError if it cannot be loaded."""
         raise InputError(
             f"The annotator class {type(self).__name__} has no load() method. Add one that returns the loaded model."
         )
 
     def label_options(self) -> dict[str, Any]:
-        """The options that its labels depend on. Those marked FREE are given at their defaults, as in the keys of earlier
-        releases."""
+        """Returns the options that the annotator's labels depend on, for its cache key.
+
+        Options marked FREE are included with their default values, as in the keys of earlier releases.
+        """
         return without_secrets(self.model_dump(mode="json")) | self.defaults_of(FREE)
 
     def working_bytes(self, frames: int, height: int, width: int) -> int:
-        """The GPU memory that a clip needs besides the weights, with the smallest batches; 0 if it is small or unknown."""
+        """Estimates the GPU memory that a clip needs besides the weights, with the smallest batches.
+
+        The result is 0 if the need is small or unknown.
+        """
         return 0
 
     def stages(self, key: str) -> tuple[Stage, ...]:
-        """The stages that the annotator adds to the plan, when a recipe has it under this key."""
+        """Describes this annotator as steps of the labeling pipeline, with their inputs, outputs and loaders.
+
+        `key` is the annotator's section in the recipe, such as "depth". Most annotators are a single stage.
+        """
         provides = self.provides or (key,)
         stage = Stage(
             name=key,
@@ -144,4 +162,6 @@ class Annotator(Config):
         )
         if self.provides or key not in ("cameras", "depth"):
             return (stage,)
+
+        # Older camera and depth plug-ins do not declare their labels.
         return (upgrade.with_default_labels(stage, self.needs_cameras),)

@@ -1,4 +1,4 @@
-"""The labels that stages exchange, and how a clip is composed of them. A label that does not exist is None."""
+"""The labels that stages exchange, and their conversion to and from a clip. A missing label is None."""
 
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, fields, replace
@@ -24,17 +24,17 @@ from ..shared.clip import (
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Attached:
-    """A region that is attached to the camera, such as a car's hood: it stays in place while a rigid scene streams past it."""
+    """An image region that is attached to a moving camera, such as a car's hood, and so stays in place."""
 
     region: Bool[np.ndarray, "rows columns"] | None = None
     """The region's mask on a coarse grid, the same for all frames; None if there is no such region."""
     is_certain: bool = False
-    """False if the region may instead be the background of a fixed camera that films a passing train or a turntable."""
+    """False if the region may instead be the background of a fixed camera that films a train or a turntable."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Dynamic:
-    """The motion masks, with the instances and the sky as the stage `dynamic` has updated them."""
+    """The result of motion segmentation: masks of moving and of uncertain pixels, with updated instances and sky."""
 
     mask: Bool[np.ndarray, "T H W"]
     unknown: Bool[np.ndarray, "T H W"] | None = None
@@ -45,7 +45,7 @@ class Dynamic:
 
 @dataclass(frozen=True, kw_only=True)
 class Unit:
-    """The unit that depth and cameras share."""
+    """The scale that brings the cameras into the unit of the depth maps, and whether that unit is meters."""
 
     scale: float
     """The factor that converts the cameras' translations to the unit of the depth."""
@@ -54,7 +54,10 @@ class Unit:
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class SceneFlow:
-    """World-frame displacements to the next frame, and from each latent frame to the next."""
+    """The 3-D displacement of each pixel in world coordinates, with validity masks.
+
+    `vectors` lead to the next frame, and `key_vectors` from each latent frame (every fourth) to the next.
+    """
 
     vectors: Float32[np.ndarray, "P H W 3"]
     valid: Bool[np.ndarray, "P H W"]
@@ -95,31 +98,36 @@ class Labels:
 
     @classmethod
     def of(cls, clip: AnnotatedClip) -> "Labels":
-        """The inverse of `compose`, but for the cameras, which stay in the unit of the depth."""
-        given: dict[str, Any] = {name: getattr(clip, name) for name in _UNCHANGED}
-        given["caption"] = clip.caption or None
+        """Extracts the labels and scores of an annotated clip.
+
+        This is the inverse of `compose`, except that the cameras stay in the unit of the depth.
+        """
+        values: dict[str, Any] = {name: getattr(clip, name) for name in _UNCHANGED}
+        values["caption"] = clip.caption or None
         if clip.cameras is not None:
-            given["camera_flags"] = clip.cameras.flags
-        if (motion := clip.motion) is not None:
+            values["camera_flags"] = clip.cameras.flags
+
+        motion = clip.motion
+        if motion is not None:
             ids = motion.instances
             source = motion.source
             instances = None if ids is None else Instances(ids=ids, classes=motion.classes, source=source)
             masks = {"mask": motion.dynamic, "unknown": motion.unknown, "sky": motion.sky}
-            given["dynamic"] = Dynamic(**masks, instances=instances, source=source)
-            given["scene_flow"] = SceneFlow(
+            values["dynamic"] = Dynamic(**masks, instances=instances, source=source)
+            values["scene_flow"] = SceneFlow(
                 vectors=motion.scene_flow,
                 valid=motion.scene_flow_valid,
                 key_vectors=motion.key_scene_flow,
                 key_valid=motion.key_scene_flow_valid,
             )
-        return cls(**given, scores=clip.scores)
+        return cls(**values, scores=clip.scores)
 
     def by_name(self) -> dict[str, Any]:
-        """The labels that exist, without the scores."""
+        """Returns the labels that are not None as a dictionary, without the scores."""
         return {name: label for name, label in vars(self).items() if label is not None and name != "scores"}
 
     def only(self, names: Collection[str]) -> "Labels":
-        """A copy with only the named labels, and all scores."""
+        """Returns a copy with only the named labels, and all scores."""
         return Labels(**{name: label for name, label in self.by_name().items() if name in names}, scores=self.scores)
 
     def __or__(self, other: "Labels") -> "Labels":
@@ -131,6 +139,8 @@ _UNCHANGED = [f.name for f in fields(Labels) if f.name in AnnotatedClip.__datacl
 
 @dataclass(frozen=True)
 class Label:
+    """Describes how one kind of label, such as depth, is passed between labeling stages and stored in a clip."""
+
     slots: tuple[str, ...]
     """The fields of `AnnotatedClip` in which the label is stored."""
     companions: tuple[str, ...] = ()
@@ -154,17 +164,20 @@ LABELS = {
     "caption": Label(("caption", "caption_source"), ("caption_source",)),
     "embedding": Label(("embedding",)),
 }
-"""The names that stages declare. A plug-in may declare others, such as that of a score. Its stage then runs on every clip."""
+"""The label names that stages can declare.
+
+A plug-in may declare other names, such as that of a score. Its stage then runs on every clip.
+"""
 
 
 def fields_of(names: Iterable[str]) -> set[str]:
-    """The fields of `Labels` that these declared names stand for."""
-    return {one for name in names if name in LABELS for one in (name, *LABELS[name].companions)}
+    """Expands label names to the fields of `Labels` that hold them, such as "flow" to `flow` and `key_flow`."""
+    return {field_name for name in names if name in LABELS for field_name in (name, *LABELS[name].companions)}
 
 
 @dataclass(frozen=True, kw_only=True, eq=False, repr=False)
 class Inputs(AnnotatedClip):
-    """What a stage gets: the clip with the labels that it declares, and with those that came with the frames."""
+    """The input of a labeling stage: a clip with the labels that the stage asked for, and those from its dataset."""
 
     attached: Attached | None = None
     raw_scene_flow: RawSceneFlow | None = None
@@ -175,47 +188,69 @@ class Inputs(AnnotatedClip):
 
 
 def compose(clip: Clip, labels: Labels) -> AnnotatedClip:
-    """The frames of a clip with these labels, as it is stored."""
+    """Combines a clip's frames with the labels of all stages into the annotated clip that is stored."""
     cameras = labels.cameras
-    dynamic = labels.dynamic
-    motion = None
     if cameras is not None and labels.camera_flags is not None:
         cameras = replace(cameras, degenerate=",".join(labels.camera_flags) or None)
     if cameras is not None and labels.unit is not None:
         world_from_cam = cameras.world_from_cam.copy()
         world_from_cam[:, :3, 3] *= labels.unit.scale
         cameras = replace(cameras, world_from_cam=world_from_cam, metric=labels.unit.metric)
+
+    # A clip stores its masks and its scene flow together, as `motion`.
+    motion = None
+    dynamic = labels.dynamic
     if dynamic is not None:
         ids, classes = (dynamic.instances.ids, dynamic.instances.classes) if dynamic.instances else (None, ())
         masks = {"instances": ids, "sky": dynamic.sky, "unknown": dynamic.unknown}
         motion = Motion.of_masks(dynamic.mask, dynamic.source, classes=classes, **masks)
-    if motion is not None and (found := labels.scene_flow) is not None:
-        steps = {"scene_flow": found.vectors, "scene_flow_valid": found.valid}
-        motion = replace(motion, **steps, key_scene_flow=found.key_vectors, key_scene_flow_valid=found.key_valid)
-    slots = {f.name: getattr(clip, f.name) for f in fields(Clip)} | labels.only(_UNCHANGED).by_name()
-    slots["cameras"] = cameras
-    return AnnotatedClip(**slots, motion=motion, scores=labels.scores)
+    scene_flow = labels.scene_flow
+    if motion is not None and scene_flow is not None:
+        motion = replace(
+            motion,
+            scene_flow=scene_flow.vectors,
+            scene_flow_valid=scene_flow.valid,
+            key_scene_flow=scene_flow.key_vectors,
+            key_scene_flow_valid=scene_flow.key_valid,
+        )
+
+    values = {f.name: getattr(clip, f.name) for f in fields(Clip)} | labels.only(_UNCHANGED).by_name()
+    values["cameras"] = cameras
+    return AnnotatedClip(**values, motion=motion, scores=labels.scores)
 
 
 def brought(clip: AnnotatedClip) -> Labels:
-    """The labels that came with the frames. Depth without cameras is raw, and so is scene flow with gaps."""
+    """Returns the labels that a clip already has from its dataset or from imported files, before any stage runs.
+
+    Incomplete labels become inputs for the stages that complete them: depth without cameras becomes `raw_depth`, and
+    scene flow with gaps becomes `raw_scene_flow`.
+    """
     labels = Labels.of(clip)
     if IMPORTED in clip.scores:
         labels = _as_unjudged(labels)
     if clip.depth is not None and clip.cameras is None:
         labels = replace(labels, depth=None, raw_depth=RawDepth(**vars(clip.depth)))
-    if (known := labels.scene_flow) is not None and labels.dynamic is not None:
-        if not known.valid.any():
-            if (instances := labels.dynamic.instances) and not labels.dynamic.mask.any():  # nobody has judged them yet
-                labels = replace(labels, dynamic=None, instances=replace(instances, sky=labels.dynamic.sky))
-            return replace(labels, scene_flow=None)
-        if known.key_vectors is None or (labels.dynamic.mask[:-1] & ~known.valid).any():
-            return replace(labels, scene_flow=None, raw_scene_flow=RawSceneFlow(**vars(known)))
+
+    scene_flow, dynamic = labels.scene_flow, labels.dynamic
+    if scene_flow is None or dynamic is None:
+        return labels
+    if not scene_flow.valid.any():
+        if dynamic.instances and not dynamic.mask.any():  # it is still undecided which of the instances move
+            labels = replace(labels, dynamic=None, instances=replace(dynamic.instances, sky=dynamic.sky))
+        return replace(labels, scene_flow=None)
+
+    has_gaps = scene_flow.key_vectors is None or (dynamic.mask[:-1] & ~scene_flow.valid).any()
+    if has_gaps:
+        return replace(labels, scene_flow=None, raw_scene_flow=RawSceneFlow(**vars(scene_flow)))
     return labels
 
 
 def _as_unjudged(imported: Labels) -> Labels:
-    """Turns another tool's labels into inputs of the stages that diagnose cameras and give depth its confidence."""
+    """Marks labels imported from another tool as unchecked estimates, so that they are checked like our own.
+
+    The camera flags are cleared, so that the cameras get diagnosed. The depth becomes `raw_depth`, so that it gets a
+    confidence.
+    """
     labels = replace(imported, camera_flags=None)
     depth = imported.depth
     if depth is None:
@@ -227,15 +262,19 @@ def _as_unjudged(imported: Labels) -> Labels:
 
 
 def present(labels: Labels) -> set[str]:
-    """The names of the labels that exist, and of the intermediate ones that those make unnecessary, such as `raw_depth`."""
-    found = LABELS.keys() & labels.by_name()
+    """Returns the names of the labels that need not be computed.
+
+    These are the labels that exist, and the intermediate ones that they make unnecessary. For example, a clip with
+    final `depth` needs no `raw_depth`.
+    """
+    names = LABELS.keys() & labels.by_name()
     if labels.key_flow is None:
-        found.discard("flow")
-    if "depth" in found:
-        found.add("raw_depth")
-    if "dynamic" in found or has_measured_geometry(labels):
-        found.add("instances")
-    return found
+        names.discard("flow")
+    if "depth" in names:
+        names.add("raw_depth")
+    if "dynamic" in names or has_measured_geometry(labels):
+        names.add("instances")
+    return names
 
 
 def has_imported_instances(clip: AnnotatedClip) -> bool:
@@ -246,7 +285,7 @@ def has_imported_instances(clip: AnnotatedClip) -> bool:
 
 
 def has_measured_geometry(clip: AnnotatedClip | Labels) -> bool:
-    """Whether depth and cameras are the metric ground truth of a dataset, which shows best what moves."""
+    """Returns whether depth and cameras are a dataset's metric ground truth, the best evidence of what moves."""
     depth = clip.depth
     cameras = clip.cameras
     return depth is not None and depth.metric and not depth.from_network and cameras is not None and cameras.metric

@@ -1,4 +1,4 @@
-"""Which stages run, in which order, and which labels `--redo` can keep. All of it follows from what the stages declare."""
+"""Derives from the stages' declarations which of them run, in which order, and which labels `--redo` can keep."""
 
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, replace
@@ -18,13 +18,18 @@ FIXED_STAGES = (ATTACHED, FLAGS, ALIGNMENT)
 
 
 def of_recipe(recipe: Config) -> "Plan":
-    """The plan of a recipe's annotators. Raises InputError for a missing input, and for two owners of a label or a score."""
+    """Builds the ordered plan of labeling stages for a recipe's annotators.
+
+    Raises InputError if a stage's input is missing, or if two stages provide the same label or score.
+    """
     chosen = [stage for key, value in recipe if isinstance(value, Annotator) for stage in value.stages(key)]
     return Plan.of([*chosen, *FIXED_STAGES])
 
 
 @dataclass(frozen=True)
 class Plan:
+    """The labeling stages in dependency order, with queries about their inputs, outputs and cache keys."""
+
     stages: tuple[Stage, ...]
     """The stages, in the order in which they run."""
 
@@ -35,41 +40,48 @@ class Plan:
         return cls(_ordered(unordered._dependencies()))
 
     def outputs(self, stage: Stage) -> tuple[str, ...]:
-        """The labels that are taken from a stage: what it provides, and what it offers that no other stage is chosen for."""
-        chosen = {label for other in self.stages if not other.is_fallback for label in other.provides}
-        return (*stage.provides, *(label for label in stage.offers if label not in chosen))
+        """Returns the labels taken from a stage: those it provides, and its optional ones that no other stage provides.
+
+        A stage that is only a fallback does not count as another provider.
+        """
+        provided = {label for other in self.stages if not other.is_fallback for label in other.provides}
+        return (*stage.provides, *(label for label in stage.offers if label not in provided))
 
     def before(self, stage: Stage) -> tuple[Stage, ...]:
         return self.stages[: self.stages.index(stage)]
 
     def inputs(self, stage: Stage) -> tuple[str, ...]:
-        """The labels that a stage reads from stages before it."""
-        before = dict.fromkeys(label for other in self.before(stage) for label in self.outputs(other))
-        declared = (label for label in (*stage.requires, *stage.uses) if label in before)
-        return tuple(before if stage.scores is None else declared)
+        """Returns the names of the labels that a stage reads from earlier stages."""
+        available = dict.fromkeys(label for other in self.before(stage) for label in self.outputs(other))
+        if stage.scores is None:  # a plug-in without complete declarations may read anything
+            return tuple(available)
+        return tuple(label for label in (*stage.requires, *stage.uses) if label in available)
 
     def sources(self, stage: Stage) -> list[Stage]:
-        """The stages that produce a stage's inputs."""
+        """Returns the earlier stages that produce a stage's inputs."""
         return [other for other in self.before(stage) if set(self.outputs(other)) & set(self.inputs(stage))]
 
     def needed(self, present: Collection[str]) -> list[Stage]:
-        """The stages that a clip with these labels needs: those that provide a missing label which is stored or read later."""
-        read: set[str] = set()
+        """Returns the stages that must run on a clip that already has the labels named in `present`.
+
+        A stage must run if it provides a missing label that is stored, or that a later stage reads.
+        """
+        read_later: set[str] = set()
         stages: list[Stage] = []
         for stage in reversed(self.stages):
             missing = [label for label in stage.provides if label not in present]
-            if any(label in read or label not in LABELS or LABELS[label].is_stored for label in missing):
-                read.update({*stage.requires, *stage.uses}.intersection(self.inputs(stage)))
+            if any(label in read_later or label not in LABELS or LABELS[label].is_stored for label in missing):
+                read_later.update({*stage.requires, *stage.uses}.intersection(self.inputs(stage)))
                 stages.insert(0, stage)
         return stages
 
-    def replaced_by(self, given: Collection[str]) -> tuple[str, ...]:
-        """Names the stages that no clip needs if all clips come with the `given` labels."""
-        names = [stage.name for stage in self.stages if set(stage.provides).issubset(given)]
+    def replaced_by(self, label_names: Collection[str]) -> tuple[str, ...]:
+        """Returns the names of the stages that can be skipped if every clip already comes with the named labels."""
+        names = [stage.name for stage in self.stages if set(stage.provides).issubset(label_names)]
 
         # Without a detector, there is no stage `instances`. The name then stands for the use of SAM by another stage.
         segments_objects = any(stage.load_for_given_instances for stage in self.stages)
-        if segments_objects and "instances" in given and "instances" not in names:
+        if segments_objects and "instances" in label_names and "instances" not in names:
             names.append("instances")
         return tuple(names)
 
@@ -81,9 +93,9 @@ class Plan:
         return Plan(tuple(stages))
 
     def stage_keys(self, source: Any = None) -> dict[Stage, str]:
-        """Each stage's cache key: a hash of its options and version, and of the keys of the stages that it reads from.
+        """Computes each stage's cache key: a hash of its options and version, and of the keys of its input stages.
 
-        `source`: what the frames, and the labels that come with them, depend on.
+        `source` identifies the input data, which is the frames and any labels that come with them.
         """
         keys: dict[Stage, str] = {}
         for stage in self.stages:
@@ -93,31 +105,39 @@ class Plan:
         return keys
 
     def keys(self, source: Any = None) -> dict[str, str]:
-        """Each label's cache key, which is that of the last stage that may give it."""
+        """Returns each label's cache key, which is the key of the last stage that may produce the label."""
         return {label: key for stage, key in self.stage_keys(source).items() for label in self.outputs(stage)}
 
     def versions(self) -> dict[str, int]:
         return {stage.name: stage.version for stage in self.stages}
 
     def _dependencies(self) -> dict[Stage, list[Stage]]:
-        """For each stage, the stages that must run before it. An optional input (`uses`) is left out if it would close a cycle."""
+        """Maps each stage to the stages that must run before it.
 
-        def givers(label: str, but: Stage) -> list[Stage]:
-            return [other for other in self.stages if other is not but and label in self.outputs(other)]
+        Raises InputError if a required label has no producer.
+        """
 
-        after: dict[Stage, list[Stage]] = {stage: [] for stage in self.stages}
+        def producers(label: str, consumer: Stage) -> list[Stage]:
+            return [other for other in self.stages if other is not consumer and label in self.outputs(other)]
+
+        dependencies: dict[Stage, list[Stage]] = {stage: [] for stage in self.stages}
         for stage in self.stages:
             for label in stage.requires:
-                if not any(label in other.provides for other in givers(label, stage)):
+                if not any(label in other.provides for other in producers(label, stage)):
                     raise InputError(
                         f"The stage {stage} requires {label}, which no stage provides. Add an annotator for that label to the "
                         "recipe."
                     )
-                after[stage] += givers(label, stage)
+                dependencies[stage] += producers(label, stage)
+
+        # Optional inputs count unless they would close a cycle. A fallback also waits for stages that may replace it.
         for stage in self.stages:
-            for label in (*stage.uses, *(stage.provides if stage.is_fallback else ())):
-                after[stage] += [other for other in givers(label, stage) if stage not in _ancestors(other, after)]
-        return after
+            replaceable = stage.provides if stage.is_fallback else ()
+            for label in (*stage.uses, *replaceable):
+                dependencies[stage] += [
+                    other for other in producers(label, stage) if stage not in _ancestors(other, dependencies)
+                ]
+        return dependencies
 
 
 def _without_segmentation(stage: Stage) -> Stage:
@@ -127,14 +147,19 @@ def _without_segmentation(stage: Stage) -> Stage:
 
 
 def _without_replaced(stages: list[Stage]) -> Iterator[Stage]:
-    """The stages without the fallbacks whose labels others provide. Raises InputError if a label or score still has two owners."""
-    chosen = {label for stage in stages if not stage.is_fallback for label in stage.provides}
+    """Yields all labeling stages except the fallback stages whose labels are provided by other stages.
+
+    Raises InputError if two of the remaining stages provide the same label or score.
+    """
+    provided = {label for stage in stages if not stage.is_fallback for label in stage.provides}
     owners: dict[str, Stage] = {}
     for stage in stages:
-        if stage.is_fallback and chosen.issuperset(stage.provides):
+        if stage.is_fallback and provided.issuperset(stage.provides):
             continue
+
         for name in (*stage.provides, *(f"the score {score}" for score in stage.scores or ())):
-            if (other := owners.setdefault(name, stage)) is not stage:
+            other = owners.setdefault(name, stage)
+            if other is not stage:
                 raise InputError(
                     f"The stages {other} and {stage} both provide {name}, but a label can have only one source. Change the"
                     " option `kind` of one of them."
@@ -142,22 +167,25 @@ def _without_replaced(stages: list[Stage]) -> Iterator[Stage]:
         yield stage
 
 
-def _ancestors(stage: Stage, after: dict[Stage, list[Stage]]) -> set[Stage]:
-    found: set[Stage] = set()
-    todo = list(after[stage])
+def _ancestors(stage: Stage, dependencies: dict[Stage, list[Stage]]) -> set[Stage]:
+    """Returns all stages that `stage` depends on, directly or indirectly."""
+    ancestors: set[Stage] = set()
+    todo = list(dependencies[stage])
     while todo:
-        if (other := todo.pop()) not in found:
-            found.add(other)
-            todo += after[other]
-    return found
+        other = todo.pop()
+        if other not in ancestors:
+            ancestors.add(other)
+            todo += dependencies[other]
+    return ancestors
 
 
-def _ordered(after: dict[Stage, list[Stage]]) -> tuple[Stage, ...]:
+def _ordered(dependencies: dict[Stage, list[Stage]]) -> tuple[Stage, ...]:
+    """Orders the stages so that each comes after its dependencies. Raises InputError if they form a cycle."""
     order: list[Stage] = []
-    while waiting := [stage for stage in after if stage not in order]:
-        ready = next((stage for stage in waiting if all(other in order for other in after[stage])), None)
+    while waiting := [stage for stage in dependencies if stage not in order]:
+        ready = next((stage for stage in waiting if all(other in order for other in dependencies[stage])), None)
         if ready is None:
-            cycle = " and ".join(str(stage) for stage in waiting if stage in _ancestors(stage, after))
+            cycle = " and ".join(str(stage) for stage in waiting if stage in _ancestors(stage, dependencies))
             raise InputError(
                 f"The stages {cycle} require each other's labels, so none of them can run first. Change the option "
                 "`kind` of one of them."

@@ -1,4 +1,4 @@
-"""What a stored clip records of the stages that made it, so that `--redo` can take their results back out of it."""
+"""Records in a stored clip which stage produced which label, so that `--redo` can reuse the stages' outputs."""
 
 import zlib
 from collections.abc import Callable, Collection, Iterator, Mapping
@@ -13,7 +13,7 @@ from .labels import LABELS, Labels, Unit, fields_of
 from .stage import Stage
 
 ReadEarlier = Callable[[Collection[str]], AnnotatedClip]
-"""Reads these slots of a clip as it was stored before `--redo`."""
+"""Reads the named fields of a clip as it was stored before `--redo`."""
 
 _IMPORT = "import"
 _STORED = fields_of(name for name, label in LABELS.items() if label.is_stored)
@@ -21,35 +21,40 @@ _STORED = fields_of(name for name, label in LABELS.items() if label.is_stored)
 
 @dataclass(frozen=True)
 class StageOutput:
-    """The output of one stage for one clip."""
+    """The labels that one labeling stage produced for one clip, either just now or restored from a shard."""
 
     labels: Labels
     left_out: frozenset[str] = frozenset()
-    """Labels that the stage gave earlier, but that are not stored. The stage runs again if another one reads them."""
+    """The stage's labels that shards do not store, and so were not restored. It runs again if another reads them."""
 
     @property
     def names(self) -> set[str]:
         return self.labels.by_name().keys() | self.left_out
 
 
-def fingerprint(clip: AnnotatedClip, brought: Labels) -> str:
-    """A hash of all that stages read of a clip before any has run. Texts are left out, because they can be corrected."""
-    values = _leaves([clip.rgb, clip.fps, clip.overlay, clip.known_intrinsics, replace(brought, embedding=None)])
-    numbers = (np.ascontiguousarray(one) for one in values if isinstance(one, np.ndarray | float | bool))
-    return digest([[one.shape, zlib.crc32(one.data)] for one in numbers])
+def fingerprint(clip: AnnotatedClip, dataset_labels: Labels) -> str:
+    """Hashes a clip's frames and its dataset's labels. Texts are left out, because they can be corrected later."""
+    values = _leaves([clip.rgb, clip.fps, clip.overlay, clip.known_intrinsics, replace(dataset_labels, embedding=None)])
+    numbers = (np.ascontiguousarray(value) for value in values if isinstance(value, np.ndarray | float | bool))
+    return digest([[value.shape, zlib.crc32(value.data)] for value in numbers])
 
 
 def _leaves(value: Any) -> Iterator[Any]:
-    """All values within nested lists and dataclasses."""
-    if is_dataclass(value) or isinstance(value, list):
-        for part in value if isinstance(value, list) else vars(value).values():
-            yield from _leaves(part)
+    """Yields all values within nested lists and dataclasses."""
+    if isinstance(value, list):
+        for item in value:
+            yield from _leaves(item)
+    elif is_dataclass(value):
+        yield from _leaves(list(vars(value).values()))
     else:
         yield value
 
 
 def record(results: Mapping[Stage, StageOutput], keys: Mapping[Stage, str]) -> dict[str, Any]:
-    """The value of `AnnotatedClip.provenance`: each stage's key and outputs, and what composing the clip overwrites."""
+    """Builds a clip's provenance: for each labeling stage, its cache key and the names of its labels and scores.
+
+    It is stored with the clip, so that `--redo` can restore the outputs of unchanged stages.
+    """
     records = {}
     for stage, result in results.items():
         labels = result.labels
@@ -58,9 +63,13 @@ def record(results: Mapping[Stage, StageOutput], keys: Mapping[Stage, str]) -> d
             "labels": sorted(result.names),
             "scores": sorted(labels.scores),
         }
-        if tuned := {name: value for name, value in stage.options.items() if stage.recorded.get(name, value) != value}:
-            entry["options"] = tuned
-        if (cameras := labels.cameras) is not None:
+        non_default = {name: value for name, value in stage.options.items() if stage.recorded.get(name, value) != value}
+        if non_default:
+            entry["options"] = non_default
+
+        # The stored cameras are rescaled and flagged by later stages, so keep this stage's own values.
+        cameras = labels.cameras
+        if cameras is not None:
             entry["cameras"] = [cameras.world_from_cam[:, :3, 3].tolist(), cameras.metric, cameras.degenerate]
         if labels.unit is not None:
             entry["unit"] = vars(labels.unit)
@@ -68,7 +77,7 @@ def record(results: Mapping[Stage, StageOutput], keys: Mapping[Stage, str]) -> d
 
 
 def record_import(first_pose: np.ndarray) -> dict[str, Any]:
-    """Returns the provenance of imported cameras: the clip's first pose in the label file, by which clips are joined."""
+    """Returns the provenance of imported cameras: the clip's first pose in the label file, used to join clips."""
     return {_IMPORT: {"labels": [], "first_pose": first_pose.tolist()}}
 
 
@@ -78,14 +87,22 @@ def import_of(clip: AnnotatedClip) -> dict[str, Any]:
 
 
 def restore(read: ReadEarlier, keys: Mapping[Stage, str]) -> dict[Stage, StageOutput]:
-    """The stored results of the stages whose keys have not changed. Clips of releases up to 53f2311 have no provenance."""
+    """Reads the outputs of the stages whose cache keys are unchanged from a stored clip, so that `--redo` skips them.
+
+    Clips of releases up to 53f2311 have no provenance, so nothing is restored from them.
+    """
     records = read(()).provenance
-    same = {stage: records[stage.name] for stage, key in keys.items() if records.get(stage.name, {}).get("key") == key}
-    names = {name for entry in same.values() for name in entry["labels"]}
+    unchanged = {
+        stage: records[stage.name] for stage, key in keys.items() if records.get(stage.name, {}).get("key") == key
+    }
+    names = {name for entry in unchanged.values() for name in entry["labels"]}
     stored = Labels.of(read({slot for name in names & LABELS.keys() for slot in LABELS[name].slots}))
+
     results = {}
-    for stage, entry in same.items():
+    for stage, entry in unchanged.items():
         labels = replace(stored.only(entry["labels"]), scores={name: stored.scores[name] for name in entry["scores"]})
+
+        # Undo the rescaling and the flags that later stages applied to the cameras.
         if labels.cameras is not None:
             world_from_cam = labels.cameras.world_from_cam.copy()
             world_from_cam[:, :3, 3], metric, degenerate = entry["cameras"]
@@ -93,6 +110,7 @@ def restore(read: ReadEarlier, keys: Mapping[Stage, str]) -> dict[Stage, StageOu
             labels = replace(labels, cameras=cameras)
         if "unit" in entry:
             labels = replace(labels, unit=Unit(**entry["unit"]))
+
         missing = frozenset(entry["labels"]).difference(labels.by_name())
         if missing.isdisjoint(_STORED):  # a captioner that failed is asked again
             results[stage] = StageOutput(labels, missing)

@@ -31,7 +31,7 @@ T = TypeVar("T")
 
 
 class Runner:
-    """The loaded stages of a plan."""
+    """Holds the loaded models of a plan's stages, and runs them to label clips."""
 
     def __init__(self, plan: Plan, skipped_stages: Collection[str] = ()) -> None:
         """Loads all stages except `skipped_stages`, whose labels every clip must then bring."""
@@ -50,35 +50,48 @@ class Runner:
     def __call__(
         self, clip: AnnotatedClip, clock: Clock | None = None, earlier: ReadEarlier | None = None
     ) -> AnnotatedClip:
-        """Returns the clip with the labels that it lacks. With `earlier`, unchanged stages are skipped, and the result is the same.
+        """Computes the labels that a clip lacks, and returns the labeled clip.
 
-        Raises InputError if a stage does not return what it declares.
+        Args:
+            clip: The frames, with any labels from their dataset.
+            clock: Measures the time of each stage.
+            earlier: Reads the clip as it was stored before. Unchanged stages are then skipped, with the same result.
+
+        Raises:
+            InputError: If a stage does not return what it declares.
         """
-        brought = labels.brought(clip)
-        keys = self.plan.stage_keys(provenance.fingerprint(clip, brought))
-        kept = provenance.restore(earlier, keys) if earlier else {}
+        dataset_labels = labels.brought(clip)
+        keys = self.plan.stage_keys(provenance.fingerprint(clip, dataset_labels))
+        restored = provenance.restore(earlier, keys) if earlier else {}
+
         work = _Work(self, _map_arrays(_read_only, clip), clock or Clock())
-        for stage in self.plan.needed(labels.present(brought)):
+        for stage in self.plan.needed(labels.present(dataset_labels)):
             if work.present(before=stage).issuperset(stage.provides):
                 continue  # an earlier stage offered them
-            if stage in kept:
-                work.keep(stage, kept[stage])
+            if stage in restored:
+                work.keep(stage, restored[stage])
             else:
                 work.run(stage)
-        whole = brought
+
+        all_labels = dataset_labels
         for stage, result in work.results.items():
-            for name in result.labels.scores.keys() & whole.scores.keys():
+            duplicates = result.labels.scores.keys() & all_labels.scores.keys()
+            if duplicates:
+                name = next(iter(duplicates))
                 raise InputError(
                     f"{clip.id}: {stage} gave the score {name}, which exists already. Give the score another name in your "
                     "annotator."
                 )
-            whole |= result.labels
-        whole = scale_origin.score_unaligned_depth(whole, {stage: one.labels for stage, one in work.results.items()})
+            all_labels |= result.labels
+
+        all_labels = scale_origin.score_unaligned_depth(
+            all_labels, {stage: output.labels for stage, output in work.results.items()}
+        )
         records = provenance.import_of(clip) | provenance.record(work.results, keys)
-        return replace(labels.compose(clip, whole), provenance=records)
+        return replace(labels.compose(clip, all_labels), provenance=records)
 
     def find_unloaded(self, clip: AnnotatedClip) -> list[str]:
-        """Names the stages that this clip needs, but that were skipped when the plan was loaded."""
+        """Returns the names of the labeling stages that this clip needs, but whose models this runner did not load."""
         stages = self.plan.needed(labels.present(labels.brought(clip)))
         needed_names = {stage.name for stage in stages}
         segments_objects = any(stage.load_for_given_instances for stage in stages)
@@ -87,38 +100,44 @@ class Runner:
         return [name for name in self._skipped_stages if name in needed_names]
 
     def licences(self, clip: AnnotatedClip) -> set[str]:
-        """The licences of the stages that make the labels which this clip does not bring."""
+        """Returns the licences of the stages that must run to label this clip."""
         stages = self.plan.needed(labels.present(labels.brought(clip)))
         if any("flow" in stage.requires for stage in stages):  # they ask the flow model for further pairs
             stages.append(self._flow_stage)
         return {stage.licence for stage in stages}
 
     def call(self, stage: Stage, inputs: Inputs, flow: FlowModel) -> Labels:
-        """What the stage returns. Raises InputError for a label or a score that it does not declare."""
+        """Runs the model of one labeling stage on a clip, and returns the labels and scores that it computed.
+
+        Raises InputError if the stage returns a label or a score that it does not declare.
+        """
         self.running = stage
         with warnings.catch_warnings():  # torch has no read-only tensors, and a copy would cost hundreds of megabytes
             warnings.filterwarnings("ignore", "The given NumPy array is not writable")
             try:
-                given = self._loaded[stage.provides](inputs, flow)
+                outputs = self._loaded[stage.provides](inputs, flow)
             except torch.OutOfMemoryError as error:
                 advice = " or ".join(filter(None, (stage.saves_memory, "lower cut.height and cut.width")))
                 raise torch.OutOfMemoryError(f"{stage} does not fit into the GPU's free memory; {advice}") from error
         self.running = None
-        if isinstance(given, AnnotatedClip):
-            return upgrade.declared_labels(stage, inputs, given)
-        undeclared = given.by_name().keys() - fields_of((*stage.provides, *stage.offers))
-        undeclared |= {f"the score {name}" for name in given.scores if name not in (stage.scores or ())}
+
+        # Annotators of earlier releases return the whole clip.
+        if isinstance(outputs, AnnotatedClip):
+            return upgrade.declared_labels(stage, inputs, outputs)
+
+        undeclared = outputs.by_name().keys() - fields_of((*stage.provides, *stage.offers))
+        undeclared |= {f"the score {name}" for name in outputs.scores if name not in (stage.scores or ())}
         if undeclared:
             names = ", ".join(sorted(undeclared))
             raise InputError(
                 f"{inputs.id}: {stage} returned {names}, expected only the labels and scores that its class declares "
                 "in `provides`, `offers` and `scores`"
             )
-        return given
+        return outputs
 
 
 class _Work:
-    """The results of the stages for one clip."""
+    """Runs labeling stages on one clip, and passes the outputs of each to the later ones."""
 
     def __init__(self, runner: Runner, clip: AnnotatedClip, clock: Clock) -> None:
         self._runner = runner
@@ -131,32 +150,49 @@ class _Work:
         self.results: dict[Stage, StageOutput] = {}
 
     def present(self, before: Stage) -> set[str]:
-        """The names of the labels that exist before the stage `before` runs."""
+        """Returns the names of the labels that exist before the stage `before` runs."""
         earlier = (self.results[stage].names for stage in self._plan.before(before) if stage in self.results)
         return labels.present(self._brought).union(*earlier)
 
     def keep(self, stage: Stage, result: StageOutput) -> None:
+        """Stores a stage's output, and makes it available read-only to the later stages."""
         self.results[stage] = result
         self._lent[stage] = _map_arrays(_read_only, scale_origin.mark_labels(result.labels, stage))
         if "flow" in stage.provides:
             self._flow.remember(result.labels.flow, result.labels.key_flow)
 
     def run(self, stage: Stage) -> None:
-        known = self._brought
-        reads = fields_of(self._plan.inputs(stage))
-        for source in filter(self.results.__contains__, self._plan.sources(stage)):
-            if self.results[source].left_out & reads:
-                self.run(source)
-            known |= self._lent[source].only(reads)
-        given = self._runner.call(stage, Inputs.of_labels(self._clip, known), self._flow)
-        taken = set(self._plan.outputs(stage)) - self.present(before=stage)
-        for name in taken.intersection(stage.provides, LABELS) - (known | given).by_name().keys():
+        """Runs one stage on the clip, and stores its labels for the later stages."""
+        inputs = self._collect_inputs(stage)
+        outputs = self._runner.call(stage, Inputs.of_labels(self._clip, inputs), self._flow)
+
+        # A stage never replaces a label that the dataset or an earlier stage has provided.
+        new_names = set(self._plan.outputs(stage)) - self.present(before=stage)
+        required_names = new_names.intersection(stage.provides, LABELS)
+        missing_names = required_names - (inputs | outputs).by_name().keys()
+        if missing_names:
+            name = next(iter(missing_names))
             raise InputError(
                 f"{self._clip.id}: {stage} gave no {name}, although the recipe relies on this stage for that label"
             )
-        owned = _map_arrays(partial(np.require, requirements="W"), given.only(fields_of(taken)))
-        self.keep(stage, StageOutput(owned))
+
+        # The stage may have returned one of its read-only inputs, which must be copied.
+        make_writable = partial(np.require, requirements="W")
+        new_labels = _map_arrays(make_writable, outputs.only(fields_of(new_names)))
+        self.keep(stage, StageOutput(new_labels))
         self._clock.lap(stage.name)
+
+    def _collect_inputs(self, stage: Stage) -> Labels:
+        """Returns the dataset's own labels, together with those that `stage` reads from earlier stages."""
+        input_names = fields_of(self._plan.inputs(stage))
+        inputs = self._brought
+        for producer in self._plan.sources(stage):
+            if producer not in self.results:
+                continue
+            if self.results[producer].left_out & input_names:
+                self.run(producer)  # `--redo` restored its result from a shard, which does not store these labels
+            inputs |= self._lent[producer].only(input_names)
+        return inputs
 
 
 def _read_only(array: np.ndarray) -> np.ndarray:
@@ -166,7 +202,10 @@ def _read_only(array: np.ndarray) -> np.ndarray:
 
 
 def _map_arrays(change: Callable[[np.ndarray], np.ndarray], value: T) -> T:
-    """A copy of nested dataclasses with changed arrays. They are not validated again, which would read every array."""
+    """Applies `change` to every array in nested dataclasses, and returns the result as a copy.
+
+    The dataclasses are not validated again, because that would read every array.
+    """
     if isinstance(value, np.ndarray):
         return cast(T, change(value))
     if is_dataclass(value):

@@ -11,7 +11,10 @@ from .networks.weights import Network
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Stage:
-    """One step of the plan. Labels are named as in `annotate.labels`."""
+    """One step of the labeling pipeline: the labels that it reads and writes, and how to load its model.
+
+    Labels are named as in `annotate.labels`.
+    """
 
     name: str
     """The stage's name in the plan and in the journal."""
@@ -24,13 +27,19 @@ class Stage:
     provides: tuple[str, ...]
     """Labels that the stage gives every clip."""
     offers: tuple[str, ...] = ()
-    """Labels that the stage may also give. They are discarded if another stage provides them, unless that one is a fallback."""
+    """Labels that the stage may also give.
+
+    They are discarded if another stage provides them, unless that one is a fallback.
+    """
     requires: tuple[str, ...] = ()
     """Labels that the stage cannot run without."""
     uses: tuple[str, ...] = ()
     """Optional inputs: labels that the stage reads if an earlier stage can give them."""
     scores: tuple[str, ...] | None = ()
-    """The scores that the stage may give. None, for a plug-in that does not say: it may give any, and reads all earlier labels."""
+    """The scores that the stage may give.
+
+    None, for a plug-in that does not say: it may give any, and reads all earlier labels.
+    """
     is_fallback: bool = False
     """Whether the stage runs only if no other stage gives its labels."""
     measures_scale: bool = False
@@ -46,7 +55,8 @@ class Stage:
     licence: str = "Apache-2.0"
     gpus: float = 0.0
     is_shareable: bool = False
-    """Whether `load` gets all of its networks from functions that are marked `@shareable`, so that workers can share them."""
+    """Whether `load` gets all of its networks from functions that are marked `@shareable`, so that workers can share
+    them."""
     networks: tuple[Network, ...] = ()
     """The weights that the stage downloads."""
 
@@ -55,5 +65,5 @@ class Stage:
 
 
 def late(name: str) -> Callable[[], Any]:
-    """A `load` that imports `module:function`. Stages import torch, which a plan does not need."""
+    """Returns a `Stage.load` that imports `module:function` only when called, so that planning needs no torch."""
     return partial(resolve_name, name)

@@ -11,45 +11,52 @@ from .stage import Stage
 log = logging.getLogger(__name__)
 
 
-def declared_labels(stage: Stage, clip: AnnotatedClip, done: AnnotatedClip) -> Labels:
-    """The labels of `done` that the stage declares, and the scores that it added to `clip`. Other changes are logged."""
+def declared_labels(stage: Stage, clip: AnnotatedClip, output: AnnotatedClip) -> Labels:
+    """Extracts the declared labels and the new scores from the output of a legacy annotator, which is a whole clip.
+
+    `clip` is the annotator's input. Changes to anything that the annotator does not declare are dropped with a warning.
+    """
     names = [name for name in (*stage.provides, *stage.offers) if name in LABELS]
     allowed = {"scores", *(slot for name in names for slot in LABELS[name].slots)}
-    changed = {f.name for f in fields(AnnotatedClip) if getattr(done, f.name) is not getattr(clip, f.name)}
-    replaced = {name for name, score in clip.scores.items() if done.scores.get(name, score) != score}
-    if ignored := sorted(changed - allowed | replaced):
+    changed = {f.name for f in fields(AnnotatedClip) if getattr(output, f.name) is not getattr(clip, f.name)}
+    replaced = {name for name, score in clip.scores.items() if output.scores.get(name, score) != score}
+    ignored = sorted(changed - allowed | replaced)
+    if ignored:
         log.warning(
             "The annotator %s does not provide %s according to its class, "
             "so its changes to that label are not stored. To store a label, add it to the class attribute `provides`.",
             stage,
             ", ".join(ignored),
         )
-    scores = {name: score for name, score in done.scores.items() if name not in clip.scores}
-    found = replace(Labels.of(done), caption=done.caption, scores=scores)
-    if found.scene_flow is not None and found.scene_flow.valid.any():
-        found = replace(found, raw_scene_flow=RawSceneFlow(**vars(found.scene_flow)))
-    return found.only(fields_of(names))
+
+    scores = {name: score for name, score in output.scores.items() if name not in clip.scores}
+    labels = replace(Labels.of(output), caption=output.caption, scores=scores)
+    if labels.scene_flow is not None and labels.scene_flow.valid.any():
+        labels = replace(labels, raw_scene_flow=RawSceneFlow(**vars(labels.scene_flow)))
+    return labels.only(fields_of(names))
 
 
 def with_default_labels(stage: Stage, needs_cameras: bool) -> Stage:
     """Adapts the stage of a depth or camera plug-in that was written before stages declared their labels.
 
-    Such a plug-in may provide any label that the clip lacks. It reads and writes the network's depth as `clip.depth`, and
-    returns instances as a `motion` in which nothing moves.
+    Such a plug-in may provide any label that the clip lacks. It reads and writes the network's depth as `clip.depth`,
+    and returns instances as a `motion` in which nothing moves.
     """
 
     def load() -> Any:
         loaded = stage.load()
 
         def annotate(clip: AnnotatedClip, flow: Any) -> AnnotatedClip:
-            done = loaded(clip.with_(depth=clip.raw_depth), flow)
-            if done.depth is not None:
-                done = done.with_(raw_depth=RawDepth(**vars(done.depth)))
-            motion = done.motion
+            output = loaded(clip.with_(depth=clip.raw_depth), flow)
+            if output.depth is not None:
+                output = output.with_(raw_depth=RawDepth(**vars(output.depth)))
+            motion = output.motion
             if motion and motion.instances is not None and not (motion.dynamic.any() or motion.scene_flow_valid.any()):
-                found = Instances(ids=motion.instances, classes=motion.classes, sky=motion.sky, source=motion.source)
-                done = done.with_(motion=clip.motion, instances=found)
-            return done.with_(depth=clip.depth)
+                instances = Instances(
+                    ids=motion.instances, classes=motion.classes, sky=motion.sky, source=motion.source
+                )
+                output = output.with_(motion=clip.motion, instances=instances)
+            return output.with_(depth=clip.depth)
 
         return annotate
 
